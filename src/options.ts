@@ -120,7 +120,7 @@ export function readOptions(options: BillingClientOptions): Settings {
   mustBe(typeof anyCurrency === 'boolean', 'anyCurrency', 'true or false')
   mustBe(options.fetch === undefined || typeof options.fetch === 'function', 'fetch', 'a function')
   const writes = [
-    chargeWrite({ anyCurrency }),
+    chargeWrite({ anyCurrency, mayBeFree: dialect.takesByName }),
     usageWrite,
     creditsWrite,
     ...readList<AnyWriteDefinition>(options.writes, 'writes').map(readDefinition),

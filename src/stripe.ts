@@ -9,13 +9,13 @@ import { readSecret } from './model/values.ts'
 import { readObject, refuseUnknownOptions } from './options.ts'
 import type { PostgresClient } from './stores/postgres/journal.ts'
 import type { JournalStore } from './stores/store.ts'
-import { StripeApi } from './stripe/api.ts'
+import { SecretKeyError, StripeApi } from './stripe/api.ts'
 import { answerRequest } from './stripe/handle.ts'
 import { answerNode } from './stripe/node.ts'
 import type { NodeRequest, NodeResponse } from './stripe/node.ts'
 import { awayWith, ENDPOINT } from './stripe/order.ts'
 import { Payments } from './stripe/payments.ts'
-import { readSigningSecret } from './stripe/signature.ts'
+import { readSigningSecrets } from './stripe/signature.ts'
 import type { Order } from './stripe/order.ts'
 import type { Answer, NewPayment } from './stripe/rules.ts'
 
@@ -111,11 +111,14 @@ export interface StripePayments {
    * same answer. Later, a declined card is tried again. `declined` with `authentication_required`: the bank needs the
    * customer, who can pay the same order in your page.
    *
-   * @param order with the `customer` that the card belongs to, and its id, `pm_…`
+   * @param order with the `customer` that the card belongs to, and its id, `pm_…`. An `amount` of 0 needs no card
    * @returns `checking` if Stripe gave no clear answer in time: let the job run again, or leave it to `start()`
    * @throws {InvalidInputError} a parameter is not usable; nothing was sent
    */
-  charge(operationId: string, order: Order & { readonly paymentMethod: string }): Promise<Answer>
+  charge(
+    operationId: string,
+    order: Order & ({ readonly paymentMethod: string } | { readonly amount: 0; readonly paymentMethod?: undefined }),
+  ): Promise<Answer>
   /** Returns the state of an order now; asks Stripe while it is open. `undefined` if nobody has tried to pay it. */
   find(operationId: string): Promise<Answer | undefined>
   /**
@@ -165,10 +168,9 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
   const secretKey = isMissing
     ? ''
     : readSecret(options.secretKey, 'secretKey', /^[rs]k_\w+$/, "Stripe's secret key, sk_… or rk_…")
-  const webhookSecrets = [options.webhookSecret ?? []].flat().map((one) => readSigningSecret(one, 'webhookSecret'))
+  const webhookSecrets = isBuilding ? [] : readSigningSecrets(options.webhookSecret ?? [], 'webhookSecret')
   mustBe(URL.canParse(returnUrl), 'returnUrl', 'an absolute address of a page')
   mustBe(typeof options.order === 'function', 'order', 'a function')
-  const onError = options.onError ?? ((error) => console.error('billonce/stripe:', error))
   const client = createBillingClient({
     baseUrl: options.baseUrl ?? 'https://api.stripe.com',
     endpoint: ENDPOINT,
@@ -180,6 +182,18 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
     retry: { attemptTimeoutMs: 10_000 },
   })
   const context = contextOf(client)
+  const report =
+    options.onError ??
+    ((error) => console.error('billonce/stripe:', error instanceof SecretKeyError ? error.message : error))
+  let keyReportAtMs = 0
+  // With a wrong key every page, webhook and open order fails in the same way. One line a minute is enough.
+  const onError: typeof report = (error, operationId) => {
+    if (error instanceof SecretKeyError) {
+      if (context.runtime.monotonicMs() < keyReportAtMs) return
+      keyReportAtMs = context.runtime.monotonicMs() + EVERY_MS
+    }
+    report(error, operationId)
+  }
   const payments = new Payments(context, new StripeApi(context, secretKey, returnUrl), { ...options, onError })
   let isStarted = false
   const run = async (): Promise<void> => {
@@ -203,8 +217,12 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
         onError(error, undefined),
       )
     },
-    charge: async (operationId, { paymentMethod, ...order }) => {
-      mustBe(/^(?:pm|card|src)_\w+$/.test(paymentMethod), 'paymentMethod', 'the id of a saved card, pm_…')
+    charge: async (operationId, { paymentMethod = '', ...order }) => {
+      mustBe(
+        order.amount === 0 || /^(?:pm|card|src)_\w+$/.test(paymentMethod),
+        'paymentMethod',
+        'the id of a saved card, pm_…',
+      )
       return await payments.pay(operationId, order, awayWith(paymentMethod))
     },
     find: (operationId) => payments.find(operationId),
@@ -213,7 +231,7 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
       if (!isStarted && !isBuilding) void run()
       isStarted = true
     },
-    resume: () => payments.resume(),
+    resume: async () => (isBuilding ? undefined : await payments.resume()),
     close: () => client.close(),
   }
 }

@@ -4,8 +4,8 @@
  */
 import { mustBe } from '../errors.ts'
 import { encodeJson } from '../model/operation.ts'
-import type { Dialect } from './dialect.ts'
-import { standard } from './standard.ts'
+import type { Dialect, DialectLookUp } from './dialect.ts'
+import { readJsonBody, standard } from './standard.ts'
 
 /**
  * The backend never forgets a name, so this time is not about forgotten keys. It limits how long a page repeats a try
@@ -13,6 +13,10 @@ import { standard } from './standard.ts'
  * charged on the next visit for a button pressed last week.
  */
 const SENT_AGAIN_MS = 2 * 3_600_000
+
+/** Browsers and proxies rewrite such names in a path, even if they are encoded. They leave a query alone. */
+const FRAGILE = /(?:^|\/)\.{0,2}(?:\/|$)|[\\%?#]/
+const BY_QUERY = 'charges/-?id='
 
 /**
  * The dialect for a page whose backend is `stripePayments`. A charge needs no `revision`: after a decline, call it
@@ -28,13 +32,27 @@ export function backend(): Dialect {
     recordedRefusals: { charge: [402, 422] },
     // A receipt need not repeat the page's fields: the backend sets the price, and a paid order stays paid.
     repeats: { charge: [] },
-    lookUp: { path: ({ operationId }) => `charges/${encodeURIComponent(operationId)}`, misses: 1, delayMs: 0 },
+    lookUp: { path: () => 'charges', misses: 1, delayMs: 0 },
   })
+  const lookUp = spoken.lookUp as DialectLookUp
   return {
     ...spoken,
     name: 'backend',
     checkedOn: '2026-12-17',
     takesByName: true,
+    lookUp: {
+      ...lookUp,
+      path: ({ operationId }) => (FRAGILE.test(operationId) ? BY_QUERY : 'charges/') + encodeURIComponent(operationId),
+      read(reply, asked) {
+        const { key, operationId } = asked
+        if (reply.status !== 200 || operationId === undefined) return lookUp.read(reply, asked)
+        const { id, try: askedBy = key } = readJsonBody(reply) ?? {}
+        if (id === operationId && askedBy === key) return lookUp.read(reply, asked)
+        // The reply is about another order, or it is a "not paid" that a cache may have kept from before this try.
+        const askAt = `${BY_QUERY}${encodeURIComponent(operationId)}&try=${encodeURIComponent(key)}`
+        return { found: 'unclear', askAt }
+      },
+    },
     classify(reply, asked) {
       const verdict = spoken.classify(reply, asked)
       return verdict.kind === 'refused'

@@ -36,8 +36,11 @@ export interface DialectLookUp extends LookUpRules {
    * `undefined`: this write cannot be looked up.
    */
   path(about: LookedUp): string | undefined
-  /** Reads the reply. `unclear`: the reply proves nothing, and the entry does not change. */
-  read(reply: HttpReply, asked: Asked): Finding | { readonly found: 'unclear' }
+  /**
+   * Reads the reply. `unclear`: the reply proves nothing, and the entry does not change. With `askAt`, the question is
+   * asked once more at that path.
+   */
+  read(reply: HttpReply, asked: Asked): Finding | { readonly found: 'unclear'; readonly askAt?: string }
 }
 
 export interface Dialect {
@@ -81,7 +84,8 @@ export interface Dialect {
   withKey?(body: string, key: string): string
   /**
    * The receiver takes an operation once by its name, whatever the key is. So another card is a new try and no
-   * conflict, and the try after a refusal needs no `revision`. Default `false`: the receiver compares keys.
+   * conflict, and the try after a refusal needs no `revision`. Such a receiver knows the price, so a charge may be of 0.
+   * Default `false`: the receiver compares keys.
    */
   readonly takesByName?: boolean | undefined
   /**

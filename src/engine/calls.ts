@@ -252,7 +252,8 @@ export async function decidingRevision(context: Context, of: JournalEntry): Prom
   const isOfOneTry = of.state === 'rejected' && of.rejection.ofOneTry === true
   const isStopped =
     (of.state === 'canceled' && of.by === 'superseded') || (of.state === 'unknown' && of.reason === 'superseded')
-  const mayHaveWorked = (other: JournalEntry): boolean => other.state === 'sending' || other.state === 'unknown'
+  const mayHaveWorked = (other: JournalEntry): boolean =>
+    other.state === 'sending' || other.state === 'unknown' || (isOfOneTry && other.state === 'accepted')
   return (
     revisions.find((other) => other.contradiction !== null) ??
     (isStopped || isOfOneTry || isDeliverable(of)

@@ -197,13 +197,13 @@ export function refuseNoLookUp(): never {
  *
  * @throws {InvalidInputError} the dialect has no look-up
  */
-export async function lookUpByDialect(context: Context, entry: JournalEntry): Promise<LookUpAnswer> {
+export async function lookUpByDialect(context: Context, entry: JournalEntry, askAt?: string): Promise<LookUpAnswer> {
   const dialect = dialectOf(context, entry)
   const definition = context.definitions.get(entry.kind)
   if (!dialect?.lookUp || !definition) return refuseNoLookUp()
   // The receiver took no key for this write, so it cannot be found by its key.
   if (!entry.keyed) return { found: 'unclear' }
-  const path = dialect.lookUp.path({ ...entry, path: entry.request.path })
+  const path = askAt ?? dialect.lookUp.path({ ...entry, path: entry.request.path })
   if (path === undefined) return { found: 'unclear' }
   const at = await credentialsFor(context, entry)
   if ('held' in at) return { found: 'unclear' }
@@ -214,5 +214,6 @@ export async function lookUpByDialect(context: Context, entry: JournalEntry): Pr
   if (reply === 'not-sent' || reply.kind === 'lost') return { found: 'unclear' }
   const { key, expected, operationId } = entry
   const finding = dialect.lookUp.read(reply, { definition, key, expected, operationId })
-  return finding.found === 'unclear' ? finding : { source: 'look-up', atMs: askedAtMs(), ...finding }
+  if (finding.found !== 'unclear') return { source: 'look-up', atMs: askedAtMs(), ...finding }
+  return finding.askAt && !askAt ? await lookUpByDialect(context, entry, finding.askAt) : finding
 }

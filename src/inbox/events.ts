@@ -18,6 +18,8 @@ export interface Delivery {
   /** The bytes as text: UTF-8, or the encoding that `Content-Type` names. Another one is refused with 415. */
   readonly text: string
   readonly url: URL
+  /** Says why `read` refuses the message. The sender and `onError` get the text, so it must hold no secret. */
+  readonly explain?: (why: string) => void
 }
 
 export interface ReceivedEvent<E> {
@@ -93,7 +95,9 @@ export class Events {
     const whose = literal(readName(account, 'account'))
     const bytes = await readBytes(request)
     const { headers, url } = request
+    let why = `This was not signed by ${source.name}, or too long ago.`
     const delivery = {
+      explain: (text: string) => void (why = text),
       headers,
       bytes,
       url: new URL(url),
@@ -105,7 +109,7 @@ export class Events {
     const read = await this.#read(source, delivery)
     if (read instanceof Response) return read
     if (!read) {
-      const refusal = new Refusal(400, 'signature-wrong', `This was not signed by ${source.name}, or too long ago.`)
+      const refusal = new Refusal(400, 'signature-wrong', why)
       // A wrong secret in your settings looks the same, so it is reported.
       this.#onError(refusal)
       throw refusal

@@ -6,27 +6,26 @@ import type { Bytes } from '../engine/runtime.ts'
 import { mustBe } from '../errors.ts'
 import type { JsonObject, JsonValue } from '../model/values.ts'
 import { idOf, isJsonObject, parseReceived, readSecret } from '../model/values.ts'
-import { readSigningSecret, signatureFault } from '../stripe/signature.ts'
+import { clockFault, readSigningSecrets, signatureFault } from '../stripe/signature.ts'
 import type { EventSource, ReceivedEvent } from './events.ts'
 
 const HMAC = { name: 'HMAC', hash: 'SHA-256' }
 const ECDSA = { name: 'ECDSA', hash: 'SHA-256', namedCurve: 'P-256' }
-/** Standard Webhooks signs each delivery anew, so an older signature means that somebody sends an old message again. */
-const TOLERANCE_MS = 300_000
 
 /**
  * Webhooks of Stripe, signed in the last 5 minutes (https://docs.stripe.com/webhooks#verify-manually).
  *
- * @param options.secret the secret of this endpoint, `whsec_…`
+ * @param options.secret the secret of this endpoint, `whsec_…`; a list if several endpoints lead here
  * @throws {InvalidInputError} it is another secret
  */
-export function stripeEvents<E = JsonObject>(options: { readonly secret: string }): EventSource<E> {
-  const secret = readSigningSecret(options.secret, 'secret')
+export function stripeEvents<E = JsonObject>(options: { readonly secret: string | readonly string[] }): EventSource<E> {
+  const secrets = readSigningSecrets(options.secret, 'secret')
   return {
     name: 'stripe',
-    async read({ headers, text }) {
-      if (await signatureFault(text, headers.get('stripe-signature'), [secret], Date.now())) return undefined
-      return eventsOf(parseReceived(text), 'id')
+    async read({ headers, text, explain }) {
+      const fault = await signatureFault(text, headers.get('stripe-signature'), secrets, Date.now())
+      if (fault?.why) explain?.(fault.why)
+      return fault ? undefined : eventsOf(parseReceived(text), 'id')
     },
   }
 }
@@ -48,10 +47,10 @@ export function standardWebhooks<E = JsonObject>(options: {
   mustBe(secret.length > 0, 'secret', words)
   return {
     name: options.name,
-    async read({ headers, bytes, text }) {
+    async read({ headers, bytes, text, explain }) {
       const valueOf = (name: string): string => headers.get(`webhook-${name}`) ?? headers.get(`svix-${name}`) ?? ''
       const [id, time] = [valueOf('id'), valueOf('timestamp')]
-      if (!/^\d{1,12}$/.test(time) || Math.abs(Date.now() - Number(time) * 1000) > TOLERANCE_MS) return undefined
+      if (!/^\d{1,12}$/.test(time)) return undefined
       const key = await crypto.subtle.importKey('raw', secret, HMAC, false, ['verify'])
       const signed = joined(`${id}.${time}.`, bytes)
       // While a secret is being replaced, there is one signature for the old and one for the new.
@@ -60,7 +59,9 @@ export function standardWebhooks<E = JsonObject>(options: {
         .filter((one) => one.startsWith('v1,'))
       const checks = signatures.map((one) => crypto.subtle.verify(HMAC, key, bytesOfBase64(one.slice(3)), signed))
       if (!(await Promise.all(checks)).includes(true)) return undefined
-      return [{ id, event: (parseReceived(text) ?? text) as E }]
+      const why = clockFault(Date.now() - Number(time) * 1000)
+      if (why !== undefined) explain?.(why)
+      return why ? undefined : [{ id, event: (parseReceived(text) ?? text) as E }]
     },
   }
 }

@@ -208,7 +208,7 @@ function textOf(value: JsonValue): string {
 // ---------------------------------------------------------------------------------------------------------- charge
 
 export interface ChargeParams {
-  /** Minor units of the currency (1250 is 12.50 EUR and 1250 JPY): a whole number from 1 to 2^53 - 1. */
+  /** Minor units of the currency (1250 is 12.50 EUR and 1250 JPY): a whole number from 1 to 2^53 - 1; with `backend()` also 0. */
   amount: number
   /** ISO 4217 code, such as `usd`; passed on as it is written. */
   currency: string
@@ -230,6 +230,7 @@ export interface ChargeReceipt extends Receipt {
 
 export function chargeWrite(options: {
   readonly anyCurrency: boolean
+  readonly mayBeFree?: boolean | undefined
 }): WriteDefinition<ChargeParams, ChargeReceipt, ChargeVolatile> {
   return defineWrite({
     kind: 'charge',
@@ -240,7 +241,7 @@ export function chargeWrite(options: {
     sendBeforeMs: 3_600_000,
     readParams: (params) =>
       readEach(params, {
-        amount: readAmount,
+        amount: (value, field) => (value === 0 && options.mayBeFree ? 0 : readAmount(value, field)),
         currency: (value, field) => readCurrency(value, field, options.anyCurrency),
         customer: readText,
         paymentMethod: readText,

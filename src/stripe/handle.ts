@@ -51,7 +51,7 @@ export async function answerRequest(request: Request, payments: Payments, option
     const asksForState = id !== undefined && (route === undefined || request.method === 'GET')
     const method = asksForState ? 'GET' : 'POST'
     if (request.method !== method) refuseRequest(405, 'wrong-method', `This address takes only ${method}.`)
-    if (asksForState) return await tellState(readId(id, decoded), payments, options)
+    if (asksForState) return await tellState(id, new URL(request.url).searchParams, payments, options)
     return route === 'charges' ? await pay(request, payments, options) : await hearWebhook(request, payments, options)
   } catch (error) {
     const isJournal = error instanceof JournalUnavailableError
@@ -84,8 +84,9 @@ async function pay(request: Request, payments: Payments, options: HandleOptions)
   const { operationId, amount, currency, paymentMethod } = body
   const id = readId(operationId)
   const order = await orderOf(id, options)
-  if (typeof paymentMethod !== 'string' || !/^\w{1,255}$/.test(paymentMethod))
-    return refuseRequest(400, 'no-card', 'paymentMethod must be the id of a confirmation token or of a saved card.')
+  const token = typeof paymentMethod === 'string' ? paymentMethod : ''
+  if (amount !== 0 && !/^\w{1,255}$/.test(token))
+    refuseRequest(400, 'no-card', 'paymentMethod must be the id of a confirmation token or of a saved card.')
   // A paid order stays paid, even if its price has changed since.
   const said = typeof currency === 'string' ? currency.toLowerCase() : ''
   const mistake = mistakeIn(order)
@@ -96,7 +97,7 @@ async function pay(request: Request, payments: Payments, options: HandleOptions)
     return responseOf(id, isOpen ? { status: 'refused', code: 'not-possible' } : answer)
   }
   const isSeen = amount === order.amount && said === order.currency.toLowerCase()
-  const card = { token: paymentMethod, tryKey, returnUrl: order.returnUrl ?? options.returnUrl }
+  const card = { token, tryKey, returnUrl: order.returnUrl ?? options.returnUrl }
   return responseOf(id, await payments.pay(id, order, isSeen ? card : undefined))
 }
 
@@ -112,11 +113,19 @@ function mistakeIn(order: Order): string | undefined {
 }
 
 /** Returns the state of an order, for a page that comes back from the bank or has lost a reply. */
-async function tellState(id: string, payments: Payments, options: HandleOptions): Promise<Response> {
+async function tellState(
+  inPath: string,
+  query: URLSearchParams,
+  payments: Payments,
+  options: HandleOptions,
+): Promise<Response> {
+  // A path cannot carry every name, such as `..`.
+  const id = inPath === '-' && query.has('id') ? readId(query.get('id')) : readId(inPath, decoded)
   const order = await orderOf(id, options)
   const answer = await payments.find(id, mistakeIn(order) === undefined ? order : undefined)
+  // "Not paid" can change. It names the try that asked, so that a later try does not believe a cached copy.
   return !answer || 'code' in answer
-    ? json(200, { id, status: 'failed', code: answer?.code ?? 'not-paid' })
+    ? json(200, { id, status: 'failed', code: answer?.code ?? 'not-paid', try: query.get('try') })
     : responseOf(id, answer)
 }
 
@@ -132,11 +141,7 @@ async function hearWebhook(request: Request, payments: Payments, options: Handle
   const fault = await signatureFault(body, request.headers.get('stripe-signature'), secrets, Date.now())
   const hint = 'Each endpoint at Stripe has its own webhookSecret, and so has `stripe listen`.'
   if (fault)
-    refuseRequest(
-      400,
-      `signature-${fault}`,
-      `This was not signed with the webhookSecret in the last 5 minutes.\n${hint}`,
-    )
+    refuseRequest(400, `signature-${fault.code}`, fault.why ?? `This was not signed with the webhookSecret.\n${hint}`)
   const event = parseReceived(body)
   const intent = readIntent(within(within(event, 'data'), 'object'))
   const account = within(event, 'account')
@@ -168,7 +173,9 @@ function responseOf(id: string, answer: Answer): Response {
     case 'refused':
       return refusal(422, answer.code, 'Nothing was charged.')
     case 'checking':
-      return refusal(503, 'checking', 'It is not known yet whether this order was paid. Ask again.')
+      return refusal(503, 'checking', 'It is not known yet whether this order was paid. Ask again.', {
+        'retry-after': String((answer.retryAfterMs ?? 1000) / 1000),
+      })
     default:
       throw new UnreachableError(answer, 'responseOf')
   }
@@ -225,8 +232,8 @@ const ABOUT: Readonly<Record<number, Readonly<Record<string, string>>>> = {
   503: { 'retry-after': '1' },
 }
 
-function refusal(status: number, code: string, message: string): Response {
-  return json(status, { error: { code, message } }, ABOUT[status])
+function refusal(status: number, code: string, message: string, headers = ABOUT[status]): Response {
+  return json(status, { error: { code, message } }, headers)
 }
 
 function json(status: number, body: object, headers: Readonly<Record<string, string>> = {}): Response {

@@ -18,18 +18,24 @@ import { ORDER_KIND, recordOf } from '../model/evidence.ts'
 import type { Evidence } from '../model/evidence.ts'
 import { canonicalText, fingerprintOf, keyOf, readOperationId } from '../model/key.ts'
 import type { IdempotencyKey } from '../model/key.ts'
-import { isJsonObject, readAmount, readCurrency, readTimeMs } from '../model/values.ts'
+import { isJsonObject, readCurrency, readTimeMs } from '../model/values.ts'
 import { INTENTS } from './api.ts'
 import type { Card } from './api.ts'
+import { readPrice } from './prices.ts'
 import { answerOf, IN_METADATA } from './rules.ts'
 import type { Answer, Intent, Payment } from './rules.ts'
 
 /** An order to be paid, from your own data. */
 export interface Order {
-  /** Minor units of the currency: 1250 is 12.50 EUR. */
+  /** Minor units of the currency: 1250 is 12.50 EUR. An order of 0 is paid at once, without a card. */
   readonly amount: number
   /** ISO 4217 code, such as `eur`. */
   readonly currency: string
+  /**
+   * The smallest `amount` above 0 that your account takes. Default: Stripe's limit for an account that is paid out in
+   * `currency`, such as 50 in `eur`.
+   */
+  readonly leastAmount?: number | undefined
   /** Stripe's id of the customer, `cus_…`. Needed for saved cards. */
   readonly customer?: string | undefined
   /** The connected account that gets the money, `acct_…`. */
@@ -71,11 +77,8 @@ const NOT_AT_CREATION = [
   'payment_method',
   'return_url',
 ]
-/**
- * Amounts that Stripe takes only in steps: the króna and the Ugandan shilling have no cents, but are written with them,
- * and three-decimal currencies end with 0 (docs.stripe.com/currencies#special-cases).
- */
-const STEPS: Readonly<Record<string, number>> = { isk: 100, ugx: 100, bhd: 10, jod: 10, kwd: 10, omr: 10, tnd: 10 }
+/** The id of the payment of an order that costs nothing. */
+const FREE = 'free'
 
 /**
  * Reads an order in the form that the journal compares. Another price, customer or account needs another intent.
@@ -96,10 +99,8 @@ export function readOrder(order: Order): JsonObject {
   mustBe(typeof intent !== 'string' || /^pi_\w+$/.test(intent), 'order.intent', 'the id of a payment intent, pi_…')
   madeAtMs(createdAt)
   const paidIn = readCurrency(currency, 'order.currency', false).toLowerCase()
-  const step = STEPS[paidIn] ?? 1
-  mustBe(readAmount(amount, 'order.amount') % step === 0, 'order.amount', `a multiple of ${step} in ${paidIn}`)
   return {
-    amount,
+    amount: readPrice(amount, paidIn, order.leastAmount),
     currency: paidIn,
     // null is allowed: it may come from a database.
     ...(typeof customer === 'string' ? { customer } : {}),
@@ -139,7 +140,9 @@ export function stepOf(revisions: readonly JournalEntry[], asked: JsonObject, ma
   if (isAbandoned(latest) && isSame) return { kind: 'create', entry: latest }
   if (isFinal(latest)) {
     const intents = revisions.filter((entry) => entry.state === 'rejected' && entry.rejection.code === 'canceled')
-    return intents.length < maxIntents ? { kind: 'open' } : { status: 'refused', code: 'too-many-tries' }
+    return intents.length < maxIntents || asked['amount'] === 0
+      ? { kind: 'open' }
+      : { status: 'refused', code: 'too-many-tries' }
   }
   if (latest.state === 'accepted') return { kind: isSame ? 'confirm' : 'replace', entry: latest }
   // No id is on record, so nobody can pay an intent that may have been created.
@@ -179,7 +182,7 @@ export function failureOf(entry: JournalEntry): string | undefined {
 export function paymentOf(entry: JournalEntry): Payment | undefined {
   const isPaid = entry.state === 'succeeded' || (entry.state === 'accepted' && entry.receipt.status === 'succeeded')
   if (!isPaid) return undefined
-  const { amount, currency } = entry.receipt.reply
+  const { amount = entry.receipt.id === FREE ? 0 : undefined, currency } = entry.receipt.reply
   return {
     id: entry.receipt.id,
     amount: typeof amount === 'number' ? amount : undefined,
@@ -197,7 +200,8 @@ export function isForAnother(paid: JsonObject, asked: JsonObject): boolean {
   const { customer } = paid
   if (typeof customer === 'string' && typeof asked['customer'] === 'string' && customer !== asked['customer'])
     return true
-  return paid['currency'] === asked['currency'] && Number(paid['amount']) * 2 < Number(asked['amount'])
+  const isComparable = paid['currency'] === asked['currency'] || paid['amount'] === 0
+  return isComparable && Number(paid['amount']) * 2 < Number(asked['amount'])
 }
 
 /** The name of an entry: its order, and the number of the intent. */
@@ -280,9 +284,16 @@ export function adopted(entry: JournalEntry, intent: Pick<Intent, 'id'>, nowMs: 
 export type OrderEvent =
   /**
    * The intent exists. If two were created for one entry, only the first one on record is ever confirmed. `expected`: its
-   * price, if it was made for another one than the entry.
+   * price, if it was made for another one than the entry. `claim`: a card is tried next, as after `trying`.
    */
-  | { readonly kind: 'created'; readonly intent: Pick<Intent, 'id'>; readonly expected?: JsonObject }
+  | {
+      readonly kind: 'created'
+      readonly intent: Pick<Intent, 'id'>
+      readonly expected?: JsonObject
+      readonly claim?: Claim | undefined
+    }
+  /** The order costs nothing, so it is paid without an intent. */
+  | { readonly kind: 'free' }
   /** No intent was created that anybody can pay. */
   | { readonly kind: 'not-created' | 'abandoned' }
   /**
@@ -292,8 +303,8 @@ export type OrderEvent =
   | { readonly kind: 'trying'; readonly claim: Claim }
   /** The try is over. `isAnswered`: it was a saved card, which is not tried again without a new call. */
   | { readonly kind: 'tried'; readonly claim: Claim; readonly isAnswered?: boolean }
-  /** Stripe has returned the present status of the intent. */
-  | { readonly kind: 'seen'; readonly intent: Intent }
+  /** Stripe has returned the present status of the intent. `claim`: if it is paid, this process runs `onPaid` next. */
+  | { readonly kind: 'seen'; readonly intent: Intent; readonly claim: Claim | null }
   /** Stripe has canceled the intent because we asked. The shop knows, so it need not be told of a failure. */
   | { readonly kind: 'canceled' }
   /** `onPaid` or `onFailed` has run. `status`: for this news; meanwhile somebody may have tried another card. */
@@ -312,8 +323,17 @@ export function orderAfter(entry: JournalEntry, event: OrderEvent, nowMs: number
       // The next look at Stripe records its present status, and what the shop has to be told.
       const receipt = { id: event.intent.id, status: 'requires_payment_method', reply: {} }
       const expected = event.expected ?? entry.expected
-      const word = { ...wordOfStripe(entry), expected, receipt }
+      // An entry that had ended may have a later revision by now. The journal is read again before a card is tried.
+      const claim = isNameless(entry) ? (event.claim ?? null) : null
+      const word = { ...wordOfStripe(entry), expected, receipt, claim }
       return { ...word, state: 'accepted', progress: 'requires_action', nextAction: null }
+    }
+    case 'free': {
+      // An entry that had ended may have a later revision with a price by now, so it stays ended.
+      if (!isNameless(entry)) return orderAfter(entry, { kind: 'not-created' }, nowMs)
+      const reply = { amount: 0, currency: entry.expected['currency'] ?? null }
+      const receipt = { id: FREE, status: 'succeeded', reply }
+      return { ...wordOfStripe(entry), receipt, state: 'accepted', progress: 'processing', nextAction: null }
     }
     case 'abandoned':
     case 'not-created': {
@@ -333,7 +353,9 @@ export function orderAfter(entry: JournalEntry, event: OrderEvent, nowMs: number
     case 'canceled':
       return entry.state === 'accepted' && !paymentOf(entry) ? ended(entry, 'canceled', nowMs) : entry
     case 'seen':
-      return entry.state === 'accepted' && !paymentOf(entry) ? afterLook(entry, event.intent, nowMs) : entry
+      return entry.state === 'accepted' && !paymentOf(entry)
+        ? afterLook(entry, event.intent, event.claim, nowMs)
+        : entry
     case 'told': {
       const isNews = entry.state === 'accepted' && (event.status ?? entry.receipt.status) === entry.receipt.status
       if (!isNews) return entry
@@ -354,7 +376,7 @@ export function orderAfter(entry: JournalEntry, event: OrderEvent, nowMs: number
  * Adds what the shop has to be told of: that the order is paid, or that a payment failed on which the bank had been
  * working. The entry stays `accepted` until the callback has run, so that a listing finds it.
  */
-function afterLook(entry: AcceptedEntry, intent: Intent, nowMs: number): JournalEntry {
+function afterLook(entry: AcceptedEntry, intent: Intent, claim: Claim | null, nowMs: number): JournalEntry {
   const { status: before } = entry.receipt
   // The shop hears first that the bank's work came to nothing. The next look ends the entry.
   if (intent.status === 'canceled' && before !== 'processing') return ended(entry, 'canceled', nowMs)
@@ -365,7 +387,13 @@ function afterLook(entry: AcceptedEntry, intent: Intent, nowMs: number): Journal
   const reply =
     answer.status === 'declined' ? { code: answer.code } : { amount: intent.amount, currency: intent.currency }
   const receipt = { id: intent.id, status, reply }
-  return { ...entry, version: entry.version + 1, progress: 'processing', claim: null, receipt }
+  return {
+    ...entry,
+    version: entry.version + 1,
+    progress: 'processing',
+    claim: answer.status === 'paid' ? claim : null,
+    receipt,
+  }
 }
 
 /**

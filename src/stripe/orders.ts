@@ -48,9 +48,9 @@ export class Orders {
     }
   }
 
-  /** Writes the next revision, unless another process was faster. Then the next look at the journal finds that one. */
-  async insert(entry: JournalEntry, revisions: readonly JournalEntry[]): Promise<void> {
-    await tryInsert(this.#context, entry, revisions)
+  /** Writes the next revision. `false`: another process was faster, and the next look at the journal finds its entry. */
+  async insert(entry: JournalEntry, revisions: readonly JournalEntry[]): Promise<boolean> {
+    return (await tryInsert(this.#context, entry, revisions)).inserted
   }
 
   async write(entry: JournalEntry, event: OrderEvent): Promise<JournalEntry> {

@@ -10,7 +10,7 @@ import type { JsonObject } from '../model/values.ts'
 import { isJsonObject, parseReceived } from '../model/values.ts'
 import { canonicalText, missingIn } from '../model/key.ts'
 import { isFinal } from '../model/entry.ts'
-import type { AcceptedEntry, JournalEntry } from '../model/entry.ts'
+import type { AcceptedEntry, Claim, JournalEntry } from '../model/entry.ts'
 import { SecretKeyError } from './api.ts'
 import type { Card, StripeApi } from './api.ts'
 import {
@@ -71,8 +71,6 @@ export class Payments {
   readonly #notLost = new Set<string>()
   /** Whether the shop has heard that `setup_future_usage` is left out; once is enough. */
   #hasLeftOut = false
-  /** When a wrong secret key may be reported again; monotonic time. */
-  #keyReportAtMs = 0
   /** The names of the orders that were open at the last `resume`, by key. */
   #wasOpen = new Map<string, string>()
 
@@ -98,7 +96,7 @@ export class Payments {
 
   async #pay(operationId: string, order: Order, card: Card | undefined): Promise<Answer> {
     const asked = readOrder(order)
-    const isAway = card !== undefined && card.returnUrl === undefined
+    const isAway = card !== undefined && card.returnUrl === undefined && order.amount > 0
     // A saved card needs no saving, and Stripe refuses to do so while the customer is away.
     const { setup_future_usage: saving, ...others } = order.stripe ?? {}
     if (isAway && saving !== undefined && !this.#hasLeftOut) {
@@ -119,14 +117,14 @@ export class Payments {
         case 'replace':
           return await this.#replace(next.entry)
         case 'create':
-          return card ? await this.#create(next.entry) : await this.#unpaid(operationId, order)
+          return card ? await this.#create(next.entry, card) : await this.#unpaid(operationId, order)
         case 'confirm':
           return card ? await this.#confirm(next.entry, card) : { status: 'refused', code: 'price-changed' }
         default: {
           const isMade = typeof order.intent === 'string' && revisions.length === 0
           if (!card && !isMade) return await this.#unpaid(operationId, order)
-          await this.#insert(operationId, revisions, asked, { ...order, stripe })
-          return undefined
+          const entry = await this.#insert(operationId, revisions, asked, { ...order, stripe })
+          return entry && !isMade ? await this.#create(entry, card) : undefined
         }
       }
     })
@@ -234,20 +232,19 @@ export class Payments {
     }
   }
 
-  /** Answers at once if Stripe does not accept the secret key, and reports that once a minute. */
+  /** Answers at once if Stripe does not accept the secret key. */
   async #withKey<T>(operationId: string, work: () => Promise<T>): Promise<T | Answer> {
     try {
       return await work()
     } catch (error) {
       if (!(error instanceof SecretKeyError)) throw error
-      const nowMs = this.#context.runtime.monotonicMs()
-      if (nowMs >= this.#keyReportAtMs) {
-        this.#keyReportAtMs = nowMs + MINUTE_MS
-        this.#onError(error, operationId)
-      }
+      this.#onError(error, operationId)
       const latest = (await this.#orders.revisions(operationId)).at(-1)
       // Without an intent on record, no earlier request can have charged anything either.
-      return latest?.state === 'accepted' ? { status: 'checking' } : { status: 'refused', code: 'not-possible' }
+      const isUnpaid = !latest || (!('receipt' in latest && latest.receipt) && !isEndedByOthers(latest))
+      return isUnpaid
+        ? { status: 'refused', code: 'not-possible' }
+        : { status: 'checking', retryAfterMs: 2 * MINUTE_MS }
     }
   }
 
@@ -273,15 +270,25 @@ export class Payments {
     return undefined
   }
 
-  async #create(entry: JournalEntry): Promise<Answer | 'again' | undefined> {
+  /** Creates the intent and writes its id down. Then the card pays it, if one is at hand. */
+  async #create(entry: JournalEntry, card?: Card): Promise<Answer | 'again' | undefined> {
     if (await this.#mayBeLost(entry)) {
       const lost = await this.#findLost(entry)
       if (lost) return lost === 'again' ? lost : undefined
     }
+    if (entry.expected['amount'] === 0) {
+      await this.#telling.tellSoon(await this.#orders.write(entry, { kind: 'free' }))
+      return undefined
+    }
     const reply = await this.#stripe.create(entry)
     const json = reply.kind === 'http' ? parseReceived(reply.body) : undefined
     const intent = readIntent(json)
-    if (intent) return void (await this.#orders.write(entry, { kind: 'created', intent }))
+    if (intent) {
+      const claim = card && claimFrom(this.#context, this.#context.runtime.nowMs())
+      const now = await this.#orders.write(entry, { kind: 'created', intent, claim })
+      // Only this very write leaves this object in the entry. After anybody else's, the journal is read again.
+      return card && now.state === 'accepted' && now.claim === claim ? await this.#confirm(now, card, claim) : undefined
+    }
     const error = isJsonObject(json) && isJsonObject(json['error']) ? json['error'] : undefined
     if (reply.kind === 'lost' || !error || ![400, 402, 404, 500].includes(reply.status)) return 'again'
     // Stripe knows the key with another price or customer: the journal was lost, or two databases share a scope.
@@ -296,12 +303,13 @@ export class Payments {
     return { status: 'refused', code: 'not-possible' }
   }
 
-  async #confirm(of: AcceptedEntry, card: Card): Promise<Answer | 'again' | undefined> {
+  /** @param held the claim for this try, if it is on record already */
+  async #confirm(of: AcceptedEntry, card: Card, held?: Claim): Promise<Answer | 'again' | undefined> {
     // The page's intent was to save a card. That needs the customer.
     const needsCustomer = of.request.body?.includes('setup_future_usage') === true
     if (card.returnUrl === undefined && needsCustomer) return await this.#replace(of)
-    const claim = claimFrom(this.#context, this.#context.runtime.nowMs())
-    const entry = await this.#orders.write(of, { kind: 'trying', claim })
+    const claim = held ?? claimFrom(this.#context, this.#context.runtime.nowMs())
+    const entry = held ? of : await this.#orders.write(of, { kind: 'trying', claim })
     if (entry.state !== 'accepted' || paymentOf(entry)) return undefined
     const word = await this.#stripe.confirm(entry, card)
     const intent = word.intent ?? (await this.#stripe.read(entry))
@@ -317,6 +325,7 @@ export class Payments {
     // In this order: a saved card that is still due after a crash is tried again, and nobody was told "declined".
     const declineCode = next.status === 'declined' ? next.code : intent.declineCode
     await this.#record(entry, { ...intent, declineCode })
+    if (next.status === 'paid') return next
     const isAnswered = next.status === 'declined' && card.returnUrl === undefined
     await this.#orders.write(entry, { kind: 'tried', claim, isAnswered })
     return next
@@ -495,13 +504,13 @@ export class Payments {
 
   // ------------------------------------------------------------------------------------------------ the journal
 
-  /** Writes the next revision, or closes the order. */
+  /** Writes the next revision, or closes the order. `undefined`: another process was faster. */
   async #insert(
     operationId: string,
     revisions: readonly JournalEntry[],
     asked: JsonObject,
     order: Order | 'closed',
-  ): Promise<void> {
+  ): Promise<JournalEntry | undefined> {
     const nowMs = this.#context.runtime.nowMs()
     const { intent, ...more } = order === 'closed' ? {} : order
     const latest = revisions.at(-1)
@@ -517,12 +526,15 @@ export class Payments {
     // No order equals an intent that the shop has made before, so the first try replaces it.
     const isMade = typeof intent === 'string' && revisions.length === 0
     const first = isMade ? adopted({ ...entry, expected: {} }, { id: intent }, nowMs) : entry
-    await this.#orders.insert(order === 'closed' ? closed(entry, nowMs) : first, revisions)
+    const next = order === 'closed' ? closed(entry, nowMs) : first
+    return (await this.#orders.insert(next, revisions)) ? next : undefined
   }
 
   /** Records the present state of the intent, and tells the shop if it has to hear of it. */
   async #record(entry: AcceptedEntry, intent: Intent): Promise<void> {
-    await this.#telling.tellSoon(await this.#orders.write(entry, { kind: 'seen', intent }))
+    // One write says "paid" and who runs `onPaid`. A journal with transactions needs no claim for that.
+    const claim = this.#context.store.transaction ? null : claimFrom(this.#context, this.#context.runtime.nowMs())
+    await this.#telling.tellSoon(await this.#orders.write(entry, { kind: 'seen', intent, claim }))
   }
 }
 
@@ -543,7 +555,7 @@ function factsOf({ amount, currency, customer }: Intent, account: string | undef
 }
 
 function shown({ amount, currency }: Payment): JsonObject {
-  return amount === undefined || currency === undefined ? {} : { amount, currency }
+  return amount === undefined ? {} : { amount, currency: currency ?? null }
 }
 
 function lateOr(answer: Answer | 'again' | undefined): 'paid' | 'processing' | 'again' | undefined {

@@ -36,7 +36,7 @@ export interface Intent {
 
 /** The payment of an order. */
 export interface Payment {
-  /** The id of the payment intent, `pi_…`. */
+  /** The id of the payment intent, `pi_…`; `free` for an order that costs nothing. */
   readonly id: string
   /** Minor units, as they were charged; `undefined` once the journal was pruned. */
   readonly amount: number | undefined
@@ -65,8 +65,8 @@ export type Answer =
   | { readonly status: 'declined'; readonly code: string }
   /** Not paid, and another card does not help. */
   | { readonly status: 'refused'; readonly code: RefusalCode }
-  /** The state is not known yet. Ask again. */
-  | { readonly status: 'checking' }
+  /** The state is not known yet. Ask again; after `retryAfterMs`, if a person has to mend something first. */
+  | { readonly status: 'checking'; readonly retryAfterMs?: number }
 
 /** The result of a confirm for this card. */
 export interface Word {
@@ -112,10 +112,11 @@ export function readIntent(json: JsonValue | undefined): Intent | undefined {
  */
 function addressIn(action: JsonObject): string | undefined {
   const part = action[textIn(action, 'type')]
-  const found = isJsonObject(part)
-    ? Object.entries(part).find(([name]) => /^(?:hosted_\w+_)?url$/.test(name))
-    : undefined
-  return typeof found?.[1] === 'string' ? found[1] : undefined
+  const names = Object.keys(isJsonObject(part) ? part : {}).filter((name) => /^hosted_\w+_url$/.test(name))
+  // Some wallets have no page: only an address that opens their app, or the picture of a QR code.
+  return ['url', ...names, 'mobile_auth_url', 'native_url', 'image_url_png']
+    .map((name) => textIn(part, name))
+    .find(Boolean)
 }
 
 function textIn(object: JsonValue | undefined, name: string): string {

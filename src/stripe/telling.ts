@@ -4,7 +4,7 @@
  */
 import { reread, tryChange } from '../engine/context.ts'
 import type { Context } from '../engine/context.ts'
-import { claimFrom, isHolderGone } from '../engine/situation.ts'
+import { isHolderGone } from '../engine/situation.ts'
 import { firstOf } from '../engine/runtime.ts'
 import { isClaimedByOther } from '../model/entry.ts'
 import type { AcceptedEntry, JournalEntry } from '../model/entry.ts'
@@ -119,8 +119,10 @@ export class Telling {
   async #tellWithClaim(entry: AcceptedEntry, tell: (db: Db) => Promise<void>): Promise<void> {
     const { runtime, owner } = this.#context
     const isTaken = isClaimedByOther(entry, owner(), runtime.nowMs()) && !(await isHolderGone(this.#context, entry))
-    const claim = { ...claimFrom(this.#context, runtime.nowMs()), untilMs: runtime.nowMs() + LONGEST_MS }
-    const mine = { ...entry, version: entry.version + 1, claim }
+    const untilMs = runtime.nowMs() + LONGEST_MS
+    const isHeld = paymentOf(entry) && entry.claim?.owner === owner() && entry.claim.untilMs >= untilMs
+    const claim = isHeld ? entry.claim : { owner: owner(), untilMs }
+    const mine = isHeld ? entry : { ...entry, version: entry.version + 1, claim }
     if (isTaken || !(await tryChange(this.#context, entry, mine)).isKept) return
     try {
       await tell(undefined)

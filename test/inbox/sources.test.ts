@@ -1,6 +1,15 @@
 /** Signatures of senders, by the examples that they have published where there are some. */
-import { Declined, declined, microsoftGraph, sendgrid, standardWebhooks, stripeEvents } from 'billonce/inbox'
+import {
+  createInbox,
+  Declined,
+  declined,
+  microsoftGraph,
+  sendgrid,
+  standardWebhooks,
+  stripeEvents,
+} from 'billonce/inbox'
 import type { EventSource, Received } from 'billonce/inbox'
+import pg from 'pg'
 import Stripe from 'stripe'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 
@@ -23,7 +32,7 @@ test('Stripe: signed in the last 5 minutes, with this secret, over these bytes',
   const signature = Stripe.webhooks.generateTestHeaderString({ payload: text, secret, timestamp: 1_800_000_000 })
   const headers = { 'stripe-signature': signature }
   vi.setSystemTime(1_800_000_299_000)
-  const source = stripeEvents({ secret })
+  const source = stripeEvents({ secret: ['whsec_connect', secret] })
   expect(await read(source, text, headers)).toEqual([{ id: 'evt_1', event: { id: 'evt_1', type: 'invoice.paid' } }])
   expect(await read(source, `${text} `, headers)).toBeUndefined()
   expect(await read(source, text)).toBeUndefined()
@@ -118,4 +127,23 @@ test('Microsoft Graph: the handshake, and notifications with the secret', async 
   expect(await read(source, '{"value":[{"clientState":"secret"}]}')).toMatchObject([
     { id: expect.stringMatching(/^.{36}$/) },
   ])
+})
+
+test.each([
+  [7, '7 minutes ahead'],
+  [-9, '9 minutes behind'],
+])('a clock that is %i minutes off is named as the cause', async (minutes, words) => {
+  const source = standardWebhooks({ name: 'mail', secret: 'whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw' })
+  const headers = {
+    'webhook-id': 'msg_p5jXN8AQM9LWM0D4loKWxJek',
+    'webhook-timestamp': '1614265330',
+    'webhook-signature': 'v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=',
+  }
+  vi.setSystemTime(1_614_265_330_000 + minutes * 60_000)
+  const errors: unknown[] = []
+  // A refused message never reaches the database.
+  const endpoint = createInbox({ pool: new pg.Pool(), onError: (error) => errors.push(error) }).events(source, () => {})
+  const request = new Request('https://shop.example/hooks', { method: 'POST', headers, body: '{"test": 2432232314}' })
+  expect((await endpoint(request, { account: 'shop' })).status).toBe(400)
+  expect(String(errors)).toContain(`the clock of this machine is ${words}`)
 })

@@ -6,8 +6,8 @@ import { createBillingClient, forgetfulJournal } from 'billonce'
 import type { Outcome } from 'billonce'
 import { reconcile, recordEvidence } from 'billonce/desk'
 import type { EvidenceInput } from 'billonce/desk'
-import { loseRequest } from 'billonce/testing'
-import { describe, expect, test } from 'vitest'
+import { loseRequest, status } from 'billonce/testing'
+import { describe, expect, test, vi } from 'vitest'
 import { advance } from '../../src/model/entry.ts'
 import { pass, settled, virtualTime } from '../support/world.ts'
 import { chairs, endAsFirstVersion, entryOf, openShop, order } from './shop.ts'
@@ -475,4 +475,45 @@ test('a proxy decodes the name of an order: its state is found', async () => {
   await settled(shop.newPage().charge({ ...chairs, paymentMethod }, { operationId }))
   for (const path of [encodeURIComponent(operationId), operationId, `${encodeURIComponent(operationId)}/`])
     expect(await (await shop.ask(`charges/${path}`)).json()).toMatchObject({ status: 'succeeded' })
+})
+
+test('the secret key expires while an intent is open: "not known" at once, and one report for page, webhook and cron', async () => {
+  const shop = openShop()
+  await opened(shop)
+  await pass(120_000)
+  shop.stripe.faults.add(status(401))
+  const beganAtMs = Date.now()
+  expect(await press(shop)).toMatchObject({ status: 'unknown' })
+  expect(Date.now() - beganAtMs).toBeLessThan(5000)
+  expect((await shop.payments.handle(await shop.stripe.webhook(shop.stripe.events[0]!))).status).toBe(500)
+  await settled(shop.payments.resume())
+  expect(shop.errors.map(String)).toEqual([expect.stringContaining('secretKey')])
+})
+
+test('without start(), a webhook gets 503 while onPaid fails, and resume() runs it again', async () => {
+  const shop = openShop()
+  const mended = shop.payments
+  shop.payments = shop.newBackend({ onPaid: () => Promise.reject(new Error('The mail server is down.')) })
+  expect(await press(shop)).toMatchObject({ status: 'succeeded' })
+  const hear = async (): Promise<number> =>
+    (await shop.payments.handle(await shop.stripe.webhook(shop.stripe.events.at(-1)!))).status
+  expect(await hear()).toBe(503)
+  vi.stubEnv('NEXT_PHASE', 'phase-production-build')
+  const building = shop.newBackend({ webhookSecret: '' })
+  vi.unstubAllEnvs()
+  await settled(building.resume())
+  expect(shop.told).toEqual([])
+  await settled(mended.resume())
+  expect(shop.told).toEqual(['order-991'])
+  expect(await hear()).toBe(200)
+})
+
+test('a payment takes two requests, two reads and four writes', async () => {
+  const shop = openShop()
+  shop.orders.set('order-991', { ...chairs, createdAt: new Date() })
+  const spies = (['history', 'get', 'insert', 'replace'] as const).map((name) => vi.spyOn(shop.journal, name))
+  expect(await press(shop)).toMatchObject({ status: 'succeeded' })
+  expect(spies.map(({ mock }) => mock.calls.length)).toEqual([1, 1, 1, 3])
+  expect(shop.stripe.ledger.requests).toHaveLength(2)
+  expect(await entryOf(shop)).toMatchObject({ state: 'succeeded', claim: null })
 })

@@ -103,6 +103,23 @@ test('a webhook secret that does not fit is told to Stripe and to the shop', asy
   expect(String(shop.errors)).not.toMatch(/whsec_/)
 })
 
+test('a clock that is minutes ahead is named as the cause, whichever of the secrets has signed', async () => {
+  const shop = openShop({ backend: { webhookSecret: ['whsec_connect', 'whsec_test'] } })
+  await shop.ask('charges', { method: 'POST', headers: json, body: charge })
+  const webhook = await shop.stripe.webhook(shop.stripe.events[0]!)
+  expect((await shop.payments.handle(webhook.clone())).status).toBe(200)
+  const clock = vi.spyOn(Date, 'now').mockReturnValue(Date.now() + 7 * 60_000)
+  expect((await shop.payments.handle(webhook)).status).toBe(400)
+  clock.mockRestore()
+  expect(String(shop.errors)).toMatch(/signature-too-old.*clock of this machine is 7 minutes ahead/)
+})
+
+test.each(['card_1', 'src_1'])('%s is a saved card', async (paymentMethod) => {
+  const shop = openShop({ stripe: { cards: { [paymentMethod]: {} } } })
+  const answer = await shop.payments.charge('rent-7', { ...chairs, customer: 'cus_1', paymentMethod })
+  expect(answer).toMatchObject({ status: 'paid' })
+})
+
 test('a secret key that Stripe does not know is told to the shop, without the key, and not to the page', async () => {
   const shop = openShop({ stripe: { faults: [status(401)] } })
   const response = await shop.ask('charges', { method: 'POST', headers: json, body: charge })
@@ -114,7 +131,7 @@ test('a secret key that Stripe does not know is told to the shop, without the ke
 
 test('what Stripe refuses to create is told to the shop; the next try may do it', async () => {
   const shop = openShop()
-  shop.orders.set('order-991', { ...chairs, amount: 10 })
+  shop.orders.set('order-991', { ...chairs, amount: 10, leastAmount: 1 })
   const small = JSON.stringify({ ...order, ...chairs, amount: 10, paymentMethod: 'pm_card_visa' })
   const refused = await shop.ask('charges', { method: 'POST', headers: json, body: small })
   expect(refused.status).toBe(422)
@@ -151,6 +168,8 @@ test('without a secret key nothing is sent: a build has none, and the first requ
 
 test.each([
   [{ amount: 5001, currency: 'isk' }, 'order.amount must be a multiple of 100 in isk'],
+  [{ amount: 49, currency: 'EUR' }, 'order.amount must be 0, or at least 50 in eur'],
+  [{ amount: 1499, currency: 'czk' }, 'order.amount must be 0, or at least 1500 in czk'],
   [{ amount: 1235, currency: 'kwd' }, 'order.amount must be a multiple of 10 in kwd'],
   [{ ...chairs, stripe: { confirmation_method: 'manual' } }, 'order.stripe.confirmation_method'],
   [

@@ -58,7 +58,7 @@ describe('a signature', () => {
     ['of an unknown kind', 't=1797500000,v0=00', 'missing'],
     ['that is not there', null, 'missing'],
   ])('%s is refused', async (_, header, fault) => {
-    expect(await signatureFault(body, header, [secret], atMs)).toBe(fault)
+    expect(await signatureFault(body, header, [secret], atMs)).toMatchObject({ code: fault })
   })
 })
 
@@ -69,6 +69,13 @@ test.each([
   ['pix_display_qr_code', { data: '0002', hosted_instructions_url: 'https://pay.example' }],
   ['display_bank_transfer_instructions', { hosted_instructions_url: 'https://pay.example' }],
   ['alipay_handle_redirect', { native_url: null, return_url: 'https://shop.example', url: 'https://pay.example' }],
+  [
+    'wechat_pay_display_qr_code',
+    { image_url_png: 'https://qr.example', hosted_instructions_url: 'https://pay.example' },
+  ],
+  ['wechat_pay_redirect_to_ios_app', { native_url: 'https://pay.example' }],
+  ['alipay_handle_redirect', { url: null, native_url: 'https://pay.example' }],
+  ['klarna_display_qr_code', { data: '0002', image_url_png: 'https://pay.example' }],
   ['verify_with_microdeposits', { hosted_verification_url: 'https://pay.example' }],
 ])('the address of %s is the one where the customer goes on', (type, part) => {
   const intent = { object: 'payment_intent', id: 'pi_1', status: 'requires_action', amount: 1, currency: 'eur' }
