@@ -181,7 +181,7 @@ async function readCredentials(path: string): Promise<CredentialsFile> {
   return { headers, scope, endpoint: endpoint === undefined ? undefined : readEndpoint(endpoint) }
 }
 
-function readAddress(text: string): string {
+export function readAddress(text: string): string {
   if (!isAddress(text)) throw usageError('--base-url must be an absolute address, such as https://api.example.com.')
   const { href } = new URL(text)
   return href.endsWith('/') ? href : `${href}/`

@@ -4,7 +4,7 @@
 import { readFileSync } from 'node:fs'
 import { Command, CommanderError, InvalidArgumentError, Option } from 'commander'
 import type { JournalEntry } from 'billonce/extend'
-import { loadConfig, readEndpoint, readSending } from './clients.ts'
+import { loadConfig, readAddress, readEndpoint, readSending } from './clients.ts'
 import type { Config, SendingFlags } from './clients.ts'
 import { exportEntries } from './export.ts'
 import { EXIT, failureOf } from './failure.ts'
@@ -13,6 +13,7 @@ import { entryOf, openJournal } from './journal.ts'
 import type { Journal, RefOptions } from './journal.ts'
 import { list, stats } from './list.ts'
 import type { Conditions, Order } from './list.ts'
+import { askStripe } from './order.ts'
 import { createOutput, reportError } from './output.ts'
 import type { Output } from './output.ts'
 import type { Access } from './postgres.ts'
@@ -215,20 +216,27 @@ Examples:
   refs(program.command('show'))
     .description('Shows everything about one entry: attempts, evidence, and what to do next')
     .option('--body', 'also the request body, the receipt and the reply; may contain personal data')
+    .option('--ask-stripe', 'for an order: also its state at Stripe now; needs STRIPE_SECRET_KEY')
+    .option('--base-url <url>', 'with --ask-stripe: another address than https://api.stripe.com', readAddress)
     .addHelpText(
       'after',
       `
 Examples:
   $ billonce show charge:order-991
+  $ billonce show order-991 --ask-stripe
   $ billonce show 1f0c2a9b
   $ billonce show usage:export:job-7 --subject exports --json`,
     )
     .action(
-      inSession<RefOptions & { body?: true }>('reads', async ({ journal, out, nowMs }, flags, [ref = '']) => {
-        const entry = await entryOf(journal.store, ref, flags)
-        await show(journal.store, entry, { body: flags.body === true }, out, nowMs)
-        return EXIT.ok
-      }),
+      inSession<RefOptions & { body?: true; askStripe?: true; baseUrl?: string }>(
+        'reads',
+        async ({ journal, out, nowMs }, flags, [ref = '']) => {
+          const entry = await entryOf(journal.store, ref, flags)
+          const stripe = flags.askStripe && (await askStripe(entry, flags.baseUrl))
+          await show(journal.store, entry, { body: flags.body === true, stripe }, out, nowMs)
+          return EXIT.ok
+        },
+      ),
     )
 
   filters(program.command('stats'))

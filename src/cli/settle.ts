@@ -10,10 +10,11 @@ import { CliError, EXIT, usageError } from './failure.ts'
 import type { ExitCode } from './failure.ts'
 import { readTextFile } from './files.ts'
 import { painted } from './list.ts'
+import { isOrder } from './order.ts'
 import type { Output } from './output.ts'
 import { harmless, wrapped } from './text.ts'
 import { rowOf } from './view.ts'
-import { contradictionOf, isOrder, nextStepOf } from './words.ts'
+import { contradictionOf, nextStepOf } from './words.ts'
 
 export interface EvidenceFlags {
   readonly applied?: boolean | undefined

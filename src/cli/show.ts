@@ -5,22 +5,31 @@ import type { Attempt, EvidenceRecord } from 'billonce/desk'
 import type { Contradiction, JournalEntry, JournalStore } from 'billonce/extend'
 import { entriesOf } from './journal.ts'
 import { painted } from './list.ts'
+import { orderWordsOf } from './order.ts'
+import type { AtStripe, OrderWords } from './order.ts'
 import type { Output } from './output.ts'
 import { fieldsOf, tableOf } from './table.ts'
 import { durationOf, fromNow, harmless, isoOf, wrapped } from './text.ts'
 import { amountsOf, receiptIdOf, rowOf, stateOf } from './view.ts'
 import { contradictionOf, meaningOf, nextStepOf, whyOf } from './words.ts'
 
+/** The parts of the answer that are not in the entry. */
+interface Beside extends OrderWords {
+  readonly revisions: readonly JournalEntry[]
+  readonly withBody: boolean
+}
+
 export async function show(
   store: JournalStore,
   entry: JournalEntry,
-  options: { readonly body: boolean },
+  { body, stripe }: { readonly body: boolean; readonly stripe: AtStripe | undefined },
   out: Output,
   nowMs: number,
 ): Promise<void> {
-  const revisions = await revisionsOf(store, entry)
-  if (out.json) await out.printJson(detailsOf(entry, revisions, options.body, nowMs))
-  else await out.print(textOf(entry, revisions, options.body, out, nowMs))
+  const words = stripe ? orderWordsOf(entry, stripe) : { meaning: meaningOf(entry), nextStep: nextStepOf(entry, nowMs) }
+  const beside = { ...words, revisions: await revisionsOf(store, entry), withBody: body }
+  if (out.json) await out.printJson({ ...detailsOf(entry, beside, nowMs), stripe })
+  else await out.print(textOf(entry, beside, out, nowMs))
 }
 
 async function revisionsOf(store: JournalStore, of: JournalEntry): Promise<readonly JournalEntry[]> {
@@ -35,8 +44,7 @@ async function revisionsOf(store: JournalStore, of: JournalEntry): Promise<reado
 /** The format of `show --json`: all fields of `list --json`, and more. */
 function detailsOf(
   entry: JournalEntry,
-  revisions: readonly JournalEntry[],
-  withBody: boolean,
+  { revisions, withBody, meaning, nextStep }: Beside,
   nowMs: number,
 ): Readonly<Record<string, unknown>> {
   const { request } = entry
@@ -65,9 +73,9 @@ function detailsOf(
     contradiction: entry.contradiction && contradictionData(entry.contradiction),
     isBeingSent: isClaimed(entry, nowMs),
     revisions: revisions.map((one) => ({ revision: one.revision, key: one.key, state: stateOf(one) })),
-    meaning: meaningOf(entry),
+    meaning,
     why: whyOf(entry) ?? null,
-    nextStep: nextStepOf(entry, nowMs),
+    nextStep,
     ...(withBody ? heldOf(entry) : {}),
   }
 }
@@ -95,8 +103,7 @@ function isClaimed(entry: JournalEntry, nowMs: number): boolean {
 
 function textOf(
   entry: JournalEntry,
-  revisions: readonly JournalEntry[],
-  withBody: boolean,
+  { revisions, withBody, meaning, nextStep }: Beside,
   out: Output,
   nowMs: number,
 ): string {
@@ -139,9 +146,9 @@ function textOf(
       fields.filter((field) => field !== undefined),
       dim,
     ),
-    wrapped([meaningOf(entry), why].filter((text) => text !== undefined).join(' '), width),
+    wrapped([meaning, why].filter((text) => text !== undefined).join(' '), width),
     contradiction && out.paint('red', wrapped(contradiction, width)),
-    section('Next', wrapped(nextStepOf(entry, nowMs), width), bold),
+    section('Next', wrapped(nextStep, width), bold),
     attemptsOf(entry, out),
     evidenceOf(entry, out),
     revisions.length > 1

@@ -2,13 +2,14 @@
  * Explains to the person on call what a state means and what to do next.
  */
 import type { JournalEntry, PendingReason, SendingReason, UnknownReason } from 'billonce/extend'
+import { isOrder, orderWordsOf } from './order.ts'
 import { fromNow, harmless, isoOf, shellWord } from './text.ts'
 import { stateOf } from './view.ts'
 import type { ShownState } from './view.ts'
 
 /** The meaning of the state for the money. */
 export function meaningOf(entry: JournalEntry): string {
-  return MEANINGS[stateOf(entry)]
+  return isOrder(entry) && !entry.contradiction ? orderWordsOf(entry).meaning : MEANINGS[stateOf(entry)]
 }
 
 const MEANINGS: Readonly<Record<ShownState, string>> = {
@@ -24,7 +25,7 @@ const MEANINGS: Readonly<Record<ShownState, string>> = {
 
 /** The reason for the state. */
 export function whyOf(entry: JournalEntry): string | undefined {
-  if (entry.contradiction) return undefined
+  if (entry.contradiction || isOrder(entry)) return undefined
   switch (entry.state) {
     case 'pending':
     case 'sending':
@@ -105,13 +106,9 @@ export function contradictionOf(entry: JournalEntry): string | undefined {
   return `The recorded state is ${held}. On ${isoOf(contradiction.atMs)}, ${source} ${said}${receipt}${code}.`
 }
 
-/** An order at Stripe. Its backend settles it; evidence is only noted. */
-export const isOrder = ({ kind }: JournalEntry): boolean => kind === 'stripe-payment'
-
 /** The next step for the reader, with its command. If a shell could obey characters of the key, `<key>` replaces it. */
 export function nextStepOf(entry: JournalEntry, nowMs: number): string {
-  if (isOrder(entry) && !('settledAtMs' in entry))
-    return 'Nothing here: your backend asks Stripe while its start() runs. For the state now, call payments.find(), and to end the order, payments.cancel().'
+  if (isOrder(entry) && !entry.contradiction) return orderWordsOf(entry).nextStep
   const ref = shellWord(entry.key, '<key>')
   const look = `Look it up at the receiver by its key or name. Then record the result: billonce evidence ${ref} --applied --receipt '{"id":"…"}' (or --not-applied) --by <you> --why <how you know>.`
   if (entry.contradiction) {

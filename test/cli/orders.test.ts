@@ -1,0 +1,45 @@
+/** Support looks at an order of `stripePayments`. */
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { startServer } from 'billonce/testing/server'
+import { expect, onTestFinished, test } from 'vitest'
+import { chairs, openShop } from '../stripe/shop.ts'
+import { billonce, temporaryFolder } from './cli.ts'
+
+test('show says what Stripe said of an order, what it says now, and what to do next', async () => {
+  const folder = temporaryFolder()
+  const path = folder.file('journal.sqlite')
+  const shop = openShop({ journal: sqliteJournal({ path }) })
+  const server = await startServer(shop.stripe)
+  onTestFinished(async () => {
+    await Promise.all([server.close(), shop.journal.close()])
+    folder.remove()
+  })
+  const press = async (operationId: string, card: string): Promise<unknown> => {
+    shop.orders.set(operationId, chairs)
+    return await shop.newPage().charge({ ...chairs, paymentMethod: shop.stripe.token(card) }, { operationId })
+  }
+  const show = async (name: string, key?: string): Promise<string> => {
+    const asking = key === undefined ? [] : ['--ask-stripe', '--base-url', server.url]
+    const { stdout, stderr } = await billonce(['show', name, '-j', path, ...asking], {
+      env: { STRIPE_SECRET_KEY: key ?? '' },
+    })
+    return (stdout + stderr).replaceAll('\n', ' ')
+  }
+
+  await press('order-991', 'pm_card_chargeDeclined')
+  expect(await show('order-991')).toMatch(/no payment so far.*--ask-stripe.*payments\.cancel\(\)/)
+  expect(await show('order-991', 'sk_test_1')).toContain('Stripe says now: it is not paid (generic_decline).')
+  expect(await show('order-991', '')).toContain('needs STRIPE_SECRET_KEY')
+  const { nextAction } = Object(await press('order-991', 'pm_card_threeDSecure2Required'))
+  shop.stripe.answerCheck(nextAction.url, 'yes')
+  const paid = await show('order-991', 'sk_test_1\n')
+  expect(paid).toMatch(/Stripe says now: it is paid.*onPaid has not finished/)
+  expect(paid).not.toMatch(/secret|sk_test/)
+  await shop.payments.find('order-991')
+  expect(await show('order-991')).toMatch(/Stripe said: it is paid\. +Next Nothing\./)
+
+  await press('order-992', 'pm_sepaDebit_successDelayed_de')
+  expect(await show('order-992')).toMatch(/the bank is working on it.*Wait\./)
+  await shop.payments.cancel('order-992')
+  expect(await show('order-992')).toContain('The shop has closed the order.')
+})
