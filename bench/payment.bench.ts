@@ -1,0 +1,121 @@
+/**
+ * One payment through `stripePayments`, beside Stripe's own client with a fixed key, which writes nothing down. All pay
+ * at the stand-in in this process, which answers at once: the difference is the cost of the journal.
+ */
+import assert from 'node:assert/strict'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import type { JournalStore } from 'billonce/extend'
+import { postgresJournal } from 'billonce/postgres'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { stripePayments } from 'billonce/stripe'
+import { createStripe } from 'billonce/testing/stripe'
+import pg from 'pg'
+import Stripe from 'stripe'
+import { startPostgres } from '../test/support/postgres.ts'
+import { median, progress, ratios, report } from './report.ts'
+import { firstRound, roundsOr, sized } from './size.ts'
+
+const ROUNDS = roundsOr(7)
+const PAYMENTS = sized(200, 16)
+const CALLERS = [1, 16]
+const chairs = { amount: 5000, currency: 'eur' }
+const returnUrl = 'https://shop.example/thanks'
+
+const folder = mkdtempSync(join(tmpdir(), 'billonce-bench-'))
+const server = await startPostgres()
+const pool = new pg.Pool({ connectionString: server.url })
+const [sqlite, postgres] = [sqliteJournal({ path: join(folder, 'journal.sqlite') }), postgresJournal({ pool })]
+
+/** Both are made anew for each measurement. */
+let stand = createStripe()
+let trips = { reads: 0, writes: 0 }
+const toStand = (async (url: string, init?: RequestInit) => await stand.fetch(url, init)) as typeof fetch
+
+function counted(journal: JournalStore): JournalStore {
+  return new Proxy(journal, {
+    get(target, name: keyof JournalStore) {
+      const member: unknown = Reflect.get(target, name)
+      if (typeof member !== 'function') return member
+      return (...args: unknown[]): unknown => {
+        trips[['insert', 'replace', 'transaction'].includes(name) ? 'writes' : 'reads'] += 1
+        return Reflect.apply(member, target, args)
+      }
+    },
+  })
+}
+
+function withJournal(journal: JournalStore): (id: string) => Promise<unknown> {
+  const order = { ...chairs, createdAt: new Date() }
+  const options = { scope: 'bench', secretKey: 'sk_test_1', returnUrl, fetch: toStand, order: () => order }
+  const payments = stripePayments({ ...options, journal: counted(journal) })
+  return async (operationId) => {
+    const headers = { 'content-type': 'application/json', 'idempotency-key': operationId }
+    const body = JSON.stringify({ ...chairs, operationId, paymentMethod: 'pm_card_visa' })
+    return await payments.handle(new Request('https://shop.example/charges', { method: 'POST', headers, body }))
+  }
+}
+
+const { paymentIntents } = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(toStand) })
+async function withFixedKey(id: string): Promise<unknown> {
+  const intent = await paymentIntents.create(chairs, { idempotencyKey: id })
+  const card = { payment_method: 'pm_card_visa', return_url: returnUrl }
+  return await paymentIntents.confirm(intent.id, card, { idempotencyKey: `${id}/confirm` })
+}
+
+const subjects = [
+  { name: 'stripe, fixed key', pay: withFixedKey },
+  { name: 'billonce, SQLite', pay: withJournal(sqlite) },
+  { name: 'billonce, PostgreSQL', pay: withJournal(postgres) },
+].map((subject) => ({ ...subject, timesMs: CALLERS.map((): number[] => []), counts: [0] }))
+
+try {
+  for (let round = firstRound; round <= ROUNDS; round += 1) {
+    for (const [column, callers] of CALLERS.entries()) {
+      for (const subject of subjects) {
+        progress(`round ${round} of ${ROUNDS}, ${callers} callers: ${subject.name}`)
+        stand = createStripe()
+        trips = { reads: 0, writes: 0 }
+        let left = PAYMENTS
+        const began = performance.now()
+        const call = async (): Promise<void> => {
+          while (left > 0) await subject.pay(`order-${round}-${callers}-${left--}`)
+        }
+        await Promise.all(Array.from({ length: callers }, call))
+        if (round > 0) subject.timesMs[column]?.push((performance.now() - began) / PAYMENTS)
+        assert.equal(stand.ledger.charges.length, PAYMENTS)
+        assert.ok(trips.writes <= 4 * PAYMENTS, 'A payment takes more than four writes.')
+        subject.counts = [stand.ledger.requests.length, trips.reads, trips.writes].map((all) => all / PAYMENTS)
+      }
+    }
+  }
+  progress()
+  for (const journal of [sqlite, postgres]) assert.deepEqual(await journal.countOpen(), [])
+  const base = subjects[0]?.timesMs ?? []
+  report({
+    name: 'payment',
+    tables: [
+      {
+        title: 'One payment, and the ratio of its time to that of Stripe’s client',
+        head: [
+          '',
+          'requests',
+          'reads',
+          'writes',
+          ...CALLERS.flatMap((callers) => [`ms, ${callers} at a time`, 'ratio']),
+        ],
+        rows: subjects.map(({ name, counts, timesMs }) => [
+          name,
+          ...counts,
+          ...timesMs.flatMap((times, column) => [median(times), median(ratios(times, base[column] ?? []))]),
+        ]),
+      },
+    ],
+  })
+} finally {
+  await Promise.all([sqlite.close(), postgres.close()])
+  await pool.end()
+  await server.stop()
+  rmSync(folder, { recursive: true })
+}
