@@ -9,6 +9,7 @@ import pg from 'pg'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { startPostgres } from '../support/postgres.ts'
+import { openShop } from '../stripe/shop.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
 interface Backend {
@@ -16,7 +17,7 @@ interface Backend {
 }
 interface Page {
   readonly pay: (orderId: string, amount: number) => Promise<string>
-  readonly isPaid: (orderId: string) => Promise<boolean>
+  readonly cameBack: (orderId: string) => Promise<string>
   readonly opened: (orderId: string, show: (text: string) => void) => Promise<void>
 }
 
@@ -68,7 +69,9 @@ function connect(handle: (request: Request) => Promise<Response>): void {
 test('the shop of the README charges an order once', { timeout: 60_000 }, async () => {
   const orders = join(folder, 'orders.sqlite')
   const database = new DatabaseSync(orders)
-  database.exec("CREATE TABLE orders (id, total, paid); INSERT INTO orders VALUES ('order-991', 4800, 0)")
+  database.exec(
+    "CREATE TABLE orders (id, total, paid); INSERT INTO orders VALUES ('order-991', 4800, 0), ('order-992', 10, 0)",
+  )
   const { payments } = (await load('backend', 'README.md', 'stripePayments({', { 'orders.sqlite': orders })) as {
     readonly payments: StripePayments
   }
@@ -76,12 +79,14 @@ test('the shop of the README charges an order once', { timeout: 60_000 }, async 
   const { pay } = (await load('page', 'README.md', 'createConfirmationToken')) as Page
 
   card = 'pm_card_chargeDeclined'
-  expect(await pay('order-991', 4800)).toContain('Not paid.')
+  expect(await pay('order-991', 4800)).toBe('Your card was declined.')
+  expect(await pay('order-991', 4700)).toContain('The price has changed')
+  expect(await pay('order-992', 10)).toContain('Please contact us')
   card = 'pm_card_threeDSecure2Required'
-  expect(await pay('order-991', 4800)).toContain('We are checking')
+  expect(await pay('order-991', 4800)).toContain('only be charged once')
   stand.answerCheck(went[0] ?? '', 'yes')
   card = 'pm_card_visa'
-  expect(await pay('order-991', 4800)).toBe('Thank you!')
+  expect(await pay('order-991', 4800)).toBe('Thank you! You paid $48.00.')
   expect(stand.ledger.charges).toMatchObject([{ amount: 4800 }])
   await expect.poll(() => database.prepare('SELECT paid FROM orders').get()).toEqual({ paid: 4800 })
   database.close()
@@ -103,24 +108,32 @@ test('the shop of docs/stripe.md charges an order once', { timeout: 60_000 }, as
     }
     const { GET } = (await load('backend', 'docs/stripe.md', 'stripePayments({', given)) as Backend
     connect(GET)
-    const { pay, isPaid, opened } = (await load('page', 'docs/stripe.md', 'isPaid')) as Page
+    const { pay, cameBack, opened } = (await load('page', 'docs/stripe.md', 'cameBack')) as Page
     const shown: string[] = []
     await opened('order-991', (text) => void shown.push(text))
     expect(shown).toEqual([])
 
     card = 'pm_card_chargeDeclined'
-    expect(await pay('order-991', 5000)).toBe('Your card was declined. Please try another one.')
+    expect(await pay('order-991', 5000)).toBe('Your payment was declined. Please try another card.')
+    expect(await pay('order-991', 4900)).toContain('The price has changed')
     card = 'pm_card_threeDSecure2Required'
-    expect(await pay('order-991', 5000)).toBe('Your bank wants to hear you.')
-    expect(await isPaid('order-991')).toBe(false)
-    stand.answerCheck(went[0] ?? '', 'yes')
-    await expect.poll(async () => await isPaid('order-991'), { timeout: 5000 }).toBe(true)
+    expect(await pay('order-991', 5000)).toContain('Please complete the payment')
+    stand.answerCheck(went[0] ?? '', 'no')
+    expect(await cameBack('order-991')).toContain("Your bank didn't confirm the payment.")
+    await pay('order-991', 5000)
+    stand.answerCheck(went[1] ?? '', 'yes')
+    const thanks = 'Thank you! You paid €50.00.'
+    expect(await cameBack('order-991')).toBe(thanks)
     await opened('order-991', (text) => void shown.push(text))
-    expect(shown.at(-1)).toBe('Thank you!')
-    expect(await pay('order-991', 5000)).toBe('Thank you!')
+    expect(shown.at(-1)).toBe(thanks)
+    expect(await pay('order-991', 6000)).toBe(thanks)
     expect((await admin.query('SELECT paid FROM orders')).rows).toEqual([{ paid: 5000 }])
     expect(stand.ledger.charges).toMatchObject([{ amount: 5000 }])
-    expect(await pay('order-992', 5000)).toBe('You cannot pay this order. Is it the right address?')
+    expect(await pay('order-992', 5000)).toContain("We can't find this order")
+    expect(await cameBack('order-992')).toContain('only be charged once')
+    await admin.query("INSERT INTO orders VALUES ('order-992', 0, null, 'abc', null, now())")
+    expect(await pay('order-992', 0)).toBe('Thank you!')
+    expect((await admin.query("SELECT paid FROM orders WHERE id = 'order-992'")).rows).toEqual([{ paid: 0 }])
 
     await load('usage', 'docs/stripe.md', 'recordUsage')
     expect(stand.ledger.usage).toMatchObject([{ eventName: 'exports', customer: 'cus_1', value: 3 }])
@@ -129,3 +142,21 @@ test('the shop of docs/stripe.md charges an order once', { timeout: 60_000 }, as
     await server.stop()
   }
 })
+
+test.each(['README.md', 'docs/stripe.md'])(
+  'the page of %s pays where it may keep no data, and catches errors',
+  async (document) => {
+    writeFileSync(join(folder, 'file'), '')
+    vi.stubEnv('BILLONCE_JOURNAL', join(folder, 'file/page.sqlite'))
+    const shop = openShop()
+    shop.orders.set('order-991', { amount: 5000, currency: document === 'README.md' ? 'usd' : 'eur' })
+    stand = shop.stripe
+    connect(shop.payments.handle)
+    const { pay } = (await load('page', document, 'createConfirmationToken')) as Page
+    card = 'pm_card_visa'
+    for (const _ of [1, 2]) expect(await pay('order-991', 5000)).toMatch(/You paid .50\.00/)
+    expect(stand.ledger.charges).toHaveLength(1)
+    vi.stubGlobal('elements', { submit: () => Promise.reject(new Error('Stripe.js is blocked.')) })
+    expect(await pay('order-991', 5000)).toContain('You can try again')
+  },
+)
