@@ -6,7 +6,7 @@ import { build } from 'esbuild'
 export async function threadProgram() {
   const { outputFiles, metafile } = await build({
     absWorkingDir: new URL('..', import.meta.url).pathname,
-    entryPoints: ['src/stores/sqlite/thread.ts'],
+    entryPoints: ['src/core/journal/sqlite/thread.ts'],
     bundle: true,
     platform: 'node',
     // What Node runs from a text is CommonJS.

@@ -8,10 +8,10 @@
  * C: as B, but the receiver queues ten seconds of work, and clients give up a try after five: it does the work nevertheless.
  */
 import assert from 'node:assert/strict'
-import { backoffMs } from '../src/engine/schedule.ts'
-import { lineUp, Pace } from '../src/engine/pace.ts'
-import type { PacePolicy, Turn } from '../src/engine/pace.ts'
-import { readOptions } from '../src/options.ts'
+import { backoffMs } from '../src/core/delivery/schedule.ts'
+import { lineUp, Pace } from '../src/core/delivery/pace.ts'
+import type { PacePolicy, Turn } from '../src/core/delivery/pace.ts'
+import { readOptions } from '../src/core/client/options.ts'
 import { progress, report } from './report.ts'
 import { sized } from './size.ts'
 
@@ -287,7 +287,7 @@ function perOperation(nextMs: (attempt: number, random: () => number) => number,
   })
 }
 
-/** Background delivery as in engine/background.ts, by its rules: engine/pace.ts and the entries' own back-off. */
+/** Background delivery as in core/delivery/background.ts, by its rules: core/delivery/pace.ts and the entries' own back-off. */
 function paced(policy: PacePolicy): Policy {
   return (world) => {
     const pace = new Pace(policy)

@@ -3,7 +3,7 @@
  * convert an entry to the text that our journals store, and back. `billonce/testing` has the suite that a journal has
  * to pass.
  */
-export { decodeEntry, encodeEntry } from './stores/codec.ts'
+export { decodeEntry, encodeEntry } from './core/journal/codec.ts'
 export type {
   InsertResult,
   JournalClock,
@@ -17,10 +17,10 @@ export type {
   SharedJournal,
   StorageReport,
   Taking,
-} from './stores/store.ts'
-export type { Asked, Dialect, DialectLookUp, LookedUp } from './dialects/dialect.ts'
-export type { Evidence, EvidenceRecord, EvidenceSource, Finding } from './model/evidence.ts'
-export type { EvidenceRefusal, LookUpRules } from './model/judgement.ts'
+} from './core/journal/store.ts'
+export type { Asked, Dialect, DialectLookUp, LookedUp } from './core/receiver/dialect.ts'
+export type { Evidence, EvidenceRecord, EvidenceSource, Finding } from './core/model/evidence.ts'
+export type { EvidenceRefusal, LookUpRules } from './core/model/judgement.ts'
 export type {
   AcceptedEntry,
   Attempt,
@@ -45,7 +45,7 @@ export type {
   Timing,
   UnknownEntry,
   UnknownReason,
-} from './model/entry.ts'
-export type { HttpReply, LostReply, Reply, Unclear, Verdict } from './model/verdict.ts'
-export type { JsonObject, JsonValue } from './model/values.ts'
-export type { Fingerprint } from './model/key.ts'
+} from './core/model/entry.ts'
+export type { HttpReply, LostReply, Reply, Unclear, Verdict } from './core/model/verdict.ts'
+export type { JsonObject, JsonValue } from './core/model/values.ts'
+export type { Fingerprint } from './core/model/key.ts'

@@ -1,13 +1,13 @@
 /**
  * The main entry point of the package: exports only, in the order of use.
  */
-export { createBillingClient } from './client.ts'
-export type { BillingClient, CloseOptions, ResumeOptions, WriteCall, WriteOptions } from './api.ts'
-export type { OperationRef } from './engine/calls.ts'
-export type { BillingClientOptions, CredentialsOption, RetryOptions } from './options.ts'
-export type { Credentials, CredentialsRequest } from './engine/settings.ts'
+export { createBillingClient } from './core/client/client.ts'
+export type { BillingClient, CloseOptions, ResumeOptions, WriteCall, WriteOptions } from './core/client/api.ts'
+export type { OperationRef } from './core/delivery/calls.ts'
+export type { BillingClientOptions, CredentialsOption, RetryOptions } from './core/client/options.ts'
+export type { Credentials, CredentialsRequest } from './core/delivery/settings.ts'
 
-export { unwrap } from './model/outcome.ts'
+export { unwrap } from './core/model/outcome.ts'
 export type {
   Accepted,
   Canceled,
@@ -21,7 +21,7 @@ export type {
   Unknown,
   UnknownContinues,
   UnknownEnded,
-} from './model/outcome.ts'
+} from './core/model/outcome.ts'
 export type {
   ChargeParams,
   ChargeReceipt,
@@ -32,24 +32,24 @@ export type {
   UsageParams,
   UsageReceipt,
   UsageVolatile,
-} from './model/operation.ts'
-export type { NotAccepted, Progress, Receipt, Rejection } from './model/verdict.ts'
+} from './core/model/operation.ts'
+export type { NotAccepted, Progress, Receipt, Rejection } from './core/model/verdict.ts'
 
-export { defineWrite } from './model/operation.ts'
-export type { AnyWriteDefinition, EncodedBody, WriteDefinition } from './model/operation.ts'
-export { randomOperationId } from './model/key.ts'
-export type { IdempotencyKey, KeyLimits, OperationId } from './model/key.ts'
+export { defineWrite } from './core/model/operation.ts'
+export type { AnyWriteDefinition, EncodedBody, WriteDefinition } from './core/model/operation.ts'
+export { randomOperationId } from './core/model/key.ts'
+export type { IdempotencyKey, KeyLimits, OperationId } from './core/model/key.ts'
 
-export { probeReceiver } from './probe.ts'
-export type { ProbeAnswer, ProbeOptions, ProbeReport } from './probe.ts'
+export { probeReceiver } from './core/receiver/probe.ts'
+export type { ProbeAnswer, ProbeOptions, ProbeReport } from './core/receiver/probe.ts'
 
-export { backend } from './dialects/backend.ts'
-export { standard } from './dialects/standard.ts'
-export type { StandardLookUp, StandardOptions } from './dialects/standard.ts'
-export { forgetfulJournal } from './stores/memory.ts'
+export { backend } from './core/receiver/backend.ts'
+export { standard } from './core/receiver/standard.ts'
+export type { StandardLookUp, StandardOptions } from './core/receiver/standard.ts'
+export { forgetfulJournal } from './core/journal/memory.ts'
 
-export type { ResumeProgress, ResumeSummary } from './engine/resume.ts'
-export type { AboutEntry, BillingEvent, Listener, StateReason } from './events.ts'
+export type { ResumeProgress, ResumeSummary } from './core/delivery/pass.ts'
+export type { AboutEntry, BillingEvent, Listener, StateReason } from './core/events.ts'
 export {
   AmbiguousReferenceError,
   BackpressureError,
@@ -64,12 +64,12 @@ export {
   NotSucceededError,
   OperationConflictError,
   RevisionRefusedError,
-} from './errors.ts'
+} from './core/errors.ts'
 export type {
   BillingErrorDetails,
   EvidenceRefusedDetails,
   JournalUnavailableDetails,
   OperationConflictDetails,
   RevisionRefusedDetails,
-} from './errors.ts'
-export type { AnyBillingError, EntryGlimpse, JournalFault, RevisionRefusal } from './errors.ts'
+} from './core/errors.ts'
+export type { AnyBillingError, EntryGlimpse, JournalFault, RevisionRefusal } from './core/errors.ts'

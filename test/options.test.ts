@@ -1,12 +1,12 @@
 /** What a client can be made of, and what is refused before anything is touched. */
 import { describe, expect, test } from 'vitest'
-import { createBillingClient } from '../src/client.ts'
-import { standard } from '../src/dialects/standard.ts'
-import { defineWrite, readReceipt, usageWrite } from '../src/model/operation.ts'
-import { windowMarginMs } from '../src/engine/schedule.ts'
-import { readOptions } from '../src/options.ts'
-import type { BillingClientOptions } from '../src/options.ts'
-import { forgetfulJournal } from '../src/stores/memory.ts'
+import { createBillingClient } from '../src/core/client/client.ts'
+import { standard } from '../src/core/receiver/standard.ts'
+import { defineWrite, readReceipt, usageWrite } from '../src/core/model/operation.ts'
+import { windowMarginMs } from '../src/core/delivery/schedule.ts'
+import { readOptions } from '../src/core/client/options.ts'
+import type { BillingClientOptions } from '../src/core/client/options.ts'
+import { forgetfulJournal } from '../src/core/journal/memory.ts'
 
 const HOUR_MS = 3_600_000
 const journal = forgetfulJournal()

@@ -1,5 +1,5 @@
 /**
- * Tests for any journal: each promise of the contract in stores/store.ts as a case that any test runner can run, in
+ * Tests for any journal: each promise of the contract in core/journal/store.ts as a case that any test runner can run, in
  * Node or in a browser. The tests of a particular journal must add cases for a damaged file or database.
  */
 import type { IdempotencyKey, OperationId } from 'billonce'

@@ -1,7 +1,7 @@
 /** What the tests of the IndexedDB journal share: databases of their own, and ways to break IndexedDB under the journal. */
 import { indexedDbJournal } from 'billonce/stores/indexeddb'
 import { onTestFinished, vi } from 'vitest'
-import type { JournalStore } from '../../src/stores/store.ts'
+import type { JournalStore } from '../../src/core/journal/store.ts'
 
 let count = 0
 

@@ -7,9 +7,9 @@ import type { Outcome } from 'billonce'
 import { indexedDbJournal, requestPersistence } from 'billonce/stores/indexeddb'
 import { createReceiver } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { OPEN_STATES } from '../../src/model/entry.ts'
-import type { JournalEntry } from '../../src/model/entry.ts'
-import type { JournalStore } from '../../src/stores/store.ts'
+import { OPEN_STATES } from '../../src/core/model/entry.ts'
+import type { JournalEntry } from '../../src/core/model/entry.ts'
+import type { JournalStore } from '../../src/core/journal/store.ts'
 import { type Sample, sampleEntry } from '../../src/testing/store-suite.ts'
 import {
   deadRequest,

@@ -6,7 +6,7 @@ import { loseReply, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import fc from 'fast-check'
 import { describe, expect, test, vi } from 'vitest'
-import { addQuantities } from '../../src/model/values.ts'
+import { addQuantities } from '../../src/core/model/values.ts'
 import { broken, journalWith } from '../engine/tampering.ts'
 import { BASE_URL, pass, SCOPE, setUp, settled, viewsOf, virtualTime } from '../support/world.ts'
 

@@ -1,9 +1,9 @@
 /** How a page speaks with your own backend, where the name decides and not the key. */
 import { describe, expect, test } from 'vitest'
-import { backend } from '../../src/dialects/backend.ts'
-import { keyWindowMs } from '../../src/engine/schedule.ts'
-import { chargeWrite, usageWrite } from '../../src/model/operation.ts'
-import type { HttpReply } from '../../src/model/verdict.ts'
+import { backend } from '../../src/core/receiver/backend.ts'
+import { keyWindowMs } from '../../src/core/delivery/schedule.ts'
+import { chargeWrite, usageWrite } from '../../src/core/model/operation.ts'
+import type { HttpReply } from '../../src/core/model/verdict.ts'
 
 const dialect = backend()
 const definition = chargeWrite({ anyCurrency: false })

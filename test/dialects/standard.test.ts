@@ -3,14 +3,14 @@
  * worked.
  */
 import { describe, expect, test, vi } from 'vitest'
-import type { Asked } from '../../src/dialects/dialect.ts'
-import { standard } from '../../src/dialects/standard.ts'
-import type { StandardOptions } from '../../src/dialects/standard.ts'
-import { chargeWrite, creditsWrite, defineWrite, usageWrite } from '../../src/model/operation.ts'
-import type { AnyWriteDefinition } from '../../src/model/operation.ts'
-import type { EntryState } from '../../src/model/entry.ts'
-import { factsOf, retryAfterMsOf } from '../../src/model/verdict.ts'
-import type { HttpReply, Verdict } from '../../src/model/verdict.ts'
+import type { Asked } from '../../src/core/receiver/dialect.ts'
+import { standard } from '../../src/core/receiver/standard.ts'
+import type { StandardOptions } from '../../src/core/receiver/standard.ts'
+import { chargeWrite, creditsWrite, defineWrite, usageWrite } from '../../src/core/model/operation.ts'
+import type { AnyWriteDefinition } from '../../src/core/model/operation.ts'
+import type { EntryState } from '../../src/core/model/entry.ts'
+import { factsOf, retryAfterMsOf } from '../../src/core/model/verdict.ts'
+import type { HttpReply, Verdict } from '../../src/core/model/verdict.ts'
 import { after, began, named, replied } from '../model/entries.ts'
 
 const charge = chargeWrite({ anyCurrency: false })

@@ -15,12 +15,12 @@ test('the first block is the example, to the letter', () => {
 })
 
 test('each phase has its row', () => {
-  const phases = [...sourceOf('src/react.ts').matchAll(/readonly phase: '(\w+)'/g)].map(([, phase]) => phase)
+  const phases = [...sourceOf('src/page/react.ts').matchAll(/readonly phase: '(\w+)'/g)].map(([, phase]) => phase)
   expect(rowsOf(guide, 'What is known').map(([phase]) => phase?.slice(1, -1))).toEqual(phases)
 })
 
 test('the numbers are those of the code', () => {
-  const known = sourceOf('src/react/known.ts')
+  const known = sourceOf('src/page/known.ts')
   const numberOf = (name: string): number =>
     Number(new RegExp(`^const ${name} = ([\\d_]+)$`, 'm').exec(known)?.[1]?.replace('_', ''))
   expect(guide).toContain(`the journal is read every ${numberOf('POLL_MS') / 1000} s`)

@@ -4,7 +4,7 @@ import { dirname, join } from 'node:path'
 import * as billonce from 'billonce'
 import ts from 'typescript'
 import { describe, expect, test } from 'vitest'
-import { readOptions } from '../../src/options.ts'
+import { readOptions } from '../../src/core/client/options.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { blocksOf, documents, rowsOf, textOf } from './markdown.ts'
 
@@ -150,21 +150,21 @@ describe('the pages about the client', () => {
     const thrown = errors.map((error) => error.name)
     expect(new Set(said)).toEqual(new Set(thrown))
     for (const [name = '', code = ''] of rowsOf(client, 'Errors')) {
-      const source = readFileSync(join(repositoryRoot, 'src/errors.ts'), 'utf8')
+      const source = readFileSync(join(repositoryRoot, 'src/core/errors.ts'), 'utf8')
       const after = source.slice(source.indexOf(`class ${name.slice(1, -1)}`))
       expect(/readonly code = '(\w+)'/.exec(after)?.[1], name).toBe(code.slice(1, -1))
     }
   })
 
   test('names the events', () => {
-    const source = readFileSync(join(repositoryRoot, 'src/events.ts'), 'utf8')
+    const source = readFileSync(join(repositoryRoot, 'src/core/events.ts'), 'utf8')
     const types = [...source.matchAll(/readonly type: '([a-z-]+)'/g)].map(([, type]) => type)
     expect(rowsOf(textOf('docs/operating.md'), 'Events').map(([type]) => type?.slice(1, -1))).toEqual(types)
   })
 
   test('names the outcomes', () => {
     const said = rowsOf(client, 'What a call returns').map(([first]) => /`(\w+)`/.exec(first ?? '')?.[1])
-    const source = readFileSync(join(repositoryRoot, 'src/model/outcome.ts'), 'utf8')
+    const source = readFileSync(join(repositoryRoot, 'src/core/model/outcome.ts'), 'utf8')
     const statuses = [...source.matchAll(/readonly status: '(\w+)'/g)].map(([, status]) => status)
     // `queued` comes from background calls only, and has a sentence of its own.
     expect(new Set([...said, 'queued'])).toEqual(new Set(statuses))

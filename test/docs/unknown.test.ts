@@ -5,8 +5,8 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
-import { keyWindowMs } from '../../src/engine/schedule.ts'
-import { readOptions } from '../../src/options.ts'
+import { keyWindowMs } from '../../src/core/delivery/schedule.ts'
+import { readOptions } from '../../src/core/client/options.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { blocksOf, rowsOf, textOf } from './markdown.ts'
 
@@ -19,7 +19,7 @@ function membersOf(file: string, name: string): readonly string[] {
   const body = after.slice(after.indexOf('=') + 1).split(/\n(?:export|const|interface|type|function|\/\*\*)/)[0] ?? ''
   const code = body.replaceAll(/\/\*\*.*?\*\//gs, '')
   const texts = [...code.matchAll(/'([a-z-]+)'/g)].map(([, text = '']) => text)
-  return code.includes('NotAccepted') ? [...texts, ...membersOf('model/verdict.ts', 'NotAccepted')] : texts
+  return code.includes('NotAccepted') ? [...texts, ...membersOf('core/model/verdict.ts', 'NotAccepted')] : texts
 }
 
 /** The text under a heading, up to the next of the same or a higher level. */
@@ -36,8 +36,8 @@ function sectionOf(heading: string): string {
 const reasonsIn = (heading: string): string[] =>
   [...sectionOf(heading).matchAll(/^### `([a-z-]+)`$/gm)].map(([, reason = '']) => reason)
 
-const sending = membersOf('model/entry.ts', 'SendingReason')
-const unknown = [...membersOf('model/entry.ts', 'UnknownReason'), 'contradicted']
+const sending = membersOf('core/model/entry.ts', 'SendingReason')
+const unknown = [...membersOf('core/model/entry.ts', 'UnknownReason'), 'contradicted']
 
 test('the types are read as they are', () => {
   expect(sending).toContain('in-flight')
@@ -68,7 +68,7 @@ describe('the tables', () => {
   const first = (heading: string): readonly string[] => rowsOf(guide, heading).map(([cell]) => cell?.slice(1, -1) ?? '')
 
   test('have every way in which evidence is refused', () => {
-    expect(first('What is refused')).toEqual(membersOf('model/judgement.ts', 'EvidenceRefusal'))
+    expect(first('What is refused')).toEqual(membersOf('core/model/judgement.ts', 'EvidenceRefusal'))
   })
 
   test('have every way in which a revision is refused', () => {

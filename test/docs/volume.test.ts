@@ -4,7 +4,7 @@ import type { BatchRules } from 'billonce/batch'
 import { createReceiver } from 'billonce/testing'
 import ts from 'typescript'
 import { describe, expect, test } from 'vitest'
-import { readOptions } from '../../src/options.ts'
+import { readOptions } from '../../src/core/client/options.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
 const page = textOf('docs/volume.md').replaceAll(/\s+/g, ' ')

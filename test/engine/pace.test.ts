@@ -1,6 +1,6 @@
 /** The rules by which background delivery slows down and speeds up again. */
 import { describe, expect, test } from 'vitest'
-import { lineUp, Pace } from '../../src/engine/pace.ts'
+import { lineUp, Pace } from '../../src/core/delivery/pace.ts'
 
 const policy = { baseMs: 1000, capMs: 30_000, longestMs: 300_000, most: 8 } as const
 const LAST = 1 - 2 ** -53

@@ -3,11 +3,11 @@ import { createHash } from 'node:crypto'
 import { runInNewContext } from 'node:vm'
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import type { JsonObject, JsonValue } from '../../src/model/values.ts'
-import { parseReceived, readJson, readJsonObject } from '../../src/model/values.ts'
-import { canonicalText, differingFields, fingerprintOf } from '../../src/model/key.ts'
-import { InvalidInputError } from '../../src/errors.ts'
-import { chargeWrite, readOperation } from '../../src/model/operation.ts'
+import type { JsonObject, JsonValue } from '../../src/core/model/values.ts'
+import { parseReceived, readJson, readJsonObject } from '../../src/core/model/values.ts'
+import { canonicalText, differingFields, fingerprintOf } from '../../src/core/model/key.ts'
+import { InvalidInputError } from '../../src/core/errors.ts'
+import { chargeWrite, readOperation } from '../../src/core/model/operation.ts'
 
 /** Plain data as a caller may give it: well-formed texts, numbers that JSON carries. */
 const jsonValue = fc.letrec<{ value: JsonValue; object: JsonObject }>((tie) => ({

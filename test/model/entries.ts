@@ -1,10 +1,10 @@
 /** Entries to start from, and what can happen to them, in few words. */
-import { standard } from '../../src/dialects/standard.ts'
-import { advance, newEntry } from '../../src/model/entry.ts'
-import type { Claim, EntryDraft, EntryEvent, JournalEntry } from '../../src/model/entry.ts'
-import { keyOf } from '../../src/model/key.ts'
-import type { OperationId } from '../../src/model/key.ts'
-import type { Receipt, Rejection, Verdict } from '../../src/model/verdict.ts'
+import { standard } from '../../src/core/receiver/standard.ts'
+import { advance, newEntry } from '../../src/core/model/entry.ts'
+import type { Claim, EntryDraft, EntryEvent, JournalEntry } from '../../src/core/model/entry.ts'
+import { keyOf } from '../../src/core/model/key.ts'
+import type { OperationId } from '../../src/core/model/key.ts'
+import type { Receipt, Rejection, Verdict } from '../../src/core/model/verdict.ts'
 
 /** Wall time at which all of these entries are named. */
 export const NAMED_AT_MS = Date.UTC(2026, 10, 30, 12)

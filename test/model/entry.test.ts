@@ -16,12 +16,12 @@ import {
   newEntry,
   quietAtMs,
   windowEndsAtMs,
-} from '../../src/model/entry.ts'
-import type { EntryEvent, EntryState, JournalEntry } from '../../src/model/entry.ts'
-import type { Evidence } from '../../src/model/evidence.ts'
-import type { IdempotencyKey } from '../../src/model/key.ts'
-import { outcomeOf } from '../../src/model/outcome.ts'
-import { decodeEntry, encodeEntry } from '../../src/stores/codec.ts'
+} from '../../src/core/model/entry.ts'
+import type { EntryEvent, EntryState, JournalEntry } from '../../src/core/model/entry.ts'
+import type { Evidence } from '../../src/core/model/evidence.ts'
+import type { IdempotencyKey } from '../../src/core/model/key.ts'
+import { outcomeOf } from '../../src/core/model/outcome.ts'
+import { decodeEntry, encodeEntry } from '../../src/core/journal/codec.ts'
 import {
   after,
   began,

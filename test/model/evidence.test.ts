@@ -1,10 +1,10 @@
 /** What evidence does to an entry of every state, and when it is believed at all. */
 import { describe, expect, test } from 'vitest'
-import { advance, isFinal } from '../../src/model/entry.ts'
-import type { EntryEvent, EntryState, JournalEntry } from '../../src/model/entry.ts'
-import type { Evidence, EvidenceSource, Finding } from '../../src/model/evidence.ts'
-import { judge } from '../../src/model/judgement.ts'
-import type { Judgement } from '../../src/model/judgement.ts'
+import { advance, isFinal } from '../../src/core/model/entry.ts'
+import type { EntryEvent, EntryState, JournalEntry } from '../../src/core/model/entry.ts'
+import type { Evidence, EvidenceSource, Finding } from '../../src/core/model/evidence.ts'
+import { judge } from '../../src/core/model/judgement.ts'
+import type { Judgement } from '../../src/core/model/judgement.ts'
 import {
   after,
   began,

@@ -6,7 +6,7 @@ import { createHash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import fc from 'fast-check'
 import { afterEach, describe, expect, test, vi } from 'vitest'
-import { InvalidInputError } from '../../src/errors.ts'
+import { InvalidInputError } from '../../src/core/errors.ts'
 import {
   differingFields,
   fingerprintOf,
@@ -17,10 +17,10 @@ import {
   readName,
   readOperationId,
   sameName,
-} from '../../src/model/key.ts'
-import type { OperationId, OperationName } from '../../src/model/key.ts'
-import { standard } from '../../src/dialects/standard.ts'
-import type { JsonObject } from '../../src/model/values.ts'
+} from '../../src/core/model/key.ts'
+import type { OperationId, OperationName } from '../../src/core/model/key.ts'
+import { standard } from '../../src/core/receiver/standard.ts'
+import type { JsonObject } from '../../src/core/model/values.ts'
 
 interface Vector extends OperationName {
   readonly what: string

@@ -1,8 +1,8 @@
 /** The table of moves, rule by rule and from top to bottom, as `moveOf` reads it. */
 import { expect, test } from 'vitest'
-import type { JournalEntry } from '../../src/model/entry.ts'
-import { moveOf } from '../../src/model/move.ts'
-import type { Situation } from '../../src/model/move.ts'
+import type { JournalEntry } from '../../src/core/model/entry.ts'
+import { moveOf } from '../../src/core/model/move.ts'
+import type { Situation } from '../../src/core/model/move.ts'
 import { after, began, canceled, HOUR_MS, named, NAMED_AT_MS, replied } from './entries.ts'
 
 const NOW_MS = NAMED_AT_MS + 60_000

@@ -1,12 +1,12 @@
 /** What a call may do with what the journal holds of its name. */
 import { describe, expect, test } from 'vitest'
-import { OperationConflictError, RevisionRefusedError } from '../../src/errors.ts'
-import { newEntry } from '../../src/model/entry.ts'
-import type { EntryDraft, EntryEvent, JournalEntry } from '../../src/model/entry.ts'
-import { keyOf } from '../../src/model/key.ts'
-import type { IdempotencyKey, OperationId } from '../../src/model/key.ts'
-import type { Wanted } from '../../src/model/move.ts'
-import { openingOf } from '../../src/model/move.ts'
+import { OperationConflictError, RevisionRefusedError } from '../../src/core/errors.ts'
+import { newEntry } from '../../src/core/model/entry.ts'
+import type { EntryDraft, EntryEvent, JournalEntry } from '../../src/core/model/entry.ts'
+import { keyOf } from '../../src/core/model/key.ts'
+import type { IdempotencyKey, OperationId } from '../../src/core/model/key.ts'
+import type { Wanted } from '../../src/core/model/move.ts'
+import { openingOf } from '../../src/core/model/move.ts'
 import { after, began, canceled, draft, ended, NAMED_AT_MS, notSent, rejection, replied } from './entries.ts'
 
 const NOW_MS = NAMED_AT_MS + 60_000

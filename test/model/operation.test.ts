@@ -1,9 +1,9 @@
 /** What a call may ask for, what becomes of it on the wire, and how a receipt is read. */
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import type { JsonObject } from '../../src/model/values.ts'
-import { parseReceived } from '../../src/model/values.ts'
-import { differingFields } from '../../src/model/key.ts'
+import type { JsonObject } from '../../src/core/model/values.ts'
+import { parseReceived } from '../../src/core/model/values.ts'
+import { differingFields } from '../../src/core/model/key.ts'
 import {
   chargeWrite,
   creditsWrite,
@@ -14,8 +14,8 @@ import {
   readOperation,
   readReceipt,
   usageWrite,
-} from '../../src/model/operation.ts'
-import type { AnyWriteDefinition, Operation } from '../../src/model/operation.ts'
+} from '../../src/core/model/operation.ts'
+import type { AnyWriteDefinition, Operation } from '../../src/core/model/operation.ts'
 
 const charge = chargeWrite({ anyCurrency: false })
 const read = (definition: AnyWriteDefinition, params: unknown) => readOperation(definition, params as object)

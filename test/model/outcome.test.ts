@@ -1,10 +1,10 @@
 /** What a caller hears, state by state; and what no message may hold. */
 import { describe, expect, test } from 'vitest'
-import { OperationConflictError } from '../../src/errors.ts'
-import type { EntryEvent, JournalEntry } from '../../src/model/entry.ts'
-import { openingOf } from '../../src/model/move.ts'
-import { outcomeOf, queuedOf, unwrap } from '../../src/model/outcome.ts'
-import type { Outcome, OutcomeContext } from '../../src/model/outcome.ts'
+import { OperationConflictError } from '../../src/core/errors.ts'
+import type { EntryEvent, JournalEntry } from '../../src/core/model/entry.ts'
+import { openingOf } from '../../src/core/model/move.ts'
+import { outcomeOf, queuedOf, unwrap } from '../../src/core/model/outcome.ts'
+import type { Outcome, OutcomeContext } from '../../src/core/model/outcome.ts'
 import {
   after,
   began,

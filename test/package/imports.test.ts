@@ -32,25 +32,32 @@ async function modulesOf(names: string): Promise<string[]> {
 const isOfUuid = (path: string): boolean => path.startsWith('uuid/')
 
 test.each<[name: string, modules: readonly string[]]>([
-  ['unwrap', ['errors.ts', 'model/outcome.ts']],
-  ['randomOperationId', ['errors.ts', 'model/key.ts']],
-  ['defineWrite', ['errors.ts', 'model/key.ts', 'model/operation.ts']],
+  ['unwrap', ['errors.ts', 'core/model/outcome.ts']],
+  ['randomOperationId', ['errors.ts', 'core/model/key.ts']],
+  ['defineWrite', ['errors.ts', 'core/model/key.ts', 'core/model/operation.ts']],
   ['InvalidInputError', ['errors.ts']],
   [
     'standard',
-    ['dialects/standard.ts', 'errors.ts', 'model/key.ts', 'model/operation.ts', 'model/values.ts', 'model/verdict.ts'],
+    [
+      'core/receiver/standard.ts',
+      'errors.ts',
+      'core/model/key.ts',
+      'core/model/operation.ts',
+      'core/model/values.ts',
+      'core/model/verdict.ts',
+    ],
   ],
   [
     'forgetfulJournal',
     [
       'errors.ts',
-      'model/entry.ts',
-      'model/key.ts',
-      'model/values.ts',
-      'model/verdict.ts',
-      'stores/codec.ts',
-      'stores/memory.ts',
-      'stores/store.ts',
+      'core/model/entry.ts',
+      'core/model/key.ts',
+      'core/model/values.ts',
+      'core/model/verdict.ts',
+      'core/journal/codec.ts',
+      'core/journal/memory.ts',
+      'core/journal/store.ts',
     ],
   ],
 ])('%s alone brings what it needs and nothing else', async (name, modules) => {
@@ -70,7 +77,9 @@ test.each(Object.keys(billonce).filter((name) => name !== 'createBillingClient')
 
 test('the client brings its journal and none of the others, no exporter, no test kit and no random names', async () => {
   const modules = await modulesOf('{ createBillingClient }')
-  expect(modules).toEqual(expect.arrayContaining(['client.ts', 'engine/delivery.ts', 'stores/indexeddb/journal.ts']))
+  expect(modules).toEqual(
+    expect.arrayContaining(['client.ts', 'core/delivery/delivery.ts', 'core/journal/indexeddb/journal.ts']),
+  )
   const others =
     /^(?:stores\/(?:memory|sqlite|postgres|default-n)|opentelemetry|meter|batch|dialects\/standard-batches|service-worker|react|testing\/|cli\/|uuid\/.*v7)/
   expect(modules.filter((path) => others.test(path))).toEqual([])

@@ -10,7 +10,7 @@ import { expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 
 interface Arrow {
-  /** Relative to src, such as `engine/open.ts`. */
+  /** Relative to src, such as `core/delivery/open.ts`. */
   from: string
   /** The same for a file of ours; else the package, the subpath import or the `node:` module. */
   to: string
@@ -19,10 +19,10 @@ interface Arrow {
 
 /** Packages and who alone may import them: files, or a folder. A driver that leaks into a second file cannot be replaced any more. */
 const packageOwners: Record<string, readonly string[]> = {
-  ky: ['engine/attempt.ts'],
-  'p-retry': ['engine/delivery.ts'],
+  ky: ['core/delivery/following.ts'],
+  'p-retry': ['core/delivery/delivery.ts'],
   'idb-keyval': ['stores/indexeddb/'],
-  uuid: ['model/key.ts', 'opentelemetry.ts', 'stores/postgres/statements.ts'],
+  uuid: ['core/model/key.ts', 'opentelemetry.ts', 'backend/postgres/statements.ts'],
   'node:sqlite': ['stores/sqlite/'],
   // The library's pool is the user's own, and its type is what is needed of it; a command has nobody to give it one.
   pg: ['cli/postgres.ts'],
@@ -36,7 +36,7 @@ const packageOwners: Record<string, readonly string[]> = {
 }
 
 /** They read text of people: pure functions, which the command line shares with the library. */
-const READERS: readonly string[] = ['stores/sqlite/place.ts', 'model/text.ts']
+const READERS: readonly string[] = ['core/journal/sqlite/place.ts', 'core/model/text.ts']
 
 /** What is wrong with the arrow, or `undefined`. */
 function fault({ from, to, typesOnly }: Arrow): string | undefined {
@@ -45,7 +45,7 @@ function fault({ from, to, typesOnly }: Arrow): string | undefined {
   if (owners !== undefined)
     return owners.some((owner) => from.startsWith(owner)) ? undefined : `only ${owners.join(' and ')} may import it`
   if (to === '#default-store') return from === 'options.ts' || from === 'client.ts' ? undefined : 'only options may'
-  if (to === '#late-body') return from === 'engine/runtime.ts' ? undefined : 'only the runtime may'
+  if (to === '#late-body') return from === 'core/runtime.ts' ? undefined : 'only the runtime may'
   if (to === 'billonce' || to.startsWith('billonce/')) {
     return room === 'testing' || room === 'cli' ? undefined : 'only testing and cli use the package as a user would'
   }
@@ -69,14 +69,19 @@ function fault({ from, to, typesOnly }: Arrow): string | undefined {
     case 'model':
       return target === 'model' ? undefined : 'model knows only model and errors'
     case 'dialects':
-      if (target === 'model' || to === 'dialects/dialect.ts') return undefined
+      if (target === 'model' || to === 'core/receiver/dialect.ts') return undefined
       // What a dialect has beside its calls is kept under its own name: standard.ts, standard-batches.ts.
       if (target === 'dialects' && nameOf(to) === nameOf(from)) return undefined
       // They speak the standard, with facts of their own.
-      if (/^dialects\/(?:backend|buildbase|stripe)\.ts$/.test(from) && to === 'dialects/standard.ts') return undefined
+      if (/^dialects\/(?:backend|buildbase|stripe)\.ts$/.test(from) && to === 'core/receiver/standard.ts')
+        return undefined
       return target === 'dialects' ? 'dialects do not know each other' : 'a dialect knows model and its contract'
     case 'stores': {
-      if (target === 'model' || ['stores/store.ts', 'stores/codec.ts', 'stores/owner.ts'].includes(to)) return undefined
+      if (
+        target === 'model' ||
+        ['core/journal/store.ts', 'core/journal/codec.ts', 'core/journal/owner.ts'].includes(to)
+      )
+        return undefined
       // The default of a runtime is one of the journals.
       if (target === 'stores' && from.startsWith('stores/default-')) return undefined
       // A journal of several files has a folder of its own.
@@ -86,7 +91,7 @@ function fault({ from, to, typesOnly }: Arrow): string | undefined {
     }
     case 'engine':
       if (target === 'engine' || target === 'model' || target === 'events') return undefined
-      if (to === 'dialects/dialect.ts' || to === 'stores/store.ts') {
+      if (to === 'core/receiver/dialect.ts' || to === 'core/journal/store.ts') {
         return typesOnly ? undefined : 'engine takes only types of the contracts'
       }
       return 'engine knows model, events and the two contracts'
@@ -96,23 +101,24 @@ function fault({ from, to, typesOnly }: Arrow): string | undefined {
     case 'client':
     case 'desk':
       if (['engine', 'model', 'events', 'options', 'api'].includes(target)) return undefined
-      if (to === 'dialects/standard.ts' || to === 'dialects/dialect.ts' || to === 'stores/store.ts') return undefined
+      if (to === 'core/receiver/standard.ts' || to === 'core/receiver/dialect.ts' || to === 'core/journal/store.ts')
+        return undefined
       return typesOnly ? undefined : `${room} knows engine, model, events, the contracts and the standard dialect`
     case 'probe':
       return 'the probe knows errors only'
     case 'extend':
-      return typesOnly || to === 'stores/codec.ts'
+      return typesOnly || to === 'core/journal/codec.ts'
         ? undefined
         : 'authors of journals and dialects need types and the codec'
     case 'index':
       if (['api', 'client', 'options', 'events', 'model', 'dialects', 'probe'].includes(target)) return undefined
-      if (to === 'stores/store.ts' || to === 'stores/memory.ts') return undefined
+      if (to === 'core/journal/store.ts' || to === 'core/journal/memory.ts') return undefined
       return typesOnly ? undefined : 'the front door leads to what needs no driver'
     case 'opentelemetry':
       return typesOnly ? undefined : 'an observer sees events, and takes nothing but types'
     case 'postgres':
       // What is offered beside the client: its own journal, and the way of a call up to the entry.
-      return ['api', 'engine', 'events', 'model', 'options'].includes(target) || to === 'stores/postgres/journal.ts'
+      return ['api', 'engine', 'events', 'model', 'options'].includes(target) || to === 'backend/postgres/journal.ts'
         ? undefined
         : 'what a database can do knows the way of a call and its journal'
     case 'meter':
@@ -130,18 +136,18 @@ function fault({ from, to, typesOnly }: Arrow): string | undefined {
       // The receiving end on the user's own database: it shares the pool and the manner of the journal, not its entries.
       return ['inbox', 'model'].includes(target) ||
         [
-          'stores/postgres/pool.ts',
-          'stores/postgres/schema.ts',
-          'engine/runtime.ts',
-          'stripe/node.ts',
-          'stripe/signature.ts',
+          'backend/postgres/pool.ts',
+          'backend/postgres/schema.ts',
+          'core/runtime.ts',
+          'backend/node.ts',
+          'backend/signature.ts',
         ].includes(to) ||
         typesOnly
         ? undefined
         : 'an inbox knows requests and a database, no client'
     case 'batch':
       // A fetch between the engine and the network, which knows neither entries nor clients.
-      return ['dialects', 'model', 'options'].includes(target) || to === 'engine/runtime.ts'
+      return ['dialects', 'model', 'options'].includes(target) || to === 'core/runtime.ts'
         ? undefined
         : 'a batch knows requests and replies only'
     case 'undici':
@@ -244,7 +250,7 @@ test('what decides does not look at the outside world', () => {
     /^(Date\.now|Math\.random|performance|fetch|setTimeout|setInterval|navigator|document|window|process|localStorage|indexedDB|crypto)$/
   const seen: string[] = []
   const rooms = ['model', 'dialects', 'engine']
-  for (const path of sources().filter((file) => rooms.includes(roomOf(file)) && file !== 'engine/runtime.ts')) {
+  for (const path of sources().filter((file) => rooms.includes(roomOf(file)) && file !== 'core/runtime.ts')) {
     const file = parse(path)
     const visit = (node: ts.Node): void => {
       const name =
@@ -267,47 +273,47 @@ test('what decides does not look at the outside world', () => {
 
 // The table above is code, and code can be wrong: a few arrows whose answer is known.
 test.each<[from: string, to: string, typesOnly: boolean, allowed: boolean]>([
-  ['engine/attempt.ts', 'ky', false, true],
-  ['engine/open.ts', 'ky', false, false],
-  ['engine/delivery.ts', 'p-retry', false, true],
-  ['engine/resume.ts', 'p-retry', true, false],
-  ['engine/open.ts', 'stores/store.ts', true, true],
-  ['engine/open.ts', 'stores/store.ts', false, false],
-  ['engine/open.ts', 'dialects/standard.ts', true, false],
-  ['model/entry.ts', 'engine/open.ts', true, false],
-  ['dialects/standard-batches.ts', 'dialects/standard.ts', false, true],
-  ['batch.ts', 'dialects/dialect.ts', true, true],
-  ['batch.ts', 'engine/attempt.ts', true, false],
+  ['core/delivery/following.ts', 'ky', false, true],
+  ['core/delivery/open.ts', 'ky', false, false],
+  ['core/delivery/delivery.ts', 'p-retry', false, true],
+  ['core/delivery/pass.ts', 'p-retry', true, false],
+  ['core/delivery/open.ts', 'core/journal/store.ts', true, true],
+  ['core/delivery/open.ts', 'core/journal/store.ts', false, false],
+  ['core/delivery/open.ts', 'core/receiver/standard.ts', true, false],
+  ['core/model/entry.ts', 'core/delivery/open.ts', true, false],
+  ['usage/standard-batches.ts', 'core/receiver/standard.ts', false, true],
+  ['batch.ts', 'core/receiver/dialect.ts', true, true],
+  ['batch.ts', 'core/delivery/following.ts', true, false],
   ['batch.ts', 'api.ts', true, false],
-  ['inbox/database.ts', 'stores/postgres/pool.ts', false, true],
+  ['backend/inbox/database.ts', 'backend/postgres/pool.ts', false, true],
   ['inbox.ts', 'client.ts', false, false],
-  ['stores/indexeddb/journal.ts', 'idb-keyval', false, true],
-  ['stores/memory.ts', 'stores/sqlite/journal.ts', true, false],
-  ['stores/sqlite/thread.ts', 'stores/sqlite/journal.ts', false, true],
-  ['stores/postgres/journal.ts', 'stores/owner.ts', false, true],
-  ['stores/postgres/work.ts', 'stores/sqlite/journal.ts', true, false],
-  ['stores/postgres/journal.ts', 'pg', true, false],
-  ['stores/sqlite/thread.ts', 'node:sqlite', false, true],
+  ['core/journal/indexeddb/journal.ts', 'idb-keyval', false, true],
+  ['core/journal/memory.ts', 'core/journal/sqlite/journal.ts', true, false],
+  ['core/journal/sqlite/thread.ts', 'core/journal/sqlite/journal.ts', false, true],
+  ['backend/postgres/journal.ts', 'core/journal/owner.ts', false, true],
+  ['backend/postgres/work.ts', 'core/journal/sqlite/journal.ts', true, false],
+  ['backend/postgres/journal.ts', 'pg', true, false],
+  ['core/journal/sqlite/thread.ts', 'node:sqlite', false, true],
   ['client.ts', 'node:fs', false, false],
   ['opentelemetry.ts', '@opentelemetry/api', false, true],
-  ['engine/delivery.ts', '@opentelemetry/api', true, false],
+  ['core/delivery/delivery.ts', '@opentelemetry/api', true, false],
   ['opentelemetry.ts', 'api.ts', true, true],
-  ['opentelemetry.ts', 'engine/delivery.ts', false, false],
-  ['engine/attempt.ts', '#default-fetch', false, false],
-  ['engine/runtime.ts', '#late-body', false, true],
-  ['engine/attempt.ts', '#late-body', false, false],
+  ['opentelemetry.ts', 'core/delivery/delivery.ts', false, false],
+  ['core/delivery/following.ts', '#default-fetch', false, false],
+  ['core/runtime.ts', '#late-body', false, true],
+  ['core/delivery/following.ts', '#late-body', false, false],
   ['service-worker.ts', 'api.ts', true, true],
   ['service-worker.ts', 'client.ts', false, false],
   ['react.ts', 'react', false, true],
-  ['react/known.ts', 'react', false, false],
-  ['react/known.ts', 'api.ts', true, true],
-  ['react.ts', 'engine/delivery.ts', false, false],
-  ['client.ts', 'react/known.ts', false, false],
-  ['testing/receiver.ts', 'model/key.ts', true, false],
+  ['page/known.ts', 'react', false, false],
+  ['page/known.ts', 'api.ts', true, true],
+  ['react.ts', 'core/delivery/delivery.ts', false, false],
+  ['client.ts', 'page/known.ts', false, false],
+  ['testing/receiver.ts', 'core/model/key.ts', true, false],
   ['testing/journal-first.ts', 'billonce', false, true],
-  ['cli/journal.ts', 'stores/sqlite/place.ts', false, true],
-  ['cli/journal.ts', 'stores/sqlite/journal.ts', false, false],
-  ['testing/receiver.ts', 'stores/sqlite/place.ts', false, false],
+  ['cli/journal.ts', 'core/journal/sqlite/place.ts', false, true],
+  ['cli/journal.ts', 'core/journal/sqlite/journal.ts', false, false],
+  ['testing/receiver.ts', 'core/journal/sqlite/place.ts', false, false],
   ['client.ts', 'left-pad', false, false],
 ])('%s → %s, types only: %s, is allowed: %s', (from, to, typesOnly, allowed) => {
   expect(fault({ from, to, typesOnly }) === undefined).toBe(allowed)

@@ -5,8 +5,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { expect, onTestFinished, test } from 'vitest'
-import { sqliteJournal } from '../../src/stores/sqlite/journal.ts'
-import type { JournalStore } from '../../src/stores/store.ts'
+import { sqliteJournal } from '../../src/core/journal/sqlite/journal.ts'
+import type { JournalStore } from '../../src/core/journal/store.ts'
 import { coffee, setUp } from '../support/world.ts'
 
 const order = { operationId: 'order-1' }

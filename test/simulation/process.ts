@@ -4,9 +4,9 @@
  */
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { fetchInBatches, standardBatches } from 'billonce/batch'
-import { createClient } from '../../src/client.ts'
-import type { Runtime } from '../../src/engine/runtime.ts'
-import { transportOf } from '../../src/engine/runtime.ts'
+import { createClient } from '../../src/core/client/client.ts'
+import type { Runtime } from '../../src/core/runtime.ts'
+import { transportOf } from '../../src/core/runtime.ts'
 import { seeded } from '../support/seeded.ts'
 import { type Disk, openJournal } from './journal.ts'
 import type { Network } from './network.ts'

@@ -2,8 +2,8 @@
  * How often everything came up: a run that never met a fault, a state or a reason says nothing about it.
  */
 import type { BillingEvent } from 'billonce'
-import { ENTRY_STATES } from '../../src/model/entry.ts'
-import type { PendingReason, SendingReason, UnknownReason } from '../../src/model/entry.ts'
+import { ENTRY_STATES } from '../../src/core/model/entry.ts'
+import type { PendingReason, SendingReason, UnknownReason } from '../../src/core/model/entry.ts'
 import { JOURNAL_FAULTS } from './journal.ts'
 import { NETWORK_FAULTS, SERVER_FAULTS } from './network.ts'
 import type { World } from './world.ts'

@@ -4,8 +4,8 @@
  */
 import { standard } from 'billonce'
 import type { BillingEvent } from 'billonce'
-import { isInDoubt, windowEndsAtMs } from '../../src/model/entry.ts'
-import type { JournalEntry } from '../../src/model/entry.ts'
+import { isInDoubt, windowEndsAtMs } from '../../src/core/model/entry.ts'
+import type { JournalEntry } from '../../src/core/model/entry.ts'
 import { seeded } from '../support/seeded.ts'
 import { Disk } from './journal.ts'
 import { KEY_RETENTION_MS, LONGEST_REQUEST_MS, Network } from './network.ts'

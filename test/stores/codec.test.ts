@@ -2,8 +2,8 @@
 import { forgetfulJournal } from 'billonce'
 import { prune, recordEvidence } from 'billonce/desk'
 import { describe, expect, test } from 'vitest'
-import type { JournalEntry } from '../../src/model/entry.ts'
-import { decodeEntry, encodeEntry } from '../../src/stores/codec.ts'
+import type { JournalEntry } from '../../src/core/model/entry.ts'
+import { decodeEntry, encodeEntry } from '../../src/core/journal/codec.ts'
 import { SAMPLE_STATES, sampleEntry } from '../../src/testing/store-suite.ts'
 import { BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 

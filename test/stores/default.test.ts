@@ -1,8 +1,8 @@
 /** Which journal a runtime gets that names none. */
 import { existsSync } from 'node:fs'
 import { expect, test } from 'vitest'
-import { defaultJournal as journalOfNode } from '../../src/stores/default-node.ts'
-import { defaultJournal as journalOfNobody } from '../../src/stores/default-none.ts'
+import { defaultJournal as journalOfNode } from '../../src/core/journal/default-node.ts'
+import { defaultJournal as journalOfNobody } from '../../src/core/journal/default-none.ts'
 import { sampleEntry } from '../../src/testing/store-suite.ts'
 
 test('in Node it is a durable one, and nothing is touched before it is used', async () => {

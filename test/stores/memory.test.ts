@@ -1,6 +1,6 @@
 /** The journal that forgets holds the contract too. */
 import { describe, expect, test } from 'vitest'
-import { forgetfulJournal } from '../../src/stores/memory.ts'
+import { forgetfulJournal } from '../../src/core/journal/memory.ts'
 import { storeSuite } from '../../src/testing/store-suite.ts'
 
 describe('forgetfulJournal', () => {

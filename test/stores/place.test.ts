@@ -6,7 +6,7 @@ import { pathToFileURL } from 'node:url'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
-import { readPlace } from '../../src/stores/sqlite/place.ts'
+import { readPlace } from '../../src/core/journal/sqlite/place.ts'
 import { sampleEntry } from '../../src/testing/store-suite.ts'
 
 let folder = ''

@@ -1,9 +1,9 @@
 /** The journal in PostgreSQL, on a real server: that it holds the contract, also behind PgBouncer. */
 import pg from 'pg'
 import { afterAll, beforeAll, describe, test, vi } from 'vitest'
-import { postgresJournal } from '../../src/stores/postgres/journal.ts'
-import { keyIdOf } from '../../src/stores/postgres/statements.ts'
-import type { JournalStore } from '../../src/stores/store.ts'
+import { postgresJournal } from '../../src/backend/postgres/journal.ts'
+import { keyIdOf } from '../../src/backend/postgres/statements.ts'
+import type { JournalStore } from '../../src/core/journal/store.ts'
 import { storeSuite } from '../../src/testing/store-suite.ts'
 import type { StorePlace } from '../../src/testing/store-suite.ts'
 import { findBouncer, startBouncer, startPostgres } from '../support/postgres.ts'

@@ -3,8 +3,8 @@ import { chmodSync, chownSync, mkdirSync, mkdtempSync, renameSync, rmSync, symli
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
-import { sqliteJournal, type SqliteJournalOptions } from '../../src/stores/sqlite/journal.ts'
-import type { JournalStore } from '../../src/stores/store.ts'
+import { sqliteJournal, type SqliteJournalOptions } from '../../src/core/journal/sqlite/journal.ts'
+import type { JournalStore } from '../../src/core/journal/store.ts'
 import { sampleEntry } from '../../src/testing/store-suite.ts'
 import { endPrograms, startProgram, type Surroundings } from './programs.ts'
 

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { promisify } from 'node:util'
 import { describe, expect, test, vi } from 'vitest'
-import { sqliteJournal } from '../../src/stores/sqlite/journal.ts'
+import { sqliteJournal } from '../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry, storeSuite } from '../../src/testing/store-suite.ts'
 import { nodeArguments } from '../support/node-program.ts'
 

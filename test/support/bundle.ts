@@ -66,9 +66,9 @@ let pageBundle: Promise<Bundle> | undefined
 export function bundleForPage(): Promise<Bundle> {
   pageBundle ??= bundleForBrowser({
     billonce: 'src/index.ts',
-    desk: 'src/desk.ts',
-    indexeddb: 'src/stores/indexeddb/journal.ts',
-    'service-worker': 'src/service-worker.ts',
+    desk: 'src/desk/desk.ts',
+    indexeddb: 'src/core/journal/indexeddb/journal.ts',
+    'service-worker': 'src/page/service-worker.ts',
   })
   return pageBundle
 }

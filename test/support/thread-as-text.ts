@@ -5,7 +5,7 @@
 import { join } from 'node:path'
 import type { Plugin } from 'vitest/config'
 
-const FILE = '/src/stores/sqlite/program.ts'
+const FILE = '/src/core/journal/sqlite/program.ts'
 const script = join(import.meta.dirname, '../../.ci/thread-program.mjs')
 let program: Promise<string> | undefined
 

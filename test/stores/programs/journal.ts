@@ -5,8 +5,8 @@
  */
 import { existsSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
-import type { JournalEntry } from '../../../src/model/entry.ts'
-import { sqliteJournal } from '../../../src/stores/sqlite/journal.ts'
+import type { JournalEntry } from '../../../src/core/model/entry.ts'
+import { sqliteJournal } from '../../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 
 const [command = '', path = '', number = '0', name = String(process.pid)] = process.argv.slice(2)

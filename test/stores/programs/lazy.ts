@@ -4,8 +4,8 @@
  */
 import { writeSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { JournalEntry } from '../../../src/model/entry.ts'
-import { sqliteJournal } from '../../../src/stores/sqlite/journal.ts'
+import type { JournalEntry } from '../../../src/core/model/entry.ts'
+import { sqliteJournal } from '../../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 
 const [path = '', settle = 'flushed'] = process.argv.slice(2)

@@ -1,0 +1,200 @@
+/**
+ * The tables of the inbox, and transactions on the user's pool. Several statements travel in one text, so that a
+ * request costs one round trip more than the same work without the inbox.
+ */
+import { mustBe } from '../../core/errors.ts'
+import { queryOf, withClient } from '../postgres/pool.ts'
+import type { Fields, PostgresClient, PostgresPool, PostgresPoolClient } from '../postgres/pool.ts'
+import { readPlace, runScript, scriptOf } from '../postgres/schema.ts'
+import type { Names, PostgresJournalPlace } from '../postgres/schema.ts'
+
+/** The longest transaction, the wait for a connection included. */
+const LONGEST_MS = 60_000
+
+/** The client of your pool, in a transaction. */
+export interface Transaction extends PostgresClient {
+  // oxlint-disable-next-line typescript/no-explicit-any -- `pg` types rows like this
+  query<Row = any>(
+    text: string,
+    values?: unknown[],
+  ): Promise<{ readonly rows: Row[]; readonly rowCount?: number | null }>
+}
+
+/** How a transaction ends, and its result. */
+export interface Ending<T> {
+  readonly result: T
+  /** The last statements, with `COMMIT` or `ROLLBACK` at their end. */
+  readonly sql: string
+}
+
+export class Database {
+  /** The names of the tables, quoted and with their schema. */
+  readonly requests: string
+  readonly events: string
+  readonly #pool: PostgresPool
+  readonly #names: Names
+  #begin: Promise<string> | undefined
+
+  /** @throws {InvalidInputError} the pool or a name is not usable */
+  constructor(pool: PostgresPool, place: PostgresJournalPlace) {
+    mustBe(typeof (pool as unknown as Fields | undefined)?.['connect'] === 'function', 'pool', 'a Pool of pg')
+    this.#pool = pool
+    this.#names = readPlace(place)
+    this.requests = tableOf(this.#names, 'requests')
+    this.events = tableOf(this.#names, 'events')
+    // Without a listener, the error of an idle connection would end the process. Several inboxes share one listener.
+    pool.off?.('error', ignore)
+    pool.on?.('error', ignore)
+    pool.off?.('connect', listenTo)
+    pool.on?.('connect', listenTo)
+  }
+
+  /** Runs statements in a transaction of their own, and returns all rows. */
+  async run(sql: string): Promise<readonly Fields[]> {
+    return await this.transaction(sql, (_, rows) => ({ result: rows, sql: 'COMMIT' }))
+  }
+
+  /**
+   * Runs `work` in a transaction.
+   *
+   * @param opening the first statements; `work` gets their rows
+   * @throws the error of `work` or of the database. The transaction was rolled back, unless the answer to its `COMMIT`
+   *   was lost.
+   */
+  async transaction<T>(
+    opening: string,
+    work: (client: Transaction, rows: readonly Fields[]) => Ending<T> | Promise<Ending<T>>,
+  ): Promise<T> {
+    const begin = await this.#prepare()
+    const outcome = await withClient(this.#pool, performance.now() + LONGEST_MS, async (client) => {
+      try {
+        const { result, sql } = await work(inTransaction(client), await runAll(client, `${begin}${opening}`))
+        await runAll(client, sql)
+        return { result }
+      } catch (error) {
+        await client.query('ROLLBACK').catch(() => {
+          throw error
+        })
+        return { error }
+      }
+    })
+    if ('error' in outcome) throw outcome.error
+    return outcome.result
+  }
+
+  /** Creates the tables at the first use, if they do not exist. After an error, the next call tries again. */
+  #prepare(): Promise<string> {
+    this.#begin ??= withClient(this.#pool, performance.now() + LONGEST_MS, async (client) => {
+      const query = queryOf(client)
+      const [found] = await query(`SELECT to_regclass('${this.events}') IS NOT NULL AS "isThere",
+        current_setting('synchronous_commit') AS commit, current_setting('idle_in_transaction_session_timeout') AS idle`)
+      if (found?.['isThere'] !== true) await runScript(query, this.#names, tablesOf(this.#names))
+      return beginOf(found)
+    }).catch((error: unknown) => {
+      this.#begin = undefined
+      throw error
+    })
+    return this.#begin
+  }
+}
+
+/** Statements that begin or end a transaction. A savepoint is allowed. */
+const OF_TRANSACTIONS =
+  /^\s*(?:begin|start\s+transaction|commit|end|abort|prepare\s+transaction|rollback(?!\s+(?:(?:work|transaction)\s+)?to\b))\b/i
+
+/**
+ * The client for the work, which may not end the transaction: its writes would be kept without the key, and repeated by
+ * the next try.
+ */
+function inTransaction(client: PostgresPoolClient): Transaction {
+  const query = async (first: string | { readonly text?: string }, ...more: unknown[]): Promise<unknown> => {
+    const text = typeof first === 'string' ? first : first.text
+    const [word] = OF_TRANSACTIONS.exec(text ?? '') ?? []
+    if (word !== undefined)
+      throw new Error(
+        `${word.trim().toUpperCase()} is not allowed here: the inbox commits what you write together with the key. Use SAVEPOINT to take a part back.`,
+      )
+    return await (client.query as (...all: unknown[]) => Promise<unknown>).call(client, first, ...more)
+  }
+  return new Proxy(client, {
+    get(target, name) {
+      if (name === 'query') return query
+      const value: unknown = Reflect.get(target, name)
+      return typeof value === 'function' ? value.bind(target) : value
+    },
+  }) as Transaction
+}
+
+/**
+ * The beginning of every transaction. A commit waits for the disk, whatever the session says. The server ends the
+ * transaction of a machine that froze. Settings of yours that are stricter stay.
+ */
+function beginOf(settings: Fields | undefined): string {
+  const commit = settings?.['commit'] === 'remote_apply' ? 'remote_apply' : 'on'
+  const idle = settings?.['idle'] === '0' ? `SET LOCAL idle_in_transaction_session_timeout = ${LONGEST_MS};` : ''
+  return `BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = ${commit}; ${idle}`
+}
+
+/**
+ * The SQL text that creates the tables of the inbox, for your own migration tool. Run it in one transaction. It may run
+ * twice, or on several machines at once. Without it, the first request creates the tables.
+ */
+export function inboxSql(place: PostgresJournalPlace = {}): string {
+  const names = readPlace(place)
+  return `${scriptOf(names, tablesOf(names)).trim().replaceAll(/^ {4}/gm, '')}\n`
+}
+
+/** Writes a text into a statement, in the form that does not depend on the settings of the server. */
+export function literal(text: string): string {
+  return `E'${text.replaceAll('\\', '\\\\').replaceAll("'", "''")}'`
+}
+
+function ignore(): void {}
+
+function listenTo(client: PostgresPoolClient): void {
+  client.on?.('error', ignore)
+}
+
+function tableOf({ schema, prefix }: Names, name: string): string {
+  return `"${schema}"."${prefix}${name}"`
+}
+
+/** `pg` returns one result for each statement of a text. */
+async function runAll(client: PostgresClient, sql: string): Promise<readonly Fields[]> {
+  const results: unknown = await client.query(sql)
+  return [results].flat().flatMap((result) => (result as { readonly rows: readonly Fields[] }).rows)
+}
+
+/**
+ * - The primary keys are the guarantee: nothing takes effect twice for one account.
+ * - `fields` has digests of the fields of the body, not their values.
+ * - Collation "C": an index in the order of a language breaks when an update of the operating system changes that order.
+ */
+function tablesOf(names: Names): string {
+  const events = tableOf(names, 'events')
+  return `
+    CREATE TABLE IF NOT EXISTS ${tableOf(names, 'requests')} (
+      account text COLLATE "C" NOT NULL,
+      key text COLLATE "C" NOT NULL,
+      path text NOT NULL,
+      fields text NOT NULL,
+      status integer NOT NULL,
+      answer text NOT NULL,
+      received_at timestamptz NOT NULL DEFAULT now(),
+      PRIMARY KEY (account, key)
+    );
+    CREATE TABLE IF NOT EXISTS ${events} (
+      nr bigint GENERATED ALWAYS AS IDENTITY UNIQUE,
+      source text COLLATE "C" NOT NULL,
+      account text COLLATE "C" NOT NULL,
+      id text COLLATE "C" NOT NULL,
+      event text NOT NULL,
+      received_at timestamptz NOT NULL DEFAULT now(),
+      next_at timestamptz NOT NULL DEFAULT now(),
+      attempts integer NOT NULL DEFAULT 0,
+      error text,
+      done_at timestamptz,
+      PRIMARY KEY (source, account, id)
+    );
+    CREATE INDEX IF NOT EXISTS "${names.prefix}events_due" ON ${events} (next_at) WHERE done_at IS NULL;`
+}

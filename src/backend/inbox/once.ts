@@ -1,0 +1,163 @@
+/**
+ * Applies a request once. One transaction holds the lock, the effect, the key and the answer, so there is no state
+ * between "not done" and "done".
+ */
+import { mustBe } from '../../core/errors.ts'
+import type { JsonObject } from '../../core/model/values.ts'
+import type { Fingerprint } from '../../core/model/key.ts'
+import { isJsonObject, parseReceived } from '../../core/model/values.ts'
+import { differingFields, fingerprintOf, keyOf, missingIn, readName, readOperationId } from '../../core/model/key.ts'
+import type { Fields } from '../postgres/pool.ts'
+import { literal } from './database.ts'
+import type { Database, Ending, Transaction } from './database.ts'
+import { answerOf, errorText, readBytes, readKey, Refusal, textOf } from './http.ts'
+
+export interface OnceOptions {
+  /**
+   * The account that the request is for, from your session or token. Two accounts may use the same key. 1 to 255
+   * characters.
+   */
+  readonly account: string
+  /**
+   * Fields of the body that may change when a request is repeated, such as the time of sending. `metadata` and
+   * `description` always may.
+   */
+  readonly volatileFields?: readonly string[] | undefined
+}
+
+/** A request that has not taken effect yet. */
+export interface OnceRequest {
+  readonly body: JsonObject
+  /** The key of the request. Another account may use the same one. */
+  readonly key: string
+  readonly account: string
+  /**
+   * Account and key in one name of at most 255 characters, such as `ada:key-1`. Use it for an operation that follows from
+   * this request, so that two accounts with the same key are both charged.
+   */
+  readonly operationId: string
+  /** The client of your pool in the transaction. The writes of the work go through it. */
+  readonly db: Transaction
+}
+
+/** The fields of the answer, which becomes JSON. Its `id` is the key, unless the work returns another. */
+export type OnceWork = (request: OnceRequest) => Promise<object | undefined> | object | undefined
+
+/** A refusal that is kept. See {@link declined}. */
+export class Declined {
+  readonly code: string
+  readonly message: string
+
+  constructor(code: string, message: string) {
+    this.code = code
+    this.message = message
+  }
+}
+
+/**
+ * The result of work that refuses the request. The writes of the work are taken back. The refusal is kept and answered
+ * with status 402, also when the request is repeated. The next try needs a new key.
+ *
+ * @param code for programs, such as `insufficient_credits`
+ * @param message for people
+ */
+export function declined(code: string, message = 'The request was declined.'): Declined {
+  return new Declined(code, message)
+}
+
+interface Asked {
+  readonly account: string
+  readonly key: string
+  /** Method, path and query. */
+  readonly path: string
+  readonly body: JsonObject
+  readonly fields: Fingerprint
+  readonly volatileFields: readonly string[]
+}
+
+/** @throws {Refusal} another request is under way, the key belongs to another request, or the request is not readable */
+export async function applyOnce(
+  database: Database,
+  request: Request,
+  options: OnceOptions,
+  work: OnceWork,
+): Promise<Response> {
+  const asked = await readAsked(request, options)
+  const name = `${literal(asked.account)}, ${literal(asked.key)}`
+  const lock = literal([database.requests, asked.account, asked.key].join('\n'))
+  // Each statement sees the commits before it. So the lock comes first: its holder sees the answer of the last holder.
+  const opening = `
+    SELECT pg_try_advisory_xact_lock(hashtextextended(${lock}, 0)) AS "isOurs";
+    SELECT path, fields, status, answer FROM ${database.requests} WHERE (account, key) = (${name});
+    SAVEPOINT billonce_work`
+  return await database.transaction(opening, async (db, rows) => {
+    const stored = rows.find((row) => 'answer' in row)
+    if (stored) return { result: replayOf(stored, asked), sql: 'ROLLBACK' }
+    if (!rows.some((row) => row['isOurs'] === true))
+      throw new Refusal(409, 'idempotency_key_in_use', 'A request with this key is under way. Send it again later.')
+    const { key, account, body } = asked
+    const missing = missingIn(key)
+    if (missing !== undefined)
+      throw new Refusal(
+        400,
+        'idempotency_key_invalid',
+        `The Idempotency-Key contains '${missing}': a value is missing, and other requests would have the same key.`,
+      )
+    return endingOf(await work({ body, key, account, operationId: nameOf(account, key), db }), asked, database)
+  })
+}
+
+/** One name for an account and its key. The encoded account has no colon, so no two pairs give the same name. */
+function nameOf(account: string, key: string): string {
+  const name = `${encodeURIComponent(account)}:${key}`
+  if (name.length <= 255) return name
+  return keyOf({ scope: account, kind: 'inbox', subject: null, operationId: readOperationId(key) }, 1)
+}
+
+async function readAsked(request: Request, options: OnceOptions): Promise<Asked> {
+  const account = readName(options.account, 'account')
+  const key = readKey(request.headers)
+  const body = parseReceived(textOf(await readBytes(request), request.headers) || '{}')
+  if (!isJsonObject(body)) throw new Refusal(400, 'not-an-object', 'The body must be a JSON object.')
+  const { pathname, search } = new URL(request.url)
+  return {
+    account,
+    key,
+    path: `${request.method} ${pathname}${search}`,
+    body,
+    fields: fingerprintOf(body, Object.keys(body)),
+    volatileFields: ['metadata', 'description', ...(options.volatileFields ?? [])],
+  }
+}
+
+/** The stored answer, if the request is the same. */
+function replayOf(stored: Fields, asked: Asked): Response {
+  const fields = JSON.parse(String(stored['fields'])) as Fingerprint
+  const differing = [
+    ...(stored['path'] === asked.path ? [] : ['the path']),
+    ...differingFields(fields, asked.fields, asked.volatileFields, asked.body),
+  ]
+  if (differing.length > 0)
+    throw new Refusal(
+      422,
+      'idempotency_key_reused',
+      `This key belongs to another request. Different: ${differing.join(', ')}. Send a new request with a new key.`,
+    )
+  return answerOf(Number(stored['status']), String(stored['answer']), { 'idempotent-replayed': 'true' })
+}
+
+function endingOf(result: object | undefined, asked: Asked, { requests }: Database): Ending<Response> {
+  const isDeclined = result instanceof Declined
+  const isFields = result === undefined || !(result instanceof Response || Array.isArray(result))
+  mustBe(isFields, 'The result of the work', 'an object with the fields of the answer, not a Response or a list')
+  const status = isDeclined ? 402 : 200
+  const text = isDeclined ? errorText(result.code, result.message) : JSON.stringify({ id: asked.key, ...result })
+  const values = [asked.account, asked.key, asked.path, JSON.stringify(asked.fields), String(status), text]
+  return {
+    result: answerOf(status, text),
+    // RELEASE fails if the work has ended the transaction by itself.
+    sql: `${isDeclined ? 'ROLLBACK TO SAVEPOINT billonce_work; ' : ''}RELEASE SAVEPOINT billonce_work;
+      INSERT INTO ${requests} (account, key, path, fields, status, answer) VALUES (${values.map(literal).join(', ')});
+      COMMIT`,
+  }
+}

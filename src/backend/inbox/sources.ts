@@ -1,0 +1,166 @@
+/**
+ * How some senders sign and name their events. WebCrypto checks the signatures over the exact bytes, in constant time.
+ * Each fact stands in the manual of the sender.
+ */
+import type { Bytes } from '../../core/runtime.ts'
+import { mustBe } from '../../core/errors.ts'
+import type { JsonObject, JsonValue } from '../../core/model/values.ts'
+import { idOf, isJsonObject, parseReceived, readSecret } from '../../core/model/values.ts'
+import { clockFault, readSigningSecrets, signatureFault } from '../signature.ts'
+import type { EventSource, ReceivedEvent } from './events.ts'
+
+const HMAC = { name: 'HMAC', hash: 'SHA-256' }
+const ECDSA = { name: 'ECDSA', hash: 'SHA-256', namedCurve: 'P-256' }
+
+/**
+ * Webhooks of Stripe, signed in the last 5 minutes (https://docs.stripe.com/webhooks#verify-manually).
+ *
+ * @param options.secret the secret of this endpoint, `whsec_…`; a list if several endpoints lead here
+ * @throws {InvalidInputError} it is another secret
+ */
+export function stripeEvents<E = JsonObject>(options: { readonly secret: string | readonly string[] }): EventSource<E> {
+  const secrets = readSigningSecrets(options.secret, 'secret')
+  return {
+    name: 'stripe',
+    async read({ headers, text, explain }) {
+      const fault = await signatureFault(text, headers.get('stripe-signature'), secrets, Date.now())
+      if (fault?.why) explain?.(fault.why)
+      return fault ? undefined : eventsOf(parseReceived(text), 'id')
+    },
+  }
+}
+
+/**
+ * Webhooks of a sender that follows Standard Webhooks, such as Svix, Resend and BuildBase, signed within 5 minutes
+ * (https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-webhooks.md).
+ *
+ * @param options.name the name of the sender
+ * @param options.secret `whsec_…`, or its part in base64
+ * @throws {InvalidInputError} the secret is not base64
+ */
+export function standardWebhooks<E = JsonObject>(options: {
+  readonly name: string
+  readonly secret: string
+}): EventSource<E> {
+  const words = 'whsec_ and a text in base64'
+  const secret = bytesOfBase64(readSecret(options.secret, 'secret', /./, words).replace(/^whsec_/, ''))
+  mustBe(secret.length > 0, 'secret', words)
+  return {
+    name: options.name,
+    async read({ headers, bytes, text, explain }) {
+      const valueOf = (name: string): string => headers.get(`webhook-${name}`) ?? headers.get(`svix-${name}`) ?? ''
+      const [id, time] = [valueOf('id'), valueOf('timestamp')]
+      if (!/^\d{1,12}$/.test(time)) return undefined
+      const key = await crypto.subtle.importKey('raw', secret, HMAC, false, ['verify'])
+      const signed = joined(`${id}.${time}.`, bytes)
+      // While a secret is being replaced, there is one signature for the old and one for the new.
+      const signatures = valueOf('signature')
+        .split(' ')
+        .filter((one) => one.startsWith('v1,'))
+      const checks = signatures.map((one) => crypto.subtle.verify(HMAC, key, bytesOfBase64(one.slice(3)), signed))
+      if (!(await Promise.all(checks)).includes(true)) return undefined
+      const why = clockFault(Date.now() - Number(time) * 1000)
+      if (why !== undefined) explain?.(why)
+      return why ? undefined : [{ id, event: (parseReceived(text) ?? text) as E }]
+    },
+  }
+}
+
+/**
+ * Events of SendGrid. One message has many events. SendGrid documents no greatest age of a signature
+ * (https://www.twilio.com/docs/sendgrid/for-developers/tracking-events/getting-started-event-webhook-security-features).
+ *
+ * @param options.publicKey the verification key of the settings of the webhook, in base64
+ * @throws {InvalidInputError} the key is not base64
+ */
+export function sendgrid<E = JsonObject>(options: { readonly publicKey: string }): EventSource<E> {
+  const spki = bytesOfBase64(options.publicKey)
+  mustBe(spki.length > 0, 'publicKey', 'the verification key of SendGrid, in base64')
+  return {
+    name: 'sendgrid',
+    async read({ headers, bytes, text }) {
+      const valueOf = (name: string): string => headers.get(`x-twilio-email-event-webhook-${name}`) ?? ''
+      const key = await crypto.subtle.importKey('spki', spki, ECDSA, false, ['verify'])
+      const signature = pairOf(bytesOfBase64(valueOf('signature')))
+      const isRight = await crypto.subtle.verify(ECDSA, key, signature, joined(valueOf('timestamp'), bytes))
+      return isRight ? eventsOf(parseReceived(text), 'sg_event_id') : undefined
+    },
+  }
+}
+
+/**
+ * Change notifications of Microsoft Graph, and the handshake that it makes before the first one
+ * (https://learn.microsoft.com/graph/change-notifications-delivery-webhooks).
+ *
+ * @param options.clientState the secret that you gave when you made the subscription
+ * @throws {InvalidInputError} it is empty
+ */
+export function microsoftGraph<E = JsonObject>(options: { readonly clientState: string }): EventSource<E> {
+  const clientState = readSecret(options.clientState, 'clientState', /./, 'the secret of the subscription')
+  return {
+    name: 'microsoft-graph',
+    async read({ url, text }) {
+      const token = url.searchParams.get('validationToken')
+      if (token !== null)
+        return new Response(token, { headers: { 'content-type': 'text/plain', 'x-content-type-options': 'nosniff' } })
+      const body = parseReceived(text)
+      const all = isJsonObject(body) && Array.isArray(body['value']) ? (body['value'] as readonly JsonValue[]) : []
+      const checks = all.map((one) => isSame(textIn(one, 'clientState').trim(), clientState))
+      if (all.length === 0 || (await Promise.all(checks)).includes(false)) return undefined
+      // The id is optional. Without one, each notification is an event of its own, so that none is lost.
+      return eventsOf(
+        all.map((one) => ({ id: crypto.randomUUID(), ...(one as JsonObject) })),
+        'id',
+      )
+    },
+  }
+}
+
+/** An event without an id gets an empty one, which the inbox refuses. */
+function eventsOf<E>(json: JsonValue | undefined, id: string): readonly ReceivedEvent<E>[] {
+  const all = Array.isArray(json) ? (json as readonly JsonValue[]) : [json]
+  return all.map((event) => ({ id: (isJsonObject(event) && idOf(event[id])) || '', event: event as E }))
+}
+
+function textIn(value: JsonValue | undefined, name: string): string {
+  const text = isJsonObject(value) ? value[name] : undefined
+  return typeof text === 'string' ? text : ''
+}
+
+function joined(before: string, bytes: Bytes): Bytes {
+  const start = new TextEncoder().encode(before)
+  const all = new Uint8Array(start.length + bytes.length)
+  all.set(start)
+  all.set(bytes, start.length)
+  return all
+}
+
+/** Empty if the text is not base64. */
+function bytesOfBase64(text: string): Bytes {
+  try {
+    return Uint8Array.from(atob(text), (character) => character.charCodeAt(0))
+  } catch {
+    return new Uint8Array()
+  }
+}
+
+/** WebCrypto takes a signature as two numbers of 32 bytes. The sender writes them in DER, each with its length. */
+function pairOf(der: Bytes): Bytes {
+  const pair = new Uint8Array(64)
+  let at = 2
+  for (const end of [32, 64]) {
+    const length = der[at + 1] ?? 0
+    const digits = der.subarray(at + 2, at + 2 + length).slice(-32)
+    pair.set(digits, end - digits.length)
+    at += 2 + length
+  }
+  return pair
+}
+
+/** Compares digests, so that the time says nothing about the texts. */
+async function isSame(one: string, other: string): Promise<boolean> {
+  const digestOf = async (text: string): Promise<Bytes> =>
+    new Uint8Array(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(text)))
+  const [mine, theirs] = await Promise.all([digestOf(one), digestOf(other)])
+  return mine.reduce((difference, byte, index) => difference | (byte ^ (theirs[index] ?? 0)), 0) === 0
+}

@@ -1,0 +1,133 @@
+/**
+ * The journal's access to its database: finds or creates the tables at the first call, and runs statements on the pool.
+ */
+import { JournalUnavailableError } from '../../core/errors.ts'
+import { ServerClock } from './clock.ts'
+import { inspect, refused, runScript } from './schema.ts'
+import type { Names } from './schema.ts'
+import { Work } from './work.ts'
+import type { PostgresPool, PostgresPoolClient, Query } from './pool.ts'
+import type { Shared } from './work.ts'
+
+export interface DatabaseSettings {
+  readonly names: Names
+  readonly pool: PostgresPool
+  readonly migrate: boolean
+  readonly connections: number
+  readonly timeoutMs: number
+  readonly pollMs: number
+  readonly allowFsyncOff: boolean
+}
+
+export class Database {
+  readonly clock: ServerClock = new ServerClock(async (clock) => {
+    this.assertOpen()
+    await this.#work.alone((query) => clock.ask(query))
+  })
+  readonly #settings: DatabaseSettings
+  readonly #work: Work
+  #ready: Promise<void> | undefined
+  #isListening = false
+  #isClosed = false
+  /** When the journal was created; known after the first look at the tables. */
+  bornAtMs: number | undefined
+
+  constructor(settings: DatabaseSettings) {
+    this.#settings = settings
+    this.#work = new Work(settings)
+  }
+
+  get names(): Names {
+    return this.#settings.names
+  }
+
+  assertOpen(): void {
+    if (this.#isClosed) throw new JournalUnavailableError('The journal was closed.', { fault: 'closed' })
+  }
+
+  /** Looks for the tables once. After an error, the next call looks again. */
+  open(): Promise<void> {
+    this.assertOpen()
+    this.#listen()
+    this.#ready ??= this.#prepare().catch((error: unknown) => {
+      this.#ready = undefined
+      throw error
+    })
+    return this.#ready
+  }
+
+  /** Runs a call, in one statement with other calls of its kind. */
+  async share<Ask, Answer>(of: Shared<Ask, Answer>, ask: Ask): Promise<Answer> {
+    await this.open()
+    await this.clock.look()
+    return await this.#work.share(of, ask)
+  }
+
+  /** Runs statements that may be repeated. */
+  async ask<Answer>(run: (query: Query) => Promise<Answer>): Promise<Answer> {
+    await this.open()
+    // The caller compares the times of an entry with the server's clock.
+    await this.clock.look()
+    return await this.#work.alone(run)
+  }
+
+  /** Runs work in a transaction on a connection of the pool, and commits it when the work resolves. */
+  async transaction<Answer>(work: (client: PostgresPoolClient) => Promise<Answer>): Promise<Answer> {
+    this.assertOpen()
+    const client = await this.#settings.pool.connect()
+    client.on?.('error', ignore)
+    let isDone = false
+    try {
+      await client.query('BEGIN')
+      const result = await work(client)
+      // After a failed statement, COMMIT rolls back without an error. SELECT 1 fails then, and so reports it.
+      await client.query('SELECT 1')
+      await client.query('COMMIT')
+      isDone = true
+      return result
+    } finally {
+      client.off?.('error', ignore)
+      // The server rolls back a transaction that a connection leaves open.
+      client.release(!isDone)
+    }
+  }
+
+  async close(): Promise<void> {
+    this.#isClosed = true
+    await this.#work.settled()
+    this.#settings.pool.off?.('error', ignore)
+    this.#settings.pool.off?.('connect', listenTo)
+  }
+
+  /**
+   * An error event without a listener ends the process. `pg` emits one on the pool when an idle connection breaks, and
+   * one on the connection while it is in use, which may be the moment in which the pool hands it over.
+   */
+  #listen(): void {
+    if (this.#isListening) return
+    this.#isListening = true
+    this.#settings.pool.on?.('error', ignore)
+    this.#settings.pool.on?.('connect', listenTo)
+  }
+
+  async #prepare(): Promise<void> {
+    const { names, migrate, allowFsyncOff } = this.#settings
+    const look = (): Promise<number | undefined> => this.#work.alone((query) => inspect(query, names, allowFsyncOff))
+    this.bornAtMs = await look()
+    if (this.bornAtMs === undefined && migrate) {
+      await this.#work.alone((query) => runScript(query, names))
+      this.bornAtMs = await look()
+    }
+    if (this.bornAtMs !== undefined) return
+    throw refused(
+      `The tables of the journal (${names.entries}) do not exist, and migrate is false. Run migratePostgresJournal(pool) or the text of postgresJournalSql() with a role that may create tables.`,
+      'unavailable',
+    )
+  }
+}
+
+function ignore(): void {}
+
+function listenTo(client: PostgresPoolClient): void {
+  client.on?.('error', ignore)
+}

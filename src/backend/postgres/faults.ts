@@ -1,0 +1,93 @@
+/** Turns errors of the driver and the server into faults of the journal. */
+import { JournalUnavailableError } from '../../core/errors.ts'
+import type { JournalFault } from '../../core/errors.ts'
+
+export interface Failure {
+  /**
+   * `broken`: not done, or done but the answer was lost. `busy`: not done, and worth a retry. `known`: an error of
+   * ours. `other`: not done.
+   */
+  readonly kind: 'broken' | 'busy' | 'known' | 'other'
+  readonly isConnectionOver: boolean
+  /** The kind is `broken`, but the server said that it did not do the work. */
+  readonly isRefusal: boolean
+  readonly fault: JournalFault
+  readonly message: string
+  readonly cause: unknown
+}
+
+/**
+ * Error codes of PostgreSQL (Appendix A). The longest match counts. An error with any other code also means: not done.
+ */
+const FAULTS: Readonly<Record<string, readonly [JournalFault, string]>> = {
+  '42P01': ['unavailable', 'A table of the journal is missing.'],
+  '3F000': ['unavailable', 'The schema of the journal is missing.'],
+  '42703': ['foreign', 'A table of the journal lacks a column that it should have.'],
+  '42501': ['unavailable', 'The database role has no permission for this on the tables of the journal.'],
+  '25006': ['unavailable', 'The database takes no writes: it is a standby or set to read-only.'],
+  '53100': ['full', 'The disk of the database is full.'],
+  '53300': ['unavailable', 'The database has no connection left.'],
+  '53': ['unavailable', 'The database has run out of a resource.'],
+  '57014': ['timeout', 'The database canceled the statement: it took too long, or somebody canceled it.'],
+  '25P03': ['timeout', 'The database ended the transaction: it was idle for too long.'],
+  '25P04': ['timeout', 'The database ended the transaction: it took too long.'],
+  '55P03': ['timeout', 'Another transaction locked the entry for too long.'],
+  '40': ['timeout', 'Other transactions changed the same entries again and again.'],
+  '25P02': ['unavailable', 'An earlier statement of the transaction failed, so nothing can be written in it.'],
+  '28': ['unavailable', 'The database refused the login of this role.'],
+  '3D000': ['unavailable', 'There is no such database.'],
+  XX001: ['damaged', 'The database reports damaged data.'],
+  XX002: ['damaged', 'The database reports a damaged index.'],
+}
+/** The connection is lost or leads to the wrong server. A new connection may work. */
+const BROKEN = ['08', '57P01', '57P02', '57P03', '57P05', '25006', '53300']
+const REFUSING = ['25006', '53300', '57P03']
+const BUSY = ['40001', '40P01', '55P03']
+
+/** Turns an error of the driver into a failure. Keeps only texts that hold no values. */
+export function failureOf(error: unknown): Failure {
+  if (error instanceof JournalUnavailableError) {
+    const { fault, message, cause } = error
+    return { kind: 'known', isConnectionOver: false, isRefusal: false, fault, message, cause }
+  }
+  const { code, message } = (typeof error === 'object' && error !== null ? error : {}) as {
+    code?: unknown
+    message?: unknown
+  }
+  const state = typeof code === 'string' && /^[0-9A-Z]{5}$/.test(code) && /\d/.test(code) ? code : undefined
+  if (state === undefined) {
+    // The server did not answer: the network, the pool or the driver failed.
+    const text = typeof message === 'string' ? message : ''
+    const cause = new Error(typeof code === 'string' ? `${code}: ${text}` : text)
+    return {
+      kind: 'broken',
+      isConnectionOver: true,
+      isRefusal: false,
+      fault: 'unavailable',
+      message: 'The database cannot be reached.',
+      cause,
+    }
+  }
+  const begins = (codes: readonly string[]): boolean => codes.some((one) => state.startsWith(one))
+  const [fault, text] = FAULTS[state] ??
+    FAULTS[state.slice(0, 2)] ?? [
+      'unavailable',
+      begins(BROKEN) ? 'The database ended the connection.' : 'The database refused the statement.',
+    ]
+  return {
+    kind: begins(BROKEN) ? 'broken' : begins(BUSY) ? 'busy' : 'other',
+    isConnectionOver: begins(BROKEN),
+    isRefusal: begins(REFUSING),
+    fault,
+    message: text,
+    // With `code`, as errors of `pg` have it, so that code that retries transactions recognizes it.
+    cause: Object.assign(new Error(`PostgreSQL error ${state}`), { code: state }),
+  }
+}
+
+export function errorOf({ fault, message, cause }: Failure, isInDoubt = false): JournalUnavailableError {
+  return new JournalUnavailableError(
+    isInDoubt ? `${message} It is not known whether an earlier try has written it.` : message,
+    { fault, cause },
+  )
+}

@@ -1,0 +1,122 @@
+/**
+ * `billonce/postgres`: the journal in PostgreSQL, and `enqueueIn`, which stores an entry in a transaction of the
+ * caller's own. It opens entries by the same code as every call (core/delivery/open.ts).
+ */
+import type { BillingClient, WriteOptions } from '../../core/client/api.ts'
+import { contextOf } from '../../core/delivery/context.ts'
+import type { Context } from '../../core/delivery/context.ts'
+import { openEntry } from '../../core/delivery/open.ts'
+import { ClientClosedError, mustBe, refuse } from '../../core/errors.ts'
+import { Events } from '../../core/events.ts'
+import { readCall, registerDefinition } from '../../core/client/options.ts'
+import type {
+  AnyWriteDefinition,
+  ChargeParams,
+  ChargeReceipt,
+  ChargeVolatile,
+  CreditsParams,
+  CreditsReceipt,
+  CreditsVolatile,
+  UsageParams,
+  UsageReceipt,
+  UsageVolatile,
+  WriteDefinition,
+} from '../../core/model/operation.ts'
+import { outcomeOf, queuedOf } from '../../core/model/outcome.ts'
+import type { Outcome, Queued } from '../../core/model/outcome.ts'
+import type { Receipt } from '../../core/model/verdict.ts'
+import type { PostgresClient } from './journal.ts'
+
+export { migratePostgresJournal, postgresJournal, postgresJournalSql } from './journal.ts'
+export type {
+  PostgresClient,
+  PostgresJournalOptions,
+  PostgresJournalPlace,
+  PostgresPool,
+  PostgresPoolClient,
+} from './journal.ts'
+
+/** Options of `enqueueIn`. It does not wait, so it has no signal and no deadline. */
+export type EnqueueOptions<V extends string = string> = Omit<WriteOptions<V>, 'background' | 'deadlineMs' | 'signal'>
+
+/** The library's own writes by kind. */
+export interface OwnWrites {
+  readonly charge: { readonly params: ChargeParams; readonly receipt: ChargeReceipt; readonly volatile: ChargeVolatile }
+  readonly usage: { readonly params: UsageParams; readonly receipt: UsageReceipt; readonly volatile: UsageVolatile }
+  readonly credits: {
+    readonly params: CreditsParams
+    readonly receipt: CreditsReceipt
+    readonly volatile: CreditsVolatile
+  }
+}
+
+/**
+ * Stores an entry in a transaction of your own, in the database of the journal, so that an order and its charge are
+ * committed together or not at all. This call sends nothing. After the commit, the next `start()` or `resume()` on this
+ * journal delivers the entry. An operation that exists already is treated as by any other call. After a refusal the
+ * transaction is still usable.
+ *
+ * @param billing the client whose journal is `postgresJournal` in the same database
+ * @param transaction the client of `pg` on which you ran `BEGIN`; never the pool
+ * @param write `'charge'`, `'usage'`, `'credits'`, or a definition of your own
+ * @returns `queued`, once you commit; or the outcome of an operation that exists already
+ * @throws {InvalidInputError} a parameter is not usable, the journal is not in this database, or no transaction is open
+ * @throws {OperationConflictError} the operation exists with other parameters
+ * @throws {RevisionRefusedError} the next revision may not be opened now
+ * @throws {JournalUnavailableError} the database failed: roll the transaction back
+ * @throws {ClientClosedError} nothing was written
+ * @example
+ * await transaction.query('INSERT INTO orders (id) VALUES ($1)', ['order-991'])
+ * await enqueueIn(billing, transaction, 'charge', { amount: 5000, currency: 'usd' }, { operationId: 'order-991' })
+ * await transaction.query('COMMIT')
+ */
+export function enqueueIn<Kind extends keyof OwnWrites>(
+  billing: BillingClient,
+  transaction: PostgresClient,
+  write: Kind,
+  params: OwnWrites[Kind]['params'],
+  options: EnqueueOptions<OwnWrites[Kind]['volatile']>,
+): Promise<Outcome<OwnWrites[Kind]['receipt']> | Queued>
+export function enqueueIn<P extends object, R extends Receipt, V extends string>(
+  billing: BillingClient,
+  transaction: PostgresClient,
+  write: WriteDefinition<P, R, V>,
+  params: NoInfer<P>,
+  options: EnqueueOptions<NoInfer<V>>,
+): Promise<Outcome<R> | Queued>
+export async function enqueueIn(
+  billing: BillingClient,
+  transaction: PostgresClient,
+  write: AnyWriteDefinition | string,
+  params: object,
+  options: EnqueueOptions,
+): Promise<Outcome | Queued> {
+  const context = contextOf(billing)
+  const { settings, store, runtime } = context
+  if (context.closing.aborted)
+    throw new ClientClosedError('The client was closed. Nothing was written and nothing was sent by this call.')
+  if (typeof write === 'object') registerDefinition(context, write)
+  const definition = typeof write === 'object' ? write : context.definitions.get(write)
+  mustBe(definition, 'write', "'charge', 'usage', 'credits' or a definition")
+  const { call } = readCall(context, definition, params, options)
+  for (const name of ['background', 'deadlineMs', 'signal'])
+    if (name in options) refuse(name, 'cannot be used with enqueueIn: it does not wait')
+  if (!store.within) refuse('billing', 'must be a client with a postgresJournal')
+  // No backlog limit applies, so that it cannot make the order fail. Only failures and warnings are reported as events,
+  // because nothing is committed yet.
+  const events = new Events()
+  events.subscribe((event) => {
+    if (['conflict', 'hidden-characters', 'revision-refused', 'storage-fault'].includes(event.type))
+      context.events.emit(event)
+  })
+  const within: Context = {
+    ...context,
+    store: await store.within(transaction),
+    events,
+    openings: new Map(),
+    backlog: undefined,
+  }
+  const { kind, entry } = await openEntry(within, { ...call, background: true })
+  const about = { nowMs: runtime.nowMs(), source: 'journal', durable: settings.store.durable } as const
+  return kind === 'answer' ? outcomeOf(entry, about) : queuedOf(entry, about)
+}

@@ -1,0 +1,59 @@
+/** Turns rows into entries, and reads the cursors between pages. */
+import { InvalidInputError, JournalUnavailableError } from '../../core/errors.ts'
+import type { JournalEntry } from '../../core/model/entry.ts'
+import { decodeEntry } from '../../core/journal/codec.ts'
+import type { Page } from '../../core/journal/store.ts'
+import type { Fields } from './pool.ts'
+
+export function entryOf({
+  entry,
+  endpoint,
+  key,
+  version,
+  state,
+  scope,
+  kind,
+  subject,
+  operation_id,
+}: Fields): JournalEntry {
+  const columns = { endpoint, key, version: Number(version), state, scope, kind, subject, operationId: operation_id }
+  return decodeEntry(String(entry), columns)
+}
+
+/** Unreadable entries are counted, and the others are returned. */
+export function pageOf(rows: readonly Fields[], limit: number = Infinity): Page {
+  const entries: JournalEntry[] = []
+  let unreadable = 0
+  for (const row of rows.slice(0, limit)) {
+    try {
+      entries.push(entryOf(row))
+    } catch (error) {
+      if (!(error instanceof JournalUnavailableError)) throw error
+      unreadable++
+    }
+  }
+  return { entries, unreadable, ...(rows.length > limit ? { next: String(rows[limit - 1]?.['at']) } : {}) }
+}
+
+/** Ids have 64 bits, so they stay text. */
+export function readCursor(after: string | undefined): string {
+  if (after !== undefined && !/^\d{1,19}$/.test(after))
+    throw new InvalidInputError('after', 'after must be a cursor from this journal.')
+  return after ?? '0'
+}
+
+/** The end of a page of prunable entries: the range, and the last row in it. */
+type PruneCursor = readonly [kind: string, isLean: boolean, fromMs: number, id: string]
+const FIRST_PRUNABLE: PruneCursor = ['', false, -Number.MAX_VALUE, '0']
+
+export function readPruneCursor(after: string | undefined): PruneCursor {
+  if (after === undefined) return FIRST_PRUNABLE
+  try {
+    const [kind, isLean, fromMs, id] = JSON.parse(after) as PruneCursor
+    if (typeof kind === 'string' && typeof isLean === 'boolean' && typeof fromMs === 'number')
+      return [kind, isLean, fromMs, readCursor(id)]
+  } catch {
+    // Refused below.
+  }
+  throw new InvalidInputError('after', 'after must be a cursor from this journal.')
+}

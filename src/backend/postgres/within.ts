@@ -1,0 +1,121 @@
+/**
+ * The journal inside the caller's own transaction. It runs one statement after the other on the caller's connection.
+ */
+import { InvalidInputError } from '../../core/errors.ts'
+import type { JournalStore } from '../../core/journal/store.ts'
+import { isHolderGone, ownerHere } from './claims.ts'
+import type { Database } from './database.ts'
+import { foundOf, rowsById } from './groups.ts'
+import { methodsOf } from './methods.ts'
+import type { Access } from './methods.ts'
+import { metaSql, readFormat, refused } from './schema.ts'
+import { changesOf, listsOf, NOW_MS, statementsOf } from './statements.ts'
+import { errorOf, failureOf } from './faults.ts'
+import { queryOf } from './pool.ts'
+import type { Fields, PostgresClient, Query } from './pool.ts'
+
+/** Time limit for the first look at the tables: the caller may have left no free connection in the pool for it. */
+const FIRST_LOOK_MS = 500
+
+/**
+ * No entry in the journal makes a statement fail: a failed statement would end the caller's transaction.
+ *
+ * @throws {InvalidInputError} no transaction is open, or it is in another database than the journal
+ */
+export async function journalWithin(transaction: object, database: Database): Promise<JournalStore> {
+  const client = transaction as PostgresClient
+  if (typeof (client as Partial<PostgresClient> | null)?.query !== 'function')
+    throw new InvalidInputError('transaction', 'transaction must be a client of pg. Run BEGIN on it first.')
+  const query: Query = async (text, values) => {
+    try {
+      return await queryOf(client)(text, values)
+    } catch (error) {
+      throw errorOf(failureOf(error))
+    }
+  }
+  await assertUsable(query, database)
+  const { names, clock } = database
+  return {
+    ...methodsOf(names, statementsOf(names, false), accessOf(query, database)),
+    durable: true,
+    clock: { atMs: (localMs) => clock.atMs(localMs), look: async () => {} },
+    // oxlint-disable-next-line typescript/require-await -- the contract's promise
+    isGone: async (owner) => isHolderGone(owner),
+    close: async () => {},
+    get owner() {
+      return ownerHere()
+    },
+  }
+}
+
+async function assertUsable(query: Query, database: Database): Promise<void> {
+  const { names, clock } = database
+  const sentAtMs = Date.now()
+  // Without values, both times are those of this one message. They differ if BEGIN was sent before.
+  const [row] = await query(
+    `SELECT transaction_timestamp() = statement_timestamp() AS alone, to_regclass('${names.meta}') IS NOT NULL AS there, ${NOW_MS}::text AS now_ms`,
+  )
+  if (String(row?.['alone']) === 'true') {
+    throw new InvalidInputError(
+      'transaction',
+      'No transaction is open on this client. Run BEGIN on it first, and pass the client, not the pool.',
+    )
+  }
+  clock.learn(row?.['now_ms'], sentAtMs)
+  if (String(row?.['there']) !== 'true') await database.open()
+  // Only this look shows which database the journal is in, and whether that server keeps what it commits.
+  else if (database.bornAtMs === undefined) await soon(database.open())
+  const meta = await query(metaSql(names))
+  if (meta.length === 0) {
+    throw refused(
+      'The tables of the journal were created after this transaction took its snapshot. Roll it back and run it again.',
+      'unavailable',
+    )
+  }
+  const bornAtMs = readFormat(meta, names)
+  if (bornAtMs !== (database.bornAtMs ?? bornAtMs))
+    throw new InvalidInputError(
+      'transaction',
+      'The transaction is in another database than the journal. Use a client of the same database.',
+    )
+}
+
+function accessOf(query: Query, { names }: Database): Access {
+  const sql = statementsOf(names, false)
+  const rowsOf = async (text: string, id: string): Promise<readonly Fields[]> =>
+    (await rowsById(query, text, [id])).get(id) ?? []
+  return {
+    async insert({ row, seen }) {
+      const [answer] = await query(sql.insert, [...listsOf([row]), [seen]])
+      if (answer?.['keys'] === row.key_id) return null
+      return (await foundOf(query, sql, [row])).get(row.key_id) ?? []
+    },
+    async replace(row) {
+      const [answer] = await query(sql.replace, changesOf([row]))
+      return answer?.['keys'] === row.key_id
+    },
+    remove: () =>
+      Promise.reject(
+        new InvalidInputError(
+          'transaction',
+          'Entries cannot be removed inside your own transaction. Use the journal outside it.',
+        ),
+      ),
+    get: (id) => rowsOf(sql.get, id),
+    history: (id) => rowsOf(sql.history, id),
+    ask: (run) => run(query),
+  }
+}
+
+async function soon(work: Promise<void>): Promise<void> {
+  let timer: ReturnType<typeof setTimeout> | undefined
+  const late = new Promise<void>((resolve) => {
+    timer = setTimeout(resolve, FIRST_LOOK_MS)
+  })
+  work.catch(() => {})
+  try {
+    await Promise.race([work, late])
+  } finally {
+    clearTimeout(timer)
+  }
+}

@@ -1,0 +1,55 @@
+/**
+ * Checks that a webhook comes from Stripe: HMAC-SHA256 over `{t}.{body}`, in hex, with the whole text of the secret as
+ * the key (https://docs.stripe.com/webhooks#verify-manually).
+ */
+
+import { readSecret } from '../core/model/values.ts'
+
+/** Reads the secret of an endpoint, or those of several endpoints with one address. */
+export function readSigningSecrets(value: unknown, field: string): readonly string[] {
+  return [value].flat().map((one) => readSecret(one, field, /^whsec_./, "Stripe's secret of the endpoint, whsec_…"))
+}
+
+/** Senders sign each delivery anew. So an old signature means that somebody sends an old message again. */
+const TOLERANCE_MS = 300_000
+
+/**
+ * Checks `Stripe-Signature: t=…,v1=…[,v1=…]` over the exact text of a body.
+ *
+ * @returns why the signature is refused; `undefined` if it is valid
+ */
+export async function signatureFault(
+  body: string,
+  header: string | null,
+  secrets: readonly string[],
+  nowMs: number,
+): Promise<{ readonly code: 'missing' | 'wrong' | 'too-old'; readonly why?: string } | undefined> {
+  const items = (header ?? '').split(',').map((item) => item.trim().split('='))
+  const time = items.find(([name]) => name === 't')?.[1]
+  // While a secret is being replaced, there is one signature for the old and one for the new.
+  const signatures = items.filter(([name]) => name === 'v1').map(([, value = '']) => value)
+  if (time === undefined || !/^\d{1,12}$/.test(time) || signatures.length === 0) return { code: 'missing' }
+  const encoder = new TextEncoder()
+  const algorithm = { name: 'HMAC', hash: 'SHA-256' }
+  const signed = encoder.encode(`${time}.${body}`)
+  const checks = secrets.flatMap((secret) => {
+    const key = crypto.subtle.importKey('raw', encoder.encode(secret), algorithm, false, ['verify'])
+    return signatures.map(async (one) => await crypto.subtle.verify('HMAC', await key, bytesOfHex(one), signed))
+  })
+  if (!(await Promise.all(checks)).includes(true)) return { code: 'wrong' }
+  // Like Stripe's own client, this takes a time in the future.
+  const why = clockFault(Math.max(0, nowMs - Number(time) * 1000))
+  return why === undefined ? undefined : { code: 'too-old', why }
+}
+
+/** Why a right signature of this age is refused; `undefined` if it is in time. */
+export function clockFault(ageMs: number): string | undefined {
+  if (Math.abs(ageMs) <= TOLERANCE_MS) return undefined
+  const off = `${Math.round(Math.abs(ageMs) / 60_000)} minutes ${ageMs > 0 ? 'ahead of' : 'behind'}`
+  return `The signature is right, but the clock of this machine is ${off} its time, and 5 are allowed. Set the clock, unless this is an old message that was sent again.`
+}
+
+function bytesOfHex(text: string): Uint8Array<ArrayBuffer> {
+  if (!/^(?:[\da-f]{2})+$/i.test(text)) return new Uint8Array()
+  return Uint8Array.from(text.match(/../g) ?? [], (pair) => Number.parseInt(pair, 16))
+}

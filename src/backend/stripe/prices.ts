@@ -1,0 +1,55 @@
+/** The amounts that Stripe takes in each currency, in minor units. */
+import { mustBe } from '../../core/errors.ts'
+import { readAmount } from '../../core/model/values.ts'
+
+/**
+ * The króna and the Ugandan shilling have no cents, but are written with them, and three-decimal currencies end with 0
+ * (docs.stripe.com/currencies#special-cases).
+ */
+const STEPS: Readonly<Record<string, number>> = { isk: 100, ugx: 100, bhd: 10, jod: 10, kwd: 10, omr: 10, tnd: 10 }
+
+/**
+ * For an account that is paid out in the same currency. Otherwise the limit follows the exchange rate, and only Stripe
+ * knows it (docs.stripe.com/currencies#minimum-and-maximum-charge-amounts).
+ */
+const LEAST: Readonly<Record<string, number>> = {
+  aed: 200,
+  aud: 50,
+  brl: 50,
+  cad: 50,
+  chf: 50,
+  czk: 1500,
+  dkk: 250,
+  eur: 50,
+  gbp: 30,
+  hkd: 400,
+  huf: 17500,
+  inr: 50,
+  jpy: 50,
+  mxn: 1000,
+  myr: 200,
+  nok: 300,
+  nzd: 50,
+  pln: 200,
+  ron: 200,
+  sek: 300,
+  sgd: 50,
+  thb: 1000,
+  usd: 50,
+}
+
+/**
+ * Reads the amount of an order.
+ *
+ * @param currency in lower case
+ * @throws {InvalidInputError} Stripe would refuse it; the message has the rule
+ */
+export function readPrice(amount: number, currency: string, leastAmount: number | undefined): number {
+  if (amount === 0) return 0
+  const step = STEPS[currency] ?? 1
+  mustBe(readAmount(amount, 'order.amount') % step === 0, 'order.amount', `a multiple of ${step} in ${currency}`)
+  const least = readAmount(leastAmount ?? LEAST[currency] ?? 1, 'order.leastAmount')
+  const wayOut = 'If your account at Stripe takes less, set order.leastAmount'
+  mustBe(amount >= least, 'order.amount', `0, or at least ${least} in ${currency}. ${wayOut}`)
+  return amount
+}

@@ -1,0 +1,141 @@
+/**
+ * Runs `onPaid` and `onFailed` until they succeed. Whether one is due follows from the order's entry, so any process that
+ * learns of a payment can run it.
+ */
+import { reread, tryChange } from '../../core/delivery/context.ts'
+import type { Context } from '../../core/delivery/context.ts'
+import { isHolderGone } from '../../core/delivery/callers.ts'
+import { firstOf } from '../../core/runtime.ts'
+import { isClaimedByOther } from '../../core/model/entry.ts'
+import type { AcceptedEntry, JournalEntry } from '../../core/model/entry.ts'
+import type { PostgresClient } from '../postgres/journal.ts'
+import { failureOf, orderAfter, paymentOf } from './order.ts'
+import type { Orders } from './orders.ts'
+import type { NewPayment } from './rules.ts'
+
+type Db = PostgresClient | undefined
+
+/** The callbacks of `stripePayments`. */
+export interface Callbacks {
+  readonly onPaid?: ((operationId: string, payment: NewPayment, db: Db) => unknown) | undefined
+  readonly onFailed?: ((operationId: string, code: string, db: Db) => unknown) | undefined
+  readonly onError: (error: unknown, operationId: string) => void
+}
+
+/** Callbacks that run at the same time. Each may hold a connection of the shop's pool, and customers need the others. */
+const LANES = 4
+/** The longest run of a callback. Then its transaction ends, and it is called again later. */
+const LONGEST_MS = 60_000
+/** The longest time that a customer waits for a callback. It continues after that. */
+const LONGEST_WAIT_MS = 5000
+/** Waits after a deadlock or a conflict of transactions, which another try at once usually solves. */
+const AFTER_CONFLICT_MS = [250, 1000, 4000]
+
+export class Telling {
+  readonly #context: Context
+  readonly #orders: Orders
+  readonly #callbacks: Callbacks
+  /** The last call by key. Two never run for one order at the same time. */
+  readonly #last = new Map<string, { readonly status: string | undefined; readonly done: Promise<void> }>()
+  readonly #running = new Set<Promise<void>>()
+
+  constructor(context: Context, orders: Orders, callbacks: Callbacks) {
+    this.#context = context
+    this.#orders = orders
+    this.#callbacks = callbacks
+  }
+
+  /** The callback that is due for an order. */
+  dueOf(entry: JournalEntry): ((db: Db) => unknown) | undefined {
+    if (entry.state !== 'accepted') return undefined
+    const { onPaid, onFailed } = this.#callbacks
+    const payment = paymentOf(entry)
+    // Only pruning removes the amount, and it leaves open entries alone.
+    if (payment) return (db) => onPaid?.(entry.operationId, payment as NewPayment, db)
+    const code = failureOf(entry)
+    return code === undefined ? undefined : (db) => onFailed?.(entry.operationId, code, db)
+  }
+
+  /** Runs the callback that is due, if there is one. The customer waits for a short time only. */
+  async tellSoon(entry: JournalEntry): Promise<void> {
+    if (entry.state !== 'accepted' || !this.dueOf(entry)) return
+    const { runtime } = this.#context
+    const telling = this.#tell(entry).then(() => true)
+    await firstOf(runtime, telling, runtime.monotonicMs() + LONGEST_WAIT_MS, undefined)
+  }
+
+  /** Runs the callback that is due, then marks that as done. If it fails, it runs again later. */
+  async #tell(entry: AcceptedEntry): Promise<void> {
+    const { key, receipt } = entry
+    const { status } = receipt
+    const last = this.#last.get(key)
+    if (last && last.status === status) return await last.done
+    const done = (last?.done ?? Promise.resolve()).then(() => this.#inLane(entry))
+    this.#last.set(key, { status, done })
+    await done.finally(() => {
+      if (this.#last.get(key)?.done === done) this.#last.delete(key)
+    })
+  }
+
+  async #inLane(entry: AcceptedEntry): Promise<void> {
+    while (this.#running.size >= LANES) await Promise.race(this.#running)
+    const one: Promise<void> = this.#tryToTell(entry).finally(() => this.#running.delete(one))
+    this.#running.add(one)
+    await one
+  }
+
+  async #tryToTell(entry: AcceptedEntry): Promise<void> {
+    const { runtime, closing } = this.#context
+    for (const waitMs of [...AFTER_CONFLICT_MS, undefined]) {
+      try {
+        return await this.#tellNow(entry)
+      } catch (error) {
+        if (waitMs === undefined || !isConflict(error)) return this.#callbacks.onError(error, entry.operationId)
+        await runtime.sleep(waitMs, closing, 'idle')
+      }
+    }
+  }
+
+  async #tellNow(entry: AcceptedEntry): Promise<void> {
+    const { store, runtime } = this.#context
+    const now = await reread(this.#context, entry)
+    const due = this.dueOf(now)
+    if (!due || now.state !== 'accepted') return
+    const tell = async (db: Db): Promise<void> => {
+      const called = (async () => void (await due(db)))().then(() => true)
+      if (await firstOf(runtime, called, runtime.monotonicMs() + LONGEST_MS, undefined)) return
+      const name = paymentOf(now) ? 'onPaid' : 'onFailed'
+      throw new Error(`${name} of ${now.operationId} did not finish in 60 seconds. It will be called again.`)
+    }
+    if (!store.transaction) return await this.#tellWithClaim(now, tell)
+    const done = orderAfter(now, { kind: 'told' }, runtime.nowMs())
+    // The process that marks the order first runs the callback. If that fails, the mark is rolled back too.
+    await store.transaction(async (db, within) => {
+      if (await within.replace(done)) await tell(db as PostgresClient)
+    })
+  }
+
+  /** Without transactions, a claim keeps other processes on the journal from telling the same, unless this one crashes. */
+  async #tellWithClaim(entry: AcceptedEntry, tell: (db: Db) => Promise<void>): Promise<void> {
+    const { runtime, owner } = this.#context
+    const isTaken = isClaimedByOther(entry, owner(), runtime.nowMs()) && !(await isHolderGone(this.#context, entry))
+    const untilMs = runtime.nowMs() + LONGEST_MS
+    const isHeld = paymentOf(entry) && entry.claim?.owner === owner() && entry.claim.untilMs >= untilMs
+    const claim = isHeld ? entry.claim : { owner: owner(), untilMs }
+    const mine = isHeld ? entry : { ...entry, version: entry.version + 1, claim }
+    if (isTaken || !(await tryChange(this.#context, entry, mine)).isKept) return
+    try {
+      await tell(undefined)
+    } catch (error) {
+      await this.#orders.write(mine, { kind: 'tried', claim })
+      throw error
+    }
+    const after = await this.#orders.write(mine, { kind: 'told', status: entry.receipt.status })
+    await this.#orders.write(after, { kind: 'tried', claim })
+  }
+}
+
+/** Class 40 of SQLSTATE: the database rolled the transaction back, such as for a deadlock, and asks for another try. */
+function isConflict(error: unknown): boolean {
+  return String((error as { readonly code?: unknown } | null)?.code).startsWith('40')
+}

@@ -1,0 +1,89 @@
+/**
+ * The dialect for usage at Stripe: meter events (https://docs.stripe.com/api/billing/meter-event/create). A charge at
+ * Stripe needs several requests, so `stripePayments` makes charges.
+ */
+import { mustBe, refuse } from '../../core/errors.ts'
+import type { JsonObject, JsonValue } from '../../core/model/values.ts'
+import { isJsonObject } from '../../core/model/values.ts'
+import type { Receipt } from '../../core/model/verdict.ts'
+import type { Dialect } from '../../core/receiver/dialect.ts'
+import { standard } from '../../core/receiver/standard.ts'
+import { FORM, formText, VERSION } from './form.ts'
+
+export interface StripeUsageOptions {
+  /** The meter's name for the customer, `customer_mapping.event_payload_key`. Default `stripe_customer_id`. */
+  readonly customerField?: string | undefined
+  /** The meter's name for the quantity, `value_settings.event_payload_key`. Default `value`. */
+  readonly valueField?: string | undefined
+}
+
+/** Longest name of an event, and longest identifier, in characters. The identifier is the key. */
+const MAX_LENGTH = 100
+const DAY_MS = 86_400_000
+
+/**
+ * The dialect for a worker that reports usage to Stripe's meters. Each event is counted once: Stripe remembers its key
+ * for 24 hours and accepts events of the last 35 days.
+ *
+ * `meter` is the name of the event, and `customer` the id of a customer (`cus_…`). Texts in `metadata` are added to the
+ * payload.
+ *
+ * @throws {InvalidInputError} an option is unknown
+ * @example
+ * const billing = createBillingClient({
+ *   baseUrl: 'https://api.stripe.com',
+ *   scope: 'shop-eu/live',
+ *   credentials: { authorization: `Bearer ${secretKey}` },
+ *   dialect: stripeUsage(),
+ *   names: 'own',
+ * })
+ * await billing.recordUsage({ meter: 'exports', quantity: 1, customer: 'cus_1' }, { operationId: 'export:job-7' })
+ */
+export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
+  const { customerField = 'stripe_customer_id', valueField = 'value', ...others } = options
+  for (const name of Object.keys(others)) refuse(name, 'is not an option')
+  const spoken = standard({ maxKeyLength: MAX_LENGTH, headers: { 'stripe-version': VERSION } })
+
+  /** Reads Stripe's event as a receipt. The identifier is the id, and the fields get the names that the request has. */
+  const readReceipt = (event: JsonObject): Receipt | undefined => {
+    const { identifier, event_name: meter, payload } = event
+    if (event['object'] !== 'billing.meter_event' || typeof identifier !== 'string' || !isJsonObject(payload))
+      return undefined
+    const { [customerField]: customer = null, [valueField]: quantity = null } = payload
+    return { id: identifier, reply: { ...event, meter: meter ?? null, customer, quantity } }
+  }
+
+  return {
+    ...spoken,
+    name: 'stripe-usage',
+    checkedOn: '2026-12-17',
+    acceptanceMs: () => 35 * DAY_MS,
+    encode({ kind }, fields) {
+      mustBe(kind === 'usage', 'dialect', `another one for ${kind}: stripeUsage() takes usage only`)
+      const { meter, quantity, customer, occurredAt, metadata = {} } = fields
+      const isShort = typeof meter === 'string' && meter.length <= MAX_LENGTH
+      mustBe(isShort, 'meter', `no longer than ${MAX_LENGTH} characters for Stripe`)
+      mustBe(customer, 'customer', "the id of Stripe's customer, cus_…")
+      const event = {
+        event_name: meter,
+        payload: { ...payloadOf(metadata), [customerField]: customer, [valueField]: quantity },
+        timestamp: typeof occurredAt === 'string' ? Math.floor(Date.parse(occurredAt) / 1000) : undefined,
+      }
+      return { path: 'v1/billing/meter_events', contentType: FORM, body: formText(event) }
+    },
+    withKey: (body, key) => `${body.replace(/&identifier=[^&]*$/, '')}&${formText({ identifier: key })}`,
+    classify: (reply, asked) => spoken.classify(reply, { ...asked, definition: { ...asked.definition, readReceipt } }),
+  }
+}
+
+/** The payload is a flat map of texts. */
+function payloadOf(metadata: JsonValue): JsonObject {
+  for (const [name, value] of Object.entries(metadata as JsonObject)) {
+    mustBe(
+      typeof value === 'string',
+      `metadata.${name}`,
+      'a text: Stripe takes nothing else in the payload of an event',
+    )
+  }
+  return metadata as JsonObject
+}

@@ -1,0 +1,389 @@
+/**
+ * Checks what a user gives: the options of a client, with their defaults, and the input of each call. Wrong input ends
+ * here: nothing was written or sent. Each definition checks its parameters.
+ */
+import { defaultJournal } from '#default-store'
+import type { WriteOptions } from './api.ts'
+import { standard } from '../receiver/standard.ts'
+import type { Dialect } from '../receiver/dialect.ts'
+import type { OperationRef } from '../delivery/calls.ts'
+import type { Context } from '../delivery/context.ts'
+import type { Call } from '../delivery/open.ts'
+import type { AskForCredentials, Settings } from '../delivery/settings.ts'
+import { backgroundBaseMs, keyWindowMs, longestCallMs, MAX_BACKGROUND_DELAY_MS } from '../delivery/schedule.ts'
+import type { RetryPolicy } from '../delivery/schedule.ts'
+import { mustBe, refuse } from '../errors.ts'
+import type { Names } from '../model/entry.ts'
+import { readAtMs, readHeaders } from '../model/values.ts'
+import { readIdempotencyKey, readName, readOperationId } from '../model/key.ts'
+import { chargeWrite, creditsWrite, defineWrite, readOperation, usageWrite } from '../model/operation.ts'
+import type { AnyWriteDefinition } from '../model/operation.ts'
+import type { JournalStore } from '../journal/store.ts'
+
+/** How often, how long and at which pace a call is retried. */
+export interface RetryOptions {
+  /** Attempts of one call, the first one included: 1 to 100. Default 5; with `backend()` 50. */
+  readonly maxAttempts?: number | undefined
+  /** The timeout of one attempt, in milliseconds, including the reply's body. Default 30,000. */
+  readonly attemptTimeoutMs?: number | undefined
+  /** The longest time for one call with all its attempts and waits, in milliseconds. Default 60,000. */
+  readonly deadlineMs?: number | undefined
+  /**
+   * The first pause of a call is random between 0 and this many milliseconds. It doubles with each attempt up to 30 s.
+   * In the background, the first pause is up to four times as long, and pauses grow to 5 minutes in a long outage; there
+   * is a pause even with 0. Default 500.
+   */
+  readonly baseDelayMs?: number | undefined
+  /**
+   * Further statuses that a call retries, such as `[429]`. It always retries network errors, timeouts, 5xx and 409,
+   * unless the reply says that asking again is useless. After other replies, an open entry waits for background delivery.
+   * Default none.
+   */
+  readonly alsoStatuses?: readonly number[] | undefined
+}
+
+export interface BillingClientOptions {
+  /** Address of the receiver, `https://…`; paths are appended. */
+  readonly baseUrl: string
+  /** The owner of the operations (tenant, account, user; live or test): 1-255 characters, part of every key. */
+  readonly scope: string
+  /** An id of the receiver, which stays when its address changes. Default is the address itself. */
+  readonly endpoint?: string | undefined
+  /**
+   * Headers that authorize requests, such as `{ authorization: 'Bearer …' }`. If the login can change, pass a function:
+   * it is called before each attempt, returns the headers and their scope, and has 10 s to answer. Credentials are
+   * never stored.
+   */
+  readonly credentials?: CredentialsOption | undefined
+  /** Default: IndexedDB in a browser, an SQLite file in Node. A journal that you pass stays open after `close()`. */
+  readonly journal?: JournalStore | undefined
+  /**
+   * The dialect of the receiver's API. Default `standard()`. After a change pass a list, the new one first: older
+   * entries are delivered by the dialect that they began with.
+   */
+  readonly dialect?: Dialect | readonly [Dialect, ...Dialect[]] | undefined
+  /** Writes of your own, so that `start()` and `resume()` can deliver them before `write` is called. */
+  readonly writes?: readonly AnyWriteDefinition[] | undefined
+  readonly retry?: RetryOptions | undefined
+  /**
+   * `shared`: other devices or journals may use the same names, so a key's age counts from the event or its first
+   * naming. `own`: only this journal uses the names. Default `shared`, but `own` with the dialect `backend()`.
+   */
+  readonly names?: 'shared' | 'own' | undefined
+  /** `true`: accept currency codes that the runtime does not know. Default `false`. */
+  readonly anyCurrency?: boolean | undefined
+  /** Entries delivered at the same time in the background: 1 to 100. Default 8. */
+  readonly concurrency?: number | undefined
+  /**
+   * Background calls throw a `BackpressureError` while this many deliverable entries of this scope and endpoint are in
+   * the journal: 1 or more, or `Infinity`. Approximate if several processes write to one journal. Default 100,000.
+   */
+  readonly maxBacklog?: number | undefined
+  /**
+   * Replaces the global `fetch`. It gets the address as text and everything else in its second parameter, the body as
+   * text too. It must not retry by itself.
+   */
+  readonly fetch?: typeof fetch | undefined
+}
+
+/** Headers, or a function that returns them. */
+export type CredentialsOption = Readonly<Record<string, string>> | AskForCredentials
+
+const KNOWN = [
+  'anyCurrency',
+  'baseUrl',
+  'concurrency',
+  'credentials',
+  'dialect',
+  'endpoint',
+  'fetch',
+  'journal',
+  'maxBacklog',
+  'names',
+  'retry',
+  'scope',
+  'writes',
+] as const satisfies readonly (keyof BillingClientOptions)[]
+
+/**
+ * Reads a client's options. Touches nothing: no file, no database, no timer.
+ *
+ * @throws {InvalidInputError} naming the option
+ */
+export function readOptions(options: BillingClientOptions): Settings {
+  refuseUnknownOptions(options, KNOWN, '')
+  const baseUrl = readBaseUrl(options.baseUrl)
+  const dialects = readDialects(options.dialect)
+  const [dialect] = dialects
+  const policy = readPolicy(options.retry ?? {}, dialect.takesByName === true)
+  const anyCurrency: unknown = options.anyCurrency ?? false
+  mustBe(typeof anyCurrency === 'boolean', 'anyCurrency', 'true or false')
+  mustBe(options.fetch === undefined || typeof options.fetch === 'function', 'fetch', 'a function')
+  const writes = [
+    chargeWrite({ anyCurrency, mayBeFree: dialect.takesByName }),
+    usageWrite,
+    creditsWrite,
+    ...readList<AnyWriteDefinition>(options.writes, 'writes').map(readDefinition),
+  ]
+  refuseTwins(writes)
+  for (const { kind } of writes) refuseShortWindow(kind, dialect, policy)
+  // If the receiver keeps names for good, they do not expire.
+  const { names = dialect.takesByName ? 'own' : 'shared' } = options
+  mustBe(names === 'shared' || names === 'own', 'names', "'shared' or 'own'")
+  const scope = readName(options.scope, 'scope')
+  const concurrency = readWhole(options.concurrency, 'concurrency', 8, 1, 100)
+  return {
+    baseUrl,
+    endpoint: options.endpoint === undefined ? baseUrl : readName(options.endpoint, 'endpoint'),
+    endpointNamed: options.endpoint !== undefined,
+    scope,
+    credentials: readCredentials(options.credentials, scope, dialect),
+    hasFixedCredentials: typeof options.credentials !== 'function',
+    store: readJournal(options.journal) ?? defaultJournal(),
+    ownsStore: options.journal === undefined,
+    dialect,
+    dialects,
+    writes,
+    policy,
+    names,
+    concurrency,
+    // bench/herd.bench.ts shows how these do when many clients come back from an outage together.
+    pace: {
+      baseMs: 2 * backgroundBaseMs(policy),
+      capMs: 30_000,
+      longestMs: MAX_BACKGROUND_DELAY_MS,
+      most: concurrency,
+    },
+    maxBacklog:
+      options.maxBacklog === Infinity
+        ? Infinity
+        : readWhole(options.maxBacklog, 'maxBacklog', 100_000, 1, Number.MAX_SAFE_INTEGER),
+    fetch: options.fetch,
+  }
+}
+
+/**
+ * Refuses a retry schedule that is longer than the key window: its last tries would come after the receiver forgot the
+ * key.
+ */
+export function refuseShortWindow(kind: string, dialect: Dialect, policy: RetryPolicy): void {
+  const windowMs = keyWindowMs(dialect, kind)
+  const neededMs = Math.max(longestCallMs(policy), MAX_BACKGROUND_DELAY_MS)
+  if (windowMs < neededMs) {
+    refuse('retry', `may need ${neededMs} ms, but a key of ${kind} expires after ${windowMs} ms (less windowMarginMs)`)
+  }
+}
+
+/** Refuses unknown options: a misspelled one would silently leave a default in force. */
+export function refuseUnknownOptions(options: object, known: readonly string[], prefix: string): void {
+  readObject(options, prefix.slice(0, -1) || 'options')
+  const unknown = Object.keys(options).find((name) => !known.includes(name))
+  if (unknown !== undefined) refuse(prefix + unknown, 'is not an option')
+}
+
+export function readObject(value: unknown, field: string): void {
+  mustBe(typeof value === 'object' && value !== null, field, 'an object')
+}
+
+export function readMs<D extends number | undefined>(
+  value: unknown,
+  name: string,
+  defaultMs: D,
+  leastMs: number,
+  mostMs: number = 2 ** 31 - 1,
+): number | D {
+  if (value === undefined) return defaultMs
+  const isRight = typeof value === 'number' && value >= leastMs && value <= mostMs
+  if (!isRight) refuse(name, `must be a number of milliseconds from ${leastMs} to ${mostMs}`)
+  return value
+}
+
+export function readWhole<D extends number | undefined>(
+  value: unknown,
+  name: string,
+  byDefault: D,
+  least: number,
+  most: number,
+): number | D {
+  if (value === undefined) return byDefault
+  const isRight = typeof value === 'number' && Number.isInteger(value) && value >= least && value <= most
+  if (!isRight) refuse(name, `must be a whole number from ${least} to ${most}`)
+  return value
+}
+
+function readList<T>(value: readonly T[] | undefined, name: string): readonly T[] {
+  if (value === undefined) return []
+  mustBe(Array.isArray(value), name, 'a list')
+  return [...(value as readonly T[])]
+}
+
+function readDefinition(definition: AnyWriteDefinition): AnyWriteDefinition {
+  readObject(definition, 'writes')
+  return defineWrite(definition)
+}
+
+function readJournal(journal: JournalStore | undefined): JournalStore | undefined {
+  const isJournal = typeof journal?.insert === 'function'
+  mustBe(journal === undefined || isJournal, 'journal', 'a journal, such as indexedDbJournal()')
+  return journal
+}
+
+/** Keys that this library derives have this many characters. */
+const DERIVED_KEY_LENGTH = 36
+
+function readDialects(given: BillingClientOptions['dialect'] = standard()): readonly [Dialect, ...Dialect[]] {
+  const [dialect, ...older] = Array.isArray(given) ? (given as readonly Dialect[]) : [given as Dialect]
+  return [readDialect(dialect), ...older.map((one) => readDialect(one))]
+}
+
+function readDialect(dialect: Dialect | undefined): Dialect {
+  const name = 'dialect'
+  mustBe(
+    typeof dialect?.classify === 'function' && typeof dialect.keyHeader === 'function',
+    name,
+    'a dialect, such as standard()',
+  )
+  const { minLength, maxLength } = dialect.keyLimits
+  if (maxLength < DERIVED_KEY_LENGTH || minLength > DERIVED_KEY_LENGTH)
+    refuse(name, `must take keys of ${DERIVED_KEY_LENGTH} characters`)
+  // The headers are the same for all entries, so they must not carry the key or describe the body.
+  readHeaders(dialect.headers, dialect.keyHeader('key').name)
+  return dialect
+}
+
+function readBaseUrl(value: unknown): string {
+  const text = String(value)
+  let url: URL | undefined
+  try {
+    url = new URL(text)
+  } catch {
+    // Reported below. The caught error quotes the address, which may hold a password.
+  }
+  mustBe(
+    url && /^https?:$/.test(url.protocol) && url.username === '' && url.password === '' && !/[?#]/.test(text),
+    'baseUrl',
+    'an http(s) address without user, query and fragment',
+  )
+  return url.href.replace(/\/?$/, '/')
+}
+
+function readPolicy(retry: RetryOptions, isByName: boolean): RetryPolicy {
+  refuseUnknownOptions(
+    retry,
+    ['alsoStatuses', 'attemptTimeoutMs', 'baseDelayMs', 'deadlineMs', 'maxAttempts'],
+    'retry.',
+  )
+  const alsoStatuses = readList<number>(retry.alsoStatuses, 'retry.alsoStatuses')
+  mustBe(
+    alsoStatuses.every((status) => Number.isInteger(status) && status >= 400 && status < 500),
+    'retry.alsoStatuses',
+    'statuses from 400 to 499',
+  )
+  return {
+    maxAttempts: readWhole(retry.maxAttempts, 'retry.maxAttempts', isByName ? 50 : 5, 1, 100),
+    attemptTimeoutMs: readMs(retry.attemptTimeoutMs, 'retry.attemptTimeoutMs', 30_000, 1),
+    deadlineMs: readMs(retry.deadlineMs, 'retry.deadlineMs', 60_000, 1),
+    baseDelayMs: readMs(retry.baseDelayMs, 'retry.baseDelayMs', 500, 0),
+    // A customer waits in front of the page, and your backend may be back in a few seconds.
+    maxDelayMs: isByName ? 3000 : 30_000,
+    alsoStatuses,
+  }
+}
+
+function readCredentials(given: CredentialsOption | undefined, scope: string, dialect: Dialect): AskForCredentials {
+  if (typeof given === 'function') return given
+  const headers = readHeaders(given ?? {}, dialect.keyHeader('key').name, 'credentials')
+  return () => ({ scope, headers })
+}
+
+function refuseTwins(writes: readonly AnyWriteDefinition[]): void {
+  const kinds = writes.map((write) => write.kind)
+  const twin = kinds.find((kind, index) => kinds.indexOf(kind) !== index)
+  if (twin !== undefined) refuse('writes', `define ${twin} twice`)
+}
+
+// --------------------------------------------------------------------------------------------------- options of a call
+
+const KNOWN_IN_CALL = [
+  'background',
+  'deadlineMs',
+  'eventAtMs',
+  'idempotencyKey',
+  'operationId',
+  'reopen',
+  'revision',
+  'sendBeforeMs',
+  'signal',
+  'volatileFields',
+] as const satisfies readonly (keyof WriteOptions)[]
+
+/**
+ * Reads a call: its options, its name, and its parameters by the definition.
+ *
+ * @throws {InvalidInputError} naming the field
+ */
+export function readCall(
+  context: Context,
+  definition: AnyWriteDefinition,
+  params: object,
+  options: WriteOptions,
+  names: Names = context.settings.names,
+): { call: Call; signal: AbortSignal | undefined; deadlineMs: number | undefined } {
+  refuseUnknownOptions(options, KNOWN_IN_CALL, '')
+  const { settings } = context
+  const { revision, eventAtMs, idempotencyKey, signal, deadlineMs, sendBeforeMs } = options
+  const volatileFields = options.volatileFields ?? []
+  const allowed = definition.volatile ?? []
+  const stray = volatileFields.find((field) => !allowed.includes(field))
+  if (stray !== undefined) refuse('volatileFields', `may not hold ${stray} in a ${definition.kind}`)
+  const { aborted, addEventListener } = Object(signal) as Partial<AbortSignal>
+  const isSignal = typeof aborted === 'boolean' && typeof addEventListener === 'function'
+  mustBe(signal === undefined || isSignal, 'signal', 'an AbortSignal')
+  return {
+    signal,
+    deadlineMs: readMs(deadlineMs, 'deadlineMs', undefined, 1),
+    call: {
+      definition,
+      operationId: readOperationId(options.operationId),
+      operation: readOperation(definition, params),
+      calledAtMs: context.moment(),
+      names,
+      revision: readWhole(revision, 'revision', undefined, 1, Number.MAX_SAFE_INTEGER),
+      idempotencyKey:
+        idempotencyKey === undefined ? undefined : readIdempotencyKey(idempotencyKey, settings.dialect.keyLimits),
+      eventAtMs: eventAtMs === undefined ? undefined : readAtMs(eventAtMs, 'eventAtMs'),
+      volatileFields: [...volatileFields],
+      sendBeforeMs: readMs(sendBeforeMs, 'sendBeforeMs', undefined, 1, Number.MAX_SAFE_INTEGER),
+      reopen: options.reopen === true,
+      background: options.background === true,
+    },
+  }
+}
+
+/**
+ * Reads a reference.
+ *
+ * @throws {InvalidInputError} naming the field
+ */
+export function readRef(ref: OperationRef): OperationRef {
+  readObject(ref, 'ref')
+  if ('key' in ref) return { key: readName(ref.key, 'key') }
+  const { subject, revision } = ref
+  return { kind: readName(ref.kind, 'kind'), operationId: readOperationId(ref.operationId), subject, revision }
+}
+
+/**
+ * Registers the definition of a write. A kind is part of the key, so it has one meaning: the kinds of the library and
+ * of the option `writes` are taken.
+ */
+export function registerDefinition(context: Context, definition: AnyWriteDefinition): void {
+  const { settings } = context
+  readObject(definition, 'definition')
+  const known = context.definitions.get(definition.kind)
+  if (known === definition) return
+  if (known && settings.writes.some((write) => write.kind === definition.kind))
+    refuse('kind', `${definition.kind} is taken; choose another`)
+  defineWrite(definition)
+  refuseShortWindow(definition.kind, settings.dialect, settings.policy)
+  context.definitions.set(definition.kind, definition)
+}

@@ -1,0 +1,146 @@
+/**
+ * Decides whether and when to try again, and how long a key may be sent. Pure; delivery.ts does the waiting.
+ */
+import type { Dialect } from '../receiver/dialect.ts'
+import type { JournalEntry, Timing } from '../model/entry.ts'
+import { isDeliverable, windowEndsAtMs } from '../model/entry.ts'
+import type { ReplyFacts, Verdict } from '../model/verdict.ts'
+
+export interface RetryPolicy {
+  /** Attempts of one call, the first one included. */
+  readonly maxAttempts: number
+  /** One attempt, from the first byte sent to the last byte read. */
+  readonly attemptTimeoutMs: number
+  /** One call, over all its attempts and waits. */
+  readonly deadlineMs: number
+  /** The first back-off is random between 0 and this. */
+  readonly baseDelayMs: number
+  /** The longest back-off within a call. */
+  readonly maxDelayMs: number
+  /** Statuses that a call retries itself beyond network errors, timeouts, 5xx and 409. */
+  readonly alsoStatuses: readonly number[]
+}
+
+/** The longest back-off of background delivery. */
+export const MAX_BACKGROUND_DELAY_MS = 300_000
+/** Calls may repeat without a pause, because their attempts are few. Background delivery has no limit of attempts. */
+const LEAST_BACKGROUND_BASE_MS = 100
+
+/** The first back-off of background delivery is random between 0 and this. */
+export function backgroundBaseMs({ baseDelayMs }: RetryPolicy): number {
+  return Math.max(baseDelayMs, LEAST_BACKGROUND_BASE_MS)
+}
+/** A longer `Retry-After` is taken as this. */
+const MAX_RETRY_AFTER_MS = 86_400_000
+
+export interface AfterReply {
+  /** The entry after the verdict. */
+  readonly entry: JournalEntry
+  readonly verdict: Verdict
+  readonly facts: ReplyFacts
+  /** Attempts that this delivery has made. */
+  readonly attemptsMade: number
+  readonly nowMs: number
+}
+
+export interface Step {
+  /** Whether the delivery may make another attempt, if a caller can wait that long. */
+  readonly mayGoOn: boolean
+  /** When the call would make it. */
+  readonly byCall: Timing
+  /**
+   * When background delivery makes it, if the call does not.
+   *
+   * @param failures how often this entry failed while others were answered. 0: the receiver fails for all, and pace.ts
+   *   slows them
+   */
+  readonly byBackground: (failures: number) => Timing
+}
+
+/** The next step after an attempt. A settled entry is not tried again. */
+export function nextStep(after: AfterReply, policy: RetryPolicy, random: () => number): Step {
+  const { entry, verdict, facts, attemptsMade, nowMs } = after
+  const mayGoOn = isDeliverable(entry) && isRetriedByCalls(verdict, facts, policy)
+  // Ignore a `Retry-After` of zero or in the past and back off as usual. Otherwise all clients would come back at once.
+  if ('retryAfterMs' in verdict && verdict.retryAfterMs !== undefined && verdict.retryAfterMs > 0) {
+    const askedMs = Math.min(verdict.retryAfterMs, MAX_RETRY_AFTER_MS, longestWaitMs(entry, nowMs))
+    const notBeforeMs = nowMs + Math.ceil(askedMs)
+    // A little jitter, so that clients with the same answer do not come back together.
+    const nextAttemptAtMs = notBeforeMs + Math.floor(random() * Math.min(askedMs, policy.baseDelayMs))
+    const timing = { nextAttemptAtMs, notBeforeMs }
+    return { mayGoOn, byCall: timing, byBackground: () => timing }
+  }
+  const callMs =
+    verdict.kind === 'busy'
+      ? busyMs(attemptsMade, policy, random)
+      : backoffMs(attemptsMade, policy.baseDelayMs, policy.maxDelayMs, random)
+  const backgroundMs = (failures: number): number =>
+    failures === 0 ? 0 : backoffMs(failures, backgroundBaseMs(policy), MAX_BACKGROUND_DELAY_MS, random)
+  return {
+    mayGoOn,
+    byCall: { nextAttemptAtMs: nowMs + callMs, notBeforeMs: 0 },
+    byBackground: (failures) => ({ nextAttemptAtMs: nowMs + backgroundMs(failures), notBeforeMs: 0 }),
+  }
+}
+
+/** A busy receiver has an answer soon, and each attempt before that is wasted. So these waits are longer. */
+function busyMs(attemptsMade: number, policy: RetryPolicy, random: () => number): number {
+  const mostMs = Math.min(policy.maxDelayMs, policy.baseDelayMs * 2 ** (attemptsMade + 2))
+  return Math.floor((mostMs * (1 + random())) / 2)
+}
+
+/**
+ * The longest `Retry-After` that is followed: a quarter of the time that the operation has left, so that several tries
+ * remain. It is never shorter than the longest back-off of background delivery.
+ */
+function longestWaitMs(entry: JournalEntry, nowMs: number): number {
+  const ends = [
+    windowEndsAtMs(entry),
+    ...(entry.state === 'pending' ? [entry.sendBeforeAtMs, entry.acceptUntilAtMs] : []),
+  ]
+  const leftMs = Math.min(...ends.map((atMs) => (atMs !== null && atMs > nowMs ? atMs - nowMs : Infinity)))
+  return Math.max(leftMs / 4, MAX_BACKGROUND_DELAY_MS)
+}
+
+/**
+ * Exponential back-off with full jitter: the cap comes first and the jitter goes over the whole range, so that clients
+ * at the cap stay apart (Brooker, «Exponential Backoff And Jitter», AWS Architecture Blog, 2015).
+ *
+ * @param attempt the attempt that failed, from 1
+ */
+export function backoffMs(attempt: number, baseMs: number, capMs: number, random: () => number): number {
+  return Math.floor(random() * (Math.min(capMs, baseMs * 2 ** Math.min(attempt - 1, 60)) + 1))
+}
+
+/** Calls retry when there was no clear answer, or the receiver was busy; else only the statuses of `alsoStatuses`. */
+function isRetriedByCalls(verdict: Verdict, facts: ReplyFacts, policy: RetryPolicy): boolean {
+  if (verdict.kind === 'unclear' || verdict.kind === 'busy') return true
+  return facts.status !== undefined && policy.alsoStatuses.includes(facts.status)
+}
+
+const HOUR_MS = 3_600_000
+/** For receivers that do not publish how long they remember a key. */
+const UNPUBLISHED_RETENTION_MS = 12 * HOUR_MS
+
+/** Taken off the time that the receiver remembers a key: a request may arrive late, and two clocks differ. */
+export function windowMarginMs({ windowMarginMs: marginMs = HOUR_MS, longestRequestMs }: Dialect): number {
+  return Math.max(marginMs, longestRequestMs)
+}
+
+/** How long after its start a key may still be sent. */
+export function keyWindowMs(dialect: Dialect, kind: string): number {
+  const retentionMs = dialect.keyRetentionMs(kind)
+  return (retentionMs === 'unpublished' ? UNPUBLISHED_RETENTION_MS : retentionMs) - windowMarginMs(dialect)
+}
+
+/** How long a call may last at most; a window shorter than this is refused at construction. */
+export function longestCallMs(policy: RetryPolicy): number {
+  const waitsMs = Array.from({ length: policy.maxAttempts - 1 }, (_, index) =>
+    Math.min(policy.maxDelayMs, policy.baseDelayMs * 2 ** index),
+  )
+  const attemptsMs = policy.maxAttempts * policy.attemptTimeoutMs
+  return Math.min(
+    policy.deadlineMs + policy.attemptTimeoutMs,
+    waitsMs.reduce((sum, ms) => sum + ms, attemptsMs),
+  )
+}

@@ -1,0 +1,291 @@
+/**
+ * The errors that a call throws when it could not do its work. An answer of the receiver, even a refusal, is an outcome
+ * (core/model/outcome.ts) and not an error.
+ *
+ * Every error has a literal `code`, keeps its `cause`, and states only what is certain. None of them says "not
+ * charged": an earlier call, another tab or another device may have sent the operation. No message holds a body, a
+ * header value or a credential.
+ */
+
+/** The entry in the journal when the error was made, if it could be read. */
+export interface EntryGlimpse {
+  /** The idempotency key; give it to support, it is not a secret. */
+  readonly key: string
+  /** The state of the entry, such as `pending` or `sending`. */
+  readonly state: string
+}
+
+export interface BillingErrorDetails {
+  /** Whether a request may have left by this call before it threw. Default `false`. */
+  readonly sentByThisCall?: boolean | undefined
+  readonly entry?: EntryGlimpse | undefined
+  readonly cause?: unknown
+}
+
+/**
+ * @internal Names an operation in messages, by its key. An `operationId` may be an e-mail address.
+ */
+export function titleOf(of: { readonly kind: string; readonly key: string }): string {
+  return `The operation (${of.kind}, key ${of.key})`
+}
+
+/** The base of all errors of this library; tell them apart by `code`. */
+export abstract class BillingError extends Error {
+  /** Literal and stable; a `switch` over it narrows {@link AnyBillingError}. */
+  abstract readonly code: string
+  /** `false`: no request left by this call. `true`: one may have left. Says nothing about other calls. */
+  readonly sentByThisCall: boolean
+  /** The entry in the journal, if it could be read. */
+  readonly entry: EntryGlimpse | undefined
+
+  constructor(message: string, details: BillingErrorDetails = {}) {
+    super(message, details.cause === undefined ? undefined : { cause: details.cause })
+    this.sentByThisCall = details.sentByThisCall ?? false
+    this.entry = details.entry
+  }
+}
+
+/** A parameter or an option is not usable. Nothing was written and nothing was sent by this call. */
+export class InvalidInputError extends BillingError {
+  override readonly name = 'InvalidInputError'
+  readonly code = 'ERR_INVALID_INPUT'
+  /** Path of the field, such as `amount` or `metadata.items[2]`. */
+  readonly field: string
+
+  constructor(field: string, message: string, details: BillingErrorDetails = {}) {
+    super(message, details)
+    this.field = field
+  }
+}
+
+/**
+ * @internal Refuses an input. The message is the name of the field, then `what`.
+ * @throws {InvalidInputError} always
+ */
+export function refuse(field: string, what: string): never {
+  throw new InvalidInputError(field, `${field} ${what}.`)
+}
+
+/**
+ * @internal Refuses an input that is not right.
+ * @throws {InvalidInputError} unless `isRight`
+ */
+export function mustBe(isRight: unknown, field: string, what: string): asserts isRight {
+  if (!isRight) refuse(field, `must be ${what}`)
+}
+
+/** Why a journal could not do its work. */
+export type JournalFault =
+  /** The journal cannot be opened: private mode, a read-only folder, no journal for this runtime. */
+  | 'unavailable'
+  /** It did not answer in time: a hung open, a lock held for too long. */
+  | 'timeout'
+  /** Another tab holds an older version of the database open. */
+  | 'blocked'
+  /** No space left or the quota is used up. */
+  | 'full'
+  /** The file or database is damaged or truncated. It was not changed. */
+  | 'damaged'
+  /**
+   * The file or database belongs to another program or user, or every user of the machine can write it. It was not
+   * changed.
+   */
+  | 'foreign'
+  /** The journal was written by a newer version of this library. It was not changed. */
+  | 'newer-format'
+  /** The journal was closed. */
+  | 'closed'
+
+export interface JournalUnavailableDetails extends BillingErrorDetails {
+  readonly fault: JournalFault
+}
+
+/**
+ * The journal could not be read, or could not store an entry. The step that failed sent nothing. `sentByThisCall` is
+ * `true` if an earlier attempt of the same call had left already.
+ */
+export class JournalUnavailableError extends BillingError {
+  override readonly name = 'JournalUnavailableError'
+  readonly code = 'ERR_JOURNAL_UNAVAILABLE'
+  readonly fault: JournalFault
+
+  constructor(message: string, details: JournalUnavailableDetails) {
+    super(message, details)
+    this.fault = details.fault
+  }
+}
+
+export interface OperationConflictDetails extends BillingErrorDetails {
+  readonly fields: readonly string[]
+}
+
+/**
+ * The journal holds the operation with other parameters, another key or another endpoint. This call sent nothing. The
+ * stored operation is unchanged and can still be delivered.
+ */
+export class OperationConflictError extends BillingError {
+  override readonly name = 'OperationConflictError'
+  readonly code = 'ERR_OPERATION_CONFLICT'
+  /** Names of the top-level fields that differ, never their values. */
+  readonly fields: readonly string[]
+
+  constructor(message: string, details: OperationConflictDetails) {
+    super(message, details)
+    this.fields = details.fields
+  }
+}
+
+/** Why a revision may not be opened. */
+export type RevisionRefusal =
+  /** The revision before it is not rejected: it may have worked, or is still under way. */
+  | 'earlier-revision-open'
+  /** A higher revision is in the journal. */
+  | 'not-the-next'
+  /** The refusal did not come from behind the receiver's key layer, so another device's attempt may have worked. */
+  | 'unrecorded-refusal'
+  /** The receiver frees keys on a rejection, and may still work on the last unclear attempt. */
+  | 'too-soon'
+  /** An earlier revision was canceled. */
+  | 'earlier-revision-canceled'
+  /** There is no rejected revision to try again, or its body was pruned. */
+  | 'nothing-to-retry'
+
+export interface RevisionRefusedDetails extends BillingErrorDetails {
+  readonly reason: RevisionRefusal
+  readonly retryAfterMs?: number | undefined
+}
+
+/** The next revision, which has a new key, may not be opened now. This call wrote and sent nothing. */
+export class RevisionRefusedError extends BillingError {
+  override readonly name = 'RevisionRefusedError'
+  readonly code = 'ERR_REVISION_REFUSED'
+  readonly reason: RevisionRefusal
+  /** Milliseconds until it may be asked again; with reason `too-soon` only. */
+  readonly retryAfterMs: number | undefined
+
+  constructor(message: string, details: RevisionRefusedDetails) {
+    super(message, details)
+    this.reason = details.reason
+    this.retryAfterMs = details.retryAfterMs
+  }
+}
+
+/** Only a pending entry can be canceled, because it certainly had no effect. The entry was not changed. */
+export class NotCancelableError extends BillingError {
+  override readonly name = 'NotCancelableError'
+  readonly code = 'ERR_NOT_CANCELABLE'
+}
+
+export interface EvidenceRefusedDetails extends BillingErrorDetails {
+  readonly reason: 'receipt-differs' | 'being-sent' | 'too-soon' | 'pending'
+  readonly retryAfterMs?: number | undefined
+}
+
+/** The evidence cannot be believed, or not yet. The entry was not changed. */
+export class EvidenceRefusedError extends BillingError {
+  override readonly name = 'EvidenceRefusedError'
+  readonly code = 'ERR_EVIDENCE_REFUSED'
+  /**
+   * `receipt-differs`: the receipt does not match the request. `being-sent`, `too-soon`: a request may still be on its
+   * way. `pending`: the entry certainly had no effect, so cancel it instead.
+   */
+  readonly reason: EvidenceRefusedDetails['reason']
+  /** Milliseconds until it may be given again; with `being-sent` and `too-soon`. */
+  readonly retryAfterMs: number | undefined
+
+  constructor(message: string, details: EvidenceRefusedDetails) {
+    super(message, details)
+    this.reason = details.reason
+    this.retryAfterMs = details.retryAfterMs
+  }
+}
+
+/** The journal holds no such operation. Nothing was changed. */
+export class NotFoundError extends BillingError {
+  override readonly name = 'NotFoundError'
+  readonly code = 'ERR_NOT_FOUND'
+}
+
+/** The reference fits operations of several subjects; name the subject. Nothing was changed. */
+export class AmbiguousReferenceError extends BillingError {
+  override readonly name = 'AmbiguousReferenceError'
+  readonly code = 'ERR_AMBIGUOUS_REFERENCE'
+  readonly subjects: readonly (string | null)[]
+
+  constructor(message: string, subjects: readonly (string | null)[]) {
+    super(message)
+    this.subjects = subjects
+  }
+}
+
+/**
+ * Too many operations wait already (`maxBacklog`), so a background call was refused. This call wrote and sent nothing.
+ * Call again later with the same `operationId`.
+ */
+export class BackpressureError extends BillingError {
+  override readonly name = 'BackpressureError'
+  readonly code = 'ERR_BACKPRESSURE'
+  /** The client's `maxBacklog`. */
+  readonly limit: number
+
+  constructor(message: string, limit: number) {
+    super(message)
+    this.limit = limit
+  }
+}
+
+/** The client was closed. Nothing was written and nothing was sent by this call. */
+export class ClientClosedError extends BillingError {
+  override readonly name = 'ClientClosedError'
+  readonly code = 'ERR_CLIENT_CLOSED'
+}
+
+/**
+ * The caller's `signal` fired. That stops the wait, not the operation: `start()`, `resume()` or the next call of the
+ * same name still delivers an open entry. `cause` is the signal's reason.
+ */
+export class DeliveryAbortedError extends BillingError {
+  override readonly name = 'AbortError'
+  readonly code = 'ERR_DELIVERY_ABORTED'
+}
+
+/**
+ * Thrown by `unwrap` for an outcome that is not a success. `outcome` may hold secrets of the receiver, such as a
+ * `client_secret`. So it is left out when the error is printed or turned into JSON.
+ */
+export class NotSucceededError<
+  O extends { readonly status: string; readonly key: string } = { readonly status: string; readonly key: string },
+> extends BillingError {
+  override readonly name = 'NotSucceededError'
+  readonly code = 'ERR_NOT_SUCCEEDED'
+  declare readonly outcome: O
+
+  constructor(message: string, outcome: O, details: BillingErrorDetails = {}) {
+    super(message, details)
+    Object.defineProperty(this, 'outcome', { value: outcome })
+  }
+}
+
+/** Every error a call may throw; `code` tells them apart. */
+export type AnyBillingError =
+  | InvalidInputError
+  | JournalUnavailableError
+  | OperationConflictError
+  | RevisionRefusedError
+  | NotCancelableError
+  | EvidenceRefusedError
+  | NotFoundError
+  | AmbiguousReferenceError
+  | BackpressureError
+  | ClientClosedError
+  | DeliveryAbortedError
+  | NotSucceededError
+
+/** A bug in this library. It is thrown as such and never made into an outcome. */
+export class UnreachableError extends Error {
+  override readonly name = 'UnreachableError'
+
+  constructor(value: never, where: string) {
+    super(`Impossible case in ${where}: ${String(value)}`)
+  }
+}

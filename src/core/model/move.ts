@@ -1,0 +1,290 @@
+/**
+ * Decides what happens next: how a call is opened (`openingOf`), and what may happen to its entry now (`moveOf`). Pure;
+ * core/delivery/open.ts and core/delivery/delivery.ts carry it out.
+ */
+import { OperationConflictError, RevisionRefusedError, titleOf } from '../errors.ts'
+import {
+  glimpseOf,
+  isClaimedByOther,
+  isDeliverable,
+  isPastSendBefore,
+  isTooLate,
+  isWindowOver,
+  setBackMs,
+} from './entry.ts'
+import type { DeliverableEntry, EntryEvent, HoldReason, JournalEntry } from './entry.ts'
+import { differingFields, keyOf, sameName } from './key.ts'
+import type { Fingerprint, IdempotencyKey, OperationName } from './key.ts'
+import type { JsonObject } from './values.ts'
+
+// ------------------------------------------------------------------------------------------- the next move of an entry
+
+// Calls, background delivery, `resume()` and the first attempt all ask here.
+
+/** The facts that decide the move, beside the entry. */
+export interface Situation {
+  readonly nowMs: number
+  /** The name of this client in claims. */
+  readonly owner: string
+  /** The claim can be ignored: its holder has ended, or a caller has waited long enough. */
+  readonly isClaimVoid: boolean
+  /** Whether this client can read the replies to the entry: it knows the kind of write, and the dialect. */
+  readonly knows: { readonly kind: boolean; readonly dialect: boolean }
+  /** The receiver takes an operation once by its name, so a later revision with another card replaces this one. */
+  readonly isTakenByName: boolean
+  /** The other revisions of the operation. Left empty for a first revision, unless `isTakenByName`. */
+  readonly others: readonly JournalEntry[]
+  /** How long until the next attempt is due. */
+  readonly waitMs: number
+  /** Whether a caller allows another attempt after that wait. */
+  readonly isWanted: boolean
+  readonly isOnline: boolean
+  /** `undefined`: nobody has asked for the credentials yet. */
+  readonly login: 'at-hand' | HoldReason | undefined
+}
+
+export type Move =
+  /** Nothing is to be done now, or not by this client. */
+  | { readonly kind: 'rest' }
+  | { readonly kind: 'change'; readonly event: EntryEvent }
+  /**
+   * `free`: until no other client claims the entry. `due`: until the next attempt is due. `online`: for the network.
+   */
+  | { readonly kind: 'wait'; readonly until: 'free' | 'due' | 'online' }
+  | { readonly kind: 'ask-for-credentials' }
+  | { readonly kind: 'send' }
+
+const REST: Move = { kind: 'rest' }
+
+/** The next move: the first rule that fits, from top to bottom. */
+export function moveOf(entry: JournalEntry, at: Situation): Move {
+  const { nowMs } = at
+  if (!isDeliverable(entry)) return REST
+  // The clock was set back. Correct the entry's times first, the claim's too.
+  if (setBackMs(entry, nowMs) > 0) return changeBy({ kind: 'looked-at' })
+  if (isClaimedByOther(entry, at.owner, nowMs) && !at.isClaimVoid) return { kind: 'wait', until: 'free' }
+  // Another revision is contradicted. This one could be a second effect, so it waits until a person decides.
+  if (at.others.some((other) => other.contradiction !== null)) return REST
+  const end = endOf(entry, at)
+  if (end) return changeBy(end)
+  if (!at.knows.kind || !at.isWanted) return REST
+  if (at.waitMs > 0) return { kind: 'wait', until: 'due' }
+  if (!at.isOnline) return entry.reason === 'offline' ? { kind: 'wait', until: 'online' } : heldBy('offline', nowMs)
+  if (at.login === undefined) return { kind: 'ask-for-credentials' }
+  if (at.login === 'at-hand') return { kind: 'send' }
+  return entry.reason === at.login ? REST : heldBy(at.login, nowMs)
+}
+
+/** The event that ends the delivery without another attempt, if there is one. */
+function endOf(entry: DeliverableEntry, at: Situation): EntryEvent | undefined {
+  // Another revision succeeded, or the customer has chosen another card since.
+  const isSuperseded = at.others.some(
+    (other) => other.state === 'succeeded' || (at.isTakenByName && other.revision > entry.revision),
+  )
+  if (isSuperseded) {
+    return entry.state === 'pending' ? { kind: 'canceled', by: 'superseded' } : { kind: 'ended', reason: 'superseded' }
+  }
+  if (isPastSendBefore(entry, at.nowMs)) return { kind: 'canceled', by: 'send-before' }
+  if (isTooLate(entry, at.nowMs)) return { kind: 'canceled', by: 'too-late' }
+  if (isWindowOver(entry, at.nowMs)) {
+    const isOfAnother = entry.mayPredateJournal && entry.attemptsBegun === 0
+    return { kind: 'ended', reason: isOfAnother ? 'may-predate-journal' : 'window-over' }
+  }
+  if (!at.knows.dialect) return { kind: 'ended', reason: 'dialect-missing' }
+  // A write without a key is sent once. If the entry is `sending`, nobody can know whether that request worked.
+  if (!entry.keyed && entry.state === 'sending') return { kind: 'ended', reason: 'takes-no-key' }
+  return undefined
+}
+
+function changeBy(event: EntryEvent): Move {
+  return { kind: 'change', event }
+}
+
+function heldBy(reason: HoldReason, nowMs: number): Move {
+  return changeBy({ kind: 'held', reason, nextAttemptAtMs: nowMs })
+}
+
+// ----------------------------------------------------------------------------------------------- the opening of a call
+
+// Decided by the entries that the journal holds under its name: open a revision, deliver an entry, answer with one, or
+// refuse the call.
+
+export interface Wanted extends OperationName {
+  readonly endpoint: string
+  readonly endpointNamed: boolean
+  /** `undefined`: the latest that the journal holds, else 1. */
+  readonly revision: number | undefined
+  /** A key of the caller's own. */
+  readonly idempotencyKey: IdempotencyKey | undefined
+  readonly fingerprint: Fingerprint
+  /** The values behind the fingerprint. */
+  readonly asked?: JsonObject | undefined
+  readonly volatileFields: readonly string[]
+  /**
+   * `shared`: other devices may have sent attempts that this journal does not know. Only a refusal from behind the
+   * receiver's key layer speaks for them.
+   */
+  readonly names: 'shared' | 'own'
+  readonly reopen: boolean
+  /** Whether the receiver keeps a rejection under its key. */
+  readonly keepsRejections: boolean
+  /** The receiver takes an operation once by its name, whatever the key. */
+  readonly isTakenByName?: boolean | undefined
+}
+
+export type Opening =
+  | { readonly kind: 'open'; readonly revision: number }
+  | { readonly kind: 'reopen'; readonly entry: JournalEntry }
+  | { readonly kind: 'deliver'; readonly entry: DeliverableEntry }
+  | { readonly kind: 'answer'; readonly entry: JournalEntry }
+
+/**
+ * Decides how a call is opened.
+ *
+ * @throws {OperationConflictError} the operation exists with other parameters, another key or another endpoint
+ * @throws {RevisionRefusedError} the next revision would be a new key, and the old one may have worked
+ */
+export function openingOf(found: readonly JournalEntry[], wanted: Wanted, nowMs: number): Opening {
+  const named = found.filter((entry) => sameName(entry, wanted))
+  refuseOtherName(found, named, wanted)
+  refuseOtherEndpoint(named, wanted)
+  const revisions = named
+    .filter((entry) => entry.endpoint === wanted.endpoint)
+    .toSorted((one, other) => one.revision - other.revision)
+  const latest = revisions.at(-1)
+  if (!latest) return { kind: 'open', revision: wanted.revision ?? 1 }
+
+  if (wanted.isTakenByName && wanted.revision === undefined) return openingByName(revisions, latest, wanted, nowMs)
+  const contradicted = revisions.find((entry) => entry.contradiction !== null)
+  if (contradicted) return { kind: 'answer', entry: contradicted }
+  const revision = wanted.revision ?? latest.revision
+  const there = revisions.find((entry) => entry.revision === revision)
+  // A succeeded revision answers the call, unless the call names another revision with an answer of its own.
+  const succeeded = revisions.find((entry) => entry.state === 'succeeded')
+  const isAnsweredBy = wanted.revision === undefined || !there || isDeliverable(there) || there.state === 'canceled'
+  if (succeeded && succeeded !== there && isAnsweredBy) return { kind: 'answer', entry: succeeded }
+  return there ? openingOfExisting(there, wanted, nowMs) : openingOfNext(revisions, latest, revision, wanted, nowMs)
+}
+
+/**
+ * The receiver takes an operation once by its name, so a new key is no risk. Another card is another try, and so is a
+ * call after a refusal.
+ */
+function openingByName(
+  revisions: readonly JournalEntry[],
+  latest: JournalEntry,
+  wanted: Wanted,
+  nowMs: number,
+): Opening {
+  const succeeded = revisions.find((entry) => entry.state === 'succeeded')
+  if (succeeded) return { kind: 'answer', entry: succeeded }
+  if (latest.state === 'canceled' || isPastSendBefore(latest, nowMs)) return { kind: 'reopen', entry: latest }
+  const isOther =
+    differingFields(latest.fingerprint, wanted.fingerprint, wanted.volatileFields, wanted.asked).length > 0
+  if (!isOther && isDeliverable(latest)) return { kind: 'deliver', entry: latest }
+  if (!isOther && latest.state === 'accepted') return { kind: 'answer', entry: latest }
+  return { kind: 'open', revision: latest.revision + 1 }
+}
+
+function openingOfExisting(there: JournalEntry, wanted: Wanted, nowMs: number): Opening {
+  if (wanted.idempotencyKey !== undefined && wanted.idempotencyKey !== there.key)
+    throw conflict(there, ['idempotencyKey'])
+  // A canceled entry was never sent, so a call may open it again, even with another body. An expired entry counts as
+  // canceled, even if nobody has recorded that yet.
+  if (isPastSendBefore(there, nowMs)) return { kind: 'reopen', entry: there }
+  if (there.state === 'canceled' && (there.by === 'send-before' || wanted.reopen))
+    return { kind: 'reopen', entry: there }
+  const volatileFields = [...there.volatileFields, ...wanted.volatileFields]
+  const fields = differingFields(there.fingerprint, wanted.fingerprint, volatileFields, wanted.asked)
+  if (fields.length > 0) throw conflict(there, fields)
+  return isDeliverable(there) ? { kind: 'deliver', entry: there } : { kind: 'answer', entry: there }
+}
+
+function openingOfNext(
+  revisions: readonly JournalEntry[],
+  latest: JournalEntry,
+  revision: number,
+  wanted: Wanted,
+  nowMs: number,
+): Opening {
+  const key = wanted.idempotencyKey ?? keyOf(wanted, revision)
+  const taken = revisions.find((entry) => entry.key === key)
+  if (taken) throw conflict(taken, ['idempotencyKey', 'revision'])
+  if (revision < latest.revision) {
+    throw refused(latest, 'not-the-next', `the journal holds revision ${latest.revision}`)
+  }
+  const open = revisions.find((entry) => entry.state !== 'rejected')
+  if (open) {
+    throw open.state === 'canceled'
+      ? refused(
+          open,
+          'earlier-revision-canceled',
+          `revision ${open.revision} was canceled; pass reopen: true to send it`,
+        )
+      : refused(
+          open,
+          'earlier-revision-open',
+          `revision ${open.revision} is ${open.state} and may have worked; settle it first`,
+        )
+  }
+  if (latest.state === 'rejected' && !latest.rejection.behindKey && wanted.names === 'shared') {
+    throw refused(
+      latest,
+      'unrecorded-refusal',
+      'an attempt of another device may have worked; look it up, and record "not applied" as evidence',
+    )
+  }
+  const freeAtMs =
+    wanted.keepsRejections || latest.lastAmbiguousAtMs === null ? 0 : latest.lastAmbiguousAtMs + latest.longestRequestMs
+  if (nowMs < freeAtMs) {
+    throw refused(latest, 'too-soon', 'the receiver may still work on an attempt', freeAtMs - nowMs)
+  }
+  return { kind: 'open', revision }
+}
+
+/** Refuses a key of the caller's own that belongs to another name. */
+function refuseOtherName(found: readonly JournalEntry[], named: readonly JournalEntry[], wanted: Wanted): void {
+  const other = found.find((entry) => !named.includes(entry) && entry.endpoint === wanted.endpoint)
+  if (other)
+    throw conflict(
+      other,
+      (['kind', 'operationId', 'scope', 'subject'] as const).filter((field) => other[field] !== wanted[field]),
+    )
+}
+
+/**
+ * Refuses a name that the journal holds under another address: both may be the same receiver. Two endpoints with ids of
+ * their own are two receivers.
+ */
+function refuseOtherEndpoint(named: readonly JournalEntry[], wanted: Wanted): void {
+  const elsewhere = named.find(
+    (entry) => entry.endpoint !== wanted.endpoint && !(entry.endpointNamed && wanted.endpointNamed),
+  )
+  if (elsewhere) throw conflict(elsewhere, ['endpoint'])
+}
+
+function conflict(entry: JournalEntry, fields: readonly string[]): OperationConflictError {
+  const way = fields.includes('endpoint')
+    ? // Another operationId might take effect twice.
+      `If it is the same server, pass endpoint: '${entry.endpoint}'.`
+    : entry.state === 'rejected'
+      ? 'To try again, pass the next revision.'
+      : 'Another write needs another operationId.'
+  return new OperationConflictError(
+    `${titleOf(entry)} is ${entry.state} already; this call differs in ${fields.join(', ')}. ${way}`,
+    { fields, entry: glimpseOf(entry) },
+  )
+}
+
+function refused(
+  entry: JournalEntry,
+  reason: RevisionRefusedError['reason'],
+  why: string,
+  retryAfterMs?: number,
+): RevisionRefusedError {
+  return new RevisionRefusedError(`${titleOf(entry)} gets no next revision now: ${why}.`, {
+    reason,
+    retryAfterMs,
+    entry: glimpseOf(entry),
+  })
+}

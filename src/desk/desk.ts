@@ -1,0 +1,408 @@
+/**
+ * `billonce/desk`: functions for people who look after a journal. They list entries, take evidence and decisions, try
+ * again, prune and report on health. A page loads them only if it imports them.
+ */
+import type { BillingClient } from '../core/client/api.ts'
+import type { OperationRef } from '../core/delivery/calls.ts'
+import {
+  entryOf,
+  inTime,
+  outcomeNow,
+  outcomeOfAll,
+  outcomeOfDelivered,
+  patienceOf,
+  refuseIfClosed,
+} from '../core/delivery/calls.ts'
+import { contextOf, pagesOf, placeOf, standingIn } from '../core/delivery/context.ts'
+import type { Context } from '../core/delivery/context.ts'
+import { deliver } from '../core/delivery/delivery.ts'
+import { healthOf } from './health.ts'
+import type { JournalHealth } from './health.ts'
+import { openNextRevision } from './next-revision.ts'
+import { runPrune } from './prune.ts'
+import type { PruneSummary, Retention } from './prune.ts'
+import { lookUpByDialect, refuseNoLookUp, runReconcile, takeEvidence } from '../core/delivery/evidence.ts'
+import type { LookUpAnswer, ReconcileProgress, ReconcileSummary } from '../core/delivery/evidence.ts'
+import { mustBe, NotFoundError, refuse } from '../core/errors.ts'
+import { tell } from '../core/events.ts'
+import { ENTRY_STATES, isDeliverable, windowEndsAtMs } from '../core/model/entry.ts'
+import type { Attempt, EntryState, JournalEntry } from '../core/model/entry.ts'
+import type { Evidence, EvidenceRecord, EvidenceSource } from '../core/model/evidence.ts'
+import { readName, spellingsOf } from '../core/model/key.ts'
+import { readReceipt } from '../core/model/operation.ts'
+import type { Outcome } from '../core/model/outcome.ts'
+import type { Receipt, Rejection } from '../core/model/verdict.ts'
+import { isJsonObject, parseReceived, readAtMs } from '../core/model/values.ts'
+import type { JsonObject } from '../core/model/values.ts'
+import { readMs, readObject, readRef, refuseUnknownOptions } from '../core/client/options.ts'
+import type { Page } from '../core/journal/store.ts'
+
+export type { JournalHealth, OpenCounts } from './health.ts'
+export type { PruneSummary } from './prune.ts'
+export type { ReconcileProgress, ReconcileSummary } from '../core/delivery/evidence.ts'
+export type { Attempt, AttemptResult, EntryState } from '../core/model/entry.ts'
+export type { Evidence, EvidenceRecord, EvidenceSource } from '../core/model/evidence.ts'
+export { parseReceived, readTimeMs } from '../core/model/values.ts'
+
+/** Which entries `listEntries` gives; all conditions have to hold. */
+export interface EntriesFilter {
+  readonly kind?: string | undefined
+  /** Also finds names that look the same: in another Unicode form, or without the blanks at the ends. */
+  readonly operationId?: string | undefined
+  readonly states?: readonly EntryState[] | undefined
+  /** `true`: only contradicted entries, whatever their state. */
+  readonly contradicted?: boolean | undefined
+}
+
+/** One revision as the journal holds it, without the body. */
+export interface EntryView {
+  readonly key: string
+  readonly kind: string
+  readonly subject: string | null
+  readonly operationId: string
+  readonly revision: number
+  readonly state: EntryState
+  readonly namedAtMs: number
+  readonly eventAtMs: number | null
+  readonly attempts: readonly Attempt[]
+  readonly attemptsBegun: number
+  /** When background delivery tries again; `null` if nothing is sent any more. */
+  readonly nextAttemptAtMs: number | null
+  /** When the key may no longer be sent; `null` if its time has not begun. */
+  readonly windowEndsAtMs: number | null
+  /** Evidence that came beside the replies, the latest last. */
+  readonly evidence: readonly EvidenceRecord[]
+  /** Look-ups that found nothing. */
+  readonly misses: number
+  readonly outcome: Outcome
+}
+
+/**
+ * Where evidence comes from, and what was found. A receipt is the receiver's own JSON object, with an `id`. Give it as
+ * text if it may have numbers beyond 2^53, because `JSON.parse` rounds them.
+ */
+export type EvidenceInput = EvidenceSource & {
+  /**
+   * When the receiver said so, in wall milliseconds: the time of your question, or the time in the webhook. Default
+   * now. Pass it if the message may have waited: a request that arrived after a "not applied" may have worked.
+   */
+  readonly atMs?: number | undefined
+} & (
+    | { readonly found: 'applied'; readonly receipt: object | string }
+    | { readonly found: 'not-applied'; readonly code?: string | undefined; readonly message?: string | undefined }
+    /** No proof by itself: see {@link LookUpRules}. `conclusive`: the receiver documents that it is one. */
+    | { readonly found: 'nothing'; readonly conclusive?: boolean | undefined }
+  )
+
+/** The answer of your own look-up. `unclear`: it could not tell, and nothing changes. */
+export type LookUpResult =
+  | { readonly found: 'applied'; readonly receipt: object | string }
+  | { readonly found: 'not-applied'; readonly code?: string | undefined; readonly message?: string | undefined }
+  | { readonly found: 'nothing'; readonly conclusive?: boolean | undefined }
+  | { readonly found: 'unclear' }
+
+/** Asks the receiver for the result of an entry. If it throws, nothing changes. */
+export type LookUp = (entry: EntryView) => LookUpResult | Promise<LookUpResult>
+
+export interface ReconcileOptions {
+  readonly onProgress?: ((progress: ReconcileProgress) => void) | undefined
+  /** No further look-ups are begun after it fires. */
+  readonly signal?: AbortSignal | undefined
+}
+
+export interface RetryRejectedOptions {
+  readonly signal?: AbortSignal | undefined
+  /** In milliseconds. Default is the client's `retry.deadlineMs`. */
+  readonly deadlineMs?: number | undefined
+}
+
+export interface PruneOptions {
+  /** How long bodies and receipts are kept after the end of an operation, in milliseconds. Default 30 days. */
+  readonly finalMs?: number | undefined
+  /**
+   * How long names (key, fingerprint, final state, receipt id) are kept after the end, by kind, in milliseconds.
+   * Default `{ usage: 40 days }`. Names of other kinds are kept for good, so that a backfill a year later does not take
+   * effect again. So are all names of a client with `names: 'own'`.
+   */
+  readonly namesMs?: Readonly<Record<string, number>> | undefined
+  readonly onProgress?: ((done: number) => void) | undefined
+}
+
+/**
+ * The entries of the client's scope and endpoint, oldest first. An event reports entries that this version cannot read.
+ *
+ * @example
+ * for await (const entry of listEntries(billing, { states: ['unknown'] })) console.log(entry.operationId)
+ */
+export async function* listEntries(billing: BillingClient, filter: EntriesFilter = {}): AsyncGenerator<EntryView> {
+  const context = contextOf(billing)
+  const { contradicted, kind, operationId, states } = readFilter(filter)
+  const { store, events, runtime } = context
+  for (const name of operationId === undefined ? [undefined] : spellingsOf(operationId)) {
+    const page = (after?: string): Promise<Page> =>
+      store.list({ ...placeOf(context), kind, operationId: name, states }, 100, after)
+    for await (const { entries, unreadable: count } of pagesOf(context, 'read', page)) {
+      for (const entry of entries) {
+        if (contradicted === undefined || contradicted === (entry.contradiction !== null)) yield viewOf(context, entry)
+      }
+      if (count > 0) events.emit({ type: 'left-alone', why: 'unreadable', count, atMs: runtime.nowMs() })
+    }
+  }
+}
+
+/**
+ * Settles an operation by evidence: a verified webhook, a look-up, or a person's decision. Evidence against a final
+ * state is kept beside it and makes the outcome `contradicted`, until a person decides.
+ *
+ * For an operation that is rejected already, "not applied" confirms that no other device's attempt worked either. The
+ * next revision may open then.
+ *
+ * @returns the outcome afterwards
+ * @throws {NotFoundError} the journal does not hold it
+ * @throws {InvalidInputError} the evidence is not usable
+ * @throws {EvidenceRefusedError} the evidence is not believed, or not yet; nothing was changed
+ */
+export async function recordEvidence(
+  billing: BillingClient,
+  ref: OperationRef,
+  evidence: EvidenceInput,
+): Promise<Outcome> {
+  const context = contextOf(billing)
+  refuseIfClosed(context)
+  const entry = await found(context, ref)
+  return await outcomeOfAll(context, await takeEvidence(context, entry, readEvidence(billing, entry, evidence)))
+}
+
+/**
+ * Looks up all operations of the client's scope and endpoint that are unknown or accepted, a few at a time, and takes
+ * the answers as evidence. `resume()` and `start()` do so automatically if the dialect has look-ups.
+ *
+ * @param lookUp default is that of the dialect
+ * @throws {InvalidInputError} `lookUp` is missing, and the dialect has none
+ * @throws {JournalUnavailableError} the journal could not be listed
+ */
+export async function reconcile(
+  billing: BillingClient,
+  lookUp?: LookUp,
+  options: ReconcileOptions = {},
+): Promise<ReconcileSummary> {
+  const context = contextOf(billing)
+  refuseIfClosed(context)
+  refuseUnknownOptions(options, ['onProgress', 'signal'], '')
+  const { onProgress, signal } = options
+  const { concurrency, dialects } = context.settings
+  if (!lookUp && !dialects.some((dialect) => dialect.lookUp)) refuseNoLookUp()
+  return await runReconcile(context, {
+    lookUp: (entry) => (lookUp ? answered(billing, entry, lookUp) : lookUpByDialect(context, entry)),
+    most: concurrency,
+    onProgress: (progress) => onProgress && tell(onProgress, progress),
+    isOver: () => signal?.aborted === true,
+  })
+}
+
+/**
+ * Opens the next revision of a rejected operation with its stored body, under a new key, and delivers it, for example
+ * after a bad deploy refused background writes. It may wait for its first attempt no longer than a new write of its
+ * kind.
+ *
+ * @throws {NotFoundError} the journal does not hold it
+ * @throws {RevisionRefusedError} the operation is not rejected, may not be opened now, or its body was pruned
+ */
+export async function retryRejected(
+  billing: BillingClient,
+  ref: OperationRef,
+  options: RetryRejectedOptions = {},
+): Promise<Outcome> {
+  const context = contextOf(billing)
+  refuseIfClosed(context)
+  refuseUnknownOptions(options, ['deadlineMs', 'signal'], '')
+  const patience = patienceOf(context, readMs(options.deadlineMs, 'deadlineMs', undefined, 1), options.signal)
+  const calledAtMs = context.moment()
+  const opening = (async () => await openNextRevision(context, await found(context, ref), calledAtMs))()
+  const { kind, entry } = await inTime(context, opening, patience)
+  if (kind === 'answer') return await outcomeOfAll(context, entry)
+  const delivered = await deliver(context, entry).join(patience)
+  return await outcomeOfDelivered(context, delivered, patience)
+}
+
+/**
+ * Removes old data: first bodies and receipts, later the names of usage. Open entries stay.
+ *
+ * @example
+ * await prune(billing, { finalMs: 90 * 86_400_000 })
+ */
+export async function prune(billing: BillingClient, options: PruneOptions = {}): Promise<PruneSummary> {
+  const context = contextOf(billing)
+  refuseIfClosed(context)
+  const retention = readRetention(options)
+  const { onProgress } = options
+  return await runPrune(context, retention, (done) => onProgress && tell(onProgress, done))
+}
+
+/**
+ * A report for a status page, a support form or a worker's health check: whether the journal can be read and is
+ * durable, how much is open, and since when. If the journal cannot be read, the report says so and does not reject. It
+ * does not test whether the journal can be written.
+ */
+export async function journalHealth(billing: BillingClient): Promise<JournalHealth> {
+  return await healthOf(contextOf(billing))
+}
+
+// ------------------------------------------------------------------------------------------------------------- reading
+
+async function found(context: Context, ref: OperationRef): Promise<JournalEntry> {
+  const entry = await entryOf(context, readRef(ref))
+  if (!entry) throw new NotFoundError('The journal holds no such operation.')
+  return entry
+}
+
+function viewOf(context: Context, entry: JournalEntry): EntryView {
+  return {
+    key: entry.key,
+    kind: entry.kind,
+    subject: entry.subject,
+    operationId: entry.operationId,
+    revision: entry.revision,
+    state: entry.state,
+    namedAtMs: entry.namedAtMs,
+    eventAtMs: entry.eventAtMs,
+    attempts: entry.attempts,
+    attemptsBegun: entry.attemptsBegun,
+    nextAttemptAtMs: isDeliverable(entry) ? entry.nextAttemptAtMs : null,
+    windowEndsAtMs: windowEndsAtMs(entry),
+    evidence: entry.evidence,
+    misses: entry.misses,
+    outcome: outcomeNow(context, entry),
+  }
+}
+
+/** Runs the user's own look-up. */
+async function answered(billing: BillingClient, entry: JournalEntry, lookUp: LookUp): Promise<LookUpAnswer> {
+  const result = await lookUp(viewOf(contextOf(billing), entry))
+  // A receipt that is not concluded says nothing new.
+  const standing =
+    result.found === 'applied' ? standingIn(contextOf(billing), entry, receivedOf(result.receipt)) : undefined
+  if (standing === 'processing' || standing === 'requires_action') return { found: 'unclear' }
+  return result.found === 'unclear' ? result : readEvidence(billing, entry, { source: 'look-up', ...result })
+}
+
+/**
+ * Checks evidence as {@link recordEvidence} does, and records nothing. The receipt is read by the definition of the
+ * write, as a reply would be.
+ *
+ * @param of the entry, or its kind
+ * @throws {InvalidInputError} naming the field that is not usable
+ * @example
+ * readEvidence(billing, { kind: 'charge' }, { source: 'webhook', found: 'applied', receipt: await request.text() })
+ */
+export function readEvidence(billing: BillingClient, of: Pick<EntryView, 'kind'>, given: EvidenceInput): Evidence {
+  const context = contextOf(billing)
+  readObject(given, 'evidence')
+  const nowMs = context.runtime.nowMs()
+  const atMs = given.atMs === undefined ? nowMs : Math.min(readAtMs(given.atMs, 'atMs'), nowMs)
+  const from = readSource(given)
+  switch (given.found) {
+    case 'applied': {
+      const receipt = readGivenReceipt(context, of, given.receipt)
+      return { ...from, atMs, found: 'applied', receipt }
+    }
+    case 'not-applied': {
+      const { code, message } = given
+      const rejection: Rejection = {
+        kind: 'not-applied',
+        status: 0,
+        behindKey: true,
+        ...(code === undefined ? {} : { code: readName(code, 'code') }),
+        ...(message === undefined ? {} : { message: readName(message, 'message') }),
+      }
+      return { ...from, atMs, found: 'not-applied', rejection }
+    }
+    case 'nothing':
+      if (from.source !== 'look-up') refuse('found', "may be 'nothing' for a look-up only, else 'not-applied'")
+      return { ...from, atMs, found: 'nothing', conclusive: given.conclusive === true }
+    default:
+      return refuse('found', "must be 'applied', 'not-applied' or 'nothing'")
+  }
+}
+
+/**
+ * Reads a receipt as if it came over the wire.
+ *
+ * @param rounded gets the numbers that have lost digits already
+ */
+function receivedOf(given: unknown, rounded: Set<string> = new Set()): JsonObject {
+  let reply: unknown
+  try {
+    const text = JSON.stringify(given, (_, value: unknown) => {
+      if (typeof value === 'number' && Math.abs(value) > Number.MAX_SAFE_INTEGER) rounded.add(String(value))
+      return typeof value === 'bigint' ? String(value) : value
+    })
+    reply = parseReceived(typeof given === 'string' ? given : text)
+  } catch {
+    // It refers to itself, or a part of it cannot be written. Refused below.
+  }
+  mustBe(isJsonObject(reply), 'receipt', 'the JSON object of the receiver, or its text')
+  return reply
+}
+
+function readGivenReceipt(context: Context, of: Pick<JournalEntry, 'kind'>, given: unknown): Receipt {
+  const { kind } = of
+  const rounded = new Set<string>()
+  const reply = receivedOf(given, rounded)
+  let receipt: Receipt | undefined
+  let why = ''
+  try {
+    receipt = (context.definitions.get(kind)?.readReceipt ?? readReceipt)(reply)
+  } catch (error) {
+    // Only the name of the error, because its message may quote the receipt.
+    why = `; its readReceipt threw a ${Object(error).name}`
+  }
+  if (!receipt) refuse('receipt', `must be that of a ${kind}, with an id${why}`)
+  if (rounded.has(receipt.id))
+    refuse('receipt', 'has an id beyond 2^53 - 1, which JSON.parse has rounded; give the receipt as text')
+  const standing = standingIn(context, of, receipt)
+  if (standing === 'not-applied')
+    refuse('receipt', `has status ${receipt.status ?? ''}; if that is final, pass found: 'not-applied'`)
+  if (standing === 'processing' || standing === 'requires_action')
+    refuse('receipt', `has status ${receipt.status ?? ''}, which is not final`)
+  return receipt
+}
+
+function readSource(given: EvidenceInput): EvidenceSource {
+  switch (given.source) {
+    case 'webhook':
+    case 'look-up':
+      return { source: given.source }
+    case 'decision':
+      return { source: 'decision', by: readName(given.by, 'by'), why: readName(given.why, 'why') }
+    default:
+      return refuse('source', "must be 'webhook', 'look-up' or 'decision'")
+  }
+}
+
+/**
+ * Checks a filter. A misspelled name or state would list everything, or nothing.
+ *
+ * @throws {InvalidInputError} naming it
+ */
+export function readFilter(filter: EntriesFilter): EntriesFilter {
+  refuseUnknownOptions(filter, ['contradicted', 'kind', 'operationId', 'states'], '')
+  const { states } = filter
+  mustBe(states === undefined || Array.isArray(states), 'states', 'a list')
+  const stray = states?.find((state) => !ENTRY_STATES.includes(state))
+  if (stray !== undefined) refuse('states', `may not hold ${String(stray)}`)
+  return filter
+}
+
+const DAY_MS = 86_400_000
+
+function readRetention(options: PruneOptions): Retention {
+  refuseUnknownOptions(options, ['finalMs', 'namesMs', 'onProgress'], '')
+  const namesMs = Object.entries({ usage: 40 * DAY_MS, ...options.namesMs })
+  const most = Number.MAX_SAFE_INTEGER
+  return {
+    finalMs: readMs(options.finalMs, 'finalMs', 30 * DAY_MS, 0, most),
+    // From pairs, so that a kind may have any name.
+    namesMs: Object.fromEntries(namesMs.map(([kind, ms]) => [kind, readMs(ms, `namesMs.${kind}`, 0, 0, most)])),
+  }
+}

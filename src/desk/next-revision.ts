@@ -1,0 +1,106 @@
+/**
+ * Another try of an operation that was rejected, for `retryRejected` (desk.ts): the stored request under the key of the
+ * next revision.
+ */
+import type { Dialect } from '../core/receiver/dialect.ts'
+import { RevisionRefusedError, titleOf } from '../core/errors.ts'
+import { baseOf, glimpseOf, isDeliverable, newEntry } from '../core/model/entry.ts'
+import type { EntryDraft, JournalEntry } from '../core/model/entry.ts'
+import { keyOf, sameName } from '../core/model/key.ts'
+import { dialectOf, emitChange, guarded, tryInsert } from '../core/delivery/context.ts'
+import type { Context } from '../core/delivery/context.ts'
+import { decide, keyed, namersOf } from '../core/delivery/open.ts'
+import type { Opened } from '../core/delivery/open.ts'
+
+/**
+ * Opens the next revision of a rejected entry with its stored request, under a new key.
+ *
+ * @param calledAtMs when the user called; see `Call`
+ * @throws {RevisionRefusedError} the entry is not rejected, may not be opened now, or its body was pruned
+ * @throws {JournalUnavailableError} nothing was sent
+ */
+export async function openNextRevision(context: Context, of: JournalEntry, calledAtMs: () => number): Promise<Opened> {
+  const { runtime, store } = context
+  /** Entries of other names that use the key of the next revision. */
+  let others: readonly JournalEntry[] = []
+  for (;;) {
+    const all = await guarded(context, 'read', () => store.history(of))
+    const revisions = all.filter((entry) => entry.subject === of.subject)
+    const latest = revisions
+      .filter((entry) => entry.endpoint === of.endpoint)
+      .toSorted((one, other) => one.revision - other.revision)
+      .at(-1)
+    const dialect = latest && dialectOf(context, latest)
+    // Another client has just opened the next revision: deliver that one.
+    if (latest && latest.revision === of.revision + 1 && isDeliverable(latest))
+      return { kind: 'deliver', entry: latest, prepared: {} }
+    if (
+      latest?.state !== 'rejected' ||
+      latest.revision > of.revision ||
+      latest.contradiction ||
+      latest.request.body === null ||
+      !dialect
+    ) {
+      const why =
+        latest?.state === 'rejected'
+          ? 'it is contradicted, has a later revision, or its body or dialect is gone'
+          : 'it is not rejected'
+      throw new RevisionRefusedError(`${titleOf(of)} cannot be tried again from the journal: ${why}.`, {
+        reason: 'nothing-to-retry',
+        entry: glimpseOf(latest ?? of),
+      })
+    }
+    const revision = latest.revision + 1
+    const keepsRejections = dialect.keepsRejections(latest.kind)
+    // The same rules as for a call with `revision`.
+    const opening = decide(context, [...revisions, ...others], {
+      ...latest,
+      revision,
+      idempotencyKey: undefined,
+      names: namersOf(context, latest.window.names),
+      reopen: false,
+      keepsRejections,
+      isTakenByName: dialect.takesByName,
+    })
+    if (opening.kind !== 'open') return { kind: 'answer', entry: opening.entry }
+    const draft = nextDraftOf(
+      latest,
+      revision,
+      dialect,
+      calledAtMs(),
+      context.definitions.get(latest.kind)?.sendBeforeMs,
+    )
+    const entry = newEntry(draft, runtime.nowMs())
+    const result = await tryInsert(context, entry, revisions)
+    if (result.inserted && isDeliverable(entry)) {
+      emitChange(context, undefined, entry)
+      return { kind: 'deliver', entry, prepared: {} }
+    }
+    // Another client opened a revision, or another name uses the key: decide again.
+    others = result.inserted ? [] : result.found.filter((entry) => !sameName(entry, of))
+  }
+}
+
+/** The same write under the key of the next revision. Nobody has sent that key yet, however old the event is. */
+function nextDraftOf(
+  latest: JournalEntry,
+  revision: number,
+  dialect: Dialect,
+  nowMs: number,
+  mostMs = Infinity,
+): EntryDraft {
+  const key = keyOf(latest, revision)
+  // An entry that was opened again has its first date, and a later `sendBeforeAtMs`.
+  const sendBeforeMs = Math.min(mostMs, (latest.sendBeforeAtMs ?? 0) - latest.namedAtMs)
+  return {
+    // `newEntry` resets attempts, claim and evidence.
+    ...baseOf(latest),
+    key,
+    revision,
+    request: { ...latest.request, ...keyed(latest.request.body ?? '', key, dialect) },
+    namedAtMs: nowMs,
+    mayPredateJournal: false,
+    window: { ...latest.window, startAtMs: latest.window.names === 'shared' ? nowMs : null },
+    sendBeforeAtMs: latest.sendBeforeAtMs === null ? null : nowMs + sendBeforeMs,
+  }
+}

@@ -1,0 +1,95 @@
+/**
+ * Pruning: removes old bodies and receipts, and later whole operations with their names. Only final entries are pruned.
+ * The journal remembers until when the names of a kind were removed, so that an older event is not taken for a new one.
+ */
+import { advance, isFinal, isWindowOver } from '../core/model/entry.ts'
+import type { JournalEntry } from '../core/model/entry.ts'
+import { guarded, pagesOf, placeOf, revisionsOf } from '../core/delivery/context.ts'
+import type { Context } from '../core/delivery/context.ts'
+import type { Page, Prunable } from '../core/journal/store.ts'
+
+export interface PruneSummary {
+  /** Entries whose body and receipt were dropped; their names stay. */
+  readonly bodies: number
+  /** Operations that were removed with their names. */
+  readonly operations: number
+}
+
+/** How long final entries are kept, in milliseconds after their end. */
+export interface Retention {
+  readonly finalMs: number
+  /** By kind; names of other kinds are kept for good. */
+  readonly namesMs: Readonly<Record<string, number>>
+}
+
+/** Prunes one scope and endpoint, page by page, so that other work on the journal does not wait. */
+export async function runPrune(
+  context: Context,
+  retention: Retention,
+  onProgress: (done: number) => void,
+): Promise<PruneSummary> {
+  const { store, runtime } = context
+  const nowMs = runtime.nowMs()
+  const place = placeOf(context)
+  const namesAtMs = Object.fromEntries(Object.entries(retention.namesMs).map(([kind, ms]) => [kind, nowMs - ms]))
+  const due: Prunable = { bodiesAtMs: nowMs - retention.finalMs, namesAtMs }
+  const pageAfter = (after: string | undefined): Promise<Page> =>
+    store.listPrunable
+      ? store.listPrunable(place, due, PAGE, after)
+      : store.list({ ...place, states: ['succeeded', 'rejected', 'canceled'] }, PAGE, after)
+  let bodies = 0
+  let operations = 0
+  let done = 0
+  for await (const { entries } of pagesOf(context, 'list', pageAfter)) {
+    // A page at once, so that a journal can store its changes in one commit. No more at once, so that other work does
+    // not wait.
+    await Promise.all(
+      entries.map(async (entry) => {
+        if (context.closing.aborted) return
+        const what = await pruned(context, entry, due)
+        if (what === 'operation') operations += 1
+        if (what === 'body') bodies += 1
+      }),
+    )
+    if (context.closing.aborted) break
+    done += entries.length
+    onProgress(done)
+  }
+  return { bodies, operations }
+}
+
+/** Entries that are pruned at once. */
+const PAGE = 100
+
+/**
+ * @returns what was removed
+ */
+async function pruned(context: Context, entry: JournalEntry, due: Prunable): Promise<'operation' | 'body' | undefined> {
+  // With `names: 'own'`, names are never removed: an old name that is used again would look new.
+  const namesAtMs = entry.window.names === 'own' ? undefined : due.namesAtMs[entry.kind]
+  if (namesAtMs !== undefined && (await isForgotten(context, entry, namesAtMs))) return 'operation'
+  if (!isFinal(entry) || entry.request.body === null || entry.settledAtMs > due.bodiesAtMs) return undefined
+  const lean = advance(entry, { kind: 'pruned' }, context.runtime.nowMs())
+  const isKept = lean !== entry && (await guarded(context, 'record', () => context.store.replace(lean)))
+  return isKept ? 'body' : undefined
+}
+
+/**
+ * Removes an operation if all its revisions are final and older than `beforeMs`. Does nothing unless `entry` is its
+ * first revision.
+ */
+async function isForgotten(context: Context, entry: JournalEntry, beforeMs: number): Promise<boolean> {
+  // A recent revision keeps the whole operation.
+  if (!isFinal(entry) || entry.settledAtMs > beforeMs) return false
+  const revisions = await revisionsOf(context, entry)
+  // Named again, an operation begins with its first revision. A later one may have succeeded, so the first key must be too
+  // old to be sent.
+  const nowMs = context.runtime.nowMs()
+  const isOld = (other: JournalEntry): boolean =>
+    isFinal(other) &&
+    !other.contradiction &&
+    other.settledAtMs <= beforeMs &&
+    (revisions.length === 1 || isWindowOver(other, nowMs))
+  if (entry.revision !== revisions[0]?.revision || !revisions.every(isOld)) return false
+  return await guarded(context, 'record', () => context.store.remove(revisions))
+}

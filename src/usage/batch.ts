@@ -1,0 +1,470 @@
+/**
+ * `billonce/batch`: sends writes of about the same moment in one request, if the receiver supports batches. Each write
+ * keeps its own entry, attempt, reply and verdict.
+ */
+import type { BatchItem, BatchReply, BatchRules, ItemReply } from '../core/receiver/dialect.ts'
+import type { Transport } from '../core/runtime.ts'
+import { bytesOf, transportOf } from '../core/runtime.ts'
+import { mustBe } from '../core/errors.ts'
+import { readPath } from '../core/model/operation.ts'
+import { readMs, readWhole, refuseUnknownOptions } from '../core/client/options.ts'
+
+export { standardBatches } from './standard-batches.ts'
+export type { StandardBatchesOptions } from './standard-batches.ts'
+export type { BatchItem, BatchReply, BatchRules, ItemReply }
+
+export interface BatchOptions {
+  /** Sends the batches and the single requests. Default is the global `fetch`, looked up at each request. */
+  readonly fetch?: typeof fetch | undefined
+  /** The first item waits this many milliseconds for others: 0 to 1,000. Default 2. */
+  readonly maxWaitMs?: number | undefined
+  /** A batch leaves when it has this many items: from 2. Default, and at most, the number of the rules. */
+  readonly maxItems?: number | undefined
+  /** The longest body of a batch, in bytes: from 1,000. Default, and at most, the number of the rules. */
+  readonly maxBytes?: number | undefined
+}
+
+/**
+ * Makes a `fetch` that sends in batches, for the client's `fetch` option.
+ *
+ * **Writes that share a batch** go to the path of the rules, have JSON bodies and leave within `maxWaitMs` of each
+ * other. Their address, method and all headers but the key are the same, so no event is sent under another login. All
+ * other requests are sent at once, unchanged: other paths, `keepalive` requests (in a page, most of them), and a key
+ * that is already on its way in a batch. An item that finds no other is sent as a single request after the wait. The
+ * batch holds each item's body byte for byte, with its own key. An item that waited for more than ten seconds on either
+ * clock is not sent: the process was frozen, or a clock was set. Its caller is told that the reply was lost.
+ *
+ * **The reply to each item:**
+ *
+ * | reply to the batch | reply to an item |
+ * | --- | --- |
+ * | 2xx that names it once | its own reply |
+ * | 2xx that does not name it, or more than once, or cannot be read | nothing: a lost reply |
+ * | no complete reply | nothing: a lost reply |
+ * | 5xx, 408 | the same, with its headers, such as `Retry-After` |
+ * | 401, 403, 407, 425, 429 | the same; a lost reply if the rules do not take it for proof that nothing was applied |
+ * | any other 4xx, a redirect | the answer to its own request, which then goes alone |
+ *
+ * The last row: such a reply is about the batch, its address, or one of its items, so it must not refuse the others.
+ * Each item is sent alone, once, within the same attempt. That is safe: the batch has ended before the first item
+ * leaves, and if the batch was applied after all, the receiver knows the keys. A 4xx to a single item is believed only
+ * if the rules take the batch's refusal for proof that nothing was applied. After a crash in between, the next process
+ * sends again under the same keys.
+ *
+ * So one bad item does not refuse the others. It can delay them: if the batch times out, breaks off, gets a 5xx, or is
+ * refused after more than ten seconds, all items are retried later.
+ *
+ * If the signal of one item fires, the others go on. If all signals fire, the batch is aborted.
+ *
+ * @param rules how the receiver takes batches; `standardBatches()`, or your own for its dialect
+ * @throws {InvalidInputError} naming what is not usable
+ * @example
+ * const billing = createBillingClient({ baseUrl, scope, credentials, fetch: fetchInBatches(standardBatches()), concurrency: 100 })
+ */
+export function fetchInBatches(rules: BatchRules, options: BatchOptions = {}): typeof fetch {
+  const batches = new Batches(readSettings(rules, options), transportOf(options.fetch))
+  return async (input, init) => await batches.fetch(input, init)
+}
+
+class Batches {
+  readonly #settings: Settings
+  readonly #transport: Transport
+  /** Batches that have not left, by group. */
+  readonly #waiting = new Map<string, Batch>()
+  /** Keys of the items that wait or are on the wire. */
+  readonly #keys = new Set<string>()
+
+  constructor(settings: Settings, transport: Transport) {
+    this.#settings = settings
+    this.#transport = transport
+  }
+
+  async fetch(input: string | URL | Request, init?: RequestInit): Promise<Response> {
+    const found = typeof input === 'string' && init ? itemIn(this.#settings, input, init) : undefined
+    if (!found || this.#keys.has(found.key)) return await this.#send(input, init)
+    return await new Promise<Response>((resolve, reject) => this.#join(newItem(found, resolve, reject)))
+  }
+
+  /** An item that waited too long is not sent, even if it waited for its connection. */
+  #send(input: string | URL | Request, init?: RequestInit, decided: Moment = now()): Promise<Response> {
+    return this.#transport(input, init, () => isFresh(decided))
+  }
+
+  #join(item: Item): void {
+    const { maxBytes, maxItems } = this.#settings
+    const waiting = this.#waiting.get(item.group)
+    const isFull = waiting !== undefined && waiting.bytes + item.bytes > maxBytes
+    if (isFull) this.#depart(waiting)
+    const batch = waiting && !isFull ? waiting : this.#newBatch(item.group)
+    batch.items.add(item)
+    batch.bytes += item.bytes
+    this.#keys.add(item.key)
+    item.onAbort(() => {
+      batch.items.delete(item)
+      batch.bytes -= item.bytes
+      // The body of a batch that has left still holds the key. A repeat of the item is sent alone meanwhile.
+      if (!batch.hasLeft) this.#keys.delete(item.key)
+      if (batch.items.size > 0) return
+      this.#release(batch)
+      batch.stop.abort(item.signal?.reason)
+    })
+    if (batch.items.size >= maxItems) this.#depart(batch)
+  }
+
+  #newBatch(group: string): Batch {
+    const batch: Batch = {
+      group,
+      items: new Set(),
+      bytes: this.#settings.frameBytes,
+      stop: new AbortController(),
+      hasLeft: false,
+      taken: [],
+      timer: setTimeout(() => this.#depart(batch), this.#settings.maxWaitMs),
+    }
+    this.#waiting.set(group, batch)
+    return batch
+  }
+
+  /** Sends a batch. Synchronous, so that the clocks are read just before. */
+  #depart(batch: Batch): void {
+    this.#forget(batch)
+    const { items } = batch
+    for (const item of items) {
+      if (isFresh(item)) continue
+      this.#leave(batch, item)
+      item.fail(lost('It waited too long'))
+    }
+    const [first, second] = items
+    if (first && second) {
+      batch.hasLeft = true
+      batch.taken = [...items].map(({ key }) => key)
+      void this.#travel(batch, first)
+    } else if (first) {
+      this.#leave(batch, first)
+      first.settle(this.#send(first.url, first.init, first))
+    }
+  }
+
+  /** Removes an item from a batch that has not left. */
+  #leave(batch: Batch, item: Item): void {
+    batch.items.delete(item)
+    this.#keys.delete(item.key)
+  }
+
+  #forget(batch: Batch): void {
+    clearTimeout(batch.timer)
+    // A newer batch of the group may wait in its place.
+    if (this.#waiting.get(batch.group) === batch) this.#waiting.delete(batch.group)
+  }
+
+  /** Frees the keys of a batch, only once: a later batch may have the same keys. */
+  #release(batch: Batch): void {
+    this.#forget(batch)
+    for (const key of batch.taken.splice(0)) this.#keys.delete(key)
+  }
+
+  async #travel(batch: Batch, first: Item): Promise<void> {
+    const { rules, contentType } = this.#settings
+    const { url, init, headers } = first
+    let settle: (item: Item) => void
+    try {
+      const body = `${rules.before}${[...batch.items].map(({ text }) => text).join(',')}${rules.after}`
+      const { signal } = batch.stop
+      const own = { 'content-type': contentType }
+      const batchUrl = `${url.slice(0, -rules.path.length)}${rules.batchPath}`
+      const response = await this.#send(batchUrl, { ...init, headers: { ...headers, ...own }, body, signal }, first)
+      settle = await this.#read(response, batch)
+    } catch (error) {
+      settle = (item) => item.fail(error)
+    }
+    this.#release(batch)
+    for (const item of batch.items) settle(item)
+  }
+
+  /**
+   * Reads the reply to a batch and returns the function that settles its items. Rejects if the reply is not complete.
+   */
+  async #read(response: Response, { items }: Batch): Promise<(item: Item) => void> {
+    const { rules } = this.#settings
+    const bytes = await bytesOf(response)
+    const body = new TextDecoder('utf-8', { fatal: true }).decode(bytes)
+    const { status } = response
+    const reply: BatchReply = { status, headers: Object.fromEntries(response.headers), body }
+    if (response.ok) {
+      const said = wordsOf(rules.read(reply, [...items].map(itemOnly)) ?? [])
+      return (item) => {
+        const own = said.get(item.key)
+        if (own) item.settle(responseOf(own, response.headers))
+        else item.fail(lost('The reply to its batch does not name it exactly once'))
+      }
+    }
+    // A redirect is no proof: it may come after the work. In a browser its status is 0.
+    const isProof = status >= 400 && isRefusal(rules, reply)
+    if (status === 408 || status >= 500 || (isProof && TELLS_ALL.has(status)))
+      return (item) => item.settle(copyOf(response, bytes))
+    if (TELLS_ALL.has(status)) return (item) => item.fail(lost('Its batch may have been applied in part'))
+    return (item) => {
+      if (isFresh(item)) item.settle(this.#sendAlone(item, isProof))
+      else item.fail(lost('The reply to its batch came too late'))
+    }
+  }
+
+  async #sendAlone(item: Item, isProof: boolean): Promise<Response> {
+    const response = await this.#send(item.url, item.init, item)
+    if (isProof || response.status < 400 || response.status >= 500) return response
+    // The batch may have been applied, so this refusal proves nothing.
+    await response.body?.cancel()
+    throw lost('Its batch may have been applied in part')
+  }
+}
+
+/** An item older than this is not sent. The engine checked it just before it came, and has to check it again. */
+const LEAVES_WITHIN_MS = 10_000
+
+/** Statuses that are about the sender, not about one of the items. */
+const TELLS_ALL: ReadonlySet<number> = new Set([401, 403, 407, 425, 429])
+
+/** Headers of the batch's reply that are true for each item. */
+const OF_ALL = ['date', 'request-id', 'x-request-id']
+
+/**
+ * Headers of the batch's reply that are true for no item: how the body was sent, and that the reply is stored under a
+ * key. A batch has no key, and an item that believed this would never be sent again.
+ */
+const OF_NONE = [
+  'content-encoding',
+  'content-length',
+  'transfer-encoding',
+  'idempotent-replayed',
+  'stripe-should-retry',
+]
+
+const WITHOUT_BODY: ReadonlySet<number> = new Set([204, 205, 304])
+
+interface Batch {
+  readonly group: string
+  /** Items that have not been settled, in the order in which they came. */
+  readonly items: Set<Item>
+  bytes: number
+  readonly stop: AbortController
+  hasLeft: boolean
+  /** The keys that are on the wire. */
+  taken: string[]
+  readonly timer: ReturnType<typeof setTimeout>
+}
+
+/** A request that may share a batch. */
+interface Found extends BatchItem {
+  /** Only requests of one group share a batch. */
+  readonly group: string
+  readonly url: string
+  readonly init: RequestInit
+  /** Without the key. */
+  readonly headers: Readonly<Record<string, string>>
+  readonly signal: AbortSignal | undefined
+  /** Its text in a batch. */
+  readonly text: string
+  readonly bytes: number
+}
+
+/** A moment on both clocks. */
+interface Moment {
+  readonly atMs: number
+  readonly atMonotonicMs: number
+}
+
+function now(): Moment {
+  return { atMs: Date.now(), atMonotonicMs: performance.now() }
+}
+
+interface Item extends Found, Moment {
+  /** Answers the request. Its signal is ignored from then on. */
+  readonly settle: (response: Response | Promise<Response>) => void
+  readonly fail: (reason: unknown) => void
+  readonly onAbort: (then: () => void) => void
+}
+
+function newItem(
+  found: Found,
+  resolve: (response: Response | Promise<Response>) => void,
+  reject: (reason: unknown) => void,
+): Item {
+  const { signal } = found
+  let whenAborted = (): void => {}
+  const stopListening = (): void => signal?.removeEventListener('abort', whenAborted)
+  const fail = (reason: unknown): void => {
+    stopListening()
+    reject(reason)
+  }
+  return {
+    ...found,
+    ...now(),
+    settle(response) {
+      stopListening()
+      resolve(response)
+    },
+    fail,
+    onAbort(then) {
+      whenAborted = () => {
+        fail(signal?.reason)
+        then()
+      }
+      signal?.addEventListener('abort', whenAborted)
+    },
+  }
+}
+
+function isFresh({ atMs, atMonotonicMs }: Moment): boolean {
+  // The wall clock may have been set back, so the difference counts in both directions.
+  return Math.abs(Date.now() - atMs) <= LEAVES_WITHIN_MS && performance.now() - atMonotonicMs <= LEAVES_WITHIN_MS
+}
+
+/** An error like those of `fetch`. Its text is for people only. */
+function lost(what: string): TypeError {
+  return new TypeError(`${what}.`)
+}
+
+function itemOnly({ key, body }: BatchItem): BatchItem {
+  return { key, body }
+}
+
+/**
+ * @returns `undefined` if the request cannot share a batch
+ */
+function itemIn(settings: Settings, url: string, init: RequestInit): Found | undefined {
+  const { body, headers, signal, keepalive, method, ...others } = init
+  const { rules, keyHeader } = settings
+  if (!url.endsWith(`/${rules.path}`) || keepalive || signal?.aborted || typeof body !== 'string') return undefined
+  if (!isPlain(headers) || Object.values(others).some((value) => typeof value !== 'string')) return undefined
+  const { [keyHeader]: keyValue = '', 'content-type': contentType = '', ...shared } = headers
+  // Some headers have the key in quotes. A key itself has none.
+  const key = keyValue.replace(/^"(.*)"$/, '$1')
+  if (!key || !/^application\/(?:[\w.-]+\+)?json\s*(?:;|$)/i.test(contentType)) return undefined
+  const text = textOf(rules, { key, body })
+  if (text === undefined) return undefined
+  const bytes = new TextEncoder().encode(text).length + 1
+  if (settings.frameBytes + bytes > settings.maxBytes) return undefined
+  const group = JSON.stringify([method, url, contentType, Object.entries(shared).toSorted(byName), others])
+  return { key, body, group, url, init, headers: shared, signal: signal ?? undefined, text, bytes }
+}
+
+/** Headers as the engine hands them over: one object, names in lower case. */
+function isPlain(headers: HeadersInit | undefined): headers is Record<string, string> {
+  return (
+    typeof headers === 'object' &&
+    Object.getPrototypeOf(headers) === Object.prototype &&
+    Object.keys(headers).every((name) => name === name.toLowerCase())
+  )
+}
+
+function byName([one]: [string, string], [other]: [string, string]): number {
+  return one < other ? -1 : 1
+}
+
+/** The text of an item in a batch. A body that is not valid JSON would change the items beside it. */
+function textOf(rules: BatchRules, item: BatchItem): string | undefined {
+  try {
+    JSON.parse(item.body)
+    const text: unknown = rules.textOf(item)
+    return typeof text === 'string' ? text : undefined
+  } catch {
+    return undefined
+  }
+}
+
+function isRefusal(rules: BatchRules, reply: BatchReply): boolean {
+  try {
+    return rules.refusesWhole(reply)
+  } catch {
+    return false
+  }
+}
+
+/** The replies by key. A key that is named twice has none. */
+function wordsOf(replies: readonly ItemReply[]): ReadonlyMap<string, ItemReply> {
+  const words = new Map<string, ItemReply>()
+  const twice = new Set<string>()
+  for (const reply of replies) {
+    if (words.has(reply.key)) twice.add(reply.key)
+    words.set(reply.key, reply)
+  }
+  for (const key of twice) words.delete(key)
+  return words
+}
+
+async function responseOf({ status, headers, body }: ItemReply, ofBatch: Headers): Promise<Response> {
+  const own = new Headers(headers)
+  if (!own.has('content-type')) own.set('content-type', 'application/json')
+  for (const name of OF_ALL) {
+    const value = ofBatch.get(name)
+    if (value !== null && !own.has(name)) own.set(name, value)
+  }
+  return new Response(WITHOUT_BODY.has(status) ? null : body, { status, headers: own })
+}
+
+async function copyOf({ status, statusText, headers }: Response, bytes: Uint8Array<ArrayBuffer>): Promise<Response> {
+  const own = new Headers(headers)
+  for (const name of OF_NONE) own.delete(name)
+  return new Response(bytes, { status, statusText, headers: own })
+}
+
+// --------------------------------------------------------------------------------------------------------- the options
+
+interface Settings {
+  readonly rules: BatchRules
+  /** In lower case. */
+  readonly keyHeader: string
+  readonly contentType: string
+  readonly maxItems: number
+  readonly maxBytes: number
+  readonly maxWaitMs: number
+  /** Bytes around the items. */
+  readonly frameBytes: number
+}
+
+const MAX_BYTES = 500_000
+
+function readSettings(rules: BatchRules, options: BatchOptions): Settings {
+  refuseUnknownOptions(rules, RULES, 'rules.')
+  refuseUnknownOptions(options, ['fetch', 'maxBytes', 'maxItems', 'maxWaitMs'], '')
+  readPath(rules.path, 'rules.path')
+  readPath(rules.batchPath, 'rules.batchPath')
+  for (const name of ['before', 'after'] as const) mustBe(typeof rules[name] === 'string', `rules.${name}`, 'a text')
+  for (const name of ['textOf', 'read', 'refusesWhole'] as const)
+    mustBe(typeof rules[name] === 'function', `rules.${name}`, 'a function')
+  const { keyHeader = 'idempotency-key', contentType = 'application/json' } = rules
+  const isToken = typeof keyHeader === 'string' && /^[!#$%&'*+.^_`|~0-9A-Za-z-]+$/.test(keyHeader)
+  mustBe(isToken, 'rules.keyHeader', 'the name of a header')
+  mustBe(
+    typeof contentType === 'string' && /^[\x21-\x7e][\x20-\x7e]*$/.test(contentType),
+    'rules.contentType',
+    'a content type',
+  )
+  mustBe(options.fetch === undefined || typeof options.fetch === 'function', 'fetch', 'a function')
+  const mostItems = readWhole(rules.maxItems, 'rules.maxItems', 0, 2, 10_000)
+  mustBe(mostItems > 0, 'rules.maxItems', 'given')
+  const mostBytes = readWhole(rules.maxBytes, 'rules.maxBytes', MAX_BYTES, 1000, 100_000_000)
+  return {
+    rules,
+    keyHeader: keyHeader.toLowerCase(),
+    contentType,
+    maxItems: readWhole(options.maxItems, 'maxItems', mostItems, 2, mostItems),
+    maxBytes: readWhole(options.maxBytes, 'maxBytes', mostBytes, 1000, mostBytes),
+    maxWaitMs: readMs(options.maxWaitMs, 'maxWaitMs', 2, 0, 1000),
+    frameBytes: new TextEncoder().encode(rules.before + rules.after).length,
+  }
+}
+
+const RULES = [
+  'after',
+  'batchPath',
+  'before',
+  'contentType',
+  'keyHeader',
+  'maxBytes',
+  'maxItems',
+  'path',
+  'read',
+  'refusesWhole',
+  'textOf',
+] as const satisfies readonly (keyof BatchRules)[]

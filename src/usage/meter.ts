@@ -1,0 +1,331 @@
+/**
+ * `billonce/meter`: counts events that are too frequent for an operation each, and reports their sum.
+ *
+ * The counts of a few seconds are a batch, and a batch is one operation of usage. Its entry is in the journal from the
+ * first count on: pending, and not due yet. Every count writes the next version of the entry, and so does the first
+ * attempt to send it. If the attempt is first, the journal refuses the count's version, and the count goes into the
+ * next batch.
+ */
+import type { BillingClient } from '../core/client/api.ts'
+import { refuseIfClosed } from '../core/delivery/calls.ts'
+import { contextOf, emitChange, guarded } from '../core/delivery/context.ts'
+import type { Context } from '../core/delivery/context.ts'
+import { admitOne, draftFor } from '../core/delivery/open.ts'
+import { DONE, firstOf } from '../core/runtime.ts'
+import { JournalUnavailableError, mustBe } from '../core/errors.ts'
+import { advance, collected, newEntry } from '../core/model/entry.ts'
+import type { JournalEntry } from '../core/model/entry.ts'
+import { randomOperationId, readName } from '../core/model/key.ts'
+import { addQuantities, readJsonObject, readQuantity } from '../core/model/values.ts'
+import { usageWrite } from '../core/model/operation.ts'
+import type { UsageParams } from '../core/model/operation.ts'
+import { readCall, readMs, refuseUnknownOptions } from '../core/client/options.ts'
+
+export interface MeterOptions {
+  /** The customer whose usage is counted. Use one meter for each customer. */
+  readonly customer?: string | undefined
+  readonly metadata?: object | undefined
+  /** A batch is sent this many milliseconds after its first count. Default 10,000. */
+  readonly flushEveryMs?: number | undefined
+  /** A batch is sent as soon as it has this many counts: 1 or more. Default 1,000. */
+  readonly flushAt?: number | undefined
+  /**
+   * `true`: each batch says when its first count was made (`occurredAt`). Default `false`: the server dates it when it
+   * arrives.
+   */
+  readonly dated?: boolean | undefined
+  /** The names of the batches begin with this: 1 to 200 characters. Default is the meter's name. */
+  readonly id?: string | undefined
+}
+
+export interface Meter {
+  /**
+   * Counts. When this resolves, the count is in the journal and will be reported once, even if the process is killed.
+   *
+   * @param quantity a whole number, or a decimal string such as `'0.25'`, which is added digit for digit; default 1
+   * @throws {InvalidInputError} nothing was counted
+   * @throws {CountFailedError} the journal failed; `counted` says whether to count again. Thrown within the client's
+   *   `retry.deadlineMs`
+   * @throws {BackpressureError} too many operations wait to be sent; nothing was counted
+   * @throws {ClientClosedError} nothing was counted
+   */
+  add(quantity?: number | string): Promise<void>
+  /**
+   * Ends the open batch and begins to send it in the background.
+   *
+   * @throws {JournalUnavailableError} the batch stays in the journal and is sent when its time comes
+   * @throws {BackpressureError} counts that came at the same moment were refused; no batch was open
+   * @throws {ClientClosedError} the batch stays in the journal, and the next start sends it
+   */
+  flush(): Promise<void>
+}
+
+/**
+ * Makes a meter.
+ *
+ * @param billing a client that `createBillingClient` made
+ * @param name what is metered, such as `exports`
+ * @throws {InvalidInputError} naming the option
+ * @example
+ * const exports = meter(billing, 'exports', { customer: 'cus_1' })
+ * await exports.add()
+ */
+export function meter(billing: BillingClient, name: string, options: MeterOptions = {}): Meter {
+  const context = contextOf(billing)
+  refuseUnknownOptions(options, ['customer', 'dated', 'flushAt', 'flushEveryMs', 'id', 'metadata'], '')
+  const { customer, dated = false, flushAt = 1000 } = options
+  mustBe(Number.isSafeInteger(flushAt) && flushAt >= 1, 'flushAt', 'a whole number from 1')
+  mustBe(typeof dated === 'boolean', 'dated', 'true or false')
+  const id = readName(options.id ?? name, 'id')
+  mustBe(id.length <= 200, 'id', 'no longer than 200 characters')
+  const flushEveryMs = readMs(options.flushEveryMs, 'flushEveryMs', 10_000, 1)
+  // A copy: later changes of the caller's object change no batch.
+  const metadata = options.metadata === undefined ? undefined : readJsonObject(options.metadata, 'metadata')
+  const params = { meter: name, customer, metadata, quantity: 0 }
+  // Refuses wrong parameters here and not with the first count.
+  readCall(context, usageWrite, params, { operationId: 'meter' })
+  const counter = new Counter(context, { id, params, dated, flushAt, flushEveryMs })
+  return {
+    add: async (quantity = 1) => await counter.add(readQuantity(quantity, 'quantity')),
+    flush: async () => await counter.flush(),
+  }
+}
+
+/** The journal failed while a meter counted. */
+export class CountFailedError extends JournalUnavailableError {
+  /**
+   * `no`: the count is in no batch and will be in none, so count again. `perhaps`: the journal stopped answering and
+   * may have taken the count; counted again, it may be billed twice.
+   */
+  readonly counted: 'no' | 'perhaps'
+
+  constructor(counted: 'no' | 'perhaps', cause: JournalUnavailableError) {
+    const consequence =
+      counted === 'no'
+        ? 'Nothing was counted; count again.'
+        : 'The journal may have taken the count; counted again, it may be billed twice.'
+    super(`${cause.message} ${consequence}`, { fault: cause.fault, cause })
+    this.counted = counted
+  }
+}
+
+interface Settings {
+  readonly id: string
+  readonly params: UsageParams
+  readonly dated: boolean
+  readonly flushAt: number
+  readonly flushEveryMs: number
+}
+
+/** Waits for a count, or for a flush, which counts 0. */
+interface Caller {
+  readonly quantity: number | string
+  readonly isFlush: boolean
+  readonly settle: (error?: unknown) => void
+}
+
+/** A version of a batch. */
+interface Version {
+  readonly entry: JournalEntry
+  readonly params: UsageParams
+  readonly counts: number
+  /** The batch ends with this version and is due. */
+  readonly isLast: boolean
+}
+
+/**
+ * Writes counts into the open batch, one commit at a time. Counts that arrive during a commit share the next one.
+ *
+ * A journal may report that a write failed and commit it later. So before a caller is told that nothing was counted,
+ * the version before is written again, under the version number of the failed one. After that the journal refuses the
+ * late commit.
+ */
+class Counter {
+  #callers: Caller[] = []
+  #isWriting = false
+  /** The open batch as the journal holds it. */
+  #kept: Version | undefined
+  /** Written after `#kept`; it is not known whether the journal took it. */
+  #doubted: Version | undefined
+  /** Stops the timer of the open batch. */
+  #timer = new AbortController()
+  /** The turn under way has to end by then, in monotonic time. */
+  #endsAtMs = 0
+  readonly #context: Context
+  readonly #settings: Settings
+
+  constructor(context: Context, settings: Settings) {
+    this.#context = context
+    this.#settings = settings
+  }
+
+  async add(quantity: number | string): Promise<void> {
+    try {
+      await this.#join(quantity, false)
+    } catch (error) {
+      const isPlain = error instanceof JournalUnavailableError && !(error instanceof CountFailedError)
+      throw isPlain ? new CountFailedError('no', error) : error
+    }
+  }
+
+  async flush(): Promise<void> {
+    try {
+      await this.#join(0, true)
+    } catch (error) {
+      throw error instanceof CountFailedError ? error.cause : error
+    }
+  }
+
+  async #join(quantity: number | string, isFlush: boolean): Promise<void> {
+    refuseIfClosed(this.#context)
+    await new Promise<void>((resolve, reject) => {
+      const settle = (error?: unknown): void => (error === undefined ? resolve() : reject(error))
+      this.#callers.push({ quantity, isFlush, settle })
+      if (!this.#isWriting) void this.#takeTurns()
+    })
+  }
+
+  async #takeTurns(): Promise<void> {
+    const { runtime, settings } = this.#context
+    this.#isWriting = true
+    // Lets the counts of the same moment join.
+    await Promise.resolve()
+    while (this.#callers.length > 0) {
+      const callers = this.#callers
+      this.#callers = []
+      // A caller waits for the turn under way and for its own.
+      this.#endsAtMs = runtime.monotonicMs() + settings.policy.deadlineMs / 2
+      const failure = await this.#count(callers).catch((error: unknown) => error)
+      for (const { settle } of callers) settle(failure)
+    }
+    this.#isWriting = false
+  }
+
+  /** @throws {CountFailedError} the counts may be in the journal; after any other error they are not */
+  async #count(callers: readonly Caller[]): Promise<void> {
+    await this.#settle()
+    for (;;) {
+      if (!this.#kept) {
+        if (callers.every(({ isFlush }) => isFlush)) return
+        await this.#inTime(() => admitOne(this.#context))
+        this.#startTimer()
+      }
+      refuseIfClosed(this.#context)
+      const next = this.#with(callers)
+      this.#doubted = next
+      try {
+        if (await this.#write(next.entry)) return
+      } catch (error) {
+        // Tried twice, so that two failures in a row leave no caller in doubt.
+        const isIn = await this.#settle()
+          .catch(() => this.#settle())
+          .catch(() => undefined)
+        if (isIn) return
+        throw isIn === false ? error : new CountFailedError('perhaps', error as JournalUnavailableError)
+      }
+      // The batch is being sent or was canceled. The next round counts into a new one.
+    }
+  }
+
+  /** The next version of the open batch, or the first of a new one. */
+  #with(callers: readonly Caller[]): Version {
+    const { id, dated, flushAt, flushEveryMs } = this.#settings
+    const kept = this.#kept
+    const nowMs = this.#context.runtime.nowMs()
+    const before = kept?.params ?? { ...this.#settings.params, occurredAt: dated ? new Date(nowMs) : undefined }
+    const quantity = callers.map((caller) => caller.quantity).reduce(addQuantities, before.quantity)
+    const params = { ...before, quantity }
+    const counts = (kept?.counts ?? 0) + callers.filter(({ isFlush }) => !isFlush).length
+    const isLast = counts >= flushAt || callers.some(({ isFlush }) => isFlush)
+    const operationId = kept?.entry.operationId ?? `${id}:${randomOperationId()}`
+    const { call } = readCall(this.#context, usageWrite, params, { operationId, background: true }, 'unique')
+    const draft = draftFor(this.#context, call)
+    const entry = kept?.entry ?? { ...newEntry(draft, nowMs), version: 0, nextAttemptAtMs: nowMs + flushEveryMs }
+    return { entry: collected(entry, draft, nowMs, isLast ? nowMs : undefined), params, counts, isLast }
+  }
+
+  /**
+   * Finds out whether the journal took the version in doubt. Writes the version before it once more; if there is none,
+   * it writes the batch down as canceled.
+   *
+   * @returns `undefined` if the entry cannot be read any more; the batch is given up then
+   * @throws {JournalUnavailableError} it is still in doubt
+   */
+  async #settle(): Promise<boolean | undefined> {
+    if (!this.#doubted) return false
+    const { entry } = this.#kept ?? this.#doubted
+    const nowMs = this.#context.runtime.nowMs()
+    const before = this.#kept
+      ? collected(entry, entry, nowMs)
+      : { ...advance(entry, { kind: 'canceled', by: 'caller' }, nowMs), version: 1 }
+    try {
+      return await this.#write(before)
+    } catch (error) {
+      if (!['damaged', 'newer-format'].includes((error as JournalUnavailableError).fault)) throw error
+      this.#take(undefined, undefined)
+      return undefined
+    }
+  }
+
+  /**
+   * Writes a version of the batch, unless the journal holds another one of that number.
+   *
+   * @returns whether the journal now holds the counts in doubt
+   * @throws {JournalUnavailableError} the counts are still in doubt
+   */
+  async #write(entry: JournalEntry): Promise<boolean> {
+    const { store } = this.#context
+    const stored = await guarded(this.#context, 'begin', () =>
+      this.#inTime(async () => {
+        if (this.#kept ? await store.replace(entry) : (await store.insert(entry, [])).inserted) return entry
+        const other = await store.get(entry.endpoint, entry.key)
+        if (!other || other.version >= entry.version) return other
+        throw new JournalUnavailableError('The journal refused a change without a reason.', {
+          fault: 'damaged',
+        })
+      }),
+    )
+    const doubted = this.#doubted?.entry
+    const isIn =
+      stored === entry
+        ? entry === doubted
+        : stored?.state !== 'canceled' && stored?.fingerprint['quantity'] === doubted?.fingerprint['quantity']
+    this.#take(isIn ? this.#doubted : this.#kept, stored)
+    return isIn
+  }
+
+  /** Takes over what the journal holds. A batch that is due is left to background delivery. */
+  #take(version: Version | undefined, stored: JournalEntry | undefined): void {
+    if (!this.#kept && stored) emitChange(this.#context, undefined, stored)
+    const isUnsent = stored?.state === 'pending' && stored.attemptsBegun === 0
+    if (isUnsent && version?.isLast) this.#context.queue(stored)
+    this.#kept = isUnsent && version && !version.isLast ? { ...version, entry: stored } : undefined
+    this.#doubted = undefined
+    if (!this.#kept) this.#timer.abort(DONE)
+  }
+
+  /** Flushes when the time of the batch has come, and again while the journal fails. Keeps no process alive. */
+  #startTimer(): void {
+    const { closing, runtime } = this.#context
+    this.#timer.abort(DONE)
+    this.#timer = new AbortController()
+    const { signal } = this.#timer
+    const run = async (): Promise<void> => {
+      while (!signal.aborted && !closing.aborted) {
+        await runtime.sleep(this.#settings.flushEveryMs, signal, 'idle')
+        if (!signal.aborted) await this.flush().catch(() => {})
+      }
+    }
+    void run()
+  }
+
+  /** Waits for half of the time that is left, so that there is time to find out what became of a write that hangs. */
+  async #inTime<T>(work: () => Promise<T>): Promise<T> {
+    const { runtime } = this.#context
+    const nowMs = runtime.monotonicMs()
+    const answered = work().then((value) => ({ value }))
+    const answer = await firstOf(runtime, answered, nowMs + (this.#endsAtMs - nowMs) / 2, undefined)
+    if (!answer) throw new JournalUnavailableError('The journal did not answer in time.', { fault: 'timeout' })
+    return answer.value
+  }
+}
