@@ -80,7 +80,7 @@ export default defineConfig({
           name: 'node',
           environment: 'node',
           include: ['test/**/*.test.ts'],
-          exclude: ['test/browser/**', 'test/crash-browser/**'],
+          exclude: ['test/browser/**', 'test/crash/browser/**'],
           execArgv,
           // Time is virtual where a test is about time; real processes and disks take what they take on a busy machine.
           testTimeout: 60_000,
@@ -97,7 +97,7 @@ export default defineConfig({
         test: {
           name: 'crash-browser',
           environment: 'node',
-          include: ['test/crash-browser/**/*.test.ts'],
+          include: ['test/crash/browser/**/*.test.ts'],
           execArgv,
           // A browser starts in seconds, not milliseconds, and two at once on a small machine starve each other.
           testTimeout: 120_000,

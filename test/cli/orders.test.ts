@@ -2,7 +2,7 @@
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { startServer } from 'billonce/testing/server'
 import { expect, onTestFinished, test } from 'vitest'
-import { chairs, openShop } from '../stripe/shop.ts'
+import { chairs, openShop } from '../backend/stripe/shop.ts'
 import { billonce, temporaryFolder } from './cli.ts'
 
 test('show says what Stripe said of an order, what it says now, and what to do next', async () => {

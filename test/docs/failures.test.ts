@@ -328,7 +328,7 @@ const rows: Readonly<Record<string, Proof>> = {
   },
 
   'tab closed, page reloaded': {
-    file: 'test/examples/checkout.test.ts',
+    file: 'test/docs/examples/checkout.test.ts',
     test: 'closed while the charge is on the wire, the next visit finds it paid',
   },
 

@@ -8,7 +8,7 @@ import { blocksOf, rowsOf, textOf } from './markdown.ts'
 const guide = textOf('docs/react.md')
 const sourceOf = (path: string): string => readFileSync(join(repositoryRoot, path), 'utf8')
 
-// What it does when it runs is in test/browser/react.test.ts.
+// What it does when it runs is in test/page/react.browser.test.ts.
 test('the first block is the example, to the letter', () => {
   const [first] = blocksOf(guide, 'tsx')
   expect(`${first?.code}\n`).toBe(sourceOf('examples/react-checkout.tsx'))

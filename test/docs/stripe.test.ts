@@ -9,7 +9,7 @@ import pg from 'pg'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { startPostgres } from '../support/postgres.ts'
-import { openShop } from '../stripe/shop.ts'
+import { openShop } from '../backend/stripe/shop.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
 interface Backend {

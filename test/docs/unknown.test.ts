@@ -1,6 +1,6 @@
 /**
  * docs/unknown.md has a paragraph for every reason that the types have, and for none that they do not. What the reasons come from
- * is in test/unknown/reasons.test.ts.
+ * is in test/desk/reasons.test.ts.
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,4 +1,4 @@
-/** The numbers in docs/volume.md are the defaults of the code. What it says happens is in test/engine/volume.test.ts, test/batch and test/crash. */
+/** The numbers in docs/volume.md are the defaults of the code. What it says happens is in test/core/delivery/volume.test.ts, test/usage and test/crash. */
 import { fetchInBatches, standardBatches } from 'billonce/batch'
 import type { BatchRules } from 'billonce/batch'
 import { createReceiver } from 'billonce/testing'

@@ -1,7 +1,7 @@
 /**
  * Applications built by the bundlers that people use, from the package as npm would install it: the right journal for each
  * runtime, nothing of Node's where there is no Node, and the bundles run. What a browser makes of them is in
- * test/crash-browser/bundles.test.ts.
+ * test/crash/browser/bundles.test.ts.
  */
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'

@@ -1,6 +1,6 @@
 /**
  * The name of an operation, and the idempotency key that is derived from it. One name gives one key, on every device
- * and in every version of this library. So the derivation never changes (test/model/key-vectors.json).
+ * and in every version of this library. So the derivation never changes (test/core/model/key-vectors.json).
  */
 import { parse, v5 as uuidV5, v7 as uuidV7 } from 'uuid'
 import { mustBe, refuse } from '../errors.ts'

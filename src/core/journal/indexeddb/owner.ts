@@ -35,7 +35,7 @@ export interface OwnerLock {
  * claims, because Firefox does not keep a page with a lock in its back/forward cache, and releasing it in `pagehide` is
  * too late. A page that is hidden or frozen with a claim releases the lock, so that other tabs need not wait for the
  * lease. It asks for the lock again when it is back. WebKit takes the lock away by itself (seen in
- * test/crash-browser/page-life.test.ts).
+ * test/crash/browser/page-life.test.ts).
  */
 export function ownerLock(): OwnerLock {
   const claims = new Set<string>()

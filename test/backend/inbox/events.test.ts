@@ -1,0 +1,248 @@
+/** A webhook takes effect once, counted in the tables of the backend on a real PostgreSQL. */
+import { createInbox } from 'billonce/inbox'
+import type { EventWork, Inbox, ReceivedEvent } from 'billonce/inbox'
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { join } from 'node:path'
+import pg from 'pg'
+import { afterAll, beforeAll, beforeEach, expect, test, vi } from 'vitest'
+import { nodeArguments } from '../../support/node-program.ts'
+import { startPostgres } from '../../support/postgres.ts'
+import type { PostgresServer } from '../../support/postgres.ts'
+import { countEvent, createBalances, mail } from './shop.ts'
+
+type Mail = { readonly to: string }
+
+let server: PostgresServer
+let pool: pg.Pool
+let errors: unknown[]
+
+beforeAll(async () => {
+  server = await startPostgres()
+  pool = new pg.Pool({ connectionString: server.url })
+  await createBalances(pool)
+}, 60_000)
+afterAll(async () => {
+  await pool.end()
+  await server.stop()
+})
+beforeEach(async () => {
+  await pool.query('TRUNCATE mails; DROP TABLE IF EXISTS billonce_requests, billonce_events')
+  errors = []
+})
+
+function newInbox(): Inbox {
+  return createInbox({ pool, onError: (error) => errors.push(error) })
+}
+
+type Endpoint = ReturnType<Inbox['events']>
+
+async function deliver(endpoint: Endpoint, ids: readonly string[], account = 'ada', sign = 'right'): Promise<number> {
+  const body = JSON.stringify(ids.map((id) => ({ id, to: `${id}@example.com` })))
+  const request = new Request('https://shop.example/hooks', { method: 'POST', headers: { 'x-signature': sign }, body })
+  return (await endpoint(request, { account })).status
+}
+
+async function mails(): Promise<string[]> {
+  const { rows } = await pool.query<{ to: string }>(`SELECT account || ' ' || address AS to FROM mails ORDER BY 1`)
+  return rows.map(({ to }) => to)
+}
+
+/** Makes all events due, as if time had passed. */
+async function wait(): Promise<void> {
+  await pool.query('UPDATE billonce_events SET next_at = now()')
+}
+
+test('an event is stored, answered, and then worked on once, however often it comes', async () => {
+  const inbox = newInbox()
+  const endpoint = inbox.events(mail, countEvent)
+  expect(await Promise.all([1, 2, 3].map(() => deliver(endpoint, ['a', 'b'])))).toEqual([200, 200, 200])
+  expect(await mails()).toEqual([])
+  await Promise.all([inbox.resume(), inbox.resume()])
+  expect(await deliver(endpoint, ['b', 'a'])).toBe(200)
+  await wait()
+  await inbox.resume()
+  expect(await mails()).toEqual(['ada a@example.com', 'ada b@example.com'])
+  expect(errors).toEqual([])
+})
+
+test('a webhook in an encoding that it does not name is refused and reported, and no letter is replaced', async () => {
+  const inbox = newInbox()
+  const body = Buffer.from('[{"id":"a","to":"Müller"}]', 'latin1')
+  const post = { method: 'POST', headers: { 'x-signature': 'right' }, body }
+  const reply = await inbox.events(mail, countEvent)(new Request('https://shop.example/hooks', post), {
+    account: 'ada',
+  })
+  expect(reply.status).toBe(415)
+  expect(errors).toEqual([expect.objectContaining({ code: 'encoding-unknown' })])
+  // A source that reads the bytes is not asked for text.
+  const binary = inbox.events(
+    { name: 'binary', read: ({ bytes }) => [{ id: String(bytes.length), event: {} }] },
+    () => {},
+  )
+  expect((await binary(new Request('https://shop.example/hooks', post), { account: 'ada' })).status).toBe(200)
+})
+
+test.each<[string, object]>([
+  ['without an id', {}],
+  ['with an id of 300 characters', { id: 'x'.repeat(300) }],
+  ['that is no JSON', { id: 'big', amount: 1n }],
+])('an event %s is reported, and the events beside it are worked on once', async (_, wrong) => {
+  const inbox = newInbox()
+  const read = (): readonly ReceivedEvent<object>[] =>
+    [{ id: 'a' }, wrong, { id: 7 }].map((event) => ({ id: (event as { id: string }).id, event }))
+  const seen: string[] = []
+  const endpoint = inbox.events({ name: 'meter', read }, ({ id }) => void seen.push(id))
+  for (let repeat = 0; repeat < 2; repeat += 1) {
+    const request = new Request('https://shop.example/hooks', { method: 'POST', body: '[]' })
+    expect((await endpoint(request, { account: 'ada' })).status).toBe(500)
+    await inbox.resume()
+  }
+  expect(seen.toSorted()).toEqual(['7', 'a'])
+  expect(String(errors[0])).toContain('1 of 3 events of meter')
+  expect(errors[0]).toHaveProperty('cause')
+})
+
+test('one event for two accounts is two events', async () => {
+  const inbox = newInbox()
+  const endpoint = inbox.events(mail, countEvent)
+  for (const account of ['ada', 'bob', 'ada']) await deliver(endpoint, ['a'], account)
+  await inbox.resume()
+  expect(await mails()).toEqual(['ada a@example.com', 'bob a@example.com'])
+})
+
+test('one pass works on every event that is due, with several workers at a time', async () => {
+  const inbox = newInbox()
+  const endpoint = inbox.events(mail, countEvent)
+  for (let round = 0; round < 20; round += 1) {
+    await deliver(
+      endpoint,
+      Array.from({ length: 12 }, (_, nr) => `${round}-${nr}`),
+    )
+    await inbox.resume()
+    expect(await mails()).toHaveLength(12 * (round + 1))
+  }
+})
+
+test('an event with a wrong signature is refused', async () => {
+  const inbox = newInbox()
+  const endpoint = inbox.events(mail, countEvent)
+  expect(await deliver(endpoint, ['a'], 'ada', 'wrong')).toBe(400)
+  await inbox.resume()
+  expect(await mails()).toEqual([])
+})
+
+test('work that throws twice and then succeeds has one effect, and the list says what fails', async () => {
+  const inbox = newInbox()
+  let calls = 0
+  const flaky: EventWork<Mail> = async (due) => {
+    await countEvent(due)
+    calls += 1
+    if (calls < 3) throw new Error(`try ${calls}`)
+  }
+  await deliver(inbox.events(mail, flaky), ['a'])
+  await inbox.resume()
+  // Not due yet.
+  await inbox.resume()
+  expect(calls).toBe(1)
+  await wait()
+  await inbox.resume()
+  expect(await inbox.listFailing()).toMatchObject([
+    { source: 'mail', account: 'ada', id: 'a', attempts: 2, error: 'Error: try 2', receivedAt: expect.any(Date) },
+  ])
+  await wait()
+  await inbox.resume()
+  expect(await inbox.listFailing()).toEqual([])
+  expect(await mails()).toEqual(['ada a@example.com'])
+  expect(errors).toMatchObject([{ cause: new Error('try 1') }, { cause: new Error('try 2') }])
+})
+
+test.each(['ROLLBACK', 'SELECT 1; ROLLBACK'])('work that runs %s has not done the event', async (sql) => {
+  const inbox = newInbox()
+  let calls = 0
+  const endpoint = inbox.events<Mail>(mail, async (due) => {
+    await countEvent(due)
+    calls += 1
+    if (calls === 1) await due.db.query(sql)
+  })
+  await deliver(endpoint, ['a'])
+  await inbox.resume()
+  expect([await mails(), errors.length]).toEqual([[], 1])
+  await wait()
+  await inbox.resume()
+  expect(await mails()).toEqual(['ada a@example.com'])
+})
+
+test('events that nobody works on are listed after ten minutes', async () => {
+  await deliver(newInbox().events<Mail>(mail, countEvent), ['a'])
+  const another = newInbox()
+  expect(await another.listFailing()).toEqual([])
+  await pool.query("UPDATE billonce_events SET next_at = now() - interval '11 minutes'")
+  expect(await another.listFailing()).toMatchObject([{ id: 'a', attempts: 0, error: undefined }])
+})
+
+test('start() works on events as they come; one that hangs and one that fails hold up nobody', async () => {
+  const inbox = newInbox()
+  const moments = new EventTarget()
+  const endpoint = inbox.events<Mail>(mail, async (due) => {
+    if (due.id === 'bad') throw new Error('bad')
+    if (due.id === 'slow') await once(moments, 'go')
+    await countEvent(due)
+  })
+  const stop = inbox.start()
+  await deliver(endpoint, ['slow', 'bad', 'a'])
+  await deliver(endpoint, ['b'])
+  await vi.waitFor(async () => expect(await mails()).toEqual(['ada a@example.com', 'ada b@example.com']), 10_000)
+  moments.dispatchEvent(new Event('go'))
+  await stop()
+  expect(await mails()).toContain('ada slow@example.com')
+})
+
+test.each(['before', 'after'])(
+  'a webhook that comes three times, with a kill %s the effect, has one',
+  async (moment) => {
+    const inbox = newInbox()
+    const endpoint = inbox.events(mail, countEvent)
+    await deliver(endpoint, ['a'])
+    const args = [...nodeArguments, join(import.meta.dirname, 'programs/mail.ts'), server.url]
+    const killed = spawn(process.execPath, [...args, moment], { stdio: 'inherit' })
+    expect(await once(killed, 'exit')).toEqual([null, 'SIGKILL'])
+    expect(await mails()).toEqual([])
+    await deliver(endpoint, ['a'])
+    await wait()
+    const next = spawn(process.execPath, [...args, 'never'], { stdio: 'inherit' })
+    expect(await once(next, 'exit')).toEqual([0, null])
+    await deliver(endpoint, ['a'])
+    await wait()
+    await inbox.resume()
+    expect(await mails()).toEqual(['ada a@example.com'])
+  },
+)
+
+test('two endpoints cannot have one name', () => {
+  const inbox = newInbox()
+  inbox.events(mail, countEvent)
+  expect(() => inbox.events(mail, countEvent)).toThrow("source.name must be another name than 'mail'")
+  inbox.events({ ...mail, name: 'mail-2' }, countEvent)
+})
+
+test('prune() removes old keys and finished events, and refuses less than 40 days', async () => {
+  const inbox = newInbox()
+  const day = 86_400_000
+  await expect(inbox.prune({ olderThanMs: 39 * day })).rejects.toThrow('olderThanMs must be at least 40 days')
+  const endpoint = inbox.events(mail, countEvent)
+  await deliver(endpoint, ['a', 'b'])
+  await inbox.resume()
+  await deliver(endpoint, ['due'])
+  for (const key of ['old', 'new']) {
+    const request = new Request('https://shop.example/v1/x', { method: 'POST', headers: { 'idempotency-key': key } })
+    expect((await inbox.once(request, { account: 'ada' }, () => undefined)).status).toBe(200)
+  }
+  await pool.query(`
+    UPDATE billonce_events SET received_at = now() - interval '41 days';
+    UPDATE billonce_events SET done_at = now() - interval '41 days' WHERE id = 'a';
+    UPDATE billonce_requests SET received_at = now() - interval '41 days' WHERE key = 'old'`)
+  expect(await inbox.prune({ olderThanMs: 40 * day })).toBe(2)
+  expect((await pool.query('SELECT id FROM billonce_events ORDER BY id')).rows).toEqual([{ id: 'b' }, { id: 'due' }])
+  expect((await pool.query('SELECT key FROM billonce_requests')).rows).toEqual([{ key: 'new' }])
+})

@@ -1,0 +1,87 @@
+/** Between page and backend stand proxies, caches and logins. No answer of theirs means "not paid". */
+import type { BillingClient } from 'billonce'
+import { reconcile } from 'billonce/desk'
+import { expect, test } from 'vitest'
+import { pass, settled, virtualTime } from '../../support/world.ts'
+import { chairs, openShop, order } from './shop.ts'
+import type { Shop } from './shop.ts'
+
+virtualTime()
+
+/** A page whose questions for the state are answered by `between`. */
+function pageBehind(shop: Shop, between: (url: URL) => Promise<Response> | Response): BillingClient {
+  const fetch = async (url: string, init: RequestInit): Promise<Response> =>
+    await (init.method === 'GET' ? between(new URL(url)) : shop.payments.handle(new Request(url, init)))
+  return shop.newPage({ fetch: fetch as typeof globalThis.fetch })
+}
+
+/** The customer answers the bank and comes back. Returns the status that the page shows then. */
+async function comeBack(shop: Shop, page: BillingClient, answer: 'yes' | 'no', operationId = 'order-991') {
+  const paymentMethod = shop.stripe.token('pm_card_threeDSecure2Required')
+  const outcome = await settled(page.charge({ ...chairs, paymentMethod }, { operationId }))
+  shop.stripe.answerCheck(Object(outcome).nextAction.url, answer)
+  await pass(600_000)
+  await settled(reconcile(page))
+  return (await page.find({ kind: 'charge', operationId }))?.status
+}
+
+test.each(['.', '..', '-', 'INV/2026/17', 'a/../order-991', 'a//b/', 'a\\b', '50%25 +#?', 'webhook', 'Müller 1'])(
+  'the order %s is found behind a proxy that decodes the path and adds a slash',
+  async (operationId) => {
+    const shop = openShop()
+    shop.orders.set(operationId, chairs)
+    const page = pageBehind(shop, async ({ origin, pathname, search }) => {
+      const path = `${decodeURIComponent(pathname)}/`.replaceAll(/\/+/g, '/')
+      return await shop.payments.handle(new Request(origin + path + search))
+    })
+    expect(await comeBack(shop, page, 'yes', operationId)).toBe('succeeded')
+  },
+)
+
+test.each([
+  ['href', 'succeeded'],
+  ['pathname', 'accepted'],
+] as const)('a cache by %s has the "not paid" of an earlier try: the page reads %s', async (part, status) => {
+  const shop = openShop()
+  const cache = new Map<string, Response>()
+  const page = pageBehind(shop, async (url) => {
+    if (!cache.has(url[part])) cache.set(url[part], await shop.payments.handle(new Request(url)))
+    return cache.get(url[part])!.clone()
+  })
+  expect(await comeBack(shop, page, 'no')).toBe('rejected')
+  expect(await comeBack(shop, page, 'yes')).toBe(status)
+})
+
+test.each([
+  [200, { id: 'order-992', status: 'failed', code: 'not-paid' }],
+  [200, { id: 'order-992', status: 'succeeded' }],
+  [404, { error: { code: 'not_found' } }],
+  [404, { error: { code: 'unknown-order' } }],
+  [401, { error: 'Please sign in' }],
+])('%i %o says nothing about the order', async (status, body) => {
+  const shop = openShop()
+  const page = pageBehind(shop, () => Response.json(body, { status }))
+  expect(await comeBack(shop, page, 'yes')).toBe('accepted')
+})
+
+test('the login is gone after the bank’s yes, and the customer presses again', async () => {
+  const shop = openShop()
+  const page = pageBehind(shop, () => new Response('', { status: 401 }))
+  await comeBack(shop, page, 'yes')
+  shop.orders.clear()
+  const again = page.charge({ ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }, order)
+  expect(await settled(again)).toMatchObject({ status: 'accepted' })
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test('every route takes a slash at its end, and no reply may be cached', async () => {
+  const shop = openShop()
+  const headers = { 'content-type': 'application/json', 'idempotency-key': 'k1' }
+  const body = JSON.stringify({ ...order, ...chairs, paymentMethod: 'pm_card_visa' })
+  const replies = [await shop.ask('charges/', { method: 'POST', headers, body })]
+  const webhook = await shop.stripe.webhook(shop.stripe.events[0]!)
+  replies.push(await shop.ask('webhook/', { method: 'POST', headers: webhook.headers, body: await webhook.text() }))
+  replies.push(await shop.ask('charges/order-991/'), await shop.ask('charges/order-992/'))
+  expect(replies.map(({ status }) => status)).toEqual([200, 200, 200, 404])
+  for (const reply of replies) expect(reply.headers.get('cache-control')).toBe('no-store')
+})

@@ -1,0 +1,725 @@
+/**
+ * From the page to Stripe and back: whatever happens on the way, an order is charged once, and the page is told the truth. Charges
+ * are counted at Stripe's ledger.
+ */
+import { forgetfulJournal } from 'billonce'
+import type { BillingClient, Outcome } from 'billonce'
+import { reconcile } from 'billonce/desk'
+import type { StripePayments } from 'billonce/stripe'
+import { delay, interceptionPage, loseReply, savedFailure } from 'billonce/testing'
+import { describe, expect, test } from 'vitest'
+import { pass, settled, virtualTime } from '../../support/world.ts'
+import { chairs, openShop, order } from './shop.ts'
+import type { Shop } from './shop.ts'
+
+virtualTime()
+
+const DAY_MS = 86_400_000
+
+/** Presses "pay" in a page, with a new token of a card, as Stripe.js makes it, or with a saved card. */
+async function press(
+  shop: Shop,
+  page: BillingClient,
+  card = 'pm_card_visa',
+  params: object = chairs,
+): Promise<Outcome> {
+  const paymentMethod = card.startsWith('pm_card') ? shop.stripe.token(card) : card
+  return await settled(page.charge({ ...chairs, ...params, paymentMethod }, order))
+}
+
+/** Where the bank's check is. */
+function addressOf(outcome: Outcome): string {
+  expect(outcome).toMatchObject({ status: 'accepted', progress: 'requires_action', nextAction: { url: /^https:/ } })
+  return (outcome as unknown as { nextAction: { url: string } }).nextAction.url
+}
+
+const paid = { status: 'succeeded' }
+
+/** The backend does what it is asked, and the page never hears of it. */
+const losingReplies = (shop: ReturnType<typeof openShop>): typeof fetch =>
+  (async (url: string, init: RequestInit) => {
+    await shop.payments.handle(new Request(url, init))
+    throw new TypeError('fetch failed')
+  }) as typeof fetch
+
+describe('a reply is lost', () => {
+  test('between page and backend', async () => {
+    const shop = openShop()
+    let requests = 0
+    const fetch = (async (url: string, init: RequestInit) => {
+      const response = await shop.payments.handle(new Request(url, init))
+      requests += 1
+      if (requests === 1) throw new TypeError('fetch failed')
+      return response
+    }) as typeof globalThis.fetch
+    expect(await press(shop, shop.newPage({ fetch }))).toMatchObject(paid)
+    expect(requests).toBe(2)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+    expect(shop.told).toEqual(['order-991'])
+  })
+
+  test.each(['create', 'confirm', 'retrieve'])('between backend and Stripe, at the %s', async (kind) => {
+    const shop = openShop({
+      stripe: { faults: [loseReply({ kind, times: 1 }), loseReply({ kind: 'confirm', times: 1 })] },
+    })
+    expect(await press(shop, shop.newPage())).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+})
+
+test('the backend is killed while Stripe works, and another one takes its place', async () => {
+  const shop = openShop({ stripe: { latencyMs: 2000 } })
+  const { stripe } = shop
+  let isDead = false
+  const untilDeath = (async (url: string, init: RequestInit) => {
+    const response = await stripe.fetch(url, init)
+    return isDead ? await new Promise<never>(() => {}) : response
+  }) as typeof fetch
+  shop.payments = shop.newBackend({ fetch: untilDeath })
+  const fromPage = (async (url: string, init: RequestInit) => {
+    const { payments } = shop
+    const cut = new Promise<never>((_, reject) => {
+      if (!isDead) setTimeout(() => reject(new TypeError('fetch failed')), 3000)
+    })
+    return await Promise.race([payments.handle(new Request(url, init)), cut])
+  }) as typeof fetch
+  // The create is done after two seconds, the confirm is at work after three.
+  setTimeout(() => {
+    isDead = true
+    shop.payments = shop.newBackend()
+  }, 2900)
+  const beganAtMs = Date.now()
+  expect(await press(shop, shop.newPage({ fetch: fromPage }))).toMatchObject(paid)
+  expect(Date.now() - beganAtMs).toBeLessThan(3000 + 5000)
+  expect(stripe.ledger.charges).toHaveLength(1)
+  expect(shop.told).toEqual(['order-991'])
+})
+
+describe('while Stripe works on a card, nobody reads "not paid"', () => {
+  /** The page presses, and loses its connection while Stripe still works on the card for five seconds. */
+  async function cutOff(shop: Shop): Promise<{ page: BillingClient; pressed: Promise<Outcome> }> {
+    let isFirst = true
+    const fetch = (async (url: string, init: RequestInit) => {
+      const answer = shop.payments.handle(new Request(url, init))
+      if (!isFirst) return await answer
+      isFirst = false
+      return await new Promise<never>((_, reject) => setTimeout(() => reject(new TypeError('fetch failed')), 500))
+    }) as typeof globalThis.fetch
+    const page = shop.newPage({ fetch })
+    const params = { ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }
+    const pressed = page.charge(params, order)
+    await pass(100)
+    return { page, pressed }
+  }
+  const slowly = { stripe: { faults: [delay(5000, { kind: 'confirm', times: 1 })] } }
+
+  test('if the total changes meanwhile: the old one is charged, and the page says so', async () => {
+    const shop = openShop(slowly)
+    const { pressed } = await cutOff(shop)
+    shop.orders.set('order-991', { ...chairs, amount: 6000 })
+    expect(await settled(pressed)).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 5000 }])
+  })
+
+  test.each([false, true])('in find() and the state route (the backend was killed: %s)', async (isKilled) => {
+    const shop = openShop(slowly)
+    const { pressed } = await cutOff(shop)
+    const { payments } = shop
+    if (isKilled) shop.payments = shop.newBackend()
+    expect(await settled(shop.payments.find('order-991'))).toEqual({ status: 'checking' })
+    expect((await shop.ask('charges/order-991')).status).toBe(503)
+    expect(await settled(pressed)).toMatchObject(paid)
+    await settled(payments.close())
+    expect(await shop.payments.find('order-991')).toMatchObject({ status: 'paid' })
+  })
+
+  test('if the backend has another returnUrl by then', async () => {
+    const shop = openShop(slowly)
+    const { pressed } = await cutOff(shop)
+    shop.payments = shop.newBackend({ returnUrl: 'https://shop.example/new-thanks' })
+    expect(await settled(pressed)).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('if the customer has signed out meanwhile, and presses again', async () => {
+    const shop = openShop(slowly)
+    const { page, pressed } = await cutOff(shop)
+    shop.orders.clear()
+    expect(await settled(pressed)).toMatchObject({ status: 'unknown' })
+    expect(await press(shop, page)).toMatchObject({ status: 'unknown' })
+    await pass(5000)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+    shop.orders.set('order-991', chairs)
+    expect(await press(shop, page)).toMatchObject(paid)
+  })
+
+  test('if a proxy answers the confirm with a page of its own', async () => {
+    const shop = openShop({ stripe: { faults: [interceptionPage({ kind: 'confirm', times: 1 })] } })
+    expect(await press(shop, shop.newPage())).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+})
+
+test('the total changes during the bank’s check: who presses again reads it, and the old check charges nothing', async () => {
+  const shop = openShop()
+  const page = shop.newPage()
+  const check = addressOf(await press(shop, page, 'pm_card_threeDSecure2Required'))
+  shop.orders.set('order-991', { ...chairs, amount: 6000 })
+  expect(await press(shop, page)).toMatchObject({ status: 'rejected', rejection: { code: 'price-changed' } })
+  shop.stripe.answerCheck(check, 'yes')
+  expect(shop.stripe.ledger.charges).toEqual([])
+  expect(await press(shop, page, 'pm_card_visa', { amount: 6000 })).toMatchObject(paid)
+  expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 6000 }])
+})
+
+describe('the button is pressed more than once', () => {
+  test('twice in one page, each time with a token of its own', async () => {
+    const shop = openShop({ stripe: { latencyMs: 300 } })
+    const page = shop.newPage()
+    const outcomes = await Promise.all([press(shop, page), press(shop, page)])
+    expect(outcomes).toMatchObject([paid, paid])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('by an effect that React runs twice', async () => {
+    const shop = openShop({ stripe: { latencyMs: 300 } })
+    const page = shop.newPage()
+    const params = { ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }
+    const outcomes = await settled(Promise.all([page.charge(params, order), page.charge(params, order)]))
+    expect(outcomes).toMatchObject([paid, paid])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('in two tabs or on two devices at once, each with a card of its own', async () => {
+    const shop = openShop({ stripe: { latencyMs: 300 } })
+    const outcomes = await Promise.all([
+      press(shop, shop.newPage()),
+      press(shop, shop.newPage({ scope: 'user-7' }), 'pm_card_mastercard'),
+    ])
+    expect(outcomes).toMatchObject([paid, paid])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+    expect(shop.told).toEqual(['order-991'])
+  })
+})
+
+describe('a card is declined', () => {
+  const declined = { status: 'rejected', rejection: { kind: 'declined', code: 'generic_decline' } }
+
+  test('and then another one pays', async () => {
+    const shop = openShop()
+    const page = shop.newPage()
+    expect(await press(shop, page, 'pm_card_chargeDeclined')).toMatchObject(declined)
+    expect(await press(shop, page)).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('ten times, and then one pays', async () => {
+    const shop = openShop()
+    const page = shop.newPage()
+    for (let times = 0; times < 10; times += 1)
+      expect(await press(shop, page, 'pm_card_chargeDeclined')).toMatchObject(declined)
+    expect(await press(shop, page)).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('on the phone, and the laptop tries its own', async () => {
+    const shop = openShop()
+    expect(await press(shop, shop.newPage(), 'pm_card_chargeDeclined')).toMatchObject(declined)
+    expect(await press(shop, shop.newPage())).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('and the same saved card is tried again', async () => {
+    const shop = openShop()
+    shop.orders.set('order-991', { ...chairs, customer: 'cus_1' })
+    let decline: object = { code: 'card_declined', message: 'No.' }
+    const card = {
+      get decline() {
+        return decline
+      },
+    }
+    const saved = shop.stripe.saveCard(card as never, 'cus_1')
+    const page = shop.newPage()
+    expect(await press(shop, page, saved)).toMatchObject({ status: 'rejected' })
+    decline = undefined as never
+    expect(await press(shop, page, saved)).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('by a thief who tries a hundred: after ten intents the order takes none', async () => {
+    const shop = openShop()
+    const page = shop.newPage()
+    for (let times = 0; times < 100; times += 1) await press(shop, page, 'pm_card_chargeDeclined')
+    expect(await press(shop, page)).toMatchObject({ status: 'rejected', rejection: { code: 'too-many-tries' } })
+    expect(shop.stripe.ledger.charges).toHaveLength(0)
+    shop.orders.set('order-991', { ...chairs, maxIntents: 11 })
+    expect(await press(shop, page)).toMatchObject(paid)
+  })
+})
+
+describe('much later', () => {
+  test('another device asks the next day, when Stripe has forgotten every key', async () => {
+    const shop = openShop()
+    await press(shop, shop.newPage())
+    await pass(DAY_MS + 1000)
+    shop.stripe.forgetKeys()
+    expect(await press(shop, shop.newPage())).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('an order is paid whose reply was lost five days ago', async () => {
+    const shop = openShop()
+    const offline = losingReplies(shop)
+    expect(await press(shop, shop.newPage({ fetch: offline }))).toMatchObject({ status: 'unknown' })
+    await pass(5 * DAY_MS)
+    expect(await press(shop, shop.newPage())).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+})
+
+describe.each([false, true])(
+  'the bank wants to hear the customer (another card is taken meanwhile: %s)',
+  (changesCardInAction) => {
+    const open = (): Shop => openShop({ stripe: { changesCardInAction } })
+    const secure = 'pm_card_threeDSecure2Required'
+
+    test('who says yes', async () => {
+      const shop = open()
+      const page = shop.newPage()
+      const check = addressOf(await press(shop, page, secure))
+      expect(shop.stripe.ledger.charges).toHaveLength(0)
+      shop.stripe.answerCheck(check, 'yes')
+      await settled(reconcile(page))
+      expect(await settled(page.find({ kind: 'charge', ...order }))).toMatchObject(paid)
+      expect(await press(shop, page)).toMatchObject(paid)
+      expect(shop.stripe.ledger.charges).toHaveLength(1)
+      expect(shop.told).toEqual(['order-991'])
+    })
+
+    test('who says no, and takes another card', async () => {
+      const shop = open()
+      const page = shop.newPage()
+      shop.stripe.answerCheck(addressOf(await press(shop, page, secure)), 'no')
+      await settled(reconcile(page))
+      const rejection = { code: 'payment_intent_authentication_failure' }
+      expect(await settled(page.find({ kind: 'charge', ...order }))).toMatchObject({ status: 'rejected', rejection })
+      expect(await press(shop, page)).toMatchObject(paid)
+      expect(shop.stripe.ledger.charges).toHaveLength(1)
+    })
+
+    test('who says no, and yes at the next try', async () => {
+      const shop = open()
+      const page = shop.newPage()
+      const first = addressOf(await press(shop, page, secure))
+      shop.stripe.answerCheck(first, 'no')
+      const second = addressOf(await press(shop, page, secure))
+      shop.stripe.answerCheck(second, 'yes')
+      // Late word about the earlier check.
+      shop.stripe.answerCheck(first, 'no')
+      for (const event of shop.stripe.events) await shop.payments.handle(await shop.stripe.webhook(event))
+      expect(await press(shop, page)).toMatchObject(paid)
+      expect(shop.stripe.ledger.charges).toHaveLength(1)
+      expect(shop.told).toEqual(['order-991'])
+    })
+
+    test('on the phone, who pays on the laptop and then says yes on the phone', async () => {
+      const shop = open()
+      const phone = shop.newPage()
+      const check = addressOf(await press(shop, phone, secure))
+      expect(await press(shop, shop.newPage())).toMatchObject(paid)
+      shop.stripe.answerCheck(check, 'yes')
+      await settled(reconcile(phone))
+      expect(await settled(phone.find({ kind: 'charge', ...order }))).toMatchObject(paid)
+      expect(shop.stripe.ledger.charges).toHaveLength(1)
+    })
+
+    test('and the shop cancels the order before the yes', async () => {
+      const shop = open()
+      const page = shop.newPage()
+      const check = addressOf(await press(shop, page, secure))
+      expect(await settled(shop.payments.cancel('order-991'))).toBe('canceled')
+      shop.stripe.answerCheck(check, 'yes')
+      expect(await press(shop, page)).toMatchObject({ status: 'rejected', rejection: { code: 'canceled' } })
+      expect(shop.stripe.ledger.charges).toHaveLength(0)
+    })
+  },
+)
+
+describe('Stripe saved a failure', () => {
+  test.each([true, false])('of the confirm, and had charged: %s', async (afterEffect) => {
+    const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'confirm', times: 1, afterEffect })] } })
+    const page = shop.newPage()
+    expect(await press(shop, page)).toMatchObject(paid)
+    expect(await press(shop, shop.newPage())).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test.each([true, false])('of the create, and had created: %s', async (afterEffect) => {
+    const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'create', times: 1, afterEffect })] } })
+    expect(await press(shop, shop.newPage())).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+})
+
+test.each([
+  ['comes last', true],
+  ['is lost', false],
+])('two tabs share a journal, and the word about an earlier decline %s: both pages say paid', async (_, comes) => {
+  const shop = openShop()
+  const journal = forgetfulJournal()
+  // The reply to the first tab is on its way for ten seconds.
+  const slow = (async (url: string, init: RequestInit) => {
+    const response = await shop.payments.handle(new Request(url, init))
+    await new Promise((resolve) => setTimeout(resolve, 10_000))
+    if (!comes) throw new TypeError('fetch failed')
+    return response
+  }) as typeof fetch
+  const paymentMethod = shop.stripe.token('pm_card_chargeDeclined')
+  const first = shop.newPage({ journal, fetch: slow }).charge({ ...chairs, paymentMethod }, order)
+  await pass(1000)
+  const second = shop.newPage({ journal })
+  const pressed = second.charge({ ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }, order)
+  await pass(1000)
+  expect(await pressed).toMatchObject(paid)
+  expect(await settled(first)).toMatchObject(paid)
+  expect(await settled(second.find({ kind: 'charge', ...order }))).toMatchObject(paid)
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test('a card that the customer gave up is not charged later', async () => {
+  const shop = openShop()
+  let isOffline = true
+  const fetch = (async (url: string, init: RequestInit) => {
+    if (isOffline) throw new TypeError('fetch failed')
+    return await shop.payments.handle(new Request(url, init))
+  }) as typeof globalThis.fetch
+  const page = shop.newPage({ fetch })
+  expect(await press(shop, page)).toMatchObject({ status: 'unknown' })
+  isOffline = false
+  expect(await press(shop, page, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
+  page.start()
+  await pass(3_600_000)
+  expect(shop.stripe.ledger.charges).toHaveLength(0)
+  await page.close()
+})
+
+test('a button that was pressed last week charges nobody on the next visit', async () => {
+  const shop = openShop()
+  let isOffline = true
+  const fetch = (async (url: string, init: RequestInit) => {
+    if (isOffline) throw new TypeError('fetch failed')
+    return await shop.payments.handle(new Request(url, init))
+  }) as typeof globalThis.fetch
+  const page = shop.newPage({ fetch })
+  shop.orders.set('order-991', { ...chairs, customer: 'cus_1' })
+  const saved = shop.stripe.saveCard('pm_card_visa', 'cus_1')
+  expect(await press(shop, page, saved)).toMatchObject({ status: 'unknown' })
+  await pass(7 * DAY_MS)
+  isOffline = false
+  page.start()
+  await pass(3_600_000)
+  expect(shop.stripe.ledger.charges).toHaveLength(0)
+  expect(await press(shop, page, saved)).toMatchObject(paid)
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+  await page.close()
+})
+
+test('an invoice that is five days old is paid', async () => {
+  const shop = openShop()
+  const paymentMethod = shop.stripe.token('pm_card_visa')
+  const eventAtMs = Date.now() - 5 * DAY_MS
+  expect(await settled(shop.newPage().charge({ ...chairs, paymentMethod }, { ...order, eventAtMs }))).toMatchObject(
+    paid,
+  )
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test('a guest pays, the reply is lost, and the guest signs in and presses again', async () => {
+  const shop = openShop()
+  const offline = losingReplies(shop)
+  await press(shop, shop.newPage({ fetch: offline }))
+  expect(await press(shop, shop.newPage({ scope: 'user-7' }))).toMatchObject(paid)
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+describe('a saved card is charged while the customer is away', () => {
+  const rent = (shop: Shop, card: string) => async (): Promise<unknown> => {
+    const paymentMethod = card.startsWith('pm_card') ? shop.stripe.saveCard(card, 'cus_1') : card
+    return await settled(shop.payments.charge('order-991', { ...chairs, customer: 'cus_1', paymentMethod }))
+  }
+
+  test('once, however often the job runs', async () => {
+    const shop = openShop({ stripe: { faults: [loseReply({ kind: 'confirm', times: 1 })] } })
+    const job = rent(shop, shop.stripe.saveCard('pm_card_visa', 'cus_1'))
+    expect(await job()).toMatchObject({ status: 'paid' })
+    await pass(3 * DAY_MS)
+    expect(await job()).toMatchObject({ status: 'paid' })
+    expect(shop.stripe.ledger.charges).toMatchObject([{ customer: 'cus_1', amount: 5000 }])
+    const confirm = shop.stripe.ledger.requests.find(({ kind }) => kind === 'confirm')
+    expect(Object.fromEntries(new URLSearchParams(confirm?.body))).toMatchObject({
+      off_session: 'true',
+      // Stripe asks for it even for a card that needs none.
+      return_url: 'https://shop.example/thanks',
+    })
+  })
+
+  /** The worker dies while this request is on its way. Another process starts, and the job does not run again. */
+  async function dieAt(shop: Shop, kind: 'create' | 'confirm', card = 'pm_card_visa'): Promise<StripePayments> {
+    const fetch = (async (url: string, init: RequestInit) => {
+      const isHere = init.method === 'POST' && url.endsWith('/confirm') === (kind === 'confirm')
+      return await (isHere ? new Promise<Response>(() => {}) : shop.stripe.fetch(url, init))
+    }) as typeof globalThis.fetch
+    const worker = shop.newBackend({ fetch })
+    const paymentMethod = shop.stripe.saveCard(card, 'cus_1')
+    void worker.charge('order-991', { ...chairs, customer: 'cus_1', paymentMethod })
+    await pass(100)
+    const next = shop.newBackend()
+    next.start()
+    expect(await settled(next.find('order-991'))).toEqual({ status: 'checking' })
+    return next
+  }
+
+  test.each(['create', 'confirm'] as const)('after a worker died at the %s, without another run', async (kind) => {
+    const shop = openShop()
+    const next = await dieAt(shop, kind)
+    await pass(200_000)
+    expect(await settled(next.find('order-991'))).toMatchObject({ status: 'paid' })
+    expect(shop.told).toEqual(['order-991'])
+    expect(shop.stripe.ledger.charges).toMatchObject([{ customer: 'cus_1', amount: 5000 }])
+  })
+
+  test('and is declined after the worker died: onFailed hears it, and it is not tried again', async () => {
+    const shop = openShop()
+    await dieAt(shop, 'confirm', 'pm_card_chargeDeclined')
+    await pass(10 * DAY_MS)
+    expect(shop.failed).toEqual(['order-991: generic_decline'])
+    expect(shop.stripe.ledger.requests.filter(({ kind }) => kind === 'confirm')).toHaveLength(1)
+  })
+
+  test('but not after the shop has canceled the order', async () => {
+    const shop = openShop()
+    const next = await dieAt(shop, 'confirm')
+    expect(await settled(next.cancel('order-991'))).toBe('canceled')
+    await pass(DAY_MS)
+    expect(shop.stripe.ledger.charges).toEqual([])
+  })
+
+  test('unless Stripe does not accept the card: the next one can pay', async () => {
+    const shop = openShop()
+    expect(await rent(shop, 'pm_unknown')()).toEqual({ status: 'declined', code: 'new-card-needed' })
+    expect(await rent(shop, 'pm_card_visa')()).toMatchObject({ status: 'paid' })
+  })
+
+  test('and the bank wants to hear the customer, who pays the same order in the page', async () => {
+    const shop = openShop()
+    shop.orders.set('order-991', { ...chairs, customer: 'cus_1' })
+    const job = rent(shop, shop.stripe.saveCard('pm_card_authenticationRequired', 'cus_1'))
+    expect(await job()).toEqual({ status: 'declined', code: 'authentication_required' })
+    expect(await job()).toEqual({ status: 'declined', code: 'authentication_required' })
+    expect(await press(shop, shop.newPage())).toMatchObject(paid)
+    expect(await job()).toMatchObject({ status: 'paid' })
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+})
+
+test('a call whose deadline ends during a look gets what its page knows', async () => {
+  const shop = openShop()
+  let isSlow = false
+  const fetch = (async (url: string, init: RequestInit) => {
+    if (isSlow) await new Promise((resolve) => setTimeout(resolve, 20_000))
+    return await shop.payments.handle(new Request(url, init))
+  }) as typeof globalThis.fetch
+  const page = shop.newPage({ fetch })
+  const paymentMethod = shop.stripe.token('pm_sepaDebit_successDelayed_de')
+  const charge = (): Promise<Outcome> => page.charge({ ...chairs, paymentMethod }, { ...order, deadlineMs: 5000 })
+  expect(await settled(charge())).toMatchObject({ status: 'accepted' })
+  isSlow = true
+  expect(await settled(charge())).toMatchObject({ status: 'accepted' })
+  await page.close()
+})
+
+test('pages may ask as often as they like: Stripe is asked once a second', async () => {
+  const shop = openShop()
+  const page = shop.newPage()
+  addressOf(await press(shop, page, 'pm_card_threeDSecure2Required'))
+  const asked = shop.stripe.ledger.requests.length
+  for (let times = 0; times < 20; times += 1) await shop.ask('charges/order-991')
+  expect(shop.stripe.ledger.requests).toHaveLength(asked + 1)
+  await pass(1000)
+  await shop.ask('charges/order-991')
+  expect(shop.stripe.ledger.requests).toHaveLength(asked + 2)
+})
+
+describe('the price', () => {
+  test('that the page shows is not the order’s: nothing is charged', async () => {
+    const shop = openShop()
+    const outcome = await press(shop, shop.newPage(), 'pm_card_visa', { amount: 4000 })
+    expect(outcome).toMatchObject({ status: 'rejected', rejection: { code: 'price-changed' } })
+    expect(shop.stripe.ledger.charges).toHaveLength(0)
+  })
+
+  test('changes between two tries: the new one is charged, once', async () => {
+    const shop = openShop()
+    const page = shop.newPage()
+    await press(shop, page, 'pm_card_chargeDeclined')
+    shop.orders.set('order-991', { ...chairs, amount: 6000 })
+    expect(await press(shop, page, 'pm_card_visa', { amount: 6000 })).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 6000 }])
+  })
+
+  test('changes after the payment: it stays paid', async () => {
+    const shop = openShop()
+    await press(shop, shop.newPage())
+    shop.orders.set('order-991', { ...chairs, amount: 6000 })
+    expect(await press(shop, shop.newPage(), 'pm_card_visa', { amount: 6000 })).toMatchObject(paid)
+    expect(await press(shop, shop.newPage(), 'pm_card_visa', { amount: 5000 })).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 5000 }])
+  })
+})
+
+test('two processes of the backend on one journal hear of a payment at once: onPaid is called once', async () => {
+  const calls: string[] = []
+  const onPaid = async (id: string): Promise<void> => {
+    calls.push(id)
+    await new Promise((resolve) => setTimeout(resolve, 2000))
+  }
+  const shop = openShop({ backend: { onPaid } })
+  const other = shop.newBackend()
+  const paymentMethod = shop.stripe.token('pm_card_visa')
+  const pressed = shop.newPage().charge({ ...chairs, paymentMethod }, order)
+  await pass(500)
+  expect(calls).toHaveLength(1)
+  other.start()
+  await pass(120_000)
+  expect(await pressed).toMatchObject(paid)
+  expect(calls).toEqual(['order-991'])
+  await other.close()
+})
+
+test('onPaid fails for a day: the customer reads paid, and it comes once', async () => {
+  let isBroken = true
+  const done: string[] = []
+  const shop = openShop({
+    backend: {
+      onPaid(id) {
+        if (isBroken) throw new Error('The warehouse is down.')
+        done.push(id)
+      },
+    },
+  })
+  shop.payments.start()
+  expect(await press(shop, shop.newPage())).toMatchObject(paid)
+  await pass(DAY_MS)
+  expect(await press(shop, shop.newPage())).toMatchObject(paid)
+  expect(shop.errors.length).toBeGreaterThan(100)
+  isBroken = false
+  await pass(10 * 60_000)
+  expect(done).toEqual(['order-991'])
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+  await shop.payments.close()
+})
+
+test('a new container without the journal of the old one charges nobody twice on the same day', async () => {
+  const shop = openShop()
+  const page = shop.newPage()
+  // Two intents: one with an open check, and the one that is paid.
+  addressOf(await press(shop, page, 'pm_card_threeDSecure2Required'))
+  expect(await press(shop, page)).toMatchObject(paid)
+  shop.payments = shop.newBackend({ journal: forgetfulJournal() })
+  expect(await press(shop, shop.newPage())).toMatchObject(paid)
+  // With another price, Stripe knows the key but does not say which intent it made. Its search does, a minute later.
+  shop.payments = shop.newBackend({ journal: forgetfulJournal() })
+  shop.orders.set('order-991', { ...chairs, amount: 6000 })
+  expect(await press(shop, page, 'pm_card_visa', { amount: 6000 })).toMatchObject(paid)
+  expect(await press(shop, shop.newPage(), 'pm_card_visa', { amount: 6000 })).toMatchObject({ status: 'unknown' })
+  await pass(60_000)
+  expect(await press(shop, shop.newPage(), 'pm_card_visa', { amount: 6000 })).toMatchObject(paid)
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test('two shops with one Stripe account and the same order numbers each pay their own', async () => {
+  const shop = openShop()
+  await press(shop, shop.newPage())
+  shop.payments = shop.newBackend({ scope: 'other-shop/test' })
+  await press(shop, shop.newPage())
+  expect(shop.stripe.ledger.charges).toHaveLength(2)
+})
+
+describe('a webhook', () => {
+  const secure = 'pm_card_threeDSecure2Required'
+
+  /** The customer has said yes at the bank, and no page comes back. */
+  async function answered(): Promise<{ shop: Shop; send: (of?: object) => Promise<number> }> {
+    const shop = openShop()
+    const check = addressOf(await press(shop, shop.newPage(), secure))
+    shop.stripe.answerCheck(check, 'yes')
+    const event = shop.stripe.events.find(({ type }) => type === 'payment_intent.succeeded')
+    if (!event) throw new Error('Nothing was paid.')
+    const send = async (options = {}): Promise<number> =>
+      (await shop.payments.handle(await shop.stripe.webhook(event, options))).status
+    return { shop, send }
+  }
+
+  test('that comes three times settles an order once', async () => {
+    const { shop, send } = await answered()
+    expect(await Promise.all([send(), send(), send()])).toEqual([200, 200, 200])
+    expect(await send()).toBe(200)
+    expect(shop.told).toEqual(['order-991'])
+  })
+
+  test('that comes before the reply settles an order once', async () => {
+    const answers: Promise<Response>[] = []
+    const shop = openShop({
+      stripe: {
+        // The events are there at once; the reply of the confirm takes a second more.
+        faults: [delay(1000, { kind: 'confirm' })],
+        onEvent: (event) =>
+          void answers.push(shop.stripe.webhook(event).then(async (request) => await shop.payments.handle(request))),
+      },
+    })
+    expect(await press(shop, shop.newPage())).toMatchObject(paid)
+    expect((await settled(Promise.all(answers))).map(({ status }) => status)).toEqual([200, 200])
+    expect(shop.told).toEqual(['order-991'])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('about an earlier failure changes nothing after the payment', async () => {
+    const { shop, send } = await answered()
+    await send()
+    const first = shop.stripe.events[0]
+    if (!first) throw new Error('Nothing happened.')
+    const old = { ...first, type: 'payment_intent.payment_failed' }
+    expect((await shop.payments.handle(await shop.stripe.webhook(old))).status).toBe(200)
+    expect(await shop.payments.find('order-991')).toMatchObject({ status: 'paid' })
+    expect(shop.told).toEqual(['order-991'])
+  })
+
+  test('that is forged, or ten minutes old, is refused', async () => {
+    const { shop, send } = await answered()
+    expect(await send({ secret: 'whsec_other' })).toBe(400)
+    expect(await send({ signedAtMs: Date.now() - 600_000 })).toBe(400)
+    expect(shop.told).toEqual([])
+  })
+
+  test('of a subscription, or of another shop, is answered with 200', async () => {
+    const { shop } = await answered()
+    const asked = shop.stripe.ledger.requests.length
+    const intent = { id: 'pi_9', object: 'payment_intent', status: 'succeeded', metadata: {} }
+    const event = shop.stripe.events[0]
+    if (!event) throw new Error('Nothing happened.')
+    for (const object of [intent, { ...intent, metadata: { billonce_key: 'k' } }, { object: 'invoice' }]) {
+      const request = await shop.stripe.webhook({ ...event, data: { object } })
+      expect((await shop.payments.handle(request)).status).toBe(200)
+    }
+    expect(shop.stripe.ledger.requests).toHaveLength(asked)
+    expect(shop.told).toEqual([])
+  })
+
+  test('never comes: start() finds out what the customer did at the bank', async () => {
+    const { shop } = await answered()
+    shop.payments.start()
+    await pass(60_000)
+    expect(shop.told).toEqual(['order-991'])
+    await shop.payments.close()
+  })
+})

@@ -1,0 +1,127 @@
+/** What the shop hears of a payment that the bank works on for days, and of intents that it made before it had us. */
+import { expect, test } from 'vitest'
+import { pass, settled, virtualTime } from '../../support/world.ts'
+import { chairs, openShop, order } from './shop.ts'
+import type { Shop } from './shop.ts'
+
+virtualTime()
+
+const DAY_MS = 86_400_000
+const debit = 'pm_sepaDebit_successDelayed_de'
+
+async function press(shop: Shop, card: string): Promise<unknown> {
+  const paymentMethod = shop.stripe.token(card)
+  return await settled(shop.newPage().charge({ ...chairs, paymentMethod }, order))
+}
+
+function lastIntent(shop: Shop): string {
+  return String(shop.stripe.events.at(-1)?.data.object['id'])
+}
+
+/** Sends a request of the shop's own code, as the `stripe` package does. */
+async function byHand(shop: Shop, path: string, body: string): Promise<{ id: string; status: string }> {
+  const headers = { authorization: 'Bearer sk_test_1', 'content-type': 'application/x-www-form-urlencoded' }
+  const url = `https://api.stripe.com/v1/payment_intents${path}`
+  return (await (await shop.stripe.fetch(url, { method: 'POST', headers, body })).json()) as {
+    id: string
+    status: string
+  }
+}
+
+test('a debit that fails after days: onFailed runs until it succeeds, and the order can be paid', async () => {
+  let failures = 2
+  const failed: string[] = []
+  const onFailed = (id: string, code: string): void => {
+    if (--failures >= 0) throw new Error('The mail server is down.')
+    failed.push(`${id}: ${code}`)
+  }
+  const shop = openShop({ backend: { onFailed } })
+  shop.payments.start()
+  expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
+  await pass(3 * DAY_MS)
+  shop.stripe.settle(lastIntent(shop), 'failed')
+  expect(failed).toEqual([])
+  await pass(DAY_MS)
+  expect(failed).toEqual(['order-991: payment_method_provider_decline'])
+  expect(shop.errors).toHaveLength(2)
+  // A second debit is another story, and a card pays in the end.
+  expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
+  shop.stripe.settle(lastIntent(shop), 'failed')
+  await pass(DAY_MS)
+  expect(failed).toHaveLength(2)
+  expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
+  await pass(DAY_MS)
+  expect([failed.length, shop.told]).toEqual([2, ['order-991']])
+  await shop.payments.close()
+})
+
+test('the customer tries another card while onFailed runs: it runs once', async () => {
+  const failed: string[] = []
+  const onFailed = async (id: string): Promise<void> => {
+    failed.push(id)
+    await new Promise((resolve) => setTimeout(resolve, 2000))
+  }
+  const shop = openShop({ backend: { onFailed } })
+  shop.payments.start()
+  expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
+  shop.stripe.settle(lastIntent(shop), 'failed')
+  const found = shop.payments.find('order-991')
+  await pass(1000)
+  expect(failed).toEqual(['order-991'])
+  expect(await press(shop, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
+  await settled(found)
+  await pass(DAY_MS)
+  expect(failed).toEqual(['order-991'])
+  expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
+  await shop.payments.close()
+})
+
+test('a decline is no failure after days', async () => {
+  const shop = openShop()
+  shop.payments.start()
+  expect(await press(shop, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
+  await pass(DAY_MS)
+  expect(shop.failed).toEqual([])
+  await shop.payments.close()
+})
+
+test('paid while onFailed is still running: onPaid comes after it', async () => {
+  const heard: string[] = []
+  let answer = (): void => {}
+  const onFailed = async (): Promise<void> => {
+    await new Promise<void>((resolve) => (answer = resolve))
+    heard.push('failed')
+  }
+  const shop = openShop({ backend: { onFailed, onPaid: () => void heard.push('paid') } })
+  await press(shop, debit)
+  shop.stripe.settle(lastIntent(shop), 'failed')
+  await settled(shop.payments.find('order-991'))
+  expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
+  expect(heard).toEqual([])
+  answer()
+  await pass(1000)
+  expect(heard).toEqual(['failed', 'paid'])
+})
+
+test('an intent of before is canceled by the first try, so that an old page cannot pay it beside the new one', async () => {
+  const shop = openShop()
+  const { id: intent } = await byHand(shop, '', 'amount=4000&currency=eur')
+  shop.orders.set('order-991', { ...chairs, intent })
+  expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded', receipt: { reply: { amount: 5000 } } })
+  const late = await byHand(shop, `/${intent}/confirm`, 'payment_method=pm_card_visa')
+  expect(late).toHaveProperty('error.code', 'payment_intent_unexpected_state')
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test('an intent of before that is paid pays the order, whoever asks first', async () => {
+  for (const ask of ['page', 'state'] as const) {
+    const shop = openShop()
+    const { id: intent } = await byHand(shop, '', 'amount=4000&currency=eur')
+    await byHand(shop, `/${intent}/confirm`, 'payment_method=pm_card_visa&return_url=https://shop.example')
+    shop.orders.set('order-991', { ...chairs, intent })
+    if (ask === 'page') expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
+    else expect(await (await shop.ask('charges/order-991')).json()).toMatchObject({ status: 'succeeded', amount: 4000 })
+    expect(shop.told).toEqual(['order-991'])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  }
+})

@@ -1,0 +1,97 @@
+/** An order that costs nothing, such as after a coupon. */
+import { forgetfulJournal } from 'billonce'
+import type { Outcome } from 'billonce'
+import { loseRequest } from 'billonce/testing'
+import { expect, test } from 'vitest'
+import { advance } from '../../../src/core/model/entry.ts'
+import { pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { chairs, entryOf, openShop, order } from './shop.ts'
+import type { Shop } from './shop.ts'
+
+virtualTime()
+
+const free = { amount: 0, currency: 'eur' } as const
+
+async function takeFree(shop: Shop): Promise<Outcome> {
+  shop.orders.set('order-991', free)
+  return await settled(shop.newPage().charge(free, order))
+}
+
+/** Returns the customer's yes to the bank. */
+async function openCheck(shop: Shop): Promise<() => void> {
+  const paymentMethod = shop.stripe.token('pm_card_threeDSecure2Required')
+  const outcome = await settled(shop.newPage().charge({ ...chairs, paymentMethod }, order))
+  return () => void shop.stripe.answerCheck(Object(outcome).nextAction.url, 'yes')
+}
+
+test('is paid at once, without a card and without Stripe, and onPaid runs once', async () => {
+  const paid: unknown[] = []
+  const shop = openShop({ backend: { onPaid: (_, payment) => void paid.push(payment) } })
+  const today = { ...free, createdAt: new Date() }
+  shop.orders.set('order-991', today)
+  const outcomes = await settled(Promise.all([1, 2].map(async () => await shop.newPage().charge(free, order))))
+  for (const outcome of outcomes) expect(outcome).toMatchObject({ status: 'succeeded', receipt: free })
+  expect(await settled(shop.newBackend().charge('order-991', today))).toMatchObject({ status: 'paid' })
+  expect(await settled(shop.payments.cancel('order-991'))).toBe('paid')
+  expect(paid).toEqual([{ id: 'free', ...free }])
+  expect(shop.stripe.ledger.requests).toEqual([])
+})
+
+test('a worker pays it, and leaves the saved card alone', async () => {
+  const shop = openShop()
+  const paymentMethod = shop.stripe.saveCard('pm_card_visa', 'cus_1')
+  const answer = await settled(shop.payments.charge('rent-7', { ...free, customer: 'cus_1', paymentMethod }))
+  expect(answer).toEqual({ status: 'paid', payment: { id: 'free', ...free } })
+  expect(shop.stripe.events).toEqual([])
+})
+
+test.each([
+  ['the page', free, chairs],
+  ['the order', { ...chairs, paymentMethod: 'pm_card_visa' }, free],
+])('only %s says 0: the price has changed', async (_, shown, asked) => {
+  const shop = openShop()
+  shop.orders.set('order-991', asked)
+  expect(await settled(shop.newPage().charge(shown, order))).toMatchObject({ rejection: { code: 'price-changed' } })
+  expect([...shop.told, ...shop.stripe.ledger.charges]).toEqual([])
+})
+
+test.each([false, true])('an open check of the bank is canceled first (journal lost: %s)', async (isLost) => {
+  const shop = openShop()
+  const sayYes = await openCheck(shop)
+  await pass(120_000)
+  if (isLost) shop.payments = shop.newBackend({ journal: forgetfulJournal() })
+  expect(await takeFree(shop)).toMatchObject({ status: 'succeeded', receipt: free })
+  sayYes()
+  expect(shop.stripe.ledger.charges).toEqual([])
+  expect(shop.told).toEqual(['order-991'])
+})
+
+test('is not paid before Stripe has canceled the intent; if the customer pays that, the page reads its sum', async () => {
+  const shop = openShop()
+  const sayYes = await openCheck(shop)
+  shop.stripe.faults.add(loseRequest({ kind: 'cancel' }))
+  expect(await takeFree(shop)).toMatchObject({ status: 'unknown' })
+  expect(shop.told).toEqual([])
+  sayYes()
+  expect(await takeFree(shop)).toMatchObject({ status: 'succeeded', receipt: chairs })
+  expect(shop.told).toEqual(['order-991'])
+})
+
+test.each([false, true])('does not cover a price that the order gets later (pruned: %s)', async (isPruned) => {
+  const shop = openShop()
+  await takeFree(shop)
+  if (isPruned) await shop.journal.replace(advance((await entryOf(shop))!, { kind: 'pruned' }, Date.now()))
+  expect(await takeFree(shop)).toMatchObject({ status: 'succeeded' })
+  const later = shop.payments.charge('order-991', { ...chairs, currency: 'usd', paymentMethod: 'pm_card_visa' })
+  expect(await settled(later)).toEqual({ status: 'refused', code: 'other-payment' })
+})
+
+test('a closed order stays closed', async () => {
+  const shop = openShop()
+  await settled(shop.payments.cancel('order-991'))
+  expect(await takeFree(shop)).toMatchObject({ rejection: { code: 'canceled' } })
+})
+
+test('other receivers get no charge of 0', async () => {
+  await expect(setUp().billing.charge(free, order)).rejects.toMatchObject({ field: 'amount' })
+})

@@ -1,0 +1,54 @@
+/** A fleet: backends on one PostgreSQL, and an effect of the shop that happens together with the payment's last entry, once. */
+import { postgresJournal } from 'billonce/postgres'
+import type { JournalStore } from 'billonce/extend'
+import pg from 'pg'
+import { afterAll, beforeAll, expect, test, vi } from 'vitest'
+import { startPostgres } from '../../support/postgres.ts'
+import type { PostgresServer } from '../../support/postgres.ts'
+import { chairs, openShop, order } from './shop.ts'
+
+vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
+
+let server: PostgresServer
+let pool: pg.Pool
+beforeAll(async () => {
+  server = await startPostgres()
+  pool = new pg.Pool({ connectionString: server.url, max: 8 })
+  await pool.query('CREATE TABLE parcels (id text)')
+})
+afterAll(async () => {
+  await pool.end()
+  await server.stop()
+})
+
+test('onPaid writes in the transaction that marks the order as done: once, however many ask at once', async () => {
+  const journalOf = (): JournalStore => postgresJournal({ pool, allowFsyncOff: true })
+  let failures = 2
+  const shop = openShop({
+    journal: journalOf(),
+    stripe: { latencyMs: 20 },
+    backend: {
+      async onPaid(id, _payment, db) {
+        await db?.query('INSERT INTO parcels VALUES ($1)', [id])
+        if (--failures >= 0) throw new Error('The warehouse is down.')
+      },
+    },
+  })
+  const backends = [shop.payments, ...[1, 2, 3].map(() => shop.newBackend({ journal: journalOf() }))]
+  const charge = (index: number): Request =>
+    new Request('https://shop.example/billing/charges', {
+      method: 'POST',
+      headers: { 'content-type': 'application/json', 'idempotency-key': `k${index}` },
+      body: JSON.stringify({ ...order, ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }),
+    })
+  const press = async (): Promise<unknown[]> =>
+    await Promise.all(backends.map(async (backend, index) => await (await backend.handle(charge(index))).json()))
+  const paid = { status: 'succeeded', amount: 5000 }
+  expect(await press()).toMatchObject([paid, paid, paid, paid])
+  for (const backend of backends) backend.start()
+  await expect.poll(async () => (await pool.query('SELECT id FROM parcels')).rows).toEqual([{ id: 'order-991' }])
+  expect(await press()).toMatchObject([paid, paid, paid, paid])
+  expect((await pool.query('SELECT id FROM parcels')).rows).toHaveLength(1)
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+  await Promise.all(backends.map(async (backend) => await backend.close()))
+})

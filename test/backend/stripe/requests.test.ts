@@ -1,0 +1,322 @@
+/** What `handle` answers to requests that no page of ours would send, and what it tells and keeps for itself. */
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { stripePayments } from 'billonce/stripe'
+import { status } from 'billonce/testing'
+import { mkdtempSync, readFileSync, readdirSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { describe, expect, test, vi } from 'vitest'
+import { coffee, setUp } from '../../support/world.ts'
+import { chairs, openShop, order } from './shop.ts'
+
+const json = { 'content-type': 'application/json', 'idempotency-key': 'k1' }
+const charge = JSON.stringify({ ...order, ...chairs, paymentMethod: 'pm_card_visa' })
+
+describe('a request is refused with a clear error, and nothing is charged', () => {
+  test.each<[string, string, RequestInit, number, string]>([
+    [
+      'without a key',
+      'charges',
+      { method: 'POST', headers: { 'content-type': 'application/json' }, body: charge },
+      400,
+      'no-key',
+    ],
+    [
+      'with a key that is too long',
+      'charges',
+      { method: 'POST', headers: { ...json, 'idempotency-key': 'k'.repeat(256) }, body: charge },
+      400,
+      'no-key',
+    ],
+    [
+      'from a form of another site',
+      'charges',
+      { method: 'POST', headers: { ...json, 'content-type': 'text/plain' }, body: charge },
+      415,
+      'not-json',
+    ],
+    ['with a body that is no JSON', 'charges', { method: 'POST', headers: json, body: '{' }, 400, 'not-an-object'],
+    [
+      'with a body of 10 MB',
+      'charges',
+      { method: 'POST', headers: json, body: 'x'.repeat(10_000_000) },
+      413,
+      'body-too-long',
+    ],
+    [
+      'without a card',
+      'charges',
+      { method: 'POST', headers: json, body: JSON.stringify({ ...order, ...chairs }) },
+      400,
+      'no-card',
+    ],
+    [
+      'without an operation',
+      'charges',
+      { method: 'POST', headers: json, body: JSON.stringify(chairs) },
+      400,
+      'no-operation-id',
+    ],
+    [
+      'for an order of somebody else',
+      'charges',
+      { method: 'POST', headers: json, body: charge.replace('991', '992') },
+      404,
+      'unknown-order',
+    ],
+    ['for the state of an order of somebody else', 'charges/order-992', {}, 404, 'unknown-order'],
+    [
+      'in an old encoding, in which another order could be meant',
+      'charges',
+      { method: 'POST', headers: json, body: Buffer.from(charge.replace('991', 'Müller'), 'latin1') },
+      415,
+      'not-utf-8',
+    ],
+    ['by another method', 'charges', { method: 'DELETE' }, 405, 'wrong-method'],
+    ['for another path', 'refunds', { method: 'POST' }, 404, 'unknown-path'],
+    ['with half an escape in its path', 'charges/%E0', {}, 400, 'no-operation-id'],
+    ['by a webhook without a signature', 'webhook', { method: 'POST', body: '{}' }, 400, 'signature-missing'],
+    ['for the state of an order by POST', 'charges/order-991', { method: 'POST' }, 405, 'wrong-method'],
+  ])('%s', async (_, path, init, expected, code) => {
+    const shop = openShop()
+    const response = await shop.ask(path, init)
+    expect(response.status).toBe(expected)
+    expect(await response.json()).toMatchObject({ error: { code, message: expect.any(String) as string } })
+    expect(shop.stripe.ledger.requests).toHaveLength(0)
+    // Anybody can ask for an order; everything else is somebody's mistake, and the log names the request without what was in it.
+    const logged =
+      code === 'unknown-order' ? [] : [expect.stringContaining(`was answered with ${expected} (${code}): `)]
+    expect(shop.errors.map(String)).toEqual(logged)
+    expect(String(shop.errors)).not.toMatch(/sk_test|whsec_|pm_card|order-99|kkk/)
+  })
+})
+
+test('a webhook secret that does not fit is told to Stripe and to the shop', async () => {
+  const shop = openShop()
+  await shop.ask('charges', { method: 'POST', headers: json, body: charge })
+  shop.payments = shop.newBackend({ webhookSecret: 'whsec_other' })
+  const webhook = await shop.stripe.webhook(shop.stripe.events[0]!)
+  const response = await shop.ask('webhook', { method: 'POST', headers: webhook.headers, body: await webhook.text() })
+  expect(response.status).toBe(400)
+  expect(await response.json()).toMatchObject({ error: { code: 'signature-wrong' } })
+  expect(String(shop.errors)).toMatch(/signature-wrong.*\nEach endpoint at Stripe has its own webhookSecret/)
+  expect(String(shop.errors)).not.toMatch(/whsec_/)
+})
+
+test('a clock that is minutes ahead is named as the cause, whichever of the secrets has signed', async () => {
+  const shop = openShop({ backend: { webhookSecret: ['whsec_connect', 'whsec_test'] } })
+  await shop.ask('charges', { method: 'POST', headers: json, body: charge })
+  const webhook = await shop.stripe.webhook(shop.stripe.events[0]!)
+  expect((await shop.payments.handle(webhook.clone())).status).toBe(200)
+  const clock = vi.spyOn(Date, 'now').mockReturnValue(Date.now() + 7 * 60_000)
+  expect((await shop.payments.handle(webhook)).status).toBe(400)
+  clock.mockRestore()
+  expect(String(shop.errors)).toMatch(/signature-too-old.*clock of this machine is 7 minutes ahead/)
+})
+
+test.each(['card_1', 'src_1'])('%s is a saved card', async (paymentMethod) => {
+  const shop = openShop({ stripe: { cards: { [paymentMethod]: {} } } })
+  const answer = await shop.payments.charge('rent-7', { ...chairs, customer: 'cus_1', paymentMethod })
+  expect(answer).toMatchObject({ status: 'paid' })
+})
+
+test('a secret key that Stripe does not know is told to the shop, without the key, and not to the page', async () => {
+  const shop = openShop({ stripe: { faults: [status(401)] } })
+  const response = await shop.ask('charges', { method: 'POST', headers: json, body: charge })
+  expect(response.status).toBe(422)
+  expect(await response.text()).not.toMatch(/secret|sk_test/i)
+  expect(String(shop.errors[0])).toMatch(/does not know the secretKey \(401\)/)
+  expect(String(shop.errors[0])).not.toMatch(/sk_test/)
+})
+
+test('what Stripe refuses to create is told to the shop; the next try may do it', async () => {
+  const shop = openShop()
+  shop.orders.set('order-991', { ...chairs, amount: 10, leastAmount: 1 })
+  const small = JSON.stringify({ ...order, ...chairs, amount: 10, paymentMethod: 'pm_card_visa' })
+  const refused = await shop.ask('charges', { method: 'POST', headers: json, body: small })
+  expect(refused.status).toBe(422)
+  expect(await refused.json()).toMatchObject({ error: { code: 'not-possible' } })
+  expect(String(shop.errors[0])).toMatch(/amount_too_small/)
+  shop.orders.set('order-991', chairs)
+  expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(200)
+  expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 5000 }])
+})
+
+test.each<[string, object]>([
+  ['secretKey', { secretKey: 'pk_test_1' }],
+  ['webhookSecret', { webhookSecret: 'sk_test_1' }],
+  ['returnUrl', { returnUrl: '/thanks' }],
+  ['order', { order: undefined }],
+  ['price', { price: 5 }],
+])('%s: an option that is not usable is named', (name, wrong) => {
+  const right = { scope: 's', secretKey: 'sk_test_1', returnUrl: 'https://shop.example/', order: () => chairs }
+  expect(() => stripePayments({ ...right, ...wrong })).toThrow(name)
+})
+
+test('without a secret key nothing is sent: a build has none, and the first request says so', async () => {
+  const missing = openShop({ backend: { secretKey: '' } })
+  missing.payments.start()
+  expect((await missing.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(422)
+  expect(String(missing.errors[0])).toContain('The secretKey is missing')
+  vi.stubEnv('NEXT_PHASE', 'phase-production-build')
+  const building = openShop()
+  building.payments.start()
+  expect((await building.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(422)
+  vi.unstubAllEnvs()
+  expect([missing, building].flatMap(({ stripe }) => stripe.ledger.requests)).toEqual([])
+})
+
+test.each([
+  [{ amount: 5001, currency: 'isk' }, 'order.amount must be a multiple of 100 in isk'],
+  [{ amount: 49, currency: 'EUR' }, 'order.amount must be 0, or at least 50 in eur'],
+  [{ amount: 1499, currency: 'czk' }, 'order.amount must be 0, or at least 1500 in czk'],
+  [{ amount: 1235, currency: 'kwd' }, 'order.amount must be a multiple of 10 in kwd'],
+  [{ ...chairs, stripe: { confirmation_method: 'manual' } }, 'order.stripe.confirmation_method'],
+  [
+    { ...chairs, stripe: { payment_method_options: { card: { capture_method: 'manual' } } } },
+    'order.stripe.capture_method',
+  ],
+])('an order that Stripe would refuse or only hold is refused with the rule: %o', async (wrong, rule) => {
+  const shop = openShop()
+  const worker = shop.payments.charge('rent-7', { ...wrong, customer: 'cus_1', paymentMethod: 'pm_card_visa' })
+  await expect(worker).rejects.toThrow(rule)
+})
+
+test.each([{ confirm: true }, { capture_method: 'manual' }, { payment_method: 'pm_1' }])(
+  'a parameter that would move money at another moment is refused: %o',
+  async (stripe) => {
+    const shop = openShop()
+    shop.orders.set('order-991', { ...chairs, stripe })
+    expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(422)
+    expect(String(shop.errors[0])).toMatch(/order\.stripe\./)
+    expect(shop.stripe.ledger.requests.filter(({ method }) => method === 'POST')).toEqual([])
+  },
+)
+
+class Placed {
+  readonly #at = 'noon'
+  get at(): string {
+    return this.#at
+  }
+}
+
+test.each<[string, unknown]>([
+  ['Date', new Date(Number.NaN)],
+  ['Map', new Map([['at', 'noon']])],
+  ['Placed', new Placed()],
+  ['text', 'cut in the middle of 😀'.slice(0, -1)],
+])('a %s that a form would lose is refused with its path, and nothing is charged', async (kind, placed) => {
+  const shop = openShop()
+  const wrong = { ...chairs, stripe: { metadata: { placed: placed as string } } }
+  shop.orders.set('order-991', wrong)
+  expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(422)
+  expect(String(shop.errors[0])).toContain('order.stripe.metadata.placed ')
+  expect(String(shop.errors[0])).toContain(kind)
+  const byWorker = shop.payments.charge('rent-7', { ...wrong, customer: 'cus_1', paymentMethod: 'pm_card_visa' })
+  await expect(byWorker).rejects.toMatchObject({ field: 'order.stripe.metadata.placed' })
+  expect(shop.stripe.ledger.requests.filter(({ method }) => method === 'POST')).toEqual([])
+})
+
+test('a Date in the metadata arrives as the same text at Stripe and in every other write', async () => {
+  const placed = new Date('2026-12-24T10:00:00Z')
+  const shop = openShop()
+  shop.orders.set('order-991', {
+    ...chairs,
+    stripe: { metadata: { placed: placed as unknown as string } },
+  })
+  expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(200)
+  const { billing, receiver } = setUp()
+  const metadata = { placed }
+  await billing.charge({ ...coffee, metadata }, order)
+  await billing.recordUsage({ meter: 'm', quantity: 1, metadata }, order)
+  await billing.consumeCredits({ amount: 1, metadata }, order)
+  const create = shop.stripe.ledger.requests.find(({ kind }) => kind === 'create')
+  expect(new URLSearchParams(create?.body).get('metadata[placed]')).toBe(placed.toISOString())
+  expect(receiver.ledger.effects.map(({ params }) => params['metadata'])).toEqual(
+    Array.from({ length: 3 }, () => ({ placed: placed.toISOString() })),
+  )
+})
+
+test('secrets from files that end in a line break work, and one with a line break within is refused', async () => {
+  const shop = openShop({ backend: { secretKey: 'sk_test_1\n', webhookSecret: '\uFEFFwhsec_test\r\n' } })
+  await shop.ask('charges', { method: 'POST', headers: json, body: charge })
+  const webhook = await shop.stripe.webhook(shop.stripe.events[0]!)
+  const response = await shop.ask('webhook', { method: 'POST', headers: webhook.headers, body: await webhook.text() })
+  expect(response.status).toBe(200)
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+  const wrong = (): unknown => shop.newBackend({ webhookSecret: 'whsec_te\nst' })
+  expect(wrong).toThrow('webhookSecret has a line break or another control character within.')
+})
+
+test('a price that the database gives as text is told to the shop', async () => {
+  const shop = openShop()
+  shop.orders.set('order-991', { ...chairs, amount: '5000' as unknown as number })
+  expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(422)
+  expect(String(shop.errors[0])).toMatch(/order\.amount must be a whole number/)
+})
+
+test('an order that is paid stays paid, whatever the shop says of its price later', async () => {
+  const shop = openShop()
+  expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(200)
+  shop.orders.set('order-991', { ...chairs, amount: '5000' as unknown as number })
+  const again = await shop.ask('charges', { method: 'POST', headers: json, body: charge })
+  expect(await again.json()).toMatchObject({ status: 'succeeded' })
+})
+
+test('the handler of Requests in Express says which one to take', async () => {
+  const shop = openShop()
+  const answer = await shop.payments.handle({ method: 'POST', url: '/billing/charges' } as unknown as Request)
+  expect(answer.status).toBe(500)
+  expect(String(shop.errors[0])).toContain('payments.handleNode')
+})
+
+test('a secret key of another account is told to the shop, and no second intent is made', async () => {
+  const shop = openShop()
+  const declined = charge.replace('pm_card_visa', 'pm_card_chargeDeclined')
+  await shop.ask('charges', { method: 'POST', headers: json, body: declined })
+  const other = openShop()
+  shop.payments = shop.newBackend({ fetch: other.stripe.fetch })
+  expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(500)
+  expect(String(shop.errors[0])).toMatch(/does not know pi_\w+, the payment intent of order-991/)
+  expect(other.stripe.ledger.charges).toHaveLength(0)
+})
+
+test('the connected account and parameters of the shop go with the creation; metadata stay the shop’s', async () => {
+  const shop = openShop()
+  const stripe = { description: '2 chairs', metadata: { cart: '7' } }
+  shop.orders.set('order-991', { ...chairs, account: 'acct_1', stripe })
+  await shop.ask('charges', { method: 'POST', headers: json, body: charge })
+  expect(shop.stripe.ledger.charges).toMatchObject([{ account: 'acct_1', metadata: { cart: '7' } }])
+})
+
+test('on an SQLite file: paid once over a restart, and no secret is kept', async () => {
+  const folder = mkdtempSync(join(tmpdir(), 'billonce-stripe-'))
+  const path = join(folder, 'journal.sqlite')
+  const pay = { method: 'POST', headers: json, body: charge }
+  const journal = sqliteJournal({ path })
+  const shop = openShop({
+    journal,
+    backend: {
+      onPaid: () => {
+        throw new Error('down')
+      },
+    },
+  })
+  expect(await (await shop.ask('charges', pay)).json()).toMatchObject({ status: 'succeeded', amount: 5000 })
+  await shop.payments.close()
+  await journal.close()
+
+  const again = sqliteJournal({ path })
+  shop.payments = shop.newBackend({ journal: again, onPaid: (id) => void shop.told.push(id) })
+  shop.payments.start()
+  await expect.poll(() => shop.told).toEqual(['order-991'])
+  expect(await (await shop.ask('charges', pay)).json()).toMatchObject({ status: 'succeeded', amount: 5000 })
+  expect(await shop.payments.cancel('order-991')).toBe('paid')
+  expect(await shop.payments.cancel('order-992')).toBe('canceled')
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+  await shop.payments.close()
+  await again.close()
+  for (const file of readdirSync(folder))
+    expect(readFileSync(join(folder, file), 'latin1')).not.toMatch(/_secret_|sk_test|whsec/)
+  rmSync(folder, { recursive: true })
+})

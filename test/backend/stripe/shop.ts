@@ -1,0 +1,104 @@
+/**
+ * A shop as a user builds it: pages with the client, a backend with `stripePayments`, and a Stripe that counts the money it took.
+ */
+import { backend, createBillingClient, forgetfulJournal } from 'billonce'
+import type { BillingClient } from 'billonce'
+import type { JournalEntry, JournalStore } from 'billonce/extend'
+import { stripePayments } from 'billonce/stripe'
+import type { Order, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
+import { createStripe } from 'billonce/testing/stripe'
+import type { Stripe, StripeOptions } from 'billonce/testing/stripe'
+import { advance } from '../../../src/core/model/entry.ts'
+import type { Evidence } from '../../../src/core/model/evidence.ts'
+
+export const chairs = { amount: 5000, currency: 'eur' } as const
+export const order = { operationId: 'order-991' } as const
+
+export interface Shop {
+  readonly stripe: Stripe
+  /** Orders by id; what is to be paid now. */
+  readonly orders: Map<string, Order>
+  /** What `onPaid` was told, by order. */
+  readonly told: string[]
+  /** What `onFailed` was told, by order. */
+  readonly failed: string[]
+  /** What `onError` was told. */
+  readonly errors: unknown[]
+  readonly journal: JournalStore
+  /** The backend that runs now. */
+  payments: StripePayments
+  /** Another process of the backend, on the same journal. */
+  newBackend: (options?: Partial<StripePaymentsOptions>) => StripePayments
+  /** Another device: a client with a journal of its own. */
+  newPage: (options?: {
+    readonly scope?: string
+    readonly fetch?: typeof fetch
+    readonly journal?: JournalStore
+  }) => BillingClient
+  /** Sends a request to the backend as a page does. */
+  ask: (path: string, init?: RequestInit) => Promise<Response>
+}
+
+export function openShop(
+  options: { stripe?: StripeOptions; backend?: Partial<StripePaymentsOptions>; journal?: JournalStore } = {},
+): Shop {
+  const stripe = createStripe(options.stripe)
+  const journal = options.journal ?? forgetfulJournal()
+  const orders = new Map<string, Order>([[order.operationId, chairs]])
+  const told: string[] = []
+  const failed: string[] = []
+  const errors: unknown[] = []
+  const newBackend = (more: Partial<StripePaymentsOptions> = {}): StripePayments =>
+    stripePayments({
+      scope: 'shop/test',
+      secretKey: 'sk_test_1',
+      webhookSecret: 'whsec_test',
+      returnUrl: 'https://shop.example/thanks',
+      journal,
+      fetch: stripe.fetch,
+      order: (id) => orders.get(id),
+      onPaid: (id) => void told.push(id),
+      onFailed: (id, code) => void failed.push(`${id}: ${code}`),
+      onError: (error) => void errors.push(error),
+      ...options.backend,
+      ...more,
+    })
+  const ask = async (path: string, init?: RequestInit): Promise<Response> =>
+    await shop.payments.handle(new Request(`https://shop.example/billing/${path}`, init))
+  const toBackend = (async (input: string, init?: RequestInit) =>
+    await shop.payments.handle(new Request(input, init))) as typeof fetch
+  const shop: Shop = {
+    stripe,
+    orders,
+    told,
+    failed,
+    errors,
+    journal,
+    payments: newBackend(),
+    newBackend,
+    newPage: (more = {}) =>
+      createBillingClient({
+        baseUrl: 'https://shop.example/billing',
+        scope: more.scope ?? 'guest',
+        dialect: backend(),
+        journal: more.journal ?? forgetfulJournal(),
+        fetch: more.fetch ?? toBackend,
+      }),
+    ask,
+  }
+  return shop
+}
+
+/** The last entry of the order. */
+export async function entryOf(shop: Shop): Promise<JournalEntry | undefined> {
+  const all = await shop.journal.history({ scope: 'shop/test', kind: 'stripe-payment', operationId: order.operationId })
+  return all.toSorted((one, other) => one.revision - other.revision).at(-1)
+}
+
+/** What the command line of the first version does with evidence: it ends an order like any other entry. */
+export async function endAsFirstVersion(shop: Shop, evidence: Evidence): Promise<void> {
+  const entry = await entryOf(shop)
+  if (!entry) return
+  const take = evidence.found === 'applied' ? 'applied' : 'not-applied'
+  await shop.journal.replace(advance(entry, { kind: 'evidence', evidence, take }, Date.now()))
+}

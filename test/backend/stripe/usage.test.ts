@@ -1,0 +1,178 @@
+/** Usage at Stripe: the requests are those of the official client, and each event is counted once, at Stripe's ledger. */
+import { createBillingClient, forgetfulJournal } from 'billonce'
+import type { BillingClient, BillingClientOptions, UsageParams } from 'billonce'
+import { retryRejected } from 'billonce/desk'
+import { stripeUsage } from 'billonce/stripe'
+import { loseReply, savedFailure, slowConflict, status, wrongReceipt } from 'billonce/testing'
+import type { Fault } from 'billonce/testing'
+import { createStripe } from 'billonce/testing/stripe'
+import type { Stripe as StandIn } from 'billonce/testing/stripe'
+import Stripe from 'stripe'
+import { describe, expect, test } from 'vitest'
+import { pass, settled, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+
+const DAY_MS = 86_400_000
+const used = { meter: 'exports', quantity: 1, customer: 'cus_1' } as const
+const job = { operationId: 'export:job-7' } as const
+
+function setUp(
+  faults: readonly Fault[] = [],
+  options: Partial<BillingClientOptions> = {},
+): { stripe: StandIn; billing: BillingClient } {
+  const stripe = createStripe({ faults })
+  const billing = createBillingClient({
+    baseUrl: 'https://api.stripe.com',
+    scope: 'shop/test',
+    credentials: { authorization: 'Bearer sk_test_1' },
+    dialect: stripeUsage(),
+    names: 'own',
+    journal: forgetfulJournal(),
+    fetch: stripe.fetch,
+    ...options,
+  })
+  return { stripe, billing }
+}
+
+const at = new Date('2026-12-17T10:00:00.900Z')
+test.each<[string, UsageParams, Omit<Stripe.Billing.MeterEventCreateParams, 'event_name'>]>([
+  ['a count', used, { payload: { stripe_customer_id: 'cus_1', value: '1' } }],
+  ['a decimal', { ...used, quantity: '0.25' }, { payload: { stripe_customer_id: 'cus_1', value: '0.25' } }],
+  [
+    'a time and more payload',
+    { ...used, occurredAt: at, metadata: { model: "it's (a) *new* one" } },
+    { payload: { model: "it's (a) *new* one", stripe_customer_id: 'cus_1', value: '1' }, timestamp: 1_797_501_600 },
+  ],
+])('%s is sent as the official client sends it, value by value', async (_, params, official) => {
+  const { stripe, billing } = setUp()
+  await settled(billing.recordUsage(params, job))
+  const idempotencyKey = stripe.ledger.requests[0]?.key ?? ''
+  const client = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(stripe.fetch) })
+  const event = { event_name: 'exports', identifier: idempotencyKey, ...official }
+  await client.billing.meterEvents.create(event, { idempotencyKey }).catch(() => {})
+  const [ours, theirs] = stripe.ledger.requests
+  expect(idempotencyKey).not.toBe('')
+  expect(new Map(new URLSearchParams(ours?.body))).toEqual(new Map(new URLSearchParams(theirs?.body)))
+  for (const name of ['method', 'path', 'key'] as const) expect(ours?.[name]).toBe(theirs?.[name])
+  expect(ours?.headers['content-type']).toBe(theirs?.headers['content-type'])
+})
+
+test('the names of a meter of your own', async () => {
+  const { stripe, billing } = setUp([], { dialect: stripeUsage({ customerField: 'who', valueField: 'pages' }) })
+  expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'succeeded' })
+  const body = new URLSearchParams(stripe.ledger.requests[0]?.body)
+  expect([body.get('payload[who]'), body.get('payload[pages]')]).toEqual(['cus_1', '1'])
+})
+
+describe('each event is counted once', () => {
+  test.each<[string, Fault[]]>([
+    ['a lost reply', [loseReply({ times: 1 })]],
+    ['a lost reply, and Stripe forgot the key of the header', [loseReply({ times: 1 })]],
+    ['a request that is still at work', [slowConflict({ attempts: 2 })]],
+  ])('after %s', async (what, faults) => {
+    const { stripe, billing } = setUp(faults)
+    const outcome = billing.recordUsage(used, job)
+    if (what.includes('forgot')) {
+      while (stripe.ledger.usage.length === 0) await pass(1)
+      stripe.forgetKeys()
+    }
+    const key = stripe.ledger.requests[0]?.key
+    expect(await settled(outcome)).toMatchObject({
+      status: 'succeeded',
+      receipt: { id: key ?? (expect.any(String) as string) },
+    })
+    expect(stripe.ledger.usage).toMatchObject([{ eventName: 'exports', customer: 'cus_1', value: 1 }])
+  })
+
+  test('in the background, and after a rate limit', async () => {
+    const { stripe, billing } = setUp([status(429, { times: 1 })])
+    billing.start()
+    const queued = await settled(
+      Promise.all(
+        Array.from({ length: 50 }, (_, index) =>
+          billing.recordUsage(used, { operationId: `job-${index}`, background: true }),
+        ),
+      ),
+    )
+    expect(queued[0]).toMatchObject({ status: 'queued' })
+    await pass(120_000)
+    expect(stripe.ledger.usage).toHaveLength(50)
+    await settled(billing.close())
+  })
+})
+
+describe('an event has two ages', () => {
+  const daysAgo = (days: number): UsageParams => ({ ...used, occurredAt: new Date(Date.now() - days * DAY_MS) })
+
+  test('one that was never sent may be 34 days old', async () => {
+    const { stripe, billing } = setUp()
+    expect(await settled(billing.recordUsage(daysAgo(34), job))).toMatchObject({ status: 'succeeded' })
+    expect(stripe.ledger.usage).toHaveLength(1)
+  })
+
+  test('one that is 36 days old is not sent', async () => {
+    const { stripe, billing } = setUp()
+    expect(await settled(billing.recordUsage(daysAgo(36), job))).toMatchObject({ status: 'canceled' })
+    expect(stripe.ledger.requests).toHaveLength(0)
+  })
+
+  test('one that may have been counted is not sent after a day, since Stripe would count it again', async () => {
+    const { stripe, billing } = setUp([loseReply({})])
+    await settled(billing.recordUsage(used, job))
+    stripe.faults.clear()
+    await pass(DAY_MS)
+    const { length } = stripe.ledger.requests
+    expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'unknown', reason: 'window-over' })
+    expect(stripe.ledger.requests).toHaveLength(length)
+    expect(stripe.ledger.usage).toHaveLength(1)
+  })
+})
+
+test.each<[string, Fault]>([
+  ['recorded-failure', savedFailure()],
+  ['receipt-differs', wrongReceipt({ fields: { payload: { stripe_customer_id: 'cus_1', value: '100' } } })],
+])('a person has to look: %s', async (reason, fault) => {
+  const { billing } = setUp([fault])
+  expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'unknown', reason })
+})
+
+test('an event that Stripe refused is tried again from the journal, under the new key in header and body', async () => {
+  const { stripe, billing } = setUp()
+  const early = { ...used, occurredAt: new Date(Date.now() + 600_000) }
+  expect(await settled(billing.recordUsage(early, job))).toMatchObject({ status: 'rejected' })
+  await pass(600_000)
+  const again = retryRejected(billing, { kind: 'usage', subject: 'exports', ...job })
+  expect(await settled(again)).toMatchObject({ status: 'succeeded' })
+  const [first, second] = stripe.ledger.requests
+  expect(second?.key).not.toBe(first?.key)
+  expect(new URLSearchParams(second?.body).getAll('identifier')).toEqual([second?.key])
+})
+
+describe('refused before anything is written', () => {
+  const message = async (call: Promise<unknown>): Promise<string> => String(await settled(call.catch(String)))
+
+  test('a charge and credits', async () => {
+    const journal = forgetfulJournal()
+    const { stripe, billing } = setUp([], { journal })
+    expect(await message(billing.charge({ amount: 1, currency: 'eur' }, job))).toMatch(/charge.*takes usage only/)
+    expect(await message(billing.consumeCredits({ amount: 1 }, job))).toMatch(/credits.*takes usage only/)
+    expect(stripe.ledger.requests).toHaveLength(0)
+    expect(await billing.find({ kind: 'charge', ...job })).toBeUndefined()
+  })
+
+  test.each<[string, UsageParams]>([
+    ['customer', { meter: 'exports', quantity: 1 }],
+    ['meter', { ...used, meter: 'x'.repeat(101) }],
+    ['metadata.pages', { ...used, metadata: { pages: 7 } }],
+  ])('usage with a wrong %s', async (field, params) => {
+    const { billing } = setUp()
+    expect(await message(billing.recordUsage(params, job))).toContain(`${field} must be `)
+  })
+
+  test('a key that is longer than an identifier', async () => {
+    const { billing } = setUp()
+    const idempotencyKey = 'k'.repeat(101)
+    expect(await message(billing.recordUsage(used, { ...job, idempotencyKey }))).toMatch(/takes 1 to 100/)
+  })
+})

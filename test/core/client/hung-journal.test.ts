@@ -1,0 +1,156 @@
+/** A journal that never answers holds up no caller beyond the caller's own signal and deadline, and nothing is sent. */
+import { forgetfulJournal } from 'billonce'
+import type { Outcome } from 'billonce'
+import { expect, test } from 'vitest'
+import { journalWith, slowJournal } from '../delivery/tampering.ts'
+import type { Method } from '../delivery/tampering.ts'
+import { coffee, pass, SCOPE, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+
+const order = { operationId: 'order-1' }
+
+/** What came within a minute. */
+async function soon(asked: Promise<unknown>): Promise<unknown> {
+  return await Promise.race([asked, pass(60_000).then(() => 'still waiting')])
+}
+
+const pause = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms))
+
+function hungAt(method: Method): ReturnType<typeof setUp> {
+  const journal = journalWith(forgetfulJournal(), (call, run) =>
+    call.method === method ? new Promise<never>(() => {}) : run(),
+  )
+  return setUp({ journal })
+}
+
+test.each(['insert', 'knowsSinceMs'] as const)('an abort ends a call whose journal hangs at %s', async (method) => {
+  const { billing, receiver } = hungAt(method)
+  const controller = new AbortController()
+  const options = { ...order, eventAtMs: Date.now(), signal: controller.signal }
+  const asked = billing.charge(coffee, options).catch((error: unknown) => error)
+  await pass(1000)
+  controller.abort()
+  expect(await soon(asked)).toMatchObject({ code: 'ERR_DELIVERY_ABORTED', sentByThisCall: false })
+  await pass(60_000)
+  expect(receiver.ledger.requests).toHaveLength(0)
+})
+
+test.each(['insert', 'knowsSinceMs'] as const)('the deadline ends a call whose journal hangs at %s', async (method) => {
+  const { billing, receiver } = hungAt(method)
+  const options = { ...order, eventAtMs: Date.now(), deadlineMs: 5000 }
+  const asked = billing.charge(coffee, options).catch((error: unknown) => error)
+  expect(await soon(asked)).toMatchObject({
+    code: 'ERR_JOURNAL_UNAVAILABLE',
+    fault: 'timeout',
+    sentByThisCall: false,
+  })
+  expect(receiver.ledger.requests).toHaveLength(0)
+})
+
+test.each(['history', 'insert'] as const)(
+  'a call does not wait long for an earlier one of its name, for which the journal hangs at %s',
+  async (method) => {
+    let calls = 0
+    const journal = journalWith(forgetfulJournal(), async (call, run) => {
+      const answer = run()
+      if (call.method !== method) return await answer
+      calls += 1
+      return calls === 1 ? await new Promise<never>(() => {}) : await answer
+    })
+    const { billing, receiver } = setUp({ journal, client: { credentials: () => ({ scope: SCOPE, headers: {} }) } })
+    const first = billing.charge(coffee, { ...order, deadlineMs: 1000 }).catch((error: unknown) => error)
+    await pass(1000)
+    expect(await first).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: false })
+    const second = billing.charge(coffee, order)
+    await pass(5000)
+    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(await second).toMatchObject({ status: 'succeeded' })
+  },
+)
+
+test.each(['insert', 'replace'] as const)(
+  'a begin that is stored only after its call gave up is taken back: nothing was sent, and it can be canceled (%s)',
+  async (method) => {
+    let isSlow = true
+    const journal = journalWith(forgetfulJournal(), async (call, run) => {
+      if (call.method === method && isSlow) {
+        isSlow = false
+        await pause(90_000)
+      }
+      return await run()
+    })
+    const { billing, receiver, another } = setUp({ journal })
+    if (method === 'replace') {
+      isSlow = false
+      // Nobody is logged in, so the entry waits.
+      await another({ credentials: () => ({ scope: 'nobody', headers: {} }) }).charge(coffee, order)
+      isSlow = true
+    }
+    const asked = billing.charge(coffee, { ...order, deadlineMs: 80_000 }).catch((error: unknown) => error)
+    await pass(85_000)
+    expect(await asked).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: false })
+    await pass(10_000)
+    expect(await viewsOf(billing)).toMatchObject([{ state: 'pending' }])
+    expect(await billing.cancel({ kind: 'charge', ...order })).toMatchObject({ status: 'canceled' })
+    expect(receiver.ledger.requests).toHaveLength(0)
+  },
+)
+
+test('a receipt reaches its caller by the deadline although the journal hangs at writing it down', async () => {
+  const { billing, receiver } = hungAt('replace')
+  const outcome = await soon(billing.charge(coffee, { ...order, deadlineMs: 5000 }))
+  expect(['succeeded', 'unknown']).toContain((outcome as Outcome).status)
+  expect(receiver.ledger.effects).toHaveLength(1)
+})
+
+test.each(['get', 'isGone', 'history', 'replace'] as const)(
+  'the deadline and an abort end a wait for another client, where the journal hangs at %s',
+  async (method) => {
+    for (const way of ['deadline', 'abort'] as const) {
+      const { billing, another, journal, receiver } = setUp({ receiver: { latencyMs: 25_000 } })
+      const first = billing.charge(coffee, order)
+      await pass(1000)
+      const hung = journalWith(journal, (call, run) => (call.method === method ? new Promise<never>(() => {}) : run()))
+      const controller = new AbortController()
+      const options = way === 'deadline' ? { deadlineMs: 3000 } : { signal: controller.signal }
+      const asked = another({ journal: hung })
+        .charge(coffee, { ...order, ...options })
+        .catch((error: unknown) => error)
+      await pass(2000)
+      if (way === 'abort') controller.abort()
+      expect(await soon(asked), way).not.toBe('still waiting')
+      expect(await first).toMatchObject({ status: 'succeeded' })
+      expect(receiver.ledger.requests).toHaveLength(1)
+    }
+  },
+)
+
+test('close() does not wait for ever for a journal that hangs', async () => {
+  for (const method of ['insert', 'replace', 'get'] as const) {
+    const { billing } = hungAt(method)
+    billing.charge(coffee, order).catch(() => {})
+    await pass(100)
+    expect(await soon(billing.close()), method).not.toBe('still waiting')
+  }
+})
+
+test.each([true, false])(
+  'a call that ended before its entry was written vouches only for what stays so (background: %s)',
+  async (background) => {
+    for (const way of ['deadline', 'abort'] as const) {
+      const { billing, receiver } = setUp({ journal: slowJournal(forgetfulJournal(), 2000) })
+      const controller = new AbortController()
+      const options = way === 'deadline' ? { deadlineMs: 1000 } : { signal: controller.signal }
+      const asked = billing.charge(coffee, { ...order, background, ...options }).catch((error: unknown) => error)
+      await pass(500)
+      if (way === 'abort') controller.abort()
+      const error = await soon(asked)
+      expect(error).toMatchObject({ sentByThisCall: false })
+      // The write under way goes through all the same.
+      expect(String(error)).not.toMatch(/before anything was written/)
+      await pass(60_000)
+      expect(receiver.ledger.requests, way).toHaveLength(0)
+    }
+  },
+)

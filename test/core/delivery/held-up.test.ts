@@ -1,0 +1,30 @@
+/**
+ * Operations that always fail filled the line of background delivery, since those that may have been done went first.
+ * What had never been tried waited until their keys had expired, a day later, and charges were canceled before that.
+ */
+import { status } from 'billonce/testing'
+import { expect, test } from 'vitest'
+import { pass, setUp, settled, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+
+test.each([500, 403])('a hundred operations that always get a %i do not hold up what was never tried', async (code) => {
+  const { another, receiver } = setUp({
+    receiver: { faults: [status(code, { when: ({ body }) => body.includes('broken') })] },
+  })
+  const before = another({ retry: { maxAttempts: 1 } })
+  for (let number = 1; number <= 100; number += 1)
+    await settled(before.recordUsage({ meter: 'broken', quantity: 1 }, { operationId: `broken-${number}` }))
+  await before.close()
+  // A deploy: the next process starts with what is left.
+  const billing = another()
+  const stop = billing.start()
+  await pass(60_000)
+  for (let number = 1; number <= 10; number += 1)
+    await settled(
+      billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: `job-${number}`, background: true }),
+    )
+  await pass(30 * 60_000)
+  expect(receiver.ledger.effects).toHaveLength(10)
+  stop()
+})

@@ -1,0 +1,163 @@
+/** Where nothing can be done, background delivery asks the journal a few times a second at most. */
+import type { JournalEntry } from 'billonce/extend'
+import { stall, status } from 'billonce/testing'
+import type { Fault } from 'billonce/testing'
+import { expect, test, vi } from 'vitest'
+import { coffee, pass, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import type { World } from '../../support/world.ts'
+import { inPage } from './page.ts'
+import type { Page } from './page.ts'
+import { broken, journalWith } from './tampering.ts'
+import type { StoreCall } from './tampering.ts'
+
+virtualTime()
+
+const HOUR_MS = 3_600_000
+/** In a minute. */
+const MOST_CALLS = 300
+
+type Around = (call: StoreCall, run: () => Promise<unknown>) => Promise<unknown>
+
+interface Setting {
+  /** What the journal does from the start on. */
+  readonly journal?: Around
+  readonly fault?: () => Fault
+  /** What happens meanwhile, each 100 ms. */
+  readonly meanwhile?: (page: Page, step: number) => void
+}
+
+const settings: Record<string, Setting> = {
+  'the journal fails at each call': { journal: () => Promise.reject(broken()) },
+  'the journal can be read and not written': {
+    journal: ({ method }, run) => (method === 'replace' ? Promise.reject(broken()) : run()),
+  },
+  'the journal fails in an outage': {
+    fault: () => status(503),
+    journal: ({ method }, run) => (method === 'get' ? Promise.reject(broken()) : run()),
+  },
+  'the journal can be counted and not listed': {
+    journal: ({ method }, run) => (method === 'listDeliverable' ? Promise.reject(broken()) : run()),
+  },
+  'no change goes through': {
+    journal: ({ method }, run) => (method === 'replace' ? Promise.resolve(false) : run()),
+  },
+  'no entry can be read': {
+    journal: ({ method }, run) =>
+      method === 'listDeliverable' ? Promise.resolve({ entries: [], unreadable: 20 }) : run(),
+  },
+  'the network comes and goes': {
+    meanwhile: (page, step) => {
+      page.online(step % 2 === 0)
+      if (step % 2 === 0) page.fire('online')
+    },
+    fault: () => status(503),
+  },
+  'the page wakes again and again, offline': {
+    meanwhile: (page) => {
+      page.online(false)
+      page.fire('online', 'pageshow', 'visibilitychange')
+    },
+  },
+  'the receiver hangs': { fault: () => stall() },
+  'the receiver fails': { fault: () => status(503) },
+  'the clock goes back by hours': {
+    fault: () => status(503),
+    meanwhile: (_page, step) => {
+      if (step === 100) vi.setSystemTime(Date.now() - 5 * HOUR_MS)
+    },
+  },
+  'the clock goes forward by hours': {
+    fault: () => status(503),
+    meanwhile: (_page, step) => {
+      if (step === 100) vi.setSystemTime(Date.now() + 5 * HOUR_MS)
+    },
+  },
+}
+
+/** Twenty charges that were queued while the device was offline. */
+async function leaveCharges(world: World, page: Page): Promise<void> {
+  page.online(false)
+  for (let number = 1; number <= 20; number += 1) {
+    await settled(world.billing.charge(coffee, { operationId: `order-${number}`, background: true }))
+  }
+  await settled(world.billing.close())
+  page.online(true)
+}
+
+test.each(Object.entries(settings))('%s', async (_name, { journal, fault, meanwhile }) => {
+  await inPage(async (page) => {
+    const world = setUp()
+    await leaveCharges(world, page)
+    if (fault) world.receiver.faults.add(fault())
+    let calls = 0
+    const counted = journalWith(world.journal, (call, run) => {
+      calls += 1
+      // A loop without a wait would never let the test end.
+      if (calls > MOST_CALLS) return new Promise(() => {})
+      return journal ? journal(call, run) : run()
+    })
+    const stop = world.another({ journal: counted }).start()
+    for (let step = 0; step < 600; step += 1) {
+      meanwhile?.(page, step)
+      await vi.advanceTimersByTimeAsync(100)
+    }
+    stop()
+    expect(calls).toBeGreaterThan(1)
+    expect(calls).toBeLessThan(MOST_CALLS)
+  })
+})
+
+test('an entry that the journal does not let go of holds up none of the others', async () => {
+  await inPage(async (page) => {
+    const world = setUp()
+    await leaveCharges(world, page)
+    const [stuck] = await viewsOf(world.another())
+    const journal = journalWith(world.journal, ({ method, args, number }, run) => {
+      const isStuck = method === 'replace' && (args[0] as JournalEntry).key === stuck?.key
+      if (isStuck) return number > 10 * MOST_CALLS ? new Promise(() => {}) : Promise.resolve(false)
+      return run()
+    })
+    const stop = world.another({ journal }).start()
+    await pass(15_000)
+    expect(world.receiver.ledger.effects).toHaveLength(19)
+    stop()
+  })
+})
+
+test('a clock that is set back does not make the backlog wait until it has caught up', async () => {
+  await inPage(async (page) => {
+    const world = setUp({ receiver: { faults: [status(503)] } })
+    await leaveCharges(world, page)
+    const stop = world.another().start()
+    await pass(60_000)
+    vi.setSystemTime(Date.now() - 50 * 60_000)
+    world.receiver.faults.clear()
+    await pass(5 * 60_000)
+    expect(world.receiver.ledger.effects).toHaveLength(20)
+    stop()
+  })
+})
+
+test('the journal is not read again and again for calls that were queued behind one that hangs', async () => {
+  const world = setUp({ receiver: { faults: [stall({ request: 1 })] } })
+  let calls = 0
+  const journal = journalWith(world.journal, (_call, run) => {
+    calls += 1
+    return run()
+  })
+  const billing = world.another({ journal })
+  const stop = billing.start()
+  await pass(1000)
+  const queued = Array.from({ length: 100 }, (_, number) =>
+    billing.charge(coffee, { operationId: `order-${number}`, background: true }),
+  )
+  await pass(1000)
+  await Promise.all(queued)
+  calls = 0
+  await pass(20_000)
+  expect(calls).toBeLessThan(10)
+  // The attempt that hangs times out, and the others go.
+  await pass(60_000)
+  expect(world.receiver.ledger.effects).toHaveLength(100)
+  stop()
+})

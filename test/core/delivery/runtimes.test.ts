@@ -1,0 +1,30 @@
+/** Requests of Deno and Bun, where they are installed: what leaves, and what is said when the server is down. */
+import { createReceiver } from 'billonce/testing'
+import { startServer } from 'billonce/testing/server'
+import { expect, test } from 'vitest'
+import { isInstalled, runIn } from '../../support/runtimes.ts'
+
+const PROGRAM = 'test/core/delivery/programs/charge.ts'
+
+for (const [name, whenDown] of [
+  ['bun', { status: 'deferred', reason: 'not-sent' }],
+  // Its error speaks of a refused connection also when the request was read over an earlier one.
+  ['deno', { status: 'unknown', delivery: 'continues' }],
+] as const) {
+  test.runIf(isInstalled(name))(
+    `${name} sends a body with its length, and is believed as far as it proves`,
+    async () => {
+      const receiver = createReceiver()
+      const server = await startServer(receiver)
+      try {
+        expect(await runIn(name, PROGRAM, server.url)).toMatchObject({ status: 'succeeded' })
+      } finally {
+        await server.close()
+      }
+      const [request] = receiver.ledger.requests
+      expect(request?.headers['content-length']).toBe(String(Buffer.byteLength(request?.body ?? '')))
+      expect(request?.headers).not.toHaveProperty('transfer-encoding')
+      expect(await runIn(name, PROGRAM, server.url)).toMatchObject(whenDown)
+    },
+  )
+}

@@ -1,0 +1,511 @@
+/**
+ * Requests of a client in Node, by Node's own `fetch` and by that of `billonce/undici`: nothing leaves too late or twice, replies have an
+ * end, and what is set for Node's `fetch` holds.
+ */
+import { execFile } from 'node:child_process'
+import diagnosticsChannel from 'node:diagnostics_channel'
+import dns from 'node:dns'
+import { once } from 'node:events'
+import { createServer } from 'node:http'
+import type { IncomingHttpHeaders, IncomingMessage, RequestListener, Server } from 'node:http'
+import { createServer as createHttp2Server } from 'node:http2'
+import type { AddressInfo, Socket } from 'node:net'
+import { pipeline, Readable } from 'node:stream'
+import { promisify } from 'node:util'
+import { Worker } from 'node:worker_threads'
+import { brotliCompressSync, createGzip, deflateRawSync, deflateSync, gzipSync } from 'node:zlib'
+import { ProxyAgent } from 'undici'
+import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { repositoryRoot } from '../../support/bundle.ts'
+import { standard } from 'billonce'
+import { reconcile } from 'billonce/desk'
+import { createReceiver } from 'billonce/testing'
+import { startServer } from 'billonce/testing/server'
+import { undiciFetch } from 'billonce/undici'
+import { coffee, setUp, viewsOf } from '../../support/world.ts'
+
+const [major = '', minor] = (process.versions['undici'] ?? '').split('.')
+
+const order = { operationId: 'order-1' }
+const RECEIPT = '{"id":"ch_1","amount":450,"currency":"eur"}'
+
+/** A receipt for each request, and a moment later a refusal that nobody asked for; counts those. */
+const STRAY_REPLIES = `
+  const { createServer } = require('node:net')
+  const { parentPort, workerData: strays } = require('node:worker_threads')
+  const reply = (status, body) =>
+    'HTTP/1.1 ' + status + '\\r\\ncontent-type: application/json\\r\\ncontent-length: ' + body.length + '\\r\\n\\r\\n' + body
+  createServer((socket) => {
+    socket.on('error', () => {})
+    socket.on('data', () => {
+      socket.write(reply('200 OK', '${RECEIPT}'))
+      setTimeout(() => {
+        socket.write(reply('402 Payment Required', '{"error":{"code":"no"}}'), () => {
+          Atomics.add(strays, 0, 1)
+          Atomics.notify(strays, 0)
+        })
+      }, 30)
+    })
+  }).listen(0, '127.0.0.1', function () { parentPort.postMessage(this.address().port) })`
+
+/** What the client is given as `fetch`. */
+let way: typeof fetch | undefined
+
+const servers: Server[] = []
+afterEach(async () => {
+  way = undefined
+  vi.unstubAllGlobals()
+  vi.restoreAllMocks()
+  await Promise.all(
+    servers.splice(0).map(async (server) => {
+      server.closeAllConnections()
+      await new Promise((resolve) => server.close(resolve))
+    }),
+  )
+})
+
+async function serve(answer: RequestListener, fetchOfUser = way) {
+  const heard: IncomingHttpHeaders[] = []
+  const server = createServer((request, response) => {
+    heard.push(request.headers)
+    answer(request, response)
+  })
+  servers.push(server)
+  await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
+  const { port } = server.address() as AddressInfo
+  const { billing } = setUp({
+    client: { baseUrl: `http://127.0.0.1:${port}`, fetch: fetchOfUser, retry: { maxAttempts: 1 } },
+  })
+  return { billing, heard, server }
+}
+
+const receipt: RequestListener = (request, response) => {
+  request.resume().on('end', () => response.setHeader('content-type', 'application/json').end(RECEIPT))
+}
+/** Bytes as they are, whatever HTTP would say to them. */
+const bytes =
+  (...lines: readonly string[]): RequestListener =>
+  (request) => {
+    request.resume().on('end', () => request.socket.end(lines.join('\r\n')))
+  }
+
+const compressed =
+  (encoding: string, compress: (text: string) => Buffer | string): RequestListener =>
+  (_request, response) => {
+    response.writeHead(200, { 'content-type': 'application/json', 'content-encoding': encoding }).end(compress(RECEIPT))
+  }
+
+const TOO_LONG = { result: 'unclear', why: 'network', networkCode: 'REPLY_TOO_LONG' }
+const BOMB = gzipSync(Buffer.alloc(20_000_000, ' '))
+
+/** Where the package undici puts what is set for `fetch`. */
+const DISPATCHER = Symbol.for(`undici.globalDispatcher.${major === '8' ? 2 : 1}`)
+function ownDispatcher(): Dispatcher {
+  // Made by the first look at one of its classes.
+  Reflect.get(globalThis, 'Headers')
+  return Reflect.get(globalThis, DISPATCHER) as Dispatcher
+}
+
+/** As others set one for `fetch`, until the test is over. */
+function setDispatcher(dispatch: (own: Dispatcher, request: object, handler: object) => boolean): void {
+  const own = ownDispatcher()
+  Reflect.set(globalThis, DISPATCHER, {
+    dispatch: (request: object, handler: object) => dispatch(own, request, handler),
+  })
+  onTestFinished(() => void Reflect.set(globalThis, DISPATCHER, own))
+}
+interface Dispatcher {
+  dispatch(request: object, handler: object): boolean
+}
+
+describe.each<[string, () => typeof fetch | undefined]>([
+  ['by Node’s fetch', () => undefined],
+  ['by billonce/undici', undiciFetch],
+])('%s', (_how, make) => {
+  beforeEach(() => {
+    way = make()
+  })
+
+  test('a request has its length in bytes, and the stored ones', async () => {
+    const receiver = createReceiver()
+    await using server = await startServer(receiver)
+    const { billing } = setUp({ client: { baseUrl: server.url, fetch: way } })
+    const customer = 'größer 💶'
+    expect(await billing.charge({ ...coffee, customer }, order)).toMatchObject({ status: 'succeeded' })
+    const [request] = receiver.ledger.requests
+    expect(JSON.parse(request?.body ?? '')).toMatchObject({ customer })
+    expect(request?.headers['content-length']).toBe(String(Buffer.byteLength(request?.body ?? '')))
+    expect(request?.headers).not.toHaveProperty('transfer-encoding')
+  })
+
+  describe('a machine that sleeps between the request and its connection', () => {
+    /** The clock goes on by so much while the name of the server is looked up; timers stand still. */
+    function sleepOnce(ms: number): void {
+      const { lookup } = dns
+      const { now } = Date
+      let aheadMs = 0
+      vi.spyOn(Date, 'now').mockImplementation(() => now() + aheadMs)
+      vi.spyOn(dns, 'lookup').mockImplementationOnce((...args: Parameters<typeof lookup>) => {
+        aheadMs = ms
+        setTimeout(() => lookup(...args), 20)
+      })
+    }
+    async function connecting() {
+      const { heard, server } = await serve(receipt)
+      const sockets: Socket[] = []
+      server.on('connection', (socket) => sockets.push(socket))
+      const baseUrl = `http://localhost:${(server.address() as AddressInfo).port}`
+      const { billing } = setUp({ client: { baseUrl, fetch: way } })
+      return { billing, heard, sockets }
+    }
+
+    test('sends no byte of a key whose time is over', async () => {
+      const { billing, heard, sockets } = await connecting()
+      sleepOnce(25 * 3_600_000)
+      expect(await billing.consumeCredits({ amount: 4 }, order)).toMatchObject({ reason: 'window-over' })
+      expect(await viewsOf(billing)).toMatchObject([{ attempts: [{ result: 'not-sent' }] }])
+      expect(heard).toHaveLength(0)
+      expect(sockets.map((socket) => socket.bytesRead)).toEqual([0])
+    })
+
+    test('sends nothing with what it knew before a short sleep, and then sends afresh', async () => {
+      const { billing, heard } = await connecting()
+      sleepOnce(600_000)
+      expect(await billing.charge(coffee, order)).toMatchObject({ status: 'deferred' })
+      expect(heard).toHaveLength(0)
+      expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded', attempts: 2 })
+      expect(await viewsOf(billing)).toMatchObject([{ attempts: [{ result: 'not-sent' }, { result: 'succeeded' }] }])
+      expect(heard).toHaveLength(1)
+    })
+
+    // Node 26 does so by default where the server can. Such a request is malformed (RFC 9113, 8.1.1), and no receiver acts on it.
+    test.runIf(major === '7' || major === '8')('sends over HTTP/2 headers at most, and takes them back', async () => {
+      const server = createHttp2Server()
+      const bodies: string[] = []
+      const ended: Promise<unknown>[] = []
+      server.on('stream', (stream, { 'content-length': length }) => {
+        let body = ''
+        stream.on('data', (part) => (body += part))
+        ended.push(once(stream, 'close').then(() => bodies.push(`${body.length} of ${length}, ${stream.aborted}`)))
+      })
+      server.listen(0)
+      await once(server, 'listening')
+      const own = ownDispatcher()
+      const http2 = new (own.constructor as new (options: object) => Dispatcher)({ allowH2: true, useH2c: true })
+      setDispatcher((_, request, handler) => http2.dispatch(request, handler))
+      const baseUrl = `http://localhost:${(server.address() as AddressInfo).port}`
+      const { billing } = setUp({ client: { baseUrl, fetch: way } })
+      sleepOnce(25 * 3_600_000)
+      expect(await billing.consumeCredits({ amount: 4 }, order)).toMatchObject({ reason: 'window-over' })
+      await Promise.all(ended)
+      for (const body of bodies) expect(body).toMatch(/^0 of \d+, true$/)
+      server.close()
+    })
+  })
+
+  describe('a connection', () => {
+    const notSent = { status: 'deferred', reason: 'not-sent' }
+
+    test('that never got through the TLS handshake took no request', async () => {
+      const { server } = await serve(receipt)
+      const baseUrl = `https://127.0.0.1:${(server.address() as AddressInfo).port}`
+      const { billing } = setUp({ client: { baseUrl, fetch: way, retry: { maxAttempts: 1 } } })
+      expect(await billing.charge(coffee, order)).toMatchObject(notSent)
+    })
+
+    test('that was open already, and broke after the server had read the request, proves nothing', async () => {
+      const { billing, heard, server } = await serve((request, response) => {
+        if (heard.length === 1) return receipt(request, response)
+        server.close()
+        request.resume().on('end', () => request.socket.destroy())
+      })
+      expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
+      const next = { operationId: 'order-2' }
+      expect(await billing.charge(coffee, next)).toMatchObject({ status: 'unknown', delivery: 'continues' })
+      // Now the server is gone. That says nothing about the first attempt.
+      expect(await billing.charge(coffee, next)).toMatchObject({ status: 'unknown', attempts: 2 })
+      expect(heard).toHaveLength(2)
+    })
+  })
+
+  test('a 421 is not followed by the same request on another connection', async () => {
+    const { billing, heard } = await serve((_, response) => response.writeHead(421).end())
+    expect(await billing.charge(coffee, order)).toMatchObject({ status: 'deferred', reason: 'misrouted' })
+    expect(heard).toHaveLength(1)
+  })
+
+  test.runIf(isGuarded)('what lies on an idle connection is no reply to the next charge', async () => {
+    const strays = new Int32Array(new SharedArrayBuffer(4))
+    const server = new Worker(STRAY_REPLIES, { eval: true, workerData: strays })
+    const port = await new Promise<number>((resolve) => server.once('message', resolve))
+    const { billing } = setUp({
+      client: { baseUrl: `http://127.0.0.1:${port}`, fetch: way, retry: { maxAttempts: 1 } },
+    })
+    try {
+      for (let number = 0; number < 4; number += 1) {
+        const charged = billing.charge(coffee, { operationId: `order-${number}` })
+        expect(await charged).toMatchObject({ status: 'succeeded', attempts: 1 })
+        // The connection is idle by then. What comes now is not read before it is wanted again.
+        await new Promise((resolve) => setImmediate(resolve))
+        Atomics.wait(strays, 0, number, 5000)
+      }
+    } finally {
+      await server.terminate()
+    }
+  })
+
+  test('an early answer to a large body is taken, and the next charge gets its own', async () => {
+    const { billing } = await serve((request, response) => {
+      if (Number(request.headers['content-length']) < 1_000_000) receipt(request, response)
+      else response.writeHead(429, { 'retry-after': '7' }).end()
+    })
+    const metadata = { text: 'x'.repeat(16_000_000) }
+    const outcome = await billing.charge({ ...coffee, metadata }, order)
+    expect(outcome).toMatchObject({ status: 'deferred', reason: 'rate-limited' })
+    expect(await billing.charge(coffee, { operationId: 'order-2' })).toMatchObject({ status: 'succeeded', attempts: 1 })
+  })
+
+  test.each<[string, RequestListener, object]>([
+    ['a redirect', (_, response) => response.writeHead(307, { location: '/elsewhere' }).end(), { why: 'redirect' }],
+    ['a reply that is compressed all the same (gzip)', compressed('gzip', gzipSync), { result: 'succeeded' }],
+    ['a reply that is compressed all the same (deflate)', compressed('deflate', deflateSync), { result: 'succeeded' }],
+    ['a reply that is compressed all the same (br)', compressed('br', brotliCompressSync), { result: 'succeeded' }],
+    ['a reply that says so in capitals', compressed('GZIP', gzipSync), { result: 'succeeded' }],
+    ['a reply that is very long when it is unpacked', compressed('gzip', () => BOMB), TOO_LONG],
+    ['a reply that only says it is compressed', compressed('gzip', (text) => text), { why: 'network' }],
+    ['a reply in an encoding that nobody knows', compressed('zz', gzipSync), { why: 'undecodable' }],
+    [
+      'a compressed reply of nothing',
+      (_, response) => response.writeHead(429, { 'content-encoding': 'gzip', 'retry-after': '9' }).end(),
+      { result: 'not-accepted', why: 'rate-limited' },
+    ],
+    ['a reply that may have no body', (_, response) => response.writeHead(205).end(RECEIPT), { why: 'not-a-receipt' }],
+    [
+      'no content, and its length',
+      bytes('HTTP/1.1 204 No Content', `content-length: ${RECEIPT.length}`, '', ''),
+      { why: 'not-a-receipt' },
+    ],
+    [
+      'another protocol',
+      (_, response) => response.writeHead(101, { connection: 'upgrade', upgrade: 'other' }).end(),
+      { why: 'network' },
+    ],
+    ['what is no HTTP', bytes('hello', '', ''), { why: 'network' }],
+    [
+      'a whole receipt and a byte too many',
+      bytes(
+        'HTTP/1.1 200 OK',
+        'content-type: application/json',
+        `content-length: ${RECEIPT.length}`,
+        '',
+        `${RECEIPT}<!-- x -->`,
+      ),
+      { result: 'succeeded' },
+    ],
+    [
+      'a receipt that is cut off',
+      bytes('HTTP/1.1 200 OK', 'content-type: application/json', `content-length: ${RECEIPT.length + 1}`, '', RECEIPT),
+      { why: 'network' },
+    ],
+    [
+      'hints and then the receipt',
+      (request, response) => {
+        response.writeEarlyHints({ link: '</a>; rel=preload' })
+        return receipt(request, response)
+      },
+      { result: 'succeeded' },
+    ],
+  ])('%s is taken for what it is', async (_what, answer, attempt) => {
+    const { billing, heard } = await serve(answer)
+    await billing.charge(coffee, order)
+    const [view] = await viewsOf(billing)
+    expect(view?.attempts).toMatchObject([attempt])
+    expect(heard).toHaveLength(1)
+  })
+
+  describe('a reply without an end is given up, and its connection closed', () => {
+    const endless =
+      (isCompressed: boolean): RequestListener =>
+      (request, response) => {
+        request.resume()
+        response.writeHead(200, {
+          'content-type': 'application/json',
+          ...(isCompressed ? { 'content-encoding': 'gzip' } : {}),
+        })
+        const blanks = Readable.from(
+          (function* () {
+            for (;;) yield Buffer.alloc(65_536, ' ')
+          })(),
+        )
+        // It ends with an error when the client goes away.
+        if (isCompressed) pipeline(blanks, createGzip(), response, () => {})
+        else pipeline(blanks, response, () => {})
+      }
+
+    test.each([
+      ['plain', false],
+      ['compressed', true],
+    ])('to a charge, %s', async (_how, isCompressed) => {
+      const { billing, server } = await serve(endless(isCompressed))
+      const closed = new Promise((resolve) => server.once('connection', (socket) => socket.once('close', resolve)))
+      expect(await billing.charge(coffee, order)).toMatchObject({ status: 'unknown', delivery: 'continues' })
+      expect(await viewsOf(billing)).toMatchObject([{ attempts: [TOO_LONG] }])
+      await closed
+    })
+
+    test('to a look-up', async () => {
+      const accepted = RECEIPT.replace('{', '{"status":"processing",')
+      const { server } = await serve((request, response) => {
+        if (request.method === 'GET') endless(false)(request, response)
+        else response.setHeader('content-type', 'application/json').end(accepted)
+      })
+      const baseUrl = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+      const dialect = standard({ lookUp: { path: ({ key }) => `v1/operations/${key}` } })
+      const { billing } = setUp({ client: { baseUrl, fetch: way, dialect } })
+      expect(await billing.charge(coffee, order)).toMatchObject({ status: 'accepted' })
+      expect(await reconcile(billing)).toMatchObject({ total: 1, unsettled: 1 })
+    })
+  })
+
+  test('close() drops a request that has no answer when its time is over, and the next start asks again', async () => {
+    const { billing, server } = await serve(() => {})
+    const [socket] = await Promise.all([
+      once(server, 'request').then(([request]) => (request as IncomingMessage).socket),
+      // Its caller is answered too.
+      expect(billing.charge(coffee, order)).resolves.toMatchObject({ status: 'unknown', delivery: 'continues' }),
+      once(server, 'request').then(() => billing.close({ withinMs: 20 })),
+    ])
+    if (!socket.destroyed) await new Promise((resolve) => socket.once('close', resolve))
+    expect(await viewsOf(billing)).toMatchObject([{ state: 'sending' }])
+  })
+})
+
+test.each<[string, (watched: typeof fetch) => typeof fetch | undefined]>([
+  ['one in place of Node’s', (watched) => void vi.stubGlobal('fetch', watched)],
+  ['one that the client is given', (watched) => watched],
+])('another fetch is handed a text: %s', async (_name, prepare) => {
+  const bodies: unknown[] = []
+  const own = fetch
+  const { billing } = await serve(
+    receipt,
+    prepare((input, init) => {
+      bodies.push(init?.body)
+      return own(input, init)
+    }),
+  )
+  expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
+  expect(bodies).toEqual([expect.stringContaining('"amount":450')])
+})
+
+test('a fetch that was replaced before billonce was loaded is handed a text too', async () => {
+  const mock = vi.fn((_input: unknown, _init?: RequestInit) =>
+    Promise.resolve(new Response(RECEIPT, { headers: { 'content-type': 'application/json' } })),
+  )
+  vi.stubGlobal('fetch', mock)
+  vi.resetModules()
+  const fresh = await import('billonce')
+  const journal = fresh.forgetfulJournal()
+  const billing = fresh.createBillingClient({ baseUrl: 'https://billing.test', scope: 'a', credentials: {}, journal })
+  expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
+  expect(mock.mock.calls[0]?.[1]?.body).toContain('"amount":450')
+})
+
+/** From these on undici looks at an idle connection before it uses it: 22.23, 24.17 and 26.3.1 of Node. */
+const GUARDED: Readonly<Record<string, number>> = { 6: 27, 7: 28, 8: 5 }
+const isGuarded = Number(minor) >= (GUARDED[major] ?? 0)
+
+test('what is set for fetch holds: a dispatcher that leads elsewhere', async () => {
+  const { heard, server } = await serve(receipt)
+  const { billing } = setUp({ client: { fetch: undefined, retry: { maxAttempts: 1 } } })
+  const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+  setDispatcher((own, request, handler) => own.dispatch({ ...request, origin }, handler))
+  expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded', receipt: { id: 'ch_1' } })
+  expect(heard).toHaveLength(1)
+})
+
+test('what is set for fetch holds: who watches its requests sees them', async () => {
+  const { billing } = await serve(receipt)
+  const told = vi.fn()
+  diagnosticsChannel.subscribe('undici:request:create', told)
+  onTestFinished(() => void diagnosticsChannel.unsubscribe('undici:request:create', told))
+  expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
+  expect(told).toHaveBeenCalledOnce()
+})
+
+/** What came with the variables. */
+const knowsProxies = process.allowedNodeEnvironmentFlags.has('--use-env-proxy')
+test.runIf(knowsProxies)('what is set for fetch holds: a proxy of the environment', async () => {
+  const { heard, server } = await serve((_, response) => response.writeHead(503).end())
+  const tunnels: string[] = []
+  server.on('connect', ({ url = '' }, socket) => {
+    tunnels.push(url)
+    socket.end('HTTP/1.1 502 Bad Gateway\r\n\r\n')
+  })
+  const program = `
+    import { createBillingClient, forgetfulJournal } from 'billonce'
+    const billing = createBillingClient({
+      baseUrl: 'http://billing.invalid', scope: 'a', journal: forgetfulJournal(), retry: { maxAttempts: 1 } })
+    await billing.charge({ amount: 450, currency: 'eur' }, { operationId: 'order-1' })
+    await billing.close()`
+  const flags = ['--conditions=source', '--no-warnings', '--input-type=module', '--eval', program]
+  const HTTP_PROXY = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+  const env = { ...process.env, NODE_USE_ENV_PROXY: '1', HTTP_PROXY, NO_PROXY: '', no_proxy: '' }
+  await promisify(execFile)(process.execPath, flags, { cwd: repositoryRoot, env })
+  expect([...tunnels, ...heard.map(({ host }) => host)]).toEqual([expect.stringContaining('billing.invalid')])
+})
+
+test.each([
+  ['takes the request and breaks off', false, { status: 'unknown', delivery: 'continues' }],
+  ['opens no tunnel', true, { status: 'deferred', reason: 'not-sent' }],
+])('a proxy that %s', async (_what, proxyTunnel, expected) => {
+  const { server } = await serve((request) => request.resume().on('end', () => request.socket.destroy()))
+  server.on('connect', (_request, socket) => socket.end('HTTP/1.1 502 Bad Gateway\r\n\r\n'))
+  const uri = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+  const dispatcher = new ProxyAgent({ uri, proxyTunnel })
+  const client = { baseUrl: 'http://billing.invalid', fetch: undiciFetch({ dispatcher }), retry: { maxAttempts: 1 } }
+  expect(await setUp({ client }).billing.charge(coffee, order)).toMatchObject(expected)
+  await dispatcher.close()
+})
+
+test('a dispatcher that sends each request twice has its body only once: one effect', async () => {
+  const receiver = createReceiver()
+  await using server = await startServer(receiver)
+  const { billing } = setUp({ client: { baseUrl: server.url, fetch: undefined, retry: { baseDelayMs: 5 } } })
+  const deaf = new Proxy({}, { get: () => () => true, has: () => true })
+  setDispatcher((own, request, handler) => {
+    own.dispatch(request, handler)
+    return own.dispatch(request, deaf)
+  })
+  for (const operationId of ['order-1', 'order-2'])
+    expect(await billing.charge(coffee, { operationId })).toMatchObject({ status: 'succeeded' })
+  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(receiver.ledger.requests.filter(({ body }) => body !== '')).toHaveLength(2)
+})
+
+test('what timed out before there was a connection is not sent when there is one', async () => {
+  const { heard, server } = await serve(receipt)
+  const { billing } = setUp({
+    client: {
+      baseUrl: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
+      fetch: undefined,
+      retry: { maxAttempts: 1, attemptTimeoutMs: 20 },
+    },
+  })
+  const connected = new Promise<void>((resolve) => {
+    setDispatcher((own, request, handler) => {
+      setTimeout(() => {
+        own.dispatch(request, handler)
+        setTimeout(resolve, 50)
+      }, 60)
+      return true
+    })
+  })
+  expect(await billing.charge(coffee, order)).toMatchObject({ status: 'deferred', reason: 'not-sent' })
+  await connected
+  expect(heard).toHaveLength(0)
+})
+
+test('a reply that is compressed without the header of its format is read', async () => {
+  const { billing } = await serve(compressed('deflate', deflateRawSync))
+  expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
+})

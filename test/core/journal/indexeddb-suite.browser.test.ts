@@ -1,0 +1,33 @@
+/** The IndexedDB journal holds the contract of journals. */
+import { indexedDbJournal } from 'billonce/stores/indexeddb'
+import { describe, test } from 'vitest'
+import type { StorePlace } from '../../../src/testing/store-suite.ts'
+import { storeSuite } from '../../../src/testing/store-suite.ts'
+import { newName, openRaw } from './indexeddb-support.ts'
+
+describe('indexedDbJournal', () => {
+  const suite = storeSuite((): StorePlace => {
+    const name = newName()
+    return {
+      keeps: true,
+      open: () => indexedDbJournal({ name }),
+      async editText({ endpoint, key }, edit) {
+        const database = await openRaw(name)
+        const transaction = database.transaction('entries', 'readwrite')
+        const store = transaction.objectStore('entries')
+        const id = JSON.stringify([endpoint, key])
+        const reading = store.get(id)
+        reading.onsuccess = () => {
+          const row = reading.result as { readonly text: string }
+          store.put({ ...row, text: edit(row.text) }, id)
+        }
+        await new Promise((resolve) => {
+          transaction.oncomplete = resolve
+        })
+        database.close()
+      },
+      dispose: () => {},
+    }
+  })
+  for (const { name, run } of suite) test(`${name}`, run)
+})

@@ -1,0 +1,95 @@
+/** Tests of users fake the clock. The SQLite journal works all the same; only waits of the client go by the fake clock. */
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { createBillingClient } from 'billonce'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { createReceiver, status } from 'billonce/testing'
+import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { sampleEntry } from '../../../src/testing/store-suite.ts'
+
+// What Jest and vitest fake, but for two: `queueMicrotask`, without which Node's own `Response` never ends (the journal is
+// tried without it below), and `nextTick`, which vitest cannot fake in a child process.
+const TIMERS = [
+  'setTimeout',
+  'clearTimeout',
+  'setInterval',
+  'clearInterval',
+  'setImmediate',
+  'clearImmediate',
+  'Date',
+  'performance',
+  'hrtime',
+] as const
+
+let folder = ''
+beforeEach(() => {
+  folder = mkdtempSync(join(tmpdir(), 'billonce-'))
+})
+afterEach(() => {
+  vi.useRealTimers()
+  vi.resetModules()
+  rmSync(folder, { recursive: true })
+})
+
+const coffee = { amount: 450, currency: 'eur' } as const
+
+function setUp(make = createBillingClient, journalOf = sqliteJournal) {
+  const receiver = createReceiver({ faults: [status(503, { request: 2 })] })
+  const journal = journalOf({ path: join(folder, 'journal.sqlite') })
+  const billing = make({ baseUrl: 'https://api.test', scope: 'shop/test', journal, fetch: receiver.fetch })
+  return { receiver, journal, billing }
+}
+
+/** One charge that waits for nothing, then one that is sent again after a wait. */
+async function expectToWork({ receiver, journal, billing }: ReturnType<typeof setUp>): Promise<void> {
+  expect(await billing.charge(coffee, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded', durable: true })
+  const charging = billing.charge(coffee, { operationId: 'order-2' })
+  // It lets some fake time pass before each look.
+  await vi.waitFor(() => expect(receiver.ledger.requests).toHaveLength(3), { timeout: 10_000 })
+  expect(await charging).toMatchObject({ status: 'succeeded', durable: true })
+  expect(receiver.ledger.effects).toHaveLength(2)
+  await billing.close()
+  await journal.close()
+}
+
+test('timers faked before the library is loaded', async () => {
+  vi.useFakeTimers({ toFake: [...TIMERS] })
+  vi.resetModules()
+  const { createBillingClient: make } = await import('billonce')
+  const { sqliteJournal: journalOf } = await import('billonce/stores/sqlite')
+  await expectToWork(setUp(make, journalOf))
+})
+
+test('timers faked before the client is made', async () => {
+  vi.useFakeTimers({ toFake: [...TIMERS] })
+  await expectToWork(setUp())
+})
+
+test('timers faked while the client is at work', async () => {
+  const world = setUp()
+  await world.journal.countOpen()
+  vi.useFakeTimers({ toFake: [...TIMERS] })
+  await expectToWork(world)
+})
+
+test('`queueMicrotask` faked too', async () => {
+  vi.useFakeTimers({ toFake: [...TIMERS, 'queueMicrotask'] })
+  const journal = sqliteJournal({ path: join(folder, 'journal.sqlite') })
+  expect(await journal.insert(sampleEntry(), [])).toEqual({ inserted: true })
+  expect((await journal.list({}, 10)).entries).toHaveLength(1)
+  await journal.close()
+})
+
+test('a clock set to another year: what happened a moment ago is not taken for older than the journal', async () => {
+  vi.useFakeTimers({ toFake: [...TIMERS], now: new Date('2024-02-01T12:00:00Z') })
+  const { billing, journal, receiver } = setUp()
+  receiver.faults.add(status(401))
+  await journal.countOpen()
+  vi.setSystemTime(new Date('2024-02-01T12:00:05Z'))
+  const usage = { meter: 'calls', quantity: 1, occurredAt: new Date() }
+  // An event that an earlier journal may have sent would be `unknown`.
+  expect(await billing.recordUsage(usage, { operationId: 'call-1' })).toMatchObject({ status: 'deferred' })
+  await billing.close()
+  await journal.close()
+})

@@ -1,0 +1,141 @@
+/** Whose the SQLite file is: charges of others are not sent with our credentials, and users who share a file can. */
+import { chmodSync, chownSync, mkdirSync, mkdtempSync, renameSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { sqliteJournal, type SqliteJournalOptions } from '../../../src/core/journal/sqlite/journal.ts'
+import type { JournalStore } from '../../../src/core/journal/store.ts'
+import { sampleEntry } from '../../../src/testing/store-suite.ts'
+import { endPrograms, startProgram, type Surroundings } from './programs.ts'
+
+// Disks and processes are slow on a machine that is busy; that is not what is tested.
+vi.setConfig({ testTimeout: 120_000, hookTimeout: 60_000 })
+
+const isRoot = process.getuid?.() === 0
+if (!isRoot) process.stderr.write('SKIPPED: journals of several users, for which this process has to be root\n')
+
+let folder = ''
+let path = ''
+const journals: JournalStore[] = []
+beforeEach(() => {
+  folder = join(mkdtempSync(join(tmpdir(), 'billonce-')), 'data')
+  path = join(folder, 'journal.sqlite')
+  mkdirSync(folder)
+  chmodSync(join(folder, '..'), 0o755)
+})
+afterEach(async () => {
+  endPrograms()
+  vi.restoreAllMocks()
+  await Promise.all(journals.splice(0).map((journal) => journal.close()))
+  rmSync(join(folder, '..'), { recursive: true })
+})
+
+function open(options: SqliteJournalOptions = { path }): JournalStore {
+  const journal = sqliteJournal(options)
+  journals.push(journal)
+  return journal
+}
+
+async function fill(): Promise<void> {
+  const journal = sqliteJournal({ path })
+  await journal.insert(sampleEntry(), [])
+  await journal.close()
+}
+
+async function printed(args: readonly string[], surroundings: Surroundings): Promise<unknown> {
+  const program = startProgram(args, surroundings)
+  expect(await program.ended).toEqual({ code: 0, signal: null, trouble: '' })
+  return program.lines[0]
+}
+
+async function expectRefused(message: RegExp, options: SqliteJournalOptions = { path }): Promise<void> {
+  const journal = sqliteJournal(options)
+  await expect(journal.countOpen()).rejects.toMatchObject({
+    fault: 'foreign',
+    message: expect.stringMatching(message) as string,
+  })
+  await journal.close()
+}
+
+describe.skipIf(process.platform === 'win32')('what every user of the machine can write is refused', () => {
+  test('the folder, whether a journal is there or not, and also where only owners remove files, as in /tmp', async () => {
+    for (const mode of [0o777, 0o1777]) {
+      chmodSync(folder, mode)
+      await expectRefused(/chmod o-w\), or keep the journal in a folder of its own/)
+      chmodSync(folder, 0o755)
+      await fill()
+      chmodSync(folder, mode)
+      await expectRefused(/data, and could have charges sent/)
+      rmSync(path)
+    }
+  })
+
+  test.each(['', '-wal', '-shm', '-journal'])('the file journal.sqlite%s', async (end) => {
+    await fill()
+    if (end !== '') writeFileSync(path + end, '')
+    chmodSync(path + end, 0o666)
+    await expectRefused(/chmod o-w\)\.$/)
+    chmodSync(path + end, 0o600)
+    expect((await open().list({}, 10)).entries).toHaveLength(1)
+  })
+
+  test('the folder that a link leads to', async () => {
+    await fill()
+    mkdirSync(join(folder, 'shared'))
+    renameSync(path, join(folder, 'shared', 'theirs.sqlite'))
+    symlinkSync(join('shared', 'theirs.sqlite'), path)
+    chmodSync(join(folder, 'shared'), 0o777)
+    await expectRefused(/shared, and could/)
+    chmodSync(join(folder, 'shared'), 0o700)
+    expect((await open().list({}, 10)).entries).toHaveLength(1)
+  })
+
+  test('but a group may write', async () => {
+    await fill()
+    chmodSync(folder, 0o2770)
+    chmodSync(path, 0o660)
+    expect((await open().list({}, 10)).entries).toHaveLength(1)
+  })
+})
+
+describe.runIf(isRoot)('several users', () => {
+  const one: Surroundings = { uid: 65_533, gid: 65_533 }
+  const other: Surroundings = { uid: 65_534, gid: 65_533 }
+
+  test('the default journal of another user is refused, and one of that name is opened', async () => {
+    chmodSync(folder, 0o1777)
+    expect(await printed(['insert', ''], { ...one, cwd: folder })).toEqual({ inserted: true })
+    vi.spyOn(process, 'cwd').mockReturnValue(folder)
+    await expectRefused(/belongs to user 65533.*name its path/, {})
+    // An operator looks at it, and its owner goes on meanwhile.
+    const journal = open({ path: join(folder, '.billonce', 'journal.sqlite') })
+    expect((await journal.list({}, 10)).entries).toHaveLength(1)
+    expect(await printed(['insert', '', '0', 'later'], { ...one, cwd: folder })).toEqual({ inserted: true })
+    expect((await journal.list({}, 10)).entries).toHaveLength(2)
+  })
+
+  test('the default folder may be a mounted disk, which is root’s and open to a group', async () => {
+    const mounted = join(folder, '.billonce')
+    mkdirSync(mounted)
+    chownSync(mounted, 0, 65_533)
+    chmodSync(mounted, 0o2775)
+    expect(await printed(['insert', ''], { ...one, cwd: folder })).toEqual({ inserted: true })
+  })
+
+  test('two share a file by its path, and neither takes a claim from the other while that one lives', async () => {
+    chownSync(folder, 65_533, 65_533)
+    chmodSync(folder, 0o2770)
+    expect(await printed(['insert', path], one)).toEqual({ inserted: true })
+    chmodSync(path, 0o660)
+    const billing = [one, other].map((user, index) => printed(['bill', path, '40', `user-${index}`], user))
+    expect(await Promise.all(billing)).toEqual([{ done: 40 }, { done: 40 }])
+
+    const holder = startProgram(['owner', path], one)
+    await holder.printed(1)
+    const owner = String(holder.lines[0])
+    expect(await printed(['gone', path, '0', owner], other)).toBe(false)
+    holder.kill()
+    await holder.ended
+    expect(await printed(['gone', path, '0', owner], other)).toBe(true)
+  })
+})

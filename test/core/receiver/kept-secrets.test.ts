@@ -1,0 +1,88 @@
+/**
+ * The `client_secret` of a reply was printed with the error of `unwrap`, and lay in the journal. Who has it can confirm the payment, so
+ * it is handed to the call that received it and kept nowhere.
+ */
+import { inspect } from 'node:util'
+import { unwrap } from 'billonce'
+import type { NotSucceededError, Outcome } from 'billonce'
+import { retryRejected } from 'billonce/desk'
+import { status } from 'billonce/testing'
+import { expect, test } from 'vitest'
+import { coffee, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+
+const SECRET = 'pi_1_secret_x'
+const BANK = 'https://bank.example/check/7'
+const EMAIL = 'ada@example.com'
+const order = { operationId: EMAIL }
+
+const replies = {
+  accepted: [
+    200,
+    { id: 'pi_1', status: 'requires_action', client_secret: SECRET, nextAction: { url: BANK, clientSecret: SECRET } },
+  ],
+  succeeded: [200, { id: 'pi_1', status: 'succeeded', latest: [{ ephemeralKey: SECRET }] }],
+  rejected: [402, { error: { code: 'card_declined', payment_intent: { id: 'pi_1', client_secret: SECRET } } }],
+  unknown: [200, { id: 'pi_1', amount: 1, client_secret: SECRET }],
+} as const
+
+test.each(Object.entries(replies))(
+  'of what is %s the caller has it, and nobody else',
+  async (expected, [code, body]) => {
+    const { billing, another, journal, events } = setUp({ receiver: { faults: [status(code, { body })] } })
+    const outcome = await settled(billing.charge(coffee, order))
+    expect(outcome.status).toBe(expected)
+    expect(JSON.stringify(outcome)).toContain(SECRET)
+    const kept = {
+      events,
+      journal: await journal.list({}, 10),
+      views: await viewsOf(billing),
+      later: await another().find({ kind: 'charge', ...order }),
+      again: await settled(another().charge(coffee, order)),
+    }
+    for (const [where, what] of Object.entries(kept)) expect(JSON.stringify(what), where).not.toContain(SECRET)
+    // The way to the bank is there for a customer who comes back.
+    if (expected === 'accepted') expect(kept.again).toMatchObject({ status: 'accepted', nextAction: { url: BANK } })
+  },
+)
+
+test('the error of unwrap prints neither the outcome nor the operationId, and still has the outcome', async () => {
+  const [code, body] = replies.accepted
+  const { billing } = setUp({ receiver: { faults: [status(code, { body })] } })
+  const outcome = await settled(billing.charge(coffee, order))
+  const error = errorOf(outcome)
+  for (const text of [inspect(error, { depth: 9 }), JSON.stringify(error), String(error), error.stack]) {
+    expect(text).not.toContain(SECRET)
+    expect(text).not.toContain(EMAIL)
+  }
+  expect(error.message).toContain(outcome.key)
+  expect(error.outcome).toBe(outcome)
+})
+
+test('no error quotes an operationId, which may be an e-mail address', async () => {
+  const { billing } = setUp()
+  await settled(billing.charge(coffee, order))
+  for (const meter of ['exports', 'imports']) await settled(billing.recordUsage({ meter, quantity: 1 }, order))
+  const refused = await settled(
+    Promise.allSettled([
+      billing.charge({ ...coffee, amount: 1 }, order),
+      billing.cancel({ kind: 'charge', ...order }),
+      retryRejected(billing, { kind: 'charge', ...order }),
+      billing.find({ kind: 'usage', ...order }),
+    ]),
+  )
+  for (const result of refused) {
+    expect(result.status).toBe('rejected')
+    expect(inspect(result)).not.toContain(EMAIL)
+  }
+})
+
+function errorOf(outcome: Outcome): NotSucceededError<Outcome> {
+  try {
+    unwrap(outcome)
+  } catch (error) {
+    return error as NotSucceededError<Outcome>
+  }
+  throw new Error('Nothing was thrown.')
+}

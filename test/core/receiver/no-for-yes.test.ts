@@ -1,0 +1,101 @@
+/**
+ * Servers in Java and C# write their statuses in capitals. A reply or a receipt that said "DECLINED" counted as paid, and so
+ * did one that said "PROCESSING".
+ */
+import { standard } from 'billonce'
+import type { BillingEvent } from 'billonce'
+import { reconcile, recordEvidence } from 'billonce/desk'
+import { loseReply, wrongReceipt } from 'billonce/testing'
+import { describe, expect, test } from 'vitest'
+import { coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
+import type { World } from '../../support/world.ts'
+
+virtualTime()
+
+const order = { operationId: 'order-1' }
+const ref = { kind: 'charge', ...order }
+const HOUR_MS = 3_600_000
+const NO = ['FAILED', 'Declined', 'VOIDED', 'refused', 'CANCELLED']
+const NOT_YET = ['PROCESSING', 'In Process', 'PENDING']
+const unknownWords = (events: readonly BillingEvent[]): string[] =>
+  events.flatMap((event) => (event.type === 'unknown-status' ? [event.word] : []))
+
+async function repliedWith(status: string, options?: Parameters<typeof standard>[0]): Promise<World> {
+  const faults = [wrongReceipt({ fields: { status } })]
+  const world = setUp({ receiver: { faults }, client: { dialect: standard(options) } })
+  await settled(world.billing.charge(coffee, order))
+  return world
+}
+
+describe('a reply', () => {
+  test.each(NO)(
+    'that says %s is no payment, and no other card is charged before somebody has looked',
+    async (status) => {
+      const { billing, receiver } = await repliedWith(status)
+      expect(await billing.find(ref)).toMatchObject({ status: 'unknown', reason: 'receipt-differs' })
+      const next = billing.charge(coffee, { ...order, revision: 2 })
+      await expect(settled(next)).rejects.toMatchObject({ reason: 'earlier-revision-open' })
+      expect(receiver.ledger.effects).toHaveLength(1)
+    },
+  )
+
+  test.each(NOT_YET)('that says %s is no payment yet', async (status) => {
+    const { billing } = await repliedWith(status)
+    expect(await billing.find(ref)).toMatchObject({ status: 'accepted', progress: 'processing' })
+  })
+
+  test.each(['REFUNDED', 'PartiallyRefunded', 'partially-refunded'])('that says %s was paid', async (status) => {
+    const { billing, events } = await repliedWith(status)
+    expect(await billing.find(ref)).toMatchObject({ status: 'succeeded' })
+    expect(unknownWords(events)).toEqual([])
+  })
+})
+
+describe('a word that nobody knows', () => {
+  test('counts as paid, and an event names it until the dialect knows it', async () => {
+    const { billing, events } = await repliedWith('im Einzug')
+    expect(await billing.find(ref)).toMatchObject({ status: 'succeeded' })
+    expect(unknownWords(events)).toEqual(['im Einzug'])
+
+    const told = await repliedWith('IM EINZUG', { statuses: { 'im Einzug': 'processing' } })
+    expect(await told.billing.find(ref)).toMatchObject({ status: 'accepted', progress: 'processing' })
+    expect(unknownWords(told.events)).toEqual([])
+  })
+
+  test('is short and harmless in the event', async () => {
+    const { events } = await repliedWith(`a\u001B[31m\n\u202Eb\u2028${'é'.repeat(1000)}`)
+    expect(unknownWords(events)).toEqual([`a [31m b ${'é'.repeat(30)}`])
+  })
+
+  test('cannot be given a meaning that nobody knows either', () => {
+    const statuses = { gebucht: 'yes' } as unknown as { gebucht: 'succeeded' }
+    expect(() => standard({ statuses })).toThrow(expect.objectContaining({ field: 'statuses.gebucht' }))
+  })
+})
+
+describe('a receipt as evidence', () => {
+  const lost = async (options?: Parameters<typeof standard>[0]): Promise<World> => {
+    const client = { retry: { maxAttempts: 1 }, dialect: standard(options) }
+    const world = setUp({ receiver: { faults: [loseReply()] }, client })
+    await settled(world.billing.charge(coffee, order))
+    await pass(HOUR_MS)
+    return world
+  }
+
+  test.each([...NO, ...NOT_YET, 'geplatzt'])('that says %s does not settle a charge as paid', async (status) => {
+    const { billing } = await lost({ statuses: { geplatzt: 'failed' } })
+    const receipt = { id: 'ch_000001', status }
+    const evidence = recordEvidence(billing, ref, { source: 'webhook', found: 'applied', receipt })
+    await expect(settled(evidence)).rejects.toMatchObject({ field: 'receipt' })
+    await settled(reconcile(billing, () => ({ found: 'applied', receipt })))
+    expect(await billing.find(ref)).toMatchObject({ status: 'unknown' })
+  })
+
+  test('with a word that nobody knows is taken, and the event names it', async () => {
+    const { billing, events } = await lost()
+    const receipt = { id: 'ch_000001', status: 'gebucht' }
+    await settled(recordEvidence(billing, ref, { source: 'webhook', found: 'applied', receipt }))
+    expect(await billing.find(ref)).toMatchObject({ status: 'succeeded' })
+    expect(unknownWords(events)).toEqual(['gebucht'])
+  })
+})

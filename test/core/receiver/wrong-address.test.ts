@@ -1,0 +1,114 @@
+/**
+ * A look-up at a wrong address, or during a deploy, is answered by the framework: 404, often with JSON. That counted as "no
+ * such payment". The charge was called rejected, the next revision was sent, and the customer paid twice.
+ */
+import { backend, standard } from 'billonce'
+import type { BillingClientOptions } from 'billonce'
+import { loseReply } from 'billonce/testing'
+import { expect, test } from 'vitest'
+import { coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
+import type { World } from '../../support/world.ts'
+
+virtualTime()
+
+const DAY_MS = 86_400_000
+type Answer = (path: string, key: string) => Response
+const json = (body: object, type = 'application/json'): Response =>
+  new Response(JSON.stringify(body), { status: 404, headers: { 'content-type': type } })
+
+/** A charge whose reply was lost. Then five days of look-ups, and the next revision. */
+async function chargedAfter(
+  answer: Answer,
+  { operationId = 'order-1', ...client }: Partial<BillingClientOptions> & { operationId?: string } = {},
+): Promise<World> {
+  const world = setUp({
+    receiver: { faults: [loseReply({ attempt: 1 })], routes: { charges: { kind: 'charge', idPrefix: 'ch_' } } },
+    client: {
+      names: 'own',
+      retry: { maxAttempts: 1 },
+      dialect: standard({ lookUp: { path: ({ key }) => `v1/operation/${key}` } }),
+      fetch: async (input, init) => {
+        if (init?.method !== 'GET') return await world.receiver.fetch(input, init)
+        const { pathname } = new URL(input as string)
+        return answer(pathname, pathname.split('/').at(-1) ?? '')
+      },
+      ...client,
+    },
+  })
+  await settled(world.billing.charge(coffee, { operationId }))
+  // The receiver forgets the key, as it says.
+  for (let day = 0; day < 5; day += 1) {
+    await pass(DAY_MS)
+    await settled(world.billing.resume())
+  }
+  await settled(world.billing.charge(coffee, { operationId, revision: 2 }).catch(() => {}))
+  return world
+}
+
+const FRAMEWORKS: [string, Answer][] = [
+  ['NestJS', (path) => json({ statusCode: 404, message: `Cannot GET ${path}`, error: 'Not Found' })],
+  ['Fastify', (path) => json({ message: `Route GET:${path} not found`, error: 'Not Found', statusCode: 404 })],
+  ['Spring Boot', (path) => json({ timestamp: '2026-12-24T10:00:00Z', status: 404, error: 'Not Found', path })],
+  [
+    'Spring with problem details',
+    (path) =>
+      json(
+        { type: 'about:blank', title: 'Not Found', status: 404, detail: `No static resource ${path}.`, instance: path },
+        'application/problem+json',
+      ),
+  ],
+  [
+    'ASP.NET',
+    () => json({ type: 'https://tools.ietf.org/html/rfc9110#section-15.5.5', title: 'Not Found', status: 404 }),
+  ],
+  ['Rails', () => json({ status: 404, error: 'Not Found' })],
+  ['Laravel', (path) => json({ message: `The route ${path.slice(1)} could not be found.` })],
+  ['Google', () => json({ error: { code: 404, message: 'Method not found.', status: 'NOT_FOUND' } })],
+  [
+    'Express',
+    (path) => new Response(`<pre>Cannot GET ${path}</pre>`, { status: 404, headers: { 'content-type': 'text/html' } }),
+  ],
+]
+
+test.each(FRAMEWORKS)('the 404 of %s says nothing about a charge', async (_, answer) => {
+  const { billing, receiver } = await chargedAfter(answer)
+  expect(await billing.find({ kind: 'charge', operationId: 'order-1' })).toMatchObject({ status: 'unknown' })
+  expect(receiver.ledger.effects).toHaveLength(1)
+})
+
+test('nor does it for the order 404', async () => {
+  const { receiver } = await chargedAfter(() => json({ error: { code: '404', message: 'No page' } }), {
+    operationId: '404',
+  })
+  expect(receiver.ledger.effects).toHaveLength(1)
+})
+
+test.each<[string, Answer]>([
+  ...FRAMEWORKS,
+  // The login is gone, or the order belongs to somebody else.
+  ['the backend itself', () => json({ error: { code: 'unknown-order', message: 'This order does not exist.' } })],
+])('a page whose backend answers like %s does not call the order unpaid', async (_, answer) => {
+  const { billing, receiver } = await chargedAfter(answer, { dialect: backend() })
+  expect(await billing.find({ kind: 'charge', operationId: 'order-1' })).toMatchObject({ status: 'unknown' })
+  expect(receiver.ledger.effects).toHaveLength(1)
+})
+
+test.each<[string, Answer]>([
+  ['the code not_found', () => json({ error: { code: 'not_found', message: 'Words' } })],
+  ['the code as the error', () => json({ error: 'not_found' })],
+  ['the code in problem details', () => json({ type: 'about:blank', title: 'Words', code: 'not_found' })],
+  ['the key', (_, key) => json({ error: 'No such payment', idempotencyKey: key })],
+  ['the name', () => json({ message: 'No such payment', payment: { order: 'order-1' } })],
+])('a 404 of the look-up itself has %s, and settles the charge', async (_, answer) => {
+  const { billing } = await chargedAfter(answer)
+  expect(await billing.find({ kind: 'charge', operationId: 'order-1', revision: 1 })).toMatchObject({
+    status: 'rejected',
+    rejection: { kind: 'not-applied' },
+  })
+})
+
+test('a failed payment of another amount is another payment', async () => {
+  const other = { id: 'ch_7', status: 'failed', amount: 1 }
+  const { receiver } = await chargedAfter(() => Response.json(other))
+  expect(receiver.ledger.effects).toHaveLength(1)
+})

@@ -1,0 +1,75 @@
+/**
+ * The checkout of the examples as people meet it: wide and narrow, light and dark, by keyboard. Each state is left as a picture in
+ * test-results/checkout for a person to look at.
+ */
+import { mkdirSync } from 'node:fs'
+import { join } from 'node:path'
+import axe from 'axe-core'
+import type { Page } from 'playwright'
+import { describe, expect, test } from 'vitest'
+import { repositoryRoot } from '../../support/bundle.ts'
+import { booksOf, hasChromium, openTheShop, pay, says, visit } from './checkout.ts'
+
+const pictures = join(repositoryRoot, 'test-results/checkout')
+
+/** Nothing sticks out, and no accessibility rule is broken. */
+async function expectInOrder(page: Page, name: string): Promise<void> {
+  mkdirSync(pictures, { recursive: true })
+  await page.screenshot({ path: join(pictures, `${name}.png`), fullPage: true, animations: 'disabled' })
+  expect(await page.evaluate(() => document.documentElement.scrollWidth - innerWidth), name).toBeLessThanOrEqual(0)
+  await page.evaluate(axe.source)
+  const broken = await page.evaluate(async () => {
+    const { violations } = await (window as unknown as { axe: typeof axe }).axe.run()
+    return violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).join(' ')}`)
+  })
+  expect(broken, name).toEqual([])
+}
+
+describe.runIf(hasChromium)('the page', () => {
+  openTheShop()
+
+  test.each([
+    { name: 'wide-light', viewport: { width: 1280, height: 800 }, colorScheme: 'light' },
+    { name: 'wide-dark', viewport: { width: 1280, height: 800 }, colorScheme: 'dark' },
+    { name: 'phone-light', viewport: { width: 360, height: 640 }, colorScheme: 'light' },
+    { name: 'phone-dark', viewport: { width: 360, height: 640 }, colorScheme: 'dark' },
+  ] as const)('$name: nothing sticks out or breaks a rule', async ({ name, ...options }) => {
+    const page = await visit(options)
+    await expectInOrder(page, `${name}-ready`)
+    await pay(page, 'A card that is declined')
+    await says(page, 'Not paid.')
+    await expectInOrder(page, `${name}-declined`)
+    await pay(page, 'A card whose bank asks you')
+    // On a phone too the next step is in view.
+    await page.getByRole('link', { name: 'Continue at your bank' }).waitFor()
+    expect(
+      await page
+        .getByRole('link', { name: 'Continue at your bank' })
+        .evaluate((link) => link.getBoundingClientRect().bottom),
+    ).toBeLessThanOrEqual(options.viewport.height)
+    await expectInOrder(page, `${name}-asked`)
+    await pay(page, 'A good card')
+    await says(page, 'Paid.')
+    await expect.poll(() => page.locator('.tiles').textContent()).toContain('1')
+    await expectInOrder(page, `${name}-paid`)
+  })
+
+  test('it can be used by keyboard alone, and the focus is never lost', async () => {
+    const page = await visit()
+    const focused = (): Promise<string> => page.evaluate(() => document.activeElement?.textContent ?? '')
+    await page.getByRole('radio', { name: 'A good card' }).focus()
+    await page.keyboard.press('ArrowDown')
+    await page.keyboard.press('ArrowDown')
+    await page.keyboard.press('Tab')
+    expect(await focused()).toBe('Pay $48.00')
+    await page.keyboard.press('Enter')
+    await says(page, 'One more step.')
+    expect(await focused()).toBe('Pay $48.00')
+    await page.keyboard.press('Tab')
+    expect(await focused()).toBe('Continue at your bank')
+    await page.keyboard.press('Enter')
+    await page.getByRole('link', { name: 'Yes, it is me' }).press('Enter')
+    await says(page, 'Paid.')
+    expect(booksOf(page).charges).toHaveLength(1)
+  })
+})

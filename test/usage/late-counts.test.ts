@@ -1,0 +1,262 @@
+/**
+ * The journal reports that a write failed and commits it later. A meter once told the caller that nothing was counted;
+ * the caller counted again, and both were billed.
+ */
+import { ClientClosedError, forgetfulJournal } from 'billonce'
+import type { JournalStore } from 'billonce/extend'
+import { CountFailedError, meter } from 'billonce/meter'
+import type { Meter } from 'billonce/meter'
+import { createReceiver } from 'billonce/testing'
+import type { Receiver } from 'billonce/testing'
+import fc from 'fast-check'
+import { describe, expect, test } from 'vitest'
+import { aProcess, broken, journalWith } from '../core/delivery/tampering.ts'
+import type { Process, StoreCall } from '../core/delivery/tampering.ts'
+import { pass, quiet, setUp, settled, virtualTime } from '../support/world.ts'
+
+virtualTime()
+
+type Fault = 'fails' | 'answer lost' | 'late' | 'hangs' | 'hangs and is late'
+const FAULTS: readonly Fault[] = ['fails', 'answer lost', 'late', 'hangs', 'hangs and is late']
+
+/** A journal whose calls go wrong where `faultOf` says so; what is late takes effect after `lateMs`. */
+function faultyJournal(
+  journal: JournalStore,
+  lateMs: () => number,
+  faultOf: (call: StoreCall) => Fault | undefined,
+): JournalStore {
+  return journalWith(journal, async (call, run) => {
+    const fault = faultOf(call)
+    if (fault === undefined) return await run()
+    if (fault === 'answer lost') await run()
+    if (fault === 'late' || fault === 'hangs and is late') setTimeout(() => void run().catch(() => {}), lateMs())
+    if (fault === 'hangs' || fault === 'hangs and is late') return await new Promise<never>(() => {})
+    throw broken()
+  })
+}
+
+/** The quantity of the count with this number. Added up in any order, each has a digit of its own. */
+const quantityOf = (number: number): string => String(10n ** BigInt(number))
+
+/** How often each count was billed. */
+function billedTimes({ ledger }: Receiver, counts: number): number[] {
+  const sum = ledger.effects.reduce((total, { params }) => total + BigInt(params['quantity'] as string | number), 0n)
+  return Array.from({ length: counts }, (_, number) => Number((sum / 10n ** BigInt(number)) % 10n))
+}
+
+type Told = 'counted' | 'no' | 'perhaps'
+
+/** Counts, and keeps what the caller was told; until then it may have been counted. */
+class Counter {
+  readonly told: Told[] = []
+  /** The longest that a caller waited. */
+  longestMs = 0
+
+  async add(to: Meter): Promise<void> {
+    const number = this.told.push('perhaps') - 1
+    const beganAtMs = Date.now()
+    this.told[number] = await to.add(quantityOf(number)).then(
+      () => 'counted',
+      (error: unknown) => {
+        if (error instanceof ClientClosedError) return 'no'
+        return error instanceof CountFailedError ? error.counted : expect.fail(String(error))
+      },
+    )
+    this.longestMs = Math.max(this.longestMs, Date.now() - beganAtMs)
+  }
+
+  /** Lets another process deliver what the journal holds, and compares the bill with what callers were told. */
+  async expectBillOf(receiver: Receiver, journal: JournalStore): Promise<void> {
+    const last = aProcess({ receiver, journal })
+    last.billing.start()
+    await pass(400_000)
+    last.kill()
+    const times = billedTimes(receiver, this.told.length)
+    const right = this.told.map((told, number) =>
+      told === 'perhaps' ? Math.min(1, times[number]!) : Number(told === 'counted'),
+    )
+    expect(times, this.told.join(', ')).toEqual(right)
+  }
+}
+
+describe.each(FAULTS.flatMap((fault) => [1, 2].map((times) => ({ fault, times }))))(
+  'a journal whose call $fault, $times in a row',
+  ({ fault, times }) => {
+    test.each(Array.from({ length: 9 }, (_, index) => index + 1))(
+      'at call %d: a count that failed is not billed, and callers know which one did',
+      async (faulty) => {
+        const inner = forgetfulJournal()
+        const journal = faultyJournal(
+          inner,
+          () => 20_000,
+          ({ number }) => (number >= faulty && number < faulty + times ? fault : undefined),
+        )
+        const { billing, receiver } = setUp({ journal })
+        const exports = meter(billing, 'exports', { flushEveryMs: 3_600_000 })
+        const counter = new Counter()
+        for (let time = 0; time < 3; time += 1) {
+          await settled(Promise.all([counter.add(exports), counter.add(exports)]))
+          await settled(counter.add(exports))
+          await settled(exports.flush().catch(() => {}))
+        }
+        await pass(30_000)
+        expect(counter.told).not.toContain('perhaps')
+        expect(counter.told.at(-1)).toBe('counted')
+        await counter.expectBillOf(receiver, inner)
+      },
+    )
+  },
+)
+
+test('a count that failed is not billed if the process is killed next and the journal commits late', async () => {
+  const receiver = createReceiver()
+  const inner = forgetfulJournal()
+  const journal = faultyJournal(
+    inner,
+    () => 100,
+    ({ method }) => (method === 'replace' && (replaces += 1) === 1 ? 'late' : undefined),
+  )
+  let replaces = 0
+  const { billing, kill } = aProcess({ receiver, journal })
+  const exports = meter(billing, 'exports')
+  await settled(exports.add(1))
+  await expect(settled(exports.add(10))).rejects.toMatchObject({ counted: 'no' })
+  kill()
+  await pass(200)
+  const next = aProcess({ receiver, journal: inner })
+  next.billing.start()
+  await pass(60_000)
+  next.kill()
+  expect(receiver.ledger.effects.map(({ params }) => params['quantity'])).toEqual([1])
+})
+
+test('counted again at once after a failure, a count is billed once', async () => {
+  const inner = forgetfulJournal()
+  const journal = faultyJournal(
+    inner,
+    () => 100,
+    ({ method, number }) => (method === 'replace' && number === 3 ? 'late' : undefined),
+  )
+  const { billing, receiver } = setUp({ journal })
+  const exports = meter(billing, 'exports')
+  await settled(exports.add(1))
+  const failure = await settled(exports.add(10).catch((error: unknown) => error))
+  expect(failure).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', counted: 'no' })
+  await settled(exports.add(10))
+  await pass(200)
+  await settled(exports.add(3))
+  await settled(exports.flush())
+  await pass(1000)
+  expect(receiver.ledger.effects.map(({ params }) => params['quantity'])).toEqual([14])
+})
+
+test.each(FAULTS)(
+  'a journal where every call %s: only the first count is in doubt, and the meter goes on afterwards',
+  async (fault) => {
+    const inner = forgetfulJournal()
+    let isAway = false
+    const journal = faultyJournal(
+      inner,
+      () => 300_000,
+      () => (isAway ? fault : undefined),
+    )
+    const { billing, receiver } = setUp({ journal })
+    const exports = meter(billing, 'exports', { flushEveryMs: 3_600_000 })
+    const counter = new Counter()
+    await settled(counter.add(exports))
+    isAway = true
+    for (let time = 0; time < 3; time += 1) await settled(counter.add(exports))
+    expect(counter.told).toEqual(['counted', 'perhaps', 'no', 'no'])
+    await expect(settled(exports.flush())).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE' })
+    isAway = false
+    await settled(counter.add(exports))
+    expect(counter.told[4]).toBe('counted')
+    await settled(exports.flush())
+    await pass(1000)
+    expect(receiver.ledger.effects).toHaveLength(1)
+    await counter.expectBillOf(receiver, inner)
+    expect(counter.longestMs).toBeLessThanOrEqual(60_000)
+  },
+)
+
+interface Step {
+  readonly kind: 'add' | 'add and wait' | 'flush' | 'resume' | 'kill' | 'close' | 'pass'
+  readonly meter: number
+  readonly ms: number
+}
+
+const METERS = 2
+const aStep: fc.Arbitrary<Step> = fc.record({
+  kind: fc.constantFrom<Step['kind'][]>(
+    'add',
+    'add',
+    'add',
+    'add and wait',
+    'add and wait',
+    'flush',
+    'resume',
+    'kill',
+    'close',
+    'pass',
+    'pass',
+  ),
+  meter: fc.nat({ max: METERS - 1 }),
+  ms: fc.constantFrom(0, 1, 50, 3000, 12_000, 70_000),
+})
+const aPlan = fc.record({
+  steps: fc.array(aStep, { minLength: 2, maxLength: 24 }),
+  /** By call of the journal, over and over. */
+  faults: fc.array(fc.option(fc.constantFrom(...FAULTS), { nil: undefined, freq: 3 }), { minLength: 1, maxLength: 40 }),
+  lateMs: fc.array(fc.constantFrom(0, 1, 60, 4000, 20_000, 100_000), { minLength: 1, maxLength: 7 }),
+})
+
+test('whatever the journal does, the bill is what callers were told', { timeout: 300_000 }, async () => {
+  const seen = { counted: 0, no: 0, perhaps: 0 }
+  await fc.assert(
+    fc.asyncProperty(aPlan, async ({ steps, faults, lateMs }) => {
+      const receiver = createReceiver()
+      const inner = forgetfulJournal()
+      let [calls, late, isCalm] = [0, 0, false]
+      const journal = faultyJournal(
+        inner,
+        () => lateMs[(late += 1) % lateMs.length]!,
+        () => (isCalm ? undefined : faults[(calls += 1) % faults.length]),
+      )
+      const start = (): { process: Process; exports: Meter } => {
+        const process = aProcess({ receiver, journal })
+        return {
+          process,
+          exports: meter(process.billing, 'exports', { flushEveryMs: 5000, flushAt: 5 }),
+        }
+      }
+      const servers = Array.from({ length: METERS }, start)
+      const counter = new Counter()
+      for (const { kind, meter: index, ms } of steps) {
+        const { process, exports } = servers[index]!
+        if (kind === 'add' || kind === 'add and wait') {
+          const added = counter.add(exports)
+          if (kind === 'add and wait') await settled(added)
+        }
+        if (kind === 'flush') void exports.flush().catch(() => {})
+        if (kind === 'resume') void process.billing.resume().catch(() => {})
+        if (kind === 'close') void process.billing.close().catch(() => {})
+        if (kind === 'kill') process.kill()
+        if (kind === 'kill' || kind === 'close') servers[index] = start()
+        if (kind === 'pass') await pass(ms)
+        else await quiet()
+      }
+      await pass(200_000)
+      isCalm = true
+      for (const { process } of servers) {
+        await settled(process.billing.close())
+        process.kill()
+      }
+      await counter.expectBillOf(receiver, inner)
+      expect(counter.longestMs).toBeLessThanOrEqual(60_000)
+      for (const told of counter.told) seen[told] += 1
+    }),
+    { numRuns: 100 },
+  )
+  // Each was said often enough to mean something.
+  expect(Math.min(seen.counted, seen.no, seen.perhaps)).toBeGreaterThan(10)
+})
