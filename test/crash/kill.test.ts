@@ -76,7 +76,7 @@ const moments = [
   'replace:5',
 ].flatMap((step) => [`${step}:before`, `${step}:after`])
 
-test.each(moments)('G06: a worker that dies at %s', async (dieAt) => {
+test.each(moments)('a worker that dies at %s', async (dieAt) => {
   const receiver = createReceiver({
     faults: [loseReply({ attempt: 1, kind: 'usage' }), status(503, { attempt: 1, kind: 'credits' })],
   })
@@ -92,7 +92,7 @@ test.each(moments)('G06: a worker that dies at %s', async (dieAt) => {
   expect(receiver.ledger.requests).toHaveLength(before)
 })
 
-test('G05: killed again and again at random, 60 operations take effect once each', async () => {
+test('killed again and again at random, 60 operations take effect once each', async () => {
   // Slower than the first kill is late, so that at least that one comes in the middle, however fast the machine is.
   const receiver = createReceiver({
     latencyMs: 300,

@@ -94,7 +94,7 @@ test('on SIGTERM the application’s own handler drains in time, and the rest is
   })
 })
 
-test('without a handler of the application’s, SIGTERM ends the worker: the library installs none (G55)', async () => {
+test('without a handler of the application’s, SIGTERM ends the worker: the library installs none', async () => {
   await live(1, [delay(5000)], '', async ({ queued, child, ended }) => {
     await queued
     child.kill('SIGTERM')
@@ -102,7 +102,7 @@ test('without a handler of the application’s, SIGTERM ends the worker: the lib
   })
 })
 
-test('frozen while its request is under way and thawed when the connection is gone, it asks again: one effect (G56)', async () => {
+test('frozen while its request is under way and thawed when the connection is gone, it asks again: one effect', async () => {
   await live(1, [loseReply({ attempt: 1 })], 'stay', async ({ queued, child, receiver }) => {
     await queued
     await expect.poll(() => receiver.ledger.requests.length, { timeout: 10_000, interval: 1 }).toBeGreaterThan(0)

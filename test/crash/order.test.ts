@@ -29,7 +29,7 @@ function readTrace(text: string): ('sync' | 'request' | 'journal-write')[] {
   })
 }
 
-test.skipIf(!canTrace)('G06: nothing of the journal is unsynced when the first byte of a request leaves', async () => {
+test.skipIf(!canTrace)('nothing of the journal is unsynced when the first byte of a request leaves', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-order-'))
   try {
     const receiver = createReceiver({ faults: [status(503, { attempt: 1 })] })

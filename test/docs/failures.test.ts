@@ -332,7 +332,7 @@ const rows: Readonly<Record<string, Proof>> = {
     test: 'closed while the charge is on the wire, the next visit finds it paid',
   },
 
-  'the process is killed at any point': { file: 'test/crash/kill.test.ts', test: 'G06: a worker that dies at %s' },
+  'the process is killed at any point': { file: 'test/crash/kill.test.ts', test: 'a worker that dies at %s' },
 
   async 'disk full, private mode, storage forbidden, damaged file'() {
     const full = (): Promise<never> => Promise.reject(new JournalUnavailableError('No space.', { fault: 'full' }))

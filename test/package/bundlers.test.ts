@@ -48,7 +48,7 @@ const JOURNALS = {
 } as const satisfies Readonly<Record<Target, string>>
 const DEFAULTS = { indexeddb: 'default-browser', sqlite: 'default-node', none: 'default-none' } as const
 
-describe.each(bundlerNames)('G71: %s', (bundler) => {
+describe.each(bundlerNames)('%s', (bundler) => {
   test.each(Object.entries(JOURNALS) as [Target, keyof typeof DEFAULTS][])(
     'for %s takes the journal %s, and nothing that is not there',
     async (target, journal) => {
@@ -69,7 +69,7 @@ describe.each(bundlerNames)('G71: %s', (bundler) => {
   )
 })
 
-describe('G71: what a page may import', () => {
+describe('what a page may import', () => {
   const manifest = (): { exports: object; peerDependencies: object } =>
     JSON.parse(readFileSync(join(samples.folder, 'node_modules/billonce/package.json'), 'utf8')) as never
 
@@ -119,7 +119,7 @@ describe('a bundle for Node', () => {
     ).map(([name, form]): [string, () => Promise<string>] => [name, () => samples.buildServer(form)]),
   ]
 
-  test.each(forms)('G06: by %s charges from one file, is killed on the wire, and resumes', async (_name, build) => {
+  test.each(forms)('by %s charges from one file, is killed on the wire, and resumes', async (_name, build) => {
     const file = await build()
     // Far from any node_modules, and started from another folder than its own.
     const folder = mkdtempSync(join(tmpdir(), 'billonce-alone-'))
@@ -239,7 +239,7 @@ describe('without a bundler', () => {
       0,
     ],
   ] as const)(
-    'G70: a render on a server that imports %s and makes a client touches nothing',
+    'a render on a server that imports %s and makes a client touches nothing',
     async (_name, flags, answered, effects) => {
       const receiver = createReceiver()
       await using server = await startServer(receiver)
@@ -270,7 +270,7 @@ describe('at the edge', () => {
   )
 
   test.each(edges)(
-    'G70: a bundle by %s for %s touches nothing, refuses a call without a journal, and charges with one that forgets',
+    'a bundle by %s for %s touches nothing, refuses a call without a journal, and charges with one that forgets',
     async (bundler, target) => {
       const { files } = await samples.build(bundler, target)
       const [code = ''] = files.values()

@@ -29,7 +29,7 @@ beforeEach(() => {
 afterEach(() => {
   cleanup()
   window.removeEventListener('unhandledrejection', onUnhandled)
-  // G37: whatever a call came to, nothing was thrown into nowhere.
+  // Whatever a call came to, nothing was thrown into nowhere.
   expect(unhandled).toEqual([])
 })
 
@@ -135,7 +135,7 @@ describe('StrictMode', () => {
     expect(receiver.ledger.effects).toHaveLength(1)
   })
 
-  test('G61: a charge begun in an effect, which StrictMode runs twice, is one request and one effect', async () => {
+  test('a charge begun in an effect, which StrictMode runs twice, is one request and one effect', async () => {
     const { billing, receiver, sent } = setUp()
     let effects = 0
     const PayOnMount = (): ReactElement => {
@@ -154,7 +154,7 @@ describe('StrictMode', () => {
   })
 })
 
-test('G60: a double click is one operation, and both are told what it came to', async () => {
+test('a double click is one operation, and both are told what it came to', async () => {
   const { billing, receiver, sent } = setUp()
   const results: SettledState[] = []
   render(inStrictMode(createElement(Pay, { billing, results })))
@@ -545,7 +545,7 @@ describe('useOpenOperations', () => {
 })
 
 describe('rendered on a server', () => {
-  test('G70: the page hydrates without a warning, reads the journal only then, and sends nothing', async () => {
+  test('the page hydrates without a warning, reads the journal only then, and sends nothing', async () => {
     const { billing, sent } = setUp()
     await billing.charge(coffee, { operationId: 'order-991' })
     const App = (): ReactElement =>

@@ -1,4 +1,4 @@
-/** G70: components that use the hooks are rendered on a server, and nothing is touched. */
+/** Components that use the hooks are rendered on a server, and nothing is touched. */
 import { createBillingClient } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { createElement, StrictMode } from 'react'

@@ -1,5 +1,5 @@
 /**
- * G45, G61: what a Vue component hands over is wrapped in proxies. They give the same key and the same bytes as plain data, can
+ * The values that a Vue component hands over are wrapped in proxies. They give the same key and the same bytes as plain data, can
  * be kept in IndexedDB, are never written to, and what becomes of them after the call changes nothing.
  */
 import type { BillingClient, BillingClientOptions } from 'billonce'
@@ -187,7 +187,7 @@ describe('a proxy', () => {
   })
 })
 
-test('G61: a component that charges when it is mounted, and is remounted at once, charges once', async () => {
+test('a component that charges when it is mounted, and is remounted at once, charges once', async () => {
   const billing = client()
   const results: string[] = []
   const Payment = {

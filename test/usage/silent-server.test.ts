@@ -1,4 +1,4 @@
-/** G58 with a real server and a real file: twenty thousand reports of usage while the server accepts and never answers. */
+/** With a real server and a real file: twenty thousand reports of usage while the server accepts and never answers. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'

@@ -14,7 +14,7 @@ test.each([
   [1999, 'USD', '{"amount":1999,"currency":"USD"}'],
   [1500, 'KWD', '{"amount":1500,"currency":"KWD"}'],
   [1, 'clp', '{"amount":1,"currency":"clp"}'],
-])('G64: %i %s goes out unchanged', async (amount, currency, body) => {
+])('%i %s goes out unchanged', async (amount, currency, body) => {
   const { billing, receiver } = setUp()
   expect(await settled(billing.charge({ amount, currency }, order))).toMatchObject({
     status: 'succeeded',
@@ -23,7 +23,7 @@ test.each([
   expect(receiver.ledger.requests[0]?.body).toBe(body)
 })
 
-test('G64: a currency that nobody knows is refused, or passed on unchanged where the caller says so', async () => {
+test('a currency that nobody knows is refused, or passed on unchanged where the caller says so', async () => {
   const strict = setUp()
   for (const currency of ['XQQ', 'usdt', 'Us', 'EURO', '', 'eU1', 'Usd']) {
     const asked = strict.billing.charge({ amount: 1, currency }, order)
@@ -58,7 +58,7 @@ const unusable: [string, unknown][] = [
   ['true', true],
 ]
 
-describe('G65, G66: what is no whole number of minor units', () => {
+describe('what is no whole number of minor units', () => {
   test.each(unusable)('%s is refused before anything is written', async (_what, amount) => {
     const { billing, receiver, journal } = setUp()
     const calls = [
@@ -87,7 +87,7 @@ describe('G65, G66: what is no whole number of minor units', () => {
   )
 })
 
-test('G66: the largest safe number goes out, for money and for usage', async () => {
+test('the largest safe number goes out, for money and for usage', async () => {
   const { billing, receiver } = setUp()
   await settled(billing.charge({ amount: 9_007_199_254_740_991, currency: 'eur' }, order))
   await settled(billing.recordUsage({ meter: 'm', quantity: 9_007_199_254_740_991 }, order))
@@ -98,7 +98,7 @@ test('G66: the largest safe number goes out, for money and for usage', async () 
 })
 
 test.each(['9007199254740993', '123456789012345678901234567890', '0.25', '0.000000000000000001', '0', '10.50'])(
-  'G66: the quantity %s goes out digit for digit as text',
+  'the quantity %s goes out digit for digit as text',
   async (quantity) => {
     const { billing, receiver } = setUp()
     expect(await settled(billing.recordUsage({ meter: 'm', quantity }, order))).toMatchObject({ status: 'succeeded' })
@@ -114,7 +114,7 @@ test.each(['', ' 1', '01', '1e3', '-1', '+1', '1.', '.5', '0x10', '1,5', '١'])(
   },
 )
 
-test('G66: a reply with a number of 19 digits is not rounded in results, now or later', async () => {
+test('a reply with a number of 19 digits is not rounded in results, now or later', async () => {
   const reply = '{"id":"cr_1","amount":5,"balance":1234567890123456789,"other":9007199254740993,"e":1e400}'
   const { billing, another } = setUp({
     receiver: { faults: [status(200, { body: reply, contentType: 'application/json' })] },
@@ -127,7 +127,7 @@ test('G66: a reply with a number of 19 digits is not rounded in results, now or 
   expect(await settled(another().consumeCredits({ amount: 5 }, order))).toMatchObject(expected)
 })
 
-test('G66: a receipt whose amount is another number beyond the safe range is not taken for the asked one', async () => {
+test('a receipt whose amount is another number beyond the safe range is not taken for the asked one', async () => {
   const reply = '{"id":"ch_1","amount":9007199254740993,"currency":"eur"}'
   const { billing } = setUp({ receiver: { faults: [status(200, { body: reply, contentType: 'application/json' })] } })
   expect(await settled(billing.charge({ amount: 9_007_199_254_740_991, currency: 'eur' }, order))).toMatchObject({

@@ -175,7 +175,7 @@ describe('close()', () => {
   })
 })
 
-describe('G37: what goes wrong in the background', () => {
+describe('what goes wrong in the background', () => {
   test('with the server down and the store failing, for a minute, goes to events and nowhere else', async () => {
     const logged = ['log', 'warn', 'error'].map((name) => vi.spyOn(console, name as 'log'))
     let isFailing = false
@@ -252,7 +252,7 @@ describe('G37: what goes wrong in the background', () => {
   })
 })
 
-describe('G55', () => {
+describe('the process belongs to the application', () => {
   test('no listener is added to the process, by import, construction, delivery and close', async () => {
     const names = [
       'SIGTERM',
@@ -281,7 +281,7 @@ describe('G55', () => {
   })
 })
 
-describe('G56: a process that was frozen', () => {
+describe('a process that was frozen', () => {
   test('with a request in flight ends the attempt when it goes on, and asks again under the same key', async () => {
     const receiver = createReceiver()
     let fetches = 0
@@ -322,7 +322,7 @@ describe('G56: a process that was frozen', () => {
   })
 })
 
-describe('G69: a page without a secure context', () => {
+describe('a page without a secure context', () => {
   test('charges, resumes and makes ids without randomUUID and subtle', async () => {
     const getRandomValues = crypto.getRandomValues.bind(crypto)
     vi.stubGlobal('crypto', { getRandomValues })
@@ -370,7 +370,7 @@ describe('a runtime that lacks something', () => {
   })
 })
 
-describe('G70: importing and constructing', () => {
+describe('importing and constructing', () => {
   test('touch no timer, no database, no listener, no random source and no network', async () => {
     const touched: string[] = []
     const trap = (name: string): object =>

@@ -29,7 +29,7 @@ test('a name that is blank, or made of a missing value, is refused before the se
   expect((await journal.list({}, 1)).entries).toEqual([])
 })
 
-test('G02: an outer retry with no memory of the first call goes on under the first key', async () => {
+test('an outer retry with no memory of the first call goes on under the first key', async () => {
   const { billing, another, receiver } = setUp({
     client: { retry: once },
     receiver: { faults: [loseReply({ attempt: 1 })] },
@@ -42,7 +42,7 @@ test('G02: an outer retry with no memory of the first call goes on under the fir
   expectOneName(receiver)
 })
 
-test('G02: another device without the journal of the first derives the same key, and the receiver sees one operation', async () => {
+test('another device without the journal of the first derives the same key, and the receiver sees one operation', async () => {
   const { billing, another, receiver } = setUp({
     client: { retry: once },
     receiver: { faults: [loseReply({ attempt: 1 })] },
@@ -54,7 +54,7 @@ test('G02: another device without the journal of the first derives the same key,
   expectOneName(receiver)
 })
 
-test('G03: fields that were declared volatile may differ; what was stored first is what is sent', async () => {
+test('fields that were declared volatile may differ; what was stored first is what is sent', async () => {
   const { billing, receiver } = setUp({ client: { retry: once }, receiver: { faults: [loseReply({ attempt: 1 })] } })
   const volatile = { operationId: 'order-1', volatileFields: ['paymentMethod', 'metadata'] } as const
   const first = { ...coffee, paymentMethod: 'tok_1', metadata: { at: 1, nonce: 'a' } }
@@ -65,7 +65,7 @@ test('G03: fields that were declared volatile may differ; what was stored first 
   expect(receiver.ledger.effects).toMatchObject([{ params: first }])
 })
 
-test('G03: it is enough that one of the two calls declared the field volatile', async () => {
+test('it is enough that one of the two calls declared the field volatile', async () => {
   const volatile = { operationId: 'order-1', volatileFields: ['paymentMethod'] } as const
   const plain = { operationId: 'order-1' }
   for (const [one, other] of [
@@ -80,7 +80,7 @@ test('G03: it is enough that one of the two calls declared the field volatile', 
   }
 })
 
-test('G03: a field that was not declared volatile and differs is a conflict that names it, never a second key', async () => {
+test('a field that was not declared volatile and differs is a conflict that names it, never a second key', async () => {
   const { billing, receiver, journal } = setUp({
     client: { retry: once },
     receiver: { faults: [status(503, { attempt: 1 })] },
@@ -115,7 +115,7 @@ test('volatileFields takes no field that makes the operation what it is', async 
   expect(receiver.ledger.requests).toHaveLength(0)
 })
 
-test.each([false, true])('G04: one options object for a charge and then for usage, frozen: %s', async (isFrozen) => {
+test.each([false, true])('one options object for a charge and then for usage, frozen: %s', async (isFrozen) => {
   const { billing, receiver } = setUp()
   const options: WriteOptions<never> = { operationId: 'job-7' }
   if (isFrozen) Object.freeze(options)
@@ -130,7 +130,7 @@ test.each([false, true])('G04: one options object for a charge and then for usag
   expect(JSON.stringify(options)).toBe(before)
 })
 
-test('G04: a key of the caller’s own is of that call alone', async () => {
+test('a key of the caller’s own is of that call alone', async () => {
   const { billing, receiver } = setUp()
   await settled(billing.charge(coffee, { operationId: 'order-1', idempotencyKey: 'legacy-1' }))
   const next = await settled(billing.charge(coffee, { operationId: 'order-2' }))
@@ -146,7 +146,7 @@ test('one operationId used for two meters is two operations', async () => {
   expect(receiver.ledger.effects).toHaveLength(2)
 })
 
-test('G05: a job that runs again in new processes sends once, and later runs get the stored result', async () => {
+test('a job that runs again in new processes sends once, and later runs get the stored result', async () => {
   const { another, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
   const runs = []
   for (let run = 1; run <= 4; run += 1) {
@@ -161,7 +161,7 @@ test('G05: a job that runs again in new processes sends once, and later runs get
   expectOneName(receiver)
 })
 
-test('G09: metadata added on the second try is a conflict; the stored operation goes on as it was', async () => {
+test('metadata added on the second try is a conflict; the stored operation goes on as it was', async () => {
   const { billing, receiver, journal } = setUp({
     client: { retry: once },
     receiver: { faults: [loseReply({ attempt: 1 })] },
@@ -182,7 +182,7 @@ test('G09: metadata added on the second try is a conflict; the stored operation 
   expectOneName(receiver)
 })
 
-test('G11: changing the parameters while a retry waits changes nothing that is sent', async () => {
+test('changing the parameters while a retry waits changes nothing that is sent', async () => {
   const { billing, another, receiver } = setUp({
     client: { retry: { maxAttempts: 2 } },
     receiver: { faults: [status(503, { attempt: [1, 2] })] },
@@ -202,7 +202,7 @@ test('G11: changing the parameters while a retry waits changes nothing that is s
   expect(receiver.ledger.effects).toMatchObject([{ params: { amount: 450, metadata: { items: ['cup'] } } }])
 })
 
-test('G12: the order of properties does not matter, and what was stored is what is sent', async () => {
+test('the order of properties does not matter, and what was stored is what is sent', async () => {
   const { billing, receiver } = setUp({ client: { retry: once }, receiver: { faults: [loseReply({ attempt: 1 })] } })
   const one = { amount: 450, currency: 'eur', customer: 'cus_1', metadata: { a: 1, b: { c: 2, d: [1, 2] } } }
   const other = { metadata: { b: { d: [1, 2], c: 2 }, a: 1 }, customer: 'cus_1', currency: 'eur', amount: 450 }
@@ -211,7 +211,7 @@ test('G12: the order of properties does not matter, and what was stored is what 
   expectOneName(receiver)
 })
 
-test('G12: the order of a list matters', async () => {
+test('the order of a list matters', async () => {
   const { billing, receiver } = setUp()
   const withItems = (...items: string[]): ChargeParams => ({ ...coffee, metadata: { items } })
   await settled(billing.charge(withItems('cup', 'cake'), { operationId: 'order-1' }))
@@ -222,7 +222,7 @@ test('G12: the order of a list matters', async () => {
   expect(receiver.ledger.requests).toHaveLength(1)
 })
 
-test('G13: the bodies of all attempts are one body, and nothing in it comes from a clock or at random', async () => {
+test('the bodies of all attempts are one body, and nothing in it comes from a clock or at random', async () => {
   const { billing, another, receiver } = setUp({ receiver: { faults: [status(503, { attempt: [1, 2] })] } })
   await settled(billing.recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'job-7' }))
   await pass(5000)
@@ -234,7 +234,7 @@ test('G13: the bodies of all attempts are one body, and nothing in it comes from
   expect(receiver.ledger.requests[0]?.body).toBe('{"meter":"exports","quantity":3}')
 })
 
-test('G13: an entry of an older version is resumed and named again with its own bytes, although the new version adds a default', async () => {
+test('an entry of an older version is resumed and named again with its own bytes, although the new version adds a default', async () => {
   const { journal, receiver, another } = setUp({
     receiver: {
       routes: { 'v1/refunds': { kind: 'refund', idPrefix: 're_' } },

@@ -322,11 +322,11 @@ describe('names that are not known are refused: a default would silently stay in
     ['axios-retry', { retryDelay: () => 0 }],
     ['axios-retry', { shouldResetTimeout: true }],
     ['Stripe', { maxNetworkRetries: 2 }],
-  ])('G33: retry options of %s: %o', (_, retry) => {
+  ])('retry options of %s: %o', (_, retry) => {
     expect(() => read({ retry })).toThrow(refused(`retry.${Object.keys(retry)[0]}`))
   })
 
-  test.each([3, false, 'always'])('G33: the retry option of a library that takes %j', (retry) => {
+  test.each([3, false, 'always'])('the retry option of a library that takes %j', (retry) => {
     expect(() => read({ retry })).toThrow(refused('retry'))
   })
 })

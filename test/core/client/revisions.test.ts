@@ -272,7 +272,7 @@ test.each([0, -1, 1.5, Number.NaN, '2' as unknown as number, 2 ** 53])(
   },
 )
 
-test('G62: a charge that waits for the customer is offered again and never sent again; settled it stays settled', async () => {
+test('a charge that waits for the customer is offered again and never sent again; settled it stays settled', async () => {
   const { billing, another, receiver } = setUp()
   const params = { ...coffee, paymentMethod: 'pm_requires_action' }
   const first = await settled(billing.charge(params, order))

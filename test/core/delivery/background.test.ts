@@ -20,7 +20,7 @@ async function leaveSending(world: ReturnType<typeof setUp>): Promise<void> {
   await lost.close()
 }
 
-describe('G18: an entry whose key the receiver may have forgotten', () => {
+describe('an entry whose key the receiver may have forgotten', () => {
   test.each([
     ['22 h 50 min', 22 * HOUR_MS + 50 * 60_000, 'succeeded'],
     ['23 h', 23 * HOUR_MS, 'unknown'],
@@ -283,7 +283,7 @@ test('what another process leaves in the journal is found within a minute', asyn
   stop()
 })
 
-test('G59: one that always fails holds up nobody', async () => {
+test('one that always fails holds up nobody', async () => {
   const fails = { when: (request: { body: string }) => request.body.includes('"cus_bad"') }
   const { billing, receiver } = setUp({ receiver: { faults: [status(500, fails)] } })
   const stop = billing.start()
@@ -306,7 +306,7 @@ test('G59: one that always fails holds up nobody', async () => {
   stop()
 })
 
-describe('G63: a page in the background', () => {
+describe('a page in the background', () => {
   test('whose request was killed although the receiver finished asks once more when it is visible, and tells the next caller', async () => {
     await inPage(async (page) => {
       const { billing, receiver } = setUp({

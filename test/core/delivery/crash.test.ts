@@ -40,7 +40,7 @@ async function afterRestart(world: { receiver: Receiver; journal: JournalStore }
   return { resumed, outcome: await settled(billing.find({ kind: 'charge', ...order })), billing }
 }
 
-describe('G06: a process killed', () => {
+describe('a process killed', () => {
   test('after the entry was written and before the request left sends the same bytes after the restart', async () => {
     const world = aWorld()
     const { billing, isDead } = aProcess(world, {}, { at: 'fetch', call: 1, side: 'before' })
@@ -201,7 +201,7 @@ function deaths(): Death[] {
   )
 }
 
-describe('G57: usage that was queued', () => {
+describe('usage that was queued', () => {
   test('is in the journal before anybody is told, and reaches the receiver once although the process dies', async () => {
     const world = aWorld()
     const { billing, kill } = aProcess(world)
@@ -244,7 +244,7 @@ describe('G57: usage that was queued', () => {
   })
 })
 
-test('G67: usage reported again after a crash, by the same code for the same period, is counted once', async () => {
+test('usage reported again after a crash, by the same code for the same period, is counted once', async () => {
   for (const death of [
     { at: 'fetch', call: 1, side: 'after' },
     { at: 'replace', call: 1, side: 'before' },

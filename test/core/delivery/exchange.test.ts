@@ -29,7 +29,7 @@ describe('in virtual time', () => {
     'Network request failed',
     'a text that nobody has seen before',
     '',
-  ])('G35: a TypeError with the message %j is a lost reply and is tried again', async (message) => {
+  ])('a TypeError with the message %j is a lost reply and is tried again', async (message) => {
     await failsOnce(new TypeError(message))
   })
 
@@ -40,7 +40,7 @@ describe('in virtual time', () => {
     ['a string', 'boom'],
     ['nothing', undefined],
     ['an object', { code: 'EPIPE' }],
-  ])('G35: %s thrown by the transport is a lost reply too', async (_what, thrown) => {
+  ])('%s thrown by the transport is a lost reply too', async (_what, thrown) => {
     await failsOnce(thrown)
   })
 
@@ -95,7 +95,7 @@ describe('in virtual time', () => {
   )
 
   test.each(all)(
-    'G32: %s is exactly one request where one attempt is allowed, on %s',
+    '%s is exactly one request where one attempt is allowed, on %s',
     async (_method, _answer, call, options) => {
       const { billing, receiver } = setUp({
         client: { retry: { maxAttempts: 1 } },
@@ -181,7 +181,7 @@ describe('in virtual time', () => {
 })
 
 describe('over real sockets', () => {
-  test('G31: three attempts send three identical bodies that are not empty', async () => {
+  test('three attempts send three identical bodies that are not empty', async () => {
     const receiver = createReceiver({ faults: [status(503, { attempt: [1, 2] })] })
     await using server = await startServer(receiver)
     const { billing } = setUp({

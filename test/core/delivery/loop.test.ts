@@ -21,7 +21,7 @@ test('a reply lost on the way back is asked for again under the same key', async
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test('G01: the key is the same through a 503, a reset and a success', async () => {
+test('the key is the same through a 503, a reset and a success', async () => {
   const { billing, receiver } = setUp({
     receiver: { faults: [status(503, { attempt: 1 }), loseRequest({ attempt: 2 })] },
   })
@@ -33,7 +33,7 @@ test('G01: the key is the same through a 503, a reset and a success', async () =
   expect(new Set(requests.map((request) => request.body)).size).toBe(1)
 })
 
-test('G28: a reply cut off in its body is no success', async () => {
+test('a reply cut off in its body is no success', async () => {
   const { billing, receiver } = setUp({
     receiver: { faults: [cutBody({ attempt: 1 }), cutBody({ attempt: 2, framing: 'chunked' })] },
   })
@@ -42,7 +42,7 @@ test('G28: a reply cut off in its body is no success', async () => {
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test('G60: two calls in one tick are one entry, one request and one result; a third is answered from the journal', async () => {
+test('two calls in one tick are one entry, one request and one result; a third is answered from the journal', async () => {
   const { billing, receiver } = setUp()
   const options = { operationId: 'order-1' }
   const [one, two] = await settled(Promise.all([billing.charge(coffee, options), billing.charge(coffee, options)]))

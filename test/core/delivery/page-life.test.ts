@@ -142,7 +142,7 @@ describe('a frozen tab that wakes up with old ideas does no harm', () => {
   })
 })
 
-describe('G63: a request that the system killed', () => {
+describe('a request that the system killed', () => {
   /** An entry that has been tried so often that its next back-off may be minutes long. */
   async function leaveTriedOften(world: World): Promise<void> {
     world.receiver.faults.add(status(503, { times: 12 }))

@@ -25,23 +25,20 @@ const mismatches: [number, object][] = [
   [422, { type: 'https://example.com/problems/idempotency-key-mismatch', title: 'Oops', status: 422 }],
 ]
 
-test.each(mismatches)(
-  'G10: a %i whose code says that the key has other parameters ends delivery',
-  async (code, body) => {
-    const { billing, another, receiver } = setUp({
-      receiver: { faults: [status(code, { attempt: 1, body: { ...body } })] },
-    })
-    const outcome = await settled(billing.charge(coffee, order))
-    expect(outcome).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'key-conflict', attempts: 1 })
-    expect(await settled(another().charge(coffee, order))).toMatchObject({ reason: 'key-conflict', source: 'journal' })
-    expect(await settled(another().resume())).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
-    expect(receiver.ledger.requests).toHaveLength(1)
-    const views = await viewsOf(billing)
-    expect(views).toMatchObject([{ state: 'unknown', attempts: [{ status: code, result: 'conflict' }] }])
-  },
-)
+test.each(mismatches)('a %i whose code says that the key has other parameters ends delivery', async (code, body) => {
+  const { billing, another, receiver } = setUp({
+    receiver: { faults: [status(code, { attempt: 1, body: { ...body } })] },
+  })
+  const outcome = await settled(billing.charge(coffee, order))
+  expect(outcome).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'key-conflict', attempts: 1 })
+  expect(await settled(another().charge(coffee, order))).toMatchObject({ reason: 'key-conflict', source: 'journal' })
+  expect(await settled(another().resume())).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
+  expect(receiver.ledger.requests).toHaveLength(1)
+  const views = await viewsOf(billing)
+  expect(views).toMatchObject([{ state: 'unknown', attempts: [{ status: code, result: 'conflict' }] }])
+})
 
-test('G10: the words of a message alone never mean a conflict', async () => {
+test('the words of a message alone never mean a conflict', async () => {
   const body = { error: { code: 'bad_thing', message: 'idempotency key reused with a different request' } }
   const { billing } = setUp({ receiver: { faults: [status(400, { attempt: 1, body })] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
@@ -50,7 +47,7 @@ test('G10: the words of a message alone never mean a conflict', async () => {
   })
 })
 
-test('G14: a write that is still in progress is waited for, and its result is the outcome', async () => {
+test('a write that is still in progress is waited for, and its result is the outcome', async () => {
   const { billing, receiver } = setUp({
     client: { retry: { maxAttempts: 10, attemptTimeoutMs: 5000, deadlineMs: 120_000 } },
     receiver: { busyRetryAfterSeconds: 8, faults: [delay(45_000, { attempt: 1 })] },
@@ -62,7 +59,7 @@ test('G14: a write that is still in progress is waited for, and its result is th
   expectOneName(receiver)
 })
 
-test('G14: in progress beyond the budget is unknown, and a later pass gets the result', async () => {
+test('in progress beyond the budget is unknown, and a later pass gets the result', async () => {
   const { billing, another, receiver } = setUp({ receiver: { faults: [slowConflict({ ms: 300_000 })] } })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'busy', attempts: 5 })
@@ -72,7 +69,7 @@ test('G14: in progress beyond the budget is unknown, and a later pass gets the r
   expectOneName(receiver)
 })
 
-test('G14: Retry-After of a 409 is kept to', async () => {
+test('Retry-After of a 409 is kept to', async () => {
   const { billing, receiver } = setUp({
     receiver: { faults: [slowConflict({ attempts: 2, retryAfterSeconds: 7 })] },
   })
@@ -106,14 +103,14 @@ const conflicts: [string, Fault, object][] = [
   ],
 ]
 
-test.each(conflicts)('G15: of a 409, %s', async (_what, fault, expected) => {
+test.each(conflicts)('of a 409, %s', async (_what, fault, expected) => {
   const { billing, receiver } = setUp({ receiver: { faults: [fault] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject(expected)
   expectOneName(receiver)
 })
 
 test.each([false, true])(
-  'G16: a failure that the receiver saved is not asked for again (effect made: %s)',
+  'a failure that the receiver saved is not asked for again (effect made: %s)',
   async (afterEffect) => {
     const { billing, another, receiver } = setUp({
       receiver: { faults: [savedFailure(500, { attempt: 1, afterEffect })] },
@@ -140,7 +137,7 @@ test.each([false, true])(
   },
 )
 
-test('G16: the same 500 without a mark is tried again within bounds and stays open', async () => {
+test('the same 500 without a mark is tried again within bounds and stays open', async () => {
   const body = { error: { code: 'internal_error', message: 'Something went wrong here.' } }
   const { billing, receiver } = setUp({ receiver: { faults: [status(500, { body, afterEffect: true })] } })
   const outcome = await settled(billing.charge(coffee, order))
@@ -152,7 +149,7 @@ test('G16: the same 500 without a mark is tried again within bounds and stays op
 })
 
 test.each([500, 502, 503, 504, 520, 599])(
-  'G17: a %i after the effect is unknown, and the stored success is the outcome',
+  'a %i after the effect is unknown, and the stored success is the outcome',
   async (code) => {
     const { billing, receiver, events } = setUp({
       receiver: { faults: [status(code, { attempt: 1, afterEffect: true })] },
@@ -168,12 +165,12 @@ test.each([500, 502, 503, 504, 520, 599])(
   },
 )
 
-test.each([500, 502, 503, 504])('G17: a %i to every attempt never says that the charge failed', async (code) => {
+test.each([500, 502, 503, 504])('a %i to every attempt never says that the charge failed', async (code) => {
   const { billing } = setUp({ receiver: { faults: [status(code)] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', delivery: 'continues' })
 })
 
-test('G19: a login page, another shape, an empty 200, a 204 and a 202 are no success; the true 200 is', async () => {
+test('a login page, another shape, an empty 200, a 204 and a 202 are no success; the true 200 is', async () => {
   const { billing, receiver } = setUp({
     client: { retry: { maxAttempts: 10, deadlineMs: 600_000 } },
     receiver: {
@@ -195,7 +192,7 @@ test('G19: a login page, another shape, an empty 200, a 204 and a 202 are no suc
   expectOneName(receiver)
 })
 
-test('G19: while nothing but pages come the entry stays open, and its record is kept', async () => {
+test('while nothing but pages come the entry stays open, and its record is kept', async () => {
   const { billing, receiver } = setUp({ receiver: { faults: [interceptionPage()] } })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'no-clear-reply' })
@@ -237,7 +234,7 @@ test.each([
   expect(receiver.ledger.requests).toHaveLength(1)
 })
 
-test('G20: a 429 waits in the journal for its time and goes with the next pass', async () => {
+test('a 429 waits in the journal for its time and goes with the next pass', async () => {
   const { billing, another, receiver } = setUp({
     receiver: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '2' } })] },
   })
@@ -255,7 +252,7 @@ test('G20: a 429 waits in the journal for its time and goes with the next pass',
   expectOneName(receiver)
 })
 
-test('G20: a call that names it again before that time waits for it', async () => {
+test('a call that names it again before that time waits for it', async () => {
   const { billing, receiver } = setUp({
     receiver: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '2' } })] },
   })
@@ -265,7 +262,7 @@ test('G20: a call that names it again before that time waits for it', async () =
   expect(two! - one!).toBeGreaterThanOrEqual(2000)
 })
 
-test('G20: a 429 for ever is never a failure and never a new key', async () => {
+test('a 429 for ever is never a failure and never a new key', async () => {
   const { billing, receiver } = setUp({ receiver: { faults: [status(429, { headers: { 'Retry-After': '1' } })] } })
   for (let call = 1; call <= 4; call += 1) {
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
@@ -278,7 +275,7 @@ test('G20: a 429 for ever is never a failure and never a new key', async () => {
   expect(receiver.ledger.effects).toHaveLength(0)
 })
 
-test('G20: a call retries a 429 itself where it was told to', async () => {
+test('a call retries a 429 itself where it was told to', async () => {
   const { billing, receiver } = setUp({
     client: { retry: { alsoStatuses: [429] } },
     receiver: { faults: [status(429, { attempt: [1, 2], headers: { 'Retry-After': '2' } })] },
@@ -288,20 +285,20 @@ test('G20: a call retries a 429 itself where it was told to', async () => {
   expect(three! - one!).toBeGreaterThanOrEqual(4000)
 })
 
-test('G20: a 408 is a lost reply and is tried again', async () => {
+test('a 408 is a lost reply and is tried again', async () => {
   const { billing, receiver } = setUp({ receiver: { faults: [status(408, { attempt: 1, afterEffect: true })] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test('G20: a 425 is not accepted and waits', async () => {
+test('a 425 is not accepted and waits', async () => {
   const { billing, receiver } = setUp({ receiver: { faults: [status(425, { attempt: 1 })] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'too-early' })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
   expectOneName(receiver)
 })
 
-test('G20: a 429 after an attempt that may have worked is unknown, not deferred', async () => {
+test('a 429 after an attempt that may have worked is unknown, not deferred', async () => {
   const { billing, receiver } = setUp({
     receiver: { faults: [loseReply({ attempt: 1 }), status(429, { attempt: 2 })] },
   })
@@ -379,7 +376,7 @@ test('in a page another revision after a refusal from in front of the key layer 
   }
 })
 
-test('G21: a page whose every attempt fails at once, online, ends in bounds with a hint about the allow-list', async () => {
+test('a page whose every attempt fails at once, online, ends in bounds with a hint about the allow-list', async () => {
   vi.stubGlobal('location', { origin: 'https://shop.test' })
   try {
     let fetches = 0
@@ -409,7 +406,7 @@ test('G21: a page whose every attempt fails at once, online, ends in bounds with
   }
 })
 
-test('G21: there is no such hint where the receiver is of the page’s own origin, nor outside a page', async () => {
+test('there is no such hint where the receiver is of the page’s own origin, nor outside a page', async () => {
   const failing = (async () => {
     throw new TypeError('Failed to fetch')
   }) as unknown as typeof fetch

@@ -66,7 +66,7 @@ describe('back-off', () => {
     )
   })
 
-  test('G23: clients at the cap stay apart, since the cap comes before the jitter', () => {
+  test('clients at the cap stay apart, since the cap comes before the jitter', () => {
     const clients = Array.from({ length: 1000 }, (_, client) => seeded(client * 7919 + 1))
     for (let attempt = 6; attempt <= 12; attempt += 1) {
       const most = Math.min(30_000, 500 * 2 ** (attempt - 1))
@@ -152,7 +152,7 @@ describe('Retry-After', () => {
   })
 
   test.each([2_147_483_000, 2_147_484_000, 9_999_999_999_000, Number.MAX_SAFE_INTEGER])(
-    'G22: %i ms is clamped to a quarter of the time that is left, so that several tries remain',
+    '%i ms is clamped to a quarter of the time that is left, so that several tries remain',
     (retryAfterMs) => {
       for (const timing of [step(unclear(retryAfterMs)).byCall, step(unclear(retryAfterMs)).byBackground(1)]) {
         expect(timing.notBeforeMs - NOW_MS).toBeGreaterThan(5 * HOUR_MS)
@@ -161,7 +161,7 @@ describe('Retry-After', () => {
     },
   )
 
-  test('G22: a pending charge is tried again before the time after which it is canceled', () => {
+  test('a pending charge is tried again before the time after which it is canceled', () => {
     const entry = after(named({ sendBeforeAtMs: NOW_MS + HOUR_MS }), began, replied(1, 'not-accepted'))
     const refusal = { kind: 'not-accepted', reason: 'rate-limited', retryAfterMs: 24 * HOUR_MS } as const
     expect(step(refusal, { entry }).byBackground(1).notBeforeMs).toBe(NOW_MS + HOUR_MS / 4)
@@ -183,7 +183,7 @@ describe('Retry-After', () => {
     expect(step(unclear(0.4), {}, () => 0).byCall.notBeforeMs).toBe(NOW_MS + 1)
   })
 
-  test('G22: of zero, or a date that is over, does not make a burst of what would have been a back-off', () => {
+  test('of zero, or a date that is over, does not make a burst of what would have been a back-off', () => {
     const entry = entryAfter(unclear(0), 5)
     const { byCall, byBackground } = step(unclear(0), { entry, attemptsMade: 5 })
     expect(byCall.nextAttemptAtMs).toBeGreaterThan(NOW_MS)

@@ -10,7 +10,7 @@ virtualTime()
 const order = { operationId: 'order-1' }
 const thrown = (error: unknown): unknown => error
 
-test('G26: an abort between two attempts ends the call at once and leaves no timer and no later request', async () => {
+test('an abort between two attempts ends the call at once and leaves no timer and no later request', async () => {
   vi.spyOn(Math, 'random').mockReturnValue(0.999)
   const { billing, receiver } = setUp({
     client: { retry: { baseDelayMs: 3000 } },
@@ -43,7 +43,7 @@ test('G26: an abort between two attempts ends the call at once and leaves no tim
   expectOneName(receiver)
 })
 
-test('G36: an abort in the middle of an attempt is not tried again, and what came of the attempt is recorded', async () => {
+test('an abort in the middle of an attempt is not tried again, and what came of the attempt is recorded', async () => {
   const { billing, receiver } = setUp({ receiver: { faults: [delay(5000, { attempt: 1 })] } })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
@@ -57,7 +57,7 @@ test('G36: an abort in the middle of an attempt is not tried again, and what cam
   expect(receiver.ledger.requests).toHaveLength(1)
 })
 
-test('G36: if the reply of the aborted attempt is lost, the entry stays open and a resume gets the result', async () => {
+test('if the reply of the aborted attempt is lost, the entry stays open and a resume gets the result', async () => {
   const { billing, another, receiver } = setUp({
     receiver: { faults: [delay(5000, { attempt: 1 }), loseReply({ attempt: 1 })] },
   })
@@ -73,7 +73,7 @@ test('G36: if the reply of the aborted attempt is lost, the entry stays open and
   expectOneName(receiver)
 })
 
-test('G36: a signal that has fired before the call: nothing is written and nothing is sent', async () => {
+test('a signal that has fired before the call: nothing is written and nothing is sent', async () => {
   const { billing, receiver, journal } = setUp()
   const reason = 'too late'
   const error = await billing.charge(coffee, { ...order, signal: AbortSignal.abort(reason) }).catch(thrown)
@@ -130,7 +130,7 @@ test('aborting one caller does not touch another', async () => {
 })
 
 test.each([0, 1, 5, 30])(
-  'G61: call, abort and call again within one tick is one effect, and the second caller gets it (a journal of %i ms)',
+  'call, abort and call again within one tick is one effect, and the second caller gets it (a journal of %i ms)',
   async (ms) => {
     const { billing, receiver } = setUp(ms === 0 ? {} : { journal: slowJournal(forgetfulJournal(), ms) })
     const controller = new AbortController()
@@ -144,7 +144,7 @@ test.each([0, 1, 5, 30])(
   },
 )
 
-test('G61: whenever the second call comes after the abort of the first, it gets the one effect', async () => {
+test('whenever the second call comes after the abort of the first, it gets the one effect', async () => {
   for (let abortAtMs = 0; abortAtMs <= 30; abortAtMs += 1) {
     for (const waitMs of [0, 1, 3, 7]) {
       const { billing, receiver } = setUp({ journal: slowJournal(forgetfulJournal(), 3) })
@@ -162,7 +162,7 @@ test('G61: whenever the second call comes after the abort of the first, it gets 
   }
 })
 
-test('G34: one signal over 500 operations with two retries each keeps no listener and warns of nothing', async () => {
+test('one signal over 500 operations with two retries each keeps no listener and warns of nothing', async () => {
   const warnings: Error[] = []
   const onWarning = (warning: Error): void => void warnings.push(warning)
   process.on('warning', onWarning)

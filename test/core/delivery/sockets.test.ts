@@ -34,7 +34,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
   ['by Node’s fetch as it is', fetch, { status: 'unknown', delivery: 'continues' }],
 ])('%s', (_way, fetchOfUser, whenDown) => {
   test.each(['close', 'drop'] as const)(
-    'G27: operations go one after the other over connections that the server ends (%s)',
+    'operations go one after the other over connections that the server ends (%s)',
     async (connections) => {
       await using world = await over(fetchOfUser, [], { connections })
       for (let number = 1; number <= 20; number += 1) {
@@ -52,7 +52,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
     ['closed after the effect', loseReply({ attempt: 1 })],
     ['reset before it was looked at', resetBefore({ attempt: 1 })],
     ['closed before it was looked at', loseRequest({ attempt: 1 })],
-  ])('G27: a connection that is %s is a lost reply, and one effect', async (_what, fault) => {
+  ])('a connection that is %s is a lost reply, and one effect', async (_what, fault) => {
     await using world = await over(fetchOfUser, [fault])
     for (const operationId of ['order-1', 'order-2']) {
       const outcome = await world.billing.charge(coffee, { operationId })
@@ -72,7 +72,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
     ['before its first byte', cutBody({ attempt: 1, keepBytes: 0 })],
     ['in its last chunk, with the JSON whole', cutBody({ attempt: 1, framing: 'chunked' })],
     ['in the middle of a chunked body', cutBody({ attempt: 1, framing: 'chunked', keepBytes: 12 })],
-  ])('G28: a reply cut %s is no success', async (_what, fault) => {
+  ])('a reply cut %s is no success', async (_what, fault) => {
     await using world = await over(fetchOfUser, [fault])
     expect(await world.billing.charge(coffee, order)).toMatchObject({
       status: 'succeeded',
@@ -85,12 +85,12 @@ describe.each<[string, typeof fetch | undefined, object]>([
     expectOneName(world.receiver)
   })
 
-  test('G28: a cut reply where one attempt is allowed is unknown, never a receipt', async () => {
+  test('a cut reply where one attempt is allowed is unknown, never a receipt', async () => {
     await using world = await over(fetchOfUser, [cutBody({ framing: 'chunked' })], {}, { maxAttempts: 1 })
     expect(await world.billing.charge(coffee, order)).toMatchObject({ status: 'unknown', delivery: 'continues' })
   })
 
-  test('G28: 200, a content length of 100, ten bytes of JSON and then nothing', async () => {
+  test('200, a content length of 100, ten bytes of JSON and then nothing', async () => {
     const sockets = new Set<Socket>()
     let requests = 0
     const server = createServer((request, response) => {
@@ -115,7 +115,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
     ['with no byte', stall({ attempt: 1 })],
     ['after its headers', stall({ attempt: 1, after: 'headers' })],
     ['with no byte and without the effect', stall({ attempt: 1, afterEffect: false })],
-  ])('G29: a reply that stalls %s ends with the attempt’s timeout', async (_what, fault) => {
+  ])('a reply that stalls %s ends with the attempt’s timeout', async (_what, fault) => {
     // Long enough for the second attempt on a machine that is busy.
     await using world = await over(fetchOfUser, [fault], {}, { attemptTimeoutMs: 1000 })
     const began = performance.now()

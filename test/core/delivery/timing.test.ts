@@ -11,7 +11,7 @@ const order = { operationId: 'order-1' }
 
 describe('Retry-After', () => {
   test.each(['2147483', '2147484', '9999999999', '99999999999999999999', '99999999999999999999999.5'])(
-    'G22: %s seconds neither burst nor hold the call: the entry waits with a next time',
+    '%s seconds neither burst nor hold the call: the entry waits with a next time',
     async (seconds) => {
       const { billing, receiver } = setUp({
         receiver: { faults: [status(503, { headers: { 'Retry-After': seconds } })] },
@@ -28,7 +28,7 @@ describe('Retry-After', () => {
     },
   )
 
-  test('G22: background delivery keeps to the clamped wait and then goes on', async () => {
+  test('background delivery keeps to the clamped wait and then goes on', async () => {
     const { billing, another, receiver } = setUp({
       receiver: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '9999999999' } })] },
     })
@@ -90,7 +90,7 @@ describe('budgets', () => {
   const budget = { deadlineMs: 30_000, maxAttempts: 100, baseDelayMs: 1000 } as const
 
   test.each([0, 3_600_000, -3_600_000, 600_000, -600_000])(
-    'G24: a clock set by %i ms in the middle neither ends a budget of 30 s early nor prolongs it',
+    'a clock set by %i ms in the middle neither ends a budget of 30 s early nor prolongs it',
     async (stepMs) => {
       const { billing, receiver } = setUp({
         client: { retry: budget },
@@ -149,7 +149,7 @@ describe('budgets', () => {
     },
   )
 
-  test('G33: three attempts are three requests where the receiver always answers 503', async () => {
+  test('three attempts are three requests where the receiver always answers 503', async () => {
     const { billing, receiver } = setUp({ client: { retry: { maxAttempts: 3 } }, receiver: { faults: [status(503)] } })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', attempts: 3 })
     await pass(600_000)
@@ -157,7 +157,7 @@ describe('budgets', () => {
     expectOneName(receiver)
   })
 
-  test('G33: three attempts are three requests where the receiver always hangs', async () => {
+  test('three attempts are three requests where the receiver always hangs', async () => {
     const { billing, receiver } = setUp({
       client: { retry: { maxAttempts: 3, attemptTimeoutMs: 1000 } },
       receiver: { faults: [stall()] },
@@ -168,14 +168,14 @@ describe('budgets', () => {
   })
 
   test.each([{ limit: 5 }, { retries: 5 }, { methods: ['post'] }, { statusCodes: [503] }])(
-    'G33: the retry options of an HTTP library are refused: %o',
+    'the retry options of an HTTP library are refused: %o',
     (retry) => {
       const options = { baseUrl: 'https://billing.test', scope: 's', retry: retry as object }
       expect(() => createBillingClient(options)).toThrow(InvalidInputError)
     },
   )
 
-  test('G30: a timeout is tried again', async () => {
+  test('a timeout is tried again', async () => {
     const { billing, receiver } = setUp({ receiver: { faults: [stall({ attempt: 1 })] } })
     const began = performance.now()
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
@@ -187,7 +187,7 @@ describe('budgets', () => {
     expectOneName(receiver)
   })
 
-  test('G29: the timeout of an attempt covers the body', async () => {
+  test('the timeout of an attempt covers the body', async () => {
     const { billing, receiver } = setUp({
       client: { retry: { attemptTimeoutMs: 500 } },
       receiver: { faults: [stall({ attempt: 1, after: 'headers' })] },

@@ -24,7 +24,7 @@ async function leavePending(billing: BillingClient, count: number): Promise<void
   vi.unstubAllGlobals()
 }
 
-describe('G46', () => {
+describe('two clients on one journal', () => {
   test('two resumes at once are one pass, and each entry is sent once', async () => {
     let listed = 0
     const journal = journalWith(forgetfulJournal(), (call, run) => {
@@ -75,7 +75,7 @@ describe('G46', () => {
   })
 })
 
-describe('G47: two clients that drain one journal of 50', () => {
+describe('two clients that drain one journal of 50', () => {
   test('send each entry once', async () => {
     const { billing, another, receiver } = setUp({ receiver: { latencyMs: 100 } })
     await leavePending(billing, 50)
@@ -112,7 +112,7 @@ describe('G47: two clients that drain one journal of 50', () => {
   })
 })
 
-describe('G25: a hidden tab, whose timers run once a minute', () => {
+describe('a hidden tab, whose timers run once a minute', () => {
   test('keeps its claim over a slow request without a heartbeat, and the tab that looks for work meanwhile sends nothing', async () => {
     // The slow request outlasts the other tab's patience; no timer of the first tab has run in between.
     const { billing, another, receiver, journal } = setUp({ receiver: { faults: [delay(29_000, { attempt: 1 })] } })
@@ -158,7 +158,7 @@ describe('G25: a hidden tab, whose timers run once a minute', () => {
   })
 })
 
-describe('G48: a request that takes longer than anybody thought', () => {
+describe('a request that takes longer than anybody thought', () => {
   test('is asked for under the same key by another caller, who gets the one answer', async () => {
     const { billing, another, receiver } = setUp({ receiver: { faults: [delay(29_000, { attempt: 1 })] } })
     const one = billing.charge(coffee, order)
@@ -240,7 +240,7 @@ describe('G48: a request that takes longer than anybody thought', () => {
   })
 })
 
-describe('G49', () => {
+describe('a client that holds an entry stops', () => {
   test('what one account left is not sent under the next one’s login, and stays for the first', async () => {
     const { billing, another, receiver } = setUp({
       client: { scope: 'account_a/live', credentials: { authorization: 'Bearer a' } },

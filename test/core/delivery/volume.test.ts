@@ -1,4 +1,4 @@
-/** Usage at volume (G58): what waits is in the journal, the limit is kept, and who waits for an answer goes first. */
+/** Usage at volume: what waits is in the journal, the limit is kept, and who waits for an answer goes first. */
 import { BackpressureError, forgetfulJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { loseRequest, status } from 'billonce/testing'

@@ -45,7 +45,7 @@ const scopeOf = ({ endpoint, scope }: JournalEntry): { endpoint: string; scope: 
 const insertAll = (journal: JournalStore, entries: readonly JournalEntry[]): Promise<boolean[]> =>
   Promise.all(entries.map(async (entry) => (await journal.insert(entry, [])).inserted))
 
-test('G70: making a journal touches nothing', () => {
+test('making a journal touches nothing', () => {
   const open = vi.spyOn(IDBFactory.prototype, 'open')
   const request = vi.spyOn(LockManager.prototype, 'request')
   openJournal()
@@ -54,7 +54,7 @@ test('G70: making a journal touches nothing', () => {
 })
 
 describe('opening', () => {
-  test('G38: an open that fires nothing is tried afresh once, then refused; the next call tries again', async () => {
+  test('an open that fires nothing is tried afresh once, then refused; the next call tries again', async () => {
     const journal = openJournal(newName(), 300)
     const open = vi.spyOn(IDBFactory.prototype, 'open').mockImplementation(deadRequest)
     await expect(journal.insert(first, [])).rejects.toEqual(unavailable('timeout'))
@@ -64,14 +64,14 @@ describe('opening', () => {
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
   })
 
-  test('G38: an open that fires on the second try only is enough', async () => {
+  test('an open that fires on the second try only is enough', async () => {
     const journal = openJournal(newName(), 500)
     const open = vi.spyOn(IDBFactory.prototype, 'open').mockImplementationOnce(deadRequest)
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
     expect(open).toHaveBeenCalledTimes(2)
   })
 
-  test('G38: a first connection that comes late is closed', async () => {
+  test('a first connection that comes late is closed', async () => {
     const journal = openJournal(newName(), 500)
     const real = methodOf(IDBFactory.prototype, 'open')
     const late = deadRequest()
@@ -99,14 +99,14 @@ describe('opening', () => {
     expect(await stored(journal)).toEqual(first)
   })
 
-  test('G38: calls that come together wait for one open', async () => {
+  test('calls that come together wait for one open', async () => {
     const journal = openJournal()
     const open = vi.spyOn(IDBFactory.prototype, 'open')
     await Promise.all([journal.knowsSinceMs('charge'), journal.list({}, 1), journal.insert(first, [])])
     expect(open).toHaveBeenCalledTimes(1)
   })
 
-  test('G40: a page that was frozen while it opened does not give up when it wakes', async () => {
+  test('a page that was frozen while it opened does not give up when it wakes', async () => {
     const journal = openJournal(newName(), 3_000)
     const open = vi.spyOn(IDBFactory.prototype, 'open')
     const inserted = journal.insert(first, [])
@@ -116,7 +116,7 @@ describe('opening', () => {
     expect(open).toHaveBeenCalledTimes(1)
   })
 
-  test('G39: the connection gives way to a newer version, which is left alone', async () => {
+  test('the connection gives way to a newer version, which is left alone', async () => {
     const name = newName()
     const journal = openJournal(name)
     await journal.insert(first, [])
@@ -126,7 +126,7 @@ describe('opening', () => {
     expect([...newer.objectStoreNames]).toEqual(['entries'])
   })
 
-  test('G39: an upgrade by another tab that comes to nothing leaves the journal usable', async () => {
+  test('an upgrade by another tab that comes to nothing leaves the journal usable', async () => {
     const name = newName()
     const journal = openJournal(name)
     await journal.insert(first, [])
@@ -134,7 +134,7 @@ describe('opening', () => {
     expect(await journal.replace(second)).toBe(true)
   })
 
-  test('G39: an open that another tab blocks is refused in time, and not tried twice', async () => {
+  test('an open that another tab blocks is refused in time, and not tried twice', async () => {
     const name = newName()
     // Empty, so the journal wants to complete it, and this connection does not let go.
     const other = await openRaw(name)
@@ -146,7 +146,7 @@ describe('opening', () => {
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
   })
 
-  test('G43: where access to indexedDB throws, calls are refused', async () => {
+  test('where access to indexedDB throws, calls are refused', async () => {
     const journal = openJournal()
     const refusal = new DOMException('no', 'SecurityError')
     replaceProperty(globalThis, 'indexedDB', {
@@ -158,7 +158,7 @@ describe('opening', () => {
     await expect(journal.knowsSinceMs('charge')).rejects.toMatchObject({ cause: refusal })
   })
 
-  test('G43: where there is no indexedDB, calls are refused', async () => {
+  test('where there is no indexedDB, calls are refused', async () => {
     const journal = openJournal()
     replaceProperty(globalThis, 'indexedDB', { value: undefined })
     await expect(journal.insert(first, [])).rejects.toEqual(unavailable('unavailable'))
@@ -168,7 +168,7 @@ describe('opening', () => {
     ['InvalidStateError', 'unavailable'],
     ['UnknownError', 'unavailable'],
     ['QuotaExceededError', 'full'],
-  ])('G43: an open that fails with %s is refused as %s', async (name, fault) => {
+  ])('an open that fails with %s is refused as %s', async (name, fault) => {
     const journal = openJournal()
     vi.spyOn(IDBFactory.prototype, 'open').mockImplementation(() => {
       const request = Object.assign(deadRequest(), { error: new DOMException('no', name) })
@@ -180,7 +180,7 @@ describe('opening', () => {
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
   })
 
-  test('G43: a put that throws is refused, and the others of its transaction are not', async () => {
+  test('a put that throws is refused, and the others of its transaction are not', async () => {
     const journal = openJournal()
     const real = methodOf(IDBObjectStore.prototype, 'put')
     vi.spyOn(IDBObjectStore.prototype, 'put').mockImplementation(function (this: IDBObjectStore, ...args) {
@@ -229,7 +229,7 @@ describe('opening', () => {
     await deleteDatabase('billonce:journal')
   })
 
-  test('G41: on a fresh profile an entry is kept, settled and listed', async () => {
+  test('on a fresh profile an entry is kept, settled and listed', async () => {
     const journal = openJournal()
     const settled = sampleEntry({ version: 2, state: 'succeeded' })
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
@@ -238,7 +238,7 @@ describe('opening', () => {
   })
 })
 
-describe('G40: a connection that died', () => {
+describe('a connection that died', () => {
   const calls: Record<string, (journal: JournalStore) => Promise<unknown>> = {
     insert: (journal) => journal.insert(sampleEntry({ operationId: 'other' }), []),
     replace: (journal) => journal.replace(second),
@@ -384,7 +384,7 @@ describe('G40: a connection that died', () => {
 })
 
 describe('commits', () => {
-  test('G42: put succeeds, then the transaction aborts for lack of space: refused as full, and nothing is there', async () => {
+  test('put succeeds, then the transaction aborts for lack of space: refused as full, and nothing is there', async () => {
     const journal = openJournal()
     await journal.knowsSinceMs('charge')
     let puts = 0
@@ -401,7 +401,7 @@ describe('commits', () => {
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
   })
 
-  test('G42: no space for the database itself: refused as full, and made when there is some', async () => {
+  test('no space for the database itself: refused as full, and made when there is some', async () => {
     const journal = openJournal()
     const real = methodOf(IDBObjectStore.prototype, 'put')
     vi.spyOn(IDBObjectStore.prototype, 'put').mockImplementationOnce(function (this: IDBObjectStore, ...args) {
@@ -413,7 +413,7 @@ describe('commits', () => {
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
   })
 
-  test('G42: the one that is too large fails alone', async () => {
+  test('the one that is too large fails alone', async () => {
     const journal = openJournal()
     await journal.knowsSinceMs('charge')
     const large = sampleEntry({ operationId: 'large', body: 'too large' })
@@ -630,7 +630,7 @@ describe('claims', () => {
   const isHeld = async (owner: string): Promise<boolean> =>
     (await navigator.locks.query()).held?.some(({ name }) => name === owner) ?? false
 
-  test('G69: the owner is one per page and needs neither randomUUID nor subtle', async () => {
+  test('the owner is one per page and needs neither randomUUID nor subtle', async () => {
     replaceProperty(crypto, 'randomUUID', { value: undefined })
     replaceProperty(crypto, 'subtle', { value: undefined })
     Reflect.deleteProperty(globalThis, Symbol.for('billonce.owner'))
@@ -799,7 +799,7 @@ describe('closing', () => {
   })
 })
 
-describe('G44: persistent storage', () => {
+describe('persistent storage', () => {
   // WebKitGTK has no StorageManager, so the answers are made up here; the first test asks the real one.
   const answering = (persist: () => Promise<boolean>): void => {
     replaceProperty(navigator, 'storage', { value: { persist } })

@@ -82,7 +82,7 @@ function sql(text: string, file = path): void {
 }
 
 describe('a new journal', () => {
-  test('G53: construction touches nothing', async () => {
+  test('construction touches nothing', async () => {
     path = join(folder, 'deep', 'er', 'journal.sqlite')
     const journal = open()
     expect(journal.durable).toBe(true)
@@ -135,7 +135,7 @@ describe('a new journal', () => {
   })
 })
 
-describe('G53: a place where nothing can be kept', () => {
+describe('a place where nothing can be kept', () => {
   test('a path under a file, a folder as the file, a file system that takes none', async () => {
     writeFileSync(join(folder, 'file'), '')
     for (const wrong of [join(folder, 'file', 'journal.sqlite'), folder, '/proc/billonce/journal.sqlite']) {
@@ -185,7 +185,7 @@ describe('G53: a place where nothing can be kept', () => {
   })
 })
 
-describe('G54: a file that is not whole, not ours or too new is refused and left as it is', () => {
+describe('a file that is not whole, not ours or too new is refused and left as it is', () => {
   const pageSize = 4096
   const forms: Readonly<Record<string, readonly [fault: string, make: () => Promise<void> | void]>> = {
     empty: ['damaged', () => writeFileSync(path, '')],

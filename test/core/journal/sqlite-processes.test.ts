@@ -47,7 +47,7 @@ function expectIntact(): void {
   db.close()
 }
 
-test('G50: eight processes with 200 operations each see no lock and settle all', async () => {
+test('eight processes with 200 operations each see no lock and settle all', async () => {
   const programs = Array.from({ length: 8 }, (_, index) => startProgram(['bill', path, 200, `p${index}`]))
   expect(await Promise.all(programs.map(({ ended }) => ended))).toEqual(programs.map(() => peaceful))
   expect(programs.map(({ lines }) => lines)).toEqual(programs.map(() => [{ done: 200 }]))
@@ -59,7 +59,7 @@ test('G50: eight processes with 200 operations each see no lock and settle all',
   expectIntact()
 })
 
-test('G51: two processes that claim in a loop see no lock and never claim the same', async () => {
+test('two processes that claim in a loop see no lock and never claim the same', async () => {
   const keys = await opened(async (journal) => {
     const entries = Array.from({ length: 300 }, (_, index) => sampleEntry({ operationId: `order-${index}` }))
     await Promise.all(entries.map((entry) => journal.insert(entry, [])))
@@ -75,7 +75,7 @@ test('G51: two processes that claim in a loop see no lock and never claim the sa
   expect(Math.min(...claimed.map(({ length }) => length))).toBeGreaterThan(0)
 })
 
-test('G52: sixteen processes open a journal that does not exist yet at the same moment', async () => {
+test('sixteen processes open a journal that does not exist yet at the same moment', async () => {
   const rounds = 10
   const programs = Array.from({ length: 16 }, (_, index) => startProgram(['open', folder, rounds, `p${index}`]))
   await Promise.all(programs.map((program) => program.printed(1)))
@@ -88,13 +88,13 @@ test('G52: sixteen processes open a journal that does not exist yet at the same 
   expect(await Promise.all(programs.map(({ ended }) => ended))).toEqual(programs.map(() => peaceful))
 })
 
-test('G52: processes that open a journal while others open and close it, and its WAL comes and goes', async () => {
+test('processes that open a journal while others open and close it, and its WAL comes and goes', async () => {
   const programs = Array.from({ length: 2 }, (_, index) => startProgram(['reopen', path, 150, `p${index}`]))
   expect(await Promise.all(programs.map(({ ended }) => ended))).toEqual(programs.map(() => peaceful))
   expect(await opened(everything)).toHaveLength(2 * 150)
 })
 
-test('G52: processes that die while they create a journal leave one that opens, or none', async () => {
+test('processes that die while they create a journal leave one that opens, or none', async () => {
   for (let round = 0; round < 12; round++) {
     path = join(folder, `round-${round}`, 'journal.sqlite')
     const programs = [0, 1, 2].map((index) => startProgram(['stream', path, 0, `p${index}`]))
@@ -110,7 +110,7 @@ test('G52: processes that die while they create a journal leave one that opens, 
   }
 })
 
-test('G57: what was acknowledged is there after a kill the moment after', async () => {
+test('what was acknowledged is there after a kill the moment after', async () => {
   for (const count of [1, 2, 300]) {
     const program = startProgram(['crash', path, count, `crash-of-${count}`])
     expect((await program.ended).signal).toBe('SIGKILL')
@@ -119,7 +119,7 @@ test('G57: what was acknowledged is there after a kill the moment after', async 
   }
 })
 
-test('G57: killed at any point, everything that was acknowledged is there', async () => {
+test('killed at any point, everything that was acknowledged is there', async () => {
   const acknowledged: string[] = []
   for (let round = 0; round < 5; round++) {
     const programs = [0, 1].map((index) => startProgram(['stream', path, 0, `r${round}p${index}`]))
@@ -137,7 +137,7 @@ test('G57: killed at any point, everything that was acknowledged is there', asyn
   expectIntact()
 })
 
-test('G55: an idle journal that nobody closed lets the process end', async () => {
+test('an idle journal that nobody closed lets the process end', async () => {
   const program = startProgram(['insert', path])
   expect(await program.ended).toEqual(peaceful)
   expect(program.lines).toEqual([{ inserted: true }])

@@ -94,7 +94,7 @@ function sorted(value: JsonValue): unknown {
   return object
 }
 
-describe('G12: property order does not matter, list order does', () => {
+describe('property order does not matter, list order does', () => {
   const charge = chargeWrite({ anyCurrency: false })
   const fingerprint = (params: object): unknown => readOperation(charge, params as never).fingerprint
   const one = { amount: 1, currency: 'usd', customer: 'cus_1', metadata: { a: { x: 1, y: 2 }, list: [1, 2] } }
@@ -110,7 +110,7 @@ describe('G12: property order does not matter, list order does', () => {
   })
 })
 
-describe('G45: plain data passes in whatever it is wrapped', () => {
+describe('plain data passes in whatever it is wrapped', () => {
   /** As reactive frameworks do it: each object behind a proxy, made when it is reached. */
   const reactive = <T extends object>(target: T): T =>
     new Proxy(target, {
@@ -152,7 +152,7 @@ describe('G45: plain data passes in whatever it is wrapped', () => {
   })
 })
 
-describe('G45: what JSON cannot carry is refused, with its path', () => {
+describe('what JSON cannot carry is refused, with its path', () => {
   const cycle: Record<string, unknown> = { inner: {} }
   ;(cycle['inner'] as Record<string, unknown>)['back'] = cycle
   class Order {
@@ -227,7 +227,7 @@ function thrownBy(action: () => unknown): InvalidInputError {
   throw new Error('Nothing was refused.')
 }
 
-describe('G66: what a receiver sent is not rounded', () => {
+describe('what a receiver sent is not rounded', () => {
   test.each<[string, unknown]>([
     ['9007199254740991', 9007199254740991],
     ['-9007199254740991', -9007199254740991],

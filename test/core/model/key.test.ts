@@ -123,7 +123,7 @@ test('a name that differs in one part only has another key', () => {
   expect(new Set([keyOf(name, 1), ...others]).size).toBe(6)
 })
 
-describe('G07: nothing is cut off', () => {
+describe('nothing is cut off', () => {
   test('an operationId of 255 characters passes as it is, also where the receiver takes 45', () => {
     const id = readOperationId('x'.repeat(255))
     expect(id).toHaveLength(255)
@@ -159,7 +159,7 @@ describe('G07: nothing is cut off', () => {
 
 const HARD_IN_HEADERS = ['заказ-7', 'طلب', '订单', 'order-😀', 'order…7', 'order\u00a07', 'naïve', 'a b', 'a\u200b']
 
-describe('G08: a header can carry every key', () => {
+describe('a header can carry every key', () => {
   test.each(HARD_IN_HEADERS)('the operationId %j gives an ASCII key that is stable', (id) => {
     const name = { scope: 's', kind: 'k', subject: null, operationId: readOperationId(id) }
     const key = keyOf(name, 1)
@@ -343,7 +343,7 @@ describe('the fields in which a call differs from a stored fingerprint', () => {
   })
 })
 
-describe('G69: without crypto.randomUUID and crypto.subtle', () => {
+describe('without crypto.randomUUID and crypto.subtle', () => {
   test('keys and random names work', () => {
     const { crypto } = globalThis
     vi.stubGlobal('crypto', { getRandomValues: crypto.getRandomValues.bind(crypto) })

@@ -5,7 +5,7 @@ import { addQuantities, readAmount, readCurrency, readQuantity } from '../../../
 const refused = (field: string): Error =>
   expect.objectContaining({ code: 'ERR_INVALID_INPUT', field, sentByThisCall: false }) as Error
 
-describe('G65: an amount is a positive whole number of minor units', () => {
+describe('an amount is a positive whole number of minor units', () => {
   test.each([1, 2, 1999, 2 ** 31, Number.MAX_SAFE_INTEGER, 100.0])('%s passes unchanged', (amount) => {
     expect(readAmount(amount, 'amount')).toBe(amount)
   })
@@ -38,7 +38,7 @@ describe('G65: an amount is a positive whole number of minor units', () => {
   })
 })
 
-describe('G66: amounts and quantities around 2^53', () => {
+describe('amounts and quantities around 2^53', () => {
   test('the last safe integer passes, those after it and BigInt are refused', () => {
     expect(readAmount(9007199254740991, 'amount')).toBe(9007199254740991)
     expect(readQuantity(9007199254740991, 'quantity')).toBe(9007199254740991)
@@ -111,7 +111,7 @@ describe('the sum of two quantities is written in one way', () => {
   })
 })
 
-describe('G64: a currency', () => {
+describe('a currency', () => {
   test.each(['usd', 'USD', 'jpy', 'kwd', 'eur', 'ISK'])('%s is passed on as it is written', (currency) => {
     expect(readCurrency(currency, 'currency', false)).toBe(currency)
   })

@@ -92,7 +92,7 @@ describe('the bytes that are sent', () => {
     ['USD', 1999],
     ['KWD', 1500],
     ['usd', Number.MAX_SAFE_INTEGER],
-  ])('G64: %s %i goes out unchanged', (currency, amount) => {
+  ])('%s %i goes out unchanged', (currency, amount) => {
     expect(bodyOf(charge, { amount, currency })).toBe(`{"amount":${amount},"currency":"${currency}"}`)
   })
 
@@ -113,7 +113,7 @@ describe('the bytes that are sent', () => {
     )
   })
 
-  test('G11: what the caller changes afterwards is not in them', () => {
+  test('what the caller changes afterwards is not in them', () => {
     const params = structuredClone(fullCharge)
     const operation = read(charge, params)
     params.amount = 1

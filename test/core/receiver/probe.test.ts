@@ -45,7 +45,7 @@ test('a receiver that allows and exposes all is ready', async () => {
   })
 })
 
-test('G21: a preflight that forgot the key header is named, with the line to add', async () => {
+test('a preflight that forgot the key header is named, with the line to add', async () => {
   const report = await probing({ allowHeaders: ['content-type', 'Authorization'] })
   expect(report).toMatchObject({ ok: false, originAllowed: 'yes', headersAllowed: { ...all, 'Idempotency-Key': 'no' } })
   expect(report.advice).toEqual(['The preflight refuses headers: add to Access-Control-Allow-Headers: Idempotency-Key'])

@@ -96,12 +96,12 @@ const TABLE: readonly Row[] = [
     '201 with a receipt that says it was canceled': reply(201, { body: { ...good, status: 'canceled' } }),
   }),
   ...rows(unclear('not-a-receipt'), 'sending', 'sending', {
-    'G19: 200 with a login page': reply(200, html),
-    'G19: 200 with JSON of another shape': reply(200, { body: { ok: true } }),
-    'G19: 200 with an empty body': reply(200, { body: '' }),
-    'G19: 204': reply(204, { type: '', body: '' }),
-    'G19: 200 with a receipt that says it is text': reply(200, { type: 'text/plain', body: good }),
-    'G19: 200 with a receipt and no content type': reply(200, { type: '', body: good }),
+    '200 with a login page': reply(200, html),
+    '200 with JSON of another shape': reply(200, { body: { ok: true } }),
+    '200 with an empty body': reply(200, { body: '' }),
+    '204': reply(204, { type: '', body: '' }),
+    '200 with a receipt that says it is text': reply(200, { type: 'text/plain', body: good }),
+    '200 with a receipt and no content type': reply(200, { type: '', body: good }),
     '200 cut off': reply(200, { body: JSON.stringify(good).slice(0, -5) }),
     '200 with a list': reply(200, { body: [good] }),
     '200 with null': reply(200, { body: 'null' }),
@@ -112,13 +112,13 @@ const TABLE: readonly Row[] = [
     '200 in processing, without an id': reply(200, { body: { status: 'processing' } }),
   }),
   ...rows(unclear('server-error'), 'sending', 'sending', {
-    'G17: 500': reply(500, { body: error('oops') }),
-    'G17: 502 with a gateway’s page': reply(502, html),
-    'G17: 503': reply(503, { type: '', body: '' }),
-    'G17: 504': reply(504, html),
+    '500': reply(500, { body: error('oops') }),
+    '502 with a gateway’s page': reply(502, html),
+    '503': reply(503, { type: '', body: '' }),
+    '504': reply(504, html),
     '501': reply(501),
     '599': reply(599),
-    'G20: 408': reply(408),
+    '408': reply(408),
     '408 with an error': reply(408, { body: error('timeout') }),
     '500 with a mismatch code': reply(500, { body: error('idempotency_key_reused') }),
     '500 that says it is no replay': reply(500, { headers: { 'idempotent-replayed': 'false' } }),
@@ -132,23 +132,23 @@ const TABLE: readonly Row[] = [
     'a redirect that a browser does not show': reply(0, { type: '', body: '' }),
   }),
   ...rows({ kind: 'recorded-failure' }, 'unknown', 'unknown', {
-    'G16: 500 marked as a replay': reply(500, { body: error('oops'), headers: replayed }),
-    'G16: 503 marked in other letters': reply(503, { headers: { 'idempotent-replayed': ' TRUE ' } }),
+    '500 marked as a replay': reply(500, { body: error('oops'), headers: replayed }),
+    '503 marked in other letters': reply(503, { headers: { 'idempotent-replayed': ' TRUE ' } }),
     '500 that says one should not retry': reply(500, { headers: { 'stripe-should-retry': 'false' } }),
   }),
   ...rows({ kind: 'busy' }, 'sending', 'sending', {
-    'G15: 409 with a code for in progress': reply(409, { body: error('idempotency_key_in_progress') }),
-    'G15: 409 empty': reply(409, { type: '', body: '' }),
-    'G15: 409 with HTML': reply(409, html),
+    '409 with a code for in progress': reply(409, { body: error('idempotency_key_in_progress') }),
+    '409 empty': reply(409, { type: '', body: '' }),
+    '409 with HTML': reply(409, html),
     '409 with a code of the receiver’s own': reply(409, { body: error('lock_timeout') }),
     '409 as Stripe has it': reply(409, { body: error('idempotency_key_in_use', 'idempotency_error') }),
     '409 as the draft has it': reply(409, problem('https://developer.example.com/idempotency')),
     '409 with only a link': reply(409, linked('https://developer.example.com/idempotency')),
   }),
   ...rows({ kind: 'conflict' }, 'unknown', 'unknown', {
-    'G10: 409 with a mismatch code': reply(409, { body: error('idempotency_key_reused') }),
-    'G10: 400 with a mismatch code': reply(400, { body: error('idempotency_key_reused') }),
-    'G10: 422 with a mismatch code': reply(422, { body: error('idempotency_key_reused') }),
+    '409 with a mismatch code': reply(409, { body: error('idempotency_key_reused') }),
+    '400 with a mismatch code': reply(400, { body: error('idempotency_key_reused') }),
+    '422 with a mismatch code': reply(422, { body: error('idempotency_key_reused') }),
     '422 marked as a replay with a mismatch code': reply(422, {
       body: error('idempotency_key_reused'),
       headers: replayed,
@@ -163,10 +163,10 @@ const TABLE: readonly Row[] = [
     '407': reply(407, html),
   }),
   ...rows(notAccepted('rate-limited'), 'pending', 'sending', {
-    'G20: 429': reply(429, { body: error('rate_limit') }),
-    'G20: 429 with HTML': reply(429, html),
+    '429': reply(429, { body: error('rate_limit') }),
+    '429 with HTML': reply(429, html),
   }),
-  ...rows(notAccepted('too-early'), 'pending', 'sending', { 'G20: 425': reply(425) }),
+  ...rows(notAccepted('too-early'), 'pending', 'sending', { '425': reply(425) }),
   ...rows(notAccepted('misrouted'), 'pending', 'sending', {
     '404 with HTML': reply(404, html),
     '405 with nothing': reply(405, { type: '', body: '' }),
@@ -331,7 +331,7 @@ describe('a key used with other parameters', () => {
     expect([400, 409].map((status) => classify(reply(status, conflict)).kind)).toEqual(['conflict', 'busy'])
   })
 
-  test('G10: is told by codes, never by words', () => {
+  test('is told by codes, never by words', () => {
     const words = 'This Idempotency-Key was already used with different parameters: idempotency_key_reused'
     for (const body of [{ error: { message: words } }, { error: { code: 'invalid', message: words } }])
       for (const status of [400, 422]) expect(classify(reply(status, { body })).kind).toBe('refused')
@@ -512,7 +512,7 @@ describe('the content type', () => {
 })
 
 describe('receipts', () => {
-  test('G66: numbers beyond 2^53 - 1 come as text, digit for digit', () => {
+  test('numbers beyond 2^53 - 1 come as text, digit for digit', () => {
     const body =
       '{"id":"ch_1","amount":5000,"currency":"usd","network":{"trace":1234567890123456789},"seq":9007199254740993}'
     expect(classify(reply(200, { body }))).toMatchObject({

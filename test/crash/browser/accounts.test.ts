@@ -109,7 +109,7 @@ async function openWorld(engine: (typeof engines)[number], options: ReceiverOpti
 
 const ofAna = ({ body }: { readonly body: string }): boolean => body.includes('"ana"')
 
-describe.each(engines)('G49: %s', (engine) => {
+describe.each(engines)('%s', (engine) => {
   test('what is open of one account is not sent when the next one signs in, and goes when the first is back', async () => {
     const { browser, receiver, newTab, asked } = await openWorld(engine)
     await using _closing = browser

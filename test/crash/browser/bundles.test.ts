@@ -90,7 +90,7 @@ async function payInWorkerOf(_page: Page, path: string): Promise<Paid> {
   }
 }
 
-describe.each(engines)('G71: %s', (engine) => {
+describe.each(engines)('%s', (engine) => {
   test.each(bundlerNames)('a page and its worker, built by %s, charge once each from one journal', async (bundler) => {
     await samples.build(bundler, 'browser')
     const { browser, receiver } = await openApplication(engine)
@@ -113,7 +113,7 @@ describe.each(engines)('G71: %s', (engine) => {
     expect(receiver.ledger.effects).toHaveLength(3)
   })
 
-  test('G70: what a render on the server has charged already is not charged again by the page that takes over', async () => {
+  test('what a render on the server has charged already is not charged again by the page that takes over', async () => {
     const { browser, receiver } = await openApplication(engine)
     await using _closing = browser
     const program = spawn(

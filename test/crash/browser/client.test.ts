@@ -52,7 +52,7 @@ function expectOneEffect(receiver: Receiver, browser: RealBrowser): void {
 }
 
 describe.each(engines)('%s', (engine) => {
-  test('G06: killed before the receiver saw the charge, it is delivered once after the restart', async () => {
+  test('killed before the receiver saw the charge, it is delivered once after the restart', async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = createReceiver()
     browser.handle('/v1/', async () => {
@@ -76,7 +76,7 @@ describe.each(engines)('%s', (engine) => {
     expect(browser.requests).toHaveLength(before)
   })
 
-  test('G06: killed after the effect and before the reply, the page that asks again gets the receipt and no second effect', async () => {
+  test('killed after the effect and before the reply, the page that asks again gets the receipt and no second effect', async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = createReceiver()
     browser.handle('/v1/', async (request) => {
@@ -92,7 +92,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneEffect(receiver, browser)
   })
 
-  test('G44: with the storage wiped, the same operation has the same key and no second effect', async () => {
+  test('with the storage wiped, the same operation has the same key and no second effect', async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = createReceiver()
     browser.handle('/v1/', (request) => receiver.fetch(request))
@@ -112,7 +112,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneEffect(receiver, browser)
   })
 
-  test('G28: resets and cut bodies are lost replies, whatever the engine makes of them', async () => {
+  test('resets and cut bodies are lost replies, whatever the engine makes of them', async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = createReceiver()
     let count = 0

@@ -78,7 +78,7 @@ function expectOneEffect(receiver: Receiver, requests: number): void {
 }
 
 describe.each(engines)('%s', (engine) => {
-  test('G06: reloaded while the charge is on the wire, the page asks again and gets the receipt', async () => {
+  test('reloaded while the charge is on the wire, the page asks again and gets the receipt', async () => {
     const { browser, receiver } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
     const tab = await openTab(browser)
@@ -93,7 +93,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneEffect(receiver, 2)
   })
 
-  test('G06: reloaded while the charge is on the wire, start() delivers it', async () => {
+  test('reloaded while the charge is on the wire, start() delivers it', async () => {
     const { browser, receiver } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
     const tab = await openTab(browser)
@@ -106,7 +106,7 @@ describe.each(engines)('%s', (engine) => {
   })
 
   test.each([true, false])(
-    'G46: what one tab is told reaches the caller who waits in another, with Web Locks: %s',
+    'what one tab is told reaches the caller who waits in another, with Web Locks: %s',
     async (withLocks) => {
       const { browser, receiver } = await openShop(engine, { faults: [delay(1500, { attempt: 1 })] })
       await using _closing = browser
@@ -122,7 +122,7 @@ describe.each(engines)('%s', (engine) => {
     },
   )
 
-  test('G48: a tab that is closed in mid-charge leaves it to the one that waits', async () => {
+  test('a tab that is closed in mid-charge leaves it to the one that waits', async () => {
     const { browser, receiver } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
     const [one, two] = [await openTab(browser), await openTab(browser)]
@@ -137,7 +137,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneEffect(receiver, 2)
   })
 
-  test('G48: without Web Locks nobody can tell that a tab is gone, so whoever waits is told that it is unknown', async () => {
+  test('without Web Locks nobody can tell that a tab is gone, so whoever waits is told that it is unknown', async () => {
     const { browser, receiver } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
     const [one, two] = [await openTab(browser), await openTab(browser)]
@@ -150,7 +150,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneEffect(receiver, 1)
   })
 
-  test('G44: a second device that names the order gets the receipt of the first', async () => {
+  test('a second device that names the order gets the receipt of the first', async () => {
     const { browser: phone, receiver } = await openShop(engine)
     await using _phone = phone
     const first = await phone.run(charge, { operationId: 'order-1' })
@@ -166,7 +166,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneEffect(receiver, 2)
   })
 
-  test('G44: a device that died in mid-charge and never came back: the next one finds it paid', async () => {
+  test('a device that died in mid-charge and never came back: the next one finds it paid', async () => {
     const { browser: phone, receiver } = await openShop(engine)
     await using _phone = phone
     phone.handle('/v1/', async (request) => {
@@ -180,7 +180,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneEffect(receiver, 2)
   })
 
-  test('G44: two devices that pay the order at the same time pay it once, and both are told', async () => {
+  test('two devices that pay the order at the same time pay it once, and both are told', async () => {
     // The first to come is still at work when the second comes, and its reply is lost.
     const receiver = createReceiver({ latencyMs: 700, faults: [loseReply({ attempt: 1 })] })
     const { browser: phone } = await openShop(engine, receiver)

@@ -157,7 +157,7 @@ describe.each(engines)('%s', (engine) => {
   })
 
   test.each(['by a fresh navigation', 'by history.back()'])(
-    'G62: away to the bank in the middle of a charge and back %s, there is one effect, and the page gets the receipt',
+    'away to the bank in the middle of a charge and back %s, there is one effect, and the page gets the receipt',
     async (way) => {
       const { browser, receiver } = await server(engine)
       await using _ = browser
@@ -229,7 +229,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneEffect(receiver)
   })
 
-  test('G25: a hidden tab, its timers held back to one a minute, keeps its entry over a slow request without a heartbeat', async () => {
+  test('a hidden tab, its timers held back to one a minute, keeps its entry over a slow request without a heartbeat', async () => {
     const { browser, receiver } = await server(engine)
     await using _ = browser
     browser.handle('/v1/', async (request) => {

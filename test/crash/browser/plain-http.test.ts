@@ -24,7 +24,7 @@ async function charge(page: Page, { operationId, deadlineMs }: { operationId: st
 }
 
 // A machine without a network has no such address.
-describe.skipIf(address === undefined).each(engines)('G69: %s', (engine) => {
+describe.skipIf(address === undefined).each(engines)('%s', (engine) => {
   test('it has none of these, and charges once, from two tabs too', async () => {
     await using browser = await openRealBrowser(engine, [], address)
     const receiver = createReceiver({ faults: [delay(1000, { attempt: 1 })] })

@@ -85,7 +85,7 @@ describe.each(engines)('%s', (engine) => {
     expect(elsewhere).toMatchObject({ ok: false, reachable: true, advice: [expect.stringContaining('redirect')] })
   })
 
-  test('G21: a charge whose key header the preflight refuses is not done, stays open, and says where to look', async () => {
+  test('a charge whose key header the preflight refuses is not done, stays open, and says where to look', async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = createReceiver()
     await using server = await startServer(receiver, { cors: { allowHeaders: ['content-type', 'authorization'] } })

@@ -116,7 +116,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneEffect(receiver)
   })
 
-  test('G49: nobody or somebody else signed in, the worker sends nothing, and the entry waits for its owner', async () => {
+  test('nobody or somebody else signed in, the worker sends nothing, and the entry waits for its owner', async () => {
     const { browser, receiver, signIn } = await openShop(engine)
     await using _ = browser
     await browser.run(recordOffline, 'trip-1')
@@ -135,7 +135,7 @@ describe.each(engines)('%s', (engine) => {
     await expect.poll(() => receiver.ledger.effects.length, settledUsage).toBe(1)
   })
 
-  test('G46: page and worker at work at once send an entry once', async () => {
+  test('page and worker at work at once send an entry once', async () => {
     const { browser, receiver } = await openShop(engine)
     await using _ = browser
     for (let trip = 1; trip <= 10; trip += 1) await browser.run(recordOffline, `trip-${trip}`)

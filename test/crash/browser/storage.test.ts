@@ -116,7 +116,7 @@ describe('chromium, told how much space there is', () => {
     }
   }
 
-  test('G42: without space for the entry nothing is sent, and with space again the same call goes through', async () => {
+  test('without space for the entry nothing is sent, and with space again the same call goes through', async () => {
     await using limited = await openLimited()
     const { browser, limitTo } = limited
     const receiver = withReceiver(browser)
@@ -133,7 +133,7 @@ describe('chromium, told how much space there is', () => {
     expect(receiver.ledger.effects).toHaveLength(2)
   })
 
-  test('G42: on a full disk from the first call on, nothing is sent', async () => {
+  test('on a full disk from the first call on, nothing is sent', async () => {
     await using limited = await openLimited()
     const { browser, limitTo } = limited
     const receiver = withReceiver(browser)
@@ -145,7 +145,7 @@ describe('chromium, told how much space there is', () => {
     expect(receiver.ledger.effects).toHaveLength(1)
   })
 
-  test('G42: full while the charge is on the wire, the caller gets the receipt, and the next call asks again under the key', async () => {
+  test('full while the charge is on the wire, the caller gets the receipt, and the next call asks again under the key', async () => {
     await using limited = await openLimited()
     const { browser, limitTo } = limited
     const receiver = createReceiver()
@@ -172,7 +172,7 @@ describe('chromium, told how much space there is', () => {
     expectOneKey(receiver)
   })
 
-  test('G40, G44: cleared by the browser under an open page, the next call has a new database and the same key', async () => {
+  test('cleared by the browser under an open page, the next call has a new database and the same key', async () => {
     await using limited = await openLimited()
     const { browser, evict } = limited
     const receiver = withReceiver(browser)
@@ -202,7 +202,7 @@ function prefer(firefox: RealBrowser, preference: string): void {
 }
 
 describe.each(engines)('%s', (engine) => {
-  test('G44: cleared by another tab while the charge is on the wire, the caller gets the receipt, and a repetition no second effect', async () => {
+  test('cleared by another tab while the charge is on the wire, the caller gets the receipt, and a repetition no second effect', async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = createReceiver()
     let release = (): void => {}
@@ -226,7 +226,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneKey(receiver)
   })
 
-  test('G38: behind a deletion that another tab holds up, an open says nothing: refused in time, and good again after it', async () => {
+  test('behind a deletion that another tab holds up, an open says nothing: refused in time, and good again after it', async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = withReceiver(browser)
     const holder = await openTab(browser)
@@ -250,7 +250,7 @@ describe.each(engines)('%s', (engine) => {
     expect(receiver.ledger.effects).toHaveLength(1)
   })
 
-  test('G43: in a private window it charges once, also when the window was closed and its data is gone', async () => {
+  test('in a private window it charges once, also when the window was closed and its data is gone', async () => {
     await using browser = await openPrivate(engine)
     const receiver = withReceiver(browser)
     const first = await browser.run(charge, { operationId: 'order-1' })
@@ -268,7 +268,7 @@ describe.each(engines)('%s', (engine) => {
 
 // WebKitGTK has no setting that forbids a site to store data.
 describe.each(['chromium', 'firefox'] as const)('%s, set to let no site store data', (engine) => {
-  test('G43: nothing is sent; only a journal that forgets, asked for by name, charges', async () => {
+  test('nothing is sent; only a journal that forgets, asked for by name, charges', async () => {
     await using browser = new RealBrowser(engine)
     if (engine === 'firefox') {
       prefer(browser, `user_pref('network.cookie.cookieBehavior', 2)`)

@@ -53,7 +53,7 @@ async function resumeInTwoFrames(_page: Page, withLocks: boolean) {
 }
 
 describe.each(engines)('%s', (engine) => {
-  test.each([true, false])('G47: two tabs resume fifty open charges at once, with Web Locks: %s', async (withLocks) => {
+  test.each([true, false])('two tabs resume fifty open charges at once, with Web Locks: %s', async (withLocks) => {
     await using browser = await openRealBrowser(engine)
     const receiver = createReceiver()
     browser.handle('/v1/', (request) => receiver.fetch(request))
