@@ -48,7 +48,7 @@ const inBrowser = (browser: Engine) => {
     },
     test: {
       name: browser,
-      include: ['test/browser/**/*.test.ts'],
+      include: ['test/**/*.browser.test.ts'],
       sequence: { groupOrder: 1 },
       browser: {
         enabled: true,
@@ -80,7 +80,7 @@ export default defineConfig({
           name: 'node',
           environment: 'node',
           include: ['test/**/*.test.ts'],
-          exclude: ['test/browser/**', 'test/crash/browser/**'],
+          exclude: ['**/*.browser.test.ts', 'test/crash/browser/**'],
           execArgv,
           // Time is virtual where a test is about time; real processes and disks take what they take on a busy machine.
           testTimeout: 60_000,

@@ -9,7 +9,7 @@ import { startPostgres } from '../support/postgres.ts'
 import { blocksOf, rowsOf, textOf } from './markdown.ts'
 
 const page = textOf('docs/postgres.md')
-const source = (file: string): string => readFileSync(join(repositoryRoot, 'src/stores', file), 'utf8')
+const source = (file: string): string => readFileSync(join(repositoryRoot, 'src/backend', file), 'utf8')
 
 test('README leads to it', () => {
   expect(textOf('README.md')).toContain('(docs/postgres.md)')

@@ -100,7 +100,7 @@ test('the drawing in CONTRIBUTING is of files that are there', () => {
   const [drawing] = blocksOf(textOf('CONTRIBUTING.md'), 'text')
   const files = [...(drawing?.code.matchAll(/[\w/-]+\.ts\b/g) ?? [])].map(([path]) => path)
   expect(files.length).toBeGreaterThan(10)
-  for (const file of files) expect(existsSync(join(repositoryRoot, 'src', file)), file).toBe(true)
+  for (const file of files) expect(existsSync(join(repositoryRoot, 'src/core', file)), file).toBe(true)
 })
 
 test('the examples start as their first lines say', () => {

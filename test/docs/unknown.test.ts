@@ -72,7 +72,7 @@ describe('the tables', () => {
   })
 
   test('have every way in which a revision is refused', () => {
-    expect(first('Another card').toSorted()).toEqual(membersOf('errors.ts', 'RevisionRefusal').toSorted())
+    expect(first('Another card').toSorted()).toEqual(membersOf('core/errors.ts', 'RevisionRefusal').toSorted())
   })
 
   test('have every finding', () => {

@@ -32,15 +32,15 @@ async function modulesOf(names: string): Promise<string[]> {
 const isOfUuid = (path: string): boolean => path.startsWith('uuid/')
 
 test.each<[name: string, modules: readonly string[]]>([
-  ['unwrap', ['errors.ts', 'core/model/outcome.ts']],
-  ['randomOperationId', ['errors.ts', 'core/model/key.ts']],
-  ['defineWrite', ['errors.ts', 'core/model/key.ts', 'core/model/operation.ts']],
-  ['InvalidInputError', ['errors.ts']],
+  ['unwrap', ['core/errors.ts', 'core/model/outcome.ts']],
+  ['randomOperationId', ['core/errors.ts', 'core/model/key.ts']],
+  ['defineWrite', ['core/errors.ts', 'core/model/key.ts', 'core/model/operation.ts']],
+  ['InvalidInputError', ['core/errors.ts']],
   [
     'standard',
     [
       'core/receiver/standard.ts',
-      'errors.ts',
+      'core/errors.ts',
       'core/model/key.ts',
       'core/model/operation.ts',
       'core/model/values.ts',
@@ -50,7 +50,7 @@ test.each<[name: string, modules: readonly string[]]>([
   [
     'forgetfulJournal',
     [
-      'errors.ts',
+      'core/errors.ts',
       'core/model/entry.ts',
       'core/model/key.ts',
       'core/model/values.ts',
@@ -62,7 +62,7 @@ test.each<[name: string, modules: readonly string[]]>([
   ],
 ])('%s alone brings what it needs and nothing else', async (name, modules) => {
   const found = await modulesOf(`{ ${name} }`)
-  expect(found.filter((path) => !isOfUuid(path))).toEqual(modules)
+  expect(found.filter((path) => !isOfUuid(path))).toEqual(modules.toSorted())
   // The random name is made by uuid; nothing else here needs it.
   expect(found.some(isOfUuid)).toBe(name === 'randomOperationId')
 })
@@ -70,7 +70,8 @@ test.each<[name: string, modules: readonly string[]]>([
 test.each(Object.keys(billonce).filter((name) => name !== 'createBillingClient'))(
   '%s brings nothing of the client',
   async (name) => {
-    const ofClient = /^(?:engine\/|client|options|stores\/(?:default|indexeddb|sqlite)|ky\/|p-retry\/|idb-keyval\/)/
+    const ofClient =
+      /^(?:core\/(?:delivery|client|runtime|journal\/(?:default|indexeddb|sqlite))|ky\/|p-retry\/|idb-keyval\/)/
     expect((await modulesOf(`{ ${name} }`)).filter((path) => ofClient.test(path))).toEqual([])
   },
 )
@@ -78,10 +79,10 @@ test.each(Object.keys(billonce).filter((name) => name !== 'createBillingClient')
 test('the client brings its journal and none of the others, no exporter, no test kit and no random names', async () => {
   const modules = await modulesOf('{ createBillingClient }')
   expect(modules).toEqual(
-    expect.arrayContaining(['client.ts', 'core/delivery/delivery.ts', 'core/journal/indexeddb/journal.ts']),
+    expect.arrayContaining(['core/client/client.ts', 'core/delivery/delivery.ts', 'core/journal/indexeddb/journal.ts']),
   )
   const others =
-    /^(?:stores\/(?:memory|sqlite|postgres|default-n)|opentelemetry|meter|batch|dialects\/standard-batches|service-worker|react|testing\/|cli\/|uuid\/.*v7)/
+    /^(?:core\/journal\/(?:memory|sqlite|default-n)|backend\/|desk\/|usage\/|page\/|testing\/|cli\/|uuid\/.*v7)/
   expect(modules.filter((path) => others.test(path))).toEqual([])
 })
 

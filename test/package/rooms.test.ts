@@ -17,156 +17,88 @@ interface Arrow {
   typesOnly: boolean
 }
 
-/** Packages and who alone may import them: files, or a folder. A driver that leaks into a second file cannot be replaced any more. */
-const packageOwners: Record<string, readonly string[]> = {
-  ky: ['core/delivery/following.ts'],
-  'p-retry': ['core/delivery/delivery.ts'],
-  'idb-keyval': ['stores/indexeddb/'],
-  uuid: ['core/model/key.ts', 'opentelemetry.ts', 'backend/postgres/statements.ts'],
-  'node:sqlite': ['stores/sqlite/'],
+/** Packages and who alone may import them. A driver that leaks into a second file cannot be replaced any more. */
+const packageOwners: Record<string, string> = {
+  ky: 'core/delivery/following.ts',
+  'p-retry': 'core/delivery/delivery.ts',
+  'idb-keyval': 'core/journal/indexeddb/',
+  uuid: 'core/model/key.ts desk/opentelemetry.ts backend/postgres/statements.ts',
+  'node:sqlite': 'core/journal/sqlite/',
   // The library's pool is the user's own, and its type is what is needed of it; a command has nobody to give it one.
-  pg: ['cli/postgres.ts'],
-  msw: ['testing/msw.ts'],
-  undici: ['undici.ts'],
-  react: ['react.ts'],
-  '@opentelemetry/api': ['opentelemetry.ts'],
-  commander: ['cli/program.ts'],
-  'cli-progress': ['cli/progress.ts'],
-  'csv-stringify': ['cli/export.ts'],
+  pg: 'cli/postgres.ts',
+  msw: 'testing/msw.ts',
+  undici: 'usage/undici.ts',
+  react: 'page/react.ts',
+  '@opentelemetry/api': 'desk/opentelemetry.ts',
+  commander: 'cli/program.ts',
+  'cli-progress': 'cli/progress.ts',
+  'csv-stringify': 'cli/export.ts',
+  '#default-store': 'core/client/options.ts',
+  '#late-body': 'core/runtime.ts',
+  billonce: 'cli/ testing/',
 }
 
-/** They read text of people: pure functions, which the command line shares with the library. */
-const READERS: readonly string[] = ['core/journal/sqlite/place.ts', 'core/model/text.ts']
+/** No browser reaches these, so they may import Node. */
+const IN_NODE = 'cli/ testing/server.ts usage/undici.ts core/journal/sqlite/ core/journal/default-node.ts'
+
+const WORDS = 'core/model/ core/errors.ts'
+const CONTRACTS = 'core/journal/store.ts core/receiver/dialect.ts'
+const OF_JOURNALS = `${WORDS} core/journal/store.ts core/journal/codec.ts core/journal/owner.ts`
+const OF_DIALECTS = `${WORDS} core/receiver/dialect.ts core/receiver/standard.ts`
+const FLOW = `${WORDS} core/delivery/ core/events.ts core/runtime.ts`
+const CALL = `${FLOW} core/client/api.ts core/client/options.ts`
+
+/** Files, what they may import, and of what they may import the types too. The first row that fits a file holds. */
+const ROOMS: readonly (readonly [files: string, imports: string, types?: string])[] = [
+  ['core/errors.ts', '', 'core/model/'],
+  ['core/events.ts', WORDS, 'core/'],
+  ['core/model/', WORDS],
+  ['core/receiver/probe.ts', 'core/errors.ts'],
+  ['core/receiver/ usage/buildbase.ts usage/standard-batches.ts backend/stripe/form.ts', OF_DIALECTS],
+  ['core/journal/default-', `${WORDS} core/journal/`],
+  ['core/journal/indexeddb/', `${OF_JOURNALS} core/journal/indexeddb/`],
+  ['core/journal/sqlite/', `${OF_JOURNALS} core/journal/sqlite/`],
+  ['core/journal/', OF_JOURNALS],
+  ['core/delivery/ core/runtime.ts core/late-body', FLOW, CONTRACTS],
+  ['core/client/api.ts', '', 'core/'],
+  ['core/client/', `${CALL} ${CONTRACTS} core/receiver/standard.ts`, 'core/'],
+  ['backend/postgres/outbox.ts', `${CALL} backend/postgres/journal.ts`],
+  ['backend/postgres/', `${OF_JOURNALS} backend/postgres/`],
+  ['backend/stripe/usage.ts', `${OF_DIALECTS} backend/stripe/form.ts`],
+  ['backend/stripe/', `${FLOW} core/client/ backend/stripe/ backend/node.ts backend/signature.ts`, 'core/ backend/'],
+  // The inbox shares the pool of the journal, not its entries, and needs no client.
+  [
+    'backend/inbox/',
+    `${WORDS} core/runtime.ts backend/inbox/ backend/node.ts backend/signature.ts backend/postgres/pool.ts backend/postgres/schema.ts`,
+  ],
+  ['backend/', WORDS],
+  ['usage/meter.ts', CALL],
+  ['usage/batch.ts', `${OF_DIALECTS} core/client/options.ts core/runtime.ts usage/standard-batches.ts`],
+  ['usage/undici.ts desk/opentelemetry.ts page/service-worker.ts', 'core/errors.ts', 'core/'],
+  ['desk/', `${CALL} desk/`, 'core/'],
+  ['page/', 'page/ core/errors.ts desk/desk.ts', 'core/'],
+  // Text of people has one reader. The bundle of the command line takes a copy.
+  ['cli/', 'cli/ core/journal/sqlite/place.ts core/model/text.ts'],
+  ['testing/', 'testing/'],
+  ['extend.ts', 'core/journal/codec.ts', 'core/'],
+  ['index.ts', `${WORDS} core/client/ core/events.ts core/receiver/ core/journal/memory.ts`, 'core/'],
+]
+
+/** Whether a path begins with one of the places, which are separated by blanks. */
+function isIn(path: string, places = ''): boolean {
+  return places.split(' ').some((place) => place !== '' && path.startsWith(place))
+}
 
 /** What is wrong with the arrow, or `undefined`. */
 function fault({ from, to, typesOnly }: Arrow): string | undefined {
-  const room = roomOf(from)
+  if (isOurs(to)) {
+    const [files, imports, types] = ROOMS.find(([room]) => isIn(from, room)) ?? ['a file without a room', '']
+    return isIn(to, imports) || (typesOnly && isIn(to, types)) ? undefined : `${files} may import: ${imports}`
+  }
   const owners = packageOwners[packageOf(to)]
-  if (owners !== undefined)
-    return owners.some((owner) => from.startsWith(owner)) ? undefined : `only ${owners.join(' and ')} may import it`
-  if (to === '#default-store') return from === 'options.ts' || from === 'client.ts' ? undefined : 'only options may'
-  if (to === '#late-body') return from === 'core/runtime.ts' ? undefined : 'only the runtime may'
-  if (to === 'billonce' || to.startsWith('billonce/')) {
-    return room === 'testing' || room === 'cli' ? undefined : 'only testing and cli use the package as a user would'
-  }
-  if (to.startsWith('node:')) {
-    const free =
-      room === 'cli' ||
-      ['testing/server.ts', 'undici.ts'].includes(from) ||
-      /^stores\/(?:sqlite|default-node)/.test(from)
-    return free || typesOnly ? undefined : 'nothing that a browser reaches may import Node'
-  }
-  if (!isOurs(to)) return 'this package is nobody’s; say in packageOwners whose it is'
-
-  const target = roomOf(to)
-  if (target === 'errors') return undefined
-  switch (room) {
-    case 'errors':
-      // Errors speak of entries and outcomes, which are only named there.
-      return target === 'model' && typesOnly ? undefined : 'errors import nothing but types of model'
-    case 'events':
-      return target === 'model' || typesOnly ? undefined : 'events import model only'
-    case 'model':
-      return target === 'model' ? undefined : 'model knows only model and errors'
-    case 'dialects':
-      if (target === 'model' || to === 'core/receiver/dialect.ts') return undefined
-      // What a dialect has beside its calls is kept under its own name: standard.ts, standard-batches.ts.
-      if (target === 'dialects' && nameOf(to) === nameOf(from)) return undefined
-      // They speak the standard, with facts of their own.
-      if (/^dialects\/(?:backend|buildbase|stripe)\.ts$/.test(from) && to === 'core/receiver/standard.ts')
-        return undefined
-      return target === 'dialects' ? 'dialects do not know each other' : 'a dialect knows model and its contract'
-    case 'stores': {
-      if (
-        target === 'model' ||
-        ['core/journal/store.ts', 'core/journal/codec.ts', 'core/journal/owner.ts'].includes(to)
-      )
-        return undefined
-      // The default of a runtime is one of the journals.
-      if (target === 'stores' && from.startsWith('stores/default-')) return undefined
-      // A journal of several files has a folder of its own.
-      if (target === 'stores' && posix.dirname(to) === posix.dirname(from) && posix.dirname(to) !== 'stores')
-        return undefined
-      return target === 'stores' ? 'journals do not know each other' : 'a journal knows model and its contract'
-    }
-    case 'engine':
-      if (target === 'engine' || target === 'model' || target === 'events') return undefined
-      if (to === 'core/receiver/dialect.ts' || to === 'core/journal/store.ts') {
-        return typesOnly ? undefined : 'engine takes only types of the contracts'
-      }
-      return 'engine knows model, events and the two contracts'
-    case 'api':
-      return typesOnly ? undefined : 'what a client offers is types only'
-    case 'options':
-    case 'client':
-    case 'desk':
-      if (['engine', 'model', 'events', 'options', 'api'].includes(target)) return undefined
-      if (to === 'core/receiver/standard.ts' || to === 'core/receiver/dialect.ts' || to === 'core/journal/store.ts')
-        return undefined
-      return typesOnly ? undefined : `${room} knows engine, model, events, the contracts and the standard dialect`
-    case 'probe':
-      return 'the probe knows errors only'
-    case 'extend':
-      return typesOnly || to === 'core/journal/codec.ts'
-        ? undefined
-        : 'authors of journals and dialects need types and the codec'
-    case 'index':
-      if (['api', 'client', 'options', 'events', 'model', 'dialects', 'probe'].includes(target)) return undefined
-      if (to === 'core/journal/store.ts' || to === 'core/journal/memory.ts') return undefined
-      return typesOnly ? undefined : 'the front door leads to what needs no driver'
-    case 'opentelemetry':
-      return typesOnly ? undefined : 'an observer sees events, and takes nothing but types'
-    case 'postgres':
-      // What is offered beside the client: its own journal, and the way of a call up to the entry.
-      return ['api', 'engine', 'events', 'model', 'options'].includes(target) || to === 'backend/postgres/journal.ts'
-        ? undefined
-        : 'what a database can do knows the way of a call and its journal'
-    case 'meter':
-      return ['api', 'engine', 'model', 'options'].includes(target)
-        ? undefined
-        : 'a meter knows the way of a call up to the entry'
-    case 'stripe':
-      // The other end of the wire: it keeps its entries by the same journal functions.
-      return ['stripe', 'client', 'engine', 'model', 'options'].includes(target) ||
-        /^dialects\/stripe\b/.test(to) ||
-        typesOnly
-        ? undefined
-        : 'a backend knows the journal, the model and itself'
-    case 'inbox':
-      // The receiving end on the user's own database: it shares the pool and the manner of the journal, not its entries.
-      return ['inbox', 'model'].includes(target) ||
-        [
-          'backend/postgres/pool.ts',
-          'backend/postgres/schema.ts',
-          'core/runtime.ts',
-          'backend/node.ts',
-          'backend/signature.ts',
-        ].includes(to) ||
-        typesOnly
-        ? undefined
-        : 'an inbox knows requests and a database, no client'
-    case 'batch':
-      // A fetch between the engine and the network, which knows neither entries nor clients.
-      return ['dialects', 'model', 'options'].includes(target) || to === 'core/runtime.ts'
-        ? undefined
-        : 'a batch knows requests and replies only'
-    case 'undici':
-      return typesOnly ? undefined : 'a way to send knows the contract of sending only'
-    case 'service-worker':
-      return typesOnly && target === 'api' ? undefined : 'a worker is handed its client, and takes nothing but types'
-    case 'react':
-      // It holds a client in its hand like any user; what it throws itself are the errors of the front door.
-      return ['react', 'desk'].includes(target) || typesOnly
-        ? undefined
-        : 'a binding takes only lists, types and errors'
-    case 'testing':
-    case 'cli':
-      // What a person writes has one reader. The bundle of the command line takes a copy.
-      if (room === 'cli' && READERS.includes(to)) return undefined
-      return target === room ? undefined : `${room} imports the package by its public names`
-    default:
-      return `${room} is no room`
-  }
+  if (owners !== undefined) return isIn(from, owners) ? undefined : `only ${owners} may import it`
+  if (!to.startsWith('node:')) return 'this package is nobody’s; say in packageOwners whose it is'
+  return typesOnly || isIn(from, IN_NODE) ? undefined : 'nothing that a browser reaches may import Node'
 }
 
 test('no import points the wrong way', () => {
@@ -179,7 +111,7 @@ test('no import points the wrong way', () => {
 
 // A word that is explained by a word that it explains: then neither can be read first, types or not.
 test('model is read in one direction', () => {
-  const inModel = arrows().filter(({ from, to }) => roomOf(from) === 'model' && roomOf(to) === 'model' && isOurs(to))
+  const inModel = arrows().filter(({ from, to }) => isIn(from, 'core/model/') && isIn(to, 'core/model/'))
   const next = (path: string): string[] => inModel.filter(({ from }) => from === path).map(({ to }) => to)
   const circles = new Set<string>()
   const walk = (path: readonly string[]): void => {
@@ -204,8 +136,8 @@ test('the drawing in CONTRIBUTING names every file that a charge passes, and tho
   ).split(/\s+/)
   const text = readFileSync(join(repositoryRoot, 'CONTRIBUTING.md'), 'utf8')
   const [, drawing = ''] = /```text\n([^`]*)```/.exec(text) ?? []
-  const named = new Set(drawing.match(/[\w/-]+\.ts/g))
-  expect([...named].toSorted()).toEqual(passed.filter((path) => path !== '' && !path.startsWith('stores/')))
+  const named = new Set(drawing.match(/[\w/-]+\.ts/g)?.map((path) => `core/${path}`))
+  expect([...named].toSorted()).toEqual(passed.filter((path) => path !== '' && !path.startsWith('core/journal/')))
   expect(named.size).toBeLessThanOrEqual(20)
 })
 
@@ -249,8 +181,9 @@ test('what decides does not look at the outside world', () => {
   const worldly =
     /^(Date\.now|Math\.random|performance|fetch|setTimeout|setInterval|navigator|document|window|process|localStorage|indexedDB|crypto)$/
   const seen: string[] = []
-  const rooms = ['model', 'dialects', 'engine']
-  for (const path of sources().filter((file) => rooms.includes(roomOf(file)) && file !== 'core/runtime.ts')) {
+  const rooms =
+    'core/model/ core/delivery/ core/receiver/ core/late-body desk/prune.ts desk/health.ts desk/next-revision.ts usage/buildbase.ts usage/standard-batches.ts backend/stripe/usage.ts backend/stripe/form.ts'
+  for (const path of sources().filter((file) => isIn(file, rooms) && file !== 'core/receiver/probe.ts')) {
     const file = parse(path)
     const visit = (node: ts.Node): void => {
       const name =
@@ -282,11 +215,11 @@ test.each<[from: string, to: string, typesOnly: boolean, allowed: boolean]>([
   ['core/delivery/open.ts', 'core/receiver/standard.ts', true, false],
   ['core/model/entry.ts', 'core/delivery/open.ts', true, false],
   ['usage/standard-batches.ts', 'core/receiver/standard.ts', false, true],
-  ['batch.ts', 'core/receiver/dialect.ts', true, true],
-  ['batch.ts', 'core/delivery/following.ts', true, false],
-  ['batch.ts', 'api.ts', true, false],
+  ['usage/batch.ts', 'core/receiver/dialect.ts', true, true],
+  ['usage/batch.ts', 'core/delivery/following.ts', true, false],
+  ['usage/batch.ts', 'core/client/api.ts', true, false],
   ['backend/inbox/database.ts', 'backend/postgres/pool.ts', false, true],
-  ['inbox.ts', 'client.ts', false, false],
+  ['backend/inbox/inbox.ts', 'core/client/client.ts', false, false],
   ['core/journal/indexeddb/journal.ts', 'idb-keyval', false, true],
   ['core/journal/memory.ts', 'core/journal/sqlite/journal.ts', true, false],
   ['core/journal/sqlite/thread.ts', 'core/journal/sqlite/journal.ts', false, true],
@@ -294,38 +227,30 @@ test.each<[from: string, to: string, typesOnly: boolean, allowed: boolean]>([
   ['backend/postgres/work.ts', 'core/journal/sqlite/journal.ts', true, false],
   ['backend/postgres/journal.ts', 'pg', true, false],
   ['core/journal/sqlite/thread.ts', 'node:sqlite', false, true],
-  ['client.ts', 'node:fs', false, false],
-  ['opentelemetry.ts', '@opentelemetry/api', false, true],
+  ['core/client/client.ts', 'node:fs', false, false],
+  ['desk/opentelemetry.ts', '@opentelemetry/api', false, true],
   ['core/delivery/delivery.ts', '@opentelemetry/api', true, false],
-  ['opentelemetry.ts', 'api.ts', true, true],
-  ['opentelemetry.ts', 'core/delivery/delivery.ts', false, false],
+  ['desk/opentelemetry.ts', 'core/client/api.ts', true, true],
+  ['desk/opentelemetry.ts', 'core/delivery/delivery.ts', false, false],
   ['core/delivery/following.ts', '#default-fetch', false, false],
   ['core/runtime.ts', '#late-body', false, true],
   ['core/delivery/following.ts', '#late-body', false, false],
-  ['service-worker.ts', 'api.ts', true, true],
-  ['service-worker.ts', 'client.ts', false, false],
-  ['react.ts', 'react', false, true],
+  ['page/service-worker.ts', 'core/client/api.ts', true, true],
+  ['page/service-worker.ts', 'core/client/client.ts', false, false],
+  ['page/react.ts', 'react', false, true],
   ['page/known.ts', 'react', false, false],
-  ['page/known.ts', 'api.ts', true, true],
-  ['react.ts', 'core/delivery/delivery.ts', false, false],
-  ['client.ts', 'page/known.ts', false, false],
+  ['page/known.ts', 'core/client/api.ts', true, true],
+  ['page/react.ts', 'core/delivery/delivery.ts', false, false],
+  ['core/client/client.ts', 'page/known.ts', false, false],
   ['testing/receiver.ts', 'core/model/key.ts', true, false],
   ['testing/journal-first.ts', 'billonce', false, true],
   ['cli/journal.ts', 'core/journal/sqlite/place.ts', false, true],
   ['cli/journal.ts', 'core/journal/sqlite/journal.ts', false, false],
   ['testing/receiver.ts', 'core/journal/sqlite/place.ts', false, false],
-  ['client.ts', 'left-pad', false, false],
+  ['core/client/client.ts', 'left-pad', false, false],
 ])('%s → %s, types only: %s, is allowed: %s', (from, to, typesOnly, allowed) => {
   expect(fault({ from, to, typesOnly }) === undefined).toBe(allowed)
 })
-
-function roomOf(path: string): string {
-  return path.includes('/') ? path.slice(0, path.indexOf('/')) : path.replace(/\.ts$/, '')
-}
-
-function nameOf(path: string): string {
-  return posix.basename(path, '.ts').replace(/-.*/, '')
-}
 
 function packageOf(to: string): string {
   return to

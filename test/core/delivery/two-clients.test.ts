@@ -240,7 +240,7 @@ describe('a request that takes longer than anybody thought', () => {
   })
 })
 
-describe('a client that holds an entry stops', () => {
+describe('two accounts on one journal', () => {
   test('what one account left is not sent under the next one’s login, and stays for the first', async () => {
     const { billing, another, receiver } = setUp({
       client: { scope: 'account_a/live', credentials: { authorization: 'Bearer a' } },
