@@ -6,9 +6,9 @@ import { forgetfulJournal } from 'billonce'
 import type { BillingClient, Outcome } from 'billonce'
 import { reconcile } from 'billonce/desk'
 import type { StripePayments } from 'billonce/stripe'
-import { delay, interceptionPage, loseReply, savedFailure } from 'billonce/testing'
+import { delay, interceptionPage, loseReply, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../support/world.ts'
+import { pass, quiet, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
 
@@ -171,6 +171,67 @@ test('the total changes during the bank’s check: who presses again reads it, a
   expect(await press(shop, page, 'pm_card_visa', { amount: 6000 })).toMatchObject(paid)
   expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 6000 }])
 })
+
+test.each([
+  [{ account: 'acct_1' }, { account: 'acct_2' }],
+  [{}, { account: 'acct_2' }],
+  [{ customer: 'cus_1' }, { customer: 'cus_2' }],
+])('an order moves between two tries from %o to %o: the charge moves with it', async (before, after) => {
+  for (const card of ['pm_card_chargeDeclined', 'pm_card_threeDSecure2Required']) {
+    const shop = openShop()
+    const page = shop.newPage()
+    shop.orders.set('order-991', { ...chairs, ...before })
+    const first = await press(shop, page, card)
+    shop.orders.set('order-991', { ...chairs, ...after })
+    expect(await press(shop, page)).toMatchObject(paid)
+    if (card === 'pm_card_threeDSecure2Required') shop.stripe.answerCheck(addressOf(first), 'yes')
+    expect(shop.stripe.ledger.charges).toMatchObject([after])
+  }
+})
+
+test('the same POST after the bank’s yes is answered with paid, although Stripe replays its old reply', async () => {
+  const shop = openShop()
+  const headers = { 'content-type': 'application/json', 'idempotency-key': 'try-1' }
+  const body = JSON.stringify({
+    ...order,
+    ...chairs,
+    paymentMethod: shop.stripe.token('pm_card_threeDSecure2Required'),
+  })
+  const post = async (): Promise<unknown> =>
+    await (await settled(shop.ask('charges', { method: 'POST', headers, body }))).json()
+  const first = (await post()) as { nextAction: { url: string } }
+  // A repeat before the yes leaves the check open.
+  expect(await post()).toEqual(first)
+  shop.stripe.answerCheck(first.nextAction.url, 'yes')
+  expect(await post()).toMatchObject(paid)
+  expect(shop.told).toEqual(['order-991'])
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test.each([false, true])(
+  'a webhook gets 503 while Stripe cannot be read, and its repeat runs onPaid (after start(): %s)',
+  async (isStarted) => {
+    const shop = openShop()
+    if (isStarted) shop.payments.start()
+    shop.stripe.answerCheck(addressOf(await press(shop, shop.newPage(), 'pm_card_threeDSecure2Required')), 'yes')
+    const webhook = await shop.stripe.webhook(shop.stripe.events.at(-1)!)
+    for (const fault of [status(500), status(429), loseReply()]) {
+      shop.stripe.faults.add(fault)
+      const asked = shop.stripe.ledger.requests.length
+      let isAnswered = false
+      const answer = shop.payments.handle(webhook.clone()).finally(() => (isAnswered = true))
+      // The check of the signature takes real time. Virtual time must not run away meanwhile.
+      while (!isAnswered && shop.stripe.ledger.requests.length === asked) await quiet()
+      expect((await settled(answer)).status).toBe(503)
+      shop.stripe.faults.clear()
+    }
+    expect(shop.told).toEqual([])
+    expect((await shop.payments.handle(webhook)).status).toBe(200)
+    expect(shop.told).toEqual(['order-991'])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+    await shop.payments.close()
+  },
+)
 
 describe('the button is pressed more than once', () => {
   test('twice in one page, each time with a token of its own', async () => {

@@ -55,6 +55,20 @@ test('a debit that fails after days: onFailed runs until it succeeds, and the or
   await shop.payments.close()
 })
 
+test('a debit fails, and its intent is canceled before the next look: onFailed runs once', async () => {
+  const shop = openShop()
+  shop.payments.start()
+  expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
+  shop.stripe.settle(lastIntent(shop), 'failed')
+  shop.stripe.cancel(lastIntent(shop))
+  await pass(3_600_000)
+  expect(shop.failed).toEqual([expect.stringContaining('order-991: ')])
+  expect(shop.stripe.ledger.charges).toEqual([])
+  expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+  await shop.payments.close()
+})
+
 test('the customer tries another card while onFailed runs: it runs once', async () => {
   const failed: string[] = []
   const onFailed = async (id: string): Promise<void> => {
