@@ -437,6 +437,41 @@ describe('the journal of a meter', () => {
     expect(quantitiesOf(receiver)).toEqual([3])
   })
 
+  test('after 30 hours of 429 the whole sum is billed', async () => {
+    const { billing, receiver } = setUp({ receiver: { faults: [status(429, { headers: { 'retry-after': '3600' } })] } })
+    const exports = meterOf(billing)
+    await exports.add(3)
+    await exports.add(4)
+    await pass(30 * 3_600_000)
+    expect(quantitiesOf(receiver)).toEqual([])
+    receiver.faults.clear()
+    await pass(2 * 3_600_000)
+    expect(quantitiesOf(receiver)).toEqual([7])
+    expect(bodiesOf(receiver).size).toBe(1)
+  })
+
+  test('a batch that got a 401 before the meter closed it keeps its body, and later counts are billed too', async () => {
+    const { billing, another, receiver } = setUp({ receiver: { faults: [status(401)] } })
+    const exports = meterOf(billing, { flushEveryMs: 3_600_000 })
+    await exports.add(3)
+    // The batch is due, and another process is faster than the timer of the meter.
+    vi.setSystemTime(Date.now() + 3_600_000)
+    await settled(another().resume())
+    expect(await viewsOf(billing)).toMatchObject([{ state: 'pending', attemptsBegun: 1 }])
+    receiver.faults.clear()
+    await exports.add(4)
+    await exports.flush()
+    const stop = another().start()
+    await pass(600_000)
+    stop()
+    expect(
+      quantitiesOf(receiver)
+        .map(Number)
+        .toSorted((one, other) => one - other),
+    ).toEqual([3, 4])
+    expect(bodiesOf(receiver).size).toBe(2)
+  })
+
   test('a canceled batch is not sent, and the next count opens another', async () => {
     const { billing, receiver } = setUp()
     const exports = meter(billing, 'exports')
