@@ -5,10 +5,11 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { join } from 'node:path'
 import pg from 'pg'
-import { afterAll, beforeAll, beforeEach, expect, test, vi } from 'vitest'
+import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test, vi } from 'vitest'
 import { nodeArguments } from '../../support/node-program.ts'
 import { startPostgres } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
+import { gate } from './gate.ts'
 import { countEvent, createBalances, mail } from './shop.ts'
 
 type Mail = { readonly to: string }
@@ -123,6 +124,51 @@ test('one pass works on every event that is due, with several workers at a time'
     expect(await mails()).toHaveLength(12 * (round + 1))
   }
 })
+
+test.each(['has done it', 'is working on it'])(
+  'a worker that stalls between claim and work skips the event if another worker %s',
+  async (other) => {
+    const [claimed, stalled, begun, working] = [gate(), gate(), gate(), gate()]
+    const slowPool = new pg.Pool({ connectionString: server.url })
+    onTestFinished(async () => {
+      stalled.open()
+      working.open()
+      await slowPool.end()
+    })
+    slowPool.on('connect', (client) => {
+      const query = client.query.bind(client)
+      const stalling = async (text: string, values?: unknown[]): Promise<unknown> => {
+        if (text.includes('SELECT event FROM')) {
+          claimed.open()
+          await stalled.opened
+        }
+        return await query(text, values)
+      }
+      Object.assign(client, { query: stalling })
+    })
+    const slow = createInbox({ pool: slowPool, onError: (error) => errors.push(error) })
+    await deliver(slow.events(mail, countEvent), ['a'])
+    const slowPass = slow.resume()
+    await claimed.opened
+    // The claim expires after a second. The other lanes of the slow worker must not be the ones that take it.
+    await vi.waitFor(() => expect(slowPool.totalCount - slowPool.idleCount).toBe(1), 10_000)
+    await wait()
+    const fast = newInbox()
+    fast.events<Mail>(mail, async (due) => {
+      await countEvent(due)
+      begun.open()
+      if (other === 'is working on it') await working.opened
+    })
+    const fastPass = fast.resume()
+    await (other === 'has done it' ? fastPass : begun.opened)
+    stalled.open()
+    await slowPass
+    working.open()
+    await fastPass
+    expect(await mails()).toEqual(['ada a@example.com'])
+    expect(errors).toEqual([])
+  },
+)
 
 test('an event with a wrong signature is refused', async () => {
   const inbox = newInbox()

@@ -112,6 +112,18 @@ test.each<[name: string, body: unknown, sent: Sent, status: number]>([
   ['the same fields in another order', '{"to":{"b":2,"a":1}, "amount":10.0}', {}, 200],
   ['other metadata', { amount: 10, to: { a: 1, b: 2 }, metadata: { try: 2 }, description: 'again' }, {}, 200],
   ['a field that may change', { amount: 10, to: { a: 1, b: 2 }, sentAt: 2 }, { volatileFields: ['sentAt'] }, 200],
+  [
+    'other metadata beside a field that may change',
+    { amount: 10, to: { a: 1, b: 2 }, sentAt: 2, metadata: { try: 2 }, description: 'again' },
+    { volatileFields: ['sentAt'] },
+    200,
+  ],
+  [
+    'another amount beside a field that may change',
+    { amount: 11, to: { a: 1, b: 2 }, sentAt: 2 },
+    { volatileFields: ['sentAt'] },
+    422,
+  ],
   ['a number as text', { amount: '10', to: { a: 1, b: 2 } }, {}, 200],
   ['the key in quotes', { amount: 10, to: { a: 1, b: 2 } }, { key: '"key-1"' }, 200],
   ['another amount', { amount: 11, to: { a: 1, b: 2 } }, {}, 422],
