@@ -239,6 +239,41 @@ describe('a commit', () => {
     }
   })
 
+  test.each(['ECONNREFUSED', '57P03', '53300'])(
+    'whose answer is lost stays in doubt when the next connection is refused with %s',
+    async (code) => {
+      const proxy = await startProxy(server)
+      const behind = poolOf({ connectionString: proxy.url })
+      let refusedAfterCut = 0
+      let staysAway = false
+      const pool: PostgresPool = {
+        async connect() {
+          if (refusedAfterCut === proxy.cuts) return await behind.connect()
+          if (!staysAway) refusedAfterCut = proxy.cuts
+          throw Object.assign(new Error('refused'), { code })
+        },
+      }
+      behind.on('error', () => {})
+      const store = journal({ pool })
+      try {
+        await store.countOpen()
+        proxy.cutAfter('INSERT INTO')
+        expect(await store.insert(order(1), [])).toEqual({ inserted: true })
+        proxy.cutAfter('UPDATE')
+        expect(await store.replace(order(1, { version: 2 }))).toBe(true)
+        expect(refusedAfterCut).toBe(2)
+        staysAway = true
+        proxy.cutAfter('INSERT INTO')
+        await expect(store.insert(order(2), [])).rejects.toThrow(
+          'It is not known whether an earlier try has written it',
+        )
+        expect((await journal().list({}, 10)).entries).toEqual([order(1, { version: 2 }), order(2)])
+      } finally {
+        await proxy.stop()
+      }
+    },
+  )
+
   test('whose answer is lost is not said to be done if another has written meanwhile', async () => {
     const proxy = await startProxy(server)
     const store = journal({}, { connectionString: proxy.url })

@@ -1,0 +1,68 @@
+/** The group commit on a real file, without its thread, so that a write can arrive at an exact moment. */
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { expect, onTestFinished, test } from 'vitest'
+import { JournalFile } from '../../../src/core/journal/sqlite/file.ts'
+import { GroupCommit } from '../../../src/core/journal/sqlite/group-commit.ts'
+import type { WriteTask } from '../../../src/core/journal/sqlite/protocol.ts'
+
+/** The values of `PRAGMA synchronous`. Only with `FULL` does a commit wait for the disk. */
+const [NORMAL, FULL] = [1, 2]
+
+const insert = (id: number, key: string): WriteTask => ({
+  id,
+  task: 'insert',
+  row: ['api', key, 1, 'sending', null, 0, '{}', 'shop', 'charge', null, key],
+  seen: [],
+})
+const receipt = (id: number, key: string): WriteTask => ({
+  id,
+  task: 'replace',
+  row: ['api', key, 2, 'succeeded', 1, 0, '{}'],
+  isReceipt: true,
+})
+
+test.each(['during', 'just before'])(
+  'an insert that arrives %s a lazy commit is answered only when it is on disk',
+  (moment) => {
+    const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
+    const settings = {
+      path: join(folder, 'journal.sqlite'),
+      isNamed: true,
+      busyTimeoutMs: 1000,
+      allowNetworkFileSystem: false,
+      isLazy: true,
+    }
+    const file = new JournalFile(settings)
+    const arriving: WriteTask[] = []
+    const answered: object[] = []
+    const receive = (): void => {
+      for (const task of arriving.splice(0)) writes.add(task, Infinity)
+    }
+    const writes = new GroupCommit(file, settings, {
+      receive,
+      answer: (answers) =>
+        answered.push(...answers.map((answer) => ({ ...answer, ...file.all('PRAGMA synchronous')[0] }))),
+    })
+    onTestFinished(() => {
+      writes.close()
+      file.close()
+      rmSync(folder, { recursive: true })
+    })
+    writes.add(insert(1, 'order-1'), Infinity)
+    writes.commit()
+    writes.add(receipt(2, 'order-1'), Infinity)
+    arriving.push(insert(3, 'order-2'))
+    if (moment === 'just before') receive()
+    while (!writes.isIdle) {
+      writes.commit()
+      receive()
+    }
+    expect(answered).toEqual([
+      { id: 1, value: null, synchronous: FULL },
+      { id: 2, value: true, synchronous: moment === 'during' ? NORMAL : FULL },
+      { id: 3, value: null, synchronous: FULL },
+    ])
+  },
+)
