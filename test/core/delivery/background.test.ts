@@ -568,3 +568,18 @@ test('events of a pass say what it did', async () => {
   expect(world.events).toContainEqual(expect.objectContaining({ type: 'retry-scheduled', by: 'background' }))
   expect(world.events).toContainEqual(expect.objectContaining({ type: 'state', from: 'sending', to: 'succeeded' }))
 })
+
+test('of two start() calls one is stopped twice: delivery continues until the other one is stopped', async () => {
+  const world = setUp()
+  const [stopOne, stopOther] = [world.billing.start(), world.billing.start()]
+  stopOne()
+  stopOne()
+  await leaveSending(world)
+  await pass(CLAIM_MS)
+  expect(world.receiver.ledger.effects).toHaveLength(1)
+  stopOther()
+  const offline = world.another({ retry: once, fetch: () => Promise.reject(new TypeError('Failed to fetch')) })
+  await settled(offline.charge(coffee, { operationId: 'order-2' }))
+  await pass(CLAIM_MS)
+  expect(world.receiver.ledger.effects).toHaveLength(1)
+})
