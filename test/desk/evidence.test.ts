@@ -334,6 +334,17 @@ describe('"not applied" while something may still be on its way', () => {
     expect(await settled(recordEvidence(billing, ref, evidence))).toMatchObject({ status: 'rejected' })
   })
 
+  test.each(forms)('%s, dated in the future, counts for now and allows no second charge', async (_form, evidence) => {
+    const { billing, receiver } = await charged({ client: oneAttempt, receiver: { faults: [loseReply()] } }, 0)
+    await pass(100_000)
+    for (const aheadMs of [30_000, HOUR_MS]) {
+      const dated = { ...evidence, atMs: Date.now() + aheadMs }
+      expect((await refusalOf(recordEvidence(billing, ref, dated))).reason).toBe('too-soon')
+    }
+    await expect(settled(billing.charge(coffee, second))).rejects.toMatchObject({ reason: 'earlier-revision-open' })
+    expect(receiver.ledger.effects).toHaveLength(1)
+  })
+
   test('the longest request is what the dialect says, and never less than an attempt may take', async () => {
     for (const [dialect, retry, longestMs] of [
       [standard({ longestRequestMs: 600_000 }), { maxAttempts: 1 }, 600_000],

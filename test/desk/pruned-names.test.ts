@@ -1,9 +1,9 @@
 /** What is named again after its name was pruned may have taken effect, and must not do so twice. */
 import { standard } from 'billonce'
 import { prune, retryRejected } from 'billonce/desk'
-import { status } from 'billonce/testing'
+import { savedFailure, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { pass, setUp, settled, virtualTime, vouch } from '../support/world.ts'
+import { pass, setUp, settled, viewsOf, virtualTime, vouch } from '../support/world.ts'
 
 virtualTime()
 
@@ -46,3 +46,28 @@ test('an operation with a later revision keeps its names while the first key may
   await settled(billing.recordUsage(usage, job))
   expect(receiver.ledger.effects).toHaveLength(1)
 })
+
+test.each([
+  { state: 'succeeded', faults: [], removedLater: 1 },
+  { state: 'unknown', faults: [savedFailure(500, { afterEffect: true })], removedLater: 0 },
+])(
+  'an operation is kept until its latest revision is final and old: $state',
+  async ({ state, faults, removedLater }) => {
+    const refused = status(400, { request: 1, body: { error: { code: 'bad_deploy' } } })
+    const { billing, receiver } = setUp({ receiver: { faults: [refused] } })
+    const job = { operationId: 'export:job-7' }
+    const ref = { kind: 'usage', ...job }
+    await settled(billing.recordUsage(usage, job))
+    await vouch(billing, ref)
+    await pass(20 * DAY_MS)
+    receiver.faults.add(...faults)
+    expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: state, revision: 2 })
+    await pass(21 * DAY_MS)
+    expect(await settled(prune(billing))).toMatchObject({ operations: 0 })
+    await settled(billing.recordUsage(usage, job))
+    expect(receiver.ledger.effects).toHaveLength(1)
+    await pass(20 * DAY_MS)
+    expect(await settled(prune(billing))).toMatchObject({ operations: removedLater })
+    expect(await viewsOf(billing)).toHaveLength(removedLater === 1 ? 0 : 2)
+  },
+)
