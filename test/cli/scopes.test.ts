@@ -1,0 +1,37 @@
+/** `resume` on a journal of several scopes: nobody pays another's bill. */
+import { createBillingClient } from 'billonce'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { createReceiver } from 'billonce/testing'
+import { startServer } from 'billonce/testing/server'
+import { expect, onTestFinished, test } from 'vitest'
+import { billonce, temporaryFolder } from './cli.ts'
+
+test('credentials without an owner need --scope, even if only one of two scopes has entries to send', async () => {
+  const folder = temporaryFolder()
+  const receiver = createReceiver({ accounts: { sk_ada: 'ada', sk_bob: 'bob' } })
+  const server = await startServer(receiver)
+  onTestFinished(async () => {
+    await server.close()
+    folder.remove()
+  })
+  const path = folder.file('journal.sqlite')
+  const journal = sqliteJournal({ path })
+  for (const scope of ['ada', 'bob']) {
+    // Ada is signed in, so the charge of Bob waits.
+    const credentials = () => ({ scope: 'ada', headers: { authorization: 'Bearer sk_ada' } })
+    const billing = createBillingClient({ baseUrl: server.url, scope, journal, credentials })
+    await billing.charge({ amount: 450, currency: 'eur' }, { operationId: 'order-1' })
+    await billing.close()
+  }
+  await journal.close()
+  const resume = ['resume', '--journal', path, '--header-env', 'AUTH']
+
+  const refused = await billonce(resume, { env: { AUTH: 'authorization: Bearer sk_ada' } })
+  expect(receiver.ledger.effects).toMatchObject([{ account: 'ada' }])
+  expect(refused.code).toBe(2)
+  expect(refused.stderr).toContain('--scope bob')
+
+  const named = await billonce([...resume, '--scope', 'bob'], { env: { AUTH: 'authorization: Bearer sk_bob' } })
+  expect(named.code).toBe(0)
+  expect(receiver.ledger.effects).toMatchObject([{ account: 'ada' }, { account: 'bob' }])
+})
