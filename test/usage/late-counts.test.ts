@@ -109,9 +109,11 @@ describe.each(FAULTS.flatMap((fault) => [1, 2].map((times) => ({ fault, times })
 )
 
 describe.each([
-  { which: 'the first count', earlier: 0 },
-  { which: 'a later count', earlier: 1 },
-])('two different faults at $which of a batch', ({ earlier }) => {
+  { which: 'the first count', earlier: 0, isLast: false },
+  { which: 'a later count', earlier: 1, isLast: false },
+  // The next count or flush writes the whole sum again, and would hide a count that the journal never took.
+  { which: 'the last count', earlier: 1, isLast: true },
+])('two different faults at $which of a batch', ({ earlier, isLast }) => {
   const pairs = FAULTS.flatMap((first) => FAULTS.filter((next) => next !== first).map((next) => [first, next] as const))
 
   test.each(pairs)('%s, then %s: the bill is what the caller was told', async (first, next) => {
@@ -129,8 +131,13 @@ describe.each([
     faults.push(first, next)
     await settled(counter.add(exports))
     expect(faults).toEqual([])
-    await settled(counter.add(exports))
-    await settled(exports.flush())
+    if (isLast) {
+      await settled(billing.close())
+      await pass(3_600_000)
+    } else {
+      await settled(counter.add(exports))
+      await settled(exports.flush())
+    }
     expect(counter.told).not.toContain('perhaps')
     await counter.expectBillOf(receiver, inner)
   })
