@@ -229,17 +229,21 @@ test('events that nobody works on are listed after ten minutes', async () => {
 
 test('start() works on events as they come; one that hangs and one that fails hold up nobody', async () => {
   const inbox = newInbox()
-  const moments = new EventTarget()
+  const slow = gate()
   const endpoint = inbox.events<Mail>(mail, async (due) => {
     if (due.id === 'bad') throw new Error('bad')
-    if (due.id === 'slow') await once(moments, 'go')
+    if (due.id === 'slow') await slow.opened
     await countEvent(due)
   })
   const stop = inbox.start()
+  onTestFinished(async () => {
+    slow.open()
+    await stop()
+  })
   await deliver(endpoint, ['slow', 'bad', 'a'])
   await deliver(endpoint, ['b'])
   await vi.waitFor(async () => expect(await mails()).toEqual(['ada a@example.com', 'ada b@example.com']), 10_000)
-  moments.dispatchEvent(new Event('go'))
+  slow.open()
   await stop()
   expect(await mails()).toContain('ada slow@example.com')
 })
@@ -252,11 +256,13 @@ test.each(['before', 'after'])(
     await deliver(endpoint, ['a'])
     const args = [...nodeArguments, join(import.meta.dirname, 'programs/mail.ts'), server.url]
     const killed = spawn(process.execPath, [...args, moment], { stdio: 'inherit' })
+    onTestFinished(() => void killed.kill('SIGKILL'))
     expect(await once(killed, 'exit')).toEqual([null, 'SIGKILL'])
     expect(await mails()).toEqual([])
     await deliver(endpoint, ['a'])
     await wait()
     const next = spawn(process.execPath, [...args, 'never'], { stdio: 'inherit' })
+    onTestFinished(() => void next.kill('SIGKILL'))
     expect(await once(next, 'exit')).toEqual([0, null])
     await deliver(endpoint, ['a'])
     await wait()

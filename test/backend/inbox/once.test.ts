@@ -12,11 +12,12 @@ import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import express from 'express'
 import pg from 'pg'
-import { afterAll, beforeAll, beforeEach, expect, test } from 'vitest'
+import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test } from 'vitest'
 import { createReceiver } from 'billonce/testing'
 import { nodeArguments } from '../../support/node-program.ts'
 import { startPostgres, startProxy } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
+import { gate } from './gate.ts'
 import { consume, createBalances, fetchOf } from './shop.ts'
 
 let server: PostgresServer
@@ -65,7 +66,7 @@ async function effects(account = 'ada'): Promise<{ debits: number; credits: numb
 }
 
 function clientOf(over: Partial<Parameters<typeof createBillingClient>[0]>): BillingClient {
-  return createBillingClient({
+  const billing = createBillingClient({
     baseUrl: 'https://api.example.com',
     scope: 'ada',
     dialect: standard(),
@@ -73,6 +74,8 @@ function clientOf(over: Partial<Parameters<typeof createBillingClient>[0]>): Bil
     retry: { baseDelayMs: 10 },
     ...over,
   })
+  onTestFinished(() => billing.close({ withinMs: 1000 }))
+  return billing
 }
 
 test('the same request 20 times at once has one effect, and nobody gets another answer', async () => {
@@ -88,19 +91,17 @@ test('the same request 20 times at once has one effect, and nobody gets another 
 })
 
 test('a request that comes while the first is under way gets 409, and the answer afterwards', async () => {
-  const moments = new EventTarget()
-  const begun = once(moments, 'begun')
+  const [begun, working] = [gate(), gate()]
   const first = send({ amount: 10 }, {}, async (asked) => {
-    const go = once(moments, 'go')
-    moments.dispatchEvent(new Event('begun'))
-    await go
+    begun.open()
+    await working.opened
     return await consume(asked)
   })
-  await begun
+  await Promise.race([begun.opened, first])
   const second = await send({ amount: 10 })
   expect(second.status).toBe(409)
   expect(second.headers.get('retry-after')).toBe('1')
-  moments.dispatchEvent(new Event('go'))
+  working.open()
   expect((await first).status).toBe(200)
   const third = await send({ amount: 10 })
   expect([third.status, third.headers.get('idempotent-replayed')]).toEqual([200, 'true'])
@@ -391,28 +392,32 @@ test.each([inboxSql, postgresJournalSql])(
   'the text of %o leaves the transaction of a migration open',
   async (sqlOf) => {
     const migration = await pool.connect()
+    onTestFinished(() => migration.release(true))
     await migration.query('BEGIN')
     await migration.query(sqlOf({ schema: 'undone' }))
     await migration.query('ROLLBACK')
-    migration.release()
     expect((await pool.query("SELECT FROM pg_namespace WHERE nspname = 'undone'")).rows).toEqual([])
   },
 )
 
 test('a commit waits for the disk, also in a session that does not', async () => {
   const hasty = new pg.Pool({ connectionString: server.url, options: '-c synchronous_commit=off' })
+  onTestFinished(() => hasty.end())
   inbox = createInbox({ pool: hasty })
   const reply = await send({}, {}, async ({ db }) => {
     const { rows } = await db.query<object>(`SELECT current_setting('synchronous_commit') AS commit`)
     return rows[0]
   })
   expect(await reply.json()).toMatchObject({ commit: 'on' })
-  await hasty.end()
 })
 
 test('the answer to a commit is lost: the next try finds the effect', async () => {
   const proxy = await startProxy(server)
   const far = new pg.Pool({ connectionString: proxy.url })
+  onTestFinished(async () => {
+    await proxy.stop()
+    await far.end()
+  })
   inbox = createInbox({ pool: far, onError: (error) => errors.push(error) })
   // This one creates the tables.
   expect((await send({ amount: 200 }, { key: 'first' })).status).toBe(402)
@@ -423,8 +428,6 @@ test('the answer to a commit is lost: the next try finds the effect', async () =
   const reply = await send({ amount: 10 })
   expect([reply.status, reply.headers.get('idempotent-replayed')]).toEqual([200, 'true'])
   expect(await effects()).toEqual({ debits: 1, credits: 90 })
-  await far.end()
-  await proxy.stop()
 })
 
 test('in Express the route stands above express.json(), and the error below it says so', async () => {
@@ -435,6 +438,7 @@ test('in Express the route stands above express.json(), and the error below it s
   app.use(express.json())
   app.post('/below', route)
   const listener = app.listen(0, '127.0.0.1')
+  onTestFinished(() => listener.close().closeAllConnections())
   await once(listener, 'listening')
   const baseUrl = `http://127.0.0.1:${(listener.address() as AddressInfo).port}`
   const billing = clientOf({ baseUrl })
@@ -448,7 +452,6 @@ test('in Express the route stands above express.json(), and the error below it s
   expect(errors).toHaveLength(1)
   expect(await effects()).toEqual({ debits: 1, credits: 90 })
   await billing.close()
-  listener.close()
 })
 
 async function freePort(): Promise<string> {
@@ -471,6 +474,7 @@ test.each([
       const program = join(import.meta.dirname, 'programs/backend.ts')
       const args = [...nodeArguments, program, server.url, port, dieAt]
       const backend = spawn(process.execPath, args, { stdio: ['ignore', 'pipe', 'inherit'] })
+      onTestFinished(() => void backend.kill('SIGKILL'))
       await once(backend.stdout, 'data')
       return backend
     }
@@ -479,10 +483,9 @@ test.each([
     const outcome = billing.consumeCredits({ amount: 10 }, { operationId: 'export-7' })
     const [, signal] = (await once(first, 'exit')) as [unknown, string]
     expect(signal).toBe('SIGKILL')
-    const second = await start('never')
+    await start('never')
     expect(await outcome).toMatchObject({ status: 'succeeded', receipt: { balance: 90 } })
     expect(await effects()).toEqual({ debits: 1, credits: 90 })
-    second.kill()
     await billing.close()
   },
   60_000,

@@ -13,7 +13,7 @@ import { buffer } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import ky from 'ky'
 import pg from 'pg'
-import { afterAll, beforeAll, expect, test } from 'vitest'
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { nodeArguments } from '../../support/node-program.ts'
 import { startPostgres } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
@@ -29,6 +29,8 @@ interface Backend {
   readonly port: number
 }
 
+/** Stops the clients and the disturbances, also when the test fails or is canceled. */
+const ended = new AbortController()
 const processes: ChildProcess[] = []
 let postgres: PostgresServer
 let pool: pg.Pool
@@ -47,6 +49,7 @@ afterAll(async () => {
 
 /** PostgreSQL ends the transactions of a frozen backend after half a second, and with them its locks. */
 async function startBackend(): Promise<Backend> {
+  ended.signal.throwIfAborted()
   const database = new URL(postgres.url)
   database.searchParams.set('options', '-c idle_in_transaction_session_timeout=500')
   const program = join(import.meta.dirname, 'programs/backend.ts')
@@ -104,26 +107,27 @@ async function consumeAll(url: string, account: string, onAnswer: () => void): P
   for (let amount = 1; amount <= EACH; amount += 1) {
     const key = `${account}-${amount}`
     const headers = { 'idempotency-key': key, 'x-account': account }
-    const reply = await ky.post(url, { json: { amount }, headers, retry, timeout: 300 }).json()
+    const reply = await ky.post(url, { json: { amount }, headers, retry, timeout: 300, signal: ended.signal }).json()
     expect(reply).toEqual({ id: key, balance: 1000 - (amount * (amount + 1)) / 2 })
     onAnswer()
   }
 }
 
 test('a backend killed five times and frozen once, behind a bad network: one effect for each key', async () => {
+  onTestFinished(() => ended.abort())
   let backend = await startBackend()
   const { server, faults } = createBadNetwork(() => backend.port)
+  onTestFinished(() => server.close().closeAllConnections())
   server.listen(0, '127.0.0.1')
   await once(server, 'listening')
   const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/v1/credits/consume`
 
   let answered = 0
   const random = seeded(6)
-  const failed = new AbortController()
   /** By answers and not by time, so that a slow machine does as much. */
   const progress = async (): Promise<void> => {
     const enough = answered + 10 + random() * 40
-    while (answered < enough) await sleep(1, undefined, failed)
+    while (answered < enough) await sleep(1, undefined, ended)
   }
   const disturb = async (): Promise<void> => {
     for (let kill = 1; kill <= 5; kill += 1) {
@@ -134,11 +138,11 @@ test('a backend killed five times and frozen once, behind a bad network: one eff
     const frozen = backend
     do {
       frozen.process.kill('SIGCONT')
-      await sleep(5, undefined, failed)
+      await sleep(5, undefined, ended)
       frozen.process.kill('SIGSTOP')
       await sleep(20)
     } while ((await countHeld()) === 0)
-    while ((await countHeld()) > 0) await sleep(10)
+    while ((await countHeld()) > 0) await sleep(10, undefined, ended)
     backend = await startBackend()
     await progress()
     // It does not know that its transactions have ended. It continues them, and serves again.
@@ -146,8 +150,7 @@ test('a backend killed five times and frozen once, behind a bad network: one eff
     backend = frozen
   }
   const clients = accounts.map(async (account) => await consumeAll(url, account, () => (answered += 1)))
-  await Promise.all([disturb(), ...clients]).finally(() => failed.abort())
-  server.close()
+  await Promise.all([disturb(), ...clients])
 
   const sql = 'SELECT account, array_agg(amount ORDER BY amount) AS amounts FROM debits GROUP BY account'
   const { rows } = await pool.query<{ account: string; amounts: number[] }>(sql)
