@@ -46,8 +46,10 @@ export function backend(): Dialect {
       read(reply, asked) {
         const { key, operationId } = asked
         if (reply.status !== 200 || operationId === undefined) return lookUp.read(reply, asked)
-        const { id, try: askedBy = key } = readJsonBody(reply) ?? {}
-        if (id === operationId && askedBy === key) return lookUp.read(reply, asked)
+        const { id, payment, try: askedBy } = readJsonBody(reply) ?? {}
+        // `stripePayments` says "paid" with `payment`, and "not paid" with `try`. Other backends have ids of their own.
+        const isOurs = askedBy === undefined ? !payment || id === operationId : askedBy === key
+        if (isOurs) return lookUp.read(reply, asked)
         // The reply is about another order, or it is a "not paid" that a cache may have kept from before this try.
         const askAt = `${BY_QUERY}${encodeURIComponent(operationId)}&try=${encodeURIComponent(key)}`
         return { found: 'unclear', askAt }

@@ -53,8 +53,8 @@ test.each([
 })
 
 test.each([
-  [200, { id: 'order-992', status: 'failed', code: 'not-paid' }],
-  [200, { id: 'order-992', status: 'succeeded' }],
+  [200, { id: 'order-992', status: 'failed', code: 'not-paid', try: null }],
+  [200, { id: 'order-992', status: 'succeeded', payment: 'pi_2' }],
   [404, { error: { code: 'not_found' } }],
   [404, { error: { code: 'unknown-order' } }],
   [401, { error: 'Please sign in' }],
