@@ -2,12 +2,18 @@
  * The test projects: `node`, the same kind of tests inside three real browser engines, and `crash-browser`, which runs
  * in Node and kills real browsers. Sources are imported by the package's own name, under the condition `source`.
  */
+import { parseArgs } from 'node:util'
 import { playwright } from '@vitest/browser-playwright'
 import { msw } from 'msw/vite'
 import { defineConfig } from 'vitest/config'
 import { chromiumArgs, type Engine, findBrowser } from './test/support/browsers.ts'
 import { spawned } from './test/support/spawn-provider.ts'
 import { threadAsText } from './test/support/thread-as-text.ts'
+
+// vitest does not hand `--exclude` on to projects.
+const { values } = parseArgs({ options: { exclude: { type: 'string', multiple: true } }, strict: false })
+const exclude = (values.exclude ?? []).map(String)
+const tags = [{ name: 'long', description: 'Left out unless `./dev test` is given `--long`.' }]
 
 const inBrowser = (browser: Engine) => {
   const found = findBrowser(browser)
@@ -49,6 +55,7 @@ const inBrowser = (browser: Engine) => {
     test: {
       name: browser,
       include: ['test/**/*.browser.test.ts'],
+      exclude,
       sequence: { groupOrder: 1 },
       browser: {
         enabled: true,
@@ -73,6 +80,7 @@ const execArgv = ['--conditions=source']
 
 export default defineConfig({
   test: {
+    tags,
     projects: [
       {
         ...inNode,
@@ -80,7 +88,8 @@ export default defineConfig({
           name: 'node',
           environment: 'node',
           include: ['test/**/*.test.ts'],
-          exclude: ['**/*.browser.test.ts', 'test/crash/browser/**'],
+          exclude: ['**/*.browser.test.ts', 'test/crash/browser/**', ...exclude],
+          globalSetup: 'test/support/one-postgres.ts',
           execArgv,
           // Time is virtual where a test is about time; real processes and disks take what they take on a busy machine.
           testTimeout: 60_000,
@@ -98,6 +107,7 @@ export default defineConfig({
           name: 'crash-browser',
           environment: 'node',
           include: ['test/crash/browser/**/*.test.ts'],
+          exclude,
           execArgv,
           // A browser starts in seconds, not milliseconds, and two at once on a small machine starve each other.
           testTimeout: 120_000,

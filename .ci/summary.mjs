@@ -31,8 +31,8 @@ if (what === 'note') {
   process.exitCode = total.failed === 0 ? 0 : 1
 }
 
-function counts({ passed, failed, skipped }) {
-  return `${passed} passed, ${failed} failed${skipped > 0 ? `, ${skipped} skipped` : ''}`
+function counts({ passed, failed, skipped, long }) {
+  return `${passed} passed, ${failed} failed${skipped > 0 ? `, ${skipped} skipped` : ''}${long > 0 ? `, ${long} more with --long` : ''}`
 }
 
 /** Of a step that ran vitest, else undefined; the file name is made as in `dev`. */
@@ -40,9 +40,12 @@ function testsOf(step) {
   const path = `${folder}/${step.toLowerCase().replace(/[^a-z0-9]+/g, '-')}.json`
   if (!existsSync(path)) return undefined
   const report = JSON.parse(readFileSync(path, 'utf8'))
+  const all = report.testResults.flatMap((file) => file.assertionResults)
+  const leftOut = process.env.BILLONCE_TEST_LONG === '1' ? [] : all.filter(({ tags }) => tags?.includes('long'))
   return {
     passed: report.numPassedTests,
     failed: report.numFailedTests,
-    skipped: report.numPendingTests + report.numTodoTests,
+    skipped: report.numPendingTests + report.numTodoTests - leftOut.length,
+    long: leftOut.length,
   }
 }

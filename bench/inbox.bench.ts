@@ -6,7 +6,7 @@ import assert from 'node:assert/strict'
 import { createInbox } from 'billonce/inbox'
 import type { OnceWork } from 'billonce/inbox'
 import pg from 'pg'
-import { startPostgres } from '../test/support/postgres.ts'
+import { newDatabase } from '../test/support/postgres.ts'
 import { median, progress, ratios, report } from './report.ts'
 import { firstRound, roundsOr, sized } from './size.ts'
 
@@ -14,7 +14,7 @@ const ROUNDS = roundsOr(15)
 const CALLERS = [1, 8, 64]
 const ACCOUNTS = 1000
 
-const server = await startPostgres()
+const server = await newDatabase()
 const pool = new pg.Pool({ connectionString: server.url })
 await pool.query(`
   CREATE TABLE balances (account text PRIMARY KEY, credits integer NOT NULL);

@@ -13,7 +13,7 @@ import { stripePayments } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
 import pg from 'pg'
 import Stripe from 'stripe'
-import { startPostgres } from '../test/support/postgres.ts'
+import { newDatabase } from '../test/support/postgres.ts'
 import { median, progress, ratios, report } from './report.ts'
 import { firstRound, roundsOr, sized } from './size.ts'
 
@@ -24,7 +24,7 @@ const chairs = { amount: 5000, currency: 'eur' }
 const returnUrl = 'https://shop.example/thanks'
 
 const folder = mkdtempSync(join(tmpdir(), 'billonce-bench-'))
-const server = await startPostgres()
+const server = await newDatabase()
 const pool = new pg.Pool({ connectionString: server.url })
 const [sqlite, postgres] = [sqliteJournal({ path: join(folder, 'journal.sqlite') }), postgresJournal({ pool })]
 

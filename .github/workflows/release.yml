@@ -16,7 +16,7 @@ jobs:
         with:
           node-version: 24
       - run: test "v$(node -p 'require("./package.json").version')" = "$GITHUB_REF_NAME"
-      - run: ./dev test
+      - run: ./dev test --long
       - run: npm run build
       # npm compares the address in the package with the place of the build.
       - run: npm pkg set repository.type=git "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"

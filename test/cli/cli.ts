@@ -1,14 +1,17 @@
-/** The command line as a process of its own, and journals for it to look at. */
+/** The command line in this process or as a program, and journals for it to look at. */
 import { spawn } from 'node:child_process'
 import { cpSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { Writable } from 'node:stream'
 import { createBillingClient } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { recordEvidence } from 'billonce/desk'
 import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createReceiver, savedFailure, status, wrongReceipt } from 'billonce/testing'
+import { vi } from 'vitest'
+import { run } from '../../src/cli/program.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { nodeArguments } from '../support/node-program.ts'
 
@@ -34,7 +37,36 @@ export function environmentOf(more: Readonly<Record<string, string>> = {}): Reco
   return { PATH, NODE_COMPILE_CACHE, NODE_NO_WARNINGS: '1', ...more }
 }
 
+let isRunningHere = false
+
+/** Runs a command in this process, unless it needs one of its own: for a module, a pipe, a folder, or beside another command. */
 export async function billonce(args: readonly string[], options: RunOptions = {}): Promise<Ended> {
+  const { env, ...ofProcess } = options
+  if (isRunningHere || Object.keys(ofProcess).length > 0 || args.some((arg) => ['--config', '-c', '-'].includes(arg)))
+    return await asProgram(args, options)
+  const written = { stdout: '', stderr: '' }
+  const streams = (['stdout', 'stderr'] as const).map((name) => {
+    const stream = new Writable({
+      write(chunk, _encoding, done) {
+        written[name] += String(chunk)
+        done()
+      },
+    })
+    return vi.spyOn(process, name, 'get').mockReturnValue(stream as never)
+  })
+  const before = process.env
+  process.env = environmentOf(env)
+  isRunningHere = true
+  try {
+    return { code: await run(['node', 'billonce', ...args]), ...written }
+  } finally {
+    isRunningHere = false
+    process.env = before
+    for (const stream of streams) stream.mockRestore()
+  }
+}
+
+async function asProgram(args: readonly string[], options: RunOptions): Promise<Ended> {
   const child = spawn(process.execPath, [...(options.program ?? fromSource), ...args], {
     env: environmentOf(options.env),
     ...(options.cwd === undefined ? {} : { cwd: options.cwd }),

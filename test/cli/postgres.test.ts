@@ -13,7 +13,7 @@ import { startServer } from 'billonce/testing/server'
 import type { RunningServer } from 'billonce/testing/server'
 import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
-import { isOurServer, startPostgres, startProxy } from '../support/postgres.ts'
+import { isOurServer, newDatabase, startPostgres, startProxy } from '../support/postgres.ts'
 import type { PostgresServer } from '../support/postgres.ts'
 import { billonce, jsonLines, makeJournal, SECRETS, temporaryFolder } from './cli.ts'
 import type { Ended, RunOptions } from './cli.ts'
@@ -27,7 +27,7 @@ const PASSWORD = 'hunter2+@/?#%'
 let server: PostgresServer
 let owner: pg.Pool
 beforeAll(async () => {
-  server = await startPostgres()
+  server = await newDatabase()
   owner = new pg.Pool({ connectionString: server.url, max: 4 })
   await owner.query(`CREATE ROLE ${ROLE} LOGIN PASSWORD '${PASSWORD}'; CREATE ROLE viewer LOGIN PASSWORD '${PASSWORD}'`)
   await owner.query('ALTER ROLE viewer SET default_transaction_read_only = on')

@@ -232,18 +232,11 @@ test('errors in JSON, which end up in logs, do not repeat the name of an operati
 })
 
 test('no other output holds a body, a receipt or a credential', async () => {
-  const outputs = await Promise.all([
-    onIt('list', '--wide'),
-    onIt('list', '--json'),
-    onIt('stats', '--json'),
-    onIt('export'),
-    onIt('export', '--json'),
-    ...['order-991', 'order-twice', 'order-wrong', 'order-declined', 'order-3ds'].flatMap((name) => [
-      onIt('show', `charge:${name}`),
-      onIt('show', `charge:${name}`, '--json'),
-    ]),
-  ])
-  for (const { code, stdout, stderr } of outputs) {
+  const commands = ['list --wide', 'list --json', 'stats --json', 'export', 'export --json']
+  for (const name of ['991', 'twice', 'wrong', 'declined', '3ds'])
+    commands.push(`show charge:order-${name}`, `show charge:order-${name} --json`)
+  for (const command of commands) {
+    const { code, stdout, stderr } = await onIt(...command.split(' '))
     expect(code).toBe(0)
     for (const secret of Object.values(SECRETS)) expect(stdout + stderr).not.toContain(secret)
     expect(stdout).not.toMatch(/nextAction|createdAt|paymentMethod/)

@@ -14,9 +14,10 @@ import { createReceiver, loseReply } from 'billonce/testing'
 import type { LedgerRequest } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
+import { isLong } from '../support/length.ts'
 import { nodeArguments } from '../support/node-program.ts'
 
-const KILLS = 6
+const KILLS = isLong ? 6 : 3
 
 /** The numbers that the worker wrote down; a file, since nothing of it is lost or held back by a kill. */
 function said(log: string, word: string): number[] {

@@ -1,4 +1,4 @@
-/** A worker that reports 10,000 events to Stripe is killed four times, and replies are lost: Stripe has counted 10,000. */
+/** A worker that reports thousands of events to Stripe is killed four times, and replies are lost: Stripe has counted each once. */
 import { loseReply } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
@@ -10,12 +10,13 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
+import { shareOf } from '../support/length.ts'
 import { nodeArguments } from '../support/node-program.ts'
 
-const EVENTS = 10_000
+const EVENTS = shareOf(10_000)
 const program = join(import.meta.dirname, 'programs/usage.ts')
 
-test('killed four times, 10,000 events are counted once each', { timeout: 300_000 }, async () => {
+test(`killed four times, ${EVENTS} events are counted once each`, { timeout: 300_000 }, async () => {
   const stripe = createStripe({ faults: [loseReply({ probability: 0.02, seed: 12 })] })
   await using server = await startServer(stripe)
   const folder = mkdtempSync(join(tmpdir(), 'billonce-usage-'))
@@ -27,7 +28,7 @@ test('killed four times, 10,000 events are counted once each', { timeout: 300_00
       worker = spawn(process.execPath, args, { stdio: 'inherit' })
       const ended = once(worker, 'close')
       // By what was done and not by time, so that a slow machine does as much.
-      while (usage.length < kill * 500) await sleep(5)
+      while (usage.length < (kill * EVENTS) / 20) await sleep(5)
       worker.kill('SIGKILL')
       expect(await ended).toEqual([null, 'SIGKILL'])
     }
@@ -35,7 +36,7 @@ test('killed four times, 10,000 events are counted once each', { timeout: 300_00
     expect(await once(worker, 'close')).toEqual([0, null])
     expect(usage).toHaveLength(EVENTS)
     expect(new Set(usage.map(({ identifier }) => identifier)).size).toBe(EVENTS)
-    expect(requests.filter(({ faults }) => faults.includes('lose-reply')).length).toBeGreaterThan(50)
+    expect(requests.filter(({ faults }) => faults.includes('lose-reply')).length).toBeGreaterThan(EVENTS / 200)
   } finally {
     worker?.kill('SIGKILL')
     rmSync(folder, { recursive: true, force: true })

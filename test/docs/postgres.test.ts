@@ -5,7 +5,7 @@ import { postgresJournal, postgresJournalSql } from 'billonce/postgres'
 import pg from 'pg'
 import { expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
-import { startPostgres } from '../support/postgres.ts'
+import { newDatabase } from '../support/postgres.ts'
 import { blocksOf, rowsOf, textOf } from './markdown.ts'
 
 const page = textOf('docs/postgres.md')
@@ -44,7 +44,7 @@ test('the faults in its last table are those that there are', () => {
 })
 
 test('the rights that it names are enough', async () => {
-  const server = await startPostgres()
+  const server = await newDatabase()
   const owner = new pg.Pool({ connectionString: server.url, max: 1 })
   const url = new URL(server.url)
   url.username = 'app'

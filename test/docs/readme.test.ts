@@ -1,11 +1,11 @@
 /** What the documents show is true of the code: blocks compile, commands and links exist, defaults and names are these. */
-import { existsSync, readFileSync } from 'node:fs'
+import { existsSync, mkdirSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import * as billonce from 'billonce'
-import ts from 'typescript'
 import { describe, expect, test } from 'vitest'
 import { readOptions } from '../../src/core/client/options.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { mistakesIn } from '../support/compile.ts'
 import { blocksOf, documents, rowsOf, textOf } from './markdown.ts'
 
 /** What the blocks take as given: a client, an application around it. */
@@ -38,34 +38,27 @@ const GIVEN = `
     const stripe: {
       createConfirmationToken(of: object): Promise<{ confirmationToken?: { id: string }; error?: { message?: string } }>
     }
-    const Checkout: typeof import('./examples/react-checkout.tsx').Checkout
+    const Checkout: typeof import('../../examples/react-checkout.tsx').Checkout
   }
 `
 
-test('every TypeScript block compiles', () => {
-  const files = new Map(
-    documents().flatMap((path) =>
-      ['ts', 'tsx'].flatMap((language) =>
-        blocksOf(textOf(path), language).map(
-          ({ line, code }) => [join(repositoryRoot, `${path} line ${line}.${language}`), code] as const,
-        ),
+test('every TypeScript block compiles, and one that is wrong is noticed', () => {
+  const blocks = documents().flatMap((path) =>
+    ['ts', 'tsx'].flatMap((language) =>
+      blocksOf(textOf(path), language).map(
+        ({ line, code }) => [`${path.replaceAll('/', ' ')} line ${line}.${language}`, code] as const,
       ),
     ),
   )
-  expect(files.size).toBeGreaterThan(5)
-  files.set(join(repositoryRoot, 'given.ts'), GIVEN)
-  expect(mistakesIn(files)).toEqual([])
-}, 120_000)
-
-test('a block that does not compile is noticed', () => {
-  const path = join(repositoryRoot, 'wrong.ts')
-  const code = "await billing.charge({ amount: 1, currency: 'eur' }, { operationId: 'a', volatileFields: ['amount'] })"
-  const files = new Map([
-    [path, code],
-    [join(repositoryRoot, 'given.ts'), GIVEN],
-  ])
-  expect(mistakesIn(files)).toEqual([expect.stringContaining('wrong.ts')])
-}, 120_000)
+  expect(blocks.length).toBeGreaterThan(5)
+  const wrong = "await billing.charge({ amount: 1, currency: 'eur' }, { operationId: 'a', volatileFields: ['amount'] })"
+  const files = { ...Object.fromEntries(blocks), 'given.ts': GIVEN, 'wrong.ts': wrong }
+  // In the repository, where the package is known by its name.
+  const folder = join(repositoryRoot, '.cache/blocks')
+  mkdirSync(folder, { recursive: true })
+  const config = { extends: '../../tsconfig.json', compilerOptions: { skipLibCheck: true, rootDir: '../..' } }
+  expect(mistakesIn(folder, files, config)).toEqual([expect.stringMatching(/^wrong\.ts/)])
+})
 
 test('the backend of the README is the one that the checkout runs', () => {
   const backend = blocksOf(textOf('README.md'), 'ts').find(({ code }) => code.includes('stripePayments('))
@@ -178,30 +171,6 @@ test('the changelog says of each version what became of the journal and of the k
     expect(version).toMatch(/^Journal format: \d+, (?:new|unchanged|changed)\. Keys and fingerprints: .+\.$/m)
   }
 })
-
-/** What the compiler finds in these files, read as modules of this repository, against its sources. */
-function mistakesIn(files: ReadonlyMap<string, string>): string[] {
-  const config = ts.readConfigFile(join(repositoryRoot, 'tsconfig.json'), (path) => readFileSync(path, 'utf8'))
-  const { options } = ts.parseJsonConfigFileContent(config.config, ts.sys, repositoryRoot)
-  const host = ts.createCompilerHost(options)
-  const onDisk = { ...host }
-  host.fileExists = (path) => files.has(path) || onDisk.fileExists(path)
-  host.readFile = (path) => files.get(path) ?? onDisk.readFile(path)
-  host.getSourceFile = (path, how, onError, again) => {
-    const code = files.get(path)
-    if (code === undefined) return onDisk.getSourceFile(path, how, onError, again)
-    return ts.createSourceFile(path, code, how, true)
-  }
-  const program = ts.createProgram([...files.keys()], options, host)
-  return [...files.keys()].flatMap((path) => {
-    const file = program.getSourceFile(path)
-    const found = file && [...program.getSyntacticDiagnostics(file), ...program.getSemanticDiagnostics(file)]
-    return (found ?? []).map(({ messageText, start = 0 }) => {
-      const line = (file?.getLineAndCharacterOfPosition(start).line ?? 0) + 1
-      return `${path.replace(`${repositoryRoot}`, '')}+${line}: ${ts.flattenDiagnosticMessageText(messageText, ' ')}`
-    })
-  })
-}
 
 /** As GitHub makes them. */
 function anchorsOf(text: string): readonly string[] {

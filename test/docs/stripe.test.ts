@@ -8,7 +8,7 @@ import { DatabaseSync } from 'node:sqlite'
 import pg from 'pg'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
-import { startPostgres } from '../support/postgres.ts'
+import { newDatabase } from '../support/postgres.ts'
 import { openShop } from '../backend/stripe/shop.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
@@ -94,7 +94,7 @@ test('the shop of the README charges an order once', { timeout: 60_000 }, async 
 })
 
 test('the shop of docs/stripe.md charges an order once', { timeout: 60_000 }, async () => {
-  const server = await startPostgres()
+  const server = await newDatabase()
   const admin = new pg.Pool({ connectionString: server.url, max: 1 })
   try {
     await admin.query(

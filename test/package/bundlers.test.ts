@@ -54,7 +54,7 @@ describe.each(bundlerNames)('%s', (bundler) => {
     async (target, journal) => {
       const { files, modules, outside } = await samples.build(bundler, target)
       const stores = modules.flatMap(
-        (path) => /\/billonce\/dist\/stores\/([\w-]+)(?:\/[\w-]+)?\.js$/.exec(path)?.[1] ?? [],
+        (path) => /\/billonce\/dist\/core\/journal\/([\w-]+)(?:\/[\w-]+)?\.js$/.exec(path)?.[1] ?? [],
       )
       expect(new Set(stores.filter((name) => name.startsWith('default-')))).toEqual(new Set([DEFAULTS[journal]]))
       const of = (name: string): boolean => stores.some((store) => store.startsWith(name))

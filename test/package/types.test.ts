@@ -8,6 +8,7 @@ import { dirname, join } from 'node:path'
 import ts from 'typescript'
 import { afterAll, beforeAll, expect, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
+import { mistakesIn } from '../support/compile.ts'
 import { installPackage } from '../support/installed-package.ts'
 
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 120_000 })
@@ -57,31 +58,41 @@ const COMMON: ts.CompilerOptions = {
   types: ['node'],
 }
 
-test.each<[name: string, file: string, options: ts.CompilerOptions]>([
-  [
-    'CommonJS with the old resolution',
-    'app.ts',
-    { module: ts.ModuleKind.CommonJS, moduleResolution: ts.ModuleResolutionKind.Node10, ignoreDeprecations: '6.0' },
-  ],
-  ['CommonJS as Node has it now', 'app.cts', { module: ts.ModuleKind.NodeNext }],
-  ['ES modules under node16', 'app.mts', { module: ts.ModuleKind.Node16 }],
-])('%s finds the types of every subpath, and all of them hold', (_name, file, more) => {
-  const path = join(folder, file)
-  const imports = subpaths.map((name, index) => `export * as all${index} from '${name.replace('.', 'billonce')}'`)
-  const options = { ...COMMON, ...more }
-  const program = ts.createProgram([path], options, hostOf(path, `${imports.join('\n')}${PAY}`, options))
+const importsOf = (names: readonly string[]): string =>
+  names.map((name, index) => `export * as all${index} from '${name.replace('.', 'billonce')}'`).join('\n')
+
+/** Packages of others have mistakes of their own under some settings. */
+const isOurs = (mistake: string): boolean => !/^[^(:]*node_modules\/(?!billonce\/)/.test(mistake)
+
+function compiled(file: string, code: string, more: object): string[] {
+  return mistakesIn(folder, { [file]: code }, { compilerOptions: { ...COMMON, target: 'es2022', ...more } }).filter(
+    isOurs,
+  )
+}
+
+test.each([
+  ['CommonJS as Node has it now', 'app.cts', 'nodenext'],
+  ['ES modules under node16', 'app.mts', 'node16'],
+])('%s finds the types of every subpath, and all of them hold', (_name, file, module) => {
+  expect(compiled(file, importsOf(subpaths) + PAY, { module })).toEqual([])
+})
+
+// The fast compiler does not have this resolution any more.
+test('CommonJS with the old resolution finds the types of every subpath, and all of them hold', () => {
+  const path = join(folder, 'app.ts')
+  const old = { module: ts.ModuleKind.CommonJS, moduleResolution: ts.ModuleResolutionKind.Node10 }
+  const options = { ...COMMON, ...old, ignoreDeprecations: '6.0' }
+  const program = ts.createProgram([path], options, hostOf(path, importsOf(subpaths) + PAY, options))
   const mistakes = ts
     .getPreEmitDiagnostics(program)
-    // Packages of others have mistakes of their own under old settings.
-    .filter((one) => !one.file || one.file.fileName === path || one.file.fileName.includes('/billonce/dist/'))
     .map((one) => `${one.file?.fileName}: ${ts.flattenDiagnosticMessageText(one.messageText, '\n')}`)
-  expect(mistakes).toEqual([])
+  expect(mistakes.filter(isOurs)).toEqual([])
 })
 
 test('the types hold in TypeScript before 5.7, which has no generic `Uint8Array`', () => {
   const dist = join(folder, 'node_modules/billonce/dist')
   const types = readdirSync(dist, { recursive: true, encoding: 'utf8' }).filter((name) => name.endsWith('.d.ts'))
-  expect(types).toContain('client.d.ts')
+  expect(types).toContain('index.d.ts')
   expect(types.filter((name) => readFileSync(join(dist, name), 'utf8').includes('Uint8Array<'))).toEqual([])
 })
 
@@ -89,28 +100,14 @@ test('the types hold in TypeScript before 5.7, which has no generic `Uint8Array`
 const OF_NODE = ['./stores/sqlite', './testing/server', './testing/msw', './undici']
 
 test('without the types of Node, everything for other runtimes holds', () => {
-  const path = join(folder, 'page.mts')
-  const options = {
-    ...COMMON,
-    types: [],
-    module: ts.ModuleKind.ESNext,
-    moduleResolution: ts.ModuleResolutionKind.Bundler,
-  }
-  const names = subpaths.filter((name) => !OF_NODE.includes(name))
-  const imports = names.map((name, index) => `export * as all${index} from '${name.replace('.', 'billonce')}'`)
-  const program = ts.createProgram([path], options, hostOf(path, imports.join('\n'), options))
-  const mistakes = ts
-    .getPreEmitDiagnostics(program)
-    .filter((one) => !one.file || one.file.fileName === path || one.file.fileName.includes('/billonce/dist/'))
-    .map((one) => `${one.file?.fileName}: ${ts.flattenDiagnosticMessageText(one.messageText, '\n')}`)
-  expect(mistakes).toEqual([])
+  const code = importsOf(subpaths.filter((name) => !OF_NODE.includes(name)))
+  expect(compiled('page.mts', code, { types: [], module: 'esnext', moduleResolution: 'bundler' })).toEqual([])
 })
 
 test('every exported name is in the report', async () => {
   const path = join(folder, 'app.mts')
   const options = { ...COMMON, module: ts.ModuleKind.NodeNext }
-  const imports = subpaths.map((name, index) => `export * as all${index} from '${name.replace('.', 'billonce')}'`)
-  const program = ts.createProgram([path], options, hostOf(path, imports.join('\n'), options))
+  const program = ts.createProgram([path], options, hostOf(path, importsOf(subpaths), options))
   const checker = program.getTypeChecker()
   const file = program.getSourceFile(path)
   const all = checker.getExportsOfModule(checker.getSymbolAtLocation(file ?? expect.fail()) ?? expect.fail())

@@ -12,7 +12,7 @@ import { inboxSql } from 'billonce/inbox'
 import { postgresJournalSql } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { startPostgres } from '../support/postgres.ts'
+import { newDatabase } from '../support/postgres.ts'
 import type { PostgresServer } from '../support/postgres.ts'
 import { reportOfOrders } from './backend.ts'
 import { fillPostgres, pathOf, reportOfPostgres } from './data.ts'
@@ -39,7 +39,7 @@ async function expectSqlite(path: string): Promise<void> {
 
 let server: PostgresServer
 beforeAll(async () => {
-  server = await startPostgres()
+  server = await newDatabase()
 })
 afterAll(() => server.stop())
 

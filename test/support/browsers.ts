@@ -7,9 +7,12 @@ import { existsSync, readdirSync, realpathSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { delimiter, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
+import { isLong } from './length.ts'
 
 export type Engine = 'chromium' | 'firefox' | 'webkit'
 export const engines: readonly Engine[] = ['chromium', 'firefox', 'webkit']
+/** For a test of something that does not differ between engines: the short run takes one. */
+export const enginesOfRun: readonly Engine[] = isLong ? engines : ['chromium']
 
 export interface Browser {
   path: string

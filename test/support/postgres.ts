@@ -1,6 +1,6 @@
 /**
- * A real PostgreSQL for a test file: a server of its own on a temporary directory and a free port, which may be stopped hard
- * and started again; or, if BILLONCE_TEST_POSTGRES names one (postgres://…), a database on that. Also PgBouncer in
+ * A real PostgreSQL for a test file: a database on the server of the run, or a server of its own, which may be stopped hard
+ * and started again. If BILLONCE_TEST_POSTGRES names a server (postgres://…), both are a database on that. Also PgBouncer in
  * front of it, and a proxy that cuts connections. Run by itself it prints what is missing to start one, for ./dev.
  */
 import { spawn, spawnSync } from 'node:child_process'
@@ -43,7 +43,7 @@ export const missingMessage =
   'PostgreSQL is not installed here. Install it (Debian: apt-get install postgresql), or name a server that may be used for tests in BILLONCE_TEST_POSTGRES=postgres://user:password@host:port/database.'
 
 /** Where the programs of the server are, the newest; Debian keeps them out of the PATH. */
-function findServer(): string | undefined {
+export function findServer(): string | undefined {
   const debian = '/usr/lib/postgresql'
   const versions = existsSync(debian) ? readdirSync(debian).toSorted((one, other) => Number(other) - Number(one)) : []
   const folders = [
@@ -76,6 +76,13 @@ function keep(signal: 'QUIT' | 'TERM', command: readonly string[], cwd: string):
   return spawn(program, args, { cwd, stdio: ['pipe', 'ignore', 'ignore'] })
 }
 
+/** An empty database on the one server of the run. */
+export async function newDatabase(): Promise<PostgresServer> {
+  const shared = process.env['BILLONCE_TEST_SHARED_POSTGRES']
+  return await (shared === undefined ? startPostgres() : databaseElsewhere(shared))
+}
+
+/** A server of its own, for a test that stops it, changes its settings or reads `pg_stat_activity`. */
 export async function startPostgres(settings: readonly string[] = []): Promise<PostgresServer> {
   if (ELSEWHERE !== undefined && ELSEWHERE !== '') return await databaseElsewhere(ELSEWHERE)
   const bin = findServer()
@@ -140,8 +147,7 @@ async function databaseElsewhere(url: string): Promise<PostgresServer> {
   await run(`CREATE DATABASE ${name} ENCODING 'UTF8' TEMPLATE template0`)
   const own = new URL(url)
   own.pathname = `/${name}`
-  const notOurs = (): Promise<void> =>
-    Promise.reject(new Error('The server in BILLONCE_TEST_POSTGRES is not ours to stop.'))
+  const notOurs = (): Promise<void> => Promise.reject(new Error('Others use this server too, so it cannot be stopped.'))
   return {
     url: own.href,
     port: Number(own.port || 5432),

@@ -8,10 +8,11 @@ import { CountFailedError, meter } from 'billonce/meter'
 import type { Meter } from 'billonce/meter'
 import { createReceiver } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { aProcess, broken, journalWith } from '../core/delivery/tampering.ts'
 import type { Process, StoreCall } from '../core/delivery/tampering.ts'
+import { fc } from '../support/fast-check.ts'
+import { shareOf } from '../support/length.ts'
 import { pass, quiet, setUp, settled, virtualTime } from '../support/world.ts'
 
 virtualTime()
@@ -290,7 +291,7 @@ test('whatever the journal does, the bill is what callers were told', async () =
       expect(counter.longestMs).toBeLessThanOrEqual(60_000)
       for (const told of counter.told) seen[told] += 1
     }),
-    { numRuns: 40, seed: Number(process.env.BILLONCE_TEST_CHANCE ?? 1) },
+    { numRuns: shareOf(200) },
   )
   // Each was said often enough to mean something.
   expect(Math.min(seen.counted, seen.no, seen.perhaps)).toBeGreaterThan(4)

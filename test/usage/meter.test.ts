@@ -4,10 +4,10 @@ import type { BillingClient } from 'billonce'
 import { meter } from 'billonce/meter'
 import { loseReply, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
-import fc from 'fast-check'
 import { describe, expect, test, vi } from 'vitest'
 import { addQuantities } from '../../src/core/model/values.ts'
 import { broken, journalWith } from '../core/delivery/tampering.ts'
+import { fc } from '../support/fast-check.ts'
 import { BASE_URL, pass, SCOPE, setUp, settled, viewsOf, virtualTime } from '../support/world.ts'
 
 virtualTime()

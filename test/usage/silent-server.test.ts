@@ -1,4 +1,4 @@
-/** With a real server and a real file: twenty thousand reports of usage while the server accepts and never answers. */
+/** With a real server and a real file: thousands of reports of usage while the server accepts and never answers. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -10,8 +10,9 @@ import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createReceiver } from 'billonce/testing'
 import { expect, test } from 'vitest'
+import { shareOf } from '../support/length.ts'
 
-const OPERATIONS = 20_000
+const OPERATIONS = shareOf(20_000)
 
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc') as () => void
@@ -21,7 +22,7 @@ function heapMegabytes(): number {
   return process.memoryUsage().heapUsed / 2 ** 20
 }
 
-test('20,000 reports to a server that never answers keep few sockets and little memory, and all arrive once it does', async () => {
+test('reports to a server that never answers keep few sockets and little memory, and all arrive once it does', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-silent-'))
   const receiver = createReceiver()
   let isSilent = true
@@ -58,7 +59,7 @@ test('20,000 reports to a server that never answers keep few sockets and little 
   })
   try {
     const stop = billing.start()
-    const before = heapMegabytes()
+    let before = 0
     for (let number = 0; number < OPERATIONS; number += 500) {
       await Promise.all(
         Array.from({ length: 500 }, async (_, index) =>
@@ -68,16 +69,20 @@ test('20,000 reports to a server that never answers keep few sockets and little 
           ),
         ),
       )
+      // The first reports load and compile code.
+      if (number === 500) before = heapMegabytes()
     }
     const grownMegabytes = heapMegabytes() - before
-    // An entry is about 1.5 kB; kept in memory, all of them would be 30 MB and more.
-    expect(grownMegabytes).toBeLessThan(8)
+    // An entry is about 1.5 kB in memory.
+    expect(grownMegabytes).toBeLessThan(2 + OPERATIONS * 0.0003)
     expect(mostSockets).toBeLessThanOrEqual(32)
     isSilent = false
-    await expect.poll(() => receiver.ledger.effects.length, { timeout: 150_000, interval: 250 }).toBe(OPERATIONS)
+    // On a busy machine replies come after the timeout, and the background slows down. `resume` does not wait for it.
+    stop()
+    while (receiver.ledger.effects.length < OPERATIONS) await billing.resume()
+    expect(receiver.ledger.effects).toHaveLength(OPERATIONS)
     // One that timed out may still be closing while the next one opens.
     expect(mostSockets).toBeLessThanOrEqual(64)
-    stop()
   } finally {
     await billing.close({ withinMs: 2000 })
     await journal.close()
@@ -85,4 +90,4 @@ test('20,000 reports to a server that never answers keep few sockets and little 
     server.close()
     rmSync(folder, { recursive: true, force: true })
   }
-}, 200_000)
+}, 600_000)

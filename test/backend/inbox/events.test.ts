@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import pg from 'pg'
 import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test, vi } from 'vitest'
 import { nodeArguments } from '../../support/node-program.ts'
-import { startPostgres } from '../../support/postgres.ts'
+import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { gate } from './gate.ts'
 import { countEvent, createBalances, mail } from './shop.ts'
@@ -19,7 +19,7 @@ let pool: pg.Pool
 let errors: unknown[]
 
 beforeAll(async () => {
-  server = await startPostgres()
+  server = await newDatabase()
   pool = new pg.Pool({ connectionString: server.url })
   await createBalances(pool)
 }, 60_000)

@@ -15,7 +15,7 @@ import pg from 'pg'
 import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test } from 'vitest'
 import { createReceiver } from 'billonce/testing'
 import { nodeArguments } from '../../support/node-program.ts'
-import { startPostgres, startProxy } from '../../support/postgres.ts'
+import { newDatabase, startProxy } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { gate } from './gate.ts'
 import { consume, createBalances, fetchOf } from './shop.ts'
@@ -26,7 +26,7 @@ let inbox: Inbox
 let errors: unknown[]
 
 beforeAll(async () => {
-  server = await startPostgres()
+  server = await newDatabase()
   pool = new pg.Pool({ connectionString: server.url })
   await createBalances(pool)
 }, 60_000)

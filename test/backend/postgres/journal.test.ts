@@ -6,7 +6,7 @@ import { keyIdOf } from '../../../src/backend/postgres/statements.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { storeSuite } from '../../../src/testing/store-suite.ts'
 import type { StorePlace } from '../../../src/testing/store-suite.ts'
-import { findBouncer, startBouncer, startPostgres } from '../../support/postgres.ts'
+import { findBouncer, startBouncer, newDatabase } from '../../support/postgres.ts'
 import type { Bouncer, PostgresServer } from '../../support/postgres.ts'
 
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 60_000 })
@@ -14,7 +14,7 @@ vi.setConfig({ testTimeout: 120_000, hookTimeout: 60_000 })
 let server: PostgresServer
 let bouncer: Bouncer | undefined
 beforeAll(async () => {
-  server = await startPostgres()
+  server = await newDatabase()
   if (findBouncer() !== undefined) bouncer = await startBouncer(server)
 })
 afterAll(async () => {

@@ -7,7 +7,7 @@ import { createReceiver } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
-import { startPostgres } from '../../support/postgres.ts'
+import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { BASE_URL, coffee, SCOPE, viewsOf } from '../../support/world.ts'
 
@@ -21,7 +21,7 @@ let schemas = 0
 let schema = ''
 
 beforeAll(async () => {
-  server = await startPostgres()
+  server = await newDatabase()
 })
 afterAll(async () => {
   await server?.stop()

@@ -7,6 +7,7 @@ import { reconcile } from 'billonce/desk'
 import type { StripePayments } from 'billonce/stripe'
 import { chaos, loseReply, loseRequest, savedFailure, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
+import { SEED, shareOf } from '../../support/length.ts'
 import { seeded } from '../../support/seeded.ts'
 import { pass, settled, virtualTime } from '../../support/world.ts'
 import { chairs, endAsFirstVersion, entryOf, openShop, order } from './shop.ts'
@@ -22,8 +23,7 @@ const CARDS = [
   'saved',
   'saved-checked',
 ]
-const SEEDS = Number(process.env.BILLONCE_TEST_HISTORIES ?? 150)
-const FIRST = Number(process.env.BILLONCE_TEST_SEED ?? 1)
+const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(750))
 
 const NOT_APPLIED = { kind: 'not-applied', status: 0, behindKey: true } as const
 
@@ -278,9 +278,9 @@ class History {
   }
 }
 
-test(`an order is charged once, whatever happens, in ${SEEDS} histories`, { timeout: 120_000 }, async () => {
+test(`an order is charged once, whatever happens, in ${HISTORIES} histories`, { timeout: 120_000 }, async () => {
   const failed: string[] = []
-  for (let seed = FIRST; seed < FIRST + SEEDS; seed += 1) {
+  for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
     const history = new History(seed)
     try {
       if (seed % 4 === 0) await history.makeIntent()

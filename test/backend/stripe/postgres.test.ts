@@ -3,7 +3,7 @@ import { postgresJournal } from 'billonce/postgres'
 import type { JournalStore } from 'billonce/extend'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, test, vi } from 'vitest'
-import { startPostgres } from '../../support/postgres.ts'
+import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { chairs, openShop, order } from './shop.ts'
 
@@ -12,7 +12,7 @@ vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
 let server: PostgresServer
 let pool: pg.Pool
 beforeAll(async () => {
-  server = await startPostgres()
+  server = await newDatabase()
   pool = new pg.Pool({ connectionString: server.url, max: 8 })
   await pool.query('CREATE TABLE parcels (id text)')
 })

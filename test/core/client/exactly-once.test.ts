@@ -20,8 +20,9 @@ import {
   status,
 } from 'billonce/testing'
 import type { Fault, FaultTarget, Receiver } from 'billonce/testing'
-import fc from 'fast-check'
 import { expect, test } from 'vitest'
+import { fc } from '../../support/fast-check.ts'
+import { shareOf } from '../../support/length.ts'
 import { aProcess, broken, CLAIM_MS, journalWith } from '../delivery/tampering.ts'
 import type { Process } from '../delivery/tampering.ts'
 import { coffee, pass, quiet, settled, virtualTime } from '../../support/world.ts'
@@ -120,7 +121,9 @@ test(
   'an operation takes effect exactly once, or not at all where it was declined or canceled',
   { timeout: 300_000 },
   async () => {
-    await fc.assert(fc.asyncProperty(aPlan, holds), { numRuns: Number(process.env['EXACTLY_ONCE_RUNS'] ?? 400) })
+    await fc.assert(fc.asyncProperty(aPlan, holds), {
+      numRuns: Number(process.env['BILLONCE_TEST_HISTORIES'] ?? shareOf(400)),
+    })
   },
 )
 

@@ -7,13 +7,14 @@ import { forgetfulJournal, standard } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { createReceiver, delay, loseReply, loseRequest, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
+import { SEED, shareOf } from '../../support/length.ts'
 import { seeded } from '../../support/seeded.ts'
 import { coffee, pass, SCOPE, setUp, settled, virtualTime } from '../../support/world.ts'
 import { broken, journalWith } from './tampering.ts'
 
 virtualTime()
 
-const HISTORIES = Number(process.env['BILLONCE_TEST_HISTORIES'] ?? 600)
+const HISTORIES = Number(process.env['BILLONCE_TEST_HISTORIES'] ?? shareOf(600))
 const order = { operationId: 'order-1' }
 const headers = { authorization: 'Bearer sk_test' }
 const sleep = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms))
@@ -28,7 +29,7 @@ function chanceOf(seed: number): { oneOf: OneOf; is: (share: number) => boolean 
 
 test('slow journals and logins: one effect, no "certainly not done" beside it, and every call ends', async () => {
   const wrong: unknown[] = []
-  for (let seed = 0; seed < HISTORIES; seed += 1) {
+  for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
     const { oneOf, is } = chanceOf(seed)
     const journal = troubled(forgetfulJournal(), { isSlow: is(0.5), isFailing: is(0.5), oneOf, is })
     const faults = [1, 2, 3, 4].map((request) =>
@@ -88,7 +89,7 @@ test('slow journals and logins: one effect, no "certainly not done" beside it, a
 
 test('a card that is declined now and taken later: what is rejected has no effect, and no revision pays twice', async () => {
   const wrong: unknown[] = []
-  for (let seed = 0; seed < HISTORIES; seed += 1) {
+  for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
     const { oneOf, is } = chanceOf(seed)
     const keepsRejections = is(0.5)
     const card: { declined?: string } = {}

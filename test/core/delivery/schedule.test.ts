@@ -1,11 +1,11 @@
 /** When to try again, and whether that fits the time a receiver remembers a key. */
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { standard } from '../../../src/core/receiver/standard.ts'
 import { backoffMs, keyWindowMs, longestCallMs, nextStep } from '../../../src/core/delivery/schedule.ts'
 import type { RetryPolicy, Step, AfterReply } from '../../../src/core/delivery/schedule.ts'
 import type { JournalEntry } from '../../../src/core/model/entry.ts'
 import type { Verdict } from '../../../src/core/model/verdict.ts'
+import { fc } from '../../support/fast-check.ts'
 import { after, began, HOUR_MS, named, NAMED_AT_MS, replied, verdicts } from '../model/entries.ts'
 import type { VerdictName } from '../model/entries.ts'
 import { seeded } from '../../support/seeded.ts'

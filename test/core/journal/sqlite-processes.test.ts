@@ -8,10 +8,11 @@ import type { JournalEntry } from '../../../src/core/model/entry.ts'
 import { sqliteJournal } from '../../../src/core/journal/sqlite/journal.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
+import { isLong, shareOf } from '../../support/length.ts'
 import { endPrograms, startProgram } from './programs.ts'
 
 // Disks and processes are slow on a machine that is busy; that is not what is tested.
-vi.setConfig({ testTimeout: 120_000, hookTimeout: 60_000 })
+vi.setConfig({ testTimeout: isLong ? 900_000 : 240_000, hookTimeout: 60_000 })
 
 let folder = ''
 let path = ''
@@ -76,7 +77,7 @@ test('two processes that claim in a loop see no lock and never claim the same', 
 })
 
 test('sixteen processes open a journal that does not exist yet at the same moment', async () => {
-  const rounds = 10
+  const rounds = shareOf(10)
   const programs = Array.from({ length: 16 }, (_, index) => startProgram(['open', folder, rounds, `p${index}`]))
   await Promise.all(programs.map((program) => program.printed(1)))
   for (let round = 0; round < rounds; round++) {
@@ -89,9 +90,10 @@ test('sixteen processes open a journal that does not exist yet at the same momen
 })
 
 test('processes that open a journal while others open and close it, and its WAL comes and goes', async () => {
-  const programs = Array.from({ length: 2 }, (_, index) => startProgram(['reopen', path, 150, `p${index}`]))
+  const times = shareOf(150)
+  const programs = Array.from({ length: 2 }, (_, index) => startProgram(['reopen', path, times, `p${index}`]))
   expect(await Promise.all(programs.map(({ ended }) => ended))).toEqual(programs.map(() => peaceful))
-  expect(await opened(everything)).toHaveLength(2 * 150)
+  expect(await opened(everything)).toHaveLength(2 * times)
 })
 
 test('processes that die while they create a journal leave one that opens, or none', async () => {

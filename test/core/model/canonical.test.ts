@@ -1,13 +1,13 @@
 /** One content, one text; and what JSON cannot carry is said, not changed. */
 import { createHash } from 'node:crypto'
 import { runInNewContext } from 'node:vm'
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import type { JsonObject, JsonValue } from '../../../src/core/model/values.ts'
 import { parseReceived, readJson, readJsonObject } from '../../../src/core/model/values.ts'
 import { canonicalText, differingFields, fingerprintOf } from '../../../src/core/model/key.ts'
 import { InvalidInputError } from '../../../src/core/errors.ts'
 import { chargeWrite, readOperation } from '../../../src/core/model/operation.ts'
+import { fc } from '../../support/fast-check.ts'
 
 /** Plain data as a caller may give it: well-formed texts, numbers that JSON carries. */
 const jsonValue = fc.letrec<{ value: JsonValue; object: JsonObject }>((tie) => ({

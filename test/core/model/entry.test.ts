@@ -1,5 +1,4 @@
 /** The entry: its states, the only ways from one to the next, and what holds whatever happens in whatever order. */
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import {
   advance,
@@ -22,6 +21,7 @@ import type { Evidence } from '../../../src/core/model/evidence.ts'
 import type { IdempotencyKey } from '../../../src/core/model/key.ts'
 import { outcomeOf } from '../../../src/core/model/outcome.ts'
 import { decodeEntry, encodeEntry } from '../../../src/core/journal/codec.ts'
+import { fc } from '../../support/fast-check.ts'
 import {
   after,
   began,

@@ -4,7 +4,6 @@
  */
 import { createHash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
-import fc from 'fast-check'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { InvalidInputError } from '../../../src/core/errors.ts'
 import {
@@ -21,6 +20,7 @@ import {
 import type { OperationId, OperationName } from '../../../src/core/model/key.ts'
 import { standard } from '../../../src/core/receiver/standard.ts'
 import type { JsonObject } from '../../../src/core/model/values.ts'
+import { fc } from '../../support/fast-check.ts'
 
 interface Vector extends OperationName {
   readonly what: string

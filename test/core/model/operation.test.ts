@@ -1,5 +1,4 @@
 /** What a call may ask for, what becomes of it on the wire, and how a receipt is read. */
-import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import type { JsonObject } from '../../../src/core/model/values.ts'
 import { parseReceived } from '../../../src/core/model/values.ts'
@@ -16,6 +15,7 @@ import {
   usageWrite,
 } from '../../../src/core/model/operation.ts'
 import type { AnyWriteDefinition, Operation } from '../../../src/core/model/operation.ts'
+import { fc } from '../../support/fast-check.ts'
 
 const charge = chargeWrite({ anyCurrency: false })
 const read = (definition: AnyWriteDefinition, params: unknown) => readOperation(definition, params as object)

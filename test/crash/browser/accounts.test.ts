@@ -6,7 +6,8 @@
 import { createReceiver, status } from 'billonce/testing'
 import type { Receiver, ReceiverOptions } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
+import type { Engine } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page, RealBrowser } from '../../support/real-browser.ts'
 import { openTab } from '../../support/tab.ts'
@@ -85,7 +86,7 @@ interface World {
   asked: () => string[]
 }
 
-async function openWorld(engine: (typeof engines)[number], options: ReceiverOptions = {}): Promise<World> {
+async function openWorld(engine: Engine, options: ReceiverOptions = {}): Promise<World> {
   const browser = await openRealBrowser(engine)
   const receiver = createReceiver(options)
   browser.handle('/v1/', (request) => receiver.fetch(request))
@@ -109,7 +110,7 @@ async function openWorld(engine: (typeof engines)[number], options: ReceiverOpti
 
 const ofAna = ({ body }: { readonly body: string }): boolean => body.includes('"ana"')
 
-describe.each(engines)('%s', (engine) => {
+describe.each(enginesOfRun)('%s', (engine) => {
   test('what is open of one account is not sent when the next one signs in, and goes when the first is back', async () => {
     const { browser, receiver, newTab, asked } = await openWorld(engine)
     await using _closing = browser

@@ -9,7 +9,8 @@ import { join } from 'node:path'
 import { createReceiver } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
+import type { Engine } from '../../support/browsers.ts'
 import { bundlerNames } from '../../support/bundlers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page, RealBrowser } from '../../support/real-browser.ts'
@@ -38,9 +39,7 @@ interface Sample {
 }
 
 /** A browser with an application of a bundler, served at `/built/`, before a receiver that counts. */
-async function openApplication(
-  engine: (typeof engines)[number],
-): Promise<{ browser: RealBrowser; receiver: Receiver }> {
+async function openApplication(engine: Engine): Promise<{ browser: RealBrowser; receiver: Receiver }> {
   const browser = await openRealBrowser(engine)
   const receiver = createReceiver()
   browser.handle('/v1/', (request) => receiver.fetch(request))
@@ -90,7 +89,7 @@ async function payInWorkerOf(_page: Page, path: string): Promise<Paid> {
   }
 }
 
-describe.each(engines)('%s', (engine) => {
+describe.each(enginesOfRun)('%s', (engine) => {
   test.each(bundlerNames)('a page and its worker, built by %s, charge once each from one journal', async (bundler) => {
     await samples.build(bundler, 'browser')
     const { browser, receiver } = await openApplication(engine)

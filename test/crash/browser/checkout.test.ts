@@ -6,7 +6,7 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { startShop } from '../../../examples/checkout/serve.ts'
 import type { RunningShop } from '../../../examples/checkout/serve.ts'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { RealBrowser } from '../../support/real-browser.ts'
@@ -63,7 +63,7 @@ async function expectWords(browser: RealBrowser, ...expected: string[]): Promise
   await expect.poll(() => browser.run(words), { timeout: 30_000 }).toEqual(expected)
 }
 
-describe.each(engines)('%s', (engine) => {
+describe.each(enginesOfRun)('%s', (engine) => {
   test('a declined card is followed by another one, in two tabs at once: one charge', async () => {
     await using browser = await openAtShop(engine)
     const order = await newOrder()

@@ -5,7 +5,8 @@
 import { createReceiver, delay, loseReply, stall } from 'billonce/testing'
 import type { Receiver, ReceiverOptions } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
+import type { Engine } from '../../support/browsers.ts'
 import { BrowserGoneError, openRealBrowser } from '../../support/real-browser.ts'
 import type { Page, RealBrowser } from '../../support/real-browser.ts'
 import { openTab } from '../../support/tab.ts'
@@ -62,7 +63,7 @@ async function start(page: Page) {
 }
 
 async function openShop(
-  engine: (typeof engines)[number],
+  engine: Engine,
   options: ReceiverOptions | Receiver = {},
 ): Promise<{ browser: RealBrowser; receiver: Receiver }> {
   const browser = await openRealBrowser(engine)
@@ -77,7 +78,7 @@ function expectOneEffect(receiver: Receiver, requests: number): void {
   expect(new Set(receiver.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
 }
 
-describe.each(engines)('%s', (engine) => {
+describe.each(enginesOfRun)('%s', (engine) => {
   test('reloaded while the charge is on the wire, the page asks again and gets the receipt', async () => {
     const { browser, receiver } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser

@@ -6,11 +6,11 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
 import { BrowserGoneError, openRealBrowser } from '../../support/real-browser.ts'
 import { SpawnedBrowser } from '../../support/spawn-browser.ts'
 
-describe.each(engines)('%s', (engine) => {
+describe.each(enginesOfRun)('%s', (engine) => {
   test('a record that was stored before the request is there after the kill', async () => {
     await using browser = await openRealBrowser(engine)
     browser.handle('/v1/charges', async () => {

@@ -7,7 +7,7 @@ import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { buildApp } from '../../../examples/mobile/build.ts'
 import { officeAccounts } from '../../../examples/mobile/office.ts'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page, RealBrowser } from '../../support/real-browser.ts'
@@ -101,7 +101,7 @@ const wordsOf = async (browser: RealBrowser): Promise<readonly string[]> => (awa
 const times = (count: number, words: string): string[] => Array.from({ length: count }, () => words)
 const settled = { timeout: 60_000, interval: 200 }
 
-describe.each(engines)('%s', (engine) => {
+describe.each(enginesOfRun)('%s', (engine) => {
   test('five visits recorded offline, the browser killed: after the next start each is billed once', async () => {
     const round = await openRound(engine)
     const { browser, receiver } = round

@@ -5,7 +5,7 @@
 import { networkInterfaces } from 'node:os'
 import { createReceiver, delay, stall } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page } from '../../support/real-browser.ts'
 import { openTab } from '../../support/tab.ts'
@@ -24,7 +24,7 @@ async function charge(page: Page, { operationId, deadlineMs }: { operationId: st
 }
 
 // A machine without a network has no such address.
-describe.skipIf(address === undefined).each(engines)('%s', (engine) => {
+describe.skipIf(address === undefined).each(enginesOfRun)('%s', (engine) => {
   test('it has none of these, and charges once, from two tabs too', async () => {
     await using browser = await openRealBrowser(engine, [], address)
     const receiver = createReceiver({ faults: [delay(1000, { attempt: 1 })] })

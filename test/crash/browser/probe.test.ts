@@ -6,7 +6,7 @@ import { createReceiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import type { CorsOptions } from 'billonce/testing/server'
 import { describe, expect, test } from 'vitest'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page } from '../../support/real-browser.ts'
 
@@ -30,7 +30,7 @@ async function chargeOnce(page: Page, baseUrl: string) {
 
 const key = { 'Idempotency-Key': 'no', 'Content-Type': 'yes', Authorization: 'yes' }
 
-describe.each(engines)('%s', (engine) => {
+describe.each(enginesOfRun)('%s', (engine) => {
   test('a page sees what a receiver of another origin allows; nothing takes effect', { timeout: 180_000 }, async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = createReceiver()

@@ -5,7 +5,7 @@
 import { createReceiver } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
 import { bundleForBrowser } from '../../support/bundle.ts'
 import { connectDevTools, devToolsArgs } from '../../support/devtools.ts'
@@ -104,7 +104,7 @@ async function askForSync(page: Page, tag: string) {
 
 const settledUsage = { timeout: 30_000, interval: 100 }
 
-describe.each(engines)('%s', (engine) => {
+describe.each(enginesOfRun)('%s', (engine) => {
   test('the worker delivers what the page asks it to, signed in as the page is', async () => {
     const { browser, receiver } = await openShop(engine)
     await using _ = browser

@@ -25,7 +25,7 @@ async function expectInOrder(page: Page, name: string): Promise<void> {
   expect(broken, name).toEqual([])
 }
 
-describe.runIf(hasChromium)('the page', () => {
+describe.runIf(hasChromium)('the page', { tags: 'long' }, () => {
   openTheShop()
 
   test.each([

@@ -21,7 +21,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     'Stripe’s reply to “confirm” is lost',
     'Stripe fails, and repeats it for a day',
     'The backend is killed while Stripe works',
-  ])('%s, and no webhook comes', async (fault) => {
+  ])('%s, and no webhook comes', { tags: 'long' }, async (fault) => {
     const page = await visit()
     shop.standIn.webhooks = 0
     await page.getByLabel(fault).click()
@@ -34,7 +34,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     await says(page, 'Paid. Thank you!')
   })
 
-  test('declined, then another card', async () => {
+  test('declined, then another card', { tags: 'long' }, async () => {
     const page = await visit()
     await pay(page, 'A card that is declined')
     await says(page, 'Not paid. Please try another card.')
@@ -57,7 +57,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(booksOf(page).charges).toEqual([PRICE])
   })
 
-  test('the bank asks, and another card pays meanwhile', async () => {
+  test('the bank asks, and another card pays meanwhile', { tags: 'long' }, async () => {
     const page = await visit()
     await pay(page, 'A card whose bank asks you')
     await says(page, 'One more step.')
@@ -93,7 +93,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(booksOf(next).charges).toEqual([PRICE])
   })
 
-  test('a bank debit is paid days later', async () => {
+  test('a bank debit is paid days later', { tags: 'long' }, async () => {
     const page = await visit()
     await pay(page, 'A bank debit that takes days')
     await says(page, 'Your bank is working on it.')

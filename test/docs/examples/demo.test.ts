@@ -53,16 +53,20 @@ test('counts who was charged how often, and nothing remains', PATIENT, async () 
   expectNothingLeft()
 })
 
-test('prints a table for 80 columns, and ends with 1 if billonce charges twice', PATIENT, async () => {
-  const { code, stdout, stderr } = await runDemo(
-    [],
-    `if (process.env.PROGRAM === 'billonce') process.env.PROGRAM = 'automatic key'`,
-  )
-  expect(code).toBe(1)
-  expect(stdout).toMatch(/^ {2}killed, started again +✗ twice, paid +✓ once, paid +✗ twice, paid$/m)
-  expect(Math.max(...stdout.split('\n').map((line) => line.length))).toBeLessThanOrEqual(80)
-  expect(stderr).toContain('billonce broke its promise')
-})
+test(
+  'prints a table for 80 columns, and ends with 1 if billonce charges twice',
+  { ...PATIENT, tags: 'long' },
+  async () => {
+    const { code, stdout, stderr } = await runDemo(
+      [],
+      `if (process.env.PROGRAM === 'billonce') process.env.PROGRAM = 'automatic key'`,
+    )
+    expect(code).toBe(1)
+    expect(stdout).toMatch(/^ {2}killed, started again +✗ twice, paid +✓ once, paid +✗ twice, paid$/m)
+    expect(Math.max(...stdout.split('\n').map((line) => line.length))).toBeLessThanOrEqual(80)
+    expect(stderr).toContain('billonce broke its promise')
+  },
+)
 
 test.each([
   [['--speed', '9'], "Unknown option '--speed'"],
@@ -75,7 +79,7 @@ test.each([
   expect(pids()).toHaveLength(1)
 })
 
-test('a program that fails ends it with 1 and with what the program said', PATIENT, async () => {
+test('a program that fails ends it with 1 and with what the program said', { ...PATIENT, tags: 'long' }, async () => {
   const { code, stdout, stderr } = await runDemo(
     ['--json'],
     `if (process.env.PROGRAM === 'fixed key') { console.error('no such luck'); process.exit(3) }`,
@@ -90,17 +94,21 @@ test('a program that fails ends it with 1 and with what the program said', PATIE
 test.each([
   ['SIGINT', 130],
   ['SIGTERM', 143],
-] as const)('%s ends it in order: no process and no file remains', PATIENT, async (signal, exitCode) => {
-  const running = startDemo(['--json'])
-  await expect.poll(() => pids().length, { timeout: 30_000 }).toBeGreaterThan(3)
-  running.process.kill(signal)
-  const { code, stdout, stderr } = await running.ended
-  expect(code).toBe(exitCode)
-  expect(stdout + stderr).toBe('')
-  expectNothingLeft()
-})
+] as const)(
+  '%s ends it in order: no process and no file remains',
+  { ...PATIENT, tags: 'long' },
+  async (signal, exitCode) => {
+    const running = startDemo(['--json'])
+    await expect.poll(() => pids().length, { timeout: 30_000 }).toBeGreaterThan(3)
+    running.process.kill(signal)
+    const { code, stdout, stderr } = await running.ended
+    expect(code).toBe(exitCode)
+    expect(stdout + stderr).toBe('')
+    expectNothingLeft()
+  },
+)
 
-test('killed itself, it leaves no program behind', PATIENT, async () => {
+test('killed itself, it leaves no program behind', { ...PATIENT, tags: 'long' }, async () => {
   const running = startDemo(['--json'])
   await expect.poll(() => pids().length, { timeout: 30_000 }).toBeGreaterThan(3)
   running.process.kill('SIGKILL')
@@ -118,7 +126,12 @@ function startDemo(args: readonly string[], preloaded = ''): RunningDemo {
   const started = spawn(process.execPath, [...nodeArguments, DEMO, ...args], {
     stdio: ['ignore', 'pipe', 'pipe'],
     // FORCE_COLOR and the like are whoever's who runs the tests.
-    env: { PATH: process.env['PATH'], TMPDIR: temporary, NODE_OPTIONS: `--require ${JSON.stringify(preload)}` },
+    env: {
+      PATH: process.env['PATH'],
+      NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'],
+      TMPDIR: temporary,
+      NODE_OPTIONS: `--require ${JSON.stringify(preload)}`,
+    },
   })
   demo = started
   let stdout = ''

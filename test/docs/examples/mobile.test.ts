@@ -87,7 +87,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
   const effects = () => app.office.receiver.ledger.effects
   const devTools = (): Promise<CDPSession> => context.newCDPSession(page)
 
-  test('starts with one command', async () => {
+  test('starts with one command', { tags: 'long' }, async () => {
     const program = fileURLToPath(new URL('../../../examples/mobile/serve.ts', import.meta.url))
     const child = spawn(process.execPath, [...nodeArguments, program], {
       env: { ...process.env, PORT: '0' },
@@ -103,7 +103,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     }
   })
 
-  test('a visit is recorded with its minutes, its customer and the time it ended', async () => {
+  test('a visit is recorded with its minutes, its customer and the time it ended', { tags: 'long' }, async () => {
     await signIn()
     await record('Linden Court', 75)
     await page.locator('#done-title', { hasText: /^Recorded$/ }).waitFor()
@@ -144,64 +144,80 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects()).toHaveLength(3)
   })
 
-  test('with its server gone altogether the app opens from the cache, icons and manifest too', async () => {
-    await signIn()
-    await record('Harbour Mill', 20)
-    await eventually(words).toEqual(['Recorded'])
-    const away = await startApp()
-    const other = await context.newPage()
-    await other.goto(away.url)
-    await other.waitForFunction(() => navigator.serviceWorker.controller !== null)
-    await away.close()
-    await other.reload()
-    await other.getByRole('button', { name: /Maren/ }).waitFor()
-    const statuses = await other.evaluate(async () => {
-      const names = ['./', 'manifest.webmanifest', 'icon.svg', 'icon-192.png', 'icon-512.png']
-      return Promise.all(names.map(async (name) => (await fetch(name)).status))
-    })
-    expect(new Set(statuses)).toEqual(new Set([200]))
-  })
+  test(
+    'with its server gone altogether the app opens from the cache, icons and manifest too',
+    { tags: 'long' },
+    async () => {
+      await signIn()
+      await record('Harbour Mill', 20)
+      await eventually(words).toEqual(['Recorded'])
+      const away = await startApp()
+      const other = await context.newPage()
+      await other.goto(away.url)
+      await other.waitForFunction(() => navigator.serviceWorker.controller !== null)
+      await away.close()
+      await other.reload()
+      await other.getByRole('button', { name: /Maren/ }).waitFor()
+      const statuses = await other.evaluate(async () => {
+        const names = ['./', 'manifest.webmanifest', 'icon.svg', 'icon-192.png', 'icon-512.png']
+        return Promise.all(names.map(async (name) => (await fetch(name)).status))
+      })
+      expect(new Set(statuses)).toEqual(new Set([200]))
+    },
+  )
 
-  test('a reply that is lost is asked for again under the same key, and the visit is billed once', async () => {
-    await signIn()
-    app.office.order({ trouble: 'lose-reply', on: true })
-    await record('Harbour Mill', 45)
-    await eventually(words).toEqual(['Recorded'])
-    const { requests } = app.office.receiver.ledger
-    expect(requests.length).toBeGreaterThan(1)
-    expect(new Set(requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
-    expect(effects()).toHaveLength(1)
-  })
+  test(
+    'a reply that is lost is asked for again under the same key, and the visit is billed once',
+    { tags: 'long' },
+    async () => {
+      await signIn()
+      app.office.order({ trouble: 'lose-reply', on: true })
+      await record('Harbour Mill', 45)
+      await eventually(words).toEqual(['Recorded'])
+      const { requests } = app.office.receiver.ledger
+      expect(requests.length).toBeGreaterThan(1)
+      expect(new Set(requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
+      expect(effects()).toHaveLength(1)
+    },
+  )
 
-  test('while the office cannot be reached the bar says so, and «Try now» goes on when it can', async () => {
-    await signIn()
-    app.office.order({ trouble: 'unreachable', on: true })
-    await record('Harbour Mill', 45)
-    await eventually(words).toEqual(['Being checked'])
-    await eventually(bar).toMatch(/^1 waiting, the oldest since \d\d:\d\d · no answer$/)
-    app.office.order({ trouble: 'unreachable', on: false })
-    // Background delivery may be faster, and then the button is gone.
-    await button('Try now')
-      .click({ timeout: 5_000 })
-      .catch(() => {})
-    await eventually(words).toEqual(['Recorded'])
-    expect(effects()).toHaveLength(1)
-  })
+  test(
+    'while the office cannot be reached the bar says so, and «Try now» goes on when it can',
+    { tags: 'long' },
+    async () => {
+      await signIn()
+      app.office.order({ trouble: 'unreachable', on: true })
+      await record('Harbour Mill', 45)
+      await eventually(words).toEqual(['Being checked'])
+      await eventually(bar).toMatch(/^1 waiting, the oldest since \d\d:\d\d · no answer$/)
+      app.office.order({ trouble: 'unreachable', on: false })
+      // Background delivery may be faster, and then the button is gone.
+      await button('Try now')
+        .click({ timeout: 5_000 })
+        .catch(() => {})
+      await eventually(words).toEqual(['Recorded'])
+      expect(effects()).toHaveLength(1)
+    },
+  )
 
-  test('what the office refuses is not billed, says why, and can be sent again as the same visit', async () => {
-    await signIn()
-    app.office.order({ trouble: 'refuse', on: true })
-    await record('Harbour Mill', 45)
-    await eventually(words).toEqual(['Not accepted'])
-    expect(await page.locator('#done-more').textContent()).toContain('The contract with this customer has ended.')
-    expect(effects()).toHaveLength(0)
-    await page.locator('.day summary').click()
-    await button('Send again').click()
-    await eventually(words).toEqual(['Recorded'])
-    expect(effects()).toHaveLength(1)
-  })
+  test(
+    'what the office refuses is not billed, says why, and can be sent again as the same visit',
+    { tags: 'long' },
+    async () => {
+      await signIn()
+      app.office.order({ trouble: 'refuse', on: true })
+      await record('Harbour Mill', 45)
+      await eventually(words).toEqual(['Not accepted'])
+      expect(await page.locator('#done-more').textContent()).toContain('The contract with this customer has ended.')
+      expect(effects()).toHaveLength(0)
+      await page.locator('.day summary').click()
+      await button('Send again').click()
+      await eventually(words).toEqual(['Recorded'])
+      expect(effects()).toHaveLength(1)
+    },
+  )
 
-  test('what waits can be withdrawn, and is never sent', async () => {
+  test('what waits can be withdrawn, and is never sent', { tags: 'long' }, async () => {
     await signIn()
     await context.setOffline(true)
     await record('Harbour Mill', 45)
@@ -213,18 +229,22 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects().map(({ params }) => params['customer'])).toEqual(['linden-court'])
   })
 
-  test('after the second visit offline the card is about that one, and withdraws that one', async () => {
-    await signIn()
-    await context.setOffline(true)
-    await record('Harbour Mill', 45)
-    await record('Linden Court', 20)
-    expect(await page.locator('#done-what').textContent()).toBe('Linden Court, 20 min')
-    await page.locator('#done-withdraw').click()
-    await eventually(words).toEqual(['Withdrawn', 'Saved on this phone'])
-    await context.setOffline(false)
-    await eventually(words).toEqual(['Withdrawn', 'Recorded'])
-    expect(effects().map(({ params }) => params['customer'])).toEqual(['harbour-mill'])
-  })
+  test(
+    'after the second visit offline the card is about that one, and withdraws that one',
+    { tags: 'long' },
+    async () => {
+      await signIn()
+      await context.setOffline(true)
+      await record('Harbour Mill', 45)
+      await record('Linden Court', 20)
+      expect(await page.locator('#done-what').textContent()).toBe('Linden Court, 20 min')
+      await page.locator('#done-withdraw').click()
+      await eventually(words).toEqual(['Withdrawn', 'Saved on this phone'])
+      await context.setOffline(false)
+      await eventually(words).toEqual(['Withdrawn', 'Recorded'])
+      expect(effects().map(({ params }) => params['customer'])).toEqual(['harbour-mill'])
+    },
+  )
 
   test('two accounts on one phone: what one recorded is not sent with the login of the other', async () => {
     await signIn('Maren')
@@ -258,7 +278,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects().map(({ account }) => account)).toEqual(['jonas', 'jonas', 'maren'])
   })
 
-  test('with the app closed, the browser wakes the worker and it delivers', async () => {
+  test('with the app closed, the browser wakes the worker and it delivers', { tags: 'long' }, async () => {
     await signIn()
     await context.setOffline(true)
     await record('Harbour Mill', 45)
@@ -345,7 +365,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects()).toHaveLength(1)
   })
 
-  test('it can be installed', async () => {
+  test('it can be installed', { tags: 'long' }, async () => {
     const tools = await devTools()
     const { errors, data } = await tools.send('Page.getAppManifest')
     expect(errors).toEqual([])
@@ -368,23 +388,27 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await button('Install').waitFor()
   })
 
-  test('once there is something to lose it asks for storage that lasts, and shows the answer', async () => {
-    await signIn()
-    expect(await page.locator('#storage').isVisible()).toBe(false)
-    await page.evaluate(() => {
-      const asked = window as { asked?: number }
-      asked.asked = 0
-      const storage = navigator.storage
-      storage.persist = () => Promise.resolve(((asked.asked = (asked.asked ?? 0) + 1), true))
-      storage.persisted = () => Promise.resolve((asked.asked ?? 0) > 0)
-    })
-    await record('Harbour Mill', 45)
-    await page.getByText('The browser keeps your visits until they are sent.').first().waitFor()
-    await record('Linden Court', 45)
-    expect(await page.evaluate(() => (window as { asked?: number }).asked)).toBe(1)
-  })
+  test(
+    'once there is something to lose it asks for storage that lasts, and shows the answer',
+    { tags: 'long' },
+    async () => {
+      await signIn()
+      expect(await page.locator('#storage').isVisible()).toBe(false)
+      await page.evaluate(() => {
+        const asked = window as { asked?: number }
+        asked.asked = 0
+        const storage = navigator.storage
+        storage.persist = () => Promise.resolve(((asked.asked = (asked.asked ?? 0) + 1), true))
+        storage.persisted = () => Promise.resolve((asked.asked ?? 0) > 0)
+      })
+      await record('Harbour Mill', 45)
+      await page.getByText('The browser keeps your visits until they are sent.').first().waitFor()
+      await record('Linden Court', 45)
+      expect(await page.evaluate(() => (window as { asked?: number }).asked)).toBe(1)
+    },
+  )
 
-  test('by keyboard alone: signs in, chooses, steps, records, and finds the visit', async () => {
+  test('by keyboard alone: signs in, chooses, steps, records, and finds the visit', { tags: 'long' }, async () => {
     const tabTo = async (name: RegExp): Promise<void> => {
       for (let tabs = 0; tabs < 30; tabs += 1) {
         await page.keyboard.press('Tab')
@@ -438,7 +462,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await eventually(focus).toBe('main')
   })
 
-  test('minutes that are none are not recorded, and the page says what is wrong', async () => {
+  test('minutes that are none are not recorded, and the page says what is wrong', { tags: 'long' }, async () => {
     await signIn()
     for (const wrong of ['', '0', '1441', '2.5', 'ten']) {
       await page.getByLabel('minutes', { exact: true }).fill(wrong)
@@ -448,7 +472,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(await words()).toEqual([])
   })
 
-  test('the developer’s sheet shows what the office did', async () => {
+  test('the developer’s sheet shows what the office did', { tags: 'long' }, async () => {
     await signIn()
     await button('Test bench').click()
     await page.getByRole('switch', { name: /Lose the next reply/ }).click()
@@ -481,7 +505,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
       await page.screenshot({ path: join(pictures, `${name}-${scheme}.png`) })
     }
 
-    test('every screen passes axe, fits from 320 px on, and is kept as a picture', async () => {
+    test('every screen passes axe, fits from 320 px on, and is kept as a picture', { tags: 'long' }, async () => {
       await page.emulateMedia({ colorScheme: scheme, reducedMotion: 'reduce' })
       const look = async (name: string): Promise<void> => {
         await picture(name)

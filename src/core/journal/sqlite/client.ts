@@ -232,7 +232,8 @@ function startWorker(threads: Threads, settings: ThreadSettings, port: MessagePo
       workerData: { settings, port } satisfies Start,
       transferList: [port],
       execArgv,
-      env: {},
+      // From the sources, the cache saves most of its start.
+      env: isText ? {} : { NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'] ?? '' },
     })
   } catch (cause) {
     throw new JournalUnavailableError('The thread of the SQLite journal cannot be started.', {

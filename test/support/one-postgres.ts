@@ -1,0 +1,9 @@
+/** Starts the one PostgreSQL of a run, on which `newDatabase` makes a database for each test file. */
+import { findServer, isOurServer, startPostgres } from './postgres.ts'
+
+export async function setup(): Promise<(() => Promise<void>) | undefined> {
+  if (!isOurServer || findServer() === undefined) return undefined
+  const server = await startPostgres()
+  process.env['BILLONCE_TEST_SHARED_POSTGRES'] = server.url
+  return async () => await server.stop()
+}
