@@ -5,7 +5,8 @@ import { explain, play } from './play.ts'
 import { planOf } from './plan.ts'
 import { Tally } from './tally.ts'
 
-const OPERATIONS = shareOf(10_000)
+const OPERATIONS = 10_000
+const DAY_MS = 86_400_000
 
 test(
   'whatever goes wrong, an operation takes effect once and nobody is told anything else',
@@ -14,10 +15,13 @@ test(
     const tally = new Tally()
     for (let seed = SEED, operations = 0; operations < OPERATIONS; seed += 1) {
       const plan = planOf(seed)
+      operations += plan.setting.kinds.length
+      // Few histories outlast a key, so the short run plays all of those.
+      const outlastsKeys = plan.steps.some((step) => step.do === 'sleep' && step.ms > DAY_MS)
+      if (operations > shareOf(OPERATIONS) && !outlastsKeys) continue
       const { world, broken } = await play(plan)
       if (broken[0] !== undefined) expect.fail(await explain(plan, broken[0]))
       tally.add(world)
-      operations += plan.setting.kinds.length
     }
     expect(tally.missing).toEqual([])
   },
