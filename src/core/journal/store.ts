@@ -19,6 +19,8 @@ export interface ListFilter {
   readonly kind?: string | undefined
   readonly operationId?: string | undefined
   readonly states?: readonly EntryState[] | undefined
+  /** The first characters of the key. Only a hint that saves work: a journal may return other entries too. */
+  readonly keyPrefix?: string | undefined
 }
 
 /** Entries that were settled at or before these times may be pruned. Wall time. */
