@@ -4,7 +4,7 @@
  */
 import { mustBe, refuse } from '../../core/errors.ts'
 import type { JsonObject, JsonValue } from '../../core/model/values.ts'
-import { isJsonObject } from '../../core/model/values.ts'
+import { isJsonObject, readTimeMs } from '../../core/model/values.ts'
 import type { Receipt } from '../../core/model/verdict.ts'
 import type { Dialect } from '../../core/receiver/dialect.ts'
 import { standard } from '../../core/receiver/standard.ts'
@@ -15,11 +15,21 @@ export interface StripeUsageOptions {
   readonly customerField?: string | undefined
   /** The meter's name for the quantity, `value_settings.event_payload_key`. Default `value`. */
   readonly valueField?: string | undefined
+  /**
+   * The time at which the invoice for this usage is finalized. Stripe accepts usage that comes later, and never bills it.
+   * Usage that was not sent by then ends as `canceled` by `too-late`, so that you can bill it in another way. Default, and
+   * at most: 35 days after `occurredAt`, which is the time of the call unless you gave one.
+   */
+  readonly usefulUntil?:
+    | ((usage: { readonly meter: string; readonly customer: string; readonly occurredAt: Date }) => Date)
+    | undefined
 }
 
 /** Longest name of an event, and longest identifier, in characters. The identifier is the key. */
 const MAX_LENGTH = 100
-const DAY_MS = 86_400_000
+const OLDEST_MS = 35 * 86_400_000
+/** Stripe answers a longer value with 200, and reports `meter_event_value_too_many_digits` later. */
+const MAX_DIGITS = 15
 
 /**
  * The dialect for a worker that reports usage to Stripe's meters. Each event is counted once: Stripe remembers its key
@@ -40,8 +50,9 @@ const DAY_MS = 86_400_000
  * await billing.recordUsage({ meter: 'exports', quantity: 1, customer: 'cus_1' }, { operationId: 'export:job-7' })
  */
 export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
-  const { customerField = 'stripe_customer_id', valueField = 'value', ...others } = options
+  const { customerField = 'stripe_customer_id', valueField = 'value', usefulUntil, ...others } = options
   for (const name of Object.keys(others)) refuse(name, 'is not an option')
+  mustBe(usefulUntil === undefined || typeof usefulUntil === 'function', 'usefulUntil', 'a function')
   const spoken = standard({ maxKeyLength: MAX_LENGTH, headers: { 'stripe-version': VERSION } })
 
   /** Reads Stripe's event as a receipt. The identifier is the id, and the fields get the names that the request has. */
@@ -57,7 +68,12 @@ export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
     ...spoken,
     name: 'stripe-usage',
     checkedOn: '2026-12-17',
-    acceptanceMs: () => 35 * DAY_MS,
+    acceptanceMs(_kind, event) {
+      if (!usefulUntil || !event) return OLDEST_MS
+      const { meter, customer } = event.fields as { readonly meter: string; readonly customer: string }
+      const until = usefulUntil({ meter, customer, occurredAt: new Date(event.atMs) })
+      return Math.min(OLDEST_MS, readTimeMs(until, 'usefulUntil') - event.atMs)
+    },
     encode({ kind }, fields) {
       mustBe(kind === 'usage', 'dialect', `another one for ${kind}: stripeUsage() takes usage only`)
       const { meter, quantity, customer, occurredAt, metadata = {} } = fields
@@ -66,14 +82,30 @@ export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
       mustBe(customer, 'customer', "the id of Stripe's customer, cus_…")
       const event = {
         event_name: meter,
-        payload: { ...payloadOf(metadata), [customerField]: customer, [valueField]: quantity },
+        payload: {
+          ...payloadOf(metadata),
+          [customerField]: customer,
+          [valueField]: valueOf(quantity as number | string),
+        },
         timestamp: typeof occurredAt === 'string' ? Math.floor(Date.parse(occurredAt) / 1000) : undefined,
       }
       return { path: 'v1/billing/meter_events', contentType: FORM, body: formText(event) }
     },
     withKey: (body, key) => `${body.replace(/&identifier=[^&]*$/, '')}&${formText({ identifier: key })}`,
-    classify: (reply, asked) => spoken.classify(reply, { ...asked, definition: { ...asked.definition, readReceipt } }),
+    classify(reply, asked) {
+      const verdict = spoken.classify(reply, { ...asked, definition: { ...asked.definition, readReceipt } })
+      // The failure is saved under the header's key. Under another one, the identifier still prevents a second count.
+      return verdict.kind === 'recorded-failure' ? { kind: 'unclear', why: 'header-key-spent' } : verdict
+    },
   }
+}
+
+/** A quantity as Stripe counts it. Columns of decimals end with zeros, which are left out if they are too many. */
+function valueOf(quantity: number | string): string {
+  const forms = [String(quantity), String(quantity).replace(/\.0*$|(\.\d*?[1-9])0+$/, '$1')]
+  const value = forms.find((text) => text.replace('.', '').replace(/^0+/, '').length <= MAX_DIGITS)
+  mustBe(value, 'quantity', `of at most ${MAX_DIGITS} digits for Stripe. Round it, or count in a larger unit`)
+  return value
 }
 
 /** The payload is a flat map of texts. */

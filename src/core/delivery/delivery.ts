@@ -11,7 +11,7 @@
  */
 import pRetry from 'p-retry'
 import { DeliveryAbortedError, JournalUnavailableError, titleOf } from '../errors.ts'
-import { advance, glimpseOf, isDeliverable, isWindowOver, windowEndsAtMs } from '../model/entry.ts'
+import { advance, glimpseOf, isDeliverable, isWindowOver, spentAttemptOf, windowEndsAtMs } from '../model/entry.ts'
 import type { DeliverableEntry, EntryEvent, JournalEntry } from '../model/entry.ts'
 import { moveOf } from '../model/move.ts'
 import type { Move, Situation } from '../model/move.ts'
@@ -338,7 +338,9 @@ export class Delivery {
     // lost connection. So after a lost connection, the next attempt does without `keepalive`.
     const mayOutlive = of.attempts.at(-2)?.why !== 'network'
     const mayLeave = (): boolean => this.#mayLeave(of)
-    const request = of.keyed ? of.request : { ...of.request, keyHeader: null }
+    const spent = spentAttemptOf(of)
+    const keyHeader = spent ? dialect.keyHeader(`${of.key}.${spent}`) : of.request.keyHeader
+    const request = { ...of.request, keyHeader: of.keyed ? keyHeader : null }
     const reply = await send(this.#context, { request, freshHeaders, mayOutlive, mayLeave })
     if (reply === 'not-sent') {
       await this.#takeBack(attempt, runtime.monotonicMs() - beganAtMs)

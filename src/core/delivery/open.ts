@@ -331,7 +331,7 @@ function draftOf(
   const { body, contentType } = readEncoded(encoded)
   const eventAtMs = timeOf(call) ?? null
   const sendBeforeMs = call.sendBeforeMs ?? definition.sendBeforeMs
-  const acceptanceMs = dialect.acceptanceMs?.(operation.kind)
+  const acceptanceMs = dialect.acceptanceMs?.(operation.kind, { fields: operation.fields, atMs: eventAtMs ?? nowMs })
   return {
     ...name,
     key,

@@ -293,6 +293,11 @@ export function quietAtMs(entry: JournalEntry, exceptAttempt: number): number {
   return last === undefined ? 0 : last.beganAtMs + entry.longestRequestMs
 }
 
+/** The number of the last attempt after which the header needs another key. */
+export function spentAttemptOf(entry: JournalEntry): number | undefined {
+  return entry.attempts.findLast((attempt) => attempt.why === 'header-key-spent')?.number
+}
+
 /** When an entry has to be looked at next: for another attempt, or because it expires. */
 export function nextLookAtMs(entry: DeliverableEntry): number {
   const { sendBeforeAtMs, nextAttemptAtMs } = entry
@@ -777,8 +782,9 @@ function refused(
   said: Rejection,
   nowMs: number,
 ): JournalEntry {
-  // If the key is free, the refusal speaks for other attempts only when none can still arrive.
-  const isOfOne = event.freesKey && nowMs < quietAtMs(entry, event.attempt)
+  // If the key is free, the refusal speaks for other attempts only when none can still arrive. It never speaks for
+  // another key of the header.
+  const isOfOne = (event.freesKey && nowMs < quietAtMs(entry, event.attempt)) || spentAttemptOf(entry)
   const rejection = isOfOne ? { ...said, behindKey: false } : said
   const isBelieved = rejection.behindKey || !isInDoubt(entry, event.attempt)
   const noted = endAttempt(entry, event, { result: isBelieved ? 'refused' : 'refused-unproven' }, nowMs)

@@ -141,7 +141,17 @@ export type Verdict =
   | { readonly kind: 'not-accepted'; readonly reason: NotAccepted; readonly retryAfterMs?: number }
   | { readonly kind: 'refused'; readonly rejection: Rejection }
 
-export type Unclear = LostReply['why'] | 'server-error' | 'redirect' | 'not-a-receipt' | 'unreadable-refusal'
+/**
+ * `header-key-spent`: the receiver saved a failure under the header's key, and knows the write by the key in its body too
+ * (`withKey`). The next attempt has another key in the header.
+ */
+export type Unclear =
+  | LostReply['why']
+  | 'header-key-spent'
+  | 'server-error'
+  | 'redirect'
+  | 'not-a-receipt'
+  | 'unreadable-refusal'
 
 /** Facts about a reply that an outcome or a log may show beside its verdict. */
 export interface ReplyFacts {

@@ -94,7 +94,7 @@ export interface Dialect {
    */
   repeats?(kind: string): readonly string[] | undefined
   /** The greatest age of an event that the receiver accepts for this write, in milliseconds; `undefined`: any age. */
-  acceptanceMs?(kind: string): number | undefined
+  acceptanceMs?(kind: string, event?: { readonly fields: JsonObject; readonly atMs: number }): number | undefined
   /** Statuses of receipts that the library does not know, or would read in another way. */
   readonly statuses?: Statuses | undefined
   /** Absent if the receiver cannot be asked. */

@@ -129,12 +129,64 @@ describe('an event has two ages', () => {
   })
 })
 
-test.each<[string, Fault]>([
-  ['recorded-failure', savedFailure()],
-  ['receipt-differs', wrongReceipt({ fields: { payload: { stripe_customer_id: 'cus_1', value: '100' } } })],
-])('a person has to look: %s', async (reason, fault) => {
-  const { billing } = setUp([fault])
-  expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'unknown', reason })
+test('a person has to look at a receipt with another value', async () => {
+  const { billing } = setUp([wrongReceipt({ fields: { payload: { stripe_customer_id: 'cus_1', value: '100' } } })])
+  expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'unknown', reason: 'receipt-differs' })
+})
+
+describe('Stripe saved a 500 under the key of the header', () => {
+  test.each([false, true])(
+    'the same body under another one is counted once (counted before: %s)',
+    async (afterEffect) => {
+      const { stripe, billing } = setUp([savedFailure(500, { afterEffect, times: 1 })])
+      expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'succeeded' })
+      const { requests, usage } = stripe.ledger
+      expect(usage).toHaveLength(1)
+      expect(new Set(requests.map(({ body }) => body)).size).toBe(1)
+      expect(new Set(requests.map(({ key }) => key)).size).toBe(2)
+    },
+  )
+
+  test('a new key does not begin a new window', async () => {
+    const { stripe, billing } = setUp([savedFailure(500, { afterEffect: true, times: 1 }), savedFailure(500)])
+    for (const hours of [20, 5]) {
+      await settled(billing.recordUsage(used, job))
+      await pass(hours * 3_600_000)
+    }
+    stripe.faults.clear()
+    expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'unknown', reason: 'window-over' })
+    expect(stripe.ledger.usage).toHaveLength(1)
+  })
+
+  test('a refusal under the new key says nothing about the old one', async () => {
+    const statuses = [500, 400]
+    const headers = { 'idempotent-replayed': 'true' }
+    const fetch = (): Promise<Response> =>
+      Promise.resolve(Response.json({ error: { type: 'api_error' } }, { status: statuses.shift() ?? 400, headers }))
+    const outcome = await settled(setUp([], { fetch }).billing.recordUsage(used, job))
+    expect(outcome).toMatchObject({ status: 'unknown', reason: 'refused-unproven' })
+  })
+})
+
+test('usage that would come after its invoice is not sent, and says so', async () => {
+  const usefulUntil = ({ customer, occurredAt }: { customer: string; occurredAt: Date }): Date =>
+    new Date(occurredAt.getTime() + (customer === 'cus_1' ? DAY_MS : 3 * DAY_MS))
+  const { stripe, billing } = setUp([status(401)], { dialect: stripeUsage({ usefulUntil }) })
+  for (const customer of ['cus_1', 'cus_2'])
+    await settled(billing.recordUsage({ ...used, customer }, { operationId: customer }))
+  await pass(DAY_MS / 2)
+  stripe.faults.clear()
+  const late = { ...used, occurredAt: new Date(Date.now() - 2 * DAY_MS) }
+  expect(await settled(billing.recordUsage(late, job))).toMatchObject({ status: 'canceled', by: 'too-late' })
+  await pass(DAY_MS)
+  await settled(billing.resume())
+  expect(stripe.ledger.usage).toMatchObject([{ customer: 'cus_2' }])
+})
+
+test.each([999_999_999_999_999, '0.000123456789012345', '2.500000000000000000'])('%s is counted', async (quantity) => {
+  const { stripe, billing } = setUp()
+  expect(await settled(billing.recordUsage({ ...used, quantity }, job))).toMatchObject({ status: 'succeeded' })
+  expect(stripe.ledger.usage).toMatchObject([{ value: Number(quantity) }])
 })
 
 test('an event that Stripe refused is tried again from the journal, under the new key in header and body', async () => {
@@ -164,6 +216,8 @@ describe('refused before anything is written', () => {
   test.each<[string, UsageParams]>([
     ['customer', { meter: 'exports', quantity: 1 }],
     ['meter', { ...used, meter: 'x'.repeat(101) }],
+    ['quantity', { ...used, quantity: 1_234_567_890_123_456 }],
+    ['quantity', { ...used, quantity: '0.30000000000000004' }],
     ['metadata.pages', { ...used, metadata: { pages: 7 } }],
   ])('usage with a wrong %s', async (field, params) => {
     const { billing } = setUp()

@@ -107,7 +107,7 @@ export async function isOwnerGone(owner: string): Promise<boolean> {
 }
 
 /**
- * Asks the browser to keep this site's data when space runs low or after a week without a visit. The library never
+ * Asks the browser to keep this site's data when space runs low or after seven days of use without a tap on the site (Safari). The library never
  * calls this itself. Firefox asks the user, and this waits for the user's answer. Other browsers decide by how much the
  * site is used.
  *
