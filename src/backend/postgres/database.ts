@@ -3,6 +3,7 @@
  */
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { ServerClock } from './clock.ts'
+import { Connections } from './pool.ts'
 import { inspect, refused, runScript } from './schema.ts'
 import type { Names } from './schema.ts'
 import { Work } from './work.ts'
@@ -26,8 +27,7 @@ export class Database {
   })
   readonly #settings: DatabaseSettings
   readonly #work: Work
-  #ready: Promise<void> | undefined
-  #isListening = false
+  readonly #connections: Connections<void>
   #isClosed = false
   /** When the journal was created; known after the first look at the tables. */
   bornAtMs: number | undefined
@@ -35,6 +35,7 @@ export class Database {
   constructor(settings: DatabaseSettings) {
     this.#settings = settings
     this.#work = new Work(settings)
+    this.#connections = new Connections(settings.pool, () => this.#prepare())
   }
 
   get names(): Names {
@@ -48,12 +49,7 @@ export class Database {
   /** Looks for the tables once. After an error, the next call looks again. */
   open(): Promise<void> {
     this.assertOpen()
-    this.#listen()
-    this.#ready ??= this.#prepare().catch((error: unknown) => {
-      this.#ready = undefined
-      throw error
-    })
-    return this.#ready
+    return this.#connections.open()
   }
 
   /** Runs a call, in one statement with other calls of its kind. */
@@ -74,40 +70,20 @@ export class Database {
   /** Runs work in a transaction on a connection of the pool, and commits it when the work resolves. */
   async transaction<Answer>(work: (client: PostgresPoolClient) => Promise<Answer>): Promise<Answer> {
     this.assertOpen()
-    const client = await this.#settings.pool.connect()
-    client.on?.('error', ignore)
-    let isDone = false
-    try {
+    return await this.#connections.transaction(async (client) => {
       await client.query('BEGIN')
       const result = await work(client)
       // After a failed statement, COMMIT rolls back without an error. SELECT 1 fails then, and so reports it.
       await client.query('SELECT 1')
       await client.query('COMMIT')
-      isDone = true
       return result
-    } finally {
-      client.off?.('error', ignore)
-      // The server rolls back a transaction that a connection leaves open.
-      client.release(!isDone)
-    }
+    })
   }
 
   async close(): Promise<void> {
     this.#isClosed = true
     await this.#work.settled()
-    this.#settings.pool.off?.('error', ignore)
-    this.#settings.pool.off?.('connect', listenTo)
-  }
-
-  /**
-   * An error event without a listener ends the process. `pg` emits one on the pool when an idle connection breaks, and
-   * one on the connection while it is in use, which may be the moment in which the pool hands it over.
-   */
-  #listen(): void {
-    if (this.#isListening) return
-    this.#isListening = true
-    this.#settings.pool.on?.('error', ignore)
-    this.#settings.pool.on?.('connect', listenTo)
+    this.#connections.close()
   }
 
   async #prepare(): Promise<void> {
@@ -124,10 +100,4 @@ export class Database {
       'unavailable',
     )
   }
-}
-
-function ignore(): void {}
-
-function listenTo(client: PostgresPoolClient): void {
-  client.on?.('error', ignore)
 }

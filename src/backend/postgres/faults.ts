@@ -36,11 +36,14 @@ const FAULTS: Readonly<Record<string, readonly [JournalFault, string]>> = {
   '25P02': ['unavailable', 'An earlier statement of the transaction failed, so nothing can be written in it.'],
   '28': ['unavailable', 'The database refused the login of this role.'],
   '3D000': ['unavailable', 'There is no such database.'],
+  '57P04': ['unavailable', 'The database was dropped.'],
+  // Supavisor sends this code when its connection to the server ends (supabase/supavisor, db_handler.ex).
+  XX000: ['unavailable', 'The pooler lost its connection to the database, or the database had an internal error.'],
   XX001: ['damaged', 'The database reports damaged data.'],
   XX002: ['damaged', 'The database reports a damaged index.'],
 }
 /** The connection is lost or leads to the wrong server. A new connection may work. */
-const BROKEN = ['08', '57P01', '57P02', '57P03', '57P05', '25006', '53300']
+const BROKEN = ['08', '57P01', '57P02', '57P03', '57P04', '57P05', '25P03', '25P04', '25006', '53300', 'XX000']
 const REFUSING = ['25006', '53300', '57P03']
 const BUSY = ['40001', '40P01', '55P03']
 

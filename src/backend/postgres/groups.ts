@@ -30,10 +30,19 @@ export function groupsOf(sql: Statements, clock: ServerClock): Groups {
     clock.learn(row?.['now_ms'], sentAtMs)
     return row ?? {}
   }
+  // If a backend is ended while it waits for its standby, its rows become visible although a failover would lose them.
+  const confirmed = <Ask, Answer>(of: Shared<Ask, Answer>): Shared<Ask, Answer> => ({
+    ...of,
+    async run(query, asks, lockMs) {
+      const answers = await of.run(query, asks, lockMs)
+      if (asks.some(({ isInDoubt }) => isInDoubt)) await write(query, sql.confirm, lockMs, [])
+      return answers
+    },
+  })
   return {
-    insert: insertsOf(sql, write),
-    replace: replacesOf(sql, write),
-    remove: removalsOf(sql, write),
+    insert: confirmed(insertsOf(sql, write)),
+    replace: confirmed(replacesOf(sql, write)),
+    remove: confirmed(removalsOf(sql, write)),
     get: readOf('get', sql.get),
     history: readOf('history', sql.history),
   }

@@ -40,7 +40,8 @@ export interface PostgresJournalOptions extends PostgresJournalPlace {
   /** How often background delivery looks for entries that another process has left, in milliseconds. Default 1,000. */
   readonly pollMs?: number | undefined
   /**
-   * Accepts a server with `fsync` off, for tests. Outcomes then say `durable: false`. Default `false`: it is refused.
+   * Accepts a server with `fsync` off, for tests. Outcomes then say `durable: false`. Default `false`: it is refused,
+   * unless it is Neon.
    */
   readonly allowFsyncOff?: boolean | undefined
 }

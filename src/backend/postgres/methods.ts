@@ -2,6 +2,7 @@
 import type { JournalEntry } from '../../core/model/entry.ts'
 import type { InsertResult, JournalStore, OpenCount, Page, Prunable, Seen } from '../../core/journal/store.ts'
 import { entryOf, pageOf, readCursor, readPruneCursor } from './rows.ts'
+import { mendSequence } from './schema.ts'
 import type { Names } from './schema.ts'
 import { keyIdOf, kindIdOf, listOf, nameIdOf, placeIdOf, rowOf, seenText } from './statements.ts'
 import type { Row, Statements } from './statements.ts'
@@ -44,8 +45,15 @@ type Methods = Pick<
 export function methodsOf(names: Names, sql: Statements, access: Access): Methods {
   return {
     async insert(entry: JournalEntry, seen: readonly Seen[]): Promise<InsertResult> {
-      const found = await access.insert({ row: rowOf(entry), seen: seenText(seen) })
-      return found === null ? { inserted: true } : { inserted: false, found: found.map(entryOf) }
+      const ask = { row: rowOf(entry), seen: seenText(seen) }
+      for (let tries = 1; ; tries += 1) {
+        const found = (await access.insert(ask))?.map(entryOf)
+        if (!found) return { inserted: true }
+        const isRepeat = seenText(found) !== ask.seen || found.some((one) => keyIdOf(one) === ask.row.key_id)
+        if (isRepeat || tries === 3) return { inserted: false, found }
+        // Neither the name nor the key was taken, so the id was.
+        await access.ask((query) => mendSequence(query, names.entries, 'id'))
+      }
     },
     replace: async (entry) => await access.replace(rowOf(entry)),
     get: async (endpoint, key) => (await access.get(keyIdOf({ endpoint, key }))).map(entryOf)[0],

@@ -1,4 +1,7 @@
-/** The shape of the user's pool, and the use of one of its connections for a limited time. */
+/**
+ * The user's pool, as journal and inbox use it: listeners, the first look at the tables, transactions, and whether a
+ * connection may go back. The statements are theirs.
+ */
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { failureOf } from './faults.ts'
 
@@ -27,32 +30,117 @@ export interface PostgresPool {
 export type Fields = Readonly<Record<string, unknown>>
 export type Query = (text: string, values?: unknown[]) => Promise<readonly Fields[]>
 
+/** The number of journals and inboxes on each pool. They share one pair of listeners. */
+const users = new WeakMap<PostgresPool, number>()
+
+/** The use of a pool by one journal or inbox. */
+export class Connections<Prepared> {
+  readonly #pool: PostgresPool
+  readonly #prepare: () => Promise<Prepared>
+  #prepared: Promise<Prepared> | undefined
+  #isListening = false
+
+  /** @param prepare finds or creates the tables */
+  constructor(pool: PostgresPool, prepare: () => Promise<Prepared>) {
+    this.#pool = pool
+    this.#prepare = prepare
+  }
+
+  /**
+   * An error event without a listener ends the process. `pg` emits one on the pool when an idle connection breaks, and
+   * one on the connection while it is in use, which may be the moment in which the pool hands it over.
+   */
+  listen(): void {
+    if (this.#isListening) return
+    this.#isListening = true
+    const others = users.get(this.#pool) ?? 0
+    users.set(this.#pool, others + 1)
+    if (others > 0) return
+    this.#pool.on?.('error', ignore)
+    this.#pool.on?.('connect', listenTo)
+  }
+
+  /** Prepares once. After an error, the next call tries again. */
+  open(): Promise<Prepared> {
+    this.listen()
+    this.#prepared ??= this.#prepare().catch((error: unknown) => {
+      this.#prepared = undefined
+      throw error
+    })
+    return this.#prepared
+  }
+
+  /**
+   * Runs a transaction. If `run` throws, the transaction is rolled back.
+   *
+   * @param run begins and commits the transaction
+   * @param limitMs the time limit, the wait for a connection included. Without it, the caller has its own limit and may
+   *   give up work that still uses the connection. So every error ends the connection then.
+   */
+  async transaction<T>(run: (client: PostgresPoolClient) => Promise<T>, limitMs = Infinity): Promise<T> {
+    let isUsable = false
+    const use = async (client: PostgresPoolClient): Promise<T> => {
+      try {
+        return await run(client)
+      } catch (error) {
+        // The user's work may hide or wrap the error of the database, so the connection is asked. After a failover, it
+        // may lead to a server that only reads.
+        if (limitMs < Infinity) {
+          const [row] = await runAll(client, 'ROLLBACK; SHOW transaction_read_only').catch(() => [])
+          isUsable = row?.['transaction_read_only'] === 'off'
+        }
+        throw error
+      }
+    }
+    return await withClient(this.#pool, performance.now() + limitMs, use, () => isUsable)
+  }
+
+  /** The last user of the pool removes the listeners. */
+  close(): void {
+    if (!this.#isListening) return
+    this.#isListening = false
+    const others = (users.get(this.#pool) ?? 1) - 1
+    users.set(this.#pool, others)
+    if (others > 0) return
+    this.#pool.off?.('error', ignore)
+    this.#pool.off?.('connect', listenTo)
+  }
+}
+
+function ignore(): void {}
+
+function listenTo(client: PostgresPoolClient): void {
+  client.on?.('error', ignore)
+}
+
 /**
- * Uses a connection of the pool until `untilMs`. A connection that broke or did not answer in time is ended and not
- * returned to the pool, because it may still be running a statement.
+ * Uses a connection of the pool until `untilMs`. Every connection is taken and returned here. A connection that broke or
+ * did not answer in time is ended, because it may still be running a statement.
+ *
+ * @param isUsableAfter whether the connection may go back to the pool after this error of `use`
  */
 export async function withClient<T>(
   pool: PostgresPool,
   untilMs: number,
   use: (client: PostgresPoolClient) => Promise<T>,
+  isUsableAfter: (error: unknown) => boolean = (error) => !failureOf(error).isConnectionOver,
 ): Promise<T> {
   let isLate = false
-  let client: PostgresPoolClient | undefined
-  // The waiting query reports an error of the connection too. This listener keeps the error event from ending the
-  // process.
-  const ignore = (): void => {}
+  let lent: LentClient | undefined
   const work = (async () => {
-    const connected = await pool.connect()
+    const client = await pool.connect()
     if (isLate) {
-      connected.release()
+      client.release()
       throw new Error('late')
     }
-    client = connected
-    connected.on?.('error', ignore)
-    return await use(connected)
+    lent = new LentClient(client)
+    const answer = await use(client)
+    if (lent.isStandbySkipped) throw new Error('The wait of a commit for the synchronous standby was canceled.')
+    return answer
   })()
   let timer: ReturnType<typeof setTimeout> | undefined
   const late = new Promise<never>((_, reject) => {
+    if (untilMs === Infinity) return
     timer = setTimeout(
       () => {
         isLate = true
@@ -63,21 +151,49 @@ export async function withClient<T>(
   })
   try {
     const answer = await Promise.race([work, late])
-    giveBack(client, ignore)
+    lent?.giveBack(true)
     return answer
   } catch (error) {
     work.catch(() => {})
-    giveBack(client, ignore, isLate || failureOf(error).isConnectionOver)
+    lent?.giveBack(!isLate && isUsableAfter(error))
     throw error
   } finally {
     clearTimeout(timer)
   }
 }
 
-function giveBack(client: PostgresPoolClient | undefined, ignore: () => void, destroy = false): void {
-  // An ended connection may still emit errors, so it keeps its listener.
-  if (!destroy) client?.off?.('error', ignore)
-  client?.release(destroy)
+type Listen = (event: 'error' | 'notice', listener: (told: object) => void) => unknown
+
+/** Hears the events of a connection while it is in use. */
+class LentClient {
+  /** A commit whose wait for the standby is canceled succeeds, with only a warning (PostgreSQL, syncrep.c). */
+  isStandbySkipped = false
+  readonly #client: Pick<PostgresPoolClient, 'release'> & { readonly on?: Listen; readonly off?: Listen }
+  #isBroken = false
+  readonly #onError = (): void => void (this.#isBroken = true)
+  readonly #onNotice = (notice: object): void => {
+    this.isStandbySkipped ||= 'routine' in notice && notice.routine === 'SyncRepWaitForLSN'
+  }
+
+  constructor(client: Pick<PostgresPoolClient, 'release'>) {
+    this.#client = client
+    this.#client.on?.('error', this.#onError)
+    this.#client.on?.('notice', this.#onNotice)
+  }
+
+  giveBack(isUsable: boolean): void {
+    const isEnded = this.#isBroken || !isUsable
+    this.#client.off?.('notice', this.#onNotice)
+    // An ended connection may still emit errors, so it keeps that listener.
+    if (!isEnded) this.#client.off?.('error', this.#onError)
+    this.#client.release(isEnded)
+  }
+}
+
+/** The rows of all statements of a text. `pg` returns one result for each. */
+export async function runAll(client: PostgresClient, sql: string): Promise<readonly Fields[]> {
+  const results: unknown = await client.query(sql)
+  return [results].flat().flatMap((result) => (result as { readonly rows: readonly Fields[] }).rows)
 }
 
 export function queryOf(client: PostgresClient): Query {

@@ -3,6 +3,7 @@
  * machines at once. The statements on the tables are in statements.ts.
  */
 import { InvalidInputError, JournalUnavailableError } from '../../core/errors.ts'
+import { failureOf } from './faults.ts'
 import type { Fields, Query } from './pool.ts'
 
 export interface PostgresJournalPlace {
@@ -134,10 +135,36 @@ export async function runScript(query: Query, names: Names, tables?: string): Pr
   try {
     await query(`BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${scriptOf(names, tables)} COMMIT;`)
   } catch (error) {
+    const { isConnectionOver, cause } = failureOf(error)
     // The connection goes back to the pool, so the failed transaction must end first.
-    await query('ROLLBACK').catch(() => {})
-    throw error
+    if (!isConnectionOver) await query('ROLLBACK')
+    if ((error as Fields | undefined)?.['code'] !== '42501') throw error
+    throw new JournalUnavailableError(
+      `The database role has no permission to create tables in the schema ${names.schema}. Grant it CREATE there (since PostgreSQL 15, public needs that too), or run the text of ${tables === undefined ? 'postgresJournalSql' : 'inboxSql'}() with a role that has it.`,
+      { fault: 'unavailable', cause },
+    )
   }
+}
+
+/**
+ * Moves the sequence of a column past the numbers in its table. Logical replication copies rows but no sequences
+ * (PostgreSQL manual, Logical Replication, Restrictions), so after a switch new rows get numbers that are taken.
+ *
+ * @throws {JournalUnavailableError} the role may not. No statement has failed, so a transaction can continue.
+ */
+export async function mendSequence(query: Query, table: string, column: string): Promise<void> {
+  const last = `(SELECT max(${column}) FROM ${table})`
+  const [row] = await query(
+    `SELECT name, CASE WHEN NOT has_sequence_privilege(name, 'UPDATE') THEN NULL
+        WHEN nextval(name) < ${last} THEN setval(name, ${last}) ELSE 0 END AS mended
+      FROM pg_get_serial_sequence('${table}', '${column}') AS name`,
+  )
+  if (row?.['mended'] !== null) return
+  const name = String(row['name'])
+  throw refused(
+    `The sequence ${name} is behind its table, as after a switch to a logical replica. This role may not change it. As its owner, run: SELECT setval('${name}', ${last});`,
+    'unavailable',
+  )
 }
 
 /**
@@ -149,6 +176,7 @@ export async function runScript(query: Query, names: Names, tables?: string): Pr
 export async function inspect(query: Query, names: Names, allowFsyncOff: boolean): Promise<number | undefined> {
   const [server] = await query(
     `SELECT current_setting('server_version_num') AS version, current_setting('server_encoding') AS encoding,
+      current_setting('neon.timeline_id', true) AS neon,
       current_setting('fsync') AS fsync, to_regclass('${names.entries}') IS NOT NULL AND to_regclass('${names.meta}') IS NOT NULL AS "isThere",
       coalesce((SELECT relpersistence::text FROM pg_class WHERE oid = to_regclass('${names.entries}')), 'p') AS persistence`,
   )
@@ -160,9 +188,11 @@ export async function inspect(query: Query, names: Names, allowFsyncOff: boolean
       'unavailable',
     )
   }
-  if (server?.['fsync'] !== 'on' && !allowFsyncOff) {
+  // Neon has fsync off, and keeps commits in its own storage (https://neon.tech/docs/reference/compatibility). Its
+  // extension defines `neon.timeline_id`.
+  if (server?.['fsync'] !== 'on' && !server?.['neon'] && !allowFsyncOff) {
     throw refused(
-      'The server runs with fsync off, so a power cut may lose commits. Turn it on. For tests only, pass allowFsyncOff: true.',
+      'The server runs with fsync off, so a power cut may lose commits. Turn it on. For tests, or a host that keeps commits in its own storage as Neon does, pass allowFsyncOff: true.',
       'unavailable',
     )
   }

@@ -167,6 +167,7 @@ export interface Statements {
   readonly insert: string
   readonly replace: string
   readonly remove: string
+  readonly confirm: string
   readonly get: string
   readonly getByKey: string
   readonly history: string
@@ -249,6 +250,12 @@ export function statementsOf({ entries, meta }: Names, isOwn: boolean): Statemen
         ON CONFLICT (name) DO UPDATE SET value = greatest(${meta}.value::float8, excluded.value::float8)::text)
       ${answer("(SELECT string_agg(task::text, ',') FROM whole) AS done")}`,
 
+    // A commit waits for the standby only if its transaction wrote to the log (PostgreSQL, xact.c), and a row lock does.
+    // The standby then has all earlier commits too.
+    confirm: `WITH ${setup}
+      held AS MATERIALIZED (SELECT FROM ${meta} WHERE name = 'format' AND ${isSetUp} FOR KEY SHARE)
+      ${answer('(SELECT count(*) FROM held) AS held')}`,
+
     get: `SELECT e.key_id::text AS for_id, ${stored} FROM unnest($1::uuid[]) AS i(key_id) JOIN ${entries} e ON e.key_id = i.key_id`,
     getByKey: `SELECT ${stored} FROM ${entries} e WHERE key = $1 ORDER BY id`,
     // OFFSET 0 makes PostgreSQL look into the index once for each name. Without statistics, the planner expects each
@@ -330,7 +337,7 @@ export function listOf(
   limit: number,
   after: string,
 ): { readonly text: string; readonly values: unknown[]; readonly isSliced: boolean } {
-  const { endpoint, scope, kind, operationId, states } = filter
+  const { endpoint, scope, kind, operationId, states, keyPrefix } = filter
   const values: unknown[] = [after, limit + 1]
   const conditions: string[] = []
   const add = (condition: (value: string) => string, value: unknown): void => {
@@ -342,6 +349,7 @@ export function listOf(
   if (kind !== undefined) add((value) => `kind = ${value}`, kind)
   if (operationId !== undefined) add((value) => `operation_id = ${value}`, operationId)
   if (states !== undefined) add((value) => `state = ANY(${value}::text[])`, states)
+  if (keyPrefix !== undefined) add((value) => `starts_with(key, ${value})`, keyPrefix)
   const isNamed = scope !== undefined && kind !== undefined && operationId !== undefined
   const isOfOpen = states?.every((state) => OPEN.includes(state)) === true
   // `id + 0` keeps the planner from choosing the primary key and reading the whole table.

@@ -857,6 +857,7 @@ test('no statement reads what is final: with 200,000 final entries all go by an 
     ['insert', insert, ['200', ...listsOf([row]), ['']]],
     ['replace', replace, ['200', ...changesOf([changes])]],
     ['remove', remove, ['200', [0], [id], [1], [nameId]]],
+    ['confirm', sql.confirm, ['200']],
     ['get', get, [[id]]],
     ['getByKey', getByKey, ['key-7']],
     ['history', history, [[nameId]]],
