@@ -3,7 +3,7 @@
  * request costs one round trip more than the same work without the inbox.
  */
 import { mustBe } from '../../core/errors.ts'
-import { queryOf, withClient } from '../postgres/pool.ts'
+import { Connections, queryOf, runAll, withClient } from '../postgres/pool.ts'
 import type { Fields, PostgresClient, PostgresPool, PostgresPoolClient } from '../postgres/pool.ts'
 import { readPlace, runScript, scriptOf } from '../postgres/schema.ts'
 import type { Names, PostgresJournalPlace } from '../postgres/schema.ts'
@@ -27,26 +27,38 @@ export interface Ending<T> {
   readonly sql: string
 }
 
+/** The result of the first look at the database. */
+interface Prepared {
+  /** The first statements of every transaction. */
+  readonly begin: string
+  /** Tables of an older version lack this index until somebody runs {@link inboxSql}. */
+  readonly hasIndexBySource: boolean
+}
+
+/** A column for {@link Database.endOfRepeat}. */
+export const HAS_STANDBY = `current_setting('synchronous_standby_names') <> '' AS "hasStandby"`
+
 export class Database {
   /** The names of the tables, quoted and with their schema. */
   readonly requests: string
   readonly events: string
-  readonly #pool: PostgresPool
-  readonly #names: Names
-  #begin: Promise<string> | undefined
+  readonly #connections: Connections<Prepared>
 
   /** @throws {InvalidInputError} the pool or a name is not usable */
   constructor(pool: PostgresPool, place: PostgresJournalPlace) {
     mustBe(typeof (pool as unknown as Fields | undefined)?.['connect'] === 'function', 'pool', 'a Pool of pg')
-    this.#pool = pool
-    this.#names = readPlace(place)
-    this.requests = tableOf(this.#names, 'requests')
-    this.events = tableOf(this.#names, 'events')
-    // Without a listener, the error of an idle connection would end the process. Several inboxes share one listener.
-    pool.off?.('error', ignore)
-    pool.on?.('error', ignore)
-    pool.off?.('connect', listenTo)
-    pool.on?.('connect', listenTo)
+    const names = readPlace(place)
+    this.requests = tableOf(names, 'requests')
+    this.events = tableOf(names, 'events')
+    this.#connections = new Connections(pool, () =>
+      withClient(pool, performance.now() + LONGEST_MS, (client) => prepare(client, names)),
+    )
+    this.#connections.listen()
+  }
+
+  /** Creates the tables at the first use, if they do not exist. */
+  open(): Promise<Prepared> {
+    return this.#connections.open()
   }
 
   /** Runs statements in a transaction of their own, and returns all rows. */
@@ -65,37 +77,37 @@ export class Database {
     opening: string,
     work: (client: Transaction, rows: readonly Fields[]) => Ending<T> | Promise<Ending<T>>,
   ): Promise<T> {
-    const begin = await this.#prepare()
-    const outcome = await withClient(this.#pool, performance.now() + LONGEST_MS, async (client) => {
-      try {
-        const { result, sql } = await work(inTransaction(client), await runAll(client, `${begin}${opening}`))
-        await runAll(client, sql)
-        return { result }
-      } catch (error) {
-        await client.query('ROLLBACK').catch(() => {
-          throw error
-        })
-        return { error }
-      }
-    })
-    if ('error' in outcome) throw outcome.error
-    return outcome.result
+    const { begin } = await this.open()
+    return await this.#connections.transaction(async (client) => {
+      const { result, sql } = await work(inTransaction(client), await runAll(client, `${begin}${opening}`))
+      await runAll(client, sql)
+      return result
+    }, LONGEST_MS)
   }
 
-  /** Creates the tables at the first use, if they do not exist. After an error, the next call tries again. */
-  #prepare(): Promise<string> {
-    this.#begin ??= withClient(this.#pool, performance.now() + LONGEST_MS, async (client) => {
-      const query = queryOf(client)
-      const [found] = await query(`SELECT to_regclass('${this.events}') IS NOT NULL AS "isThere",
-        current_setting('synchronous_commit') AS commit, current_setting('idle_in_transaction_session_timeout') AS idle`)
-      if (found?.['isThere'] !== true) await runScript(query, this.#names, tablesOf(this.#names))
-      return beginOf(found)
-    }).catch((error: unknown) => {
-      this.#begin = undefined
-      throw error
-    })
-    return this.#begin
+  /**
+   * Ends a transaction that found its rows already stored. Their writer may have been ended while it waited for the
+   * standby, so this commit has to wait too. It does only if it wrote to the log (PostgreSQL, xact.c). So a row is
+   * written and taken back: a lock on a stored event would wait for its work.
+   *
+   * @param rows one has the column {@link HAS_STANDBY}
+   */
+  endOfRepeat(rows: readonly Fields[]): string {
+    if (!rows.some((row) => row['hasStandby'] === true)) return 'COMMIT'
+    return `SAVEPOINT billonce_wait;
+      INSERT INTO ${this.requests} (account, key, path, fields, status, answer) VALUES ('', pg_backend_pid(), '', '', 0, '');
+      ROLLBACK TO SAVEPOINT billonce_wait; COMMIT`
   }
+}
+
+async function prepare(client: PostgresClient, names: Names): Promise<Prepared> {
+  const query = queryOf(client)
+  const [found] = await query(`SELECT to_regclass('${tableOf(names, 'events')}') IS NOT NULL AS "isThere",
+    (SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass('${tableOf(names, 'events_by_source')}')) AS "hasIndex",
+    current_setting('synchronous_commit') AS commit, current_setting('idle_in_transaction_session_timeout') AS idle`)
+  const isNew = found?.['isThere'] !== true
+  if (isNew) await runScript(query, names, tablesOf(names))
+  return { begin: beginOf(found), hasIndexBySource: isNew || found['hasIndex'] === true }
 }
 
 /** Statements that begin or end a transaction. A savepoint is allowed. */
@@ -149,20 +161,8 @@ export function literal(text: string): string {
   return `E'${text.replaceAll('\\', '\\\\').replaceAll("'", "''")}'`
 }
 
-function ignore(): void {}
-
-function listenTo(client: PostgresPoolClient): void {
-  client.on?.('error', ignore)
-}
-
 function tableOf({ schema, prefix }: Names, name: string): string {
   return `"${schema}"."${prefix}${name}"`
-}
-
-/** `pg` returns one result for each statement of a text. */
-async function runAll(client: PostgresClient, sql: string): Promise<readonly Fields[]> {
-  const results: unknown = await client.query(sql)
-  return [results].flat().flatMap((result) => (result as { readonly rows: readonly Fields[] }).rows)
 }
 
 /**
@@ -196,5 +196,6 @@ function tablesOf(names: Names): string {
       done_at timestamptz,
       PRIMARY KEY (source, account, id)
     );
-    CREATE INDEX IF NOT EXISTS "${names.prefix}events_due" ON ${events} (next_at) WHERE done_at IS NULL;`
+    CREATE INDEX IF NOT EXISTS "${names.prefix}events_due" ON ${events} (next_at) WHERE done_at IS NULL;
+    CREATE INDEX IF NOT EXISTS "${names.prefix}events_by_source" ON ${events} (source, next_at) WHERE done_at IS NULL;`
 }

@@ -7,9 +7,10 @@ import { mustBe } from '../../core/errors.ts'
 import { readName } from '../../core/model/key.ts'
 import { idOf } from '../../core/model/values.ts'
 import type { Fields } from '../postgres/pool.ts'
-import { literal } from './database.ts'
+import { mendSequence } from '../postgres/schema.ts'
+import { HAS_STANDBY, literal } from './database.ts'
 import type { Database, Transaction } from './database.ts'
-import { answerOf, readBytes, Refusal, textOf } from './http.ts'
+import { answerOf, isTooDeep, readBytes, Refusal, textOf, tooDeep } from './http.ts'
 
 /** A webhook as it came in. Signatures are made over its exact bytes. */
 export interface Delivery {
@@ -20,12 +21,14 @@ export interface Delivery {
   readonly url: URL
   /** Says why `read` refuses the message. The sender and `onError` get the text, so it must hold no secret. */
   readonly explain?: (why: string) => void
+  /** Says why `read` leaves a part of the message out. `onError` gets the text, and the sender gets 202. */
+  readonly leaveOut?: (why: string) => void
 }
 
 export interface ReceivedEvent<E> {
   /**
    * The sender's id of the event, the same in each repeat: 1 to 255 characters. A number is taken as text. An event
-   * without one is reported and not stored; the others of its message are.
+   * without one is stored and reported, and waits for `rerun`.
    */
   readonly id: string
   /** Plain data, stored as JSON. */
@@ -53,21 +56,34 @@ export interface DueEvent<E> extends ReceivedEvent<E> {
 /** An event is done when the work resolves. */
 export type EventWork<E> = (due: DueEvent<E>) => unknown
 
-/** An event whose work has failed, whose process has died, or that nobody works on. */
-export interface FailingEvent {
+/** Names a stored event. */
+export interface EventName {
+  /** The `name` of its source. */
   readonly source: string
   readonly account: string
   readonly id: string
+}
+
+/** An event whose work has failed, whose process has died, that came without an id, or that nobody works on. */
+export interface FailingEvent extends EventName {
   readonly attempts: number
   /** The last error; `undefined` if the process died. */
   readonly error: string | undefined
   readonly receivedAt: Date
+  /** In the year 9999 if the event came without an id. */
   readonly nextAttemptAt: Date
 }
 
 /** The number of events that are worked on at a time, so that requests find a connection of the pool. */
 const LANES = 4
 const POLL_MS = 1000
+/** No worker of any version takes an event with this time. `infinity` would be no `Date`. */
+const NEVER = "'9999-06-01T00:00:00Z'"
+/**
+ * `done_at IS NULL`, in words that fit no partial index. With statistics from before a burst, the planner takes such an
+ * index for empty, and may read all of it to find one row.
+ */
+const IS_OPEN = 'num_nulls(done_at) = 1'
 
 type Texts = [nr: string, source: string, account: string, id: string]
 
@@ -77,6 +93,7 @@ export class Events {
   readonly #works = new Map<string, EventWork<unknown>>()
   readonly #lanes = new Set<Promise<void>>()
   #timer: ReturnType<typeof setInterval> | undefined
+  #claims = 0
 
   constructor(database: Database, onError: (error: unknown) => void) {
     this.#database = database
@@ -96,7 +113,12 @@ export class Events {
     const bytes = await readBytes(request)
     const { headers, url } = request
     let why = `This was not signed by ${source.name}, or too long ago.`
+    let status = 200
     const delivery = {
+      leaveOut: (text: string) => {
+        status = 202
+        this.#onError(new Error(text))
+      },
       explain: (text: string) => void (why = text),
       headers,
       bytes,
@@ -114,31 +136,51 @@ export class Events {
       this.#onError(refusal)
       throw refusal
     }
-    const rows: string[] = []
-    const faults: unknown[] = []
-    for (const { id, event } of read) {
+    const { rows, unnamed, faults } = await rowsOf(read, bytes)
+    if (rows.length > 0) await this.#store(rows.map((row) => `(${literal(source.name)}, ${whose}, ${row})`))
+    if (this.#timer) this.#look()
+    const ofAll = `of ${read.length} events of ${source.name}`
+    if (unnamed.length > 0)
+      this.#onError(
+        new Error(
+          `${unnamed.length} ${ofAll} have no id of 1 to 255 characters. They are stored but not worked on: listFailing() shows them, and rerun() starts one. Give such events an id in the \`read\` of the source, or leave them out there.`,
+          { cause: unnamed[0] },
+        ),
+      )
+    if (faults.length === 0) return answerOf(status, '{"received":true}')
+    if (faults.every((fault) => fault instanceof RangeError)) {
+      this.#onError(
+        new Error(`${faults.length} ${ofAll} are nested too deep, and were refused. The others are stored.`),
+      )
+      throw tooDeep()
+    }
+    // The sender repeats the message, so the event is not lost if `read` is mended in time.
+    throw new Refusal(
+      500,
+      'event-not-readable',
+      `${faults.length} ${ofAll} are no JSON. The others are stored. Return plain data from the \`read\` of the source.`,
+      { cause: faults[0] },
+    )
+  }
+
+  async #store(rows: readonly string[]): Promise<void> {
+    const database = this.#database
+    const insert = `WITH stored AS (
+        INSERT INTO ${database.events} (source, account, id, event, error, next_at) VALUES ${rows.join(', ')}
+        ON CONFLICT (source, account, id) DO NOTHING RETURNING 1)
+      SELECT EXISTS (SELECT FROM stored) AS "isNew", ${HAS_STANDBY}`
+    for (let tries = 1; ; tries += 1) {
       try {
-        const values = [literal(readName(idOf(id), 'id')), literal(JSON.stringify(event))]
-        rows.push(`(${literal(source.name)}, ${whose}, ${values.join(', ')})`)
+        return await database.transaction(insert, (_, found) => ({
+          result: undefined,
+          sql: found[0]?.['isNew'] === true ? 'COMMIT' : database.endOfRepeat(found),
+        }))
       } catch (error) {
-        faults.push(error)
+        // 23505 is a unique violation. Beside the name, only `nr` is unique.
+        if ((error as Fields | undefined)?.['code'] !== '23505' || tries === 3) throw error
+        await mendSequence((sql) => database.run(sql), database.events, 'nr')
       }
     }
-    const { events } = this.#database
-    if (rows.length > 0)
-      await this.#database.run(
-        `INSERT INTO ${events} (source, account, id, event) VALUES ${rows.join(', ')} ON CONFLICT DO NOTHING`,
-      )
-    if (this.#timer) this.#look()
-    // The sender repeats the message, so an event that `read` can name later is not lost.
-    if (faults.length > 0)
-      throw new Refusal(
-        500,
-        'event-not-readable',
-        `${faults.length} of ${read.length} events of ${source.name} have no id of 1 to 255 characters, or are no JSON. The others are stored. Give them an id in the \`read\` of the source, or leave them out there.`,
-        { cause: faults[0] },
-      )
-    return answerOf(200, '{"received":true}')
   }
 
   /** A sender does not hear why its text is refused, so it is reported here. */
@@ -165,6 +207,21 @@ export class Events {
   /** Works on the events that are due, until none is left. */
   async resume(): Promise<void> {
     await Promise.all(Array.from({ length: LANES }, () => this.#work(() => false)))
+  }
+
+  async rerun(name: EventName): Promise<boolean> {
+    mustBe(typeof name === 'object' && (name as unknown) !== null, 'event', 'an object with source, account and id')
+    const { events } = this.#database
+    const values = (['source', 'account', 'id'] as const).map((field) => literal(readName(name[field], field)))
+    // If the event is being worked on, the update waits. If that work succeeds, `done_at` differs, and it stays done.
+    const rows = await this.#database.run(
+      `WITH seen AS MATERIALIZED (SELECT nr, done_at FROM ${events} WHERE (source, account, id) = (${values.join(', ')})),
+        due AS (UPDATE ${events} e SET done_at = NULL, error = NULL, attempts = 0, next_at = now()
+          FROM seen WHERE e.nr = seen.nr AND e.done_at IS NOT DISTINCT FROM seen.done_at)
+      SELECT nr FROM seen`,
+    )
+    if (this.#timer) this.#look()
+    return rows.length > 0
   }
 
   async listFailing(): Promise<FailingEvent[]> {
@@ -208,11 +265,22 @@ export class Events {
   async #claim(): Promise<Fields | undefined> {
     const { events } = this.#database
     if (this.#works.size === 0) return undefined
+    const { hasIndexBySource } = await this.#database.open()
+    const sources = [...this.#works.keys()].map(literal)
+    // The sources take turns, so that a burst of one does not hold up the others.
+    sources.push(...sources.splice(0, this.#claims++ % sources.length))
+    const firstOf = (names: string, order: string): string =>
+      `(SELECT nr FROM ${events} WHERE done_at IS NULL AND next_at <= now() AND source = ANY(ARRAY[${names}])
+        ORDER BY ${order} LIMIT 1 FOR UPDATE SKIP LOCKED)`
+    const next = hasIndexBySource
+      ? `coalesce(${sources.map((name) => firstOf(name, 'source, next_at')).join(', ')})`
+      : firstOf(sources.join(', '), 'next_at')
+    // Until PostgreSQL has counted a burst, it expects few rows and would sort them all. Without sorting, it has to
+    // follow the index.
     const [row] = await this.#database.run(
-      `UPDATE ${events} SET attempts = attempts + 1, next_at = now() + least(3600, 2 ^ least(attempts, 12)) * interval '1 second'
-        WHERE nr = (SELECT nr FROM ${events} WHERE done_at IS NULL AND next_at <= now()
-          AND source IN (${[...this.#works.keys()].map(literal).join(', ')}) ORDER BY next_at LIMIT 1 FOR UPDATE SKIP LOCKED)
-        RETURNING nr, source, account, id`,
+      `SET LOCAL enable_sort = off;
+      UPDATE ${events} SET attempts = attempts + 1, next_at = now() + least(3600, 2 ^ least(attempts, 12)) * interval '1 second'
+        WHERE nr = ${next} RETURNING nr, source, account, id`,
     )
     return row
   }
@@ -223,7 +291,7 @@ export class Events {
     // One lock lasts as long as the work; another worker that claims the event meanwhile does not get it. The lock on the
     // row is waited for, because the claims of others hold it for a moment.
     const isOurs = `pg_try_advisory_xact_lock(hashtextextended(${literal(`${events}\n${nr}`)}, 0))`
-    const opening = `SELECT event FROM ${events} WHERE nr = ${nr} AND done_at IS NULL AND ${isOurs} FOR UPDATE;
+    const opening = `SELECT event FROM ${events} WHERE nr = ${nr} AND ${IS_OPEN} AND ${isOurs} FOR UPDATE;
       SAVEPOINT billonce_work`
     try {
       await this.#database.transaction(opening, async (db, [row]) => {
@@ -237,7 +305,43 @@ export class Events {
     } catch (error) {
       this.#onError(new Error(`The event ${id} of ${source} failed. It will be tried again.`, { cause: error }))
       const text = literal(String(error).replaceAll('\0', '').slice(0, 1000))
-      await this.#database.run(`UPDATE ${events} SET error = ${text} WHERE nr = ${nr} AND done_at IS NULL`)
+      await this.#database.run(`UPDATE ${events} SET error = ${text} WHERE nr = ${nr} AND ${IS_OPEN}`)
     }
   }
+}
+
+interface Rows {
+  /** The values of `id`, `event`, `error` and `next_at`. */
+  readonly rows: string[]
+  /** Why an id is not usable. The event has a row. */
+  readonly unnamed: unknown[]
+  /** Why an event has no row: a `RangeError` if it is nested too deep. */
+  readonly faults: unknown[]
+}
+
+/**
+ * An event without an id cannot be told from its repeat in another message, so it is kept for a person. It is named
+ * after its place in this message.
+ */
+async function rowsOf(events: readonly ReceivedEvent<unknown>[], message: Bytes): Promise<Rows> {
+  const { rows, unnamed, faults }: Rows = { rows: [], unnamed: [], faults: [] }
+  let digest: string | undefined
+  for (const [index, { id, event }] of events.entries()) {
+    let text: string
+    try {
+      text = JSON.stringify(event)
+      if (isTooDeep(JSON.parse(text))) throw new RangeError('The event is nested too deep.')
+    } catch (error) {
+      faults.push(error)
+      continue
+    }
+    try {
+      rows.push(`${literal(readName(idOf(id), 'id'))}, ${literal(text)}, NULL, now()`)
+    } catch (error) {
+      unnamed.push(error)
+      digest ??= new DataView(await crypto.subtle.digest('SHA-256', message)).getBigUint64(0).toString(36)
+      rows.push(`'no-id:${digest}:${index}', ${literal(text)}, 'It has no id of 1 to 255 characters.', ${NEVER}`)
+    }
+  }
+  return { rows, unnamed, faults }
 }

@@ -85,6 +85,23 @@ export function textOf(bytes: Bytes, headers: Headers): string {
   )
 }
 
+/** Deeper than real data, and shallow enough that no stack overflows. */
+const MOST_LEVELS = 1000
+
+/** Whether parsed JSON has more levels of objects and lists than the inbox takes. */
+export function isTooDeep(value: unknown, levels: number = MOST_LEVELS): boolean {
+  if (typeof value !== 'object' || value === null) return false
+  return levels === 0 || Object.values(value).some((inner) => isTooDeep(inner, levels - 1))
+}
+
+export function tooDeep(): Refusal {
+  return new Refusal(
+    400,
+    'nested-too-deep',
+    `The JSON is nested more than ${MOST_LEVELS} levels deep. Send flatter data.`,
+  )
+}
+
 /**
  * Reads `Idempotency-Key`, bare or in the quotes of a structured field.
  *

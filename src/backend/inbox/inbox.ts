@@ -5,7 +5,7 @@
 import { mustBe } from '../../core/errors.ts'
 import { Database } from './database.ts'
 import { Events } from './events.ts'
-import type { EventSource, EventWork, FailingEvent } from './events.ts'
+import type { EventName, EventSource, EventWork, FailingEvent } from './events.ts'
 import { answering } from './http.ts'
 import { applyOnce } from './once.ts'
 import type { OnceOptions, OnceWork } from './once.ts'
@@ -14,7 +14,16 @@ import type { PostgresJournalPlace } from '../postgres/schema.ts'
 
 export { inboxSql } from './database.ts'
 export type { Transaction } from './database.ts'
-export type { Delivery, DueEvent, EventSource, EventWork, FailingEvent, Received, ReceivedEvent } from './events.ts'
+export type {
+  Delivery,
+  DueEvent,
+  EventName,
+  EventSource,
+  EventWork,
+  FailingEvent,
+  Received,
+  ReceivedEvent,
+} from './events.ts'
 export { Declined, declined } from './once.ts'
 export type { OnceOptions, OnceRequest, OnceWork } from './once.ts'
 export { microsoftGraph, sendgrid, standardWebhooks, stripeEvents } from './sources.ts'
@@ -39,7 +48,7 @@ export interface Inbox {
    * | is repeated | the stored answer, with `Idempotent-Replayed: true` |
    * | is under way | 409 with `Retry-After` |
    * | has the key of another request | 422 |
-   * | has no key of 1 to 255 visible ASCII characters, or its body is no JSON object | 400 |
+   * | has no key of 1 to 255 visible ASCII characters, or its body is no JSON object of up to 1,000 levels | 400 |
    * | has a body of more than 4 MiB | 413 |
    * | failed because the work threw | 500. Nothing is kept, so the next try runs the work again |
    *
@@ -81,7 +90,21 @@ export interface Inbox {
   /** Works on all events that are due. Call it every minute where no process keeps running. */
   resume(): Promise<void>
 
-  /** The events that have failed, or that nobody has worked on for 10 minutes: up to 1,000, most attempts first. */
+  /**
+   * Makes a stored event due now, for {@link Inbox.start} or {@link Inbox.resume}: a finished one after you have fixed
+   * its work, or one from {@link Inbox.listFailing}. The writes of an earlier run stay.
+   *
+   * @returns `false` if there is no such event
+   * @throws {InvalidInputError} a part of the name is missing
+   * @example
+   * await inbox.rerun({ source: 'stripe', account: 'our-shop', id: 'evt_1' })
+   */
+  rerun(event: EventName): Promise<boolean>
+
+  /**
+   * The events that have failed, came without an id, or that nobody has worked on for 10 minutes: up to 1,000, most
+   * attempts first.
+   */
   listFailing(): Promise<FailingEvent[]>
 
   /**
@@ -121,6 +144,7 @@ export function createInbox(options: InboxOptions): Inbox {
       return async () => await events.stop()
     },
     resume: async () => await events.resume(),
+    rerun: async (event) => await events.rerun(event),
     listFailing: async () => await events.listFailing(),
     async prune({ olderThanMs }) {
       mustBe(

@@ -8,9 +8,9 @@ import type { Fingerprint } from '../../core/model/key.ts'
 import { isJsonObject, parseReceived } from '../../core/model/values.ts'
 import { differingFields, fingerprintOf, keyOf, missingIn, readName, readOperationId } from '../../core/model/key.ts'
 import type { Fields } from '../postgres/pool.ts'
-import { literal } from './database.ts'
+import { HAS_STANDBY, literal } from './database.ts'
 import type { Database, Ending, Transaction } from './database.ts'
-import { answerOf, errorText, readBytes, readKey, Refusal, textOf } from './http.ts'
+import { answerOf, errorText, isTooDeep, readBytes, readKey, Refusal, textOf, tooDeep } from './http.ts'
 
 export interface OnceOptions {
   /**
@@ -87,12 +87,12 @@ export async function applyOnce(
   const lock = literal([database.requests, asked.account, asked.key].join('\n'))
   // Each statement sees the commits before it. So the lock comes first: its holder sees the answer of the last holder.
   const opening = `
-    SELECT pg_try_advisory_xact_lock(hashtextextended(${lock}, 0)) AS "isOurs";
+    SELECT pg_try_advisory_xact_lock(hashtextextended(${lock}, 0)) AS "isOurs", ${HAS_STANDBY};
     SELECT path, fields, status, answer FROM ${database.requests} WHERE (account, key) = (${name});
     SAVEPOINT billonce_work`
   return await database.transaction(opening, async (db, rows) => {
     const stored = rows.find((row) => 'answer' in row)
-    if (stored) return { result: replayOf(stored, asked), sql: 'ROLLBACK' }
+    if (stored) return { result: replayOf(stored, asked), sql: database.endOfRepeat(rows) }
     if (!rows.some((row) => row['isOurs'] === true))
       throw new Refusal(409, 'idempotency_key_in_use', 'A request with this key is under way. Send it again later.')
     const { key, account, body } = asked
@@ -119,6 +119,7 @@ async function readAsked(request: Request, options: OnceOptions): Promise<Asked>
   const key = readKey(request.headers)
   const body = parseReceived(textOf(await readBytes(request), request.headers) || '{}')
   if (!isJsonObject(body)) throw new Refusal(400, 'not-an-object', 'The body must be a JSON object.')
+  if (isTooDeep(body)) throw tooDeep()
   const { pathname, search } = new URL(request.url)
   return {
     account,

@@ -92,31 +92,51 @@ export function sendgrid<E = JsonObject>(options: { readonly publicKey: string }
  * Change notifications of Microsoft Graph, and the handshake that it makes before the first one
  * (https://learn.microsoft.com/graph/change-notifications-delivery-webhooks).
  *
- * @param options.clientState the secret that you gave when you made the subscription
+ * One message may mix subscriptions, so each notification is checked. If only some have a right `clientState`, they are
+ * kept, and the answer is 202. Each event gets the `validationTokens` of its message, unchecked
+ * (https://learn.microsoft.com/graph/api/resources/changenotificationcollection).
+ *
+ * @param options.clientState the secret that you gave when you made the subscription; a list if there are several
  * @throws {InvalidInputError} it is empty
  */
-export function microsoftGraph<E = JsonObject>(options: { readonly clientState: string }): EventSource<E> {
-  const clientState = readSecret(options.clientState, 'clientState', /./, 'the secret of the subscription')
+export function microsoftGraph<E = JsonObject>(options: {
+  readonly clientState: string | readonly string[]
+}): EventSource<E> {
+  const words = 'the secret of the subscription, or a list of them'
+  const secrets = [options.clientState].flat().map((one) => readSecret(one, 'clientState', /./, words))
+  mustBe(secrets.length > 0, 'clientState', words)
+  let digests: ReadonlySet<string> | undefined
   return {
     name: 'microsoft-graph',
-    async read({ url, text }) {
+    async read({ url, text, leaveOut }) {
       const token = url.searchParams.get('validationToken')
       if (token !== null)
         return new Response(token, { headers: { 'content-type': 'text/plain', 'x-content-type-options': 'nosniff' } })
       const body = parseReceived(text)
-      const all = isJsonObject(body) && Array.isArray(body['value']) ? (body['value'] as readonly JsonValue[]) : []
-      const checks = all.map((one) => isSame(textIn(one, 'clientState').trim(), clientState))
-      if (all.length === 0 || (await Promise.all(checks)).includes(false)) return undefined
-      // The id is optional. Without one, each notification is an event of its own, so that none is lost.
-      return eventsOf(
-        all.map((one) => ({ id: crypto.randomUUID(), ...(one as JsonObject) })),
-        'id',
-      )
+      if (!isJsonObject(body) || !Array.isArray(body['value'])) return undefined
+      const all = body['value'] as readonly JsonValue[]
+      digests ??= new Set(await Promise.all(secrets.map(digestOf)))
+      const right: JsonObject[] = []
+      for (const one of all) {
+        const state = textIn(one, 'clientState').trim()
+        if (state !== '' && digests.has(await digestOf(state))) right.push(one as JsonObject)
+      }
+      if (right.length === 0) return undefined
+      if (right.length < all.length)
+        leaveOut?.(
+          `${all.length - right.length} of ${all.length} notifications of Microsoft Graph have an unknown clientState, and were left out. If the subscription is yours, add its secret to clientState.`,
+        )
+      const { validationTokens } = body
+      return right.map((one) => {
+        // The id is optional. Without one, each notification is an event of its own, so that none is lost.
+        const id = idOf(one['id']) ?? crypto.randomUUID()
+        return { id, event: { id, ...one, ...(validationTokens ? { validationTokens } : {}) } as E }
+      })
     },
   }
 }
 
-/** An event without an id gets an empty one, which the inbox refuses. */
+/** An event without an id gets an empty one, which the inbox reports. */
 function eventsOf<E>(json: JsonValue | undefined, id: string): readonly ReceivedEvent<E>[] {
   const all = Array.isArray(json) ? (json as readonly JsonValue[]) : [json]
   return all.map((event) => ({ id: (isJsonObject(event) && idOf(event[id])) || '', event: event as E }))
@@ -157,10 +177,7 @@ function pairOf(der: Bytes): Bytes {
   return pair
 }
 
-/** Compares digests, so that the time says nothing about the texts. */
-async function isSame(one: string, other: string): Promise<boolean> {
-  const digestOf = async (text: string): Promise<Bytes> =>
-    new Uint8Array(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(text)))
-  const [mine, theirs] = await Promise.all([digestOf(one), digestOf(other)])
-  return mine.reduce((difference, byte, index) => difference | (byte ^ (theirs[index] ?? 0)), 0) === 0
+/** Secrets are compared by their digests, so that the time says nothing about the texts. */
+async function digestOf(text: string): Promise<string> {
+  return new Uint8Array(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(text))).join()
 }

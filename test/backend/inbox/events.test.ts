@@ -1,5 +1,5 @@
 /** A webhook takes effect once, counted in the tables of the backend on a real PostgreSQL. */
-import { createInbox } from 'billonce/inbox'
+import { createInbox, microsoftGraph } from 'billonce/inbox'
 import type { EventWork, Inbox, ReceivedEvent } from 'billonce/inbox'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -84,11 +84,11 @@ test('a webhook in an encoding that it does not name is refused and reported, an
   expect((await binary(new Request('https://shop.example/hooks', post), { account: 'ada' })).status).toBe(200)
 })
 
-test.each<[string, object]>([
-  ['without an id', {}],
-  ['with an id of 300 characters', { id: 'x'.repeat(300) }],
-  ['that is no JSON', { id: 'big', amount: 1n }],
-])('an event %s is reported, and the events beside it are worked on once', async (_, wrong) => {
+test.each<[string, object, number]>([
+  ['without an id', {}, 200],
+  ['with an id of 300 characters', { id: 'x'.repeat(300) }, 200],
+  ['that is no JSON', { id: 'big', amount: 1n }, 500],
+])('an event %s is reported, and the events beside it are worked on once', async (_, wrong, status) => {
   const inbox = newInbox()
   const read = (): readonly ReceivedEvent<object>[] =>
     [{ id: 'a' }, wrong, { id: 7 }].map((event) => ({ id: (event as { id: string }).id, event }))
@@ -96,12 +96,114 @@ test.each<[string, object]>([
   const endpoint = inbox.events({ name: 'meter', read }, ({ id }) => void seen.push(id))
   for (let repeat = 0; repeat < 2; repeat += 1) {
     const request = new Request('https://shop.example/hooks', { method: 'POST', body: '[]' })
-    expect((await endpoint(request, { account: 'ada' })).status).toBe(500)
+    expect((await endpoint(request, { account: 'ada' })).status).toBe(status)
     await inbox.resume()
   }
   expect(seen.toSorted()).toEqual(['7', 'a'])
   expect(String(errors[0])).toContain('1 of 3 events of meter')
   expect(errors[0]).toHaveProperty('cause')
+  const failing = await inbox.listFailing()
+  expect(failing).toMatchObject(status === 200 ? [{ attempts: 0, error: expect.stringContaining('no id') }] : [])
+  for (const event of failing) await inbox.rerun(event)
+  await inbox.resume()
+  expect([seen.slice(2), await inbox.listFailing()]).toEqual([failing.map(({ id }) => id), []])
+})
+
+test.each([
+  [1000, 200],
+  [1001, 400],
+  [100_000, 400],
+])('%i levels of nesting are answered with %i, and the event beside them is kept', async (levels, status) => {
+  const inbox = newInbox()
+  const deep = `{"id":"deep","to":"deep","more":${'{"a":'.repeat(levels - 1)}1${'}'.repeat(levels)}`
+  const headers = { 'x-signature': 'right', 'idempotency-key': 'key-1' }
+  const post = (body: string): Request => new Request('https://shop.example/', { method: 'POST', headers, body })
+  const ada = { account: 'ada' }
+  expect((await inbox.once(post(deep), ada, () => undefined)).status).toBe(status)
+  expect((await inbox.events(mail, countEvent)(post(`[${deep},{"id":"a","to":"a"}]`), ada)).status).toBe(status)
+  await inbox.resume()
+  expect([await mails(), errors.length]).toEqual(status === 200 ? [['ada a', 'ada deep'], 0] : [['ada a'], 1])
+})
+
+test('a message of Microsoft Graph with a foreign subscription gets 202, and ours are kept with the tokens', async () => {
+  const inbox = newInbox()
+  const seen: Record<string, unknown> = {}
+  const endpoint = inbox.events(microsoftGraph({ clientState: ['one', 'two'] }), ({ id, event }) => {
+    seen[id] = event['validationTokens']
+  })
+  const value = ['one', 'foreign', 'two'].map((clientState, index) => ({ id: `n${index}`, clientState }))
+  const body = JSON.stringify({ value, validationTokens: ['a.b.c'] })
+  const reply = await endpoint(new Request('https://shop.example/', { method: 'POST', body }), { account: 'ada' })
+  await inbox.resume()
+  expect([reply.status, seen]).toEqual([202, { n0: ['a.b.c'], n2: ['a.b.c'] }])
+  expect(String(errors)).toContain('1 of 3 notifications')
+  expect(() => microsoftGraph({ clientState: [] })).toThrow('clientState must be')
+})
+
+test('rerun() runs one finished event once more', async () => {
+  const inbox = newInbox()
+  const endpoint = inbox.events(mail, countEvent)
+  for (const account of ['ada', 'bob']) await deliver(endpoint, ['a'], account)
+  await inbox.resume()
+  const found = await Promise.all(['a', 'a', 'b'].map((id) => inbox.rerun({ source: 'mail', account: 'ada', id })))
+  expect(found).toEqual([true, true, false])
+  await inbox.resume()
+  expect(await mails()).toEqual(['ada a@example.com', 'ada a@example.com', 'bob a@example.com'])
+})
+
+test('rerun() of an event that is being worked on adds no run', async () => {
+  const inbox = newInbox()
+  let rerun: Promise<boolean> | undefined
+  const endpoint = inbox.events<Mail>(mail, async (due) => {
+    await countEvent(due)
+    if (rerun) return
+    rerun = inbox.rerun({ source: 'mail', account: 'ada', id: 'a' })
+    const blocked = 'SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))'
+    await vi.waitFor(async () => expect((await due.db.query(blocked)).rows).toHaveLength(1), 20_000)
+  })
+  await deliver(endpoint, ['a'])
+  await inbox.resume()
+  expect(await rerun).toBe(true)
+  await inbox.resume()
+  expect([await mails(), errors]).toEqual([['ada a@example.com'], []])
+})
+
+const burstOf = (
+  source: string,
+  doneAt = 'NULL',
+): string => `INSERT INTO billonce_events (source, account, id, event, done_at)
+  SELECT '${source}', 'ada', nr, '{}', ${doneAt} FROM generate_series(1, 10000) AS nr`
+
+test.each([
+  ['in a new table', ''],
+  ['in a table without the index by source', 'DROP INDEX billonce_events_by_source'],
+  ['after a quiet time', `${burstOf('old', 'now()')}; ANALYZE billonce_events`],
+  ['behind the burst of a source that another process works on', burstOf('another')],
+])('an event of a burst is found without reading the others: %s', async (_, before) => {
+  await newInbox().listFailing()
+  await pool.query(`ALTER TABLE billonce_events SET (autovacuum_enabled = off); ${before}`)
+  await pool.query(burstOf('mail'))
+  const counting = new pg.Pool({ connectionString: server.url, max: 1 })
+  onTestFinished(() => counting.end())
+  const reads: number[] = []
+  counting.on('connect', (client) => {
+    const query = client.query.bind(client)
+    const sql =
+      "SELECT seq_tup_read + idx_tup_fetch AS n FROM pg_stat_xact_user_tables WHERE relname = 'billonce_events'"
+    const counted = async (text: string): Promise<unknown> => {
+      if (text.endsWith('COMMIT')) reads.push(Number((await query(sql)).rows[0].n))
+      return await query(text)
+    }
+    Object.assign(client, { query: counted })
+  })
+  const inbox = createInbox({ pool: counting })
+  const worked = gate()
+  inbox.events(mail, () => worked.open())
+  const stop = inbox.start()
+  await worked.opened
+  await stop()
+  expect(reads.length).toBeGreaterThan(1)
+  expect(Math.max(...reads)).toBeLessThan(100)
 })
 
 test('one event for two accounts is two events', async () => {

@@ -122,7 +122,7 @@ test('Microsoft Graph: the handshake, and notifications with the secret', async 
   const notifications = (...states: readonly string[]): string =>
     JSON.stringify({ value: states.map((clientState, index) => ({ id: `n${index}`, clientState, resource: 'me' })) })
   expect(await read(source, notifications('secret', 'secret'))).toMatchObject([{ id: 'n0' }, { id: 'n1' }])
-  for (const text of [notifications('secret', 'other'), notifications(''), notifications(), '{}', 'x', '{"value":[1]}'])
+  for (const text of [notifications('other'), notifications(''), notifications(), '{}', 'x', '{"value":[1]}'])
     expect(await read(source, text), text).toBeUndefined()
   expect(await read(source, '{"value":[{"clientState":"secret"}]}')).toMatchObject([
     { id: expect.stringMatching(/^.{36}$/) },
