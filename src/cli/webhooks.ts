@@ -1,7 +1,7 @@
-/** `webhooks`: the events of an inbox that fail, or that nobody works on. It changes nothing. */
+/** `webhooks`: lists the events of an inbox that fail or that nobody works on, and runs an event again. */
 import { createInbox } from 'billonce/inbox'
-import type { FailingEvent } from 'billonce/inbox'
-import { CliError, usageError } from './failure.ts'
+import type { EventName, FailingEvent, Inbox } from 'billonce/inbox'
+import { CliError, EXIT, usageError } from './failure.ts'
 import { readJournalPlace } from './journal.ts'
 import type { Output } from './output.ts'
 import { journalError, openPool } from './postgres.ts'
@@ -17,7 +17,7 @@ export interface InboxFlags {
 
 /** @returns how many there are */
 export async function webhooks(flags: InboxFlags, out: Output, nowMs: number): Promise<number> {
-  const failing = await readFailing(flags)
+  const failing = await withInbox(flags, 'read', (inbox) => inbox.listFailing())
   if (out.json) for (const event of failing) await out.printJson(event)
   else if (failing.length === 0) out.note('No webhook has failed.')
   else
@@ -32,7 +32,11 @@ export async function webhooks(flags: InboxFlags, out: Output, nowMs: number): P
           {
             head: 'NEXT TRY',
             of: ({ nextAttemptAt }) =>
-              nextAttemptAt.getTime() <= nowMs ? 'due' : fromNow(nextAttemptAt.getTime(), nowMs),
+              nextAttemptAt.getUTCFullYear() === 9999
+                ? 'never'
+                : nextAttemptAt.getTime() <= nowMs
+                  ? 'due'
+                  : fromNow(nextAttemptAt.getTime(), nowMs),
             dropAt: 1,
           },
           {
@@ -49,7 +53,20 @@ export async function webhooks(flags: InboxFlags, out: Output, nowMs: number): P
   return failing.length
 }
 
-async function readFailing(flags: InboxFlags): Promise<readonly FailingEvent[]> {
+/** `webhooks rerun`: makes an event due. The user's backend works on it. */
+export async function rerunWebhook(event: EventName, flags: InboxFlags, out: Output): Promise<void> {
+  const name = `event ${event.id} of ${event.source} for the account ${event.account}`
+  if (!(await withInbox(flags, 'change', (inbox) => inbox.rerun(event))))
+    throw new CliError(
+      EXIT.notFound,
+      'ERR_NOT_FOUND',
+      `The inbox has no ${name}. Check all three. If it was pruned, let the sender repeat it.`,
+    )
+  if (out.json) await out.printJson({ ...event, due: true })
+  else out.note(`The ${name} is due. Your backend works on it in inbox.start() or inbox.resume().`)
+}
+
+async function withInbox<T>(flags: InboxFlags, verb: 'read' | 'change', use: (inbox: Inbox) => Promise<T>): Promise<T> {
   const { schema = 'public', prefix = 'billonce_', wait } = flags
   const { address } = readJournalPlace(flags.journal)
   if (address === undefined)
@@ -65,11 +82,11 @@ async function readFailing(flags: InboxFlags): Promise<readonly FailingEvent[]> 
       throw journalError(
         `There is no inbox in ${label}: it has no table ${schema}.${prefix}events. Nothing was created. If the tables have another schema or prefix, pass --schema and --prefix.`,
       )
-    return await inbox.listFailing()
+    return await use(inbox)
   } catch (error) {
     if (error instanceof CliError || (error as { code?: unknown }).code === 'ERR_INVALID_INPUT') throw error
     throw journalError(
-      `The inbox in ${label} cannot be read. Check that the database runs, and what its role may read.`,
+      `The inbox in ${label} cannot be used. Check that the database runs, and what its role may ${verb}.`,
     )
   } finally {
     await end()

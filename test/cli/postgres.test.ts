@@ -467,3 +467,20 @@ test('webhooks that keep failing are listed, and no tables are created', async (
   const file = await billonce(['webhooks', '--journal', 'journal.sqlite'])
   expect([file.code, file.stderr]).toEqual([2, expect.stringContaining('An inbox is in PostgreSQL')])
 })
+
+test('a finished webhook runs again', async () => {
+  const inbox = createInbox({ pool: owner, schema, prefix: 'again_' })
+  const seen: string[] = []
+  const endpoint = inbox.events({ name: 'mail', read: () => [{ id: 'evt_1', event: {} }] }, ({ id }) => seen.push(id))
+  await endpoint(new Request('https://shop.example/hooks', { method: 'POST' }), { account: 'our-shop' })
+  await inbox.resume()
+  const rerun = async (id: string, address: string): Promise<unknown> => {
+    const place = ['--journal', address, '--schema', schema, '--prefix', 'again_']
+    return (await billonce(['webhooks', 'rerun', 'mail', id, '--account', 'our-shop', ...place])).code
+  }
+  expect(await rerun('evt_1', addressOf('viewer'))).toBe(3)
+  expect(await rerun('evt_2', server.url)).toBe(4)
+  expect(await rerun('evt_1', server.url)).toBe(0)
+  await inbox.resume()
+  expect(seen).toEqual(['evt_1', 'evt_1'])
+})
