@@ -77,7 +77,7 @@ export class Connections<Prepared> {
    * @param limitMs the time limit, the wait for a connection included. Without it, the caller has its own limit and may
    *   give up work that still uses the connection. So every error ends the connection then.
    */
-  async transaction<T>(run: (client: PostgresPoolClient) => Promise<T>, limitMs = Infinity): Promise<T> {
+  async transaction<T>(run: (client: PostgresPoolClient) => Promise<T>, limitMs: number = Infinity): Promise<T> {
     let isUsable = false
     const use = async (client: PostgresPoolClient): Promise<T> => {
       try {
