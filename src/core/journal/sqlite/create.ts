@@ -20,6 +20,9 @@ import type { Failure } from './faults.ts'
 import type { ThreadSettings } from './protocol.ts'
 import { APPLICATION_ID, FILE_FORMAT, SCHEMA } from './schema.ts'
 
+/** Codes of a file system without hard links. EISDIR is exFAT on Windows (https://github.com/nodejs/node/issues/65817). */
+const NO_LINKS = ['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS', 'EMLINK', 'EISDIR']
+
 /**
  * Whenever the process crashes, the file is at its path complete and durable, or not there at all. It is made beside
  * the path and then linked. If another process was faster, the link fails, and the file of that process is used.
@@ -39,7 +42,7 @@ export function createFile(Database: typeof DatabaseSync, settings: ThreadSettin
   closeSync(openSync(draft, 'wx', 0o600))
   try {
     fill(new Database(draft), bornAtMs)
-    link(draft, path)
+    unlessThere(() => link(draft, path))
   } finally {
     for (const end of ['', '-wal', '-shm', '-journal']) rmSync(draft + end, { force: true })
   }
@@ -81,18 +84,21 @@ function ignoreInGit(folder: string): void {
   unlessThere(() => writeFileSync(join(folder, '.gitignore'), '*\n', { flag: 'wx', mode: 0o600 }))
 }
 
-function link(draft: string, path: string): void {
-  unlessThere(() => {
-    try {
-      linkSync(draft, path)
-    } catch (error) {
-      // Some file systems have no hard links. A copy also fails if the file exists, but it does not appear complete at
-      // once.
-      const hasNoLinks = ['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS', 'EMLINK'].includes((error as Failure).code ?? '')
-      if (!hasNoLinks) throw error
-      copyFileSync(draft, path, constants.COPYFILE_EXCL)
-    }
-  })
+/**
+ * Gives a complete file its name.
+ *
+ * @throws with the code EEXIST if the name is taken
+ */
+export function link(draft: string, path: string): void {
+  try {
+    linkSync(draft, path)
+  } catch (error) {
+    // Some file systems have no hard links. A copy also fails if the file exists, but it does not appear complete at
+    // once.
+    if (!NO_LINKS.includes((error as Failure).code ?? '')) throw error
+    copyFileSync(draft, path, constants.COPYFILE_EXCL)
+    flush(path)
+  }
 }
 
 function unlessThere(make: () => void): void {
@@ -105,8 +111,12 @@ function unlessThere(make: () => void): void {
 
 /** A new name is durable only after its folder was flushed. Windows can neither open nor sync a folder. */
 function syncFolder(folder: string): void {
-  if (process.platform === 'win32') return
-  const handle = openSync(folder, 'r')
+  if (process.platform !== 'win32') flush(folder, 'r')
+}
+
+/** Waits until a file is on the disk. Closing it releases the locks that SQLite has on it in this process. */
+export function flush(path: string, flags = 'r+'): void {
+  const handle = openSync(path, flags)
   try {
     fsyncSync(handle)
   } finally {

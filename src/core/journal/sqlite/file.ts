@@ -2,10 +2,10 @@
  * The open SQLite file: opens it after checks, keeps its statements, and stops using it when it was removed or
  * replaced.
  */
-import { closeSync, existsSync, fsyncSync, openSync, realpathSync, statSync } from 'node:fs'
+import { existsSync, realpathSync, statSync } from 'node:fs'
 import type { DatabaseSync, SQLInputValue, StatementSync } from 'node:sqlite'
 import { assertLocal, assertOurs, assertWhole, identityOf, isWalUsable } from './checks.ts'
-import { createFile } from './create.ts'
+import { createFile, flush } from './create.ts'
 import { damaged, failure, newerFormat } from './faults.ts'
 import type { Failure } from './faults.ts'
 import type { ThreadSettings } from './protocol.ts'
@@ -111,12 +111,7 @@ export class JournalFile {
    * so opening and closing it releases none.
    */
   flushWal(): void {
-    const wal = openSync(`${this.#open().file}-wal`, 'r+')
-    try {
-      fsyncSync(wal)
-    } finally {
-      closeSync(wal)
-    }
+    flush(`${this.#open().file}-wal`)
   }
 
   close(): void {
