@@ -120,7 +120,7 @@ function readsOn(thread: ThreadClient): Pick<JournalStore, Reads> {
     },
     async list(filter, limit, after) {
       const { endpoint = null, scope = null, kind = null, operationId = null, states = null } = filter
-      const conditions = { endpoint, scope, kind, operationId, states }
+      const conditions = { endpoint, scope, kind, operationId, states, keyPrefix: filter.keyPrefix || null }
       return pageOf(await thread.ask('list', { conditions, limit, after: readCursor(after) }))
     },
     async listPrunable({ endpoint, scope }, { bodiesAtMs, namesAtMs }, limit, after) {

@@ -2,7 +2,7 @@
 import type { SQLInputValue } from 'node:sqlite'
 import { isOpenState } from '../../model/entry.ts'
 import type { Fields, JournalFile } from './file.ts'
-import type { PrunableTask, RawPage, ReadTask, Stored, Tasks } from './protocol.ts'
+import type { Conditions, PrunableTask, RawPage, ReadTask, Stored, Tasks } from './protocol.ts'
 import { COLUMNS, IS_OPEN } from './schema.ts'
 import { storedOf } from './statements.ts'
 
@@ -66,18 +66,17 @@ function pageOf(rows: readonly Fields[], limit: number): RawPage {
 }
 
 /**
- * Open entries are read from their index. Other listings read the table in slices, so that no commit waits until the
- * whole journal is read.
+ * A listing without a fitting index reads the table in slices, so that no commit waits until the whole journal is read.
  */
 function list(file: JournalFile, reading: Reading, task: Tasks['list']['ask']): RawPage | undefined {
   const { conditions, limit, after } = task
-  const { states } = conditions
   const { sql: wanted, values } = whereOf(conditions)
-  if (states !== null && states.length > 0 && states.every(isOpenState)) {
+  const index = indexOf(conditions)
+  if (index !== undefined) {
     // Sorts only the ids, not the texts.
-    const ids = `SELECT id FROM entries INDEXED BY entries_open WHERE ${IS_OPEN} AND id > ? ${wanted} ORDER BY id LIMIT ?`
+    const ids = `SELECT id FROM entries INDEXED BY ${index.name} WHERE ${index.range} AND id > ? ${wanted} ORDER BY id LIMIT ?`
     const sql = `SELECT id, ${COLUMNS} FROM entries WHERE id IN (${ids}) ORDER BY id`
-    return pageOf(file.all(sql, [after, ...values, limit + 1]), limit)
+    return pageOf(file.all(sql, [...index.values, after, ...values, limit + 1]), limit)
   }
   const from = Math.max(reading.from, after)
   const { last } = file.all('SELECT max(id) AS last FROM entries')[0] ?? {}
@@ -88,7 +87,21 @@ function list(file: JournalFile, reading: Reading, task: Tasks['list']['ask']): 
   return isDone ? pageOf(reading.rows, limit) : undefined
 }
 
-function whereOf(conditions: Tasks['list']['ask']['conditions']): { sql: string; values: SQLInputValue[] } {
+/** The part of an index that holds all entries of a listing. */
+function indexOf({
+  keyPrefix,
+  operationId,
+  states,
+}: Conditions): { name: string; range: string; values: string[] } | undefined {
+  // No key contains the last character of Unicode.
+  if (keyPrefix !== null)
+    return { name: 'entries_by_key', range: 'key >= ? AND key < ?', values: [keyPrefix, `${keyPrefix}\u{10ffff}`] }
+  if (operationId !== null) return { name: 'entries_by_name', range: 'operation_id = ?', values: [operationId] }
+  const isOpen = states !== null && states.length > 0 && states.every(isOpenState)
+  return isOpen ? { name: 'entries_open', range: IS_OPEN, values: [] } : undefined
+}
+
+function whereOf(conditions: Conditions): { sql: string; values: SQLInputValue[] } {
   const { endpoint, scope, kind, operationId, states } = conditions
   const wanted: string[] = []
   const values: SQLInputValue[] = []

@@ -44,6 +44,7 @@ export interface Conditions {
   readonly kind: string | null
   readonly operationId: string | null
   readonly states: readonly string[] | null
+  readonly keyPrefix: string | null
 }
 
 export interface PageTask {
