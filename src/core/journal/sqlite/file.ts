@@ -15,6 +15,8 @@ export type Fields = Record<string, unknown>
 
 interface Opened {
   readonly db: DatabaseSync
+  /** For checkpoints, which SQLite refuses on a connection that is in a transaction. */
+  readonly checkpointer: DatabaseSync
   /** The file itself, if the path is a link. SQLite keeps its two other files beside it. */
   readonly file: string
   readonly identity: string
@@ -114,7 +116,53 @@ export class JournalFile {
     flush(`${this.#open().file}-wal`)
   }
 
+  get walBytes(): number {
+    return statSync(`${this.#open().file}-wal`).size
+  }
+
+  /**
+   * Moves the WAL into the file, under the write lock. SQLite before 3.51.3 loses commits if one connection restarts the
+   * WAL while another begins a checkpoint (the "WAL-reset bug", described in
+   * https://github.com/spiculedata/hairspring/wiki/Example-SQLite-WAL-reset). Only a writer restarts the WAL, so the lock
+   * rules that out. The modes FULL and TRUNCATE do not: they continue without the lock if it is taken (SQLite's manual,
+   * "Checkpoint a database").
+   *
+   * @returns whether all of it was moved. A reader may prevent that
+   * @throws another process has the lock
+   */
+  checkpoint(): boolean {
+    this.statement('BEGIN IMMEDIATE').run()
+    try {
+      const row = this.#open().checkpointer.prepare('PRAGMA wal_checkpoint(PASSIVE)').get()
+      return row?.['busy'] === 0 && row['log'] === row['checkpointed']
+    } finally {
+      this.rollBack()
+    }
+  }
+
+  /**
+   * Removes all entries from the WAL. The first commit after a checkpoint restarts the WAL, and with a size limit it cuts
+   * off the rest. This commit writes only the page with the file's header.
+   *
+   * @returns `false` if another process was reading or writing
+   * @throws another process has the lock
+   */
+  clearWal(): boolean {
+    const { db } = this.#open()
+    if (!this.checkpoint()) return false
+    db.exec('PRAGMA journal_size_limit = 0')
+    try {
+      this.begin(true)
+      db.exec(`PRAGMA application_id = ${APPLICATION_ID}; COMMIT`)
+      return this.walBytes < 2 * Number(pragma(db, 'page_size'))
+    } finally {
+      this.rollBack()
+      db.exec('PRAGMA journal_size_limit = -1')
+    }
+  }
+
   close(): void {
+    this.#opened?.checkpointer.close()
     this.#opened?.db.close()
   }
 
@@ -145,14 +193,18 @@ function openFile(settings: ThreadSettings, nowMs: number): Opened {
   // checked yet.
   const look = new sqlite.DatabaseSync(file, { readOnly: true })
   let db: DatabaseSync | undefined
+  let checkpointer: DatabaseSync | undefined
   try {
     const bornAtMs = inspect(look, path, file)
     db = new sqlite.DatabaseSync(file)
     configure(db, path)
+    checkpointer = new sqlite.DatabaseSync(file)
+    configure(checkpointer, path)
     if (identityOf(path) !== identity)
       throw failure('unavailable', `The journal ${path} was replaced while it was being opened. Call again.`)
-    return { db, file, identity, bornAtMs }
+    return { db, checkpointer, file, identity, bornAtMs }
   } catch (error) {
+    checkpointer?.close()
     db?.close()
     throw error
   } finally {
@@ -193,9 +245,11 @@ function inspect(db: DatabaseSync, path: string, file: string): number {
 
 function configure(db: DatabaseSync, path: string): void {
   // fullfsync is for macOS, where fsync alone does not reach the disk. Without secure_delete, pruned bodies would stay
-  // in the file. Its mode FAST leaves them in freed pages, and saves almost no time.
+  // in the file. Its mode FAST leaves them in freed pages, and saves almost no time. SQLite's automatic checkpoints
+  // run without the write lock: see `checkpoint`.
   db.exec(`
     PRAGMA busy_timeout = 0;
+    PRAGMA wal_autocheckpoint = 0;
     PRAGMA secure_delete = ON;
     PRAGMA trusted_schema = OFF;
     PRAGMA cell_size_check = ON;

@@ -11,11 +11,10 @@ import { write } from './statements.ts'
 
 /** Most writes in one transaction, so that the first of very many does not wait for the last. */
 const MOST_IN_GROUP = 512
-/**
- * After so many writes the WAL is moved into the file. SQLite's own limit is higher and applies to writes of other
- * processes.
- */
+/** After so many writes the WAL is moved into the file. */
 const CHECKPOINT_AFTER = 128
+/** Short-lived processes never write that often. So the first commit of a process moves a WAL of this size. */
+const LARGE_WAL_BYTES = 4 * 2 ** 20
 /** A receipt that was committed without a flush waits this long for another commit to flush it. */
 const FLUSH_MS = 50
 /** The WAL is emptied this long after a pruning. */
@@ -43,6 +42,7 @@ export class GroupCommit {
   readonly #mail: Mail
   #waiting: Waiting[] = []
   #writesSinceCheckpoint = 0
+  #isFirstCommit = true
   /** Runs while some receipts are committed but not flushed. */
   #flushTimer: NodeJS.Timeout | undefined
   /** Runs while the WAL may hold pruned entries. */
@@ -77,7 +77,7 @@ export class GroupCommit {
     else this.#flushTimer ??= setTimeout(() => this.#flush(), FLUSH_MS)
     if (group.some(({ task }) => isPruning(task))) this.#clearTimer ??= setTimeout(() => this.#clear(), CLEAR_MS)
     this.#writesSinceCheckpoint += group.length
-    if (this.#writesSinceCheckpoint >= CHECKPOINT_AFTER) this.#checkpoint()
+    this.#checkpointIfDue()
   }
 
   /** Does the work of running timers at once. Called before the file is closed. */
@@ -144,12 +144,15 @@ export class GroupCommit {
   }
 
   /** Moves the WAL into the file. SQLite would do it before a commit returns; here no caller waits for it. */
-  #checkpoint(): void {
-    this.#writesSinceCheckpoint = 0
+  #checkpointIfDue(): void {
     try {
-      this.#file.all('PRAGMA wal_checkpoint(PASSIVE)')
+      if (this.#isFirstCommit && this.#file.walBytes >= LARGE_WAL_BYTES) this.#writesSinceCheckpoint = CHECKPOINT_AFTER
+      this.#isFirstCommit = false
+      if (this.#writesSinceCheckpoint < CHECKPOINT_AFTER) return
+      this.#file.checkpoint()
+      this.#writesSinceCheckpoint = 0
     } catch {
-      // The data is as safe in the WAL, and the next checkpoint moves it.
+      // The data is as safe in the WAL, and the next commit tries again.
     }
   }
 
@@ -174,7 +177,7 @@ export class GroupCommit {
     clearTimeout(this.#clearTimer)
     this.#clearTimer = undefined
     try {
-      if (this.#file.all('PRAGMA wal_checkpoint(TRUNCATE)')[0]?.['busy'] === 0) return
+      if (this.#file.clearWal()) return
     } catch {
       // Retried below, as when another process is reading.
     }
