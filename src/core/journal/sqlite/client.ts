@@ -223,7 +223,7 @@ function threadsOfNode(): Threads {
 function startWorker(threads: Threads, settings: ThreadSettings, port: MessagePort): Worker {
   const isText = typeof program === 'string'
   // Node before 22.18 runs TypeScript only with this flag.
-  const execArgv = isText || process.features.typescript ? [] : ['--experimental-strip-types']
+  const execArgv = isText || !process.version.startsWith('v22.') ? [] : ['--experimental-strip-types']
   try {
     // The thread gets no flags and no environment of the application: they may preload modules.
     return new threads.Worker(program, {
