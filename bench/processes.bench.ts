@@ -1,6 +1,7 @@
 /**
  * Several processes on one SQLite journal, 64 operations at a time each, against one: what they do together, whether each gets
- * its share, and how long the slowest waits.
+ * its share, and how long the slowest waits. The file must be whole afterwards: run it on Node 22.13 too, whose SQLite has
+ * the WAL-reset bug.
  */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
@@ -8,6 +9,7 @@ import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { DatabaseSync } from 'node:sqlite'
 import { text } from 'node:stream/consumers'
 import { settledIn } from './journal-work.ts'
 import { median, progress, ratios, report } from './report.ts'
@@ -53,6 +55,9 @@ try {
       const found = await run(count, path)
       const operations = found.reduce((sum, one) => sum + one.operations, 0)
       assert.equal(settledIn(path), operations, `settled by ${count} processes`)
+      const db = new DatabaseSync(path)
+      assert.equal(db.prepare('PRAGMA integrity_check').get()?.['integrity_check'], 'ok')
+      db.close()
       const rates = found.map(({ rate }) => rate)
       const of = figures.get(count)
       of?.sum.push(rates.reduce((sum, rate) => sum + rate, 0))

@@ -574,3 +574,15 @@ describe('in use', () => {
     }
   })
 })
+
+test('a listing by the start of a key has only such entries, oldest first, page by page', async () => {
+  const journal = open()
+  for (const key of ['a_z', 'abc', 'a_', 'A_1', 'a_other', 'a`', 'a_0']) {
+    await journal.insert(sampleEntry({ key, operationId: key, kind: key === 'a_other' ? 'usage' : 'charge' }), [])
+  }
+  const filter = { keyPrefix: 'a_', kind: 'charge' }
+  const first = await journal.list(filter, 2)
+  const second = await journal.list(filter, 2, first.next)
+  expect([first, second].map(({ entries }) => entries.map(({ key }) => key))).toEqual([['a_z', 'a_'], ['a_0']])
+  expect(second.next).toBeUndefined()
+})
