@@ -110,7 +110,7 @@ function unlessThere(make: () => void): void {
 }
 
 /** A new name is durable only after its folder was flushed. Windows can neither open nor sync a folder. */
-function syncFolder(folder: string): void {
+export function syncFolder(folder: string): void {
   if (process.platform !== 'win32') flush(folder, 'r')
 }
 

@@ -27,6 +27,13 @@ export function newerFormat(path: string, format: number): Failure {
   )
 }
 
+export function unconfirmed(path: string): Failure {
+  return failure(
+    'unavailable',
+    `The journal ${path} is a backup. Its open entries may have been sent since it was made, so it sends nothing until a person has checked them. To begin, run billonce confirm-backup with this path as --journal.`,
+  )
+}
+
 export function isBusy(error: unknown): boolean {
   const { errcode } = error as Failure
   // SQLite gives up with PROTOCOL when many processes race for the WAL.
@@ -64,7 +71,7 @@ export function failed(id: number, error: unknown, { path, busyTimeoutMs }: Thre
 }
 
 /** Uses SQLite's result code, whose low byte is the kind of error, or the code of a system error. */
-function faultOf(errcode: number | undefined, code: string | undefined): JournalFault {
+export function faultOf(errcode: number | undefined, code: string | undefined): JournalFault {
   if (errcode === undefined) return code === 'ENOSPC' || code === 'EDQUOT' ? 'full' : 'unavailable'
   // CORRUPT, NOTADB; IOERR_SHORT_READ, IOERR_CORRUPTFS
   if ([11, 26].includes(errcode & 0xff) || [522, 8458].includes(errcode)) return 'damaged'

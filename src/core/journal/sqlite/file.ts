@@ -6,10 +6,10 @@ import { existsSync, realpathSync, statSync } from 'node:fs'
 import type { DatabaseSync, SQLInputValue, StatementSync } from 'node:sqlite'
 import { assertLocal, assertOurs, assertWhole, identityOf, isWalUsable } from './checks.ts'
 import { createFile, flush } from './create.ts'
-import { damaged, failure, newerFormat } from './faults.ts'
+import { damaged, failure, newerFormat, unconfirmed } from './faults.ts'
 import type { Failure } from './faults.ts'
 import type { ThreadSettings } from './protocol.ts'
-import { APPLICATION_ID, FILE_FORMAT, PARTS } from './schema.ts'
+import { APPLICATION_ID, BACKUP_FORMAT, FILE_FORMAT, PARTS } from './schema.ts'
 
 export type Fields = Record<string, unknown>
 
@@ -40,6 +40,10 @@ export class JournalFile {
 
   get bornAtMs(): number {
     return this.#open().bornAtMs
+  }
+
+  get format(): number {
+    return Number(this.statement('PRAGMA user_version').get()?.['user_version'])
   }
 
   all(sql: string, values: SQLInputValue[] = []): Fields[] {
@@ -100,9 +104,9 @@ export class JournalFile {
 
   /** A newer version may have changed the file's format in the meantime, and writes of this version could damage it. */
   assertFormat(): void {
-    const format = Number(this.statement('PRAGMA user_version').get()?.['user_version'])
-    if (format === FILE_FORMAT) return
-    const { path } = this.#settings
+    const { format } = this
+    const { path, opensBackup } = this.#settings
+    if (format === FILE_FORMAT || (format === BACKUP_FORMAT && opensBackup)) return
     const changed = `its format was ${FILE_FORMAT} and is ${format}`
     this.#lost = format > FILE_FORMAT ? newerFormat(path, format) : damaged(path, changed)
     throw this.#lost
@@ -195,7 +199,7 @@ function openFile(settings: ThreadSettings, nowMs: number): Opened {
   let db: DatabaseSync | undefined
   let checkpointer: DatabaseSync | undefined
   try {
-    const bornAtMs = inspect(look, path, file)
+    const bornAtMs = inspect(look, settings, file)
     db = new sqlite.DatabaseSync(file)
     configure(db, path)
     checkpointer = new sqlite.DatabaseSync(file)
@@ -222,7 +226,7 @@ function assertWalUsable(path: string, file: string): void {
 }
 
 /** @returns when the journal was created */
-function inspect(db: DatabaseSync, path: string, file: string): number {
+function inspect(db: DatabaseSync, { path, opensBackup }: ThreadSettings, file: string): number {
   // All reads in one snapshot, during which no process can restart the WAL.
   db.exec('BEGIN')
   const parts = db.prepare('SELECT name FROM sqlite_schema').all()
@@ -232,7 +236,9 @@ function inspect(db: DatabaseSync, path: string, file: string): number {
       `${path} is a database, but not a journal of billonce. It was left unchanged. Name another path.`,
     )
   const format = Number(pragma(db, 'user_version'))
-  if (format > FILE_FORMAT) throw newerFormat(path, format)
+  // Reads are refused too: a payment intent that is on record can be confirmed at Stripe without a write.
+  if (format === BACKUP_FORMAT && !opensBackup) throw unconfirmed(path)
+  if (format > FILE_FORMAT && format !== BACKUP_FORMAT) throw newerFormat(path, format)
   const missing = PARTS.filter((part) => !parts.some((row) => row['name'] === part))
   if (format < 1 || missing.length > 0)
     throw damaged(path, `format ${format}, missing: ${missing.join(', ') || 'nothing'}`)

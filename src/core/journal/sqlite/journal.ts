@@ -39,6 +39,18 @@ export interface SqliteJournalOptions {
    * machine ever opens the file. Default `false`: such a file is refused on Linux. Other systems do not tell the type.
    */
   readonly allowNetworkFileSystem?: boolean | undefined
+  /** @internal For commands that send nothing: opens a backup that is not confirmed, and adds the member `backups`. */
+  readonly opensBackup?: boolean
+}
+
+/** @internal The tasks of the command line about backups. */
+export interface Backups {
+  /** Writes a marked copy to an absolute path, and resolves with the number of its entries. */
+  make(target: string): Promise<number>
+  /** When this file was made as a backup; `null` if it is none, or was confirmed. */
+  madeAtMs(): Promise<number | null>
+  /** Lets applications use this file. */
+  confirm(): Promise<unknown>
 }
 
 /**
@@ -52,7 +64,7 @@ export interface SqliteJournalOptions {
  * A file that is empty, truncated, damaged, not a journal or of a newer version is refused with a
  * `JournalUnavailableError` and left unchanged. A file or folder that every user of the machine can write is refused
  * too, because its entries are sent with your credentials. A group may write. A file of another user is opened only if
- * you name its path.
+ * you name its path. A copy made by `billonce backup` is refused until `billonce confirm-backup` has confirmed it.
  *
  * @throws {InvalidInputError} an option is invalid
  * @example
@@ -68,6 +80,7 @@ export function sqliteJournal(options: SqliteJournalOptions = {}): JournalStore 
     },
     ...changesOn(thread, settings.isLazy),
     ...readsOn(thread),
+    ...(settings.opensBackup && { backups: backupsOn(thread) }),
     // oxlint-disable-next-line typescript/require-await -- async turns a throw into a rejection
     async isGone(owner) {
       thread.assertOpen()
@@ -133,6 +146,14 @@ function readsOn(thread: ThreadClient): Pick<JournalStore, Reads> {
   }
 }
 
+function backupsOn(thread: ThreadClient): Backups {
+  return {
+    make: (target) => thread.ask('backUp', { target }),
+    madeAtMs: () => thread.ask('backedUpAt', {}),
+    confirm: () => thread.ask('confirm', {}),
+  }
+}
+
 function rowOf(entry: JournalEntry): Row {
   return [...changeOf(entry), entry.scope, entry.kind, entry.subject, entry.operationId]
 }
@@ -177,7 +198,7 @@ function readCursor(after: Cursor | undefined): number {
 }
 
 function readSettings(options: SqliteJournalOptions): ThreadSettings {
-  const { busyTimeoutMs = 30_000, allowNetworkFileSystem = false, settle = 'flushed' } = options
+  const { busyTimeoutMs = 30_000, allowNetworkFileSystem = false, settle = 'flushed', opensBackup = false } = options
   const named = options.path ?? undefined
   mustBe(named === undefined || typeof named === 'string', 'path', 'the path of a file')
   // Resolved now, so that a later change of the working directory does not change the journal.
@@ -198,7 +219,7 @@ function readSettings(options: SqliteJournalOptions): ThreadSettings {
     warned.add(warning)
     process.emitWarning(warning, 'BillonceWarning')
   }
-  return { path, isNamed, busyTimeoutMs, allowNetworkFileSystem, isLazy: settle === 'lazy' }
+  return { path, isNamed, busyTimeoutMs, allowNetworkFileSystem, isLazy: settle === 'lazy', opensBackup }
 }
 
 /** A process may make many journals, and hears of each old file once. */

@@ -1,9 +1,10 @@
 /** The reads of the thread. */
 import type { SQLInputValue } from 'node:sqlite'
 import { isOpenState } from '../../model/entry.ts'
+import { backUp } from './backup.ts'
 import type { Fields, JournalFile } from './file.ts'
 import type { Conditions, PrunableTask, RawPage, ReadTask, Stored, Tasks } from './protocol.ts'
-import { COLUMNS, IS_OPEN } from './schema.ts'
+import { BACKUP_FORMAT, COLUMNS, IS_OPEN } from './schema.ts'
 import { storedOf } from './statements.ts'
 
 /** A listing reads so many ids before writes get their turn. */
@@ -39,6 +40,10 @@ export function read(file: JournalFile, reading: Reading): unknown {
       return list(file, reading, task)
     case 'prunable':
       return prunable(file, task)
+    case 'backUp':
+      return backUp(file, task.target)
+    case 'backedUpAt':
+      return file.format === BACKUP_FORMAT ? file.bornAtMs : null
     case 'knowsSince': {
       const [row] = file.all('SELECT named_at_ms FROM forgotten WHERE kind = ?', [task.kind])
       return Math.max(file.bornAtMs, Number(row?.['named_at_ms'] ?? 0))

@@ -82,6 +82,12 @@ export interface Tasks {
   list: { ask: PageTask & { conditions: Conditions }; answer: RawPage }
   prunable: { ask: PrunableTask; answer: RawPage }
   knowsSince: { ask: { kind: string }; answer: number }
+  /** Answers the number of entries in the copy. */
+  backUp: { ask: { target: string }; answer: number }
+  /** When the backup was made; `null` if the file is no backup, or a confirmed one. */
+  backedUpAt: { ask: object; answer: number | null }
+  /** Answers whether the file was waiting for it. */
+  confirm: { ask: object; answer: boolean }
   /** The end of the thread is the answer. */
   close: { ask: object; answer: undefined }
 }
@@ -89,7 +95,7 @@ export interface Tasks {
 export type Task = {
   [Name in keyof Tasks]: { readonly id: number; readonly task: Name } & Tasks[Name]['ask']
 }[keyof Tasks]
-export type WriteTask = Extract<Task, { task: 'insert' | 'replace' | 'remove' }>
+export type WriteTask = Extract<Task, { task: 'insert' | 'replace' | 'remove' | 'confirm' }>
 export type ReadTask = Exclude<Task, WriteTask | { task: 'close' }>
 
 export type Answer =
@@ -112,6 +118,8 @@ export interface ThreadSettings {
   readonly allowNetworkFileSystem: boolean
   /** Whether a receipt may be flushed later; see `settle` of the options. */
   readonly isLazy: boolean
+  /** Whether a backup is opened before it was confirmed. Only for commands that send nothing. */
+  readonly opensBackup?: boolean
 }
 
 /** Data for the start of the thread. */

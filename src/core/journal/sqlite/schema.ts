@@ -5,6 +5,8 @@ import { OPEN_STATES } from '../../model/entry.ts'
 export const APPLICATION_ID = 0x62696c6c
 /** The format of the file. A newer one is refused. */
 export const FILE_FORMAT = 1
+/** The mark of a backup that nobody has confirmed. It is a format, so that older versions refuse the file too. */
+export const BACKUP_FORMAT = 1001
 
 /** The columns from which an entry is read, in the order of `Stored`. */
 export const STORED: readonly string[] = [

@@ -1,6 +1,7 @@
 /**
  * The thread's tasks as SQL statements, except listings (pages.ts). group-commit.ts decides when a write is committed.
  */
+import { confirm } from './backup.ts'
 import type { Fields, JournalFile } from './file.ts'
 import type { Row, Stored, Tasks, WriteTask } from './protocol.ts'
 import { COLUMNS, STORED } from './schema.ts'
@@ -16,6 +17,8 @@ export function write(file: JournalFile, task: WriteTask): unknown {
       return replace(file, task)
     case 'remove':
       return remove(file, task)
+    case 'confirm':
+      return confirm(file)
   }
 }
 

@@ -39,7 +39,8 @@ function take({ tasks, nowMs }: Batch): void {
   const untilMs = performance.now() + settings.busyTimeoutMs
   for (const task of tasks) {
     if (task.task === 'close') isClosing = true
-    else if (task.task === 'insert' || task.task === 'replace' || task.task === 'remove') writes.add(task, untilMs)
+    else if (task.task === 'insert' || task.task === 'replace' || task.task === 'remove' || task.task === 'confirm')
+      writes.add(task, untilMs)
     else reads.push({ task, untilMs, from: 0, rows: [] })
   }
 }
