@@ -125,6 +125,8 @@ export interface PruneOptions {
    * effect again. So are all names of a client with `names: 'own'`.
    */
   readonly namesMs?: Readonly<Record<string, number>> | undefined
+  /** `true`: only counts the data that would be removed, and changes nothing. Default `false`. */
+  readonly dryRun?: boolean | undefined
   readonly onProgress?: ((done: number) => void) | undefined
 }
 
@@ -235,8 +237,9 @@ export async function prune(billing: BillingClient, options: PruneOptions = {}):
   const context = contextOf(billing)
   refuseIfClosed(context)
   const retention = readRetention(options)
-  const { onProgress } = options
-  return await runPrune(context, retention, (done) => onProgress && tell(onProgress, done))
+  const { dryRun = false, onProgress } = options
+  mustBe(typeof dryRun === 'boolean', 'dryRun', 'true or false')
+  return await runPrune(context, retention, dryRun, (done) => onProgress && tell(onProgress, done))
 }
 
 /**
@@ -341,7 +344,7 @@ function receivedOf(given: unknown, rounded: Set<string> = new Set()): JsonObjec
   } catch {
     // It refers to itself, or a part of it cannot be written. Refused below.
   }
-  mustBe(isJsonObject(reply), 'receipt', 'the JSON object of the receiver, or its text')
+  mustBe(isJsonObject(reply), 'receipt', 'the JSON object of the receiver, or its text, at most 1,000 levels deep')
   return reply
 }
 
@@ -397,7 +400,7 @@ export function readFilter(filter: EntriesFilter): EntriesFilter {
 const DAY_MS = 86_400_000
 
 function readRetention(options: PruneOptions): Retention {
-  refuseUnknownOptions(options, ['finalMs', 'namesMs', 'onProgress'], '')
+  refuseUnknownOptions(options, ['dryRun', 'finalMs', 'namesMs', 'onProgress'], '')
   const namesMs = Object.entries({ usage: 40 * DAY_MS, ...options.namesMs })
   const most = Number.MAX_SAFE_INTEGER
   return {

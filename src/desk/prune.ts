@@ -22,10 +22,11 @@ export interface Retention {
   readonly namesMs: Readonly<Record<string, number>>
 }
 
-/** Prunes one scope and endpoint, page by page, so that other work on the journal does not wait. */
+/** Prunes one scope and endpoint, page by page, so that other work on the journal does not wait. A dry run only counts. */
 export async function runPrune(
   context: Context,
   retention: Retention,
+  isDryRun: boolean,
   onProgress: (done: number) => void,
 ): Promise<PruneSummary> {
   const { store, runtime } = context
@@ -46,9 +47,12 @@ export async function runPrune(
     await Promise.all(
       entries.map(async (entry) => {
         if (context.closing.aborted) return
-        const what = await pruned(context, entry, due)
-        if (what === 'operation') operations += 1
-        if (what === 'body') bodies += 1
+        const step = await stepOf(context, entry, due)
+        if (!step) return
+        const write = (): Promise<boolean> => ('lean' in step ? store.replace(step.lean) : store.remove(step.revisions))
+        if (!isDryRun && !(await guarded(context, 'record', write))) return
+        if ('lean' in step) bodies += 1
+        else operations += 1
       }),
     )
     if (context.closing.aborted) break
@@ -61,35 +65,25 @@ export async function runPrune(
 /** Entries that are pruned at once. */
 const PAGE = 100
 
-/**
- * @returns what was removed
- */
-async function pruned(context: Context, entry: JournalEntry, due: Prunable): Promise<'operation' | 'body' | undefined> {
-  // With `names: 'own'`, names are never removed: an old name that is used again would look new.
-  const namesAtMs = entry.window.names === 'own' ? undefined : due.namesAtMs[entry.kind]
-  if (namesAtMs !== undefined && (await isForgotten(context, entry, namesAtMs))) return 'operation'
-  if (!isFinal(entry) || entry.request.body === null || entry.settledAtMs > due.bodiesAtMs) return undefined
-  const lean = advance(entry, { kind: 'pruned' }, context.runtime.nowMs())
-  const isKept = lean !== entry && (await guarded(context, 'record', () => context.store.replace(lean)))
-  return isKept ? 'body' : undefined
-}
+/** An entry without its body and receipt, or all revisions of an operation that is removed. */
+type PruneStep = { readonly lean: JournalEntry } | { readonly revisions: readonly JournalEntry[] }
 
-/**
- * Removes an operation if all its revisions are final and older than `beforeMs`. Does nothing unless `entry` is its
- * first revision.
- */
-async function isForgotten(context: Context, entry: JournalEntry, beforeMs: number): Promise<boolean> {
-  // A recent revision keeps the whole operation.
-  if (!isFinal(entry) || entry.settledAtMs > beforeMs) return false
-  const revisions = await revisionsOf(context, entry)
-  // Named again, an operation begins with its first revision. A later one may have succeeded, so the first key must be too
-  // old to be sent.
+/** Decides how an entry is pruned, and writes nothing. */
+async function stepOf(context: Context, entry: JournalEntry, due: Prunable): Promise<PruneStep | undefined> {
   const nowMs = context.runtime.nowMs()
-  const isOld = (other: JournalEntry): boolean =>
-    isFinal(other) &&
-    !other.contradiction &&
-    other.settledAtMs <= beforeMs &&
-    (revisions.length === 1 || isWindowOver(other, nowMs))
-  if (entry.revision !== revisions[0]?.revision || !revisions.every(isOld)) return false
-  return await guarded(context, 'record', () => context.store.remove(revisions))
+  const namesAtMs = due.namesAtMs[entry.kind] ?? -Infinity
+  // With `names: 'own'`, names are never removed: an old name that is used again would look new.
+  const isOld = (one: JournalEntry): boolean =>
+    one.window.names !== 'own' && isFinal(one) && !one.contradiction && one.settledAtMs <= namesAtMs
+  if (isOld(entry)) {
+    const revisions = await revisionsOf(context, entry)
+    // Named again, an operation begins with its first revision. A later one may have succeeded, so the first key must be too
+    // old to be sent.
+    const isRemoved = revisions.every((one) => isOld(one) && (revisions.length === 1 || isWindowOver(one, nowMs)))
+    // The first revision removes them all. A change of a later one would make that fail.
+    if (isRemoved) return entry.revision === revisions[0]?.revision ? { revisions } : undefined
+  }
+  if (!isFinal(entry) || entry.request.body === null || entry.settledAtMs > due.bodiesAtMs) return undefined
+  const lean = advance(entry, { kind: 'pruned' }, nowMs)
+  return lean === entry ? undefined : { lean }
 }

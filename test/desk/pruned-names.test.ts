@@ -71,3 +71,16 @@ test.each([
     expect(await viewsOf(billing)).toHaveLength(removedLater === 1 ? 0 : 2)
   },
 )
+
+test('an operation with two old revisions is removed whole, as its dry run says', async () => {
+  const refused = status(400, { request: 1, body: { error: { code: 'bad_deploy' } } })
+  const { billing } = setUp({ receiver: { faults: [refused] } })
+  const ref = { kind: 'usage', operationId: 'export:job-7' }
+  await settled(billing.recordUsage(usage, { operationId: ref.operationId }))
+  await vouch(billing, ref)
+  await settled(retryRejected(billing, ref))
+  await pass(41 * DAY_MS)
+  expect(await settled(prune(billing, { dryRun: true }))).toEqual({ bodies: 0, operations: 1 })
+  expect(await viewsOf(billing)).toHaveLength(2)
+  expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 1 })
+})
