@@ -132,7 +132,7 @@ async function readReceipt({ receipt, receiptFile }: EvidenceFlags): Promise<obj
   const value = parseReceived(given)
   if (value === undefined) {
     throw usageError(
-      'The receipt is not JSON. Pass it as the receiver returns it. Some shells remove its quotes: use --receipt-file.',
+      'The receipt is not JSON, or is more than 1,000 levels deep. Pass it as the receiver returns it. Some shells remove its quotes: use --receipt-file.',
     )
   }
   if (typeof value !== 'object' || value === null || Array.isArray(value)) {

@@ -210,7 +210,8 @@ export function refuseInstance(value: object, path: string): void {
  * Parses JSON from outside: of a receiver, a webhook or a file. A number that JavaScript would round, or that is beyond
  * 2^53 - 1, becomes a string with all its digits. A byte order mark is ignored.
  *
- * @returns `undefined` if the text is not JSON
+ * @returns `undefined` if the text is not JSON, or is nested more than 1,000 levels deep. Without a limit, the size of
+ *   the stack would decide whether a value can be stored
  */
 export function parseReceived(given: string): JsonValue | undefined {
   try {
@@ -218,10 +219,15 @@ export function parseReceived(given: string): JsonValue | undefined {
     const text = given.trim()
     const value = JSON.parse(text) as JsonValue
     let isInString = false
+    let depth = 0
     // A number with fewer than 16 digits and without an exponent is exact.
-    const exact = text.replaceAll(/\\.|"|-?\d[\d.]*e[+-]?\d+|-?[\d.]{16,}/gi, (token) => {
+    const exact = text.replaceAll(/\\.|["[\]{}]|-?\d[\d.]*e[+-]?\d+|-?[\d.]{16,}/gi, (token) => {
       if (token === '"') isInString = !isInString
-      else if (!isInString && isRounded(token)) return `"${token}"`
+      else if (isInString) return token
+      else if ('[{'.includes(token)) {
+        if (++depth > 1000) throw new Error()
+      } else if (']}'.includes(token)) depth -= 1
+      else if (isRounded(token)) return `"${token}"`
       return token
     })
     return exact === text ? value : (JSON.parse(exact) as JsonValue)
