@@ -2,6 +2,7 @@
  * Tables for a terminal, with headings and without frames. Each column is as wide as its content. If the terminal is
  * too narrow, the least important columns are left out first. Then long cells are shortened with an ellipsis.
  */
+import widthOf from 'string-width'
 import { harmless } from './text.ts'
 
 export interface Column<T> {
@@ -65,7 +66,7 @@ export function tableOf<T>(
       .map((text, index) => {
         const cut = cell(text, index)
         const space = ' '.repeat((widths[index] ?? 0) - widthOf(cut))
-        const painted = paint(cut, index)
+        const painted = paint(RIGHT_TO_LEFT.test(cut) ? `\u2068${cut}\u2069` : cut, index)
         if (shown[index]?.column.align === 'right') return space + painted
         return index === texts.length - 1 ? painted : painted + space
       })
@@ -85,16 +86,12 @@ export function tableOf<T>(
 }
 
 const segmenter = new Intl.Segmenter()
-const WIDE =
-  /\p{Emoji_Presentation}|\p{Script=Han}|\p{Script=Hiragana}|\p{Script=Katakana}|\p{Script=Hangul}|[\uff01-\uff60]/u
 
-/** The width of a text, in cells of a terminal. */
-function widthOf(text: string): number {
-  if (/^[\x20-\x7e…]*$/.test(text)) return text.length
-  let width = 0
-  for (const { segment } of segmenter.segment(text)) width += WIDE.test(segment) ? 2 : 1
-  return width
-}
+/**
+ * Hebrew, Arabic and other scripts that run from right to left. Such a cell would swap places with the numbers after it,
+ * so it is isolated by U+2068 and U+2069 (https://codepoints.net/U+2068).
+ */
+const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]/u
 
 /** The start of a text, up to a width. */
 function startOf(text: string, width: number): string {
