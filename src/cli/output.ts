@@ -43,7 +43,10 @@ export function createOutput(json: boolean): Output {
   const write = async (text: string): Promise<void> => {
     if (isClosed || text === '') return
     if (stdout.write(text)) return
-    await Promise.race([once(stdout, 'drain'), once(stdout, 'close')]).catch(() => {})
+    const waiting = new AbortController()
+    await Promise.race(['drain', 'close'].map((name) => once(stdout, name, { signal: waiting.signal }))).catch(() => {})
+    // Removes the listeners of the other event. A long output would collect thousands.
+    waiting.abort()
   }
   const columns = stdout.columns ?? Number(process.env['COLUMNS'] ?? '')
   const width = Number.isInteger(columns) && columns > 0 ? Math.max(columns, 40) : NO_LIMIT
