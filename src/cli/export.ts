@@ -13,7 +13,7 @@ import { jsonOf } from './output.ts'
 import type { Output } from './output.ts'
 import { startProgress } from './progress.ts'
 import { harmless, isoOf, plural } from './text.ts'
-import { amountsOf, rowOf } from './view.ts'
+import { rowOf } from './view.ts'
 import { writeWorkbook } from './workbook.ts'
 
 export interface ExportOptions extends Conditions {
@@ -49,7 +49,7 @@ type Line = Readonly<Record<(typeof COLUMNS)[number], string | number | null>>
 
 function lineOf(entry: JournalEntry): Line {
   const row = rowOf(entry)
-  const { amount, currency, quantity } = amountsOf(entry)
+  const { amount, currency, quantity } = row
   return {
     kind: row.kind,
     operation: row.operationId,
@@ -70,6 +70,9 @@ function lineOf(entry: JournalEntry): Line {
   }
 }
 
+/** Digits that a spreadsheet changes: with a leading zero, or more than 15. */
+const FRAGILE = /^(?:0\d+|\d{16,})$/
+
 /** The number of lines that are written at once. */
 const BATCH = 512
 
@@ -80,18 +83,22 @@ export async function exportEntries(
   out: Output,
   nowMs: number,
 ): Promise<void> {
-  const { format, output } = options
+  const { format, output, fromMs = -Infinity, toMs = Infinity } = options
+  if (toMs < fromMs) throw usageError('--to is before --from, so no entry can match. Swap them.')
   if (format === 'xlsx' && output === undefined) throw usageError('A workbook needs a file: -o entries.xlsx.')
   const reading: Reading = { unreadable: 0 }
   const sink = output === undefined ? undefined : await fileSink(output)
   const progress = startProgress('exporting', out.json || sink === undefined)
   let count = 0
+  let isFragile = false
   async function* batches(): AsyncGenerator<readonly Line[]> {
     let batch: Line[] = []
     for await (const entry of selected(store, options, nowMs, reading)) {
       if (!sink && out.isClosed) return
       if (!isWithin(entry, options)) continue
-      batch.push(lineOf(entry))
+      const line = lineOf(entry)
+      isFragile ||= format === 'csv' && Object.values(line).some((field) => FRAGILE.test(String(field)))
+      batch.push(line)
       count += 1
       if (batch.length < BATCH) continue
       yield batch
@@ -115,6 +122,10 @@ export async function exportEntries(
     progress.stop()
   }
   noteUnreadable(reading, out)
+  if (isFragile)
+    out.note(
+      'A spreadsheet would drop leading zeros or round long numbers of this CSV. For a spreadsheet: -o entries.xlsx',
+    )
   if (sink) out.note(`${plural(count, 'entry')} exported to ${output}.`)
 }
 

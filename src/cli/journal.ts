@@ -87,6 +87,11 @@ async function openFile(path: string, isNamed: boolean, from: string, waitMs: nu
   return { store, close: () => store.close() }
 }
 
+/** The time by the clock that the journal's workers use. */
+export function nowIn(store: JournalStore): number {
+  return store.clock?.atMs(Date.now()) ?? Date.now()
+}
+
 const PAGE = 256
 
 export interface Reading {
@@ -96,8 +101,8 @@ export interface Reading {
 
 /**
  * All entries that match, oldest first. Reads page by page, so that a large journal needs little memory. If none has
- * exactly the given `operationId`, this finds names that look the same: in another Unicode form, or with other blanks at
- * the ends.
+ * exactly the given `operationId`, this finds names that look the same: in another Unicode form, or with a blank at
+ * one end.
  */
 export async function* entriesOf(
   store: JournalStore,
@@ -106,18 +111,29 @@ export async function* entriesOf(
 ): AsyncGenerator<JournalEntry> {
   const { operationId } = filter
   let isFound = false
+  for await (const entry of listed(store, filter, reading)) {
+    isFound = true
+    yield entry
+  }
+  if (isFound || operationId === undefined) return
+  for (const name of spellingsOf(operationId).slice(1)) yield* listed(store, { ...filter, operationId: name }, reading)
+}
+
+async function* listed(store: JournalStore, filter: ListFilter, reading?: Reading): AsyncGenerator<JournalEntry> {
   let after: string | undefined
   do {
     const page = await store.list(filter, PAGE, after)
-    reading.unreadable += page.unreadable
-    isFound ||= page.entries.length > 0
+    if (reading) reading.unreadable += page.unreadable
     yield* page.entries
     after = page.next
   } while (after !== undefined)
-  if (isFound || operationId === undefined) return
-  for await (const entry of entriesOf(store, { ...filter, operationId: undefined })) {
-    if (looksLike(entry.operationId, operationId)) yield entry
-  }
+}
+
+/** The name, then the names that look the same. A name that was copied from a table may have its isolates. */
+function spellingsOf(name: string): readonly string[] {
+  const bare = name.replaceAll(/[\u2068\u2069]/g, '').trim()
+  const forms = [bare, bare.normalize(), bare.normalize('NFD')]
+  return [...new Set([name, ...forms.flatMap((form) => [form, `${form} `, ` ${form}`])])]
 }
 
 function looksLike(one: string | null, other: string): boolean {
@@ -180,24 +196,24 @@ export async function entryOf(store: JournalStore, ref: string, options: RefOpti
     (options.revision === undefined || entry.revision === options.revision)
   const byKey = (await store.getByKey(ref)).filter(fits)
   if (byKey.length > 0) return only(byKey)
+  const place = { endpoint: options.endpoint, scope: options.scope }
+  const found: JournalEntry[] = []
   const colon = ref.indexOf(':')
   if (colon > 0 && colon < ref.length - 1) {
-    const { endpoint, scope } = options
-    const name = { endpoint, scope, kind: ref.slice(0, colon), operationId: ref.slice(colon + 1) }
-    const found: JournalEntry[] = []
+    const name = { ...place, kind: ref.slice(0, colon), operationId: ref.slice(colon + 1) }
     for await (const entry of entriesOf(store, name)) if (fits(entry)) found.push(entry)
     if (found.length > 0) return only(latestOf(found))
   }
-  const start = ref.replace(/(?:…|\.\.\.)$/, '')
-  const byStart: JournalEntry[] = []
-  const byName: JournalEntry[] = []
-  for await (const entry of entriesOf(store, { endpoint: options.endpoint, scope: options.scope })) {
-    if (!fits(entry)) continue
-    if (start.length >= SHORT_KEY && entry.key.startsWith(start)) byStart.push(entry)
-    else if (looksLike(entry.operationId, ref)) byName.push(entry)
+  const keyPrefix = ref.replace(/(?:…|\.\.\.)$/, '')
+  if (keyPrefix.length >= SHORT_KEY) {
+    // A journal may ignore the prefix.
+    for await (const entry of listed(store, { ...place, keyPrefix }))
+      if (entry.key.startsWith(keyPrefix) && fits(entry)) found.push(entry)
+    if (found.length > 0) return only(found)
   }
-  if (byStart.length > 0) return only(byStart)
-  if (byName.length > 0) return only(latestOf(byName))
+  for (const operationId of spellingsOf(ref))
+    for await (const entry of listed(store, { ...place, operationId })) if (fits(entry)) found.push(entry)
+  if (found.length > 0) return only(latestOf(found))
   throw new CliError(
     EXIT.notFound,
     'ERR_NOT_FOUND',

@@ -6,10 +6,12 @@ import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { entriesOf, SHORT_KEY } from './journal.ts'
 import type { Place, Reading } from './journal.ts'
 import type { Output } from './output.ts'
+import { sortedRows } from './sorting.ts'
+import type { Order } from './sorting.ts'
 import { tableOf } from './table.ts'
 import type { Column } from './table.ts'
 import { durationOf, fromNow, isoOf, numberOf, plural } from './text.ts'
-import { needsAttention, rowOf, SHOWN_STATES, stateOf } from './view.ts'
+import { isSettled, needsAttention, rowOf, SHOWN_STATES, stateOf } from './view.ts'
 import type { Row, ShownState } from './view.ts'
 
 export interface Conditions extends Place {
@@ -18,8 +20,6 @@ export interface Conditions extends Place {
   readonly operation?: string | undefined
   readonly olderThanMs?: number | undefined
 }
-
-export type Order = 'problems' | 'newest' | 'oldest'
 
 export interface ListOptions extends Conditions {
   readonly limit?: number | undefined
@@ -49,25 +49,24 @@ export async function* selected(
 /** Nobody reads thousands of lines on a terminal. */
 const DEFAULT_LIMIT = 50
 
-/** @returns the number of entries that match */
-export async function list(store: JournalStore, options: ListOptions, out: Output, nowMs: number): Promise<number> {
-  const reading: Reading = { unreadable: 0 }
+/** @returns whether an entry matches */
+export async function list(store: JournalStore, options: ListOptions, out: Output, nowMs: number): Promise<boolean> {
+  const { order, limit = out.json ? 0 : DEFAULT_LIMIT } = options
+  const seen = { count: 0, unreadable: 0 }
   const rows: Row[] = []
-  for await (const entry of selected(store, options, nowMs, reading)) rows.push(rowOf(entry))
-  const sorted = inOrder(rows, options.order)
-  const limit = options.limit ?? (out.json ? 0 : DEFAULT_LIMIT)
-  const shown = limit === 0 ? sorted : sorted.slice(0, limit)
-  if (out.json) {
-    for (const row of shown) {
-      if (out.isClosed) break
-      await out.printJson(row)
-    }
-  } else if (shown.length > 0) await out.print(rowsTable(shown, out, nowMs, options.wide))
-  noteUnreadable(reading, out)
-  if (shown.length === 0) out.note('No entry matches.')
-  else if (shown.length < rows.length)
-    out.note(`\n${numberOf(shown.length)} of ${plural(rows.length, 'entry')}. All of them: --limit 0`)
-  return rows.length
+  for await (const row of sortedRows(selected(store, options, nowMs, seen), order, limit, seen)) {
+    if (out.isClosed) break
+    if (out.json) await out.printJson(row)
+    else rows.push(row)
+  }
+  if (rows.length > 0) await out.print(rowsTable(rows, out, nowMs, options.wide))
+  noteUnreadable(seen, out)
+  if (seen.count === 0) out.note('No entry matches.')
+  else if (limit > 0 && seen.count > limit) {
+    const part = order === 'oldest' ? 'There are more entries' : `${numberOf(limit)} of ${plural(seen.count, 'entry')}`
+    out.note(`\n${part}. All of them: --limit 0`)
+  }
+  return seen.count > 0
 }
 
 export function noteUnreadable(reading: Reading, out: Output): void {
@@ -77,39 +76,30 @@ export function noteUnreadable(reading: Reading, out: Output): void {
   )
 }
 
-function inOrder(rows: readonly Row[], order: Order): readonly Row[] {
-  // The journal returns them in the order of naming.
-  if (order === 'oldest') return rows
-  const newest = rows.toReversed().toSorted((one, other) => other.namedAtMs - one.namedAtMs)
-  if (order === 'newest') return newest
-  const rank = (row: Row): number => (isSettled(row.state) ? SETTLED : SHOWN_STATES.indexOf(row.state))
-  return newest.toSorted((one, other) => rank(one) - rank(other))
-}
-
-const SETTLED = 99
-
-function isSettled(state: ShownState): boolean {
-  return state === 'succeeded' || state === 'rejected' || state === 'canceled'
-}
-
 /** The table of entries. A narrow terminal gets fewer columns. */
 export function rowsTable(rows: readonly Row[], out: Output, nowMs: number, wide: boolean): string {
   const several = (of: (row: Row) => string): boolean => new Set(rows.map(of)).size > 1
   const only = <T>(is: boolean, column: T): readonly T[] => (is ? [column] : [])
   const columns: readonly Column<Row>[] = [
     { head: 'STATE', of: (row) => row.state, paint: (row, text) => painted(row.state, text, out) },
-    { head: 'REASON', of: (row) => row.reason ?? '', least: 17, onlyIfAny: true },
-    { head: 'KIND', of: (row) => row.kind, least: 7 },
-    { head: 'OPERATION', of: (row) => row.operationId, least: 16 },
-    { head: 'SUBJECT', of: (row) => row.subject ?? '', least: 6, dropAt: 4, onlyIfAny: true },
-    { head: 'REV', of: (row) => String(row.revision), align: 'right', dropAt: 3 },
-    { head: 'TRIES', of: (row) => String(row.attempts), align: 'right' },
+    { head: 'REASON', of: (row) => row.reason ?? '', least: 14, onlyIfAny: true },
+    { head: 'KIND', of: (row) => row.kind, least: 6, dropAt: 1 },
+    { head: 'OPERATION', of: (row) => row.operationId, least: 13 },
+    {
+      head: 'AMOUNT',
+      of: (row) => `${row.amount ?? row.quantity ?? ''} ${row.currency ?? ''}`.trim(),
+      align: 'right',
+      onlyIfAny: true,
+    },
+    { head: 'SUBJECT', of: (row) => row.subject ?? '', least: 6, dropAt: 5, onlyIfAny: true },
+    { head: 'REV', of: (row) => String(row.revision), align: 'right', dropAt: 4 },
+    { head: 'TRIES', of: (row) => String(row.attempts), align: 'right', dropAt: 2 },
     { head: 'AGE', of: (row) => durationOf(nowMs - row.namedAtMs), align: 'right' },
     {
       head: 'NEXT TRY',
       of: (row) =>
         row.nextAttemptAtMs === null ? '' : row.nextAttemptAtMs <= nowMs ? 'due' : fromNow(row.nextAttemptAtMs, nowMs),
-      dropAt: 5,
+      dropAt: 6,
       onlyIfAny: true,
     },
     {
@@ -121,20 +111,20 @@ export function rowsTable(rows: readonly Row[], out: Output, nowMs: number, wide
       },
       paint: (row, text) =>
         row.windowEndsAtMs !== null && row.windowEndsAtMs <= nowMs ? out.paint('red', text) : text,
-      dropAt: 2,
+      dropAt: 3,
       onlyIfAny: true,
     },
     ...only(wide || several((row) => row.scope), {
       head: 'SCOPE',
       of: (row: Row) => row.scope,
       least: 11,
-      dropAt: 6,
+      dropAt: 7,
     }),
     ...only(wide || several((row) => row.endpoint), {
       head: 'ENDPOINT',
       of: (row: Row) => (wide ? row.endpoint : shortEndpoint(row.endpoint)),
       least: 15,
-      dropAt: 7,
+      dropAt: 8,
     }),
     ...only(wide, { head: 'NAMED AT', of: (row: Row) => isoOf(row.namedAtMs) }),
     { head: 'KEY', of: (row) => (wide ? row.key : shortKey(row.key)) },

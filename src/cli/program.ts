@@ -9,10 +9,10 @@ import type { Config, SendingFlags } from './clients.ts'
 import { exportEntries } from './export.ts'
 import { EXIT, failureOf } from './failure.ts'
 import type { ExitCode } from './failure.ts'
-import { entryOf, openJournal } from './journal.ts'
+import { entryOf, nowIn, openJournal } from './journal.ts'
 import type { Journal, RefOptions } from './journal.ts'
 import { list, stats } from './list.ts'
-import type { Conditions, Order } from './list.ts'
+import type { Conditions } from './list.ts'
 import { askStripe } from './order.ts'
 import { createOutput, reportError } from './output.ts'
 import type { Output } from './output.ts'
@@ -23,6 +23,7 @@ import { reconcile, resume, retry } from './send.ts'
 import { cancel, evidence } from './settle.ts'
 import type { EvidenceFlags } from './settle.ts'
 import { show } from './show.ts'
+import type { Order } from './sorting.ts'
 import { readDurationMs } from './text.ts'
 import { SHOWN_STATES } from './view.ts'
 import type { ShownState } from './view.ts'
@@ -144,8 +145,7 @@ ${EXIT_CODES}`,
       const { journal: path, schema, prefix, wait: waitMs } = flags
       const journal = await openJournal({ path, schema, prefix, given: config.options.journal, waitMs, access }, out)
       try {
-        // Ages and windows use the same clock as the journal's workers.
-        const nowMs = journal.store.clock?.atMs(Date.now()) ?? Date.now()
+        const nowMs = nowIn(journal.store)
         end(await work({ journal, config, out, nowMs }, flags, command.args))
       } finally {
         await journal.close()
@@ -195,6 +195,8 @@ function addReading(program: Command, inSession: InSession): void {
     .addHelpText(
       'after',
       `
+Amounts are in minor units: 1250 eur is 12.50 EUR. Usage shows its quantity.
+
 Examples:
   $ billonce list
   $ billonce list --state unknown,contradicted --wide
@@ -207,8 +209,8 @@ Examples:
         async ({ journal, out, nowMs }, flags) => {
           const { limit, sort, wide, exitCode } = flags
           const options = { ...conditionsOf(flags), limit, order: sort, wide: wide === true }
-          const count = await list(journal.store, options, out, nowMs)
-          return exitCode && count > 0 ? EXIT.attention : EXIT.ok
+          const isAny = await list(journal.store, options, out, nowMs)
+          return exitCode && isAny ? EXIT.attention : EXIT.ok
         },
       ),
     )
@@ -344,7 +346,7 @@ function addWriting(program: Command, inSession: InSession): void {
     .option('--not-found', 'the look-up found nothing; this alone proves nothing')
     .option('--conclusive', 'with --not-found: the receiver documents that it finds every write that exists')
     .option('--by <who>', 'for a decision: the person who decides')
-    .option('--why <text>', 'for a decision: the reason')
+    .option('--why <text>', 'for a decision: the reason; one line of up to 255 characters')
     .option('--webhook', 'instead of a decision: a webhook with a checked signature')
     .option('--look-up', 'instead of a decision: an answer of the receiver')
     .addHelpText(

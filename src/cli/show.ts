@@ -10,7 +10,7 @@ import type { AtStripe, OrderWords } from './order.ts'
 import type { Output } from './output.ts'
 import { fieldsOf, tableOf } from './table.ts'
 import { durationOf, fromNow, harmless, isoOf, wrapped } from './text.ts'
-import { amountsOf, receiptIdOf, rowOf, stateOf } from './view.ts'
+import { receiptIdOf, rowOf, stateOf } from './view.ts'
 import { contradictionOf, meaningOf, nextStepOf, whyOf } from './words.ts'
 
 /** The parts of the answer that are not in the entry. */
@@ -50,7 +50,6 @@ function detailsOf(
   const { request } = entry
   return {
     ...rowOf(entry),
-    ...amountsOf(entry),
     entryState: entry.state,
     endpointNamed: entry.endpointNamed,
     request: { method: request.method, path: request.path, contentType: request.contentType },
@@ -108,7 +107,7 @@ function textOf(
   nowMs: number,
 ): string {
   const row = rowOf(entry)
-  const { amount, currency, quantity } = amountsOf(entry)
+  const { amount, currency, quantity } = row
   const bold = (text: string): string => out.paint('bold', text)
   const dim = (text: string): string => out.paint('dim', text)
   const time = (atMs: number): string => `${isoOf(atMs)}  ${dim(fromNow(atMs, nowMs))}`

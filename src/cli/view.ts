@@ -19,7 +19,7 @@ export const SHOWN_STATES: readonly ShownState[] = [
 ]
 
 /** The format of `list --json`. Fields may be added, but never renamed. */
-export interface Row {
+export interface Row extends Amounts {
   readonly key: string
   readonly endpoint: string
   readonly scope: string
@@ -58,6 +58,7 @@ export function rowOf(entry: JournalEntry): Row {
     windowEndsAtMs: windowEndsAtMs(entry),
     sendBeforeAtMs: entry.state === 'pending' ? entry.sendBeforeAtMs : null,
     receiptId: receiptIdOf(entry),
+    ...amountsOf(entry),
   }
 }
 
@@ -95,8 +96,13 @@ export function receiptIdOf(entry: JournalEntry): string | null {
 
 /** The time at which the receiver may forget the key; `null` for settled entries, because they are never sent again. */
 function windowEndsAtMs(entry: JournalEntry): number | null {
-  const isOver = entry.state === 'succeeded' || entry.state === 'rejected' || entry.state === 'canceled'
-  return isOver || entry.window.startAtMs === null ? null : entry.window.startAtMs + entry.window.lengthMs
+  return isSettled(entry.state) || entry.window.startAtMs === null
+    ? null
+    : entry.window.startAtMs + entry.window.lengthMs
+}
+
+export function isSettled(state: ShownState): boolean {
+  return state === 'succeeded' || state === 'rejected' || state === 'canceled'
 }
 
 /** Whether the entry needs a person, because nothing will change it automatically. */
@@ -114,7 +120,7 @@ export interface Amounts {
  * The only fields of a body that finance needs. They are read from the body if it is JSON, else from the fields that a
  * receipt must repeat. All are `null` after the body was pruned.
  */
-export function amountsOf(entry: JournalEntry): Amounts {
+function amountsOf(entry: JournalEntry): Amounts {
   const body = jsonOf(entry.request.body)
   const field = (name: string): JsonValue | undefined => body[name] ?? entry.expected[name]
   const [amount, currency, quantity] = [field('amount'), field('currency'), field('quantity')]

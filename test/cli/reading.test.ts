@@ -50,7 +50,7 @@ describe('list', () => {
     expect(Math.max(...lines.map((line) => line.length))).toBeLessThanOrEqual(80)
     expect(lines[0]).toMatch(/^STATE +REASON +KIND +OPERATION .*AGE +KEY$/)
     expect(lines.find((line) => line.includes('order-gateway'))).toMatch(
-      /^sending +no-clear-reply +charge +order-gateway +2 +\d+s +[\da-f]{8}…$/,
+      /^sending +no-clear-reply +charge +order-gateway +450 eur +\d+s +[\da-f]{8}…$/,
     )
   })
 
@@ -108,6 +108,9 @@ describe('list', () => {
         'windowEndsAtMs',
         'sendBeforeAtMs',
         'receiptId',
+        'amount',
+        'currency',
+        'quantity',
       ])
     }
   })
@@ -411,6 +414,7 @@ describe('the command line itself', () => {
     [['show'], /missing required argument/],
     [['list', '--nope'], /unknown option/],
     [['export', '--from', 'last week'], /must be a date/],
+    [['export', '--from', '2026-12-01', '--to', '2026-11-01'], /--to is before --from/],
     [['export', '--to', '2026-11-31'], /must be a date/],
   ])('%s is refused', async (args, message) => {
     const { code, stdout, stderr } = await billonce([...args, '--journal', journal])

@@ -1,0 +1,79 @@
+/**
+ * Sorts the rows of `list` in little memory. A journal returns its entries oldest first, so any other order has to see
+ * them all.
+ */
+import { deflateRawSync, inflateRawSync } from 'node:zlib'
+import type { JournalEntry } from 'billonce/extend'
+import { isSettled, rowOf, SHOWN_STATES, stateOf } from './view.ts'
+import type { Row } from './view.ts'
+
+export type Order = 'problems' | 'newest' | 'oldest'
+
+interface Position {
+  readonly rank: number
+  readonly namedAtMs: number
+  /** The number of entries before it in the journal. */
+  readonly index: number
+}
+
+/** Rows that are compressed together. */
+const PACK = 64
+
+/**
+ * The first rows in an order.
+ *
+ * @param limit 0 for all
+ * @param seen counts the entries that were read. For `oldest`, reading ends one entry after the limit
+ */
+export async function* sortedRows(
+  entries: AsyncIterable<JournalEntry>,
+  order: Order,
+  limit: number,
+  seen: { count: number },
+): AsyncGenerator<Row> {
+  const positionOf = (entry: JournalEntry): Position => {
+    const state = stateOf(entry)
+    const rank = order === 'newest' || isSettled(state) ? SHOWN_STATES.length : SHOWN_STATES.indexOf(state)
+    return { rank, namedAtMs: entry.namedAtMs, index: seen.count++ }
+  }
+  if (order === 'oldest') {
+    for await (const entry of entries) {
+      seen.count += 1
+      if (limit > 0 && seen.count > limit) return
+      yield rowOf(entry)
+    }
+  } else if (limit > 0) {
+    let best: (readonly [Position, JournalEntry])[] = []
+    const first = (): typeof best => best.toSorted(([one], [other]) => compare(one, other)).slice(0, limit)
+    for await (const entry of entries) if (best.push([positionOf(entry), entry]) > 2 * limit) best = first()
+    for (const [, entry] of first()) yield rowOf(entry)
+  } else yield* allRows(entries, positionOf)
+}
+
+/** Keeps the rows compressed, and sorts their positions. Neighbours mostly stay neighbours, so few packs are opened twice. */
+async function* allRows(
+  entries: AsyncIterable<JournalEntry>,
+  positionOf: (entry: JournalEntry) => Position,
+): AsyncGenerator<Row> {
+  const positions: Position[] = []
+  const packs: Uint8Array[] = []
+  const rest: Row[] = []
+  for await (const entry of entries) {
+    positions.push(positionOf(entry))
+    // Copied, because zlib returns a part of a larger buffer.
+    if (rest.push(rowOf(entry)) === PACK)
+      packs.push(new Uint8Array(deflateRawSync(JSON.stringify(rest.splice(0)), { level: 1 })))
+  }
+  let open: Uint8Array | undefined
+  let rows = rest
+  for (const { index } of positions.toSorted(compare)) {
+    const pack = packs[Math.floor(index / PACK)]
+    if (pack !== open) rows = pack ? (JSON.parse(inflateRawSync(pack).toString()) as Row[]) : rest
+    open = pack
+    yield rows[index % PACK] as Row
+  }
+}
+
+function compare(one: Position, other: Position): number {
+  return one.rank - other.rank || other.namedAtMs - one.namedAtMs || other.index - one.index
+}
