@@ -5,6 +5,7 @@ import type { ResumeSummary } from 'billonce'
 import { reconcile as reconcileBy, retryRejected } from 'billonce/desk'
 import type { LookUp, ReconcileSummary } from 'billonce/desk'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
+import { takeBacklog, tallyOf, withoutOpenBatches } from './backlog.ts'
 import { answerable, clientOf, placeOf, sendable, withClient } from './clients.ts'
 import type { Config, Sending } from './clients.ts'
 import { EXIT, messageOf, usageError } from './failure.ts'
@@ -18,7 +19,7 @@ import { report } from './settle.ts'
 import { tableOf } from './table.ts'
 import type { Column } from './table.ts'
 import { harmless, plural } from './text.ts'
-import { needsAttention, rowOf } from './view.ts'
+import { needsAttention, rowOf, stateOf } from './view.ts'
 import type { Row } from './view.ts'
 
 export interface Work {
@@ -69,39 +70,55 @@ export async function resume(
   const groups = await groupsOf(store, placeOf(options, config), ['pending', 'sending'])
   const { taken, left } = sendable(groups, sending, config)
   if (taken.length > 0) noteWithoutCredentials(work)
-  const results: (Place & ResumeSummary)[] = []
+  const { concurrency, deadlineMs = config.options.retry?.deadlineMs ?? 60_000 } = options
+  const more = concurrency === undefined ? {} : { concurrency }
+  const results: (Place & Omit<ResumeSummary, 'needEvidence' | 'elsewhere'> & { collecting: number })[] = []
   const total = taken.reduce((sum, { count }) => sum + count, 0)
   const isInterrupted = await interruptible(out, async (signal) => {
     const progress = startProgress('resuming', out.json)
     let before = 0
     try {
       for (const group of taken) {
-        if (signal.aborted) break
-        const { concurrency } = options
-        const more = concurrency === undefined ? {} : { concurrency }
-        const summary = await withClient(clientOf(group, store, config, sending, more), (client) => {
-          signal.addEventListener('abort', () => void client.close(), { once: true })
-          return client.resume({
-            deadlineMs: options.deadlineMs,
-            onProgress: ({ done }) => progress.update(before + done, total),
-          })
+        const backlog = await takeBacklog(store, group, signal.aborted ? 0 : deadlineMs)
+        const client = clientOf(group, withoutOpenBatches(store), config, sending, more)
+        const close = (): void => void client.close()
+        signal.addEventListener('abort', close)
+        const summary = await withClient<Partial<ResumeSummary>>(client, async () =>
+          signal.aborted
+            ? {}
+            : await client.resume({ deadlineMs, onProgress: ({ done }) => progress.update(before + done, total) }),
+        )
+        signal.removeEventListener('abort', close)
+        const { failed = 0, unreadable = 0, lookUps } = summary
+        const tally = await tallyOf(store, backlog, signal)
+        before += group.count
+        results.push({
+          endpoint: group.endpoint,
+          scope: group.scope,
+          ...tally,
+          waiting: Math.max(0, tally.waiting - failed),
+          failed,
+          unreadable,
+          collecting: backlog.collecting,
+          ...(lookUps && { lookUps }),
         })
-        before += summary.total
-        results.push({ endpoint: group.endpoint, scope: group.scope, ...summary })
       }
     } finally {
       progress.stop()
     }
     return signal.aborted
   })
-  const sum = sumOf(results, RESUMED)
+  const sum = sumOf(results, [...RESUMED, 'collecting'])
   const need = await needing(store, placeOf(options, config))
-  if (out.json) {
-    const list = results.map(({ needEvidence: _need, elsewhere: _elsewhere, ...result }) => result)
-    await out.printJson({ ...sum, needAttention: need, isInterrupted, groups: list })
-  } else if (sum.total === 0) await out.print('Nothing to send: no entry is pending or sending.')
+  if (out.json) await out.printJson({ ...sum, needAttention: need, isInterrupted, groups: results })
+  else if (sum.total === 0)
+    await out.print(`Nothing to send: no entry is ${sum.collecting > 0 ? 'due' : 'pending or sending'}.`)
   else await out.print(summaryTable(results, RESUMED, out))
   noteLeft(left, out)
+  if (sum.collecting > 0)
+    out.note(
+      `Not due yet: ${plural(sum.collecting, 'open batch', 'open batches')}. If the meter has stopped, pass a longer --deadline.`,
+    )
   if (need > 0) out.note(`${needOf(need)}: billonce list --state unknown,contradicted`)
   if (sum.waiting > 0) out.note(`${plural(sum.waiting, 'entry')} still waiting: billonce list --state pending,sending`)
   if (isInterrupted) return EXIT.interrupted
@@ -112,7 +129,7 @@ const RESUMED = ['total', 'succeeded', 'accepted', 'rejected', 'canceled', 'unkn
 
 async function needing(store: JournalStore, place: Place): Promise<number> {
   let count = 0
-  for await (const entry of entriesOf(store, place)) if (needsAttention(rowOf(entry))) count += 1
+  for await (const entry of entriesOf(store, place)) if (needsAttention({ state: stateOf(entry) })) count += 1
   return count
 }
 

@@ -298,8 +298,10 @@ class Counter {
   #take(version: Version | undefined, stored: JournalEntry | undefined): void {
     if (!this.#kept && stored) emitChange(this.#context, undefined, stored)
     const isUnsent = stored?.state === 'pending' && stored.attemptsBegun === 0
-    if (isUnsent && version?.isLast) this.#context.queue(stored)
-    this.#kept = isUnsent && version && !version.isLast ? { ...version, entry: stored } : undefined
+    // `billonce resume` has made the batch due. Further counts would keep its attempt from beginning.
+    const isLast = version?.isLast || (isUnsent && stored.notBeforeMs === 0)
+    if (isUnsent && isLast) this.#context.queue(stored)
+    this.#kept = isUnsent && version && !isLast ? { ...version, entry: stored } : undefined
     this.#doubted = undefined
     if (!this.#kept) this.#timer.abort(DONE)
   }

@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { createBillingClient } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { createInbox } from 'billonce/inbox'
+import { meter } from 'billonce/meter'
 import { postgresJournal } from 'billonce/postgres'
 import { createReceiver, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
@@ -169,6 +170,23 @@ describe('reading', () => {
     expect(rows).toContainEqual({ operation_id: 'order-waiting', state: 'canceled', is_lean: true })
     expect(rows).toHaveLength(11)
   })
+})
+
+test('resume waits for no batch of a meter', async () => {
+  const receiver = createReceiver()
+  const running = await startServer(receiver)
+  const billing = createBillingClient({ baseUrl: running.url, scope: 'org_42/live', journal })
+  try {
+    await meter(billing, 'soon', { flushEveryMs: 3_600_000 }).add()
+    await meter(billing, 'later', { flushEveryMs: 36_000_000 }).add()
+    const there = ['--journal', addressOf(), '--schema', schema, '--prefix', 'pay_']
+    const { code, stdout } = await billonce(['resume', '--deadline', '2h', '--json', ...there])
+    expect([code, JSON.parse(stdout)]).toMatchObject([0, { total: 1, succeeded: 1, collecting: 1 }])
+    expect(receiver.ledger.effects).toHaveLength(1)
+  } finally {
+    await billing.close()
+    await running.close()
+  }
 })
 
 describe('sending', () => {
