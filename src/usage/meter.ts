@@ -12,7 +12,7 @@ import { contextOf, emitChange, guarded } from '../core/delivery/context.ts'
 import type { Context } from '../core/delivery/context.ts'
 import { admitOne, draftFor } from '../core/delivery/open.ts'
 import { DONE, firstOf } from '../core/runtime.ts'
-import { JournalUnavailableError, mustBe } from '../core/errors.ts'
+import { InvalidInputError, JournalUnavailableError, mustBe } from '../core/errors.ts'
 import { advance, collected, newEntry } from '../core/model/entry.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
 import { randomOperationId, readName } from '../core/model/key.ts'
@@ -141,7 +141,7 @@ interface Version {
  * late commit.
  */
 class Counter {
-  #callers: Caller[] = []
+  readonly #callers: Caller[] = []
   #isWriting = false
   /** The open batch as the journal holds it. */
   #kept: Version | undefined
@@ -186,19 +186,29 @@ class Counter {
   }
 
   async #takeTurns(): Promise<void> {
-    const { runtime, settings } = this.#context
     this.#isWriting = true
     // Lets the counts of the same moment join.
     await Promise.resolve()
-    while (this.#callers.length > 0) {
-      const callers = this.#callers
-      this.#callers = []
-      // A caller waits for the turn under way and for its own.
-      this.#endsAtMs = runtime.monotonicMs() + settings.policy.deadlineMs / 2
-      const failure = await this.#count(callers).catch((error: unknown) => error)
-      for (const { settle } of callers) settle(failure)
-    }
+    while (this.#callers.length > 0) await this.#turn(this.#callers.splice(0))
     this.#isWriting = false
+  }
+
+  async #turn(callers: readonly Caller[]): Promise<void> {
+    const { runtime, settings } = this.#context
+    // A caller waits for the turn under way and for its own.
+    this.#endsAtMs = runtime.monotonicMs() + settings.policy.deadlineMs / 2
+    let failure = await this.#count(callers).catch((error: unknown) => error)
+    // The dialect refuses the sum, such as for its digits. Each count is tried by itself, and then in a new batch.
+    if (failure instanceof InvalidInputError && callers.length > 1) {
+      for (const caller of callers) await this.#turn([caller])
+      return
+    }
+    if (failure instanceof InvalidInputError && this.#kept) {
+      failure = await this.#count([{ quantity: 0, isFlush: true, settle() {} }])
+        .then(() => this.#count(callers))
+        .catch((error: unknown) => error)
+    }
+    for (const { settle } of callers) settle(failure)
   }
 
   /** @throws {CountFailedError} the counts may be in the journal; after any other error they are not */

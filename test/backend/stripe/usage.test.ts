@@ -2,6 +2,7 @@
 import { createBillingClient, forgetfulJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions, UsageParams } from 'billonce'
 import { retryRejected } from 'billonce/desk'
+import { meter } from 'billonce/meter'
 import { stripeUsage } from 'billonce/stripe'
 import { loseReply, savedFailure, slowConflict, status, wrongReceipt } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
@@ -188,6 +189,27 @@ test.each([999_999_999_999_999, '0.000123456789012345', '2.500000000000000000'])
   expect(await settled(billing.recordUsage({ ...used, quantity }, job))).toMatchObject({ status: 'succeeded' })
   expect(stripe.ledger.usage).toMatchObject([{ value: Number(quantity) }])
 })
+
+test.each(['at once', 'in turn'])(
+  'counts that come %s, and whose sum has too many digits, are all billed',
+  async (how) => {
+    const { stripe, billing } = setUp()
+    const hours = meter(billing, 'hours', { customer: 'cus_1' })
+    const ends: Promise<string>[] = []
+    for (const quantity of ['0.333333333333333', 7, '0.30000000000000004', 1]) {
+      ends.push(
+        hours.add(quantity).then(
+          () => 'counted',
+          ({ field }: { field: string }) => field,
+        ),
+      )
+      if (how === 'in turn') await pass(1)
+    }
+    await pass(60_000)
+    expect(await Promise.all(ends)).toEqual(['counted', 'counted', 'quantity', 'counted'])
+    expect(stripe.ledger.usage.reduce((sum, { value }) => sum + value, 0)).toBeCloseTo(8.333333333333333, 12)
+  },
+)
 
 test('an event that Stripe refused is tried again from the journal, under the new key in header and body', async () => {
   const { stripe, billing } = setUp()
