@@ -28,6 +28,8 @@ export interface JournalFlags {
   readonly given: JournalStore | undefined
   readonly waitMs: number
   readonly access: Access
+  /** Whether the command may open a backup that is not confirmed. */
+  readonly opensBackup: boolean
 }
 
 /**
@@ -47,14 +49,14 @@ export async function openJournal(flags: JournalFlags, out: Output): Promise<Jou
   const how = named === undefined && isNamed ? ' It is named by BILLONCE_JOURNAL.' : ''
   if (address === undefined) {
     if (isInDatabase) throw usageError(NEEDS_DATABASE)
-    return await openFile(path, isNamed, how, waitMs)
+    return await openFile(path, isNamed, how, flags)
   }
   try {
     return await openPostgres(address, { schema, prefix, waitMs, access, how })
   } catch (error) {
     const isMissing = error instanceof CliError && error.details['isMissing'] === true
     if (path === undefined || !isMissing) throw error
-    return await openFile(path, isNamed, how, waitMs)
+    return await openFile(path, isNamed, how, flags)
   }
 }
 
@@ -69,7 +71,12 @@ export function readJournalPlace(named: string | undefined): JournalPlace {
   }
 }
 
-async function openFile(path: string, isNamed: boolean, from: string, waitMs: number): Promise<Journal> {
+async function openFile(
+  path: string,
+  isNamed: boolean,
+  from: string,
+  { waitMs, opensBackup }: JournalFlags,
+): Promise<Journal> {
   const how = isNamed ? from : ' This is the default path. Name another one with --journal or BILLONCE_JOURNAL.'
   try {
     const found = await stat(path)
@@ -83,7 +90,7 @@ async function openFile(path: string, isNamed: boolean, from: string, waitMs: nu
     throw journalError(`The journal ${path} cannot be read (${code}).${how}`)
   }
   // The default path is not passed on: a file of another user is opened only if somebody has named its path.
-  const store = sqliteJournal({ path: isNamed ? path : undefined, busyTimeoutMs: waitMs })
+  const store = sqliteJournal({ path: isNamed ? path : undefined, busyTimeoutMs: waitMs, opensBackup })
   return { store, close: () => store.close() }
 }
 

@@ -4,6 +4,7 @@
 import { readFileSync } from 'node:fs'
 import { Command, CommanderError, InvalidArgumentError, Option } from 'commander'
 import type { JournalEntry } from 'billonce/extend'
+import { backup, confirmBackup, OPEN_A_BACKUP } from './backup.ts'
 import { loadConfig, readAddress, readEndpoint, readSending } from './clients.ts'
 import type { Config, SendingFlags } from './clients.ts'
 import { exportEntries } from './export.ts'
@@ -27,7 +28,7 @@ import type { Order } from './sorting.ts'
 import { readDurationMs } from './text.ts'
 import { SHOWN_STATES } from './view.ts'
 import type { ShownState } from './view.ts'
-import { webhooks } from './webhooks.ts'
+import { rerunWebhook, webhooks } from './webhooks.ts'
 
 /** Flags of every command. */
 interface Globals {
@@ -143,7 +144,11 @@ ${EXIT_CODES}`,
       const out = createOutput(flags.json === true)
       const config = await loadConfig(flags.config)
       const { journal: path, schema, prefix, wait: waitMs } = flags
-      const journal = await openJournal({ path, schema, prefix, given: config.options.journal, waitMs, access }, out)
+      const opensBackup = OPEN_A_BACKUP.includes(command.name())
+      const journal = await openJournal(
+        { path, schema, prefix, given: config.options.journal, waitMs, access, opensBackup },
+        out,
+      )
       try {
         const nowMs = nowIn(journal.store)
         end(await work({ journal, config, out, nowMs }, flags, command.args))
@@ -161,6 +166,14 @@ ${EXIT_CODES}`,
       const flags = command.optsWithGlobals<Globals & { exitCode?: true }>()
       const count = await webhooks(flags, createOutput(flags.json === true), Date.now())
       end(flags.exitCode && count > 0 ? EXIT.attention : EXIT.ok)
+    })
+    .command('rerun <source> <id>')
+    .description('Makes a stored webhook due again, also a finished one')
+    .requiredOption('--account <account>', 'the account that it was received for')
+    .action(async (source: string, id: string, _: unknown, command: Command) => {
+      const flags = command.optsWithGlobals<Globals & { account: string }>()
+      await rerunWebhook({ source, account: flags.account, id }, flags, createOutput(flags.json === true))
+      end(EXIT.ok)
     })
   addWriting(program, inSession)
   addSending(program, inSession)
@@ -382,6 +395,24 @@ Example:
     .action(
       inSession<RefOptions>('writes', async ({ journal, config, out }, flags, [ref = '']) =>
         cancel(journal.store, config, await entryOf(journal.store, ref, flags), out),
+      ),
+    )
+
+  program
+    .command('backup')
+    .description('Copies an SQLite journal, also while it is in use')
+    .argument('<file>', 'a file that does not exist yet')
+    .addHelpText('after', '\nExample:\n  $ billonce backup billing-backup.sqlite')
+    .action(inSession('reads', ({ journal, out }, _, [file = '']) => backup(journal, file, out)))
+
+  program
+    .command('confirm-backup')
+    .description('Lists what was open in a restored backup, which sends nothing until you confirm it')
+    .option('--checked', 'confirm: you have looked up the open entries at their receivers')
+    .addHelpText('after', '\nExamples:\n  $ billonce confirm-backup\n  $ billonce confirm-backup --checked')
+    .action(
+      inSession<{ checked?: true }>('reads', ({ journal, out, nowMs }, flags) =>
+        confirmBackup(journal, flags.checked === true, out, nowMs),
       ),
     )
 

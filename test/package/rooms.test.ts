@@ -33,6 +33,7 @@ const packageOwners: Record<string, string> = {
   commander: 'cli/program.ts',
   'cli-progress': 'cli/progress.ts',
   'csv-stringify': 'cli/export.ts',
+  'string-width': 'cli/table.ts',
   '#default-store': 'core/client/options.ts',
   '#late-body': 'core/runtime.ts',
   billonce: 'cli/ testing/',
