@@ -5,7 +5,7 @@ export { createBillingClient } from './core/client/client.ts'
 export type { BillingClient, CloseOptions, ResumeOptions, WriteCall, WriteOptions } from './core/client/api.ts'
 export type { OperationRef } from './core/delivery/calls.ts'
 export type { BillingClientOptions, CredentialsOption, RetryOptions } from './core/client/options.ts'
-export type { Credentials, CredentialsRequest } from './core/delivery/settings.ts'
+export type { Credentials, CredentialsRequest } from './core/receiver/receiver.ts'
 
 export { unwrap } from './core/model/outcome.ts'
 export type {
@@ -48,7 +48,7 @@ export { standard } from './core/receiver/standard.ts'
 export type { StandardLookUp, StandardOptions } from './core/receiver/standard.ts'
 export { forgetfulJournal } from './core/journal/memory.ts'
 
-export type { ResumeProgress, ResumeSummary } from './core/delivery/pass.ts'
+export type { ResumeProgress, ResumeSummary } from './core/delivery/resume.ts'
 export type { AboutEntry, BillingEvent, Listener, StateReason } from './core/events.ts'
 export {
   AmbiguousReferenceError,

@@ -40,6 +40,15 @@ export interface Runtime {
   origin(): string | undefined
 }
 
+/** The time of a journal. Unlike a `Runtime`, it cannot send. */
+export interface Clock extends Pick<Runtime, 'nowMs' | 'monotonicMs' | 'sleep' | 'timer'> {
+  /**
+   * Notes this moment. The function returns its time, even if the clock is set or the machine sleeps meanwhile, or if the
+   * journal's clock is read only then.
+   */
+  moment(): () => number
+}
+
 /** Reason for aborts that only end a wait. Without a reason, the runtime creates an error with a stack each time. */
 export const DONE = 'done'
 
@@ -130,7 +139,7 @@ function onWake(listener: (isRevived: boolean) => void): () => void {
  * @returns the result of the work, or `undefined` if something else came first
  */
 export function firstOf<T>(
-  runtime: Runtime,
+  runtime: Pick<Clock, 'monotonicMs' | 'timer'>,
   work: Promise<T>,
   deadlineAtMs: number,
   signal: AbortSignal | undefined,
@@ -160,6 +169,24 @@ export function firstOf<T>(
     // Too late already, but work that is done still counts.
     if (leftMs <= 0 || signal?.aborted) void Promise.resolve().then(leave)
   })
+}
+
+/**
+ * Runs `work` for each item, in order, and at most `most` at the same time. Resolves when all are done. `work` must
+ * not reject.
+ */
+export async function forEachOf<T>(
+  items: AsyncIterable<T>,
+  most: number,
+  work: (item: T) => Promise<void>,
+): Promise<void> {
+  const working = new Set<Promise<void>>()
+  for await (const item of items) {
+    while (working.size >= most) await Promise.race(working)
+    const one: Promise<void> = work(item).finally(() => working.delete(one))
+    working.add(one)
+  }
+  await Promise.all(working)
 }
 
 // ------------------------------------------------------------------------------------------------------------- sending

@@ -3,26 +3,16 @@
  * again, prune and report on health. A page loads them only if it imports them.
  */
 import type { BillingClient } from '../core/client/api.ts'
-import type { OperationRef } from '../core/delivery/calls.ts'
-import {
-  entryOf,
-  inTime,
-  outcomeNow,
-  outcomeOfAll,
-  outcomeOfDelivered,
-  patienceOf,
-  refuseIfClosed,
-} from '../core/delivery/calls.ts'
-import { contextOf, pagesOf, placeOf, standingIn } from '../core/delivery/context.ts'
-import type { Context } from '../core/delivery/context.ts'
-import { deliver } from '../core/delivery/delivery.ts'
+import { entryOf, inTime, outcomeNow, outcomeOfAll, partsOf, runReconcile, takeEvidence } from '../core/client/parts.ts'
+import type { Ends, OperationRef, ReconcileProgress, ReconcileSummary } from '../core/client/parts.ts'
+import type { Journal } from '../core/journal/journal.ts'
+import { refuseNoLookUp } from '../core/receiver/receiver.ts'
+import type { LookUpAnswer, Receiver } from '../core/receiver/receiver.ts'
 import { healthOf } from './health.ts'
 import type { JournalHealth } from './health.ts'
 import { openNextRevision } from './next-revision.ts'
 import { runPrune } from './prune.ts'
 import type { PruneSummary, Retention } from './prune.ts'
-import { lookUpByDialect, refuseNoLookUp, runReconcile, takeEvidence } from '../core/delivery/evidence.ts'
-import type { LookUpAnswer, ReconcileProgress, ReconcileSummary } from '../core/delivery/evidence.ts'
 import { mustBe, NotFoundError, refuse } from '../core/errors.ts'
 import { tell } from '../core/events.ts'
 import { ENTRY_STATES, isDeliverable, windowEndsAtMs } from '../core/model/entry.ts'
@@ -31,7 +21,8 @@ import type { Evidence, EvidenceRecord, EvidenceSource } from '../core/model/evi
 import { readName, spellingsOf } from '../core/model/key.ts'
 import { readReceipt } from '../core/model/operation.ts'
 import type { Outcome } from '../core/model/outcome.ts'
-import type { Receipt, Rejection } from '../core/model/verdict.ts'
+import { standingOf } from '../core/model/verdict.ts'
+import type { Receipt, Rejection, Standing } from '../core/model/verdict.ts'
 import { isJsonObject, parseReceived, readAtMs } from '../core/model/values.ts'
 import type { JsonObject } from '../core/model/values.ts'
 import { readMs, readObject, readRef, refuseUnknownOptions } from '../core/client/options.ts'
@@ -39,7 +30,7 @@ import type { Page } from '../core/journal/store.ts'
 
 export type { JournalHealth, OpenCounts } from './health.ts'
 export type { PruneSummary } from './prune.ts'
-export type { ReconcileProgress, ReconcileSummary } from '../core/delivery/evidence.ts'
+export type { ReconcileProgress, ReconcileSummary } from '../core/client/parts.ts'
 export type { Attempt, AttemptResult, EntryState } from '../core/model/entry.ts'
 export type { Evidence, EvidenceRecord, EvidenceSource } from '../core/model/evidence.ts'
 export { parseReceived, readTimeMs } from '../core/model/values.ts'
@@ -137,17 +128,18 @@ export interface PruneOptions {
  * for await (const entry of listEntries(billing, { states: ['unknown'] })) console.log(entry.operationId)
  */
 export async function* listEntries(billing: BillingClient, filter: EntriesFilter = {}): AsyncGenerator<EntryView> {
-  const context = contextOf(billing)
+  const { journal, receiver } = partsOf(billing)
   const { contradicted, kind, operationId, states } = readFilter(filter)
-  const { store, events, runtime } = context
+  const { clock, events, store } = journal
   for (const name of operationId === undefined ? [undefined] : spellingsOf(operationId)) {
     const page = (after?: string): Promise<Page> =>
-      store.list({ ...placeOf(context), kind, operationId: name, states }, 100, after)
-    for await (const { entries, unreadable: count } of pagesOf(context, 'read', page)) {
+      store.list({ ...journal.place, kind, operationId: name, states }, 100, after)
+    for await (const { entries, unreadable: count } of journal.pages('read', page)) {
       for (const entry of entries) {
-        if (contradicted === undefined || contradicted === (entry.contradiction !== null)) yield viewOf(context, entry)
+        if (contradicted === undefined || contradicted === (entry.contradiction !== null))
+          yield viewOf({ journal, receiver }, entry)
       }
-      if (count > 0) events.emit({ type: 'left-alone', why: 'unreadable', count, atMs: runtime.nowMs() })
+      if (count > 0) events.emit({ type: 'left-alone', why: 'unreadable', count, atMs: clock.nowMs() })
     }
   }
 }
@@ -169,10 +161,13 @@ export async function recordEvidence(
   ref: OperationRef,
   evidence: EvidenceInput,
 ): Promise<Outcome> {
-  const context = contextOf(billing)
-  refuseIfClosed(context)
-  const entry = await found(context, ref)
-  return await outcomeOfAll(context, await takeEvidence(context, entry, readEvidence(billing, entry, evidence)))
+  const { calls, journal, receiver } = partsOf(billing)
+  calls.refuseIfClosed()
+  const entry = await found(journal, ref)
+  return await outcomeOfAll(
+    { journal, receiver },
+    await takeEvidence({ journal, receiver }, entry, readEvidence(billing, entry, evidence)),
+  )
 }
 
 /**
@@ -188,18 +183,21 @@ export async function reconcile(
   lookUp?: LookUp,
   options: ReconcileOptions = {},
 ): Promise<ReconcileSummary> {
-  const context = contextOf(billing)
-  refuseIfClosed(context)
+  const { calls, journal, receiver, settings } = partsOf(billing)
+  calls.refuseIfClosed()
   refuseUnknownOptions(options, ['onProgress', 'signal'], '')
   const { onProgress, signal } = options
-  const { concurrency, dialects } = context.settings
+  const { concurrency, dialects } = settings
   if (!lookUp && !dialects.some((dialect) => dialect.lookUp)) refuseNoLookUp()
-  return await runReconcile(context, {
-    lookUp: (entry) => (lookUp ? answered(billing, entry, lookUp) : lookUpByDialect(context, entry)),
-    most: concurrency,
-    onProgress: (progress) => onProgress && tell(onProgress, progress),
-    isOver: () => signal?.aborted === true,
-  })
+  return await runReconcile(
+    { journal, receiver },
+    {
+      lookUp: (entry) => (lookUp ? answered(billing, entry, lookUp) : receiver.lookUp(entry)),
+      most: concurrency,
+      onProgress: (progress) => onProgress && tell(onProgress, progress),
+      isOver: () => signal?.aborted === true,
+    },
+  )
 }
 
 /**
@@ -215,16 +213,16 @@ export async function retryRejected(
   ref: OperationRef,
   options: RetryRejectedOptions = {},
 ): Promise<Outcome> {
-  const context = contextOf(billing)
-  refuseIfClosed(context)
+  const { calls, deliveries, journal, receiver } = partsOf(billing)
+  calls.refuseIfClosed()
   refuseUnknownOptions(options, ['deadlineMs', 'signal'], '')
-  const patience = patienceOf(context, readMs(options.deadlineMs, 'deadlineMs', undefined, 1), options.signal)
-  const calledAtMs = context.moment()
-  const opening = (async () => await openNextRevision(context, await found(context, ref), calledAtMs))()
-  const { kind, entry } = await inTime(context, opening, patience)
-  if (kind === 'answer') return await outcomeOfAll(context, entry)
-  const delivered = await deliver(context, entry).join(patience)
-  return await outcomeOfDelivered(context, delivered, patience)
+  const patience = calls.patienceOf(readMs(options.deadlineMs, 'deadlineMs', undefined, 1), options.signal)
+  const calledAtMs = journal.clock.moment()
+  const opening = (async () => await openNextRevision({ journal, receiver }, await found(journal, ref), calledAtMs))()
+  const { kind, entry } = await inTime(journal, opening, patience)
+  if (kind === 'answer') return await outcomeOfAll({ journal, receiver }, entry)
+  const delivered = await deliveries.of(entry).join(patience)
+  return await calls.outcomeAfter(delivered, patience)
 }
 
 /**
@@ -234,12 +232,12 @@ export async function retryRejected(
  * await prune(billing, { finalMs: 90 * 86_400_000 })
  */
 export async function prune(billing: BillingClient, options: PruneOptions = {}): Promise<PruneSummary> {
-  const context = contextOf(billing)
-  refuseIfClosed(context)
+  const { calls, journal } = partsOf(billing)
+  calls.refuseIfClosed()
   const retention = readRetention(options)
   const { dryRun = false, onProgress } = options
   mustBe(typeof dryRun === 'boolean', 'dryRun', 'true or false')
-  return await runPrune(context, retention, dryRun, (done) => onProgress && tell(onProgress, done))
+  return await runPrune(journal, retention, dryRun, (done) => onProgress && tell(onProgress, done))
 }
 
 /**
@@ -248,18 +246,18 @@ export async function prune(billing: BillingClient, options: PruneOptions = {}):
  * does not test whether the journal can be written.
  */
 export async function journalHealth(billing: BillingClient): Promise<JournalHealth> {
-  return await healthOf(contextOf(billing))
+  return await healthOf(partsOf(billing).journal)
 }
 
 // ------------------------------------------------------------------------------------------------------------- reading
 
-async function found(context: Context, ref: OperationRef): Promise<JournalEntry> {
-  const entry = await entryOf(context, readRef(ref))
+async function found(journal: Journal, ref: OperationRef): Promise<JournalEntry> {
+  const entry = await entryOf(journal, readRef(ref))
   if (!entry) throw new NotFoundError('The journal holds no such operation.')
   return entry
 }
 
-function viewOf(context: Context, entry: JournalEntry): EntryView {
+function viewOf(ends: Ends, entry: JournalEntry): EntryView {
   return {
     key: entry.key,
     kind: entry.kind,
@@ -275,16 +273,16 @@ function viewOf(context: Context, entry: JournalEntry): EntryView {
     windowEndsAtMs: windowEndsAtMs(entry),
     evidence: entry.evidence,
     misses: entry.misses,
-    outcome: outcomeNow(context, entry),
+    outcome: outcomeNow(ends, entry),
   }
 }
 
 /** Runs the user's own look-up. */
 async function answered(billing: BillingClient, entry: JournalEntry, lookUp: LookUp): Promise<LookUpAnswer> {
-  const result = await lookUp(viewOf(contextOf(billing), entry))
+  const result = await lookUp(viewOf(partsOf(billing), entry))
   // A receipt that is not concluded says nothing new.
   const standing =
-    result.found === 'applied' ? standingIn(contextOf(billing), entry, receivedOf(result.receipt)) : undefined
+    result.found === 'applied' ? standingIn(partsOf(billing).receiver, entry, receivedOf(result.receipt)) : undefined
   if (standing === 'processing' || standing === 'requires_action') return { found: 'unclear' }
   return result.found === 'unclear' ? result : readEvidence(billing, entry, { source: 'look-up', ...result })
 }
@@ -299,14 +297,14 @@ async function answered(billing: BillingClient, entry: JournalEntry, lookUp: Loo
  * readEvidence(billing, { kind: 'charge' }, { source: 'webhook', found: 'applied', receipt: await request.text() })
  */
 export function readEvidence(billing: BillingClient, of: Pick<EntryView, 'kind'>, given: EvidenceInput): Evidence {
-  const context = contextOf(billing)
+  const { journal, receiver } = partsOf(billing)
   readObject(given, 'evidence')
-  const nowMs = context.runtime.nowMs()
+  const nowMs = journal.clock.nowMs()
   const atMs = given.atMs === undefined ? nowMs : Math.min(readAtMs(given.atMs, 'atMs'), nowMs)
   const from = readSource(given)
   switch (given.found) {
     case 'applied': {
-      const receipt = readGivenReceipt(context, of, given.receipt)
+      const receipt = readGivenReceipt(receiver, of, given.receipt)
       return { ...from, atMs, found: 'applied', receipt }
     }
     case 'not-applied': {
@@ -348,14 +346,14 @@ function receivedOf(given: unknown, rounded: Set<string> = new Set()): JsonObjec
   return reply
 }
 
-function readGivenReceipt(context: Context, of: Pick<JournalEntry, 'kind'>, given: unknown): Receipt {
+function readGivenReceipt(receiver: Receiver, of: Pick<JournalEntry, 'kind'>, given: unknown): Receipt {
   const { kind } = of
   const rounded = new Set<string>()
   const reply = receivedOf(given, rounded)
   let receipt: Receipt | undefined
   let why = ''
   try {
-    receipt = (context.definitions.get(kind)?.readReceipt ?? readReceipt)(reply)
+    receipt = (receiver.definitions.get(kind)?.readReceipt ?? readReceipt)(reply)
   } catch (error) {
     // Only the name of the error, because its message may quote the receipt.
     why = `; its readReceipt threw a ${Object(error).name}`
@@ -363,12 +361,22 @@ function readGivenReceipt(context: Context, of: Pick<JournalEntry, 'kind'>, give
   if (!receipt) refuse('receipt', `must be that of a ${kind}, with an id${why}`)
   if (rounded.has(receipt.id))
     refuse('receipt', 'has an id beyond 2^53 - 1, which JSON.parse has rounded; give the receipt as text')
-  const standing = standingIn(context, of, receipt)
+  const standing = standingIn(receiver, of, receipt)
   if (standing === 'not-applied')
     refuse('receipt', `has status ${receipt.status ?? ''}; if that is final, pass found: 'not-applied'`)
   if (standing === 'processing' || standing === 'requires_action')
     refuse('receipt', `has status ${receipt.status ?? ''}, which is not final`)
   return receipt
+}
+
+/** Reads the status of a receipt by the words of a dialect. `undefined`: nobody knows the word. */
+function standingIn(
+  receiver: Receiver,
+  of: Pick<JournalEntry, 'kind'> & Partial<Pick<JournalEntry, 'dialect'>>,
+  receipt: object,
+): Standing | undefined {
+  const { dialect = receiver.settings.dialect } = of
+  return standingOf(receipt, of.kind, receiver.dialectOf({ dialect })?.statuses)
 }
 
 function readSource(given: EvidenceInput): EvidenceSource {

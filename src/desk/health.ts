@@ -1,13 +1,12 @@
 /**
  * The report on the journal: whether it can be read and is durable, what is open in it, and since when.
  */
+import type { Journal } from '../core/journal/journal.ts'
 import { JournalUnavailableError } from '../core/errors.ts'
 import type { JournalFault } from '../core/errors.ts'
 import type { OpenState } from '../core/model/entry.ts'
 import { OPEN_STATES } from '../core/model/entry.ts'
 import type { StorageReport } from '../core/journal/store.ts'
-import { guarded } from '../core/delivery/context.ts'
-import type { Context } from '../core/delivery/context.ts'
 
 /** How many entries there are in each state that is not final. */
 export type OpenCounts = Readonly<Record<OpenState, number>>
@@ -29,33 +28,35 @@ export type JournalHealth = {
     | { readonly status: 'unavailable'; readonly fault: JournalFault }
   )
 
-export async function healthOf(context: Context): Promise<JournalHealth> {
-  const { settings, store } = context
-  const { endpoint, scope } = settings
-  const [storage, journal] = await Promise.all([
+export async function healthOf(journal: Journal): Promise<JournalHealth> {
+  const { store } = journal
+  const { endpoint, scope } = journal.place
+  const [storage, read] = await Promise.all([
     // Inside `then`, so that a synchronous throw is caught too.
     Promise.resolve()
       .then(() => store.storage?.())
       .catch(() => undefined),
-    guarded(context, 'read', async () => {
-      const counts = await store.countOpen()
-      const oldest = await store.list({ endpoint, scope, states: OPEN_STATES }, 1)
-      return { counts, oldestOpenAtMs: oldest.entries[0]?.namedAtMs ?? null }
-    }).catch((error: unknown) => {
-      if (error instanceof JournalUnavailableError) return error
-      throw error
-    }),
+    journal
+      .step('read', async () => {
+        const counts = await store.countOpen()
+        const oldest = await store.list({ endpoint, scope, states: OPEN_STATES }, 1)
+        return { counts, oldestOpenAtMs: oldest.entries[0]?.namedAtMs ?? null }
+      })
+      .catch((error: unknown) => {
+        if (error instanceof JournalUnavailableError) return error
+        throw error
+      }),
   ])
   const base = {
     durable: store.durable,
     ...(storage ?? { persistence: 'unsupported' as const, usedBytes: undefined, quotaBytes: undefined }),
   }
-  if (journal instanceof JournalUnavailableError) return { ...base, status: 'unavailable', fault: journal.fault }
+  if (read instanceof JournalUnavailableError) return { ...base, status: 'unavailable', fault: read.fault }
   const open = { pending: 0, sending: 0, accepted: 0, unknown: 0 }
   let openElsewhere = 0
-  for (const { endpoint: of, scope: whose, state, count } of journal.counts) {
+  for (const { endpoint: of, scope: whose, state, count } of read.counts) {
     if (of === endpoint && whose === scope) open[state] += count
     else openElsewhere += count
   }
-  return { ...base, status: 'readable', open, oldestOpenAtMs: journal.oldestOpenAtMs, openElsewhere }
+  return { ...base, status: 'readable', open, oldestOpenAtMs: read.oldestOpenAtMs, openElsewhere }
 }

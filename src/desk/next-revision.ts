@@ -2,15 +2,13 @@
  * Another try of an operation that was rejected, for `retryRejected` (desk.ts): the stored request under the key of the
  * next revision.
  */
+import { decide, keyed, namersOf } from '../core/client/parts.ts'
+import type { Ends, Opened } from '../core/client/parts.ts'
 import type { Dialect } from '../core/receiver/dialect.ts'
 import { RevisionRefusedError, titleOf } from '../core/errors.ts'
 import { baseOf, glimpseOf, isDeliverable, newEntry } from '../core/model/entry.ts'
 import type { EntryDraft, JournalEntry } from '../core/model/entry.ts'
 import { keyOf, sameName } from '../core/model/key.ts'
-import { dialectOf, emitChange, guarded, tryInsert } from '../core/delivery/context.ts'
-import type { Context } from '../core/delivery/context.ts'
-import { decide, keyed, namersOf } from '../core/delivery/open.ts'
-import type { Opened } from '../core/delivery/open.ts'
 
 /**
  * Opens the next revision of a rejected entry with its stored request, under a new key.
@@ -19,18 +17,22 @@ import type { Opened } from '../core/delivery/open.ts'
  * @throws {RevisionRefusedError} the entry is not rejected, may not be opened now, or its body was pruned
  * @throws {JournalUnavailableError} nothing was sent
  */
-export async function openNextRevision(context: Context, of: JournalEntry, calledAtMs: () => number): Promise<Opened> {
-  const { runtime, store } = context
+export async function openNextRevision(
+  { journal, receiver }: Ends,
+  of: JournalEntry,
+  calledAtMs: () => number,
+): Promise<Opened> {
+  const { clock, store } = journal
   /** Entries of other names that use the key of the next revision. */
   let others: readonly JournalEntry[] = []
   for (;;) {
-    const all = await guarded(context, 'read', () => store.history(of))
+    const all = await journal.step('read', () => store.history(of))
     const revisions = all.filter((entry) => entry.subject === of.subject)
     const latest = revisions
       .filter((entry) => entry.endpoint === of.endpoint)
       .toSorted((one, other) => one.revision - other.revision)
       .at(-1)
-    const dialect = latest && dialectOf(context, latest)
+    const dialect = latest && receiver.dialectOf(latest)
     // Another client has just opened the next revision: deliver that one.
     if (latest && latest.revision === of.revision + 1 && isDeliverable(latest))
       return { kind: 'deliver', entry: latest, prepared: {} }
@@ -53,11 +55,11 @@ export async function openNextRevision(context: Context, of: JournalEntry, calle
     const revision = latest.revision + 1
     const keepsRejections = dialect.keepsRejections(latest.kind)
     // The same rules as for a call with `revision`.
-    const opening = decide(context, [...revisions, ...others], {
+    const opening = decide(journal, [...revisions, ...others], {
       ...latest,
       revision,
       idempotencyKey: undefined,
-      names: namersOf(context, latest.window.names),
+      names: namersOf(receiver, latest.window.names),
       reopen: false,
       keepsRejections,
       isTakenByName: dialect.takesByName,
@@ -68,14 +70,11 @@ export async function openNextRevision(context: Context, of: JournalEntry, calle
       revision,
       dialect,
       calledAtMs(),
-      context.definitions.get(latest.kind)?.sendBeforeMs,
+      receiver.definitions.get(latest.kind)?.sendBeforeMs,
     )
-    const entry = newEntry(draft, runtime.nowMs())
-    const result = await tryInsert(context, entry, revisions)
-    if (result.inserted && isDeliverable(entry)) {
-      emitChange(context, undefined, entry)
-      return { kind: 'deliver', entry, prepared: {} }
-    }
+    const entry = newEntry(draft, clock.nowMs())
+    const result = await journal.insert(entry, revisions)
+    if (result.inserted && isDeliverable(entry)) return { kind: 'deliver', entry, prepared: {} }
     // Another client opened a revision, or another name uses the key: decide again.
     others = result.inserted ? [] : result.found.filter((entry) => !sameName(entry, of))
   }

@@ -2,10 +2,9 @@
  * Pruning: removes old bodies and receipts, and later whole operations with their names. Only final entries are pruned.
  * The journal remembers until when the names of a kind were removed, so that an older event is not taken for a new one.
  */
+import type { Journal } from '../core/journal/journal.ts'
 import { advance, isFinal, isWindowOver } from '../core/model/entry.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
-import { guarded, pagesOf, placeOf, revisionsOf } from '../core/delivery/context.ts'
-import type { Context } from '../core/delivery/context.ts'
 import type { Page, Prunable } from '../core/journal/store.ts'
 
 export interface PruneSummary {
@@ -24,14 +23,13 @@ export interface Retention {
 
 /** Prunes one scope and endpoint, page by page, so that other work on the journal does not wait. A dry run only counts. */
 export async function runPrune(
-  context: Context,
+  journal: Journal,
   retention: Retention,
   isDryRun: boolean,
   onProgress: (done: number) => void,
 ): Promise<PruneSummary> {
-  const { store, runtime } = context
-  const nowMs = runtime.nowMs()
-  const place = placeOf(context)
+  const { clock, place, store } = journal
+  const nowMs = clock.nowMs()
   const namesAtMs = Object.fromEntries(Object.entries(retention.namesMs).map(([kind, ms]) => [kind, nowMs - ms]))
   const due: Prunable = { bodiesAtMs: nowMs - retention.finalMs, namesAtMs }
   const pageAfter = (after: string | undefined): Promise<Page> =>
@@ -41,21 +39,21 @@ export async function runPrune(
   let bodies = 0
   let operations = 0
   let done = 0
-  for await (const { entries } of pagesOf(context, 'list', pageAfter)) {
+  for await (const { entries } of journal.pages('list', pageAfter)) {
     // A page at once, so that a journal can store its changes in one commit. No more at once, so that other work does
     // not wait.
     await Promise.all(
       entries.map(async (entry) => {
-        if (context.closing.aborted) return
-        const step = await stepOf(context, entry, due)
+        if (journal.closing.aborted) return
+        const step = await stepOf(journal, entry, due)
         if (!step) return
         const write = (): Promise<boolean> => ('lean' in step ? store.replace(step.lean) : store.remove(step.revisions))
-        if (!isDryRun && !(await guarded(context, 'record', write))) return
+        if (!isDryRun && !(await journal.step('record', write))) return
         if ('lean' in step) bodies += 1
         else operations += 1
       }),
     )
-    if (context.closing.aborted) break
+    if (journal.closing.aborted) break
     done += entries.length
     onProgress(done)
   }
@@ -69,14 +67,14 @@ const PAGE = 100
 type PruneStep = { readonly lean: JournalEntry } | { readonly revisions: readonly JournalEntry[] }
 
 /** Decides how an entry is pruned, and writes nothing. */
-async function stepOf(context: Context, entry: JournalEntry, due: Prunable): Promise<PruneStep | undefined> {
-  const nowMs = context.runtime.nowMs()
+async function stepOf(journal: Journal, entry: JournalEntry, due: Prunable): Promise<PruneStep | undefined> {
+  const nowMs = journal.clock.nowMs()
   const namesAtMs = due.namesAtMs[entry.kind] ?? -Infinity
   // With `names: 'own'`, names are never removed: an old name that is used again would look new.
   const isOld = (one: JournalEntry): boolean =>
     one.window.names !== 'own' && isFinal(one) && !one.contradiction && one.settledAtMs <= namesAtMs
   if (isOld(entry)) {
-    const revisions = await revisionsOf(context, entry)
+    const revisions = await journal.revisionsOf(entry)
     // Named again, an operation begins with its first revision. A later one may have succeeded, so the first key must be too
     // old to be sent.
     const isRemoved = revisions.every((one) => isOld(one) && (revisions.length === 1 || isWindowOver(one, nowMs)))

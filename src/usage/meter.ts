@@ -7,14 +7,13 @@
  * next batch.
  */
 import type { BillingClient } from '../core/client/api.ts'
-import { refuseIfClosed } from '../core/delivery/calls.ts'
-import { contextOf, emitChange, guarded } from '../core/delivery/context.ts'
-import type { Context } from '../core/delivery/context.ts'
-import { admitOne, draftFor } from '../core/delivery/open.ts'
+import { draftOf, partsOf } from '../core/client/parts.ts'
+import { refusedForNothing } from '../core/journal/journal.ts'
+import type { Journal } from '../core/journal/journal.ts'
 import { DONE, firstOf } from '../core/runtime.ts'
 import { InvalidInputError, JournalUnavailableError, mustBe } from '../core/errors.ts'
 import { advance, collected, newEntry } from '../core/model/entry.ts'
-import type { JournalEntry } from '../core/model/entry.ts'
+import type { DeliverableEntry, EntryDraft, JournalEntry } from '../core/model/entry.ts'
 import { randomOperationId, readName } from '../core/model/key.ts'
 import { addQuantities, readJsonObject, readQuantity } from '../core/model/values.ts'
 import { usageWrite } from '../core/model/operation.ts'
@@ -71,7 +70,8 @@ export interface Meter {
  * await exports.add()
  */
 export function meter(billing: BillingClient, name: string, options: MeterOptions = {}): Meter {
-  const context = contextOf(billing)
+  const parts = partsOf(billing)
+  const { background, calls, journal } = parts
   refuseUnknownOptions(options, ['customer', 'dated', 'flushAt', 'flushEveryMs', 'id', 'metadata'], '')
   const { customer, dated = false, flushAt = 1000 } = options
   mustBe(Number.isSafeInteger(flushAt) && flushAt >= 1, 'flushAt', 'a whole number from 1')
@@ -83,8 +83,20 @@ export function meter(billing: BillingClient, name: string, options: MeterOption
   const metadata = options.metadata === undefined ? undefined : readJsonObject(options.metadata, 'metadata')
   const params = { meter: name, customer, metadata, quantity: 0 }
   // Refuses wrong parameters here and not with the first count.
-  readCall(context, usageWrite, params, { operationId: 'meter' })
-  const counter = new Counter(context, { id, params, dated, flushAt, flushEveryMs })
+  readCall(parts, usageWrite, params, { operationId: 'meter' })
+  const counter = new Counter(
+    journal,
+    { id, params, dated, flushAt, flushEveryMs },
+    {
+      refuseIfClosed: () => calls.refuseIfClosed(),
+      admit: () => background.backlog.admit(),
+      queue: (entry) => background.take(entry),
+      draftOf(batch, operationId) {
+        const { call } = readCall(parts, usageWrite, batch, { operationId })
+        return draftOf(parts, { ...call, names: 'unique' }, { revision: 1 })
+      },
+    },
+  )
   return {
     add: async (quantity = 1) => await counter.add(readQuantity(quantity, 'quantity')),
     flush: async () => await counter.flush(),
@@ -115,6 +127,16 @@ interface Settings {
   readonly dated: boolean
   readonly flushAt: number
   readonly flushEveryMs: number
+}
+
+/** The services of the client that a counter needs beside the journal. */
+interface Client {
+  refuseIfClosed(): void
+  /** Counts a new batch towards `maxBacklog`. */
+  admit(): Promise<void>
+  /** Hands a finished batch to background delivery. */
+  queue(entry: DeliverableEntry): void
+  draftOf(batch: UsageParams, operationId: string): EntryDraft
 }
 
 /** Waits for a count, or for a flush, which counts 0. */
@@ -151,11 +173,13 @@ class Counter {
   #timer = new AbortController()
   /** The turn under way has to end by then, in monotonic time. */
   #endsAtMs = 0
-  readonly #context: Context
+  readonly #journal: Journal
+  readonly #client: Client
   readonly #settings: Settings
 
-  constructor(context: Context, settings: Settings) {
-    this.#context = context
+  constructor(journal: Journal, settings: Settings, client: Client) {
+    this.#journal = journal
+    this.#client = client
     this.#settings = settings
   }
 
@@ -177,7 +201,7 @@ class Counter {
   }
 
   async #join(quantity: number | string, isFlush: boolean): Promise<void> {
-    refuseIfClosed(this.#context)
+    this.#client.refuseIfClosed()
     await new Promise<void>((resolve, reject) => {
       const settle = (error?: unknown): void => (error === undefined ? resolve() : reject(error))
       this.#callers.push({ quantity, isFlush, settle })
@@ -194,9 +218,9 @@ class Counter {
   }
 
   async #turn(callers: readonly Caller[]): Promise<void> {
-    const { runtime, settings } = this.#context
+    const { clock, settings } = this.#journal
     // A caller waits for the turn under way and for its own.
-    this.#endsAtMs = runtime.monotonicMs() + settings.policy.deadlineMs / 2
+    this.#endsAtMs = clock.monotonicMs() + settings.deadlineMs / 2
     let failure = await this.#count(callers).catch((error: unknown) => error)
     // The dialect refuses the sum, such as for its digits. Each count is tried by itself, and then in a new batch.
     if (failure instanceof InvalidInputError && callers.length > 1) {
@@ -217,10 +241,10 @@ class Counter {
     for (;;) {
       if (!this.#kept) {
         if (callers.every(({ isFlush }) => isFlush)) return
-        await this.#inTime(() => admitOne(this.#context))
+        await this.#inTime(() => this.#client.admit())
         this.#startTimer()
       }
-      refuseIfClosed(this.#context)
+      this.#client.refuseIfClosed()
       const next = this.#with(callers)
       this.#doubted = next
       try {
@@ -241,15 +265,14 @@ class Counter {
   #with(callers: readonly Caller[]): Version {
     const { id, dated, flushAt, flushEveryMs } = this.#settings
     const kept = this.#kept
-    const nowMs = this.#context.runtime.nowMs()
+    const nowMs = this.#journal.clock.nowMs()
     const before = kept?.params ?? { ...this.#settings.params, occurredAt: dated ? new Date(nowMs) : undefined }
     const quantity = callers.map((caller) => caller.quantity).reduce(addQuantities, before.quantity)
     const params = { ...before, quantity }
     const counts = (kept?.counts ?? 0) + callers.filter(({ isFlush }) => !isFlush).length
     const isLast = counts >= flushAt || callers.some(({ isFlush }) => isFlush)
     const operationId = kept?.entry.operationId ?? `${id}:${randomOperationId()}`
-    const { call } = readCall(this.#context, usageWrite, params, { operationId, background: true }, 'unique')
-    const draft = draftFor(this.#context, call)
+    const draft = this.#client.draftOf(params, operationId)
     const entry = kept?.entry ?? { ...newEntry(draft, nowMs), version: 0, nextAttemptAtMs: nowMs + flushEveryMs }
     return { entry: collected(entry, draft, nowMs, isLast ? nowMs : undefined), params, counts, isLast }
   }
@@ -264,7 +287,7 @@ class Counter {
   async #settle(): Promise<boolean | undefined> {
     if (!this.#doubted) return false
     const { entry } = this.#kept ?? this.#doubted
-    const nowMs = this.#context.runtime.nowMs()
+    const nowMs = this.#journal.clock.nowMs()
     const before = this.#kept
       ? collected(entry, entry, nowMs)
       : { ...advance(entry, { kind: 'canceled', by: 'caller' }, nowMs), version: 1 }
@@ -284,15 +307,12 @@ class Counter {
    * @throws {JournalUnavailableError} the counts are still in doubt
    */
   async #write(entry: JournalEntry): Promise<boolean> {
-    const { store } = this.#context
-    const stored = await guarded(this.#context, 'begin', () =>
+    const { store } = this.#journal
+    const stored = await this.#journal.step('begin', () =>
       this.#inTime(async () => {
         if (this.#kept ? await store.replace(entry) : (await store.insert(entry, [])).inserted) return entry
         const other = await store.get(entry.endpoint, entry.key)
-        if (!other || other.version >= entry.version) return other
-        throw new JournalUnavailableError('The journal refused a change without a reason.', {
-          fault: 'damaged',
-        })
+        return !other || other.version >= entry.version ? other : refusedForNothing()
       }),
     )
     const doubted = this.#doubted?.entry
@@ -306,11 +326,11 @@ class Counter {
 
   /** Takes over what the journal holds. A batch that is due is left to background delivery. */
   #take(version: Version | undefined, stored: JournalEntry | undefined): void {
-    if (!this.#kept && stored) emitChange(this.#context, undefined, stored)
+    if (!this.#kept && stored) this.#journal.tellChange(undefined, stored)
     const isUnsent = stored?.state === 'pending' && stored.attemptsBegun === 0
     // `billonce resume` has made the batch due. Further counts would keep its attempt from beginning.
     const isLast = version?.isLast || (isUnsent && stored.notBeforeMs === 0)
-    if (isUnsent && isLast) this.#context.queue(stored)
+    if (isUnsent && isLast) this.#client.queue(stored)
     this.#kept = isUnsent && version && !isLast ? { ...version, entry: stored } : undefined
     this.#doubted = undefined
     if (!this.#kept) this.#timer.abort(DONE)
@@ -318,13 +338,13 @@ class Counter {
 
   /** Flushes when the time of the batch has come, and again while the journal fails. Keeps no process alive. */
   #startTimer(): void {
-    const { closing, runtime } = this.#context
+    const { closing, clock } = this.#journal
     this.#timer.abort(DONE)
     this.#timer = new AbortController()
     const { signal } = this.#timer
     const run = async (): Promise<void> => {
       while (!signal.aborted && !closing.aborted) {
-        await runtime.sleep(this.#settings.flushEveryMs, signal, 'idle')
+        await clock.sleep(this.#settings.flushEveryMs, signal, 'idle')
         if (!signal.aborted) await this.flush().catch(() => {})
       }
     }
@@ -333,10 +353,10 @@ class Counter {
 
   /** Waits for half of the time that is left, so that there is time to find out what became of a write that hangs. */
   async #inTime<T>(work: () => Promise<T>): Promise<T> {
-    const { runtime } = this.#context
-    const nowMs = runtime.monotonicMs()
+    const { clock } = this.#journal
+    const nowMs = clock.monotonicMs()
     const answered = work().then((value) => ({ value }))
-    const answer = await firstOf(runtime, answered, nowMs + (this.#endsAtMs - nowMs) / 2, undefined)
+    const answer = await firstOf(clock, answered, nowMs + (this.#endsAtMs - nowMs) / 2, undefined)
     if (!answer) throw new JournalUnavailableError('The journal did not answer in time.', { fault: 'timeout' })
     return answer.value
   }

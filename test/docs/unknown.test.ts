@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
-import { keyWindowMs } from '../../src/core/delivery/schedule.ts'
+import { keyWindowMs } from '../../src/core/receiver/receiver.ts'
 import { readOptions } from '../../src/core/client/options.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { blocksOf, rowsOf, textOf } from './markdown.ts'

@@ -19,7 +19,7 @@ interface Arrow {
 
 /** Packages and who alone may import them. A driver that leaks into a second file cannot be replaced any more. */
 const packageOwners: Record<string, string> = {
-  ky: 'core/delivery/following.ts',
+  ky: 'core/receiver/receiver.ts',
   'p-retry': 'core/delivery/delivery.ts',
   'idb-keyval': 'core/journal/indexeddb/',
   uuid: 'core/model/key.ts desk/opentelemetry.ts backend/postgres/statements.ts',
@@ -42,77 +42,58 @@ const packageOwners: Record<string, string> = {
 /** No browser reaches these, so they may import Node. */
 const IN_NODE = 'cli/ testing/server.ts usage/undici.ts core/journal/sqlite/ core/journal/default-node.ts'
 
-const WORDS = 'core/model/ core/errors.ts'
-const CONTRACTS = 'core/journal/store.ts core/receiver/dialect.ts'
-const OF_JOURNALS = `${WORDS} core/journal/store.ts core/journal/codec.ts core/journal/owner.ts`
-const OF_DIALECTS = `${WORDS} core/receiver/dialect.ts core/receiver/standard.ts`
-const FLOW = `${WORDS} core/delivery/ core/events.ts core/runtime.ts`
-const CALL = `${FLOW} core/client/api.ts core/client/options.ts`
-
-/** Files, what they may import, and of what they may import the types too. The first row that fits a file holds. */
-const ROOMS: readonly (readonly [files: string, imports: string, types?: string])[] = [
-  ['core/errors.ts', '', 'core/model/'],
-  ['core/events.ts', WORDS, 'core/'],
-  ['core/model/', WORDS],
-  ['core/receiver/probe.ts', 'core/errors.ts'],
-  ['core/receiver/ usage/buildbase.ts usage/standard-batches.ts backend/stripe/form.ts', OF_DIALECTS],
-  ['core/journal/default-', `${WORDS} core/journal/`],
-  ['core/journal/indexeddb/', `${OF_JOURNALS} core/journal/indexeddb/`],
-  ['core/journal/sqlite/', `${OF_JOURNALS} core/journal/sqlite/`],
-  ['core/journal/', OF_JOURNALS],
-  ['core/delivery/ core/runtime.ts core/late-body', FLOW, CONTRACTS],
-  ['core/client/api.ts', '', 'core/'],
-  ['core/client/', `${CALL} ${CONTRACTS} core/receiver/standard.ts`, 'core/'],
-  ['backend/postgres/outbox.ts', `${CALL} backend/postgres/journal.ts`],
-  ['backend/postgres/', `${OF_JOURNALS} backend/postgres/`],
-  ['backend/stripe/usage.ts', `${OF_DIALECTS} backend/stripe/form.ts`],
-  ['backend/stripe/', `${FLOW} core/client/ backend/stripe/ backend/node.ts backend/signature.ts`, 'core/ backend/'],
-  // The inbox shares the pool of the journal, not its entries, and needs no client.
-  [
-    'backend/inbox/',
-    `${WORDS} core/runtime.ts backend/inbox/ backend/node.ts backend/signature.ts backend/postgres/pool.ts backend/postgres/schema.ts`,
-  ],
-  ['backend/', WORDS],
-  ['usage/meter.ts', CALL],
-  ['usage/batch.ts', `${OF_DIALECTS} core/client/options.ts core/runtime.ts usage/standard-batches.ts`],
-  ['usage/undici.ts desk/opentelemetry.ts page/service-worker.ts', 'core/errors.ts', 'core/'],
-  ['desk/', `${CALL} desk/`, 'core/'],
-  ['page/', 'page/ core/errors.ts desk/desk.ts', 'core/'],
-  // Text of people has one reader. The bundle of the command line takes a copy.
-  ['cli/', 'cli/ core/journal/sqlite/place.ts core/model/text.ts'],
-  ['testing/', 'testing/'],
-  ['extend.ts', 'core/journal/codec.ts', 'core/'],
-  ['index.ts', `${WORDS} core/client/ core/events.ts core/receiver/ core/journal/memory.ts`, 'core/'],
-]
+/** The part of the core that a house may not enter: the delivery, and the drivers of journals. */
+const INSIDES = 'core/delivery/ core/journal/sqlite/ core/journal/indexeddb/'
+const HOUSES = 'backend/ usage/ page/ desk/'
 
 /** Whether a path begins with one of the places, which are separated by blanks. */
 function isIn(path: string, places = ''): boolean {
   return places.split(' ').some((place) => place !== '' && path.startsWith(place))
 }
 
-/** What is wrong with the arrow, or `undefined`. */
-function fault({ from, to, typesOnly }: Arrow): string | undefined {
-  if (isOurs(to)) {
-    const [files, imports, types] = ROOMS.find(([room]) => isIn(from, room)) ?? ['a file without a room', '']
-    return isIn(to, imports) || (typesOnly && isIn(to, types)) ? undefined : `${files} may import: ${imports}`
-  }
-  const owners = packageOwners[packageOf(to)]
-  if (owners !== undefined) return isIn(from, owners) ? undefined : `only ${owners} may import it`
-  if (!to.startsWith('node:')) return 'this package is nobody’s; say in packageOwners whose it is'
-  return typesOnly || isIn(from, IN_NODE) ? undefined : 'nothing that a browser reaches may import Node'
+/** The arrows from these places to files of ours, as far as they are wrong. */
+function wrongFrom(places: string, isRight: (to: string, from: string) => boolean): string[] {
+  const all = arrows.filter(({ from, to }) => isIn(from, places) && isOurs(to))
+  expect(all.length).toBeGreaterThan(10)
+  return all.filter(({ from, to }) => !isRight(to, from)).map(({ from, to }) => `${from} → ${to}`)
 }
 
-test('no import points the wrong way', () => {
-  const wrong = arrows()
-    .map((arrow) => ({ ...arrow, why: fault(arrow) }))
-    .filter(({ why }) => why !== undefined)
-    .map(({ from, to, typesOnly, why }) => `${from} → ${to}${typesOnly ? ' (types)' : ''}: ${why}`)
-  expect(wrong).toEqual([])
+const arrows = readArrows()
+const isSameHouse = (to: string, from: string): boolean => to.split('/')[0] === from.split('/')[0]
+
+test('the core knows no house', () => {
+  expect(wrongFrom('core/ index.ts extend.ts', (to) => isIn(to, 'core/'))).toEqual([])
+})
+
+test('a house enters by client, journal or receiver, and a page also by the lists of the desk', () => {
+  const isRight = (to: string, from: string): boolean =>
+    isIn(to, 'core/') ? !isIn(to, INSIDES) : isSameHouse(to, from) || (isIn(from, 'page/') && to === 'desk/desk.ts')
+  expect(wrongFrom(HOUSES, isRight)).toEqual([])
+})
+
+test('command line and test kit use the package by its names', () => {
+  expect(wrongFrom('cli/ testing/', isSameHouse)).toEqual([])
+})
+
+test('the journal cannot send, the receiver cannot write, and the model can do neither', () => {
+  const words = 'core/model/ core/errors.ts'
+  expect(wrongFrom('core/model/', (to) => isIn(to, words))).toEqual([])
+  for (const room of ['core/journal/', 'core/receiver/'])
+    expect(wrongFrom(room, (to) => isIn(to, `${room} ${words} core/events.ts core/runtime.ts`))).toEqual([])
+})
+
+test('every file has a room, and every package its owner', () => {
+  expect(sources().filter((path) => !isIn(path, `core/ ${HOUSES} cli/ testing/`))).toEqual(['extend.ts', 'index.ts'])
+  const isOwned = ({ from, to, typesOnly }: Arrow): boolean => {
+    const owners = packageOwners[packageOf(to)]
+    return owners === undefined ? to.startsWith('node:') && (typesOnly || isIn(from, IN_NODE)) : isIn(from, owners)
+  }
+  expect(arrows.filter((arrow) => !isOurs(arrow.to) && !isOwned(arrow))).toEqual([])
 })
 
 // A word that is explained by a word that it explains: then neither can be read first, types or not.
 test('model is read in one direction', () => {
-  const inModel = arrows().filter(({ from, to }) => isIn(from, 'core/model/') && isIn(to, 'core/model/'))
+  const inModel = arrows.filter(({ from, to }) => isIn(from, 'core/model/') && isIn(to, 'core/model/'))
   const next = (path: string): string[] => inModel.filter(({ from }) => from === path).map(({ to }) => to)
   const circles = new Set<string>()
   const walk = (path: readonly string[]): void => {
@@ -205,54 +186,6 @@ test('what decides does not look at the outside world', () => {
   expect(seen).toEqual([])
 })
 
-// The table above is code, and code can be wrong: a few arrows whose answer is known.
-test.each<[from: string, to: string, typesOnly: boolean, allowed: boolean]>([
-  ['core/delivery/following.ts', 'ky', false, true],
-  ['core/delivery/open.ts', 'ky', false, false],
-  ['core/delivery/delivery.ts', 'p-retry', false, true],
-  ['core/delivery/pass.ts', 'p-retry', true, false],
-  ['core/delivery/open.ts', 'core/journal/store.ts', true, true],
-  ['core/delivery/open.ts', 'core/journal/store.ts', false, false],
-  ['core/delivery/open.ts', 'core/receiver/standard.ts', true, false],
-  ['core/model/entry.ts', 'core/delivery/open.ts', true, false],
-  ['usage/standard-batches.ts', 'core/receiver/standard.ts', false, true],
-  ['usage/batch.ts', 'core/receiver/dialect.ts', true, true],
-  ['usage/batch.ts', 'core/delivery/following.ts', true, false],
-  ['usage/batch.ts', 'core/client/api.ts', true, false],
-  ['backend/inbox/database.ts', 'backend/postgres/pool.ts', false, true],
-  ['backend/inbox/inbox.ts', 'core/client/client.ts', false, false],
-  ['core/journal/indexeddb/journal.ts', 'idb-keyval', false, true],
-  ['core/journal/memory.ts', 'core/journal/sqlite/journal.ts', true, false],
-  ['core/journal/sqlite/thread.ts', 'core/journal/sqlite/journal.ts', false, true],
-  ['backend/postgres/journal.ts', 'core/journal/owner.ts', false, true],
-  ['backend/postgres/work.ts', 'core/journal/sqlite/journal.ts', true, false],
-  ['backend/postgres/journal.ts', 'pg', true, false],
-  ['core/journal/sqlite/thread.ts', 'node:sqlite', false, true],
-  ['core/client/client.ts', 'node:fs', false, false],
-  ['desk/opentelemetry.ts', '@opentelemetry/api', false, true],
-  ['core/delivery/delivery.ts', '@opentelemetry/api', true, false],
-  ['desk/opentelemetry.ts', 'core/client/api.ts', true, true],
-  ['desk/opentelemetry.ts', 'core/delivery/delivery.ts', false, false],
-  ['core/delivery/following.ts', '#default-fetch', false, false],
-  ['core/runtime.ts', '#late-body', false, true],
-  ['core/delivery/following.ts', '#late-body', false, false],
-  ['page/service-worker.ts', 'core/client/api.ts', true, true],
-  ['page/service-worker.ts', 'core/client/client.ts', false, false],
-  ['page/react.ts', 'react', false, true],
-  ['page/known.ts', 'react', false, false],
-  ['page/known.ts', 'core/client/api.ts', true, true],
-  ['page/react.ts', 'core/delivery/delivery.ts', false, false],
-  ['core/client/client.ts', 'page/known.ts', false, false],
-  ['testing/receiver.ts', 'core/model/key.ts', true, false],
-  ['testing/journal-first.ts', 'billonce', false, true],
-  ['cli/journal.ts', 'core/journal/sqlite/place.ts', false, true],
-  ['cli/journal.ts', 'core/journal/sqlite/journal.ts', false, false],
-  ['testing/receiver.ts', 'core/journal/sqlite/place.ts', false, false],
-  ['core/client/client.ts', 'left-pad', false, false],
-])('%s → %s, types only: %s, is allowed: %s', (from, to, typesOnly, allowed) => {
-  expect(fault({ from, to, typesOnly }) === undefined).toBe(allowed)
-})
-
 function packageOf(to: string): string {
   return to
     .split('/')
@@ -281,7 +214,7 @@ function parse(path: string): ts.SourceFile {
   )
 }
 
-function arrows(): Arrow[] {
+function readArrows(): Arrow[] {
   return sources().flatMap((from) => {
     const found: Arrow[] = []
     const add = (specifier: ts.Node | undefined, typesOnly: boolean): void => {

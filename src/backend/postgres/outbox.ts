@@ -3,9 +3,8 @@
  * caller's own. It opens entries by the same code as every call (core/delivery/open.ts).
  */
 import type { BillingClient, WriteOptions } from '../../core/client/api.ts'
-import { contextOf } from '../../core/delivery/context.ts'
-import type { Context } from '../../core/delivery/context.ts'
-import { openEntry } from '../../core/delivery/open.ts'
+import { openEntry, partsOf } from '../../core/client/parts.ts'
+import { Journal } from '../../core/journal/journal.ts'
 import { ClientClosedError, mustBe, refuse } from '../../core/errors.ts'
 import { Events } from '../../core/events.ts'
 import { readCall, registerDefinition } from '../../core/client/options.ts'
@@ -91,14 +90,14 @@ export async function enqueueIn(
   params: object,
   options: EnqueueOptions,
 ): Promise<Outcome | Queued> {
-  const context = contextOf(billing)
-  const { settings, store, runtime } = context
-  if (context.closing.aborted)
+  const { journal, receiver, settings } = partsOf(billing)
+  const { clock, store } = journal
+  if (journal.closing.aborted)
     throw new ClientClosedError('The client was closed. Nothing was written and nothing was sent by this call.')
-  if (typeof write === 'object') registerDefinition(context, write)
-  const definition = typeof write === 'object' ? write : context.definitions.get(write)
+  if (typeof write === 'object') registerDefinition({ settings, receiver }, write)
+  const definition = typeof write === 'object' ? write : receiver.definitions.get(write)
   mustBe(definition, 'write', "'charge', 'usage', 'credits' or a definition")
-  const { call } = readCall(context, definition, params, options)
+  const { call } = readCall({ settings, journal }, definition, params, options)
   for (const name of ['background', 'deadlineMs', 'signal'])
     if (name in options) refuse(name, 'cannot be used with enqueueIn: it does not wait')
   if (!store.within) refuse('billing', 'must be a client with a postgresJournal')
@@ -107,16 +106,10 @@ export async function enqueueIn(
   const events = new Events()
   events.subscribe((event) => {
     if (['conflict', 'hidden-characters', 'revision-refused', 'storage-fault'].includes(event.type))
-      context.events.emit(event)
+      journal.events.emit(event)
   })
-  const within: Context = {
-    ...context,
-    store: await store.within(transaction),
-    events,
-    openings: new Map(),
-    backlog: undefined,
-  }
-  const { kind, entry } = await openEntry(within, { ...call, background: true })
-  const about = { nowMs: runtime.nowMs(), source: 'journal', durable: settings.store.durable } as const
+  const within = new Journal(await store.within(transaction), events, journal.settings)
+  const { kind, entry } = await openEntry({ journal: within, receiver }, { ...call, background: true })
+  const about = { nowMs: clock.nowMs(), source: 'journal', durable: store.durable } as const
   return kind === 'answer' ? outcomeOf(entry, about) : queuedOf(entry, about)
 }

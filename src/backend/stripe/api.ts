@@ -3,14 +3,12 @@
  * journal.
  */
 import { FORM, formText, VERSION } from './form.ts'
-import type { Context } from '../../core/delivery/context.ts'
-import type { Exchange } from '../../core/delivery/following.ts'
-import { send } from '../../core/delivery/following.ts'
 import { isJsonObject, parseReceived } from '../../core/model/values.ts'
 import type { JsonValue } from '../../core/model/values.ts'
 import { canonicalText, uuidOf } from '../../core/model/key.ts'
 import type { AcceptedEntry, JournalEntry, SucceededEntry } from '../../core/model/entry.ts'
 import type { Reply } from '../../core/model/verdict.ts'
+import type { Exchange, Receiver } from '../../core/receiver/receiver.ts'
 import { IN_METADATA, KEY_REUSED, NEW_CARD, readIntent, wordOf } from './rules.ts'
 import type { Intent, Word } from './rules.ts'
 
@@ -40,12 +38,12 @@ export class SecretKeyError extends Error {
 }
 
 export class StripeApi {
-  readonly #context: Context
+  readonly #receiver: Receiver
   readonly #secretKey: string
   readonly #returnUrl: string
 
-  constructor(context: Context, secretKey: string, returnUrl: string) {
-    this.#context = context
+  constructor(receiver: Receiver, secretKey: string, returnUrl: string) {
+    this.#receiver = receiver
     this.#secretKey = secretKey
     this.#returnUrl = returnUrl
   }
@@ -157,7 +155,7 @@ export class StripeApi {
   async #send(entry: JournalEntry, request: Request): Promise<Reply> {
     if (this.#secretKey === '') throw new SecretKeyError('The secretKey is missing. Nothing was charged.')
     const freshHeaders = { authorization: `Bearer ${this.#secretKey}`, 'stripe-version': VERSION }
-    const reply = await send(this.#context, { request, freshHeaders })
+    const reply = await this.#receiver.send({ request, freshHeaders })
     if (reply === 'not-sent') return { kind: 'lost', why: 'network' }
     if (reply.kind === 'http' && (reply.status === 401 || reply.status === 403)) {
       const why = reply.status === 401 ? 'does not know the secretKey' : 'does not allow this to the secretKey'

@@ -307,6 +307,8 @@ export type OrderEvent =
   | { readonly kind: 'seen'; readonly intent: Intent; readonly claim: Claim | null }
   /** Stripe has canceled the intent because we asked. The shop knows, so it need not be told of a failure. */
   | { readonly kind: 'canceled' }
+  /** This process runs `onPaid` or `onFailed` now. */
+  | { readonly kind: 'telling'; readonly claim: Claim }
   /** `onPaid` or `onFailed` has run. `status`: for this news; meanwhile somebody may have tried another card. */
   | { readonly kind: 'told'; readonly status?: string | undefined }
 
@@ -356,6 +358,8 @@ export function orderAfter(entry: JournalEntry, event: OrderEvent, nowMs: number
       return entry.state === 'accepted' && !paymentOf(entry)
         ? afterLook(entry, event.intent, event.claim, nowMs)
         : entry
+    case 'telling':
+      return { ...entry, version, claim: event.claim }
     case 'told': {
       const isNews = entry.state === 'accepted' && (event.status ?? entry.receipt.status) === entry.receipt.status
       if (!isNews) return entry

@@ -2,9 +2,8 @@
  * Pays an order once and records the result. Money moves only when the intent on record is confirmed. So every process,
  * device and later try pays the same intent, and Stripe lets an intent be paid once.
  */
-import type { Context } from '../../core/delivery/context.ts'
-import { forEachOf } from '../../core/delivery/pool.ts'
-import { claimFrom } from '../../core/delivery/callers.ts'
+import type { Journal } from '../../core/journal/journal.ts'
+import { forEachOf } from '../../core/runtime.ts'
 import { refuse, titleOf } from '../../core/errors.ts'
 import type { JsonObject } from '../../core/model/values.ts'
 import { isJsonObject, parseReceived } from '../../core/model/values.ts'
@@ -40,6 +39,8 @@ const MOST_STEPS = 16
 const WAIT_MS = 250
 const LONGEST_MS = 20_000
 const LOOK_EVERY_MS = 1000
+/** Open orders that `resume` looks at together. */
+const LOOKS_AT_ONCE = 8
 
 const MINUTE_MS = 60_000
 const HOUR_MS = 3_600_000
@@ -60,7 +61,7 @@ type TooLate = Extract<Answer, { status: 'paid' | 'processing' }>
 type NotPossible = { readonly status: 'refused'; readonly code: 'not-possible' }
 
 export class Payments {
-  readonly #context: Context
+  readonly #journal: Journal
   readonly #stripe: StripeApi
   readonly #orders: Orders
   readonly #telling: Telling
@@ -74,11 +75,11 @@ export class Payments {
   /** The names of the orders that were open at the last `resume`, by key. */
   #wasOpen = new Map<string, string>()
 
-  constructor(context: Context, stripe: StripeApi, callbacks: Callbacks) {
-    this.#context = context
+  constructor(journal: Journal, stripe: StripeApi, callbacks: Callbacks) {
+    this.#journal = journal
     this.#stripe = stripe
-    this.#orders = new Orders(context)
-    this.#telling = new Telling(context, this.#orders, callbacks)
+    this.#orders = new Orders(journal)
+    this.#telling = new Telling(journal, this.#orders, callbacks)
     this.#onError = callbacks.onError
   }
 
@@ -142,9 +143,9 @@ export class Payments {
       await this.#insert(operationId, before, readOrder(order), order)
       before = await this.#orders.revisions(operationId)
     }
-    const name = { scope: this.#context.settings.scope, operationId, revision: 1 }
+    const name = { scope: this.#journal.place.scope, operationId, revision: 1 }
     const unsure =
-      before.at(-1) ?? opened(name, order ? readOrder(order) : {}, order ?? {}, this.#context.runtime.nowMs())
+      before.at(-1) ?? opened(name, order ? readOrder(order) : {}, order ?? {}, this.#journal.clock.nowMs())
     if (isEndedByOthers(unsure) || (await this.#mayBeLost(unsure))) {
       const said = isNameless(unsure) ? await this.#findLost(unsure) : await this.#recover(unsure)
       if (said === 'again') return { status: 'checking' }
@@ -154,7 +155,7 @@ export class Payments {
     const latest = revisions.at(-1)
     if (!latest) return undefined
     if (latest.state === 'accepted' && !paymentOf(latest))
-      return openAnswerOf(latest, await this.#lookNowAndThen(latest), this.#context.runtime.nowMs())
+      return openAnswerOf(latest, await this.#lookNowAndThen(latest), this.#journal.clock.nowMs())
     if (dueCardOf(latest, undefined)) return { status: 'checking' }
     const next = stepOf(revisions, latest.expected)
     if (!('status' in next)) return { status: 'declined', code: 'not-paid' }
@@ -170,11 +171,11 @@ export class Payments {
    * @returns whether the state is on record now, and the shop has heard of it or will
    */
   async hear(intent: Intent, account: string | undefined, mayTellLater: boolean): Promise<boolean> {
-    const entry = (await this.#orders.get(intent.key)) ?? (await this.#restore(intent, account))
+    const entry = (await this.#journal.get(intent.key)) ?? (await this.#restore(intent, account))
     if (!entry) return true
     if (isEndedByOthers(entry) && (await this.#recover(entry)) === 'again') return false
     if (entry.state === 'accepted' && entry.receipt.id === intent.id && !(await this.#look(entry))) return false
-    const after = await this.#orders.get(entry.key)
+    const after = await this.#journal.get(entry.key)
     return mayTellLater || !after || !this.#telling.dueOf(after)
   }
 
@@ -207,27 +208,26 @@ export class Payments {
    * @param sinceMs time since the last run; it decides which older orders are due for a look
    */
   async resume(sinceMs: number = Infinity): Promise<void> {
-    const { settings, runtime } = this.#context
+    const { clock } = this.#journal
     const isOpen = new Map<string, string>()
     const look = async (entry: JournalEntry): Promise<void> => {
       isOpen.set(entry.key, entry.operationId)
-      const ageMs = Math.max(0, runtime.nowMs() - entry.namedAtMs)
+      const ageMs = Math.max(0, clock.nowMs() - entry.namedAtMs)
       if (this.#telling.dueOf(entry)) return await this.#telling.tellSoon(entry)
       // Somebody has heard something about the order.
-      const isNoted = entry.evidence.some(({ atMs }) => atMs >= runtime.nowMs() - sinceMs)
+      const isNoted = entry.evidence.some(({ atMs }) => atMs >= clock.nowMs() - sinceMs)
       if (isNoted || looksUntil(ageMs) > looksUntil(ageMs - sinceMs)) await this.#continue(entry, ageMs)
     }
-    const most = (): number => settings.concurrency
     await forEachOf(
-      this.#orders.open(),
-      most,
+      this.#journal.entriesIn(['accepted', 'pending']),
+      LOOKS_AT_ONCE,
       async (entry) => await look(entry).catch(this.#reportFor(entry.operationId)),
     )
     // A person or another program may have ended an order that Stripe says is paid.
     const gone = [...this.#wasOpen].filter(([key]) => !isOpen.has(key))
     this.#wasOpen = isOpen
     for (const [key, operationId] of gone) {
-      const entry = await this.#orders.get(key)
+      const entry = await this.#journal.get(key)
       if (entry && isEndedByOthers(entry)) await this.#recover(entry).catch(this.#reportFor(operationId))
     }
   }
@@ -259,12 +259,12 @@ export class Payments {
    * wait first.
    */
   async #untilClear<T>(take: () => Promise<T | 'again' | undefined>): Promise<T | undefined> {
-    const { runtime, closing } = this.#context
-    const endsAtMs = runtime.monotonicMs() + LONGEST_MS
+    const { clock, closing } = this.#journal
+    const endsAtMs = clock.monotonicMs() + LONGEST_MS
     let waits = 0
-    for (let step = 0; step < MOST_STEPS && runtime.monotonicMs() < endsAtMs && !closing.aborted; step += 1) {
+    for (let step = 0; step < MOST_STEPS && clock.monotonicMs() < endsAtMs && !closing.aborted; step += 1) {
       const answer = await take()
-      if (answer === 'again') await runtime.sleep(WAIT_MS * 2 ** Math.min(waits++, 2), closing)
+      if (answer === 'again') await clock.sleep(WAIT_MS * 2 ** Math.min(waits++, 2), closing)
       else if (answer !== undefined) return answer
     }
     return undefined
@@ -284,7 +284,7 @@ export class Payments {
     const json = reply.kind === 'http' ? parseReceived(reply.body) : undefined
     const intent = readIntent(json)
     if (intent) {
-      const claim = card && claimFrom(this.#context, this.#context.runtime.nowMs())
+      const claim = card && this.#journal.claim()
       const now = await this.#orders.write(entry, { kind: 'created', intent, claim })
       // Only this very write leaves this object in the entry. After anybody else's, the journal is read again.
       return card && now.state === 'accepted' && now.claim === claim ? await this.#confirm(now, card, claim) : undefined
@@ -308,7 +308,7 @@ export class Payments {
     // The page's intent was to save a card. That needs the customer.
     const needsCustomer = of.request.body?.includes('setup_future_usage') === true
     if (card.returnUrl === undefined && needsCustomer) return await this.#replace(of)
-    const claim = held ?? claimFrom(this.#context, this.#context.runtime.nowMs())
+    const claim = held ?? this.#journal.claim()
     const entry = held ? of : await this.#orders.write(of, { kind: 'trying', claim })
     if (entry.state !== 'accepted' || paymentOf(entry)) return undefined
     const word = await this.#stripe.confirm(entry, card)
@@ -362,7 +362,7 @@ export class Payments {
       if (dueCardOf(entry, undefined)) await this.#create(entry)
       else if (ageMs > UNCREATED_MS) await this.#orders.write(entry, { kind: 'abandoned' })
     }
-    const now = await this.#orders.get(entry.key)
+    const now = await this.#journal.get(entry.key)
     if (now?.state !== 'accepted') return
     const intent = await this.#look(now)
     const card = dueCardOf(now, intent)
@@ -379,7 +379,7 @@ export class Payments {
     const looking = this.#looking.get(id) ?? this.#look(entry)
     if (!this.#looking.has(id)) {
       this.#looking.set(id, looking)
-      this.#context.runtime.timer(LOOK_EVERY_MS, () => this.#looking.delete(id))
+      this.#journal.clock.timer(LOOK_EVERY_MS, () => this.#looking.delete(id))
     }
     return await looking
   }
@@ -436,11 +436,11 @@ export class Payments {
     const intent = bestOf(intents)
     if (!intent) {
       this.#notLost.add(entry.key)
-      this.#context.runtime.timer(MINUTE_MS, () => this.#notLost.delete(entry.key))
+      this.#journal.clock.timer(MINUTE_MS, () => this.#notLost.delete(entry.key))
       return undefined
     }
     const expected = factsOf(intent, entry.request.headers['stripe-account'])
-    if (!(await this.#orders.get(entry.key))) await this.#orders.insert(entry, [])
+    if (!(await this.#journal.get(entry.key))) await this.#orders.insert(entry, [])
     const now = await this.#orders.write(entry, { kind: 'created', intent, expected })
     if (now.state === 'accepted') await this.#look(now)
     return 'found'
@@ -448,7 +448,7 @@ export class Payments {
 
   /** Writes the entry of an intent that the journal has lost. Its metadata names the order. */
   async #restore(intent: Intent, account: string | undefined): Promise<JournalEntry | undefined> {
-    const { scope } = this.#context.settings
+    const { scope } = this.#journal.place
     if (intent.scope !== scope || intent.order === '') return undefined
     const names = SEARCHED.map((revision) => ({ scope, operationId: intent.order, revision }))
     const name = names.find((one) => keyOfOrder(one) === intent.key)
@@ -456,15 +456,15 @@ export class Payments {
     const revisions = await this.#orders.revisions(name.operationId)
     const known = revisions.find((entry) => 'receipt' in entry && entry.receipt?.id === intent.id)
     if (known) return known
-    const nowMs = this.#context.runtime.nowMs()
+    const nowMs = this.#journal.clock.nowMs()
     const entry = adopted(opened(name, factsOf(intent, account), {}, nowMs), intent, nowMs)
     await this.#orders.insert(entry, revisions)
-    return await this.#orders.get(entry.key)
+    return await this.#journal.get(entry.key)
   }
 
   /** Finds the intent that Stripe knows by the key of an entry, with another price or customer than the entry has. */
   async #findByKeyOf(entry: JournalEntry): Promise<'again' | undefined> {
-    const nowMs = this.#context.runtime.nowMs()
+    const nowMs = this.#journal.clock.nowMs()
     const intents = await this.#stripe.findByKeys(entry, [entry.key], Math.min(entry.namedAtMs, nowMs) - 25 * HOUR_MS)
     const intent = bestOf(intents ?? [])
     if (intent) {
@@ -484,7 +484,7 @@ export class Payments {
    * @returns an answer if only a person says that it is paid; `undefined`: read the journal again
    */
   async #recover(entry: JournalEntry): Promise<Answer | 'again' | undefined> {
-    const nowMs = this.#context.runtime.nowMs()
+    const nowMs = this.#journal.clock.nowMs()
     // The search does not find the newest intents. The same request under the same key returns them.
     if (entry.state === 'rejected' && nowMs - entry.namedAtMs < SEARCHABLE_MS)
       return entry.request.body === null ? 'again' : await this.#create(entry)
@@ -511,13 +511,13 @@ export class Payments {
     asked: JsonObject,
     order: Order | 'closed',
   ): Promise<JournalEntry | undefined> {
-    const nowMs = this.#context.runtime.nowMs()
+    const nowMs = this.#journal.clock.nowMs()
     const { intent, ...more } = order === 'closed' ? {} : order
     const latest = revisions.at(-1)
     const missing = latest ? undefined : missingIn(operationId)
     if (missing !== undefined) refuse('operationId', `contains '${missing}': a value is missing`)
     const name = {
-      scope: this.#context.settings.scope,
+      scope: this.#journal.place.scope,
       operationId: latest?.operationId ?? operationId,
       revision: (latest?.revision ?? 0) + 1,
     }
@@ -533,7 +533,7 @@ export class Payments {
   /** Records the present state of the intent, and tells the shop if it has to hear of it. */
   async #record(entry: AcceptedEntry, intent: Intent): Promise<void> {
     // One write says "paid" and who runs `onPaid`. A journal with transactions needs no claim for that.
-    const claim = this.#context.store.transaction ? null : claimFrom(this.#context, this.#context.runtime.nowMs())
+    const claim = this.#journal.store.transaction ? null : this.#journal.claim()
     await this.#telling.tellSoon(await this.#orders.write(entry, { kind: 'seen', intent, claim }))
   }
 }

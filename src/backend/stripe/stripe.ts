@@ -3,7 +3,7 @@
  * `backend()`, and Stripe's webhooks.
  */
 import { createBillingClient } from '../../core/client/client.ts'
-import { contextOf } from '../../core/delivery/context.ts'
+import { partsOf } from '../../core/client/parts.ts'
 import { mustBe } from '../../core/errors.ts'
 import { readSecret } from '../../core/model/values.ts'
 import { readObject, refuseUnknownOptions } from '../../core/client/options.ts'
@@ -161,7 +161,7 @@ const EVERY_MS = 60_000
 export function stripePayments(options: StripePaymentsOptions): StripePayments {
   readObject(options, 'options')
   refuseUnknownOptions(options, KNOWN, '')
-  const { scope, returnUrl, journal, fetch: ownFetch } = options
+  const { scope, returnUrl, fetch: ownFetch } = options
   // A build has no secrets, so a missing key is reported when it is needed. Next.js runs the routes while it builds.
   const isBuilding = globalThis.process?.env['NEXT_PHASE'] === 'phase-production-build'
   const isMissing = isBuilding || ((options.secretKey as string | undefined) ?? '') === ''
@@ -175,13 +175,13 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
     baseUrl: options.baseUrl ?? 'https://api.stripe.com',
     endpoint: ENDPOINT,
     scope,
-    journal,
+    journal: options.journal,
     names: 'own',
     fetch: ownFetch,
     // Shorter than a page waits. If Stripe is still working then, it is asked again under the same key.
     retry: { attemptTimeoutMs: 10_000 },
   })
-  const context = contextOf(client)
+  const { journal, receiver } = partsOf(client)
   const report =
     options.onError ??
     ((error) => console.error('billonce/stripe:', error instanceof SecretKeyError ? error.message : error))
@@ -189,17 +189,17 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
   // With a wrong key every page, webhook and open order fails in the same way. One line a minute is enough.
   const onError: typeof report = (error, operationId) => {
     if (error instanceof SecretKeyError) {
-      if (context.runtime.monotonicMs() < keyReportAtMs) return
-      keyReportAtMs = context.runtime.monotonicMs() + EVERY_MS
+      if (journal.clock.monotonicMs() < keyReportAtMs) return
+      keyReportAtMs = journal.clock.monotonicMs() + EVERY_MS
     }
     report(error, operationId)
   }
-  const payments = new Payments(context, new StripeApi(context, secretKey, returnUrl), { ...options, onError })
+  const payments = new Payments(journal, new StripeApi(receiver, secretKey, returnUrl), { ...options, onError })
   let isStarted = false
   const run = async (): Promise<void> => {
-    for (let sinceMs = Infinity; !context.closing.aborted; sinceMs = EVERY_MS) {
+    for (let sinceMs = Infinity; !journal.closing.aborted; sinceMs = EVERY_MS) {
       await payments.resume(sinceMs).catch((error: unknown) => onError(error, undefined))
-      await context.runtime.sleep(EVERY_MS, context.closing, 'idle')
+      await journal.clock.sleep(EVERY_MS, journal.closing, 'idle')
     }
   }
   const handle: StripePayments['handle'] = async (request, from) =>

@@ -2,11 +2,8 @@
  * Runs `onPaid` and `onFailed` until they succeed. Whether one is due follows from the order's entry, so any process that
  * learns of a payment can run it.
  */
-import { reread, tryChange } from '../../core/delivery/context.ts'
-import type { Context } from '../../core/delivery/context.ts'
-import { isHolderGone } from '../../core/delivery/callers.ts'
+import type { Journal } from '../../core/journal/journal.ts'
 import { firstOf } from '../../core/runtime.ts'
-import { isClaimedByOther } from '../../core/model/entry.ts'
 import type { AcceptedEntry, JournalEntry } from '../../core/model/entry.ts'
 import type { PostgresClient } from '../postgres/journal.ts'
 import { failureOf, orderAfter, paymentOf } from './order.ts'
@@ -32,15 +29,15 @@ const LONGEST_WAIT_MS = 5000
 const AFTER_CONFLICT_MS = [250, 1000, 4000]
 
 export class Telling {
-  readonly #context: Context
+  readonly #journal: Journal
   readonly #orders: Orders
   readonly #callbacks: Callbacks
   /** The last call by key. Two never run for one order at the same time. */
   readonly #last = new Map<string, { readonly status: string | undefined; readonly done: Promise<void> }>()
   readonly #running = new Set<Promise<void>>()
 
-  constructor(context: Context, orders: Orders, callbacks: Callbacks) {
-    this.#context = context
+  constructor(journal: Journal, orders: Orders, callbacks: Callbacks) {
+    this.#journal = journal
     this.#orders = orders
     this.#callbacks = callbacks
   }
@@ -59,9 +56,9 @@ export class Telling {
   /** Runs the callback that is due, if there is one. The customer waits for a short time only. */
   async tellSoon(entry: JournalEntry): Promise<void> {
     if (entry.state !== 'accepted' || !this.dueOf(entry)) return
-    const { runtime } = this.#context
+    const { clock } = this.#journal
     const telling = this.#tell(entry).then(() => true)
-    await firstOf(runtime, telling, runtime.monotonicMs() + LONGEST_WAIT_MS, undefined)
+    await firstOf(clock, telling, clock.monotonicMs() + LONGEST_WAIT_MS, undefined)
   }
 
   /** Runs the callback that is due, then marks that as done. If it fails, it runs again later. */
@@ -85,30 +82,30 @@ export class Telling {
   }
 
   async #tryToTell(entry: AcceptedEntry): Promise<void> {
-    const { runtime, closing } = this.#context
+    const { clock, closing } = this.#journal
     for (const waitMs of [...AFTER_CONFLICT_MS, undefined]) {
       try {
         return await this.#tellNow(entry)
       } catch (error) {
         if (waitMs === undefined || !isConflict(error)) return this.#callbacks.onError(error, entry.operationId)
-        await runtime.sleep(waitMs, closing, 'idle')
+        await clock.sleep(waitMs, closing, 'idle')
       }
     }
   }
 
   async #tellNow(entry: AcceptedEntry): Promise<void> {
-    const { store, runtime } = this.#context
-    const now = await reread(this.#context, entry)
+    const { store, clock } = this.#journal
+    const now = await this.#journal.reread(entry)
     const due = this.dueOf(now)
     if (!due || now.state !== 'accepted') return
     const tell = async (db: Db): Promise<void> => {
       const called = (async () => void (await due(db)))().then(() => true)
-      if (await firstOf(runtime, called, runtime.monotonicMs() + LONGEST_MS, undefined)) return
+      if (await firstOf(clock, called, clock.monotonicMs() + LONGEST_MS, undefined)) return
       const name = paymentOf(now) ? 'onPaid' : 'onFailed'
       throw new Error(`${name} of ${now.operationId} did not finish in 60 seconds. It will be called again.`)
     }
     if (!store.transaction) return await this.#tellWithClaim(now, tell)
-    const done = orderAfter(now, { kind: 'told' }, runtime.nowMs())
+    const done = orderAfter(now, { kind: 'told' }, clock.nowMs())
     // The process that marks the order first runs the callback. If that fails, the mark is rolled back too.
     await store.transaction(async (db, within) => {
       if (await within.replace(done)) await tell(db as PostgresClient)
@@ -117,13 +114,13 @@ export class Telling {
 
   /** Without transactions, a claim keeps other processes on the journal from telling the same, unless this one crashes. */
   async #tellWithClaim(entry: AcceptedEntry, tell: (db: Db) => Promise<void>): Promise<void> {
-    const { runtime, owner } = this.#context
-    const isTaken = isClaimedByOther(entry, owner(), runtime.nowMs()) && !(await isHolderGone(this.#context, entry))
-    const untilMs = runtime.nowMs() + LONGEST_MS
-    const isHeld = paymentOf(entry) && entry.claim?.owner === owner() && entry.claim.untilMs >= untilMs
-    const claim = isHeld ? entry.claim : { owner: owner(), untilMs }
-    const mine = isHeld ? entry : { ...entry, version: entry.version + 1, claim }
-    if (isTaken || !(await tryChange(this.#context, entry, mine)).isKept) return
+    const { clock, owner } = this.#journal
+    const isTaken = await this.#journal.isHeldByOther(entry)
+    const untilMs = clock.nowMs() + LONGEST_MS
+    const isHeld = paymentOf(entry) && entry.claim?.owner === owner && entry.claim.untilMs >= untilMs
+    const claim = isHeld ? entry.claim : { owner, untilMs }
+    const mine = isHeld ? entry : orderAfter(entry, { kind: 'telling', claim }, clock.nowMs())
+    if (isTaken || (await this.#journal.tryChange(entry, mine)) !== mine) return
     try {
       await tell(undefined)
     } catch (error) {

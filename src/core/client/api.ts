@@ -4,7 +4,7 @@
  * The interface of a client: its calls, their options and their results. Types only; client.ts makes a client.
  */
 import type { OperationRef } from '../delivery/calls.ts'
-import type { ResumeProgress, ResumeSummary } from '../delivery/pass.ts'
+import type { ResumeProgress, ResumeSummary } from '../delivery/resume.ts'
 import type { Listener } from '../events.ts'
 import type {
   ChargeParams,

@@ -7,13 +7,14 @@ import type { WriteOptions } from './api.ts'
 import { standard } from '../receiver/standard.ts'
 import type { Dialect } from '../receiver/dialect.ts'
 import type { OperationRef } from '../delivery/calls.ts'
-import type { Context } from '../delivery/context.ts'
 import type { Call } from '../delivery/open.ts'
-import type { AskForCredentials, Settings } from '../delivery/settings.ts'
-import { backgroundBaseMs, keyWindowMs, longestCallMs, MAX_BACKGROUND_DELAY_MS } from '../delivery/schedule.ts'
+import type { PacePolicy } from '../delivery/pace.ts'
+import type { Journal } from '../journal/journal.ts'
+import { keyWindowMs } from '../receiver/receiver.ts'
+import type { AskForCredentials, Receiver, ReceiverSettings } from '../receiver/receiver.ts'
+import { backgroundBaseMs, longestCallMs, MAX_BACKGROUND_DELAY_MS } from '../delivery/schedule.ts'
 import type { RetryPolicy } from '../delivery/schedule.ts'
 import { mustBe, refuse } from '../errors.ts'
-import type { Names } from '../model/entry.ts'
 import { readAtMs, readHeaders } from '../model/values.ts'
 import { readIdempotencyKey, readName, readOperationId } from '../model/key.ts'
 import { chargeWrite, creditsWrite, defineWrite, readOperation, usageWrite } from '../model/operation.ts'
@@ -88,6 +89,19 @@ export interface BillingClientOptions {
 
 /** Headers, or a function that returns them. */
 export type CredentialsOption = Readonly<Record<string, string>> | AskForCredentials
+
+/** A client's options with all defaults filled in. */
+export interface Settings extends ReceiverSettings {
+  readonly endpoint: string
+  readonly scope: string
+  readonly store: JournalStore
+  readonly ownsStore: boolean
+  readonly policy: RetryPolicy
+  readonly names: 'shared' | 'own'
+  readonly concurrency: number
+  readonly pace: PacePolicy
+  readonly maxBacklog: number
+}
 
 const KNOWN = [
   'anyCurrency',
@@ -323,14 +337,12 @@ const KNOWN_IN_CALL = [
  * @throws {InvalidInputError} naming the field
  */
 export function readCall(
-  context: Context,
+  { settings, journal }: { readonly settings: Settings; readonly journal: Journal },
   definition: AnyWriteDefinition,
   params: object,
   options: WriteOptions,
-  names: Names = context.settings.names,
 ): { call: Call; signal: AbortSignal | undefined; deadlineMs: number | undefined } {
   refuseUnknownOptions(options, KNOWN_IN_CALL, '')
-  const { settings } = context
   const { revision, eventAtMs, idempotencyKey, signal, deadlineMs, sendBeforeMs } = options
   const volatileFields = options.volatileFields ?? []
   const allowed = definition.volatile ?? []
@@ -339,19 +351,23 @@ export function readCall(
   const { aborted, addEventListener } = Object(signal) as Partial<AbortSignal>
   const isSignal = typeof aborted === 'boolean' && typeof addEventListener === 'function'
   mustBe(signal === undefined || isSignal, 'signal', 'an AbortSignal')
+  const operationId = readOperationId(options.operationId)
+  const operation = readOperation(definition, params)
+  const { occurredAtMs } = operation
   return {
     signal,
     deadlineMs: readMs(deadlineMs, 'deadlineMs', undefined, 1),
     call: {
       definition,
-      operationId: readOperationId(options.operationId),
-      operation: readOperation(definition, params),
-      calledAtMs: context.moment(),
-      names,
+      operationId,
+      operation,
+      calledAtMs: journal.clock.moment(),
+      names: settings.names,
       revision: readWhole(revision, 'revision', undefined, 1, Number.MAX_SAFE_INTEGER),
       idempotencyKey:
         idempotencyKey === undefined ? undefined : readIdempotencyKey(idempotencyKey, settings.dialect.keyLimits),
-      eventAtMs: eventAtMs === undefined ? undefined : readAtMs(eventAtMs, 'eventAtMs'),
+      eventAtMs:
+        eventAtMs === undefined ? occurredAtMs : Math.min(readAtMs(eventAtMs, 'eventAtMs'), occurredAtMs ?? Infinity),
       volatileFields: [...volatileFields],
       sendBeforeMs: readMs(sendBeforeMs, 'sendBeforeMs', undefined, 1, Number.MAX_SAFE_INTEGER),
       reopen: options.reopen === true,
@@ -376,14 +392,16 @@ export function readRef(ref: OperationRef): OperationRef {
  * Registers the definition of a write. A kind is part of the key, so it has one meaning: the kinds of the library and
  * of the option `writes` are taken.
  */
-export function registerDefinition(context: Context, definition: AnyWriteDefinition): void {
-  const { settings } = context
+export function registerDefinition(
+  { settings, receiver }: { readonly settings: Settings; readonly receiver: Receiver },
+  definition: AnyWriteDefinition,
+): void {
   readObject(definition, 'definition')
-  const known = context.definitions.get(definition.kind)
+  const known = receiver.definitions.get(definition.kind)
   if (known === definition) return
   if (known && settings.writes.some((write) => write.kind === definition.kind))
     refuse('kind', `${definition.kind} is taken; choose another`)
   defineWrite(definition)
   refuseShortWindow(definition.kind, settings.dialect, settings.policy)
-  context.definitions.set(definition.kind, definition)
+  receiver.definitions.set(definition.kind, definition)
 }

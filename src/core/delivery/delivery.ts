@@ -2,35 +2,53 @@
  * The delivery of one entry. A client has one delivery for each entry: calls, background delivery and `resume()` join
  * it.
  *
- * It asks `moveOf` (core/model/move.ts) for the next move, makes it, and asks again, until the begin of an attempt is
- * stored. Then it sends the request and records the reply. A move that has to wait ends the turn. p-retry starts the next
- * one after the wait.
+ * It asks `moveOf` (model/move.ts) for the next move, makes it, and asks again, until the begin of an attempt is stored. Then
+ * it sends the request and records the reply. If the verdict and a caller allow another attempt, p-retry starts it.
  *
  * If the process crashes before the begin, the entry is unchanged. If it crashes after the begin, the attempt has no
  * reply, and the next process sends again under the same key.
  */
 import pRetry from 'p-retry'
 import { DeliveryAbortedError, JournalUnavailableError, titleOf } from '../errors.ts'
-import { advance, glimpseOf, isDeliverable, isWindowOver, spentAttemptOf, windowEndsAtMs } from '../model/entry.ts'
+import { reasonOf } from '../journal/journal.ts'
+import type { Journal, StepDetails } from '../journal/journal.ts'
+import {
+  advance,
+  glimpseOf,
+  isDeliverable,
+  isHoldReason,
+  isWindowOver,
+  planned,
+  quietAtMs,
+  windowEndsAtMs,
+} from '../model/entry.ts'
 import type { DeliverableEntry, EntryEvent, JournalEntry } from '../model/entry.ts'
 import { moveOf } from '../model/move.ts'
 import type { Move, Situation } from '../model/move.ts'
 import { factsOf } from '../model/verdict.ts'
-import { followingOf, send, tellEnded, verdictOf } from './following.ts'
-import type { Heard } from './following.ts'
-import { dialectOf, emitAbout, reasonOf, reread, tryChange } from './context.ts'
-import type { Context, StepDetails } from './context.ts'
-import type { AtHand, Delivered, Patience } from './callers.ts'
-import { settledByLookUp } from './evidence.ts'
-import { claimFrom, credentialsFor, isHolderGone, situationOf, tellHeld, Waiters } from './callers.ts'
+import type { Reply, ReplyFacts } from '../model/verdict.ts'
+import type { Login, Receiver } from '../receiver/receiver.ts'
 import { firstOf } from '../runtime.ts'
+import { Callers } from './callers.ts'
+import type { Delivered, Patience } from './callers.ts'
+import { settledByLookUp } from './evidence.ts'
+import type { Ends } from './evidence.ts'
+import type { Pace } from './pace.ts'
+import { nextStep } from './schedule.ts'
+import type { RetryPolicy } from './schedule.ts'
+
+/** Both ends of a write, and the rules for another attempt. */
+export interface Sending extends Ends {
+  readonly policy: RetryPolicy
+  readonly pace: Pace
+}
 
 /** Results of opening the entry that its first attempt can use. */
 export interface Prepared {
   /** Headers of the first attempt, if the commit that created the entry began it too. */
   readonly begunWith?: Readonly<Record<string, string>> | undefined
   /** Credentials that are requested already. */
-  readonly credentials?: Promise<AtHand> | undefined
+  readonly credentials?: Promise<Login> | undefined
 }
 
 /** Pauses between reads of the entry while another client works on it. */
@@ -43,34 +61,53 @@ const OFFLINE_LOOK_MS = 1000
 const LEAVES_WITHIN_MS = 30_000
 /** After its deadline, a caller waits at most this long to read the entry again. */
 export const LAST_LOOK_MS = 250
+/** If the credentials take longer than this, a new entry is stored before they arrive. */
+const AT_HAND_MS = 25
 
-/** Thrown by a turn that has to wait. `#wait` waits, then p-retry starts the next turn. */
-class NotYet extends Error {
-  declare readonly cause: Wait
+/** An attempt got no final answer, and a caller allows another one. */
+class Unanswered extends Error {}
+
+/**
+ * Makes the first moves of a new entry in memory, so that one commit stores it and begins its first attempt. `#begin` below
+ * makes the moves of a stored entry.
+ *
+ * @returns its first version; no `prepared` if nothing can be sent now
+ */
+export async function firstVersionOf(
+  ends: Ends,
+  draft: JournalEntry,
+  isQueued: boolean,
+): Promise<{ entry: JournalEntry; prepared?: Prepared }> {
+  const { journal, receiver } = ends
+  const { clock } = journal
+  const after = (event: EntryEvent): JournalEntry => ({ ...advance(draft, event, clock.nowMs()), version: 1 })
+  const at = situationOf(ends, draft)
+  const move = moveOf(draft, { ...at, isOnline: at.isOnline || isQueued })
+  // Offline, the entry waits, and so does the call.
+  if (move.kind === 'change') return { entry: after(move.event), prepared: {} }
+  if (move.kind !== 'ask-for-credentials' || isQueued) return { entry: draft, prepared: {} }
+  const credentials = receiver.logIn(draft)
+  const login = receiver.settings.hasFixedCredentials
+    ? await credentials
+    : await firstOf(clock, credentials, clock.monotonicMs() + AT_HAND_MS, undefined)
+  if (!login) return { entry: draft, prepared: { credentials } }
+  // Without a login nothing can be sent now: the call returns, and the entry waits.
+  if ('held' in login) return { entry: after({ kind: 'held', reason: login.held, nextAttemptAtMs: clock.nowMs() }) }
+  return { entry: after({ kind: 'began', claim: journal.claim() }), prepared: { begunWith: login.headers } }
 }
 
-interface Wait {
-  readonly until: (Move & { kind: 'wait' })['until']
-  readonly waitMs: number
-  /** Ends the wait. Taken when the wait was decided, so that no caller who joins or leaves since is missed. */
-  readonly nudge: AbortSignal
-}
-
-/** Joins the delivery of an entry, or starts it. */
-export function deliver(context: Context, entry: DeliverableEntry, prepared: Prepared = {}): Delivery {
-  const { deliveries } = context
-  const delivery = deliveries.get(entry.key) ?? new Delivery(context, entry, prepared)
-  deliveries.set(entry.key, delivery)
-  return delivery
-}
-
-export class Delivery {
+export class Delivery implements StepDetails {
+  /** The latest version that this delivery knows. */
+  entry: JournalEntry
+  /** Whether a caller can still join. */
+  isOpen = true
   /** Resolves when the delivery has ended, including its request in flight. Never rejects. */
   readonly ended: Promise<void>
   readonly #done: Promise<void>
-  readonly #context: Context
-  readonly #waiters: Waiters
-  #entry: JournalEntry
+  readonly #sending: Sending
+  readonly #journal: Journal
+  readonly #receiver: Receiver
+  readonly #callers: Callers
   #prepared: Prepared
   #attemptsMade = 0
   /** Attempts with an `attempt-began` event, including those that never left. */
@@ -83,21 +120,25 @@ export class Delivery {
   #dueAtMonotonicMs: number | undefined
   /** The wait for another client that works on the entry. */
   #heldUp: { readonly sinceMonotonicMs: number; readonly pollMs: number } | undefined
-  /** Others may have changed the entry during a wait: canceled it, or settled it. */
-  #mayHaveChanged = false
 
-  constructor(context: Context, entry: DeliverableEntry, prepared: Prepared) {
-    this.#context = context
-    this.#entry = entry
+  constructor(sending: Sending, entry: DeliverableEntry, prepared: Prepared) {
+    this.#sending = sending
+    this.#journal = sending.journal
+    this.#receiver = sending.receiver
+    this.entry = entry
     this.#prepared = prepared
-    this.#waiters = new Waiters(context.runtime, context.closing)
+    this.#callers = new Callers(sending.journal)
     this.#done = this.#run()
     this.ended = this.#end()
   }
 
+  get sentByThisCall(): boolean {
+    return this.#attemptsMade > 0
+  }
+
   /** Ends the current wait, so that the delivery notices `close()`. */
   nudge(): void {
-    this.#waiters.nudgeAll()
+    this.#callers.nudgeAll()
   }
 
   /**
@@ -110,144 +151,89 @@ export class Delivery {
     const { signal } = patience
     const before = { made: this.#attemptsMade, heard: this.#wordsHeard }
     const hasSent = (): boolean => this.#attemptsMade > before.made
-    await this.#waiters.wait(this.#done, patience, this.#attemptsMade)
-    if (signal?.aborted) throw abortedError(this.#entry, hasSent(), signal)
+    await this.#callers.wait(this.#done, patience, this.#attemptsMade)
+    if (signal?.aborted) throw abortedError(this.entry, hasSent(), signal)
     // Another client may have sent, settled or canceled the entry meanwhile. "May have been sent" stays true, but "certainly
     // not sent" needs a fresh read.
-    const isUnsure = this.#entry.state === 'pending' || (isDeliverable(this.#entry) && !hasSent())
-    if (isUnsure && !this.#withReceipt) await this.#lookAgain(hasSent(), signal)
+    const isUnsure = this.entry.state === 'pending' || (isDeliverable(this.entry) && !hasSent())
+    if (isUnsure && !this.#withReceipt) {
+      const { clock } = this.#journal
+      const isSeen = await firstOf(clock, this.#reload(), clock.monotonicMs() + LAST_LOOK_MS, signal)
+      if (!isSeen && this.entry.state === 'pending') throw silentJournal(this.entry, hasSent())
+    }
     return {
-      entry: this.#withReceipt ?? this.#entry,
+      entry: this.#withReceipt ?? this.entry,
       isOnRecord: this.#withReceipt === undefined,
       hasSent: hasSent(),
       heardReceiver: this.#wordsHeard > before.heard,
     }
   }
 
-  async #lookAgain(sentByThisCall: boolean, signal: AbortSignal | undefined): Promise<void> {
-    const { runtime } = this.#context
-    const looked = this.#reload().then(() => true)
-    const isSeen = await firstOf(runtime, looked, runtime.monotonicMs() + LAST_LOOK_MS, signal)
-    if (isSeen || this.#entry.state !== 'pending') return
-    throw silentJournal(this.#entry, sentByThisCall)
-  }
-
-  // ------------------------------------------------------------------------------------------------------- the loop
-
   async #run(): Promise<void> {
     // Start a moment later, so that the first caller has joined before the delivery looks for callers.
     await Promise.resolve()
-    await pRetry(() => this.#turn(), {
-      // The callers limit the attempts.
+    // The callers limit the attempts. `#begin` waits between them, because a caller who comes or goes changes the wait.
+    await pRetry(() => this.#attempt(), {
       retries: Infinity,
       minTimeout: 0,
-      shouldRetry: ({ error }) => error instanceof NotYet && this.#wait(error.cause),
+      shouldRetry: ({ error }) => error instanceof Unanswered,
     })
   }
 
   /**
-   * Goes on until the delivery is over.
+   * One attempt: its begin, the request, the record of the reply.
    *
-   * @throws {NotYet} it has to wait first
+   * @throws {Unanswered} another one follows
    */
-  async #turn(): Promise<void> {
+  async #attempt(): Promise<void> {
     try {
-      if (this.#mayHaveChanged && this.#waiters.isWanted) await this.#reload()
-      this.#mayHaveChanged = false
-      let goesOn = true
-      while (goesOn) goesOn = await this.#attemptOnce()
+      do {
+        this.#callers.hasNew = false
+        const { begunWith, credentials } = this.#prepared
+        this.#prepared = { credentials }
+        const headers = begunWith ?? (await this.#begin())
+        if (headers && isDeliverable(this.entry) && (await this.#send(this.entry, headers))) break
+        // Nothing was sent. If a caller has joined meanwhile, or has opened the canceled entry again, go on for it.
+        if (this.entry.state === 'canceled') this.#callers.hasNew = await this.#reload()
+        this.#dueAtMonotonicMs = undefined
+        this.#heldUp = undefined
+      } while (this.#callers.hasNew && isDeliverable(this.entry) && this.#callers.allows(this.#attemptsMade, 0))
       this.#leave()
     } catch (error) {
-      if (!(error instanceof NotYet)) this.#leave()
+      if (!(error instanceof Unanswered)) this.#leave()
       throw error
     }
   }
-
-  /** @returns whether the delivery goes on */
-  async #attemptOnce(): Promise<boolean> {
-    const { arrivals } = this.#waiters
-    const { begunWith } = this.#prepared
-    this.#prepared = { credentials: this.#prepared.credentials }
-    const headers = begunWith ?? (await this.#begin())
-    const sent = headers && isDeliverable(this.#entry) ? await this.#attempt(this.#entry, headers) : 'not-sent'
-    if (sent !== 'not-sent') return sent === 'again'
-    // A caller joined during a turn that sent nothing, or has opened the canceled entry again. Go on for it.
-    const isCanceled = this.#entry.state === 'canceled'
-    if (isCanceled) await this.#reload()
-    const hasJoined = isCanceled || this.#waiters.arrivals > arrivals
-    const goesOn = hasJoined && isDeliverable(this.#entry) && this.#waiters.allows(this.#attemptsMade, 0)
-    this.#dueAtMonotonicMs = undefined
-    this.#heldUp = undefined
-    if (!goesOn) this.#leave()
-    return goesOn
-  }
-
-  /**
-   * Nobody can join any more. Called in the tick in which the delivery decides to end, so that the next caller starts a
-   * new one.
-   */
-  #leave(): void {
-    const { deliveries } = this.#context
-    const entry = this.#withReceipt ?? this.#entry
-    if (deliveries.get(entry.key) !== this) return
-    deliveries.delete(entry.key)
-    if (this.#attemptsTold === 0) return
-    emitAbout(this.#context, entry, {
-      type: 'delivery-ended',
-      state: entry.state,
-      ...reasonOf(entry),
-      attempts: this.#attemptsTold,
-    })
-  }
-
-  async #end(): Promise<void> {
-    const { underWay } = this.#context
-    underWay.add(this)
-    try {
-      await this.#done
-      // Release our claim. Otherwise others would wait until it expires.
-      const isOurs = isDeliverable(this.#entry) && this.#entry.claim?.owner === this.#context.owner()
-      if (isOurs) await this.#commit('record', { kind: 'released' })
-    } catch {
-      // The callers got the error, and an event reported it.
-    }
-    underWay.delete(this)
-  }
-
-  // --------------------------------------------------------------------------------------------- before the attempt
 
   /**
    * Makes all moves before an attempt, up to its stored begin.
    *
    * @returns the fresh headers of the attempt; `undefined` if none may begin now
-   * @throws {NotYet} a wait comes first
    */
   async #begin(): Promise<Readonly<Record<string, string>> | undefined> {
-    const { runtime } = this.#context
-    let login: AtHand | undefined
+    let login: Login | undefined
     for (;;) {
       const at = await this.#situation(login)
-      if (!this.#waiters.isWanted) return undefined
-      const move = moveOf(this.#entry, at)
+      if (!this.#callers.isWanted) return undefined
+      const move = moveOf(this.entry, at)
       switch (move.kind) {
         case 'rest':
           return undefined
         case 'change':
-          await this.#change(move.event)
+          await this.#commit(move.event)
           break
         case 'wait':
-          if (move.until !== 'due' && !this.#waiters.isAnyPatient) return undefined
-          // The next turn asks for credentials again, because they may expire during the wait.
-          throw new NotYet('', {
-            cause: { until: move.until, waitMs: at.waitMs, nudge: this.#waiters.nudge } satisfies Wait,
-          })
+          if (move.until !== 'due' && !this.#callers.isAnyPatient) return undefined
+          await this.#wait(move.until, at.waitMs)
+          // Credentials may expire during the wait.
+          login = undefined
+          break
         case 'ask-for-credentials':
-          login = await (this.#prepared.credentials ?? credentialsFor(this.#context, this.#entry))
+          login = await (this.#prepared.credentials ?? this.#receiver.logIn(this.entry))
           this.#prepared = {}
           break
         case 'send': {
-          const claim = claimFrom(this.#context, runtime.nowMs())
-          const isBegun = await this.#commit('begin', { kind: 'began', claim })
+          const isBegun = await this.#commit({ kind: 'began', claim: this.#journal.claim() })
           this.#heldUp = undefined
           if (isBegun && login && 'headers' in login) return login.headers
           // Another client has changed the entry.
@@ -257,46 +243,44 @@ export class Delivery {
     }
   }
 
-  async #situation(login: AtHand | undefined): Promise<Situation> {
-    const { runtime } = this.#context
-    const isClaimVoid = this.#isTakenOver() || (await isHolderGone(this.#context, this.#entry, this.#details))
-    const at = await situationOf(this.#context, this.#entry, this.#details)
-    const dueMs = (this.#dueAtMonotonicMs ?? 0) - runtime.monotonicMs()
+  /** The facts by which `moveOf` decides. */
+  async #situation(login: Login | undefined): Promise<Situation> {
+    const { clock } = this.#journal
+    const { entry } = this
+    // The client that claims the entry may have crashed, and a second request under the same key is harmless. So a caller
+    // waits only for a while. Without a key, the claim has to expire first.
+    const hasWaited = this.#heldUp && clock.monotonicMs() >= this.#heldUp.sinceMonotonicMs + TAKE_OVER_MS
+    const isTakenOver = hasWaited && entry.keyed && this.#callers.isAnyCall
+    const isFree = isTakenOver || !(await this.#journal.isHeldByOther(entry, this))
+    const isAlone = entry.revision === 1 && !this.#receiver.dialectOf(entry)?.takesByName
+    const revisions = isAlone ? [] : await this.#journal.revisionsOf(entry, this)
+    const at = situationOf(this.#sending, entry)
+    const dueMs = (this.#dueAtMonotonicMs ?? 0) - clock.monotonicMs()
     // Another client may have heard a longer `Retry-After`.
-    const waitMs = Math.max(0, dueMs, isDeliverable(this.#entry) ? this.#entry.notBeforeMs - at.nowMs : 0)
+    const waitMs = Math.max(0, dueMs, isDeliverable(this.entry) ? this.entry.notBeforeMs - at.nowMs : 0)
     return {
       ...at,
-      isClaimVoid,
+      others: revisions.filter((other) => other.revision !== entry.revision),
+      // A version that was read meanwhile may have another claim.
+      isClaimVoid: isFree && entry === this.entry,
       waitMs,
-      isWanted: this.#waiters.allows(this.#attemptsMade, waitMs),
+      isWanted: this.#callers.allows(this.#attemptsMade, waitMs),
       login: login && ('held' in login ? login.held : 'at-hand'),
     }
   }
 
-  /**
-   * Whether a caller has waited long enough for the client that claims the entry. That client may have crashed, and a
-   * second request under the same key is harmless. Without a key, the claim has to expire first.
-   */
-  #isTakenOver(): boolean {
-    if (!this.#heldUp || !this.#entry.keyed || !this.#waiters.isAnyCall) return false
-    return this.#context.runtime.monotonicMs() >= this.#heldUp.sinceMonotonicMs + TAKE_OVER_MS
-  }
-
-  /**
-   * Waits between two turns, until the time has come or the callers change.
-   *
-   * @returns `true`: the next turn may start
-   */
-  async #wait({ until, waitMs, nudge }: Wait): Promise<true> {
-    const { runtime } = this.#context
+  /** Waits until the time has come or the callers change. */
+  async #wait(until: (Move & { kind: 'wait' })['until'], waitMs: number): Promise<void> {
+    const { runtime } = this.#receiver
     let ms = OFFLINE_LOOK_MS
-    this.#mayHaveChanged = true
+    // Others may change the entry during the wait: cancel it, or settle it.
+    let mayChange = true
     if (until !== 'free') this.#heldUp = undefined
     if (until === 'due') {
       this.#dueAtMonotonicMs ??= runtime.monotonicMs() + waitMs
       // Another client's attempt may still be answered, so read the entry again during the wait.
-      this.#mayHaveChanged = this.#entry.attempts.some((attempt) => attempt.result === 'unrecorded')
-      ms = this.#mayHaveChanged ? Math.min(waitMs, POLL_MS.most) : waitMs
+      mayChange = this.entry.attempts.some((attempt) => attempt.result === 'unrecorded')
+      ms = mayChange ? Math.min(waitMs, POLL_MS.most) : waitMs
     } else if (until === 'free') {
       const { sinceMonotonicMs = runtime.monotonicMs(), pollMs = POLL_MS.first } = this.#heldUp ?? {}
       this.#heldUp = { sinceMonotonicMs, pollMs: Math.min(pollMs * 2, POLL_MS.most) }
@@ -304,139 +288,193 @@ export class Delivery {
     }
     // A page that wakes up or comes online looks again.
     const stop = runtime.onWake(() => this.nudge())
-    await runtime.sleep(ms, nudge)
+    await runtime.sleep(ms, this.#callers.nudge)
     stop()
-    return true
-  }
-
-  /** Ends the entry if it has expired. */
-  async #endIfOver(): Promise<void> {
-    for (;;) {
-      const move = moveOf(this.#entry, { ...(await this.#situation(undefined)), isWanted: false })
-      if (move.kind !== 'change') return
-      await this.#change(move.event)
-    }
-  }
-
-  // ---------------------------------------------------------------------------------------------------- the attempt
-
-  async #attempt(
-    of: DeliverableEntry,
-    freshHeaders: Readonly<Record<string, string>>,
-  ): Promise<'again' | 'over' | 'not-sent'> {
-    const { runtime, definitions } = this.#context
-    const dialect = dialectOf(this.#context, of)
-    const definition = definitions.get(of.kind)
-    if (!dialect || !definition || of.request.body === null) return 'not-sent'
-    const attempt = of.attemptsBegun
-    const beganAtMs = runtime.monotonicMs()
-    this.#attemptsTold += 1
-    // Counted now, so that this attempt is none of a caller that joins later.
-    this.#attemptsMade += 1
-    emitAbout(this.#context, of, { type: 'attempt-began', attempt, windowEndsAtMs: windowEndsAtMs(of) })
-    // Browsers limit the bytes of `keepalive` requests, and other scripts share the limit. A request beyond it fails like a
-    // lost connection. So after a lost connection, the next attempt does without `keepalive`.
-    const mayOutlive = of.attempts.at(-2)?.why !== 'network'
-    const mayLeave = (): boolean => this.#mayLeave(of)
-    const spent = spentAttemptOf(of)
-    const keyHeader = spent ? dialect.keyHeader(`${of.key}.${spent}`) : of.request.keyHeader
-    const request = { ...of.request, keyHeader: of.keyed ? keyHeader : null }
-    const reply = await send(this.#context, { request, freshHeaders, mayOutlive, mayLeave })
-    if (reply === 'not-sent') {
-      await this.#takeBack(attempt, runtime.monotonicMs() - beganAtMs)
-      return 'not-sent'
-    }
-    const verdict = verdictOf(reply, dialect, definition, of)
-    const next = await this.#record({ attempt, reply, verdict }, runtime.monotonicMs() - beganAtMs)
-    if (this.#entry.state === 'unknown' && this.#entry.reason === 'already-exists' && dialect.lookUp) {
-      // The receiver knows the operation, but did not send its result. If the look-up fails, `resume()` asks again.
-      this.#entry = await settledByLookUp(this.#context, this.#entry).catch(() => this.#entry)
-    }
-    return next
+    if (mayChange && this.#callers.isWanted) await this.#reload()
+    this.#callers.hasNew = false
   }
 
   /**
-   * Asked just before the first byte leaves. The page or process may have been frozen since the begin, and another
-   * client may have sent or settled the entry meanwhile. Then the attempt is taken back.
+   * Sends the request of an attempt whose begin is stored, and records what came of it.
+   *
+   * @returns whether the request has left
+   * @throws {Unanswered} another attempt follows
    */
-  #mayLeave(of: DeliverableEntry): boolean {
-    const nowMs = this.#context.runtime.nowMs()
-    const isFresh = nowMs < (of.attempts.at(-1)?.beganAtMs ?? 0) + LEAVES_WITHIN_MS
-    return this.#waiters.isWanted && isFresh && of.claim !== null && !isWindowOver(of, nowMs)
-  }
-
-  async #takeBack(attempt: number, durationMs: number): Promise<void> {
-    this.#attemptsMade -= 1
-    const timing = { nextAttemptAtMs: this.#context.runtime.nowMs(), notBeforeMs: 0 }
-    try {
-      await this.#write({ kind: 'not-sent', attempt, reason: 'not-yet-tried', timing, claim: null })
-    } finally {
-      tellEnded(this.#context, this.#entry, attempt, {}, durationMs)
+  async #send(of: DeliverableEntry, headers: Readonly<Record<string, string>>): Promise<boolean> {
+    const { clock } = this.#journal
+    if (of.request.body === null) return false
+    const attempt = of.attemptsBegun
+    const beganAtMs = clock.monotonicMs()
+    this.#attemptsTold += 1
+    // Counted now, so that this attempt is none of a caller that joins later.
+    this.#attemptsMade += 1
+    this.#journal.tell(of, { type: 'attempt-began', attempt, windowEndsAtMs: windowEndsAtMs(of) })
+    // Asked just before the first byte leaves. The page or process may have been frozen since the begin, and another client
+    // may have sent or settled the entry meanwhile.
+    const mayLeave = (): boolean => {
+      const isFresh = clock.nowMs() < (of.attempts.at(-1)?.beganAtMs ?? 0) + LEAVES_WITHIN_MS
+      return this.#callers.isWanted && isFresh && of.claim !== null && !isWindowOver(of, clock.nowMs())
     }
-    await this.#endIfOver()
+    const reply = await this.#receiver.attempt(of, headers, mayLeave)
+    const durationMs = clock.monotonicMs() - beganAtMs
+    if (reply === 'not-sent') {
+      await this.#takeBack(attempt, durationMs)
+      return false
+    }
+    const waitMs = await this.#record(of, reply, durationMs)
+    const { entry } = this
+    if (isDeliverable(entry) && !this.#withReceipt) {
+      const goesOn = waitMs !== undefined && this.#callers.allows(this.#attemptsMade, waitMs)
+      const { nextAttemptAtMs } = entry
+      this.#journal.tell(entry, { type: 'retry-scheduled', by: goesOn ? 'call' : 'background', nextAttemptAtMs })
+      this.#dueAtMonotonicMs = clock.monotonicMs() + (waitMs ?? 0)
+      if (goesOn) throw new Unanswered()
+      this.#leave()
+    } else if (entry.state === 'unknown' && entry.reason === 'already-exists') {
+      // The receiver knows the operation, but did not send its result. If the look-up fails, `resume()` asks again.
+      this.entry = await settledByLookUp(this.#sending, entry).catch(() => entry)
+    }
+    return true
   }
 
-  /** Records the reply to an attempt and the next step. */
-  async #record(heard: Heard, durationMs: number): Promise<'again' | 'over'> {
-    const { runtime } = this.#context
-    const { attempt, reply, verdict } = heard
-    const next = followingOf(this.#context, this.#entry, heard, this.#attemptsMade)
-    const waitMs = next.nextAttemptAtMs - runtime.nowMs()
-    const isAnother = (): boolean => next.mayGoOn && this.#waiters.allows(this.#attemptsMade, waitMs)
+  /**
+   * Records the reply to an attempt, together with the time of the next one.
+   *
+   * @returns how long a call waits before the next attempt; `undefined` if it makes none
+   */
+  async #record(of: DeliverableEntry, reply: Reply, durationMs: number): Promise<number | undefined> {
+    const { journal, pace, policy, receiver } = this.#sending
+    const attempt = of.attemptsBegun
+    const verdict = receiver.verdictOf(of, reply)
+    const facts = factsOf(reply)
+    const freesKey = receiver.dialectOf(of)?.keepsRejections(of.kind) === false
+    // Attempts of an earlier revision were sent, and may have worked where the receiver goes by the name.
+    const isUnsent = reply.kind === 'lost' && of.revision === 1 && reply.isUnsent
+    const heard = { attempt, verdict, facts, freesKey, isUnsent, mayBeOfTwo: receiver.runtime.maySendTwice() }
     if (verdict.kind !== 'unclear') this.#wordsHeard += 1
-    // A receipt stays true even if the journal fails. So the caller gets it, and `resume()` sends again under the same
-    // key. Any other verdict may change by that, so the caller gets the journal's error instead.
-    this.#withReceipt = next.withReceipt
+    let waitMs: number | undefined
+    const decide = (before: JournalEntry, nowMs: number): JournalEntry => {
+      this.entry = before
+      const timing = { nextAttemptAtMs: nowMs, notBeforeMs: 0 }
+      const entry = advance(before, { kind: 'replied', ...heard, timing, claim: null }, nowMs)
+      if (verdict.kind === 'succeeded' || verdict.kind === 'accepted') this.#withReceipt = entry
+      if (!isDeliverable(entry)) return entry
+      // After a refusal that freed the key, wait until no other attempt can still arrive.
+      const quietMs = verdict.kind === 'refused' && freesKey ? quietAtMs(before, attempt) : 0
+      const after = { entry, verdict, facts, attemptsMade: this.#attemptsMade, nowMs, quietAtMs: quietMs }
+      const { mayGoOn, byCall, byBackground } = nextStep(after, policy, receiver.runtime.random)
+      waitMs = mayGoOn ? byCall.nextAttemptAtMs - nowMs : undefined
+      return waitMs !== undefined && this.#callers.allows(this.#attemptsMade, waitMs)
+        ? planned(entry, attempt, byCall, journal.claim(byCall.nextAttemptAtMs))
+        : planned(entry, attempt, byBackground(pace.failuresOf(of.key) ?? before.attemptsBegun), null)
+    }
     try {
-      await this.#write(next.eventOf(isAnother()))
+      this.entry = await journal.change(this.entry, decide, this)
       this.#withReceipt = undefined
     } catch (fault) {
-      if (next.withReceipt) return 'over'
-      throw fault
+      // A receipt stays true even if the journal fails. So the caller gets it, and `resume()` sends again under the same
+      // key. Any other verdict may change by that, so the caller gets the journal's error instead.
+      if (!this.#withReceipt) throw fault
     } finally {
-      tellEnded(this.#context, this.#entry, attempt, factsOf(reply), durationMs)
+      this.#tellEnded(attempt, facts, durationMs)
     }
-    if (!isDeliverable(this.#entry)) return 'over'
-    const { nextAttemptAtMs } = this.#entry
-    const goesOn = isAnother()
-    const by = goesOn ? 'call' : 'background'
-    emitAbout(this.#context, this.#entry, { type: 'retry-scheduled', by, nextAttemptAtMs })
-    if (goesOn) this.#dueAtMonotonicMs = runtime.monotonicMs() + waitMs
-    else this.#leave()
-    return goesOn ? 'again' : 'over'
+    return waitMs
   }
 
-  // ---------------------------------------------------------------------------------------------------- the journal
+  /** Records that the request never left, and ends the entry if it has expired meanwhile. */
+  async #takeBack(attempt: number, durationMs: number): Promise<void> {
+    this.#attemptsMade -= 1
+    try {
+      this.entry = await this.#journal.takeBack(this.entry, attempt, this)
+    } finally {
+      this.#tellEnded(attempt, {}, durationMs)
+    }
+    for (;;) {
+      const at = await this.#situation(undefined)
+      const move = moveOf(this.entry, { ...at, isWanted: false })
+      if (move.kind !== 'change') return
+      await this.#commit(move.event)
+    }
+  }
 
-  readonly #details = (): StepDetails => ({ sentByThisCall: this.#attemptsMade > 0, entry: this.#entry })
+  /** Copies field by field, so that nothing else of a reply gets into events. */
+  #tellEnded(attempt: number, { status, networkCode, markedReplay }: ReplyFacts, durationMs: number): void {
+    const ended = this.entry.attempts.find((one) => one.number === attempt)
+    this.#journal.tell(this.entry, {
+      type: 'attempt-ended',
+      attempt,
+      result: ended?.result ?? 'unrecorded',
+      ...(ended?.why === undefined ? {} : { why: ended.why }),
+      ...(status === undefined ? {} : { status }),
+      ...(networkCode === undefined ? {} : { networkCode }),
+      ...(markedReplay ? { markedReplay } : {}),
+      durationMs,
+    })
+  }
+
+  /**
+   * Nobody can join any more. Called in the tick in which the delivery decides to end, so that the next caller starts a
+   * new one.
+   */
+  #leave(): void {
+    const entry = this.#withReceipt ?? this.entry
+    const attempts = this.isOpen ? this.#attemptsTold : 0
+    this.isOpen = false
+    if (attempts > 0)
+      this.#journal.tell(entry, { type: 'delivery-ended', state: entry.state, ...reasonOf(entry), attempts })
+  }
+
+  async #end(): Promise<void> {
+    try {
+      await this.#done
+      // Release our claim. Otherwise others would wait until it expires.
+      const isOurs = isDeliverable(this.entry) && this.entry.claim?.owner === this.#journal.owner
+      if (isOurs) await this.#commit({ kind: 'released' })
+    } catch {
+      // The callers got the error, and an event reported it.
+    }
+  }
 
   /** Reads the entry as others left it. */
-  async #reload(): Promise<void> {
-    const read = await reread(this.#context, this.#entry, this.#details)
+  async #reload(): Promise<true> {
+    const read = await this.#journal.reread(this.entry, this)
     // A slow read may arrive after a later change.
-    if (read.version > this.#entry.version) this.#entry = read
+    if (read.version > this.entry.version) this.entry = read
+    return true
   }
 
-  /** Changes the entry. If another client was faster, writes nothing and takes over its version. */
-  async #commit(name: 'begin' | 'record', event: EntryEvent): Promise<boolean> {
-    const next = advance(this.#entry, event, this.#context.runtime.nowMs())
-    const result = await tryChange(this.#context, this.#entry, next, name, this.#details)
-    this.#entry = result.entry
-    return result.isKept
-  }
-
-  /** Records an event. If another client was faster, tries again on its version. */
-  async #write(event: EntryEvent): Promise<void> {
-    while (!(await this.#commit('record', event))) {
-      // Each failed commit means that another client's change succeeded, so this loop ends.
-    }
-  }
-
-  async #change(event: EntryEvent): Promise<void> {
-    const isKept = await this.#commit('record', event)
+  /** Changes the entry. `false`: another client was faster, and its version is taken over. */
+  async #commit(event: EntryEvent): Promise<boolean> {
+    const next = advance(this.entry, event, this.#journal.clock.nowMs())
+    this.entry = await this.#journal.tryChange(this.entry, next, event.kind === 'began' ? 'begin' : 'record', this)
     // Emitted after the commit, so that a listener finds the change in the journal.
-    if (isKept && event.kind === 'held') tellHeld(this.#context, this.#entry)
+    if (this.entry === next && event.kind === 'held') tellHeld(this.#sending, next)
+    return this.entry === next
   }
+}
+
+/** The situation without callers and other revisions: the entry is due, and no credentials were requested yet. */
+export function situationOf({ journal, receiver }: Ends, entry: JournalEntry): Situation {
+  const { definitions, runtime } = receiver
+  const dialect = receiver.dialectOf(entry)
+  return {
+    nowMs: runtime.nowMs(),
+    owner: journal.owner,
+    isClaimVoid: true,
+    knows: { kind: definitions.has(entry.kind), dialect: dialect !== undefined },
+    isTakenByName: dialect?.takesByName === true,
+    others: [],
+    waitMs: 0,
+    isWanted: true,
+    isOnline: runtime.isOnline(),
+    login: undefined,
+  }
+}
+
+/** Emits that an entry is held, if it is. */
+export function tellHeld({ journal, receiver }: Ends, entry: JournalEntry): void {
+  if ('reason' in entry && isHoldReason(entry.reason))
+    journal.tell(entry, { type: 'held', reason: entry.reason, hint: receiver.loginHint(entry) })
 }
 
 /** The journal is silent, and another client may have sent the entry meanwhile. */

@@ -73,6 +73,8 @@ const LONG = 250
 export class Pace {
   /** Zero while the receiver answers. Beyond the cap it grows in fractions. */
   exponent = 0
+  /** The most entries that are ever sent at the same time. */
+  readonly most: number
   #begun = 0
   /** The attempts up to this number were sent together with one that failed. Their results are ignored. */
   #counted = 0
@@ -98,6 +100,7 @@ export class Pace {
   constructor(policy: PacePolicy) {
     const exponentOf = (ms: number): number => Math.max(1, Math.ceil(Math.log2(ms / Math.max(1, policy.baseMs))))
     this.#policy = policy
+    this.most = policy.most
     this.#cap = exponentOf(policy.capMs)
     this.#end = Math.max(this.#cap, exponentOf(policy.longestMs))
   }
@@ -203,7 +206,7 @@ export class Pace {
     if (this.#isFailing) return
     this.#alone = 0
     this.#credit = Math.min(2 * PRICE, this.#credit + 1)
-    this.#room = Math.min(this.#policy.most, this.#room + 1)
+    this.#room = Math.min(this.most, this.#room + 1)
   }
 
   /** The wait before the next entry, in milliseconds. The cap is applied first, then jitter over the whole range. */

@@ -1,7 +1,6 @@
 /**
- * Decides whether and when to try again, and how long a key may be sent. Pure; delivery.ts does the waiting.
+ * Decides whether and when to try again. Pure; delivery.ts does the waiting.
  */
-import type { Dialect } from '../receiver/dialect.ts'
 import type { JournalEntry, Timing } from '../model/entry.ts'
 import { isDeliverable, windowEndsAtMs } from '../model/entry.ts'
 import type { ReplyFacts, Verdict } from '../model/verdict.ts'
@@ -41,6 +40,8 @@ export interface AfterReply {
   /** Attempts that this delivery has made. */
   readonly attemptsMade: number
   readonly nowMs: number
+  /** Background delivery makes no attempt before this wall time. */
+  readonly quietAtMs?: number
 }
 
 export interface Step {
@@ -59,7 +60,7 @@ export interface Step {
 
 /** The next step after an attempt. A settled entry is not tried again. */
 export function nextStep(after: AfterReply, policy: RetryPolicy, random: () => number): Step {
-  const { entry, verdict, facts, attemptsMade, nowMs } = after
+  const { entry, verdict, facts, attemptsMade, nowMs, quietAtMs = 0 } = after
   const mayGoOn = isDeliverable(entry) && isRetriedByCalls(verdict, facts, policy)
   // Ignore a `Retry-After` of zero or in the past and back off as usual. Otherwise all clients would come back at once.
   if ('retryAfterMs' in verdict && verdict.retryAfterMs !== undefined && verdict.retryAfterMs > 0) {
@@ -79,7 +80,10 @@ export function nextStep(after: AfterReply, policy: RetryPolicy, random: () => n
   return {
     mayGoOn,
     byCall: { nextAttemptAtMs: nowMs + callMs, notBeforeMs: 0 },
-    byBackground: (failures) => ({ nextAttemptAtMs: nowMs + backgroundMs(failures), notBeforeMs: 0 }),
+    byBackground: (failures) => ({
+      nextAttemptAtMs: Math.max(nowMs + backgroundMs(failures), quietAtMs),
+      notBeforeMs: quietAtMs,
+    }),
   }
 }
 
@@ -116,21 +120,6 @@ export function backoffMs(attempt: number, baseMs: number, capMs: number, random
 function isRetriedByCalls(verdict: Verdict, facts: ReplyFacts, policy: RetryPolicy): boolean {
   if (verdict.kind === 'unclear' || verdict.kind === 'busy') return true
   return facts.status !== undefined && policy.alsoStatuses.includes(facts.status)
-}
-
-const HOUR_MS = 3_600_000
-/** For receivers that do not publish how long they remember a key. */
-const UNPUBLISHED_RETENTION_MS = 12 * HOUR_MS
-
-/** Taken off the time that the receiver remembers a key: a request may arrive late, and two clocks differ. */
-export function windowMarginMs({ windowMarginMs: marginMs = HOUR_MS, longestRequestMs }: Dialect): number {
-  return Math.max(marginMs, longestRequestMs)
-}
-
-/** How long after its start a key may still be sent. */
-export function keyWindowMs(dialect: Dialect, kind: string): number {
-  const retentionMs = dialect.keyRetentionMs(kind)
-  return (retentionMs === 'unpublished' ? UNPUBLISHED_RETENTION_MS : retentionMs) - windowMarginMs(dialect)
 }
 
 /** How long a call may last at most; a window shorter than this is refused at construction. */

@@ -407,6 +407,12 @@ export function collected(
   }
 }
 
+/** The same version after the reply to an attempt, with the time of the next one and the client that will make it. */
+export function planned(entry: DeliverableEntry, attempt: number, timing: Timing, claim: Claim | null): JournalEntry {
+  // A late reply to an earlier attempt does not change when the next attempt may begin.
+  return attempt === entry.attemptsBegun ? { ...entry, ...timing, claim } : entry
+}
+
 /** An event that may change an entry. */
 export type EntryEvent =
   /** Nothing happened. Like every event, this corrects the entry's times if the clock was set back. */

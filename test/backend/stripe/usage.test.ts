@@ -200,14 +200,14 @@ test.each(['at once', 'in turn'])(
       ends.push(
         hours.add(quantity).then(
           () => 'counted',
-          ({ field }: { field: string }) => field,
+          (error: unknown) => String(Object(error).field),
         ),
       )
       if (how === 'in turn') await pass(1)
     }
     await pass(60_000)
     expect(await Promise.all(ends)).toEqual(['counted', 'counted', 'quantity', 'counted'])
-    expect(stripe.ledger.usage.reduce((sum, { value }) => sum + value, 0)).toBeCloseTo(8.333333333333333, 12)
+    expect(stripe.ledger.usage.reduce((sum, { value }) => sum + value, 0)).toBeCloseTo(25 / 3, 12)
   },
 )
 

@@ -6,9 +6,8 @@ import { createReceiver, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { describe, expect, test, vi } from 'vitest'
 import { realRuntime } from '../../../src/core/runtime.ts'
-import { send } from '../../../src/core/delivery/following.ts'
+import { send } from '../../../src/core/receiver/receiver.ts'
 import type { Transport } from '../../../src/core/runtime.ts'
-import { readOptions } from '../../../src/core/client/options.ts'
 import { BASE_URL, coffee, pass, SCOPE, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
 import { expectOneName } from './tampering.ts'
 
@@ -129,7 +128,8 @@ describe('in virtual time', () => {
       closing: new AbortController().signal,
       inFlight: new Set<() => void>(),
       runtime: { ...realRuntime(), transport },
-      settings: readOptions({ baseUrl: BASE_URL, scope: SCOPE, retry: { attemptTimeoutMs: 1000 } }),
+      baseUrl: BASE_URL,
+      timeoutMs: 1000,
     }
     const request = {
       method: 'POST',

@@ -1,7 +1,8 @@
 /** When to try again, and whether that fits the time a receiver remembers a key. */
 import { describe, expect, test } from 'vitest'
+import { keyWindowMs } from '../../../src/core/receiver/receiver.ts'
 import { standard } from '../../../src/core/receiver/standard.ts'
-import { backoffMs, keyWindowMs, longestCallMs, nextStep } from '../../../src/core/delivery/schedule.ts'
+import { backoffMs, longestCallMs, nextStep } from '../../../src/core/delivery/schedule.ts'
 import type { RetryPolicy, Step, AfterReply } from '../../../src/core/delivery/schedule.ts'
 import type { JournalEntry } from '../../../src/core/model/entry.ts'
 import type { Verdict } from '../../../src/core/model/verdict.ts'

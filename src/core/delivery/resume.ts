@@ -1,0 +1,117 @@
+/** `resume()`: delivers every stored entry once, through the same delivery as a new one, and counts what came of it. */
+import { tell } from '../events.ts'
+import { isDeliverable } from '../model/entry.ts'
+import type { DeliverableEntry, EntryState } from '../model/entry.ts'
+import { forEachOf } from '../runtime.ts'
+import type { Deliveries } from './deliveries.ts'
+import type { Sending } from './delivery.ts'
+import { askReceiver } from './evidence.ts'
+import type { ReconcileSummary } from './evidence.ts'
+import { Pass } from './pass.ts'
+
+/** The result of a pass. The counts up to `failed` are of entries that were deliverable when it began. */
+export interface ResumeSummary {
+  readonly total: number
+  readonly succeeded: number
+  readonly accepted: number
+  readonly rejected: number
+  readonly canceled: number
+  /** Delivery ended without an answer; evidence is needed. */
+  readonly unknown: number
+  /** Still deliverable: they wait for their time, a login, the network, or another process that works on them. */
+  readonly waiting: number
+  /** The journal failed for these; they are unchanged. */
+  readonly failed: number
+  /** Rows that this version cannot read; they are unchanged. */
+  readonly unreadable: number
+  /** Open entries of this scope and endpoint that are not sent any more, counted before the look-ups. */
+  readonly needEvidence: { readonly accepted: number; readonly unknown: number }
+  /** Results of looking those up; absent if the dialect has no look-up. */
+  readonly lookUps?: ReconcileSummary
+  /** Deliverable entries of other endpoints and scopes. Only a client for those sends them. */
+  readonly elsewhere: readonly { readonly endpoint: string; readonly scope: string; readonly count: number }[]
+}
+
+export interface ResumeProgress {
+  /** Entries that this pass is done with. */
+  readonly done: number
+  /** Deliverable entries found so far. */
+  readonly found: number
+}
+
+/** A call during a pass joins it. */
+export class Resuming {
+  readonly #sending: Sending
+  readonly #deliveries: Deliveries
+  #pass: Promise<ResumeSummary> | undefined
+  readonly #watchers = new Set<(progress: ResumeProgress) => void>()
+
+  constructor(sending: Sending, deliveries: Deliveries) {
+    this.#sending = sending
+    this.#deliveries = deliveries
+  }
+
+  /** @param deadlineMs for each entry, and once more for all look-ups */
+  async run(deadlineMs: number, onProgress: ((progress: ResumeProgress) => void) | undefined): Promise<ResumeSummary> {
+    if (onProgress) this.#watchers.add(onProgress)
+    this.#pass ??= this.#resume(deadlineMs).finally(() => {
+      this.#pass = undefined
+      this.#watchers.clear()
+    })
+    return await this.#pass
+  }
+
+  async #resume(deadlineMs: number): Promise<ResumeSummary> {
+    const { journal, pace, policy } = this.#sending
+    const { clock, place } = journal
+    const { most } = pace
+    const open = await journal.step('list', (store) => store.countOpen())
+    const pass = new Pass(this.#sending, { due: 'any', most, sinceMs: -Infinity })
+    const counts = { succeeded: 0, accepted: 0, rejected: 0, canceled: 0, unknown: 0, waiting: 0, failed: 0 }
+    let done = 0
+    const tellProgress = (): void => {
+      for (const watcher of this.#watchers) tell(watcher, { done, found: pass.found })
+    }
+    async function* entries(): AsyncGenerator<DeliverableEntry> {
+      for await (const page of pass.pages(true)) {
+        tellProgress()
+        yield* page
+      }
+    }
+    const deliver = async (entry: DeliverableEntry): Promise<void> => {
+      try {
+        await this.#deliveries.opened(entry)
+        const patience = {
+          attempts: policy.maxAttempts,
+          deadlineAtMs: clock.monotonicMs() + deadlineMs,
+          by: 'resume',
+        } as const
+        const after = pass.takes(entry) ? (await this.#deliveries.of(entry).join(patience)).entry : entry
+        counts[isDeliverable(after) ? 'waiting' : after.state] += 1
+      } catch {
+        // An event has reported it. The entry is unchanged, and the pass goes on.
+        counts.failed += 1
+      }
+      done += 1
+      tellProgress()
+    }
+    await forEachOf(entries(), most, deliver)
+    const elsewhere = pass.tellLeftAlone(open)
+    const untilMs = clock.monotonicMs() + deadlineMs
+    const lookUps = await askReceiver(this.#sending, { most, isOver: () => clock.monotonicMs() >= untilMs })
+    const before = (state: EntryState): number =>
+      open.find((one) => one.endpoint === place.endpoint && one.scope === place.scope && one.state === state)?.count ??
+      0
+    // Entries that the journal has not handed out count as waiting too.
+    const kept = pass.isHandedOut ? Math.max(0, before('pending') + before('sending') - pass.found) : 0
+    return {
+      total: pass.found + kept,
+      ...counts,
+      waiting: counts.waiting + kept,
+      unreadable: pass.unreadable,
+      needEvidence: { accepted: before('accepted') + counts.accepted, unknown: before('unknown') + counts.unknown },
+      elsewhere,
+      ...(lookUps && { lookUps }),
+    }
+  }
+}
