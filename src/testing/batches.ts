@@ -13,11 +13,7 @@ interface BatchedWrite {
 
 /** @returns `undefined` if the text is not a batch, or a key could not be sent in a header */
 export function readBatch(text: string): readonly BatchedWrite[] | undefined {
-  try {
-    JSON.parse(text)
-  } catch {
-    return undefined
-  }
+  if (!isJson(text)) return undefined
   const items = partsOf(fieldsOf(text).get('items') ?? '', '[').map((item) => {
     const fields = fieldsOf(item)
     const key: unknown = JSON.parse(fields.get('key') ?? 'null')

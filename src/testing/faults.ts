@@ -1,6 +1,6 @@
 /**
  * Faults between a client and a receiver, as plain data: a constructor for each, and the rules that decide which
- * request a fault hits. receiver.ts applies a fault. wire.ts and server.ts turn it into a failed connection.
+ * request a fault hits. receiver.ts and keys.ts apply a fault. wire.ts and server.ts make the connection fail.
  */
 import type { OpenRequest } from './ledger.ts'
 
@@ -137,12 +137,15 @@ export function status(code: number, options: FaultTarget & StatusOptions = {}):
   if (!Number.isInteger(code) || code < 200 || code > 599)
     throw new RangeError(`status must be a whole number from 200 to 599, not ${code}`)
   const { headers = {}, body, contentType, afterEffect = false, ...target } = options
-  const text = body === undefined ? pageOf(code) : typeof body === 'string' ? body : JSON.stringify(body)
+  const lowerCased = Object.fromEntries(Object.entries(headers).map(([name, value]) => [name.toLowerCase(), value]))
+  const isEmpty = code === 204 || code === 205 || (code >= 300 && code < 400)
+  const page = isEmpty ? '' : `<!doctype html><title>${code}</title><h1>${code}</h1><hr>gateway`
+  const text = body === undefined ? page : typeof body === 'string' ? body : JSON.stringify(body)
   const type = contentType ?? (text === '' ? undefined : typeof body === 'object' ? 'application/json' : 'text/html')
   return {
     name: 'status',
     status: code,
-    headers: { ...lowerCased(headers), ...(type === undefined ? {} : { 'content-type': type }) },
+    headers: { ...lowerCased, ...(type === undefined ? {} : { 'content-type': type }) },
     body: text,
     afterEffect,
     target: checked(target),
@@ -268,8 +271,13 @@ export interface Faults {
 /** A fault that is not `chaos`. */
 export type ConcreteFault = Exclude<Fault, { name: 'chaos' }>
 
+/** Finds a fault of a request by its name. The result has the type of that fault. */
+export type FindFault = <Name extends ConcreteFault['name']>(
+  name: Name,
+) => Extract<ConcreteFault, { name: Name }> | undefined
+
 /** The faults of one request: at most one in front; or any number inside, and at most one on the way back. */
-export interface FaultPlan {
+interface FaultPlan {
   /** Ends the request before the receiver reads it. */
   readonly front?: ConcreteFault
   /** Changes the receiver's work. */
@@ -383,8 +391,8 @@ function draw(seed: number, purpose: string, request: FaultRequest): number {
 }
 
 /** FNV-1a over UTF-16 units. Spreads values; it is not for secrets. */
-function hash32(text: string): number {
-  let hash = 0x811c9dc5
+export function hash32(text: string, start = 0x811c9dc5): number {
+  let hash = start
   for (let at = 0; at < text.length; at++) hash = Math.imul(hash ^ text.charCodeAt(at), 0x01000193)
   return hash >>> 0
 }
@@ -412,13 +420,4 @@ function checked(target: FaultTarget): FaultTarget {
     throw new RangeError(`probability must be from 0 to 1, not ${probability}`)
   }
   return target
-}
-
-function lowerCased(headers: Readonly<Record<string, string>>): Record<string, string> {
-  return Object.fromEntries(Object.entries(headers).map(([name, value]) => [name.toLowerCase(), value]))
-}
-
-function pageOf(code: number): string {
-  const empty = code === 204 || code === 205 || (code >= 300 && code < 400)
-  return empty ? '' : `<!doctype html><title>${code}</title><h1>${code}</h1><hr>gateway`
 }

@@ -4,7 +4,8 @@
  * HTTP server `billonce/testing/server`.
  */
 export { createReceiver } from './receiver.ts'
-export type { KeyState, Receiver, ReceiverOptions } from './receiver.ts'
+export type { KeyState } from './keys.ts'
+export type { Receiver, ReceiverOptions } from './receiver.ts'
 export { TEST_PAYMENT_METHODS } from './routes.ts'
 export type { ChargeBehavior, Params, Route, RouteContext, RouteResult } from './routes.ts'
 export { manualClock, systemClock } from './clock.ts'

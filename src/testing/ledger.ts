@@ -2,6 +2,7 @@
  * The true record of the receiver: every request that arrived or was lost, and every effect that was made. Tests count
  * here and not at a mock, because only the receiver knows how often somebody was charged.
  */
+import { readParams } from './routes.ts'
 
 /**
  * The result of a request at the receiver.
@@ -197,7 +198,9 @@ export function createLedger(): LedgerBook {
     effects,
     requestsOf: (filter) =>
       requests.filter((request) =>
-        matches(filter, request, () => businessNameOf({ ...request, params: paramsOf(request.body) })),
+        matches(filter, request, () =>
+          businessNameOf({ ...request, params: readParams(request.body, 'application/json') ?? {} }),
+        ),
       ),
     effectsOf: (filter) => effects.filter((effect) => matches(filter, effect, () => businessNameOf(effect))),
     duplicates,
@@ -230,15 +233,6 @@ function matches(
     (filter.account === undefined || filter.account === record.account) &&
     (filter.name === undefined || filter.name === nameOf())
   )
-}
-
-function paramsOf(body: string): Record<string, unknown> {
-  try {
-    const params: unknown = JSON.parse(body)
-    return typeof params === 'object' && params !== null ? (params as Record<string, unknown>) : {}
-  } catch {
-    return {}
-  }
 }
 
 function summaryOf(

@@ -57,13 +57,11 @@ function resultOf(received: unknown, fields: EffectFields = {}, wanted: 0 | 1): 
   const message = (): string => {
     const which = Object.keys(fields).length === 0 ? '' : ` with ${textOf(fields)}`
     const expected = `Expected ${pass ? 'not ' : ''}${wanted === 1 ? 'one effect' : 'no effect'}${which}.`
+    const shown = effects.map((all) => Object.fromEntries(Object.entries(all).filter(([name]) => SHOWN.has(name))))
     return [
       `${expected} Found ${found.length}.`,
       '',
-      ...listOf(
-        'effect',
-        effects.map((effect) => textOf(shownOf(effect))),
-      ),
+      ...listOf('effect', shown.map(textOf)),
       ...listOf('request', ledger.requests.map(lineOf)),
       ...(ledger.requests.length === 0 ? [NOTHING_ARRIVED] : []),
     ].join('\n')
@@ -107,10 +105,6 @@ function textOf(fields: EffectFields): string {
     SHOWN.has(name) && typeof value !== 'object' ? `${name}: ${JSON.stringify(value)}` : `${name}: …`,
   )
   return `{ ${parts.join(', ')} }`
-}
-
-function shownOf(effect: EffectFields): EffectFields {
-  return Object.fromEntries(Object.entries(effect).filter(([name]) => SHOWN.has(name)))
 }
 
 function lineOf({ method, path, key, did, faults }: LedgerRequest): string {

@@ -1,6 +1,6 @@
 /**
  * The writes that a receiver takes: their paths, their checks before the key is read, and their effects. The three
- * writes of the standard dialect are routes like those that a user adds. receiver.ts handles keys and repeats.
+ * writes of the standard dialect are routes like those that a user adds. keys.ts handles keys and repeats.
  */
 
 /** The parameters of a write, as they arrived. */
@@ -62,16 +62,9 @@ export const TEST_PAYMENT_METHODS: Readonly<Record<string, ChargeBehavior>> = {
   },
 }
 
-/** Options of the three standard routes. */
-export interface StandardRouteOptions {
-  /** Results by payment method, in addition to {@link TEST_PAYMENT_METHODS}. */
-  readonly paymentMethods: Readonly<Record<string, ChargeBehavior>>
-  /** The initial balance of each credit account, a whole number. */
-  readonly credits: number
-}
-
 /** The three writes of the standard dialect, with the balances and meters that they change. */
-export function standardRoutes(options: StandardRouteOptions): Record<string, Route> {
+export function standardRoutes(ownMethods?: typeof TEST_PAYMENT_METHODS, credits = 1_000_000): Record<string, Route> {
+  const methods = { ...TEST_PAYMENT_METHODS, ...ownMethods }
   const balances = new Map<string, number>()
   const meters = new Map<string, string>()
   return {
@@ -86,9 +79,7 @@ export function standardRoutes(options: StandardRouteOptions): Record<string, Ro
             : undefined,
       respond: (params, { nowMs }) => {
         const method = String(params['paymentMethod'])
-        const behavior = (Object.hasOwn(options.paymentMethods, method) && options.paymentMethods[method]) || {
-          status: 'succeeded',
-        }
+        const behavior = (Object.hasOwn(methods, method) && methods[method]) || { status: 'succeeded' }
         if ('declined' in behavior) {
           return { refusal: { status: 402, code: behavior.declined, message: behavior.message ?? 'Declined.' } }
         }
@@ -120,7 +111,7 @@ export function standardRoutes(options: StandardRouteOptions): Record<string, Ro
       check: ({ amount }) => (isPositiveInteger(amount) ? undefined : 'amount must be a positive whole number'),
       respond: (params, { account }) => {
         const purse = JSON.stringify([account, params['account']])
-        const balance = (balances.get(purse) ?? options.credits) - Number(params['amount'])
+        const balance = (balances.get(purse) ?? credits) - Number(params['amount'])
         if (balance < 0) {
           return { refusal: { status: 402, code: 'insufficient_credits', message: 'The account has too few credits.' } }
         }

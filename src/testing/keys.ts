@@ -1,0 +1,240 @@
+/** The receiver behind the key: it claims keys, executes writes, stores and replays replies, and recovers from a crash. */
+import type { ReceiverClock } from './clock.ts'
+import type { FindFault, RecoveryPoint } from './faults.ts'
+import type { LedgerBook, OpenRequest, RequestFate } from './ledger.ts'
+import type { Replies } from './replies.ts'
+import { echo, type Params, type Route } from './routes.ts'
+import type { Reply } from './wire.ts'
+
+/** The receiver's record of a key. */
+export interface KeyState {
+  readonly firstSeenAtMs: number
+  readonly recoveryPoint: RecoveryPoint
+  /** Whether a request with this key is running now. */
+  readonly inProgress: boolean
+  /** The stored reply, once there is one. */
+  readonly reply?: Reply
+}
+
+/** The stored record of a key. Fields that are not marked volatile would be in a database, and survive a crash. */
+interface KeyRecord {
+  readonly key: string | undefined
+  readonly account: string
+  /**
+   * Method, path and exact body: "the same parameters" means that all three are equal. A real receiver stores a digest
+   * of them.
+   */
+  readonly parameters: string
+  readonly firstSeenAtMs: number
+  recoveryPoint: RecoveryPoint
+  reply?: Reply
+  /** Volatile: a request with this key is running. */
+  held?: true
+  /** Volatile: the effect was made, but requests still get "in progress"; see `slowConflict`. */
+  slow?: { attemptsLeft: number; untilAtMs: number; retryAfterSeconds: number | undefined }
+}
+
+/** A request that passed all checks before the key. */
+export interface Write {
+  readonly entry: OpenRequest
+  readonly route: Route
+  readonly params: Params
+  readonly account: string
+  readonly key: string | undefined
+}
+
+interface KeyRules {
+  readonly clock: ReceiverClock
+  readonly keyRetentionMs: number
+  readonly latencyMs: number
+  readonly keepsRejections: boolean
+}
+
+/** The keys of one receiver, and the process that works on them. */
+export class Keys {
+  readonly #rules: KeyRules
+  readonly #ledger: LedgerBook
+  readonly #replies: Replies
+  /** By account and key. */
+  readonly #records = new Map<string, KeyRecord>()
+  /** Requests that wait for the end of their work. A crash wakes them. */
+  readonly #sleepers = new Set<() => void>()
+  #idsGiven = 0
+  /** The number of the present process: each crash starts a new one. */
+  life = 1
+
+  constructor(rules: KeyRules, ledger: LedgerBook, replies: Replies) {
+    this.#rules = rules
+    this.#ledger = ledger
+    this.#replies = replies
+  }
+
+  /** Handles the key. There is no `await` between reading the record and claiming it, as with a unique constraint. */
+  async serve(write: Write, fault: FindFault): Promise<Reply | 'crashed'> {
+    const { clock, keyRetentionMs } = this.#rules
+    const { entry, account, key } = write
+    const nowMs = clock.nowMs()
+    const slot = JSON.stringify([account, key])
+    const parameters = JSON.stringify([entry.method, entry.path, entry.body])
+    const forgotten = fault('forget-keys')
+    if (forgotten) {
+      entry.faults.push(forgotten.name)
+      if (forgotten.all) this.#records.clear()
+      else this.#records.delete(slot)
+    }
+
+    let record = key === undefined ? undefined : this.#records.get(slot)
+    const working = record?.held === true || isSlow(record, nowMs)
+    if (record && !working && nowMs - record.firstSeenAtMs >= keyRetentionMs) record = undefined
+    if (record && record.parameters !== parameters) {
+      entry.did = 'mismatch'
+      return this.#replies.problem(422, 'idempotency_key_reused', 'This key was used with other parameters.')
+    }
+    if (record && working) {
+      entry.did = 'busy'
+      if (record.slow) record.slow.attemptsLeft -= 1
+      return this.#replies.busy(record.slow?.retryAfterSeconds)
+    }
+    if (record?.recoveryPoint === 'finished' && record.reply) {
+      entry.did = 'replayed'
+      const { status, body, headers } = record.reply
+      return this.#replies.dated(status, body, { ...headers, 'idempotent-replayed': 'true' })
+    }
+
+    record ??= { key, account, parameters, firstSeenAtMs: nowMs, recoveryPoint: 'started' }
+    if (key !== undefined) this.#records.set(slot, record)
+    return this.#work(write, record, slot, fault)
+  }
+
+  /** Runs from the recovery point to the end. The request holds the key, but a crash during any `await` frees it. */
+  async #work(write: Write, record: KeyRecord, slot: string, fault: FindFault): Promise<Reply | 'crashed'> {
+    const { clock, latencyMs, keepsRejections } = this.#rules
+    const { entry, key } = write
+    const bornIn = this.life
+    record.held = true
+    const crashes = (point: RecoveryPoint): boolean => {
+      const crash = fault('crash')
+      if (crash?.at !== point) return false
+      entry.faults.push(crash.name)
+      this.crash()
+      return true
+    }
+
+    if (crashes('started')) return 'crashed'
+    const slow = fault('delay')
+    if (slow) entry.faults.push(slow.name)
+    const workMs = slow?.ms ?? latencyMs
+    if (workMs > 0) {
+      let wake = (): void => {}
+      const crashed = new Promise<void>((resolve) => (wake = resolve))
+      this.#sleepers.add(wake)
+      await Promise.race([clock.sleep(workMs), crashed])
+      this.#sleepers.delete(wake)
+    }
+    if (this.life !== bornIn) return 'crashed'
+
+    entry.did = 'resumed'
+    if (record.recoveryPoint === 'started') {
+      try {
+        entry.did = this.#execute(write, record, fault)
+      } catch (error) {
+        // A route of the user's own has a bug. The answer shows the error, and nothing is kept.
+        this.#records.delete(slot)
+        entry.did = 'failed'
+        return this.#replies.problem(500, 'route_failed', String(error))
+      }
+      if (entry.did === 'refused' && !keepsRejections) this.#records.delete(slot)
+    }
+    if (crashes('effect-made')) return 'crashed'
+
+    const conflict = fault('slow-conflict')
+    delete record.held
+    if (conflict && key !== undefined) {
+      entry.faults.push(conflict.name)
+      const { attempts = Infinity, ms = Infinity, retryAfterSeconds } = conflict
+      record.slow = { attemptsLeft: attempts - 1, untilAtMs: clock.nowMs() + ms, retryAfterSeconds }
+      return this.#replies.busy(retryAfterSeconds)
+    }
+    record.recoveryPoint = 'finished'
+    if (crashes('finished')) return 'crashed'
+    // `execute` has set it, now or before the crash from which this continues.
+    return record.reply as Reply
+  }
+
+  /** Makes the effect and its reply in one step, like a transaction. */
+  #execute({ entry, route, params, account, key }: Write, record: KeyRecord, fault: FindFault): RequestFate {
+    const failure = fault('saved-failure')
+    record.recoveryPoint = 'effect-made'
+    if (failure) {
+      entry.faults.push(failure.name)
+      record.reply = this.#replies.problem(failure.status, 'internal_error', 'Something went wrong here.')
+      if (!failure.afterEffect) return 'failed'
+    }
+    const id = `${route.idPrefix}${String(++this.#idsGiven).padStart(6, '0')}`
+    const nowMs = this.#rules.clock.nowMs()
+    const result = (route.respond ?? echo)(params, { id, account, nowMs })
+    if ('refusal' in result) {
+      const { status, code, message } = result.refusal
+      record.reply ??= this.#replies.problem(status, code, message)
+      return 'refused'
+    }
+    const receipt = { id, ...result.receipt }
+    this.#ledger.made({
+      id,
+      kind: route.kind,
+      account,
+      ...(key !== undefined && { key }),
+      params,
+      receipt,
+      atMs: nowMs,
+      request: entry.number,
+    })
+    const wrong = fault('wrong-receipt')
+    if (wrong) entry.faults.push(wrong.name)
+    record.reply ??= this.#replies.json(result.status ?? 200, JSON.stringify({ ...receipt, ...wrong?.fields }))
+    return failure ? 'failed' : 'executed'
+  }
+
+  stateOf(key: string, account?: string): KeyState | undefined {
+    const found = [...this.#records.values()].filter(
+      (record) => record.key === key && (account === undefined || record.account === account),
+    )
+    const record = found[0]
+    if (!record) return undefined
+    if (found.length > 1) throw new RangeError('Several accounts use this key. Pass the account too')
+    return {
+      firstSeenAtMs: record.firstSeenAtMs,
+      inProgress: record.held === true || isSlow(record, this.#rules.clock.nowMs()),
+      recoveryPoint: record.recoveryPoint,
+      ...(record.reply && { reply: record.reply }),
+    }
+  }
+
+  crash(): void {
+    this.life += 1
+    for (const record of this.#records.values()) {
+      delete record.held
+      delete record.slow
+    }
+    for (const wake of this.#sleepers) wake()
+  }
+
+  forget(key?: string): void {
+    for (const [slot, record] of this.#records) if (key === undefined || key === record.key) this.#records.delete(slot)
+  }
+
+  reset(): void {
+    this.crash()
+    this.#records.clear()
+    this.#idsGiven = 0
+  }
+}
+
+/** Whether the work is done but still reported as in progress. Ends when one of the two limits is reached. */
+function isSlow(record: KeyRecord | undefined, nowMs: number): boolean {
+  if (!record?.slow) return false
+  if (record.slow.attemptsLeft > 0 && nowMs < record.slow.untilAtMs) return true
+  delete record.slow
+  record.recoveryPoint = 'finished'
+  return false
+}

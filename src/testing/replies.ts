@@ -1,0 +1,45 @@
+/** The form of a receiver's replies: date, content type and the text of errors. */
+import type { ReceiverClock } from './clock.ts'
+import type { Reply } from './wire.ts'
+
+const TYPES_OF_ERROR: Readonly<Record<number, string>> = {
+  401: 'authentication_error',
+  402: 'card_error',
+  409: 'idempotency_error',
+  422: 'idempotency_error',
+}
+
+/** Makes the replies of one receiver. */
+export class Replies {
+  readonly #clock: ReceiverClock
+  readonly #errorFormat: 'error' | 'problem-details'
+  readonly #busySeconds: number | undefined
+
+  constructor(clock: ReceiverClock, errorFormat: 'error' | 'problem-details' = 'error', busySeconds?: number) {
+    this.#clock = clock
+    this.#errorFormat = errorFormat
+    this.#busySeconds = busySeconds
+  }
+
+  /** A reply with the present date, also if `headers` have an older one. */
+  dated(status: number, body: string, { date: _older, ...headers }: Reply['headers'] = {}): Reply {
+    return { status, headers: { date: new Date(this.#clock.nowMs()).toUTCString(), ...headers }, body }
+  }
+
+  json(status: number, body: string, headers?: Reply['headers']): Reply {
+    return this.dated(status, body, { 'content-type': 'application/json', ...headers })
+  }
+
+  readonly problem = (status: number, code: string, message: string, headers?: Reply['headers']): Reply => {
+    const type = TYPES_OF_ERROR[status] ?? (status >= 500 ? 'api_error' : 'invalid_request_error')
+    if (this.#errorFormat === 'error')
+      return this.json(status, JSON.stringify({ error: { type, code, message } }), headers)
+    const details = { type: `https://billonce.example/problems/${code}`, title: message, status, code }
+    return this.dated(status, JSON.stringify(details), { 'content-type': 'application/problem+json', ...headers })
+  }
+
+  busy(retryAfterSeconds: number | undefined = this.#busySeconds): Reply {
+    const headers = retryAfterSeconds === undefined ? {} : { 'retry-after': String(retryAfterSeconds) }
+    return this.problem(409, 'idempotency_key_in_progress', 'A request with this key is in progress.', headers)
+  }
+}
