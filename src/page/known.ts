@@ -224,25 +224,20 @@ export class ShownOperation extends Shown<AnyOperationState> {
       if (this.listeners.size > 0) this.#known ??= null
       return
     }
-    if (before && (isSame(before, outcome) || isBehind(outcome, before))) return
+    if (before && JSON.stringify(lasting(before)) === JSON.stringify(lasting(outcome))) return
+    if (before && isBehind(outcome, before)) return
     this.#known = outcome
     if (isNews) this.#callError = undefined
   }
 
   #showNow(): void {
-    const before = this.state
-    const next = this.#next()
-    if (isSameState(before, next)) return
-    this.show(next)
-  }
-
-  #next(): AnyOperationState {
     const outcome = this.#known ?? undefined
-    if (this.#running > 0) return { phase: 'working', outcome }
     const error = this.#callError ?? this.#readError
-    if (error) return { phase: 'error', error, outcome }
-    if (outcome) return { phase: 'known', outcome }
-    return this.#known === undefined ? UNREAD : EMPTY
+    let next = this.#known === undefined ? UNREAD : EMPTY
+    if (this.#running > 0) next = { phase: 'working', outcome }
+    else if (error) next = { phase: 'error', error, outcome }
+    else if (outcome) next = { phase: 'known', outcome }
+    if (!isSameState(this.state, next)) this.show(next)
   }
 }
 
@@ -342,7 +337,7 @@ export class PageOf {
     }
   }
 
-  /** Called after each change. Starts or stops the regular reads. */
+  /** Called after each change. Starts or stops the regular reads, and frees memory. */
   changed(): void {
     const isWanted = !isHidden() && [...this.#mounted].some((shown) => shown.isOpen)
     if (!isWanted) {
@@ -355,7 +350,16 @@ export class PageOf {
         this.changed()
       }, POLL_MS)
     }
-    this.#forget()
+
+    // Forgets operations that no component shows, except the most recent ones, and all such lists. The journal has them.
+    for (const [text, list] of this.#lists) if (!this.#mounted.has(list)) this.#lists.delete(text)
+    let tooMany = this.#operations.size - KEPT
+    for (const [text, operation] of this.#operations) {
+      if (tooMany <= 0) return
+      if (this.#mounted.has(operation) || operation.isRunning) continue
+      this.#operations.delete(text)
+      tooMany -= 1
+    }
   }
 
   #listen(): () => void {
@@ -380,30 +384,13 @@ export class PageOf {
       view?.removeEventListener('focus', look)
     }
   }
-
-  /**
-   * Forgets operations that no component shows, except the most recent ones, and all such lists. The journal has them.
-   */
-  #forget(): void {
-    for (const [text, list] of this.#lists) if (!this.#mounted.has(list)) this.#lists.delete(text)
-    let tooMany = this.#operations.size - KEPT
-    for (const [text, operation] of this.#operations) {
-      if (tooMany <= 0) return
-      if (this.#mounted.has(operation) || operation.isRunning) continue
-      this.#operations.delete(text)
-      tooMany -= 1
-    }
-  }
 }
 
 const pages: WeakMap<BillingClient, PageOf> = /* @__PURE__ */ new WeakMap()
 
 export function pageOf(client: BillingClient): PageOf {
-  let page = pages.get(client)
-  if (!page) {
-    page = new PageOf(client)
-    pages.set(client, page)
-  }
+  const page = pages.get(client) ?? new PageOf(client)
+  pages.set(client, page)
   return page
 }
 
@@ -445,10 +432,6 @@ function asError(thrown: unknown): OperationError {
 /** The outcome without the fields that depend on when and by whom the journal was read. */
 function lasting(outcome: Outcome | Queued): object {
   return { ...outcome, source: undefined, retryAfterMs: undefined, hint: undefined }
-}
-
-function isSame(one: Outcome | Queued, other: Outcome | Queued): boolean {
-  return JSON.stringify(lasting(one)) === JSON.stringify(lasting(other))
 }
 
 /** Whether the journal is older than a known receipt. That happens if the receipt could not be written to it. */

@@ -24,7 +24,7 @@ export type MakeClient = () => BillingClient | undefined | Promise<BillingClient
 interface WorkerEvent extends Event {
   waitUntil(work: Promise<unknown>): void
   readonly tag?: string
-  readonly data?: unknown
+  readonly data?: { readonly type?: unknown; readonly tag?: unknown } | null
 }
 interface WithSync {
   readonly sync?: { register(tag: string): Promise<void> }
@@ -80,7 +80,7 @@ export function resumeOnSync(makeClient: MakeClient, options: ResumeOnSyncOption
   globalThis.addEventListener('periodicsync', onSync)
   globalThis.addEventListener('message', (event: Event) => {
     const message = event as WorkerEvent
-    if (!isRequest(message.data, tag)) return
+    if (message.data?.type !== TAG || message.data.tag !== tag) return
     // A message is not fired again, so a failure would change nothing. The page or the next event continues.
     message.waitUntil(pass().catch(() => {}))
   })
@@ -123,12 +123,6 @@ export function resumeInWorker(registration: ServiceWorkerRegistration, options:
   return active !== null
 }
 
-function isRequest(data: unknown, tag: string): boolean {
-  if (typeof data !== 'object' || data === null) return false
-  const { type, tag: asked } = data as { type?: unknown; tag?: unknown }
-  return type === TAG && asked === tag
-}
-
 async function onePass(makeClient: MakeClient, deadlineMs: number): Promise<void> {
   const billing = await makeClient()
   if (!billing) return
@@ -153,11 +147,10 @@ function oneAtATime(run: () => Promise<void>): () => Promise<void> {
   let running: Promise<void> | undefined
   let next: Promise<void> | undefined
   const begin = (): Promise<void> => {
-    const mine = run().finally(() => {
+    running = run().finally(() => {
       running = undefined
     })
-    running = mine
-    return mine
+    return running
   }
   return () => {
     if (!running) return next ?? begin()
