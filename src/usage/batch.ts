@@ -82,7 +82,7 @@ class Batches {
   async fetch(input: string | URL | Request, init?: RequestInit): Promise<Response> {
     const found = typeof input === 'string' && init ? itemIn(this.#settings, input, init) : undefined
     if (!found || this.#keys.has(found.key)) return await this.#send(input, init)
-    return await new Promise<Response>((resolve, reject) => this.#join(newItem(found, resolve, reject)))
+    return await new Promise<Response>((resolve, reject) => this.#join(found, resolve, reject))
   }
 
   /** An item that waited too long is not sent, even if it waited for its connection. */
@@ -90,24 +90,40 @@ class Batches {
     return this.#transport(input, init, () => isFresh(decided))
   }
 
-  #join(item: Item): void {
+  #join(found: Found, resolve: Item['settle'], reject: Item['fail']): void {
     const { maxBytes, maxItems } = this.#settings
-    const waiting = this.#waiting.get(item.group)
-    const isFull = waiting !== undefined && waiting.bytes + item.bytes > maxBytes
+    const { signal } = found
+    const cameAt = now()
+    const waiting = this.#waiting.get(found.group)
+    const isFull = waiting !== undefined && waiting.bytes + found.bytes > maxBytes
     if (isFull) this.#depart(waiting)
-    const batch = waiting && !isFull ? waiting : this.#newBatch(item.group)
-    batch.items.add(item)
-    batch.bytes += item.bytes
-    this.#keys.add(item.key)
-    item.onAbort(() => {
+    const batch = waiting && !isFull ? waiting : this.#newBatch(found.group)
+    const item: Item = {
+      ...found,
+      ...cameAt,
+      settle(response) {
+        signal?.removeEventListener('abort', onAbort)
+        resolve(response)
+      },
+      fail(reason) {
+        signal?.removeEventListener('abort', onAbort)
+        reject(reason)
+      },
+    }
+    const onAbort = (): void => {
+      item.fail(signal?.reason)
       batch.items.delete(item)
       batch.bytes -= item.bytes
       // The body of a batch that has left still holds the key. A repeat of the item is sent alone meanwhile.
       if (!batch.hasLeft) this.#keys.delete(item.key)
       if (batch.items.size > 0) return
       this.#release(batch)
-      batch.stop.abort(item.signal?.reason)
-    })
+      batch.stop.abort(signal?.reason)
+    }
+    batch.items.add(item)
+    batch.bytes += item.bytes
+    this.#keys.add(item.key)
+    signal?.addEventListener('abort', onAbort)
     if (batch.items.size >= maxItems) this.#depart(batch)
   }
 
@@ -132,7 +148,7 @@ class Batches {
     for (const item of items) {
       if (isFresh(item)) continue
       this.#leave(batch, item)
-      item.fail(lost('It waited too long'))
+      item.fail(new TypeError('It waited too long.'))
     }
     const [first, second] = items
     if (first && second) {
@@ -191,21 +207,24 @@ class Batches {
     const { status } = response
     const reply: BatchReply = { status, headers: Object.fromEntries(response.headers), body }
     if (response.ok) {
-      const said = wordsOf(rules.read(reply, [...items].map(itemOnly)) ?? [])
+      const sent = [...items].map((item) => ({ key: item.key, body: item.body }))
+      // The replies by key. A key that is named twice has none.
+      const said = new Map<string, ItemReply | undefined>()
+      for (const own of rules.read(reply, sent) ?? []) said.set(own.key, said.has(own.key) ? undefined : own)
       return (item) => {
         const own = said.get(item.key)
         if (own) item.settle(responseOf(own, response.headers))
-        else item.fail(lost('The reply to its batch does not name it exactly once'))
+        else item.fail(new TypeError('The reply to its batch does not name it exactly once.'))
       }
     }
     // A redirect is no proof: it may come after the work. In a browser its status is 0.
     const isProof = status >= 400 && isRefusal(rules, reply)
     if (status === 408 || status >= 500 || (isProof && TELLS_ALL.has(status)))
       return (item) => item.settle(copyOf(response, bytes))
-    if (TELLS_ALL.has(status)) return (item) => item.fail(lost('Its batch may have been applied in part'))
+    if (TELLS_ALL.has(status)) return (item) => item.fail(new TypeError('Its batch may have been applied in part.'))
     return (item) => {
       if (isFresh(item)) item.settle(this.#sendAlone(item, isProof))
-      else item.fail(lost('The reply to its batch came too late'))
+      else item.fail(new TypeError('The reply to its batch came too late.'))
     }
   }
 
@@ -214,7 +233,7 @@ class Batches {
     if (isProof || response.status < 400 || response.status >= 500) return response
     // The batch may have been applied, so this refusal proves nothing.
     await response.body?.cancel()
-    throw lost('Its batch may have been applied in part')
+    throw new TypeError('Its batch may have been applied in part.')
   }
 }
 
@@ -280,52 +299,13 @@ function now(): Moment {
 interface Item extends Found, Moment {
   /** Answers the request. Its signal is ignored from then on. */
   readonly settle: (response: Response | Promise<Response>) => void
+  /** A lost reply is a `TypeError`, as with `fetch`. Its text is for people only. */
   readonly fail: (reason: unknown) => void
-  readonly onAbort: (then: () => void) => void
-}
-
-function newItem(
-  found: Found,
-  resolve: (response: Response | Promise<Response>) => void,
-  reject: (reason: unknown) => void,
-): Item {
-  const { signal } = found
-  let whenAborted = (): void => {}
-  const stopListening = (): void => signal?.removeEventListener('abort', whenAborted)
-  const fail = (reason: unknown): void => {
-    stopListening()
-    reject(reason)
-  }
-  return {
-    ...found,
-    ...now(),
-    settle(response) {
-      stopListening()
-      resolve(response)
-    },
-    fail,
-    onAbort(then) {
-      whenAborted = () => {
-        fail(signal?.reason)
-        then()
-      }
-      signal?.addEventListener('abort', whenAborted)
-    },
-  }
 }
 
 function isFresh({ atMs, atMonotonicMs }: Moment): boolean {
   // The wall clock may have been set back, so the difference counts in both directions.
   return Math.abs(Date.now() - atMs) <= LEAVES_WITHIN_MS && performance.now() - atMonotonicMs <= LEAVES_WITHIN_MS
-}
-
-/** An error like those of `fetch`. Its text is for people only. */
-function lost(what: string): TypeError {
-  return new TypeError(`${what}.`)
-}
-
-function itemOnly({ key, body }: BatchItem): BatchItem {
-  return { key, body }
 }
 
 /**
@@ -344,7 +324,8 @@ function itemIn(settings: Settings, url: string, init: RequestInit): Found | und
   if (text === undefined) return undefined
   const bytes = new TextEncoder().encode(text).length + 1
   if (settings.frameBytes + bytes > settings.maxBytes) return undefined
-  const group = JSON.stringify([method, url, contentType, Object.entries(shared).toSorted(byName), others])
+  const sorted = Object.entries(shared).toSorted(([one], [other]) => (one < other ? -1 : 1))
+  const group = JSON.stringify([method, url, contentType, sorted, others])
   return { key, body, group, url, init, headers: shared, signal: signal ?? undefined, text, bytes }
 }
 
@@ -355,10 +336,6 @@ function isPlain(headers: HeadersInit | undefined): headers is Record<string, st
     Object.getPrototypeOf(headers) === Object.prototype &&
     Object.keys(headers).every((name) => name === name.toLowerCase())
   )
-}
-
-function byName([one]: [string, string], [other]: [string, string]): number {
-  return one < other ? -1 : 1
 }
 
 /** The text of an item in a batch. A body that is not valid JSON would change the items beside it. */
@@ -378,18 +355,6 @@ function isRefusal(rules: BatchRules, reply: BatchReply): boolean {
   } catch {
     return false
   }
-}
-
-/** The replies by key. A key that is named twice has none. */
-function wordsOf(replies: readonly ItemReply[]): ReadonlyMap<string, ItemReply> {
-  const words = new Map<string, ItemReply>()
-  const twice = new Set<string>()
-  for (const reply of replies) {
-    if (words.has(reply.key)) twice.add(reply.key)
-    words.set(reply.key, reply)
-  }
-  for (const key of twice) words.delete(key)
-  return words
 }
 
 async function responseOf({ status, headers, body }: ItemReply, ofBatch: Headers): Promise<Response> {
