@@ -75,10 +75,7 @@ export interface InstrumentOptions {
 export function instrument(billing: Pick<BillingClient, 'subscribe'>, options: InstrumentOptions = {}): () => void {
   const tracing = new Tracing(options.tracer ?? trace.getTracer('billonce'))
   const measure = measuring(options.meter ?? metrics.getMeter('billonce'))
-  const stopListening = billing.subscribe((event) => {
-    const delivery = tracing.take(event)
-    measure(event, delivery)
-  })
+  const stopListening = billing.subscribe((event) => measure(event, tracing.take(event)))
   return () => {
     stopListening()
     tracing.end()
@@ -113,11 +110,6 @@ interface Delivery {
 
 type AboutEntry = Extract<BillingEvent, { readonly type: 'state' | 'attempt-began' | 'delivery-ended' }>
 
-/** The duration of a delivery that ended; for the metrics. */
-interface Ended {
-  readonly durationMs: number
-}
-
 class Tracing {
   readonly #tracer: Tracer
   /** Deliveries under way, by key. Each ends with `delivery-ended`, so their number is limited. */
@@ -127,25 +119,17 @@ class Tracing {
     this.#tracer = tracer
   }
 
-  take(event: BillingEvent): Ended | undefined {
-    switch (event.type) {
-      case 'attempt-began':
-        this.#beginAttempt(event)
-        return undefined
-      case 'attempt-ended':
-        this.#endAttempt(event)
-        return undefined
-      case 'delivery-ended':
-        return this.#endDelivery(event)
-      case 'state':
-        // During a delivery, `delivery-ended` reports the state after the last attempt.
-        if (isParked(event.to) || this.#deliveries.has(event.key)) this.#note(event)
-        else this.#settle(event)
-        return undefined
-      default:
-        this.#note(event)
-        return undefined
-    }
+  /** @returns the duration of the delivery that this event ends, in milliseconds; for the metrics */
+  take(event: BillingEvent): number | undefined {
+    if (event.type === 'delivery-ended') return this.#endDelivery(event)
+    if (event.type === 'attempt-began') this.#beginAttempt(event)
+    else if (event.type === 'attempt-ended') this.#endAttempt(event)
+    else if (event.type === 'state' && !isParked(event.to) && !this.#deliveries.has(event.key)) {
+      // The entry was settled without an attempt: by evidence, by a cancel, or because it expired. During a delivery,
+      // `delivery-ended` reports the state after the last attempt.
+      finish(this.#begin(event).span, event, event.to)
+    } else this.#note(event)
+    return undefined
   }
 
   end(): void {
@@ -162,24 +146,15 @@ class Tracing {
       links: [{ context: operationContextOf(event.key), attributes: { 'billonce.key': event.key } }],
       attributes: entryAttributes(event),
     })
-    return { span, beganAtMs: monotonicMs(), attempts: new Map() }
+    return { span, beganAtMs: performance.now(), attempts: new Map() }
   }
 
   #beginAttempt(event: Extract<BillingEvent, { readonly type: 'attempt-began' }>): void {
     const delivery = this.#deliveries.get(event.key) ?? this.#begin(event)
     this.#deliveries.set(event.key, delivery)
-    const attempt = this.#tracer.startSpan(
-      `attempt ${event.kind}`,
-      {
-        kind: SpanKind.CLIENT,
-        attributes: {
-          ...entryAttributes(event),
-          'billonce.attempt': event.attempt,
-          ...headroom(event.headroomMs),
-        },
-      },
-      trace.setSpan(context.active(), delivery.span),
-    )
+    const attributes = { ...entryAttributes(event), 'billonce.attempt': event.attempt, ...headroom(event.headroomMs) }
+    const parent = trace.setSpan(context.active(), delivery.span)
+    const attempt = this.#tracer.startSpan(`attempt ${event.kind}`, { kind: SpanKind.CLIENT, attributes }, parent)
     delivery.attempts.set(event.attempt, attempt)
   }
 
@@ -194,26 +169,18 @@ class Tracing {
       ...(event.why === undefined ? {} : { 'billonce.why': event.why }),
       ...statusCode(event.status),
     })
-    if (isFailure(event)) {
-      span.setAttribute('error.type', event.why ?? event.result)
-      span.setStatus({ code: SpanStatusCode.ERROR })
-    }
+    if (isFailure(event)) fail(span, event.why ?? event.result)
     span.end()
   }
 
-  #endDelivery(event: Extract<BillingEvent, { readonly type: 'delivery-ended' }>): Ended | undefined {
+  #endDelivery(event: Extract<BillingEvent, { readonly type: 'delivery-ended' }>): number | undefined {
     const delivery = this.#deliveries.get(event.key)
     if (!delivery) return undefined
     this.#deliveries.delete(event.key)
     for (const attempt of delivery.attempts.values()) attempt.end()
     delivery.span.setAttribute('billonce.attempts', event.attempts)
     finish(delivery.span, event, event.state)
-    return { durationMs: monotonicMs() - delivery.beganAtMs }
-  }
-
-  /** An entry was settled without an attempt: by evidence, by a cancel, or because it expired. */
-  #settle(event: Extract<BillingEvent, { readonly type: 'state' }>): void {
-    finish(this.#begin(event).span, event, event.to)
+    return performance.now() - delivery.beganAtMs
   }
 
   #note(event: BillingEvent): void {
@@ -292,10 +259,6 @@ function noteAttributes(event: BillingEvent): Attributes {
   }
 }
 
-function monotonicMs(): number {
-  return performance.now()
-}
-
 // ---------------------------------------------------------------------------------------------------------- metrics
 
 /** From a fast reply to the longest attempt. */
@@ -305,7 +268,7 @@ const OPERATION_BUCKETS = [0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 180
 /** From minutes to the windows that receivers have: a day, a month. */
 const HEADROOM_BUCKETS = [0, 60, 300, 900, 3600, 7200, 14_400, 28_800, 57_600, 86_400, 604_800, 2_592_000]
 
-function measuring(meter: Meter): (event: BillingEvent, ended: Ended | undefined) => void {
+function measuring(meter: Meter): (event: BillingEvent, deliveryMs: number | undefined) => void {
   const counter = (name: string, unit: string, description: string) =>
     meter.createCounter(`billonce.${name}`, { unit: `{${unit}}`, description })
   const histogram = (name: string, description: string, explicitBucketBoundaries: number[]) =>
@@ -332,7 +295,7 @@ function measuring(meter: Meter): (event: BillingEvent, ended: Ended | undefined
   const operationDuration = histogram('operation.duration', 'How long deliveries took.', OPERATION_BUCKETS)
   const operationAge = histogram('operation.age', 'From the first call until it settled.', OPERATION_BUCKETS)
 
-  return (event, ended) => {
+  return (event, deliveryMs) => {
     const kind: Attributes = 'kind' in event && event.kind !== undefined ? { 'billonce.kind': event.kind } : {}
     switch (event.type) {
       case 'state': {
@@ -355,7 +318,8 @@ function measuring(meter: Meter): (event: BillingEvent, ended: Ended | undefined
         return
       }
       case 'delivery-ended':
-        if (ended) operationDuration.record(ended.durationMs / 1000, { ...kind, 'billonce.state': event.state })
+        if (deliveryMs !== undefined)
+          operationDuration.record(deliveryMs / 1000, { ...kind, 'billonce.state': event.state })
         return
       case 'retry-scheduled':
         return retries.add(1, { ...kind, 'billonce.by': event.by })
