@@ -96,7 +96,7 @@ export function readPath(value: unknown, field: string): string {
   mustBe(
     typeof value === 'string' &&
       /^(?![a-z][a-z\d+.-]*:)[^/?#\s\\][^?#\s\\]*$/i.test(value) &&
-      !value.split('/').some((part) => /^(?:\.|%2e){1,2}$/i.test(part)),
+      !/(^|\/)(\.|%2e){1,2}(\/|$)/i.test(value),
     field,
     'relative to baseUrl, without query and fragment',
   )
@@ -139,7 +139,12 @@ export function readOperation<P extends object>(definition: WriteDefinition<P, R
   for (const [name, value] of Object.entries(definition.readParams(params))) {
     if (value !== undefined) fields[name] = readJson(value, name)
   }
-  const asked = askedOf(params, fields)
+  // The fields that the caller gave, without defaults, and parameters that the body carries under another name.
+  const given = params as Readonly<Record<string, unknown>>
+  const asked = Object.create(null) as Record<string, JsonValue>
+  // Inherited fields count too, such as the getters of a class: `readParams` sees them as well.
+  for (const [name, value] of Object.entries(fields)) if (given[name] !== undefined) asked[name] = value
+  for (const [name, value] of Object.entries(given)) if (value !== undefined) asked[name] ??= readJson(value, name)
   const { kind, subject, eventTime } = definition
   const occurredAt = eventTime === undefined ? undefined : fields[eventTime]
   return {
@@ -150,18 +155,6 @@ export function readOperation<P extends object>(definition: WriteDefinition<P, R
     fingerprint: fingerprintOf(asked, Object.keys(asked)),
     occurredAtMs: occurredAt === undefined ? undefined : readTimeMs(occurredAt, eventTime ?? ''),
   }
-}
-
-/**
- * The fields that the caller gave, without defaults. Parameters that the body carries under another name are included.
- */
-function askedOf(params: object, fields: JsonObject): JsonObject {
-  const given = params as Readonly<Record<string, unknown>>
-  const asked = Object.create(null) as Record<string, JsonValue>
-  // Inherited fields count too, such as the getters of a class: `readParams` sees them as well.
-  for (const [name, value] of Object.entries(fields)) if (given[name] !== undefined) asked[name] = value
-  for (const [name, value] of Object.entries(given)) if (value !== undefined) asked[name] ??= readJson(value, name)
-  return asked
 }
 
 /** The body as canonical JSON: the same content gives the same bytes on every device. */
@@ -181,24 +174,23 @@ export function expectedOf(fields: JsonObject, repeated: readonly string[] = OF_
   return Object.fromEntries(Object.entries(fields).filter(([name]) => repeated.includes(name)))
 }
 
-/** Whether a receipt matches the request, in the fields that it repeats. */
+/**
+ * Whether a receipt matches the request, in the fields that it repeats. Compares numbers digit by digit in any notation,
+ * currencies without regard to case, and ids exactly.
+ */
 export function echoes(expected: JsonObject, receipt: Receipt): boolean {
   return Object.entries(expected).every(([name, asked]) => {
     const said = receipt.reply[name]
-    return said === undefined || said === null || isSameValue(name, asked, said)
+    if (said === undefined || said === null || said === asked) return true
+    // Some receivers send the whole customer instead of its id.
+    if (typeof asked === 'string' && isJsonObject(said)) return idOf(said['id']) === asked
+    const one = textOf(asked)
+    const other = textOf(said)
+    if (one === other) return true
+    if (name === 'currency') return one.toLowerCase() === other.toLowerCase()
+    const decimal = decimalOf(one)
+    return decimal !== undefined && decimal === decimalOf(other)
   })
-}
-
-/** Compares numbers digit by digit in any notation, currencies without regard to case, and ids exactly. */
-function isSameValue(name: string, asked: JsonValue, said: JsonValue): boolean {
-  // Some receivers send the whole customer instead of its id.
-  if (typeof asked === 'string' && isJsonObject(said)) return idOf(said['id']) === asked
-  const one = textOf(asked)
-  const other = textOf(said)
-  if (one === other) return true
-  if (name === 'currency') return one.toLowerCase() === other.toLowerCase()
-  const decimal = decimalOf(one)
-  return decimal !== undefined && decimal === decimalOf(other)
 }
 
 function textOf(value: JsonValue): string {
@@ -291,7 +283,8 @@ export const usageWrite: WriteDefinition<UsageParams, UsageReceipt, UsageVolatil
         value === undefined ? undefined : new Date(readTimeMs(value, field)).toISOString(),
       metadata: readMetadata,
     }),
-  readReceipt: (reply): UsageReceipt | undefined => readReceipt(reply, { standing: isThere }),
+  readReceipt: (reply): UsageReceipt | undefined =>
+    readReceipt(reply, { standing: (value) => value !== undefined && value !== null }),
 })
 
 // --------------------------------------------------------------------------------------------------------- credits
@@ -335,10 +328,11 @@ export function readReceipt(
   more: Readonly<Record<string, (value: JsonValue | undefined) => boolean>> = {},
 ): Receipt | undefined {
   const id = idOf(reply['id'])
-  const read = Object.entries({ status: isText, ...more })
-    .filter(([name, isRight]) => isRight(reply[name]))
-    .map(([name]) => [name, reply[name]])
-  return id === undefined ? undefined : { id, reply, ...Object.fromEntries(read) }
+  const read: Record<string, unknown> = {}
+  for (const [name, isRight] of Object.entries({ status: isText, ...more })) {
+    if (isRight(reply[name])) read[name] = reply[name]
+  }
+  return id === undefined ? undefined : { id, reply, ...read }
 }
 
 /**
@@ -348,10 +342,13 @@ function readEach<P extends object>(
   params: P,
   readers: { readonly [Name in keyof P]-?: (value: unknown, field: string) => unknown },
 ): object {
-  const unknown = Object.keys(params).find((name) => !Object.hasOwn(readers, name))
-  if (unknown !== undefined) refuse(unknown, 'is not a parameter of this write; your own data goes into metadata')
-  const names = Object.keys(readers) as (keyof P & string)[]
-  return Object.fromEntries(names.map((name) => [name, readers[name](params[name], name)]))
+  for (const name of Object.keys(params)) {
+    if (!Object.hasOwn(readers, name))
+      refuse(name, 'is not a parameter of this write; your own data goes into metadata')
+  }
+  const read: Record<string, unknown> = {}
+  for (const name of Object.keys(readers) as (keyof P & string)[]) read[name] = readers[name](params[name], name)
+  return read
 }
 
 function readText(value: unknown, field: string): string | undefined {
@@ -362,10 +359,6 @@ function readText(value: unknown, field: string): string | undefined {
 
 function readMetadata(value: unknown, field: string): JsonObject | undefined {
   return value === undefined ? undefined : readJsonObject(value, field)
-}
-
-function isThere(value: JsonValue | undefined): boolean {
-  return value !== undefined && value !== null
 }
 
 function isText(value: JsonValue | undefined): boolean {

@@ -133,7 +133,14 @@ export interface OutcomeContext {
 export function outcomeOf(entry: JournalEntry, context: OutcomeContext): Outcome {
   const base = baseOf(entry, context)
   const hint = context.hint === undefined ? {} : { hint: context.hint }
-  if (entry.contradiction) return contradicted(entry, base, entry.contradiction)
+  const { contradiction } = entry
+  if (contradiction) {
+    let settled: Contradicted['settled'] = { state: 'canceled' }
+    if (entry.state === 'succeeded' || entry.state === 'accepted')
+      settled = { state: entry.state, receipt: entry.receipt }
+    if (entry.state === 'rejected') settled = { state: 'rejected', rejection: entry.rejection }
+    return { ...base, status: 'unknown', delivery: 'ended', reason: 'contradicted', settled, contradiction }
+  }
   switch (entry.state) {
     case 'succeeded':
       return { ...base, status: 'succeeded', receipt: entry.receipt }
@@ -196,38 +203,22 @@ export function unwrap<R extends Receipt>(outcome: Outcome<R> | Queued): R {
   const { reason, hint } = outcome as { readonly reason?: string; readonly hint?: string }
   // Not the code of a rejection: those are the receiver's own words.
   const cause = 'rejection' in outcome ? `${outcome.rejection.kind} (${outcome.rejection.status})` : reason
-  const parts = [titleOf(outcome), SENTENCES[outcome.status](outcome), cause && `Reason: ${cause}.`, hint]
+  const delivery =
+    outcome.status === 'unknown' &&
+    (outcome.delivery === 'continues'
+      ? 'Delivery continues under the same key.'
+      : 'Delivery has ended and evidence is needed.')
+  const parts = [titleOf(outcome), SENTENCES[outcome.status], delivery, cause && `Reason: ${cause}.`, hint]
   throw new NotSucceededError(parts.filter(Boolean).join(' '), outcome)
 }
 
-const SENTENCES: Record<Exclude<Outcome['status'] | 'queued', 'succeeded'>, (outcome: Outcome | Queued) => string> = {
-  accepted: () => 'was accepted and is not concluded; do not start another one.',
-  rejected: () => 'was rejected; to try again, pass the next revision.',
-  deferred: () => 'is not done yet; start(), resume() or the next call sends it.',
-  canceled: () => 'was canceled before it was sent.',
-  queued: () => 'is queued.',
-  unknown: (outcome) =>
-    'may have been done; this is not a failure. ' +
-    ('delivery' in outcome && outcome.delivery === 'continues'
-      ? 'Delivery continues under the same key.'
-      : 'Delivery has ended and evidence is needed.'),
-}
-
-function contradicted(entry: JournalEntry, base: OutcomeBase, contradiction: Contradiction): Contradicted {
-  return {
-    ...base,
-    status: 'unknown',
-    delivery: 'ended',
-    reason: 'contradicted',
-    settled: settledOf(entry),
-    contradiction,
-  }
-}
-
-function settledOf(entry: JournalEntry): Contradicted['settled'] {
-  if (entry.state === 'succeeded' || entry.state === 'accepted') return { state: entry.state, receipt: entry.receipt }
-  if (entry.state === 'rejected') return { state: 'rejected', rejection: entry.rejection }
-  return { state: 'canceled' }
+const SENTENCES = {
+  accepted: 'was accepted and is not concluded; do not start another one.',
+  rejected: 'was rejected; to try again, pass the next revision.',
+  deferred: 'is not done yet; start(), resume() or the next call sends it.',
+  canceled: 'was canceled before it was sent.',
+  queued: 'is queued.',
+  unknown: 'may have been done; this is not a failure.',
 }
 
 function baseOf(entry: JournalEntry, context: OutcomeContext): OutcomeBase {

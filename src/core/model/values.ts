@@ -49,6 +49,8 @@ export function addQuantities(one: number | string, other: number | string): num
   return readQuantity(rest === '' ? whole : `${whole}.${rest}`, 'quantity')
 }
 
+let currencies: ReadonlySet<string> | undefined
+
 /**
  * Reads an ISO 4217 code, in upper or lower case, and passes it on unchanged. The runtime knows the codes
  * (`Intl.supportedValuesOf`). If it does not, any three letters pass.
@@ -58,19 +60,12 @@ export function addQuantities(one: number | string, other: number | string): num
 export function readCurrency(value: unknown, field: string, anyCurrency: boolean): string {
   if (anyCurrency && typeof value === 'string' && /^[A-Za-z0-9_-]{1,32}$/.test(value)) return value
   mustBe(typeof value === 'string' && /^([A-Z]{3}|[a-z]{3})$/.test(value), field, "an ISO 4217 code such as 'usd'")
-  const known = knownCurrencies()
-  if (known && !known.has(value.toUpperCase())) {
+  if (typeof Intl === 'undefined' || typeof Intl.supportedValuesOf !== 'function') return value
+  currencies ??= new Set(Intl.supportedValuesOf('currency'))
+  if (!currencies.has(value.toUpperCase())) {
     refuse(field, `'${value}' is no known currency; anyCurrency: true passes it on`)
   }
   return value
-}
-
-let currencies: ReadonlySet<string> | undefined
-
-function knownCurrencies(): ReadonlySet<string> | undefined {
-  if (typeof Intl === 'undefined' || typeof Intl.supportedValuesOf !== 'function') return undefined
-  currencies ??= new Set(Intl.supportedValuesOf('currency'))
-  return currencies
 }
 
 // --------------------------------------------------------------------------------------------------------------- times
@@ -153,24 +148,15 @@ export function isJsonObject(value: unknown): value is JsonObject {
 }
 
 function readValue(value: unknown, path: string, above: readonly object[]): JsonValue {
-  switch (typeof value) {
-    case 'string':
-      if (!isWellFormed(value)) refuse(path, 'has half a surrogate pair')
-      return value
-    case 'boolean':
-      return value
-    case 'number':
-      mustBe(Number.isFinite(value), path, 'finite')
-      if (Math.abs(value) > Number.MAX_SAFE_INTEGER) refuse(path, 'is beyond 2^53 - 1; give it as a string')
-      return value === 0 ? 0 : value
-    case 'object':
-      return value === null ? null : readContainer(value, path, above)
-    default:
-      return refuse(path, `is a ${typeof value}, which JSON cannot carry`)
+  if (value === null || typeof value === 'boolean') return value
+  if (typeof value === 'string') return isWellFormed(value) ? value : refuse(path, 'has half a surrogate pair')
+  if (typeof value === 'number') {
+    mustBe(Number.isFinite(value), path, 'finite')
+    if (Math.abs(value) > Number.MAX_SAFE_INTEGER) refuse(path, 'is beyond 2^53 - 1; give it as a string')
+    return value === 0 ? 0 : value
   }
-}
+  if (typeof value !== 'object') refuse(path, `is a ${typeof value}, which JSON cannot carry`)
 
-function readContainer(value: object, path: string, above: readonly object[]): JsonValue {
   if (above.includes(value)) refuse(path, 'refers to itself')
   if (above.length >= MAX_DEPTH) refuse(path, `is nested more than ${MAX_DEPTH} levels deep`)
   const within = [...above, value]
@@ -181,7 +167,7 @@ function readContainer(value: object, path: string, above: readonly object[]): J
   const json = inJson(value)
   if (json !== value) return readValue(json, path, within)
   refuseInstance(value, path)
-  const read: Record<string, JsonValue> = Object.create(null) as Record<string, JsonValue>
+  const read = Object.create(null) as Record<string, JsonValue>
   for (const [name, item] of Object.entries(value)) {
     readValue(name, path, above)
     if (item !== undefined) read[name] = readValue(item, `${path}.${name}`, within)
@@ -290,7 +276,8 @@ export function readHeaders(
 ): Readonly<Record<string, string>> {
   mustBe(typeof given === 'object' && given !== null, field, 'an object of strings')
   const read: Record<string, string> = {}
-  for (const [name, value] of pairsOf(given)) {
+  const pairs = Symbol.iterator in given ? [...(given as Iterable<[string, unknown]>)] : Object.entries(given)
+  for (const [name, value] of pairs) {
     const lower = name.toLowerCase()
     if (lower === keyHeaderName.toLowerCase() || FORBIDDEN.includes(lower)) {
       refuse(`${field}.${lower}`, 'belongs to the stored request and cannot be set')
@@ -302,10 +289,6 @@ export function readHeaders(
     read[lower] = text
   }
   return read
-}
-
-function pairsOf(given: object): [string, unknown][] {
-  return Symbol.iterator in given ? [...(given as Iterable<[string, unknown]>)] : Object.entries(given)
 }
 
 /**

@@ -200,23 +200,19 @@ export function retryAfterMsOf(reply: HttpReply): number | undefined {
  * 31 February or a wrong weekday: engines would turn it into another date.
  */
 function parseHttpDate(text: string, nowMs: number): number | undefined {
+  // Two digits mean the latest year that ends in them and is no more than 50 years ahead, as RFC 9110 has it.
+  const latest = new Date(nowMs).getUTCFullYear() + 50
   // Convert both old forms to the current one. The date exists if the engine writes it back as the same text.
   const fixed = text
     .replace(
       /^(Mon|Tues|Wednes|Thurs|Fri|Satur|Sun)day, (\d\d)-(\w{3})-(\d\d) /,
       (_, ...[weekday = '', day, month, year]: string[]) =>
-        `${weekday.slice(0, 3)}, ${day} ${month} ${fullYear(Number(year), nowMs)} `,
+        `${weekday.slice(0, 3)}, ${day} ${month} ${latest - ((latest - Number(year)) % 100)} `,
     )
     .replace(/^(\w{3} \w{3}) {2}(\d )/, '$1 0$2')
     .replace(/^(\w{3}) (\w{3}) (\d\d) (\d\d:\d\d:\d\d) (\d{4})$/, '$1, $3 $2 $5 $4 GMT')
   const atMs = Date.parse(fixed)
   return new Date(atMs).toUTCString() === fixed ? atMs : undefined
-}
-
-/** The latest year that ends in these digits and is no more than 50 years ahead, as RFC 9110 has it. */
-function fullYear(digits: number, nowMs: number): number {
-  const latest = new Date(nowMs).getUTCFullYear() + 50
-  return latest - ((latest - digits) % 100)
 }
 
 /**
