@@ -15,6 +15,9 @@ import { withoutSecrets } from '../model/verdict.ts'
 /** The format that this version writes, and the newest that it reads. */
 const FORMAT = 1
 
+/** The fields that hold parts of a receiver's reply. */
+const OF_REPLIES = ['receipt', 'nextAction', 'rejection', 'contradiction']
+
 /** The columns that a journal keeps beside the text of an entry, under the names of the entry's fields. */
 export type Columns = Readonly<Record<string, unknown>>
 
@@ -23,26 +26,29 @@ export type Columns = Readonly<Record<string, unknown>>
  *
  * @throws {Error} the entry could not be read again. Losing one change is better than losing the entry
  */
-export function encodeEntry(given: JournalEntry): string {
-  const wrong = problemOf(given as unknown as JsonObject)
+export function encodeEntry(entry: JournalEntry): string {
+  const wrong = problemOf(entry as unknown as JsonObject)
   if (wrong !== undefined) throw new Error(`Not written: ${wrong}.`)
-  const entry = withoutSecretsOf(given)
   const { key, request, dialect, window } = entry
   const { method, path, contentType, body, headers, keyHeader } = request
   // Most headers contain the key itself, so it is not written twice.
   const value = keyHeader.value === key ? null : keyHeader.value
   // Three objects are written without field names too.
-  const packed: Columns = {
+  const packed: Record<string, unknown> = {
     ...entry,
     request: [method, path, contentType, body, headers, keyHeader.name, value],
     dialect: [dialect.name, dialect.version],
     window: [window.names, window.startAtMs, window.lengthMs, window.marginMs],
   }
+  for (const name of OF_REPLIES) {
+    const said = packed[name]
+    if (typeof said === 'object' && said !== null) packed[name] = withoutSecrets(said)
+  }
   const list: unknown[] = [FORMAT, entry.state]
   for (const name of NAMES) list.push(packed[name])
   for (const name in STATES[entry.state]) list.push(packed[name])
   // Not in STATES: the receiver defines its content, so nothing in it is checked.
-  if (entry.state === 'accepted') list.push(entry.nextAction)
+  if (entry.state === 'accepted') list.push(packed['nextAction'])
   return JSON.stringify(list)
 }
 
@@ -54,7 +60,13 @@ export function encodeEntry(given: JournalEntry): string {
  *   holds a body
  */
 export function decodeEntry(text: string, columns: Columns = {}): JournalEntry {
-  const list = parse(text, columns)
+  let list: unknown
+  try {
+    list = JSON.parse(text)
+  } catch {
+    // The JSON error quotes the text, so it is not passed on as the cause.
+    throw unreadable(columns, 'it is not JSON')
+  }
   const format: unknown = Array.isArray(list) ? list[0] : undefined
   if (!isCount(format)) throw unreadable(columns, 'it has no format')
   if (format > FORMAT) throw unreadable(columns, `its format ${format} is newer`, 'newer-format')
@@ -88,20 +100,6 @@ function entryOf([, state, ...values]: readonly unknown[]): JsonObject {
   return entry as JsonObject
 }
 
-/** The fields that hold parts of a receiver's reply. */
-const OF_REPLIES = ['receipt', 'nextAction', 'rejection', 'contradiction']
-
-function withoutSecretsOf(entry: JournalEntry): JournalEntry {
-  let clean = entry
-  for (const name of OF_REPLIES) {
-    const said: unknown = entry[name as keyof JournalEntry]
-    if (typeof said !== 'object' || said === null) continue
-    const kept = withoutSecrets(said)
-    if (kept !== said) clean = { ...clean, [name]: kept }
-  }
-  return clean
-}
-
 function problemOf(entry: JsonObject): string | undefined {
   const wrong = wrongOf(entry, SHAPE) ?? wrongOf(entry, STATES[entry['state'] as JournalEntry['state']])
   return wrong && `its ${wrong} is wrong`
@@ -111,15 +109,6 @@ function problemOf(entry: JsonObject): string | undefined {
 function wrongOf(entry: JsonObject, shape: Readonly<Record<string, Check>>): string | undefined {
   for (const name in shape) if (shape[name]?.(entry[name]) !== true) return name
   return undefined
-}
-
-function parse(text: string, columns: Columns): unknown {
-  try {
-    return JSON.parse(text)
-  } catch {
-    // The JSON error quotes the text, so it is not passed on as the cause.
-    throw unreadable(columns, 'it is not JSON')
-  }
 }
 
 function unreadable(
@@ -138,9 +127,9 @@ type Check = (value: JsonValue | undefined) => boolean
 
 const isText: Check = (value) => typeof value === 'string' && value !== '' && isWellFormed(value)
 const isString: Check = (value) => typeof value === 'string'
-const isWhole: Check = (value) => Number.isSafeInteger(value)
+const isWhole: Check = Number.isSafeInteger
 const isCount = (value: unknown): value is number => Number.isSafeInteger(value) && Number(value) >= 1
-const isTime: Check = (value) => typeof value === 'number' && Number.isFinite(value)
+const isTime: Check = Number.isFinite
 const isFlag: Check = (value) => typeof value === 'boolean'
 const isState = (value: unknown): value is JournalEntry['state'] =>
   typeof value === 'string' && Object.hasOwn(STATES, value)
@@ -158,8 +147,6 @@ const like = (shape: Readonly<Record<string, Check>>): Check => {
 }
 const isReceipt = like({ id: isText, reply: isJsonObject })
 const isRejection = like({ kind: isText, behindKey: isFlag })
-const isAttempt = like({ number: isWhole, beganAtMs: isTime })
-const isEvidence = like({ source: isText, found: isText })
 
 /** The fields of every entry, in the order in which they are written. Add a new field at the end, with a new format. */
 const SHAPE: Readonly<Record<string, Check>> = {
@@ -197,10 +184,10 @@ const SHAPE: Readonly<Record<string, Check>> = {
   }),
   sendBeforeAtMs: orNull(isTime),
   acceptUntilAtMs: orNull(isTime),
-  evidence: listOf(isEvidence),
+  evidence: listOf(like({ source: isText, found: isText })),
   misses: isWhole,
   attemptsBegun: isWhole,
-  attempts: listOf(isAttempt),
+  attempts: listOf(like({ number: isWhole, beganAtMs: isTime })),
   droppedInDoubt: isWhole,
   lastAmbiguousAtMs: orNull(isTime),
   claim: orNull(like({ owner: isText, untilMs: isTime })),

@@ -74,8 +74,8 @@ export function forgetfulJournal(): JournalStore {
         const family = families.get(familyOf(entry)) ?? []
         const id = idOf(entry)
         const own = rows.get(id)
-        const named = entriesOf(family).filter((other) => sameName(other, entry) && idOf(other) !== id)
-        const found = [...named, ...entriesOf(own ? [own] : [])]
+        const found = entriesOf(family).filter((other) => sameName(other, entry) && idOf(other) !== id)
+        if (own) found.push(decodeEntry(own.text))
         // An entry with the same endpoint and key is never overwritten, even if the caller has seen it.
         if (own || !isAsSeen(found, seen)) return { inserted: false, found } as const
         lastNumber += 1
@@ -87,9 +87,10 @@ export function forgetfulJournal(): JournalStore {
       }),
     replace: (entry) =>
       call(() => {
-        const row = rows.get(idOf(entry))
+        const id = idOf(entry)
+        const row = rows.get(id)
         if (row?.version !== entry.version - 1) return false
-        keep(idOf(entry), row, entry)
+        keep(id, row, entry)
         return true
       }),
     get: (endpoint, key) =>
@@ -122,8 +123,7 @@ export function forgetfulJournal(): JournalStore {
     list: (filter, limit, after) => call(() => page(rows.values(), limit, after, (entry) => matches(entry, filter))),
     remove: (entries) =>
       call(() => {
-        const isThere = (entry: JournalEntry): boolean => rows.get(idOf(entry))?.version === entry.version
-        if (!entries.every(isThere)) return false
+        if (entries.some((entry) => rows.get(idOf(entry))?.version !== entry.version)) return false
         for (const entry of entries) {
           const id = idOf(entry)
           const row = rows.get(id)

@@ -93,19 +93,16 @@ export class Changes {
         })
         for (const answer of answers) answer()
       } catch (error) {
-        this.#fail(batch ?? this.#queue.splice(0), error)
+        const steps = batch ?? this.#queue.splice(0)
+        if (steps.length > 1 && error instanceof JournalUnavailableError && error.fault === 'full') {
+          this.#queue.unshift(...steps)
+          this.#alone = steps.length
+        } else {
+          for (const step of steps) step.reject(error)
+        }
       }
     }
     this.#isFlushing = false
-  }
-
-  #fail(steps: readonly Step[], error: unknown): void {
-    if (steps.length > 1 && error instanceof JournalUnavailableError && error.fault === 'full') {
-      this.#queue.unshift(...steps)
-      this.#alone = steps.length
-    } else {
-      for (const step of steps) step.reject(error)
-    }
   }
 
   /** Takes steps that touch different rows, so all of them can read before any of them writes. The others keep their order. */

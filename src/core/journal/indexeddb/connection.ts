@@ -79,7 +79,11 @@ export function connection(name: string, openTimeoutMs: number): Connection {
       const transaction = database.transaction(STORE, mode, { durability: 'strict' })
       const work = Promise.resolve(callback(transaction.objectStore(STORE)))
       return await bounded(work, 4 * openTimeoutMs, () => {
-        abort(transaction)
+        try {
+          transaction.abort()
+        } catch {
+          // It has already ended.
+        }
         return 'timeout'
       })
     } catch (error) {
@@ -124,7 +128,9 @@ function connect(name: string, timeoutMs: number, onGone: () => void): Promise<I
         transaction?.addEventListener('abort', () => {
           whyAborted = transaction.error
         })
-        create(request.result)
+        const store = request.result.createObjectStore(STORE)
+        for (const [index, keyPath] of Object.entries(INDEXES)) store.createIndex(index, keyPath)
+        store.put({ bornAtMs: Date.now() } satisfies Meta, META)
       }
       request.onblocked = () => {
         isBlocked = true
@@ -152,20 +158,6 @@ function connect(name: string, timeoutMs: number, onGone: () => void): Promise<I
     isLate = true
     return isBlocked ? 'blocked' : 'timeout'
   })
-}
-
-function create(database: IDBDatabase): void {
-  const store = database.createObjectStore(STORE)
-  for (const [name, keyPath] of Object.entries(INDEXES)) store.createIndex(name, keyPath)
-  store.put({ bornAtMs: Date.now() } satisfies Meta, META)
-}
-
-function abort(transaction: IDBTransaction): void {
-  try {
-    transaction.abort()
-  } catch {
-    // It has already ended.
-  }
 }
 
 /**

@@ -69,16 +69,6 @@ export function ownerLock(): OwnerLock {
     free()
   }
   const come = (): void => void ask()
-  const listen = (): AbortController => {
-    const stop = new AbortController()
-    const { signal } = stop
-    if (typeof document === 'undefined') return stop
-    addEventListener('pagehide', leave, { signal })
-    addEventListener('pageshow', come, { signal })
-    document.addEventListener('freeze', leave, { signal })
-    document.addEventListener('resume', come, { signal })
-    return stop
-  }
   const release = (): void => {
     claims.clear()
     listening?.abort()
@@ -88,7 +78,14 @@ export function ownerLock(): OwnerLock {
   return {
     hold(id) {
       claims.add(id)
-      listening ??= listen()
+      if (!listening && typeof document !== 'undefined') {
+        listening = new AbortController()
+        const { signal } = listening
+        addEventListener('pagehide', leave, { signal })
+        addEventListener('pageshow', come, { signal })
+        document.addEventListener('freeze', leave, { signal })
+        document.addEventListener('resume', come, { signal })
+      }
       return ask()
     },
     letGo(id) {
