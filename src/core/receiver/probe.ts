@@ -2,7 +2,7 @@
  * `probeReceiver`: checks whether a receiver allows pages of another origin to send billonce's requests and to read the
  * replies. It is not part of the client, so that a page loads it only if it uses it.
  */
-import { InvalidInputError, mustBe } from '../errors.ts'
+import { mustBe, refuse } from '../errors.ts'
 
 export interface ProbeOptions {
   /** The client's `baseUrl`. */
@@ -107,7 +107,7 @@ function readProbe(options: ProbeOptions): { question: Question; isPage: boolean
   mustBe(typeof options === 'object' && options !== null, 'options', 'an object with a baseUrl')
   const stray = Object.keys(options).find((name) => !(KNOWN as readonly string[]).includes(name))
   // A misspelled option would silently leave a default in force.
-  if (stray !== undefined) throw new InvalidInputError(stray, `${stray} is not an option.`)
+  if (stray !== undefined) refuse(stray, 'is not an option')
   const {
     headers = ['Authorization', 'Content-Type', 'Idempotency-Key'],
     path = 'v1/charges',
@@ -116,17 +116,14 @@ function readProbe(options: ProbeOptions): { question: Question; isPage: boolean
   const isPage = typeof location !== 'undefined' && options.origin === undefined
   const origin = isPage ? location.origin : options.origin
   const base = addressOf(options.baseUrl, 'baseUrl')
-  if (origin !== undefined && addressOf(origin, 'origin').origin !== origin)
-    throw new InvalidInputError('origin', 'origin must be an origin, such as https://shop.example.')
+  if (origin !== undefined)
+    mustBe(addressOf(origin, 'origin').origin === origin, 'origin', 'an origin, such as https://shop.example')
   const isName = (name: unknown): boolean => typeof name === 'string' && /^[!#$%&'*+.^_`|~0-9A-Za-z-]+$/.test(name)
   mustBe(Array.isArray(headers) && headers.every(isName), 'headers', 'an array of names of headers')
   mustBe(options.fetch === undefined || typeof options.fetch === 'function', 'fetch', 'a function')
   // `AbortSignal.timeout` throws for any other value, which would look like a receiver that does not answer.
-  if (!Number.isInteger(timeoutMs) || timeoutMs < 1 || timeoutMs > MAX_TIMER_MS)
-    throw new InvalidInputError(
-      'timeoutMs',
-      `timeoutMs must be a whole number of milliseconds from 1 to ${MAX_TIMER_MS}.`,
-    )
+  const isDelay = Number.isInteger(timeoutMs) && timeoutMs >= 1 && timeoutMs <= MAX_TIMER_MS
+  mustBe(isDelay, 'timeoutMs', `a whole number of milliseconds from 1 to ${MAX_TIMER_MS}`)
   const fetching = options.fetch ?? ((...args: Parameters<typeof fetch>) => globalThis.fetch(...args))
   mustBe(typeof path === 'string' && isAt(path, base), 'path', 'a path under baseUrl')
   const url = new URL(path, base.href.endsWith('/') ? base : `${base.href}/`).href
@@ -149,7 +146,7 @@ function addressOf(value: string, name: string): URL {
   } catch {
     // Reported below.
   }
-  throw new InvalidInputError(name, `${name} must be an absolute http(s) address.`)
+  return refuse(name, 'must be an absolute http(s) address')
 }
 
 // ----------------------------------------------------------------------------------------------------------- in a page
@@ -184,8 +181,7 @@ async function inPage(question: Question): Promise<Findings> {
   }
 }
 
-// ------------------------------------------------------------------------------------------------------- outside of
-// one
+// ------------------------------------------------------------------------------------------------- outside of a page
 
 /** Acts like a browser: sends its preflight, and reads the headers that a page cannot see. */
 async function outside(question: Question, crossOrigin: boolean): Promise<Findings> {

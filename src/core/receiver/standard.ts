@@ -204,11 +204,25 @@ interface OfKind {
 /** Turns a reply into a verdict. The order of the checks matters. */
 function classify(reply: HttpReply, asked: Asked, { recorded, isDoneIfExists, statuses }: OfKind): Verdict {
   const { status } = reply
-  if (reply.isRedirect) return unclear('redirect', reply)
-  if (status >= 200 && status < 300) return readSuccess(reply, asked, statuses)
+  const isOk = status >= 200 && status < 300 && !reply.isRedirect
+  const receipt = isOk && receiptIn(reply, asked)
+  // A 202, or "processing" without an id, gives nothing that could be looked up later.
+  if (receipt && status !== 202) {
+    const standing = standingOf(receipt, asked.definition.kind, statuses)
+    // A receipt that says "failed" is neither a success nor a refusal of this request: a person has to look.
+    if (!echoes(asked.expected, receipt) || standing === 'not-applied') return { kind: 'receipt-differs', receipt }
+    if (!isProgress(standing)) return { kind: 'succeeded', receipt }
+    const nextAction = readJsonBody(reply)?.['nextAction']
+    return { kind: 'accepted', receipt, progress: standing, ...(nextAction === undefined ? {} : { nextAction }) }
+  }
+
+  const retryAfterMs = retryAfterMsOf(reply)
+  const wait = retryAfterMs === undefined ? {} : { retryAfterMs }
+  if (isOk) return { kind: 'unclear', why: 'not-a-receipt', ...wait }
+  if (reply.isRedirect) return { kind: 'unclear', why: 'redirect', ...wait }
   const isFinalFailure = isMarkedReplay(reply) || reply.headers['stripe-should-retry']?.trim().toLowerCase() === 'false'
   if (status >= 500 && isFinalFailure) return { kind: 'recorded-failure' }
-  if (status >= 500 || status === 408) return unclear('server-error', reply)
+  if (status >= 500 || status === 408) return { kind: 'unclear', why: 'server-error', ...wait }
 
   const error = readError(reply)
   const about = [400, 409, 422].includes(status) ? error?.about : undefined
@@ -220,13 +234,15 @@ function classify(reply: HttpReply, asked: Asked, { recorded, isDoneIfExists, st
   }
   // 409: a request with the same key is still running (Idempotency-Key draft 07, 2.7). Waiting is safe; a new key could
   // charge twice.
-  if (about === 'in-progress' || status === 409) return { kind: 'busy', ...retryAfter(reply) }
+  if (about === 'in-progress' || status === 409) return { kind: 'busy', ...wait }
 
   const reason = NOT_ACCEPTED[status] ?? (!error && MISROUTED.includes(status) ? 'misrouted' : undefined)
-  if (reason) return { kind: 'not-accepted', reason, ...retryAfter(reply) }
-  if (!error) return unclear('unreadable-refusal', reply)
+  if (reason) return { kind: 'not-accepted', reason, ...wait }
+  if (!error) return { kind: 'unclear', why: 'unreadable-refusal', ...wait }
   // 402, and every other 4xx with an error in JSON.
-  return { kind: 'refused', rejection: rejectionOf(reply, error, recorded) }
+  const { about: _about, ...said } = error
+  const behindKey = isMarkedReplay(reply) || recorded.includes(status)
+  return { kind: 'refused', rejection: { kind: status === 402 ? 'declined' : 'invalid', ...said, status, behindKey } }
 }
 
 /** @internal Statuses of refusals by a layer before the write, such as a rate limit. */
@@ -240,18 +256,6 @@ export const NOT_ACCEPTED: Readonly<Record<number, NotAccepted>> = {
 
 /** @internal Statuses of a wrong address, unless a readable error shows that the receiver itself refuses. */
 export const MISROUTED: readonly number[] = [404, 405, 415, 421, 426]
-
-function readSuccess(reply: HttpReply, asked: Asked, statuses: Statuses): Verdict {
-  // A 202, or "processing" without an id, gives nothing that could be looked up later.
-  const receipt = receiptIn(reply, asked)
-  if (!receipt || reply.status === 202) return unclear('not-a-receipt', reply)
-  const standing = standingOf(receipt, asked.definition.kind, statuses)
-  // A receipt that says "failed" is neither a success nor a refusal of this request: a person has to look.
-  if (!echoes(asked.expected, receipt) || standing === 'not-applied') return { kind: 'receipt-differs', receipt }
-  if (!isProgress(standing)) return { kind: 'succeeded', receipt }
-  const nextAction = readJsonBody(reply)?.['nextAction']
-  return { kind: 'accepted', receipt, progress: standing, ...(nextAction === undefined ? {} : { nextAction }) }
-}
 
 function isProgress(standing: Standing | undefined): standing is Progress {
   return standing === 'processing' || standing === 'requires_action'
@@ -365,19 +369,6 @@ function wordsOf(text: string): string {
   return text.toLowerCase().replaceAll(/[^a-z]+/g, '_')
 }
 
-function rejectionOf(
-  reply: HttpReply,
-  { about: _about, ...said }: ReceivedError,
-  recordedRefusals: readonly number[],
-): Rejection {
-  return {
-    kind: reply.status === 402 ? 'declined' : 'invalid',
-    ...said,
-    status: reply.status,
-    behindKey: isMarkedReplay(reply) || recordedRefusals.includes(reply.status),
-  }
-}
-
 /** @internal */
 export function readJsonBody(reply: ReplyText): JsonObject | undefined {
   const type = mediaType(reply)
@@ -388,13 +379,4 @@ export function readJsonBody(reply: ReplyText): JsonObject | undefined {
 
 function mediaType(reply: ReplyText): string {
   return (reply.headers['content-type'] ?? '').split(';')[0]?.trim().toLowerCase() ?? ''
-}
-
-function unclear(why: Extract<Verdict, { kind: 'unclear' }>['why'], reply: HttpReply): Verdict {
-  return { kind: 'unclear', why, ...retryAfter(reply) }
-}
-
-function retryAfter(reply: HttpReply): { retryAfterMs?: number } {
-  const retryAfterMs = retryAfterMsOf(reply)
-  return retryAfterMs === undefined ? {} : { retryAfterMs }
 }
