@@ -4,6 +4,8 @@
  * to pass.
  */
 export { decodeEntry, encodeEntry } from './core/journal/codec.ts'
+/** @internal For the command line. */
+export { readText, unquoted } from './core/model/text.ts'
 export type {
   InsertResult,
   JournalClock,

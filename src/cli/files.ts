@@ -1,7 +1,7 @@
 /** Reads a text file that a person names, as editors, shells and Windows save it. */
 import { readFile } from 'node:fs/promises'
 import { buffer } from 'node:stream/consumers'
-import { readText } from '../core/model/text.ts'
+import { readText } from 'billonce/extend'
 import { usageError } from './failure.ts'
 
 /**

@@ -118,7 +118,7 @@ export function microsoftGraph<E = JsonObject>(options: {
       digests ??= new Set(await Promise.all(secrets.map(digestOf)))
       const right: JsonObject[] = []
       for (const one of all) {
-        const state = textIn(one, 'clientState').trim()
+        const state = isJsonObject(one) && typeof one['clientState'] === 'string' ? one['clientState'].trim() : ''
         if (state !== '' && digests.has(await digestOf(state))) right.push(one as JsonObject)
       }
       if (right.length === 0) return undefined
@@ -140,11 +140,6 @@ export function microsoftGraph<E = JsonObject>(options: {
 function eventsOf<E>(json: JsonValue | undefined, id: string): readonly ReceivedEvent<E>[] {
   const all = Array.isArray(json) ? (json as readonly JsonValue[]) : [json]
   return all.map((event) => ({ id: (isJsonObject(event) && idOf(event[id])) || '', event: event as E }))
-}
-
-function textIn(value: JsonValue | undefined, name: string): string {
-  const text = isJsonObject(value) ? value[name] : undefined
-  return typeof text === 'string' ? text : ''
 }
 
 function joined(before: string, bytes: Bytes): Bytes {

@@ -39,10 +39,6 @@ export function kindIdOf(kind: string): string {
   return digestOf(['kind', kind])
 }
 
-function subjectIdOf({ subject }: JournalEntry): string {
-  return subject === null ? NIL : digestOf(['subject', subject])
-}
-
 /** The entries that the caller of `insert` saw, in the same form in which the statement lists the stored ones. */
 export function seenText(seen: readonly Seen[]): string {
   return seen
@@ -105,7 +101,7 @@ export function rowOf(entry: JournalEntry): Row {
   return {
     key_id: keyIdOf(entry),
     name_id: nameIdOf(entry),
-    subject_id: subjectIdOf(entry),
+    subject_id: subject === null ? NIL : digestOf(['subject', subject]),
     place_id: placeIdOf(entry),
     endpoint,
     key,

@@ -35,7 +35,8 @@ export function createFile(Database: typeof DatabaseSync, settings: ThreadSettin
   const made = makeFolder(folder)
   assertLocal(settings)
   assertOurs(settings, path)
-  if (!isNamed) ignoreInGit(folder)
+  // The default folder is usually in a working copy, and its content must not be committed.
+  if (!isNamed) unlessThere(() => writeFileSync(join(folder, '.gitignore'), '*\n', { flag: 'wx', mode: 0o600 }))
   const left = ['-wal', '-journal'].find((end) => statSync(path + end, { throwIfNoEntry: false })?.size)
   if (left !== undefined && !existsSync(path)) throw damaged(path, `it is gone, but ${path}${left} is there`)
   const draft = `${path}.${Math.random().toString(36).slice(2)}.new`
@@ -77,11 +78,6 @@ function makeFolder(folder: string): readonly string[] {
   for (let one = folder; !existsSync(one) && one !== dirname(one); one = dirname(one)) missing.push(one)
   for (const one of missing.toReversed()) unlessThere(() => mkdirSync(one, 0o700))
   return missing
-}
-
-/** The default folder is usually in a working copy, and its content must not be committed. */
-function ignoreInGit(folder: string): void {
-  unlessThere(() => writeFileSync(join(folder, '.gitignore'), '*\n', { flag: 'wx', mode: 0o600 }))
 }
 
 /**

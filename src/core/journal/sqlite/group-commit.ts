@@ -75,7 +75,8 @@ export class GroupCommit {
     this.#mail.answer(answers)
     if (isFlushed) this.#stopFlushTimer()
     else this.#flushTimer ??= setTimeout(() => this.#flush(), FLUSH_MS)
-    if (group.some(({ task }) => isPruning(task))) this.#clearTimer ??= setTimeout(() => this.#clear(), CLEAR_MS)
+    const isPruning = group.some(({ task }) => task.task === 'remove' || (task.task === 'replace' && task.row[5] === 1))
+    if (isPruning) this.#clearTimer ??= setTimeout(() => this.#clear(), CLEAR_MS)
     this.#writesSinceCheckpoint += group.length
     this.#checkpointIfDue()
   }
@@ -93,7 +94,8 @@ export class GroupCommit {
     try {
       // After any other write, an attempt may be sent, so the file must still be in place. After a final state, none is
       // sent.
-      if (!first.every(({ task }) => isSettled(task))) this.#file.assertInPlace()
+      const isSettling = first.every(({ task }) => task.task === 'replace' && !isOpenState(task.row[3]))
+      if (!isSettling) this.#file.assertInPlace()
       this.#file.begin(isFlushed)
       return true
     } catch (error) {
@@ -183,14 +185,6 @@ export class GroupCommit {
     }
     if (!this.#isClosing) this.#clearTimer = setTimeout(() => this.#clear(), CLEAR_MS)
   }
-}
-
-function isSettled(task: WriteTask): boolean {
-  return task.task === 'replace' && !isOpenState(task.row[3])
-}
-
-function isPruning(task: WriteTask): boolean {
-  return task.task === 'remove' || (task.task === 'replace' && task.row[5] === 1)
 }
 
 /** Whether a write did its work: then an insert answers `null`, and the others answer `true`. */

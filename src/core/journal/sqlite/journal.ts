@@ -13,7 +13,12 @@ import { prunableFromMs } from '../store.ts'
 import type { Cursor, JournalStore, OpenCount, Page } from '../store.ts'
 import { ThreadClient } from './client.ts'
 import { readPlace } from './place.ts'
-import type { Change, RawPage, Row, Stored, ThreadSettings } from './protocol.ts'
+import type { Change, RawPage, Stored, ThreadSettings } from './protocol.ts'
+
+/** @internal For the command line. */
+export { readPlace } from './place.ts'
+/** @internal For the command line. */
+export type { JournalPlace } from './place.ts'
 
 export interface SqliteJournalOptions {
   /**
@@ -94,7 +99,7 @@ function changesOn(thread: ThreadClient, isLazy: boolean): Pick<JournalStore, 'i
   return {
     async insert(entry, seen) {
       const found = await thread.ask('insert', {
-        row: rowOf(entry),
+        row: [...changeOf(entry), entry.scope, entry.kind, entry.subject, entry.operationId],
         seen: seen.map(({ endpoint, key, version }) => [endpoint, key, version] as const),
       })
       return found === null ? { inserted: true } : { inserted: false, found: found.map(entryOf) }
@@ -152,10 +157,6 @@ function backupsOn(thread: ThreadClient): Backups {
     madeAtMs: () => thread.ask('backedUpAt', {}),
     confirm: () => thread.ask('confirm', {}),
   }
-}
-
-function rowOf(entry: JournalEntry): Row {
-  return [...changeOf(entry), entry.scope, entry.kind, entry.subject, entry.operationId]
 }
 
 function changeOf(entry: JournalEntry): Change {
