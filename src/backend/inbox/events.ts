@@ -330,7 +330,8 @@ async function rowsOf(events: readonly ReceivedEvent<unknown>[], message: Bytes)
     let text: string
     try {
       text = JSON.stringify(event)
-      if (isTooDeep(JSON.parse(text))) throw new RangeError('The event is nested too deep.')
+      if (typeof text !== 'string') throw new TypeError('The event is not JSON.')
+      if (isTooDeep(text)) throw new RangeError('The event is nested too deep.')
     } catch (error) {
       faults.push(error)
       continue

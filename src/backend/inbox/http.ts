@@ -2,6 +2,8 @@
 import type { Bytes } from '../../core/runtime.ts'
 import { bytesOf } from '../../core/runtime.ts'
 import { readText } from '../../core/model/text.ts'
+import type { JsonValue } from '../../core/model/values.ts'
+import { parseReceived } from '../../core/model/values.ts'
 
 /** An answer that ends the handling of a request. */
 export class Refusal extends Error {
@@ -85,21 +87,37 @@ export function textOf(bytes: Bytes, headers: Headers): string {
   )
 }
 
-/** Deeper than real data, and shallow enough that no stack overflows. */
-const MOST_LEVELS = 1000
+/**
+ * Parses like `parseReceived`, at any depth. The limit is for each event, so that one event cannot hide the others of
+ * its message.
+ *
+ * @returns `undefined` if the text is not JSON
+ */
+export function parseMessage(text: string): JsonValue | undefined {
+  const value = parseReceived(text)
+  if (value !== undefined) return value
+  try {
+    JSON.parse(text.trim())
+  } catch {
+    return undefined
+  }
+  let isInString = false
+  // Long numbers keep their digits here too: they may be ids.
+  const exact = text.trim().replaceAll(/\\.|"|-?\d[\d.e+-]+/gi, (token) => {
+    if (token === '"') isInString = !isInString
+    else if (!isInString && typeof parseReceived(token) === 'string') return `"${token}"`
+    return token
+  })
+  return JSON.parse(exact) as JsonValue
+}
 
-/** Whether parsed JSON has more levels of objects and lists than the inbox takes. */
-export function isTooDeep(value: unknown, levels: number = MOST_LEVELS): boolean {
-  if (typeof value !== 'object' || value === null) return false
-  return levels === 0 || Object.values(value).some((inner) => isTooDeep(inner, levels - 1))
+/** Whether a text is JSON with more levels than `parseReceived` takes. */
+export function isTooDeep(text: string): boolean {
+  return parseReceived(text) === undefined && parseMessage(text) !== undefined
 }
 
 export function tooDeep(): Refusal {
-  return new Refusal(
-    400,
-    'nested-too-deep',
-    `The JSON is nested more than ${MOST_LEVELS} levels deep. Send flatter data.`,
-  )
+  return new Refusal(400, 'nested-too-deep', 'The JSON is nested more than 1000 levels deep. Send flatter data.')
 }
 
 /**

@@ -117,9 +117,10 @@ function nameOf(account: string, key: string): string {
 async function readAsked(request: Request, options: OnceOptions): Promise<Asked> {
   const account = readName(options.account, 'account')
   const key = readKey(request.headers)
-  const body = parseReceived(textOf(await readBytes(request), request.headers) || '{}')
-  if (!isJsonObject(body)) throw new Refusal(400, 'not-an-object', 'The body must be a JSON object.')
-  if (isTooDeep(body)) throw tooDeep()
+  const text = textOf(await readBytes(request), request.headers) || '{}'
+  const body = parseReceived(text)
+  if (!isJsonObject(body))
+    throw isTooDeep(text) ? tooDeep() : new Refusal(400, 'not-an-object', 'The body must be a JSON object.')
   const { pathname, search } = new URL(request.url)
   return {
     account,

@@ -5,9 +5,10 @@
 import type { Bytes } from '../../core/runtime.ts'
 import { mustBe } from '../../core/errors.ts'
 import type { JsonObject, JsonValue } from '../../core/model/values.ts'
-import { idOf, isJsonObject, parseReceived, readSecret } from '../../core/model/values.ts'
+import { idOf, isJsonObject, readSecret } from '../../core/model/values.ts'
 import { clockFault, readSigningSecrets, signatureFault } from '../signature.ts'
 import type { EventSource, ReceivedEvent } from './events.ts'
+import { parseMessage } from './http.ts'
 
 const HMAC = { name: 'HMAC', hash: 'SHA-256' }
 const ECDSA = { name: 'ECDSA', hash: 'SHA-256', namedCurve: 'P-256' }
@@ -25,7 +26,7 @@ export function stripeEvents<E = JsonObject>(options: { readonly secret: string 
     async read({ headers, text, explain }) {
       const fault = await signatureFault(text, headers.get('stripe-signature'), secrets, Date.now())
       if (fault?.why) explain?.(fault.why)
-      return fault ? undefined : eventsOf(parseReceived(text), 'id')
+      return fault ? undefined : eventsOf(parseMessage(text), 'id')
     },
   }
 }
@@ -61,7 +62,7 @@ export function standardWebhooks<E = JsonObject>(options: {
       if (!(await Promise.all(checks)).includes(true)) return undefined
       const why = clockFault(Date.now() - Number(time) * 1000)
       if (why !== undefined) explain?.(why)
-      return why ? undefined : [{ id, event: (parseReceived(text) ?? text) as E }]
+      return why ? undefined : [{ id, event: (parseMessage(text) ?? text) as E }]
     },
   }
 }
@@ -83,7 +84,7 @@ export function sendgrid<E = JsonObject>(options: { readonly publicKey: string }
       const key = await crypto.subtle.importKey('spki', spki, ECDSA, false, ['verify'])
       const signature = pairOf(bytesOfBase64(valueOf('signature')))
       const isRight = await crypto.subtle.verify(ECDSA, key, signature, joined(valueOf('timestamp'), bytes))
-      return isRight ? eventsOf(parseReceived(text), 'sg_event_id') : undefined
+      return isRight ? eventsOf(parseMessage(text), 'sg_event_id') : undefined
     },
   }
 }
@@ -112,7 +113,7 @@ export function microsoftGraph<E = JsonObject>(options: {
       const token = url.searchParams.get('validationToken')
       if (token !== null)
         return new Response(token, { headers: { 'content-type': 'text/plain', 'x-content-type-options': 'nosniff' } })
-      const body = parseReceived(text)
+      const body = parseMessage(text)
       if (!isJsonObject(body) || !Array.isArray(body['value'])) return undefined
       const all = body['value'] as readonly JsonValue[]
       digests ??= new Set(await Promise.all(secrets.map(digestOf)))
