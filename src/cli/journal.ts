@@ -98,7 +98,8 @@ export function nowIn(store: JournalStore): number {
   return store.clock?.atMs(Date.now()) ?? Date.now()
 }
 
-const PAGE = 256
+/** The entries that are read at once. */
+export const PAGE = 256
 
 export interface Reading {
   /** The number of rows that this version cannot read. */

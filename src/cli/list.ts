@@ -2,8 +2,8 @@
  * `list` and `stats`: the entries of all endpoints and scopes in a journal.
  */
 import type { EntryState } from 'billonce/desk'
-import type { JournalEntry, JournalStore } from 'billonce/extend'
-import { entriesOf, SHORT_KEY } from './journal.ts'
+import type { JournalEntry, JournalStore, NewestFilter } from 'billonce/extend'
+import { entriesOf, PAGE, SHORT_KEY } from './journal.ts'
 import type { Place, Reading } from './journal.ts'
 import type { Output } from './output.ts'
 import { sortedRows } from './sorting.ts'
@@ -54,7 +54,8 @@ export async function list(store: JournalStore, options: ListOptions, out: Outpu
   const { order, limit = out.json ? 0 : DEFAULT_LIMIT } = options
   const seen = { count: 0, unreadable: 0 }
   const rows: Row[] = []
-  for await (const row of sortedRows(selected(store, options, nowMs, seen), order, limit, seen)) {
+  const first = await firstOf(store, { ...options, limit }, nowMs, seen)
+  for await (const row of sortedRows(first?.entries ?? selected(store, options, nowMs, seen), order, limit, seen)) {
     if (out.isClosed) break
     if (out.json) await out.printJson(row)
     else rows.push(row)
@@ -63,10 +64,74 @@ export async function list(store: JournalStore, options: ListOptions, out: Outpu
   noteUnreadable(seen, out)
   if (seen.count === 0) out.note('No entry matches.')
   else if (limit > 0 && seen.count > limit) {
-    const part = order === 'oldest' ? 'There are more entries' : `${numberOf(limit)} of ${plural(seen.count, 'entry')}`
+    const total = first ? first.total : order === 'oldest' ? undefined : seen.count
+    const part = total === undefined ? 'There are more entries' : `${numberOf(limit)} of ${plural(total, 'entry')}`
     out.note(`\n${part}. All of them: --limit 0`)
   }
   return seen.count > 0
+}
+
+/**
+ * The first entries of a sorted list and one more, last first, without reading the others. `total` is the number of all
+ * that match, if the journal can count them.
+ *
+ * @returns `undefined` if all entries are to be read: they are wanted, or few, or the journal has no other way. Only
+ *   that single pass cannot miss an entry that changes its state meanwhile
+ */
+async function firstOf(
+  store: JournalStore,
+  options: ListOptions & { readonly limit: number },
+  nowMs: number,
+  reading: Reading,
+): Promise<{ readonly entries: readonly JournalEntry[]; readonly total: number | undefined } | undefined> {
+  const { endpoint, scope, kind, states = SHOWN_STATES, operation, olderThanMs, order, limit } = options
+  if (limit === 0 || order === 'oldest' || operation !== undefined || !store.listNewest || !store.countByState)
+    return undefined
+  const own = states.filter((state) => state !== 'contradicted')
+  // Any state may have a contradiction.
+  const filter = { endpoint, scope, kind, states: states.includes('contradicted') ? undefined : own }
+  const counts = await store.countByState(filter)
+  if (Object.values(counts).reduce((sum, count) => sum + count, 0) <= Math.max(limit, PAGE)) return undefined
+
+  async function* newest(part: NewestFilter): AsyncGenerator<JournalEntry> {
+    let after: string | undefined
+    do {
+      const page = await store.listNewest?.({ ...filter, ...part }, after ? PAGE : Math.min(limit + 1, PAGE), after)
+      reading.unreadable += page?.unreadable ?? 0
+      yield* page?.entries ?? []
+      after = page?.next
+    } while (after !== undefined)
+  }
+  // By key, because an entry may be met twice.
+  const found = new Map<string, JournalEntry>()
+  const keep = (entry: JournalEntry): void => {
+    const isOld = olderThanMs === undefined || entry.namedAtMs <= nowMs - olderThanMs
+    if (isOld && states.includes(stateOf(entry))) found.set(JSON.stringify([entry.endpoint, entry.key]), entry)
+  }
+  const present = SHOWN_STATES.filter(
+    (state): state is EntryState => state !== 'contradicted' && own.includes(state) && Boolean(counts[state]),
+  )
+  let total = present.reduce((sum, state) => sum + (counts[state] ?? 0), 0)
+  const isByState = order === 'problems' || present.length === 0
+  if (isByState || options.states) {
+    for await (const entry of newest({ contradicted: true })) {
+      if (!entry.contradiction) continue
+      // The journal has counted it under its stored state.
+      total += Number(states.includes('contradicted')) - Number(own.includes(entry.state))
+      if (isByState && found.size <= limit) keep(entry)
+    }
+  }
+  const ranks = isByState
+    ? [...present.filter((state) => !isSettled(state)).map((state) => [state]), present.filter(isSettled)]
+    : [filter.states]
+  for (const rank of ranks) {
+    if (found.size > limit || rank?.length === 0) continue
+    for await (const entry of newest({ states: rank })) {
+      keep(entry)
+      if (found.size > limit) break
+    }
+  }
+  return { entries: [...found.values()].toReversed(), total: olderThanMs === undefined ? total : undefined }
 }
 
 export function noteUnreadable(reading: Reading, out: Output): void {

@@ -1,7 +1,4 @@
-/**
- * Sorts the rows of `list` in little memory. A journal returns its entries oldest first, so any other order has to see
- * them all.
- */
+/** Sorts the rows of `list` in little memory. The entries come oldest first, so any other order has to see them all. */
 import { deflateRawSync, inflateRawSync } from 'node:zlib'
 import type { JournalEntry } from 'billonce/extend'
 import { isSettled, rowOf, SHOWN_STATES, stateOf } from './view.ts'
@@ -26,7 +23,7 @@ const PACK = 64
  * @param seen counts the entries that were read. For `oldest`, reading ends one entry after the limit
  */
 export async function* sortedRows(
-  entries: AsyncIterable<JournalEntry>,
+  entries: AsyncIterable<JournalEntry> | Iterable<JournalEntry>,
   order: Order,
   limit: number,
   seen: { count: number },
@@ -52,7 +49,7 @@ export async function* sortedRows(
 
 /** Keeps the rows compressed, and sorts their positions. Neighbours mostly stay neighbours, so few packs are opened twice. */
 async function* allRows(
-  entries: AsyncIterable<JournalEntry>,
+  entries: AsyncIterable<JournalEntry> | Iterable<JournalEntry>,
   positionOf: (entry: JournalEntry) => Position,
 ): AsyncGenerator<Row> {
   const positions: Position[] = []

@@ -1,10 +1,11 @@
 /** The methods that a PostgreSQL journal has both outside and inside a transaction of the caller's. */
 import type { JournalEntry } from '../../core/model/entry.ts'
 import type { InsertResult, JournalStore, OpenCount, Page, Prunable, Seen } from '../../core/journal/store.ts'
+import { countByState, list } from './listing.ts'
 import { entryOf, pageOf, readCursor, readPruneCursor } from './rows.ts'
 import { mendSequence } from './schema.ts'
 import type { Names } from './schema.ts'
-import { keyIdOf, kindIdOf, listOf, nameIdOf, placeIdOf, rowOf, seenText } from './statements.ts'
+import { keyIdOf, kindIdOf, nameIdOf, placeIdOf, rowOf, seenText } from './statements.ts'
 import type { Row, Statements } from './statements.ts'
 import type { Fields, Query } from './pool.ts'
 
@@ -38,11 +39,15 @@ type Methods = Pick<
   | 'listDeliverable'
   | 'countOpen'
   | 'list'
+  | 'listNewest'
+  | 'countByState'
   | 'remove'
   | 'knowsSinceMs'
 >
 
 export function methodsOf(names: Names, sql: Statements, access: Access): Methods {
+  const read = (text: string, values: unknown[]): Promise<readonly Fields[]> =>
+    access.ask((query) => query(text, values))
   return {
     async insert(entry: JournalEntry, seen: readonly Seen[]): Promise<InsertResult> {
       const ask = { row: rowOf(entry), seen: seenText(seen) }
@@ -69,17 +74,9 @@ export function methodsOf(names: Names, sql: Statements, access: Access): Method
       // The state of a row is written together with its entry, so it is a valid state.
       return rows.map((row) => ({ ...row, count: Number(row['count']) })) as unknown as readonly OpenCount[]
     },
-    async list(filter, limit, after): Promise<Page> {
-      const rows: Fields[] = []
-      for (let from = readCursor(after); ;) {
-        const { text, values, isSliced } = listOf(names, filter, limit, from)
-        const some = await access.ask((query) => query(text, values))
-        rows.push(...some.filter((row) => row['at'] !== null))
-        const last = some[0]?.['last']
-        if (!isSliced || rows.length > limit || typeof last !== 'string') return pageOf(rows, limit)
-        from = last
-      }
-    },
+    list: (filter, limit, after) => list(read, names, filter, { limit, after, isNewestFirst: false }),
+    listNewest: (filter, limit, after) => list(read, names, filter, { limit, after, isNewestFirst: true }),
+    countByState: (filter) => countByState(read, names, filter),
     remove: async (entries) => entries.length === 0 || (await access.remove({ entries })),
     async knowsSinceMs(kind: string): Promise<number> {
       const [row] = await access.ask((query) => query(sql.knowsSince, [kindIdOf(kind)]))

@@ -9,7 +9,7 @@ import { encodeEntry } from '../../core/journal/codec.ts'
 import { IS_DELIVERABLE, IS_PRUNABLE, IS_WAITING } from './schema.ts'
 import type { Names } from './schema.ts'
 import { prunableFromMs } from '../../core/journal/store.ts'
-import type { ListFilter, Seen } from '../../core/journal/store.ts'
+import type { Seen } from '../../core/journal/store.ts'
 
 // -------------------------------------------------------------------------------------------------------------- digests
 
@@ -93,7 +93,17 @@ const CHANGING = [
 ] as const satisfies readonly Column[]
 const ALL = Object.keys(COLUMNS) as Column[]
 /** The columns from which an entry is read: its text, and the columns that must agree with it. */
-const STORED = ['entry', 'endpoint', 'key', 'version', 'state', 'scope', 'kind', 'subject', 'operation_id'] as const
+export const STORED = [
+  'entry',
+  'endpoint',
+  'key',
+  'version',
+  'state',
+  'scope',
+  'kind',
+  'subject',
+  'operation_id',
+] as const
 
 export function rowOf(entry: JournalEntry): Row {
   const { endpoint, key, version, scope, kind, subject, operationId, state, namedAtMs } = entry
@@ -318,65 +328,10 @@ export function statementsOf({ entries, meta }: Names, isOwn: boolean): Statemen
  * Rows of one place after an id. With this condition and an order by both columns, only the index of open entries fits.
  * Otherwise a planner without current statistics may choose the primary key and read the whole table.
  */
-function isAfter(placeId: string, id: string): string {
+export function isAfter(placeId: string, id: string): string {
   return `(place_id, id) > (${placeId}::uuid, ${id}::int8) AND place_id <= ${placeId}::uuid`
 }
 
 function columnList(columns: readonly Column[], alias = ''): string {
   return columns.map((column) => `${alias}${column}`).join(', ')
 }
-
-/** A listing. It uses the index of open entries or the name, if it can. Otherwise it reads the table in slices. */
-export function listOf(
-  { entries }: Names,
-  filter: ListFilter,
-  limit: number,
-  after: string,
-): { readonly text: string; readonly values: unknown[]; readonly isSliced: boolean } {
-  const { endpoint, scope, kind, operationId, states, keyPrefix } = filter
-  const values: unknown[] = [after, limit + 1]
-  const conditions: string[] = []
-  const add = (condition: (value: string) => string, value: unknown): void => {
-    values.push(value)
-    conditions.push(condition(`$${values.length}`))
-  }
-  if (endpoint !== undefined) add((value) => `endpoint = ${value}`, endpoint)
-  if (scope !== undefined) add((value) => `scope = ${value}`, scope)
-  if (kind !== undefined) add((value) => `kind = ${value}`, kind)
-  if (operationId !== undefined) add((value) => `operation_id = ${value}`, operationId)
-  if (states !== undefined) add((value) => `state = ANY(${value}::text[])`, states)
-  if (keyPrefix !== undefined) add((value) => `starts_with(key, ${value})`, keyPrefix)
-  const isNamed = scope !== undefined && kind !== undefined && operationId !== undefined
-  const isOfOpen = states?.every((state) => OPEN.includes(state)) === true
-  // `id + 0` keeps the planner from choosing the primary key and reading the whole table.
-  let order = 'id + 0'
-  if (isNamed) add((value) => `name_id = ${value}`, nameIdOf({ scope, kind, operationId }))
-  else if (isOfOpen && endpoint !== undefined && scope !== undefined) {
-    order = 'place_id, id'
-    add((value) => isAfter(value, '$1'), placeIdOf({ endpoint, scope }))
-  }
-  const all = ['true', ...conditions].join(' AND ')
-  const stored = columnList(STORED)
-  if (isNamed || isOfOpen) {
-    const of = (states: string): string =>
-      `(SELECT id, ${stored} FROM ${entries} WHERE id + 0 > $1 AND ${states} AND ${all} ORDER BY ${order} LIMIT $2)`
-    const from = isOfOpen ? `${of(IS_DELIVERABLE)} UNION ALL ${of(IS_WAITING)}` : of('true')
-    return {
-      text: `SELECT e.id::text AS at, ${stored} FROM (${from}) AS e ORDER BY e.id LIMIT $2`,
-      values,
-      isSliced: false,
-    }
-  }
-  return {
-    text: `WITH slice AS MATERIALIZED (SELECT id FROM ${entries} WHERE id > $1 ORDER BY id LIMIT ${SLICE})
-      SELECT s.last::text AS last, m.id::text AS at, ${columnList(STORED, 'm.')} FROM (SELECT max(id) AS last FROM slice) s LEFT JOIN LATERAL (
-        SELECT id, ${stored} FROM ${entries} WHERE id > $1 AND id <= s.last AND ${all} ORDER BY id LIMIT $2) m ON true
-      ORDER BY m.id`,
-    values,
-    isSliced: true,
-  }
-}
-
-const OPEN: readonly string[] = ['pending', 'sending', 'accepted', 'unknown']
-/** The rows that one statement of a listing reads at most, so that none runs long. */
-const SLICE = 5000

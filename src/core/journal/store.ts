@@ -23,6 +23,15 @@ export interface ListFilter {
   readonly keyPrefix?: string | undefined
 }
 
+/** The entries that `listNewest` returns. */
+export interface NewestFilter extends ListFilter {
+  /** Entries with a contradiction. Only a hint that saves work: a journal may return other entries too. */
+  readonly contradicted?: true | undefined
+}
+
+/** The number of entries in each state. A state without entries may be missing. */
+export type StateCounts = Partial<Record<EntryState, number>>
+
 /** Entries that were settled at or before these times may be pruned. Wall time. */
 export interface Prunable {
   readonly bodiesAtMs: number
@@ -79,7 +88,7 @@ export interface Taking {
 export type Cursor = string
 
 export interface Page {
-  /** In the order of first naming, oldest first, for one endpoint and scope. */
+  /** In the order of first naming, for one endpoint and scope: oldest first, except from `listNewest`. */
   readonly entries: readonly JournalEntry[]
   /** Absent on the last page. */
   readonly next?: Cursor | undefined
@@ -146,7 +155,7 @@ export interface SharedJournal {
   transaction<T>(work: (client: object, within: JournalStore) => Promise<T>): Promise<T>
 }
 
-/** Every journal has 14 of these members. `listPrunable` and `storage` are optional. */
+/** Every journal has 14 of these members. `listNewest`, `countByState`, `listPrunable` and `storage` are optional. */
 export interface JournalStore extends Partial<SharedJournal> {
   /** `false` for a journal that forgets everything when the process ends. Only the caller may choose one. */
   readonly durable: boolean
@@ -200,6 +209,10 @@ export interface JournalStore extends Partial<SharedJournal> {
   countOpen(): Promise<readonly OpenCount[]>
   /** Any entries. May read the whole journal, unless the filter has an endpoint, a scope and only open states. */
   list(filter: ListFilter, limit: number, after?: Cursor): Promise<Page>
+  /** Like `list`, in the opposite order. Without this method and `countByState`, `billonce list` reads all entries. */
+  listNewest?(filter: NewestFilter, limit: number, after?: Cursor): Promise<Page>
+  /** Counts the entries that match, also unreadable ones, without decoding them. Need not be one snapshot. */
+  countByState?(filter: Omit<ListFilter, 'keyPrefix'>): Promise<StateCounts>
   /**
    * Final entries of one endpoint and scope that can be pruned: entries with a body that were settled at or before
    * `bodiesAtMs`, and entries of a kind in `namesAtMs` that were settled at or before its time. May return others too.

@@ -17,7 +17,8 @@ import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import type { JournalUnavailableError } from '../../../src/core/errors.ts'
 import type { JournalEntry } from '../../../src/core/model/entry.ts'
-import { changesOf, listOf, listsOf, NOW_MS, rowOf, statementsOf } from '../../../src/backend/postgres/statements.ts'
+import { list } from '../../../src/backend/postgres/listing.ts'
+import { changesOf, listsOf, NOW_MS, rowOf, statementsOf } from '../../../src/backend/postgres/statements.ts'
 import { readPlace } from '../../../src/backend/postgres/schema.ts'
 import { migratePostgresJournal, postgresJournal, postgresJournalSql } from '../../../src/backend/postgres/journal.ts'
 import type { PostgresJournalOptions, PostgresPool } from '../../../src/backend/postgres/journal.ts'
@@ -831,6 +832,20 @@ describe('a connection of your pool', () => {
   })
 })
 
+/** The statement that reads the first page of a listing. */
+async function listOf(
+  filter: Parameters<typeof list>[2],
+  isNewestFirst = false,
+): Promise<{ text: string; values: unknown[] }> {
+  let last = { text: '', values: [] as unknown[] }
+  const ask = (text: string, values: unknown[]): Promise<[]> => {
+    last = { text, values }
+    return Promise.resolve([])
+  }
+  await list(ask, readPlace({ schema }), filter, { limit: 10, after: undefined, isNewestFirst })
+  return last
+}
+
 test('no statement reads what is final: with 200,000 final entries all go by an index', async () => {
   const store = journal()
   await store.insert(order(0), [])
@@ -844,9 +859,10 @@ test('no statement reads what is final: with 200,000 final entries all go by an 
   const sql = statementsOf(names, true)
   const { place_id: place, key_id: id, name_id: nameId } = rowOf(order(0))
   const { endpoint, scope } = order(0)
-  const open = listOf(names, { endpoint, scope, states: ['pending', 'sending', 'accepted', 'unknown'] }, 10, '0')
-  const openAnywhere = listOf(names, { states: ['unknown'] }, 10, '0')
-  const named = listOf(names, { scope, kind: 'charge', operationId: 'order-0' }, 10, '0')
+  const open = await listOf({ endpoint, scope, states: ['pending', 'sending', 'accepted', 'unknown'] })
+  const newest = await listOf({ endpoint, scope, states: ['pending', 'unknown'] }, true)
+  const openAnywhere = await listOf({ states: ['unknown'] })
+  const named = await listOf({ scope, kind: 'charge', operationId: 'order-0' })
   const row = rowOf(order(7))
   const many = Array.from({ length: 256 }, (_, number) => rowOf(order(1000 + number)))
   const ids = many.map((one) => one.key_id)
@@ -869,6 +885,7 @@ test('no statement reads what is final: with 200,000 final entries all go by an 
     ['take', sql.take, [place, '0', ['charge'], 'planned', ['a'], 16, 'a', 60_000, '-Infinity']],
     ['left', sql.left, [place, ['charge'], 'a']],
     ['isAnything', sql.isAnything, [place, ['charge']]],
+    ['list newest open', newest.text, newest.values],
     ['list open', open.text, open.values],
     ['list open anywhere', openAnywhere.text, openAnywhere.values],
     ['list of a name', named.text, named.values],
@@ -921,7 +938,7 @@ test('what the planner knows of a time when most was due has no poll and no list
   const { isAnything, deliverable, take, left } = statementsOf(readPlace({ schema }), true)
   const { place_id: place } = rowOf(order(0))
   const { endpoint, scope } = order(0)
-  const waiting = listOf(readPlace({ schema }), { endpoint, scope, states: ['unknown'] }, 10, '0')
+  const waiting = await listOf({ endpoint, scope, states: ['unknown'] })
   const explained: readonly (readonly [string, unknown[]])[] = [
     [isAnything, [place, ['charge']]],
     [deliverable, [place, '0', 64]],

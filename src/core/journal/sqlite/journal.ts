@@ -10,10 +10,10 @@ import type { JournalEntry } from '../../model/entry.ts'
 import { decodeEntry, encodeEntry } from '../codec.ts'
 import { isGone, ownerOfProcess } from '../owner.ts'
 import { prunableFromMs } from '../store.ts'
-import type { Cursor, JournalStore, OpenCount, Page } from '../store.ts'
+import type { Cursor, JournalStore, NewestFilter, OpenCount, Page } from '../store.ts'
 import { ThreadClient } from './client.ts'
 import { readPlace } from './place.ts'
-import type { Change, RawPage, Stored, ThreadSettings } from './protocol.ts'
+import type { Change, Conditions, RawPage, Stored, ThreadSettings } from './protocol.ts'
 
 /** @internal For the command line. */
 export { readPlace } from './place.ts'
@@ -116,7 +116,17 @@ function changesOn(thread: ThreadClient, isLazy: boolean): Pick<JournalStore, 'i
   }
 }
 
-type Reads = 'get' | 'getByKey' | 'history' | 'listDeliverable' | 'countOpen' | 'list' | 'listPrunable' | 'knowsSinceMs'
+type Reads =
+  | 'get'
+  | 'getByKey'
+  | 'history'
+  | 'listDeliverable'
+  | 'countOpen'
+  | 'list'
+  | 'listNewest'
+  | 'countByState'
+  | 'listPrunable'
+  | 'knowsSinceMs'
 
 function readsOn(thread: ThreadClient): Pick<JournalStore, Reads> {
   return {
@@ -137,9 +147,14 @@ function readsOn(thread: ThreadClient): Pick<JournalStore, Reads> {
       return (await thread.ask('count', {})) as readonly OpenCount[]
     },
     async list(filter, limit, after) {
-      const { endpoint = null, scope = null, kind = null, operationId = null, states = null } = filter
-      const conditions = { endpoint, scope, kind, operationId, states, keyPrefix: filter.keyPrefix || null }
-      return pageOf(await thread.ask('list', { conditions, limit, after: readCursor(after) }))
+      return pageOf(await thread.ask('list', { conditions: conditionsOf(filter), limit, after: readCursor(after) }))
+    },
+    async listNewest(filter, limit, after) {
+      const conditions = conditionsOf(filter)
+      return pageOf(await thread.ask('list', { conditions, limit, after: readCursor(after), isNewestFirst: true }))
+    },
+    async countByState(filter) {
+      return thread.ask('countByState', { conditions: conditionsOf(filter) })
     },
     async listPrunable({ endpoint, scope }, { bodiesAtMs, namesAtMs }, limit, after) {
       const names = Object.entries(namesAtMs)
@@ -157,6 +172,11 @@ function backupsOn(thread: ThreadClient): Backups {
     madeAtMs: () => thread.ask('backedUpAt', {}),
     confirm: () => thread.ask('confirm', {}),
   }
+}
+
+function conditionsOf(filter: NewestFilter): Conditions {
+  const { endpoint = null, scope = null, kind = null, operationId = null, states = null, contradicted } = filter
+  return { endpoint, scope, kind, operationId, states, keyPrefix: filter.keyPrefix || null, contradicted }
 }
 
 function changeOf(entry: JournalEntry): Change {

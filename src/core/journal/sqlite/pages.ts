@@ -38,6 +38,8 @@ export function read(file: JournalFile, reading: Reading): unknown {
       )
     case 'list':
       return list(file, reading, task)
+    case 'countByState':
+      return countByState(file, reading, task.conditions)
     case 'prunable':
       return prunable(file, task)
     case 'backUp':
@@ -74,22 +76,56 @@ function pageOf(rows: readonly Fields[], limit: number): RawPage {
  * A listing without a fitting index reads the table in slices, so that no commit waits until the whole journal is read.
  */
 function list(file: JournalFile, reading: Reading, task: Tasks['list']['ask']): RawPage | undefined {
-  const { conditions, limit, after } = task
+  const { conditions, limit, after, isNewestFirst } = task
+  const { sql: wanted, values } = whereOf(conditions)
+  const [beyond, order] = isNewestFirst ? ['<', 'ORDER BY id DESC'] : ['>', 'ORDER BY id']
+  const last = lastId(file)
+  const from = reading.from || after || (isNewestFirst ? last + 1 : 0)
+  const index = reading.from === 0 ? indexOf(conditions) : undefined
+  const isOpen = index?.name === 'entries_open'
+  const isOfPlace = isOpen && conditions.endpoint !== null && conditions.scope !== null
+  // Over all places, the index has to be sorted for each page. If it is large, only the first page does that.
+  const hasMany = `SELECT 1 FROM entries INDEXED BY entries_open WHERE ${IS_OPEN} LIMIT 1 OFFSET ${SLICE}`
+  const isCostly = isOpen && !isOfPlace && after > 0 && file.all(hasMany).length > 0
+  if (index !== undefined && !isCostly) {
+    // For one place and state, the index has the ids in order, so these parts are merged up to the limit.
+    const parts = isOfPlace
+      ? [...new Set(conditions.states)].map((state) => whereOf({ ...conditions, states: [state] }))
+      : [{ sql: wanted, values }]
+    const ids = parts.map(
+      ({ sql }) => `SELECT id FROM entries INDEXED BY ${index.name} WHERE ${index.range} AND id ${beyond} ? ${sql}`,
+    )
+    // Sorts only the ids, not the texts.
+    const sql = `SELECT id, ${COLUMNS} FROM entries WHERE id IN (${ids.join(' UNION ALL ')} ${order} LIMIT ?) ${order}`
+    return pageOf(
+      file.all(sql, [...parts.flatMap((part) => [...index.values, from, ...part.values]), limit + 1]),
+      limit,
+    )
+  }
+  reading.from = isNewestFirst ? from - SLICE : from + SLICE
+  const slice = isNewestFirst ? [reading.from, from - 1] : [from + 1, reading.from]
+  const sql = `SELECT id, ${COLUMNS} FROM entries NOT INDEXED WHERE id BETWEEN ? AND ? ${wanted} ${order} LIMIT ?`
+  reading.rows.push(...file.all(sql, [...slice, ...values, limit + 1 - reading.rows.length]))
+  const isDone = reading.rows.length > limit || (isNewestFirst ? reading.from <= 1 : reading.from >= last)
+  return isDone ? pageOf(reading.rows, limit) : undefined
+}
+
+/** Counts in an index or in slices, as a listing reads. */
+function countByState(file: JournalFile, reading: Reading, conditions: Conditions): Record<string, number> | undefined {
   const { sql: wanted, values } = whereOf(conditions)
   const index = indexOf(conditions)
-  if (index !== undefined) {
-    // Sorts only the ids, not the texts.
-    const ids = `SELECT id FROM entries INDEXED BY ${index.name} WHERE ${index.range} AND id > ? ${wanted} ORDER BY id LIMIT ?`
-    const sql = `SELECT id, ${COLUMNS} FROM entries WHERE id IN (${ids}) ORDER BY id`
-    return pageOf(file.all(sql, [...index.values, after, ...values, limit + 1]), limit)
-  }
-  const from = Math.max(reading.from, after)
-  const { last } = file.all('SELECT max(id) AS last FROM entries')[0] ?? {}
-  const sql = `SELECT id, ${COLUMNS} FROM entries WHERE id > ? AND id <= ? ${wanted} ORDER BY id LIMIT ?`
-  reading.rows.push(...file.all(sql, [from, from + SLICE, ...values, limit + 1 - reading.rows.length]))
-  reading.from = from + SLICE
-  const isDone = reading.rows.length > limit || reading.from >= Number(last ?? 0)
-  return isDone ? pageOf(reading.rows, limit) : undefined
+  const range = index ? `INDEXED BY ${index.name} WHERE ${index.range}` : 'NOT INDEXED WHERE id > ? AND id <= ?'
+  const sql = `SELECT state, count(*) AS count FROM entries ${range} ${wanted} GROUP BY state`
+  reading.rows.push(...file.all(sql, [...(index?.values ?? [reading.from, reading.from + SLICE]), ...values]))
+  reading.from += SLICE
+  if (!index && reading.from < lastId(file)) return undefined
+  const counts: Record<string, number> = {}
+  for (const { state, count } of reading.rows) counts[String(state)] = (counts[String(state)] ?? 0) + Number(count)
+  return counts
+}
+
+function lastId(file: JournalFile): number {
+  return Number(file.all('SELECT max(id) AS last FROM entries')[0]?.['last'] ?? 0)
 }
 
 /** The part of an index that holds all entries of a listing. */
@@ -120,6 +156,8 @@ function whereOf(conditions: Conditions): { sql: string; values: SQLInputValue[]
     wanted.push(`AND state IN (${states.map(() => '?').join(', ')})`)
     values.push(...states)
   }
+  // A contradicted entry is never prunable, and its text has the field `word` (codec.ts).
+  if (conditions.contradicted) wanted.push(`AND prunable_from_ms IS NULL AND entry GLOB '*word":*'`)
   return { sql: wanted.join(' '), values }
 }
 

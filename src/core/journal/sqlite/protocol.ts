@@ -45,6 +45,7 @@ export interface Conditions {
   readonly operationId: string | null
   readonly states: readonly string[] | null
   readonly keyPrefix: string | null
+  readonly contradicted?: true | undefined
 }
 
 export interface PageTask {
@@ -79,7 +80,8 @@ export interface Tasks {
   history: { ask: { scope: string; kind: string; operationId: string }; answer: readonly Stored[] }
   deliverable: { ask: PageTask & { endpoint: string; scope: string }; answer: RawPage }
   count: { ask: object; answer: readonly { endpoint: string; scope: string; state: string; count: number }[] }
-  list: { ask: PageTask & { conditions: Conditions }; answer: RawPage }
+  list: { ask: PageTask & { conditions: Conditions; isNewestFirst?: true }; answer: RawPage }
+  countByState: { ask: { conditions: Conditions }; answer: Record<string, number> }
   prunable: { ask: PrunableTask; answer: RawPage }
   knowsSince: { ask: { kind: string }; answer: number }
   /** Answers the number of entries in the copy. */
