@@ -69,9 +69,10 @@ export class Journal {
     const { clock } = this
     try {
       const untilMs = clock.monotonicMs() + this.settings.deadlineMs
-      // In a list, because `undefined` is an answer too.
-      const answered = await firstOf(clock, Promise.all([action(this.store)]), untilMs, undefined)
-      if (answered) return answered[0]
+      // Wrapped, because `undefined` is an answer too.
+      const answering = (async () => ({ value: await action(this.store) }))()
+      const answered = await firstOf(clock, answering, untilMs, undefined)
+      if (answered) return answered.value
       throw new JournalUnavailableError('The journal did not answer in time.', { fault: 'timeout' })
     } catch (error) {
       const { sentByThisCall = false, entry } = details

@@ -8,7 +8,7 @@ import { describe, expect, test, vi } from 'vitest'
 import { realRuntime } from '../../../src/core/runtime.ts'
 import { send } from '../../../src/core/receiver/receiver.ts'
 import type { Transport } from '../../../src/core/runtime.ts'
-import { BASE_URL, coffee, pass, SCOPE, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, pass, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
 import { expectOneName } from './tampering.ts'
 
 const order = { operationId: 'order-1' }
