@@ -191,7 +191,7 @@ export function draftOf(
   const nowMs = call.calledAtMs()
   const name = { ...journal.place, kind: operation.kind, subject: operation.subject, operationId }
   const key = kept ?? call.idempotencyKey ?? keyOf(name, revision)
-  const encoded = dialect.encode(definition, operation.fields, operationId)
+  const encoded = dialect.encode(definition, operation.fields, operationId, { namedAtMs: nowMs })
   const { body, contentType } = readEncoded(encoded)
   const sendBeforeMs = call.sendBeforeMs ?? definition.sendBeforeMs
   const acceptanceMs = dialect.acceptanceMs?.(operation.kind, { fields: operation.fields, atMs: eventAtMs ?? nowMs })

@@ -71,11 +71,16 @@ export interface Dialect {
   takesKey(kind: string): boolean
   /** Whether the receiver keeps a rejection under the key. If not, the same key runs again after a rejection. */
   keepsRejections(kind: string): boolean
-  /** Path and body of a write, if they differ from those of the definition. */
+  /**
+   * Path and body of a write, if they differ from those of the definition.
+   *
+   * @param about `namedAtMs`: the time of the call, for a receiver that needs one where the caller gave none
+   */
   encode(
     definition: AnyWriteDefinition,
     fields: JsonObject,
     operationId: string,
+    about?: { readonly namedAtMs: number },
   ): EncodedBody & { readonly path: string }
   /**
    * Writes the key into the body too, if the receiver needs it there. The body may hold the key of an earlier revision;
