@@ -71,7 +71,7 @@ export interface Inbox {
    * the work throws, the event is tried again after 1 s, 2 s, 4 s, up to an hour, until it is done.
    *
    * @param source how the sender signs and names its events
-   * @param work writes through `db` only, without ending its transaction. It has 60 seconds, and four run at a time. It
+   * @param work writes through `db` only, without ending its transaction. It has 60 seconds, and `start()` runs four at a time. It
    *   ends an event that can never succeed by returning.
    * @throws {InvalidInputError} another source has the same name
    */

@@ -18,7 +18,7 @@ import { Pass } from './pass.ts'
 
 /** Read the journal this often even if nothing is due: other processes may have added entries. */
 const LOOK_MS = 30_000
-/** The shortest time between two reads of the journal. */
+/** The shortest time between two reads of the journal, unless the pace sets the pause. */
 const REST_MS = 250
 /**
  * The longest pause between two look-ups; the pause is random. A thousand clients that start together must not look up
@@ -47,7 +47,8 @@ export class Background {
   /** Ends the sleep between two reads. */
   #wake = new AbortController()
   #stopListening: (() => void) | undefined
-  readonly #attempts = new Set<Promise<unknown>>()
+  /** The attempts that take up room, by key. */
+  readonly #attempts = new Map<string, Promise<unknown>>()
   readonly #line: Line
   readonly #sending: Sending
   readonly #deliveries: Deliveries
@@ -94,7 +95,7 @@ export class Background {
     if (pace.isSlow || this.#attempts.size >= pace.room) {
       this.#line.add(entry)
       this.#comeBack(0)
-    } else void this.#attempt(entry)
+    } else void this.#attempt(entry, 0)
   }
 
   /** Pauses, sends what is due, and sleeps until more is; as long as anybody wants it. */
@@ -152,38 +153,43 @@ export class Background {
     const { pace } = this.#sending
     const { isSlow, most } = pace
     const { signal } = this.#halt
-    const pass = new Pass(this.#sending, { due, most, sinceMs: this.#starts > 0 ? -Infinity : this.#sinceMs })
     // A shared journal keeps what it hands out from other workers, so it is read only when there is room.
-    while (this.#attempts.size >= pace.room) await Promise.race(this.#attempts)
+    while (this.#attempts.size >= pace.room) await Promise.race(this.#attempts.values())
     if (signal.aborted || pace.isSlow !== isSlow) return this.#comeBack(0)
     this.#readAtMs = undefined
+    const pass = new Pass(this.#sending, { due, most, sinceMs: this.#starts > 0 ? -Infinity : this.#sinceMs })
+    const ofPass = new Set<Promise<unknown>>()
     for await (const entry of this.#line.entries(pass, this.#comeBack)) {
       await this.#deliveries.opened(entry)
-      while (this.#attempts.size >= pace.room) await Promise.race(this.#attempts)
+      if (this.#attempts.has(entry.key)) continue
+      while (this.#attempts.size >= pace.room) await Promise.race(this.#attempts.values())
       // The receiver has begun to fail, so the line has another order now.
       if (signal.aborted || (pace.isSlow && !isSlow)) return this.#comeBack(0)
-      const mayOthersGo = this.#attempt(entry)
+      const mayOthersGo: Promise<boolean> = this.#attempt(entry, Infinity).finally(() => ofPass.delete(mayOthersGo))
+      ofPass.add(mayOthersGo)
       if (isSlow && !(await mayOthersGo)) break
     }
-    await Promise.all(this.#attempts)
+    await Promise.all(ofPass)
     if (pass.nextAtMs < Infinity) this.#comeBack(pass.nextAtMs)
   }
 
   /**
    * Makes one attempt, which takes up room until it has ended. Never rejects.
    *
+   * @param untriedAtMs when to look again if it is due and cannot be tried: offline, no login, another's claim, a fault of the
+   *   journal. A pass names no time, because that would be a hot loop
    * @returns whether other entries are worth a try
    */
-  async #attempt(of: DeliverableEntry): Promise<boolean> {
+  async #attempt(of: DeliverableEntry, untriedAtMs: number): Promise<boolean> {
     const { journal, pace } = this.#sending
     pace.begin(of.key, of.attempts.at(-1)?.beganAtMs)
     const joined = this.#deliveries.of(of).join({ ...ONE_ATTEMPT, signal: this.#halt.signal })
     // Events report failures.
     const attempt = joined.catch(() => undefined)
-    this.#attempts.add(attempt)
+    this.#attempts.set(of.key, attempt)
     const delivered = await attempt
     const { entry = of, hasSent = false } = delivered ?? {}
-    this.#attempts.delete(attempt)
+    this.#attempts.delete(of.key)
     const nowMs = journal.clock.nowMs()
     pace.end(of.key, hasSent ? (isDeliverable(entry) ? 'failed' : 'answered') : 'none', nowMs)
     if (hasSent) this.#line.see(entry)
@@ -193,8 +199,7 @@ export class Background {
       else if (!this.#isRunning && this.#attempts.size === 0) this.#sinceMs = Infinity
       return true
     }
-    // A due entry that could not be tried (offline, no login, another's claim) sets no time: that would be a hot loop.
-    this.#comeBack(hasSent || entry.nextAttemptAtMs > nowMs ? nextLookAtMs(entry) : Infinity)
+    this.#comeBack(hasSent || entry.nextAttemptAtMs > nowMs ? nextLookAtMs(entry) : untriedAtMs)
     // Without a network or a login the other entries cannot be sent either. While a backlog is spread, an entry that fails
     // for its own reasons does not hold up the rest.
     return pace.isSpreading && !(delivered && isHoldReason(entry.reason))
@@ -220,7 +225,7 @@ export class Background {
     return !this.#sending.journal.closing.aborted && (this.#starts > 0 || this.#sinceMs < Infinity)
   }
 
-  /** Entries are left, so the journal is read again at this wall time, or earlier. Starts the loop if it does not run. */
+  /** Entries are left, so the journal is read again by this wall time. Starts the loop, or wakes it if it is idle. */
   readonly #comeBack = (atMs: number): void => {
     if (!this.#isWanted) return
     this.#readAtMs = Math.min(this.#readAtMs ?? Infinity, atMs)

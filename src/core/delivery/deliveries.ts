@@ -1,4 +1,4 @@
-/** The register of who in this client works on which name: calls that open it, and deliveries of its entries. */
+/** The work of this client on each name: calls that open it, and deliveries of its entries. */
 import type { DeliverableEntry } from '../model/entry.ts'
 import type { OperationName } from '../model/key.ts'
 import { firstOf } from '../runtime.ts'
@@ -67,7 +67,7 @@ export class Deliveries {
 
 /** All spellings of a name have one id. */
 function idOf({ kind, subject, operationId }: Name): string {
-  return `${kind}\n${subject?.trim()}\n${operationId.trim()}`.normalize()
+  return `${kind}\n${subject?.trim() ?? ''}\n${operationId.trim()}`.normalize()
 }
 
 function callsOf(works: Iterable<Work> = []): Promise<unknown>[] {

@@ -194,7 +194,10 @@ export class Delivery implements StepDetails {
         const headers = begunWith ?? (await this.#begin())
         if (headers && isDeliverable(this.entry) && (await this.#send(this.entry, headers))) break
         // Nothing was sent. If a caller has joined meanwhile, or has opened the canceled entry again, go on for it.
-        if (this.entry.state === 'canceled') this.#callers.hasNew = await this.#reload()
+        if (this.entry.state === 'canceled') {
+          await this.#reload()
+          this.#callers.hasNew = true
+        }
         this.#dueAtMonotonicMs = undefined
         this.#heldUp = undefined
       } while (this.#callers.hasNew && isDeliverable(this.entry) && this.#callers.allows(this.#attemptsMade, 0))

@@ -1,0 +1,62 @@
+/** Calls in the background that arrive while the loop waits, reads or rests. */
+import { forgetfulJournal } from 'billonce'
+import type { BillingClient } from 'billonce'
+import { createReceiver } from 'billonce/testing'
+import { expect, test } from 'vitest'
+import { pass, setUp, virtualTime } from '../../support/world.ts'
+import { broken } from './tampering.ts'
+
+virtualTime()
+
+const sleep = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms))
+
+function queue(billing: BillingClient, meter: string): void {
+  void billing.recordUsage({ meter, quantity: 1 }, { operationId: 'job-7', background: true })
+}
+
+test('without start(), an entry is sent that was named first and stored last', async () => {
+  const inner = forgetfulJournal()
+  const insert: typeof inner.insert = async (entry, seen) => {
+    if (entry.subject === 'first') await sleep(60)
+    return await inner.insert(entry, seen)
+  }
+  const { billing, receiver } = setUp({ journal: { ...inner, insert }, receiver: { latencyMs: 200 } })
+  for (const meter of ['first', 'second', 'third']) {
+    queue(billing, meter)
+    await pass(10)
+  }
+  await pass(5000)
+  expect(receiver.ledger.effects).toHaveLength(3)
+})
+
+test('one slow request does not hold up the queue', async () => {
+  const receiver = createReceiver()
+  const fetch = async (url: string, init: RequestInit): Promise<Response> => {
+    await sleep((init.body as string).includes('slow') ? 20_000 : 10)
+    return await receiver.fetch(url, init)
+  }
+  const { billing } = setUp({ client: { fetch: fetch as typeof globalThis.fetch } })
+  for (const meter of ['a', 'b', 'slow']) {
+    queue(billing, meter)
+    await pass(100)
+  }
+  for (let number = 0; number < 40; number += 1) {
+    queue(billing, `meter-${number}`)
+    if (number % 20 === 19) await pass(1000)
+  }
+  expect(receiver.ledger.effects).toHaveLength(42)
+})
+
+test('a write that fails once while the loop rests costs no more than a second', async () => {
+  const inner = forgetfulJournal()
+  let faults = 1
+  const replace: typeof inner.replace = async (entry) =>
+    await (faults-- > 0 ? Promise.reject(broken()) : inner.replace(entry))
+  const { billing, receiver } = setUp({ journal: { ...inner, replace } })
+  const stop = billing.start()
+  await pass(100)
+  queue(billing, 'exports')
+  await pass(1000)
+  expect(receiver.ledger.effects).toHaveLength(1)
+  stop()
+})
