@@ -13,6 +13,15 @@ export { standardBatches } from './standard-batches.ts'
 export type { StandardBatchesOptions } from './standard-batches.ts'
 export type { BatchItem, BatchReply, BatchRules, ItemReply }
 
+/** Batch rules that can also describe a receiver that refuses a batch in part. */
+export interface PartialBatchRules extends BatchRules {
+  /**
+   * The keys of the items that a 4xx reply proves as not applied, whatever became of the others. If such an item is then
+   * refused alone, that refusal is believed. If this throws, all items count as lost.
+   */
+  refusedKeys?(reply: BatchReply, items: readonly BatchItem[]): readonly string[]
+}
+
 export interface BatchOptions {
   /** Sends the batches and the single requests. Default is the global `fetch`, looked up at each request. */
   readonly fetch?: typeof fetch | undefined
@@ -48,8 +57,8 @@ export interface BatchOptions {
  * The last row: such a reply is about the batch, its address, or one of its items, so it must not refuse the others.
  * Each item is sent alone, once, within the same attempt. That is safe: the batch has ended before the first item
  * leaves, and if the batch was applied after all, the receiver knows the keys. A 4xx to a single item is believed only
- * if the rules take the batch's refusal for proof that nothing was applied. After a crash in between, the next process
- * sends again under the same keys.
+ * if the rules take the batch's refusal for proof that this item was not applied. After a crash in between, the next
+ * process sends again under the same keys.
  *
  * So one bad item does not refuse the others. It can delay them: if the batch times out, breaks off, gets a 5xx, or is
  * refused after more than ten seconds, all items are retried later.
@@ -61,7 +70,7 @@ export interface BatchOptions {
  * @example
  * const billing = createBillingClient({ baseUrl, scope, credentials, fetch: fetchInBatches(standardBatches()), concurrency: 100 })
  */
-export function fetchInBatches(rules: BatchRules, options: BatchOptions = {}): typeof fetch {
+export function fetchInBatches(rules: PartialBatchRules, options: BatchOptions = {}): typeof fetch {
   const batches = new Batches(readSettings(rules, options), transportOf(options.fetch))
   return async (input, init) => await batches.fetch(input, init)
 }
@@ -185,11 +194,13 @@ class Batches {
     let settle: (item: Item) => void
     try {
       const body = `${rules.before}${[...batch.items].map(({ text }) => text).join(',')}${rules.after}`
+      // An item that is aborted from now on keeps its position in the reply.
+      const sent = [...batch.items].map((item) => ({ key: item.key, body: item.body }))
       const { signal } = batch.stop
       const own = { 'content-type': contentType }
       const batchUrl = `${url.slice(0, -rules.path.length)}${rules.batchPath}`
       const response = await this.#send(batchUrl, { ...init, headers: { ...headers, ...own }, body, signal }, first)
-      settle = await this.#read(response, batch)
+      settle = await this.#read(response, sent)
     } catch (error) {
       settle = (item) => item.fail(error)
     }
@@ -200,14 +211,13 @@ class Batches {
   /**
    * Reads the reply to a batch and returns the function that settles its items. Rejects if the reply is not complete.
    */
-  async #read(response: Response, { items }: Batch): Promise<(item: Item) => void> {
+  async #read(response: Response, sent: readonly BatchItem[]): Promise<(item: Item) => void> {
     const { rules } = this.#settings
     const bytes = await bytesOf(response)
     const body = new TextDecoder('utf-8', { fatal: true }).decode(bytes)
     const { status } = response
     const reply: BatchReply = { status, headers: Object.fromEntries(response.headers), body }
     if (response.ok) {
-      const sent = [...items].map((item) => ({ key: item.key, body: item.body }))
       // The replies by key. A key that is named twice has none.
       const said = new Map<string, ItemReply | undefined>()
       for (const own of rules.read(reply, sent) ?? []) said.set(own.key, said.has(own.key) ? undefined : own)
@@ -222,8 +232,9 @@ class Batches {
     if (status === 408 || status >= 500 || (isProof && TELLS_ALL.has(status)))
       return (item) => item.settle(copyOf(response, bytes))
     if (TELLS_ALL.has(status)) return (item) => item.fail(new TypeError('Its batch may have been applied in part.'))
+    const refused = new Set(status >= 400 ? rules.refusedKeys?.(reply, sent) : [])
     return (item) => {
-      if (isFresh(item)) item.settle(this.#sendAlone(item, isProof))
+      if (isFresh(item)) item.settle(this.#sendAlone(item, isProof || refused.has(item.key)))
       else item.fail(new TypeError('The reply to its batch came too late.'))
     }
   }
@@ -376,7 +387,7 @@ async function copyOf({ status, statusText, headers }: Response, bytes: Uint8Arr
 // --------------------------------------------------------------------------------------------------------- the options
 
 interface Settings {
-  readonly rules: BatchRules
+  readonly rules: PartialBatchRules
   /** In lower case. */
   readonly keyHeader: string
   readonly contentType: string
@@ -430,6 +441,7 @@ const RULES = [
   'maxItems',
   'path',
   'read',
+  'refusedKeys',
   'refusesWhole',
   'textOf',
-] as const satisfies readonly (keyof BatchRules)[]
+] as const satisfies readonly (keyof PartialBatchRules)[]
