@@ -30,7 +30,7 @@ export interface MeterOptions {
   readonly flushAt?: number | undefined
   /**
    * `true`: each batch says when its first count was made (`occurredAt`). Default `false`: the server dates it when it
-   * arrives.
+   * arrives, unless the dialect sends the time at which the batch ended.
    */
   readonly dated?: boolean | undefined
   /** The names of the batches begin with this: 1 to 200 characters. Default is the meter's name. */

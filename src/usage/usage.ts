@@ -1,0 +1,236 @@
+/**
+ * `billonce/usage`: dialects for `recordUsage` at OpenMeter, Lago, Orb, Metronome and Polar, and `usageDialect` for any
+ * other receiver. The facts come from the providers' packages and manuals. None was verified at the live service.
+ */
+import { refuseUnknownOptions } from '../core/client/options.ts'
+import { mustBe } from '../core/errors.ts'
+import { readName } from '../core/model/key.ts'
+import { isJsonObject } from '../core/model/values.ts'
+import type { JsonValue } from '../core/model/values.ts'
+import { usageDialect } from './usage-dialect.ts'
+import type { BatchDialect } from './usage-dialect.ts'
+
+export { usageDialect }
+export type { BatchDialect, Usage, UsageReceiver, UsageReply, UsageRequest } from './usage-dialect.ts'
+
+/** The options of every known receiver. */
+export interface UsageOptions {
+  /** The property of the event that gets the quantity; the receiver's meter must sum it. Default `value`. */
+  readonly valueField?: string | undefined
+  /** How long your receiver recognizes a repeat, in milliseconds, if you know better than the dialect's default. */
+  readonly keyRetentionMs?: number | undefined
+}
+
+/** The options of `openMeter`. */
+export interface OpenMeterOptions extends UsageOptions {
+  /**
+   * Whether your OpenMeter drops repeated events; a self-hosted one does not by default. With `false`, events are sent
+   * alone, and a lost reply ends as `unknown`.
+   */
+  readonly deduplicates: boolean
+}
+
+/** The options of `orb` and `polar`. */
+export interface CustomerUsageOptions extends UsageOptions {
+  /** `customer_id` if `customer` is the receiver's id. Default `external_customer_id`: it is your own id. */
+  readonly customerField?: 'customer_id' | 'external_customer_id' | undefined
+}
+
+const DAY_MS = 86_400_000
+/** A window must be finite. */
+const FOR_GOOD_MS = 36_500 * DAY_MS
+/** The limit of Lago and Metronome. None was found for the others. */
+const MAX_ITEMS = 100
+const EVENTS = ['{"events":[', ']}'] as const
+const LIST = ['[', ']'] as const
+
+/**
+ * The dialect for OpenMeter (`https://openmeter.cloud`, or your own). `meter` is the event's `type`, and `customer` its
+ * `subject`. How long OpenMeter remembers an event depends on its setup; the default here is 12 hours.
+ *
+ * @throws {InvalidInputError} an option is missing or invalid
+ * @example
+ * const dialect = openMeter({ deduplicates: true })
+ */
+export function openMeter(options: OpenMeterOptions): BatchDialect {
+  mustBe(typeof options?.deduplicates === 'boolean', 'deduplicates', 'true or false: does your OpenMeter drop repeats?')
+  const { valueField, keyRetentionMs = 'unpublished' } = readOptions(options, 'deduplicates')
+  // @openmeter/sdk 1.0.0-beta.232, `ingestEvents`; https://openmeter.io/docs/concepts/usage-events
+  return usageDialect({
+    name: 'openmeter',
+    path: 'api/v1/events',
+    contentType: 'application/cloudevents+json',
+    keyField: 'id',
+    keyRetentionMs: options.deduplicates ? keyRetentionMs : 0,
+    event: ({ meter, customer, quantity, occurredAt, metadata }) => ({
+      specversion: '1.0',
+      // An event is known by `id` and `source` together, so this never changes.
+      source: 'billonce',
+      type: meter,
+      subject: customer,
+      time: occurredAt,
+      data: { ...metadata, [valueField]: quantity },
+    }),
+    isCounted: ({ status }) => status === 204,
+    // No `isRefused`: it is unverified whether a refused batch is counted in part.
+    batch: { maxItems: MAX_ITEMS, wrap: LIST, contentType: 'application/cloudevents-batch+json' },
+  })
+}
+
+/**
+ * The dialect for Lago (`https://api.getlago.com`, or your own). `meter` is the code of the billable metric, and
+ * `customer` the external id of the **subscription**. Lago remembers an event for good.
+ *
+ * Lago on ClickHouse knows an event by key and time together. Give `occurredAt` if two journals may report one event.
+ *
+ * @throws {InvalidInputError} an option is invalid
+ * @example
+ * const dialect = lago({ valueField: 'gb' })
+ */
+export function lago(options: UsageOptions = {}): BatchDialect {
+  const { valueField, keyRetentionMs = FOR_GOOD_MS } = readOptions(options)
+  // lago-javascript-client 1.53.0, `EventInput`, `EventsCreated`, `ApiErrorUnprocessableEntity`
+  return usageDialect({
+    name: 'lago',
+    path: 'api/v1/events',
+    wrap: ['{"event":', '}'],
+    keyField: 'transaction_id',
+    keyRetentionMs,
+    event: ({ meter, customer, quantity, occurredAt, metadata }) => ({
+      code: meter,
+      external_subscription_id: customer,
+      // Without a time, each attempt would be a new event on ClickHouse.
+      timestamp: (Date.parse(occurredAt) / 1000).toFixed(3),
+      properties: { ...metadata, [valueField]: quantity },
+    }),
+    isCounted: ({ status, json, key }) =>
+      status === 200
+        ? valuesOf(json['event'] ?? json['events'], 'transaction_id').includes(key)
+        : status === 422 && valuesOf(json['error_details'], 'transaction_id').includes('value_already_exist'),
+    // One invalid or repeated event refuses the whole batch.
+    isRefused: ({ status, json }) => status === 422 && json['code'] === 'validation_errors',
+    batch: { maxItems: MAX_ITEMS, path: 'api/v1/events/batch', wrap: EVENTS },
+  })
+}
+
+/**
+ * The dialect for Orb (`https://api.withorb.com`). `meter` is the `event_name`. Orb takes one event for a key, with no
+ * stated time limit. It refuses nested `metadata`, and events older than your account's grace period.
+ *
+ * @throws {InvalidInputError} an option is invalid
+ * @example
+ * const dialect = orb({ customerField: 'customer_id' })
+ */
+export function orb(options: CustomerUsageOptions = {}): BatchDialect {
+  const { valueField, customerField, keyRetentionMs = FOR_GOOD_MS } = readOptions(options, 'customerField')
+  // orb-billing 6.11.0, `events.ingest`
+  return usageDialect({
+    name: 'orb',
+    path: 'v1/ingest',
+    wrap: EVENTS,
+    keyField: 'idempotency_key',
+    keyRetentionMs,
+    event: ({ meter, customer, quantity, occurredAt, metadata }) => ({
+      event_name: meter,
+      [customerField]: customer,
+      timestamp: occurredAt,
+      properties: { ...metadata, [valueField]: readNumber(quantity) },
+    }),
+    isCounted: ({ status, json: { validation_failed: failed } }) =>
+      status === 200 && Array.isArray(failed) && failed.length === 0,
+    isRefused: ({ json, key }) => valuesOf(json['validation_failed'], 'idempotency_key').includes(key),
+    batch: { maxItems: MAX_ITEMS },
+  })
+}
+
+/**
+ * The dialect for Metronome (`https://api.metronome.com`). `meter` is the `event_type`, and `customer` Metronome's id
+ * or an ingest alias. Metronome remembers an event for 34 days and accepts none that is older.
+ *
+ * @throws {InvalidInputError} an option is invalid
+ * @example
+ * const dialect = metronome({ valueField: 'tokens' })
+ */
+export function metronome(options: UsageOptions = {}): BatchDialect {
+  const { valueField, keyRetentionMs = 34 * DAY_MS } = readOptions(options)
+  // @metronome/sdk 3.10.0, `v1.usage.ingest`
+  return usageDialect({
+    name: 'metronome',
+    path: 'v1/ingest',
+    wrap: LIST,
+    keyField: 'transaction_id',
+    keyRetentionMs,
+    acceptanceMs: 34 * DAY_MS,
+    event: ({ meter, customer, quantityText, occurredAt, metadata }) => ({
+      event_type: meter,
+      customer_id: customer,
+      timestamp: occurredAt,
+      // Text keeps every digit: https://docs.metronome.com/guides/events/send-usage-events
+      properties: { ...metadata, [valueField]: quantityText },
+    }),
+    // The reply has no content. A 200 with a page comes from another server.
+    isCounted: ({ status, body }) => status === 200 && ['', 'null', '{}'].includes(body.trim()),
+    // No `isRefused`: it is unverified whether a refused batch is counted in part.
+    batch: { maxItems: MAX_ITEMS },
+  })
+}
+
+/**
+ * The dialect for Polar (`https://api.polar.sh`), with an organization's token. `meter` is the event's `name`. Polar
+ * does not say how long it remembers an event; the default here is 12 hours.
+ *
+ * @throws {InvalidInputError} an option is invalid
+ * @example
+ * const dialect = polar({ valueField: 'tokens' })
+ */
+export function polar(options: CustomerUsageOptions = {}): BatchDialect {
+  const { valueField, customerField, keyRetentionMs = 'unpublished' } = readOptions(options, 'customerField')
+  // @polar-sh/sdk 1.0.1, `EventsIngest`, `EventsIngestResponse`, `ValidationError`
+  return usageDialect({
+    name: 'polar',
+    path: 'v1/events/ingest',
+    wrap: EVENTS,
+    keyField: 'external_id',
+    keyRetentionMs,
+    event: ({ meter, customer, quantity, occurredAt, isDated, metadata }) => ({
+      name: meter,
+      [customerField]: customer,
+      // Polar refuses a time in the future. With the time of the call, a fast clock would lose every event.
+      timestamp: isDated ? occurredAt : undefined,
+      metadata: { ...metadata, [valueField]: readNumber(quantity) },
+    }),
+    // The reply names no event, so its sums have to cover all of them.
+    isCounted: ({ status, json: { inserted, duplicates = 0 }, count }) =>
+      status === 200 && Number(inserted) + Number(duplicates) === count,
+    isRefused: ({ status, json: { detail }, index }) =>
+      status === 422 &&
+      [detail].flat().some((error) => JSON.stringify(valuesOf(error, 'loc').slice(1, 3)) === `["events",${index}]`),
+    batch: { maxItems: MAX_ITEMS },
+  })
+}
+
+function readOptions(
+  options: CustomerUsageOptions,
+  ...more: readonly string[]
+): { valueField: string; customerField: string; keyRetentionMs: number | undefined } {
+  refuseUnknownOptions(options, ['keyRetentionMs', 'valueField', ...more], '')
+  const { valueField = 'value', customerField = 'external_customer_id', keyRetentionMs } = options
+  const fields = ['customer_id', 'external_customer_id']
+  mustBe(fields.includes(customerField), 'customerField', fields.join(' or '))
+  return { valueField: readName(valueField, 'valueField'), customerField, keyRetentionMs }
+}
+
+/** The values of one field in an object or a list of objects, as one flat list. */
+function valuesOf(objects: JsonValue | undefined, field: string): JsonValue[] {
+  return [objects].flat().flatMap((one) => (isJsonObject(one) ? (one[field] ?? []) : []))
+}
+
+/** Orb and Polar accept a quantity as text, but sum only numbers. */
+function readNumber(quantity: number | string): number {
+  mustBe(
+    typeof quantity === 'number',
+    'quantity',
+    'exact as a number. Round it to 15 digits, or count in a larger unit',
+  )
+  return quantity
+}

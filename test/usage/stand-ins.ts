@@ -1,0 +1,75 @@
+/** Receivers of usage with a ledger. Requests and replies have the shapes that the providers' own packages declare. */
+type Event = Readonly<Record<string, unknown>>
+export type Provider = keyof typeof KEY_FIELDS
+
+const KEY_FIELDS = {
+  openMeter: 'id',
+  lago: 'transaction_id',
+  orb: 'idempotency_key',
+  metronome: 'transaction_id',
+  polar: 'external_id',
+  acme: 'event_id',
+}
+
+export class StandIn {
+  readonly requests: { to: string; body: string }[] = []
+  readonly ledger: { key: unknown; quantity: number }[] = []
+  /** For the next requests: the reply is lost after the work, or another server answers. */
+  faults: ('reply lost' | Response)[] = []
+  badCustomer = 'nobody'
+  deduplicates = true
+  readonly #provider: Provider
+
+  constructor(provider: Provider) {
+    this.#provider = provider
+  }
+
+  get sum(): number {
+    return this.ledger.reduce((sum, { quantity }) => sum + quantity, 0)
+  }
+
+  readonly fetch = async (input: Request | URL | string, init?: RequestInit): Promise<Response> => {
+    const request = new Request(input, init)
+    const body = await request.text()
+    this.requests.push({ to: `${new URL(request.url).pathname} ${request.headers.get('content-type')}`, body })
+    const fault = this.faults.shift()
+    if (fault instanceof Response) return fault
+    const json = JSON.parse(body) as Event
+    const reply = this.#answer([json['events'] ?? json['event'] ?? json].flat() as Event[])
+    if (fault) throw new TypeError('fetch failed')
+    return reply
+  }
+
+  #answer(events: Event[]): Response {
+    const provider = this.#provider
+    const keyOf = (event: Event): unknown => event[KEY_FIELDS[provider]]
+    const bad = events.filter((event) => Object.values(event).includes(this.badCustomer))
+    const good = events.filter((event) => !bad.includes(event))
+    const fresh = good.filter((event) => !this.deduplicates || !this.ledger.some(({ key }) => key === keyOf(event)))
+    if (provider === 'lago' && fresh.length < events.length) {
+      const error = bad[0] ? { code: ['value_is_invalid'] } : { transaction_id: ['value_already_exist'] }
+      const details = events.length > 1 ? { [events.findIndex((event) => !fresh.includes(event))]: error } : error
+      const json = { status: 422, error: 'Unprocessable Entity', code: 'validation_errors', error_details: details }
+      return Response.json(json, { status: 422 })
+    }
+    // The worst case: the good events of a refused batch are counted.
+    for (const event of fresh) {
+      const { value = event['quantity'] } = (event['data'] ?? event['properties'] ?? event['metadata']) as Event
+      this.ledger.push({ key: keyOf(event), quantity: Number(value) })
+    }
+    if (provider === 'acme') return Response.json({ accepted: good.map(keyOf), invalid: bad.map(keyOf) })
+    if (provider === 'lago') return Response.json(events.length > 1 ? { events } : { event: events[0] })
+    if (provider === 'orb') {
+      const failed = bad.map((event) => ({ idempotency_key: keyOf(event), validation_errors: ['No customer'] }))
+      return Response.json({ validation_failed: failed }, { status: bad[0] ? 400 : 200 })
+    }
+    if (provider === 'polar') {
+      if (!bad[0]) return Response.json({ inserted: fresh.length, duplicates: events.length - fresh.length })
+      const detail = bad.map((event) => ({ loc: ['body', 'events', events.indexOf(event), 'customer_id'], msg: 'No' }))
+      return Response.json({ detail }, { status: 422 })
+    }
+    if (!bad[0]) return new Response(null, { status: provider === 'openMeter' ? 204 : 200 })
+    const problem = { type: 'about:blank', title: 'Bad Request', detail: 'No customer' }
+    return Response.json(provider === 'openMeter' ? problem : { message: 'No customer' }, { status: 400 })
+  }
+}

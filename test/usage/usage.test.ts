@@ -1,0 +1,263 @@
+/** The dialects of `billonce/usage` and the one of docs/receivers.md, counted in the ledgers of stand-ins. */
+import { runInThisContext } from 'node:vm'
+import { createBillingClient, forgetfulJournal } from 'billonce'
+import type { BillingClientOptions } from 'billonce'
+import { fetchInBatches } from 'billonce/batch'
+import { retryRejected } from 'billonce/desk'
+import { meter } from 'billonce/meter'
+import { lago, metronome, openMeter, orb, polar, usageDialect } from 'billonce/usage'
+import type { BatchDialect } from 'billonce/usage'
+import { describe, expect, test, vi } from 'vitest'
+import { blocksOf, textOf } from '../docs/markdown.ts'
+import { pass, settled, setUp, virtualTime } from '../support/world.ts'
+import { StandIn } from './stand-ins.ts'
+import type { Provider } from './stand-ins.ts'
+
+virtualTime()
+
+/** Runs a block of the page, with these names in place of its imports. */
+async function runBlock(index: number, names: object): Promise<unknown> {
+  const code = blocksOf(textOf('docs/receivers.md'), 'ts')[index]?.code ?? ''
+  const body = code.replaceAll(/^import .*/gm, '').replace(/^(export const acme =|await)/m, 'return')
+  return await runInThisContext(`({ ${Object.keys(names).join()} }) => { ${body} }`)(names)
+}
+
+const dialects: Record<Provider, BatchDialect> = {
+  openMeter: openMeter({ deduplicates: true }),
+  lago: lago(),
+  orb: orb(),
+  metronome: metronome(),
+  polar: polar(),
+  acme: (await runBlock(1, { usageDialect })) as BatchDialect,
+}
+const used = { meter: 'chat', quantity: 3, customer: 'c1' }
+const ref = { kind: 'usage', subject: 'chat', operationId: 'a' }
+
+function at(provider: Provider, options: Partial<BillingClientOptions> = {}, server = new StandIn(provider)) {
+  const dialect = dialects[provider]
+  const fetch = fetchInBatches(dialect.batches, { fetch: server.fetch })
+  const { billing, another } = setUp({ client: { dialect, fetch, names: 'own', ...options } })
+  /** Reports at the same moment, and gives the statuses. */
+  const report = async (...all: object[]): Promise<string[]> => {
+    const calls = all.map((own, index) =>
+      billing.recordUsage({ ...used, ...own }, { operationId: 'abc'.charAt(index) }),
+    )
+    return (await settled(Promise.all(calls))).map(({ status }) => status)
+  }
+  return { server, billing, another, report }
+}
+
+describe.each(Object.keys(dialects) as Provider[])('%s', (provider) => {
+  test('after a lost reply, the next process sends the same bytes, and they count once', async () => {
+    const { server, report, another } = at(provider, { retry: { maxAttempts: 1 } })
+    server.faults = ['reply lost']
+    expect(await report({})).toEqual(['unknown'])
+    await pass(3_600_000)
+    expect(await settled(another().recordUsage(used, { operationId: 'a' }))).toMatchObject({ status: 'succeeded' })
+    expect(server.requests[1]).toEqual(server.requests[0])
+    expect(server.sum).toBe(3)
+  })
+
+  test('a batch with a duplicate and a lost reply counts each event once', async () => {
+    const { server, report } = at(provider)
+    await at(provider, {}, server).report({})
+    server.faults = ['reply lost']
+    expect(await report({}, {}, {})).toEqual(['succeeded', 'succeeded', 'succeeded'])
+    expect(server.sum).toBe(9)
+  })
+
+  test('a bad event does not cost the others of its batch, and is rejected only with proof', async () => {
+    const { server, report } = at(provider)
+    const bad = ['openMeter', 'metronome'].includes(provider) ? 'unknown' : 'rejected'
+    expect(await report({}, { customer: 'nobody' }, {})).toEqual(['succeeded', bad, 'succeeded'])
+    expect(server.sum).toBe(6)
+  })
+
+  test('retryRejected sends the event under its new key', async () => {
+    const { server, billing, report } = at(provider)
+    expect(await report({ customer: 'nobody' })).toEqual(['rejected'])
+    server.badCustomer = ''
+    const { status, key } = await settled(retryRejected(billing, ref))
+    expect(status).toBe('succeeded')
+    expect(server.ledger).toEqual([{ key, quantity: 3 }])
+    expect(server.requests[0]?.body).not.toContain(key)
+  })
+
+  test('a refusal after a lost reply opens no new key', async () => {
+    const { server, billing, report } = at(provider, { retry: { maxAttempts: 1 } })
+    server.faults = ['reply lost']
+    await report({})
+    server.badCustomer = 'c1'
+    await pass(3_600_000)
+    expect(await report({})).toEqual(['unknown'])
+    await expect(settled(retryRejected(billing, ref))).rejects.toThrow('not rejected')
+    expect([server.requests.length, server.sum]).toEqual([2, 3])
+  })
+
+  test.each([1, 2])('a foreign 200 and a 500 settle none of %i events', async (count) => {
+    const { server, report } = at(provider)
+    server.faults = [Response.json({ id: 'x' }), new Response('<html>'), Response.json({}, { status: 500 })]
+    await report(...[{}, {}].slice(0, count))
+    expect(server.sum).toBe(3 * count)
+  })
+
+  test.each([401, 404, 429])('a %i with JSON rejects nothing', async (status) => {
+    const { server, report } = at(provider, { retry: { maxAttempts: 1 } })
+    server.faults = [Response.json({ error: 'No' }, { status })]
+    expect(await report({})).toEqual(['deferred'])
+  })
+
+  test('the sum of a meter counts once', async () => {
+    const { server, billing } = at(provider)
+    server.faults = ['reply lost']
+    const counted = meter(billing, 'chat', { customer: 'c1' })
+    await settled(counted.add('0.1'))
+    await settled(counted.add('0.2'))
+    for (let turn = 0; turn < 6; turn += 1) await pass(5000)
+    expect([server.requests.length, server.sum]).toEqual([2, 0.3])
+  })
+})
+
+const time = '2026-12-17T10:00:00.123Z'
+const key = expect.stringMatching(/^[\da-f-]{36}$/)
+const properties = { region: 'eu', value: 0.25 }
+const list = (...events: object[]): object => events
+const named = (...events: object[]): object => ({ events })
+
+test.each([
+  {
+    provider: 'openMeter',
+    event: { specversion: '1.0', id: key, source: 'billonce', type: 'chat', subject: 'c1', time, data: properties },
+    single: ['/api/v1/events application/cloudevents+json', (...[event]: object[]) => event],
+    batch: ['/api/v1/events application/cloudevents-batch+json', list],
+  },
+  {
+    provider: 'lago',
+    event: {
+      transaction_id: key,
+      code: 'chat',
+      external_subscription_id: 'c1',
+      timestamp: '1797501600.123',
+      properties,
+    },
+    single: ['/api/v1/events application/json', (...[event]: object[]) => ({ event })],
+    batch: ['/api/v1/events/batch application/json', named],
+  },
+  {
+    provider: 'orb',
+    event: { idempotency_key: key, event_name: 'chat', external_customer_id: 'c1', timestamp: time, properties },
+    batch: ['/v1/ingest application/json', named],
+  },
+  {
+    provider: 'metronome',
+    event: {
+      transaction_id: key,
+      event_type: 'chat',
+      customer_id: 'c1',
+      timestamp: time,
+      properties: { region: 'eu', value: '0.250000000000000000' },
+    },
+    batch: ['/v1/ingest application/json', list],
+  },
+  {
+    provider: 'polar',
+    event: { external_id: key, name: 'chat', external_customer_id: 'c1', metadata: properties },
+    batch: ['/v1/events/ingest application/json', named],
+  },
+] as const)('$provider gets the requests that its package declares', async ({ provider, event, batch, single }) => {
+  const params = { quantity: '0.250000000000000000', metadata: { region: 'eu' } }
+  for (const [[to, wrap], all] of [
+    [single ?? batch, [params]],
+    [batch, [params, params]],
+  ] as const) {
+    vi.setSystemTime(time)
+    const { server, report } = at(provider)
+    await report(...all)
+    const sent = server.requests.map((request) => [request.to, JSON.parse(request.body)])
+    expect(sent).toEqual([[to, wrap(...all.map(() => event))]])
+  }
+})
+
+test('options name the fields, and a given time is sent', async () => {
+  const { server, report } = at('polar', { dialect: polar({ valueField: 'n', customerField: 'customer_id' }) })
+  await report({ occurredAt: time })
+  const event = { customer_id: 'c1', timestamp: time, metadata: { n: 3 } }
+  expect(JSON.parse(server.requests[0]?.body ?? '')).toMatchObject(named(event))
+})
+
+test('an OpenMeter that counts repeats gets none', async () => {
+  const { server, report } = at('openMeter', { dialect: openMeter({ deduplicates: false }) })
+  server.deduplicates = false
+  server.faults = ['reply lost']
+  expect(await report({}, {})).toEqual(['unknown', 'succeeded'])
+  expect(await report({})).toEqual(['unknown'])
+  expect(server.sum).toBe(6)
+})
+
+test.each([
+  ['openMeter', 12],
+  ['polar', 12],
+  ['metronome', 34 * 24],
+] as const)('%s gets no repeat after %i hours', async (provider, hours) => {
+  const { server, report } = at(provider, { retry: { maxAttempts: 1 } })
+  server.faults = ['reply lost']
+  await report({})
+  await pass(hours * 3_600_000)
+  server.deduplicates = false
+  expect(await report({})).toEqual(['unknown'])
+  expect(server.sum).toBe(3)
+})
+
+test('sums of Polar that leave out an event settle none', async () => {
+  const { server, report } = at('polar')
+  server.faults = [Response.json({ inserted: 1, duplicates: 0 })]
+  await report({}, {})
+  expect(server.sum).toBe(6)
+})
+
+test('an item that is aborted on the way does not move the others in the reply', async () => {
+  const server = new StandIn('polar')
+  const first = new AbortController()
+  const send = fetchInBatches(polar().batches, { fetch: (url, init) => (first.abort(), server.fetch(url, init)) })
+  const calls = ['c1', 'nobody', 'c2'].map(async (id, index) => {
+    const headers = { 'content-type': 'application/json', 'billonce-key': id }
+    const body = JSON.stringify(named({ external_id: id, metadata: {} }))
+    const init = { method: 'POST', headers, body, signal: index === 0 ? first.signal : null }
+    return (await send('https://polar.test/v1/events/ingest', init).catch(() => undefined))?.status
+  })
+  expect(await settled(Promise.all(calls))).toEqual([undefined, 422, 200])
+})
+
+test('input that cannot be billed is refused before anything is sent', async () => {
+  const { server, billing, report } = at('orb')
+  await expect(report({ customer: undefined })).rejects.toThrow('customer must be')
+  await expect(report({ quantity: '9007199254740993' })).rejects.toThrow('quantity must be exact')
+  await expect(billing.consumeCredits({ amount: 1 }, { operationId: 'a' })).rejects.toThrow('usage only')
+  expect(server.requests).toEqual([])
+  expect(() => openMeter(undefined as never)).toThrow('deduplicates')
+  expect(() => lago({ customerField: 'customer_id' } as never)).toThrow('not an option')
+})
+
+test.each([
+  { keyField: '' },
+  { keyRetentionMs: undefined },
+  { isCounted: 1 },
+  { wrap: ['[', ''] },
+  { batch: { maxItems: 9 } },
+])('a description with %o is refused by that name', (wrong) => {
+  const right = { name: 'a', path: 'a', keyField: 'id', keyRetentionMs: 0, event: () => ({}), isCounted: () => true }
+  expect(() => usageDialect({ ...right, ...(wrong as object) })).toThrow(Object.keys(wrong)[0])
+})
+
+test('the first block of the page reports to Orb', async () => {
+  const { fetch, ledger } = new StandIn('orb')
+  const running = runBlock(0, {
+    orb,
+    process: { env: { ORB_API_KEY: 'test' } },
+    createBillingClient: (options: BillingClientOptions) =>
+      createBillingClient({ ...options, journal: forgetfulJournal() }),
+    fetchInBatches: (rules: BatchDialect['batches']) => fetchInBatches(rules, { fetch }),
+  })
+  expect(await settled(running)).toMatchObject({ status: 'succeeded' })
+  expect(ledger).toHaveLength(1)
+})
