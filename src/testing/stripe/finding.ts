@@ -1,26 +1,26 @@
-/** Looks for payment intents: the list by time, and the search by metadata. */
+/** Looks for objects: lists by time, and the search for payment intents by metadata. */
 import { neededTextOf, numberOf, textOf, type Params } from './form.ts'
 import type { Intent } from './intents.ts'
 import { malformed } from './refusal.ts'
 
-const PATH = '/v1/payment_intents'
-
 /**
- * @param intents newest first
+ * @param all newest first
  * @see https://docs.stripe.com/api/payment_intents/list
  */
-export function listed(intents: readonly Intent[], params: Params): object {
+export function listed(
+  url: string,
+  all: readonly { readonly id: string; readonly created: number }[],
+  params: Params,
+): object {
   const created = params['created'] ?? {}
   const range = typeof created === 'string' ? { gte: created, lte: created } : created
   const [gt, gte, lt, lte] = ['gt', 'gte', 'lt', 'lte'].map((name) => numberOf(range, name))
-  const customer = textOf(params, 'customer')
-  const fitting = intents.filter(
-    (intent) =>
-      intent.created > (gt ?? -Infinity) &&
-      intent.created >= (gte ?? -Infinity) &&
-      intent.created < (lt ?? Infinity) &&
-      intent.created <= (lte ?? Infinity) &&
-      (customer === undefined || customer === intent.customer),
+  const fitting = all.filter(
+    (one) =>
+      one.created > (gt ?? -Infinity) &&
+      one.created >= (gte ?? -Infinity) &&
+      one.created < (lt ?? Infinity) &&
+      one.created <= (lte ?? Infinity),
   )
   const place = (name: string): number => fitting.findIndex(({ id }) => id === textOf(params, name))
   const limit = limitOf(params)
@@ -28,7 +28,7 @@ export function listed(intents: readonly Intent[], params: Params): object {
   const start = before < 0 ? place('starting_after') + 1 : Math.max(0, before - limit)
   const data = fitting.slice(start, before < 0 ? start + limit : before)
   const has_more = before < 0 ? start + limit < fitting.length : start > 0
-  return { object: 'list', url: PATH, has_more, data }
+  return { object: 'list', url, has_more, data }
 }
 
 /**
@@ -51,7 +51,7 @@ export function searched(intents: readonly Intent[], params: Params): object {
   const next_page = has_more ? String(start + limit) : null
   return {
     object: 'search_result',
-    url: `${PATH}/search`,
+    url: '/v1/payment_intents/search',
     has_more,
     next_page,
     data: fitting.slice(start, start + limit),

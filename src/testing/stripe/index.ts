@@ -1,5 +1,5 @@
 /**
- * `billonce/testing/stripe`: a Stripe in memory for tests, with payment intents, usage and webhooks. It answers the
+ * `billonce/testing/stripe`: a Stripe in memory for tests, with payment intents, refunds, usage and webhooks. It answers the
  * official `stripe` package as the real Stripe does, remembers idempotency keys, and records the money that it took. It
  * shares no code with the billing client.
  */
@@ -13,11 +13,12 @@ import { bankPage } from './bank.ts'
 import { Door, urlOf } from './door.ts'
 import type { Intent } from './intents.ts'
 import { Payments, type Charge, type StripeEvent } from './payments.ts'
+import { Refunds, type Dispute, type Refund } from './refunds.ts'
 import { routesOf } from './routes.ts'
 import { Usage, type MeterEvent } from './usage.ts'
 import { signedRequest, type WebhookOptions } from './webhook.ts'
 
-export type { Card, Charge, Intent, MeterEvent, StripeEvent, WebhookOptions }
+export type { Card, Charge, Dispute, Intent, MeterEvent, Refund, StripeEvent, WebhookOptions }
 export type { Decline } from './cards.ts'
 export type { IntentStatus, MethodOptions } from './intents.ts'
 export type { MethodType } from './methods.ts'
@@ -31,7 +32,8 @@ export interface StripeOptions {
   readonly clock?: ReceiverClock
   /**
    * Faults, made with the same functions as for `createReceiver`. The `kind` of a target is `create`, `retrieve`,
-   * `list`, `search`, `update`, `confirm`, `cancel`, `capture`, `token` or `usage`.
+   * `list`, `search`, `update`, `confirm`, `cancel`, `capture`, `token`, `usage`, `refund`, `retrieve-refund`,
+   * `list-refunds`, `retrieve-dispute` or `events`.
    */
   readonly faults?: readonly Fault[]
   /** Your own cards by id, in addition to {@link TEST_CARDS}. */
@@ -46,6 +48,8 @@ export interface StripeOptions {
    * allows it only for a time, so test with both.
    */
   readonly cancelsDebits?: boolean
+  /** The status of a new refund. Default `succeeded`; Stripe says `pending` if your balance is too low. */
+  readonly refundStatus?: Refund['status']
   /** Whether intents can be searched. Default true. Stripe has no search for businesses in India. */
   readonly hasSearch?: boolean
   /**
@@ -67,6 +71,8 @@ export interface StripeLedger {
   readonly requests: readonly LedgerRequest[]
   /** Charges that took money, oldest first. */
   readonly charges: readonly Charge[]
+  /** Refunds that were made, oldest first, each in its present state. */
+  readonly refunds: readonly Refund[]
   /** Usage that was counted, oldest first. */
   readonly usage: readonly MeterEvent[]
 }
@@ -116,6 +122,22 @@ export interface Stripe {
   settle(intentId: string, result?: 'succeeded' | 'failed'): Intent
   /** Cancels an intent, as a person in the Dashboard or Stripe itself does. */
   cancel(intentId: string, reason?: string): Intent
+  /**
+   * Refunds a paid intent, as a person in the Dashboard does.
+   *
+   * @param amount in the smallest unit of the currency. Default: all that is left
+   */
+  refund(intentId: string, amount?: number): Refund
+  /**
+   * Changes the status of a refund, as the bank does later. Even a refund that has succeeded can fail.
+   *
+   * @param reason the `failure_reason` of a failure. Default `unknown`
+   */
+  settleRefund(refundId: string, status: Refund['status'], reason?: string): Refund
+  /** Disputes a whole payment, as a customer does at the bank. Refunds are refused until the dispute is won. */
+  dispute(intentId: string, reason?: string): Dispute
+  /** Ends a dispute, as the bank does. */
+  closeDispute(disputeId: string, result: 'won' | 'lost'): Dispute
   /** Forgets all idempotency keys too early. */
   forgetKeys(): void
   /**
@@ -129,7 +151,8 @@ export interface Stripe {
  * Makes a Stripe in memory for tests. Opens and starts nothing.
  *
  * It accepts these requests, and refuses others with 404: create, retrieve, list, search, update, confirm, cancel and
- * capture of payment intents, confirmation tokens of the test helpers, and v1 meter events. It accepts any secret key and any
+ * capture of payment intents; create, retrieve and list of refunds; retrieve of disputes; the list of events;
+ * confirmation tokens of the test helpers; and v1 meter events. It accepts any secret key and any
  * customer's id. `expand` is accepted and ignored. After ten failed tries an intent is canceled, as at Stripe.
  *
  * @example
@@ -157,7 +180,8 @@ export function createStripe(options: StripeOptions = {}): Stripe {
       options.onEvent?.(event)
     },
   })
-  const routes = routesOf(payments, new Usage((event) => void usage.push(event)), nowMs)
+  const refunds = new Refunds(payments, charges, options.refundStatus ?? 'succeeded')
+  const routes = routesOf(payments, refunds, new Usage((event) => void usage.push(event)), events, nowMs)
   const door = new Door(routes, clock, faults, options)
   const handle = async (request: IncomingRequest): Promise<Delivery> => {
     const url = urlOf(request)
@@ -166,7 +190,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
   return {
     fetch: async (input, init) => fetchFrom(handle, input, init),
     handle,
-    ledger: { requests: door.ledger.requests, charges, usage },
+    ledger: { requests: door.ledger.requests, charges, refunds: refunds.refunds, usage },
     faults,
     clock,
     events,
@@ -177,6 +201,10 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     answerCheck: (check, says) => payments.answerCheck(check, says),
     settle: (id, result) => payments.settle(id, result),
     cancel: (id, reason) => payments.cancel(id, reason ?? null),
+    refund: (id, amount) => refunds.create({ payment_intent: id, amount: String(amount ?? '') }),
+    settleRefund: (id, status, reason) => refunds.settle(id, status, reason),
+    dispute: (id, reason) => refunds.dispute(id, reason),
+    closeDispute: (id, result) => refunds.closeDispute(id, result),
     forgetKeys: () => door.replies.forget(),
     webhook: (
       event,

@@ -146,7 +146,11 @@ export class Payments {
   }
 
   list(params: Params, { account }: Caller): object {
-    return listed(this.newestFirst(account, Infinity), params)
+    const customer = textOf(params, 'customer')
+    const intents = this.newestFirst(account, Infinity).filter(
+      (one) => customer === undefined || customer === one.customer,
+    )
+    return listed('/v1/payment_intents', intents, params)
   }
 
   /** @throws {Refusal} 400 if there is no search. Stripe's page does not tell the answer. */
@@ -269,7 +273,7 @@ export class Payments {
   private open(intent: Intent, account: string, caller?: Caller): void {
     const payment: Payment = { intent, card: {}, tries: 0, declines: 0 }
     this.payments.set(intent.id, { account, isOfCheckout: !caller, changedAtMs: this.options.nowMs(), payment })
-    this.tell('created', intent.id, caller)
+    this.tell('payment_intent.created', intent.id, caller)
   }
 
   private newestFirst(account: string, changedUntilMs: number): readonly Intent[] {
@@ -365,13 +369,14 @@ export class Payments {
       const charge = { id: latest_charge ?? '', intent: id, amount: received, currency, customer, metadata }
       this.options.charged({ ...charge, account: record.account, atMs: this.options.nowMs() })
     }
-    for (const type of events) this.tell(type, id, caller)
+    for (const type of events) this.tell(`payment_intent.${type}`, id, caller)
     // Without a caller, the bank has refused an earlier payment, and no request waits for the error.
     if (refusal && caller) throw refusal
     return payment.intent
   }
 
-  private tell(type: string, id: string, caller?: Caller): void {
+  /** Makes an event about an intent, or about an `object` that belongs to it. */
+  tell(type: string, id: string, caller?: Caller, object?: object): void {
     const { account, payment } = this.recordOf(id)
     this.options.happened({
       id: this.newId('evt'),
@@ -379,11 +384,11 @@ export class Payments {
       api_version: API_VERSION,
       ...(account !== DEFAULT_ACCOUNT && { account }),
       created: this.nowS(),
-      data: { object: { ...payment.intent } },
+      data: { object: { ...(object ?? payment.intent) } },
       livemode: false,
       pending_webhooks: 1,
       request: caller ? { id: caller.requestId, idempotency_key: caller.key ?? null } : null,
-      type: `payment_intent.${type}`,
+      type,
     })
   }
 
@@ -409,11 +414,11 @@ export class Payments {
     return id
   }
 
-  private newId(prefix: string): string {
+  newId(prefix: string): string {
     return `${prefix}_${String(++this.idsGiven).padStart(6, '0')}`
   }
 
-  private nowS(): number {
+  nowS(): number {
     return Math.floor(this.options.nowMs() / 1000)
   }
 }

@@ -1,6 +1,8 @@
 /** The supported part of Stripe's API: paths, their parameters, and the functions that do the work. */
-import { choiceOf, mapOf, type Params } from './form.ts'
-import type { Caller, Payments } from './payments.ts'
+import { listed } from './finding.ts'
+import { choiceOf, mapOf, textOf, type Params } from './form.ts'
+import { DEFAULT_ACCOUNT, type Caller, type Payments, type StripeEvent } from './payments.ts'
+import type { Refunds } from './refunds.ts'
 import type { Usage } from './usage.ts'
 
 export interface Route {
@@ -27,11 +29,20 @@ const CONFIRMING =
   'confirmation_token error_on_requires_action mandate mandate_data off_session radar_options return_url use_stripe_sdk'
 /** @see https://docs.stripe.com/api/payment_intents/cancel */
 const REASONS = ['abandoned', 'duplicate', 'fraudulent', 'requested_by_customer']
+const PAGING = 'created ending_before expand limit starting_after'
+/** Events are listed for 30 days: https://docs.stripe.com/api/events/list */
+const EVENTS_MS = 30 * 24 * 3_600_000
 
 const named = (...lists: string[]): string[] => lists.flatMap((list) => list.split(' '))
 const intent = (_params: Params, id: string): string => id
 
-export function routesOf(payments: Payments, usage: Usage, nowMs: () => number): readonly Route[] {
+export function routesOf(
+  payments: Payments,
+  refunds: Refunds,
+  usage: Usage,
+  events: readonly StripeEvent[],
+  nowMs: () => number,
+): readonly Route[] {
   return [
     {
       kind: 'create',
@@ -49,7 +60,7 @@ export function routesOf(payments: Payments, usage: Usage, nowMs: () => number):
       kind: 'list',
       method: 'GET',
       path: /^\/v1\/payment_intents$/,
-      names: named('created customer customer_account ending_before expand limit starting_after'),
+      names: named(PAGING, 'customer customer_account'),
       run: (params, caller) => payments.list(params, caller),
     },
     {
@@ -98,6 +109,53 @@ export function routesOf(payments: Payments, usage: Usage, nowMs: () => number):
       names: named('amount_to_capture application_fee_amount expand final_capture metadata statement_descriptor'),
       lockOf: intent,
       run: (params, caller, id) => payments.capture(id, params, caller),
+    },
+    {
+      kind: 'refund',
+      method: 'POST',
+      path: /^\/v1\/refunds$/,
+      names: named(
+        'amount charge expand instructions_email metadata payment_intent reason refund_application_fee reverse_transfer',
+      ),
+      lockOf: (params) => textOf(params, 'payment_intent') ?? textOf(params, 'charge') ?? '',
+      run: (params, caller) => refunds.create(params, caller),
+    },
+    {
+      kind: 'list-refunds',
+      method: 'GET',
+      path: /^\/v1\/refunds$/,
+      names: named(PAGING, 'charge payment_intent'),
+      run: (params, caller) => refunds.list(params, caller),
+    },
+    {
+      kind: 'retrieve-refund',
+      method: 'GET',
+      path: /^\/v1\/refunds\/(\w+)$/,
+      names: named('expand'),
+      run: (_params, { account }, id) => refunds.find(refunds.refunds, id, account),
+    },
+    {
+      kind: 'retrieve-dispute',
+      method: 'GET',
+      path: /^\/v1\/disputes\/(\w+)$/,
+      names: named('expand'),
+      run: (_params, { account }, id) => refunds.find(refunds.disputes, id, account),
+    },
+    {
+      kind: 'events',
+      method: 'GET',
+      path: /^\/v1\/events$/,
+      names: named(PAGING, 'type types'),
+      run: (params, caller) => {
+        const types = 'types' in params ? Object.values(mapOf(params, 'types')) : [textOf(params, 'type') ?? '*']
+        const fitting = events.filter(
+          ({ account = DEFAULT_ACCOUNT, created, type }) =>
+            account === caller.account &&
+            created * 1000 > nowMs() - EVENTS_MS &&
+            types.some((one) => (one.endsWith('*') ? type.startsWith(one.slice(0, -1)) : type === one)),
+        )
+        return listed('/v1/events', fitting.toReversed(), params)
+      },
     },
     {
       kind: 'token',

@@ -1,0 +1,35 @@
+/** Refunds, disputes and the list of events of the stand-in, asked by the official package. */
+import { createStripe } from 'billonce/testing/stripe'
+import { Stripe } from 'stripe'
+import { expect, test } from 'vitest'
+
+async function paid() {
+  const stand = createStripe()
+  const stripe = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(stand.fetch) })
+  const card = { payment_method: 'pm_card_visa', confirm: true, return_url: 'https://shop.example' }
+  const { id } = await stripe.paymentIntents.create({ amount: 5000, currency: 'eur', ...card })
+  return { stand, stripe, payment_intent: id }
+}
+
+test('a refund is listed with its intent, and its event names the key, for its own account only', async () => {
+  const { stand, stripe, payment_intent } = await paid()
+  await stripe.refunds.create({ payment_intent, amount: 500 }, { idempotencyKey: 'return-7' })
+  expect(stand.ledger.refunds).toMatchObject([{ amount: 500, status: 'succeeded' }])
+  expect((await stripe.refunds.list({ payment_intent })).data).toEqual(stand.ledger.refunds)
+  for (const asked of [{ type: 'refund.*' }, { types: ['refund.created'] }])
+    expect((await stripe.events.list(asked)).data).toMatchObject([{ request: { idempotency_key: 'return-7' } }])
+  expect((await stripe.events.list({}, { stripeAccount: 'acct_2' })).data).toEqual([])
+})
+
+test('only money that is left and not disputed is refunded, and a failed refund leaves its money', async () => {
+  const { stand, stripe, payment_intent } = await paid()
+  await expect(stripe.refunds.create({ payment_intent, amount: 5001 })).rejects.toMatchObject({ param: 'amount' })
+  const { id } = stand.refund(payment_intent)
+  await expect(stripe.refunds.create({ payment_intent })).rejects.toMatchObject({ code: 'charge_already_refunded' })
+  stand.settleRefund(id, 'failed', 'declined')
+  expect(await stripe.refunds.retrieve(id)).toMatchObject({ status: 'failed', failure_reason: 'declined' })
+  const dispute = stand.dispute(payment_intent)
+  await expect(stripe.refunds.create({ payment_intent })).rejects.toMatchObject({ code: 'charge_disputed' })
+  stand.closeDispute(dispute.id, 'won')
+  expect(await stripe.refunds.create({ payment_intent })).toMatchObject({ amount: 5000 })
+})
