@@ -17,6 +17,7 @@ import { mustBe, NotFoundError, refuse } from '../core/errors.ts'
 import { tell } from '../core/events.ts'
 import { ENTRY_STATES, isDeliverable, windowEndsAtMs } from '../core/model/entry.ts'
 import type { Attempt, EntryState, JournalEntry } from '../core/model/entry.ts'
+import { REFUNDS_ENDPOINT } from '../core/model/evidence.ts'
 import type { Evidence, EvidenceRecord, EvidenceSource } from '../core/model/evidence.ts'
 import { readName, spellingsOf } from '../core/model/key.ts'
 import { readReceipt } from '../core/model/operation.ts'
@@ -164,6 +165,9 @@ export async function recordEvidence(
   const { calls, journal, receiver } = partsOf(billing)
   calls.refuseIfClosed()
   const entry = await found(journal, ref)
+  const refund = refundIn(entry)
+  if (refund && ('code' in refund || evidence?.source !== 'decision'))
+    refuse('evidence', "about a refund must be a person's decision, and counts only while Stripe has given no result")
   return await outcomeOfAll(
     { journal, receiver },
     await takeEvidence({ journal, receiver }, entry, readEvidence(billing, entry, evidence)),
@@ -192,7 +196,10 @@ export async function reconcile(
   return await runReconcile(
     { journal, receiver },
     {
-      lookUp: (entry) => (lookUp ? answered(billing, entry, lookUp) : receiver.lookUp(entry)),
+      lookUp: async (entry) => {
+        if (refundIn(entry)) return { found: 'unclear' }
+        return await (lookUp ? answered(billing, entry, lookUp) : receiver.lookUp(entry))
+      },
       most: concurrency,
       onProgress: (progress) => onProgress && tell(onProgress, progress),
       isOver: () => signal?.aborted === true,
@@ -255,6 +262,11 @@ async function found(journal: Journal, ref: OperationRef): Promise<JournalEntry>
   const entry = await entryOf(journal, readRef(ref))
   if (!entry) throw new NotFoundError('The journal holds no such operation.')
   return entry
+}
+
+/** The facts of a refund of `stripePayments`, which asks Stripe itself. They have a `code` once Stripe has given a result. */
+function refundIn({ endpoint, expected: { facts } }: JournalEntry): JsonObject | undefined {
+  return endpoint === REFUNDS_ENDPOINT && isJsonObject(facts) ? facts : undefined
 }
 
 function viewOf(ends: Ends, entry: JournalEntry): EntryView {

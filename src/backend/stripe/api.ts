@@ -1,5 +1,5 @@
 /**
- * Requests to Stripe for one payment intent: create, confirm, cancel, read. Nothing here decides, or writes to the
+ * Requests to Stripe for payment intents (create, confirm, cancel, read) and for lists. Nothing here decides, or writes to the
  * journal.
  */
 import { FORM, formText, VERSION } from './form.ts'
@@ -9,7 +9,7 @@ import { canonicalText, uuidOf } from '../../core/model/key.ts'
 import type { AcceptedEntry, JournalEntry, SucceededEntry } from '../../core/model/entry.ts'
 import type { Reply } from '../../core/model/verdict.ts'
 import type { Exchange, Receiver } from '../../core/receiver/receiver.ts'
-import { IN_METADATA, KEY_REUSED, NEW_CARD, readIntent, wordOf } from './rules.ts'
+import { IN_METADATA, KEY_REUSED, NEW_CARD, readIntent, textIn, within, wordOf } from './rules.ts'
 import type { Intent, Word } from './rules.ts'
 
 export const INTENTS = 'v1/payment_intents'
@@ -50,7 +50,7 @@ export class StripeApi {
 
   /** Creates the entry's intent. The request contains no card, so it moves no money. */
   async create(entry: JournalEntry): Promise<Reply> {
-    return await this.#send(entry, entry.request)
+    return await this.send(entry.request)
   }
 
   /** Pays the intent on record with a card. The same card in the same try has the same key. */
@@ -108,7 +108,10 @@ export class StripeApi {
     path: string,
     asked: Readonly<Record<string, string>>,
   ): Promise<{ readonly intents: readonly Intent[]; readonly hasMore: boolean } | 'no-such-address' | undefined> {
-    const reply = await this.#get(of, `v1/${path}?${String(new URLSearchParams({ ...asked, limit: '100' }))}`)
+    const reply = await this.get(
+      of.request.headers,
+      `v1/${path}?${String(new URLSearchParams({ ...asked, limit: '100' }))}`,
+    )
     if (reply.kind === 'lost') return undefined
     const json = reply.status === 200 ? parseReceived(reply.body) : undefined
     const data = isJsonObject(json) ? json['data'] : undefined
@@ -132,7 +135,7 @@ export class StripeApi {
   /** The intent on record with its present status; `undefined` if Stripe gave no clear answer. */
   async read(entry: AcceptedEntry | SucceededEntry): Promise<Intent | undefined> {
     const { id } = entry.receipt
-    const reply = await this.#get(entry, `${INTENTS}/${id}`)
+    const reply = await this.get(entry.request.headers, `${INTENTS}/${id}`)
     if (reply.kind === 'http' && reply.status === 404) {
       const why = 'The secretKey may belong to another account or another mode (test, live) than the scope. Check it'
       throw new Error(`Stripe does not know ${id}, the payment intent of ${entry.operationId}. ${why}.`)
@@ -140,22 +143,43 @@ export class StripeApi {
     return reply.kind === 'http' && reply.status === 200 ? readIntent(parseReceived(reply.body)) : undefined
   }
 
-  async #get(entry: JournalEntry, path: string): Promise<Reply> {
-    const { headers } = entry.request
-    return await this.#send(entry, { method: 'GET', path, keyHeader: null, contentType: null, headers, body: null })
+  /** All pages of a list; `undefined` unless Stripe has clearly shown all of it. */
+  async listAll(
+    headers: Request['headers'],
+    path: string,
+    asked: Readonly<Record<string, string>>,
+  ): Promise<readonly JsonValue[] | undefined> {
+    const all: JsonValue[] = []
+    for (let page = 0; page < MOST_PAGES; page += 1) {
+      const query = formText({ ...asked, limit: 100, starting_after: textIn(all.at(-1), 'id') || undefined })
+      const reply = await this.get(headers, `${path}?${query}`)
+      if (reply.kind === 'lost') return undefined
+      const json = parseReceived(reply.body)
+      if (textIn(within(json, 'error'), 'code') === 'resource_missing')
+        throw new SecretKeyError('Stripe does not know the payment. Check the account and mode of the secretKey.')
+      const data = within(json, 'data')
+      if (reply.status !== 200 || !Array.isArray(data)) return undefined
+      all.push(...(data as JsonValue[]))
+      if (within(json, 'has_more') !== true) return all
+    }
+    return undefined
+  }
+
+  async get(headers: Request['headers'], path: string): Promise<Reply> {
+    return await this.send({ method: 'GET', path, keyHeader: null, contentType: null, headers, body: null })
   }
 
   async #post(entry: AcceptedEntry, verb: string, body: string, key: string): Promise<Reply> {
     const path = `${INTENTS}/${entry.receipt.id}/${verb}`
     const { headers } = entry.request
     const keyHeader = { name: 'idempotency-key', value: key }
-    return await this.#send(entry, { method: 'POST', path, keyHeader, contentType: FORM, headers, body })
+    return await this.send({ method: 'POST', path, keyHeader, contentType: FORM, headers, body })
   }
 
-  async #send(entry: JournalEntry, request: Request): Promise<Reply> {
+  async send(request: Request, mayLeave?: () => boolean): Promise<Reply> {
     if (this.#secretKey === '') throw new SecretKeyError('The secretKey is missing. Nothing was charged.')
     const freshHeaders = { authorization: `Bearer ${this.#secretKey}`, 'stripe-version': VERSION }
-    const reply = await this.#receiver.send({ request, freshHeaders })
+    const reply = await this.#receiver.send({ request, freshHeaders, ...(mayLeave && { mayLeave }) })
     if (reply === 'not-sent') return { kind: 'lost', why: 'network' }
     if (reply.kind === 'http' && (reply.status === 401 || reply.status === 403)) {
       const why = reply.status === 401 ? 'does not know the secretKey' : 'does not allow this to the secretKey'

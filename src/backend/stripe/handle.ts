@@ -4,19 +4,21 @@
  */
 import { bytesOf } from '../../core/runtime.ts'
 import { InvalidInputError, JournalUnavailableError, UnreachableError } from '../../core/errors.ts'
-import type { JsonValue } from '../../core/model/values.ts'
 import { isJsonObject, parseReceived } from '../../core/model/values.ts'
 import { readOperationId } from '../../core/model/key.ts'
 import { readText } from '../../core/model/text.ts'
 import { readOrder } from './order.ts'
 import type { Order } from './order.ts'
 import type { Payments } from './payments.ts'
-import { readIntent } from './rules.ts'
+import { readSeen } from './refund.ts'
+import type { Refunds } from './refunds.ts'
+import { readIntent, textIn, within } from './rules.ts'
 import type { Answer } from './rules.ts'
 import { signatureFault } from '../signature.ts'
 
 /** The options that a request needs. */
 export interface HandleOptions {
+  readonly refunds: Refunds
   readonly returnUrl: string
   readonly webhookSecrets: readonly string[]
   /** Returns the order, if the sender of the request may pay it. */
@@ -143,12 +145,20 @@ async function hearWebhook(request: Request, payments: Payments, options: Handle
   if (fault)
     refuseRequest(400, `signature-${fault.code}`, fault.why ?? `This was not signed with the webhookSecret.\n${hint}`)
   const event = parseReceived(body)
-  const intent = readIntent(within(within(event, 'data'), 'object'))
-  const account = within(event, 'account')
+  const object = within(within(event, 'data'), 'object')
+  const intent = readIntent(object)
+  const account = textIn(event, 'account') || undefined
   // The webhook only says which intent to look at. Subscriptions and other shops have intents too.
   const isOurs = intent !== undefined && intent.key !== ''
-  if (isOurs && !(await payments.hear(intent, typeof account === 'string' ? account : undefined, options.isStarted())))
+  if (isOurs && !(await payments.hear(intent, account, options.isStarted())))
     refuseRequest(503, 'checking', 'The state of the intent is not known yet, or onPaid has failed. Send this again.')
+  const seen = readSeen(object)
+  if (seen && !(await options.refunds.hear(seen, account, options.isStarted())))
+    refuseRequest(
+      503,
+      'checking',
+      `The state of the ${seen.kind} is not known yet, or its callback has failed. Send this again.`,
+    )
   return json(200, { received: true })
 }
 
@@ -216,10 +226,6 @@ function readId(given: unknown, decode: (text: string) => unknown = (text) => te
   } catch {
     return refuseRequest(400, 'no-operation-id', 'operationId must be a text of 1 to 255 characters.')
   }
-}
-
-function within(value: JsonValue | undefined, name: string): JsonValue | undefined {
-  return isJsonObject(value) ? value[name] : undefined
 }
 
 function refuseRequest(status: number, code: string, message: string): never {

@@ -1,9 +1,10 @@
-/** The orders in the journal: reads them, and writes what `orderAfter` decides. Nothing else writes an order. */
+/** The orders in the journal: reads them, and writes what `orderAfter` decides. */
 import type { Journal } from '../../core/journal/journal.ts'
 import type { JournalEntry } from '../../core/model/entry.ts'
 import { ORDER_KIND } from '../../core/model/evidence.ts'
-import { orderAfter } from './order.ts'
+import { orderAfter, paymentOf } from './order.ts'
 import type { OrderEvent } from './order.ts'
+import type { Intent } from './rules.ts'
 
 export class Orders {
   readonly #journal: Journal
@@ -16,6 +17,12 @@ export class Orders {
   /** All revisions of an order, the latest last; also if its name was written in another Unicode form before. */
   async revisions(operationId: string): Promise<readonly JournalEntry[]> {
     return await this.#journal.revisionsOf({ kind: ORDER_KIND, operationId })
+  }
+
+  /** The entry that has this intent on record as its payment. Intents of 0.1.0 name only the key. */
+  async paidBy({ id, key, order }: Intent): Promise<JournalEntry | undefined> {
+    const entries = order === '' ? [await this.#journal.get(key)] : await this.revisions(order)
+    return entries.find((entry) => entry && paymentOf(entry)?.id === id)
   }
 
   /** Since when the journal has kept every order, in wall time. The names of orders are never removed. */

@@ -29,24 +29,16 @@ import {
 } from './order.ts'
 import type { Order } from './order.ts'
 import { Orders } from './orders.ts'
+import { isLookDue, KEY_MS, LOOKS_AT_ONCE, untilClear } from './patience.ts'
 import { afterConfirm, answerOf, IN_METADATA, NEW_CARD, readIntent } from './rules.ts'
 import type { Answer, Intent, Payment } from './rules.ts'
-import { Telling } from './telling.ts'
-import type { Callbacks } from './telling.ts'
+import type { Callbacks, Telling } from './telling.ts'
 
-/** Limits and waits of one request. If the order is still open then, the page asks again. */
-const MOST_STEPS = 16
-const WAIT_MS = 250
-const LONGEST_MS = 20_000
 const LOOK_EVERY_MS = 1000
-/** Open orders that `resume` looks at together. */
-const LOOKS_AT_ONCE = 8
 
 const MINUTE_MS = 60_000
 const HOUR_MS = 3_600_000
 const DAY_MS = 24 * HOUR_MS
-/** Stripe knows a key for at least 24 hours. So until then a lost order gets its old intent by its key. */
-const KEY_MS = 23 * HOUR_MS
 /** A journal that is younger may have been lost, so an order without `createdAt` is looked for at Stripe. */
 const YOUNG_MS = 30 * DAY_MS
 /** An intent that nobody could create for so long is given up. The order can still be paid. */
@@ -68,18 +60,18 @@ export class Payments {
   readonly #onError: Callbacks['onError']
   /** Looks of the last second, by key and version. */
   readonly #looking = new Map<string, Promise<Intent | undefined>>()
-  /** Orders that Stripe did not know in the last minute, by key. */
+  /** Orders that Stripe did not know in the last minute, by key and account. */
   readonly #notLost = new Set<string>()
   /** Whether the shop has heard that `setup_future_usage` is left out; once is enough. */
   #hasLeftOut = false
   /** The names of the orders that were open at the last `resume`, by key. */
   #wasOpen = new Map<string, string>()
 
-  constructor(journal: Journal, stripe: StripeApi, callbacks: Callbacks) {
+  constructor(journal: Journal, stripe: StripeApi, telling: Telling, callbacks: Callbacks) {
     this.#journal = journal
     this.#stripe = stripe
     this.#orders = new Orders(journal)
-    this.#telling = new Telling(journal, this.#orders, callbacks)
+    this.#telling = telling
     this.#onError = callbacks.onError
   }
 
@@ -106,7 +98,7 @@ export class Payments {
       this.#onError(new Error(`order.stripe.setup_future_usage was left out of a charge: ${why}.`), operationId)
     }
     const stripe = isAway ? { ...others, payment_method: card.token } : order.stripe
-    const answer = await this.#untilClear(async (): Promise<Answer | 'again' | undefined> => {
+    const answer = await untilClear(this.#journal, async (): Promise<Answer | 'again' | undefined> => {
       const revisions = await this.#orders.revisions(operationId)
       const next = stepOf(revisions, asked, order.maxIntents)
       if ('status' in next) return await this.#checked(next, revisions, asked)
@@ -133,19 +125,20 @@ export class Payments {
   }
 
   /** The present state of an order. Asks Stripe while it is open. `undefined`: nobody has tried to pay it. */
-  async find(operationId: string, order?: Order): Promise<Answer | undefined> {
-    return await this.#withKey(operationId, async () => await this.#find(operationId, order))
+  async find(operationId: string, order?: Order, account?: string): Promise<Answer | undefined> {
+    return await this.#withKey(operationId, async () => await this.#find(operationId, order, account))
   }
 
-  async #find(operationId: string, order: Order | undefined): Promise<Answer | undefined> {
+  async #find(operationId: string, order: Order | undefined, account?: string): Promise<Answer | undefined> {
     let before = await this.#orders.revisions(operationId)
     if (before.length === 0 && order?.intent) {
       await this.#insert(operationId, before, readOrder(order), order)
       before = await this.#orders.revisions(operationId)
     }
     const name = { scope: this.#journal.place.scope, operationId, revision: 1 }
+    const place = account === undefined ? {} : { account }
     const unsure =
-      before.at(-1) ?? opened(name, order ? readOrder(order) : {}, order ?? {}, this.#journal.clock.nowMs())
+      before.at(-1) ?? opened(name, order ? readOrder(order) : place, order ?? {}, this.#journal.clock.nowMs())
     if (isEndedByOthers(unsure) || (await this.#mayBeLost(unsure))) {
       const said = isNameless(unsure) ? await this.#findLost(unsure) : await this.#recover(unsure)
       if (said === 'again') return { status: 'checking' }
@@ -186,7 +179,7 @@ export class Payments {
    * @throws {Error} Stripe gave no clear answer
    */
   async cancel(operationId: string): Promise<'canceled' | 'paid' | 'processing'> {
-    const answer = await this.#untilClear(async () => {
+    const answer = await untilClear(this.#journal, async () => {
       const revisions = await this.#orders.revisions(operationId)
       const latest = revisions.at(-1)
       if (latest && isEndedByOthers(latest)) return lateOr(await this.#recover(latest))
@@ -216,7 +209,7 @@ export class Payments {
       if (this.#telling.dueOf(entry)) return await this.#telling.tellSoon(entry)
       // Somebody has heard something about the order.
       const isNoted = entry.evidence.some(({ atMs }) => atMs >= clock.nowMs() - sinceMs)
-      if (isNoted || looksUntil(ageMs) > looksUntil(ageMs - sinceMs)) await this.#continue(entry, ageMs)
+      if (isNoted || isLookDue(ageMs, sinceMs)) await this.#continue(entry, ageMs)
     }
     await forEachOf(
       this.#journal.entriesIn(['accepted', 'pending']),
@@ -253,22 +246,6 @@ export class Payments {
   }
 
   // ------------------------------------------------------------------------------------------------------ steps
-
-  /**
-   * Takes steps until one returns an answer. `undefined`: read the journal again. `again`: Stripe was not clear, so
-   * wait first.
-   */
-  async #untilClear<T>(take: () => Promise<T | 'again' | undefined>): Promise<T | undefined> {
-    const { clock, closing } = this.#journal
-    const endsAtMs = clock.monotonicMs() + LONGEST_MS
-    let waits = 0
-    for (let step = 0; step < MOST_STEPS && clock.monotonicMs() < endsAtMs && !closing.aborted; step += 1) {
-      const answer = await take()
-      if (answer === 'again') await clock.sleep(WAIT_MS * 2 ** Math.min(waits++, 2), closing)
-      else if (answer !== undefined) return answer
-    }
-    return undefined
-  }
 
   /** Creates the intent and writes its id down. Then the card pays it, if one is at hand. */
   async #create(entry: JournalEntry, card?: Card): Promise<Answer | 'again' | undefined> {
@@ -428,15 +405,16 @@ export class Payments {
    * @returns `again`: Stripe gave no clear answer. `undefined`: there is none
    */
   async #findLost(entry: JournalEntry): Promise<'found' | 'again' | undefined> {
-    if (this.#notLost.has(entry.key)) return undefined
+    const sought = `${entry.key} ${entry.request.headers['stripe-account'] ?? ''}`
+    if (this.#notLost.has(sought)) return undefined
     const { operationId, scope, eventAtMs, namedAtMs } = entry
     const keys = SEARCHED.map((revision) => keyOfOrder({ scope, operationId, revision }))
     const intents = await this.#stripe.findByKeys(entry, keys, eventAtMs ?? namedAtMs - DAY_MS)
     if (!intents) return 'again'
     const intent = bestOf(intents)
     if (!intent) {
-      this.#notLost.add(entry.key)
-      this.#journal.clock.timer(MINUTE_MS, () => this.#notLost.delete(entry.key))
+      this.#notLost.add(sought)
+      this.#journal.clock.timer(MINUTE_MS, () => this.#notLost.delete(sought))
       return undefined
     }
     const expected = factsOf(intent, entry.request.headers['stripe-account'])
@@ -561,12 +539,4 @@ function shown({ amount, currency }: Payment): JsonObject {
 function lateOr(answer: Answer | 'again' | undefined): 'paid' | 'processing' | 'again' | undefined {
   if (answer === undefined || answer === 'again') return answer
   return answer.status === 'paid' || answer.status === 'processing' ? answer.status : 'again'
-}
-
-/**
- * The number of looks that an order of this age should have had: the first after a minute, then one each time it is a
- * quarter older.
- */
-function looksUntil(ageMs: number): number {
-  return ageMs < MINUTE_MS ? 0 : Math.floor(Math.log(ageMs / MINUTE_MS) / Math.log(1.25)) + 1
 }

@@ -119,8 +119,12 @@ function addressIn(action: JsonObject): string | undefined {
     .find(Boolean)
 }
 
-function textIn(object: JsonValue | undefined, name: string): string {
-  const text = isJsonObject(object) ? object[name] : undefined
+export function within(value: JsonValue | undefined, name: string): JsonValue | undefined {
+  return isJsonObject(value) ? value[name] : undefined
+}
+
+export function textIn(object: JsonValue | undefined, name: string): string {
+  const text = within(object, name)
   return typeof text === 'string' ? text : ''
 }
 

@@ -15,6 +15,10 @@ import { answerNode } from '../node.ts'
 import type { NodeRequest, NodeResponse } from '../node.ts'
 import { awayWith, ENDPOINT } from './order.ts'
 import { Payments } from './payments.ts'
+import type { RefundAnswer, Reversal } from './refund.ts'
+import { Refunds } from './refunds.ts'
+import type { RefundParams } from './refunds.ts'
+import { Telling } from './telling.ts'
 import { readSigningSecrets } from '../signature.ts'
 import type { Order } from './order.ts'
 import type { Answer, NewPayment } from './rules.ts'
@@ -25,6 +29,8 @@ export type { StripeUsageOptions } from './usage.ts'
 export type { FormFields, FormValue } from './form.ts'
 export type { NodeRequest, NodeResponse } from '../node.ts'
 export type { Order } from './order.ts'
+export type { Refund, RefundAnswer, Reversal } from './refund.ts'
+export type { RefundParams } from './refunds.ts'
 export type { Answer, NewPayment, Payment, RefusalCode } from './rules.ts'
 
 export interface StripePaymentsOptions {
@@ -37,7 +43,7 @@ export interface StripePaymentsOptions {
   readonly secretKey: string
   /**
    * `whsec_…`, the secret of your webhook endpoint at Stripe; a list if several endpoints lead here, such as one for
-   * connected accounts. Without it nothing is lost, because the state is read from Stripe.
+   * connected accounts. Without it no payment is lost, because the state is read from Stripe.
    */
   readonly webhookSecret?: string | readonly string[] | undefined
   /** The page to which the bank sends the customer back. */
@@ -66,6 +72,21 @@ export interface StripePaymentsOptions {
    * `onPaid`.
    */
   readonly onFailed?: ((operationId: string, code: string, db: PostgresClient | undefined) => unknown) | undefined
+  /**
+   * Called when a refund of `refund()` fails, which can be weeks after `refunded`, or when Stripe refuses one that
+   * `start()` has sent; and again until it succeeds. `id` is your name of the refund. `db` is the same as for `onPaid`.
+   */
+  readonly onRefundFailed?:
+    | ((operationId: string, id: string, code: string, db: PostgresClient | undefined) => unknown)
+    | undefined
+  /**
+   * Called for a dispute, and for a refund that `refund()` did not make, such as one in the Dashboard: for each new
+   * `status`, and again until it succeeds. Needs the webhooks `refund.*` and `charge.dispute.*`. `db` is the same as for
+   * `onPaid`.
+   */
+  readonly onReversed?:
+    | ((operationId: string, reversal: Reversal, db: PostgresClient | undefined) => unknown)
+    | undefined
   /** Called with each error that is retried. Default `console.error`. */
   readonly onError?: ((error: unknown, operationId: string | undefined) => void) | undefined
   /** Default `https://api.stripe.com`. */
@@ -81,6 +102,8 @@ const KNOWN = [
   'onError',
   'onFailed',
   'onPaid',
+  'onRefundFailed',
+  'onReversed',
   'order',
   'returnUrl',
   'scope',
@@ -130,9 +153,21 @@ export interface StripePayments {
    */
   cancel(operationId: string): Promise<'canceled' | 'paid' | 'processing'>
   /**
-   * Checks open orders now, and later in pauses that grow: from a minute to a quarter of the order's age. Every minute it
-   * calls `onPaid` and `onFailed` where they have not succeeded yet. If a worker died before its saved card was tried,
-   * this charges the card. It keeps no process alive, and ends with `close()`.
+   * Gives money of a paid order back, once for each `id`: from two processes, after a crash, the next month. The same
+   * call again returns the present state of the refund.
+   *
+   * @returns `checking` if Stripe gave no clear answer in time: call it again
+   * @throws {InvalidInputError} a parameter is not usable; nothing was refunded
+   * @throws {OperationConflictError} the order has a refund with this `id` and another amount; this call refunded nothing
+   * @throws {JournalUnavailableError} the refund may have been made: call it again
+   * @example
+   * await payments.refund('order-991', { id: 'return-7', amount: 500 })
+   */
+  refund(operationId: string, params: RefundParams): Promise<RefundAnswer>
+  /**
+   * Checks open orders and refunds now, and later in pauses that grow: from a minute to a quarter of the order's age. Every minute it
+   * runs the callbacks that have not succeeded yet. If a worker died before its saved card was tried,
+   * this charges the card; it also finishes refunds. It keeps no process alive, and ends with `close()`.
    */
   start(): void
   /**
@@ -194,17 +229,26 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
     }
     report(error, operationId)
   }
-  const payments = new Payments(journal, new StripeApi(receiver, secretKey, returnUrl), { ...options, onError })
+  const callbacks = { ...options, onError }
+  const stripe = new StripeApi(receiver, secretKey, returnUrl)
+  const telling = new Telling(journal, callbacks)
+  const payments = new Payments(journal, stripe, telling, callbacks)
+  const refunds = new Refunds(journal, payments, stripe, telling, callbacks)
+  const resume = async (sinceMs: number): Promise<void> => {
+    await payments.resume(sinceMs)
+    if (!journal.closing.aborted) await refunds.resume(sinceMs)
+  }
   let isStarted = false
   const run = async (): Promise<void> => {
     for (let sinceMs = Infinity; !journal.closing.aborted; sinceMs = EVERY_MS) {
-      await payments.resume(sinceMs).catch((error: unknown) => onError(error, undefined))
+      await resume(sinceMs).catch((error: unknown) => onError(error, undefined))
       await journal.clock.sleep(EVERY_MS, journal.closing, 'idle')
     }
   }
   const handle: StripePayments['handle'] = async (request, from) =>
     await answerRequest(request, payments, {
       ...options,
+      refunds,
       webhookSecrets,
       order: (id) => options.order(id, request, from),
       onError: (error) => onError(error, undefined),
@@ -227,11 +271,12 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
     },
     find: (operationId) => payments.find(operationId),
     cancel: (operationId) => payments.cancel(operationId),
+    refund: (operationId, params) => refunds.refund(operationId, params),
     start() {
       if (!isStarted && !isBuilding) void run()
       isStarted = true
     },
-    resume: async () => (isBuilding ? undefined : await payments.resume()),
+    resume: async () => (isBuilding ? undefined : await resume(Infinity)),
     close: () => client.close(),
   }
 }

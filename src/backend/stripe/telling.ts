@@ -1,22 +1,28 @@
 /**
- * Runs `onPaid` and `onFailed` until they succeed. Whether one is due follows from the order's entry, so any process that
- * learns of a payment can run it.
+ * Runs the shop's callbacks until they succeed. Whether one is due follows from the entry of the order or the refund, so
+ * any process can run it.
  */
 import type { Journal } from '../../core/journal/journal.ts'
 import { firstOf } from '../../core/runtime.ts'
 import type { AcceptedEntry, JournalEntry } from '../../core/model/entry.ts'
+import { REFUNDS_ENDPOINT } from '../../core/model/evidence.ts'
 import type { PostgresClient } from '../postgres/journal.ts'
 import { failureOf, orderAfter, paymentOf } from './order.ts'
-import type { Orders } from './orders.ts'
+import type { OrderEvent } from './order.ts'
+import { factsOf, isNews, OWN, reversalOf, withFacts } from './refund.ts'
+import type { Reversal } from './refund.ts'
 import type { NewPayment } from './rules.ts'
 
 type Db = PostgresClient | undefined
+type TellingEvent = Extract<OrderEvent, { kind: 'telling' | 'tried' | 'told' }>
 
 /** The callbacks of `stripePayments`. */
 export interface Callbacks {
   readonly onPaid?: ((operationId: string, payment: NewPayment, db: Db) => unknown) | undefined
   readonly onFailed?: ((operationId: string, code: string, db: Db) => unknown) | undefined
-  readonly onError: (error: unknown, operationId: string) => void
+  readonly onRefundFailed?: ((operationId: string, id: string, code: string, db: Db) => unknown) | undefined
+  readonly onReversed?: ((operationId: string, reversal: Reversal, db: Db) => unknown) | undefined
+  readonly onError: (error: unknown, operationId: string | undefined) => void
 }
 
 /** Callbacks that run at the same time. Each may hold a connection of the shop's pool, and customers need the others. */
@@ -30,27 +36,36 @@ const AFTER_CONFLICT_MS = [250, 1000, 4000]
 
 export class Telling {
   readonly #journal: Journal
-  readonly #orders: Orders
   readonly #callbacks: Callbacks
   /** The last call by key. Two never run for one order at the same time. */
   readonly #last = new Map<string, { readonly status: string | undefined; readonly done: Promise<void> }>()
   readonly #running = new Set<Promise<void>>()
 
-  constructor(journal: Journal, orders: Orders, callbacks: Callbacks) {
+  constructor(journal: Journal, callbacks: Callbacks) {
     this.#journal = journal
-    this.#orders = orders
     this.#callbacks = callbacks
   }
 
-  /** The callback that is due for an order. */
-  dueOf(entry: JournalEntry): ((db: Db) => unknown) | undefined {
+  /** The callback that is due for an entry. */
+  dueOf(entry: JournalEntry): { readonly name: keyof Callbacks; readonly run: (db: Db) => unknown } | undefined {
     if (entry.state !== 'accepted') return undefined
-    const { onPaid, onFailed } = this.#callbacks
+    const { onPaid, onFailed, onRefundFailed, onReversed } = this.#callbacks
+    const { operationId: id, kind, subject } = entry
+    if (entry.endpoint === REFUNDS_ENDPOINT) {
+      const facts = factsOf(entry)
+      if (!isNews(kind, facts)) return undefined
+      // A process with `onReversed` has written this entry. A worker without it leaves the entry to that one.
+      if (kind !== OWN) return onReversed && { name: 'onReversed', run: (db) => onReversed(id, reversalOf(entry), db) }
+      return {
+        name: 'onRefundFailed',
+        run: (db) => onRefundFailed?.(id, subject ?? '', facts.code || facts.status, db),
+      }
+    }
     const payment = paymentOf(entry)
     // Only pruning removes the amount, and it leaves open entries alone.
-    if (payment) return (db) => onPaid?.(entry.operationId, payment as NewPayment, db)
+    if (payment) return { name: 'onPaid', run: (db) => onPaid?.(id, payment as NewPayment, db) }
     const code = failureOf(entry)
-    return code === undefined ? undefined : (db) => onFailed?.(entry.operationId, code, db)
+    return code === undefined ? undefined : { name: 'onFailed', run: (db) => onFailed?.(id, code, db) }
   }
 
   /** Runs the callback that is due, if there is one. The customer waits for a short time only. */
@@ -99,13 +114,12 @@ export class Telling {
     const due = this.dueOf(now)
     if (!due || now.state !== 'accepted') return
     const tell = async (db: Db): Promise<void> => {
-      const called = (async () => void (await due(db)))().then(() => true)
+      const called = (async () => void (await due.run(db)))().then(() => true)
       if (await firstOf(clock, called, clock.monotonicMs() + LONGEST_MS, undefined)) return
-      const name = paymentOf(now) ? 'onPaid' : 'onFailed'
-      throw new Error(`${name} of ${now.operationId} did not finish in 60 seconds. It will be called again.`)
+      throw new Error(`${due.name} of ${now.operationId} did not finish in 60 seconds. It will be called again.`)
     }
     if (!store.transaction) return await this.#tellWithClaim(now, tell)
-    const done = orderAfter(now, { kind: 'told' }, clock.nowMs())
+    const done = entryAfter(now, { kind: 'told' }, clock.nowMs())
     // The process that marks the order first runs the callback. If that fails, the mark is rolled back too.
     await store.transaction(async (db, within) => {
       if (await within.replace(done)) await tell(db as PostgresClient)
@@ -119,17 +133,27 @@ export class Telling {
     const untilMs = clock.nowMs() + LONGEST_MS
     const isHeld = paymentOf(entry) && entry.claim?.owner === owner && entry.claim.untilMs >= untilMs
     const claim = isHeld ? entry.claim : { owner, untilMs }
-    const mine = isHeld ? entry : orderAfter(entry, { kind: 'telling', claim }, clock.nowMs())
+    const mine = isHeld ? entry : entryAfter(entry, { kind: 'telling', claim }, clock.nowMs())
     if (isTaken || (await this.#journal.tryChange(entry, mine)) !== mine) return
     try {
       await tell(undefined)
     } catch (error) {
-      await this.#orders.write(mine, { kind: 'tried', claim })
+      await this.#write(mine, { kind: 'tried', claim })
       throw error
     }
-    const after = await this.#orders.write(mine, { kind: 'told', status: entry.receipt.status })
-    await this.#orders.write(after, { kind: 'tried', claim })
+    const after = await this.#write(mine, { kind: 'told', status: entry.receipt.status })
+    await this.#write(after, { kind: 'tried', claim })
   }
+
+  async #write(entry: JournalEntry, event: TellingEvent): Promise<JournalEntry> {
+    return await this.#journal.change(entry, (now, nowMs) => entryAfter(now, event, nowMs))
+  }
+}
+
+/** Orders and refunds are claimed in the same way. Only the mark that the shop has heard differs. */
+function entryAfter(entry: JournalEntry, event: TellingEvent, nowMs: number): JournalEntry {
+  if (entry.endpoint !== REFUNDS_ENDPOINT || event.kind !== 'told') return orderAfter(entry, event, nowMs)
+  return withFacts(entry, { told: event.status ?? factsOf(entry).status }, nowMs)
 }
 
 /** Class 40 of SQLSTATE: the database rolled the transaction back, such as for a deadlock, and asks for another try. */

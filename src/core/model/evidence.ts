@@ -34,6 +34,9 @@ export type Evidence = EvidenceSource & Finding & { readonly atMs: number }
  */
 export const ORDER_KIND = 'stripe-payment'
 
+/** The endpoint of the refunds and disputes of such orders. Older versions take every entry beside an order for an order. */
+export const REFUNDS_ENDPOINT = 'stripe-refunds'
+
 /** The stored part of evidence: who said what, and when. */
 export interface EvidenceRecord {
   readonly atMs: number

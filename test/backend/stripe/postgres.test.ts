@@ -52,3 +52,24 @@ test('onPaid writes in the transaction that marks the order as done: once, howev
   expect(shop.stripe.ledger.charges).toHaveLength(1)
   await Promise.all(backends.map(async (backend) => await backend.close()))
 })
+
+test('three backends make one refund, and onRefundFailed commits once', async () => {
+  await pool.query('CREATE TABLE debts (id text)')
+  let failures = 1
+  const shop = openShop({
+    backend: {
+      scope: 'refunds/test',
+      async onRefundFailed(_order, id, _code, db) {
+        await db?.query('INSERT INTO debts VALUES ($1)', [id])
+        if (--failures >= 0) throw new Error('The mail server is down.')
+      },
+    },
+  })
+  const backends = [1, 2, 3].map(() => shop.newBackend({ journal: postgresJournal({ pool, allowFsyncOff: true }) }))
+  await backends[0]?.charge('order-7', { ...chairs, paymentMethod: 'pm_card_visa' })
+  await Promise.all(backends.map((one) => one.refund('order-7', { id: 'return-7', amount: 500 })))
+  expect(shop.stripe.ledger.refunds).toHaveLength(1)
+  shop.stripe.settleRefund(shop.stripe.ledger.refunds[0]?.id ?? '', 'failed')
+  for (let round = 0; round < 2; round += 1) await Promise.all(backends.map((one) => one.resume()))
+  expect((await pool.query('SELECT id FROM debts')).rows).toEqual([{ id: 'return-7' }])
+})

@@ -1,0 +1,233 @@
+/** Refunds of orders, counted at Stripe's ledger, and what the shop hears of money that goes back. */
+import { createBillingClient, forgetfulJournal } from 'billonce'
+import { prune, reconcile, recordEvidence, retryRejected } from 'billonce/desk'
+import type { Order, StripePaymentsOptions } from 'billonce/stripe'
+import { loseReply, loseRequest, savedFailure, status } from 'billonce/testing'
+import type { StripeOptions } from 'billonce/testing/stripe'
+import { expect, test, vi } from 'vitest'
+import { pass, settled, virtualTime } from '../../support/world.ts'
+import { chairs, openShop } from './shop.ts'
+
+virtualTime()
+
+const DAY_MS = 86_400_000
+const back = { id: 'return-7', amount: 500 }
+const ref = { kind: 'stripe-refund', operationId: 'order-991', subject: 'return-7' }
+const notMade = { source: 'decision', by: 'ann', why: 'support', found: 'not-applied' } as const
+const refunded = { status: 'refunded', refund: { amount: 500, currency: 'eur' } }
+const down = (): never => {
+  throw new Error('Down.')
+}
+
+async function paidShop(stripe: StripeOptions = {}, order: Partial<Order> = {}) {
+  const heard: string[] = []
+  const backend: Partial<StripePaymentsOptions> = {
+    onRefundFailed: (name, id, code) => heard.push(`${name} ${id} ${code}`),
+    onReversed: (name, one) => heard.push(`${name} ${one.kind} ${one.amount} ${one.status}`),
+  }
+  const shop = openShop({ stripe, backend })
+  await settled(shop.payments.charge('order-991', { ...chairs, ...order, paymentMethod: 'pm_card_visa' }))
+  const {
+    journal,
+    stripe: { fetch, ledger, events },
+  } = shop
+  return {
+    ...shop,
+    heard,
+    made: ledger.refunds,
+    intent: ledger.charges[0]?.intent ?? '',
+    refund: async (more: object = {}, by = shop.payments) =>
+      await settled(by.refund('order-991', { ...back, ...more })),
+    hook: async (by = shop.payments, event = events.at(-1)!) =>
+      (await by.handle(await shop.stripe.webhook(event))).status,
+    desk: (endpoint = 'stripe-refunds') =>
+      createBillingClient({
+        baseUrl: 'https://api.stripe.com',
+        endpoint,
+        scope: 'shop/test',
+        journal,
+        fetch,
+        credentials: { authorization: 'Bearer sk_test_1' },
+      }),
+  }
+}
+
+test.each([
+  ['a lost request', loseRequest({ kind: 'refund', times: 1 })],
+  ['lost replies', loseReply({ kind: 'refund' })],
+  ['a saved 500 behind which it was made', savedFailure(500, { kind: 'refund', afterEffect: true })],
+])('two processes make one refund after %s, and none two days later', async (_, fault) => {
+  const shop = await paidShop({ faults: [fault], latencyMs: 50 })
+  const both = [shop.payments, shop.newBackend()].map((one) => one.refund('order-991', back))
+  expect(await settled(Promise.all(both))).toMatchObject([refunded, refunded])
+  await pass(2 * DAY_MS)
+  expect(await shop.refund({ id: 'return-7 ' })).toMatchObject(refunded)
+  await expect(shop.refund({ amount: 600 })).rejects.toMatchObject({ fields: ['amount'] })
+  expect(shop.made).toHaveLength(1)
+  expect(await shop.refund({ id: 'rest', amount: undefined })).toMatchObject({ refund: { amount: 4500 } })
+  expect(shop.told).toEqual(['order-991'])
+})
+
+test.each([1, 2])(
+  'a worker dies at change %i of the entry, and resume() two days later leaves one refund',
+  async (fatal) => {
+    const shop = await paidShop()
+    const replace = shop.journal.replace.bind(shop.journal)
+    let writes = 0
+    vi.spyOn(shop.journal, 'replace').mockImplementation((entry) => (++writes === fatal ? down() : replace(entry)))
+    await expect(shop.refund()).rejects.toMatchObject({ sentByThisCall: fatal === 2 })
+    expect(shop.made).toHaveLength(fatal - 1)
+    await pass(2 * DAY_MS)
+    await settled(shop.newBackend().resume())
+    expect(shop.made).toHaveLength(1)
+    expect(await shop.desk().find(ref)).toMatchObject({ status: 'succeeded' })
+  },
+)
+
+test.each([undefined, 'acct_2'])('a lost journal finds the refund behind 100 others (account %s)', async (account) => {
+  const shop = await paidShop({}, { account })
+  await shop.refund()
+  for (let count = 0; count < 100; count += 1) shop.stripe.refund(shop.intent, 1)
+  await pass(2 * DAY_MS)
+  const fresh = shop.newBackend({ journal: forgetfulJournal() })
+  await expect(shop.refund({ account, amount: 600 }, fresh)).rejects.toMatchObject({ fields: ['amount'] })
+  expect(await shop.refund({ account }, fresh)).toMatchObject(refunded)
+  shop.stripe.faults.add(status(503, { kind: 'list-refunds' }))
+  expect(await shop.refund({ account }, shop.newBackend({ journal: forgetfulJournal() }))).toEqual({
+    status: 'checking',
+  })
+  expect(shop.made).toHaveLength(101)
+})
+
+test('a saved 500 without a refund is not sent again, and waits for a person', async () => {
+  const shop = await paidShop({ faults: [savedFailure(500, { kind: 'refund', afterEffect: false })] })
+  expect(await shop.refund()).toEqual({ status: 'checking' })
+  expect(shop.errors).toHaveLength(1)
+  await expect(recordEvidence(shop.desk(), ref, notMade)).rejects.toMatchObject({ reason: 'too-soon' })
+  shop.stripe.faults.clear()
+  await pass(2 * DAY_MS)
+  expect(await shop.refund()).toEqual({ status: 'checking' })
+  await recordEvidence(shop.desk(), ref, notMade)
+  expect(await shop.refund()).toEqual({ status: 'refused', code: 'not-applied' })
+  expect(shop.made).toEqual([])
+})
+
+test('after any 500, nothing is sent once Stripe may have forgotten the key', async () => {
+  const shop = await paidShop({ faults: [status(500, { kind: 'refund' })] })
+  await shop.refund()
+  shop.stripe.faults.clear()
+  await pass(DAY_MS)
+  expect(await shop.refund()).toEqual({ status: 'checking' })
+  expect(shop.made).toEqual([])
+})
+
+test('a worker that sleeps for days between the list and its request makes no second refund', async () => {
+  const shop = await paidShop()
+  const replace = shop.journal.replace.bind(shop.journal)
+  vi.spyOn(shop.journal, 'replace').mockImplementationOnce(async (entry) => {
+    await replace(entry)
+    await shop.newBackend().refund('order-991', back)
+    vi.setSystemTime(Date.now() + 2 * DAY_MS)
+    return true
+  })
+  expect(await shop.refund()).toMatchObject(refunded)
+  expect(shop.made).toHaveLength(1)
+})
+
+test.each([0, 1])('the desk sends nothing, and after its "not made" nobody does (%i made)', async (made) => {
+  const shop = await paidShop({
+    faults: [(made ? loseReply : loseRequest)({ kind: 'refund' })],
+    onEvent: ({ type }) => {
+      if (type === 'refund.created') shop.stripe.faults.add(status(503))
+    },
+  })
+  expect(await shop.refund()).toEqual({ status: 'checking' })
+  shop.stripe.faults.clear()
+  await pass(2 * DAY_MS)
+  const desk = shop.desk()
+  await settled(desk.resume())
+  await reconcile(desk, () => ({ found: 'nothing', conclusive: true }))
+  await expect(desk.cancel(ref)).rejects.toMatchObject({ entry: { state: 'accepted' } })
+  await recordEvidence(desk, ref, notMade)
+  await expect(retryRejected(desk, ref)).rejects.toMatchObject({ reason: 'nothing-to-retry' })
+  expect(await shop.refund()).toMatchObject(made ? refunded : { status: 'refused' })
+  expect([shop.made.length, shop.errors.length]).toEqual([made, made])
+})
+
+test('a pruned order is refunded at its own connected account, and pruning forgets no refund', async () => {
+  const shop = await paidShop({}, { account: 'acct_2' })
+  await shop.refund()
+  await pass(40 * DAY_MS)
+  for (const endpoint of ['stripe', 'stripe-refunds']) await prune(shop.desk(endpoint))
+  expect(await shop.refund()).toMatchObject(refunded)
+  for (const account of [undefined, 'acct_3'])
+    await expect(shop.refund({ id: 'b', account })).rejects.toThrow('account')
+  expect(await shop.refund({ id: 'b', account: 'acct_2' })).toMatchObject(refunded)
+  expect(shop.made).toHaveLength(2)
+})
+
+test('wrong input, too much, and orders that are free, unpaid or disputed refund nothing', async () => {
+  const shop = await paidShop()
+  for (const wrong of [{ amount: 0 }, { amount: null }, { amout: 1 }, { id: 'a-undefined' }, { stripe: { amount: 1 } }])
+    await expect(shop.refund(wrong)).rejects.toMatchObject({ name: 'InvalidInputError' })
+  expect(await shop.refund({ id: 'much', amount: 5001 })).toEqual({ status: 'refused', code: 'invalid-amount' })
+  expect(await settled(shop.payments.refund('gift', back))).toEqual({ status: 'refused', code: 'not-paid' })
+  await settled(shop.payments.charge('gift', { amount: 0, currency: 'eur' }))
+  expect(await settled(shop.payments.refund('gift', back))).toEqual({ status: 'refused', code: 'nothing-charged' })
+  shop.stripe.dispute(shop.intent)
+  expect(await shop.refund()).toEqual({ status: 'refused', code: 'charge_disputed' })
+  expect([shop.made, shop.heard]).toEqual([[], []])
+})
+
+test('onRefundFailed hears a refusal for which no caller waits', async () => {
+  const shop = await paidShop({ faults: [loseRequest({ kind: 'refund' })] })
+  await shop.refund()
+  shop.stripe.faults.clear()
+  shop.stripe.refund(shop.intent)
+  await settled(shop.payments.resume())
+  expect(shop.heard).toEqual(['order-991 return-7 charge_already_refunded'])
+})
+
+test.each(['pending', 'succeeded'] as const)(
+  'start() finds that a %s refund has failed, without a webhook',
+  async (refundStatus) => {
+    const shop = await paidShop({ refundStatus })
+    expect(await shop.refund()).toMatchObject({ status: refundStatus === 'pending' ? 'pending' : 'refunded' })
+    shop.payments.start()
+    await pass(600_000)
+    shop.stripe.settleRefund(shop.made[0]!.id, 'failed', 'declined')
+    await pass(DAY_MS / 8)
+    expect(shop.heard).toEqual(['order-991 return-7 declined'])
+    expect(await shop.refund()).toMatchObject({ status: 'failed', code: 'declined' })
+    expect(shop.made).toHaveLength(1)
+    await shop.payments.close()
+  },
+)
+
+test.each(['kept', 'lost'])(
+  'callbacks run until they succeed, once for each status, with a %s journal',
+  async (how) => {
+    const shop = await paidShop({}, { account: 'acct_2' })
+    await shop.refund()
+    await pass(21 * DAY_MS)
+    const journal = how === 'kept' ? shop.journal : forgetfulJournal()
+    const broken = shop.newBackend({ journal, onRefundFailed: down, onReversed: down })
+    shop.stripe.settleRefund(shop.made[0]!.id, 'failed', 'declined')
+    expect(await shop.hook(broken)).toBe(503)
+    shop.stripe.refund(shop.intent, 700)
+    expect(await shop.hook(broken)).toBe(503)
+    const dispute = shop.stripe.dispute(shop.intent)
+    expect(await shop.hook(broken)).toBe(503)
+    const next = shop.newBackend({ journal })
+    await settled(Promise.all([next.resume(), shop.newBackend({ journal }).resume()]))
+    expect(shop.heard.splice(0).toSorted()).toEqual([
+      'order-991 dispute 5000 needs_response',
+      'order-991 refund 700 succeeded',
+      'order-991 return-7 declined',
+    ])
+    shop.stripe.closeDispute(dispute.id, 'won')
+    for (const by of [next, shop.newBackend({ journal, scope: 'other' })])
+      for (const event of shop.stripe.events.toReversed()) expect(await shop.hook(by, event)).toBe(200)
+    expect(shop.heard).toEqual(['order-991 dispute 5000 won'])
+  },
+)
