@@ -11,6 +11,7 @@ import { CliError, EXIT, messageOf, usageError } from './failure.ts'
 import type { Output } from './output.ts'
 import { journalError, openPostgres } from './postgres.ts'
 import type { Access } from './postgres.ts'
+import { isRefund } from './refund.ts'
 import { harmless } from './text.ts'
 
 export interface Journal {
@@ -220,7 +221,9 @@ export async function entryOf(store: JournalStore, ref: string, options: RefOpti
   }
   for (const operationId of spellingsOf(ref))
     for await (const entry of listed(store, { ...place, operationId })) if (fits(entry)) found.push(entry)
-  if (found.length > 0) return only(latestOf(found))
+  // Refunds have the name of their order. The bare name means the order.
+  const others = found.filter((entry) => !isRefund(entry))
+  if (found.length > 0) return only(latestOf(others.length > 0 ? others : found))
   throw new CliError(
     EXIT.notFound,
     'ERR_NOT_FOUND',

@@ -15,6 +15,7 @@ import type { Counted, Place } from './journal.ts'
 import { needOf, rowsTable } from './list.ts'
 import type { Output } from './output.ts'
 import { startProgress } from './progress.ts'
+import { isRefund, refundWordsOf } from './refund.ts'
 import { report } from './settle.ts'
 import { tableOf } from './table.ts'
 import type { Column } from './table.ts'
@@ -227,6 +228,7 @@ export async function retry(
   },
 ): Promise<ExitCode> {
   const { store, config, sending, out } = work
+  if (isRefund(entry)) throw usageError(`Only your backend sends a refund. Next: ${refundWordsOf(entry).nextStep}`)
   const { taken } = sendable(await groupsOf(store, { endpoint, scope: entry.scope }), sending, config)
   const group = taken.find((one) => one.endpoint === entry.endpoint)
   if (!group) {

@@ -3,11 +3,12 @@
  */
 import type { Attempt, EvidenceRecord } from 'billonce/desk'
 import type { Contradiction, JournalEntry, JournalStore } from 'billonce/extend'
-import { entriesOf } from './journal.ts'
+import { entriesOf, SHORT_KEY } from './journal.ts'
 import { painted } from './list.ts'
-import { orderWordsOf } from './order.ts'
+import { isOrder, orderWordsOf } from './order.ts'
 import type { AtStripe, OrderWords } from './order.ts'
 import type { Output } from './output.ts'
+import { refundsOf } from './refund.ts'
 import { fieldsOf, tableOf } from './table.ts'
 import { durationOf, fromNow, harmless, isoOf, wrapped } from './text.ts'
 import { receiptIdOf, rowOf, stateOf } from './view.ts'
@@ -16,6 +17,8 @@ import { contradictionOf, meaningOf, nextStepOf, whyOf } from './words.ts'
 /** The parts of the answer that are not in the entry. */
 interface Beside extends OrderWords {
   readonly revisions: readonly JournalEntry[]
+  /** Only for an order. */
+  readonly refunds: readonly JournalEntry[] | undefined
   readonly withBody: boolean
 }
 
@@ -27,7 +30,8 @@ export async function show(
   nowMs: number,
 ): Promise<void> {
   const words = stripe ? orderWordsOf(entry, stripe) : { meaning: meaningOf(entry), nextStep: nextStepOf(entry, nowMs) }
-  const beside = { ...words, revisions: await revisionsOf(store, entry), withBody: body }
+  const refunds = isOrder(entry) ? await refundsOf(store, entry) : undefined
+  const beside = { ...words, refunds, revisions: await revisionsOf(store, entry), withBody: body }
   if (out.json) await out.printJson({ ...detailsOf(entry, beside, nowMs), stripe })
   else await out.print(textOf(entry, beside, out, nowMs))
 }
@@ -44,7 +48,7 @@ async function revisionsOf(store: JournalStore, of: JournalEntry): Promise<reado
 /** The format of `show --json`: all fields of `list --json`, and more. */
 function detailsOf(
   entry: JournalEntry,
-  { revisions, withBody, meaning, nextStep }: Beside,
+  { revisions, refunds, withBody, meaning, nextStep }: Beside,
   nowMs: number,
 ): Readonly<Record<string, unknown>> {
   const { request } = entry
@@ -72,6 +76,7 @@ function detailsOf(
     contradiction: entry.contradiction && contradictionData(entry.contradiction),
     isBeingSent: isClaimed(entry, nowMs),
     revisions: revisions.map((one) => ({ revision: one.revision, key: one.key, state: stateOf(one) })),
+    refunds: refunds?.map((one) => ({ ...rowOf(one), meaning: meaningOf(one) })),
     meaning,
     why: whyOf(entry) ?? null,
     nextStep,
@@ -102,7 +107,7 @@ function isClaimed(entry: JournalEntry, nowMs: number): boolean {
 
 function textOf(
   entry: JournalEntry,
-  { revisions, withBody, meaning, nextStep }: Beside,
+  { revisions, refunds, withBody, meaning, nextStep }: Beside,
   out: Output,
   nowMs: number,
 ): string {
@@ -148,6 +153,7 @@ function textOf(
     wrapped([meaning, why].filter((text) => text !== undefined).join(' '), width),
     contradiction && out.paint('red', wrapped(contradiction, width)),
     section('Next', wrapped(nextStep, width), bold),
+    refunds?.length ? section('Refunds and disputes', refundTableOf(refunds, bold), bold) : undefined,
     attemptsOf(entry, out),
     evidenceOf(entry, out),
     revisions.length > 1
@@ -164,6 +170,21 @@ function textOf(
 
 function section(title: string, text: string, bold: (text: string) => string): string {
   return `${bold(title)}\n${text}`
+}
+
+function refundTableOf(refunds: readonly JournalEntry[], bold: (text: string) => string): string {
+  return tableOf<JournalEntry>(
+    [
+      { head: 'KEY', of: (one) => one.key.slice(0, SHORT_KEY) },
+      { head: 'KIND', of: (one) => one.kind },
+      { head: 'ID', of: (one) => one.subject ?? '' },
+      { head: 'AMOUNT', of: (one) => [rowOf(one).amount, rowOf(one).currency].join(' ').trim(), align: 'right' },
+      { head: 'STATE', of: meaningOf },
+    ],
+    refunds,
+    Number.POSITIVE_INFINITY,
+    bold,
+  )
 }
 
 function attemptsOf(entry: JournalEntry, out: Output): string | undefined {

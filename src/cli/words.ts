@@ -3,12 +3,14 @@
  */
 import type { JournalEntry, PendingReason, SendingReason, UnknownReason } from 'billonce/extend'
 import { isOrder, orderWordsOf } from './order.ts'
+import { isRefund, refundWordsOf } from './refund.ts'
 import { fromNow, harmless, isoOf, shellWord } from './text.ts'
 import { stateOf } from './view.ts'
 import type { ShownState } from './view.ts'
 
 /** The meaning of the state for the money. */
 export function meaningOf(entry: JournalEntry): string {
+  if (isRefund(entry) && !entry.contradiction) return refundWordsOf(entry).meaning
   return isOrder(entry) && !entry.contradiction ? orderWordsOf(entry).meaning : MEANINGS[stateOf(entry)]
 }
 
@@ -25,7 +27,7 @@ const MEANINGS: Readonly<Record<ShownState, string>> = {
 
 /** The reason for the state. */
 export function whyOf(entry: JournalEntry): string | undefined {
-  if (entry.contradiction || isOrder(entry)) return undefined
+  if (entry.contradiction || isOrder(entry) || isRefund(entry)) return undefined
   switch (entry.state) {
     case 'pending':
     case 'sending':
@@ -108,6 +110,7 @@ export function contradictionOf(entry: JournalEntry): string | undefined {
 
 /** The next step for the reader, with its command. If a shell could obey characters of the key, `<key>` replaces it. */
 export function nextStepOf(entry: JournalEntry, nowMs: number): string {
+  if (isRefund(entry) && !entry.contradiction) return refundWordsOf(entry).nextStep
   if (isOrder(entry) && !entry.contradiction) return orderWordsOf(entry).nextStep
   const ref = shellWord(entry.key, '<key>')
   const look = `Look it up at the receiver by its key or name. Then record the result: billonce evidence ${ref} --applied --receipt '{"id":"…"}' (or --not-applied) --by <you> --why <how you know>.`

@@ -43,3 +43,23 @@ test('show says what Stripe said of an order, what it says now, and what to do n
   await shop.payments.cancel('order-992')
   expect(await show('order-992')).toContain('The shop has closed the order.')
 })
+
+test('show lists the refunds of an order, and no command changes one that Stripe has made', async () => {
+  const folder = temporaryFolder()
+  const path = folder.file('journal.sqlite')
+  const shop = openShop({ journal: sqliteJournal({ path }) })
+  onTestFinished(async () => {
+    await shop.journal.close()
+    folder.remove()
+  })
+  const run = async (line: string): Promise<string> => {
+    const { stdout, stderr } = await billonce([...line.split(' '), '-j', path])
+    return (stdout + stderr).replaceAll(/\s+/g, ' ')
+  }
+  await shop.payments.charge('order-991', { ...chairs, paymentMethod: 'pm_card_visa' })
+  await shop.payments.refund('order-991', { id: 'return-7', amount: 500 })
+  expect(await run('evidence stripe-refund:order-991 --not-applied --by ann --why guess')).toContain('given no result')
+  expect(await run('retry stripe-refund:order-991')).toContain('Only your backend sends a refund.')
+  expect(await run('show order-991')).toMatch(/it is paid.*return-7 500 eur Stripe said: succeeded\./)
+  expect(JSON.parse(await run('show order-991 --json')).refunds).toMatchObject([{ amount: 500, state: 'succeeded' }])
+})
