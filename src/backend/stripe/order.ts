@@ -4,7 +4,7 @@
  * is due. `succeeded`: paid, and `onPaid` has run. `rejected`: canceled at Stripe, or never created. `canceled`: the shop
  * has closed the order.
  *
- * `orderAfter` is the only way from one state to the next. Only Stripe's word moves an order. An older command line on
+ * `orderAfter` is the only way from one state to the next. No person's word moves an order. An older command line on
  * the same journal can still end an entry by a person's word; `isEndedByOthers` finds such an entry, and Stripe is asked.
  * All functions here are pure.
  */
@@ -216,7 +216,7 @@ export function keyOfOrder({ scope, operationId, revision }: OrderName): Idempot
 }
 
 /**
- * A new revision: the request that creates an intent without a card.
+ * A new revision: the request that creates an intent, and does not confirm it.
  *
  * @param more.isOld the order was begun by 0.1.0, whose intents name only the key. Its later ones send the same bytes in
  *   every version.
@@ -321,25 +321,25 @@ export function orderAfter(entry: JournalEntry, event: OrderEvent, nowMs: number
   const version = entry.version + 1
   switch (event.kind) {
     case 'created': {
-      if (!isNameless(entry) && !isEndedByOthers(entry) && !isAbandoned(entry)) return entry
+      if (!lacksIntent(entry) && !isEndedByOthers(entry) && !isAbandoned(entry)) return entry
       // The next look at Stripe records its present status, and what the shop has to be told.
       const receipt = { id: event.intent.id, status: 'requires_payment_method', reply: {} }
       const expected = event.expected ?? entry.expected
       // An entry that had ended may have a later revision by now. The journal is read again before a card is tried.
-      const claim = isNameless(entry) ? (event.claim ?? null) : null
+      const claim = lacksIntent(entry) ? (event.claim ?? null) : null
       const word = { ...wordOfStripe(entry), expected, receipt, claim }
       return { ...word, state: 'accepted', progress: 'requires_action', nextAction: null }
     }
     case 'free': {
       // An entry that had ended may have a later revision with a price by now, so it stays ended.
-      if (!isNameless(entry)) return orderAfter(entry, { kind: 'not-created' }, nowMs)
+      if (!lacksIntent(entry)) return orderAfter(entry, { kind: 'not-created' }, nowMs)
       const reply = { amount: 0, currency: entry.expected['currency'] ?? null }
       const receipt = { id: FREE, status: 'succeeded', reply }
       return { ...wordOfStripe(entry), receipt, state: 'accepted', progress: 'processing', nextAction: null }
     }
     case 'abandoned':
     case 'not-created': {
-      const isOpen = isNameless(entry) || isAbandoned(entry) || (entry.state === 'rejected' && isEndedByOthers(entry))
+      const isOpen = lacksIntent(entry) || isAbandoned(entry) || (entry.state === 'rejected' && isEndedByOthers(entry))
       return isOpen ? ended(entry, event.kind, nowMs) : entry
     }
     case 'trying':
@@ -406,7 +406,7 @@ function afterLook(entry: AcceptedEntry, intent: Intent, claim: Claim | null, no
  * @param intent with its present status, if one is on record
  */
 export function dueCardOf(entry: JournalEntry, intent: Intent | undefined): Card | undefined {
-  const isDue = entry.state === 'accepted' ? intent?.status === 'requires_confirmation' : isNameless(entry)
+  const isDue = entry.state === 'accepted' ? intent?.status === 'requires_confirmation' : lacksIntent(entry)
   const token = isDue ? new URLSearchParams(entry.request.body ?? '').get('payment_method') : null
   return token === null ? undefined : awayWith(token)
 }
@@ -429,7 +429,7 @@ export function awayWith(token: string): Card {
 }
 
 /** Whether the entry is open, and no intent is on record. */
-export function isNameless(entry: JournalEntry): boolean {
+export function lacksIntent(entry: JournalEntry): boolean {
   return !isFinal(entry) && entry.state !== 'accepted'
 }
 

@@ -19,7 +19,7 @@ import {
   isClosed,
   isEndedByOthers,
   isForAnother,
-  isNameless,
+  lacksIntent,
   keyOfOrder,
   openAnswerOf,
   opened,
@@ -140,7 +140,7 @@ export class Payments {
     const unsure =
       before.at(-1) ?? opened(name, order ? readOrder(order) : place, order ?? {}, this.#journal.clock.nowMs())
     if (isEndedByOthers(unsure) || (await this.#mayBeLost(unsure))) {
-      const said = isNameless(unsure) ? await this.#findLost(unsure) : await this.#recover(unsure)
+      const said = lacksIntent(unsure) ? await this.#findLost(unsure) : await this.#recover(unsure)
       if (said === 'again') return { status: 'checking' }
       if (typeof said === 'object') return said
     }
@@ -335,7 +335,7 @@ export class Payments {
 
   /** Looks at an open order. If a worker died before its saved card was tried, this tries the card. */
   async #continue(entry: JournalEntry, ageMs: number): Promise<void> {
-    if (isNameless(entry)) {
+    if (lacksIntent(entry)) {
       if (dueCardOf(entry, undefined)) await this.#create(entry)
       else if (ageMs > UNCREATED_MS) await this.#orders.write(entry, { kind: 'abandoned' })
     }
@@ -392,7 +392,7 @@ export class Payments {
 
   /** Whether an earlier journal may have known the order. On the usual way it is false, and Stripe is not searched. */
   async #mayBeLost(entry: JournalEntry): Promise<boolean> {
-    if (!isNameless(entry) || entry.revision > 1) return false
+    if (!lacksIntent(entry) || entry.revision > 1) return false
     const { namedAtMs, eventAtMs } = entry
     if (eventAtMs !== null) return namedAtMs - eventAtMs > KEY_MS
     return namedAtMs - (await this.#orders.knownSinceMs()) < YOUNG_MS
