@@ -53,6 +53,7 @@ export default defineConfig({
         text: 'Guides',
         items: [
           { text: 'Your backend and Stripe', link: '/stripe' },
+          { text: 'Refunds and disputes', link: '/refunds' },
           { text: 'Requests that you receive', link: '/inbox' },
           { text: 'Usage and credits at BuildBase', link: '/buildbase' },
           { text: 'The client', link: '/client' },
@@ -60,7 +61,8 @@ export default defineConfig({
           { text: 'Unknown outcomes', link: '/unknown' },
           { text: 'Journals', link: '/journals' },
           { text: 'PostgreSQL', link: '/postgres' },
-          { text: 'Usage at volume', link: '/volume' },
+          { text: 'Usage at volume', link: '/usage' },
+          { text: 'Receivers of usage', link: '/receivers' },
           { text: 'React', link: '/react' },
           { text: 'Browsers, service workers', link: '/browser' },
           { text: 'Testing', link: '/testing' },

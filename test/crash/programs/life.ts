@@ -1,6 +1,6 @@
 /**
  * A worker as a user would write one, for tests of its life: it starts background delivery, reports usage in the background,
- * and does nothing else. With `drain` it has a SIGTERM handler of its own, as in docs/volume.md; with `stay` it has more to do
+ * and does nothing else. With `drain` it has a SIGTERM handler of its own, as in docs/usage.md; with `stay` it has more to do
  * for a minute.
  *
  * node life.ts <journal> <url> <operations> [drain|stay]

@@ -1,4 +1,4 @@
-/** The numbers in docs/volume.md are the defaults of the code. What it says happens is in test/core/delivery/volume.test.ts, test/usage and test/crash. */
+/** The numbers in docs/usage.md are the defaults of the code. What it says happens is in test/core/delivery/volume.test.ts, test/usage and test/crash. */
 import { fetchInBatches, standardBatches } from 'billonce/batch'
 import type { BatchRules } from 'billonce/batch'
 import { createReceiver } from 'billonce/testing'
@@ -7,7 +7,7 @@ import { describe, expect, test } from 'vitest'
 import { readOptions } from '../../src/core/client/options.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
-const page = textOf('docs/volume.md').replaceAll(/\s+/g, ' ')
+const page = textOf('docs/usage.md').replaceAll(/\s+/g, ' ')
 const { concurrency, maxBacklog, pace } = readOptions({ baseUrl: 'https://api.example.com', scope: 'a' })
 const rules = standardBatches()
 
@@ -22,7 +22,7 @@ test.each([
 })
 
 test('the format of batches is what the test kit’s receiver speaks', async () => {
-  const [block] = blocksOf(textOf('docs/volume.md'), 'text')
+  const [block] = blocksOf(textOf('docs/usage.md'), 'text')
   const [request = '', body = '', , , reply = ''] = block?.code.split('\n') ?? []
   const { fetch } = createReceiver()
   const response = await fetch(`https://api.test/${request.slice('POST '.length)}`, { method: 'POST', body })
@@ -30,7 +30,7 @@ test('the format of batches is what the test kit’s receiver speaks', async () 
 })
 
 describe('the rules that it shows as an example', async () => {
-  const block = blocksOf(textOf('docs/volume.md'), 'ts').find(({ code }) => code.includes('const eventBatches'))
+  const block = blocksOf(textOf('docs/usage.md'), 'ts').find(({ code }) => code.includes('const eventBatches'))
   const { outputText } = ts.transpileModule(`${block?.code}\nexport default eventBatches`, {
     compilerOptions: { module: ts.ModuleKind.ESNext, target: ts.ScriptTarget.ES2022 },
   })
