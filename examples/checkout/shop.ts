@@ -3,7 +3,8 @@ import { DatabaseSync } from 'node:sqlite'
 import { stripePayments } from 'billonce/stripe'
 
 const { SHOP_URL = 'https://shop.example', STRIPE_URL, STRIPE_SECRET_KEY = '', STRIPE_WEBHOOK_SECRET } = process.env
-const database = new DatabaseSync('orders.sqlite')
+export const database = new DatabaseSync('orders.sqlite')
+database.exec('CREATE TABLE IF NOT EXISTS orders (id TEXT PRIMARY KEY, total INTEGER, paid INTEGER DEFAULT 0)')
 
 export const payments = stripePayments({
   scope: 'paper-and-ink/test',

@@ -1,4 +1,4 @@
-/** The package as people install it, in folders that know nothing of this one: the first program of the README runs there. */
+/** The package as people install it, in folders that know nothing of this one: the programs of the README run there. */
 import { spawnSync } from 'node:child_process'
 import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -22,13 +22,23 @@ beforeAll(() => {
 })
 afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
-test('npm installs it from a git address, and a reply that gets lost leads to one charge', () => {
+test('npm installs it from a git address, and the programs of the README print what it says', () => {
   const shop = newProject('shop')
   run('npm', ['install', `git+file://${clone}`], shop)
   const program = blocksOf(textOf('README.md'), 'ts')[0]?.code ?? ''
   writeFileSync(join(shop, 'charge.mjs'), program)
   expect(run(process.execPath, ['charge.mjs'], shop)).toBe('succeeded: 2 requests, 1 charge\n')
   expect(run('npx', ['billonce', '--version'], shop)).toMatch(/^\d+\.\d+\.\d+\n$/)
+
+  const blocks = ['ts', 'js'].flatMap((language) => blocksOf(textOf('README.md'), language))
+  const files = { 'shop.ts': 'stripePayments({', 'try.js': './shop.ts', 'worker.js': 'recordUsage' }
+  for (const [name, words] of Object.entries(files))
+    writeFileSync(join(shop, name), blocks.find(({ code }) => code.includes(words))?.code ?? '')
+  run('npm', ['pkg', 'set', 'type=module'], shop)
+  for (const source of ['receiver', 'journal']) {
+    expect(run(process.execPath, ['--experimental-strip-types', 'try.js'], shop)).toBe('2 calls, 1 charge, 4800 paid\n')
+    expect(run(process.execPath, ['worker.js'], shop)).toBe(`succeeded, says the ${source}\n`)
+  }
 
   // `strict` refuses an import without types.
   writeFileSync(join(shop, 'charge.mts'), program)
@@ -37,7 +47,7 @@ test('npm installs it from a git address, and a reply that gets lost leads to on
     ['--noEmit', '--module', 'nodenext', '--strict', 'charge.mts'],
     shop,
   )
-}, 300_000)
+}, 900_000)
 
 test('a clone that is not built is not installed as an empty package, and says what to do', () => {
   const shop = newProject('unbuilt')
