@@ -14,7 +14,8 @@ export function meaningOf(entry: JournalEntry): string {
   return isOrder(entry) && !entry.contradiction ? orderWordsOf(entry).meaning : MEANINGS[stateOf(entry)]
 }
 
-const MEANINGS: Readonly<Record<ShownState, string>> = {
+/** The meaning of each state. */
+export const MEANINGS: Readonly<Record<ShownState, string>> = {
   pending: 'It has certainly had no effect yet. It will be sent.',
   sending: 'It may have taken effect. It is sent again under the same key until there is an answer.',
   accepted: 'The receiver has accepted it but not finished it. It is never sent again.',
@@ -58,7 +59,8 @@ export function whyOf(entry: JournalEntry): string | undefined {
   }
 }
 
-const WAITS: Readonly<Record<PendingReason | SendingReason, string>> = {
+/** The reasons while delivery continues. The table in docs/unknown.md has the same sentences. */
+export const WAITS: Readonly<Record<PendingReason | SendingReason, string>> = {
   'not-yet-tried': 'It has not been tried yet.',
   'not-sent': 'No connection to the receiver opened, so nothing was sent.',
   'in-flight': 'An attempt began, but no reply is recorded. It is still running, or its process crashed.',
@@ -74,7 +76,8 @@ const WAITS: Readonly<Record<PendingReason | SendingReason, string>> = {
   misrouted: 'The address seems wrong: another server than the receiver answered, for example with 404.',
 }
 
-const ENDED: Readonly<Record<UnknownReason, string>> = {
+/** The reasons after delivery has ended, also in docs/unknown.md. */
+export const ENDED: Readonly<Record<UnknownReason, string>> = {
   'window-over': 'The receiver may have forgotten the key. Sending again could cause a second effect.',
   'recorded-failure': 'The receiver saved a failure under the key and repeats it. Sending again changes nothing.',
   'already-exists': 'The receiver already has it, but did not say with which amount or result.',

@@ -45,7 +45,10 @@ export abstract class BillingError extends Error {
   }
 }
 
-/** A parameter or an option is not usable. Nothing was written and nothing was sent by this call. */
+/**
+ * A parameter or an option is not usable, or the runtime lacks something, such as `TextDecoder`. Nothing was written
+ * and nothing was sent by this call.
+ */
 export class InvalidInputError extends BillingError {
   override readonly name = 'InvalidInputError'
   readonly code = 'ERR_INVALID_INPUT'
@@ -147,7 +150,7 @@ export type RevisionRefusal =
   | 'too-soon'
   /** An earlier revision was canceled. */
   | 'earlier-revision-canceled'
-  /** There is no rejected revision to try again, or its body was pruned. */
+  /** There is no rejected revision to try again, or it is contradicted, or its body was pruned. */
   | 'nothing-to-retry'
 
 export interface RevisionRefusedDetails extends BillingErrorDetails {

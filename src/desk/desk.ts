@@ -178,6 +178,10 @@ export async function recordEvidence(
  * Looks up all operations of the client's scope and endpoint that are unknown or accepted, a few at a time, and takes
  * the answers as evidence. `resume()` and `start()` do so automatically if the dialect has look-ups.
  *
+ * The client's `concurrency` limits the look-ups. An answer counts for the moment at which it was asked for. A receipt
+ * that is still `processing` changes nothing. A look-up that throws is counted in `failed`, and the others continue.
+ * Contradicted operations are left to a person.
+ *
  * @param lookUp default is that of the dialect
  * @throws {InvalidInputError} `lookUp` is missing, and the dialect has none
  * @throws {JournalUnavailableError} the journal could not be listed
@@ -211,6 +215,9 @@ export async function reconcile(
  * Opens the next revision of a rejected operation with its stored body, under a new key, and delivers it, for example
  * after a bad deploy refused background writes. It may wait for its first attempt no longer than a new write of its
  * kind.
+ *
+ * To retry many, collect the list of `listEntries` first: a revision that is refused again joins the listing. The age of
+ * the new key counts from now. If another device may have opened the same revision long ago, look it up first.
  *
  * @throws {NotFoundError} the journal does not hold it
  * @throws {RevisionRefusedError} the operation is not rejected, may not be opened now, or its body was pruned

@@ -103,7 +103,7 @@ export function meter(billing: BillingClient, name: string, options: MeterOption
   }
 }
 
-/** The journal failed while a meter counted. */
+/** The journal failed while a meter counted. To keep a late write out, the meter may leave a canceled batch in it. */
 export class CountFailedError extends JournalUnavailableError {
   /**
    * `no`: the count is in no batch and will be in none, so count again. `perhaps`: the journal stopped answering and

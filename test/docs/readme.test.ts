@@ -134,19 +134,14 @@ describe('the pages about the client', () => {
     }
   })
 
-  test('names the errors', () => {
+  test('leads to a list of all errors', () => {
     const errors = Object.values(billonce).filter(
       (value): value is typeof billonce.BillingError =>
         typeof value === 'function' && value.prototype instanceof billonce.BillingError,
     )
-    const said = rowsOf(client, 'Errors').map(([name]) => name?.slice(1, -1))
-    const thrown = errors.map((error) => error.name)
-    expect(new Set(said)).toEqual(new Set(thrown))
-    for (const [name = '', code = ''] of rowsOf(client, 'Errors')) {
-      const source = readFileSync(join(repositoryRoot, 'src/core/errors.ts'), 'utf8')
-      const after = source.slice(source.indexOf(`class ${name.slice(1, -1)}`))
-      expect(/readonly code = '(\w+)'/.exec(after)?.[1], name).toBe(code.slice(1, -1))
-    }
+    expect(client).toContain('`AnyBillingError`')
+    const [, union = ''] = /export type AnyBillingError =(.*?)\n\n/s.exec(textOf('src/core/errors.ts')) ?? []
+    expect(new Set(union.match(/\w+/g))).toEqual(new Set(errors.map((error) => error.name)))
   })
 
   test('names the events', () => {

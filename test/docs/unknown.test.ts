@@ -1,10 +1,11 @@
 /**
- * docs/unknown.md has a paragraph for every reason that the types have, and for none that they do not. What the reasons come from
+ * docs/unknown.md has a row for every reason that the types have, and for none that they do not. What the reasons come from
  * is in test/desk/reasons.test.ts.
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
+import { ENDED, MEANINGS, WAITS } from '../../src/cli/words.ts'
 import { keyWindowMs } from '../../src/core/receiver/receiver.ts'
 import { readOptions } from '../../src/core/client/options.ts'
 import { repositoryRoot } from '../support/bundle.ts'
@@ -22,20 +23,6 @@ function membersOf(file: string, name: string): readonly string[] {
   return code.includes('NotAccepted') ? [...texts, ...membersOf('core/model/verdict.ts', 'NotAccepted')] : texts
 }
 
-/** The text under a heading, up to the next of the same or a higher level. */
-function sectionOf(heading: string): string {
-  const lines = guide.split('\n')
-  const start = lines.findIndex((line) => line.replace(/^#+ /, '') === heading && line.startsWith('#'))
-  expect(start, heading).toBeGreaterThanOrEqual(0)
-  const level = /^#+/.exec(lines[start] ?? '')?.[0].length ?? 0
-  const rest = lines.slice(start + 1)
-  const end = rest.findIndex((line) => (/^(#+) /.exec(line)?.[1]?.length ?? 9) <= level)
-  return (end === -1 ? rest : rest.slice(0, end)).join('\n')
-}
-
-const reasonsIn = (heading: string): string[] =>
-  [...sectionOf(heading).matchAll(/^### `([a-z-]+)`$/gm)].map(([, reason = '']) => reason)
-
 const sending = membersOf('core/model/entry.ts', 'SendingReason')
 const unknown = [...membersOf('core/model/entry.ts', 'UnknownReason'), 'contradicted']
 
@@ -46,22 +33,23 @@ test('the types are read as they are', () => {
   expect(sending.length + unknown.length).toBe(22)
 })
 
-test('each reason has its paragraph, and each paragraph is of a reason', () => {
-  expect(reasonsIn('Delivery continues').toSorted()).toEqual(sending.toSorted())
-  expect(reasonsIn('Delivery ended').toSorted()).toEqual(unknown.toSorted())
+test('each reason has one row, with the words of the command line and a next step', () => {
+  const printed: Record<string, string> = { ...WAITS, ...ENDED, contradicted: MEANINGS.contradicted }
+  const rows = rowsOf(guide, 'Reasons')
+  expect(rows).toHaveLength(sending.length + unknown.length)
+  for (const reason of [...sending, ...unknown]) {
+    const delivery = sending.includes(reason) ? 'continues' : 'ended'
+    expect(rows).toContainEqual([`\`${reason}\``, delivery, printed[reason], expect.stringMatching(/\.$/)])
+  }
 })
 
-describe.each([...sending, ...unknown])('%s', (reason) => {
-  test('says what it means, what to show and what to do, and never that it failed', () => {
-    const paragraphs = sectionOf(`\`${reason}\``).trim().split('\n\n')
-    expect(paragraphs).toHaveLength(3)
-    const [means = '', show = '', next = ''] = paragraphs
-    expect(means).toMatch(/\.$/)
-    const [, sentence = ''] = /^Show: "(.+\.)"$/.exec(show) ?? []
-    expect(sentence).not.toBe('')
-    expect(sentence).not.toMatch(/fail|declin|not (?:been )?charged|nothing was|try again|error/i)
-    expect(next).toMatch(/^Next: .+\.$/s)
-  })
+test('the customer never reads that the payment failed', () => {
+  const rows = rowsOf(guide, 'What to do when the answer is unknown')
+  expect(rows.map(([delivery]) => delivery)).toEqual(['`continues`', '`ended`'])
+  for (const row of rows) {
+    expect(row[2]).toContain('your payment')
+    expect(row[2]).not.toMatch(/fail|declin|n[o']t (?:been )?charged|nothing was|try again|error/i)
+  }
 })
 
 describe('the tables', () => {
@@ -81,17 +69,14 @@ describe('the tables', () => {
 })
 
 test('the defaults that it names are those of the code', () => {
-  const { concurrency, dialect } = readOptions({
+  const { dialect } = readOptions({
     baseUrl: 'https://api.example.com',
     scope: 'a',
   })
   expect(guide).toContain('finalMs: 30 * DAY_MS, // bodies and receipts; the default')
   expect(guide).toContain('namesMs: { usage: 40 * DAY_MS }, // names, by kind; the default')
-  expect(guide).toContain(`as many at a time as \`concurrency\` says (${concurrency})`)
-  expect(guide).toContain(
-    `\`longestRequestMs\` of the dialect has passed (${dialect.longestRequestMs / 60_000} minutes`,
-  )
-  expect(guide).toContain(`By default that is ${keyWindowMs(dialect, 'charge') / 3_600_000} hours after the\nevent`)
+  expect(guide).toContain(`\`longestRequestMs\` (${dialect.longestRequestMs / 60_000} minutes)`)
+  expect(textOf('docs/client.md')).toContain(`stops after ${keyWindowMs(dialect, 'charge') / 3_600_000} hours`)
 })
 
 test('it has code for a webhook, a look-up, a decision and another card', () => {

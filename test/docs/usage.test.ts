@@ -14,11 +14,16 @@ const rules = standardBatches()
 test.each([
   `${concurrency} by default`,
   `The default is ${maxBacklog.toLocaleString('en-US')}`,
-  `${pace.baseMs / 1000} s, doubled with each step up to ${pace.capMs / 1000} s`,
   `up to ${pace.longestMs / 60_000} minutes`,
   `POST ${rules.batchPath} ${rules.before}`,
 ])('it says: %s', (words) => {
   expect(page).toContain(words)
+})
+
+test('the rules for outages name the pace of the code', () => {
+  expect(textOf('bench/README.md')).toContain(
+    `${pace.baseMs / 1000} s, doubled with each step up to ${pace.capMs / 1000} s`,
+  )
 })
 
 test('the format of batches is what the test kit’s receiver speaks', async () => {
