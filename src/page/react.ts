@@ -65,7 +65,7 @@ export interface Operation<P extends object, R extends Receipt, V extends string
    * like all calls of the same name. The operation goes on when the component is unmounted; only `options.signal` ends
    * the wait.
    *
-   * To try again after a rejection, pass `{ revision: outcome.revision + 1 }`.
+   * To try again after a rejection, pass `{ revision: outcome.revision + 1 }`. The dialect `backend()` needs none.
    *
    * @returns the result of the call. It never rejects, so a handler need not await it
    */

@@ -36,7 +36,7 @@ test('the table of options has all of them, with the defaults of the code', () =
 })
 
 test('the faults in its last table are those that there are', () => {
-  const faults = rowsOf(page, 'If this fails, then …').flatMap(([, cell = '']) =>
+  const faults = rowsOf(page, 'When the database fails').flatMap(([, cell = '']) =>
     [...cell.matchAll(/`([a-z-]+)`/g)].map(([, one]) => one),
   )
   const ofCode = [...source('postgres/faults.ts').matchAll(/: \['([a-z]+)', '/g)].map(([, one]) => one)

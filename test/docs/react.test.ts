@@ -9,9 +9,9 @@ const guide = textOf('docs/react.md')
 const sourceOf = (path: string): string => readFileSync(join(repositoryRoot, path), 'utf8')
 
 // What it does when it runs is in test/page/react.browser.test.ts.
-test('the first block is the example, to the letter', () => {
-  const [first] = blocksOf(guide, 'tsx')
-  expect(`${first?.code}\n`).toBe(sourceOf('examples/react-checkout.tsx'))
+test('the last block is the example, to the letter', () => {
+  const last = blocksOf(guide, 'tsx').at(-1)
+  expect(`${last?.code}\n`).toBe(sourceOf('examples/react-checkout.tsx'))
 })
 
 test('each phase has its row', () => {

@@ -49,8 +49,13 @@ export interface Inbox {
    * | is under way | 409 with `Retry-After` |
    * | has the key of another request | 422 |
    * | has no key of 1 to 255 visible ASCII characters, or its body is no JSON object of up to 1,000 levels | 400 |
+   * | has a key with a missing value, such as `order-undefined` | 400 |
    * | has a body of more than 4 MiB | 413 |
+   * | is not in UTF-8, and `Content-Type` does not name its encoding | 415 |
    * | failed because the work threw | 500. Nothing is kept, so the next try runs the work again |
+   *
+   * A repeat has the same path and the same JSON, in any order of its fields and apart from `volatileFields`. `eur`
+   * equals `EUR`, and `1` equals `"1"`. `db` refuses `BEGIN`, `COMMIT` and `ROLLBACK`, but allows a `SAVEPOINT`.
    *
    * @param work writes through `db` only, without ending its transaction, and calls no other system. It has 60 seconds.
    * @example
@@ -69,6 +74,9 @@ export interface Inbox {
    * The endpoint stores an event, answers 200, and leaves the work to {@link Inbox.start} or {@link Inbox.resume}. A
    * repeat of a stored event changes nothing. Each event has a transaction of its own, which also marks it as done. If
    * the work throws, the event is tried again after 1 s, 2 s, 4 s, up to an hour, until it is done.
+   *
+   * Two endpoints of one sender need two names: `{ ...stripeEvents({ secret }), name: 'stripe-connect' }`. If a
+   * sender's events have no `id`, give them one in the source's `read`, or leave them out there.
    *
    * @param source how the sender signs and names its events
    * @param work writes through `db` only, without ending its transaction. It has 60 seconds, and `start()` runs four at a time. It

@@ -97,6 +97,8 @@ export function sendgrid<E = JsonObject>(options: { readonly publicKey: string }
  * kept, and the answer is 202. Each event gets the `validationTokens` of its message, unchecked
  * (https://learn.microsoft.com/graph/api/resources/changenotificationcollection).
  *
+ * `onError` is told of the notifications that are left out. The answer is 200 if all are right, and 400 if none is.
+ *
  * @param options.clientState the secret that you gave when you made the subscription; a list if there are several
  * @throws {InvalidInputError} it is empty
  */

@@ -56,6 +56,18 @@ export interface PostgresJournalOptions extends PostgresJournalPlace {
  * If the database cannot be reached, a call rejects with `JournalUnavailableError`, and nothing is sent. If only
  * the answer to a commit was lost, the journal checks whether the commit happened.
  *
+ * A broken connection is tried four times within about half a second. An error keeps PostgreSQL's code in `cause.code`,
+ * but not its text, which may hold values. The open journal listens to the `error` events of the pool and its new
+ * connections, because `pg` otherwise ends the process.
+ *
+ * Each entry is leased to one worker, for an attempt's timeout and a minute. If that worker dies, others take over when
+ * the lease expires, or at once on the same Linux machine. A waiting caller asks again after three seconds, under the
+ * same key. Workers leave kinds that they do not know to others, so a `defineWrite` can be deployed worker by worker.
+ *
+ * Pruned bodies stay in the table's files until PostgreSQL reuses the space, and in archived WAL and backups. `VACUUM
+ * FULL billonce_entries` removes them from the files, and blocks the journal meanwhile. `log_parameter_max_length = 0`
+ * (PostgreSQL 13) keeps bodies out of statement logs.
+ *
  * @throws {InvalidInputError} an option is invalid
  * @example
  * const pool = new Pool({ connectionString: process.env['DATABASE_URL'] })

@@ -55,6 +55,10 @@ export interface OwnWrites {
  * journal delivers the entry. An operation that exists already is treated as by any other call. After a refusal the
  * transaction is still usable.
  *
+ * A second transaction that names the same operation waits for the first, so keep them short. Creating the tables needs
+ * a second connection: create them beforehand if transactions may use up your pool or PgBouncer's. At the first use, a
+ * transaction in another database is noticed only if the pool has a free connection within half a second.
+ *
  * @param billing the client whose journal is `postgresJournal` in the same database
  * @param transaction the client of `pg` on which you ran `BEGIN`; never the pool
  * @param write `'charge'`, `'usage'`, `'credits'`, or a definition of your own

@@ -64,6 +64,9 @@ export interface StripePaymentsOptions {
    * risen during the bank's check. Even while `onPaid` fails, the customer reads "paid". With
    * `postgresJournal`, `db` is a client of your pool in the transaction that marks the order as done, so your writes
    * through it are committed once. Otherwise `db` is `undefined`, and after a crash it may be called twice.
+   *
+   * While it fails, `onError` is called, and `billonce list` shows the order as `accepted`, `processing`. Four
+   * callbacks run at a time, each for a minute at most.
    */
   readonly onPaid?: ((operationId: string, payment: NewPayment, db: PostgresClient | undefined) => unknown) | undefined
   /**
@@ -116,6 +119,9 @@ export interface StripePayments {
    * Answers a page (`POST …/charges`, `GET …/charges/{operationId}`) and Stripe (`POST …/webhook`). Never rejects. The
    * body must not have been read.
    *
+   * A charge needs the content type `application/json` and the header `Idempotency-Key`, so a page of another site
+   * cannot send one unless your CORS headers allow it.
+   *
    * @param from passed to `order`, such as the context of Hono
    * @example
    * app.all('/billing/*', (context) => payments.handle(context.req.raw, context)) // Hono
@@ -124,6 +130,9 @@ export interface StripePayments {
   readonly handle: (request: Request, from?: unknown) => Promise<Response>
   /**
    * The same for Express and `node:http`.
+   *
+   * If the body was read already, `request.rawBody` is used, or `request.body` after `express.raw()`. Without those
+   * bytes the answer is 500 `body-already-read`, and `onError` shows the line to move.
    *
    * @example
    * app.use('/billing', payments.handleNode) // before app.use(express.json())

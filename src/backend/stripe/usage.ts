@@ -38,6 +38,10 @@ const MAX_DIGITS = 15
  * `meter` is the name of the event, and `customer` the id of a customer (`cus_…`). Texts in `metadata` are added to the
  * payload.
  *
+ * Stripe takes one event at a time for each customer and meter. If most events belong to one customer, give the client
+ * `concurrency: 1`. If Stripe saves a 500 under the key, the event is sent again with another key in the header and the
+ * same `identifier`, within the same 23 hours. The client refuses `charge` and `consumeCredits`.
+ *
  * @throws {InvalidInputError} an option is unknown
  * @example
  * const billing = createBillingClient({

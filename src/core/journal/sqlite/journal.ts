@@ -71,6 +71,11 @@ export interface Backups {
  * too, because its entries are sent with your credentials. A group may write. A file of another user is opened only if
  * you name its path. A copy made by `billonce backup` is refused until `billonce confirm-backup` has confirmed it.
  *
+ * For two users who share a file, give the folder their group and the mode 2770, and the file the mode 660. If a
+ * release changes the format, update all processes of a file together: the older ones stop writing to it.
+ *
+ * Close a journal that you made yourself. A client closes only its default journal.
+ *
  * @throws {InvalidInputError} an option is invalid
  * @example
  * const billing = createBillingClient({ ...options, journal: sqliteJournal({ path: '/var/lib/shop/billing.sqlite' }) })
