@@ -37,7 +37,7 @@ export function Checkout(props: { billing: BillingClient; order: string; amount:
         <p role="status">
           <strong>{title}</strong> {text}
         </p>
-        {link && <a href={link}>Continue at your bank</a>}
+        {link && <a href={link}>Continue to your bank</a>}
       </div>
     </form>
   )
@@ -58,15 +58,15 @@ function noteOf(state: OperationState): Note {
   const known = 'outcome' in state && state.outcome ? noteOn(state.outcome) : undefined
   switch (state.phase) {
     case 'idle':
-      return { tone: 'calm', title: 'You pay once.', text: 'Even if you press twice.' }
+      return { tone: 'calm', title: "You'll only be charged once.", text: 'Even if you click twice.' }
     case 'working':
       if (state.outcome?.status === 'deferred' && known) return known
-      return { tone: 'wait', title: 'Paying…', text: 'You are charged once, whatever you press.' }
+      return { tone: 'wait', title: 'Paying…', text: "You'll only be charged once." }
     case 'error': {
       if (known?.isOver) return known
       const isStorage = state.error.code === 'ERR_JOURNAL_UNAVAILABLE'
-      const text = isStorage ? 'Please allow this site to store data, and press again.' : 'Please reload the page.'
-      return { tone: 'bad', title: 'That did not work just now.', text }
+      const text = isStorage ? 'Please allow this site to store data, then try again.' : 'Please reload the page.'
+      return { tone: 'bad', title: 'Something went wrong.', text }
     }
     case 'known':
       return noteOn(state.outcome)
@@ -80,11 +80,16 @@ function noteOn(outcome: Outcome | Queued): Note {
       return paid
     case 'accepted':
       if (outcome.progress === 'processing')
-        return { tone: 'wait', title: 'Your bank is working on it.', text: 'This can take some days.', isOver: true }
+        return {
+          tone: 'wait',
+          title: 'Your bank is processing the payment.',
+          text: 'This can take a few days.',
+          isOver: true,
+        }
       return {
         tone: 'wait',
         title: 'One more step.',
-        text: 'Your bank asks if it is you.',
+        text: 'Please confirm the payment with your bank.',
         link: linkIn(outcome.nextAction),
       }
     case 'rejected':
@@ -95,13 +100,13 @@ function noteOn(outcome: Outcome | Queued): Note {
       }
     case 'queued':
     case 'deferred':
-      return { tone: 'wait', title: 'Not paid yet.', text: 'We try again as soon as there is a connection.' }
+      return { tone: 'wait', title: 'Not paid yet.', text: "We'll try again when you're back online." }
     case 'canceled':
       // Superseded: another try has paid.
       if (outcome.by === 'superseded') return paid
-      return { tone: 'calm', title: 'We could not be reached.', text: 'Please press again: you are charged once.' }
+      return { tone: 'calm', title: "We couldn't connect.", text: "Please try again. You'll only be charged once." }
     case 'unknown':
-      return { tone: 'wait', title: 'We are checking your payment.', text: 'You are charged once, whatever you press.' }
+      return { tone: 'wait', title: "We're checking your payment.", text: "You'll only be charged once." }
   }
 }
 
@@ -109,12 +114,12 @@ function noteOn(outcome: Outcome | Queued): Note {
 const REASONS: Readonly<Record<string, string>> = {
   canceled: 'This order was canceled.',
   expired_card: 'This card has expired. Please try another one.',
-  insufficient_funds: 'There is not enough money on this card. Please try another one.',
-  'not-possible': 'Please write to us.',
-  payment_intent_authentication_failure: 'Your bank did not hear a yes. Please try again.',
+  insufficient_funds: 'This card has insufficient funds. Please try another one.',
+  'not-possible': "We can't take this payment. Please contact us.",
+  payment_intent_authentication_failure: "Your bank didn't confirm the payment. Please try again.",
   'price-changed': 'The price has changed. Please reload the page.',
-  'too-many-tries': 'These were too many cards. Please write to us.',
-  'unknown-order': 'We do not know this order. Please write to us.',
+  'too-many-tries': 'There were too many attempts. Please contact us.',
+  'unknown-order': "We can't find this order. Please contact us.",
 }
 
 function linkIn(nextAction: unknown): string | undefined {

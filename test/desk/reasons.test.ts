@@ -1,6 +1,6 @@
 /**
  * Every reason of an unknown outcome, from the first call to the end: what brings it about, that it is never called a no, and
- * how many effects there are at the receiver. docs/unknown.md has a paragraph for each of them.
+ * how many effects there are at the receiver. docs/unknown.md has a row for each of them.
  */
 import { forgetfulJournal, RevisionRefusedError, standard } from 'billonce'
 import type { BillingClient, Credentials, Outcome, Unknown } from 'billonce'

@@ -76,7 +76,7 @@ test('a test: fails for the retry loop, passes for billonce', async () => {
 /** What page.mjs needs of a browser: an address, and a button that is pressed until the customer reads "Paid". */
 const BROWSER = `
   globalThis.location = { origin: 'http://127.0.0.1:3000' }
-  const output = { replaceChildren: (text) => { console.log(text); if (text.startsWith('We are checking')) press() } }
+  const output = { replaceChildren: (text) => { console.log(text); if (text.includes('checking your payment')) press() } }
   let press
   const button = { addEventListener: (_, listener) => { press = listener; setTimeout(press) } }
   globalThis.document = { querySelector: (name) => (name === 'button' ? button : output) }

@@ -1,11 +1,12 @@
 /**
- * The comments of src in plain English: each sentence begins with the thing that it is about, such as the caller, the
- * entry or the file. Readers whose first language is another one stumble over the openings below. Reads comments only.
+ * The comments of src and the pages of the manual in plain English: each sentence begins with the thing that it is about, such as the caller, the
+ * entry or the file. Readers whose first language is another one stumble over the openings below.
  */
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import ts from 'typescript'
 import { expect, test } from 'vitest'
+import { documents, textOf } from '../docs/markdown.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 
 /** A sentence with one of these does not name its subject, or names it too late. */
@@ -78,4 +79,13 @@ test('each sentence in a comment begins with the thing that it is about', () => 
     .toSorted()
     .flatMap((name) => hardSentencesOf(readFileSync(join(folder, name), 'utf8')).map((hit) => `${name}:${hit}`))
   expect(found).toEqual([])
+})
+
+test.each(documents())('each sentence of %s begins with the thing that it is about', (path) => {
+  // Headings may be questions, and so may the text of a link to one.
+  const prose = textOf(path)
+    .replaceAll(/^ *```.*?^ *```|^#[^\n]*|\*\*/gms, '')
+    .replaceAll(/(?<!\\)\|/g, '\n\n')
+    .replaceAll(/^[^\n.]*\?/gm, '')
+  expect(sentencesOf(prose).filter((sentence) => hard.some((pattern) => pattern.test(sentence)))).toEqual([])
 })

@@ -41,10 +41,10 @@ describe.runIf(hasChromium)('the page', { tags: 'long' }, () => {
     await expectInOrder(page, `${name}-declined`)
     await pay(page, 'A card whose bank asks you')
     // On a phone too the next step is in view.
-    await page.getByRole('link', { name: 'Continue at your bank' }).waitFor()
+    await page.getByRole('link', { name: 'Continue to your bank' }).waitFor()
     expect(
       await page
-        .getByRole('link', { name: 'Continue at your bank' })
+        .getByRole('link', { name: 'Continue to your bank' })
         .evaluate((link) => link.getBoundingClientRect().bottom),
     ).toBeLessThanOrEqual(options.viewport.height)
     await expectInOrder(page, `${name}-asked`)
@@ -66,7 +66,7 @@ describe.runIf(hasChromium)('the page', { tags: 'long' }, () => {
     await says(page, 'One more step.')
     expect(await focused()).toBe('Pay $48.00')
     await page.keyboard.press('Tab')
-    expect(await focused()).toBe('Continue at your bank')
+    expect(await focused()).toBe('Continue to your bank')
     await page.keyboard.press('Enter')
     await page.getByRole('link', { name: 'Yes, it is me' }).press('Enter')
     await says(page, 'Paid.')

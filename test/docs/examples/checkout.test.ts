@@ -47,11 +47,11 @@ describe.runIf(hasChromium)('an order is charged once', () => {
   test('the bank asks, and hears first no, then yes', async () => {
     const page = await visit()
     await pay(page, 'A card whose bank asks you')
-    await page.getByRole('link', { name: 'Continue at your bank' }).click()
+    await page.getByRole('link', { name: 'Continue to your bank' }).click()
     await page.getByRole('link', { name: 'No' }).click()
-    await says(page, 'Not paid. Your bank did not hear a yes.')
+    await says(page, "Not paid. Your bank didn't confirm the payment.")
     await pay(page, 'A card whose bank asks you')
-    await page.getByRole('link', { name: 'Continue at your bank' }).click()
+    await page.getByRole('link', { name: 'Continue to your bank' }).click()
     await page.getByRole('link', { name: 'Yes, it is me' }).click()
     await says(page, 'Paid. Thank you!')
     expect(booksOf(page).charges).toEqual([PRICE])
@@ -74,7 +74,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     shop.standIn.webhooks = 3
     const other = await page.context().newPage()
     await other.goto(page.url())
-    await says(other, 'You pay once.')
+    await says(other, "You'll only be charged once.")
     const press = [page, other].map((tab) => tab.getByRole('button', { name: /^Pay/ }).dblclick())
     await Promise.all(press)
     await Promise.all([page, other].map((tab) => says(tab, 'Paid. Thank you!')))
@@ -96,7 +96,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
   test('a bank debit is paid days later', { tags: 'long' }, async () => {
     const page = await visit()
     await pay(page, 'A bank debit that takes days')
-    await says(page, 'Your bank is working on it.')
+    await says(page, 'Your bank is processing the payment.')
     expect(booksOf(page).charges).toEqual([])
     await page.getByRole('button', { name: 'The bank pays' }).click()
     await says(page, 'Paid. Thank you!')

@@ -35,7 +35,7 @@ export async function visit(options: BrowserContextOptions = {}): Promise<Page> 
   contexts.push(context)
   const page = await context.newPage()
   await page.goto(shop.url)
-  await says(page, 'You pay once.')
+  await says(page, "You'll only be charged once.")
   return page
 }
 
