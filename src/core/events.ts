@@ -150,6 +150,14 @@ export type BillingEvent =
       readonly count: number
       readonly atMs: number
     }
+  /** `journaledFetch` sent a write without storing it, so nothing guards it. There is no entry: `key` is empty. */
+  | (AboutEntry & {
+      readonly type: 'passed-through'
+      readonly why: 'no-key' | 'made-up-key' | 'file' | 'delete' | 'other-address'
+      readonly method: string
+      /** Without the query, and with `*` for each part that is no plain word: `/v1/invoices/*`. */
+      readonly path: string
+    })
 
 export type Listener = (event: BillingEvent) => void
 

@@ -1,0 +1,293 @@
+/** The contract `SdkApi`, and the facts of seven providers. Pure: nothing here sends, or reads a clock. */
+import { mustBe } from '../../core/errors.ts'
+import { isJsonObject } from '../../core/model/values.ts'
+import type { JsonObject } from '../../core/model/values.ts'
+
+/**
+ * Why a call has no reply of the provider. `unknown`: the write may have been done. `done`: it was done, but its reply is
+ * not kept. `not-done`: it was not done, and only another call sends it. `conflict`: the key belongs to another request.
+ * `invalid`: key or credentials are not usable, and this call sent nothing.
+ */
+export type SdkErrorKind = 'unknown' | 'done' | 'not-done' | 'conflict' | 'invalid'
+
+/** How one provider and its SDK treat idempotency keys. */
+export interface SdkApi {
+  /** Entries are stored under the endpoint `sdk:<name>`, so it never changes. */
+  readonly name: string
+  /** The address that the SDK calls. Requests to other addresses pass through. */
+  readonly baseUrl: string
+  /** The request header with the key. Give this or `keyField`. */
+  readonly keyHeader?: string | undefined
+  /** The top-level field of the body with the key. */
+  readonly keyField?: string | undefined
+  /** Keys that the SDK invents. Writes with such a key pass through. */
+  readonly madeUp?: RegExp | undefined
+  /**
+   * Request headers that belong to the write, such as the API version or a connected account. They are stored, so name no
+   * credentials. Other headers of the SDK are not sent. A repeated call must have the same values, except in headers with
+   * `version` in their name: an update of the SDK makes no other write.
+   */
+  readonly frozen: readonly string[]
+  /** How long the provider remembers a key, in milliseconds. `unpublished` counts as 12 hours. */
+  readonly keyRetentionMs: number | 'unpublished'
+  /** Sending stops this many milliseconds before the provider may forget the key. Default 1 hour. */
+  readonly windowMarginMs?: number | undefined
+  /** The longest key, in characters: 1 to 255. */
+  readonly maxKeyLength: number
+  /**
+   * Whether the provider keeps a refusal under its key. Default `false`: after a lost reply, a refusal is believed only
+   * when the earlier request can no longer arrive.
+   */
+  readonly keepsRefusals?: boolean | undefined
+  /** The reply header that is `true` in a repeated reply. Default `idempotent-replayed`. */
+  readonly replayHeader?: string | undefined
+  /**
+   * The reply header whose value `false` stops the SDK's own retries. With it and `errorBody`, "nobody knows" is a 503.
+   * Otherwise `fetch` rejects with an `SdkCallError`.
+   */
+  readonly stopHeader?: string | undefined
+  /** An error in the provider's shape, so that the SDK throws its own. Without it, `fetch` rejects. */
+  errorBody?(kind: SdkErrorKind, message: string): object
+  /** The status of the error for a key with other parameters. Default 400. */
+  readonly conflictStatus?: number | undefined
+  /**
+   * Reads the JSON of a 4xx. `busy`: a request with this key still runs. `conflict`: the key is known with other
+   * parameters. `declined`: the write ran and was refused. `refused`: this attempt did nothing. `undefined`: 409 is busy,
+   * 402 is declined, and others are refused.
+   */
+  meaningOf?(error: JsonObject): 'busy' | 'conflict' | 'declined' | 'refused' | undefined
+  /**
+   * Where `GET` reads the object that a write made, under `baseUrl`; `undefined` if nowhere. Asked when the journal does
+   * not have the reply.
+   *
+   * @param id the `id` in the reply, encoded for a path
+   */
+  readPath?(path: string, id: string, body: string): string | undefined
+  /** Finds a write that is no longer sent. Finding nothing never counts as "not done". */
+  readonly lookUp?: SdkLookUp | undefined
+}
+
+/** How to find a write at its provider. */
+export interface SdkLookUp {
+  /**
+   * Path and query of a `GET` under `baseUrl`; `undefined` if this write cannot be found.
+   *
+   * @param write `firstAtMs` and `lastAtMs`: when its first and its last attempt began
+   */
+  path(write: {
+    readonly key: string
+    readonly path: string
+    readonly body: string
+    readonly firstAtMs: number
+    readonly lastAtMs: number
+  }): string | undefined
+  /** The object that the write with this key made, if the reply has it. */
+  read(reply: JsonObject, key: string): JsonObject | undefined
+}
+
+/** The address of a provider. */
+export interface ApiOptions {
+  /** The address that the SDK calls, such as that of a sandbox. Default: the provider's live address. */
+  readonly baseUrl?: string | undefined
+}
+
+const MINUTE_MS = 60_000
+const HOUR_MS = 3_600_000
+
+/** The event that a creation causes. It names the request's key (stripe 23, `Events.d.ts`, `request.idempotency_key`). */
+const STRIPE_EVENTS: Readonly<Record<string, string>> = {
+  'v1/refunds': 'refund.created',
+  'v1/transfers': 'transfer.created',
+  'v1/payouts': 'payout.created',
+  'v1/topups': 'topup.created',
+  'v1/invoiceitems': 'invoiceitem.created',
+  'v1/invoices': 'invoice.created',
+  'v1/credit_notes': 'credit_note.created',
+  'v1/subscriptions': 'customer.subscription.created',
+  'v1/billing/credit_grants': 'billing.credit_grant.created',
+  'v1/payment_intents': 'payment_intent.created',
+}
+
+/** For the package `stripe`. Keys last 24 hours, and failures are kept too (docs.stripe.com/idempotency). */
+export function stripeApi({ baseUrl = 'https://api.stripe.com' }: ApiOptions = {}): SdkApi {
+  const types: Readonly<Record<string, string>> = { conflict: 'idempotency_error', invalid: 'invalid_request_error' }
+  return {
+    name: 'stripe',
+    baseUrl,
+    keyHeader: 'idempotency-key',
+    madeUp: /^stripe-node-retry-/,
+    frozen: ['stripe-version', 'stripe-account', 'stripe-context'],
+    keyRetentionMs: 24 * HOUR_MS,
+    maxKeyLength: 255,
+    keepsRefusals: true,
+    stopHeader: 'stripe-should-retry',
+    errorBody: (kind, message) => ({ error: { type: types[kind] ?? 'api_error', code: `billonce-${kind}`, message } }),
+    readPath(path, id, body) {
+      if (!/^v1\/((billing|checkout)\/)?[a-z_]+$/.test(path)) return undefined
+      const expand = new URLSearchParams([...new URLSearchParams(body)].filter(([name]) => name.startsWith('expand[')))
+      return `${path}/${id}${expand.size > 0 ? `?${String(expand)}` : ''}`
+    },
+    lookUp: {
+      path({ path, body, firstAtMs, lastAtMs }) {
+        // A declined payment creates an intent too.
+        const isPayment = path === 'v1/payment_intents' && new URLSearchParams(body).get('confirm') === 'true'
+        const type = isPayment ? 'payment_intent.succeeded' : STRIPE_EVENTS[path]
+        // A request takes time, and two clocks differ.
+        const from = Math.floor((firstAtMs - 5 * MINUTE_MS) / 1000)
+        const to = Math.ceil((lastAtMs + 10 * MINUTE_MS) / 1000)
+        return type && `v1/events?type=${type}&created[gte]=${from}&created[lte]=${to}&limit=100`
+      },
+      read({ data: events }, key) {
+        for (const { request, data } of objectsIn(events)) {
+          const isOurs = isJsonObject(request) && request['idempotency_key'] === key
+          if (isOurs && isJsonObject(data) && isJsonObject(data['object'])) return data['object']
+        }
+        return undefined
+      },
+    },
+  }
+}
+
+/** For the package `square`. The facts are from its types (46.0). Square does not publish how long keys last. */
+export function squareApi({ baseUrl = 'https://connect.squareup.com' }: ApiOptions = {}): SdkApi {
+  return {
+    name: 'square',
+    baseUrl,
+    keyField: 'idempotency_key',
+    frozen: ['square-version'],
+    keyRetentionMs: 'unpublished',
+    // The limit differs by write, such as 45 for payments. Square checks it.
+    maxKeyLength: 255,
+    errorBody(kind, detail) {
+      const code = kind === 'conflict' ? 'IDEMPOTENCY_KEY_REUSED' : 'BAD_REQUEST'
+      return { errors: [{ category: 'INVALID_REQUEST_ERROR', code, detail }] }
+    },
+    meaningOf({ errors }) {
+      const [{ code, category } = {}] = objectsIn(errors)
+      if (code === 'IDEMPOTENCY_KEY_REUSED') return 'conflict'
+      return category === 'PAYMENT_METHOD_ERROR' ? 'declined' : undefined
+    },
+    readPath: (path, id) => (/^v2\/[a-z-]+$/.test(path) ? `${path}/${id}` : undefined),
+  }
+}
+
+/** For the package `orb-billing`. Keys last 48 hours (docs.withorb.com/reference/idempotency). */
+export function orbApi({ baseUrl = 'https://api.withorb.com/v1' }: ApiOptions = {}): SdkApi {
+  return {
+    name: 'orb',
+    baseUrl,
+    keyHeader: 'idempotency-key',
+    madeUp: /^stainless-node-retry-/,
+    frozen: [],
+    keyRetentionMs: 48 * HOUR_MS,
+    maxKeyLength: 64,
+    stopHeader: 'x-should-retry',
+    conflictStatus: 409,
+    errorBody: (kind, detail) => ({ title: `billonce-${kind}`, detail }),
+    readPath: (path, id) => (/^(v1\/)?[a-z_]+$/.test(path) ? `${path}/${id}` : undefined),
+  }
+}
+
+/** For the package `dodopayments`. Keys last 24 hours (docs.dodopayments.com/api-reference/idempotency). */
+export function dodoApi({ baseUrl = 'https://live.dodopayments.com' }: ApiOptions = {}): SdkApi {
+  return {
+    name: 'dodo',
+    baseUrl,
+    keyHeader: 'idempotency-key',
+    madeUp: /^stainless-node-retry-/,
+    frozen: [],
+    keyRetentionMs: 24 * HOUR_MS,
+    maxKeyLength: 255,
+    stopHeader: 'x-should-retry',
+    conflictStatus: 422,
+    errorBody: (kind, message) => ({ code: `billonce-${kind}`, message }),
+    meaningOf: (error) => refusalBy(error, 'code'),
+  }
+}
+
+/**
+ * For `@adyen/api-library`. Keys last 7 days (docs.adyen.com/development-resources/api-idempotency).
+ *
+ * @param options.baseUrl such as `https://checkout-test.adyen.com`; each company has a live address of its own
+ */
+export function adyenApi(options: { readonly baseUrl: string }): SdkApi {
+  return {
+    name: 'adyen',
+    baseUrl: options?.baseUrl,
+    keyHeader: 'idempotency-key',
+    frozen: [],
+    keyRetentionMs: 7 * 24 * HOUR_MS,
+    maxKeyLength: 64,
+    errorBody: (kind, message) => ({ status: 400, errorCode: `billonce-${kind}`, errorType: 'validation', message }),
+    meaningOf: ({ errorCode }) => (errorCode === '704' ? 'busy' : undefined),
+  }
+}
+
+/**
+ * For `@paypal/paypal-server-sdk`. Keys of orders last 6 hours, those of payments longer (its types, 2.5). The shorter
+ * time counts for all.
+ */
+export function paypalApi({ baseUrl = 'https://api-m.paypal.com' }: ApiOptions = {}): SdkApi {
+  const reused = 'PAYPAL_REQUEST_ID_PREVIOUSLY_USED'
+  const marks = ['auth-assertion', 'partner-attribution-id', 'client-metadata-id', 'mock-response']
+  return {
+    name: 'paypal',
+    baseUrl,
+    keyHeader: 'paypal-request-id',
+    frozen: ['prefer', ...marks.map((name) => `paypal-${name}`)],
+    keyRetentionMs: 6 * HOUR_MS,
+    maxKeyLength: 108,
+    conflictStatus: 422,
+    errorBody: (kind, message) =>
+      kind === 'conflict'
+        ? { name: 'UNPROCESSABLE_ENTITY', message, debug_id: '', details: [{ issue: reused }] }
+        : { name: 'INVALID_REQUEST', message, debug_id: '' },
+    meaningOf({ details }) {
+      const [{ issue } = {}] = objectsIn(details)
+      if (issue === reused) return 'conflict'
+      return issue === 'INSTRUMENT_DECLINED' ? 'declined' : undefined
+    },
+    readPath(path, id) {
+      if (path.startsWith('v2/checkout/orders')) return `v2/checkout/orders/${id}`
+      const [, made] = /^v2\/payments\/.+\/(refund|capture)$/.exec(path) ?? []
+      return made && `v2/payments/${made}s/${id}`
+    },
+  }
+}
+
+/**
+ * For the package `chargebee`. Keys last only 30 minutes (apidocs.chargebee.com, «Idempotency»).
+ *
+ * @param options.site such as `acme-test` for `https://acme-test.chargebee.com`
+ * @throws {InvalidInputError} neither `site` nor `baseUrl` is given
+ */
+export function chargebeeApi({ site, baseUrl }: ApiOptions & { readonly site?: string | undefined } = {}): SdkApi {
+  mustBe(baseUrl ?? /^[\w-]+$/.test(site ?? ''), 'site', 'the name of your Chargebee site, such as acme-test')
+  const events = ['actions', 'email', 'webhook'].map((name) => `event-${name}`)
+  const origins = ['ip', 'user', 'user-encoded', 'device'].map((name) => `request-origin-${name}`)
+  return {
+    name: 'chargebee',
+    baseUrl: baseUrl ?? `https://${site}.chargebee.com`,
+    keyHeader: 'chargebee-idempotency-key',
+    frozen: ['business-entity-id', ...events, ...origins].map((name) => `chargebee-${name}`),
+    keyRetentionMs: 30 * MINUTE_MS,
+    windowMarginMs: 5 * MINUTE_MS,
+    maxKeyLength: 100,
+    replayHeader: 'chargebee-idempotency-replayed',
+    conflictStatus: 422,
+    errorBody: (kind, message) => ({ type: 'invalid_request', api_error_code: `billonce-${kind}`, message }),
+    meaningOf: (error) => (error['type'] === 'payment' ? 'declined' : refusalBy(error, 'api_error_code')),
+  }
+}
+
+/**
+ * An error with a code that does not speak of the key is a refusal, even with 409. Unverified. If it meant "busy", an
+ * earlier attempt has no answer, and then the refusal is not believed.
+ */
+function refusalBy(error: JsonObject, field: string): 'refused' | undefined {
+  return error[field] && !/idempoten|in.?(progress|flight|use)/i.test(JSON.stringify(error)) ? 'refused' : undefined
+}
+
+function objectsIn(list: unknown): readonly JsonObject[] {
+  return Array.isArray(list) ? list.filter(isJsonObject) : []
+}

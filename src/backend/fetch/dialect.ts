@@ -1,0 +1,154 @@
+/** Makes a dialect of an `SdkApi`: what a reply means, and how much of it is stored. Pure. */
+import { refuseUnknownOptions } from '../../core/client/options.ts'
+import { mustBe, refuse } from '../../core/errors.ts'
+import type { JournalEntry } from '../../core/model/entry.ts'
+import { readName } from '../../core/model/key.ts'
+import type { AnyWriteDefinition } from '../../core/model/operation.ts'
+import { idOf, isJsonObject, parseReceived } from '../../core/model/values.ts'
+import type { JsonObject, JsonValue } from '../../core/model/values.ts'
+import { isMarkedReplay, retryAfterMsOf, withoutSecrets } from '../../core/model/verdict.ts'
+import type { HttpReply, Receipt, Verdict } from '../../core/model/verdict.ts'
+import type { Asked, Dialect, DialectLookUp, LookedUp } from '../../core/receiver/dialect.ts'
+import { MISROUTED, NOT_ACCEPTED, readError, standard } from '../../core/receiver/standard.ts'
+import type { ReplyText } from '../../core/receiver/standard.ts'
+import type { SdkApi, SdkLookUp } from './apis.ts'
+
+/** The one kind of all writes of an SDK. open.ts makes its entries. */
+export const sdkWrite: AnyWriteDefinition = {
+  kind: 'sdk',
+  path: 'sdk',
+  method: 'POST',
+  readParams: refuseOwnWrite,
+  readReceipt: (reply) => {
+    const id = idIn(reply)
+    return id === undefined ? undefined : { id, reply }
+  },
+}
+
+/** Marks, in `expected`, an entry whose key the provider has refused before. */
+export const WAS_REFUSED = 'billonceWasRefused'
+
+const MEMBERS = [
+  'baseUrl',
+  'conflictStatus',
+  'errorBody',
+  'frozen',
+  'keepsRefusals',
+  'keyField',
+  'keyHeader',
+  'keyRetentionMs',
+  'lookUp',
+  'madeUp',
+  'maxKeyLength',
+  'meaningOf',
+  'name',
+  'readPath',
+  'replayHeader',
+  'stopHeader',
+  'windowMarginMs',
+] as const satisfies readonly (keyof SdkApi)[]
+
+/** @throws {InvalidInputError} naming the member that is not usable */
+export function dialectOf(api: SdkApi): Dialect {
+  mustBe(api && typeof api === 'object', 'api', 'an SdkApi, such as stripeApi()')
+  refuseUnknownOptions(api, MEMBERS, 'api.')
+  const { keyRetentionMs, windowMarginMs, keepsRefusals = false } = api
+  mustBe(!api.keyHeader !== !api.keyField, 'api.keyHeader', 'given, or else api.keyField')
+  mustBe(keyRetentionMs, 'api.keyRetentionMs', "a number of milliseconds, or 'unpublished'")
+  mustBe(api.maxKeyLength >= 1, 'api.maxKeyLength', 'a number of characters')
+  const isFit = (name: unknown): boolean => typeof name === 'string' && !/authorization|api-?key/i.test(name)
+  mustBe(Array.isArray(api.frozen) && api.frozen.every(isFit), 'api.frozen', 'a list of headers without credentials')
+  return {
+    ...standard({ keyRetentionMs, windowMarginMs, keepsRejections: keepsRefusals }),
+    name: `sdk:${readName(api.name, 'api.name')}`,
+    version: 1,
+    checkedOn: '2026-12-24',
+    keyHeader: (value) => ({ name: api.keyHeader?.toLowerCase() ?? 'idempotency-key', value }),
+    encode: refuseOwnWrite,
+    // A next revision would have a second key, beside the one that the SDK's next call sends again.
+    withKey: refuseOwnWrite,
+    lookUp: api.lookUp && lookUpOf(api.lookUp),
+    classify: (reply, asked) => classify(api, reply, asked),
+  }
+}
+
+function refuseOwnWrite(): never {
+  return refuse('billing', 'of journaledFetch opens no write by itself; call the SDK')
+}
+
+/** The order of the checks matters. */
+function classify(api: SdkApi, reply: HttpReply, { key, expected }: Asked): Verdict {
+  const { status } = reply
+  const receipt = receiptOf(reply, key)
+  if (receipt) return { kind: 'succeeded', receipt }
+  const retryAfterMs = retryAfterMsOf(reply)
+  const wait = retryAfterMs === undefined ? {} : { retryAfterMs }
+  if (status < 400) return { kind: 'unclear', why: reply.isRedirect ? 'redirect' : 'not-a-receipt', ...wait }
+  const isReplay = isMarkedReplay(reply)
+  if (status >= 500 && (isReplay || reply.headers['stripe-should-retry'] === 'false'))
+    return { kind: 'recorded-failure' }
+  if (status >= 500 || status === 408) return { kind: 'unclear', why: 'server-error', ...wait }
+
+  const json = parseReceived(reply.body)
+  const reason = NOT_ACCEPTED[status] ?? (!isJsonObject(json) && MISROUTED.includes(status) ? 'misrouted' : undefined)
+  if (reason) return { kind: 'not-accepted', reason, ...wait }
+  if (!isJsonObject(json)) return { kind: 'unclear', why: 'unreadable-refusal', ...wait }
+  // Some providers have the code at the top.
+  const { about, code } = readError(reply) ?? readError({ ...reply, body: `{"error":${reply.body}}` }) ?? {}
+  // Orb says 409 to other parameters too, such as corrected ones. While another attempt may run, no refusal is believed.
+  const isBusy = about === 'in-progress' || (status === 409 && !isReplay && !expected[WAS_REFUSED])
+  const meaning = api.meaningOf?.(json) ?? (isBusy ? 'busy' : about === 'mismatch' ? 'conflict' : undefined)
+  if (meaning === 'busy') return { kind: 'busy', ...wait }
+  // After a refusal, the other parameters are the refused ones. Otherwise a request that the journal does not know may
+  // have worked.
+  if (meaning === 'conflict' && !expected[WAS_REFUSED]) return { kind: 'conflict' }
+  const isDeclined = meaning === 'declined' || status === 402
+  const kind = isDeclined ? 'declined' : 'invalid'
+  const behindKey = isDeclined || isReplay
+  return { kind: 'refused', rejection: { kind, ...(code && { code }), status, behindKey, reply: json } }
+}
+
+/**
+ * The receipt of a 2xx with JSON or without content. It has the exact text, unless the text holds a secret.
+ *
+ * @returns `undefined` for any other reply, such as the page of a proxy
+ */
+export function receiptOf({ status, headers, body }: ReplyText, key: string): Receipt | undefined {
+  const json = parseReceived(body)
+  const isEmpty = body === '' && (status === 204 || headers['content-type'] === undefined)
+  if (status < 200 || status > 299 || (json === undefined && !isEmpty)) return undefined
+  // `client_secret: null` is no secret.
+  const filled = JSON.stringify({ json }, (_name, value: unknown) => value ?? undefined)
+  const hasSecret = JSON.stringify(withoutSecrets(JSON.parse(filled) as JsonObject)) !== filled
+  return { id: idIn(json) ?? key, reply: { httpStatus: status, ...(!hasSecret && { httpBody: body }) } }
+}
+
+/** Adyen calls the id `pspReference`, and Square wraps the object: `{ refund: { id } }`. */
+function idIn(json: JsonValue | undefined): string | undefined {
+  if (!isJsonObject(json)) return undefined
+  const values = Object.values(json)
+  return idOf(json['id'] ?? json['pspReference']) ?? (values.length === 1 ? idIn(values[0]) : undefined)
+}
+
+/** No provider promises that its lists are complete at once. So a look-up can only find that a write was done. */
+function lookUpOf(lookUp: SdkLookUp): DialectLookUp {
+  return {
+    misses: Infinity,
+    delayMs: Infinity,
+    path(about) {
+      // The receiver passes the whole entry.
+      const entry = about as LookedUp & JournalEntry
+      // The object under this key was made by another request.
+      if (entry.state === 'unknown' && entry.reason === 'key-conflict') return undefined
+      const { key, path, request, window, namedAtMs, lastAmbiguousAtMs } = entry
+      const firstAtMs = window.startAtMs ?? namedAtMs
+      return lookUp.path({ key, path, body: request.body ?? '', firstAtMs, lastAtMs: lastAmbiguousAtMs ?? firstAtMs })
+    },
+    read(reply, { key }) {
+      const json = reply.status === 200 ? parseReceived(reply.body) : undefined
+      const made = isJsonObject(json) ? lookUp.read(json, key) : undefined
+      const receipt = made && receiptOf({ ...reply, body: JSON.stringify(made) }, key)
+      return receipt ? { found: 'applied', receipt } : { found: 'unclear' }
+    },
+  }
+}

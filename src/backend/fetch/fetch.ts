@@ -1,0 +1,138 @@
+/**
+ * `billonce/fetch`: a `fetch` beneath a provider's official SDK. It stores each write that has a key of your own, finishes
+ * it after a crash, and answers it from the journal when the provider has forgotten the key.
+ */
+import type { BillingClient } from '../../core/client/api.ts'
+import { createClient } from '../../core/client/client.ts'
+import { refuseUnknownOptions } from '../../core/client/options.ts'
+import type { CredentialsOption, RetryOptions } from '../../core/client/options.ts'
+import { partsOf } from '../../core/client/parts.ts'
+import { BillingError, InvalidInputError, mustBe, OperationConflictError, refuse } from '../../core/errors.ts'
+import type { JournalStore } from '../../core/journal/store.ts'
+import { missingIn, readName } from '../../core/model/key.ts'
+import { readHeaders } from '../../core/model/values.ts'
+import { realRuntime } from '../../core/runtime.ts'
+import type { SdkApi } from './apis.ts'
+import { dialectOf, sdkWrite } from './dialect.ts'
+import { deliver } from './open.ts'
+import { errorReply, replyTo, SdkCallError, tapped } from './replies.ts'
+import type { Waiting } from './replies.ts'
+import { readRequest } from './request.ts'
+import type { Write } from './request.ts'
+
+export { adyenHttpClient } from './adyen.ts'
+export type { AdyenHttpClient } from './adyen.ts'
+export { adyenApi, chargebeeApi, dodoApi, orbApi, paypalApi, squareApi, stripeApi } from './apis.ts'
+export type { ApiOptions, SdkApi, SdkErrorKind, SdkLookUp } from './apis.ts'
+export { SdkCallError }
+
+/** Options of {@link journaledFetch}. */
+export interface JournaledFetchOptions {
+  /** The provider, such as `stripeApi()`. */
+  readonly api: SdkApi
+  /** The account and its mode, such as `shop/live`. In one journal, a key at one provider belongs to one scope. */
+  readonly scope: string
+  /**
+   * The headers with which stored writes are sent, also after a crash; never stored. With fixed headers, a request of the
+   * SDK with other credentials is refused. A function, for tokens that expire, must log in to the same account as the SDK.
+   */
+  readonly credentials: CredentialsOption
+  /** All processes that make these calls must share it. Default: an SQLite file. */
+  readonly journal?: JournalStore | undefined
+  /** As for a client, but `deadlineMs` is 25,000 by default, which is below the timeouts of the SDKs. */
+  readonly retry?: RetryOptions | undefined
+  /**
+   * `true`: your keys that are random UUIDs (version 4) are stored, so that a job has the same key when it runs again.
+   * Default `false`: writes with such a key pass through. Chargebee's SDK invents such keys if its retries are on.
+   */
+  readonly storedKeys?: boolean | undefined
+  /** Replaces the global `fetch` beneath this one. It must not retry by itself. */
+  readonly fetch?: typeof fetch | undefined
+}
+
+/** The result of {@link journaledFetch}. */
+export interface JournaledFetch {
+  /** For the SDK. Do not make it the global `fetch`. */
+  readonly fetch: typeof fetch
+  /** The client that keeps the writes, for `start`, `resume`, `find({ key })`, `subscribe`, `close` and `billonce/desk`. */
+  readonly billing: BillingClient
+}
+
+/** Listeners may read these fields of every event that they do not know. */
+const NO_ENTRY = { key: '', kind: 'sdk', revision: 0, ageMs: 0, headroomMs: null }
+
+/**
+ * Makes a `fetch` for one account at one provider. A write with a key of your own takes effect once, however often and
+ * however late it is called again. Every other request passes through. Touches nothing before the first write.
+ *
+ * @throws {InvalidInputError} naming the option that is not usable
+ * @example
+ * const credentials = { authorization: `Bearer ${secretKey}` }
+ * const { fetch, billing } = journaledFetch({ api: stripeApi(), scope: 'shop/live', credentials })
+ * const stripe = new Stripe(secretKey, { httpClient: Stripe.createFetchHttpClient(fetch) })
+ * billing.start()
+ */
+export function journaledFetch(options: JournaledFetchOptions): JournaledFetch {
+  refuseUnknownOptions(options, ['api', 'credentials', 'fetch', 'journal', 'retry', 'scope', 'storedKeys'], '')
+  const { api, storedKeys = false, ...given } = options
+  const { credentials } = given
+  const dialect = dialectOf(api)
+  mustBe(credentials, 'credentials', 'given: start() needs them after a crash')
+  mustBe(typeof storedKeys === 'boolean', 'storedKeys', 'true or false')
+  const keyHeader = dialect.keyHeader('').name
+  const fixed = typeof credentials === 'function' ? undefined : readHeaders(credentials, keyHeader, 'credentials')
+  const retry = { ...given.retry, deadlineMs: given.retry?.deadlineMs ?? 25_000 }
+  const waiting = new Set<Waiting>()
+  const runtime = realRuntime(given.fetch)
+  const billing = createClient(
+    { ...given, baseUrl: api.baseUrl, endpoint: dialect.name, dialect, writes: [sdkWrite], names: 'own', retry },
+    { ...runtime, transport: tapped(runtime.transport, api, keyHeader, waiting) },
+  )
+  const parts = partsOf(billing)
+  const { journal, settings } = parts
+
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    const write = await readRequest({ api, baseUrl: settings.baseUrl, storedKeys }, input, init)
+    if (!write || 'why' in write) {
+      if (write) journal.events.emit({ type: 'passed-through', ...NO_ENTRY, ...write, atMs: journal.clock.nowMs() })
+      return await (given.fetch ?? globalThis.fetch)(input, init)
+    }
+    const call = { write, hasSent: false }
+    waiting.add(call)
+    try {
+      refuseUnfit(api, write, fixed)
+      return await replyTo(parts, api, call, await deliver(parts, write))
+    } catch (error) {
+      // An SDK knows its timeout by the signal's reason.
+      if (write.signal?.aborted) throw write.signal.reason
+      if (!(error instanceof BillingError)) throw error
+      return errorReply(api, callErrorOf(error))
+    } finally {
+      waiting.delete(call)
+    }
+  }
+  return { fetch, billing }
+}
+
+/** @throws {InvalidInputError} the key is not usable, or the request is for another account */
+function refuseUnfit(api: SdkApi, { key, headers }: Write, fixed: Readonly<Record<string, string>> | undefined): void {
+  const field = 'idempotencyKey'
+  if (key.length > api.maxKeyLength) refuse(field, `has ${key.length} characters; it takes ${api.maxKeyLength}`)
+  const missing = missingIn(readName(key, field))
+  if (missing) refuse(field, `contains '${missing}': a value is missing`)
+  const names = fixed ? ['Authorization', 'X-API-Key', ...Object.keys(fixed)] : []
+  const other = names.find((name) => headers.has(name) && headers.get(name) !== fixed?.[name.toLowerCase()])
+  if (other) throw new InvalidInputError('credentials', `This request has another ${other} than credentials.`)
+}
+
+function callErrorOf(cause: BillingError): SdkCallError {
+  if (cause instanceof SdkCallError) return cause
+  const { message, entry, sentByThisCall } = cause
+  const details = { entry, sentByThisCall, cause }
+  if (cause instanceof OperationConflictError) return new SdkCallError('conflict', message, details)
+  if (cause instanceof InvalidInputError)
+    return new SdkCallError('invalid', `${message} Nothing was written or sent.`, details)
+  // Without the journal, nothing is known about earlier calls.
+  const way = 'Nobody knows yet whether this was done. Call again with the same key.'
+  return new SdkCallError('unknown', `${message} ${way}`, details)
+}

@@ -1,0 +1,157 @@
+/** The answer to an SDK: the provider's reply as it came, the one in the journal, or an error. */
+import type { Parts } from '../../core/client/parts.ts'
+import { BillingError } from '../../core/errors.ts'
+import type { BillingErrorDetails } from '../../core/errors.ts'
+import { glimpseOf } from '../../core/model/entry.ts'
+import type { JournalEntry, SucceededEntry } from '../../core/model/entry.ts'
+import type { ReplyText } from '../../core/receiver/standard.ts'
+import { bytesOf } from '../../core/runtime.ts'
+import type { Transport } from '../../core/runtime.ts'
+import type { SdkApi, SdkErrorKind } from './apis.ts'
+import { receiptOf } from './dialect.ts'
+import { NO_TYPE } from './request.ts'
+import type { Write } from './request.ts'
+
+/** A call of an SDK has no reply of the provider. The SDK may wrap this error in one of its own. */
+export class SdkCallError extends BillingError {
+  override readonly name = 'SdkCallError'
+  readonly code = 'ERR_SDK_CALL'
+  /** The reason, which says whether the write was done. */
+  readonly kind: SdkErrorKind
+
+  constructor(kind: SdkErrorKind, message: string, details?: BillingErrorDetails) {
+    super(message, details)
+    this.kind = kind
+  }
+}
+
+/** A call that waits, and what happened under its key meanwhile. */
+export interface Waiting {
+  readonly write: Write
+  hasSent: boolean
+  /** The reply to the last attempt, with all headers and secrets. */
+  reply?: ReplyText | undefined
+}
+
+/** These describe the bytes on the wire, and `fetch` has unpacked them. */
+const OF_WIRE = ['content-encoding', 'content-length', 'transfer-encoding']
+
+/** Sends the engine's requests, and hands each reply to the calls that wait for its key. */
+export function tapped(send: Transport, api: SdkApi, keyHeader: string, waiting: ReadonlySet<Waiting>): Transport {
+  return async (url, init, mayLeave) => {
+    const sent = { ...(init?.headers as Record<string, string>) }
+    const key = sent[keyHeader]
+    if (key === undefined) return await send(url, init, mayLeave)
+    // The engine sets both headers always, but the SDK's request may have had neither.
+    if (!api.keyHeader) delete sent[keyHeader]
+    if (sent['content-type'] === NO_TYPE) delete sent['content-type']
+    const tell = (reply?: ReplyText): void => {
+      for (const call of waiting) if (call.write.key === key) Object.assign(call, { hasSent: true, reply })
+    }
+    tell()
+    const response = await send(url, { ...init, headers: sent, body: init?.body || null }, mayLeave)
+    const body = new TextDecoder('utf-8', { fatal: true }).decode(await bytesOf(response))
+    const headers = Object.fromEntries([...response.headers].filter(([name]) => !OF_WIRE.includes(name)))
+    const reply = { status: response.status, headers, body }
+    tell(reply)
+    // The engine knows these two marks by Stripe's names.
+    const marks = {
+      'idempotent-replayed': response.headers.get(api.replayHeader ?? 'idempotent-replayed') ?? '',
+      'stripe-should-retry': (api.stopHeader && response.headers.get(api.stopHeader)) ?? '',
+    }
+    return responseOf({ ...reply, headers: { ...headers, ...marks } })
+  }
+}
+
+/**
+ * The reply that an entry means for a call.
+ *
+ * @throws {SdkCallError} there is none
+ */
+export async function replyTo(
+  parts: Parts,
+  api: SdkApi,
+  { write, reply, hasSent }: Waiting,
+  { entry, hint }: { readonly entry: JournalEntry; readonly hint: string | undefined },
+): Promise<Response> {
+  const failure = (kind: SdkErrorKind, ...sentences: (string | undefined)[]): SdkCallError =>
+    new SdkCallError(kind, sentences.join(' ').trim(), { sentByThisCall: hasSent, entry: glimpseOf(entry) })
+  const ended = (why: string): SdkCallError =>
+    failure(
+      'unknown',
+      `Nobody knows whether this was done, and ${why}. Nothing more is sent. Look for it at the provider.`,
+    )
+  if (entry.contradiction) throw ended('two answers contradict each other')
+  // Another process may have made the attempt that decided.
+  const last = reply && reply.status === entry.attempts.at(-1)?.status ? responseOf(reply) : undefined
+  switch (entry.state) {
+    case 'succeeded': {
+      if (reply && receiptOf(reply, entry.key)) return responseOf(reply)
+      const { httpStatus, httpBody } = entry.receipt.reply
+      const kept = typeof httpBody === 'string' ? httpBody : undefined
+      // A look-up may have found the object in the form of another API version.
+      const isExact = kept !== undefined && entry.attempts.some(({ result }) => result === 'succeeded')
+      const body = isExact ? kept : ((await readAfresh(parts, api, entry, write)) ?? kept)
+      if (body === undefined) throw failure('done', `Done: ${entry.receipt.id}. Its reply is not kept.`)
+      const headers: Record<string, string> = { 'idempotent-replayed': 'true' }
+      if (api.replayHeader) headers[api.replayHeader.toLowerCase()] = 'true'
+      if (body !== '') headers['content-type'] = 'application/json'
+      return responseOf({ status: typeof httpStatus === 'number' ? httpStatus : 200, headers, body })
+    }
+    case 'rejected': {
+      const { kind, status, reply: said } = entry.rejection
+      if (kind === 'not-applied' || !said) throw failure('not-done', 'This was not done. Call again to send it.')
+      return last ?? Response.json(said, { status })
+    }
+    case 'canceled':
+      if (last) return last
+      throw failure('not-done', 'This was not done. Call again to send it.', hint)
+    case 'unknown':
+      if (entry.reason === 'recorded-failure') throw ended('the provider has saved a failure under the key')
+      if (entry.reason !== 'key-conflict') throw ended('the provider may have forgotten the key')
+      if (last) return last
+      throw failure('conflict', `The provider knows the key ${entry.key} with other parameters. Look for it there.`)
+    case 'pending':
+    case 'sending':
+    case 'accepted':
+      break
+  }
+  const words = 'Nobody knows yet whether this was done. It is asked again under the same key.'
+  throw failure('unknown', words, 'Do not do it in another way.', hint)
+}
+
+/** The object that a write made, as the provider has it now; `undefined` if it cannot be read. */
+async function readAfresh(
+  { receiver }: Parts,
+  api: SdkApi,
+  entry: SucceededEntry,
+  write: Write,
+): Promise<string | undefined> {
+  const { id } = entry.receipt
+  const path = id === entry.key ? undefined : api.readPath?.(write.path, encodeURIComponent(id), write.body)
+  if (!path) return undefined
+  const login = await receiver.logIn(entry)
+  if ('held' in login) return undefined
+  const request = { method: 'GET', path, headers: write.frozen, body: null, contentType: null, keyHeader: null }
+  const reply = await receiver.send({ request, freshHeaders: login.headers })
+  return reply !== 'not-sent' && reply.kind === 'http' && receiptOf(reply, entry.key)?.id === id
+    ? reply.body
+    : undefined
+}
+
+/**
+ * An error as a reply, from which the SDK makes its own. A maybe is never a 4xx, which people read as "not done".
+ *
+ * @throws {SdkCallError} the same error, if the SDK would repeat a 503 or hide its text
+ */
+export function errorReply(api: SdkApi, error: SdkCallError): Response {
+  const { kind, message } = error
+  const status = kind === 'conflict' ? (api.conflictStatus ?? 400) : kind === 'invalid' ? 400 : 503
+  if (!api.errorBody || (status === 503 && !api.stopHeader)) throw error
+  const headers = api.stopHeader ? { [api.stopHeader]: 'false' } : {}
+  return Response.json(api.errorBody(kind, message), { status, headers })
+}
+
+function responseOf({ status, headers, body }: ReplyText): Response {
+  return new Response(body || null, { status, headers })
+}

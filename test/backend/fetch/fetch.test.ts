@@ -1,0 +1,265 @@
+/** The rules of `journaledFetch`, with Stripe's SDK at the test kit's Stripe, and with a provider of one's own. */
+import { forgetfulJournal, type BillingEvent } from 'billonce'
+import { prune, recordEvidence, retryRejected } from 'billonce/desk'
+import { chargebeeApi, journaledFetch, stripeApi, type JournaledFetchOptions, type SdkApi } from 'billonce/fetch'
+import { delay, interceptionPage, loseReply, loseRequest, savedFailure, status, type Fault } from 'billonce/testing'
+import { startServer } from 'billonce/testing/server'
+import { createStripe } from 'billonce/testing/stripe'
+import Stripe from 'stripe'
+import { afterEach, expect, test, vi } from 'vitest'
+
+const key = 'order 991'
+const credentials = { authorization: 'Bearer sk_test_1' }
+const once = { retry: { maxAttempts: 1 } }
+const refusal = { body: '{"error":{"type":"invalid_request_error"}}' }
+const first = { times: 1 }
+
+afterEach(() => void vi.useRealTimers())
+const passDays = (days: number): void => void vi.setSystemTime(Date.now() + days * 86_400_000)
+
+function setUp(faults: readonly Fault[] = [], more: Partial<JournaledFetchOptions> = {}) {
+  const stand = createStripe({ faults })
+  const journal = forgetfulJournal()
+  const api = stripeApi({ baseUrl: 'https://stripe.test' })
+  const options = { api, scope: 'shop/test', credentials, journal, retry: { baseDelayMs: 0 }, fetch: stand.fetch }
+  const { fetch, billing } = journaledFetch({ ...options, ...more })
+  const events: BillingEvent[] = []
+  billing.subscribe((event) => events.push(event))
+  const sdkOn = (one: typeof fetch) =>
+    new Stripe('sk_test_1', {
+      host: 'stripe.test',
+      httpClient: Stripe.createFetchHttpClient(one),
+      maxNetworkRetries: 0,
+    })
+  const stripe = sdkOn(fetch)
+  const pay = (params: object = {}, how: Stripe.RequestOptions = {}, sdk = stripe) =>
+    sdk.paymentIntents.create(
+      { amount: 4800, currency: 'eur', payment_method: 'pm_card_visa', confirm: true, off_session: true, ...params },
+      { idempotencyKey: key, ...how },
+    )
+  return { ...stand.ledger, stand, journal, billing, events, stripe, fetch, pay, plain: sdkOn(stand.fetch) }
+}
+
+test('a secret reaches every caller and not the journal, also after prune', async () => {
+  const { pay, journal, billing, charges } = setUp()
+  const paid = await pay()
+  expect(paid.lastResponse.idempotencyKey).toBe(key)
+  expect(JSON.stringify(await journal.get('sdk:stripe', key))).not.toMatch(/secret|sk_test/)
+  expect((await pay()).client_secret).toMatch(/_secret_/)
+  passDays(400)
+  expect(await prune(billing)).toEqual({ bodies: 1, operations: 0 })
+  expect(await pay()).toEqual(paid)
+  expect(charges).toHaveLength(1)
+})
+
+test('a reply that cannot be read again is called done', async () => {
+  const { pay, charges } = setUp([status(404, { kind: 'retrieve' })])
+  const { id } = await pay()
+  await expect(pay()).rejects.toMatchObject({ code: 'billonce-done', message: `Done: ${id}. Its reply is not kept.` })
+  expect(charges).toHaveLength(1)
+})
+
+test("a refund behind a saved 500 is found in Stripe's events, among others", async () => {
+  const { pay, stripe, stand, refunds } = setUp([savedFailure(500, { kind: 'refund', afterEffect: true })], once)
+  const { id } = await pay()
+  const refund = () => stripe.refunds.create({ payment_intent: id, amount: 500 }, { idempotencyKey: 'return-7' })
+  await expect(refund()).rejects.toMatchObject({ type: 'StripeAPIError', code: 'billonce-unknown' })
+  stand.refund(id, 100)
+  expect((await refund()).id).toBe(refunds[0]?.id)
+  expect(refunds.map(({ amount }) => amount)).toEqual([500, 100])
+})
+
+test('a declined payment whose reply was lost is not found as paid', async () => {
+  const { pay } = setUp([loseReply(first)], once)
+  const declined = () => pay({ payment_method: 'pm_card_chargeDeclined' })
+  await expect(declined()).rejects.toThrow('Nobody knows yet')
+  passDays(1)
+  await expect(declined()).rejects.toThrow('Nobody knows whether')
+})
+
+test('finding nothing never frees a key, but a decision does', async () => {
+  const { pay, billing, charges } = setUp([loseRequest(first)], once)
+  for (let day = 0; day < 5; day += 1) {
+    await expect(pay()).rejects.toThrow('Nobody knows')
+    passDays(1)
+  }
+  expect(charges).toHaveLength(0)
+  await recordEvidence(
+    billing,
+    { key },
+    { source: 'decision', found: 'not-applied', by: 'Ada', why: 'not in the Dashboard' },
+  )
+  await pay()
+  expect(charges).toHaveLength(1)
+})
+
+test('after a decline, Stripe decides whether the key takes another card', async () => {
+  const { pay, billing, charges } = setUp([loseReply(first)])
+  await expect(pay({ payment_method: 'pm_card_chargeDeclined' })).rejects.toThrow(Stripe.errors.StripeCardError)
+  await expect(retryRejected(billing, { key })).rejects.toThrow('call the SDK')
+  await expect(pay()).rejects.toThrow(Stripe.errors.StripeIdempotencyError)
+  passDays(1.1)
+  await pay()
+  expect(charges).toHaveLength(1)
+})
+
+test('a key that worked with other parameters before the journal is never sent again', async () => {
+  const { pay, plain, charges } = setUp()
+  await pay({ amount: 100 }, {}, plain)
+  await expect(pay()).rejects.toThrow(Stripe.errors.StripeIdempotencyError)
+  passDays(2)
+  await expect(pay()).rejects.toThrow(Stripe.errors.StripeIdempotencyError)
+  expect(charges).toHaveLength(1)
+})
+
+test.for([401, 429])('a write that failed with %i is sent only by the next call', async (code) => {
+  const { pay, billing, charges } = setUp([status(code, { ...first, ...refusal })])
+  await expect(pay()).rejects.toMatchObject({ statusCode: code })
+  await billing.resume()
+  expect(charges).toHaveLength(0)
+  await pay()
+  expect(charges).toHaveLength(1)
+})
+
+test.for([400, 429])('%i after a lost reply is a maybe', async (code) => {
+  const { pay } = setUp([loseReply({ attempt: 1 }), status(code, { attempt: 2, ...refusal })])
+  await expect(pay()).rejects.toMatchObject({ statusCode: 503, code: 'billonce-unknown' })
+})
+
+test("a proxy's page is no success", async () => {
+  const { pay, charges } = setUp([interceptionPage(first)])
+  expect((await pay()).status).toBe('succeeded')
+  expect(charges).toHaveLength(1)
+})
+
+test("calls after the SDK's timeout join the request that is under way", async () => {
+  const { pay, stand, requests } = setUp([delay(20_000, first)])
+  await expect(pay({}, { timeout: 100 })).rejects.toThrow('timeout')
+  const calls = Promise.all([pay(), pay()])
+  await expect.poll(() => requests.length).toBe(1)
+  stand.clock.advance(20_000)
+  expect(await calls).toMatchObject([{ status: 'succeeded' }, { status: 'succeeded' }])
+  expect(requests.filter(({ method }) => method === 'POST')).toHaveLength(1)
+})
+
+test('the account belongs to the write; the version and the order of fields do not', async () => {
+  const { pay, billing, requests, charges } = setUp([loseRequest(first)], once)
+  const how = { stripeAccount: 'acct_1' }
+  await expect(pay({ metadata: { a: 1, b: 2 } }, how)).rejects.toThrow('Nobody knows')
+  await billing.resume()
+  expect(requests[1]?.account).toBe('acct_1')
+  await pay({ metadata: { b: 2, a: 1 } }, { ...how, apiVersion: '2020-08-27' })
+  await expect(pay({ metadata: { a: 1, b: 2 } }, { stripeAccount: 'acct_2' })).rejects.toThrow('stripe-account differs')
+  expect(charges).toHaveLength(1)
+})
+
+test('a key is not answered for another scope, and is free at another provider', async () => {
+  const { pay, journal } = setUp()
+  await pay()
+  await expect(setUp([], { journal, scope: 'other' }).pay()).rejects.toThrow('scope differs')
+  const other = setUp([], { journal, api: { ...stripeApi({ baseUrl: 'https://stripe.test' }), name: 'second' } })
+  await other.pay()
+  expect(other.charges).toHaveLength(1)
+})
+
+test.for([
+  [{ apiKey: 'sk_test_2' }, 'This request has another Authorization than credentials. Nothing was written or sent.'],
+  [{ idempotencyKey: 'order-undefined' }, 'a value is missing'],
+  [{ idempotencyKey: 'k'.repeat(256) }, 'has 256 characters'],
+] as const)('an unfit request is refused before anything is written (%#)', async ([how, words]) => {
+  const { pay, requests, events } = setUp()
+  await expect(pay({}, how)).rejects.toThrow(words)
+  expect([requests, events]).toEqual([[], []])
+})
+
+test('nothing is sent if the journal fails', async () => {
+  const { pay, journal, requests } = setUp()
+  vi.spyOn(journal, 'insert').mockRejectedValue(new Error('full'))
+  await expect(pay()).rejects.toMatchObject({ statusCode: 503, code: 'billonce-unknown' })
+  expect(requests).toEqual([])
+})
+
+test('an event names each write that passes through, without its ids', async () => {
+  const { stripe, fetch, events, requests } = setUp()
+  await stripe.paymentIntents.create({ amount: 100, currency: 'eur' }, { maxNetworkRetries: 1 })
+  const file = { data: Buffer.from('%PDF'), name: 'a.pdf' }
+  await expect(stripe.files.create({ purpose: 'dispute_evidence', file }, { idempotencyKey: key })).rejects.toThrow(
+    'URL',
+  )
+  await fetch('https://stripe.test/v1/customers/ada@example.com', { method: 'POST' })
+  await fetch('https://stripe.test/v1/customers/cus_1', { method: 'DELETE' })
+  await fetch('https://stripe.test.example/v1/refunds', { method: 'POST' })
+  expect(events).toMatchObject([
+    { why: 'made-up-key', path: '/v1/payment_intents' },
+    { type: 'passed-through', path: '/v1/files' },
+    { why: 'no-key', path: '/v1/customers/*' },
+    { why: 'delete' },
+    { why: 'other-address' },
+  ])
+  expect(requests).toHaveLength(5)
+})
+
+test('a random key is guarded if keys are stored', async () => {
+  const { pay, charges } = setUp([], { storedKeys: true })
+  const how = { idempotencyKey: crypto.randomUUID() }
+  await pay({}, how)
+  passDays(2)
+  await pay({}, how)
+  expect(charges).toHaveLength(1)
+})
+
+const acme: SdkApi = {
+  name: 'acme',
+  baseUrl: 'https://acme.test',
+  keyHeader: 'X-Key',
+  frozen: [],
+  keyRetentionMs: 86_400_000,
+  maxKeyLength: 20,
+}
+
+test.for([
+  [201, '{ "id": 12345678901234567890, "client_secret": null }'],
+  [204, ''],
+] as const)("a provider of one's own: a PUT with a query and no body, and %i byte for byte", async ([code, body]) => {
+  const seen: Request[] = []
+  const beneath: typeof globalThis.fetch = async (url, init) => {
+    seen.push(new Request(url, init))
+    return new Response(body || null, { status: code })
+  }
+  const { fetch } = setUp([], { api: acme, fetch: beneath })
+  const put = (query: string) => fetch(`https://acme.test/void?${query}`, { method: 'PUT', headers: { 'x-key': key } })
+  for (const reply of [await put('a=1'), await put('a=1')])
+    expect([reply.status, await reply.text()]).toEqual([code, body])
+  await expect(put('a=2')).rejects.toMatchObject({ name: 'SdkCallError', kind: 'conflict' })
+  expect(
+    seen.map(({ method, url, headers }) => [method, url, headers.get('x-key'), headers.get('content-type')]),
+  ).toEqual([['PUT', 'https://acme.test/void?a=1', key, null]])
+})
+
+test.for([{ keyHeader: undefined }, { keyRetentionMs: undefined }, { frozen: ['Authorization'] }, { madeup: /a/ }])(
+  'a wrong member of an api is named: %o',
+  (wrong) => {
+    expect(() => setUp([], { api: { ...acme, ...wrong } as SdkApi })).toThrow(`api.${Object.keys(wrong)[0]}`)
+  },
+)
+
+test('a 409 reaches the SDK after a saved decline, and where it does not speak of the key', async () => {
+  const statuses = [402, 409, 409]
+  const beneath = async () =>
+    Response.json({ api_error_code: 'invalid_state_for_request' }, { status: statuses.shift() ?? 500 })
+  const request = { method: 'POST', headers: { 'x-key': key, 'chargebee-idempotency-key': key } }
+  const { fetch } = setUp([], { api: acme, fetch: beneath })
+  expect((await fetch('https://acme.test/pay?card=1', request)).status).toBe(402)
+  expect((await fetch('https://acme.test/pay?card=2', request)).status).toBe(409)
+  const chargebee = setUp([], { api: chargebeeApi({ baseUrl: acme.baseUrl }), fetch: beneath })
+  expect((await chargebee.fetch('https://acme.test/pay', request)).status).toBe(409)
+})
+
+test('without a connection the write is not done, and stays so', async () => {
+  const server = await startServer(createStripe())
+  await server.close()
+  const { fetch, billing } = setUp([], { ...once, api: { ...acme, baseUrl: server.url }, fetch: undefined })
+  const request = { method: 'POST', headers: { 'x-key': key }, body: new URLSearchParams({ amount: '5' }) }
+  await expect(fetch(`${server.url}/pay`, request)).rejects.toMatchObject({ kind: 'not-done' })
+  expect(await billing.find({ key })).toMatchObject({ status: 'canceled' })
+})

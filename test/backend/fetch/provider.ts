@@ -1,0 +1,103 @@
+/** A stand-in for each provider: where it reads the key, how long it remembers it, and the shape of its replies. */
+import type { Delivery, IncomingRequest } from '../../../src/testing/wire.ts'
+import type { Name } from './sdks.ts'
+
+interface Facts {
+  /** Absent: the key is in the body. */
+  readonly header?: string
+  readonly hours: number
+  readonly replayed?: string
+  readonly made: (id: string) => object
+  readonly refusal: readonly [number, object]
+  readonly busy?: readonly [number, object]
+}
+
+const header = 'idempotency-key'
+const replayed = 'idempotent-replayed'
+/** The provider refuses this amount before it saves anything under the key. */
+export const TOO_MUCH = 99_999
+
+export const facts: Record<Name, Facts> = {
+  stripe: {
+    header,
+    hours: 24,
+    replayed,
+    made: (id) => ({ id }),
+    refusal: [400, { error: { type: 'invalid_request_error', message: 'too much' } }],
+  },
+  square: {
+    hours: 24,
+    made: (id) => ({ refund: { id, amount_money: { amount: 500, currency: 'USD' } } }),
+    refusal: [400, { errors: [{ category: 'REFUND_ERROR', code: 'REFUND_AMOUNT_INVALID', detail: 'too much' }] }],
+  },
+  orb: { header, hours: 48, replayed, made: (id) => ({ id }), refusal: [400, { status: 400, detail: 'too much' }] },
+  dodo: {
+    header,
+    hours: 24,
+    made: (id) => ({ refund_id: id }),
+    refusal: [422, { code: 'INVALID', message: 'too much' }],
+  },
+  adyen: {
+    header,
+    hours: 168,
+    made: (id) => ({ id, pspReference: id, status: 'received' }),
+    refusal: [422, { status: 422, errorCode: '137', message: 'too much' }],
+    busy: [422, { status: 422, errorCode: '704' }],
+  },
+  paypal: {
+    header: 'paypal-request-id',
+    hours: 6,
+    made: (id) => ({ id }),
+    refusal: [422, { name: 'UNPROCESSABLE_ENTITY', message: 'too much', debug_id: '1' }],
+  },
+  chargebee: {
+    header: 'chargebee-idempotency-key',
+    hours: 0.5,
+    replayed: 'chargebee-idempotency-replayed',
+    made: (id) => ({ transaction: { id } }),
+    refusal: [400, { api_error_code: 'param_wrong_value', message: 'too much' }],
+  },
+}
+
+export class Provider {
+  /** The body of each write that took effect. */
+  readonly effects: string[] = []
+  /** Runs after an effect, while its key is in use. */
+  after: () => 'lose' | 'fail' | void | Promise<void> = () => {}
+  onBusy = (): void => {}
+  readonly #facts: Facts
+  readonly #saved = new Map<string, { untilMs: number; reply?: readonly [number, object] }>()
+
+  constructor(name: Name) {
+    this.#facts = facts[name]
+  }
+
+  handle = async ({ method, url, headers, body }: IncomingRequest): Promise<Delivery> => {
+    const { made, refusal, busy = [409, { message: 'in use' }], ...of } = this.#facts
+    if (url.endsWith('oauth2/token'))
+      return reply([200, { access_token: 'sk_test_1', token_type: 'Bearer', expires_in: 3600 }])
+    const login = headers.get('x-api-key') ?? headers.get('authorization')?.split(' ')[1]
+    if (login !== 'sk_test_1' && login !== btoa('sk_test_1:')) return reply([401, {}])
+    if (method === 'GET') return reply([200, made(/re_\d+/.exec(url)?.[0] ?? '')])
+    const key =
+      (of.header ? headers.get(of.header) : /"idempotency_key":"(.*?)"/.exec(body)?.[1]) ?? crypto.randomUUID()
+    const saved = this.#saved.get(key)
+    if (saved && Date.now() < saved.untilMs) {
+      if (!saved.reply) this.onBusy()
+      return saved.reply ? reply(saved.reply, of.replayed) : reply(busy)
+    }
+    if (body.includes(String(TOO_MUCH))) return reply(refusal)
+    const untilMs = Date.now() + of.hours * 3_600_000
+    this.#saved.set(key, { untilMs })
+    const id = `re_${this.effects.push(body)}`
+    const fault = await this.after()
+    const result = fault === 'fail' ? ([500, { error: {} }] as const) : ([200, made(id)] as const)
+    this.#saved.set(key, { untilMs, reply: result })
+    return fault === 'lose' ? { how: 'reset' } : reply(result)
+  }
+}
+
+function reply([status, json]: readonly [number, object], mark?: string): Delivery {
+  const headers = { 'content-type': 'application/json', ...(mark && { [mark]: 'true' }) }
+  return { how: 'reply', status, headers, body: JSON.stringify(json) }
+}

@@ -1,0 +1,142 @@
+/** Every official SDK meets every case, over sockets and with a journal on disk. */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { text } from 'node:stream/consumers'
+import { inspect } from 'node:util'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { startServer } from 'billonce/testing/server'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { nodeArguments } from '../../support/node-program.ts'
+import { facts, Provider, TOO_MUCH } from './provider.ts'
+import { sdks, type Name, type Sdk } from './sdks.ts'
+
+const KEY = 'refund:order-991:1'
+
+async function setUp(name: Name, maxAttempts = 10) {
+  const folder = mkdtempSync(join(tmpdir(), 'billonce-sdk-'))
+  const path = join(folder, 'journal.sqlite')
+  const journal = sqliteJournal({ path })
+  const provider = new Provider(name)
+  const server = await startServer(provider)
+  const sdk: Sdk = await sdks[name](server.url, { journal, retry: { baseDelayMs: 20, maxAttempts } })
+  const passed: string[] = []
+  sdk.billing.subscribe((event) => event.type === 'passed-through' && passed.push(event.why))
+  onTestFinished(async () => {
+    vi.restoreAllMocks()
+    await sdk.billing.close()
+    await Promise.all([journal.close(), server.close()])
+    rmSync(folder, { recursive: true, force: true })
+  })
+  const start = () =>
+    spawn(
+      process.execPath,
+      [...nodeArguments, join(import.meta.dirname, 'programs/refund.ts'), name, server.url, KEY],
+      {
+        env: { ...process.env, BILLONCE_JOURNAL: path },
+        stdio: ['ignore', 'pipe', 'inherit'],
+      },
+    )
+  const errorOf = (amount: number): Promise<unknown> => sdk.refund(amount, KEY).catch((error: unknown) => error)
+  return { sdk, provider, passed, start, errorOf }
+}
+
+describe.for(Object.keys(sdks) as Name[])('%s', { timeout: 90_000 }, (name) => {
+  const length = { tags: name === 'stripe' ? [] : ['long' as const] }
+  const forgetKeys = (): void => {
+    const { now } = Date
+    vi.spyOn(Date, 'now').mockImplementation(() => now() + facts[name].hours * 3_600_000)
+  }
+
+  test('a lost reply is one refund', async () => {
+    const { sdk, provider } = await setUp(name)
+    provider.after = () => 'lose'
+    expect(await sdk.refund(500, KEY)).toBe('re_1')
+    expect(await sdk.billing.find({ key: KEY })).toMatchObject({ status: 'succeeded', attempts: 2 })
+    expect(provider.effects).toHaveLength(1)
+  })
+
+  test('killed after the request left, the next process finishes it', length, async () => {
+    const { sdk, provider, start } = await setUp(name)
+    const worker = start()
+    provider.after = () => void worker.kill('SIGKILL')
+    await once(worker, 'exit')
+    expect(await sdk.billing.resume()).toMatchObject({ succeeded: 1 })
+    forgetKeys()
+    expect(await sdk.refund(500, KEY)).toBe('re_1')
+    expect(provider.effects).toHaveLength(1)
+  })
+
+  test('the same call after the provider forgot the key gets the same refund', length, async () => {
+    const { sdk, provider } = await setUp(name)
+    await sdk.refund(500, KEY)
+    forgetKeys()
+    expect(await sdk.refund(500, KEY)).toBe('re_1')
+    expect(provider.effects).toHaveLength(1)
+  })
+
+  test('a write without an answer is not sent after the provider forgot the key', length, async () => {
+    const { provider, errorOf } = await setUp(name, 1)
+    provider.after = () => 'lose'
+    expect(inspect(await errorOf(500))).toContain('Nobody knows yet whether this was done.')
+    forgetKeys()
+    expect(inspect(await errorOf(500))).toContain('may have forgotten the key. Nothing more is sent.')
+    expect(provider.effects).toHaveLength(1)
+  })
+
+  test('two processes at once get one refund', length, async () => {
+    const { sdk, provider, start } = await setUp(name)
+    let second: Promise<unknown> | undefined
+    provider.after = () => {
+      second ??= sdk.refund(500, KEY)
+      return new Promise<void>((resolve) => (provider.onBusy = resolve))
+    }
+    expect(await text(start().stdout)).toBe('re_1\n')
+    expect(await second).toBe('re_1')
+    expect(provider.effects).toHaveLength(1)
+  })
+
+  test("a refusal is the SDK's own error, and the key takes corrected parameters", length, async () => {
+    const { sdk, provider, errorOf } = await setUp(name)
+    const error = await errorOf(TOO_MUCH)
+    expect(sdk.statusOf(error)).toBe(facts[name].refusal[0])
+    expect(inspect(error)).toContain('too much')
+    expect(await sdk.refund(500, KEY)).toBe('re_1')
+    expect(provider.effects).toHaveLength(1)
+  })
+
+  test('a saved 500 stays a maybe', length, async () => {
+    const { provider, errorOf } = await setUp(name, 2)
+    provider.after = () => 'fail'
+    expect(inspect(await errorOf(500))).toContain('Nobody knows')
+    forgetKeys()
+    expect(inspect(await errorOf(500))).toContain('Nothing more is sent')
+    expect(provider.effects).toHaveLength(1)
+  })
+
+  test("other parameters under the key are the SDK's own error", length, async () => {
+    const { sdk, provider, errorOf } = await setUp(name)
+    await sdk.refund(500, KEY)
+    forgetKeys()
+    const error = await errorOf(600)
+    expect(sdk.statusOf(error)).toBeOneOf([400, 409, 422])
+    expect(inspect(error)).toMatch(/was used for another request: \w+ differs. Nothing was sent/)
+    expect(provider.effects).toHaveLength(1)
+  })
+
+  test('a made-up key, a GET and a file pass through', length, async () => {
+    const { sdk, provider, passed } = await setUp(name)
+    const key = '6f1c2c8e-0000-4000-9000-000000000001'
+    expect(await sdk.refund(500, key)).toBe('re_1')
+    expect(await sdk.read('re_1')).toBe('re_1')
+    const body = new FormData()
+    body.set('file', new Blob(['a receipt']))
+    const headers = { authorization: 'Bearer sk_test_1', [facts[name].header ?? 'idempotency-key']: KEY }
+    await sdk.fetch(new Request(`${sdk.baseUrl}/files`, { method: 'POST', headers, body }))
+    expect(provider.effects).toEqual([expect.stringContaining('500'), expect.stringContaining('a receipt')])
+    expect(passed.slice(-2)).toEqual(['made-up-key', 'file'])
+    expect([await sdk.billing.find({ key }), await sdk.billing.find({ key: KEY })]).toEqual([undefined, undefined])
+  })
+})
