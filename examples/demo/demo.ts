@@ -20,7 +20,7 @@ const INTRO = `
   fixed key       the same, with the order's number as the key
   billonce        writes the payment down before it charges
 
-  How often was the customer charged, and what does the program say?
+  How often was the customer charged or refunded, and what does the program say?
 
 `
 

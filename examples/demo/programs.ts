@@ -1,11 +1,18 @@
 /** Three programs that charge a saved card for the same order. Each says whether the order is paid. */
+import { journaledFetch, stripeApi } from 'billonce/fetch'
 import { stripePayments } from 'billonce/stripe'
-import { createPaymentIntent } from './sdk.ts'
+import { createPaymentIntent, post } from './sdk.ts'
 
 export type Says = 'paid' | 'not paid' | 'unknown'
 
 const { STRIPE_URL = '' } = process.env
-const order = { id: 'order-991', amount: 4800, currency: 'usd', customer: 'cus_1', paymentMethod: 'pm_card_visa' }
+export const order = {
+  id: 'order-991',
+  amount: 4800,
+  currency: 'usd',
+  customer: 'cus_1',
+  paymentMethod: 'pm_card_visa',
+}
 
 export const programs = {
   /** The official SDK, as most people call it. */
@@ -36,3 +43,24 @@ export const programs = {
 }
 
 export type Program = keyof typeof programs
+
+const refund = (payment: string, key?: string, fetch?: typeof globalThis.fetch): Promise<Says> =>
+  post(`${STRIPE_URL}/v1/refunds`, { payment_intent: payment, amount: '500' }, key, fetch)
+
+/** The same three give a part of a payment back. Each says whether the refund is paid. */
+export const refunds: Record<Program, (payment: string) => Promise<Says>> = {
+  'automatic key': (payment) => refund(payment),
+  'fixed key': (payment) => refund(payment, 'return-7'),
+
+  /** The same SDK and the same key, with billonce beneath it. */
+  async billonce(payment) {
+    const { fetch, billing } = journaledFetch({
+      api: stripeApi({ baseUrl: STRIPE_URL }),
+      scope: 'demo/test',
+      credentials: { authorization: 'Bearer sk_test_demo' },
+    })
+    const says = await refund(payment, 'return-7', fetch)
+    await billing.close()
+    return says
+  },
+}

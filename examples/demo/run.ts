@@ -7,7 +7,8 @@ import { fileURLToPath } from 'node:url'
 import { loseReply, savedFailure, type Fault, type FaultTarget } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
-import type { Program, Says } from './programs.ts'
+import { order, type Program, type Says } from './programs.ts'
+import { createPaymentIntent } from './sdk.ts'
 
 export interface Situation {
   readonly name: string
@@ -17,10 +18,12 @@ export interface Situation {
   readonly killedForMs?: number
   /** Default 1. */
   readonly devices?: number
+  /** The order is paid already, and the program refunds instead of charging. */
+  readonly isRefund?: boolean
 }
 
 export interface Result {
-  /** How often the customer was charged. */
+  /** How often the customer was charged, or refunded. */
   readonly charges: number
   /** The last word of the program; the least certain one, if two devices differ. */
   readonly says: Says
@@ -42,6 +45,7 @@ export const situations: readonly Situation[] = [
   { name: 'two devices at once', devices: 2 },
   { name: 'error 500 after charging', faults: [savedFailure(500, { ...charging, afterEffect: true })] },
   { name: 'error 500, not charged', faults: [savedFailure(500, charging)] },
+  { name: 'refund, again the next day', killedForMs: DAY_MS, isRefund: true },
 ]
 
 /** Stripe's time for a request. Two devices meet in it. */
@@ -54,10 +58,11 @@ const LATENCY_MS = 200
  */
 export async function run(
   program: Program,
-  { faults = [], killedForMs, devices = 1 }: Situation,
+  { faults = [], killedForMs, devices = 1, isRefund = false }: Situation,
   { folder, signal }: { readonly folder: string; readonly signal: AbortSignal },
 ): Promise<Result> {
   const stripe = createStripe({ faults, latencyMs: LATENCY_MS })
+  const effects = isRefund ? stripe.ledger.refunds : stripe.ledger.charges
   const journal = join(mkdtempSync(join(folder, 'run-')), 'journal.sqlite')
   const workers: ChildProcess[] = []
   let isToBeKilled = killedForMs !== undefined
@@ -65,7 +70,7 @@ export async function run(
   const server = await startServer({
     async handle(request) {
       const delivery = await stripe.handle(request)
-      if (isToBeKilled && stripe.ledger.charges.length > 0) {
+      if (isToBeKilled && effects.length > 0) {
         isToBeKilled = false
         stripe.clock.advance(killedForMs ?? 0)
         for (const worker of workers) worker.kill('SIGKILL')
@@ -79,6 +84,7 @@ export async function run(
       env: {
         ...process.env,
         PROGRAM: program,
+        REFUND_OF: isRefund ? stripe.ledger.charges[0]?.intent : '',
         STRIPE_URL: server.url,
         BILLONCE_JOURNAL: journal,
         CLOCK_AHEAD_MS: String(stripe.clock.nowMs() - Date.now()),
@@ -98,9 +104,10 @@ export async function run(
   }
 
   try {
+    if (isRefund) await createPaymentIntent(server.url, order)
     const said = await Promise.all(Array.from({ length: devices }, start))
     const says = (['unknown', 'not paid'] as const).find((word) => said.includes(word)) ?? 'paid'
-    return { charges: stripe.ledger.charges.length, says }
+    return { charges: effects.length, says }
   } finally {
     await server.close()
   }

@@ -22,23 +22,31 @@ interface Order {
 export async function createPaymentIntent(
   baseUrl: string,
   { amount, currency, customer, paymentMethod }: Order,
+  idempotencyKey?: string,
+): Promise<Says> {
+  const card = { payment_method: paymentMethod, off_session: 'true', confirm: 'true' }
+  return await post(
+    `${baseUrl}/v1/payment_intents`,
+    { amount: String(amount), currency, customer, ...card },
+    idempotencyKey,
+  )
+}
+
+/** Any write of the SDK, such as `stripe.refunds.create`. `fetch` is that of its option `httpClient`. */
+export async function post(
+  url: string,
+  params: Record<string, string>,
   idempotencyKey: string = `stripe-node-retry-${randomUUID()}`,
+  fetch: typeof globalThis.fetch = globalThis.fetch,
 ): Promise<Says> {
   const request = {
     method: 'POST',
     headers: { authorization: 'Bearer sk_test_demo', 'idempotency-key': idempotencyKey },
-    body: new URLSearchParams({
-      amount: String(amount),
-      currency,
-      customer,
-      payment_method: paymentMethod,
-      off_session: 'true',
-      confirm: 'true',
-    }),
+    body: new URLSearchParams(params),
   }
   for (let retries = 0; ; retries += 1) {
     // oxlint-disable-next-line no-await-in-loop -- one try after the other
-    const response = await fetch(`${baseUrl}/v1/payment_intents`, request).catch(() => undefined)
+    const response = await fetch(url, request).catch(() => undefined)
     if (retries === MAX_RETRIES || !shouldRetry(response)) return meaningOf(response)
     // oxlint-disable-next-line no-await-in-loop
     await sleep(RETRY_DELAY_MS)

@@ -49,6 +49,7 @@ test('counts who was charged how often, and nothing remains', PATIENT, async () 
     'two devices at once': ['2 paid', '1 paid', '1 paid'],
     'error 500 after charging': ['2 paid', '1 unknown', '1 paid'],
     'error 500, not charged': ['1 paid', '0 unknown', '1 paid'],
+    'refund, again the next day': ['2 paid', '2 paid', '1 paid'],
   })
   expectNothingLeft()
 })

@@ -61,6 +61,12 @@ test('after-a-crash: killed on the wire, started again, one charge', async () =>
   expect(lines.at(-1)).toBe('receiver  requests: 2, keys: 1, bodies: 1, charges made: 1')
 })
 
+test('sdk-refund: killed, started the next day, one refund', async () => {
+  const { code, lines } = await run('sdk-refund.ts')
+  expect(code, lines.join('\n')).toBe(0)
+  expect(lines.slice(-2)).toEqual([expect.stringMatching(/^worker {2}re_\w+ succeeded$/), 'Stripe  refunds made: 1'])
+})
+
 test('backend-worker: with a receiver of its own it bills each event once, and the second run bills none', async () => {
   const first = await run('backend-worker.ts')
   expect(first.code, first.lines.join('\n')).toBe(0)

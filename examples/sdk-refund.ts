@@ -1,0 +1,74 @@
+/**
+ * A worker refunds with Stripe's official SDK, and is killed before it hears the reply. Its job comes back the next day,
+ * when Stripe has forgotten the key. The customer gets one refund.
+ *
+ *     node --conditions=source examples/sdk-refund.ts
+ *
+ * It needs the package `stripe`, which `./dev test` installs. Stripe itself is a stand-in.
+ */
+import { fork } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { journaledFetch, stripeApi } from 'billonce/fetch'
+import { startServer } from 'billonce/testing/server'
+import { createStripe } from 'billonce/testing/stripe'
+import Stripe from 'stripe'
+
+const SECRET_KEY = 'sk_test_example'
+const DAY_MS = 86_400_000
+
+const [, , standInUrl, payment = '', aheadMs] = process.argv
+if (standInUrl === undefined) await watch()
+else {
+  // After a day at Stripe, it is the next day here too.
+  const now = Date.now
+  Date.now = () => now() + Number(aheadMs)
+  await work(standInUrl)
+}
+
+/** The worker. It knows nothing of crashes. Its journal is the SQLite file that BILLONCE_JOURNAL names. */
+async function work(baseUrl: string): Promise<void> {
+  const credentials = { authorization: `Bearer ${SECRET_KEY}` }
+  const { fetch, billing } = journaledFetch({ api: stripeApi({ baseUrl }), scope: 'shop/test', credentials })
+  const { hostname: host, port } = new URL(baseUrl)
+  const stripe = new Stripe(SECRET_KEY, {
+    host,
+    port,
+    protocol: 'http',
+    httpClient: Stripe.createFetchHttpClient(fetch),
+  })
+  console.log('worker  refunds 5.00 EUR of order-991')
+  const refund = await stripe.refunds.create(
+    { payment_intent: payment, amount: 500 },
+    { idempotencyKey: 'refund:order-991:1' },
+  )
+  console.log(`worker  ${refund.id} ${refund.status}`)
+  await billing.close()
+}
+
+/** Starts Stripe with a paid order, kills the first worker, starts the second, and counts. */
+async function watch(): Promise<void> {
+  let kill: (() => void) | undefined
+  const stand = createStripe({ onEvent: ({ type }) => type === 'refund.created' && kill?.() })
+  const shop = new Stripe(SECRET_KEY, { httpClient: Stripe.createFetchHttpClient(stand.fetch) })
+  const card = { payment_method: 'pm_card_visa', confirm: true, off_session: true }
+  const { id } = await shop.paymentIntents.create({ amount: 4800, currency: 'eur', ...card })
+  const server = await startServer(stand)
+  const folder = mkdtempSync(join(tmpdir(), 'billonce-refund-'))
+  const env = { ...process.env, BILLONCE_JOURNAL: join(folder, 'journal.sqlite') }
+  try {
+    const first = fork(import.meta.filename, [server.url, id, '0'], { env })
+    kill = () => first.kill('SIGKILL')
+    await once(first, 'exit')
+    console.log('Stripe  has refunded, and the worker is killed; a day passes')
+    stand.clock.advance(DAY_MS)
+    const [code] = await once(fork(import.meta.filename, [server.url, id, String(DAY_MS)], { env }), 'exit')
+    console.log(`Stripe  refunds made: ${stand.ledger.refunds.length}`)
+    if (code !== 0 || stand.ledger.refunds.length !== 1) process.exitCode = 1
+  } finally {
+    await server.close()
+    rmSync(folder, { recursive: true, force: true })
+  }
+}
