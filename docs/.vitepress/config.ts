@@ -54,6 +54,7 @@ export default defineConfig({
         items: [
           { text: 'Your backend and Stripe', link: '/stripe' },
           { text: 'Refunds and disputes', link: '/refunds' },
+          { text: 'Official SDKs', link: '/sdks' },
           { text: 'Requests that you receive', link: '/inbox' },
           { text: 'Usage and credits at BuildBase', link: '/buildbase' },
           { text: 'The client', link: '/client' },
