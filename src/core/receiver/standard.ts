@@ -271,7 +271,7 @@ function receiptIn(reply: HttpReply, { definition }: Asked): Receipt | undefined
   }
 }
 
-/** @internal */
+/** The part of a reply in which an error stands. */
 export type ReplyText = Pick<HttpReply, 'status' | 'headers' | 'body'>
 
 /** @internal */
