@@ -26,7 +26,7 @@ export interface Output {
   note(text: string): void
   /** Writes a line to stderr, with `--json` as JSON. For warnings that a script should see. */
   warn(text: string): void
-  /** Adds colour, if stdout is a terminal and NO_COLOR is not set. */
+  /** Adds colour, if stdout is a terminal and neither NO_COLOR nor `--no-color` is set. */
   paint(style: Style, text: string): string
 }
 

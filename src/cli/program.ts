@@ -7,6 +7,7 @@ import type { JournalEntry } from 'billonce/extend'
 import { backup, confirmBackup, OPEN_A_BACKUP } from './backup.ts'
 import { loadConfig, readAddress, readEndpoint, readSending } from './clients.ts'
 import type { Config, SendingFlags } from './clients.ts'
+import { addCompletion } from './completion.ts'
 import { exportEntries } from './export.ts'
 import { EXIT, failureOf } from './failure.ts'
 import type { ExitCode } from './failure.ts'
@@ -68,7 +69,8 @@ export async function run(argv: readonly string[]): Promise<ExitCode> {
     exitCode = code
   })
   try {
-    await program.parseAsync([...argv])
+    // As a flag of every command, -v would also match a value: `--operation -v7` would print the version.
+    await program.parseAsync(argv[2] === '-v' ? argv.with(2, '--version') : argv)
     return exitCode
   } catch (error) {
     if (error instanceof CommanderError) {
@@ -97,7 +99,7 @@ function programOf(end: (code: ExitCode) => void): Command {
     .description(
       'Shows and settles the entries of a billonce journal: what is open, what is unknown and why, and what to do.\nNo command prints a request body or a receipt without --body. Credentials are never stored.',
     )
-    .version(versionOf(), '-V, --version')
+    .version(versionOf(), '-V, --version', 'print the version, as `billonce -v` does')
     .option(
       '-j, --journal <path>',
       'the journal: a file, or postgresql://… (default: BILLONCE_JOURNAL, else .billonce/journal.sqlite)',
@@ -111,6 +113,10 @@ function programOf(end: (code: ExitCode) => void): Command {
         .argParser(durationArg)
         .default(5000, '5s'),
     )
+    .option('--no-color', 'no colours, as with NO_COLOR=1')
+    .on('option:no-color', () => {
+      process.env['FORCE_COLOR'] = '0'
+    })
     .configureHelp({ showGlobalOptions: true, sortSubcommands: false })
     .configureOutput({ outputError: () => {} })
     .showSuggestionAfterError()
@@ -177,6 +183,7 @@ ${EXIT_CODES}`,
     })
   addWriting(program, inSession)
   addSending(program, inSession)
+  addCompletion(program)
   return program
 }
 

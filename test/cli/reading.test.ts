@@ -365,6 +365,15 @@ describe('colour', () => {
     expect((await onIt('show', 'charge:order-twice')).stdout).not.toContain('\u001b')
   })
 
+  test.each(['list', '--wrong'])('none with --no-color, even if it is forced: %s', async (word) => {
+    const env = { BILLONCE_JOURNAL: journal, FORCE_COLOR: '1' }
+    const coloured = await billonce([word], { env })
+    const plain = await billonce([word, '--no-color'], { env })
+    expect(coloured.stdout + coloured.stderr).toContain('\u001b[')
+    expect(plain.stdout + plain.stderr).not.toContain('\u001b[')
+    expect(plain.code).toBe(coloured.code)
+  })
+
   // `script` gives the program a terminal.
   const hasScript = spawnSync('script', ['--version']).status === 0
   const onTerminal = (env: Record<string, string>): string => {
@@ -381,6 +390,11 @@ describe('colour', () => {
 })
 
 describe('the command line itself', () => {
+  test('-v and -V print the version, and a value may begin with -v', async () => {
+    for (const flag of ['-v', '-V']) expect((await billonce([flag])).stdout).toMatch(/^\d+\.\d+\.\d+/)
+    expect(await onIt('list', '--json', '--operation', '-v7')).toMatchObject({ code: 0, stdout: '' })
+  })
+
   test('help says how, with examples and exit codes', async () => {
     const help = await billonce(['--help'])
     expect(help.code).toBe(0)
