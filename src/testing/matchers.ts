@@ -14,7 +14,8 @@ import type { StripeLedger } from './stripe/index.ts'
 export type EffectFields = Readonly<Record<string, unknown>>
 
 /**
- * The types of {@link matchers}, for your runner's `Matchers`.
+ * The types of {@link matchers}, for your runner's `Matchers`. In vitest 4, write
+ * `interface Matchers<T> extends EffectMatchers<T> {}`. In Jest, write `declare module 'expect'`.
  *
  * @example
  * declare module 'vitest' {
@@ -38,7 +39,8 @@ export interface MatcherResult {
 export type EffectMatcher = (received: unknown, fields?: EffectFields) => MatcherResult
 
 /**
- * The matchers `toHaveOneEffect` and `toHaveNoEffect`.
+ * The matchers `toHaveOneEffect` and `toHaveNoEffect`. `billonce/testing/setup` registers them. Without it, register
+ * them yourself.
  *
  * @example
  * expect.extend(matchers)

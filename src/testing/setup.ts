@@ -3,8 +3,13 @@
  * another file or of an earlier run. Load it before the code that makes your client. It exports nothing.
  *
  * In Node, it names a new file in `BILLONCE_JOURNAL`. In a browser, it deletes the default database.
+ *
+ * It also registers `toHaveOneEffect` and `toHaveNoEffect`: in vitest, and in Jest if it is named in
+ * `setupFilesAfterEnv`. `EffectMatchers` of `billonce/testing` has their types.
+ *
+ * @module
  */
-export {}
+import { matchers } from './matchers.ts'
 
 type FileSystem = typeof import('node:fs')
 
@@ -16,6 +21,12 @@ const os = node?.getBuiltinModule?.('node:os')
 if (node && fs && os) nameNewFile(node, fs, os.tmpdir())
 // A journal that is opened next waits until the database is deleted. Open journals of ours let go of it.
 else if ('indexedDB' in globalThis) indexedDB.deleteDatabase('billonce:journal')
+
+// The runner is not imported, because it may not be installed. Without `globals: true`, vitest has its `expect` under the
+// symbol that @vitest/expect exports as GLOBAL_EXPECT.
+const globals = globalThis as unknown as Record<PropertyKey, { extend?(added: typeof matchers): void } | undefined>
+const expect = globals[Symbol.for('expect-global')] ?? globals['expect']
+expect?.extend?.(matchers)
 
 function nameNewFile(process: NodeJS.Process, files: FileSystem, parent: string): void {
   const prefix = `billonce-test-${pidSpace(files)}-`

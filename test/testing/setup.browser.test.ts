@@ -14,5 +14,5 @@ test('an order of an earlier file is charged again, although its client is still
   await payOrder()
   expect((await payOrder()).ledger.effects).toHaveLength(0)
   await import('billonce/testing/setup')
-  expect((await payOrder()).ledger.effects).toHaveLength(1)
+  expect(await payOrder()).toHaveOneEffect()
 })

@@ -26,7 +26,7 @@ function run(...args: string[]): { status: number | null; output: string } {
   return { status, output: stdout + stderr }
 }
 
-test('vitest: each file has a journal of its own', () => {
+test('vitest: each file has a journal of its own, and the matchers', () => {
   for (const _run of ['first', 'second']) {
     const { status, output } = run(
       'node_modules/vitest/vitest.mjs',
@@ -45,6 +45,12 @@ test('node:test: each file has a journal of its own, and no file is left', () =>
   const { status, output } = run('--import', 'billonce/testing/setup', '--test', ...files)
   expect(status, output).toBe(0)
   expect(readdirSync(folder)).toEqual([])
+})
+
+test('a global expect, as in Jest, gets the matchers', () => {
+  const program = `globalThis.expect = { extend: (added) => console.log(Object.keys(added).join()) }
+    require('billonce/testing/setup')`
+  expect(run('-e', program).output).toContain('toHaveOneEffect,toHaveNoEffect')
 })
 
 test('without the setup, the second file finds the order in the journal', () => {

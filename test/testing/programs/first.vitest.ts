@@ -4,5 +4,5 @@ import { payOrder, receiver } from './shop.ts'
 test('an order is charged', async () => {
   vi.useFakeTimers()
   await payOrder()
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(receiver).toHaveOneEffect({ amount: 5000 })
 })
