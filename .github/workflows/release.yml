@@ -3,13 +3,14 @@ name: release
 on:
   push:
     tags: ['v*']
-permissions:
-  contents: read
-  id-token: write
+permissions: {}
 jobs:
   release:
     runs-on: ubuntu-latest
     timeout-minutes: 60
+    permissions:
+      contents: read
+      id-token: write
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-node@v5
@@ -19,5 +20,36 @@ jobs:
       - run: ./dev test --long
       - run: npm run build
       # npm compares the address in the package with the place of the build.
-      - run: npm pkg set repository.type=git "repository.url=git+$GITHUB_SERVER_URL/$GITHUB_REPOSITORY.git"
-      - run: npm publish --provenance --access public
+      - name: Pack
+        run: |
+          home="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
+          npm pkg set repository.type=git "repository.url=git+$home.git" "homepage=$home#readme" "bugs.url=$home/issues"
+          npm pack
+      - uses: actions/upload-artifact@v4
+        with:
+          name: package
+          path: billonce-*.tgz
+          overwrite: true
+      - run: npm publish ./billonce-*.tgz --provenance --access public
+  # A job of its own: no dependency runs with the right to write, and it can be repeated without publishing again.
+  attach:
+    needs: release
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: package
+      - name: Attach
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          if gh release view "$GITHUB_REF_NAME"; then
+            gh release upload "$GITHUB_REF_NAME" billonce-*.tgz --clobber
+          else
+            gh release create "$GITHUB_REF_NAME" billonce-*.tgz --verify-tag \
+              --notes "See the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
+          fi

@@ -1,0 +1,40 @@
+name: Bug
+description: billonce does something other than its documentation says.
+labels: [bug]
+body:
+  - type: markdown
+    attributes:
+      value: >-
+        Issues are public. Leave out credentials, customer data and journal files. Report a security weakness in private,
+        under *Security*, *Report a vulnerability*.
+  - type: dropdown
+    id: money
+    attributes:
+      label: Is money affected?
+      options:
+        - Something took effect twice
+        - Something was lost, or has the wrong outcome
+        - Money is not affected
+        - I don't know
+    validations:
+      required: true
+  - type: textarea
+    id: what
+    attributes:
+      label: What happened, and what did you expect?
+      description: Include the error's `code`, or the outcome's `status` and `reason`.
+    validations:
+      required: true
+  - type: textarea
+    id: steps
+    attributes:
+      label: How can we repeat it?
+      description: A short program with `billonce/testing` helps most.
+  - type: input
+    id: versions
+    attributes:
+      label: Version, runtime, journal and provider
+      description: '`npx billonce --version` prints the version.'
+      placeholder: 0.2.0, Node 24, PostgreSQL 17, Stripe
+    validations:
+      required: true
