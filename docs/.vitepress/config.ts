@@ -4,6 +4,7 @@ import { fileURLToPath } from 'node:url'
 import { defineConfig } from 'vitepress'
 import { drawDiagrams } from './diagrams.ts'
 import { finishLinks, followFiles, slugOf } from './links.ts'
+import { writeLlmsText } from './llms.ts'
 
 const root = fileURLToPath(new URL('../../', import.meta.url))
 
@@ -30,10 +31,15 @@ export default defineConfig({
       drawDiagrams(md)
     },
   },
-  buildEnd: ({ outDir }) => finishLinks(root, outDir),
+  buildEnd(site) {
+    finishLinks(root, site.outDir)
+    writeLlmsText(site)
+  },
   themeConfig: {
     search: { provider: 'local' },
     outline: [2, 3],
+    // Voice control needs the link's label to be its text.
+    notFound: { linkText: 'Go to the overview', linkLabel: 'Go to the overview' },
     nav: [
       { text: 'Start', link: '/start-checkout' },
       { text: 'How it works', link: '/how-it-works' },

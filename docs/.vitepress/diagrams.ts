@@ -11,6 +11,14 @@ export function drawDiagrams(md: MarkdownRenderer): void {
   md.renderer.rules.fence = (tokens, index, ...rest) => {
     const token = tokens[index]
     if (token?.info !== 'mermaid') return fence?.(tokens, index, ...rest) ?? ''
+    // A screen reader gets the diagram's own text, which names each box and arrow.
+    const label = md.utils.escapeHtml(
+      token.content
+        .trim()
+        .replaceAll(/<br\s*\/?>/g, ' ')
+        .replaceAll(/-+>+/g, ' to ')
+        .replaceAll(/\s*\n\s*/g, '. '),
+    )
     const svg = renderMermaidSVG(token.content, { padding: MARGIN })
       // Its styles name a font on a server of somebody else. Ours are in theme/style.css.
       .replace(/<style>[^]*?<\/style>/, '')
@@ -18,7 +26,7 @@ export function drawDiagrams(md: MarkdownRenderer): void {
         // Sequences have a wide margin, whatever the options say.
         const cut = token.content.startsWith('sequenceDiagram') ? 30 - MARGIN : 0
         const size = [Number(width) - 2 * cut, Number(height) - 2 * cut] as const
-        return `viewBox="${cut} ${cut} ${size.join(' ')}" width="${Math.round(size[0] * SCALE)}" role="img">`
+        return `viewBox="${cut} ${cut} ${size.join(' ')}" width="${Math.round(size[0] * SCALE)}" role="img" aria-label="${label}">`
       })
     return `<div class="diagram" v-pre>${svg}</div>\n`
   }

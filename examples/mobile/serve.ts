@@ -96,11 +96,10 @@ async function listen(server: Server, port: number): Promise<void> {
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
-  const chosen = process.env['PORT']
   // The same port each time, since a browser keeps what it has by address.
-  const port = Number(chosen ?? 4174)
+  const port = Number(process.env['PORT'] ?? 4174)
   const app = await startApp({ port }).catch((error: unknown) => {
-    if (chosen !== undefined || (error as NodeJS.ErrnoException).code !== 'EADDRINUSE') throw error
+    if ((error as NodeJS.ErrnoException).code !== 'EADDRINUSE') throw error
     return startApp()
   })
   console.log(`app: ${app.url}`)

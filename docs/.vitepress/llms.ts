@@ -1,0 +1,27 @@
+/** `llms.txt`: the table of contents for language models, with links to each page as Markdown. */
+import { cpSync, existsSync, globSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import type { DefaultTheme, SiteConfig } from 'vitepress'
+
+/** The copies keep the folders of the repository, so the links between them work. */
+export function writeLlmsText({ srcDir, outDir, pages, site }: SiteConfig<DefaultTheme.Config>): void {
+  for (const page of pages) cpSync(join(srcDir, page), join(outDir, 'markdown', page))
+  for (const copy of globSync('**/*.txt', { cwd: join(outDir, 'source') })) {
+    cpSync(join(outDir, 'source', copy), join(outDir, 'markdown', copy.slice(0, -'.txt'.length)))
+  }
+  const lines = [
+    `# ${site.title}`,
+    '',
+    `> ${site.description}`,
+    '',
+    'Begin with [the overview](markdown/docs/index.md).',
+  ]
+  for (const group of site.themeConfig.sidebar as DefaultTheme.SidebarItem[]) {
+    lines.push('', `## ${group.text}`, '')
+    for (const { text, link } of group.items ?? []) {
+      const folder = existsSync(join(srcDir, `docs${link}.md`)) ? 'markdown/docs' : 'markdown'
+      lines.push(`- [${text}](${folder}${link}.md)`)
+    }
+  }
+  writeFileSync(join(outDir, 'llms.txt'), `${lines.join('\n')}\n`)
+}

@@ -1,0 +1,100 @@
+/** The servers of `./dev`, and the built documentation in Chromium. Pictures are left in test-results/site. */
+import { execFile, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { globSync } from 'node:fs'
+import { createServer } from 'node:net'
+import type { AddressInfo } from 'node:net'
+import { join } from 'node:path'
+import { promisify } from 'node:util'
+import axe from 'axe-core'
+import { chromium } from 'playwright'
+import { beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import manifest from '../../package.json' with { type: 'json' }
+import { chromiumArgs, findBrowser } from '../support/browsers.ts'
+import { repositoryRoot } from '../support/bundle.ts'
+import { nodeArguments } from '../support/node-program.ts'
+
+const site = join(repositoryRoot, 'docs/.vitepress/dist')
+const found = findBrowser('chromium')
+
+/** Starts a server for this test. @returns the address that it prints */
+async function serve(args: readonly string[], port = 0): Promise<URL> {
+  const child = spawn(process.execPath, [...nodeArguments, ...args], {
+    cwd: repositoryRoot,
+    env: { PATH: process.env['PATH'], PORT: String(port) },
+    stdio: ['pipe', 'pipe', 'inherit'],
+  })
+  const ended = once(child, 'exit')
+  onTestFinished(async () => {
+    child.kill('SIGINT')
+    await ended
+  })
+  const [line] = await Promise.race([once(child.stdout, 'data'), ended])
+  return new URL(/http\S+/.exec(String(line))?.[0] ?? '')
+}
+
+test.each(['.ci/serve-docs.mjs examples/checkout', 'examples/checkout/serve.ts', 'examples/mobile/serve.ts'])(
+  '%s finds a free port, on this machine only',
+  { tags: 'long' },
+  async (command) => {
+    await using taken = createServer().listen(0, '127.0.0.1')
+    await once(taken, 'listening')
+    const { port } = taken.address() as AddressInfo
+    const url = await serve(command.split(' '), port)
+    expect(url.hostname).toBe('127.0.0.1')
+    expect(Number(url.port)).not.toBe(port)
+    expect(await (await fetch(url)).text()).toContain('<title>')
+  },
+)
+
+describe('the site', { tags: 'long', timeout: 900_000 }, () => {
+  beforeAll(async () => {
+    await promisify(execFile)('npm', ['run', 'docs'], { cwd: repositoryRoot, env: { PATH: process.env['PATH'] } })
+  }, 600_000)
+
+  test('llms.txt leads to every page, and to the reference of every path that can be imported', async () => {
+    const url = await serve(['.ci/serve-docs.mjs'])
+    const text = await (await fetch(`${url.href}llms.txt`)).text()
+    const read = new Map<string, string>()
+    for (const [, link = ''] of text.matchAll(/\]\((.+?)\)/g)) {
+      const response = await fetch(url.href + link)
+      expect(response.status, link).toBe(200)
+      read.set(link, await response.text())
+    }
+    for (const page of globSync('docs/*.md', { cwd: repositoryRoot })) expect(text).toContain(`(markdown/${page})`)
+    const titles = [...read].filter(([link]) => link.includes('/api/')).map(([, page]) => page.split('\n', 1)[0])
+    const paths = Object.keys(manifest.exports).filter((path) => path !== './package.json')
+    expect(new Set(titles)).toEqual(new Set(paths.map((path) => `# billonce${path.slice(1)}`)))
+  })
+
+  test.runIf(found).each([
+    { colorScheme: 'light', width: 1280 },
+    { colorScheme: 'dark', width: 1280 },
+    { colorScheme: 'light', width: 360 },
+  ] as const)('$colorScheme, $width wide: axe has no serious finding', async ({ colorScheme, width }) => {
+    const url = await serve(['.ci/serve-docs.mjs'])
+    await using browser = await chromium.launch({
+      args: [...chromiumArgs],
+      ...(found?.from === 'system' ? { executablePath: found.path } : {}),
+    })
+    const page = await browser.newPage({ colorScheme, viewport: { width, height: 800 }, reducedMotion: 'reduce' })
+    const findings: string[] = []
+    // The reference is made from one template, so two of its pages stand for all.
+    const pages = globSync(['*.html', '{bench,examples}/**/*.html', 'api/{index,billonce/meter}.html'], { cwd: site })
+    expect(pages).toContain('testing.html')
+    for (const path of pages) {
+      await page.goto(url.href + path)
+      await page.waitForFunction(() => '__vue_app__' in (document.querySelector('#app') ?? {}))
+      if (path === 'testing.html')
+        await page.screenshot({ path: join(repositoryRoot, `test-results/site/${colorScheme}-${width}.png`) })
+      await page.evaluate(axe.source)
+      const violations = await page.evaluate(
+        async () =>
+          (await (window as unknown as { axe: typeof axe }).axe.run({ resultTypes: ['violations'] })).violations,
+      )
+      for (const { id, nodes } of violations.filter(({ impact }) => impact === 'serious' || impact === 'critical'))
+        findings.push(...nodes.map(({ html, any }) => `${path}: ${id}: ${html.slice(0, 60)} ${any[0]?.message}`))
+    }
+    expect(findings).toEqual([])
+  })
+})
