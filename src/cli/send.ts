@@ -8,7 +8,7 @@ import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { takeBacklog, tallyOf, withoutOpenBatches } from './backlog.ts'
 import { answerable, clientOf, placeOf, sendable, withClient } from './clients.ts'
 import type { Config, Sending } from './clients.ts'
-import { EXIT, messageOf, usageError } from './failure.ts'
+import { CliError, EXIT, messageOf, usageError } from './failure.ts'
 import type { ExitCode } from './failure.ts'
 import { entriesOf, groupsOf } from './journal.ts'
 import type { Counted, Place } from './journal.ts'
@@ -22,6 +22,7 @@ import type { Column } from './table.ts'
 import { harmless, plural } from './text.ts'
 import { needsAttention, rowOf, stateOf } from './view.ts'
 import type { Row } from './view.ts'
+import { BY_APPLICATION, isOfSdk } from './words.ts'
 
 export interface Work {
   readonly store: JournalStore
@@ -69,7 +70,12 @@ export async function resume(
 ): Promise<ExitCode> {
   const { store, config, sending, out } = work
   const groups = await groupsOf(store, placeOf(options, config), ['pending', 'sending'])
-  const { taken, left } = sendable(groups, sending, config)
+  const { taken, left } = sendable(
+    groups.filter((group) => !isOfSdk(group)),
+    sending,
+    config,
+  )
+  const ofSdks = groups.filter(isOfSdk).reduce((sum, { count }) => sum + count, 0)
   if (taken.length > 0) noteWithoutCredentials(work)
   const { concurrency, deadlineMs = config.options.retry?.deadlineMs ?? 60_000 } = options
   const more = concurrency === undefined ? {} : { concurrency }
@@ -113,9 +119,10 @@ export async function resume(
   const need = await needing(store, placeOf(options, config))
   if (out.json) await out.printJson({ ...sum, needAttention: need, isInterrupted, groups: results })
   else if (sum.total === 0)
-    await out.print(`Nothing to send: no entry is ${sum.collecting > 0 ? 'due' : 'pending or sending'}.`)
+    await out.print(`Nothing to send: no entry is ${sum.collecting + ofSdks > 0 ? 'due' : 'pending or sending'}.`)
   else await out.print(summaryTable(results, RESUMED, out))
   noteLeft(left, out)
+  if (ofSdks > 0) out.warn(`Skipped: ${plural(ofSdks, 'entry')}. ${BY_APPLICATION}`)
   if (sum.collecting > 0)
     out.note(
       `Not due yet: ${plural(sum.collecting, 'open batch', 'open batches')}. If the meter has stopped, pass a longer --deadline.`,
@@ -123,7 +130,7 @@ export async function resume(
   if (need > 0) out.note(`${needOf(need)}: billonce list --state unknown,contradicted`)
   if (sum.waiting > 0) out.note(`${plural(sum.waiting, 'entry')} still waiting: billonce list --state pending,sending`)
   if (isInterrupted) return EXIT.interrupted
-  return sum.waiting + sum.failed + need > 0 ? EXIT.attention : EXIT.ok
+  return sum.waiting + sum.failed + need + ofSdks > 0 ? EXIT.attention : EXIT.ok
 }
 
 const RESUMED = ['total', 'succeeded', 'accepted', 'rejected', 'canceled', 'unknown', 'waiting', 'failed'] as const
@@ -228,6 +235,7 @@ export async function retry(
   },
 ): Promise<ExitCode> {
   const { store, config, sending, out } = work
+  if (isOfSdk(entry)) throw new CliError(EXIT.refused, 'ERR_REVISION_REFUSED', BY_APPLICATION)
   if (isRefund(entry)) throw usageError(`Only your backend sends a refund. Next: ${refundWordsOf(entry).nextStep}`)
   const { taken } = sendable(await groupsOf(store, { endpoint, scope: entry.scope }), sending, config)
   const group = taken.find((one) => one.endpoint === entry.endpoint)

@@ -139,7 +139,7 @@ function textOf(
       : [row.windowEndsAtMs > nowMs ? 'key window ends' : 'key window ended', time(row.windowEndsAtMs)],
     ['request', harmless(`${entry.request.method} ${entry.request.path}`)],
     ['dialect', harmless(`${entry.dialect.name} ${entry.dialect.version}`)],
-    isClaimed(entry, nowMs) ? ['being sent', 'a process is sending it now'] : undefined,
+    isClaimed(entry, nowMs) ? ['being sent', 'a process has claimed it'] : undefined,
   ]
   const width = out.textWidth
   const contradiction = contradictionOf(entry)

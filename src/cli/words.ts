@@ -8,9 +8,14 @@ import { fromNow, harmless, isoOf, shellWord } from './text.ts'
 import { stateOf } from './view.ts'
 import type { ShownState } from './view.ts'
 
+/** Writes of `billonce/fetch`. The command line does not know how their providers speak. */
+export const isOfSdk = ({ endpoint }: Pick<JournalEntry, 'endpoint'>): boolean => endpoint.startsWith('sdk:')
+export const BY_APPLICATION = 'Only your application sends the writes of an SDK: repeat its call with the same key.'
+
 /** The meaning of the state for the money. */
 export function meaningOf(entry: JournalEntry): string {
   if (isRefund(entry) && !entry.contradiction) return refundWordsOf(entry).meaning
+  if (isOfSdk(entry) && stateOf(entry) === 'canceled') return 'The provider did not take it. It had no effect.'
   return isOrder(entry) && !entry.contradiction ? orderWordsOf(entry).meaning : MEANINGS[stateOf(entry)]
 }
 
@@ -40,6 +45,7 @@ export function whyOf(entry: JournalEntry): string | undefined {
         ? 'The customer must do something first, such as 3-D Secure.'
         : 'The receiver is still processing it.'
     case 'canceled':
+      if (isOfSdk(entry)) return undefined
       return {
         caller: 'Somebody canceled it.',
         'send-before': 'It was not sent before its time limit.',
@@ -115,6 +121,7 @@ export function contradictionOf(entry: JournalEntry): string | undefined {
 export function nextStepOf(entry: JournalEntry, nowMs: number): string {
   if (isRefund(entry) && !entry.contradiction) return refundWordsOf(entry).nextStep
   if (isOrder(entry) && !entry.contradiction) return orderWordsOf(entry).nextStep
+  if (isOfSdk(entry) && ['pending', 'sending', 'rejected', 'canceled'].includes(stateOf(entry))) return BY_APPLICATION
   const ref = shellWord(entry.key, '<key>')
   const look = `Look it up at the receiver by its key or name. Then record the result: billonce evidence ${ref} --applied --receipt '{"id":"…"}' (or --not-applied) --by <you> --why <how you know>.`
   if (entry.contradiction) {

@@ -1,0 +1,44 @@
+/** The command line beside the writes of an official SDK, which only the application sends. */
+import { journaledFetch, stripeApi } from 'billonce/fetch'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { expect, onTestFinished, test } from 'vitest'
+import { billonce, temporaryFolder } from './cli.ts'
+
+test('show, resume and retry point to the application', async () => {
+  const folder = temporaryFolder()
+  onTestFinished(() => folder.remove())
+  const path = folder.file('journal.sqlite')
+  const journal = sqliteJournal({ path })
+  const credentials = { authorization: 'Bearer sk_test_1' }
+  for (const status of [402, 429, 502]) {
+    const provider = (): Promise<Response> =>
+      Promise.resolve(Response.json({ error: { type: 'api_error' } }, { status }))
+    const { fetch, billing } = journaledFetch({
+      api: stripeApi(),
+      scope: 'shop',
+      credentials,
+      journal,
+      fetch: provider,
+      retry: { maxAttempts: 1 },
+    })
+    const headers = {
+      ...credentials,
+      'idempotency-key': `refund-${status}`,
+      'content-type': 'application/x-www-form-urlencoded',
+    }
+    await fetch('https://api.stripe.com/v1/refunds', { method: 'POST', headers, body: 'amount=500' })
+    await billing.close()
+  }
+  await journal.close()
+  const said = async (...args: string[]): Promise<string> => {
+    const { code, stdout, stderr } = await billonce([...args, '--journal', path])
+    return `${code}: ${stdout}${stderr}`.replaceAll('\n', ' ')
+  }
+  for (const status of [402, 429, 502]) {
+    const shown = await said('show', `refund-${status}`)
+    expect(shown).toContain('Only your application sends')
+    expect(shown).not.toMatch(/Somebody canceled|before it was sent|billonce (?:retry|resume)/)
+  }
+  expect(await said('resume')).toMatch(/^1: .*Skipped: 1 entry.*Only your application sends/)
+  expect(await said('retry', 'refund-402')).toMatch(/^5: .*Only your application sends/)
+})
