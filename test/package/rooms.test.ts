@@ -30,7 +30,7 @@ const packageOwners: Record<string, string> = {
   undici: 'usage/undici.ts',
   react: 'page/react.ts',
   '@opentelemetry/api': 'desk/opentelemetry.ts',
-  commander: 'cli/program.ts',
+  commander: 'cli/program.ts cli/completion.ts',
   'cli-progress': 'cli/progress.ts',
   'csv-stringify': 'cli/export.ts',
   'string-width': 'cli/table.ts',
