@@ -47,7 +47,7 @@ test('npm installs it from a git address, and the programs of the README print w
     ['--noEmit', '--module', 'nodenext', '--strict', 'charge.mts'],
     shop,
   )
-}, 900_000)
+}, 300_000)
 
 test('a clone that is not built is not installed as an empty package, and says what to do', () => {
   const shop = newProject('unbuilt')

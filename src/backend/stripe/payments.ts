@@ -414,7 +414,9 @@ export class Payments {
     const intent = bestOf(intents)
     if (!intent) {
       this.#notLost.add(sought)
-      this.#journal.clock.timer(MINUTE_MS, () => this.#notLost.delete(sought))
+      const { clock } = this.#journal
+      // The wait keeps no process alive. Its signal is its own, because Node warns of many listeners on one.
+      void clock.sleep(MINUTE_MS, new AbortController().signal, 'idle').then(() => this.#notLost.delete(sought))
       return undefined
     }
     const expected = factsOf(intent, entry.request.headers['stripe-account'])

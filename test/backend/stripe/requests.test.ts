@@ -320,3 +320,13 @@ test('on an SQLite file: paid once over a restart, and no secret is kept', async
     expect(readFileSync(join(folder, file), 'latin1')).not.toMatch(/_secret_|sk_test|whsec/)
   rmSync(folder, { recursive: true })
 })
+
+test('after a payment no timer keeps a script alive', async () => {
+  const timers = (): number => process.getActiveResourcesInfo().filter((kind) => kind === 'Timeout').length
+  const before = timers()
+  const shop = openShop()
+  for (let number = 0; number < 20; number += 1)
+    await shop.payments.charge(`rent-${number}`, { ...chairs, paymentMethod: 'pm_card_visa' })
+  // The test runner has a few of its own.
+  expect(timers() - before).toBeLessThan(5)
+})
