@@ -258,7 +258,7 @@ export function paypalApi({ baseUrl = 'https://api-m.paypal.com' }: ApiOptions =
 /**
  * For the package `chargebee`. Keys last only 30 minutes (apidocs.chargebee.com, «Idempotency»).
  *
- * @param options.site such as `acme-test` for `https://acme-test.chargebee.com`
+ * `site`: such as `acme-test` for `https://acme-test.chargebee.com`
  * @throws {InvalidInputError} neither `site` nor `baseUrl` is given
  */
 export function chargebeeApi({ site, baseUrl }: ApiOptions & { readonly site?: string | undefined } = {}): SdkApi {
