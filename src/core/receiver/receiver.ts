@@ -387,7 +387,8 @@ async function carried(
       // ky's own Request is not passed on: it would hold the text as a stream, and Firefox (153) ignores its
       // `keepalive`.
       fetch: () => runtime.transport(url, init, mayLeaveNow),
-      signal,
+      // It ends ky's waits between look-ups. A write has none, and ky would build two more signals for it.
+      ...(isWrite ? {} : { signal }),
       timeout: false,
       // ky must not repeat a write: the journal would not know, and the key may have expired by then.
       retry: isWrite ? 0 : LOOK_UP_RETRIES,
