@@ -89,7 +89,7 @@ function noteOn(outcome: Outcome | Queued): Note {
       return {
         tone: 'wait',
         title: 'One more step.',
-        text: 'Please confirm the payment with your bank.',
+        text: 'Confirm it with your bank.',
         link: linkIn(outcome.nextAction),
       }
     case 'rejected':
