@@ -93,18 +93,14 @@ async function pay(request: Request, payments: Payments, options: HandleOptions)
   const said = typeof currency === 'string' ? currency.toLowerCase() : ''
   const mistake = mistakeIn(order)
   if (mistake) options.onError(new Error(`order() gave a wrong order, and nothing was charged: ${mistake}`))
-  if (mistake) {
-    const answer = await payments.find(id)
-    const isOpen = !answer || answer.status === 'declined'
-    return responseOf(id, isOpen ? { status: 'refused', code: 'not-possible' } : answer)
-  }
+  if (mistake) return responseOf(id, await payments.refuse(id))
   const isSeen = amount === order.amount && said === order.currency.toLowerCase()
   const card = { token, tryKey, returnUrl: order.returnUrl ?? options.returnUrl }
   return responseOf(id, await payments.pay(id, order, isSeen ? card : undefined))
 }
 
 /** A price that is a text is a mistake of the shop, not a changed price. */
-function mistakeIn(order: Order): string | undefined {
+export function mistakeIn(order: Order): string | undefined {
   try {
     readOrder(order)
     return undefined

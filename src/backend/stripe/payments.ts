@@ -87,6 +87,12 @@ export class Payments {
     return await this.#withKey(operationId, async () => await this.#pay(operationId, order, card))
   }
 
+  /** The answer for an order that cannot be sent as it is now. An earlier try may have paid it. */
+  async refuse(operationId: string): Promise<Answer> {
+    const answer = await this.find(operationId)
+    return !answer || answer.status === 'declined' ? { status: 'refused', code: 'not-possible' } : answer
+  }
+
   async #pay(operationId: string, order: Order, card: Card | undefined): Promise<Answer> {
     const asked = readOrder(order)
     const isAway = card !== undefined && card.returnUrl === undefined && order.amount > 0

@@ -10,10 +10,10 @@ import { readObject, refuseUnknownOptions } from '../../core/client/options.ts'
 import type { PostgresClient } from '../postgres/journal.ts'
 import type { JournalStore } from '../../core/journal/store.ts'
 import { SecretKeyError, StripeApi } from './api.ts'
-import { answerRequest } from './handle.ts'
+import { answerRequest, mistakeIn } from './handle.ts'
 import { answerNode } from '../node.ts'
 import type { NodeRequest, NodeResponse } from '../node.ts'
-import { awayWith, ENDPOINT } from './order.ts'
+import { awayWith, ENDPOINT, readOrder } from './order.ts'
 import { Payments } from './payments.ts'
 import type { RefundAnswer, Reversal } from './refund.ts'
 import { Refunds } from './refunds.ts'
@@ -276,7 +276,12 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
         'paymentMethod',
         'the id of a saved card, pm_…',
       )
-      return await payments.pay(operationId, order, awayWith(paymentMethod))
+      const mistake = mistakeIn(order)
+      if (mistake === undefined) return await payments.pay(operationId, order, awayWith(paymentMethod))
+      // Every other mistake throws. A small invoice is no bug, and must not end a job that has more to charge.
+      readOrder({ ...order, leastAmount: 1 })
+      onError(new Error(`Nothing was charged: ${mistake}`), operationId)
+      return await payments.refuse(operationId)
     },
     find: (operationId) => payments.find(operationId),
     cancel: (operationId) => payments.cancel(operationId),

@@ -168,8 +168,6 @@ test('without a secret key nothing is sent: a build has none, and the first requ
 
 test.each([
   [{ amount: 5001, currency: 'isk' }, 'order.amount must be a multiple of 100 in isk'],
-  [{ amount: 49, currency: 'EUR' }, 'order.amount must be 0, or at least 50 in eur'],
-  [{ amount: 1499, currency: 'czk' }, 'order.amount must be 0, or at least 1500 in czk'],
   [{ amount: 1235, currency: 'kwd' }, 'order.amount must be a multiple of 10 in kwd'],
   [{ ...chairs, stripe: { confirmation_method: 'manual' } }, 'order.stripe.confirmation_method'],
   [
@@ -330,3 +328,26 @@ test('after a payment no timer keeps a script alive', async () => {
   // The test runner has a few of its own.
   expect(timers() - before).toBeLessThan(5)
 })
+
+test.each([
+  [{ amount: 49, currency: 'EUR' }, 'at least 50 in eur'],
+  [{ amount: 1499, currency: 'czk' }, 'at least 1500 in czk'],
+])(
+  '%o is too little: worker and page get an answer, onError the rule, and a paid order stays paid',
+  async (small, rule) => {
+    const shop = openShop()
+    const card = { paymentMethod: 'pm_card_visa' }
+    shop.orders.set('order-991', small)
+    expect(await shop.payments.charge('order-991', { ...small, ...card })).toEqual({
+      status: 'refused',
+      code: 'not-possible',
+    })
+    expect(await shop.newPage().charge({ ...small, ...card }, order)).toMatchObject({
+      rejection: { code: 'not-possible' },
+    })
+    expect(shop.errors.map(String)).toEqual([expect.stringContaining(rule), expect.stringContaining(rule)])
+    expect(shop.stripe.ledger.requests.filter(({ method }) => method === 'POST')).toEqual([])
+    await shop.payments.charge('order-991', { ...chairs, ...card })
+    expect(await shop.payments.charge('order-991', { ...small, ...card })).toMatchObject({ status: 'paid' })
+  },
+)
