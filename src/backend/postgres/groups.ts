@@ -3,8 +3,8 @@
  * checks whether the first run was committed.
  */
 import { refused } from './schema.ts'
-import { changesOf, keyIdOf, kindIdOf, listsOf } from './statements.ts'
-import type { Row, Statements } from './statements.ts'
+import { changesOf, digestOf, keyIdOf, kindIdOf, listsOf } from './statements.ts'
+import type { Change, Row, Statements } from './statements.ts'
 import type { ServerClock } from './clock.ts'
 import type { GoneAsk, InsertAsk } from './methods.ts'
 import type { Fields, Query } from './pool.ts'
@@ -12,23 +12,37 @@ import type { Shared } from './work.ts'
 
 export interface Groups {
   readonly insert: Shared<InsertAsk, readonly Fields[] | null>
-  readonly replace: Shared<Row, boolean>
+  readonly replace: Shared<Change, boolean>
   readonly remove: Shared<GoneAsk, boolean>
   readonly get: Shared<string, readonly Fields[]>
   readonly history: Shared<string, readonly Fields[]>
 }
 
-export function groupsOf(sql: Statements, clock: ServerClock): Groups {
+/** Errors of a session that lacks a prepared statement, or has it already (PostgreSQL manual, Appendix A). Nothing was run. */
+const OF_OTHER_SESSIONS: readonly unknown[] = ['26000', '42P05']
+
+/** @param prepare whether connections keep the plans of the statements for one entry */
+export function groupsOf(sql: Statements, clock: ServerClock, prepare: boolean): Groups {
+  // A name is a digest of its text, so that no session can have another statement under it.
+  const names = new Map(
+    (prepare ? [sql.insertOne, sql.replaceOne] : []).map((text) => [text, `billonce ${digestOf([text])}`]),
+  )
   const write: Write = async (query, text, lockMs, lists) => {
     const sentAtMs = Date.now()
-    const [row] = await query(text, [String(lockMs), ...lists])
-    if (!['on', 'remote_apply'].includes(String(row?.['synchronous'])))
+    const values = [String(lockMs), ...lists]
+    const [row] = await query(text, values, names.get(text)).catch((error: unknown) => {
+      if (!OF_OTHER_SESSIONS.includes(Object(error).code)) throw error
+      names.clear()
+      return query(text, values)
+    })
+    if (!row) return undefined
+    if (!['on', 'remote_apply'].includes(String(row['synchronous'])))
       throw refused(
         'This server does not let commits wait for its disk, so a power cut could lose them. Use another server.',
         'unavailable',
       )
-    clock.learn(row?.['now_ms'], sentAtMs)
-    return row ?? {}
+    clock.learn(row['now_ms'], sentAtMs)
+    return row
   }
   // If a backend is ended while it waits for its standby, its rows become visible although a failover would lose them.
   const confirmed = <Ask, Answer>(of: Shared<Ask, Answer>): Shared<Ask, Answer> => ({
@@ -48,7 +62,7 @@ export function groupsOf(sql: Statements, clock: ServerClock): Groups {
   }
 }
 
-type Write = (query: Query, text: string, lockMs: number, lists: unknown[]) => Promise<Fields>
+type Write = (query: Query, text: string, lockMs: number, lists: unknown[]) => Promise<Fields | undefined>
 
 function insertsOf(sql: Statements, write: Write): Groups['insert'] {
   return {
@@ -58,8 +72,18 @@ function insertsOf(sql: Statements, write: Write): Groups['insert'] {
     sizeOf: ({ row }) => row.entry.length,
     async run(query, asks, lockMs) {
       const rows = asks.map(({ ask }) => ask.row)
-      const { keys } = await write(query, sql.insert, lockMs, [...listsOf(rows), asks.map(({ ask }) => ask.seen)])
-      const done = listed(keys)
+      const seen = asks.map(({ ask }) => ask.seen)
+      const isOne = seen.length === 1 && seen[0] === ''
+      const answer = await (isOne
+        ? write(
+            query,
+            sql.insertOne,
+            lockMs,
+            listsOf(rows).map(([value]) => value),
+          )
+        : write(query, sql.insert, lockMs, [...listsOf(rows), seen]))
+      if (isOne && answer) return [null]
+      const done = listed(answer?.['keys'])
       const others = rows.filter((row) => !done.has(row.key_id))
       const found = others.length > 0 ? await foundOf(query, sql, others) : new Map<string, Fields[]>()
       return asks.map(({ ask: { row }, isInDoubt }) => {
@@ -80,8 +104,17 @@ function replacesOf(sql: Statements, write: Write): Groups['replace'] {
     sizeOf: (row) => row.entry.length,
     async run(query, asks, lockMs) {
       const rows = asks.map(({ ask }) => ask)
-      const { keys } = await write(query, sql.replace, lockMs, changesOf(rows))
-      const done = listed(keys)
+      const isOne = rows.length === 1
+      const answer = await (isOne
+        ? write(
+            query,
+            sql.replaceOne,
+            lockMs,
+            changesOf(rows).map(([value]) => value),
+          )
+        : write(query, sql.replace, lockMs, changesOf(rows)))
+      if (isOne && answer) return [true]
+      const done = listed(answer?.['keys'])
       const doubtful = asks.filter(({ ask, isInDoubt }) => isInDoubt && !done.has(ask.key_id))
       const ids = doubtful.map(({ ask }) => ask.key_id)
       const there = ids.length > 0 ? await rowsById(query, sql.get, ids) : undefined
@@ -104,7 +137,7 @@ function removalsOf(sql: Statements, write: Write): Groups['remove'] {
         items.map(({ entry }) => entry.version),
         items.map(({ entry }) => kindIdOf(entry.kind)),
       ])
-      const done = listed(answer['done'])
+      const done = listed(answer?.['done'])
       const answers: boolean[] = []
       for (const [task, { ask, isInDoubt }] of asks.entries()) {
         const isDone = done.has(String(task))
@@ -120,7 +153,7 @@ function listed(value: unknown): ReadonlySet<string> {
   return new Set(typeof value === 'string' ? value.split(',') : [])
 }
 
-function holds(there: readonly Fields[], row: Row): boolean {
+function holds(there: readonly Fields[], row: Change): boolean {
   return there.some(({ entry }) => entry === row.entry)
 }
 

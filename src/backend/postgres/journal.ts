@@ -44,13 +44,19 @@ export interface PostgresJournalOptions extends PostgresJournalPlace {
    * unless it is Neon.
    */
   readonly allowFsyncOff?: boolean | undefined
+  /**
+   * `true`: each connection keeps two prepared statements, so that a call that comes alone is faster. The pool's clients must
+   * take `query({ name, text }, values)`, as those of `pg` do. If a pooler loses a statement, the journal continues without
+   * them. Default `false`.
+   */
+  readonly prepare?: boolean | undefined
 }
 
 /**
  * Makes a journal in PostgreSQL 12 or newer. Construction opens nothing. The first call looks for the tables.
  *
  * A call resolves after its change was committed and flushed to the server's disk. If the session has a lower
- * `synchronous_commit`, the statement raises it. Calls that come together share a statement. The journal keeps no state
+ * `synchronous_commit`, the statement raises it. Calls that come together share a statement. The journal needs no state
  * in a session, so it works behind PgBouncer in transaction mode. Leases and windows use the server's clock.
  *
  * If the database cannot be reached, a call rejects with `JournalUnavailableError`, and nothing is sent. If only
@@ -77,7 +83,7 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
   const settings = readSettings(options)
   const database = new Database(settings)
   const sql = statementsOf(settings.names, true)
-  const groups = groupsOf(sql, database.clock)
+  const groups = groupsOf(sql, database.clock, options.prepare === true)
   const claims = new Claims((run) => database.ask(run), sql, settings.pollMs)
   const methods = methodsOf(settings.names, sql, {
     insert: (ask) => database.share(groups.insert, ask),

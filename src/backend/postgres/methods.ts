@@ -5,8 +5,8 @@ import { countByState, list } from './listing.ts'
 import { entryOf, pageOf, readCursor, readPruneCursor } from './rows.ts'
 import { mendSequence } from './schema.ts'
 import type { Names } from './schema.ts'
-import { keyIdOf, kindIdOf, nameIdOf, placeIdOf, rowOf, seenText } from './statements.ts'
-import type { Row, Statements } from './statements.ts'
+import { changeOf, keyIdOf, kindIdOf, nameIdOf, placeIdOf, rowOf, seenText } from './statements.ts'
+import type { Change, Row, Statements } from './statements.ts'
 import type { Fields, Query } from './pool.ts'
 
 export interface InsertAsk {
@@ -22,7 +22,7 @@ export interface GoneAsk {
 export interface Access {
   /** `null` if the row was inserted, otherwise the rows that were found. */
   insert(ask: InsertAsk): Promise<readonly Fields[] | null>
-  replace(row: Row): Promise<boolean>
+  replace(row: Change): Promise<boolean>
   remove(ask: GoneAsk): Promise<boolean>
   get(keyId: string): Promise<readonly Fields[]>
   history(nameId: string): Promise<readonly Fields[]>
@@ -55,12 +55,12 @@ export function methodsOf(names: Names, sql: Statements, access: Access): Method
         const found = (await access.insert(ask))?.map(entryOf)
         if (!found) return { inserted: true }
         const isRepeat = seenText(found) !== ask.seen || found.some((one) => keyIdOf(one) === ask.row.key_id)
-        if (isRepeat || tries === 3) return { inserted: false, found }
-        // Neither the name nor the key was taken, so the id was.
-        await access.ask((query) => mendSequence(query, names.entries, 'id'))
+        if (isRepeat || tries === 4) return { inserted: false, found }
+        // Neither the name nor the key was taken, so the id was. The first time, another process may just have pruned them.
+        if (tries > 1) await access.ask((query) => mendSequence(query, names.entries, 'id'))
       }
     },
-    replace: async (entry) => await access.replace(rowOf(entry)),
+    replace: async (entry) => await access.replace(changeOf(entry)),
     get: async (endpoint, key) => (await access.get(keyIdOf({ endpoint, key }))).map(entryOf)[0],
     getByKey: async (key) => (await access.ask((query) => query(sql.getByKey, [key]))).map(entryOf),
     history: async (name) => (await access.history(nameIdOf(name))).map(entryOf),

@@ -28,7 +28,8 @@ export interface PostgresPool {
 }
 
 export type Fields = Readonly<Record<string, unknown>>
-export type Query = (text: string, values?: unknown[]) => Promise<readonly Fields[]>
+/** @param name the connection keeps the statement and its plan under this name */
+export type Query = (text: string, values?: unknown[], name?: string) => Promise<readonly Fields[]>
 
 /** The number of journals and inboxes on each pool. They share one pair of listeners. */
 const users = new WeakMap<PostgresPool, number>()
@@ -192,15 +193,19 @@ class LentClient {
 
 /** The rows of all statements of a text. `pg` returns one result for each. */
 export async function runAll(client: PostgresClient, sql: string): Promise<readonly Fields[]> {
-  const results: unknown = await client.query(sql)
-  return [results].flat().flatMap((result) => (result as { readonly rows: readonly Fields[] }).rows)
+  const results = await client.query(sql)
+  const all = Array.isArray(results) ? (results as (typeof results)[]) : [results]
+  // `concat` is several times faster than `flatMap`.
+  return ([] as unknown[]).concat(...all.map(({ rows }) => rows)) as Fields[]
 }
 
 export function queryOf(client: PostgresClient): Query {
-  return async (text, values) => {
+  return async (text, values, name) => {
     // Without values, `pg` uses the simple protocol; with values, an unnamed statement. Neither needs the same
     // connection twice.
-    const result = values === undefined ? await client.query(text) : await client.query(text, values)
+    // A name goes into an object (https://node-postgres.com/features/queries), which only `prepare` asks of a client.
+    const statement = name === undefined ? text : ({ name, text } as unknown as string)
+    const result = values === undefined ? await client.query(text) : await client.query(statement, values)
     // Rows are objects by column name, as `pg` makes them by default.
     return result.rows as readonly Fields[]
   }

@@ -2,9 +2,10 @@
  * The text of each statement, and the row of an entry. Each write is one statement for many entries, and so a
  * transaction of its own: a pooler can send it to any connection. work.ts decides when a statement runs.
  */
-import { v5 as uuidV5, NIL } from 'uuid'
+import { NIL, parse } from 'uuid'
 import { isDeliverable, nextLookAtMs } from '../../core/model/entry.ts'
 import type { JournalEntry } from '../../core/model/entry.ts'
+import { uuidOf } from '../../core/model/key.ts'
 import { encodeEntry } from '../../core/journal/codec.ts'
 import { IS_DELIVERABLE, IS_PRUNABLE, IS_WAITING } from './schema.ts'
 import type { Names } from './schema.ts'
@@ -14,10 +15,20 @@ import type { Seen } from '../../core/journal/store.ts'
 // -------------------------------------------------------------------------------------------------------------- digests
 
 /** UUID namespace of the digests in the tables. It never changes. */
-const NAMESPACE = '0a4c0c0e-5f0b-5d5c-9a43-4a1c1b7f6a52'
+const NAMESPACE = parse('0a4c0c0e-5f0b-5d5c-9a43-4a1c1b7f6a52')
 
-// UUID v5, as for the idempotency keys: a collision is as unlikely here as there.
-const digestOf = (parts: readonly string[]): string => uuidV5(JSON.stringify(parts), NAMESPACE)
+/** Recent digests: a place and a subject come with every insert, and a key comes again with its receipt. */
+const digests = new Map<string, string>()
+const MOST_DIGESTS = 1000
+
+/** UUID v5, as for the idempotency keys: a collision is as unlikely here as there. */
+export function digestOf(parts: readonly string[]): string {
+  const text = JSON.stringify(parts)
+  const digest = digests.get(text) ?? uuidOf(text, NAMESPACE)
+  if (digests.size >= MOST_DIGESTS) digests.clear()
+  digests.set(text, digest)
+  return digest
+}
 
 export function keyIdOf({ endpoint, key }: { readonly endpoint: string; readonly key: string }): string {
   return digestOf(['key', endpoint, key])
@@ -90,7 +101,8 @@ const CHANGING = [
   'entry',
   'prunable_from_ms',
   'is_lean',
-] as const satisfies readonly Column[]
+] as const
+export type Change = Pick<Row, (typeof CHANGING)[number]>
 const ALL = Object.keys(COLUMNS) as Column[]
 /** The columns from which an entry is read: its text, and the columns that must agree with it. */
 export const STORED = [
@@ -106,22 +118,28 @@ export const STORED = [
 ] as const
 
 export function rowOf(entry: JournalEntry): Row {
-  const { endpoint, key, version, scope, kind, subject, operationId, state, namedAtMs } = entry
-  const isToSend = isDeliverable(entry)
+  const { endpoint, key, scope, kind, subject, operationId, namedAtMs } = entry
   return {
-    key_id: keyIdOf(entry),
     name_id: nameIdOf(entry),
     subject_id: subject === null ? NIL : digestOf(['subject', subject]),
     place_id: placeIdOf(entry),
     endpoint,
     key,
-    version,
     scope,
     kind,
     subject,
     operation_id: operationId,
-    state,
     named_at_ms: namedAtMs,
+    ...changeOf(entry),
+  }
+}
+
+export function changeOf(entry: JournalEntry): Change {
+  const isToSend = isDeliverable(entry)
+  return {
+    key_id: keyIdOf(entry),
+    version: entry.version,
+    state: entry.state,
     planned_at_ms: isToSend ? nextLookAtMs(entry) : null,
     not_before_ms: isToSend ? entry.notBeforeMs : null,
     held_by: entry.claim?.owner ?? null,
@@ -137,7 +155,8 @@ export function listsOf(rows: readonly Row[], columns: readonly Column[] = ALL):
   return columns.map((column) => rows.map((row) => row[column]))
 }
 
-export const changesOf = (rows: readonly Row[]): Value[][] => listsOf(rows, CHANGING)
+export const changesOf = (rows: readonly Change[]): Value[][] =>
+  CHANGING.map((column) => rows.map((row) => row[column]))
 
 /** `unnest($2::uuid[], …) WITH ORDINALITY AS i(key_id, …, n)` */
 function unnest(first: number, columns: readonly Column[], more: readonly string[] = []): string {
@@ -149,18 +168,17 @@ function unnest(first: number, columns: readonly Column[], more: readonly string
 // ----------------------------------------------------------------------------------------------------------- statements
 
 /** Milliseconds by the server's clock. */
-export const NOW_MS = '(extract(epoch FROM clock_timestamp()) * 1000)::float8'
+export const NOW_MS = "(date_part('epoch', clock_timestamp()) * 1000)"
 const SAFE = "('on', 'remote_apply')"
+const WAIT_FOR_DISK = `set_config('synchronous_commit',
+  CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)`
+const LIMIT_LOCKS = "set_config('lock_timeout', $1::text, true)"
 
 /**
  * Runs before the rest of the statement, and only for its own transaction. A commit then waits for the disk, whatever
  * the session says. The wait for a lock is limited, because other calls of the group wait with it.
  */
-const SETUP = `setup AS MATERIALIZED (
-  SELECT set_config('synchronous_commit',
-      CASE WHEN current_setting('synchronous_commit') IN ${SAFE} THEN current_setting('synchronous_commit') ELSE 'on' END,
-      true) AS synchronous,
-    set_config('lock_timeout', $1::text, true) AS lock_timeout)`
+const SETUP = `setup AS MATERIALIZED (SELECT ${WAIT_FOR_DISK} AS synchronous, ${LIMIT_LOCKS} AS lock_timeout)`
 const IS_SET_UP = `EXISTS (SELECT FROM setup WHERE synchronous IN ${SAFE})`
 
 /** In the caller's own transaction, the caller's settings apply. */
@@ -172,6 +190,8 @@ const settings = (isOwn: boolean): { setup: string; isSetUp: string; first: numb
 export interface Statements {
   readonly insert: string
   readonly replace: string
+  readonly insertOne: string
+  readonly replaceOne: string
   readonly remove: string
   readonly confirm: string
   readonly get: string
@@ -237,6 +257,18 @@ export function statementsOf({ entries, meta }: Names, isOwn: boolean): Statemen
         )})
         FROM input i WHERE e.key_id = i.key_id AND e.version = i.version - 1 RETURNING e.key_id)
       ${answer("(SELECT string_agg(key_id::text, ',') FROM done) AS keys")}`,
+
+    // The server takes longer to plan the two statements above than to write a row. These two take the values of one entry,
+    // the first only if the caller saw none. They run in their own transaction, and answer with no row if they wrote none.
+    insertOne: `INSERT INTO ${entries} (nth, ${columnList(ALL)}) SELECT 1, ${ALL.map((column) => markOf(column, ALL)).join(', ')}
+      WHERE ${LIMIT_LOCKS} IS NOT NULL
+        AND NOT EXISTS (SELECT FROM ${entries} WHERE name_id = ${markOf('name_id', ALL)} AND subject_id = ${markOf('subject_id', ALL)})
+      ON CONFLICT DO NOTHING RETURNING ${WAIT_FOR_DISK} AS synchronous, ${NOW_MS} AS now_ms`,
+    replaceOne: `UPDATE ${entries} SET ${CHANGING.slice(1)
+      .map((column) => `${column} = ${markOf(column, CHANGING)}`)
+      .join(', ')}
+      WHERE key_id = ${markOf('key_id', CHANGING)} AND version = ${markOf('version', CHANGING)} - 1 AND ${LIMIT_LOCKS} IS NOT NULL
+      RETURNING ${WAIT_FOR_DISK} AS synchronous, ${NOW_MS} AS now_ms`,
 
     // The input lists: the number of the task, and the entry's key, version and kind.
     remove: `WITH ${setup}
@@ -330,6 +362,11 @@ export function statementsOf({ entries, meta }: Names, isOwn: boolean): Statemen
  */
 export function isAfter(placeId: string, id: string): string {
   return `(place_id, id) > (${placeId}::uuid, ${id}::int8) AND place_id <= ${placeId}::uuid`
+}
+
+/** The placeholder of a column. `$1` is the limit for locks. */
+function markOf(column: Column, columns: readonly Column[]): string {
+  return `$${columns.indexOf(column) + 2}::${COLUMNS[column]}`
 }
 
 function columnList(columns: readonly Column[], alias = ''): string {

@@ -872,6 +872,8 @@ test('no statement reads what is final: with 200,000 final entries all go by an 
   const explained: readonly (readonly [name: string, text: string, values: unknown[]])[] = [
     ['insert', insert, ['200', ...listsOf([row]), ['']]],
     ['replace', replace, ['200', ...changesOf([changes])]],
+    ['insertOne', sql.insertOne, ['200', ...listsOf([row]).flat()]],
+    ['replaceOne', sql.replaceOne, ['200', ...changesOf([changes]).flat()]],
     ['remove', remove, ['200', [0], [id], [1], [nameId]]],
     ['confirm', sql.confirm, ['200']],
     ['get', get, [[id]]],
@@ -951,4 +953,31 @@ test('what the planner knows of a time when most was due has no poll and no list
     expect(plan).toMatch(/billonce_entries_(deliverable|waiting)/)
     expect(plan).not.toMatch(/Seq Scan on billonce_entries|entries_by_id on billonce_entries(?! e)/)
   }
+})
+
+describe('a call that comes alone', () => {
+  test('finds a later revision after the first one was removed', async () => {
+    const store = journal()
+    const [first, second] = [order(1), order(1, { revision: 2 })]
+    await store.insert(first, [])
+    await store.insert(second, [first])
+    await store.remove([first])
+    expect(await store.insert(first, [])).toEqual({ inserted: false, found: [second] })
+  })
+
+  test.each([
+    { prepare: undefined, kept: 0 },
+    { prepare: true, kept: 2 },
+  ])('leaves $kept statements in its session with prepare: $prepare', async ({ prepare, kept }) => {
+    const pool = poolOf({ max: 1 })
+    const store = journal({ pool, prepare })
+    await store.insert(order(1), [])
+    await store.replace(order(1, { version: 2 }))
+    expect((await pool.query('SELECT FROM pg_prepared_statements')).rowCount).toBe(kept)
+    // The next statement meets a session that has forgotten them, as behind a pooler.
+    await pool.query('DEALLOCATE ALL')
+    expect(await store.replace(order(1, { version: 3 }))).toBe(true)
+    expect(await store.insert(order(2), [])).toEqual({ inserted: true })
+    expect((await store.list({}, 10)).entries).toEqual([order(1, { version: 3 }), order(2)])
+  })
 })
