@@ -25,7 +25,10 @@ export interface PartialBatchRules extends BatchRules {
 export interface BatchOptions {
   /** Sends the batches and the single requests. Default is the global `fetch`, looked up at each request. */
   readonly fetch?: typeof fetch | undefined
-  /** The first item waits this many milliseconds for others: 0 to 1,000. Default 2. */
+  /**
+   * The first item waits this many milliseconds for others: 0 to 1,000. By default it waits 2, but not once the batch has as
+   * many items as were under way together the last time.
+   */
   readonly maxWaitMs?: number | undefined
   /** A batch leaves when it has this many items: from 2. Default, and at most, the number of the rules. */
   readonly maxItems?: number | undefined
@@ -82,6 +85,8 @@ class Batches {
   readonly #waiting = new Map<string, Batch>()
   /** Keys of the items that wait or are on the wire. */
   readonly #keys = new Set<string>()
+  /** Items without their reply: now, at most since there was none, and at most in the time before that. */
+  #underWay = { now: 0, most: 0, mostBefore: 0 }
 
   constructor(settings: Settings, transport: Transport) {
     this.#settings = settings
@@ -91,7 +96,15 @@ class Batches {
   async fetch(input: string | URL | Request, init?: RequestInit): Promise<Response> {
     const found = typeof input === 'string' && init ? itemIn(this.#settings, input, init) : undefined
     if (!found || this.#keys.has(found.key)) return await this.#send(input, init)
-    return await new Promise<Response>((resolve, reject) => this.#join(found, resolve, reject))
+    const underWay = this.#underWay
+    underWay.now += 1
+    underWay.most = Math.max(underWay.most, underWay.now)
+    try {
+      return await new Promise<Response>((resolve, reject) => this.#join(found, resolve, reject))
+    } finally {
+      underWay.now -= 1
+      if (underWay.now === 0) this.#underWay = { now: 0, most: 0, mostBefore: underWay.most }
+    }
   }
 
   /** An item that waited too long is not sent, even if it waited for its connection. */
@@ -134,6 +147,18 @@ class Batches {
     this.#keys.add(item.key)
     signal?.addEventListener('abort', onAbort)
     if (batch.items.size >= maxItems) this.#depart(batch)
+    else if (this.#hasAll(batch)) {
+      // More items may be on their way in this tick.
+      void Promise.resolve().then(() => {
+        if (this.#waiting.get(batch.group) === batch && this.#hasAll(batch)) this.#depart(batch)
+      })
+    }
+  }
+
+  /** A client sends only so many at a time. If all of them are in this batch, it would wait for nothing. */
+  #hasAll({ items }: Batch): boolean {
+    const { most, mostBefore } = this.#underWay
+    return this.#settings.mayLeaveEarly && items.size === most && most === mostBefore
   }
 
   #newBatch(group: string): Batch {
@@ -394,6 +419,7 @@ interface Settings {
   readonly maxItems: number
   readonly maxBytes: number
   readonly maxWaitMs: number
+  readonly mayLeaveEarly: boolean
   /** Bytes around the items. */
   readonly frameBytes: number
 }
@@ -427,6 +453,7 @@ function readSettings(rules: BatchRules, options: BatchOptions): Settings {
     maxItems: readWhole(options.maxItems, 'maxItems', mostItems, 2, mostItems),
     maxBytes: readWhole(options.maxBytes, 'maxBytes', mostBytes, 1000, mostBytes),
     maxWaitMs: readMs(options.maxWaitMs, 'maxWaitMs', 2, 0, 1000),
+    mayLeaveEarly: options.maxWaitMs === undefined,
     frameBytes: new TextEncoder().encode(rules.before + rules.after).length,
   }
 }

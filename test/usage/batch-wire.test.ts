@@ -691,3 +691,24 @@ test('keys in quotes, as the draft has them, are bare in a batch', async () => {
   expect(await told(send('"a"'), send('"b"'))).toEqual(['200 {"id":"us_a"}', '200 {"id":"us_b"}'])
   expect(wire[0]?.keys).toEqual(['a', 'b'])
 })
+
+test.each([
+  { before: 3, now: 3, options: {}, atOnce: 1 },
+  { before: 1, now: 1, options: {}, atOnce: 1 },
+  { before: 3, now: 2, options: {}, atOnce: 0 },
+  { before: 3, now: 5, options: {}, atOnce: 0 },
+  { before: 3, now: 3, options: { maxWaitMs: 2 }, atOnce: 0 },
+])(
+  'after $before together, $now with $options: $atOnce requests leave without a wait',
+  async ({ before, now, options, atOnce }) => {
+    const { send, wire } = setUp(takeAll, options)
+    const together = (name: string, length: number) =>
+      Promise.all(Array.from({ length }, (_, nth) => send(`${name}-${nth}`)))
+    await Promise.all([together('before', before), pass(2)])
+    const replies = together('now', now)
+    await quiet()
+    expect(wire).toHaveLength(1 + atOnce)
+    await Promise.all([replies, pass(2)])
+    expect(wire.map(({ keys }) => keys.length)).toEqual([before, now])
+  },
+)
