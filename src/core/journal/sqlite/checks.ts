@@ -21,7 +21,10 @@ const FRAME_HEADER = 24
  * locks.
  */
 export function identityOf(path: string): string {
-  const stat = statSync(path, { bigint: true, throwIfNoEntry: false })
+  const quick = statSync(path, { throwIfNoEntry: false })
+  // BigInts are slow, and most commits ask. Only some file systems have numbers that need them.
+  const isExact = !quick || Math.max(quick.dev, quick.ino) <= Number.MAX_SAFE_INTEGER
+  const stat = isExact ? quick : statSync(path, { bigint: true, throwIfNoEntry: false })
   return stat === undefined ? '' : `${stat.dev}:${stat.ino}`
 }
 

@@ -31,6 +31,7 @@ class Thread {
   #lastId = 0
   #outbox: Task[] = []
   readonly #inbox: Answer[] = []
+  #wasAlone = false
   #cause: unknown
 
   constructor(settings: ThreadSettings, onEnd: () => void) {
@@ -67,9 +68,11 @@ class Thread {
       if (this.#callers.size === 0) this.#keepAlive(true)
       this.#lastId++
       this.#callers.set(this.#lastId, { resolve, reject, onSettled })
-      this.#outbox.push({ ...what, id: this.#lastId, task } as Task)
-      // All tasks of one turn of the event loop travel together.
-      if (this.#outbox.length === 1) nextTurn(() => this.#flush())
+      this.#outbox.push({ id: this.#lastId, task, ...what } as Task)
+      if (this.#outbox.length > 1) return
+      // All tasks of one turn of the event loop travel together. A caller that was alone last time does not wait for that.
+      if (this.#wasAlone && this.#callers.size === 1) void Promise.resolve().then(() => this.#flush())
+      else nextTurn(() => this.#flush())
     })
   }
 
@@ -96,6 +99,7 @@ class Thread {
       nextTurn(() => this.#flush())
       return
     }
+    this.#wasAlone = this.#callers.size === 1
     this.#send(this.#outbox)
     this.#outbox = []
   }
@@ -206,9 +210,11 @@ export class ThreadClient {
  * every call would hang. Nobody fakes `scheduler.yield()`.
  */
 function nextTurn(run: () => void): void {
-  const { scheduler } = globalThis.process.getBuiltinModule('node:timers/promises')
+  scheduler ??= globalThis.process.getBuiltinModule('node:timers/promises').scheduler
   void scheduler.yield().then(run)
 }
+
+let scheduler: typeof import('node:timers/promises').scheduler | undefined
 
 type Threads = typeof import('node:worker_threads')
 

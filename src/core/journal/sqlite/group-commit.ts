@@ -11,8 +11,11 @@ import { write } from './statements.ts'
 
 /** Most writes in one transaction, so that the first of very many does not wait for the last. */
 const MOST_IN_GROUP = 512
-/** After so many writes the WAL is moved into the file. */
-const CHECKPOINT_AFTER = 128
+/**
+ * The WAL is moved into the file after so many writes and commits, or after `mostWrites`. That costs three flushes, which
+ * large groups would otherwise pay after every other commit.
+ */
+const CHECKPOINT = { writes: 128, commits: 16, mostWrites: 1024 }
 /** Short-lived processes never write that often. So the first commit of a process moves a WAL of this size. */
 const LARGE_WAL_BYTES = 4 * 2 ** 20
 /** A receipt that was committed without a flush waits this long for another commit to flush it. */
@@ -41,7 +44,7 @@ export class GroupCommit {
   readonly #settings: ThreadSettings
   readonly #mail: Mail
   #waiting: Waiting[] = []
-  #writesSinceCheckpoint = 0
+  #sinceCheckpoint = { writes: 0, commits: 0 }
   #isFirstCommit = true
   /** Runs while some receipts are committed but not flushed. */
   #flushTimer: NodeJS.Timeout | undefined
@@ -77,7 +80,8 @@ export class GroupCommit {
     else this.#flushTimer ??= setTimeout(() => this.#flush(), FLUSH_MS)
     const isPruning = group.some(({ task }) => task.task === 'remove' || (task.task === 'replace' && task.row[5] === 1))
     if (isPruning) this.#clearTimer ??= setTimeout(() => this.#clear(), CLEAR_MS)
-    this.#writesSinceCheckpoint += group.length
+    this.#sinceCheckpoint.writes += group.length
+    this.#sinceCheckpoint.commits += 1
     this.#checkpointIfDue()
   }
 
@@ -148,11 +152,12 @@ export class GroupCommit {
   /** Moves the WAL into the file. SQLite would do it before a commit returns; here no caller waits for it. */
   #checkpointIfDue(): void {
     try {
-      if (this.#isFirstCommit && this.#file.walBytes >= LARGE_WAL_BYTES) this.#writesSinceCheckpoint = CHECKPOINT_AFTER
+      if (this.#isFirstCommit && this.#file.walBytes >= LARGE_WAL_BYTES) this.#sinceCheckpoint.writes = Infinity
       this.#isFirstCommit = false
-      if (this.#writesSinceCheckpoint < CHECKPOINT_AFTER) return
+      const { writes, commits } = this.#sinceCheckpoint
+      if (writes < (commits < CHECKPOINT.commits ? CHECKPOINT.mostWrites : CHECKPOINT.writes)) return
       this.#file.checkpoint()
-      this.#writesSinceCheckpoint = 0
+      this.#sinceCheckpoint = { writes: 0, commits: 0 }
     } catch {
       // The data is as safe in the WAL, and the next commit tries again.
     }

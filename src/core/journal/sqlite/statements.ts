@@ -7,6 +7,7 @@ import type { Row, Stored, Tasks, WriteTask } from './protocol.ts'
 import { COLUMNS, STORED } from './schema.ts'
 
 const IS_NAMED = 'operation_id = ? AND kind = ? AND scope = ? AND subject IS ?'
+const ANY_NAMED = `SELECT 1 FROM entries WHERE ${IS_NAMED}`
 
 /** Does a write in the open transaction. */
 export function write(file: JournalFile, task: WriteTask): unknown {
@@ -25,7 +26,7 @@ export function write(file: JournalFile, task: WriteTask): unknown {
 function insert(file: JournalFile, { row, seen }: Tasks['insert']['ask']): readonly Stored[] | null {
   const [endpoint, key, , , , , , scope, kind, subject, operationId] = row
   const name = [operationId, kind, scope, subject]
-  const isNew = seen.length === 0 && file.all(`SELECT 1 FROM entries WHERE ${IS_NAMED}`, name).length === 0
+  const isNew = seen.length === 0 && !file.statement(ANY_NAMED).get(...name)
   // Two statements are faster than one that looks and inserts: for that, SQLite selects into a temporary table first.
   if (isNew && add(file, row)) return null
   const found = file.all(

@@ -3,7 +3,7 @@ import { sqliteJournal } from '../../../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry } from '../../../../src/testing/store-suite.ts'
 
 const journal = sqliteJournal({ path: process.argv[2] })
-const entries = Array.from({ length: 200 }, (_, index) => sampleEntry({ operationId: `order-${index}` }))
+const entries = Array.from({ length: 1100 }, (_, index) => sampleEntry({ operationId: `order-${index}` }))
 await Promise.all(entries.map((entry) => journal.insert(entry, [])))
 const large = sampleEntry({ operationId: 'large' })
 await journal.insert({ ...large, request: { ...large.request, body: 'x'.repeat(5e6) } }, [])
