@@ -13,7 +13,7 @@ const ASKS_LATE = /^(Node\.js|Bun\/(?!1\.[0-2]\.))/
 const fetchAtStart: unknown = globalThis.fetch
 
 /**
- * The request with its text as a stream of bytes. Node reads such a stream only when the connection is open. So `leave`
+ * Sends a request with its text as a stream of bytes. Node reads such a stream only when the connection is open. So `leave`
  * can check the clock after a wait in which the machine may have slept, and a body that was never read was never sent.
  * Node also reads it only once, while it would send a text again by itself after a 421.
  *
@@ -23,13 +23,23 @@ const fetchAtStart: unknown = globalThis.fetch
  * @param leave throws if it is too late to send
  * @returns `undefined` if the global `fetch` cannot do this, or there is no text. Then nobody has asked `leave`
  */
-export function withLateBody(
+export function fetchWithLateBody(
   runtimeName: string,
+  input: string | URL | Request,
   init: RequestInit | undefined,
   leave: () => void,
-): RequestInit | undefined {
+): Promise<Response> | undefined {
   if (typeof init?.body !== 'string' || !ASKS_LATE.test(runtimeName) || !isOwnFetch(globalThis.fetch)) return undefined
-  const bytes = new TextEncoder().encode(init.body)
+  encoder ??= new TextEncoder()
+  const bytes = encoder.encode(init.body)
+  const length = String(bytes.length)
+  const given = init.headers ?? {}
+  let headers: HeadersInit
+  // `fetch` copies the headers anyway, so a `Headers` is built only if a length may have to be replaced.
+  if (Symbol.iterator in given || Object.keys(given).some((name) => /^content-length$/i.test(name))) {
+    headers = new Headers(given)
+    headers.set('content-length', length)
+  } else headers = { 'content-length': length, ...given }
   const body = new ReadableStream({
     type: 'bytes',
     pull(controller) {
@@ -39,10 +49,24 @@ export function withLateBody(
       controller.close()
     },
   })
-  const headers = new Headers(init.headers)
-  headers.set('content-length', String(bytes.length))
-  const late: RequestInit & { duplex: 'half' } = { ...init, body, headers, duplex: 'half' }
-  return late
+  const late: RequestInit & { duplex: 'half' } = { duplex: 'half', ...init, body, headers }
+  return globalThis.fetch(input, late).then(withOthers)
+}
+
+let encoder: TextEncoder | undefined
+
+/** The end of this turn of the event loop, if a reply waits for it. */
+let turn: Promise<void> | undefined
+
+/**
+ * Hands over all replies of one turn of the event loop together. Each step then runs for many calls in a row, which takes
+ * less CPU than all steps between two sockets. Tests may fake `setImmediate`; nobody fakes `scheduler.yield()`.
+ */
+async function withOthers(response: Response): Promise<Response> {
+  turn ??= globalThis.process?.getBuiltinModule?.('node:timers/promises').scheduler.yield()
+  await turn
+  turn = undefined
+  return response
 }
 
 /**

@@ -2,7 +2,7 @@
  * The world as the engine sees it: clocks, timers, random numbers, page events, and the request that leaves. Tests pass a
  * world of their own.
  */
-import { withLateBody } from '#late-body'
+import { fetchWithLateBody } from '#late-body'
 import { refuse } from './errors.ts'
 
 export interface Runtime {
@@ -211,9 +211,10 @@ export function transportOf(fetchOfUser: (typeof fetch & { readonly transport?: 
     const leave = (): void => {
       if (!mayLeave()) throw new Error('It is too late.')
     }
-    const late = fetchOfUser ? undefined : withLateBody(runtimeName(), init, leave)
-    if (!late) leave()
-    return await (fetchOfUser ?? globalThis.fetch)(input, late ?? init)
+    const late = fetchOfUser ? undefined : fetchWithLateBody(runtimeName(), input, init, leave)
+    if (late) return await late
+    leave()
+    return await (fetchOfUser ?? globalThis.fetch)(input, init)
   }
 }
 

@@ -29,6 +29,7 @@ export class Calls {
   readonly #ends: Sending
   readonly #deliveries: Deliveries
   readonly #background: Background
+  #isRuntimeChecked = false
 
   constructor(ends: Sending, deliveries: Deliveries, background: Background) {
     this.#ends = ends
@@ -40,7 +41,8 @@ export class Calls {
   refuseIfClosed(): void {
     const { journal, receiver } = this.#ends
     if (journal.closing.aborted) throw new ClientClosedError('The client was closed; this call wrote and sent nothing.')
-    refuseIncompleteRuntime(receiver.settings.fetch)
+    if (!this.#isRuntimeChecked) refuseIncompleteRuntime(receiver.settings.fetch)
+    this.#isRuntimeChecked = true
   }
 
   /** @throws {DeliveryAbortedError} the signal has fired already; nothing was done */

@@ -7,16 +7,13 @@
  * it.
  */
 import { JournalUnavailableError } from '../errors.ts'
-import type { JsonObject, JsonValue } from '../model/values.ts'
+import type { JsonObject } from '../model/values.ts'
 import { isJsonObject, isWellFormed } from '../model/values.ts'
-import type { JournalEntry } from '../model/entry.ts'
+import type { JournalEntry, KeyWindow, StoredRequest } from '../model/entry.ts'
 import { withoutSecrets } from '../model/verdict.ts'
 
 /** The format that this version writes, and the newest that it reads. */
 const FORMAT = 1
-
-/** The fields that hold parts of a receiver's reply. */
-const OF_REPLIES = ['receipt', 'nextAction', 'rejection', 'contradiction']
 
 /** The columns that a journal keeps beside the text of an entry, under the names of the entry's fields. */
 export type Columns = Readonly<Record<string, unknown>>
@@ -27,28 +24,12 @@ export type Columns = Readonly<Record<string, unknown>>
  * @throws {Error} the entry could not be read again. Losing one change is better than losing the entry
  */
 export function encodeEntry(entry: JournalEntry): string {
-  const wrong = problemOf(entry as unknown as JsonObject)
-  if (wrong !== undefined) throw new Error(`Not written: ${wrong}.`)
-  const { key, request, dialect, window } = entry
-  const { method, path, contentType, body, headers, keyHeader } = request
-  // Most headers contain the key itself, so it is not written twice.
-  const value = keyHeader.value === key ? null : keyHeader.value
-  // Three objects are written without field names too.
-  const packed: Record<string, unknown> = {
-    ...entry,
-    request: [method, path, contentType, body, headers, keyHeader.name, value],
-    dialect: [dialect.name, dialect.version],
-    window: [window.names, window.startAtMs, window.lengthMs, window.marginMs],
-  }
-  for (const name of OF_REPLIES) {
-    const said = packed[name]
-    if (typeof said === 'object' && said !== null) packed[name] = withoutSecrets(said)
-  }
   const list: unknown[] = [FORMAT, entry.state]
-  for (const name of NAMES) list.push(packed[name])
-  for (const name in STATES[entry.state]) list.push(packed[name])
-  // Not in STATES: the receiver defines its content, so nothing in it is checked.
-  if (entry.state === 'accepted') list.push(packed['nextAction'])
+  for (const [name, check, pack] of fieldsOf(entry.state)) {
+    const value = entry[name as keyof JournalEntry]
+    if (!check(value)) throw new Error(`Not written: its ${name} is wrong.`)
+    list.push(pack && value ? pack(value as never, entry) : value)
+  }
   return JSON.stringify(list)
 }
 
@@ -71,13 +52,14 @@ export function decodeEntry(text: string, columns: Columns = {}): JournalEntry {
   if (!isCount(format)) throw unreadable(columns, 'it has no format')
   if (format > FORMAT) throw unreadable(columns, `its format ${format} is newer`, 'newer-format')
   const entry = entryOf(list as readonly unknown[])
-  const wrong = problemOf(entry)
-  if (wrong !== undefined) throw unreadable(columns, wrong)
+  for (const [name, check] of fieldsOf((list as readonly unknown[])[1])) {
+    if (!check(entry[name])) throw unreadable(columns, `its ${name} is wrong`)
+  }
   for (const name in columns) {
     // Otherwise the engine would change another entry, or none, and retry for ever.
     if (columns[name] !== entry[name]) throw unreadable(columns, `its ${name} differs from its column`)
   }
-  // problemOf has checked it field by field.
+  // It was checked field by field.
   return entry as unknown as JournalEntry
 }
 
@@ -85,9 +67,8 @@ export function decodeEntry(text: string, columns: Columns = {}): JournalEntry {
 function entryOf([, state, ...values]: readonly unknown[]): JsonObject {
   const entry: Record<string, unknown> = { state }
   let next = 0
-  for (const name of NAMES) entry[name] = values[next++]
-  if (isState(state)) for (const name in STATES[state]) entry[name] = values[next++]
-  if (state === 'accepted') entry['nextAction'] = values[next] ?? null
+  for (const [name] of fieldsOf(state)) entry[name] = values[next++]
+  if (state === 'accepted') entry['nextAction'] ??= null
   const listIn = (name: string): readonly unknown[] => (Array.isArray(entry[name]) ? (entry[name] as unknown[]) : [])
   const [method, path, contentType, body, headers, headerName, headerValue] = listIn('request')
   const [names, startAtMs, lengthMs, marginMs] = listIn('window')
@@ -100,15 +81,8 @@ function entryOf([, state, ...values]: readonly unknown[]): JsonObject {
   return entry as JsonObject
 }
 
-function problemOf(entry: JsonObject): string | undefined {
-  const wrong = wrongOf(entry, SHAPE) ?? wrongOf(entry, STATES[entry['state'] as JournalEntry['state']])
-  return wrong && `its ${wrong} is wrong`
-}
-
-/** A plain loop for speed: every change of an entry passes here. */
-function wrongOf(entry: JsonObject, shape: Readonly<Record<string, Check>>): string | undefined {
-  for (const name in shape) if (shape[name]?.(entry[name]) !== true) return name
-  return undefined
+function fieldsOf(state: unknown): readonly Field[] {
+  return FIELDS.get(state) ?? [['state', () => false]]
 }
 
 function unreadable(
@@ -123,16 +97,16 @@ function unreadable(
   )
 }
 
-type Check = (value: JsonValue | undefined) => boolean
+type Check = (value: unknown) => boolean
+
+/** `pack` makes the value that is written, if that is another one. */
+type Field = readonly [name: string, check: Check, pack?: (value: never, entry: JournalEntry) => unknown]
 
 const isText: Check = (value) => typeof value === 'string' && value !== '' && isWellFormed(value)
-const isString: Check = (value) => typeof value === 'string'
 const isWhole: Check = Number.isSafeInteger
 const isCount = (value: unknown): value is number => Number.isSafeInteger(value) && Number(value) >= 1
 const isTime: Check = Number.isFinite
 const isFlag: Check = (value) => typeof value === 'boolean'
-const isState = (value: unknown): value is JournalEntry['state'] =>
-  typeof value === 'string' && Object.hasOwn(STATES, value)
 const listOf =
   (check: Check): Check =>
   (value) =>
@@ -141,70 +115,104 @@ const orNull =
   (check: Check): Check =>
   (value) =>
     value === null || check(value)
-/** An object that has these fields. It may have others. */
-const like = (shape: Readonly<Record<string, Check>>): Check => {
-  return (value) => isJsonObject(value) && wrongOf(value, shape) === undefined
-}
-const isReceipt = like({ id: isText, reply: isJsonObject })
-const isRejection = like({ kind: isText, behindKey: isFlag })
+/** An object whose fields pass a check. It may have others. */
+const like =
+  (check: (fields: JsonObject) => boolean): Check =>
+  (value) =>
+    isJsonObject(value) && check(value)
+const isReceipt = like(({ id, reply }) => isText(id) && isJsonObject(reply))
+const isRejection = like(({ kind, behindKey }) => isText(kind) && isFlag(behindKey))
+const isKeyHeader = like(({ name, value }) => isText(name) && isText(value))
 
 /** The fields of every entry, in the order in which they are written. Add a new field at the end, with a new format. */
-const SHAPE: Readonly<Record<string, Check>> = {
-  version: isWhole,
-  key: isText,
-  endpoint: isText,
-  endpointNamed: isFlag,
-  scope: isText,
-  kind: isText,
-  subject: orNull(isText),
-  operationId: isText,
-  revision: isCount,
-  request: like({
-    method: isText,
-    path: isText,
-    contentType: isText,
-    body: orNull(isString),
-    headers: isJsonObject,
-    keyHeader: like({ name: isText, value: isText }),
-  }),
-  fingerprint: isJsonObject,
-  expected: isJsonObject,
-  volatileFields: listOf(isText),
-  dialect: like({ name: isText, version: isWhole }),
-  keyed: isFlag,
-  longestRequestMs: isTime,
-  namedAtMs: isTime,
-  eventAtMs: orNull(isTime),
-  mayPredateJournal: isFlag,
-  window: like({
-    names: (value) => value === 'shared' || value === 'own' || value === 'unique',
-    startAtMs: orNull(isTime),
-    lengthMs: isTime,
-    marginMs: isTime,
-  }),
-  sendBeforeAtMs: orNull(isTime),
-  acceptUntilAtMs: orNull(isTime),
-  evidence: listOf(like({ source: isText, found: isText })),
-  misses: isWhole,
-  attemptsBegun: isWhole,
-  attempts: listOf(like({ number: isWhole, beganAtMs: isTime })),
-  droppedInDoubt: isWhole,
-  lastAmbiguousAtMs: orNull(isTime),
-  claim: orNull(like({ owner: isText, untilMs: isTime })),
-  highestWallMs: isTime,
-  contradiction: orNull(like({ word: isText, receipt: orNull(isReceipt), rejection: orNull(isRejection) })),
-  state: isState,
-}
-/** `state` is written first, so it is not in this list. */
-const NAMES = Object.keys(SHAPE).slice(0, -1)
+const SHARED: readonly Field[] = [
+  ['version', isWhole],
+  ['key', isText],
+  ['endpoint', isText],
+  ['endpointNamed', isFlag],
+  ['scope', isText],
+  ['kind', isText],
+  ['subject', orNull(isText)],
+  ['operationId', isText],
+  ['revision', isCount],
+  [
+    'request',
+    like(
+      ({ method, path, contentType, body, headers, keyHeader }) =>
+        isText(method) &&
+        isText(path) &&
+        isText(contentType) &&
+        (body === null || typeof body === 'string') &&
+        isJsonObject(headers) &&
+        isKeyHeader(keyHeader),
+    ),
+    ({ method, path, contentType, body, headers, keyHeader }: StoredRequest, { key }) => {
+      // Most headers contain the key itself, so it is not written twice.
+      const value = keyHeader.value === key ? null : keyHeader.value
+      return [method, path, contentType, body, headers, keyHeader.name, value]
+    },
+  ],
+  ['fingerprint', isJsonObject],
+  ['expected', isJsonObject],
+  ['volatileFields', listOf(isText)],
+  [
+    'dialect',
+    like(({ name, version }) => isText(name) && isWhole(version)),
+    ({ name, version }: JournalEntry['dialect']) => [name, version],
+  ],
+  ['keyed', isFlag],
+  ['longestRequestMs', isTime],
+  ['namedAtMs', isTime],
+  ['eventAtMs', orNull(isTime)],
+  ['mayPredateJournal', isFlag],
+  [
+    'window',
+    like(
+      ({ names, startAtMs, lengthMs, marginMs }) =>
+        (names === 'shared' || names === 'own' || names === 'unique') &&
+        orNull(isTime)(startAtMs) &&
+        isTime(lengthMs) &&
+        isTime(marginMs),
+    ),
+    ({ names, startAtMs, lengthMs, marginMs }: KeyWindow) => [names, startAtMs, lengthMs, marginMs],
+  ],
+  ['sendBeforeAtMs', orNull(isTime)],
+  ['acceptUntilAtMs', orNull(isTime)],
+  ['evidence', listOf(like(({ source, found }) => isText(source) && isText(found)))],
+  ['misses', isWhole],
+  ['attemptsBegun', isWhole],
+  ['attempts', listOf(like(({ number, beganAtMs }) => isWhole(number) && isTime(beganAtMs)))],
+  ['droppedInDoubt', isWhole],
+  ['lastAmbiguousAtMs', orNull(isTime)],
+  ['claim', orNull(like(({ owner, untilMs }) => isText(owner) && isTime(untilMs)))],
+  ['highestWallMs', isTime],
+  [
+    'contradiction',
+    orNull(
+      like(
+        ({ word, receipt, rejection }) => isText(word) && orNull(isReceipt)(receipt) && orNull(isRejection)(rejection),
+      ),
+    ),
+    withoutSecrets,
+  ],
+]
 
-/** The fields that each state adds, in the order in which they are written. */
-const STATES: Readonly<Record<JournalEntry['state'], Readonly<Record<string, Check>>>> = {
-  pending: { reason: isText, nextAttemptAtMs: isTime, notBeforeMs: isTime },
-  sending: { reason: isText, nextAttemptAtMs: isTime, notBeforeMs: isTime },
-  accepted: { receipt: isReceipt, progress: isText },
-  unknown: { reason: isText, receipt: orNull(isReceipt) },
-  succeeded: { receipt: isReceipt, settledAtMs: isTime },
-  rejected: { rejection: isRejection, settledAtMs: isTime },
-  canceled: { by: isText, settledAtMs: isTime },
-}
+/** All fields of each state, in the order in which they are written. */
+const FIELDS = new Map<unknown, readonly Field[]>([
+  ['pending', [...SHARED, ['reason', isText], ['nextAttemptAtMs', isTime], ['notBeforeMs', isTime]]],
+  ['sending', [...SHARED, ['reason', isText], ['nextAttemptAtMs', isTime], ['notBeforeMs', isTime]]],
+  // The receiver defines the content of `nextAction`, so nothing in it is checked.
+  [
+    'accepted',
+    [
+      ...SHARED,
+      ['receipt', isReceipt, withoutSecrets],
+      ['progress', isText],
+      ['nextAction', () => true, withoutSecrets],
+    ],
+  ],
+  ['unknown', [...SHARED, ['reason', isText], ['receipt', orNull(isReceipt), withoutSecrets]]],
+  ['succeeded', [...SHARED, ['receipt', isReceipt, withoutSecrets], ['settledAtMs', isTime]]],
+  ['rejected', [...SHARED, ['rejection', isRejection, withoutSecrets], ['settledAtMs', isTime]]],
+  ['canceled', [...SHARED, ['by', isText], ['settledAtMs', isTime]]],
+] satisfies [JournalEntry['state'], Field[]][])

@@ -51,7 +51,7 @@ const MISSING =
  * event still has the same key.
  */
 export function keyOf(name: OperationName, revision: number): IdempotencyKey {
-  const text = canonicalText([KEY_VERSION, name.scope, name.kind, name.subject, name.operationId, revision])
+  const text = JSON.stringify([KEY_VERSION, name.scope, name.kind, name.subject, name.operationId, revision])
   return uuidOf(text, KEY_NAMESPACE) as IdempotencyKey
 }
 
@@ -82,6 +82,7 @@ export function missingIn(name: string): string | undefined {
 
 /** The name, then the names that look the same: in the Unicode forms NFC and NFD, and without blanks at the ends. */
 export function spellingsOf(name: string): readonly string[] {
+  if (/^[!-~]*$/.test(name)) return [name]
   return [...new Set([name, name.trim()].flatMap((text) => [text, text.normalize(), text.normalize('NFD')]))]
 }
 

@@ -143,7 +143,7 @@ export function readOperation<P extends object>(definition: WriteDefinition<P, R
   const given = params as Readonly<Record<string, unknown>>
   const asked = Object.create(null) as Record<string, JsonValue>
   // Inherited fields count too, such as the getters of a class: `readParams` sees them as well.
-  for (const [name, value] of Object.entries(fields)) if (given[name] !== undefined) asked[name] = value
+  for (const name in fields) if (given[name] !== undefined) asked[name] = fields[name] ?? null
   for (const [name, value] of Object.entries(given)) if (value !== undefined) asked[name] ??= readJson(value, name)
   const { kind, subject, eventTime } = definition
   const occurredAt = eventTime === undefined ? undefined : fields[eventTime]
@@ -171,7 +171,11 @@ const OF_MONEY: readonly string[] = ['amount', 'currency', 'quantity']
  * @param repeated names of the fields, as the dialect or the definition gives them
  */
 export function expectedOf(fields: JsonObject, repeated: readonly string[] = OF_MONEY): JsonObject {
-  return Object.fromEntries(Object.entries(fields).filter(([name]) => repeated.includes(name)))
+  return Object.fromEntries(
+    Object.keys(fields)
+      .filter((name) => repeated.includes(name))
+      .map((name) => [name, fields[name] ?? null]),
+  )
 }
 
 /**

@@ -204,6 +204,8 @@ export function parseReceived(given: string): JsonValue | undefined {
     // `trim` also removes a byte order mark.
     const text = given.trim()
     const value = JSON.parse(text) as JsonValue
+    // Most texts are too short to be nested so deeply, and have no long number.
+    if (text.length < 2000 && !/\de|[\d.]{16}/i.test(text)) return value
     let isInString = false
     let depth = 0
     // A number with fewer than 16 digits and without an exponent is exact.
