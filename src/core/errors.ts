@@ -34,9 +34,9 @@ export abstract class BillingError extends Error {
   /** Literal and stable; a `switch` over it narrows {@link AnyBillingError}. */
   abstract readonly code: string
   /** `false`: no request left by this call. `true`: one may have left. Says nothing about other calls. */
-  readonly sentByThisCall: boolean
+  declare readonly sentByThisCall: boolean
   /** The entry in the journal, if it could be read. */
-  readonly entry: EntryGlimpse | undefined
+  declare readonly entry: EntryGlimpse | undefined
 
   constructor(message: string, details: BillingErrorDetails = {}) {
     super(message, details.cause === undefined ? undefined : { cause: details.cause })
@@ -53,7 +53,7 @@ export class InvalidInputError extends BillingError {
   override readonly name = 'InvalidInputError'
   readonly code = 'ERR_INVALID_INPUT'
   /** Path of the field, such as `amount` or `metadata.items[2]`. */
-  readonly field: string
+  declare readonly field: string
 
   constructor(field: string, message: string, details: BillingErrorDetails = {}) {
     super(message, details)
@@ -110,7 +110,7 @@ export interface JournalUnavailableDetails extends BillingErrorDetails {
 export class JournalUnavailableError extends BillingError {
   override readonly name = 'JournalUnavailableError'
   readonly code = 'ERR_JOURNAL_UNAVAILABLE'
-  readonly fault: JournalFault
+  declare readonly fault: JournalFault
 
   constructor(message: string, details: JournalUnavailableDetails) {
     super(message, details)
@@ -130,7 +130,7 @@ export class OperationConflictError extends BillingError {
   override readonly name = 'OperationConflictError'
   readonly code = 'ERR_OPERATION_CONFLICT'
   /** Names of the top-level fields that differ, never their values. */
-  readonly fields: readonly string[]
+  declare readonly fields: readonly string[]
 
   constructor(message: string, details: OperationConflictDetails) {
     super(message, details)
@@ -162,9 +162,9 @@ export interface RevisionRefusedDetails extends BillingErrorDetails {
 export class RevisionRefusedError extends BillingError {
   override readonly name = 'RevisionRefusedError'
   readonly code = 'ERR_REVISION_REFUSED'
-  readonly reason: RevisionRefusal
+  declare readonly reason: RevisionRefusal
   /** Milliseconds until it may be asked again; with reason `too-soon` only. */
-  readonly retryAfterMs: number | undefined
+  declare readonly retryAfterMs: number | undefined
 
   constructor(message: string, details: RevisionRefusedDetails) {
     super(message, details)
@@ -192,9 +192,9 @@ export class EvidenceRefusedError extends BillingError {
    * `receipt-differs`: the receipt does not match the request. `being-sent`, `too-soon`: a request may still be on its
    * way. `pending`: the entry certainly had no effect, so cancel it instead.
    */
-  readonly reason: EvidenceRefusedDetails['reason']
+  declare readonly reason: EvidenceRefusedDetails['reason']
   /** Milliseconds until it may be given again; with `being-sent` and `too-soon`. */
-  readonly retryAfterMs: number | undefined
+  declare readonly retryAfterMs: number | undefined
 
   constructor(message: string, details: EvidenceRefusedDetails) {
     super(message, details)
@@ -213,7 +213,7 @@ export class NotFoundError extends BillingError {
 export class AmbiguousReferenceError extends BillingError {
   override readonly name = 'AmbiguousReferenceError'
   readonly code = 'ERR_AMBIGUOUS_REFERENCE'
-  readonly subjects: readonly (string | null)[]
+  declare readonly subjects: readonly (string | null)[]
 
   constructor(message: string, subjects: readonly (string | null)[]) {
     super(message)
@@ -229,7 +229,7 @@ export class BackpressureError extends BillingError {
   override readonly name = 'BackpressureError'
   readonly code = 'ERR_BACKPRESSURE'
   /** The client's `maxBacklog`. */
-  readonly limit: number
+  declare readonly limit: number
 
   constructor(message: string, limit: number) {
     super(message)
@@ -288,7 +288,7 @@ export type AnyBillingError =
 export class UnreachableError extends Error {
   override readonly name = 'UnreachableError'
 
-  constructor(value: never, where: string) {
-    super(`Impossible case in ${where}: ${String(value)}`)
+  constructor(value: never) {
+    super(`Impossible case: ${String(value)}`)
   }
 }

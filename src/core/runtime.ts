@@ -52,9 +52,6 @@ export interface Clock extends Pick<Runtime, 'nowMs' | 'monotonicMs' | 'sleep' |
 /** Reason for aborts that only end a wait. Without a reason, the runtime creates an error with a stack each time. */
 export const DONE = 'done'
 
-/** The longest delay of a timer; a longer one would fire at once. */
-const MAX_TIMER_MS = 2 ** 31 - 1
-
 /** Runtimes whose `fetch` sends a request once. Tested: Node 22 to 26, Bun 1.3 to 1.5 (1.2 repeats requests), workerd. */
 const SEND_ONCE = /^(Node\.js|Bun\/(?!1\.[0-2]\.)|Cloudflare-Workers$)/
 
@@ -101,12 +98,14 @@ async function sleep(ms: number, signal: AbortSignal, idle?: 'idle'): Promise<vo
     }
     const timer = startTimer(ms, wake)
     // Node's timers are objects, a browser's are numbers.
-    if (idle && typeof timer === 'object') (timer as { unref?: () => void }).unref?.()
+    if (idle) (timer as { unref?: () => void }).unref?.()
     signal.addEventListener('abort', wake)
   })
 }
 
 function startTimer(ms: number, wake: () => void): ReturnType<typeof setTimeout> {
+  /** The longest delay of a timer; a longer one would fire at once. */
+  const MAX_TIMER_MS = 2 ** 31 - 1
   return setTimeout(wake, Math.min(Math.ceil(ms), MAX_TIMER_MS))
 }
 
@@ -142,32 +141,24 @@ export function firstOf<T>(
   runtime: Pick<Clock, 'monotonicMs' | 'timer'>,
   work: Promise<T>,
   deadlineAtMs: number,
-  signal: AbortSignal | undefined,
+  signal?: AbortSignal,
 ): Promise<T | undefined> {
   const leftMs = deadlineAtMs - runtime.monotonicMs()
   return new Promise((resolve, reject) => {
-    const leave = (): void => {
-      stop()
-      resolve(undefined)
-    }
-    const stopTimer = leftMs > 0 ? runtime.timer(leftMs, leave) : undefined
-    const stop = (): void => {
+    const leave = (value?: T): void => {
       stopTimer?.()
-      signal?.removeEventListener('abort', leave)
+      signal?.removeEventListener('abort', giveUp)
+      resolve(value)
     }
-    signal?.addEventListener('abort', leave)
-    work.then(
-      (value) => {
-        stop()
-        resolve(value)
-      },
-      (error: unknown) => {
-        stop()
-        reject(error)
-      },
-    )
+    const giveUp = (): void => leave()
+    const stopTimer = leftMs > 0 ? runtime.timer(leftMs, giveUp) : undefined
+    signal?.addEventListener('abort', giveUp)
+    work.then(leave, (error: unknown) => {
+      reject(error)
+      leave()
+    })
     // Too late already, but work that is done still counts.
-    if (leftMs <= 0 || signal?.aborted) void Promise.resolve().then(leave)
+    if (leftMs <= 0 || signal?.aborted) void Promise.resolve().then(giveUp)
   })
 }
 
@@ -223,9 +214,6 @@ function runtimeName(): string {
   return typeof location === 'undefined' && typeof navigator !== 'undefined' ? String(navigator.userAgent) : ''
 }
 
-/** Much longer than any receipt. An endless reply would fill the memory until the process crashes. */
-const LONGEST_REPLY_BYTES = 4 * 2 ** 20
-
 /** Bytes in a buffer of their own, as WebCrypto wants them. TypeScript before 5.7 has no name for that. */
 export type Bytes = ReturnType<Uint8Array['slice']>
 
@@ -235,6 +223,8 @@ export type Bytes = ReturnType<Uint8Array['slice']>
  * @throws if the reply is longer than 4 MiB; its connection is closed then
  */
 export async function bytesOf(response: Response): Promise<Bytes> {
+  /** Much longer than any receipt. An endless reply would fill the memory until the process crashes. */
+  const LONGEST_REPLY_BYTES = 4 * 2 ** 20
   // React Native has no streams, and the user's own `fetch` may return another kind.
   const reader = response.body?.getReader?.()
   if (!reader) return new Uint8Array(await response.arrayBuffer())

@@ -62,7 +62,7 @@ export async function openNextRevision(
       names: namersOf(receiver, latest.window.names),
       reopen: false,
       keepsRejections,
-      isTakenByName: dialect.takesByName,
+      takesByName: dialect.takesByName,
     })
     if (opening.kind !== 'open') return { kind: 'answer', entry: opening.entry }
     const draft = nextDraftOf(

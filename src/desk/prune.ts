@@ -3,7 +3,7 @@
  * The journal remembers until when the names of a kind were removed, so that an older event is not taken for a new one.
  */
 import type { Journal } from '../core/journal/journal.ts'
-import { advance, isFinal, isWindowOver } from '../core/model/entry.ts'
+import { isFinal, isWindowOver, pruned } from '../core/model/entry.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
 import type { Page, Prunable } from '../core/journal/store.ts'
 
@@ -82,6 +82,6 @@ async function stepOf(journal: Journal, entry: JournalEntry, due: Prunable): Pro
     if (isRemoved) return entry.revision === revisions[0]?.revision ? { revisions } : undefined
   }
   if (!isFinal(entry) || entry.request.body === null || entry.settledAtMs > due.bodiesAtMs) return undefined
-  const lean = advance(entry, { kind: 'pruned' }, nowMs)
+  const lean = pruned(entry)
   return lean === entry ? undefined : { lean }
 }

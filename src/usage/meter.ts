@@ -356,7 +356,7 @@ class Counter {
     const { clock } = this.#journal
     const nowMs = clock.monotonicMs()
     const answered = work().then((value) => ({ value }))
-    const answer = await firstOf(clock, answered, nowMs + (this.#endsAtMs - nowMs) / 2, undefined)
+    const answer = await firstOf(clock, answered, nowMs + (this.#endsAtMs - nowMs) / 2)
     if (!answer) throw new JournalUnavailableError('The journal did not answer in time.', { fault: 'timeout' })
     return answer.value
   }

@@ -7,6 +7,7 @@ import type { JsonObject } from '../../core/model/values.ts'
 import type { Fingerprint } from '../../core/model/key.ts'
 import { isJsonObject, parseReceived } from '../../core/model/values.ts'
 import { differingFields, fingerprintOf, keyOf, missingIn, readName, readOperationId } from '../../core/model/key.ts'
+import { runAll } from '../postgres/pool.ts'
 import type { Fields } from '../postgres/pool.ts'
 import { HAS_STANDBY, literal } from './database.ts'
 import type { Database, Ending, Transaction } from './database.ts'
@@ -83,16 +84,15 @@ export async function applyOnce(
   work: OnceWork,
 ): Promise<Response> {
   const asked = await readAsked(request, options)
-  const name = `${literal(asked.account)}, ${literal(asked.key)}`
+  const named = `FROM ${database.requests} WHERE account = ${literal(asked.account)} AND key = ${literal(asked.key)}`
   const lock = literal([database.requests, asked.account, asked.key].join('\n'))
   // Each statement sees the commits before it. So the lock comes first: its holder sees the answer of the last holder.
-  const opening = `
-    SELECT pg_try_advisory_xact_lock(hashtextextended(${lock}, 0)) AS "isOurs", ${HAS_STANDBY};
-    SELECT path, fields, status, answer FROM ${database.requests} WHERE (account, key) = (${name});
-    SAVEPOINT billonce_work`
+  // Most requests are new, and each column costs time. So only a repeat reads them.
+  const opening = `SELECT pg_try_advisory_xact_lock(hashtextextended(${lock}, 0)) AS "isOurs"; SELECT ${named}; SAVEPOINT billonce_work`
   return await database.transaction(opening, async (db, rows) => {
-    const stored = rows.find((row) => 'answer' in row)
-    if (stored) return { result: replayOf(stored, asked), sql: database.endOfRepeat(rows) }
+    const [stored] =
+      rows.length > 1 ? await runAll(db, `SELECT path, fields, status, answer, ${HAS_STANDBY} ${named}`) : []
+    if (stored) return { result: replayOf(stored, asked), sql: database.endOfRepeat([stored]) }
     if (!rows.some((row) => row['isOurs'] === true))
       throw new Refusal(409, 'idempotency_key_in_use', 'A request with this key is under way. Send it again later.')
     const { key, account, body } = asked

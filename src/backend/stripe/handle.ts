@@ -183,7 +183,7 @@ function responseOf(id: string, answer: Answer): Response {
         'retry-after': String((answer.retryAfterMs ?? 1000) / 1000),
       })
     default:
-      throw new UnreachableError(answer, 'responseOf')
+      throw new UnreachableError(answer)
   }
 }
 

@@ -372,7 +372,7 @@ export function orderAfter(entry: JournalEntry, event: OrderEvent, nowMs: number
       return { ...entry, version, progress: 'requires_action', receipt: open }
     }
     default:
-      throw new UnreachableError(event, 'orderAfter')
+      throw new UnreachableError(event)
   }
 }
 

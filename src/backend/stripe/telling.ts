@@ -73,7 +73,7 @@ export class Telling {
     if (entry.state !== 'accepted' || !this.dueOf(entry)) return
     const { clock } = this.#journal
     const telling = this.#tell(entry).then(() => true)
-    await firstOf(clock, telling, clock.monotonicMs() + LONGEST_WAIT_MS, undefined)
+    await firstOf(clock, telling, clock.monotonicMs() + LONGEST_WAIT_MS)
   }
 
   /** Runs the callback that is due, then marks that as done. If it fails, it runs again later. */
@@ -115,7 +115,7 @@ export class Telling {
     if (!due || now.state !== 'accepted') return
     const tell = async (db: Db): Promise<void> => {
       const called = (async () => void (await due.run(db)))().then(() => true)
-      if (await firstOf(clock, called, clock.monotonicMs() + LONGEST_MS, undefined)) return
+      if (await firstOf(clock, called, clock.monotonicMs() + LONGEST_MS)) return
       throw new Error(`${due.name} of ${now.operationId} did not finish in 60 seconds. It will be called again.`)
     }
     if (!store.transaction) return await this.#tellWithClaim(now, tell)

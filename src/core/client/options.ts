@@ -127,19 +127,25 @@ const KNOWN = [
 export function readOptions(options: BillingClientOptions): Settings {
   refuseUnknownOptions(options, KNOWN, '')
   const baseUrl = readBaseUrl(options.baseUrl)
-  const dialects = readDialects(options.dialect)
-  const [dialect] = dialects
+  const dialects = [options.dialect === undefined ? standard() : options.dialect].flat().map(readDialect)
+  const dialect = readDialect(dialects[0])
   const policy = readPolicy(options.retry ?? {}, dialect.takesByName === true)
   const anyCurrency: unknown = options.anyCurrency ?? false
   mustBe(typeof anyCurrency === 'boolean', 'anyCurrency', 'true or false')
   mustBe(options.fetch === undefined || typeof options.fetch === 'function', 'fetch', 'a function')
+  mustBe(
+    options.journal === undefined || typeof options.journal?.insert === 'function',
+    'journal',
+    'a journal, such as indexedDbJournal()',
+  )
   const writes = [
     chargeWrite({ anyCurrency, mayBeFree: dialect.takesByName }),
     usageWrite,
     creditsWrite,
     ...readList<AnyWriteDefinition>(options.writes, 'writes').map(readDefinition),
   ]
-  refuseTwins(writes)
+  const twin = writes.map(({ kind }) => kind).find((kind, index, kinds) => kinds.indexOf(kind) !== index)
+  if (twin) refuse('writes', `define ${twin} twice`)
   for (const { kind } of writes) refuseShortWindow(kind, dialect, policy)
   // If the receiver keeps names for good, they do not expire.
   const { names = dialect.takesByName ? 'own' : 'shared' } = options
@@ -153,7 +159,7 @@ export function readOptions(options: BillingClientOptions): Settings {
     scope,
     credentials: readCredentials(options.credentials, scope, dialect),
     hasFixedCredentials: typeof options.credentials !== 'function',
-    store: readJournal(options.journal) ?? defaultJournal(),
+    store: options.journal ?? defaultJournal(),
     ownsStore: options.journal === undefined,
     dialect,
     dialects,
@@ -236,21 +242,9 @@ function readDefinition(definition: AnyWriteDefinition): AnyWriteDefinition {
   return defineWrite(definition)
 }
 
-function readJournal(journal: JournalStore | undefined): JournalStore | undefined {
-  const isJournal = typeof journal?.insert === 'function'
-  mustBe(journal === undefined || isJournal, 'journal', 'a journal, such as indexedDbJournal()')
-  return journal
-}
-
-/** Keys that this library derives have this many characters. */
-const DERIVED_KEY_LENGTH = 36
-
-function readDialects(given: BillingClientOptions['dialect'] = standard()): readonly [Dialect, ...Dialect[]] {
-  const [dialect, ...older] = Array.isArray(given) ? (given as readonly Dialect[]) : [given as Dialect]
-  return [readDialect(dialect), ...older.map((one) => readDialect(one))]
-}
-
 function readDialect(dialect: Dialect | undefined): Dialect {
+  /** Keys that this library derives have this many characters. */
+  const DERIVED_KEY_LENGTH = 36
   const name = 'dialect'
   mustBe(
     typeof dialect?.classify === 'function' && typeof dialect.keyHeader === 'function',
@@ -308,12 +302,6 @@ function readCredentials(given: CredentialsOption | undefined, scope: string, di
   if (typeof given === 'function') return given
   const headers = readHeaders(given ?? {}, dialect.keyHeader('key').name, 'credentials')
   return () => ({ scope, headers })
-}
-
-function refuseTwins(writes: readonly AnyWriteDefinition[]): void {
-  const kinds = writes.map((write) => write.kind)
-  const twin = kinds.find((kind, index) => kinds.indexOf(kind) !== index)
-  if (twin !== undefined) refuse('writes', `define ${twin} twice`)
 }
 
 // --------------------------------------------------------------------------------------------------- options of a call

@@ -20,11 +20,6 @@ import { Pass } from './pass.ts'
 const LOOK_MS = 30_000
 /** The shortest time between two reads of the journal, unless the pace sets the pause. */
 const REST_MS = 250
-/**
- * The longest pause between two look-ups; the pause is random. A thousand clients that start together must not look up
- * everything in the first second.
- */
-const BETWEEN_QUESTIONS_MS = 6000
 
 /** One attempt, and no caller waits for it. */
 const ONE_ATTEMPT: Patience = { attempts: 1, deadlineAtMs: Infinity, by: 'background' }
@@ -207,6 +202,11 @@ export class Background {
 
   /** Looks up the entries that are accepted or unknown. Never rejects. */
   async #askReceiver(): Promise<void> {
+    /**
+     * The longest pause between two look-ups; the pause is random. A thousand clients that start together must not look up
+     * everything in the first second.
+     */
+    const BETWEEN_QUESTIONS_MS = 6000
     if (this.#isAsking || this.#starts === 0) return
     this.#isAsking = true
     const { runtime } = this.#sending.receiver

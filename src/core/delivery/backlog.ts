@@ -6,11 +6,6 @@ import { BackpressureError } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
 import { firstOf } from '../runtime.ts'
 
-/** A count stays valid this long, unless new entries reach the limit. */
-const HOLDS_MS = 5000
-/** At the limit, the shortest time between two counts. */
-const PAUSE_MS = 250
-
 export class Backlog {
   #count = 0
   #countedAtMs = -Infinity
@@ -29,6 +24,10 @@ export class Backlog {
    * @throws {BackpressureError} too many entries wait already
    */
   async admit(): Promise<void> {
+    /** A count stays valid this long, unless new entries reach the limit. */
+    const HOLDS_MS = 5000
+    /** At the limit, the shortest time between two counts. */
+    const PAUSE_MS = 250
     const { clock } = this.#journal
     const [before, limit] = [this.#count, this.#limit]
     if (limit < Infinity && clock.monotonicMs() - this.#countedAtMs > (before < limit ? HOLDS_MS : PAUSE_MS)) {
@@ -38,7 +37,7 @@ export class Backlog {
         this.#countedAtMs = clock.monotonicMs()
       }
       // If the count hangs, go on with the old one. Otherwise no background call would get through.
-      this.#counting ??= firstOf(clock, countAgain(), clock.monotonicMs() + HOLDS_MS, undefined).finally(() => {
+      this.#counting ??= firstOf(clock, countAgain(), clock.monotonicMs() + HOLDS_MS).finally(() => {
         this.#counting = undefined
       })
       await this.#counting

@@ -33,15 +33,11 @@ export interface Delivered {
   readonly heardReceiver: boolean
 }
 
-interface Caller extends Patience {
-  /** The caller allows attempts until the delivery has made this many. */
-  readonly attemptsUntil: number
-}
-
 export class Callers {
   /** A caller has joined since the delivery last cleared this. */
   hasNew = false
-  readonly #callers = new Set<Caller>()
+  /** Their `attempts` count from the begin of the delivery. */
+  readonly #callers = new Set<Patience>()
   readonly #clock: Clock
   readonly #closing: AbortSignal
   /** Created when it is first needed; few calls need it. */
@@ -58,7 +54,7 @@ export class Callers {
     return this.#nudge.signal
   }
 
-  nudgeAll = (): void => {
+  nudgeAll(): void {
     const nudge = this.#nudge
     this.#nudge = undefined
     nudge?.abort(DONE)
@@ -82,7 +78,7 @@ export class Callers {
     const nowMs = this.#clock.monotonicMs()
     return this.#has(
       (caller) =>
-        attemptsMade < caller.attemptsUntil &&
+        attemptsMade < caller.attempts &&
         (waitMs <= 0 || caller.by !== 'background') &&
         nowMs + Math.max(0, waitMs) < caller.deadlineAtMs,
     )
@@ -94,7 +90,7 @@ export class Callers {
    * @throws the error of the delivery
    */
   async wait(done: Promise<void>, patience: Patience, attemptsMade: number): Promise<void> {
-    const caller: Caller = { ...patience, attemptsUntil: attemptsMade + patience.attempts }
+    const caller = { ...patience, attempts: attemptsMade + patience.attempts }
     this.hasNew = true
     this.#callers.add(caller)
     this.nudgeAll()
@@ -107,7 +103,7 @@ export class Callers {
   }
 
   /** Asks only callers whose signal has not fired and whose deadline has not passed. */
-  #has(isWanted: (caller: Caller) => boolean): boolean {
+  #has(isWanted: (caller: Patience) => boolean): boolean {
     if (this.#closing.aborted) return false
     const nowMs = this.#clock.monotonicMs()
     for (const caller of this.#callers) {

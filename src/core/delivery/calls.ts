@@ -98,16 +98,14 @@ export class Calls {
     const soonMs = clock.monotonicMs() + LAST_LOOK_MS
     const untilMs = isReceipt ? Math.max(deadlineAtMs, soonMs) : soonMs
     if (entry.revision > 1 || (!isReceipt && receiver.dialectOf(entry)?.takesByName)) {
-      const looking = decidingRevision(journal, entry).catch(() => undefined)
-      const looked = await firstOf(
-        clock,
-        looking.then((deciding) => ({ deciding })),
-        untilMs,
-        undefined,
+      const looking = decidingRevision(journal, entry).then(
+        (deciding) => deciding ?? null,
+        () => null,
       )
-      if (looked?.deciding) return outcomeNow(this.#ends, looked.deciding)
+      const looked = await firstOf(clock, looking, untilMs)
+      if (looked) return outcomeNow(this.#ends, looked)
       // Another process may have begun to send it, so "not sent" is not certain.
-      if (!looked && entry.state === 'pending') throw silentJournal(entry, hasSent)
+      if (looked === undefined && entry.state === 'pending') throw silentJournal(entry, hasSent)
     }
     const said = outcomeNow(this.#ends, entry, heardReceiver ? 'receiver' : 'journal', receiver.hintOf(entry))
     return isOnRecord ? said : { ...said, durable: false }

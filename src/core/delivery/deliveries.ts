@@ -26,7 +26,7 @@ export class Deliveries {
     const { clock } = this.#sending.journal
     const before = callsOf(this.#atWork.get(idOf(name)))
     const untilMs = clock.monotonicMs() + TAKE_OVER_MS
-    const mine = before.length > 0 ? firstOf(clock, Promise.all(before), untilMs, undefined).then(open) : open()
+    const mine = before.length > 0 ? firstOf(clock, Promise.all(before), untilMs).then(open) : open()
     this.#add(name, { ended: Promise.allSettled([mine]) })
     return await mine
   }

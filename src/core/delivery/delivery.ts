@@ -51,18 +51,12 @@ export interface Prepared {
   readonly credentials?: Promise<Login> | undefined
 }
 
-/** Pauses between reads of the entry while another client works on it. */
-const POLL_MS = { first: 25, most: 500 }
 /** A caller waits this long for the client or process at work on the entry, then goes on itself. The key stays the same. */
 export const TAKE_OVER_MS = 3000
-/** An offline page checks the network this often, because some browsers send no `online` event. */
-const OFFLINE_LOOK_MS = 1000
 /** An attempt must leave within this time after its begin. Later, it is taken back. */
 const LEAVES_WITHIN_MS = 30_000
 /** After its deadline, a caller waits at most this long to read the entry again. */
 export const LAST_LOOK_MS = 250
-/** If the credentials take longer than this, a new entry is stored before they arrive. */
-const AT_HAND_MS = 25
 
 /** An attempt got no final answer, and a caller allows another one. */
 class Unanswered extends Error {}
@@ -78,6 +72,8 @@ export async function firstVersionOf(
   draft: JournalEntry,
   isQueued: boolean,
 ): Promise<{ entry: JournalEntry; prepared?: Prepared }> {
+  /** If the credentials take longer than this, a new entry is stored before they arrive. */
+  const AT_HAND_MS = 25
   const { journal, receiver } = ends
   const { clock } = journal
   const after = (event: EntryEvent): JournalEntry => ({ ...advance(draft, event, clock.nowMs()), version: 1 })
@@ -89,7 +85,7 @@ export async function firstVersionOf(
   const credentials = receiver.logIn(draft)
   const login = receiver.settings.hasFixedCredentials
     ? await credentials
-    : await firstOf(clock, credentials, clock.monotonicMs() + AT_HAND_MS, undefined)
+    : await firstOf(clock, credentials, clock.monotonicMs() + AT_HAND_MS)
   if (!login) return { entry: draft, prepared: { credentials } }
   // Without a login nothing can be sent now: the call returns, and the entry waits.
   if ('held' in login) return { entry: after({ kind: 'held', reason: login.held, nextAttemptAtMs: clock.nowMs() }) }
@@ -149,8 +145,9 @@ export class Delivery implements StepDetails {
    */
   async join(patience: Patience): Promise<Delivered> {
     const { signal } = patience
-    const before = { made: this.#attemptsMade, heard: this.#wordsHeard }
-    const hasSent = (): boolean => this.#attemptsMade > before.made
+    const madeBefore = this.#attemptsMade
+    const heardBefore = this.#wordsHeard
+    const hasSent = (): boolean => this.#attemptsMade > madeBefore
     await this.#callers.wait(this.#done, patience, this.#attemptsMade)
     if (signal?.aborted) throw abortedError(this.entry, hasSent(), signal)
     // Another client may have sent, settled or canceled the entry meanwhile. "May have been sent" stays true, but "certainly
@@ -165,7 +162,7 @@ export class Delivery implements StepDetails {
       entry: this.#withReceipt ?? this.entry,
       isOnRecord: this.#withReceipt === undefined,
       hasSent: hasSent(),
-      heardReceiver: this.#wordsHeard > before.heard,
+      heardReceiver: this.#wordsHeard > heardBefore,
     }
   }
 
@@ -274,6 +271,11 @@ export class Delivery implements StepDetails {
 
   /** Waits until the time has come or the callers change. */
   async #wait(until: (Move & { kind: 'wait' })['until'], waitMs: number): Promise<void> {
+    /** Pauses between reads of the entry while another client works on it. */
+    const FIRST_POLL_MS = 25
+    const MOST_POLL_MS = 500
+    /** An offline page checks the network this often, because some browsers send no `online` event. */
+    const OFFLINE_LOOK_MS = 1000
     const { runtime } = this.#receiver
     let ms = OFFLINE_LOOK_MS
     // Others may change the entry during the wait: cancel it, or settle it.
@@ -283,10 +285,10 @@ export class Delivery implements StepDetails {
       this.#dueAtMonotonicMs ??= runtime.monotonicMs() + waitMs
       // Another client's attempt may still be answered, so read the entry again during the wait.
       mayChange = this.entry.attempts.some((attempt) => attempt.result === 'unrecorded')
-      ms = mayChange ? Math.min(waitMs, POLL_MS.most) : waitMs
+      ms = mayChange ? Math.min(waitMs, MOST_POLL_MS) : waitMs
     } else if (until === 'free') {
-      const { sinceMonotonicMs = runtime.monotonicMs(), pollMs = POLL_MS.first } = this.#heldUp ?? {}
-      this.#heldUp = { sinceMonotonicMs, pollMs: Math.min(pollMs * 2, POLL_MS.most) }
+      const { sinceMonotonicMs = runtime.monotonicMs(), pollMs = FIRST_POLL_MS } = this.#heldUp ?? {}
+      this.#heldUp = { sinceMonotonicMs, pollMs: Math.min(pollMs * 2, MOST_POLL_MS) }
       ms = pollMs
     }
     // A page that wakes up or comes online looks again.
@@ -465,7 +467,7 @@ export function situationOf({ journal, receiver }: Ends, entry: JournalEntry): S
     owner: journal.owner,
     isClaimVoid: true,
     knows: { kind: definitions.has(entry.kind), dialect: dialect !== undefined },
-    isTakenByName: dialect?.takesByName === true,
+    takesByName: dialect?.takesByName === true,
     others: [],
     waitMs: 0,
     isWanted: true,

@@ -151,7 +151,7 @@ function wantedOf({ journal, receiver }: Ends, call: Call): Wanted {
     reopen,
     names: namersOf(receiver, call.names),
     keepsRejections: receiver.factsOf(kind).keepsRejections,
-    isTakenByName: receiver.settings.dialect.takesByName,
+    takesByName: receiver.settings.dialect.takesByName,
   }
 }
 

@@ -22,11 +22,11 @@ export interface RetryPolicy {
 
 /** The longest back-off of background delivery. */
 export const MAX_BACKGROUND_DELAY_MS = 300_000
-/** Calls may repeat without a pause, because their attempts are few. Background delivery has no limit of attempts. */
-const LEAST_BACKGROUND_BASE_MS = 100
 
 /** The first back-off of background delivery is random between 0 and this. */
 export function backgroundBaseMs({ baseDelayMs }: RetryPolicy): number {
+  /** Calls may repeat without a pause, because their attempts are few. Background delivery has no limit of attempts. */
+  const LEAST_BACKGROUND_BASE_MS = 100
   return Math.max(baseDelayMs, LEAST_BACKGROUND_BASE_MS)
 }
 /** A longer `Retry-After` is taken as this. */
@@ -61,7 +61,10 @@ export interface Step {
 /** The next step after an attempt. A settled entry is not tried again. */
 export function nextStep(after: AfterReply, policy: RetryPolicy, random: () => number): Step {
   const { entry, verdict, facts, attemptsMade, nowMs, quietAtMs = 0 } = after
-  const mayGoOn = isDeliverable(entry) && isRetriedByCalls(verdict, facts, policy)
+  // Calls retry when there was no clear answer, or the receiver was busy; else only the statuses of `alsoStatuses`.
+  const mayGoOn =
+    isDeliverable(entry) &&
+    (verdict.kind === 'unclear' || verdict.kind === 'busy' || policy.alsoStatuses.includes(facts.status ?? 0))
   // Ignore a `Retry-After` of zero or in the past and back off as usual. Otherwise all clients would come back at once.
   if ('retryAfterMs' in verdict && verdict.retryAfterMs !== undefined && verdict.retryAfterMs > 0) {
     const askedMs = Math.min(verdict.retryAfterMs, MAX_RETRY_AFTER_MS, longestWaitMs(entry, nowMs))
@@ -116,20 +119,10 @@ export function backoffMs(attempt: number, baseMs: number, capMs: number, random
   return Math.floor(random() * (Math.min(capMs, baseMs * 2 ** Math.min(attempt - 1, 60)) + 1))
 }
 
-/** Calls retry when there was no clear answer, or the receiver was busy; else only the statuses of `alsoStatuses`. */
-function isRetriedByCalls(verdict: Verdict, facts: ReplyFacts, policy: RetryPolicy): boolean {
-  if (verdict.kind === 'unclear' || verdict.kind === 'busy') return true
-  return facts.status !== undefined && policy.alsoStatuses.includes(facts.status)
-}
-
 /** How long a call may last at most; a window shorter than this is refused at construction. */
 export function longestCallMs(policy: RetryPolicy): number {
-  const waitsMs = Array.from({ length: policy.maxAttempts - 1 }, (_, index) =>
-    Math.min(policy.maxDelayMs, policy.baseDelayMs * 2 ** index),
-  )
-  const attemptsMs = policy.maxAttempts * policy.attemptTimeoutMs
-  return Math.min(
-    policy.deadlineMs + policy.attemptTimeoutMs,
-    waitsMs.reduce((sum, ms) => sum + ms, attemptsMs),
-  )
+  let sumMs = policy.maxAttempts * policy.attemptTimeoutMs
+  for (let wait = 0; wait < policy.maxAttempts - 1; wait++)
+    sumMs += Math.min(policy.maxDelayMs, policy.baseDelayMs * 2 ** wait)
+  return Math.min(policy.deadlineMs + policy.attemptTimeoutMs, sumMs)
 }

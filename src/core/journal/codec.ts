@@ -48,11 +48,11 @@ export function decodeEntry(text: string, columns: Columns = {}): JournalEntry {
     // The JSON error quotes the text, so it is not passed on as the cause.
     throw unreadable(columns, 'it is not JSON')
   }
-  const format: unknown = Array.isArray(list) ? list[0] : undefined
+  const [format, state, ...values] = Array.isArray(list) ? (list as unknown[]) : []
   if (!isCount(format)) throw unreadable(columns, 'it has no format')
   if (format > FORMAT) throw unreadable(columns, `its format ${format} is newer`, 'newer-format')
-  const entry = entryOf(list as readonly unknown[])
-  for (const [name, check] of fieldsOf((list as readonly unknown[])[1])) {
+  const entry = entryOf(state, values)
+  for (const [name, check] of fieldsOf(state)) {
     if (!check(entry[name])) throw unreadable(columns, `its ${name} is wrong`)
   }
   for (const name in columns) {
@@ -64,15 +64,13 @@ export function decodeEntry(text: string, columns: Columns = {}): JournalEntry {
 }
 
 /** Turns the list back into named fields. The caller checks whether the result is an entry. */
-function entryOf([, state, ...values]: readonly unknown[]): JsonObject {
+function entryOf(state: unknown, values: unknown[]): JsonObject {
   const entry: Record<string, unknown> = { state }
-  let next = 0
-  for (const [name] of fieldsOf(state)) entry[name] = values[next++]
+  for (const [name] of fieldsOf(state)) entry[name] = values.shift()
   if (state === 'accepted') entry['nextAction'] ??= null
-  const listIn = (name: string): readonly unknown[] => (Array.isArray(entry[name]) ? (entry[name] as unknown[]) : [])
-  const [method, path, contentType, body, headers, headerName, headerValue] = listIn('request')
-  const [names, startAtMs, lengthMs, marginMs] = listIn('window')
-  const [name, version] = listIn('dialect')
+  const [method, path, contentType, body, headers, headerName, headerValue] = [entry['request']].flat()
+  const [names, startAtMs, lengthMs, marginMs] = [entry['window']].flat()
+  const [name, version] = [entry['dialect']].flat()
   const keyHeader = { name: headerName, value: headerValue ?? entry['key'] }
   entry['request'] = { method, path, contentType, body, headers, keyHeader }
   entry['dialect'] = { name, version }

@@ -2,7 +2,7 @@
  * A client's part of the journal: reads, inserts and changes its entries, and knows who claims them. Each step ends in time,
  * and each change is told as an event. A file that is handed a `Journal` cannot send.
  */
-import { JournalUnavailableError, UnreachableError } from '../errors.ts'
+import { JournalUnavailableError } from '../errors.ts'
 import type { AboutEntry, BillingEvent, Events, StateReason } from '../events.ts'
 import { advance, glimpseOf, isClaimedByOther, windowEndsAtMs } from '../model/entry.ts'
 import type { Claim, JournalEntry } from '../model/entry.ts'
@@ -70,9 +70,9 @@ export class Journal {
     try {
       const untilMs = clock.monotonicMs() + this.settings.deadlineMs
       // Wrapped, because `undefined` is an answer too.
-      const answering = (async () => ({ value: await action(this.store) }))()
-      const answered = await firstOf(clock, answering, untilMs, undefined)
-      if (answered) return answered.value
+      const answering = (async () => [await action(this.store)] as const)()
+      const answered = await firstOf(clock, answering, untilMs)
+      if (answered) return answered[0]
       throw new JournalUnavailableError('The journal did not answer in time.', { fault: 'timeout' })
     } catch (error) {
       const { sentByThisCall = false, entry } = details
@@ -314,22 +314,10 @@ export class Journal {
 
 /** The reason for an entry's state, for events. Never the receiver's own words. */
 export function reasonOf(entry: JournalEntry): { reason?: StateReason } {
-  switch (entry.state) {
-    case 'pending':
-    case 'sending':
-    case 'unknown':
-      return { reason: entry.reason }
-    case 'accepted':
-      return { reason: entry.progress }
-    case 'rejected':
-      return { reason: entry.rejection.kind }
-    case 'canceled':
-      return { reason: entry.by }
-    case 'succeeded':
-      return {}
-    default:
-      throw new UnreachableError(entry, 'reasonOf')
-  }
+  if (entry.state === 'succeeded') return {}
+  if (entry.state === 'accepted') return { reason: entry.progress }
+  if (entry.state === 'rejected') return { reason: entry.rejection.kind }
+  return { reason: entry.state === 'canceled' ? entry.by : entry.reason }
 }
 
 /** The journal refused a change although nobody else changed the entry. A retry would loop for ever. */

@@ -239,9 +239,6 @@ export const OPEN_STATES: readonly OpenState[] = ['pending', 'sending', 'accepte
 /** Entries that may still be sent. No other entry ever is. */
 export type DeliverableEntry = PendingEntry | SendingEntry
 
-/** The most attempts that are listed. */
-const LISTED_ATTEMPTS = 32
-
 export function isDeliverable(entry: JournalEntry): entry is DeliverableEntry {
   return entry.state === 'pending' || entry.state === 'sending'
 }
@@ -320,11 +317,10 @@ export function isWindowOver(entry: JournalEntry, nowMs: number): boolean {
   return entry.window.startAtMs !== null && nowMs >= entry.window.startAtMs + entry.window.lengthMs
 }
 
-/** Clocks are often corrected by seconds. Such a correction does not rewrite an entry. */
-const CLOCK_JITTER_MS = 60_000
-
 /** By how much the clock was set back since the entry last changed; 0 if it was not. */
 export function setBackMs(entry: JournalEntry, nowMs: number): number {
+  /** Clocks are often corrected by seconds. Such a correction does not rewrite an entry. */
+  const CLOCK_JITTER_MS = 60_000
   const ms = entry.highestWallMs - nowMs
   return ms > CLOCK_JITTER_MS ? ms : 0
 }
@@ -366,7 +362,7 @@ export type EntryDraft = Omit<
  * starts as `sending`, and becomes `unknown` when its window is over.
  */
 export function newEntry(draft: EntryDraft, nowMs: number): JournalEntry {
-  const base: EntryBase = {
+  return {
     ...draft,
     version: 1,
     attemptsBegun: 0,
@@ -378,9 +374,11 @@ export function newEntry(draft: EntryDraft, nowMs: number): JournalEntry {
     contradiction: null,
     evidence: [],
     misses: 0,
+    state: draft.mayPredateJournal ? 'sending' : 'pending',
+    reason: 'not-yet-tried',
+    nextAttemptAtMs: nowMs,
+    notBeforeMs: 0,
   }
-  const timing = { reason: 'not-yet-tried', nextAttemptAtMs: nowMs, notBeforeMs: 0 } as const
-  return { ...base, state: draft.mayPredateJournal ? 'sending' : 'pending', ...timing }
 }
 
 /**
@@ -453,8 +451,6 @@ export type EntryEvent =
   | { readonly kind: 'canceled'; readonly by: CanceledEntry['by'] }
   /** Evidence came and was judged (judgement.ts). */
   | { readonly kind: 'evidence'; readonly evidence: Evidence; readonly take: 'applied' | 'not-applied' | 'miss' }
-  /** Body and receipt are removed; the name stays. */
-  | { readonly kind: 'pruned' }
   /** A call opens a canceled entry again, under the same key and perhaps with another body. */
   | { readonly kind: 'reopened'; readonly wanted: EntryDraft }
 
@@ -497,15 +493,13 @@ function moved(entry: JournalEntry, event: EntryEvent, nowMs: number): JournalEn
         : entry
     case 'evidence':
       return evidenced(entry, event.evidence, event.take, nowMs)
-    case 'pruned':
-      return isFinal(entry) && !entry.contradiction ? pruned(entry) : entry
     case 'reopened':
       // An expired entry counts as canceled, even if nobody has recorded that yet.
       return (entry.state === 'canceled' && !entry.contradiction) || isPastSendBefore(entry, nowMs)
         ? reopened(entry, event.wanted, nowMs)
         : entry
     default:
-      throw new UnreachableError(event, 'advance')
+      throw new UnreachableError(event)
   }
 }
 
@@ -533,14 +527,13 @@ function movedBack(entry: JournalEntry, byMs: number): JournalEntry {
   }
   if (!isDeliverable(next)) return next
   // Nobody knows then how long the entry has been in doubt.
-  if (byMs > marginMs && isInDoubt(entry)) return unknown(next, 'window-over', null)
+  if (byMs > marginMs && isInDoubt(entry)) return unknownIfDeliverable(next, 'window-over', null)
   return { ...next, nextAttemptAtMs: earlier(next.nextAttemptAtMs), notBeforeMs: earlier(next.notBeforeMs) }
 }
 
-/** The most records of evidence that are kept. A person's decisions are always kept. */
-const LISTED_EVIDENCE = 20
-
 function trimmed(records: readonly EvidenceRecord[]): readonly EvidenceRecord[] {
+  /** The most records of evidence that are kept. A person's decisions are always kept. */
+  const LISTED_EVIDENCE = 20
   let surplus = records.length - LISTED_EVIDENCE
   return records.filter(({ source }) => source === 'decision' || surplus-- <= 0)
 }
@@ -605,7 +598,7 @@ function wordOf(evidence: Evidence): Word {
       // The receiver has not seen the key, so another device can still send it.
       return { word: 'refused', receipt: null, rejection: { kind: 'not-applied', status: 0, behindKey: false } }
     default:
-      throw new UnreachableError(evidence, 'wordOf')
+      throw new UnreachableError(evidence)
   }
 }
 
@@ -628,9 +621,19 @@ function heldReceipt(entry: JournalEntry): Receipt | null {
   return entry.state === 'succeeded' || entry.state === 'accepted' || entry.state === 'unknown' ? entry.receipt : null
 }
 
-/** Keeps the name, the state and the receipt's id, and removes the contents. */
-function pruned(entry: JournalEntry): JournalEntry {
-  const lean = { ...entry, request: { ...entry.request, body: null, headers: {} }, expected: {}, attempts: [] }
+/**
+ * The next version of a final entry: keeps the name, the state and the receipt's id, and removes the contents. An open or
+ * contradicted entry is returned as it is.
+ */
+export function pruned(entry: JournalEntry): JournalEntry {
+  if (!isFinal(entry) || entry.contradiction) return entry
+  const lean = {
+    ...entry,
+    version: entry.version + 1,
+    request: { ...entry.request, body: null, headers: {} },
+    expected: {},
+    attempts: [],
+  }
   if (lean.state === 'succeeded') return { ...lean, receipt: { id: lean.receipt.id, reply: {} } }
   if (lean.state !== 'rejected') return lean
   const { message: _message, reply: _reply, ...rejection } = lean.rejection
@@ -673,11 +676,12 @@ function reopened(entry: JournalEntry, wanted: EntryDraft, nowMs: number): Journ
 }
 
 function earliest(one: number | null, other: number | null): number | null {
-  if (one === null) return other
-  return other === null ? one : Math.min(one, other)
+  return one === null ? other : Math.min(one, other ?? one)
 }
 
 function begun(entry: DeliverableEntry, claim: Claim, nowMs: number): SendingEntry {
+  /** The most attempts that are listed. */
+  const LISTED_ATTEMPTS = 32
   const number = entry.attemptsBegun + 1
   // An attempt that never ended may have worked: its process crashed, or still waits for the reply.
   const before = entry.attempts.map((attempt): Attempt =>
@@ -734,7 +738,7 @@ function replied(entry: JournalEntry, event: EntryEvent & { kind: 'replied' }, n
         : unknownIfDeliverable(noted, 'receipt-differs', verdict.receipt)
     }
     default:
-      throw new UnreachableError(verdict, 'replied')
+      throw new UnreachableError(verdict)
   }
 }
 
@@ -832,13 +836,13 @@ function endAttempt(
       ? { ...attempt, ...event.facts, ...end, endedAtMs: nowMs }
       : attempt,
   )
-  const noted = { ...entry, attempts, lastAmbiguousAtMs: lastAmbiguousAtMs(entry, attempts) }
+  const last = attempts.findLast((attempt) => !isCertainlyNotDone(attempt))
+  const lastAmbiguousAtMs = last?.beganAtMs ?? (entry.droppedInDoubt > 0 ? entry.lastAmbiguousAtMs : null)
+  const noted = { ...entry, attempts, lastAmbiguousAtMs }
   if (!isDeliverable(noted)) return noted
   // A late reply to an earlier attempt does not change when the next attempt may begin.
   const isLatest = event.attempt === entry.attemptsBegun
-  const timing = isLatest
-    ? { ...event.timing, claim: event.claim }
-    : { nextAttemptAtMs: noted.nextAttemptAtMs, notBeforeMs: noted.notBeforeMs, claim: noted.claim }
+  const timing = isLatest && { ...event.timing, claim: event.claim }
   if (isInDoubt(noted))
     return {
       ...noted,
@@ -848,11 +852,6 @@ function endAttempt(
     }
   const window = noted.window.names === 'shared' ? noted.window : { ...noted.window, startAtMs: null }
   return { ...noted, window, state: 'pending', reason: 'not-sent', ...timing }
-}
-
-function lastAmbiguousAtMs(entry: JournalEntry, attempts: readonly Attempt[]): number | null {
-  const last = attempts.findLast((attempt) => !isCertainlyNotDone(attempt))
-  return last?.beganAtMs ?? (entry.droppedInDoubt > 0 ? entry.lastAmbiguousAtMs : null)
 }
 
 function withReason(entry: JournalEntry, reason: SendingReason): JournalEntry {
@@ -867,11 +866,7 @@ function orNoKey(entry: JournalEntry): JournalEntry {
 }
 
 function unknownIfDeliverable(entry: JournalEntry, reason: UnknownReason, receipt: Receipt | null): JournalEntry {
-  return isDeliverable(entry) ? unknown(entry, reason, receipt) : entry
-}
-
-function unknown(entry: JournalEntry, reason: UnknownReason, receipt: Receipt | null): UnknownEntry {
-  return { ...baseOf(entry), state: 'unknown', reason, receipt }
+  return isDeliverable(entry) ? { ...baseOf(entry), state: 'unknown', reason, receipt } : entry
 }
 
 /** The fields that entries of all states share, without the claim. */

@@ -32,9 +32,6 @@ export type Judgement =
   | { readonly take: 'applied' | 'not-applied' | 'miss' | 'nothing' }
   | { readonly refuse: EvidenceRefusal; readonly retryAfterMs?: number }
 
-/** Attempts are numbered from 1. */
-const NO_ATTEMPT = 0
-
 /**
  * Evidence against a final state is taken too: it becomes a contradiction, until a person decides. "Not applied" and
  * "nothing found" count for the moment `evidence.atMs`: a request that arrived later may have worked.
@@ -59,7 +56,7 @@ export function judge(entry: JournalEntry, evidence: Evidence, rules: LookUpRule
       return isEnough && !obstacle(entry, atMs, nowMs) ? { take: 'not-applied' } : { take: 'miss' }
     }
     default:
-      throw new UnreachableError(evidence, 'judge')
+      throw new UnreachableError(evidence)
   }
 }
 
@@ -67,6 +64,8 @@ export function judge(entry: JournalEntry, evidence: Evidence, rules: LookUpRule
  * The reason why "not applied" cannot be believed yet, if there is one: a request may still have been on its way then.
  */
 function obstacle(entry: JournalEntry, saidAtMs: number, nowMs: number): Judgement | undefined {
+  /** Attempts are numbered from 1. */
+  const NO_ATTEMPT = 0
   if (isFinal(entry)) return undefined
   if (entry.state === 'pending') return { refuse: 'pending' }
   if (entry.claim !== null && entry.claim.untilMs > nowMs) {

@@ -167,10 +167,10 @@ export function canonicalText(value: JsonValue): string {
 
 /** A cache for digests of short values that repeat, such as a meter, a currency or a customer. */
 const digests = new Map<string, string>()
-const MAX_DIGESTS = 4096
-const MAX_DIGESTED_LENGTH = 64
 
 function digestOf(text: string): string {
+  const MAX_DIGESTS = 4096
+  const MAX_DIGESTED_LENGTH = 64
   const known = digests.get(text)
   if (known !== undefined) return known
   const digest = uuidOf(text, DIGEST_NAMESPACE)

@@ -31,8 +31,8 @@ export interface Situation {
   /** Whether this client can read the replies to the entry: it knows the kind of write, and the dialect. */
   readonly knows: { readonly kind: boolean; readonly dialect: boolean }
   /** The receiver takes an operation once by its name, so a later revision with another card replaces this one. */
-  readonly isTakenByName: boolean
-  /** The other revisions of the operation. Left empty for a first revision, unless `isTakenByName`. */
+  readonly takesByName: boolean
+  /** The other revisions of the operation. Left empty for a first revision, unless `takesByName`. */
   readonly others: readonly JournalEntry[]
   /** How long until the next attempt is due. */
   readonly waitMs: number
@@ -79,7 +79,7 @@ export function moveOf(entry: JournalEntry, at: Situation): Move {
 function endOf(entry: DeliverableEntry, at: Situation): EntryEvent | undefined {
   // Another revision succeeded, or the customer has chosen another card since.
   const isSuperseded = at.others.some(
-    (other) => other.state === 'succeeded' || (at.isTakenByName && other.revision > entry.revision),
+    (other) => other.state === 'succeeded' || (at.takesByName && other.revision > entry.revision),
   )
   if (isSuperseded) {
     return entry.state === 'pending' ? { kind: 'canceled', by: 'superseded' } : { kind: 'ended', reason: 'superseded' }
@@ -129,7 +129,7 @@ export interface Wanted extends OperationName {
   /** Whether the receiver keeps a rejection under its key. */
   readonly keepsRejections: boolean
   /** The receiver takes an operation once by its name, whatever the key. */
-  readonly isTakenByName?: boolean | undefined
+  readonly takesByName?: boolean | undefined
 }
 
 export type Opening =
@@ -146,15 +146,14 @@ export type Opening =
  */
 export function openingOf(found: readonly JournalEntry[], wanted: Wanted, nowMs: number): Opening {
   const named = found.filter((entry) => sameName(entry, wanted))
-  refuseOtherName(found, named, wanted)
-  refuseOtherEndpoint(named, wanted)
+  refuseOthers(found, named, wanted)
   const revisions = named
     .filter((entry) => entry.endpoint === wanted.endpoint)
     .toSorted((one, other) => one.revision - other.revision)
   const latest = revisions.at(-1)
   if (!latest) return { kind: 'open', revision: wanted.revision ?? 1 }
 
-  if (wanted.isTakenByName && wanted.revision === undefined) return openingByName(revisions, latest, wanted, nowMs)
+  if (wanted.takesByName && wanted.revision === undefined) return openingByName(revisions, latest, wanted, nowMs)
   const contradicted = revisions.find((entry) => entry.contradiction !== null)
   if (contradicted) return { kind: 'answer', entry: contradicted }
   const revision = wanted.revision ?? latest.revision
@@ -242,21 +241,17 @@ function openingOfNext(
   return { kind: 'open', revision }
 }
 
-/** Refuses a key of the caller's own that belongs to another name. */
-function refuseOtherName(found: readonly JournalEntry[], named: readonly JournalEntry[], wanted: Wanted): void {
+/**
+ * Refuses a key of the caller's own that belongs to another name. Also refuses a name that the journal holds under another
+ * address: both may be the same receiver. Two endpoints with ids of their own are two receivers.
+ */
+function refuseOthers(found: readonly JournalEntry[], named: readonly JournalEntry[], wanted: Wanted): void {
   const other = found.find((entry) => !named.includes(entry) && entry.endpoint === wanted.endpoint)
   if (other)
     throw conflict(
       other,
       (['kind', 'operationId', 'scope', 'subject'] as const).filter((field) => other[field] !== wanted[field]),
     )
-}
-
-/**
- * Refuses a name that the journal holds under another address: both may be the same receiver. Two endpoints with ids of
- * their own are two receivers.
- */
-function refuseOtherEndpoint(named: readonly JournalEntry[], wanted: Wanted): void {
   const elsewhere = named.find(
     (entry) => entry.endpoint !== wanted.endpoint && !(entry.endpointNamed && wanted.endpointNamed),
   )

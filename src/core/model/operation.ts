@@ -171,11 +171,7 @@ const OF_MONEY: readonly string[] = ['amount', 'currency', 'quantity']
  * @param repeated names of the fields, as the dialect or the definition gives them
  */
 export function expectedOf(fields: JsonObject, repeated: readonly string[] = OF_MONEY): JsonObject {
-  return Object.fromEntries(
-    Object.keys(fields)
-      .filter((name) => repeated.includes(name))
-      .map((name) => [name, fields[name] ?? null]),
-  )
+  return Object.fromEntries(Object.entries(fields).filter(([name]) => repeated.includes(name)))
 }
 
 /**

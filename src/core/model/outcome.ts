@@ -183,7 +183,7 @@ export function outcomeOf(entry: JournalEntry, context: OutcomeContext): Outcome
         ...(entry.receipt ? { receipt: entry.receipt } : {}),
       }
     default:
-      throw new UnreachableError(entry, 'outcomeOf')
+      throw new UnreachableError(entry)
   }
 }
 

@@ -114,9 +114,6 @@ export interface JsonObject {
   readonly [name: string]: JsonValue
 }
 
-/** Deep enough for any metadata, shallow enough that no stack overflows. */
-const MAX_DEPTH = 64
-
 /** A half of a surrogate pair alone. UTF-8 cannot carry it: encoders replace it, and two texts would become one. */
 const LONE_SURROGATE = /\p{Surrogate}/u
 
@@ -148,6 +145,8 @@ export function isJsonObject(value: unknown): value is JsonObject {
 }
 
 function readValue(value: unknown, path: string, above: readonly object[]): JsonValue {
+  /** Deep enough for any metadata, shallow enough that no stack overflows. */
+  const MAX_DEPTH = 64
   if (value === null || typeof value === 'boolean') return value
   if (typeof value === 'string') return isWellFormed(value) ? value : refuse(path, 'has half a surrogate pair')
   if (typeof value === 'number') {

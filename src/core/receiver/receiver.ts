@@ -65,8 +65,6 @@ export interface Facts {
   readonly window: { readonly lengthMs: number; readonly marginMs: number }
 }
 
-/** Timeout of the user's `credentials` function. */
-const LONGEST_LOGIN_MS = 10_000
 const UNCLEAR = { found: 'unclear' } as const
 
 export class Receiver {
@@ -111,6 +109,8 @@ export class Receiver {
    * Their scope must be the entry's, so that nobody pays another's bill.
    */
   async logIn(entry: JournalEntry): Promise<Login> {
+    /** Timeout of the user's `credentials` function. */
+    const LONGEST_LOGIN_MS = 10_000
     const { settings, runtime } = this
     const previousStatus = entry.attempts.at(-1)?.status
     const request: CredentialsRequest = {
@@ -127,7 +127,7 @@ export class Receiver {
     try {
       // Fixed credentials need no timeout.
       if (settings.hasFixedCredentials) return await asked
-      const inTime = await firstOf(runtime, asked, runtime.monotonicMs() + LONGEST_LOGIN_MS, undefined)
+      const inTime = await firstOf(runtime, asked, runtime.monotonicMs() + LONGEST_LOGIN_MS)
       return inTime ?? refuse('credentials', 'did not answer within 10 s')
     } catch (error) {
       this.#loginFault = faultOf('credentials', error)
@@ -433,20 +433,19 @@ async function readReply(response: Response, runtime: Runtime): Promise<Reply> {
 
 // ------------------------------------------------------------------------------------ requests that outlive their page
 
-/**
- * Browsers refuse a keepalive request, as a network error, when all such bodies in flight on a page exceed 64 KiB
- * (Fetch standard, «HTTP-network-or-cache fetch», inflightKeepaliveBytes). Other scripts share this limit, and Chromium
- * counts a body until its reply is read to the end. So we use at most half of it.
- */
-const SHARE_BYTES = 32 * 1024
-
-/** The sum over all clients in the page. */
+/** The bytes of such requests in flight, over all clients in the page. */
 let inFlightBytes = 0
 
 /**
  * @returns a function that gives the share back; `undefined` if the body does not fit
  */
 function takeShare(body: string): (() => void) | undefined {
+  /**
+   * Browsers refuse a keepalive request, as a network error, when all such bodies in flight on a page exceed 64 KiB
+   * (Fetch standard, «HTTP-network-or-cache fetch», inflightKeepaliveBytes). Other scripts share this limit, and Chromium
+   * counts a body until its reply is read to the end. So we use at most half of it.
+   */
+  const SHARE_BYTES = 32 * 1024
   const bytes = new TextEncoder().encode(body).length
   if (inFlightBytes + bytes > SHARE_BYTES) return undefined
   inFlightBytes += bytes

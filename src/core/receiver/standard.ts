@@ -137,7 +137,7 @@ export function standard(options: StandardOptions = {}): Dialect {
     classify(reply, asked) {
       const { kind } = asked.definition
       const isDone = doneIfExists.includes(kind) && !withoutKey.includes(kind)
-      return classify(reply, asked, { recorded: recordedRefusals.get(kind) ?? [], isDoneIfExists: isDone, statuses })
+      return classify(reply, asked, recordedRefusals.get(kind) ?? [], isDone, statuses)
     },
   }
 }
@@ -194,15 +194,18 @@ function isOfLookUp(reply: HttpReply, { key, operationId = key }: Asked): boolea
 }
 
 /** The options of one kind of write. */
-interface OfKind {
-  /** Statuses of refusals that the receiver records under the key. */
-  readonly recorded: readonly number[]
-  readonly isDoneIfExists: boolean
-  readonly statuses: Statuses
-}
-
-/** Turns a reply into a verdict. The order of the checks matters. */
-function classify(reply: HttpReply, asked: Asked, { recorded, isDoneIfExists, statuses }: OfKind): Verdict {
+/**
+ * Turns a reply into a verdict. The order of the checks matters.
+ *
+ * @param recorded statuses of refusals that the receiver records under the key
+ */
+function classify(
+  reply: HttpReply,
+  asked: Asked,
+  recorded: readonly number[],
+  isDoneIfExists: boolean,
+  statuses: Statuses,
+): Verdict {
   const { status } = reply
   const isOk = status >= 200 && status < 300 && !reply.isRedirect
   const receipt = isOk && receiptIn(reply, asked)

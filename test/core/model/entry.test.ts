@@ -15,6 +15,7 @@ import {
   newEntry,
   quietAtMs,
   windowEndsAtMs,
+  pruned,
 } from '../../../src/core/model/entry.ts'
 import type { EntryEvent, EntryState, JournalEntry } from '../../../src/core/model/entry.ts'
 import type { Evidence } from '../../../src/core/model/evidence.ts'
@@ -1209,9 +1210,9 @@ describe('evidence', () => {
 
 test('a pruned refusal keeps its code, not the words of the receiver', () => {
   const told = { ...rejection({ behindKey: true }), message: 'Ada has no money', reply: { name: 'Ada' } }
-  const pruned = after(named(), began, replied(1, { kind: 'refused', rejection: told }), { kind: 'pruned' })
-  expect(pruned).toMatchObject({ state: 'rejected', rejection: { code: 'card_declined' } })
-  expect(JSON.stringify(pruned)).not.toContain('Ada')
+  const lean = pruned(after(named(), began, replied(1, { kind: 'refused', rejection: told })))
+  expect(lean).toMatchObject({ state: 'rejected', rejection: { code: 'card_declined' } })
+  expect(JSON.stringify(lean)).not.toContain('Ada')
 })
 
 test('the age that a receiver accepts counts from the event, which no clock correction moves', () => {

@@ -1,6 +1,6 @@
 /** What evidence does to an entry of every state, and when it is believed at all. */
 import { describe, expect, test } from 'vitest'
-import { advance, isFinal } from '../../../src/core/model/entry.ts'
+import { advance, isFinal, pruned } from '../../../src/core/model/entry.ts'
 import type { EntryEvent, EntryState, JournalEntry } from '../../../src/core/model/entry.ts'
 import type { Evidence, EvidenceSource, Finding } from '../../../src/core/model/evidence.ts'
 import { judge } from '../../../src/core/model/judgement.ts'
@@ -202,7 +202,7 @@ describe('when it is believed', () => {
 
 describe('pruning', () => {
   test('lets go of what an entry was about, never of its name, state, receipt id and fingerprint', () => {
-    const lean = advance(ENTRIES.succeeded, { kind: 'pruned' }, LATER_MS)
+    const lean = pruned(ENTRIES.succeeded)
     expect(lean).toMatchObject({
       state: 'succeeded',
       key: ENTRIES.succeeded.key,
@@ -210,7 +210,7 @@ describe('pruning', () => {
       request: { body: null },
     })
     expect(lean.fingerprint).toEqual(ENTRIES.succeeded.fingerprint)
-    expect(advance(ENTRIES.rejected, { kind: 'pruned' }, LATER_MS)).toMatchObject({
+    expect(pruned(ENTRIES.rejected)).toMatchObject({
       state: 'rejected',
       rejection: { kind: 'declined', code: 'card_declined' },
     })
@@ -218,8 +218,8 @@ describe('pruning', () => {
 
   test('takes nothing that is open or contradicted', () => {
     for (const state of ['pending', 'sending', 'accepted', 'unknown'] as const)
-      expect(advance(ENTRIES[state], { kind: 'pruned' }, LATER_MS)).toBe(ENTRIES[state])
+      expect(pruned(ENTRIES[state])).toBe(ENTRIES[state])
     const contradicted = advance(ENTRIES.rejected, event(applied()), LATER_MS)
-    expect(advance(contradicted, { kind: 'pruned' }, LATER_MS)).toBe(contradicted)
+    expect(pruned(contradicted)).toBe(contradicted)
   })
 })

@@ -12,7 +12,7 @@ const ready: Situation = {
   owner: 'process-1#1',
   isClaimVoid: false,
   knows: { kind: true, dialect: true },
-  isTakenByName: false,
+  takesByName: false,
   others: [],
   waitMs: 0,
   isWanted: true,
@@ -54,10 +54,10 @@ test.each<[what: string, entry: JournalEntry, at: Partial<Situation>, move: obje
   [
     'the same, at a receiver that goes by the name',
     pending,
-    { others: [second], isTakenByName: true },
+    { others: [second], takesByName: true },
     change({ kind: 'canceled', by: 'superseded' }),
   ],
-  ['an earlier revision is open there', second, { others: [pending], isTakenByName: true }, send],
+  ['an earlier revision is open there', second, { others: [pending], takesByName: true }, send],
 
   [
     'it must not be sent so late',

@@ -393,7 +393,7 @@ describe('the same name under another endpoint', () => {
 })
 
 describe('a receiver that takes an operation by its name', () => {
-  const byName = (changes: Partial<Wanted> = {}): Wanted => wanted({ isTakenByName: true, ...changes })
+  const byName = (changes: Partial<Wanted> = {}): Wanted => wanted({ takesByName: true, ...changes })
   const otherCard = byName({ fingerprint: { ...base.fingerprint, paymentMethod: 'another' } })
 
   test.each([

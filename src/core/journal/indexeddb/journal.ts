@@ -14,7 +14,7 @@ import type { Change } from './changes.ts'
 import { bounded, connection, FORGOTTEN, META } from './connection.ts'
 import type { Connection, Forgotten, IndexName, Meta } from './connection.ts'
 import { isOwnerGone, ownerOfRealm, storageReport } from './owner.ts'
-import { countOpen, deliverableListing, listingOf, pageOf } from './pages.ts'
+import { countOpen, pageOf } from './pages.ts'
 import { entryOf, idOf, rowOf, touchesOf } from './rows.ts'
 import type { Row } from './rows.ts'
 
@@ -79,8 +79,9 @@ export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
       }),
     getByKey: (key) => call(() => allOf(database, 'key', key)),
     history: (name) => call(() => allOf(database, 'family', [name.scope, name.kind, name.operationId])),
-    listDeliverable: (of, limit, after) => call(() => pageOf(database, deliverableListing(of), limit, after)),
-    list: (filter, limit, after) => call(() => pageOf(database, listingOf(filter), limit, after)),
+    listDeliverable: ({ endpoint, scope }, limit, after) =>
+      call(() => pageOf(database, { endpoint, scope, states: ['pending', 'sending'] }, limit, after)),
+    list: (filter, limit, after) => call(() => pageOf(database, filter, limit, after)),
     countOpen: () => call(() => countOpen(database)),
     knowsSinceMs: (kind) => call(() => knowsSinceMs(database, kind)),
     storage: () => bounded(storageReport(), openTimeoutMs),

@@ -1,52 +1,28 @@
 /** Listings, a page at a time, in the order of first naming. */
 import { promisifyRequest } from 'idb-keyval'
-import { isDeliverable, isOpenState } from '../../model/entry.ts'
-import type { EntryState, JournalEntry, OpenState } from '../../model/entry.ts'
+import { isOpenState } from '../../model/entry.ts'
+import type { JournalEntry, OpenState } from '../../model/entry.ts'
 import { matches } from '../store.ts'
 import type { ListFilter, OpenCount, Page } from '../store.ts'
-import type { Connection, IndexName } from './connection.ts'
-import { byPlace, isLater, placeOf, readable } from './rows.ts'
+import type { Connection } from './connection.ts'
+import { isLater, placeOf, readable } from './rows.ts'
 import type { Row } from './rows.ts'
 
 /** Number of rows that are read at a time. */
 const CHUNK = 200
 
-/** The part of the database that a listing reads. */
-interface Listing {
-  readonly index: IndexName
-  /** The beginning of the index's keys. */
-  readonly prefix: readonly string[]
-  readonly isWanted: (entry: JournalEntry) => boolean
-  /** States that no index has by age. There are few such entries, so all of them are read and put in between. */
-  readonly settling?: readonly EntryState[]
-}
-
-export function deliverableListing(of: { readonly endpoint: string; readonly scope: string }): Listing {
-  return { index: 'deliverable', prefix: [of.endpoint, of.scope], isWanted: isDeliverable }
-}
-
-export function listingOf(filter: ListFilter): Listing {
-  const { endpoint, scope, states } = filter
-  const isWanted = (entry: JournalEntry): boolean => matches(entry, filter)
-  const prefix = endpoint === undefined ? [] : scope === undefined ? [endpoint] : [endpoint, scope]
-  const isOpenOnly = states?.length && states.every(isOpenState)
-  // There may be a lot of final entries: they are not read if only open ones are asked for.
-  return isOpenOnly && prefix.length === 2
-    ? {
-        index: 'deliverable',
-        prefix,
-        isWanted,
-        settling: states.filter((state) => state === 'accepted' || state === 'unknown'),
-      }
-    : { index: 'order', prefix, isWanted }
-}
-
 export async function pageOf(
   database: Connection,
-  { index, prefix, isWanted, settling = [] }: Listing,
+  filter: ListFilter,
   limit: number,
   after: string | undefined,
 ): Promise<Page> {
+  const { endpoint, scope, states } = filter
+  const prefix = endpoint === undefined ? [] : scope === undefined ? [endpoint] : [endpoint, scope]
+  // There may be a lot of final entries: they are not read if only open ones are asked for.
+  const isOpenOnly = prefix.length === 2 && states?.every(isOpenState)
+  // No index has these states by age. There are few such entries, so all of them are read and put in between.
+  const settling = isOpenOnly ? (states ?? []).filter((state) => state === 'accepted' || state === 'unknown') : []
   return await database.use('readonly', async (store) => {
     const entries: JournalEntry[] = []
     let unreadable = 0
@@ -58,16 +34,16 @@ export async function pageOf(
     for (;;) {
       // A list sorts behind all strings and numbers, so a key with an empty one at its end is just past all that begin so.
       const range = IDBKeyRange.bound(last ? [...last, []] : prefix, [...prefix, []])
-      const rows: Row[] = await promisifyRequest(store.index(index).getAll(range, CHUNK))
+      const rows: Row[] = await promisifyRequest(store.index(isOpenOnly ? 'deliverable' : 'order').getAll(range, CHUNK))
       const isEnd = rows.length < CHUNK
       const end = rows.at(-1)
       const between = others.filter(
         (row) => (!last || isLater(row, last)) && (isEnd || (end && !isLater(row, placeOf(end)))),
       )
-      for (const row of between.length > 0 ? [...rows, ...between].toSorted(byPlace) : rows) {
+      for (const row of [...rows, ...between].toSorted((one, other) => indexedDB.cmp(placeOf(one), placeOf(other)))) {
         const entry = readable(row)
         if (!entry) unreadable += 1
-        else if (isWanted(entry)) {
+        else if (matches(entry, filter)) {
           if (entries.length === limit) return { entries, unreadable, ...(last ? { next: JSON.stringify(last) } : {}) }
           entries.push(entry)
         }

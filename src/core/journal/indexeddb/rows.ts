@@ -27,10 +27,6 @@ export function isLater(row: Row, place: IDBValidKey[]): boolean {
   return indexedDB.cmp(placeOf(row), place) > 0
 }
 
-export function byPlace(one: Row, other: Row): number {
-  return indexedDB.cmp(placeOf(one), placeOf(other))
-}
-
 /** Its id and its family; a list of three is none of two. */
 export function touchesOf(of: Pick<Row, 'endpoint' | 'key' | 'scope' | 'kind' | 'operationId'>): string[] {
   return [idOf(of), JSON.stringify([of.scope, of.kind, of.operationId])]
