@@ -161,6 +161,11 @@ try {
         ]),
       },
     ],
+    goals: cases.map((one) => ({
+      name: `${one.concurrency} at a time, ${one.delayMs} ms: batches / single events`,
+      measured: ratio(one, 'rate'),
+      atLeast: 1,
+    })),
     details: { cases },
   })
 } finally {

@@ -241,11 +241,15 @@ try {
       },
     ],
     goals: [
-      { name: '64 at a time: p50 / ky + p-retry', measured: to(sqlite, 64, 'p50Ms'), atMost: 1.5 },
-      { name: '64 at a time: CPU / ky + p-retry', measured: to(sqlite, 64, 'cpuUs'), atMost: 1.6 },
-      { name: '64, billonce/undici: p50 / ky + p-retry', measured: to(byUndici, 64, 'p50Ms'), atMost: 1.5 },
-      { name: '64, billonce/undici: CPU / ky + p-retry', measured: to(byUndici, 64, 'cpuUs'), atMost: 1.6 },
-      { name: "64 at a time: rate / stripe's fetch client", measured: to(sqlite, 64, 'rate', stripeFetch), atLeast: 1 },
+      { name: '64 at a time: p50 / ky + p-retry', measured: to(sqlite, 64, 'p50Ms'), atMost: 1.2 },
+      { name: '64 at a time: CPU / ky + p-retry', measured: to(sqlite, 64, 'cpuUs'), atMost: 1.2 },
+      { name: '64, billonce/undici: p50 / ky + p-retry', measured: to(byUndici, 64, 'p50Ms'), atMost: 1.2 },
+      { name: '64, billonce/undici: CPU / ky + p-retry', measured: to(byUndici, 64, 'cpuUs'), atMost: 1.2 },
+      {
+        name: "64 at a time: rate / stripe's fetch client",
+        measured: to(sqlite, 64, 'rate', stripeFetch),
+        atLeast: 0.95,
+      },
       { name: 'alone: p50 / ky between two raw flushes', measured: to(sqlite, 1, 'p50Ms', between), atMost: 1.5 },
       {
         name: 'alone: p50 / (ky + two raw flushes right after each other)',

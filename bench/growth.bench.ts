@@ -13,6 +13,8 @@ import { createBillingClient } from 'billonce'
 import { prune } from 'billonce/desk'
 import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
+import { build } from 'esbuild'
+import { programText } from '../test/support/thread-as-text.ts'
 import { DAY_MS, fillJournal, loadOf, operationOf, workOf } from './journal-work.ts'
 import { median, progress, quantile, ratios, report } from './report.ts'
 import { firstRound, roundsOr, sized } from './size.ts'
@@ -36,16 +38,24 @@ const open = (path: string): JournalStore => {
 }
 const of = operationOf().begun
 
+// The thread as the package has it. From its sources it would load Node's TypeScript parser, which no user pays for.
+const child = join(folder, 'child.mjs')
+const contents = `export const program = ${JSON.stringify(await programText())}`
+await build({
+  entryPoints: [join(import.meta.dirname, 'journal-child.ts')],
+  outfile: child,
+  bundle: true,
+  platform: 'node',
+  format: 'esm',
+  conditions: ['source'],
+  plugins: [
+    { name: 'thread-as-text', setup: (all) => all.onLoad({ filter: /sqlite.program\.ts$/ }, () => ({ contents })) },
+  ],
+})
+
 /** In a process of its own. */
 async function openIn(path: string): Promise<{ tookMs: number; count: number; mb: number }> {
-  const child = join(import.meta.dirname, 'journal-child.ts')
-  const { stdout } = await promisify(execFile)(process.execPath, [
-    ...process.execArgv,
-    '--expose-gc',
-    child,
-    'open',
-    path,
-  ])
+  const { stdout } = await promisify(execFile)(process.execPath, ['--expose-gc', child, 'open', path])
   return JSON.parse(stdout) as { tookMs: number; count: number; mb: number }
 }
 

@@ -108,7 +108,7 @@ try {
         ]),
       },
     ],
-    goals: [{ name: '64 callers: inbox / bare transaction', measured: ratioAt(64), atLeast: 0.6 }],
+    goals: [{ name: '64 callers: inbox / bare transaction', measured: ratioAt(64), atLeast: 0.75 }],
   })
 } finally {
   await pool.end()

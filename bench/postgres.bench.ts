@@ -34,11 +34,14 @@ const poolOf = (max: number): pg.Pool => {
 }
 
 const journal = postgresJournal({ pool: poolOf(CONNECTIONS), schema: SCHEMA, connections: CONNECTIONS })
+const prepared = postgresJournal({ pool: poolOf(CONNECTIONS), schema: SCHEMA, connections: CONNECTIONS, prepare: true })
 
-const withJournal: Operate = async (name) => {
-  await journal.insert(sampleEntry({ operationId: name, state: 'sending' }), [])
-  await journal.replace(sampleEntry({ operationId: name, state: 'succeeded', version: 2 }))
-}
+const withJournal =
+  (store: typeof journal): Operate =>
+  async (name) => {
+    await store.insert(sampleEntry({ operationId: name, state: 'sending' }), [])
+    await store.replace(sampleEntry({ operationId: name, state: 'succeeded', version: 2 }))
+  }
 
 const own = poolOf(1)
 const written = async (): Promise<Row> => (await own.query<Row>(`SELECT * FROM ${TABLE}`)).rows[0] ?? {}
@@ -69,7 +72,8 @@ const subjects: readonly { readonly name: string; readonly operate: Operate; rea
   [
     { name: `bare loop, ${CONNECTIONS} connections`, operate: bare(poolOf(CONNECTIONS)), rates: new Map() },
     { name: 'bare loop, one connection a caller', operate: bare(poolOf(64)), rates: new Map() },
-    { name: `journal, ${CONNECTIONS} connections`, operate: withJournal, rates: new Map() },
+    { name: `journal, ${CONNECTIONS} connections`, operate: withJournal(journal), rates: new Map() },
+    { name: 'the same with prepare: true', operate: withJournal(prepared), rates: new Map() },
   ]
 
 try {
@@ -166,8 +170,14 @@ try {
         }),
       },
     ],
+    goals: subjects.slice(2).map(({ name, rates }) => ({
+      name: `1 at a time: ${name} / bare loop`,
+      measured: median(ratios(rates.get(1) ?? [], base?.rates.get(1) ?? [])),
+      atLeast: 0.9,
+    })),
   })
 } finally {
+  await prepared.close()
   await journal.close()
   await Promise.all(pools.map((pool) => pool.end()))
   await server.stop()

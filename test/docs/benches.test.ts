@@ -4,11 +4,14 @@ import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { test } from 'vitest'
+import { findBrowser } from '../support/browsers.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { nodeArguments } from '../support/node-program.ts'
 
 const folder = join(repositoryRoot, 'bench')
-const benches = readdirSync(folder).filter((name) => name.endsWith('.bench.ts'))
+const benches = readdirSync(folder).filter(
+  (name) => name.endsWith('.bench.ts') && (name !== 'page.bench.ts' || findBrowser('chromium')),
+)
 
 /** Long enough for a machine that is busy with other tests. */
 const timeout = 180_000

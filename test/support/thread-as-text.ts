@@ -9,7 +9,7 @@ const FILE = '/src/core/journal/sqlite/program.ts'
 const script = join(import.meta.dirname, '../../.ci/thread-program.mjs')
 let program: Promise<string> | undefined
 
-async function programText(): Promise<string> {
+export async function programText(): Promise<string> {
   const { threadProgram } = (await import(script)) as { threadProgram: () => Promise<{ readonly text: string }> }
   return (await threadProgram()).text
 }
