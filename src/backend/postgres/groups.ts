@@ -36,7 +36,7 @@ export function groupsOf(sql: Statements, clock: ServerClock, prepare: boolean):
       return query(text, values)
     })
     if (!row) return undefined
-    if (!['on', 'remote_apply'].includes(String(row['synchronous'])))
+    if ('synchronous' in row && !['on', 'remote_apply'].includes(String(row['synchronous'])))
       throw refused(
         'This server does not let commits wait for its disk, so a power cut could lose them. Use another server.',
         'unavailable',
@@ -73,16 +73,10 @@ function insertsOf(sql: Statements, write: Write): Groups['insert'] {
     async run(query, asks, lockMs) {
       const rows = asks.map(({ ask }) => ask.row)
       const seen = asks.map(({ ask }) => ask.seen)
-      const isOne = seen.length === 1 && seen[0] === ''
-      const answer = await (isOne
-        ? write(
-            query,
-            sql.insertOne,
-            lockMs,
-            listsOf(rows).map(([value]) => value),
-          )
-        : write(query, sql.insert, lockMs, [...listsOf(rows), seen]))
-      if (isOne && answer) return [null]
+      const lists = listsOf(rows)
+      if (seen.length === 1 && seen[0] === '' && (await write(query, sql.insertOne, lockMs, firstsOf(lists))))
+        return [null]
+      const answer = await write(query, sql.insert, lockMs, [...lists, seen])
       const done = listed(answer?.['keys'])
       const others = rows.filter((row) => !done.has(row.key_id))
       const found = others.length > 0 ? await foundOf(query, sql, others) : new Map<string, Fields[]>()
@@ -104,16 +98,9 @@ function replacesOf(sql: Statements, write: Write): Groups['replace'] {
     sizeOf: (row) => row.entry.length,
     async run(query, asks, lockMs) {
       const rows = asks.map(({ ask }) => ask)
-      const isOne = rows.length === 1
-      const answer = await (isOne
-        ? write(
-            query,
-            sql.replaceOne,
-            lockMs,
-            changesOf(rows).map(([value]) => value),
-          )
-        : write(query, sql.replace, lockMs, changesOf(rows)))
-      if (isOne && answer) return [true]
+      const lists = changesOf(rows)
+      if (rows.length === 1 && (await write(query, sql.replaceOne, lockMs, firstsOf(lists)))) return [true]
+      const answer = await write(query, sql.replace, lockMs, lists)
       const done = listed(answer?.['keys'])
       const doubtful = asks.filter(({ ask, isInDoubt }) => isInDoubt && !done.has(ask.key_id))
       const ids = doubtful.map(({ ask }) => ask.key_id)
@@ -147,6 +134,10 @@ function removalsOf(sql: Statements, write: Write): Groups['remove'] {
       return answers
     },
   }
+}
+
+function firstsOf(lists: readonly (readonly unknown[])[]): unknown[] {
+  return lists.map(([value]) => value)
 }
 
 function listed(value: unknown): ReadonlySet<string> {

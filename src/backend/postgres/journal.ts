@@ -83,7 +83,8 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
   const settings = readSettings(options)
   const database = new Database(settings)
   const sql = statementsOf(settings.names, true)
-  const groups = groupsOf(sql, database.clock, options.prepare === true)
+  const { prepare = false } = options
+  const groups = groupsOf(sql, database.clock, prepare === true)
   const claims = new Claims((run) => database.ask(run), sql, settings.pollMs)
   const methods = methodsOf(settings.names, sql, {
     insert: (ask) => database.share(groups.insert, ask),

@@ -179,6 +179,7 @@ const LIMIT_LOCKS = "set_config('lock_timeout', $1::text, true)"
  * the session says. The wait for a lock is limited, because other calls of the group wait with it.
  */
 const SETUP = `setup AS MATERIALIZED (SELECT ${WAIT_FOR_DISK} AS synchronous, ${LIMIT_LOCKS} AS lock_timeout)`
+const SETS_UP = `${WAIT_FOR_DISK} IN ${SAFE} AND ${LIMIT_LOCKS} IS NOT NULL`
 const IS_SET_UP = `EXISTS (SELECT FROM setup WHERE synchronous IN ${SAFE})`
 
 /** In the caller's own transaction, the caller's settings apply. */
@@ -260,15 +261,16 @@ export function statementsOf({ entries, meta }: Names, isOwn: boolean): Statemen
 
     // The server takes longer to plan the two statements above than to write a row. These two take the values of one entry,
     // the first only if the caller saw none. They run in their own transaction, and answer with no row if they wrote none.
+    // Then the statement above decides.
     insertOne: `INSERT INTO ${entries} (nth, ${columnList(ALL)}) SELECT 1, ${ALL.map((column) => markOf(column, ALL)).join(', ')}
-      WHERE ${LIMIT_LOCKS} IS NOT NULL
+      WHERE ${SETS_UP}
         AND NOT EXISTS (SELECT FROM ${entries} WHERE name_id = ${markOf('name_id', ALL)} AND subject_id = ${markOf('subject_id', ALL)})
-      ON CONFLICT DO NOTHING RETURNING ${WAIT_FOR_DISK} AS synchronous, ${NOW_MS} AS now_ms`,
+      ON CONFLICT DO NOTHING RETURNING ${NOW_MS} AS now_ms`,
     replaceOne: `UPDATE ${entries} SET ${CHANGING.slice(1)
       .map((column) => `${column} = ${markOf(column, CHANGING)}`)
       .join(', ')}
-      WHERE key_id = ${markOf('key_id', CHANGING)} AND version = ${markOf('version', CHANGING)} - 1 AND ${LIMIT_LOCKS} IS NOT NULL
-      RETURNING ${WAIT_FOR_DISK} AS synchronous, ${NOW_MS} AS now_ms`,
+      WHERE key_id = ${markOf('key_id', CHANGING)} AND version = ${markOf('version', CHANGING)} - 1 AND ${SETS_UP}
+      RETURNING ${NOW_MS} AS now_ms`,
 
     // The input lists: the number of the task, and the entry's key, version and kind.
     remove: `WITH ${setup}

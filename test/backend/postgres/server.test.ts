@@ -956,6 +956,17 @@ test('what the planner knows of a time when most was due has no poll and no list
 })
 
 describe('a call that comes alone', () => {
+  test('writes nothing at a server that does not let commits wait for its disk', async () => {
+    await journal().insert(order(1), [])
+    await admin.query(
+      `CREATE FUNCTION ${schema}.set_config(text, text, boolean) RETURNS text LANGUAGE sql AS $$SELECT 'off'$$`,
+    )
+    const store = journal({}, { options: `-c search_path=${schema},pg_catalog` })
+    expect(await faultOf(store.insert(order(2), []))).toBe('unavailable')
+    expect(await faultOf(store.replace(order(1, { version: 2 })))).toBe('unavailable')
+    expect((await store.list({}, 10)).entries).toEqual([order(1)])
+  })
+
   test('finds a later revision after the first one was removed', async () => {
     const store = journal()
     const [first, second] = [order(1), order(1, { revision: 2 })]
