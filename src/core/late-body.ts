@@ -50,24 +50,10 @@ export function fetchWithLateBody(
     },
   })
   const late: RequestInit & { duplex: 'half' } = { duplex: 'half', ...init, body, headers }
-  return globalThis.fetch(input, late).then(withOthers)
+  return globalThis.fetch(input, late)
 }
 
 let encoder: TextEncoder | undefined
-
-/** The end of this turn of the event loop, if a reply waits for it. */
-let turn: Promise<void> | undefined
-
-/**
- * Hands over all replies of one turn of the event loop together. Each step then runs for many calls in a row, which takes
- * less CPU than all steps between two sockets. Tests may fake `setImmediate`; nobody fakes `scheduler.yield()`.
- */
-async function withOthers(response: Response): Promise<Response> {
-  turn ??= globalThis.process?.getBuiltinModule?.('node:timers/promises').scheduler.yield()
-  await turn
-  turn = undefined
-  return response
-}
 
 /**
  * Whether this is the runtime's own `fetch`. Any other one gets the body as text, because a polyfill would send "[object

@@ -59,8 +59,8 @@ export function isGone(owner: string): boolean {
 }
 
 /** A module of Node, or `undefined` if this is not Node. */
-export function builtin<Id extends 'node:fs' | 'node:os' | 'node:path' | 'node:url' | 'node:worker_threads'>(
-  id: Id,
-): ReturnType<typeof process.getBuiltinModule<Id>> | undefined {
+export function builtin<
+  Id extends 'node:fs' | 'node:os' | 'node:path' | 'node:timers/promises' | 'node:url' | 'node:worker_threads',
+>(id: Id): ReturnType<typeof process.getBuiltinModule<Id>> | undefined {
   return 'process' in globalThis ? globalThis.process.getBuiltinModule?.(id) : undefined
 }

@@ -193,7 +193,6 @@ function isOfLookUp(reply: HttpReply, { key, operationId = key }: Asked): boolea
   )
 }
 
-/** The options of one kind of write. */
 /**
  * Turns a reply into a verdict. The order of the checks matters.
  *

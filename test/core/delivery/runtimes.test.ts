@@ -1,4 +1,7 @@
 /** Requests of Deno and Bun, where they are installed: what leaves, and what is said when the server is down. */
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { createReceiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
@@ -27,4 +30,14 @@ for (const [name, whenDown] of [
       expect(await runIn(name, PROGRAM, server.url)).toMatchObject(whenDown)
     },
   )
+
+  test.runIf(isInstalled(name))(`${name} charges while a test fakes setImmediate`, async ({ onTestFinished }) => {
+    const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
+    onTestFinished(() => rmSync(folder, { recursive: true }))
+    const receiver = createReceiver()
+    await using server = await startServer(receiver)
+    const program = 'test/core/delivery/programs/faked-immediate.ts'
+    expect(await runIn(name, program, server.url, join(folder, 'journal.sqlite'))).toEqual(['succeeded', 'succeeded'])
+    expect(receiver.ledger.effects).toHaveLength(2)
+  })
 }

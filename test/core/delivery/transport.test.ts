@@ -472,14 +472,17 @@ test('a dispatcher that sends each request twice has its body only once: one eff
   await using server = await startServer(receiver)
   const { billing } = setUp({ client: { baseUrl: server.url, fetch: undefined, retry: { baseDelayMs: 5 } } })
   const deaf = new Proxy({}, { get: () => () => true, has: () => true })
+  // If the second request gets the body, nobody hears its reply, and another attempt follows.
+  let attempts = 0
   setDispatcher((own, request, handler) => {
+    attempts += 1
     own.dispatch(request, handler)
     return own.dispatch(request, deaf)
   })
   for (const operationId of ['order-1', 'order-2'])
     expect(await billing.charge(coffee, { operationId })).toMatchObject({ status: 'succeeded' })
   expect(receiver.ledger.effects).toHaveLength(2)
-  expect(receiver.ledger.requests.filter(({ body }) => body !== '')).toHaveLength(2)
+  await expect.poll(() => receiver.ledger.requests.filter(({ body }) => body !== '')).toHaveLength(attempts)
 })
 
 test('what timed out before there was a connection is not sent when there is one', async () => {

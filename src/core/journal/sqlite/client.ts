@@ -220,11 +220,11 @@ export class ThreadClient {
  * every call would hang. Nobody fakes `scheduler.yield()`.
  */
 function nextTurn(run: () => void): void {
-  scheduler ??= globalThis.process.getBuiltinModule('node:timers/promises').scheduler
-  void scheduler.yield().then(run)
+  void timers?.scheduler.yield().then(run)
 }
 
-let scheduler: typeof import('node:timers/promises').scheduler | undefined
+/** Loaded before a test begins, because in Bun this module keeps the `setImmediate` that it finds. */
+const timers = /* @__PURE__ */ builtin('node:timers/promises')
 
 type Threads = typeof import('node:worker_threads')
 
