@@ -7,10 +7,12 @@ import { JournalUnavailableError } from '../../errors.ts'
 import { builtin } from '../owner.ts'
 import { withoutAddress } from './place.ts'
 import { program } from './program.ts'
-import type { Answer, Answers, Batch, Start, Task, Tasks, ThreadSettings } from './protocol.ts'
+import type { Answer, Batch, Start, Task, Tasks, ThreadSettings } from './protocol.ts'
 
 /** After so many settled calls, the event loop turns. Otherwise timers and the network would wait for all of them. */
-const SETTLED_AT_ONCE = 16
+const SETTLED_AT_ONCE = 32
+/** Settled calls often write again. Their tasks wait for each other, to share a flush, until there are so many. */
+const SENT_BEFORE = 128
 
 interface Caller {
   readonly resolve: (value: unknown) => void
@@ -30,7 +32,6 @@ class Thread {
   #outbox: Task[] = []
   readonly #inbox: Answer[] = []
   #wasAlone = false
-  #commitMs = 0
   #cause: unknown
 
   constructor(settings: ThreadSettings, onEnd: () => void) {
@@ -40,8 +41,7 @@ class Thread {
     const { port1, port2 } = new threads.MessageChannel()
     this.#port = port1
     this.#worker = startWorker(threads, settings, port2)
-    port1.on('message', ({ answers, commitMs }: Answers) => {
-      this.#commitMs = commitMs
+    port1.on('message', (answers: readonly Answer[]) => {
       const isUnderWay = this.#inbox.length > 0
       this.#inbox.push(...answers)
       if (!isUnderWay) this.#settleSome()
@@ -54,7 +54,7 @@ class Thread {
         onEnd()
         // Its last answers may still be on their way.
         for (let one = threads.receiveMessageOnPort(port1); one; one = threads.receiveMessageOnPort(port1))
-          this.#inbox.push(...(one.message as Answers).answers)
+          this.#inbox.push(...(one.message as readonly Answer[]))
         port1.close()
         this.#end()
         resolve()
@@ -69,8 +69,7 @@ class Thread {
       this.#lastId++
       this.#callers.set(this.#lastId, { resolve, reject, onSettled })
       this.#outbox.push({ id: this.#lastId, task, ...what } as Task)
-      // While calls are being settled, `#settleSome` sends.
-      if (this.#outbox.length > 1 || this.#inbox.length > 0) return
+      if (this.#outbox.length > 1) return
       // All tasks of one turn of the event loop travel together. A caller that was alone last time does not wait for that.
       if (this.#wasAlone && this.#callers.size === 1) void Promise.resolve().then(() => this.#flush())
       else nextTurn(() => this.#flush())
@@ -96,27 +95,18 @@ class Thread {
   }
 
   #flush(): void {
-    if (this.#outbox.length === 0) return
+    if (this.#inbox.length > 0 && this.#outbox.length < SENT_BEFORE) {
+      nextTurn(() => this.#flush())
+      return
+    }
     this.#wasAlone = this.#callers.size === 1
     this.#send(this.#outbox)
     this.#outbox = []
   }
 
-  /**
-   * Settled calls often write again. Their tasks wait for each other, to share a flush, but for half the time of a commit at
-   * most. After that, it is quicker if the thread works while the other calls are settled.
-   */
-  #settleSome(sinceMs: number = performance.now()): void {
+  #settleSome(): void {
     this.#settle(SETTLED_AT_ONCE)
-    if (this.#inbox.length === 0) {
-      if (this.#outbox.length > 0) nextTurn(() => this.#flush())
-      return
-    }
-    nextTurn(() => {
-      const isDue = performance.now() - sinceMs > this.#commitMs / 2
-      if (isDue) this.#flush()
-      this.#settleSome(isDue ? undefined : sinceMs)
-    })
+    if (this.#inbox.length > 0) nextTurn(() => this.#settleSome())
   }
 
   #settle(most: number): void {

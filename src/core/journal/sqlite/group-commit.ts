@@ -40,8 +40,6 @@ export interface Mail {
 }
 
 export class GroupCommit {
-  /** How long the last commit took, with its flush. */
-  commitMs = 0
   readonly #file: JournalFile
   readonly #settings: ThreadSettings
   readonly #mail: Mail
@@ -134,9 +132,7 @@ export class GroupCommit {
         group.push(...this.#waiting.splice(0, most - group.length))
       }
       isWritten = true
-      const beganAtMs = performance.now()
       this.#file.statement('COMMIT').run()
-      this.commitMs = performance.now() - beganAtMs
       return answers
     } catch (error) {
       this.#file.rollBack()

@@ -104,13 +104,6 @@ export type Answer =
   | { readonly id: number; readonly value: unknown }
   | { readonly id: number; readonly fault: JournalFault; readonly message: string; readonly detail: string | null }
 
-/** The answers that travel back in one message. */
-export interface Answers {
-  readonly answers: readonly Answer[]
-  /** How long the last commit took. */
-  readonly commitMs: number
-}
-
 /** The tasks that travel to the thread in one message. */
 export interface Batch {
   readonly tasks: readonly Task[]

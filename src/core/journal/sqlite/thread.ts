@@ -11,7 +11,7 @@ import { JournalFile, pause } from './file.ts'
 import { GroupCommit } from './group-commit.ts'
 import { read } from './pages.ts'
 import type { Reading } from './pages.ts'
-import type { Answer, Answers, Batch, Start } from './protocol.ts'
+import type { Answer, Batch, Start } from './protocol.ts'
 
 // Node 22 warns that node:sqlite is experimental. Only this thread is silenced.
 process.emitWarning = () => undefined
@@ -52,7 +52,7 @@ function receive(): void {
 }
 
 function answer(answers: readonly Answer[]): void {
-  if (answers.length > 0) port.postMessage({ answers, commitMs: writes.commitMs } satisfies Answers)
+  if (answers.length > 0) port.postMessage(answers)
 }
 
 function answerReads(): void {
