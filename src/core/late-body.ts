@@ -2,6 +2,7 @@
  * The body of a request as a stream, which proves whether anything was sent. Only Node and Bun can do this, so pages get
  * late-body-page.ts instead (`#late-body` in package.json).
  */
+import type { Bytes } from './runtime.ts'
 
 /**
  * Runtimes whose `fetch` asks for a body that is a stream only when the connection is open. Tested: Node 22 to 26, Bun
@@ -29,31 +30,41 @@ export function fetchWithLateBody(
   init: RequestInit | undefined,
   leave: () => void,
 ): Promise<Response> | undefined {
-  if (typeof init?.body !== 'string' || !ASKS_LATE.test(runtimeName) || !isOwnFetch(globalThis.fetch)) return undefined
+  const text = init?.body
+  if (typeof text !== 'string' || !ASKS_LATE.test(runtimeName) || !isOwnFetch(globalThis.fetch)) return undefined
   encoder ??= new TextEncoder()
-  const bytes = encoder.encode(init.body)
+  const bytes = encoder.encode(text)
   const length = String(bytes.length)
-  const given = init.headers ?? {}
+  const given = init?.headers ?? {}
   let headers: HeadersInit
   // `fetch` copies the headers anyway, so a `Headers` is built only if a length may have to be replaced.
   if (Symbol.iterator in given || Object.keys(given).some((name) => /^content-length$/i.test(name))) {
     headers = new Headers(given)
     headers.set('content-length', length)
   } else headers = { 'content-length': length, ...given }
-  const body = new ReadableStream({
-    type: 'bytes',
-    pull(controller) {
-      leave()
-      // A stream of bytes refuses an empty chunk.
-      if (bytes.length > 0) controller.enqueue(bytes)
-      controller.close()
-    },
-  })
+  const body = streamOf(() => bytes, leave)
+  // `fetch` splits the body, in case it has to send it again (Fetch standard, «HTTP-network-or-cache fetch»). The usual
+  // `tee` builds two more streams and copies between them, which is a seventh of the CPU of a request.
+  body.tee = () => [streamOf(() => new TextEncoder().encode(text), leave), body]
   const late: RequestInit & { duplex: 'half' } = { duplex: 'half', ...init, body, headers }
   return globalThis.fetch(input, late)
 }
 
 let encoder: TextEncoder | undefined
+
+/** A stream that asks `leave` when it is read, and not before. It takes the bytes away from their owner. */
+function streamOf(bytesOf: () => Bytes, leave: () => void): ReadableStream<Bytes> {
+  return new ReadableStream({
+    type: 'bytes',
+    pull(controller) {
+      leave()
+      const bytes = bytesOf()
+      // A stream of bytes refuses an empty chunk.
+      if (bytes.length > 0) controller.enqueue(bytes)
+      controller.close()
+    },
+  })
+}
 
 /**
  * Whether this is the runtime's own `fetch`. Any other one gets the body as text, because a polyfill would send "[object

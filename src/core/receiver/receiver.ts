@@ -122,6 +122,8 @@ export class Receiver {
       const { scope, headers } = Object(await settings.credentials(request)) as Partial<Credentials>
       if (scope === undefined) refuse('credentials', 'must return { scope, headers }')
       if (scope !== request.scope) return { held: 'other-login' }
+      // Fixed credentials were checked with the options.
+      if (settings.hasFixedCredentials && headers) return { headers }
       return { headers: readHeaders(headers, entry.request.keyHeader.name, 'credentials') }
     })()
     try {

@@ -512,3 +512,20 @@ test('a reply that is compressed without the header of its format is read', asyn
   const { billing } = await serve(compressed('deflate', deflateRawSync))
   expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
 })
+
+test('a runtime that splits the body gets the whole text in each half, and only reading counts as sending', async () => {
+  const halves: Request[] = []
+  vi.stubGlobal('fetch', (input: string, ...[init]: [RequestInit]) => {
+    const request = new Request(input, init)
+    halves.push(request.clone(), request)
+    return Promise.resolve(new Response())
+  })
+  vi.resetModules()
+  const { fetchWithLateBody } = await import('../../../src/core/late-body.ts')
+  const leave = vi.fn()
+  await fetchWithLateBody('Node.js/24', 'https://billing.test', { method: 'POST', body: 'größer 💶' }, leave)
+  await new Promise(setImmediate)
+  expect(leave).not.toHaveBeenCalled()
+  for (const half of halves) expect(await half.text()).toBe('größer 💶')
+  expect(leave).toHaveBeenCalled()
+})
