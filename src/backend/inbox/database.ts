@@ -114,11 +114,15 @@ async function prepare(client: PostgresClient, names: Names): Promise<Prepared> 
 const OF_TRANSACTIONS =
   /^\s*(?:begin|start\s+transaction|commit|end|abort|prepare\s+transaction|rollback(?!\s+(?:(?:work|transaction)\s+)?to\b))\b/i
 
+const guarded = new WeakMap<PostgresPoolClient, Transaction>()
+
 /**
  * The client for the work, which may not end the transaction: its writes would be kept without the key, and repeated by
  * the next try.
  */
 function inTransaction(client: PostgresPoolClient): Transaction {
+  const known = guarded.get(client)
+  if (known) return known
   const query = async (first: string | { readonly text?: string }, ...more: unknown[]): Promise<unknown> => {
     const text = typeof first === 'string' ? first : first.text
     const [word] = OF_TRANSACTIONS.exec(text ?? '') ?? []
@@ -128,13 +132,15 @@ function inTransaction(client: PostgresPoolClient): Transaction {
       )
     return await (client.query as (...all: unknown[]) => Promise<unknown>).call(client, first, ...more)
   }
-  return new Proxy(client, {
+  const transaction = new Proxy(client, {
     get(target, name) {
       if (name === 'query') return query
       const value: unknown = Reflect.get(target, name)
       return typeof value === 'function' ? value.bind(target) : value
     },
   }) as Transaction
+  guarded.set(client, transaction)
+  return transaction
 }
 
 /**
@@ -158,7 +164,7 @@ export function inboxSql(place: PostgresJournalPlace = {}): string {
 
 /** Writes a text into a statement, in the form that does not depend on the settings of the server. */
 export function literal(text: string): string {
-  return `E'${text.replaceAll('\\', '\\\\').replaceAll("'", "''")}'`
+  return `E'${text.replace(/['\\]/g, '$&$&')}'`
 }
 
 function tableOf({ schema, prefix }: Names, name: string): string {

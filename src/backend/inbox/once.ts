@@ -87,14 +87,14 @@ export async function applyOnce(
   const named = `FROM ${database.requests} WHERE account = ${literal(asked.account)} AND key = ${literal(asked.key)}`
   const lock = literal([database.requests, asked.account, asked.key].join('\n'))
   // Each statement sees the commits before it. So the lock comes first: its holder sees the answer of the last holder.
-  // Most requests are new, and each column costs time. So only a repeat reads them.
-  const opening = `SELECT pg_try_advisory_xact_lock(hashtextextended(${lock}, 0)) AS "isOurs"; SELECT ${named}; SAVEPOINT billonce_work`
+  // Most requests are new, and each row and column costs time. So only a repeat gets a row, and reads the columns then.
+  const opening = `SELECT WHERE NOT pg_try_advisory_xact_lock(hashtextextended(${lock}, 0)); SELECT ${named}; SAVEPOINT billonce_work`
   return await database.transaction(opening, async (db, rows) => {
-    const [stored] =
-      rows.length > 1 ? await runAll(db, `SELECT path, fields, status, answer, ${HAS_STANDBY} ${named}`) : []
-    if (stored) return { result: replayOf(stored, asked), sql: database.endOfRepeat([stored]) }
-    if (!rows.some((row) => row['isOurs'] === true))
+    if (rows.length > 0) {
+      const [stored] = await runAll(db, `SELECT path, fields, status, answer, ${HAS_STANDBY} ${named}`)
+      if (stored) return { result: replayOf(stored, asked), sql: database.endOfRepeat([stored]) }
       throw new Refusal(409, 'idempotency_key_in_use', 'A request with this key is under way. Send it again later.')
+    }
     const { key, account, body } = asked
     const missing = missingIn(key)
     if (missing !== undefined)
