@@ -34,7 +34,6 @@ const poolOf = (max: number): pg.Pool => {
 }
 
 const journal = postgresJournal({ pool: poolOf(CONNECTIONS), schema: SCHEMA, connections: CONNECTIONS })
-const prepared = postgresJournal({ pool: poolOf(CONNECTIONS), schema: SCHEMA, connections: CONNECTIONS, prepare: true })
 
 const withJournal =
   (store: typeof journal): Operate =>
@@ -73,7 +72,6 @@ const subjects: readonly { readonly name: string; readonly operate: Operate; rea
     { name: `bare loop, ${CONNECTIONS} connections`, operate: bare(poolOf(CONNECTIONS)), rates: new Map() },
     { name: 'bare loop, one connection a caller', operate: bare(poolOf(64)), rates: new Map() },
     { name: `journal, ${CONNECTIONS} connections`, operate: withJournal(journal), rates: new Map() },
-    { name: 'the same with prepare: true', operate: withJournal(prepared), rates: new Map() },
   ]
 
 try {
@@ -177,7 +175,6 @@ try {
     })),
   })
 } finally {
-  await prepared.close()
   await journal.close()
   await Promise.all(pools.map((pool) => pool.end()))
   await server.stop()

@@ -106,7 +106,7 @@ async function prepare(client: PostgresClient, names: Names): Promise<Prepared> 
     (SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass('${tableOf(names, 'events_by_source')}')) AS "hasIndex",
     current_setting('synchronous_commit') AS commit, current_setting('idle_in_transaction_session_timeout') AS idle`)
   const isNew = found?.['isThere'] !== true
-  if (isNew) await runScript(query, names, tablesOf(names))
+  if (isNew) await runScript(query, names, tablesOf(names), 'inboxSql')
   return { begin: beginOf(found), hasIndexBySource: isNew || found['hasIndex'] === true }
 }
 

@@ -4,7 +4,8 @@
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { ServerClock } from './clock.ts'
 import { Connections } from './pool.ts'
-import { inspect, refused, runScript } from './schema.ts'
+import { createJournal, findCalls } from './procedures.ts'
+import { inspect, refused } from './schema.ts'
 import type { Names } from './schema.ts'
 import { Work } from './work.ts'
 import type { PostgresPool, PostgresPoolClient, Query } from './pool.ts'
@@ -31,6 +32,8 @@ export class Database {
   #isClosed = false
   /** When the journal was created; known after the first look at the tables. */
   bornAtMs: number | undefined
+  /** Calls of procedures, by the statement that each one replaces; known after the same look. */
+  calls: Map<string, string> = new Map()
 
   constructor(settings: DatabaseSettings) {
     this.#settings = settings
@@ -91,10 +94,13 @@ export class Database {
     const look = (): Promise<number | undefined> => this.#work.alone((query) => inspect(query, names, allowFsyncOff))
     this.bornAtMs = await look()
     if (this.bornAtMs === undefined && migrate) {
-      await this.#work.alone((query) => runScript(query, names))
+      await this.#work.alone((query) => createJournal(query, names))
       this.bornAtMs = await look()
     }
-    if (this.bornAtMs !== undefined) return
+    if (this.bornAtMs !== undefined) {
+      this.calls = await this.#work.alone((query) => findCalls(query, names))
+      return
+    }
     throw refused(
       `The tables of the journal (${names.entries}) do not exist, and migrate is false. Run migratePostgresJournal(pool) or the text of postgresJournalSql() with a role that may create tables.`,
       'unavailable',

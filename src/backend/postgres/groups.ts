@@ -3,9 +3,9 @@
  * checks whether the first run was committed.
  */
 import { refused } from './schema.ts'
-import { changesOf, digestOf, keyIdOf, kindIdOf, listsOf } from './statements.ts'
+import { changesOf, keyIdOf, kindIdOf, listsOf } from './statements.ts'
 import type { Change, Row, Statements } from './statements.ts'
-import type { ServerClock } from './clock.ts'
+import type { Database } from './database.ts'
 import type { GoneAsk, InsertAsk } from './methods.ts'
 import type { Fields, Query } from './pool.ts'
 import type { Shared } from './work.ts'
@@ -18,30 +18,26 @@ export interface Groups {
   readonly history: Shared<string, readonly Fields[]>
 }
 
-/** Errors of a session that lacks a prepared statement, or has it already (PostgreSQL manual, Appendix A). Nothing was run. */
-const OF_OTHER_SESSIONS: readonly unknown[] = ['26000', '42P05']
+/** A procedure is gone, or the role may not call it (PostgreSQL manual, Appendix A). Nothing was written. */
+const NOT_CALLABLE: readonly unknown[] = ['42883', '42501']
 
-/** @param prepare whether connections keep the plans of the statements for one entry */
-export function groupsOf(sql: Statements, clock: ServerClock, prepare: boolean): Groups {
-  // A name is a digest of its text, so that no session can have another statement under it.
-  const names = new Map(
-    (prepare ? [sql.insertOne, sql.replaceOne] : []).map((text) => [text, `billonce ${digestOf([text])}`]),
-  )
+export function groupsOf(sql: Statements, database: Pick<Database, 'calls' | 'clock'>): Groups {
   const write: Write = async (query, text, lockMs, lists) => {
     const sentAtMs = Date.now()
     const values = [String(lockMs), ...lists]
-    const [row] = await query(text, values, names.get(text)).catch((error: unknown) => {
-      if (!OF_OTHER_SESSIONS.includes(Object(error).code)) throw error
-      names.clear()
+    const call = database.calls.get(text)
+    const [row] = await query(call ?? text, values).catch((error: unknown) => {
+      if (!call || !NOT_CALLABLE.includes(Object(error).code)) throw error
+      database.calls.delete(text)
       return query(text, values)
     })
-    if (!row) return undefined
+    if (!row || row['now_ms'] === null) return undefined
     if ('synchronous' in row && !['on', 'remote_apply'].includes(String(row['synchronous'])))
       throw refused(
         'This server does not let commits wait for its disk, so a power cut could lose them. Use another server.',
         'unavailable',
       )
-    clock.learn(row['now_ms'], sentAtMs)
+    database.clock.learn(row['now_ms'], sentAtMs)
     return row
   }
   // If a backend is ended while it waits for its standby, its rows become visible although a failover would lose them.

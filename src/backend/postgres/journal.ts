@@ -9,7 +9,8 @@ import { Database } from './database.ts'
 import type { DatabaseSettings } from './database.ts'
 import { groupsOf } from './groups.ts'
 import { methodsOf, prunable } from './methods.ts'
-import { inspect, readPlace, runScript, scriptOf } from './schema.ts'
+import { createJournal, journalPartsOf } from './procedures.ts'
+import { inspect, readPlace, scriptOf } from './schema.ts'
 import type { PostgresJournalPlace } from './schema.ts'
 import { statementsOf } from './statements.ts'
 import { journalWithin } from './within.ts'
@@ -44,12 +45,6 @@ export interface PostgresJournalOptions extends PostgresJournalPlace {
    * unless it is Neon.
    */
   readonly allowFsyncOff?: boolean | undefined
-  /**
-   * `true`: each connection keeps two prepared statements, so that a call that comes alone is faster. The pool's clients must
-   * take `query({ name, text }, values)`, as those of `pg` do. If a pooler loses a statement, the journal continues without
-   * them. Default `false`.
-   */
-  readonly prepare?: boolean | undefined
 }
 
 /**
@@ -83,8 +78,7 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
   const settings = readSettings(options)
   const database = new Database(settings)
   const sql = statementsOf(settings.names, true)
-  const { prepare = false } = options
-  const groups = groupsOf(sql, database.clock, prepare === true)
+  const groups = groupsOf(sql, database)
   const claims = new Claims((run) => database.ask(run), sql, settings.pollMs)
   const methods = methodsOf(settings.names, sql, {
     insert: (ask) => database.share(groups.insert, ask),
@@ -125,15 +119,15 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
 }
 
 /**
- * Creates the tables if they do not exist. It may run twice, or on several machines at once. Call it in a deployment
- * step, with a role that may create tables.
+ * Creates the tables if they do not exist, and two procedures that make single calls faster. It may run twice, or on
+ * several machines at once. Call it in a deployment step, with a role that may create tables.
  *
  * @throws {JournalUnavailableError} nothing was changed
  */
 export async function migratePostgresJournal(pool: PostgresPool, place: PostgresJournalPlace = {}): Promise<void> {
   const names = readPlace(place)
   const work = new Work({ pool: readPool(pool), connections: 1, timeoutMs: MIGRATION_MS })
-  await work.alone((query) => runScript(query, names))
+  await work.alone((query) => createJournal(query, names))
   await work.alone((query) => inspect(query, names, true))
 }
 
@@ -142,7 +136,8 @@ export async function migratePostgresJournal(pool: PostgresPool, place: Postgres
  * twice, or on several machines at once.
  */
 export function postgresJournalSql(place: PostgresJournalPlace = {}): string {
-  return `${scriptOf(readPlace(place)).trim().replaceAll(/^ {4}/gm, '')}\n`
+  const names = readPlace(place)
+  return `${scriptOf(names, journalPartsOf(names)).trim().replaceAll(/^ {4}/gm, '')}\n`
 }
 
 function readSettings(options: PostgresJournalOptions): DatabaseSettings {

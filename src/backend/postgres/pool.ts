@@ -28,8 +28,7 @@ export interface PostgresPool {
 }
 
 export type Fields = Readonly<Record<string, unknown>>
-/** @param name the connection keeps the statement and its plan under this name */
-export type Query = (text: string, values?: unknown[], name?: string) => Promise<readonly Fields[]>
+export type Query = (text: string, values?: unknown[]) => Promise<readonly Fields[]>
 
 /** The number of journals and inboxes on each pool. They share one pair of listeners. */
 const users = new WeakMap<PostgresPool, number>()
@@ -200,12 +199,10 @@ export async function runAll(client: PostgresClient, sql: string): Promise<reado
 }
 
 export function queryOf(client: PostgresClient): Query {
-  return async (text, values, name) => {
+  return async (text, values) => {
     // Without values, `pg` uses the simple protocol; with values, an unnamed statement. Neither needs the same
     // connection twice.
-    // A name goes into an object (https://node-postgres.com/features/queries), which only `prepare` asks of a client.
-    const statement = name === undefined ? text : ({ name, text } as unknown as string)
-    const result = values === undefined ? await client.query(text) : await client.query(statement, values)
+    const result = values === undefined ? await client.query(text) : await client.query(text, values)
     // Rows are objects by column name, as `pg` makes them by default.
     return result.rows as readonly Fields[]
   }

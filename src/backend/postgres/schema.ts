@@ -64,7 +64,7 @@ export const IS_PRUNABLE = 'prunable_from_ms IS NOT NULL'
  * - `fillfactor` keeps room in each page, so that a claim is written beside the row it changes.
  * - Vacuum runs early. Otherwise dead rows of settled entries would slow down the search for due ones.
  */
-function tablesOf(names: Names): string {
+export function tablesOf(names: Names): string {
   const { entries, meta, prefix } = names
   return `
     CREATE TABLE IF NOT EXISTS ${meta} (name text COLLATE "C" PRIMARY KEY, value text NOT NULL);
@@ -114,9 +114,9 @@ function tablesOf(names: Names): string {
  * The whole script, for one transaction. A second process waits for the first and then finds the work done. It has no
  * BEGIN and COMMIT, because migration tools have their own.
  *
- * @param tables the statements that create the tables; default those of the journal
+ * @param tables the statements that create the tables
  */
-export function scriptOf(names: Names, tables: string = tablesOf(names)): string {
+export function scriptOf(names: Names, tables: string): string {
   const { schema, entries } = names
   return `
     SELECT pg_advisory_xact_lock(hashtextextended('billonce ${entries}', 0));
@@ -130,8 +130,12 @@ export function scriptOf(names: Names, tables: string = tablesOf(names)): string
     $billonce$;${tables}`
 }
 
-/** Creates the tables if they do not exist. */
-export async function runScript(query: Query, names: Names, tables?: string): Promise<void> {
+/**
+ * Creates the tables if they do not exist.
+ *
+ * @param textBy the public function that gives the script as text
+ */
+export async function runScript(query: Query, names: Names, tables: string, textBy: string): Promise<void> {
   try {
     await query(`BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${scriptOf(names, tables)} COMMIT;`)
   } catch (error) {
@@ -140,7 +144,7 @@ export async function runScript(query: Query, names: Names, tables?: string): Pr
     if (!isConnectionOver) await query('ROLLBACK')
     if ((error as Fields | undefined)?.['code'] !== '42501') throw error
     throw new JournalUnavailableError(
-      `The database role has no permission to create tables in the schema ${names.schema}. Grant it CREATE there (since PostgreSQL 15, public needs that too), or run the text of ${tables === undefined ? 'postgresJournalSql' : 'inboxSql'}() with a role that has it.`,
+      `The database role has no permission to create tables in the schema ${names.schema}. Grant it CREATE there (since PostgreSQL 15, public needs that too), or run the text of ${textBy}() with a role that has it.`,
       { fault: 'unavailable', cause },
     )
   }

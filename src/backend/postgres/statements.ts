@@ -22,7 +22,7 @@ const digests = new Map<string, string>()
 const MOST_DIGESTS = 1000
 
 /** UUID v5, as for the idempotency keys: a collision is as unlikely here as there. */
-export function digestOf(parts: readonly string[]): string {
+function digestOf(parts: readonly string[]): string {
   const text = JSON.stringify(parts)
   const digest = digests.get(text) ?? uuidOf(text, NAMESPACE)
   if (digests.size >= MOST_DIGESTS) digests.clear()

@@ -25,13 +25,13 @@ afterAll(async () => {
 let places = 0
 
 /** A place is a schema; each store has a pool of its own, as of another process. */
-function placeAt(urlOf: () => string, prepare = false): StorePlace {
+function placeAt(urlOf: () => string): StorePlace {
   const schema = `place_${++places}`
   const pools: pg.Pool[] = []
   const open = (): JournalStore => {
     const pool = new pg.Pool({ connectionString: urlOf(), max: 6 })
     pools.push(pool)
-    return postgresJournal({ pool, schema, prepare })
+    return postgresJournal({ pool, schema })
   }
   return {
     open,
@@ -66,6 +66,5 @@ describe('postgresJournal', () => {
 })
 
 describe.skipIf(findBouncer() === undefined)('postgresJournal behind PgBouncer in transaction mode', () => {
-  // A PgBouncer that cannot follow prepared statements makes the journal do without them.
-  for (const { name, run } of storeSuite(() => placeAt(() => bouncer?.url ?? '', true))) test(`${name}`, run)
+  for (const { name, run } of storeSuite(() => placeAt(() => bouncer?.url ?? ''))) test(`${name}`, run)
 })

@@ -224,10 +224,10 @@ describe('a commit', () => {
     const store = journal({}, { connectionString: proxy.url })
     await store.countOpen()
     try {
-      proxy.cutAfter('INSERT INTO')
+      proxy.cutAfter('insert_one')
       expect(await store.insert(order(1), [])).toEqual({ inserted: true })
       expect(proxy.cuts).toBe(1)
-      proxy.cutAfter('UPDATE')
+      proxy.cutAfter('replace_one')
       const second = order(1, { version: 2, state: 'succeeded' })
       expect(await store.replace(second)).toBe(true)
       expect(proxy.cuts).toBe(2)
@@ -258,13 +258,13 @@ describe('a commit', () => {
       const store = journal({ pool })
       try {
         await store.countOpen()
-        proxy.cutAfter('INSERT INTO')
+        proxy.cutAfter('insert_one')
         expect(await store.insert(order(1), [])).toEqual({ inserted: true })
-        proxy.cutAfter('UPDATE')
+        proxy.cutAfter('replace_one')
         expect(await store.replace(order(1, { version: 2 }))).toBe(true)
         expect(refusedAfterCut).toBe(2)
         staysAway = true
-        proxy.cutAfter('INSERT INTO')
+        proxy.cutAfter('insert_one')
         await expect(store.insert(order(2), [])).rejects.toThrow(
           'It is not known whether an earlier try has written it',
         )
@@ -283,9 +283,9 @@ describe('a commit', () => {
     try {
       // The other one is there first; what comes back after the cut is not this call's.
       expect(await other.replace(order(1, { version: 2, state: 'sending' }))).toBe(true)
-      proxy.cutAfter('UPDATE')
+      proxy.cutAfter('replace_one')
       expect(await store.replace(order(1, { version: 2, state: 'succeeded' }))).toBe(false)
-      proxy.cutAfter('INSERT INTO')
+      proxy.cutAfter('insert_one')
       const taken = order(1, { body: 'another' })
       expect(await store.insert(taken, [])).toEqual({
         inserted: false,
@@ -302,11 +302,11 @@ describe('a commit', () => {
     const store = journal({ timeoutMs: 1000 }, { connectionString: proxy.url })
     await store.countOpen()
     try {
-      proxy.cutAfter('INSERT INTO', 99)
+      proxy.cutAfter('insert_one', 99)
       const lost = store.insert(order(1), [])
       await expect(lost).rejects.toThrow(/not known/)
       expect(await faultOf(lost)).toBe('unavailable')
-      proxy.swallowAfter('UPDATE')
+      proxy.swallowAfter('replace_one')
       expect(await faultOf(store.replace(order(1, { version: 2 })))).toBe('timeout')
       // And the journal goes on.
       expect(await store.replace(order(1, { version: 3 }))).toBe(true)
@@ -976,19 +976,103 @@ describe('a call that comes alone', () => {
     expect(await store.insert(first, [])).toEqual({ inserted: false, found: [second] })
   })
 
-  test.each([
-    { prepare: undefined, kept: 0 },
-    { prepare: true, kept: 2 },
-  ])('leaves $kept statements in its session with prepare: $prepare', async ({ prepare, kept }) => {
-    const pool = poolOf({ max: 1 })
-    const store = journal({ pool, prepare })
-    await store.insert(order(1), [])
-    await store.replace(order(1, { version: 2 }))
-    expect((await pool.query('SELECT FROM pg_prepared_statements')).rowCount).toBe(kept)
-    // The next statement meets a session that has forgotten them, as behind a pooler.
-    await pool.query('DEALLOCATE ALL')
-    expect(await store.replace(order(1, { version: 3 }))).toBe(true)
-    expect(await store.insert(order(2), [])).toEqual({ inserted: true })
-    expect((await store.list({}, 10)).entries).toEqual([order(1, { version: 3 }), order(2)])
+  /** A journal on one connection, and how many procedures it has called. */
+  function watched(config: pg.PoolConfig = {}) {
+    const pool = poolOf({ max: 1, ...config })
+    const texts: string[] = []
+    pool.on('connect', (client) => {
+      const query = client.query.bind(client) as (...all: unknown[]) => never
+      client.query = (...all: unknown[]) => {
+        texts.push(String(all[0]))
+        return query(...all)
+      }
+    })
+    return { pool, store: journal({ pool }), calls: () => texts.filter((text) => text.startsWith('CALL')).length }
+  }
+
+  async function beginAndSettle(store: JournalStore, number: number): Promise<void> {
+    const settled = order(number, { version: 2, state: 'succeeded' })
+    expect(await store.insert(order(number), [])).toEqual({ inserted: true })
+    expect(await store.replace(settled)).toBe(true)
+    expect(await store.getByKey(settled.key)).toEqual([settled])
+  }
+
+  const dropProcedures = (): Promise<unknown> =>
+    admin.query(`DROP PROCEDURE ${schema}.billonce_insert_one, ${schema}.billonce_replace_one`)
+
+  test('calls a procedure, and leaves no statement in its session', async () => {
+    const { pool, store, calls } = watched()
+    await beginAndSettle(store, 1)
+    expect(calls()).toBe(2)
+    expect((await pool.query('SELECT FROM pg_prepared_statements')).rows).toEqual([])
+  })
+
+  test('works on tables without procedures, and the text of the script adds them', async () => {
+    await migratePostgresJournal(admin, { schema })
+    await dropProcedures()
+    const [before, after] = [watched(), watched()]
+    await beginAndSettle(before.store, 1)
+    await admin.query(postgresJournalSql({ schema }).replaceAll('\n', '\r\n'))
+    await beginAndSettle(after.store, 2)
+    expect([before.calls(), after.calls()]).toEqual([0, 2])
+  })
+
+  test('continues without procedures that are dropped while it runs', async () => {
+    const { store, calls } = watched()
+    await beginAndSettle(store, 1)
+    await dropProcedures()
+    await beginAndSettle(store, 2)
+    await beginAndSettle(store, 3)
+    expect(calls()).toBe(4)
+  })
+
+  test('writes to its own table after a schema was renamed', async () => {
+    const old = `${schema}_old`
+    await migratePostgresJournal(admin, { schema: old })
+    await admin.query(`ALTER SCHEMA ${old} RENAME TO ${schema}`)
+    await migratePostgresJournal(admin, { schema: old })
+    await beginAndSettle(journal(), 1)
+    expect((await journal({ schema: old }).list({}, 10)).entries).toEqual([])
+  })
+
+  describe.skipIf(!isOurServer)('with a second role', () => {
+    let role = ''
+    beforeEach(async () => {
+      role = `${schema}_app`
+      await migratePostgresJournal(admin, { schema })
+      await admin.query(`CREATE ROLE ${role}; GRANT ALL ON SCHEMA ${schema} TO ${role};
+        GRANT ALL ON ALL TABLES IN SCHEMA ${schema} TO ${role}`)
+    })
+
+    test('a role that may neither replace nor call the procedures migrates and writes', async () => {
+      await admin.query(`REVOKE EXECUTE ON ALL PROCEDURES IN SCHEMA ${schema} FROM PUBLIC`)
+      const { pool, store } = watched({ options: `-c role=${role}` })
+      await migratePostgresJournal(pool, { schema })
+      await beginAndSettle(store, 1)
+    })
+
+    test('a procedure of another role than that of the table is not called', async () => {
+      await admin.query(`ALTER PROCEDURE ${schema}.billonce_insert_one OWNER TO ${role}`)
+      const { store, calls } = watched()
+      await beginAndSettle(store, 1)
+      expect(calls()).toBe(1)
+    })
+  })
+
+  test('keeps no plan that reads the whole table, even if the table was small then', async () => {
+    const { pool, store } = watched()
+    await beginAndSettle(store, 0)
+    await admin.query(`VACUUM ANALYZE ${schema}.billonce_entries`)
+    const scans = async (): Promise<unknown> =>
+      (await pool.query('SELECT sum(seq_scan) FROM pg_stat_xact_user_tables WHERE schemaname = $1', [schema])).rows
+    // The counts are those of one transaction. From the sixth call on, PostgreSQL may keep a plan.
+    await pool.query('BEGIN')
+    const before = await scans()
+    for (let number = 1; number <= 8; number += 1) {
+      await store.insert(order(number), [])
+      await store.replace(order(number, { version: 2 }))
+    }
+    expect(await scans()).toEqual(before)
+    await pool.query('ROLLBACK')
   })
 })
