@@ -1,6 +1,7 @@
 /**
  * An endpoint with the inbox, beside the same endpoint with a bare transaction on the same pool: a debit is written and
- * taken off a balance. Both in turn, in one process, on a server of its own or that of BILLONCE_TEST_POSTGRES.
+ * taken off a balance. A third endpoint sends the inbox's statements without its code, which shows what the database costs.
+ * All in turn, in one process, on a server of its own or that of BILLONCE_TEST_POSTGRES.
  */
 import assert from 'node:assert/strict'
 import { createInbox } from 'billonce/inbox'
@@ -32,18 +33,22 @@ const work: OnceWork = async ({ account, body, db }) => {
   return { balance: rows[0]?.credits }
 }
 
-const bare: Consume = async (request, account) => {
-  const body = (await request.json()) as { amount: number }
-  const db = await pool.connect()
-  try {
-    await db.query('BEGIN')
-    const answer = await work({ account, key: '', operationId: '', db, body })
-    await db.query('COMMIT')
-    return Response.json(answer)
-  } finally {
-    db.release()
+/** A transaction whose first and last statements depend on the request's key. */
+const between =
+  (statementsOf: (key: string) => readonly string[]): Consume =>
+  async (request, account) => {
+    const [first = '', last = ''] = statementsOf(request.headers.get('idempotency-key') ?? '')
+    const body = (await request.json()) as { amount: number }
+    const db = await pool.connect()
+    try {
+      await db.query(first)
+      const answer = await work({ account, key: '', operationId: '', db, body })
+      await db.query(last)
+      return Response.json(answer)
+    } finally {
+      db.release()
+    }
   }
-}
 
 const withInbox: Consume = async (request, account) => await inbox.once(request, { account }, work)
 
@@ -58,10 +63,27 @@ function newRequest(): Request {
   return new Request('http://127.0.0.1/v1/credits/consume', { method: 'POST', headers, body })
 }
 
+/** The first and the last statements that the inbox sends for a new key. */
+async function inboxStatements(): Promise<(key: string) => readonly string[]> {
+  const texts: string[] = []
+  const query = (text: string): Promise<pg.QueryResult> => {
+    texts.push(text)
+    return db.query(text)
+  }
+  const db = await pool.connect()
+  const request = newRequest()
+  const watched = createInbox({ pool: { connect: () => Promise.resolve({ query, release() {} }) } })
+  await watched.once(request, { account: 'account-0' }, () => ({ balance: 1 }))
+  db.release()
+  const parts = texts.slice(-2).map((text) => text.split(request.headers.get('idempotency-key') ?? ''))
+  return (key) => parts.map((part) => part.join(key))
+}
+
 const subjects: readonly { readonly name: string; readonly consume: Consume; readonly rates: Map<number, number[]> }[] =
   [
-    { name: 'bare transaction', consume: bare, rates: new Map() },
+    { name: 'bare transaction', consume: between(() => ['BEGIN', 'COMMIT']), rates: new Map() },
     { name: 'inbox', consume: withInbox, rates: new Map() },
+    { name: 'its statements alone', consume: between(await inboxStatements()), rates: new Map() },
   ]
 
 try {
@@ -93,18 +115,20 @@ try {
     'SELECT (SELECT count(*) FROM debits) AS debits, sum(1000000 - credits) AS taken FROM balances',
   )
   assert.deepEqual(rows, [{ debits: String(debits), taken: String(debits) }])
-  const [base, subject] = subjects.map(({ rates }) => rates)
-  const ratioAt = (callers: number): number => median(ratios(subject?.get(callers) ?? [], base?.get(callers) ?? []))
+  const [base, subject, statements] = subjects.map(({ rates }) => rates)
+  const ratioAt = (callers: number, of = subject): number =>
+    median(ratios(of?.get(callers) ?? [], base?.get(callers) ?? []))
   report({
     name: 'inbox',
     tables: [
       {
         title: 'Requests a second, and their ratio to the bare transaction',
-        head: ['callers', ...subjects.map(({ name }) => name), 'ratio'],
+        head: ['callers', ...subjects.map(({ name }) => name), 'ratio, inbox', 'statements'],
         rows: CALLERS.map((callers) => [
           String(callers),
           ...subjects.map(({ rates }) => median(rates.get(callers) ?? [])),
           ratioAt(callers),
+          ratioAt(callers, statements),
         ]),
       },
     ],
