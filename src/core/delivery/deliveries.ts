@@ -22,13 +22,14 @@ export class Deliveries {
    * Opens one call of a name at a time, so that all get one entry and one delivery. If the journal hangs, the next call does
    * not wait for ever.
    */
-  async inTurn<T>(name: Name, open: () => Promise<T>): Promise<T> {
+  inTurn<T>(name: Name, open: () => Promise<T>): Promise<T> {
     const { clock } = this.#sending.journal
-    const before = callsOf(this.#atWork.get(idOf(name)))
-    const untilMs = clock.monotonicMs() + TAKE_OVER_MS
-    const mine = before.length > 0 ? firstOf(clock, Promise.all(before), untilMs).then(open) : open()
-    this.#add(name, { ended: Promise.allSettled([mine]) })
-    return await mine
+    const id = idOf(name)
+    const before = callsOf(this.#atWork.get(id))
+    const mine =
+      before.length > 0 ? firstOf(clock, Promise.all(before), clock.monotonicMs() + TAKE_OVER_MS).then(open) : open()
+    this.#add(id, { ended: mine.catch(() => {}) })
+    return mine
   }
 
   /** Resolves when the last call of a name is opened, or all calls are. A call delivers its entry before anybody else. */
@@ -40,10 +41,11 @@ export class Deliveries {
 
   /** The delivery of an entry that callers can still join, or a new one. */
   of(entry: DeliverableEntry, prepared: Prepared = {}): Delivery {
-    for (const work of this.#atWork.get(idOf(entry)) ?? []) {
+    const id = idOf(entry)
+    for (const work of this.#atWork.get(id) ?? []) {
       if (work instanceof Delivery && work.isOpen && work.entry.key === entry.key) return work
     }
-    return this.#add(entry, new Delivery(this.#sending, entry, prepared))
+    return this.#add(id, new Delivery(this.#sending, entry, prepared))
   }
 
   /** Ends all waits, so that deliveries notice `close()`. Resolves when the work under way has ended. */
@@ -53,8 +55,7 @@ export class Deliveries {
     await Promise.all(all.map(({ ended }) => ended))
   }
 
-  #add<W extends Work>(name: Name, work: W): W {
-    const id = idOf(name)
+  #add<W extends Work>(id: string, work: W): W {
     const works = this.#atWork.get(id) ?? new Set()
     this.#atWork.set(id, works.add(work))
     void work.ended.then(() => {

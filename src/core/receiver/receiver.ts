@@ -143,7 +143,7 @@ export class Receiver {
   }
 
   /** Sends the stored request of an entry once. Its attempt has to be on record. Never rejects. */
-  async attempt(
+  attempt(
     entry: JournalEntry,
     freshHeaders: Exchange['freshHeaders'],
     mayLeave: () => boolean,
@@ -154,12 +154,12 @@ export class Receiver {
     const spent = spentAttemptOf(entry)
     const keyHeader = (spent && this.dialectOf(entry)?.keyHeader(`${entry.key}.${spent}`)) || entry.request.keyHeader
     const request = { ...entry.request, keyHeader: entry.keyed ? keyHeader : null }
-    return await send(this.#wire, { request, freshHeaders, mayOutlive, mayLeave })
+    return send(this.#wire, { request, freshHeaders, mayOutlive, mayLeave })
   }
 
   /** Sends any other request. Never rejects. */
-  async send(exchange: Exchange): Promise<Reply | 'not-sent'> {
-    return await send(this.#wire, exchange)
+  send(exchange: Exchange): Promise<Reply | 'not-sent'> {
+    return send(this.#wire, exchange)
   }
 
   /** Gives up the requests in flight. Their replies count as lost. */
@@ -317,7 +317,7 @@ const KEPT_HEADERS = [
  * @returns the reply, or `not-sent` if `mayLeave` returned `false`. Never rejects: every error of fetch becomes a lost
  *   reply.
  */
-export async function send(wire: Wire, exchange: Exchange): Promise<Reply | 'not-sent'> {
+export function send(wire: Wire, exchange: Exchange): Promise<Reply | 'not-sent'> {
   const { inFlight, runtime } = wire
   const { body } = exchange.request
   const giveBack = exchange.mayOutlive && runtime.isPage() && body !== null ? takeShare(body) : undefined
@@ -325,7 +325,7 @@ export async function send(wire: Wire, exchange: Exchange): Promise<Reply | 'not
   const proof = { isUnsent: true }
   const exchanged = carried(wire, exchange, controller, giveBack !== undefined, proof)
   // Do not wait for fetch alone: one that ignores its signal would keep the attempt open for ever.
-  return await new Promise((resolve) => {
+  return new Promise((resolve) => {
     const stops: (() => void)[] = giveBack ? [giveBack] : []
     const end = (reply: Reply | 'not-sent'): void => {
       // The list is emptied, so a second `end` finds nothing to stop.

@@ -110,7 +110,7 @@ function changesOn(thread: ThreadClient, isLazy: boolean): Pick<JournalStore, 'i
       return found === null ? { inserted: true } : { inserted: false, found: found.map(entryOf) }
     },
     async replace(entry) {
-      return thread.ask('replace', { row: changeOf(entry), isReceipt: isLazy && isReceipt(entry) })
+      return await thread.ask('replace', { row: changeOf(entry), isReceipt: isLazy && isReceipt(entry) })
     },
     async remove(entries) {
       const gone = entries.map(
