@@ -115,7 +115,7 @@ export default defineConfig({
           name: 'node',
           environment: 'node',
           include: ['test/**/*.test.ts'],
-          exclude: ['**/*.browser.test.ts', 'test/crash/browser/**', ...withoutPostgres, ...exclude],
+          exclude: ['**/*.browser.test.ts', 'test/crash/browser/**', 'test/apps/**', ...withoutPostgres, ...exclude],
           globalSetup: 'test/support/one-postgres.ts',
           execArgv,
           // Timing tests use virtual time. This allows for real processes and disks on a busy machine.

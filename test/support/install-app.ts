@@ -1,0 +1,21 @@
+/** Installs a sample application from `test/apps`, for tests that need a real framework. Tag those tests `long`. */
+import { execFileSync } from 'node:child_process'
+import { cpSync, mkdtempSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { repositoryRoot } from './bundle.ts'
+import { installPackage } from './installed-package.ts'
+
+/**
+ * Copies `test/apps/<name>` to a temporary folder, and installs its locked packages and the packed billonce there.
+ * Install scripts do not run.
+ *
+ * @returns the folder, which the caller has to remove
+ */
+export function installApp(name: string): string {
+  const folder = mkdtempSync(join(tmpdir(), `billonce-${name}-`))
+  cpSync(join(repositoryRoot, 'test/apps', name), folder, { recursive: true })
+  execFileSync('npm', ['ci', '--ignore-scripts', '--prefer-offline', '--no-audit', '--no-fund'], { cwd: folder })
+  installPackage(folder)
+  return folder
+}
