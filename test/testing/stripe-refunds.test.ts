@@ -4,32 +4,32 @@ import { Stripe } from 'stripe'
 import { expect, test } from 'vitest'
 
 async function paid() {
-  const stand = createStripe()
-  const stripe = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(stand.fetch) })
+  const fake = createStripe()
+  const stripe = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(fake.fetch) })
   const card = { payment_method: 'pm_card_visa', confirm: true, return_url: 'https://shop.example' }
   const { id } = await stripe.paymentIntents.create({ amount: 5000, currency: 'eur', ...card })
-  return { stand, stripe, payment_intent: id }
+  return { fake, stripe, payment_intent: id }
 }
 
 test('lists a refund by intent and puts its key in the event, only for its own account', async () => {
-  const { stand, stripe, payment_intent } = await paid()
+  const { fake, stripe, payment_intent } = await paid()
   await stripe.refunds.create({ payment_intent, amount: 500 }, { idempotencyKey: 'return-7' })
-  expect(stand.ledger.refunds).toMatchObject([{ amount: 500, status: 'succeeded' }])
-  expect((await stripe.refunds.list({ payment_intent })).data).toEqual(stand.ledger.refunds)
+  expect(fake.ledger.refunds).toMatchObject([{ amount: 500, status: 'succeeded' }])
+  expect((await stripe.refunds.list({ payment_intent })).data).toEqual(fake.ledger.refunds)
   for (const asked of [{ type: 'refund.*' }, { types: ['refund.created'] }])
     expect((await stripe.events.list(asked)).data).toMatchObject([{ request: { idempotency_key: 'return-7' } }])
   expect((await stripe.events.list({}, { stripeAccount: 'acct_2' })).data).toEqual([])
 })
 
 test('refunds only the remaining undisputed amount, and does not count failed refunds', async () => {
-  const { stand, stripe, payment_intent } = await paid()
+  const { fake, stripe, payment_intent } = await paid()
   await expect(stripe.refunds.create({ payment_intent, amount: 5001 })).rejects.toMatchObject({ param: 'amount' })
-  const { id } = stand.refund(payment_intent)
+  const { id } = fake.refund(payment_intent)
   await expect(stripe.refunds.create({ payment_intent })).rejects.toMatchObject({ code: 'charge_already_refunded' })
-  stand.settleRefund(id, 'failed', 'declined')
+  fake.settleRefund(id, 'failed', 'declined')
   expect(await stripe.refunds.retrieve(id)).toMatchObject({ status: 'failed', failure_reason: 'declined' })
-  const dispute = stand.dispute(payment_intent)
+  const dispute = fake.dispute(payment_intent)
   await expect(stripe.refunds.create({ payment_intent })).rejects.toMatchObject({ code: 'charge_disputed' })
-  stand.closeDispute(dispute.id, 'won')
+  fake.closeDispute(dispute.id, 'won')
   expect(await stripe.refunds.create({ payment_intent })).toMatchObject({ amount: 5000 })
 })

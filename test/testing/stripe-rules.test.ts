@@ -11,13 +11,13 @@ const mandate_data = { customer_acceptance: { type: 'online', online } }
 const who = { name: 'Ana Silva', email: 'ana@shop.example' }
 
 function setUp(options: StripeOptions = {}) {
-  const stand = createStripe({ clock: manualClock(), ...options })
-  const httpClient = Stripe.createFetchHttpClient(stand.fetch)
+  const fake = createStripe({ clock: manualClock(), ...options })
+  const httpClient = Stripe.createFetchHttpClient(fake.fetch)
   const intents = new Stripe('sk_test_1', { httpClient, maxNetworkRetries: 0, telemetry: false }).paymentIntents
   const create = async (more: object, options?: Stripe.RequestOptions) => intents.create({ ...order, ...more }, options)
   const pay = async (payment_method: string, more: object = {}) =>
     create({ confirm: true, payment_method, ...back, ...more })
-  return { stand, intents, create, pay, ledger: stand.ledger }
+  return { fake, intents, create, pay, ledger: fake.ledger }
 }
 
 /** Returns the HTTP status, code and parameter of the error, or the intent's status on success. */
@@ -111,9 +111,9 @@ describe('a parameter', () => {
       'payment_method_data[boleto][tax_id]',
     ],
   ])('is rejected in %j', async (more, code, param) => {
-    const { stand, create } = setUp()
+    const { fake, create } = setUp()
     expect(await answerTo(create(more))).toEqual([400, code, param])
-    expect(stand.events).toEqual([])
+    expect(fake.events).toEqual([])
   })
 
   test('that is invalid does not use up the idempotency key', async () => {
@@ -128,13 +128,13 @@ describe('a bank debit', () => {
   const account = 'pm_sepaDebit_success_de'
 
   test('requires a mandate: in the request, from Stripe.js, or saved', async () => {
-    const { stand, create, intents, pay, ledger } = setUp()
+    const { fake, create, intents, pay, ledger } = setUp()
     expect(await answerTo(pay(account))).toEqual([400, undefined, undefined])
     expect(await answerTo(pay(account, { mandate_data }))).toBe('processing')
     const { id } = await create({})
-    const token = { confirmation_token: stand.token(account), ...back }
+    const token = { confirmation_token: fake.token(account), ...back }
     expect(await answerTo(intents.confirm(id, token))).toBe('processing')
-    const saved = stand.saveCard(account, 'cus_1')
+    const saved = fake.saveCard(account, 'cus_1')
     expect(await answerTo(pay(saved, { customer: 'cus_1', off_session: true }))).toBe('processing')
     const again = { customer: 'cus_1', setup_future_usage: 'off_session' }
     expect(await answerTo(pay(saved, again))).toEqual([400, undefined, undefined])
@@ -142,11 +142,11 @@ describe('a bank debit', () => {
   })
 
   test('is still rejected after its mandate was revoked', async () => {
-    const { stand, pay } = setUp()
-    const saved = stand.saveCard('pm_sepaDebit_mandateRevoked_de', 'cus_1')
+    const { fake, pay } = setUp()
+    const saved = fake.saveCard('pm_sepaDebit_mandateRevoked_de', 'cus_1')
     const rent = { customer: 'cus_1', off_session: true }
     const { id } = await pay(saved, rent)
-    expect(stand.settle(id)).toMatchObject({ last_payment_error: { code: 'debit_not_authorized' } })
+    expect(fake.settle(id)).toMatchObject({ last_payment_error: { code: 'debit_not_authorized' } })
     expect(await answerTo(pay(saved, rent))).toEqual([400, undefined, undefined])
   })
 
@@ -188,9 +188,9 @@ describe('a card', () => {
   })
 
   test('with manual confirmation is charged only after the server confirms again', async () => {
-    const { stand, intents, pay, ledger } = setUp()
+    const { fake, intents, pay, ledger } = setUp()
     const { id } = await pay('pm_card_authenticationRequired', { confirmation_method: 'manual' })
-    expect(stand.answerCheck(id, 'yes').status).toBe('requires_confirmation')
+    expect(fake.answerCheck(id, 'yes').status).toBe('requires_confirmation')
     expect(ledger.charges).toEqual([])
     expect(await answerTo(intents.confirm(id, back))).toBe('succeeded')
     expect(ledger.charges).toHaveLength(1)
@@ -212,11 +212,11 @@ describe('a card', () => {
   })
 
   test('that was declined too often is rejected, and the intent is unchanged', async () => {
-    const { stand, pay } = setUp()
+    const { fake, pay } = setUp()
     const refusal = { code: 'card_decline_rate_limit_exceeded', message: 'Declined too often. Try again in 24 hours.' }
-    const card = stand.saveCard({ refusal }, 'cus_1')
+    const card = fake.saveCard({ refusal }, 'cus_1')
     expect(await answerTo(pay(card, { customer: 'cus_1', off_session: true }))).toEqual([400, refusal.code, undefined])
-    expect(stand.events.map(({ type }) => type)).toEqual(['payment_intent.created'])
+    expect(fake.events.map(({ type }) => type)).toEqual(['payment_intent.created'])
   })
 })
 
@@ -234,23 +234,23 @@ describe('payments that require customer action', () => {
     ['alipay', 'usd', 'alipay_handle_redirect', 'url'],
     ['ideal', 'eur', 'redirect_to_url', 'url'],
   ])('%s in %s has a URL in %s.%s where the customer pays', async (type, currency, action, field) => {
-    const { stand, create, ledger } = setUp()
+    const { fake, create, ledger } = setUp()
     const data = { type, billing_details: who, boleto: { tax_id: '000.000.000-00' } }
     const paid = { currency, customer: 'cus_1', confirm: true, payment_method_data: data, ...back }
     const { id, status, next_action } = await create(paid)
     expect([status, next_action?.type]).toEqual(['requires_action', action])
     const address = Object(Object(next_action)[action])[field]
     expect(ledger.charges).toEqual([])
-    expect(stand.answerCheck(address, 'yes')).toMatchObject({ id, status: 'succeeded' })
+    expect(fake.answerCheck(address, 'yes')).toMatchObject({ id, status: 'succeeded' })
     expect(ledger.charges).toHaveLength(1)
   })
 
   test('a voucher expires, a bank transfer does not', async () => {
-    const { stand, create, intents } = setUp()
+    const { fake, create, intents } = setUp()
     const confirm = async (type: 'multibanco' | 'customer_balance') => {
       const { id } = await create({ customer: 'cus_1' })
-      await intents.confirm(id, { confirmation_token: stand.token({ type }), ...back })
-      return stand.answerCheck(id, 'no')
+      await intents.confirm(id, { confirmation_token: fake.token({ type }), ...back })
+      return fake.answerCheck(id, 'no')
     }
     const expired = { code: 'payment_intent_payment_attempt_expired', type: 'invalid_request_error' }
     expect(await confirm('multibanco')).toMatchObject({
@@ -264,19 +264,19 @@ describe('payments that require customer action', () => {
     ['oxxo', 'mxn'],
     ['boleto', 'brl'],
   ] as const)('rejects a cancel until the %s voucher has expired', async (type, currency) => {
-    const { stand, create, intents } = setUp()
+    const { fake, create, intents } = setUp()
     const { id } = await create({ currency })
-    await intents.confirm(id, { confirmation_token: stand.token({ type }), ...back })
+    await intents.confirm(id, { confirmation_token: fake.token({ type }), ...back })
     expect(await answerTo(intents.cancel(id))).toEqual([400, 'payment_intent_unexpected_state', undefined])
-    expect(stand.intent(id).status).toBe('requires_action')
-    stand.answerCheck(id, 'no')
+    expect(fake.intent(id).status).toBe('requires_action')
+    fake.answerCheck(id, 'no')
     expect(await intents.cancel(id)).toMatchObject({ status: 'canceled' })
   })
 
   test('cancels an intent with an outstanding Multibanco voucher', async () => {
-    const { stand, create, intents } = setUp()
+    const { fake, create, intents } = setUp()
     const { id } = await create({})
-    await intents.confirm(id, { confirmation_token: stand.token({ type: 'multibanco' }), ...back })
+    await intents.confirm(id, { confirmation_token: fake.token({ type: 'multibanco' }), ...back })
     expect(await intents.cancel(id)).toMatchObject({ status: 'canceled' })
   })
 
@@ -290,32 +290,32 @@ describe('payments that require customer action', () => {
 })
 
 test('a Checkout intent cannot be confirmed or canceled through the API, but cancel() works', async () => {
-  const { stand, intents } = setUp()
-  const { id } = stand.checkout(order)
+  const { fake, intents } = setUp()
+  const { id } = fake.checkout(order)
   expect(await answerTo(intents.cancel(id))).toEqual([400, undefined, undefined])
   expect(await answerTo(intents.confirm(id, { payment_method: 'pm_card_visa', ...back }))).toEqual([
     400,
     undefined,
     undefined,
   ])
-  expect(stand.cancel(id).status).toBe('canceled')
-  expect(stand.events.at(-1)).toMatchObject({ type: 'payment_intent.canceled', request: null })
+  expect(fake.cancel(id).status).toBe('canceled')
+  expect(fake.events.at(-1)).toMatchObject({ type: 'payment_intent.canceled', request: null })
 })
 
 describe('list and search', () => {
   const idsOf = (found: { data: Stripe.PaymentIntent[] }) => found.data.map(({ id }) => id)
 
   test('lists intents without delay, newest first, with time and customer filters and pagination', async () => {
-    const { stand, create, intents } = setUp()
+    const { fake, create, intents } = setUp()
     const ids = []
     for (const customer of ['cus_1', 'cus_2', 'cus_1']) {
       ids.unshift((await create({ customer })).id)
-      stand.clock.advance(1000)
+      fake.clock.advance(1000)
     }
     const [newest, middle, oldest] = ids
     expect(idsOf(await intents.list())).toEqual(ids)
     expect(idsOf(await intents.list({ customer: 'cus_1' }))).toEqual([newest, oldest])
-    const { created } = stand.intent(String(middle))
+    const { created } = fake.intent(String(middle))
     expect(idsOf(await intents.list({ created: { gte: created } }))).toEqual([newest, middle])
     expect(idsOf(await intents.list({ created: { lt: created } }))).toEqual([oldest])
     const paged = []
@@ -325,12 +325,12 @@ describe('list and search', () => {
   })
 
   test('search does not find changes from the last minute', async () => {
-    const { stand, create, intents } = setUp()
+    const { fake, create, intents } = setUp()
     const { id } = await create({ metadata: { order: '42' } })
     await create({ metadata: { order: '43' } })
     const search = async () => idsOf(await intents.search({ query: "metadata['order']:'42' AND currency:'eur'" }))
     expect(await search()).toEqual([])
-    stand.clock.advance(60_000)
+    fake.clock.advance(60_000)
     expect(await search()).toEqual([id])
     await intents.update(id, { metadata: { order: '44' } })
     expect(await search()).toEqual([])

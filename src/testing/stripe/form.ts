@@ -1,5 +1,5 @@
 /** Parses parameters like Stripe's v1 API: form-encoded, with brackets for nesting. Unknown names are rejected. */
-import { malformed } from './refusal.ts'
+import { malformed } from './errors.ts'
 
 /** Parameters by name. An empty string unsets a field. */
 export interface Params {
@@ -7,7 +7,7 @@ export interface Params {
 }
 
 /** `metadata[order]=42` becomes `{ metadata: { order: '42' } }`. */
-export function readForm(text: string): Params {
+export function parseForm(text: string): Params {
   const params: Record<string, unknown> = Object.create(null) as Record<string, unknown>
   for (const [name, value] of new URLSearchParams(text)) {
     const path = [name.replace(/\[.*$/s, ''), ...[...name.matchAll(/\[([^\]]*)\]/g)].map((match) => match[1] ?? '')]
@@ -25,7 +25,7 @@ export function readForm(text: string): Params {
 
 /**
  * @param within the name of the parent parameter; `''` at the top level
- * @throws {Refusal} 400 for an unknown or removed parameter
+ * @throws {ApiError} 400 for an unknown or removed parameter
  */
 export function checkNames(params: Params, known: readonly string[], within = ''): void {
   for (const name of Object.keys(params)) {
@@ -41,14 +41,14 @@ export function checkNames(params: Params, known: readonly string[], within = ''
 }
 
 /** Reads a string; `undefined` if it is missing or empty. */
-export function textOf(params: Params, name: string): string | undefined {
+export function readString(params: Params, name: string): string | undefined {
   const value = params[name]
   if (typeof value === 'object') throw malformed(`Invalid string: ${name}`, { param: name })
   return value === '' ? undefined : value
 }
 
-export function neededTextOf(params: Params, name: string): string {
-  const value = textOf(params, name)
+export function requireString(params: Params, name: string): string {
+  const value = readString(params, name)
   if (value === undefined) {
     throw malformed(`Missing required param: ${name}.`, { code: 'parameter_missing', param: name })
   }
@@ -60,27 +60,27 @@ export function neededTextOf(params: Params, name: string): string {
  *
  * @param param the full name to report in the error, for a nested parameter
  */
-export function choiceOf<T extends string>(
+export function readChoice<T extends string>(
   params: Params,
   name: string,
   choices: readonly T[],
   param: string = name,
 ): T | undefined {
-  const value = textOf(params, name)
-  const choice = choices.find((one) => one === value)
+  const value = readString(params, name)
+  const choice = choices.find((item) => item === value)
   if (value === undefined || choice !== undefined) return choice
   throw malformed(`Invalid ${param}: must be one of ${choices.join(', ')}`, { param })
 }
 
 /** Reads a list of strings, each one of `choices`; `undefined` if it is missing or empty. */
-export function choicesOf<T extends string>(params: Params, name: string, choices: readonly T[]): T[] | undefined {
-  const part = partOf(params, name)
-  const list = Object.keys(part).flatMap((index) => choiceOf(part, index, choices, `${name}[${index}]`) ?? [])
+export function readChoices<T extends string>(params: Params, name: string, choices: readonly T[]): T[] | undefined {
+  const part = readObject(params, name)
+  const list = Object.keys(part).flatMap((index) => readChoice(part, index, choices, `${name}[${index}]`) ?? [])
   return list.length === 0 ? undefined : list
 }
 
 /** Reads the nested parameters under `name`; `{}` if there are none. */
-export function partOf(params: Params, name: string): Params {
+export function readObject(params: Params, name: string): Params {
   const value = params[name] ?? ''
   if (typeof value === 'object') return value
   if (value === '') return {}
@@ -91,14 +91,14 @@ export function partOf(params: Params, name: string): Params {
  * Checks that a parameter has these fields.
  *
  * @param paths separated by spaces, such as `billing_details.email`
- * @throws {Refusal} 400 `parameter_missing`
+ * @throws {ApiError} 400 `parameter_missing`
  */
-export function checkNeeded(params: Params, name: string, paths: string = ''): void {
+export function requireFields(params: Params, name: string, paths: string = ''): void {
   for (const path of paths.split(' ').filter(Boolean)) {
     const steps = path.split('.')
     const last = steps.pop() ?? ''
-    const place = steps.reduce(partOf, partOf(params, name))
-    if (textOf(place, last) === undefined) {
+    const place = steps.reduce(readObject, readObject(params, name))
+    if (readString(place, last) === undefined) {
       const param = `${name}[${path.replaceAll('.', '][')}]`
       throw malformed(`Missing required param: ${param}.`, { code: 'parameter_missing', param })
     }
@@ -106,8 +106,8 @@ export function checkNeeded(params: Params, name: string, paths: string = ''): v
 }
 
 /** Reads an integer; `undefined` if it is missing. */
-export function numberOf(params: Params, name: string): number | undefined {
-  const value = textOf(params, name)
+export function readInteger(params: Params, name: string): number | undefined {
+  const value = readString(params, name)
   if (value === undefined) return undefined
   if (!/^-?\d{1,15}$/.test(value)) {
     throw malformed(`Invalid integer: ${value}`, { code: 'parameter_invalid_integer', param: name })
@@ -115,8 +115,8 @@ export function numberOf(params: Params, name: string): number | undefined {
   return Number(value)
 }
 
-export function flagOf(params: Params, name: string): boolean {
-  const value = textOf(params, name)
+export function readBoolean(params: Params, name: string): boolean {
+  const value = readString(params, name)
   if (value !== undefined && value !== 'true' && value !== 'false') {
     throw malformed(`Invalid boolean: ${value}`, { param: name })
   }
@@ -124,14 +124,14 @@ export function flagOf(params: Params, name: string): boolean {
 }
 
 /** Reads a flat map of strings; `{}` if it is missing. */
-export function mapOf(params: Params, name: string): Record<string, string> {
-  const value = partOf(params, name)
-  return Object.fromEntries(Object.keys(value).map((key) => [key, textOf(value, key) ?? '']))
+export function readMap(params: Params, name: string): Record<string, string> {
+  const value = readObject(params, name)
+  return Object.fromEntries(Object.keys(value).map((key) => [key, readString(value, key) ?? '']))
 }
 
-/** @throws {Refusal} 400 for more than 50 keys, a key of more than 40 characters, or a value of more than 500 */
-export function metadataOf(params: Params): Record<string, string> {
-  const metadata = mapOf(params, 'metadata')
+/** @throws {ApiError} 400 for more than 50 keys, a key of more than 40 characters, or a value of more than 500 */
+export function readMetadata(params: Params): Record<string, string> {
+  const metadata = readMap(params, 'metadata')
   const entries = Object.entries(metadata)
   if (entries.length > 50) throw malformed('Metadata can have up to 50 keys.', { param: 'metadata' })
   for (const [name, value] of entries) {

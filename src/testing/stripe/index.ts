@@ -9,14 +9,14 @@ import type { LedgerRequest } from '../ledger.ts'
 import { fetchFrom } from '../receiver.ts'
 import type { Delivery, IncomingRequest } from '../wire.ts'
 import { TEST_CARDS, type Card } from './cards.ts'
-import { bankPage } from './bank.ts'
-import { Door, urlOf } from './door.ts'
+import { serveAuthenticationPage } from './authentication-page.ts'
+import { Middleware, parseUrl } from './middleware.ts'
 import type { Intent } from './intents.ts'
 import { Payments, type Charge, type StripeEvent } from './payments.ts'
 import { Refunds, type Dispute, type Refund } from './refunds.ts'
-import { routesOf } from './routes.ts'
-import { Usage, type MeterEvent } from './usage.ts'
-import { signedRequest, type WebhookOptions } from './webhook.ts'
+import { createRoutes } from './routes.ts'
+import { type MeterEvent, Usage } from './usage.ts'
+import { signWebhook, type WebhookOptions } from './webhook.ts'
 
 export type { Card, Charge, Dispute, Intent, MeterEvent, Refund, StripeEvent, WebhookOptions }
 export type { Decline } from './cards.ts'
@@ -157,10 +157,10 @@ export interface Stripe {
  * is accepted and ignored. After ten failed payment attempts an intent is canceled, as at Stripe.
  *
  * @example
- * const stand = createStripe({ faults: [loseReply({ kind: 'confirm', times: 1 })] })
- * const stripe = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(stand.fetch) })
+ * const fake = createStripe({ faults: [loseReply({ kind: 'confirm', times: 1 })] })
+ * const stripe = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(fake.fetch) })
  * await stripe.paymentIntents.create({ amount: 1250, currency: 'eur' })
- * expect(stand.ledger.charges).toHaveLength(0)
+ * expect(fake.ledger.charges).toHaveLength(0)
  */
 export function createStripe(options: StripeOptions = {}): Stripe {
   const { clock = systemClock(), cards, webhookSecret = 'whsec_test' } = options
@@ -175,23 +175,23 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     cancelsDebits: options.cancelsDebits ?? true,
     hasSearch: options.hasSearch ?? true,
     nowMs,
-    charged: (charge) => void charges.push(charge),
-    happened: (event) => {
+    onCharge: (charge) => void charges.push(charge),
+    onEvent: (event) => {
       events.push(event)
       options.onEvent?.(event)
     },
   })
   const refunds = new Refunds(payments, charges, options.refundStatus ?? 'succeeded')
-  const routes = routesOf(payments, refunds, new Usage((event) => void usage.push(event)), events, nowMs)
-  const door = new Door(routes, clock, faults, options)
+  const routes = createRoutes(payments, refunds, new Usage((event) => void usage.push(event)), events, nowMs)
+  const middleware = new Middleware(routes, clock, faults, options)
   const handle = async (request: IncomingRequest): Promise<Delivery> => {
-    const url = urlOf(request)
-    return bankPage(payments, url) ?? door.handle(request, url)
+    const url = parseUrl(request)
+    return serveAuthenticationPage(payments, url) ?? middleware.handle(request, url)
   }
   return {
     fetch: async (input, init) => fetchFrom(handle, input, init),
     handle,
-    ledger: { requests: door.ledger.requests, charges, refunds: refunds.refunds, usage },
+    ledger: { requests: middleware.ledger.requests, charges, refunds: refunds.refunds, usage },
     faults,
     clock,
     events,
@@ -206,10 +206,10 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     settleRefund: (id, status, reason) => refunds.settle(id, status, reason),
     dispute: (id, reason) => refunds.dispute(id, reason),
     closeDispute: (id, result) => refunds.closeDispute(id, result),
-    forgetKeys: () => door.replies.forget(),
+    forgetKeys: () => middleware.idempotency.forget(),
     webhook: (
       event,
       { url = 'https://shop.example/webhook', secret = webhookSecret, signedAtMs = clock.nowMs() } = {},
-    ) => signedRequest(event, { url, secret, signedAtMs }),
+    ) => signWebhook(event, { url, secret, signedAtMs }),
   }
 }

@@ -5,9 +5,9 @@
  * @see https://docs.stripe.com/payments/paymentintents/lifecycle
  */
 import type { Card, Decline } from './cards.ts'
-import { methodOf, optionOf } from './methods.ts'
-import { checkedStep } from './money.ts'
-import { Refusal, invalid } from './refusal.ts'
+import { getMethod, getOption } from './methods.ts'
+import { checkMultiple } from './money.ts'
+import { ApiError, invalid } from './errors.ts'
 
 export type IntentStatus =
   | 'requires_payment_method'
@@ -79,18 +79,18 @@ export interface Step {
   /** The event types to emit, in order, without the `payment_intent.` prefix. */
   readonly events: readonly string[]
   /** The error to respond with, if any. `payment` and `events` still apply. */
-  readonly refusal?: Refusal
+  readonly error?: ApiError
 }
 
 /** One payment attempt. */
-export interface Try {
+export interface Attempt {
   readonly card: Card
   /** Id of the payment method. */
   readonly paymentMethod: string
   /** Whether the customer can be asked to act. If not, a payment method that requires action is declined. */
-  readonly mayAsk: boolean
+  readonly canRequireAction: boolean
   /** The 3-D Secure URL. */
-  readonly checkUrl: string
+  readonly authenticationUrl: string
   /** Where the bank redirects the customer afterwards. Without it, only Stripe.js can run 3-D Secure. */
   readonly returnUrl: string | undefined
   readonly useStripeSdk: boolean
@@ -99,7 +99,7 @@ export interface Try {
 }
 
 /** An intent is canceled after this many declines, to prevent card testing. */
-const DECLINES_UNTIL_CANCELED = 10
+const MAX_DECLINES = 10
 
 const CONFIRMABLE: readonly IntentStatus[] = ['requires_payment_method', 'requires_confirmation']
 const CANCELABLE: readonly IntentStatus[] = [...CONFIRMABLE, 'requires_action', 'requires_capture']
@@ -114,9 +114,9 @@ const AUTHENTICATION_REQUIRED: Decline = {
  * Checks that an intent accepts a card now.
  *
  * @param inAction whether another card is accepted while 3-D Secure is pending; reports about the real Stripe differ
- * @throws {Refusal} 400 `payment_intent_unexpected_state`
+ * @throws {ApiError} 400 `payment_intent_unexpected_state`
  */
-export function checkTakesCard({ intent }: Payment, verb: 'confirm' | 'update', inAction: boolean): void {
+export function checkAcceptsCard({ intent }: Payment, verb: 'confirm' | 'update', inAction: boolean): void {
   if (CONFIRMABLE.includes(intent.status) || (inAction && intent.status === 'requires_action')) return
   const why =
     intent.status === 'succeeded'
@@ -126,39 +126,43 @@ export function checkTakesCard({ intent }: Payment, verb: 'confirm' | 'update', 
 }
 
 /** Charges a card, or sets `next_action` if the customer has to act first. */
-export function tryCard(before: Payment, attempt: Try): Step {
+export function attemptPayment(before: Payment, attempt: Attempt): Step {
   const { card, paymentMethod, atS } = attempt
   const payment = withIntent(
     { ...before, card, tries: before.tries + 1, checked: null },
     { payment_method: paymentMethod, next_action: null, last_payment_error: null },
   )
-  const [type, address] = methodOf(card.type).action ?? (card.needsCheck ? ['redirect_to_url', 'url'] : [])
-  if (type === undefined || address === undefined || before.checked === paymentMethod) return chargeCard(payment, atS)
-  if (!attempt.mayAsk) return refuse(payment, AUTHENTICATION_REQUIRED, atS)
-  const next_action = nextAction(type, address, attempt)
+  const [type, urlField] = getMethod(card.type).action ?? (card.needsCheck ? ['redirect_to_url', 'url'] : [])
+  if (type === undefined || urlField === undefined || before.checked === paymentMethod) return chargeCard(payment, atS)
+  if (!attempt.canRequireAction) return failAttempt(payment, AUTHENTICATION_REQUIRED, atS)
+  const next_action = buildNextAction(type, urlField, attempt)
   return { payment: withIntent(payment, { status: 'requires_action', next_action }), events: ['requires_action'] }
 }
 
 /** @see https://docs.stripe.com/api/payment_intents/object#payment_intent_object-next_action */
-function nextAction(type: string, address: string, { checkUrl, returnUrl, useStripeSdk }: Try): Intent['next_action'] {
+function buildNextAction(
+  type: string,
+  urlField: string,
+  { authenticationUrl, returnUrl, useStripeSdk }: Attempt,
+): Intent['next_action'] {
   if (type === 'redirect_to_url' && (useStripeSdk || returnUrl === undefined)) {
-    return { type: 'use_stripe_sdk', use_stripe_sdk: { type: 'three_d_secure_redirect', stripe_js: checkUrl } }
+    return { type: 'use_stripe_sdk', use_stripe_sdk: { type: 'three_d_secure_redirect', stripe_js: authenticationUrl } }
   }
-  const back = address === 'url' ? { return_url: returnUrl ?? null } : {}
-  return { type, [type]: { ...back, [address]: checkUrl } }
+  const back = urlField === 'url' ? { return_url: returnUrl ?? null } : {}
+  return { type, [type]: { ...back, [urlField]: authenticationUrl } }
 }
 
 /** Fields that cannot change once a payment is in progress. */
-const SETTLED = ['amount', 'capture_method', 'currency', 'payment_method', 'setup_future_usage'] as const
+const PAYMENT_TERMS = ['amount', 'capture_method', 'currency', 'payment_method', 'setup_future_usage'] as const
 
 /**
  * Updates an intent. Changing the payment's terms cancels a pending 3-D Secure check, which covered the old terms.
  *
- * @throws {Refusal} 400 `payment_intent_unexpected_state` if the payment is processing or done
+ * @throws {ApiError} 400 `payment_intent_unexpected_state` if the payment is processing or done
  */
 export function change(payment: Payment, changes: Partial<Intent>): Step {
   const { intent } = payment
-  const isNew = SETTLED.some((name) => name in changes && changes[name] !== intent[name])
+  const isNew = PAYMENT_TERMS.some((name) => name in changes && changes[name] !== intent[name])
   if (!isNew) return { payment: withIntent(payment, changes), events: [] }
   if (![...CONFIRMABLE, 'requires_action'].includes(intent.status)) {
     throw unexpectedState(`This PaymentIntent cannot be updated because it has a status of ${intent.status}.`, intent)
@@ -173,7 +177,7 @@ export function change(payment: Payment, changes: Partial<Intent>): Step {
  *
  * @see https://docs.stripe.com/error-codes#payment-intent-payment-attempt-expired
  */
-export function answer(payment: Payment, says: 'yes' | 'no', atS: number): Step {
+export function completeAction(payment: Payment, says: 'yes' | 'no', atS: number): Step {
   const { card, intent } = payment
   if (intent.status !== 'requires_action') return { payment, events: [] }
   const answered = withIntent(payment, { next_action: null })
@@ -186,12 +190,12 @@ export function answer(payment: Payment, says: 'yes' | 'no', atS: number): Step 
   // A bank transfer does not expire: https://docs.stripe.com/payments/bank-transfers
   if (card.type === 'customer_balance') return { payment, events: [] }
   if ((card.type ?? 'card') !== 'card') {
-    const isExpired = methodOf(card.type).redirects === undefined
+    const isExpired = getMethod(card.type).redirects === undefined
     const code = `payment_intent_payment_attempt_${isExpired ? 'expired' : 'failed'}`
-    return refuse(answered, { code, message: 'The customer has not paid.' }, atS)
+    return failAttempt(answered, { code, message: 'The customer has not paid.' }, atS)
   }
   const message = 'The provided PaymentMethod has failed authentication. Provide a new PaymentMethod to try again.'
-  return refuse(answered, { code: 'payment_intent_authentication_failure', message }, atS)
+  return failAttempt(answered, { code: 'payment_intent_authentication_failure', message }, atS)
 }
 
 /**
@@ -204,13 +208,13 @@ export function settle(payment: Payment, result: 'succeeded' | 'failed' | undefi
   if (intent.status !== 'processing') return { payment, events: [] }
   if ((result ?? (card.decline ? 'failed' : 'succeeded')) === 'succeeded') return succeed(payment, intent.amount)
   const message = 'The customer’s bank has refused the payment.'
-  return refuse(payment, card.decline ?? { code: 'payment_method_provider_decline', message }, atS)
+  return failAttempt(payment, card.decline ?? { code: 'payment_method_provider_decline', message }, atS)
 }
 
 /**
  * Captures an authorized payment.
  *
- * @throws {Refusal} 400 if nothing is authorized, or less than `amount`
+ * @throws {ApiError} 400 if nothing is authorized, or less than `amount`
  */
 export function capture(payment: Payment, amount: number = payment.intent.amount_capturable): Step {
   const { intent } = payment
@@ -220,7 +224,7 @@ export function capture(payment: Payment, amount: number = payment.intent.amount
       intent,
     )
   }
-  checkedStep(amount, intent.currency, 'amount_to_capture')
+  checkMultiple(amount, intent.currency, 'amount_to_capture')
   if (amount < 1 || amount > intent.amount_capturable) {
     throw invalid('The amount to capture is not within the authorized amount.', { param: 'amount_to_capture' })
   }
@@ -230,11 +234,11 @@ export function capture(payment: Payment, amount: number = payment.intent.amount
 /**
  * @param cancelsDebits whether a debit that is `processing` can be canceled. Stripe allows it for a limited,
  *   undocumented time: https://docs.stripe.com/api/payment_intents/cancel
- * @throws {Refusal} 400 `payment_intent_unexpected_state` if the payment is paid, processing or canceled
+ * @throws {ApiError} 400 `payment_intent_unexpected_state` if the payment is paid, processing or canceled
  */
 export function cancel(payment: Payment, reason: string | null, atS: number, cancelsDebits = false): Step {
   const { card, intent } = payment
-  const isEarlyDebit = cancelsDebits && intent.status === 'processing' && methodOf(card.type).isDebit
+  const isEarlyDebit = cancelsDebits && intent.status === 'processing' && getMethod(card.type).isDebit
   if (!isEarlyDebit && !CANCELABLE.includes(intent.status)) {
     throw unexpectedState(`You cannot cancel this PaymentIntent because it has a status of ${intent.status}.`, intent)
   }
@@ -248,18 +252,18 @@ export function cancel(payment: Payment, reason: string | null, atS: number, can
   return { payment: withIntent(payment, canceled), events: ['canceled'] }
 }
 
-export function unexpectedState(message: string, payment_intent: Intent): Refusal {
+export function unexpectedState(message: string, payment_intent: Intent): ApiError {
   return invalid(message, { code: 'payment_intent_unexpected_state', payment_intent })
 }
 
 function chargeCard(payment: Payment, atS: number): Step {
   const { card, intent } = payment
-  const { isDebit } = methodOf(card.type)
-  if (card.decline && !isDebit) return refuse(payment, card.decline, atS)
-  const charged = withIntent(payment, { latest_charge: chargeIdOf(payment) })
+  const { isDebit } = getMethod(card.type)
+  if (card.decline && !isDebit) return failAttempt(payment, card.decline, atS)
+  const charged = withIntent(payment, { latest_charge: formatChargeId(payment) })
   if (card.takesDays || isDebit)
     return { payment: withIntent(charged, { status: 'processing' }), events: ['processing'] }
-  if (optionOf(intent, card.type, 'capture_method') !== 'manual') return succeed(charged, intent.amount)
+  if (getOption(intent, card.type, 'capture_method') !== 'manual') return succeed(charged, intent.amount)
   const held = { status: 'requires_capture', amount_capturable: intent.amount } as const
   return { payment: withIntent(charged, held), events: ['amount_capturable_updated'] }
 }
@@ -270,9 +274,9 @@ function succeed(payment: Payment, amount: number): Step {
 }
 
 /** Fails the current attempt. The intent stays payable unless it has had too many declines. */
-function refuse(before: Payment, { code, declineCode, message }: Decline, atS: number): Step {
+function failAttempt(before: Payment, { code, declineCode, message }: Decline, atS: number): Step {
   const type = code.startsWith('payment_intent_') ? 'invalid_request_error' : 'card_error'
-  const charge = chargeIdOf(before)
+  const charge = formatChargeId(before)
   const error = {
     type,
     code,
@@ -289,15 +293,15 @@ function refuse(before: Payment, { code, declineCode, message }: Decline, atS: n
       last_payment_error: { ...error, payment_method: { id: before.intent.payment_method, object: 'payment_method' } },
     },
   )
-  const last = payment.declines < DECLINES_UNTIL_CANCELED ? { payment, events: [] } : cancel(payment, null, atS)
+  const last = payment.declines < MAX_DECLINES ? { payment, events: [] } : cancel(payment, null, atS)
   return {
     payment: last.payment,
     events: ['payment_failed', ...last.events],
-    refusal: new Refusal(402, { ...error, payment_intent: last.payment.intent }),
+    error: new ApiError(402, { ...error, payment_intent: last.payment.intent }),
   }
 }
 
-function chargeIdOf({ intent, tries }: Payment): string {
+function formatChargeId({ intent, tries }: Payment): string {
   return `ch_${intent.id.slice('pi_'.length)}_${tries}`
 }
 

@@ -50,7 +50,7 @@ export interface Method {
    */
   readonly blocksCancel?: true
   /** The `next_action` type and the name of its URL field. Absent if the customer has nothing to do. */
-  readonly action?: readonly [type: string, address: string]
+  readonly action?: readonly [type: string, urlField: string]
   /** The required fields of `payment_method_data`, according to Stripe's docs for the type. */
   readonly needs?: string
 }
@@ -126,12 +126,12 @@ const OTHERS =
   'revolut_pay samsung_pay satispay scalapay sequra sofort sunbit twint upi zip'
 export const TYPE_NAMES: readonly string[] = [...Object.keys(METHODS), ...OTHERS.split(' ')]
 
-export function methodOf(type: MethodType | undefined): Method {
+export function getMethod(type: MethodType | undefined): Method {
   return METHODS[type ?? 'card']
 }
 
 /** Returns the effective option for a type. Its `payment_method_options` override the intent's own setting. */
-export function optionOf(
+export function getOption(
   intent: Intent,
   type: MethodType | undefined,
   name: 'capture_method' | 'setup_future_usage',
@@ -145,17 +145,17 @@ export function optionOf(
  *
  * @see https://docs.stripe.com/payments/payment-methods/dynamic-payment-methods
  */
-export function typesFor(intent: Intent): readonly MethodType[] {
+export function listUsableTypes(intent: Intent): readonly MethodType[] {
   const { allowed_payment_method_types: allowed, excluded_payment_method_types: excluded } = intent
   const { enabled, allow_redirects } = intent.automatic_payment_methods
   return (Object.keys(METHODS) as MethodType[]).filter((type) => {
     const { currencies, holds, saves, redirects } = METHODS[type]
-    const usage = optionOf(intent, type, 'setup_future_usage') ?? 'none'
+    const usage = getOption(intent, type, 'setup_future_usage') ?? 'none'
     return (
       (allowed ? allowed.includes(type) : enabled || type === 'card') &&
       !excluded?.includes(type) &&
       (currencies === undefined || currencies.split(' ').includes(intent.currency)) &&
-      (holds || optionOf(intent, type, 'capture_method') !== 'manual') &&
+      (holds || getOption(intent, type, 'capture_method') !== 'manual') &&
       (saves || usage === 'none') &&
       !(redirects && allow_redirects === 'never')
     )

@@ -3,12 +3,12 @@
  *
  * @see https://docs.stripe.com/currencies
  */
-import { malformed } from './refusal.ts'
+import { malformed } from './errors.ts'
 
 const PAGE = 'https://docs.stripe.com/currencies'
 
 /** The minimum amounts that Stripe documents, in the smallest unit. */
-const LEAST =
+const MIN_AMOUNTS =
   'usd 50 aed 200 aud 50 brl 50 cad 50 chf 50 czk 1500 dkk 250 eur 50 gbp 30 hkd 400 huf 17500 inr 50 jpy 50 mxn 1000 ' +
   'myr 200 nok 300 nzd 50 pln 200 ron 200 sek 300 sgd 50 thb 1000'
 
@@ -28,27 +28,27 @@ const ABOUT_HALF_A_DOLLAR =
   'ugx 180000 uyu 1950 uzs 600000 vnd 13000 vuv 60 wst 140 xaf 280 xcd 135 xcg 90 xof 280 xpf 51 yer 12000 zar 840 zmw 1150'
 
 /** The maximum digits in an amount; eight for other currencies. The lbp, cop, huf and jpy limits apply to cards. */
-const DIGITS = 'idr 12 lbp 12 cop 10 huf 10 jpy 10 inr 9'
+const MAX_DIGITS = 'idr 12 lbp 12 cop 10 huf 10 jpy 10 inr 9'
 
 /**
  * Amounts must be multiples of these. The króna and the Ugandan shilling have no cents but are written with two
  * decimals. Amounts in three-decimal currencies must end in 0.
  */
-const STEPS = 'isk 100 ugx 100 bhd 10 jod 10 kwd 10 omr 10 tnd 10'
+const MULTIPLES = 'isk 100 ugx 100 bhd 10 jod 10 kwd 10 omr 10 tnd 10'
 
-const [least, digits, steps] = [`${LEAST} ${ABOUT_HALF_A_DOLLAR}`, DIGITS, STEPS].map(
+const [least, digits, steps] = [`${MIN_AMOUNTS} ${ABOUT_HALF_A_DOLLAR}`, MAX_DIGITS, MULTIPLES].map(
   (text) => new Map([...text.matchAll(/([a-z]{3}) (\d+)/g)].map(([, currency, number]) => [currency, Number(number)])),
 ) as [Map<string, number>, Map<string, number>, Map<string, number>]
 
-/** @throws {Refusal} 400 for a currency that Stripe does not support */
-export function checkedCurrency(text: string): string {
+/** @throws {ApiError} 400 for a currency that Stripe does not support */
+export function checkCurrency(text: string): string {
   const currency = text.toLowerCase()
   if (least.has(currency)) return currency
   throw malformed(`Invalid currency: ${currency}. Stripe does not support it: ${PAGE}`, { param: 'currency' })
 }
 
-/** @throws {Refusal} 400 for an amount that cannot be charged in this currency */
-export function checkedAmount(amount: number, currency: string): number {
+/** @throws {ApiError} 400 for an amount that cannot be charged in this currency */
+export function checkAmount(amount: number, currency: string): number {
   const [smallest = 0, longest = 8] = [least.get(currency), digits.get(currency)]
   const minimum = `${PAGE}#minimum-and-maximum-charge-amounts`
   const param = 'amount'
@@ -60,11 +60,11 @@ export function checkedAmount(amount: number, currency: string): number {
     const message = `The amount can have up to ${longest} digits in ${currency}: ${minimum}`
     throw malformed(message, { code: 'amount_too_large', param })
   }
-  return checkedStep(amount, currency, param)
+  return checkMultiple(amount, currency, param)
 }
 
-/** @throws {Refusal} 400 for a fraction that the currency does not have. Stripe documents no code for it. */
-export function checkedStep(amount: number, currency: string, param: string): number {
+/** @throws {ApiError} 400 for a fraction that the currency does not have. Stripe documents no code for it. */
+export function checkMultiple(amount: number, currency: string, param: string): number {
   const step = steps.get(currency) ?? 1
   if (amount % step === 0) return amount
   throw malformed(`The amount must be a multiple of ${step} in ${currency}: ${PAGE}#special-cases`, { param })

@@ -1,6 +1,6 @@
 /** The supported subset of Stripe's API: paths, their parameters, and their handlers. */
-import { listed } from './finding.ts'
-import { choiceOf, mapOf, textOf, type Params } from './form.ts'
+import { paginate } from './search.ts'
+import { readChoice, readMap, readString, type Params } from './form.ts'
 import { DEFAULT_ACCOUNT, type Caller, type Payments, type StripeEvent } from './payments.ts'
 import type { Refunds } from './refunds.ts'
 import type { Usage } from './usage.ts'
@@ -14,7 +14,7 @@ export interface Route {
   /** The allowed top-level parameters. Others are rejected. */
   readonly names: readonly string[]
   /** Returns the id of the object to lock, so that only one request works on it at a time. */
-  readonly lockOf?: (params: Params, id: string) => string
+  readonly getLockId?: (params: Params, id: string) => string
   readonly run: (params: Params, caller: Caller, id: string) => object
 }
 
@@ -33,10 +33,10 @@ const PAGING = 'created ending_before expand limit starting_after'
 /** Events are listed for 30 days: https://docs.stripe.com/api/events/list */
 const EVENTS_MS = 30 * 24 * 3_600_000
 
-const named = (...lists: string[]): string[] => lists.flatMap((list) => list.split(' '))
-const intent = (_params: Params, id: string): string => id
+const splitNames = (...lists: string[]): string[] => lists.flatMap((list) => list.split(' '))
+const lockById = (_params: Params, id: string): string => id
 
-export function routesOf(
+export function createRoutes(
   payments: Payments,
   refunds: Refunds,
   usage: Usage,
@@ -48,7 +48,7 @@ export function routesOf(
       kind: 'create',
       method: 'POST',
       path: /^\/v1\/payment_intents$/,
-      names: named(
+      names: splitNames(
         SHARED,
         DESCRIBING,
         CONFIRMING,
@@ -60,108 +60,108 @@ export function routesOf(
       kind: 'list',
       method: 'GET',
       path: /^\/v1\/payment_intents$/,
-      names: named(PAGING, 'customer customer_account'),
+      names: splitNames(PAGING, 'customer customer_account'),
       run: (params, caller) => payments.list(params, caller),
     },
     {
       kind: 'search',
       method: 'GET',
       path: /^\/v1\/payment_intents\/search$/,
-      names: named('expand limit page query'),
+      names: splitNames('expand limit page query'),
       run: (params, caller) => payments.search(params, caller),
     },
     {
       kind: 'retrieve',
       method: 'GET',
       path: /^\/v1\/payment_intents\/(\w+)$/,
-      names: named('expand client_secret'),
+      names: splitNames('expand client_secret'),
       run: (_params, { account }, id) => payments.find(id, account),
     },
     {
       kind: 'update',
       method: 'POST',
       path: /^\/v1\/payment_intents\/(\w+)$/,
-      names: named(SHARED, DESCRIBING, 'capture_method'),
-      lockOf: intent,
+      names: splitNames(SHARED, DESCRIBING, 'capture_method'),
+      getLockId: lockById,
       run: (params, caller, id) => payments.update(id, params, caller),
     },
     {
       kind: 'confirm',
       method: 'POST',
       path: /^\/v1\/payment_intents\/(\w+)\/confirm$/,
-      names: named(SHARED, CONFIRMING, 'amount_to_confirm capture_method client_secret'),
-      lockOf: intent,
+      names: splitNames(SHARED, CONFIRMING, 'amount_to_confirm capture_method client_secret'),
+      getLockId: lockById,
       run: (params, caller, id) => payments.confirm(id, params, caller),
     },
     {
       kind: 'cancel',
       method: 'POST',
       path: /^\/v1\/payment_intents\/(\w+)\/cancel$/,
-      names: named('cancellation_reason expand'),
-      lockOf: intent,
+      names: splitNames('cancellation_reason expand'),
+      getLockId: lockById,
       run: (params, caller, id) =>
-        payments.cancel(id, choiceOf(params, 'cancellation_reason', REASONS) ?? null, caller),
+        payments.cancel(id, readChoice(params, 'cancellation_reason', REASONS) ?? null, caller),
     },
     {
       kind: 'capture',
       method: 'POST',
       path: /^\/v1\/payment_intents\/(\w+)\/capture$/,
-      names: named('amount_to_capture application_fee_amount expand final_capture metadata statement_descriptor'),
-      lockOf: intent,
+      names: splitNames('amount_to_capture application_fee_amount expand final_capture metadata statement_descriptor'),
+      getLockId: lockById,
       run: (params, caller, id) => payments.capture(id, params, caller),
     },
     {
       kind: 'refund',
       method: 'POST',
       path: /^\/v1\/refunds$/,
-      names: named(
+      names: splitNames(
         'amount charge expand instructions_email metadata payment_intent reason refund_application_fee reverse_transfer',
       ),
-      lockOf: (params) => textOf(params, 'payment_intent') ?? textOf(params, 'charge') ?? '',
+      getLockId: (params) => readString(params, 'payment_intent') ?? readString(params, 'charge') ?? '',
       run: (params, caller) => refunds.create(params, caller),
     },
     {
       kind: 'list-refunds',
       method: 'GET',
       path: /^\/v1\/refunds$/,
-      names: named(PAGING, 'charge payment_intent'),
+      names: splitNames(PAGING, 'charge payment_intent'),
       run: (params, caller) => refunds.list(params, caller),
     },
     {
       kind: 'retrieve-refund',
       method: 'GET',
       path: /^\/v1\/refunds\/(\w+)$/,
-      names: named('expand'),
+      names: splitNames('expand'),
       run: (_params, { account }, id) => refunds.find(refunds.refunds, id, account),
     },
     {
       kind: 'retrieve-dispute',
       method: 'GET',
       path: /^\/v1\/disputes\/(\w+)$/,
-      names: named('expand'),
+      names: splitNames('expand'),
       run: (_params, { account }, id) => refunds.find(refunds.disputes, id, account),
     },
     {
       kind: 'events',
       method: 'GET',
       path: /^\/v1\/events$/,
-      names: named(PAGING, 'type types'),
+      names: splitNames(PAGING, 'type types'),
       run: (params, caller) => {
-        const types = 'types' in params ? Object.values(mapOf(params, 'types')) : [textOf(params, 'type') ?? '*']
-        const fitting = events.filter(
+        const types = 'types' in params ? Object.values(readMap(params, 'types')) : [readString(params, 'type') ?? '*']
+        const matching = events.filter(
           ({ account = DEFAULT_ACCOUNT, created, type }) =>
             account === caller.account &&
             created * 1000 > nowMs() - EVENTS_MS &&
-            types.some((one) => (one.endsWith('*') ? type.startsWith(one.slice(0, -1)) : type === one)),
+            types.some((item) => (item.endsWith('*') ? type.startsWith(item.slice(0, -1)) : type === item)),
         )
-        return listed('/v1/events', fitting.toReversed(), params)
+        return paginate('/v1/events', matching.toReversed(), params)
       },
     },
     {
       kind: 'token',
       method: 'POST',
       path: /^\/v1\/test_helpers\/confirmation_tokens$/,
-      names: named(
+      names: splitNames(
         'expand payment_method payment_method_data payment_method_options return_url setup_future_usage shipping',
       ),
       run: (params) => ({
@@ -174,8 +174,8 @@ export function routesOf(
       kind: 'usage',
       method: 'POST',
       path: /^\/v1\/billing\/meter_events$/,
-      names: named('event_name expand identifier payload timestamp'),
-      lockOf: (params) => JSON.stringify([params['event_name'], mapOf(params, 'payload')['stripe_customer_id']]),
+      names: splitNames('event_name expand identifier payload timestamp'),
+      getLockId: (params) => JSON.stringify([params['event_name'], readMap(params, 'payload')['stripe_customer_id']]),
       run: (params, { account }) => usage.record(params, account, nowMs()),
     },
   ]

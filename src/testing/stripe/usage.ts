@@ -1,6 +1,6 @@
 /** Stripe meter events. Identifiers are deduplicated for 24 hours. */
-import { mapOf, neededTextOf, numberOf, textOf, type Params } from './form.ts'
-import { invalid } from './refusal.ts'
+import { readInteger, readMap, readString, requireString, type Params } from './form.ts'
+import { invalid } from './errors.ts'
 
 /** Usage that was counted. */
 export interface MeterEvent {
@@ -16,12 +16,12 @@ export interface MeterEvent {
 const DAY_MS = 24 * 60 * 60 * 1000
 
 export class Usage {
-  private readonly counted: (event: MeterEvent) => void
+  private readonly onCounted: (event: MeterEvent) => void
   /** The time at which each identifier arrived, in milliseconds since the Unix epoch. */
   private readonly seenAtMs = new Map<string, number>()
 
-  constructor(counted: (event: MeterEvent) => void) {
-    this.counted = counted
+  constructor(onCounted: (event: MeterEvent) => void) {
+    this.onCounted = onCounted
   }
 
   /**
@@ -29,17 +29,17 @@ export class Usage {
    * still 200 but nothing is counted. The real Stripe also detects these errors only asynchronously.
    *
    * @see https://docs.stripe.com/billing/subscriptions/usage-based/recording-usage-api
-   * @throws {Refusal} 400 if the identifier was used in the last 24 hours, or the time is too old or in the future
+   * @throws {ApiError} 400 if the identifier was used in the last 24 hours, or the time is too old or in the future
    */
   record(params: Params, account: string, nowMs: number): Record<string, unknown> {
-    const eventName = neededTextOf(params, 'event_name')
-    const identifier = textOf(params, 'identifier') ?? `auto_${this.seenAtMs.size + 1}`
+    const eventName = requireString(params, 'event_name')
+    const identifier = readString(params, 'identifier') ?? `auto_${this.seenAtMs.size + 1}`
     if (eventName.length > 100) throw invalid('Invalid string: at most 100 characters', { param: 'event_name' })
     if (identifier.length > 100) throw invalid('Invalid string: at most 100 characters', { param: 'identifier' })
-    const payload = mapOf(params, 'payload')
-    if (Object.keys(payload).length === 0) neededTextOf(params, 'payload')
+    const payload = readMap(params, 'payload')
+    if (Object.keys(payload).length === 0) requireString(params, 'payload')
     const nowS = Math.floor(nowMs / 1000)
-    const timestamp = numberOf(params, 'timestamp') ?? nowS
+    const timestamp = readInteger(params, 'timestamp') ?? nowS
     if (timestamp < nowS - 35 * 86_400 || timestamp > nowS + 300) {
       throw invalid('The timestamp must be within the past 35 days or up to 5 minutes in the future.', {
         param: 'timestamp',
@@ -55,7 +55,7 @@ export class Usage {
     const digits = /^-?(\d+)(?:\.(\d+))?$/.exec(value)
     const isCounted = digits !== null && `${digits[1]}${digits[2] ?? ''}`.replace(/^0+/, '').length <= 15
     if (customer !== '' && isCounted) {
-      this.counted({ identifier, eventName, customer, value: Number(value), account, timestamp })
+      this.onCounted({ identifier, eventName, customer, value: Number(value), account, timestamp })
     }
     const event = { object: 'billing.meter_event', created: nowS, event_name: eventName, identifier }
     return { ...event, livemode: false, payload, timestamp }

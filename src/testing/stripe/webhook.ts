@@ -12,7 +12,7 @@ export interface WebhookOptions {
 }
 
 /** @see https://docs.stripe.com/webhooks#verify-manually */
-export async function signedRequest(event: StripeEvent, options: Required<WebhookOptions>): Promise<Request> {
+export async function signWebhook(event: StripeEvent, options: Required<WebhookOptions>): Promise<Request> {
   const body = JSON.stringify(event, null, 2)
   const time = Math.floor(options.signedAtMs / 1000)
   const encoder = new TextEncoder()

@@ -9,12 +9,12 @@ export interface ErrorBody {
   readonly [more: string]: unknown
 }
 
-export class Refusal extends Error {
+export class ApiError extends Error {
   readonly status: number
   readonly body: ErrorBody
   readonly headers: Readonly<Record<string, string>>
   /** The request failed before execution began, so Stripe does not save this response under the idempotency key. */
-  isEarly = false
+  isValidationError = false
 
   constructor(status: number, body: ErrorBody, headers: Readonly<Record<string, string>> = {}) {
     super(body.message)
@@ -28,8 +28,8 @@ export class Refusal extends Error {
 export function invalid(
   message: string,
   more: { code?: string; param?: string; payment_intent?: unknown } = {},
-): Refusal {
-  return new Refusal(400, { type: 'invalid_request_error', message, ...more })
+): ApiError {
+  return new ApiError(400, { type: 'invalid_request_error', message, ...more })
 }
 
 /**
@@ -37,8 +37,8 @@ export function invalid(
  *
  * @see https://docs.stripe.com/api/idempotent_requests
  */
-export function malformed(message: string, more: { code?: string; param?: string } = {}): Refusal {
-  const refusal = invalid(message, more)
-  refusal.isEarly = true
-  return refusal
+export function malformed(message: string, more: { code?: string; param?: string } = {}): ApiError {
+  const error = invalid(message, more)
+  error.isValidationError = true
+  return error
 }

@@ -1,17 +1,17 @@
 /** Stripe's idempotency keys, each with its first request and the saved response. */
 import type { Reply } from '../wire.ts'
-import { Refusal } from './refusal.ts'
+import { ApiError } from './errors.ts'
 
 export interface KeyRecord {
   /** Method, path and parameters of the first request. */
   readonly parameters: string
   readonly sinceMs: number
   reply?: Reply
-  /** The response is ready, but requests are still rejected with `refusal`. */
-  busy?: { attemptsLeft: number; readonly untilAtMs: number; readonly refusal: Refusal }
+  /** The response is ready, but requests are still rejected with `error`. */
+  busy?: { attemptsLeft: number; readonly untilAtMs: number; readonly error: ApiError }
 }
 
-export class SavedReplies {
+export class IdempotencyKeys {
   private readonly records = new Map<string, KeyRecord>()
   private readonly retentionMs: number
 
@@ -22,7 +22,7 @@ export class SavedReplies {
   /**
    * Returns the saved response, or a new record if this is the first request with the key.
    *
-   * @throws {Refusal} 400 `idempotency_error` for other parameters; 409 while the first request is running
+   * @throws {ApiError} 400 `idempotency_error` for other parameters; 409 while the first request is running
    */
   open(slot: string, parameters: string, nowMs: number): Reply | KeyRecord {
     const record = this.records.get(slot)
@@ -35,11 +35,11 @@ export class SavedReplies {
       const message =
         'Keys for idempotent requests can only be used with the same parameters they were first used with. ' +
         'Try using another key if you meant to execute a different request.'
-      throw new Refusal(400, { type: 'idempotency_error', message })
+      throw new ApiError(400, { type: 'idempotency_error', message })
     }
     if (record.busy && (--record.busy.attemptsLeft < 0 || nowMs >= record.busy.untilAtMs)) delete record.busy
-    if (record.busy) throw record.busy.refusal
-    if (!record.reply) throw inUse()
+    if (record.busy) throw record.busy.error
+    if (!record.reply) throw keyInUse()
     return record.reply
   }
 
@@ -50,8 +50,8 @@ export class SavedReplies {
 }
 
 /** @param retryAfterSeconds default none, because Stripe documents no `Retry-After` */
-export function inUse(retryAfterSeconds?: number): Refusal {
+export function keyInUse(retryAfterSeconds?: number): ApiError {
   const message = 'There is currently another in-progress request using this Idempotent Key. Please try again later.'
   const headers = retryAfterSeconds === undefined ? {} : { 'retry-after': String(retryAfterSeconds) }
-  return new Refusal(409, { type: 'invalid_request_error', code: 'idempotency_key_in_use', message }, headers)
+  return new ApiError(409, { type: 'invalid_request_error', code: 'idempotency_key_in_use', message }, headers)
 }

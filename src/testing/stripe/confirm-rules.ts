@@ -2,17 +2,17 @@
  * The cases in which Stripe rejects a confirm request with 400 although each parameter is valid by itself. The bank is
  * not contacted, and the intent is unchanged.
  */
-import type { Intent, Try } from './intents.ts'
-import { methodOf, optionOf, typesFor } from './methods.ts'
-import { invalid } from './refusal.ts'
+import type { Attempt, Intent } from './intents.ts'
+import { getMethod, getOption, listUsableTypes } from './methods.ts'
+import { invalid } from './errors.ts'
 
 /** The facts about a confirm request that the rules need. */
 export interface Confirm {
   /** The intent with this request's changes applied. */
   readonly intent: Intent
-  readonly attempt: Pick<Try, 'card' | 'returnUrl'>
+  readonly attempt: Pick<Attempt, 'card' | 'returnUrl'>
   /** `off_session`: the customer is not present. */
-  readonly isAway: boolean
+  readonly isOffSession: boolean
   /** The customer accepts a mandate with this payment. */
   readonly givesMandate: boolean
   /** The saved payment method has a mandate. */
@@ -30,28 +30,28 @@ interface Rule {
 /** The first matching rule determines the error. */
 const RULES: readonly Rule[] = [
   {
-    applies: ({ intent: { automatic_payment_methods: automatic }, attempt, isAway }) =>
-      automatic.enabled && automatic.allow_redirects !== 'never' && attempt.returnUrl === undefined && !isAway,
+    applies: ({ intent: { automatic_payment_methods: automatic }, attempt, isOffSession }) =>
+      automatic.enabled && automatic.allow_redirects !== 'never' && attempt.returnUrl === undefined && !isOffSession,
     message:
       'This PaymentIntent accepts the payment methods of your Dashboard. Some of them send the customer away, so ' +
       'you must provide a `return_url`, or create it with `automatic_payment_methods[allow_redirects]=never`.',
     page: 'https://docs.stripe.com/api/payment_intents/create#create_payment_intent-automatic_payment_methods-allow_redirects',
   },
   {
-    applies: ({ attempt: { card, returnUrl } }) => methodOf(card.type).redirects === true && returnUrl === undefined,
+    applies: ({ attempt: { card, returnUrl } }) => getMethod(card.type).redirects === true && returnUrl === undefined,
     message: 'This payment method sends the customer away, so you must provide a `return_url`.',
     page: 'https://docs.stripe.com/api/payment_intents/confirm#confirm_payment_intent-return_url',
     param: 'return_url',
   },
   {
     // Undocumented, but Stripe's API returns this error: https://github.com/artsy/exchange/pull/484
-    applies: ({ intent, attempt, isAway }) => isAway && savesWith({ intent, attempt }),
+    applies: ({ intent, attempt, isOffSession }) => isOffSession && savesWith({ intent, attempt }),
     message: '`off_session` cannot be used with `setup_future_usage`: a customer who is away cannot agree to it.',
     page: 'https://docs.stripe.com/api/payment_intents/confirm#confirm_payment_intent-off_session',
     param: 'off_session',
   },
   {
-    applies: ({ intent, attempt: { card } }) => !typesFor(intent).includes(card.type ?? 'card'),
+    applies: ({ intent, attempt: { card } }) => !listUsableTypes(intent).includes(card.type ?? 'card'),
     message:
       'This type of payment method cannot pay this PaymentIntent. `payment_method_types` has those that can, by ' +
       'currency, `capture_method`, `setup_future_usage` and your own choice.',
@@ -67,7 +67,7 @@ const RULES: readonly Rule[] = [
   },
   {
     applies: ({ intent, attempt, givesMandate, hasMandate }) =>
-      methodOf(attempt.card.type).isDebit === true && !givesMandate && (!hasMandate || savesWith({ intent, attempt })),
+      getMethod(attempt.card.type).isDebit === true && !givesMandate && (!hasMandate || savesWith({ intent, attempt })),
     message:
       'This PaymentIntent requires a mandate, and there is none. Let the customer accept one, and send `mandate_data`. ' +
       'A confirmation token of Stripe.js has it, and so has an account that was saved with one.',
@@ -82,7 +82,7 @@ const RULES: readonly Rule[] = [
   },
 ]
 
-/** @throws {Refusal} 400 with the unchanged intent */
+/** @throws {ApiError} 400 with the unchanged intent */
 export function checkConfirm(confirm: Confirm, payment_intent: Intent): void {
   const rule = RULES.find(({ applies }) => applies(confirm))
   if (rule) {
@@ -95,5 +95,5 @@ export function checkConfirm(confirm: Confirm, payment_intent: Intent): void {
 }
 
 function savesWith({ intent, attempt }: Pick<Confirm, 'intent' | 'attempt'>): boolean {
-  return (optionOf(intent, attempt.card.type, 'setup_future_usage') ?? 'none') !== 'none'
+  return (getOption(intent, attempt.card.type, 'setup_future_usage') ?? 'none') !== 'none'
 }

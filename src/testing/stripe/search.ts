@@ -1,7 +1,7 @@
 /** The list endpoints, and payment intent search. */
-import { neededTextOf, numberOf, textOf, type Params } from './form.ts'
+import { readInteger, readString, requireString, type Params } from './form.ts'
 import type { Intent } from './intents.ts'
-import { malformed } from './refusal.ts'
+import { malformed } from './errors.ts'
 
 /** A string in either kind of quotes. A backslash escapes a quote: https://docs.stripe.com/search#search-syntax */
 const STRING = String.raw`"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'`
@@ -11,27 +11,27 @@ const CLAUSE = new RegExp(String.raw`^\s*(metadata|customer|currency)(?:\[(${STR
  * @param all newest first
  * @see https://docs.stripe.com/api/payment_intents/list
  */
-export function listed(
+export function paginate(
   url: string,
   all: readonly { readonly id: string; readonly created: number }[],
   params: Params,
 ): object {
   const created = params['created'] ?? {}
   const range = typeof created === 'string' ? { gte: created, lte: created } : created
-  const [gt, gte, lt, lte] = ['gt', 'gte', 'lt', 'lte'].map((name) => numberOf(range, name))
-  const fitting = all.filter(
-    (one) =>
-      one.created > (gt ?? -Infinity) &&
-      one.created >= (gte ?? -Infinity) &&
-      one.created < (lt ?? Infinity) &&
-      one.created <= (lte ?? Infinity),
+  const [gt, gte, lt, lte] = ['gt', 'gte', 'lt', 'lte'].map((name) => readInteger(range, name))
+  const matching = all.filter(
+    (item) =>
+      item.created > (gt ?? -Infinity) &&
+      item.created >= (gte ?? -Infinity) &&
+      item.created < (lt ?? Infinity) &&
+      item.created <= (lte ?? Infinity),
   )
-  const place = (name: string): number => fitting.findIndex(({ id }) => id === textOf(params, name))
-  const limit = limitOf(params)
+  const place = (name: string): number => matching.findIndex(({ id }) => id === readString(params, name))
+  const limit = readLimit(params)
   const before = place('ending_before')
   const start = before < 0 ? place('starting_after') + 1 : Math.max(0, before - limit)
-  const data = fitting.slice(start, before < 0 ? start + limit : before)
-  const has_more = before < 0 ? start + limit < fitting.length : start > 0
+  const data = matching.slice(start, before < 0 ? start + limit : before)
+  const has_more = before < 0 ? start + limit < matching.length : start > 0
   return { object: 'list', url, has_more, data }
 }
 
@@ -41,26 +41,26 @@ export function listed(
  * @param intents the intents that are indexed so far, newest first
  * @see https://docs.stripe.com/search#search-query-language
  */
-export function searched(intents: readonly Intent[], params: Params): object {
-  const query = neededTextOf(params, 'query')
+export function searchIntents(intents: readonly Intent[], params: Params): object {
+  const query = requireString(params, 'query')
   const parts = splitQuery(query)
   const operators = parts.filter((_, index) => index % 2 === 1).map((operator) => operator.toLowerCase())
   const isAny = operators.includes('or')
   if (isAny && operators.includes('and')) throw malformed('A query cannot have both AND and OR.', { param: 'query' })
   const clauses = parts.filter((_, index) => index % 2 === 0).map(parseClause)
-  const fitting = intents.filter((intent) =>
+  const matching = intents.filter((intent) =>
     isAny ? clauses.some((fits) => fits(intent)) : clauses.every((fits) => fits(intent)),
   )
-  const limit = limitOf(params)
-  const start = numberOf(params, 'page') ?? 0
-  const has_more = start + limit < fitting.length
+  const limit = readLimit(params)
+  const start = readInteger(params, 'page') ?? 0
+  const has_more = start + limit < matching.length
   const next_page = has_more ? String(start + limit) : null
   return {
     object: 'search_result',
     url: '/v1/payment_intents/search',
     has_more,
     next_page,
-    data: fitting.slice(start, start + limit),
+    data: matching.slice(start, start + limit),
   }
 }
 
@@ -78,15 +78,15 @@ function splitQuery(query: string): string[] {
 
 function parseClause(text: string): (intent: Intent) => boolean {
   const [, field, ...quoted] = CLAUSE.exec(text) ?? []
-  const [key, value] = quoted.map((one: string | undefined) => one?.slice(1, -1).replaceAll(/\\(.)/gs, '$1'))
+  const [key, value] = quoted.map((part: string | undefined) => part?.slice(1, -1).replaceAll(/\\(.)/gs, '$1'))
   if (field === 'metadata' && key !== undefined) return ({ metadata }) => metadata[key] === value
   if ((field === 'customer' || field === 'currency') && key === undefined) return (intent) => intent[field] === value
-  const message = `The stand-in understands metadata['key']:'value', customer:'…' and currency:'…', not ${text}`
+  const message = `The fake Stripe understands metadata['key']:'value', customer:'…' and currency:'…', not ${text}`
   throw malformed(message, { param: 'query' })
 }
 
-function limitOf(params: Params): number {
-  const limit = numberOf(params, 'limit') ?? 10
+function readLimit(params: Params): number {
+  const limit = readInteger(params, 'limit') ?? 10
   if (limit >= 1 && limit <= 100) return limit
   throw malformed('The limit must be from 1 to 100.', { param: 'limit' })
 }

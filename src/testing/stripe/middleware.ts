@@ -7,11 +7,11 @@ import type { ConcreteFault, FaultBook } from '../faults.ts'
 import { createLedger, type LedgerBook, type OpenRequest } from '../ledger.ts'
 import { deliveryOf, faultsIn, sentOf, withoutSecrets } from '../receiver.ts'
 import type { Delivery, IncomingRequest, Reply } from '../wire.ts'
-import { checkNames, readForm, type Params } from './form.ts'
+import { checkNames, parseForm, type Params } from './form.ts'
 import { DEFAULT_ACCOUNT, type Caller } from './payments.ts'
-import { invalid, Refusal } from './refusal.ts'
+import { ApiError, invalid } from './errors.ts'
 import { findRoute, type Route } from './routes.ts'
-import { inUse, SavedReplies, type KeyRecord } from './saved-replies.ts'
+import { IdempotencyKeys, keyInUse, type KeyRecord } from './idempotency.ts'
 
 /** A request with valid credentials and parameters. */
 interface Call {
@@ -24,9 +24,9 @@ interface Call {
 
 const DAY_MS = 24 * 60 * 60 * 1000
 
-export class Door {
+export class Middleware {
   readonly ledger: LedgerBook = createLedger()
-  readonly replies: SavedReplies
+  readonly idempotency: IdempotencyKeys
   private readonly routes: readonly Route[]
   private readonly clock: ReceiverClock
   private readonly faults: FaultBook
@@ -43,7 +43,7 @@ export class Door {
     this.clock = clock
     this.faults = faults
     this.latencyMs = options.latencyMs ?? 0
-    this.replies = new SavedReplies(options.keyRetentionMs ?? DAY_MS)
+    this.idempotency = new IdempotencyKeys(options.keyRetentionMs ?? DAY_MS)
   }
 
   async handle({ headers, method, body }: IncomingRequest, url: URL): Promise<Delivery> {
@@ -61,7 +61,7 @@ export class Door {
     })
     const { front, inside, back } = this.faults.planFor(entry)
     if (front) entry.did = front.name === 'lose-request' ? 'lost' : 'turned-away'
-    const reply = front ? this.reply(entry, 200, {}) : await this.serve(entry, url, headers, found, inside)
+    const reply = front ? this.respond(entry, 200, {}) : await this.serve(entry, url, headers, found, inside)
     const fault = front ?? back
     if (fault) entry.faults.push(fault.name)
     const delivery: Delivery =
@@ -83,20 +83,25 @@ export class Door {
       if ((entry.key ?? '').length > 255) throw invalid('Idempotency keys can have up to 255 characters.')
       if (!found) {
         const message = `Unrecognized request URL (${entry.method}: ${entry.path}).`
-        throw new Refusal(404, { type: 'invalid_request_error', message })
+        throw new ApiError(404, { type: 'invalid_request_error', message })
       }
       const [route, id] = found
-      const params = readForm(entry.method === 'GET' ? url.search : entry.body)
+      const params = parseForm(entry.method === 'GET' ? url.search : entry.body)
       checkNames(params, route.names)
       const { account = DEFAULT_ACCOUNT, key } = entry
-      const call = { route, params, id, caller: { account, key, requestId: requestIdOf(entry), origin: url.origin } }
-      return await this.behindKey(entry, call, inside)
+      const call = {
+        route,
+        params,
+        id,
+        caller: { account, key, requestId: formatRequestId(entry), origin: url.origin },
+      }
+      return await this.runIdempotently(entry, call, inside)
     } catch (error) {
-      return this.refused(entry, error)
+      return this.respondWithError(entry, error)
     }
   }
 
-  private async behindKey(
+  private async runIdempotently(
     entry: OpenRequest,
     call: Call,
     inside: readonly ConcreteFault[],
@@ -107,35 +112,35 @@ export class Door {
     const forgotten = fault('forget-keys')
     if (forgotten) {
       entry.faults.push(forgotten.name)
-      this.replies.forget(forgotten.all ? undefined : slot)
+      this.idempotency.forget(forgotten.all ? undefined : slot)
     }
     const sorted = [...new URLSearchParams(entry.body)].map((pair) => JSON.stringify(pair)).sort()
     const parameters = JSON.stringify([entry.method, entry.path, sorted])
     entry.did = 'busy'
-    const record = this.replies.open(slot, parameters, this.clock.nowMs())
+    const record = this.idempotency.open(slot, parameters, this.clock.nowMs())
     if ('status' in record) {
       entry.did = 'replayed'
       return {
         ...record,
-        headers: { ...record.headers, 'request-id': requestIdOf(entry), 'idempotent-replayed': 'true' },
+        headers: { ...record.headers, 'request-id': formatRequestId(entry), 'idempotent-replayed': 'true' },
       }
     }
-    const lock = call.route.lockOf && JSON.stringify([account, call.route.lockOf(call.params, call.id)])
+    const lock = call.route.getLockId && JSON.stringify([account, call.route.getLockId(call.params, call.id)])
     if (lock !== undefined && this.locks.has(lock)) {
-      this.replies.forget(slot)
-      throw locked()
+      this.idempotency.forget(slot)
+      throw lockTimeout()
     }
     if (lock !== undefined) this.locks.add(lock)
     try {
-      return await this.work(entry, call, record, slot, inside)
+      return await this.process(entry, call, record, slot, inside)
     } finally {
       if (lock !== undefined) this.locks.delete(lock)
-      if (key === undefined) this.replies.forget(slot)
+      if (key === undefined) this.idempotency.forget(slot)
     }
   }
 
   /** Processes a request once its key is locked. A crash loses only this request's unfinished work. */
-  private async work(
+  private async process(
     entry: OpenRequest,
     call: Call,
     record: KeyRecord,
@@ -148,21 +153,21 @@ export class Door {
     const workMs = slow?.ms ?? this.latencyMs
     if (workMs > 0) await this.clock.sleep(workMs)
     if (crash?.at === 'started') {
-      this.replies.forget(slot)
+      this.idempotency.forget(slot)
       entry.did = 'crashed'
       return 'crashed'
     }
     record.reply = this.run(entry, call, inside)
-    if (entry.did === 'invalid') this.replies.forget(slot)
+    if (entry.did === 'invalid') this.idempotency.forget(slot)
     if (crash) {
       entry.did = 'crashed'
       return 'crashed'
     }
     if (!conflict) return record.reply
     const { attempts = Infinity, ms = Infinity, retryAfterSeconds } = conflict
-    const refusal = inUse(retryAfterSeconds)
-    record.busy = { attemptsLeft: attempts - 1, untilAtMs: this.clock.nowMs() + ms, refusal }
-    throw refusal
+    const error = keyInUse(retryAfterSeconds)
+    record.busy = { attemptsLeft: attempts - 1, untilAtMs: this.clock.nowMs() + ms, error }
+    throw error
   }
 
   /** Runs the route and turns its result or error into a response. */
@@ -174,28 +179,33 @@ export class Door {
       try {
         const result = route.run(params, caller, id)
         entry.did = 'executed'
-        return this.reply(entry, 200, { ...result, ...wrong?.fields })
+        return this.respond(entry, 200, { ...result, ...wrong?.fields })
       } catch (error) {
-        entry.did = error instanceof Refusal && error.isEarly ? 'invalid' : 'refused'
-        return this.refused(entry, error)
+        entry.did = error instanceof ApiError && error.isValidationError ? 'invalid' : 'refused'
+        return this.respondWithError(entry, error)
       }
     }
     if (!failure) return done()
     if (failure.afterEffect) done()
     entry.did = 'failed'
     const message = 'An unknown error occurred. The outcome of the request is not known.'
-    return this.reply(entry, failure.status, { error: { type: 'api_error', message } })
+    return this.respond(entry, failure.status, { error: { type: 'api_error', message } })
   }
 
-  private refused(entry: OpenRequest, error: unknown): Reply {
-    if (!(error instanceof Refusal)) throw error
+  private respondWithError(entry: OpenRequest, error: unknown): Reply {
+    if (!(error instanceof ApiError)) throw error
     if (error.body.type === 'idempotency_error') entry.did = 'mismatch'
-    return this.reply(entry, error.status, { error: error.body }, error.headers)
+    return this.respond(entry, error.status, { error: error.body }, error.headers)
   }
 
-  private reply(entry: OpenRequest, status: number, body: object, more: Readonly<Record<string, string>> = {}): Reply {
+  private respond(
+    entry: OpenRequest,
+    status: number,
+    body: object,
+    more: Readonly<Record<string, string>> = {},
+  ): Reply {
     const { key, headers } = entry
-    const requestId = requestIdOf(entry)
+    const requestId = formatRequestId(entry)
     // Successful responses carry `Stripe-Should-Retry` too. Without it, a client decides from the status code.
     const isFinal = status < 500 && status !== 409 && status !== 429
     return {
@@ -215,11 +225,11 @@ export class Door {
 }
 
 /** Returns the absolute URL of a request. An HTTP server receives only the path. */
-export function urlOf({ url, headers }: IncomingRequest): URL {
+export function parseUrl({ url, headers }: IncomingRequest): URL {
   return new URL(url, `http://${headers.get('host') ?? 'api.stripe.com'}`)
 }
 
-function requestIdOf({ number }: OpenRequest): string {
+function formatRequestId({ number }: OpenRequest): string {
   return `req_${String(number).padStart(6, '0')}`
 }
 
@@ -229,11 +239,11 @@ function checkCredentials(headers: Headers): void {
   const key = scheme.toLowerCase() === 'basic' ? atob(value) : value
   if (/^[sr]k_/.test(key)) return
   const message = key === '' ? 'You did not provide an API key.' : 'Invalid API Key provided.'
-  throw new Refusal(401, { type: 'invalid_request_error', message })
+  throw new ApiError(401, { type: 'invalid_request_error', message })
 }
 
-function locked(): Refusal {
+function lockTimeout(): ApiError {
   const message =
     'This object cannot be accessed right now because another API request or Stripe process is currently accessing it.'
-  return new Refusal(429, { type: 'invalid_request_error', code: 'lock_timeout', message })
+  return new ApiError(429, { type: 'invalid_request_error', code: 'lock_timeout', message })
 }
