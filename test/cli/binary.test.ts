@@ -40,8 +40,7 @@ test('asks for the pg package if it is missing, and uses it once installed', asy
   expect(await run()).toEqual({
     code: 3,
     stdout: '',
-    stderr:
-      'billonce: A journal in PostgreSQL needs the package pg, which is not installed beside billonce. Run: npm install pg\n',
+    stderr: 'billonce: A PostgreSQL journal needs the package pg, which is not installed. Run: npm install pg\n',
   })
   symlinkSync(join(repositoryRoot, 'node_modules/pg'), folder.file('node_modules/pg'))
   expect(await run()).toMatchObject({ code: 3, stderr: expect.stringContaining('connect ECONNREFUSED') as string })

@@ -1,7 +1,8 @@
 /** Input files in the encodings and formats that editors, shells and Windows produce. */
 import { writeFileSync } from 'node:fs'
 import { afterAll, describe, expect, test, vi } from 'vitest'
-import { loadConfig, readSendSettings } from '../../src/cli/clients.ts'
+import { loadConfig } from '../../src/cli/input/config.ts'
+import { readSendSettings } from '../../src/cli/input/credentials.ts'
 import { readTextFile } from '../../src/cli/input/text-file.ts'
 import { temporaryFolder } from './cli.ts'
 

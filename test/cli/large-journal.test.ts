@@ -6,7 +6,7 @@ import { postgresJournal } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
-import { list } from '../../src/cli/commands/list.ts'
+import { printEntries } from '../../src/cli/commands/list.ts'
 import type { ListOptions } from '../../src/cli/commands/list.ts'
 import type { Output } from '../../src/cli/output/output.ts'
 import type { JournalFile } from '../../src/core/journal/sqlite/file.ts'
@@ -54,7 +54,7 @@ async function shown(store: JournalStore, options: Partial<ListOptions>): Promis
   const lines: unknown[] = []
   const add = (line: unknown): void => void lines.push(line)
   const out = { json: true, printJson: add, note: add, warn: add } as unknown as Output
-  await list(store, { order: 'problems', limit: 50, wide: false, ...options }, out, Date.now() + 60_000)
+  await printEntries(store, { order: 'problems', limit: 50, wide: false, ...options }, out, Date.now() + 60_000)
   return lines
 }
 

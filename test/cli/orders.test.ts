@@ -39,7 +39,7 @@ test("show explains an order's stored status, its live status and the next step"
   expect(await show('order-991')).toMatch(/Stripe said: it is paid\. +Next Nothing\./)
 
   await press('order-992', 'pm_sepaDebit_successDelayed_de')
-  expect(await show('order-992')).toMatch(/the bank is working on it.*Wait\./)
+  expect(await show('order-992')).toMatch(/the bank is processing it.*Wait\./)
   await shop.payments.cancel('order-992')
   expect(await show('order-992')).toContain('The shop has closed the order.')
 })

@@ -68,7 +68,7 @@ afterEach(async () => {
 })
 
 /** Runs a command, and asserts that its output contains neither a database user nor the password. */
-async function secretly(args: readonly string[], options: RunOptions = {}): Promise<CliResult> {
+async function runWithoutLeaks(args: readonly string[], options: RunOptions = {}): Promise<CliResult> {
   const ended = await billonce(args, options)
   for (const secret of ['hunter2', ROLE, 'viewer', encodeURIComponent(PASSWORD)]) {
     expect(`${ended.stdout}${ended.stderr}`).not.toContain(secret)
@@ -77,7 +77,7 @@ async function secretly(args: readonly string[], options: RunOptions = {}): Prom
 }
 
 const run = (args: readonly string[], options?: RunOptions): Promise<CliResult> =>
-  secretly([...args, '--journal', addressOf(), '--schema', schema, '--prefix', 'pay_'], options)
+  runWithoutLeaks([...args, '--journal', addressOf(), '--schema', schema, '--prefix', 'pay_'], options)
 
 const READING = [['list'], ['show', 'charge:order-991'], ['stats'], ['export']] as const
 const WRITING = [
@@ -137,18 +137,18 @@ describe('a PostgreSQL journal with entries', () => {
   test('a read-only role can read, and gets a one-line error for a write', async () => {
     const flags = ['--journal', addressOf('viewer'), '--schema', schema, '--prefix', 'pay_']
     for (const args of READING) {
-      expect(await secretly([...args, ...flags])).toMatchObject({
+      expect(await runWithoutLeaks([...args, ...flags])).toMatchObject({
         code: 0,
         stdout: expect.stringMatching(/order-991|UNKNOWN/) as string,
       })
     }
-    expect(await secretly(['cancel', 'charge:order-waiting', ...flags])).toEqual({
+    expect(await runWithoutLeaks(['cancel', 'charge:order-waiting', ...flags])).toEqual({
       code: 3,
       stdout: '',
       stderr: expect.stringMatching(/^billonce: The database takes no writes: .*\n$/) as string,
     })
     await owner.query('ALTER ROLE viewer RESET default_transaction_read_only')
-    expect(await secretly(['cancel', 'charge:order-waiting', ...flags])).toMatchObject({
+    expect(await runWithoutLeaks(['cancel', 'charge:order-waiting', ...flags])).toMatchObject({
       code: 3,
       stderr:
         'billonce: The database role has no permission for this on the tables of the journal. This call sent nothing.\n',
@@ -243,8 +243,8 @@ describe('sending from a PostgreSQL journal', () => {
 describe('locating the journal', () => {
   test('reads the URL from BILLONCE_JOURNAL, ignoring whitespace and quotes', async () => {
     const args = ['stats', '--json', '--schema', schema, '--prefix', 'pay_']
-    expect((await secretly(args, { env: { BILLONCE_JOURNAL: ` ${addressOf()}\n` } })).code).toBe(0)
-    expect((await secretly(args, { env: { BILLONCE_JOURNAL: `"${addressOf()}"` } })).code).toBe(0)
+    expect((await runWithoutLeaks(args, { env: { BILLONCE_JOURNAL: ` ${addressOf()}\n` } })).code).toBe(0)
+    expect((await runWithoutLeaks(args, { env: { BILLONCE_JOURNAL: `"${addressOf()}"` } })).code).toBe(0)
   })
 
   test('falls back to an SQLite file that an older version named after the URL', async () => {
@@ -252,12 +252,12 @@ describe('locating the journal', () => {
     const address = addressOf('postgres')
     await makeJournal(folder.file(address))
     const options = { env: { BILLONCE_JOURNAL: address }, cwd: folder.path }
-    const old = await secretly(['list', '--json', '--schema', 'elsewhere'], options)
+    const old = await runWithoutLeaks(['list', '--json', '--schema', 'elsewhere'], options)
     expect(jsonLines(old.stdout)).toHaveLength(13)
     expect(jsonLines(old.stderr)).toEqual([
       { warning: expect.stringMatching(/a journal at .*until you move it/) as string },
     ])
-    const database = await secretly(['list', '--json', '--schema', schema, '--prefix', 'pay_'], options)
+    const database = await runWithoutLeaks(['list', '--json', '--schema', schema, '--prefix', 'pay_'], options)
     expect(database).toMatchObject({ code: 0, stdout: '', stderr: expect.stringContaining('open entries') as string })
     folder.remove()
   })
@@ -267,11 +267,11 @@ describe('locating the journal', () => {
     const env = { PGHOST: hostname, PGPORT: port, PGUSER: ROLE, PGPASSWORD: PASSWORD, PGDATABASE: pathname.slice(1) }
     const args = ['stats', '--json', '--schema', schema, '--prefix', 'pay_', '--journal']
     for (const address of ['postgres://', `postgresql:///${pathname.slice(1)}`]) {
-      expect(await secretly([...args, address], { env })).toMatchObject({ code: 0, stderr: '' })
+      expect(await runWithoutLeaks([...args, address], { env })).toMatchObject({ code: 0, stderr: '' })
     }
     // The user and password may also be query parameters of the URL.
     expect(
-      await secretly(
+      await runWithoutLeaks(
         [...args, `postgres:///${pathname.slice(1)}?user=${ROLE}&password=${encodeURIComponent(PASSWORD)}`],
         { env: { PGHOST: hostname, PGPORT: port } },
       ),
@@ -291,7 +291,7 @@ describe('locating the journal', () => {
   })
 
   test('rejects an invalid schema name, and --schema or --prefix with an SQLite file', async () => {
-    const odd = await secretly(['list', '--journal', addressOf(), '--schema', 'a"b'])
+    const odd = await runWithoutLeaks(['list', '--journal', addressOf(), '--schema', 'a"b'])
     expect(odd).toMatchObject({ code: 2, stderr: expect.stringContaining('schema must have only letters') as string })
     for (const flag of ['--schema', '--prefix']) {
       const ended = await billonce(['list', '--journal', 'journal.sqlite', flag, 'x'])
@@ -344,7 +344,7 @@ describe('an unusable database', () => {
 
   test.each(COMMANDS.map((args) => [args]))('%s reports a refused connection in one line', async (args) => {
     const flags = ['--journal', addressOf(ROLE, 'postgres://127.0.0.1:1/app')]
-    const both = [secretly([...args, ...flags]), secretly([...args, ...flags, '--json'])]
+    const both = [runWithoutLeaks([...args, ...flags]), runWithoutLeaks([...args, ...flags, '--json'])]
     for (const { code, stdout, stderr } of await Promise.all(both)) {
       expect({ code, stdout }).toEqual({ code: 3, stdout: '' })
       expect(stderr).toContain(
@@ -357,7 +357,7 @@ describe('an unusable database', () => {
   test('reports a missing database and a failed authentication', async () => {
     const url = new URL(server.url)
     url.pathname = '/nowhere'
-    expect(await secretly(['list', '--journal', addressOf(ROLE, url.href)])).toMatchObject({
+    expect(await runWithoutLeaks(['list', '--journal', addressOf(ROLE, url.href)])).toMatchObject({
       code: 3,
       stderr: expect.stringMatching(/There is no such database \(PostgreSQL error 3D000\)\.\n$/) as string,
     })
@@ -375,7 +375,7 @@ describe('an unusable database', () => {
         head.writeInt32BE(4 + text.length, 1)
         socket.end(Buffer.concat([head, Buffer.from(text)]))
       })
-      const ended = await secretly(['list', '--journal', address])
+      const ended = await runWithoutLeaks(['list', '--journal', address])
       listener.close()
       expect(ended).toMatchObject({ code: 3, stdout: '' })
       expect(ended.stderr).toMatch(says)
@@ -385,7 +385,7 @@ describe('an unusable database', () => {
   test('gives up after --wait on a server that never responds', async () => {
     const { listener, address } = await fakeServer(() => {})
     const beganAtMs = performance.now()
-    const ended = await secretly(['list', '--journal', address, '--wait', '300ms', '--json'])
+    const ended = await runWithoutLeaks(['list', '--journal', address, '--wait', '300ms', '--json'])
     listener.close()
     expect(ended.code).toBe(3)
     expect(JSON.parse(ended.stderr)).toMatchObject({ error: { fault: 'timeout' } })
@@ -395,11 +395,16 @@ describe('an unusable database', () => {
   test('gives up after --wait on a server that stops responding', async () => {
     const proxy = await startProxy(server)
     proxy.swallowAfter('server_version_num')
-    const ended = await secretly(['list', '--journal', addressOf(ROLE, proxy.url), '--wait', '1s', '--json'])
+    const ended = await runWithoutLeaks(['list', '--journal', addressOf(ROLE, proxy.url), '--wait', '1s', '--json'])
     expect(ended.code).toBe(3)
     expect(JSON.parse(ended.stderr)).toMatchObject({ error: { fault: 'timeout' } })
     expect(proxy.cuts).toBe(1)
     await proxy.stop()
+  })
+
+  test('explains how to escape a password in a malformed URL', async () => {
+    const { stderr } = await runWithoutLeaks(['list', '--journal', 'postgres://ada_ops:12#hunter2@127.0.0.1:1/app'])
+    expect(stderr).toContain('# as %23')
   })
 
   test.each([
@@ -416,7 +421,7 @@ describe('an unusable database', () => {
       [['list', '--journal', address], {}],
       [['list'], { BILLONCE_JOURNAL: address }],
     ] as const) {
-      const { code, stdout, stderr } = await secretly(args, { env })
+      const { code, stdout, stderr } = await runWithoutLeaks(args, { env })
       expect({ code, stdout }).toEqual({ code: 2, stdout: '' })
       expect(stderr).toMatch(/^billonce: [^\n]+\n$/)
       expect(stderr).not.toMatch(/:12\b/)
@@ -430,7 +435,7 @@ describe('an unusable database', () => {
     ['the config module', ['list', '--config', 'postgres://ada_ops:hunter2@db/app']],
     ['the receipt file', ['evidence', 'x', '--applied', '--receipt-file', 'postgres://ada_ops:hunter2@db/app']],
   ])('hides the password of a URL passed as %s', async (_, args) => {
-    for (const more of [[], ['--json']]) expect((await secretly([...args, ...more])).code).toBeGreaterThan(1)
+    for (const more of [[], ['--json']]) expect((await runWithoutLeaks([...args, ...more])).code).toBeGreaterThan(1)
   })
 })
 
@@ -475,7 +480,7 @@ describe.runIf(isOurServer)('a server with fsync off', () => {
 
 test('webhooks lists failing events and creates no tables', async () => {
   const args = ['webhooks', '--journal', addressOf('viewer'), '--schema', schema, '--prefix', 'pay_']
-  const missing = await secretly(args)
+  const missing = await runWithoutLeaks(args)
   expect([missing.code, missing.stderr]).toEqual([3, expect.stringContaining('There is no inbox in')])
   const inbox = createInbox({ pool: owner, schema, prefix: 'pay_', onError: () => {} })
   const read = (): readonly [{ id: string; event: object }] => [{ id: 'evt_1', event: {} }]
@@ -484,13 +489,13 @@ test('webhooks lists failing events and creates no tables', async () => {
   })
   await endpoint(new Request('https://shop.example/hooks', { method: 'POST' }), { account: 'our-shop' })
   await owner.query(`GRANT SELECT ON ALL TABLES IN SCHEMA ${schema} TO viewer`)
-  expect(await secretly(args)).toMatchObject({ code: 0, stdout: '', stderr: 'No webhook has failed.\n' })
+  expect(await runWithoutLeaks(args)).toMatchObject({ code: 0, stdout: '', stderr: 'No webhook has failed.\n' })
   await inbox.resume()
-  const listed = await secretly([...args, '--exit-code'])
+  const listed = await runWithoutLeaks([...args, '--exit-code'])
   expect([listed.code, listed.stdout]).toEqual([1, expect.stringMatching(/mail +evt_1 +our-shop +1 .*no such user/)])
-  expect(jsonLines((await secretly([...args, '--json'])).stdout)).toMatchObject([{ id: 'evt_1', attempts: 1 }])
+  expect(jsonLines((await runWithoutLeaks([...args, '--json'])).stdout)).toMatchObject([{ id: 'evt_1', attempts: 1 }])
   const file = await billonce(['webhooks', '--journal', 'journal.sqlite'])
-  expect([file.code, file.stderr]).toEqual([2, expect.stringContaining('An inbox is in PostgreSQL')])
+  expect([file.code, file.stderr]).toEqual([2, expect.stringContaining('Pass the database URL with --journal')])
 })
 
 test('webhooks rerun makes a finished event run again', async () => {

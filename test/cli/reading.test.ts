@@ -126,7 +126,7 @@ describe('list', () => {
 
 describe('show', () => {
   test.each([
-    ['charge:order-gateway', /again\s+under\s+the\s+same\s+key/, /unclear +server-error +502/],
+    ['charge:order-gateway', /retried\s+with\s+the\s+same\s+key/, /unclear +server-error +502/],
     ['charge:order-recorded', /billonce\s+reconcile/, /recorded-failure/],
     ['charge:order-wrong', /differs\s+from\s+the\s+request/, /receipt +ch_/],
     ['charge:order-twice', /recorded\s+state\s+is\s+succeeded.*receipt\s+ch_other/s, /refund\s+one\s+of\s+them/],
@@ -136,11 +136,11 @@ describe('show', () => {
     ['charge:order-3ds', /accepted +requires_action/, /3-D Secure/],
     ['charge:order-canceled', /canceled +caller/, /reopen/],
     ['charge:order-991', /It took effect, once/, /450 eur/],
-  ])('explains the state of %s and the next step', async (ref, one, other) => {
+  ])('explains the state of %s and the next step', async (ref, first, second) => {
     const { code, stdout } = await billonce(['show', ref], { env: { COLUMNS: '100', BILLONCE_JOURNAL: journal } })
     expect(code).toBe(0)
-    expect(stdout).toMatch(one)
-    expect(stdout).toMatch(other)
+    expect(stdout).toMatch(first)
+    expect(stdout).toMatch(second)
   })
 
   test('finds an entry by key, key prefix or operation ID', async () => {

@@ -37,7 +37,7 @@ test('show, resume and retry explain that only the application sends SDK request
   for (const status of [402, 429, 502]) {
     const shown = await said('show', `refund-${status}`)
     expect(shown).toContain('Only your application sends')
-    expect(shown).not.toMatch(/Somebody canceled|before it was sent|billonce (?:retry|resume)/)
+    expect(shown).not.toMatch(/A caller canceled|before it was sent|billonce (?:retry|resume)/)
   }
   expect(await said('resume')).toMatch(/^1: .*Skipped: 1 entry.*Only your application sends/)
   expect(await said('retry', 'refund-402')).toMatch(/^5: .*Only your application sends/)

@@ -99,7 +99,9 @@ describe('resume', () => {
     await leavePending(['order-2'], { scope: 'org_7/live' })
     const refused = await run(['resume', '--header-env', 'BILLING_AUTH'])
     expect(refused.code).toBe(2)
-    expect(refused.stderr).toMatch(/nobody pays another's bill[\s\S]*--scope org_42\/live[\s\S]*--scope org_7\/live/)
+    expect(refused.stderr).toMatch(
+      /the wrong account is not billed[\s\S]*--scope org_42\/live[\s\S]*--scope org_7\/live/,
+    )
     expect(receiver.ledger.requests).toHaveLength(0)
     const one = await run(['resume', '--header-env', 'BILLING_AUTH', '--scope', 'org_7/live', '--json'])
     expect(jsonLines(one.stdout)[0]).toMatchObject({ total: 1, succeeded: 1 })
@@ -149,7 +151,7 @@ describe('resume', () => {
     [['--header', `Bearer ${TOKEN}`], /a name, a colon and a value/],
     [['--credentials-file', '/nowhere'], /cannot be read/],
     [['--config', '/nowhere.js'], /cannot be loaded/],
-    [['--base-url', 'api.example.com'], /absolute address/],
+    [['--base-url', 'api.example.com'], /absolute URL/],
   ])('rejects %s without sending or printing credentials', async (args, message) => {
     await leavePending(['order-1'])
     const { code, stdout, stderr } = await run(['resume', ...args])
@@ -194,7 +196,7 @@ test('does not resend a charge from a restored journal once evidence settles it'
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-describe('credentials go to one receiver', () => {
+describe('credentials go to one endpoint', () => {
   let other: Receiver
   let otherServer: RunningServer
   const file = (content: object): string => {
@@ -242,7 +244,7 @@ describe('credentials go to one receiver', () => {
     const credentials = file({ scope: 'org_42/live', endpoint: server.url })
     const { code, stderr } = await run(['resume', '--credentials-file', credentials])
     expect(code).toBe(0)
-    expect(stderr).toContain(`Skipped: 1 entry of scope org_42/live at ${otherServer.url}/, which is another receiver.`)
+    expect(stderr).toContain(`Skipped: 1 entry of scope org_42/live at ${otherServer.url}/, which is another endpoint.`)
     expect(requests()).toEqual([1, 0])
   })
 
@@ -288,7 +290,7 @@ describe('credentials go to one receiver', () => {
     const config = join(repositoryRoot, 'test/cli/programs/config.ts')
     expect(await run([...retry, '--config', config], env)).toMatchObject({
       code: 2,
-      stderr: expect.stringContaining('are for another receiver') as string,
+      stderr: expect.stringContaining('are for another endpoint') as string,
     })
     expect(requests()).toEqual(before)
     expect((await run([...retry, '--header-env', 'BILLING_AUTH', '--endpoint', otherServer.url])).code).toBe(0)
@@ -339,7 +341,7 @@ describe('reconcile', () => {
     ])
     const text = await run(['reconcile', '--config', lookUp])
     expect(text.code).toBe(1)
-    expect(text.stdout).toMatch(/3 entries need a person:\nSTATE/)
+    expect(text.stdout).toMatch(/3 entries need attention:\nSTATE/)
   })
 
   test("settles entries with the dialect's look-up over HTTP", async () => {

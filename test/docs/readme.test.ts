@@ -1,5 +1,5 @@
 /** The code blocks of the docs compile, and the commands, files and links that they name exist. */
-import { existsSync, mkdirSync, readFileSync } from 'node:fs'
+import { existsSync, globSync, mkdirSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
@@ -65,7 +65,7 @@ test('the README’s backend is identical to the checkout example', () => {
 
 test('every documented command exists', () => {
   const help = readFileSync(join(repositoryRoot, 'dev'), 'utf8')
-  const commandLine = readFileSync(join(repositoryRoot, 'src/cli/program.ts'), 'utf8')
+  const commandLine = globSync('src/cli/**/*.ts', { cwd: repositoryRoot }).map(textOf).join('\n')
   const scripts = Object.keys((JSON.parse(textOf('package.json')) as { scripts: object }).scripts)
   const lines = documents().flatMap((path) =>
     blocksOf(textOf(path), 'bash').flatMap(({ code }) => code.split('\n').map((line) => [path, line] as const)),

@@ -28,10 +28,10 @@ complete -c billonce -f -a '(__billonce)'`,
 }
 
 /** Adds the command `completion`, and the hidden command that its scripts call. */
-export function addCompletion(program: Command): void {
+export function addCompletionCommand(program: Command): void {
   program
     .command('completion')
-    .description('Prints a script that completes commands and flags in your shell')
+    .description('Print a shell completion script')
     .addArgument(new Argument('<shell>', 'your shell').choices(Object.keys(SCRIPTS)))
     .addHelpText(
       'after',
@@ -44,27 +44,29 @@ billonce must be on your PATH. Add one line to the shell's startup file:
     .action((shell: keyof typeof SCRIPTS) => createOutput(false).print(SCRIPTS[shell]))
 
   program.command('__complete [words...]', { hidden: true }).action(async (words: readonly string[]) => {
-    const begun = words.at(-1) ?? ''
-    const found = listCompletions(program, words.slice(0, -1), begun).filter((word) => word.startsWith(begun))
+    const prefix = words.at(-1) ?? ''
+    const found = listCompletions(program, words.slice(0, -1), prefix).filter((word) => word.startsWith(prefix))
     if (found.length > 0) await createOutput(false).print(found.join('\n'))
   })
 }
 
-function listCompletions(program: Command, before: readonly string[], begun: string): readonly string[] {
+function listCompletions(program: Command, before: readonly string[], prefix: string): readonly string[] {
   const help = program.createHelp()
   let command = program
   const options = (): Option[] => [...help.visibleOptions(command), ...help.visibleGlobalOptions(command)]
   let needsValue: Option | undefined
   // Bash splits --sort=newest into three words.
-  for (const word of before.filter((one) => one !== '=')) {
+  for (const word of before.filter((part) => part !== '=')) {
     if (needsValue) needsValue = undefined
     else {
       needsValue = options().find(({ required, long, short }) => required && (word === long || word === short))
-      command = command.commands.find((one) => one.name() === word) ?? command
+      command = command.commands.find((subcommand) => subcommand.name() === word) ?? command
     }
   }
-  if (needsValue?.long === '--state') return SHOWN_STATES.map((state) => begun.replace(/[^,]*$/, state))
+  if (needsValue?.long === '--state') return SHOWN_STATES.map((state) => prefix.replace(/[^,]*$/, state))
   if (needsValue) return needsValue.argChoices ?? []
-  if (begun.startsWith('-')) return options().flatMap(({ long }) => long ?? [])
-  return command.registeredArguments[0]?.argChoices ?? help.visibleCommands(command).map((one) => one.name())
+  if (prefix.startsWith('-')) return options().flatMap(({ long }) => long ?? [])
+  return (
+    command.registeredArguments[0]?.argChoices ?? help.visibleCommands(command).map((subcommand) => subcommand.name())
+  )
 }

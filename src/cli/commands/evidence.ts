@@ -1,20 +1,20 @@
-/** `evidence` and `cancel`: the commands that settle an entry by hand. They write to the journal and send nothing. */
+/** `evidence`: records a decision, a webhook or a look-up result for an entry. Sends nothing. */
 import { parseReceived, recordEvidence } from 'billonce/desk'
 import type { EvidenceInput } from 'billonce/desk'
-import type { JournalEntry, JournalStore } from 'billonce/extend'
-import { createGroupClient, withClient } from '../clients.ts'
-import type { Config } from '../clients.ts'
-import { CliError, EXIT, usageError } from '../errors.ts'
-import type { ExitCode } from '../errors.ts'
-import { readTextFile } from '../input/text-file.ts'
-import { paintState } from './list.ts'
+import type { Command } from 'commander'
 import { isOrderEntry } from '../../backend/stripe/order/state.ts'
-import type { Output } from '../output/output.ts'
-import { escapeControls, wrapText } from '../output/format.ts'
-import { toEntryRow } from '../output/row.ts'
-import { explainContradiction, suggestNextStep } from '../explain/entry.ts'
+import { createGroupClient, withClient } from '../clients.ts'
+import { usageError } from '../errors.ts'
+import type { ExitCode } from '../errors.ts'
+import { addRefArgument } from '../input/shared-flags.ts'
+import { readTextFile } from '../input/text-file.ts'
+import { resolveRef } from '../journal/resolve-ref.ts'
+import type { RefOptions } from '../journal/resolve-ref.ts'
+import { printChange } from '../output/print-change.ts'
+import { inSession } from '../session.ts'
+import type { Session, SetExitCode } from '../session.ts'
 
-export interface EvidenceFlags {
+interface EvidenceFlags {
   readonly applied?: boolean | undefined
   readonly notApplied?: boolean | undefined
   readonly notFound?: boolean | undefined
@@ -28,73 +28,56 @@ export interface EvidenceFlags {
   readonly why?: string | undefined
 }
 
-export async function evidence(
-  store: JournalStore,
-  config: Config,
-  entry: JournalEntry,
-  flags: EvidenceFlags,
-  out: Output,
+export function addEvidenceCommand(program: Command, setExitCode: SetExitCode): void {
+  addRefArgument(program.command('evidence'))
+    .description('Record whether an entry took effect. Sends nothing')
+    .option('--applied', 'it took effect; needs the receipt')
+    .option('--receipt <json>', `the receipt as the billing API returns it, such as '{"id":"ch_1"}'`)
+    .option('--receipt-file <file>', 'the receipt from a file; - for stdin')
+    .option('--not-applied', 'it had no effect and never will')
+    .option('--code <code>', 'with --not-applied: the billing API’s error code')
+    .option('--not-found', 'the look-up found nothing; this alone proves nothing')
+    .option('--conclusive', 'with --not-found: the billing API guarantees that its look-up finds every write')
+    .option('--by <who>', 'for a decision: the person who decides')
+    .option('--why <text>', 'for a decision: the reason; one line of up to 255 characters')
+    .option('--webhook', 'the source is a webhook with a verified signature, not a decision')
+    .option('--look-up', 'the source is a look-up at the billing API, not a decision')
+    .addHelpText(
+      'after',
+      `
+A receipt that differs from the request is rejected, and so is --not-applied
+while an attempt may still be running. Evidence against a settled entry is kept,
+and the entry is shown as contradicted until you record a decision.
+
+Examples:
+  $ billonce evidence charge:order-991 --applied --receipt '{"id":"ch_1"}' \\
+      --by ana --why 'found in the dashboard'
+  $ billonce evidence 1f0c2a9b --not-applied --by ana --why 'ticket 4711'
+  $ billonce evidence 1f0c2a9b --look-up --applied --receipt-file ch_1.json`,
+    )
+    .action(inSession('writes', evidence, setExitCode))
+}
+
+async function evidence(
+  { store, config, out }: Session,
+  flags: RefOptions & EvidenceFlags,
+  [ref = '']: readonly string[],
 ): Promise<ExitCode> {
+  const entry = await resolveRef(store, ref, flags)
   const input = await readEvidenceFlags(flags)
   await withClient(createGroupClient(entry, store, config), (client) =>
     recordEvidence(client, { key: entry.key }, input),
   )
   const code = await printChange(store, entry, entry.key, out)
   if (isOrderEntry(entry))
-    out.note("Only Stripe's word changes an order. The journal keeps this evidence, and stripePayments asks Stripe.")
+    out.note('The evidence is stored, but the order changes only after stripePayments has checked it with Stripe.')
   return code
-}
-
-export async function cancel(store: JournalStore, config: Config, entry: JournalEntry, out: Output): Promise<ExitCode> {
-  if (isOrderEntry(entry) && entry.state === 'accepted')
-    throw new CliError(
-      EXIT.refused,
-      'ERR_NOT_CANCELABLE',
-      'The order has a payment intent at Stripe, which only your backend can cancel: payments.cancel().',
-    )
-  // An order that is already settled has nothing to cancel.
-  if (!isOrderEntry(entry) || !('settledAtMs' in entry))
-    await withClient(createGroupClient(entry, store, config), (client) => client.cancel({ key: entry.key }))
-  return await printChange(store, entry, entry.key, out)
-}
-
-/** Prints an entry's state after a change, and returns the exit code for that state. */
-export async function printChange(
-  store: JournalStore,
-  before: JournalEntry,
-  key: string,
-  out: Output,
-): Promise<ExitCode> {
-  const after = (await store.get(before.endpoint, key)) ?? before
-  const row = toEntryRow(after)
-  if (out.json) await out.printJson({ ...row, changed: after.key !== before.key || after.version !== before.version })
-  else {
-    const was = toEntryRow(before).state
-    const isSame = after.key === before.key && was === row.state
-    const receipt = row.receiptId === null ? '' : `, receipt ${escapeControls(row.receiptId)}`
-    const reason = row.reason === null ? '' : ` (${escapeControls(row.reason)})`
-    const verb = isSame ? (after.version === before.version ? 'is already' : 'is still') : 'is now'
-    await out.print(
-      `${escapeControls(`${row.kind}:${row.operationId}`)} revision ${row.revision} ${verb} ${paintState(row.state, row.state, out)}${reason}${receipt}.`,
-    )
-    const contradiction = explainContradiction(after)
-    if (contradiction) out.note(wrapText(contradiction, out.textWidth))
-    if (row.state !== 'succeeded' && row.state !== 'canceled') {
-      out.note(wrapText(`Next: ${suggestNextStep(after, Date.now())}`, out.textWidth))
-    }
-  }
-  return isOrderEntry(after) ||
-    row.state === 'succeeded' ||
-    row.state === 'canceled' ||
-    (row.state === 'rejected' && before.key === key)
-    ? EXIT.ok
-    : EXIT.attention
 }
 
 async function readEvidenceFlags(flags: EvidenceFlags): Promise<EvidenceInput> {
   const found = [flags.applied && '--applied', flags.notApplied && '--not-applied', flags.notFound && '--not-found']
   if (found.filter(Boolean).length !== 1) {
-    throw usageError('The result is missing. Pass one of --applied, --not-applied and --not-found.')
+    throw usageError('Pass exactly one of --applied, --not-applied and --not-found.')
   }
   const source = readSourceFlags(flags)
   if (!flags.applied && (flags.receipt !== undefined || flags.receiptFile !== undefined)) {
@@ -133,15 +116,15 @@ async function readReceiptFlags({ receipt, receiptFile }: EvidenceFlags): Promis
   if ((receipt === undefined) === (receiptFile === undefined)) {
     throw usageError('--applied needs the receipt: --receipt \'{"id":"ch_1"}\' or --receipt-file <file> (- for stdin).')
   }
-  const given = receipt ?? (await readTextFile('receipt file', receiptFile ?? ''))
-  const value = parseReceived(given)
+  const text = receipt ?? (await readTextFile('receipt file', receiptFile ?? ''))
+  const value = parseReceived(text)
   if (value === undefined) {
     throw usageError(
-      'The receipt is not JSON, or is more than 1,000 levels deep. Pass it as the receiver returns it. Some shells remove its quotes: use --receipt-file.',
+      'The receipt is not JSON, or is more than 1,000 levels deep. Pass it as the billing API returns it. If your shell strips the quotes, use --receipt-file.',
     )
   }
   if (typeof value !== 'object' || value === null || Array.isArray(value)) {
-    throw usageError('The receipt must be a JSON object with an id, as the receiver returns it.')
+    throw usageError('The receipt must be a JSON object with an id, as the billing API returns it.')
   }
   return value
 }

@@ -4,26 +4,78 @@
  */
 import { open, rename, rm } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
-import type { JournalEntry, JournalStore } from 'billonce/extend'
+import type { JournalEntry } from 'billonce/extend'
+import { Option } from 'commander'
+import type { Command } from 'commander'
 import { stringify } from 'csv-stringify/sync'
-import { usageError } from '../errors.ts'
-import type { ScanStats } from '../journal/open.ts'
-import { filterEntries, warnAboutUnreadableRows } from './list.ts'
-import type { EntryFilter } from './list.ts'
-import { toJsonLine } from '../output/output.ts'
-import type { Output } from '../output/output.ts'
-import { startProgress } from '../output/progress.ts'
+import { EXIT, usageError } from '../errors.ts'
+import type { ExitCode } from '../errors.ts'
+import { parseDateArg } from '../input/flag-values.ts'
+import { addFilterFlags, toEntryFilter } from '../input/shared-flags.ts'
+import type { FilterFlags } from '../input/shared-flags.ts'
+import { filterEntries, warnAboutUnreadableRows } from '../journal/scan.ts'
+import type { ScanStats } from '../journal/scan.ts'
 import { escapeControls, formatIsoTime, pluralize } from '../output/format.ts'
+import { toJsonLine } from '../output/output.ts'
+import { startProgress } from '../output/progress.ts'
 import { toEntryRow } from '../output/row.ts'
 import { writeWorkbook } from '../output/xlsx.ts'
+import { inSession } from '../session.ts'
+import type { Session, SetExitCode } from '../session.ts'
 
-export interface ExportOptions extends EntryFilter {
-  readonly format: 'csv' | 'json' | 'xlsx'
-  readonly output?: string | undefined
-  readonly fromMs?: number | undefined
-  readonly toMs?: number | undefined
+type Format = 'csv' | 'json' | 'xlsx'
+
+interface ExportFlags extends FilterFlags {
+  readonly format?: Format
+  readonly output?: string
+  readonly from?: number
+  readonly to?: number
   readonly by: 'named' | 'settled'
-  readonly bom: boolean
+  readonly bom?: true
+}
+
+export function addExportCommand(program: Command, setExitCode: SetExitCode): void {
+  addFilterFlags(program.command('export'))
+    .description('Export entries for accounting, oldest first')
+    .addOption(
+      new Option(
+        '-f, --format <format>',
+        'the output format; json means JSON lines (default: xlsx for an .xlsx file, otherwise csv)',
+      ).choices(['csv', 'json', 'xlsx']),
+    )
+    .option('-o, --output <file>', 'write to this file, which appears only when complete (default: stdout)')
+    .option(
+      '--from <date>',
+      'start time, such as 2026-11-01 or 2026-11-01T00:00+01:00; UTC unless it has a zone',
+      parseDateArg,
+    )
+    .option('--to <date>', 'end time, exclusive', parseDateArg)
+    .addOption(
+      new Option('--by <time>', 'compare --from and --to with when an entry was created (named) or settled')
+        .choices(['named', 'settled'])
+        .default('named'),
+    )
+    .option('--bom', 'start with a byte order mark, for spreadsheets that need it to read UTF-8')
+    .addHelpText(
+      'after',
+      `
+Amounts are in minor units, as they were sent: 1250 is 12.50 EUR. They are empty
+after the body was pruned.
+
+For Excel and other spreadsheets, write a file that ends in .xlsx. When they open
+a CSV file, they round long IDs, drop leading zeros and read 1-2 as a date.
+
+The CSV is for programs and follows RFC 4180. To keep a spreadsheet from
+running formulas, = + - and @ get an apostrophe in front: at the start of a
+field, and after ; , | or a quote, because some spreadsheets separate cells
+there. Control characters are written as \\u0009.
+
+Examples:
+  $ billonce export --from 2026-11-01 --to 2026-12-01 --by settled -o nov.xlsx
+  $ billonce export --state succeeded --kind charge --json \\
+      | jq -s 'map(.amount) | add'`,
+    )
+    .action(inSession('reads', exportEntries, setExitCode))
 }
 
 /** The columns in order. Add new ones at the end. */
@@ -78,27 +130,24 @@ const MANGLED_BY_SPREADSHEETS = /^(?:0\d+|\d{16,})$/
 const BATCH_SIZE = 512
 
 /** Streams the matching entries. An output file appears only once it is complete. */
-export async function exportEntries(
-  store: JournalStore,
-  options: ExportOptions,
-  out: Output,
-  nowMs: number,
-): Promise<void> {
-  const { format, output, fromMs = -Infinity, toMs = Infinity } = options
+async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags): Promise<ExitCode> {
+  const { output, from: fromMs = -Infinity, to: toMs = Infinity } = flags
+  const format = out.json ? 'json' : (flags.format ?? (output?.toLowerCase().endsWith('.xlsx') ? 'xlsx' : 'csv'))
   if (toMs < fromMs) throw usageError('--to is before --from, so no entry can match. Swap them.')
   if (format === 'xlsx' && output === undefined) throw usageError('A workbook needs a file: -o entries.xlsx.')
   const reading: ScanStats = { unreadable: 0 }
   const sink = output === undefined ? undefined : await createAtomicFile(output)
   const progress = startProgress('exporting', out.json || sink === undefined)
   let count = 0
-  let isFragile = false
+  let hasMangledNumbers = false
   async function* batches(): AsyncGenerator<readonly ExportRecord[]> {
     let batch: ExportRecord[] = []
-    for await (const entry of filterEntries(store, options, nowMs, reading)) {
+    for await (const entry of filterEntries(store, toEntryFilter(flags), nowMs, reading)) {
       if (!sink && out.isClosed) return
-      if (!isInDateRange(entry, options)) continue
+      if (!isInDateRange(entry, flags)) continue
       const line = toExportRecord(entry)
-      isFragile ||= format === 'csv' && Object.values(line).some((field) => MANGLED_BY_SPREADSHEETS.test(String(field)))
+      hasMangledNumbers ||=
+        format === 'csv' && Object.values(line).some((field) => MANGLED_BY_SPREADSHEETS.test(String(field)))
       batch.push(line)
       count += 1
       if (batch.length < BATCH_SIZE) continue
@@ -112,7 +161,7 @@ export async function exportEntries(
     if (sink && format === 'xlsx') await writeWorkbook(toSheetRows(batches()), (bytes) => sink.write(bytes))
     else {
       const write = (text: string): Promise<void> => (sink ? sink.write(text) : out.write(text))
-      if (format === 'csv') await write(`${options.bom ? '\uFEFF' : ''}${formatCsv([COLUMNS])}`)
+      if (format === 'csv') await write(`${flags.bom ? '\uFEFF' : ''}${formatCsv([COLUMNS])}`)
       for await (const batch of batches()) await write(formatRecords(batch, format))
     }
     await sink?.finish()
@@ -123,11 +172,12 @@ export async function exportEntries(
     progress.stop()
   }
   warnAboutUnreadableRows(reading, out)
-  if (isFragile)
+  if (hasMangledNumbers)
     out.note(
-      'A spreadsheet would drop leading zeros or round long numbers of this CSV. For a spreadsheet: -o entries.xlsx',
+      'A spreadsheet would drop leading zeros or round long numbers in this CSV. To avoid that, use -o entries.xlsx',
     )
   if (sink) out.note(`${pluralize(count, 'entry')} exported to ${output}.`)
+  return EXIT.ok
 }
 
 async function* toSheetRows(
@@ -139,20 +189,20 @@ async function* toSheetRows(
       const { quantity } = line
       // Decimal quantities are stored as strings. Export them as numbers if no digit is lost, so that they can be
       // summed.
-      const isShort = quantity !== null && String(quantity).length <= 15
-      const row = { ...line, quantity: isShort ? Number(quantity) : quantity }
+      const fitsInNumber = quantity !== null && String(quantity).length <= 15
+      const row = { ...line, quantity: fitsInNumber ? Number(quantity) : quantity }
       return COLUMNS.map((column) => row[column])
     })
   }
 }
 
-function isInDateRange(entry: JournalEntry, { fromMs, toMs, by }: ExportOptions): boolean {
+function isInDateRange(entry: JournalEntry, { from: fromMs, to: toMs, by }: ExportFlags): boolean {
   const atMs = by === 'named' ? entry.namedAtMs : 'settledAtMs' in entry ? entry.settledAtMs : null
   if (fromMs === undefined && toMs === undefined) return true
   return atMs !== null && (fromMs === undefined || atMs >= fromMs) && (toMs === undefined || atMs < toMs)
 }
 
-function formatRecords(lines: readonly ExportRecord[], format: ExportOptions['format']): string {
+function formatRecords(lines: readonly ExportRecord[], format: Format): string {
   if (format === 'json') return lines.map((line) => `${toJsonLine(line)}\n`).join('')
   return formatCsv(lines.map((line) => COLUMNS.map((column) => line[column])))
 }
@@ -177,10 +227,10 @@ async function createAtomicFile(path: string): Promise<{
   finish(): Promise<void>
   discard(): Promise<void>
 }> {
-  const part = join(dirname(path), `.${basename(path)}.${process.pid}.part`)
+  const temporaryPath = join(dirname(path), `.${basename(path)}.${process.pid}.temporaryPath`)
   let file
   try {
-    file = await open(part, 'wx', 0o600)
+    file = await open(temporaryPath, 'wx', 0o600)
   } catch (error) {
     throw usageError(`${path} cannot be written (${(error as NodeJS.ErrnoException).code}).`)
   }
@@ -191,11 +241,11 @@ async function createAtomicFile(path: string): Promise<{
     async finish() {
       await file.sync()
       await file.close()
-      await rename(part, path)
+      await rename(temporaryPath, path)
     },
     async discard() {
       await file.close().catch(() => {})
-      await rm(part, { force: true })
+      await rm(temporaryPath, { force: true })
     },
   }
 }

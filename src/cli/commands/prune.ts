@@ -1,29 +1,48 @@
 /** `prune`: deletes data whose retention period is over, or only counts it with `--dry-run`. */
-import { prune as pruneBy } from 'billonce/desk'
+import { prune as pruneClient } from 'billonce/desk'
 import type { PruneSummary } from 'billonce/desk'
-import type { JournalStore } from 'billonce/extend'
-import { createGroupClient, resolveGroupFilter, withClient } from '../clients.ts'
-import type { Config } from '../clients.ts'
+import type { Command } from 'commander'
+import { createGroupClient, withClient } from '../clients.ts'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { countGroups } from '../journal/open.ts'
-import type { GroupFilter } from '../journal/open.ts'
-import type { Output } from '../output/output.ts'
+import { parseDaysArg } from '../input/flag-values.ts'
+import { addGroupFlags } from '../input/shared-flags.ts'
+import { countGroups, resolveGroupFilter } from '../journal/groups.ts'
+import type { GroupFilter } from '../journal/groups.ts'
+import { DAY_MS, formatNumber } from '../output/format.ts'
 import { startProgress } from '../output/progress.ts'
 import { formatTable } from '../output/table.ts'
-import { formatNumber } from '../output/format.ts'
+import { inSession } from '../session.ts'
+import type { Session, SetExitCode } from '../session.ts'
 
-export interface PruneFlags extends GroupFilter {
+interface PruneFlags extends GroupFilter {
   readonly finalDays?: number | undefined
   readonly usageDays?: number | undefined
   readonly dryRun?: boolean | undefined
 }
 
-const DAY_MS = 86_400_000
-
 type Result = GroupFilter & PruneSummary
 
-export async function prune(store: JournalStore, config: Config, flags: PruneFlags, out: Output): Promise<ExitCode> {
+export function addPruneCommand(program: Command, setExitCode: SetExitCode): void {
+  addGroupFlags(program.command('prune'))
+    .description('Delete the bodies and receipts of old settled entries, and later whole usage entries')
+    .option('--final-days <n>', 'days to keep bodies and receipts (default: 30)', parseDaysArg)
+    .option('--usage-days <n>', 'days to keep usage entries (default: 40)', parseDaysArg)
+    .option('--dry-run', 'print the counts without deleting')
+    .addHelpText(
+      'after',
+      `
+Open and contradicted entries are kept. The operation IDs of charges and
+credits are kept forever, so that a backfill a year later cannot bill again.
+
+Examples:
+  $ billonce prune --dry-run
+  $ billonce prune --final-days 90`,
+    )
+    .action(inSession('writes', prune, setExitCode))
+}
+
+async function prune({ store, config, out }: Session, flags: PruneFlags): Promise<ExitCode> {
   const { dryRun, finalDays, usageDays } = flags
   const finalMs = finalDays === undefined ? undefined : finalDays * DAY_MS
   const namesMs = usageDays === undefined ? undefined : { usage: usageDays * DAY_MS }
@@ -32,35 +51,40 @@ export async function prune(store: JournalStore, config: Config, flags: PruneFla
   const total = groups.reduce((sum, { count }) => sum + count, 0)
   const results: Result[] = []
   const progress = startProgress('pruning', out.json)
-  let before = 0
+  let doneCount = 0
   try {
     for (const group of groups) {
       const summary = await withClient(createGroupClient(group, store, config), (client) =>
-        pruneBy(client, { dryRun, finalMs, namesMs, onProgress: (done) => progress.update(before + done, total) }),
+        pruneClient(client, {
+          dryRun,
+          finalMs,
+          namesMs,
+          onProgress: (done) => progress.update(doneCount + done, total),
+        }),
       )
-      before += group.count
+      doneCount += group.count
       results.push({ endpoint: group.endpoint, scope: group.scope, ...summary })
     }
   } finally {
     progress.stop()
   }
-  const bodies = results.reduce((sum, one) => sum + one.bodies, 0)
-  const operations = results.reduce((sum, one) => sum + one.operations, 0)
+  const bodies = results.reduce((sum, result) => sum + result.bodies, 0)
+  const operations = results.reduce((sum, result) => sum + result.operations, 0)
   if (out.json) {
     await out.printJson({ dryRun: flags.dryRun === true, bodies, operations, groups: results })
     return EXIT.ok
   }
   if (results.length === 0) {
-    await out.print('Nothing to prune: no entry is final.')
+    await out.print('Nothing to prune: no entry is settled.')
     return EXIT.ok
   }
   await out.print(
     formatTable<Result>(
       [
-        { head: 'SCOPE', of: (one) => one.scope ?? '', least: 8 },
-        { head: 'ENDPOINT', of: (one) => one.endpoint ?? '', least: 10, dropAt: 1 },
-        { head: 'BODIES DROPPED', of: (one) => formatNumber(one.bodies), align: 'right' },
-        { head: 'OPERATIONS REMOVED', of: (one) => formatNumber(one.operations), align: 'right' },
+        { head: 'SCOPE', value: (result) => result.scope ?? '', minWidth: 8 },
+        { head: 'ENDPOINT', value: (result) => result.endpoint ?? '', minWidth: 10, dropOrder: 1 },
+        { head: 'BODIES DROPPED', value: (result) => formatNumber(result.bodies), align: 'right' },
+        { head: 'OPERATIONS REMOVED', value: (result) => formatNumber(result.operations), align: 'right' },
       ],
       results,
       out.width,

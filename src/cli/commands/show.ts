@@ -3,17 +3,32 @@
  */
 import type { Attempt, EvidenceRecord } from 'billonce/desk'
 import type { Contradiction, JournalEntry, JournalStore } from 'billonce/extend'
-import { scanEntries, SHORT_KEY_LENGTH } from '../journal/open.ts'
-import { paintState } from './list.ts'
+import type { Command } from 'commander'
 import { isOrderEntry } from '../../backend/stripe/order/state.ts'
-import { explainOrder } from '../explain/order.ts'
-import type { Explanation, LiveIntent } from '../explain/order.ts'
-import type { Output } from '../output/output.ts'
-import { listOrderRefunds } from '../explain/refund.ts'
-import { formatFields, formatTable } from '../output/table.ts'
-import { escapeControls, formatDuration, formatIsoTime, formatRelativeTime, wrapText } from '../output/format.ts'
-import { getReceiptId, getShownState, toEntryRow } from '../output/row.ts'
+import { EXIT } from '../errors.ts'
+import type { ExitCode } from '../errors.ts'
 import { explainContradiction, explainReason, explainState, suggestNextStep } from '../explain/entry.ts'
+import { explainOrder, fetchIntentStatus } from '../explain/order.ts'
+import type { Explanation } from '../explain/order.ts'
+import { listOrderRefunds } from '../explain/refund.ts'
+import { addRefArgument } from '../input/shared-flags.ts'
+import { parseBaseUrl } from '../input/url.ts'
+import { resolveRef, SHORT_KEY_LENGTH } from '../journal/resolve-ref.ts'
+import type { RefOptions } from '../journal/resolve-ref.ts'
+import { scanEntries } from '../journal/scan.ts'
+import { paintState } from '../output/entry-table.ts'
+import { escapeControls, formatDuration, formatIsoTime, formatRelativeTime, wrapText } from '../output/format.ts'
+import type { Output } from '../output/output.ts'
+import { getReceiptId, getShownState, toEntryRow } from '../output/row.ts'
+import { formatFields, formatTable } from '../output/table.ts'
+import { inSession } from '../session.ts'
+import type { Session, SetExitCode } from '../session.ts'
+
+interface ShowFlags extends RefOptions {
+  readonly body?: true
+  readonly askStripe?: true
+  readonly baseUrl?: string
+}
 
 /** What `show` prints in addition to the entry's own fields. */
 interface Details extends Explanation {
@@ -23,29 +38,53 @@ interface Details extends Explanation {
   readonly withBody: boolean
 }
 
-export async function show(
-  store: JournalStore,
-  entry: JournalEntry,
-  { body, stripe }: { readonly body: boolean; readonly stripe: LiveIntent | undefined },
-  out: Output,
-  nowMs: number,
-): Promise<void> {
-  const words = stripe
+export function addShowCommand(program: Command, setExitCode: SetExitCode): void {
+  addRefArgument(program.command('show'))
+    .description('Show one entry with its attempts, evidence and next step')
+    .option('--body', 'also print the request body, receipt and response, which may contain personal data')
+    .option('--ask-stripe', 'for a Stripe order, also fetch its live status; needs STRIPE_SECRET_KEY')
+    .option('--base-url <url>', 'the API URL for --ask-stripe (default: https://api.stripe.com)', parseBaseUrl)
+    .addHelpText(
+      'after',
+      `
+Examples:
+  $ billonce show charge:order-991
+  $ billonce show order-991 --ask-stripe
+  $ billonce show 1f0c2a9b
+  $ billonce show usage:export:job-7 --subject exports --json`,
+    )
+    .action(inSession('reads', show, setExitCode))
+}
+
+async function show(
+  { store, out, nowMs }: Session,
+  flags: ShowFlags,
+  [ref = '']: readonly string[],
+): Promise<ExitCode> {
+  const entry = await resolveRef(store, ref, flags)
+  const stripe = flags.askStripe && (await fetchIntentStatus(entry, flags.baseUrl))
+  const explanation = stripe
     ? explainOrder(entry, stripe)
     : { meaning: explainState(entry), nextStep: suggestNextStep(entry, nowMs) }
   const refunds = isOrderEntry(entry) ? await listOrderRefunds(store, entry) : undefined
-  const beside = { ...words, refunds, revisions: await listEntryRevisions(store, entry), withBody: body }
-  if (out.json) await out.printJson({ ...toDetailsJson(entry, beside, nowMs), stripe })
-  else await out.print(formatDetails(entry, beside, out, nowMs))
+  const details = {
+    ...explanation,
+    refunds,
+    revisions: await listEntryRevisions(store, entry),
+    withBody: flags.body === true,
+  }
+  if (out.json) await out.printJson({ ...toDetailsJson(entry, details, nowMs), stripe })
+  else await out.print(formatDetails(entry, details, out, nowMs))
+  return EXIT.ok
 }
 
-async function listEntryRevisions(store: JournalStore, of: JournalEntry): Promise<readonly JournalEntry[]> {
-  const { endpoint, scope, kind, operationId, subject } = of
+async function listEntryRevisions(store: JournalStore, target: JournalEntry): Promise<readonly JournalEntry[]> {
+  const { endpoint, scope, kind, operationId, subject } = target
   const found: JournalEntry[] = []
   for await (const entry of scanEntries(store, { endpoint, scope, kind, operationId })) {
     if (entry.subject === subject) found.push(entry)
   }
-  return found.toSorted((one, other) => one.revision - other.revision)
+  return found.toSorted((a, b) => a.revision - b.revision)
 }
 
 /** The format of `show --json`: all fields of `list --json`, and more. */
@@ -78,8 +117,8 @@ function toDetailsJson(
     misses: entry.misses,
     contradiction: entry.contradiction && toContradictionJson(entry.contradiction),
     isBeingSent: hasActiveLease(entry, nowMs),
-    revisions: revisions.map((one) => ({ revision: one.revision, key: one.key, state: getShownState(one) })),
-    refunds: refunds?.map((one) => ({ ...toEntryRow(one), meaning: explainState(one) })),
+    revisions: revisions.map((other) => ({ revision: other.revision, key: other.key, state: getShownState(other) })),
+    refunds: refunds?.map((refund) => ({ ...toEntryRow(refund), meaning: explainState(refund) })),
     meaning,
     why: explainReason(entry) ?? null,
     nextStep,
@@ -125,7 +164,7 @@ function formatDetails(
     ['state', `${paintState(state, state, out)}${reason}`],
     ['key', escapeControls(entry.key)],
     ['scope', escapeControls(entry.scope)],
-    ['endpoint', `${escapeControls(entry.endpoint)}${entry.endpointNamed ? '  (an id)' : ''}`],
+    ['endpoint', `${escapeControls(entry.endpoint)}${entry.endpointNamed ? '  (an ID)' : ''}`],
     entry.subject === null ? undefined : ['subject', escapeControls(entry.subject)],
     amount === null ? undefined : ['amount', escapeControls(`${amount} ${currency ?? ''}`.trim())],
     quantity === null ? undefined : ['quantity', escapeControls(String(quantity))],
@@ -142,7 +181,7 @@ function formatDetails(
       : [row.windowEndsAtMs > nowMs ? 'key window ends' : 'key window ended', time(row.windowEndsAtMs)],
     ['request', escapeControls(`${entry.request.method} ${entry.request.path}`)],
     ['dialect', escapeControls(`${entry.dialect.name} ${entry.dialect.version}`)],
-    hasActiveLease(entry, nowMs) ? ['being sent', 'a process has claimed it'] : undefined,
+    hasActiveLease(entry, nowMs) ? ['being sent', 'a process holds its lease'] : undefined,
   ]
   const width = out.textWidth
   const contradiction = explainContradiction(entry)
@@ -162,7 +201,9 @@ function formatDetails(
     revisions.length > 1
       ? formatSection(
           'Revisions',
-          revisions.map((one) => `${one.revision}  ${getShownState(one)}  ${escapeControls(one.key)}`).join('\n'),
+          revisions
+            .map((other) => `${other.revision}  ${getShownState(other)}  ${escapeControls(other.key)}`)
+            .join('\n'),
           bold,
         )
       : undefined,
@@ -178,15 +219,15 @@ function formatSection(title: string, text: string, bold: (text: string) => stri
 function formatRefundTable(refunds: readonly JournalEntry[], bold: (text: string) => string): string {
   return formatTable<JournalEntry>(
     [
-      { head: 'KEY', of: (one) => one.key.slice(0, SHORT_KEY_LENGTH) },
-      { head: 'KIND', of: (one) => one.kind },
-      { head: 'ID', of: (one) => one.subject ?? '' },
+      { head: 'KEY', value: (refund) => refund.key.slice(0, SHORT_KEY_LENGTH) },
+      { head: 'KIND', value: (refund) => refund.kind },
+      { head: 'ID', value: (refund) => refund.subject ?? '' },
       {
         head: 'AMOUNT',
-        of: (one) => [toEntryRow(one).amount, toEntryRow(one).currency].join(' ').trim(),
+        value: (refund) => [toEntryRow(refund).amount, toEntryRow(refund).currency].join(' ').trim(),
         align: 'right',
       },
-      { head: 'STATE', of: explainState },
+      { head: 'STATE', value: explainState },
     ],
     refunds,
     Number.POSITIVE_INFINITY,
@@ -202,22 +243,27 @@ function formatAttempts(entry: JournalEntry, out: Output): string | undefined {
   if (entry.attempts.length === 0) return title
   const table = formatTable<Attempt>(
     [
-      { head: '#', of: (one) => String(one.number), align: 'right' },
-      { head: 'BEGAN', of: (one) => formatIsoTime(one.beganAtMs) },
+      { head: '#', value: (attempt) => String(attempt.number), align: 'right' },
+      { head: 'BEGAN', value: (attempt) => formatIsoTime(attempt.beganAtMs) },
       {
         head: 'TOOK',
-        of: (one) => (one.endedAtMs === undefined ? '' : formatElapsed(one.endedAtMs - one.beganAtMs)),
+        value: (attempt) =>
+          attempt.endedAtMs === undefined ? '' : formatElapsed(attempt.endedAtMs - attempt.beganAtMs),
         align: 'right',
       },
-      { head: 'RESULT', of: (one) => one.result ?? 'running' },
+      { head: 'RESULT', value: (attempt) => attempt.result ?? 'running' },
       {
         head: 'WHY',
-        of: (one) => [one.why, one.networkCode].filter((word) => word !== undefined).join(', '),
-        onlyIfAny: true,
+        value: (attempt) => [attempt.why, attempt.networkCode].filter((word) => word !== undefined).join(', '),
+        hideIfEmpty: true,
       },
-      { head: 'STATUS', of: (one) => (one.status === undefined ? '' : String(one.status)), onlyIfAny: true },
-      { head: 'REPLAY', of: (one) => (one.markedReplay ? 'yes' : ''), onlyIfAny: true, dropAt: 1 },
-      { head: 'REQUEST ID', of: (one) => one.requestId ?? '', onlyIfAny: true, dropAt: 2 },
+      {
+        head: 'STATUS',
+        value: (attempt) => (attempt.status === undefined ? '' : String(attempt.status)),
+        hideIfEmpty: true,
+      },
+      { head: 'REPLAY', value: (attempt) => (attempt.markedReplay ? 'yes' : ''), hideIfEmpty: true, dropOrder: 1 },
+      { head: 'REQUEST ID', value: (attempt) => attempt.requestId ?? '', hideIfEmpty: true, dropOrder: 2 },
     ],
     entry.attempts,
     out.width,
@@ -238,12 +284,12 @@ function formatEvidence(entry: JournalEntry, out: Output): string | undefined {
   if (entry.evidence.length === 0) return undefined
   const table = formatTable<EvidenceRecord>(
     [
-      { head: 'AT', of: (one) => formatIsoTime(one.atMs) },
-      { head: 'SOURCE', of: (one) => one.source },
-      { head: 'FOUND', of: (one) => one.found },
-      { head: 'RECEIPT', of: (one) => one.receiptId ?? '', onlyIfAny: true },
-      { head: 'BY', of: (one) => one.by ?? '', onlyIfAny: true },
-      { head: 'WHY', of: (one) => one.why ?? '', onlyIfAny: true },
+      { head: 'AT', value: (record) => formatIsoTime(record.atMs) },
+      { head: 'SOURCE', value: (record) => record.source },
+      { head: 'FOUND', value: (record) => record.found },
+      { head: 'RECEIPT', value: (record) => record.receiptId ?? '', hideIfEmpty: true },
+      { head: 'BY', value: (record) => record.by ?? '', hideIfEmpty: true },
+      { head: 'WHY', value: (record) => record.why ?? '', hideIfEmpty: true },
     ],
     entry.evidence,
     Number.POSITIVE_INFINITY,

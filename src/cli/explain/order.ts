@@ -16,26 +16,32 @@ export interface Explanation {
   readonly nextStep: string
 }
 
-const CANCEL = 'Before you take the money in another way, call payments.cancel() in your backend.'
-const UNPAID = `The customer can pay in your page. ${CANCEL}`
-const BACKEND = 'start() or resume() of your backend'
+const CANCEL = 'Before you collect the payment in another way, call payments.cancel() in your backend.'
+const UNPAID = `The customer can pay on your checkout page. ${CANCEL}`
+const BACKEND = 'start() or resume() in your backend'
 
 /** The meaning and next step for each status (https://docs.stripe.com/payments/paymentintents/lifecycle). */
 const BY_INTENT_STATUS: ReadonlyMap<string, readonly [string, string]> = new Map([
   ['succeeded', ['it is paid', `onPaid has not finished. The next ${BACKEND} calls it; onError reports if it fails.`]],
-  ['processing', ['the bank is working on it, which can take days', 'Wait. Do not take the money in another way.']],
-  ['requires_action', ['it waits for the customer', `Let the customer finish, or pay with another card. ${CANCEL}`]],
+  [
+    'processing',
+    ['the bank is processing it, which can take days', 'Wait. Do not collect the payment in another way.'],
+  ],
+  [
+    'requires_action',
+    ['it is waiting for the customer', `Let the customer finish, or pay with another card. ${CANCEL}`],
+  ],
   ['requires_confirmation', ['the saved card was not charged', `Run the job again. ${CANCEL}`]],
   ['requires_payment_method', ['it is not paid', UNPAID]],
   ['canceled', ['this payment intent is canceled, and charged nothing', UNPAID]],
 ])
 
-export function explainOrder(entry: JournalEntry, now?: LiveIntent): Explanation {
+export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanation {
   const { state, tries, failures } = decodeRevision(entry)
   const describe = (source: string, status: string, detail?: string | null): Explanation => {
     const [meaning, nextStep] = BY_INTENT_STATUS.get(status) ?? [
       `its status is ${status}`,
-      'Look at it in the Dashboard.',
+      'Check it in the Stripe Dashboard.',
     ]
     const isDone = status === 'succeeded' && (state.kind === 'fulfilled' || state.kind === 'overruled')
     return {
@@ -43,21 +49,21 @@ export function explainOrder(entry: JournalEntry, now?: LiveIntent): Explanation
       nextStep: isDone ? 'Nothing.' : nextStep,
     }
   }
-  if (now) return describe('Stripe says now', now.status, now.detail)
+  if (live) return describe('Stripe says now', live.status, live.detail)
   if ('payment' in state && state.payment) {
     const source = state.kind === 'overruled' ? 'Evidence said' : 'Stripe said'
     return describe(state.payment.id === FREE_PAYMENT_ID ? 'The order costs nothing' : source, 'succeeded')
   }
   if (state.kind === 'closed')
-    return { meaning: 'The shop has closed the order. Nobody can pay it.', nextStep: 'Nothing.' }
+    return { meaning: 'The shop has closed the order. It can no longer be paid.', nextStep: 'Nothing.' }
   if (state.kind === 'unsupported')
     return { meaning: 'A later version of billonce has stored this order.', nextStep: 'Update billonce.' }
   if (state.kind === 'open' && state.phase !== 'unpaid')
     return describe('Stripe said', state.phase === 'processing' ? 'processing' : 'requires_action')
   if (tries.length > 0) {
     return {
-      meaning: 'A try is running, or its caller got no result. It may still pay the order.',
-      nextStep: `The ${BACKEND} ends it in onPaid or onFailed. ${CANCEL}`,
+      meaning: 'A payment attempt is running, or its caller got no result. It may still pay the order.',
+      nextStep: `The ${BACKEND} finishes it and calls onPaid or onFailed. ${CANCEL}`,
     }
   }
   if (failures.length > 0)
@@ -103,9 +109,9 @@ export async function fetchIntentStatus(
   }
   if (intent.id !== id) {
     const why = response
-      ? `answered ${response.status}. Check the account and mode of STRIPE_SECRET_KEY`
-      : 'did not answer'
-    throw new CliError(EXIT.attention, 'ERR_NO_ANSWER', `Stripe ${why}. The order may be paid or not.`)
+      ? `responded with ${response.status}. Check the account and mode of STRIPE_SECRET_KEY`
+      : 'did not respond'
+    throw new CliError(EXIT.attention, 'ERR_NO_ANSWER', `Stripe ${why}. The order may or may not be paid.`)
   }
   const { status, next_action: action, last_payment_error: error } = intent
   return { status, detail: action?.type ?? error?.decline_code ?? error?.code ?? null }

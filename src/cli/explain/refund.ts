@@ -1,8 +1,8 @@
 /** Explains the state of a refund or dispute, from the journal. Changes nothing. */
 import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { decodeRefund, isRefundEntry, REFUND_KINDS } from '../../backend/stripe/refund/state.ts'
-import type { Explanation } from './order.ts'
 import { escapeControls, quoteForShell } from '../output/format.ts'
+import type { Explanation } from './order.ts'
 
 /** The refunds and disputes of an order, oldest first. */
 export async function listOrderRefunds(
@@ -14,7 +14,7 @@ export async function listOrderRefunds(
   return all
     .flat()
     .filter(isRefundEntry)
-    .toSorted((one, other) => one.namedAtMs - other.namedAtMs)
+    .toSorted((a, b) => a.namedAtMs - b.namedAtMs)
 }
 
 export function explainRefund(entry: JournalEntry): Explanation {
@@ -24,13 +24,14 @@ export function explainRefund(entry: JournalEntry): Explanation {
   const nextStep =
     'settledAtMs' in entry
       ? ended
-      : 'start() or resume() of your backend follows it, and runs the callback that is due.'
+      : 'start() or resume() in your backend keeps checking it, and runs any callback that is due.'
   if (state.kind === 'made' || state.kind === 'refused')
     return { meaning: escapeControls(`Stripe said: ${state.status}${state.code ? ` (${state.code})` : ''}.`), nextStep }
-  if (state.kind === 'decided') return { meaning: `A person said: ${state.refundId ? '' : 'not '}refunded.`, nextStep }
+  if (state.kind === 'decided')
+    return { meaning: `Recorded decision: ${state.refundId ? '' : 'not '}refunded.`, nextStep }
   const decide = `Ask Stripe's support. If it will not be made: billonce evidence ${quoteForShell(entry.key, '<key>')} --not-applied --by <you> --why <how you know>.`
   return {
-    meaning: 'It may have been made.',
+    meaning: 'The refund may have been made.',
     nextStep: `Do not refund in another way. ${state.kind === 'stuck' ? decide : nextStep}`,
   }
 }

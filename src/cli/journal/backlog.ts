@@ -4,8 +4,9 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
+import type { Group } from './groups.ts'
 import { readJournalClock } from './open.ts'
-import type { Group } from './open.ts'
+import { PAGE_SIZE } from './scan.ts'
 
 export interface Backlog {
   readonly group: Group
@@ -15,8 +16,6 @@ export interface Backlog {
 }
 
 type Tally = Record<'total' | 'succeeded' | 'accepted' | 'rejected' | 'canceled' | 'unknown' | 'waiting', number>
-
-const PAGE_SIZE = 256
 /** How long `countBacklog` waits for requests that other processes have in flight. */
 const IN_FLIGHT_WAIT_MS = 5000
 
@@ -48,8 +47,8 @@ export async function prepareBacklog(store: JournalStore, group: Group, deadline
 
 /** Wraps the journal so that `resume()` does not see open meter batches, and so does not wait for them. */
 export function hideOpenBatches(store: JournalStore): JournalStore {
-  const listDeliverable: JournalStore['listDeliverable'] = async (...given) => {
-    const page = await store.listDeliverable(...given)
+  const listDeliverable: JournalStore['listDeliverable'] = async (...args) => {
+    const page = await store.listDeliverable(...args)
     return { ...page, entries: page.entries.filter((entry) => !isCollecting(entry, readJournalClock(store))) }
   }
   // A proxy instead of a spread, because a config module's journal may be frozen or a class instance.
@@ -78,8 +77,8 @@ export async function countBacklog(store: JournalStore, { group, keys }: Backlog
     if (!entry) return
     const isInFlight = entry.state === 'sending' && entry.reason === 'in-flight' && entry.claim !== null
     // With a shared journal, another worker may have picked up this batch and be about to send it.
-    const isNext = entry.kind === 'usage' && entry.state === 'pending' && entry.reason === 'not-yet-tried'
-    if ((isInFlight || isNext) && !signal.aborted && performance.now() < untilMs) {
+    const isAboutToBeSent = entry.kind === 'usage' && entry.state === 'pending' && entry.reason === 'not-yet-tried'
+    if ((isInFlight || isAboutToBeSent) && !signal.aborted && performance.now() < untilMs) {
       await sleep(100)
       return await count(key)
     }

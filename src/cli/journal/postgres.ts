@@ -8,14 +8,14 @@ import type { PostgresJournalPlace } from 'billonce/postgres'
 import type { Pool } from 'pg'
 import { CliError, EXIT, usageError } from '../errors.ts'
 
-/** Whether a command only reads the journal, or writes it. */
-export type Access = 'reads' | 'writes'
+/** Whether a command only reads the journal, also writes it, or also sends requests to the billing API. */
+export type Access = 'reads' | 'writes' | 'sends'
 
 export interface PostgresSettings extends PostgresJournalPlace {
   readonly waitMs: number
   readonly access: Access
   /** A sentence for error messages that says where the URL came from. May be empty. */
-  readonly how: string
+  readonly sourceHint: string
 }
 
 export interface OpenPool {
@@ -30,9 +30,9 @@ export interface OpenPool {
 }
 
 /** Creates a pool for a URL, without connecting yet. */
-export async function openPool(address: string, waitMs: number, how: string): Promise<OpenPool> {
+export async function openPool(url: string, waitMs: number, sourceHint: string): Promise<OpenPool> {
   const { Client, Pool } = await loadDriver()
-  const { config, label, isSafe } = parseDatabaseUrl(address, (text) => new Client({ connectionString: text }), how)
+  const { config, label, isSafe } = parseDatabaseUrl(url, (text) => new Client({ connectionString: text }), sourceHint)
   // At least 1 ms, because pg treats 0 as no timeout.
   const timeoutMs = Math.min(Math.max(waitMs, 1), MAX_TIMEOUT_MS)
   const pool = new Pool({
@@ -44,9 +44,9 @@ export async function openPool(address: string, waitMs: number, how: string): Pr
   // An unhandled `error` event would crash the process. Queries report their own errors.
   pool.on('error', () => {})
   const end = (): Promise<unknown> => {
-    const given = new AbortController()
-    const ended = pool.end().finally(() => given.abort())
-    return Promise.race([ended, sleep(POOL_END_TIMEOUT_MS, undefined, { signal: given.signal }).catch(() => {})])
+    const timer = new AbortController()
+    const ended = pool.end().finally(() => timer.abort())
+    return Promise.race([ended, sleep(POOL_END_TIMEOUT_MS, undefined, { signal: timer.signal }).catch(() => {})])
   }
   return { pool, label, isSafe, timeoutMs, end }
 }
@@ -55,10 +55,10 @@ export async function openPool(address: string, waitMs: number, how: string): Pr
  * Opens the journal and queries it once, so that a database problem is reported in one line before the command starts.
  */
 export async function openPostgres(
-  address: string,
-  { schema = 'public', prefix = 'billonce_', waitMs, access, how }: PostgresSettings,
+  url: string,
+  { schema = 'public', prefix = 'billonce_', waitMs, access, sourceHint }: PostgresSettings,
 ): Promise<{ readonly store: ReturnType<typeof postgresJournal>; readonly close: () => Promise<void> }> {
-  const { pool, label, isSafe, timeoutMs, end } = await openPool(address, waitMs, how)
+  const { pool, label, isSafe, timeoutMs, end } = await openPool(url, waitMs, sourceHint)
   try {
     // A read-only command may use a server with fsync off, because it has no commits to lose.
     const store = postgresJournal({
@@ -73,7 +73,7 @@ export async function openPostgres(
       // No entry has this key, but the query opens the journal and so runs all its checks.
       await store.getByKey('')
     } catch (error) {
-      throw await explainOpenError(error, pool, { schema, prefix, label, isSafe, how })
+      throw await explainOpenError(error, pool, { schema, prefix, label, isSafe, sourceHint })
     }
     return {
       store,
@@ -100,9 +100,7 @@ async function loadDriver(): Promise<Driver> {
     return (await import('pg')).default
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code !== 'ERR_MODULE_NOT_FOUND') throw error
-    throw journalError(
-      'A journal in PostgreSQL needs the package pg, which is not installed beside billonce. Run: npm install pg',
-    )
+    throw journalError('A PostgreSQL journal needs the package pg, which is not installed. Run: npm install pg')
   }
 }
 
@@ -114,7 +112,7 @@ interface DatabaseUrl {
   readonly isSafe: (text: string) => boolean
 }
 
-interface Parsed {
+interface ParsedConnection {
   readonly host: string
   readonly port: number
   readonly user?: string | undefined
@@ -122,51 +120,51 @@ interface Parsed {
 }
 
 /** Errors never quote the URL, because any part of a malformed one may be the password. */
-function parseDatabaseUrl(address: string, parse: (text: string) => Parsed, how: string): DatabaseUrl {
-  const wrong = usageError(
-    `The address of the journal cannot be read. Write it as postgresql://user@host:5432/database. In a user or password, write @ as %40, / as %2F, ? as %3F, # as %23 and % as %25.${how}`,
+function parseDatabaseUrl(url: string, parse: (text: string) => ParsedConnection, sourceHint: string): DatabaseUrl {
+  const formatError = usageError(
+    `The journal URL is invalid. After the scheme, write user@host:5432/database. In a user or password, write @ as %40, / as %2F, ? as %3F, # as %23 and % as %25.${sourceHint}`,
   )
-  let parsed: Parsed
+  let parsed: ParsedConnection
   let database: string | undefined
   try {
     // `new URL` rejects a user without a host, but pg accepts that form for Unix sockets.
-    const { pathname, search, hash } = new URL(address.replace('@/', '@localhost/'))
+    const { pathname, search, hash } = new URL(url.replace('@/', '@localhost/'))
     // If a password contains an unescaped #, / or ?, its first part is parsed as the port and would be printed.
-    if (!address.includes('://') || hash !== '' || `${pathname}${search}`.includes('@')) throw wrong
+    if (!url.includes('://') || hash !== '' || `${pathname}${search}`.includes('@')) throw formatError
     database = decodeURIComponent(pathname.slice(1)) || process.env['PGDATABASE']
-    parsed = parse(address)
+    parsed = parse(url)
   } catch (error) {
     const { code, syscall } = error as NodeJS.ErrnoException
-    if (syscall === undefined) throw wrong
-    throw usageError(`The address of the journal names a certificate or key file that cannot be read (${code}).${how}`)
+    if (syscall === undefined) throw formatError
+    throw usageError(`The journal URL refers to a certificate or key file that cannot be read (${code}).${sourceHint}`)
   }
   const { host, port, user, password } = parsed
-  const secrets = [user, password].filter((one): one is string => typeof one === 'string' && one !== '')
+  const secrets = [user, password].filter((secret): secret is string => typeof secret === 'string' && secret !== '')
   const place = host.startsWith('/') ? host : `${host}:${port}`
   return {
-    config: address,
+    config: url,
     label: `${database ? `the database ${database}` : 'the database'} at ${place}`,
     isSafe: (text) => !secrets.some((secret) => text.includes(secret)),
   }
 }
 
-interface Looked {
+interface ErrorContext {
   readonly schema: string
   readonly prefix: string
   readonly label: string
   readonly isSafe: (text: string) => boolean
-  readonly how: string
+  readonly sourceHint: string
 }
 
 /** Adds the journal's location and the cause to an error from the first query. */
-async function explainOpenError(error: unknown, pool: Pool, looked: Looked): Promise<unknown> {
+async function explainOpenError(error: unknown, pool: Pool, context: ErrorContext): Promise<unknown> {
   const { code, fault, message, cause } = error as Partial<Record<'code' | 'fault' | 'message', string>> & Error
   if (code !== 'ERR_JOURNAL_UNAVAILABLE') return error
-  const { schema, prefix, label, isSafe, how } = looked
+  const { schema, prefix, label, isSafe, sourceHint } = context
   // An error without a cause comes from the journal's own checks, so the server is reachable.
   if (fault === 'unavailable' && cause === undefined && (await isJournalMissing(pool, schema, prefix))) {
     return journalError(
-      `There is no journal in ${label}: it has no table ${schema}.${prefix}entries. Nothing was created.${how} If the tables have another schema or prefix, pass --schema and --prefix.`,
+      `There is no journal in ${label}: it has no table ${schema}.${prefix}entries. Nothing was created.${sourceHint} If the tables have another schema or prefix, pass --schema and --prefix.`,
       'unavailable',
       { isMissing: true },
     )
@@ -174,7 +172,10 @@ async function explainOpenError(error: unknown, pool: Pool, looked: Looked): Pro
   // The driver's message says why the connection failed, such as an unknown host or a bad certificate.
   const why = cause instanceof Error ? cause.message.replace(/[:\s]+$/, '').replace(/^[A-Z_]+: /, '') : ''
   const because = why !== '' && isSafe(why) ? ` (${why}).` : '.'
-  return journalError(`The journal in ${label} cannot be used. ${message?.replace(/\.$/, '')}${because}${how}`, fault)
+  return journalError(
+    `The journal in ${label} cannot be used. ${message?.replace(/\.$/, '')}${because}${sourceHint}`,
+    fault,
+  )
 }
 
 async function isJournalMissing(pool: Pool, schema: string, prefix: string): Promise<boolean> {

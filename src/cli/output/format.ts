@@ -1,8 +1,10 @@
 /** Formats durations, dates and numbers, and escapes strings for the terminal and the shell. */
 
+export const DAY_MS = 86_400_000
+
 const UNITS = [
-  ['w', 604_800_000],
-  ['d', 86_400_000],
+  ['w', 7 * DAY_MS],
+  ['d', DAY_MS],
   ['h', 3_600_000],
   ['m', 60_000],
   ['s', 1000],
@@ -45,8 +47,12 @@ export function formatNumber(value: number): string {
   return value.toLocaleString('en-US')
 }
 
-export function pluralize(count: number, one: string, many: string = one === 'entry' ? 'entries' : `${one}s`): string {
-  return `${formatNumber(count)} ${count === 1 ? one : many}`
+export function pluralize(
+  count: number,
+  singular: string,
+  plural: string = singular === 'entry' ? 'entries' : `${singular}s`,
+): string {
+  return `${formatNumber(count)} ${count === 1 ? singular : plural}`
 }
 
 /**
@@ -55,7 +61,7 @@ export function pluralize(count: number, one: string, many: string = one === 'en
  */
 export function escapeControls(text: string): string {
   return text.replaceAll(
-    // oxlint-disable-next-line no-control-regex -- exactly these are what it is about
+    // oxlint-disable-next-line no-control-regex -- matching control characters is the purpose
     /[\u0000-\u001f\u007f-\u009f\u061c\u200e\u200f\u2028\u2029\u202a-\u202e\u2066-\u2069]/g,
     (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
   )
@@ -63,11 +69,11 @@ export function escapeControls(text: string): string {
 
 /**
  * Quotes a stored string for a command that the user may paste. Double quotes work alike in sh, PowerShell and cmd.
- * Returns `instead` if the string has any character that a shell might interpret.
+ * Returns `placeholder` if the string has any character that a shell might interpret.
  */
-export function quoteForShell(text: string, instead: string): string {
+export function quoteForShell(text: string, placeholder: string): string {
   if (/^[\w./:][\w./:-]*$/.test(text)) return text
-  return /^[\p{L}\p{N}_./:][\p{L}\p{N} _./:@=+,-]*$/u.test(text) ? `"${text}"` : instead
+  return /^[\p{L}\p{N}_./:][\p{L}\p{N} _./:@=+,-]*$/u.test(text) ? `"${text}"` : placeholder
 }
 
 /** Wraps text at spaces. A word that is longer than a line is not split. */

@@ -10,12 +10,12 @@ const LINE_INTERVAL_MS = 3000
 /** Work that finishes within this time shows no bar. */
 const BAR_DELAY_MS = 400
 
-export function startProgress(what: string, isQuiet: boolean): Progress {
+export function startProgress(label: string, isQuiet: boolean): Progress {
   if (isQuiet) return { update: () => {}, stop: () => {} }
-  return process.stderr.isTTY ? startProgressBar(what) : startProgressLines(what)
+  return process.stderr.isTTY ? startProgressBar(label) : startProgressLines(label)
 }
 
-function startProgressBar(what: string): Progress {
+function startProgressBar(label: string): Progress {
   const startedAtMs = Date.now()
   let bar: SingleBar | undefined
   return {
@@ -23,7 +23,7 @@ function startProgressBar(what: string): Progress {
       if (!bar) {
         if (Date.now() - startedAtMs < BAR_DELAY_MS) return
         bar = new SingleBar({
-          format: `${what} {bar} {value}/{total}  {duration_formatted}`,
+          format: `${label} {bar} {value}/{total}  {duration_formatted}`,
           stream: process.stderr,
           barsize: 24,
           barCompleteChar: '█',
@@ -46,14 +46,14 @@ function startProgressBar(what: string): Progress {
   }
 }
 
-function startProgressLines(what: string): Progress {
+function startProgressLines(label: string): Progress {
   let lastAtMs = Date.now()
   return {
     update(done, total) {
       const nowMs = Date.now()
       if (nowMs - lastAtMs < LINE_INTERVAL_MS) return
       lastAtMs = nowMs
-      process.stderr.write(`${what} ${done}/${Math.max(total, done)}\n`)
+      process.stderr.write(`${label} ${done}/${Math.max(total, done)}\n`)
     },
     stop() {},
   }

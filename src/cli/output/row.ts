@@ -66,11 +66,12 @@ export function getShownState(entry: JournalEntry): ShownState {
   return readSdkDecline(entry) ? 'rejected' : entry.state
 }
 
-export function getShownReason(entry: JournalEntry): string | null {
+function getShownReason(entry: JournalEntry): string | null {
   if (entry.contradiction) {
     const { receipt, word } = entry.contradiction
-    const isTwice = receipt !== null && 'receipt' in entry && entry.receipt !== null && receipt.id !== entry.receipt.id
-    return isTwice ? 'two-receipts' : `${word}-after-${entry.state}`
+    const hasTwoReceipts =
+      receipt !== null && 'receipt' in entry && entry.receipt !== null && receipt.id !== entry.receipt.id
+    return hasTwoReceipts ? 'two-receipts' : `${word}-after-${entry.state}`
   }
   switch (entry.state) {
     case 'pending':

@@ -25,7 +25,7 @@ export async function* sortRows(
   limit: number,
   seen: { count: number },
 ): AsyncGenerator<EntryRow> {
-  const positionOf = (entry: JournalEntry): Position => {
+  const getPosition = (entry: JournalEntry): Position => {
     const state = getShownState(entry)
     const rank = order === 'newest' || isSettled(state) ? SHOWN_STATES.length : SHOWN_STATES.indexOf(state)
     return { rank, namedAtMs: entry.namedAtMs, index: seen.count++ }
@@ -38,10 +38,10 @@ export async function* sortRows(
     }
   } else if (limit > 0) {
     let best: (readonly [Position, JournalEntry])[] = []
-    const first = (): typeof best => best.toSorted(([one], [other]) => comparePositions(one, other)).slice(0, limit)
-    for await (const entry of entries) if (best.push([positionOf(entry), entry]) > 2 * limit) best = first()
+    const first = (): typeof best => best.toSorted(([a], [b]) => comparePositions(a, b)).slice(0, limit)
+    for await (const entry of entries) if (best.push([getPosition(entry), entry]) > 2 * limit) best = first()
     for (const [, entry] of first()) yield toEntryRow(entry)
-  } else yield* sortAllRows(entries, positionOf)
+  } else yield* sortAllRows(entries, getPosition)
 }
 
 /**
@@ -50,27 +50,27 @@ export async function* sortRows(
  */
 async function* sortAllRows(
   entries: AsyncIterable<JournalEntry> | Iterable<JournalEntry>,
-  positionOf: (entry: JournalEntry) => Position,
+  getPosition: (entry: JournalEntry) => Position,
 ): AsyncGenerator<EntryRow> {
   const positions: Position[] = []
-  const packs: Uint8Array[] = []
+  const chunks: Uint8Array[] = []
   const rest: EntryRow[] = []
   for await (const entry of entries) {
-    positions.push(positionOf(entry))
+    positions.push(getPosition(entry))
     // Copy the result, because zlib returns a view that would keep a larger buffer alive.
     if (rest.push(toEntryRow(entry)) === ROWS_PER_CHUNK)
-      packs.push(new Uint8Array(deflateRawSync(JSON.stringify(rest.splice(0)), { level: 1 })))
+      chunks.push(new Uint8Array(deflateRawSync(JSON.stringify(rest.splice(0)), { level: 1 })))
   }
-  let open: Uint8Array | undefined
+  let currentChunk: Uint8Array | undefined
   let rows = rest
   for (const { index } of positions.toSorted(comparePositions)) {
-    const pack = packs[Math.floor(index / ROWS_PER_CHUNK)]
-    if (pack !== open) rows = pack ? (JSON.parse(inflateRawSync(pack).toString()) as EntryRow[]) : rest
-    open = pack
+    const chunk = chunks[Math.floor(index / ROWS_PER_CHUNK)]
+    if (chunk !== currentChunk) rows = chunk ? (JSON.parse(inflateRawSync(chunk).toString()) as EntryRow[]) : rest
+    currentChunk = chunk
     yield rows[index % ROWS_PER_CHUNK] as EntryRow
   }
 }
 
-function comparePositions(one: Position, other: Position): number {
-  return one.rank - other.rank || other.namedAtMs - one.namedAtMs || other.index - one.index
+function comparePositions(a: Position, b: Position): number {
+  return a.rank - b.rank || b.namedAtMs - a.namedAtMs || b.index - a.index
 }

@@ -2,21 +2,21 @@
  * Formats borderless tables. Each column is as wide as its content. In a narrow terminal, the least important columns
  * are dropped first, and then long cells are truncated.
  */
-import widthOf from 'string-width'
+import stringWidth from 'string-width'
 import { escapeControls } from './format.ts'
 
 export interface Column<T> {
   readonly head: string
-  readonly of: (row: T) => string
+  readonly value: (row: T) => string
   /** Colours a cell's text, after truncation. */
   readonly paint?: (row: T, text: string) => string
   readonly align?: 'right'
   /** In a narrow terminal, the column with the highest number is dropped first. Without one, it is never dropped. */
-  readonly dropAt?: number
+  readonly dropOrder?: number
   /** The column may be truncated down to this width. */
-  readonly least?: number
+  readonly minWidth?: number
   /** Omits the column if all its cells are empty. */
-  readonly onlyIfAny?: true
+  readonly hideIfEmpty?: true
 }
 
 const GAP = 2
@@ -29,29 +29,29 @@ export function formatTable<T>(
   paintHead: (text: string) => string = (text) => text,
 ): string {
   let shown = columns
-    .map((column) => ({ column, cells: rows.map((row) => escapeControls(column.of(row))) }))
-    .filter(({ column, cells }) => !column.onlyIfAny || cells.some((cell) => cell !== ''))
+    .map((column) => ({ column, cells: rows.map((row) => escapeControls(column.value(row))) }))
+    .filter(({ column, cells }) => !column.hideIfEmpty || cells.some((cell) => cell !== ''))
     .map(({ column, cells }) => ({
       column,
       cells,
-      natural: cells.reduce((most, cell) => Math.max(most, widthOf(cell)), column.head.length),
+      natural: cells.reduce((most, cell) => Math.max(most, stringWidth(cell)), column.head.length),
     }))
-  const leastOf = (all: typeof shown): number =>
-    all.reduce((sum, { column, natural }) => sum + Math.min(natural, column.least ?? natural) + GAP, -GAP)
-  while (leastOf(shown) > width) {
-    const drop = shown.reduce((most, { column }) => Math.max(most, column.dropAt ?? 0), 0)
+  const getMinTotalWidth = (all: typeof shown): number =>
+    all.reduce((sum, { column, natural }) => sum + Math.min(natural, column.minWidth ?? natural) + GAP, -GAP)
+  while (getMinTotalWidth(shown) > width) {
+    const drop = shown.reduce((most, { column }) => Math.max(most, column.dropOrder ?? 0), 0)
     if (drop === 0) break
-    shown = shown.filter(({ column }) => column.dropAt !== drop)
+    shown = shown.filter(({ column }) => column.dropOrder !== drop)
   }
   const widths = shown.map(({ natural }) => natural)
-  let excess = widths.reduce((sum, one) => sum + one + GAP, -GAP) - width
+  let excess = widths.reduce((sum, columnWidth) => sum + columnWidth + GAP, -GAP) - width
   while (excess > 0) {
     // Shrink the widest column first, so that two long columns end up about equally wide.
-    const can = shown.map(({ column }, index) => (widths[index] ?? 0) - (column.least ?? Number.POSITIVE_INFINITY))
-    const room = can.filter((one) => one > 0)
+    const slack = shown.map(({ column }, index) => (widths[index] ?? 0) - (column.minWidth ?? Number.POSITIVE_INFINITY))
+    const room = slack.filter((spare) => spare > 0)
     if (room.length === 0) break
     const widest = shown.reduce(
-      (best, _, index) => ((can[index] ?? 0) > 0 && (widths[index] ?? 0) > (widths[best] ?? -1) ? index : best),
+      (best, _, index) => ((slack[index] ?? 0) > 0 && (widths[index] ?? 0) > (widths[best] ?? -1) ? index : best),
       -1,
     )
     widths[widest] = (widths[widest] ?? 0) - 1
@@ -59,25 +59,25 @@ export function formatTable<T>(
   }
   const cell = (text: string, index: number): string => {
     const most = widths[index] ?? 0
-    return widthOf(text) > most ? `${truncateToWidth(text, most - 1)}…` : text
+    return stringWidth(text) > most ? `${truncateToWidth(text, most - 1)}…` : text
   }
-  const lineOf = (texts: readonly string[], paint: (text: string, index: number) => string): string =>
+  const formatLine = (texts: readonly string[], paint: (text: string, index: number) => string): string =>
     texts
       .map((text, index) => {
         const cut = cell(text, index)
-        const space = ' '.repeat((widths[index] ?? 0) - widthOf(cut))
+        const space = ' '.repeat((widths[index] ?? 0) - stringWidth(cut))
         const painted = paint(RIGHT_TO_LEFT.test(cut) ? `\u2068${cut}\u2069` : cut, index)
         if (shown[index]?.column.align === 'right') return space + painted
         return index === texts.length - 1 ? painted : painted + space
       })
       .join(' '.repeat(GAP))
       .trimEnd()
-  const head = lineOf(
+  const head = formatLine(
     shown.map(({ column }) => column.head),
     paintHead,
   )
   const body = rows.map((row, at) =>
-    lineOf(
+    formatLine(
       shown.map(({ cells }) => cells[at] ?? ''),
       (text, index) => shown[index]?.column.paint?.(row, text) ?? text,
     ),
@@ -97,7 +97,7 @@ const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10ff
 function truncateToWidth(text: string, width: number): string {
   let start = ''
   for (const { segment } of segmenter.segment(text)) {
-    if (widthOf(start + segment) > width) break
+    if (stringWidth(start + segment) > width) break
     start += segment
   }
   return start

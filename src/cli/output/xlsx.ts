@@ -26,7 +26,9 @@ async function* renderSheet(batches: AsyncIterable<readonly (readonly Cell[])[]>
   for await (const rows of batches) {
     count += rows.length
     if (count > MAX_ROWS) {
-      throw usageError('A sheet has at most 1,048,576 rows. Export less by --from and --to, or use --format csv.')
+      throw usageError(
+        'A sheet has at most 1,048,576 rows. Narrow the export with --from and --to, or use --format csv.',
+      )
     }
     yield rows.map((row) => `<row>${row.map(renderCell).join('')}</row>`).join('')
   }
@@ -40,7 +42,7 @@ function renderCell(value: Cell): string {
   const text = escapeControls(String(value))
     // `_x0041_` would be read as A (ECMA-376, part 1, 22.9.2.19).
     .replaceAll(/_(?=x[\da-f]{4}_)/gi, '_x005F_')
-    .replaceAll(/[&<\ufffe\uffff]/g, (one) => ({ '&': '&amp;', '<': '&lt;' })[one] ?? '\ufffd')
+    .replaceAll(/[&<\ufffe\uffff]/g, (character) => ({ '&': '&amp;', '<': '&lt;' })[character] ?? '\ufffd')
   return `<c t="inlineStr"><is><t xml:space="preserve">${text}</t></is></c>`
 }
 
@@ -82,9 +84,9 @@ class Zip {
   async add(name: string, texts: Iterable<string> | AsyncIterable<string>): Promise<void> {
     const start = this.#offset
     // ZIP version 2.0, flag for "sizes follow the data", method deflate, and the timestamp 1980-01-01 00:00.
-    const how = [u16(20), u16(8), u16(8), u16(0), u16(0x21)]
+    const headerFields = [u16(20), u16(8), u16(8), u16(0), u16(0x21)]
     const lengths = [u16(name.length), u16(0)]
-    await this.#write(u32(0x04034b50), ...how, u32(0), u32(0), u32(0), ...lengths, Buffer.from(name))
+    await this.#write(u32(0x04034b50), ...headerFields, u32(0), u32(0), u32(0), ...lengths, Buffer.from(name))
     const dataStart = this.#offset
     let crc = 0
     let size = 0
@@ -99,7 +101,7 @@ class Zip {
     const sums = [u32(crc), u32(this.#offset - dataStart), u32(size)]
     await this.#write(u32(0x08074b50), ...sums)
     const place = [u16(0), u16(0), u16(0), u32(0), u32(start)]
-    this.#directory.push(u32(0x02014b50), u16(20), ...how, ...sums, ...lengths, ...place, Buffer.from(name))
+    this.#directory.push(u32(0x02014b50), u16(20), ...headerFields, ...sums, ...lengths, ...place, Buffer.from(name))
   }
 
   async end(): Promise<void> {

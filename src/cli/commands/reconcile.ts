@@ -1,0 +1,125 @@
+/** `reconcile`: looks up unknown and accepted entries at the billing API, and records the results. */
+import { reconcile as reconcileClient } from 'billonce/desk'
+import type { LookUp, ReconcileSummary } from 'billonce/desk'
+import type { Command } from 'commander'
+import { createGroupClient, withClient } from '../clients.ts'
+import { EXIT, getErrorMessage, usageError } from '../errors.ts'
+import type { ExitCode } from '../errors.ts'
+import { readSendSettings } from '../input/credentials.ts'
+import type { SendFlags } from '../input/credentials.ts'
+import { addGroupFlags } from '../input/shared-flags.ts'
+import { countGroups, resolveGroupFilter } from '../journal/groups.ts'
+import type { GroupFilter } from '../journal/groups.ts'
+import { scanEntries } from '../journal/scan.ts'
+import { formatEntryTable, formatNeedsAttention } from '../output/entry-table.ts'
+import { escapeControls, pluralize } from '../output/format.ts'
+import { startProgress } from '../output/progress.ts'
+import { needsAttention, toEntryRow } from '../output/row.ts'
+import type { EntryRow } from '../output/row.ts'
+import { formatSummaryTable, sumCounts } from '../output/summary.ts'
+import { addSendFlags, CONFIG_HELP, CREDENTIALS_HELP } from '../sending/flags.ts'
+import { runInterruptibly } from '../sending/interrupt.ts'
+import {
+  noteSkippedGroups,
+  noteWithoutCredentials,
+  selectGroupsToLookUp,
+  selectGroupsToSend,
+} from '../sending/select-groups.ts'
+import { inSession } from '../session.ts'
+import type { Session, SetExitCode } from '../session.ts'
+
+const RECONCILE_COUNTS = ['total', 'succeeded', 'rejected', 'misses', 'unsettled', 'contradicted', 'failed'] as const
+const MAX_LISTED = 20
+
+export function addReconcileCommand(program: Command, setExitCode: SetExitCode): void {
+  addSendFlags(addGroupFlags(program.command('reconcile')))
+    .description('Look up unknown and accepted entries at the billing API, and record the results')
+    .addHelpText(
+      'after',
+      `\nThe config module must provide the look-up, either in its dialect or as
+\`lookUp\`.\n
+${CREDENTIALS_HELP}\n\n${CONFIG_HELP}\n
+Example:
+  $ billonce reconcile --config billonce.config.js`,
+    )
+    .action(inSession('sends', reconcile, setExitCode))
+}
+
+async function reconcile({ store, config, out }: Session, flags: SendFlags & GroupFilter): Promise<ExitCode> {
+  const sending = await readSendSettings(flags, config)
+  const { lookUp } = config
+  const hasDialectLookUp = [config.options.dialect ?? []].flat().some((dialect) => dialect.lookUp)
+  if (!lookUp && !hasDialectLookUp) {
+    throw usageError(
+      'No look-up is configured. In a config module, export `lookUp` or set a dialect with a look-up (billonce reconcile --help shows both). If you look an entry up yourself, record the result with billonce evidence.',
+    )
+  }
+  const groups = await countGroups(store, resolveGroupFilter(flags, config), ['unknown', 'accepted'])
+  // A custom `lookUp` brings its own URL and credentials.
+  const { selected, skipped } = lookUp
+    ? { selected: selectGroupsToLookUp(groups), skipped: [] }
+    : selectGroupsToSend(groups, sending, config)
+  if (!lookUp && selected.length > 0) noteWithoutCredentials(sending, out)
+  const results: (GroupFilter & ReconcileSummary)[] = []
+  const troubles: { readonly key: string; readonly why: string }[] = []
+  const recordingLookUp = lookUp && recordLookUpErrors(lookUp, troubles)
+  const total = selected.reduce((sum, { count }) => sum + count, 0)
+  const isInterrupted = await runInterruptibly(out, async (signal) => {
+    const progress = startProgress('looking up', out.json)
+    let doneCount = 0
+    try {
+      for (const group of selected) {
+        if (signal.aborted) break
+        const summary = await withClient(createGroupClient(group, store, config, sending), (client) => {
+          client.subscribe((event) => {
+            if (event.type === 'evidence-refused') troubles.push({ key: event.key, why: `not taken: ${event.reason}` })
+          })
+          return reconcileClient(client, recordingLookUp, {
+            signal,
+            onProgress: ({ done }) => progress.update(doneCount + done, total),
+          })
+        })
+        doneCount += group.count
+        results.push({ endpoint: group.endpoint, scope: group.scope, ...summary })
+      }
+    } finally {
+      progress.stop()
+    }
+    return signal.aborted
+  })
+  const sum = sumCounts(results, RECONCILE_COUNTS)
+  const attentionRows: EntryRow[] = []
+  for await (const entry of scanEntries(store, resolveGroupFilter(flags, config))) {
+    const row = toEntryRow(entry)
+    if (needsAttention(row)) attentionRows.push(row)
+  }
+  if (out.json) {
+    await out.printJson({ ...sum, needAttention: attentionRows.length, isInterrupted, troubles, groups: results })
+  } else {
+    if (sum.total === 0) await out.print('Nothing to look up: no entry is unknown or accepted.')
+    else await out.print(formatSummaryTable(results, RECONCILE_COUNTS, out))
+    for (const { key, why } of troubles.slice(0, MAX_LISTED)) out.note(escapeControls(`${key}: ${why}`))
+    if (troubles.length > MAX_LISTED) out.note(`… and ${pluralize(troubles.length - MAX_LISTED, 'more', 'more')}`)
+    if (attentionRows.length > 0) {
+      await out.print(
+        `\n${formatNeedsAttention(attentionRows.length)}:\n${formatEntryTable(attentionRows.slice(0, MAX_LISTED), out, Date.now(), false)}`,
+      )
+      if (attentionRows.length > MAX_LISTED) out.note('To see the rest: billonce list --state unknown,contradicted')
+    }
+  }
+  noteSkippedGroups(skipped, out)
+  if (isInterrupted) return EXIT.interrupted
+  return sum.misses + sum.unsettled + sum.failed + attentionRows.length > 0 ? EXIT.attention : EXIT.ok
+}
+
+/** Wraps `lookUp` to collect its error messages, because the summary of `reconcile` only counts failures. */
+function recordLookUpErrors(lookUp: LookUp, troubles: { key: string; why: string }[]): LookUp {
+  return async (entry) => {
+    try {
+      return await lookUp(entry)
+    } catch (error) {
+      troubles.push({ key: entry.key, why: `the look-up failed: ${getErrorMessage(error)}` })
+      throw error
+    }
+  }
+}

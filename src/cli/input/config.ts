@@ -1,0 +1,44 @@
+/** Loads the module that `--config` names. */
+import { readFile } from 'node:fs/promises'
+import { resolve } from 'node:path'
+import { pathToFileURL } from 'node:url'
+import type { BillingClientOptions } from 'billonce'
+import type { LookUp } from 'billonce/desk'
+import { readText } from 'billonce/extend'
+import { getErrorMessage, usageError } from '../errors.ts'
+
+/** The exports of the module of `--config`. */
+export interface Config {
+  readonly options: Partial<BillingClientOptions>
+  readonly lookUp: LookUp | undefined
+}
+
+const NO_CONFIG: Config = { options: {}, lookUp: undefined }
+
+/** Imports a config module. It exports client options as `default` or `options`, and optionally a `lookUp` function. */
+export async function loadConfig(path: string | undefined): Promise<Config> {
+  if (path === undefined) return NO_CONFIG
+  // Check the encoding first, because Node silently replaces bytes that are not valid UTF-8.
+  const bytes = await readFile(path).catch(() => new Uint8Array())
+  const read = bytes[0] === 0xff || bytes[0] === 0xfe ? { looksLike: 'UTF-16' } : readText(bytes)
+  if ('looksLike' in read) {
+    throw usageError(`The config module ${path} is not in UTF-8. It looks like ${read.looksLike}. Save it as UTF-8.`)
+  }
+  let module: Record<string, unknown>
+  try {
+    module = (await import(pathToFileURL(resolve(path)).href)) as Record<string, unknown>
+  } catch (error) {
+    throw usageError(`The config module ${path} cannot be loaded: ${getErrorMessage(error)}`)
+  }
+  const exported = module['default'] ?? module['options'] ?? (module['lookUp'] === undefined ? undefined : {})
+  if (typeof exported !== 'object' || exported === null) {
+    throw usageError(`The config module ${path} must export client options, as its default export or as \`options\`.`)
+  }
+  const { lookUp: lookUpOption, ...options } = exported as Partial<BillingClientOptions> & { readonly lookUp?: unknown }
+  const lookUp = module['lookUp'] ?? lookUpOption
+  if (lookUp !== undefined && typeof lookUp !== 'function') {
+    throw usageError(`\`lookUp\` of the config module ${path} must be a function.`)
+  }
+  // The client validates what `lookUp` returns.
+  return { options, lookUp: lookUp as LookUp | undefined }
+}

@@ -1,0 +1,146 @@
+/** Reads credentials from flags, environment variables and files. No error message contains a header value. */
+import type { Credentials, CredentialsOption } from 'billonce'
+import { unquoted } from 'billonce/extend'
+import { usageError } from '../errors.ts'
+import type { Config } from './config.ts'
+import { describeCharacter, describeJsonError } from './json-error.ts'
+import { readTextFile } from './text-file.ts'
+import { parseBaseUrl, parseEndpointFlag } from './url.ts'
+
+export interface SendFlags {
+  readonly baseUrl?: string | undefined
+  readonly header?: readonly string[] | undefined
+  readonly headerEnv?: readonly string[] | undefined
+  readonly credentialsFile?: string | undefined
+}
+
+/** The URL and credentials with which a command sends. */
+export interface SendSettings {
+  readonly baseUrl: string | undefined
+  /** Credentials from the flags, which override those of the config module. */
+  readonly credentials: CredentialsOption | undefined
+  /** Who the credentials belong to. `undefined` if neither the flags nor the config module have any. */
+  readonly owner: CredentialsOwner | undefined
+}
+
+export interface CredentialsOwner {
+  /** The only endpoint that may receive the credentials: a URL or an endpoint ID. */
+  readonly endpoint: string | undefined
+  /** Whether the credentials state their scope, which the client then checks before each attempt. */
+  readonly hasScope: boolean
+  /** The scope, if it is known before the client asks for credentials. */
+  readonly scope?: string | undefined
+}
+
+export async function readSendSettings(flags: SendFlags, config: Config): Promise<SendSettings> {
+  const baseUrl = flags.baseUrl === undefined ? undefined : parseBaseUrl(flags.baseUrl)
+  const headers: Record<string, string> = {}
+  for (const line of flags.header ?? []) readHeaderLine(line, '--header', headers)
+  for (const name of flags.headerEnv ?? []) {
+    const line = process.env[name]
+    if (line === undefined || line === '')
+      throw usageError(
+        `--header-env names ${name}, but the environment has no such variable. Set it, or pass another name.`,
+      )
+    readHeaderLine(stripLineComment(line), `The environment variable ${name}`, headers)
+  }
+  const fromFile = flags.credentialsFile === undefined ? undefined : await readCredentialsFile(flags.credentialsFile)
+  Object.assign(headers, fromFile?.headers)
+  const { endpoint, scope } = fromFile ?? {}
+  if (scope !== undefined) {
+    const credentials: Credentials = { scope, headers }
+    return { baseUrl, credentials: () => credentials, owner: { endpoint, hasScope: true, scope } }
+  }
+  if (Object.keys(headers).length > 0) return { baseUrl, credentials: headers, owner: { endpoint, hasScope: false } }
+  return { baseUrl, credentials: undefined, owner: findConfigOwner(config) }
+}
+
+/** A custom `fetch` counts as credentials too, because it may add its own headers. */
+function findConfigOwner({ options }: Config): CredentialsOwner | undefined {
+  if (!options.credentials && !options.fetch) return undefined
+  const { endpoint, baseUrl } = options
+  return {
+    endpoint: endpoint ?? (baseUrl === undefined ? undefined : parseBaseUrl(baseUrl)),
+    hasScope: typeof options.credentials !== 'object',
+  }
+}
+
+/** RFC 9110, 5.6.2 and 5.5. */
+const NOT_IN_HEADER_NAME = /[^!#$%&'*+.^_`|~\w-]/u
+const NOT_IN_HEADER_VALUE = /[^\t -~\x80-\xff]/u
+
+/** @param subject the start of the error message */
+function checkCharacters(text: string, forbidden: RegExp, subject: string): void {
+  const [character] = forbidden.exec(text) ?? []
+  if (character)
+    throw usageError(`${subject} with ${describeCharacter(character)}, which HTTP does not allow. Remove it.`)
+}
+
+/** Parses a `name: value` line, which may be quoted, into `headers`. */
+function readHeaderLine(line: string, where: string, headers: Record<string, string>): void {
+  const [, name = '', value = ''] = /^([^:]*):(.*)$/s.exec(unquoted(line)) ?? []
+  checkCharacters(name, /[^\s!-~]/u, `${where} has a header name`)
+  if (name.trim() === '' || NOT_IN_HEADER_NAME.test(name.trim())) {
+    throw usageError(`${where} must be a header such as 'authorization: Bearer …': a name, a colon and a value.`)
+  }
+  headers[name.trim()] = readHeaderValue(value, where)
+}
+
+/** Rejects an empty value or a bare scheme, because the request would be sent without credentials. */
+function readHeaderValue(value: string, where: string): string {
+  // A value copied from a web page may contain a no-break space, which HTTP does not treat as whitespace.
+  const text = unquoted(value).replaceAll('\u00a0', ' ')
+  if (/^(?:basic|bearer)?$/i.test(text)) {
+    throw usageError(`${where} has a header without its secret. Write the whole value, such as 'Bearer …'.`)
+  }
+  checkCharacters(text.trim(), NOT_IN_HEADER_VALUE, `${where} has a header value`)
+  return text
+}
+
+/** A comment starts with an unquoted `#` at the start of the line or after whitespace. */
+function stripLineComment(line: string): string {
+  return line.replaceAll(/"[^"]*"|'[^']*'|(?:^|\s)#.*/g, (part) => (/^["']/.test(part) ? part : ''))
+}
+
+interface CredentialsFile {
+  readonly headers: Readonly<Record<string, string>>
+  readonly endpoint?: string | undefined
+  readonly scope?: string | undefined
+}
+
+async function readCredentialsFile(path: string): Promise<CredentialsFile> {
+  const text = await readTextFile('credentials file', path)
+  const headers: Record<string, string> = {}
+  if (!/^[^!-~]*\{/.test(text)) {
+    for (const line of text.split(/\r\n?|\n/).map(stripLineComment)) {
+      if (line.trim() !== '') readHeaderLine(line, `A line of ${path}`, headers)
+    }
+    if (Object.keys(headers).length === 0) {
+      throw usageError(`The credentials file ${path} has no header. Write a line such as 'authorization: Bearer …'.`)
+    }
+    return { headers }
+  }
+  const formatError = usageError(
+    `The credentials file ${path} must contain lines 'name: value', or JSON { "headers": { … }, "scope": "…", "endpoint": "…" } with string values and no other fields.`,
+  )
+  let value: Readonly<Record<string, unknown>>
+  try {
+    value = JSON.parse(text) as typeof value
+  } catch (error) {
+    throw usageError(`The credentials file ${path} is not valid JSON: ${describeJsonError(text, error)}.`)
+  }
+  const { headers: rawHeaders, scope, endpoint, ...others } = value
+  const isOptionalString = (field: unknown): field is string | undefined =>
+    field === undefined || typeof field === 'string'
+  if (typeof rawHeaders !== 'object' || rawHeaders === null || !isOptionalString(scope) || !isOptionalString(endpoint))
+    throw formatError
+  // Reject unknown fields: ignoring a misspelled `endpoint` could send the credentials to another server.
+  if (Object.keys(others).length > 0) throw formatError
+  for (const [name, field] of Object.entries(rawHeaders)) {
+    if (typeof field !== 'string') throw formatError
+    checkCharacters(name, NOT_IN_HEADER_NAME, `The credentials file ${path} has a header name`)
+    headers[name] = readHeaderValue(field, `The credentials file ${path}`)
+  }
+  if (Object.keys(headers).length === 0) throw formatError
+  return { headers, scope, endpoint: endpoint === undefined ? undefined : parseEndpointFlag(endpoint) }
+}

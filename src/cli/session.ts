@@ -1,0 +1,57 @@
+/** Gives a command its config module, journal and output. */
+import type { JournalStore } from 'billonce/extend'
+import type { Command } from 'commander'
+import type { ExitCode } from './errors.ts'
+import { loadConfig } from './input/config.ts'
+import type { Config } from './input/config.ts'
+import { openJournal, readJournalClock } from './journal/open.ts'
+import type { Access } from './journal/postgres.ts'
+import { createOutput } from './output/output.ts'
+import type { Output } from './output/output.ts'
+
+/** Flags of every command. */
+export interface GlobalFlags {
+  readonly journal?: string
+  readonly schema?: string
+  readonly prefix?: string
+  readonly config?: string
+  readonly json?: true
+  readonly wait: number
+}
+
+export interface Session {
+  readonly store: JournalStore
+  readonly config: Config
+  readonly out: Output
+  readonly nowMs: number
+}
+
+export type SetExitCode = (code: ExitCode) => void
+
+/** Creates a commander action that runs `handler` with the open journal, and closes it even after an error. */
+export function inSession<Flags>(
+  access: Access,
+  handler: (session: Session, flags: Flags, args: readonly string[]) => Promise<ExitCode>,
+  setExitCode: SetExitCode,
+): (...args: unknown[]) => Promise<void> {
+  return async (...args) => {
+    // Commander passes the arguments, the options and the command.
+    const command = args.at(-1) as Command
+    const flags = command.optsWithGlobals<GlobalFlags & Flags>()
+    const out = createOutput(flags.json === true)
+    const config = await loadConfig(flags.config)
+    const { journal: path, schema, prefix, wait: waitMs } = flags
+    // An unconfirmed backup must not send: its open entries may have taken effect since it was made.
+    const opensBackup = access !== 'sends'
+    const journal = await openJournal(
+      { path, schema, prefix, configJournal: config.options.journal, waitMs, access, opensBackup },
+      out,
+    )
+    try {
+      const nowMs = readJournalClock(journal.store)
+      setExitCode(await handler({ store: journal.store, config, out, nowMs }, flags, command.args))
+    } finally {
+      await journal.close()
+    }
+  }
+}
