@@ -91,7 +91,7 @@ test('the journal cannot send, the receiver cannot store, and the model can do n
   const model = ['core/model/', 'core/errors.ts']
   const shared = [...model, 'core/async.ts', 'core/backoff.ts', 'core/events.ts', 'core/runtime']
   expect(findViolations(['core/model/'], (to) => isIn(to, model))).toEqual([])
-  expect(findViolations(['core/journal/'], (to) => isIn(to, ['core/journal/', ...shared]))).toEqual([])
+  expect(findViolations(['core/journal/'], (to) => isIn(to, ['core/journal/', 'core/retry.ts', ...shared]))).toEqual([])
   const sending = ['core/receiver/', 'core/transport/']
   expect(findViolations(sending, (to) => isIn(to, [...sending, ...shared]))).toEqual([])
 })

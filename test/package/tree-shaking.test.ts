@@ -41,7 +41,7 @@ test.each(Object.keys(billonce).filter((name) => name !== 'createBillingClient')
   '%s does not bundle the client',
   async (name) => {
     const clientModules =
-      /^(?:core\/(?:delivery|client|runtime|journal\/(?:default|indexeddb|sqlite))|ky\/|p-retry\/|idb-keyval\/)/
+      /^(?:core\/(?:delivery|client|runtime|journal\/(?:default|indexeddb|sql|rows))|ky\/|p-retry\/|idb-keyval\/)/
     expect((await listBundledModules(`{ ${name} }`)).filter((path) => clientModules.test(path))).toEqual([])
   },
 )
@@ -50,7 +50,7 @@ test('the client bundles the IndexedDB journal, but no other journal, feature mo
   const modules = await listBundledModules('{ createBillingClient }')
   expect(modules).toEqual(expect.arrayContaining(['core/client/client.ts', 'core/journal/indexeddb/journal.ts']))
   const others =
-    /^(?:core\/journal\/(?:memory|sqlite|default-n)|backend\/|desk\/|usage\/|page\/|testing\/|cli\/|uuid\/.*v7)/
+    /^(?:core\/journal\/(?:memory|sql|rows|default-n)|backend\/|desk\/|usage\/|page\/|testing\/|cli\/|uuid\/.*v7)/
   expect(modules.filter((path) => others.test(path))).toEqual([])
 })
 

@@ -1,7 +1,8 @@
 /** Decodes result rows and pagination cursors. */
-import { InvalidInputError, JournalUnavailableError } from '../../core/errors.ts'
+import { InvalidInputError } from '../../core/errors.ts'
 import type { JournalEntry } from '../../core/model/entry.ts'
 import { decodeEntry } from '../../core/journal/codec.ts'
+import { decodeRows } from '../../core/journal/rows.ts'
 import type { Page } from '../../core/journal/store.ts'
 import type { ResultRow } from './pool.ts'
 
@@ -22,17 +23,8 @@ export function decodeRow({
 
 /** Decodes a page. Unreadable rows are counted and skipped. */
 export function decodeRowPage(rows: readonly ResultRow[], limit: number = Infinity): Page {
-  const entries: JournalEntry[] = []
-  let unreadable = 0
-  for (const row of rows.slice(0, limit)) {
-    try {
-      entries.push(decodeRow(row))
-    } catch (error) {
-      if (!(error instanceof JournalUnavailableError)) throw error
-      unreadable++
-    }
-  }
-  return { entries, unreadable, ...(rows.length > limit ? { next: String(rows[limit - 1]?.['at']) } : {}) }
+  const page = decodeRows(rows.slice(0, limit), decodeRow)
+  return rows.length > limit ? { ...page, next: String(rows[limit - 1]?.['at']) } : page
 }
 
 /** IDs are 64-bit integers, so they are kept as strings. */

@@ -5,12 +5,13 @@
  * Node modules are loaded on first use instead of being imported, so this module can be bundled for browsers. There,
  * the first call fails.
  */
-import { InvalidInputError, JournalUnavailableError, mustBe, throwInvalid } from '../../errors.ts'
+import { InvalidInputError, mustBe, throwInvalid } from '../../errors.ts'
 import type { JournalEntry } from '../../model/entry.ts'
 import { decodeEntry, encodeEntry } from '../codec.ts'
 import { getProcessOwner, isProcessGone } from '../process-owner.ts'
+import { decodeRows, readRowId } from '../rows.ts'
 import { getPrunableFromMs } from '../store.ts'
-import type { Cursor, JournalStore, NewestFilter, OpenCount, Page } from '../store.ts'
+import type { JournalStore, NewestFilter, OpenCount, Page } from '../store.ts'
 import { ThreadClient } from './thread-client.ts'
 import { readPlace } from './location.ts'
 import type { Change, Conditions, RawPage, Stored, ThreadSettings } from './protocol.ts'
@@ -152,7 +153,7 @@ function createReadMethods(thread: ThreadClient): Pick<JournalStore, ReadMethod>
       return (await thread.request('history', { scope, kind, operationId })).map(decodeStored)
     },
     async listDeliverable({ endpoint, scope }, limit, after) {
-      return decodeRawPage(await thread.request('deliverable', { endpoint, scope, limit, after: readCursor(after) }))
+      return decodeRawPage(await thread.request('deliverable', { endpoint, scope, limit, after: readRowId(after) }))
     },
     async countOpen() {
       // The state column is always written from a valid entry.
@@ -160,13 +161,13 @@ function createReadMethods(thread: ThreadClient): Pick<JournalStore, ReadMethod>
     },
     async list(filter, limit, after) {
       return decodeRawPage(
-        await thread.request('list', { conditions: toConditions(filter), limit, after: readCursor(after) }),
+        await thread.request('list', { conditions: toConditions(filter), limit, after: readRowId(after) }),
       )
     },
     async listNewest(filter, limit, after) {
       const conditions = toConditions(filter)
       return decodeRawPage(
-        await thread.request('list', { conditions, limit, after: readCursor(after), isNewestFirst: true }),
+        await thread.request('list', { conditions, limit, after: readRowId(after), isNewestFirst: true }),
       )
     },
     async countByState(filter) {
@@ -216,25 +217,8 @@ function decodeStored([text, endpoint, key, version, state, scope, kind, subject
   return decodeEntry(text, { endpoint, key, version, state, scope, kind, subject, operationId })
 }
 
-/** Decodes a page. Unreadable rows are counted and skipped. */
 function decodeRawPage({ rows, next }: RawPage): Page {
-  const entries: JournalEntry[] = []
-  let unreadable = 0
-  for (const row of rows) {
-    try {
-      entries.push(decodeStored(row))
-    } catch (error) {
-      if (!(error instanceof JournalUnavailableError)) throw error
-      unreadable++
-    }
-  }
-  return { entries, unreadable, ...(next === null ? {} : { next }) }
-}
-
-function readCursor(after: Cursor | undefined): number {
-  const id = after === undefined ? 0 : Number(after)
-  if (!Number.isSafeInteger(id)) throw new InvalidInputError('after', 'after must be a cursor from this journal.')
-  return id
+  return { ...decodeRows(rows, decodeStored), ...(next === null ? {} : { next }) }
 }
 
 function readSettings(options: SqliteJournalOptions): ThreadSettings {

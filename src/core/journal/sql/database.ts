@@ -1,0 +1,114 @@
+/** Runs statements on a driver: retries transient failures, and turns the rest into typed errors. */
+import { exponentialMs, fullJitterMs } from '../../backoff.ts'
+import { JournalUnavailableError } from '../../errors.ts'
+import type { JournalFault } from '../../errors.ts'
+import { retryUntilDone } from '../../retry.ts'
+import type { SqlDriver, SqlValue } from './drivers.ts'
+
+export type Row = Readonly<Record<string, unknown>>
+
+export interface WriteResult {
+  readonly changes: number
+  /** An earlier try failed without a response, so it may have made the change that this one found made. */
+  readonly isInDoubt: boolean
+}
+
+interface Failure {
+  /** `lost`: the statement may have run. `busy`: it did not, and can be retried. `final`: a retry would fail too. */
+  readonly kind: 'lost' | 'busy' | 'final'
+  readonly fault: JournalFault
+  readonly message: string
+}
+
+const MAX_RETRIES = 6
+const FIRST_DELAY_MS = 40
+
+/** Drivers share no error codes, but all quote SQLite's messages: https://sqlite.org/rescode.html */
+const FAILURES: readonly (readonly [RegExp, Failure])[] = [
+  [
+    /SQLITE_BUSY|is locked/,
+    { kind: 'busy', fault: 'timeout', message: 'Another connection has locked the database for too long.' },
+  ],
+  [
+    /SQLITE_FULL|disk is full|maximum DB size/,
+    { kind: 'final', fault: 'full', message: 'The database is full. Free some space.' },
+  ],
+  [/no such table/, { kind: 'final', fault: 'damaged', message: 'A table of the journal is missing. Restore it.' }],
+  [
+    /SQLITE_CORRUPT|is malformed|not a database/,
+    { kind: 'final', fault: 'damaged', message: 'The database is damaged. Restore it.' },
+  ],
+  [
+    /no such (column|index)|has no column/,
+    { kind: 'final', fault: 'foreign', message: 'The billonce_ tables are not those of a journal.' },
+  ],
+  [/SQLITE_READONLY|readonly database/, { kind: 'final', fault: 'unavailable', message: 'The database is read-only.' }],
+  [
+    /SQLITE_TOOBIG|too big/,
+    { kind: 'final', fault: 'unavailable', message: 'The entry is larger than the database allows for a row.' },
+  ],
+]
+const LOST: Failure = { kind: 'lost', fault: 'unavailable', message: 'The database did not respond; see the cause.' }
+
+export class Database {
+  readonly #driver: SqlDriver
+
+  constructor(driver: SqlDriver) {
+    this.#driver = driver
+  }
+
+  async read(sql: string, values: SqlValue[] = []): Promise<readonly Row[]> {
+    const { result } = await retry(() => this.#driver.all(sql, values), values)
+    return Array.isArray(result) ? (result as Row[]) : throwBadResult('all() must return an array of rows')
+  }
+
+  /** The statement must be safe to repeat. */
+  async write(sql: string, values: SqlValue[] = []): Promise<WriteResult> {
+    const { result: changes, isInDoubt } = await retry(() => this.#driver.run(sql, values), values)
+    return Number.isInteger(changes) && changes >= 0
+      ? { changes, isInDoubt }
+      : throwBadResult('run() must return the number of changed rows')
+  }
+}
+
+async function retry<T>(execute: () => Promise<T>, values: SqlValue[]): Promise<{ result: T; isInDoubt: boolean }> {
+  let isInDoubt = false
+  const attempt = async () => {
+    try {
+      return { kind: 'done', result: await execute() } as const
+    } catch (error) {
+      if (error instanceof JournalUnavailableError) throw error
+      const cause = redactError(error, values)
+      const failure = FAILURES.find(([pattern]) => pattern.test(cause.message))?.[1] ?? LOST
+      isInDoubt ||= failure.kind === 'lost'
+      return { ...failure, cause }
+    }
+  }
+  const last = await retryUntilDone(attempt, {
+    retries: MAX_RETRIES,
+    wait: ({ kind }, tries) =>
+      kind === 'final' || tries > MAX_RETRIES
+        ? undefined
+        : new Promise((resolve) => {
+            setTimeout(resolve, fullJitterMs(exponentialMs(FIRST_DELAY_MS, tries - 1), Math.random))
+          }),
+    shouldRetry: ({ kind }) => kind !== 'final',
+  })
+  if (last.kind === 'done') return { result: last.result, isInDoubt }
+  throw new JournalUnavailableError(last.message, { fault: last.fault, cause: last.cause })
+}
+
+/** Copies the messages of an error and its cause. Some drivers quote the bound values, which hold request bodies. */
+function redactError(error: unknown, values: readonly SqlValue[]): Error {
+  /** Shorter values would match parts of ordinary words. */
+  const MIN_LENGTH = 6
+  const texts = values.map(String).filter(({ length }) => length >= MIN_LENGTH)
+  let message = (error instanceof Error && error.cause ? [error, error.cause] : [error]).map(String).join(': ')
+  for (const text of texts.sort((a, b) => b.length - a.length))
+    message = message.replaceAll(text, '?').replaceAll(JSON.stringify(text), '?')
+  return new Error(message)
+}
+
+function throwBadResult(rule: string): never {
+  throw new JournalUnavailableError(`The SQL driver's ${rule}.`, { fault: 'unavailable' })
+}

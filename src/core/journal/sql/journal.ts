@@ -1,0 +1,89 @@
+/** `billonce/stores/sql`: a journal in any SQLite database with an asynchronous driver, such as D1, Turso or a phone's. */
+import { JournalUnavailableError, mustBe } from '../../errors.ts'
+import { IS_OPEN } from '../sqlite/schema.ts'
+import type { JournalStore, OpenCount } from '../store.ts'
+import { Database } from './database.ts'
+import type { SqlDriver, SqlValue } from './drivers.ts'
+import { buildPruneSelection, buildSelection, countByState, decodeRow, selectPage, selectRows } from './reads.ts'
+import { openTables } from './schema.ts'
+import { insertEntry, removeEntries, replaceEntry } from './writes.ts'
+
+export { capacitorDriver, d1Driver, durableObjectDriver, expoDriver, libsqlDriver } from './drivers.ts'
+export type { SqlDriver, SqlValue } from './drivers.ts'
+
+/** Created on first use, because Cloudflare Workers allow no random numbers while a module loads. */
+let processOwner: string | undefined
+
+/**
+ * Creates a journal in an SQLite database. The first call creates three tables whose names start with `billonce_`. Any
+ * number of processes can share them. A write is durable when the driver says so.
+ *
+ * A statement that fails without a response is retried for a few seconds, and takes effect once. `close()` leaves the
+ * database open.
+ *
+ * @param driver an adapter such as `d1Driver(env.DB)`, or your own. Test your own with `storeSuite`
+ * @throws {InvalidInputError} `driver` lacks `all` or `run`
+ * @example
+ * const billing = createBillingClient({ ...options, journal: sqlJournal(d1Driver(env.DB)) })
+ */
+export function sqlJournal(driver: SqlDriver): JournalStore {
+  const isDriver = typeof driver?.all === 'function' && typeof driver.run === 'function'
+  mustBe(isDriver, 'driver', 'an adapter, such as d1Driver(env.DB) or libsqlDriver(client)')
+  const database = new Database(driver)
+  const running = new Set<Promise<unknown>>()
+  let isClosed = false
+  let bornAtMs: number | undefined
+
+  const use = async <T>(action: (bornAtMs: number) => Promise<T>): Promise<T> => {
+    if (isClosed) throw new JournalUnavailableError('The journal was closed.', { fault: 'closed' })
+    // Calls share the result of opening, but not its promise, which never settles if its serverless request has ended.
+    const call = (async () => await action((bornAtMs ??= await openTables(database))))()
+    running.add(call)
+    return await call.finally(() => running.delete(call))
+  }
+  const select = (where: string, ...values: SqlValue[]) =>
+    use(async () => (await selectRows(database, where, values)).map(decodeRow))
+
+  return {
+    durable: true,
+    get owner() {
+      return (processOwner ??= crypto.getRandomValues(new Uint32Array(3)).join('-'))
+    },
+    insert: (entry, seen) => use(() => insertEntry(database, entry, seen)),
+    replace: (entry) => use(() => replaceEntry(database, entry)),
+    remove: (entries) => use(() => removeEntries(database, entries)),
+    get: async (endpoint, key) => (await select('key = ? AND endpoint = ?', key, endpoint))[0],
+    getByKey: (key) => select('key = ?', key),
+    history: ({ operationId, kind, scope }) =>
+      select('operation_id = ? AND kind = ? AND scope = ?', operationId, kind, scope),
+    listDeliverable: ({ endpoint, scope }, limit, after) =>
+      use(() =>
+        selectPage(database, buildSelection({ endpoint, scope, states: ['pending', 'sending'] }), limit, after),
+      ),
+    list: (filter, limit, after) => use(() => selectPage(database, buildSelection(filter), limit, after)),
+    listNewest: (filter, limit, after) => use(() => selectPage(database, buildSelection(filter), limit, after, 'DESC')),
+    listPrunable: (place, due, limit, after) =>
+      use(() => selectPage(database, buildPruneSelection(place, due), limit, after)),
+    countByState: (filter) => use(() => countByState(database, buildSelection(filter))),
+    countOpen: () =>
+      use(async () => {
+        const rows = await database.read(`SELECT endpoint, scope, state, count(*) AS count
+          FROM billonce_entries INDEXED BY billonce_open WHERE ${IS_OPEN} GROUP BY endpoint, scope, state`)
+        // These columns are always written from a valid entry.
+        return rows.map(
+          ({ endpoint, scope, state, count }) => ({ endpoint, scope, state, count: Number(count) }) as OpenCount,
+        )
+      }),
+    knowsSinceMs: (kind) =>
+      use(async (sinceMs) => {
+        const [row] = await database.read('SELECT named_at_ms FROM billonce_forgotten WHERE kind = ?', [kind])
+        return Math.max(sinceMs, Number(row?.['named_at_ms'] ?? 0))
+      }),
+    // Serverless instances can have the same host name and process ID, so neither proves that an owner has ended.
+    isGone: () => use(() => Promise.resolve(false)),
+    async close() {
+      isClosed = true
+      await Promise.allSettled(running)
+    },
+  }
+}

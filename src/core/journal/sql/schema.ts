@@ -1,0 +1,53 @@
+/** The tables of `sqlJournal`. They may share a database with the application's, so all names have a prefix. */
+import { JournalUnavailableError } from '../../errors.ts'
+import { IS_OPEN } from '../sqlite/schema.ts'
+import type { Database, Row } from './database.ts'
+
+/** The format of the tables. It is stored in a row, because D1 and Turso do not let us set `user_version`. */
+const FORMAT = 1
+
+/**
+ * Each statement is safe to repeat, because there is no transaction around them. The columns mean the same as in
+ * ../sqlite/schema.ts. `billonce_journal` comes last, so its row proves that the rest was created.
+ */
+const TABLES = [
+  `CREATE TABLE IF NOT EXISTS billonce_entries (
+    id INTEGER PRIMARY KEY, endpoint TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL, scope TEXT NOT NULL,
+    kind TEXT NOT NULL, subject TEXT, operation_id TEXT NOT NULL, state TEXT NOT NULL, prunable_from_ms REAL,
+    is_lean INTEGER NOT NULL, entry TEXT NOT NULL, UNIQUE (key, endpoint))`,
+  'CREATE INDEX IF NOT EXISTS billonce_by_name ON billonce_entries (operation_id, kind, scope)',
+  `CREATE INDEX IF NOT EXISTS billonce_open ON billonce_entries (endpoint, scope, state) WHERE ${IS_OPEN}`,
+  'CREATE TABLE IF NOT EXISTS billonce_forgotten (kind TEXT PRIMARY KEY NOT NULL, named_at_ms REAL NOT NULL)',
+  `CREATE TABLE IF NOT EXISTS billonce_journal (
+    id INTEGER PRIMARY KEY, format INTEGER NOT NULL, born_at_ms REAL NOT NULL)`,
+]
+
+/**
+ * Checks the format, and creates the tables if the database has no journal. A journal that has lost its entries is not
+ * repaired, because it would then vouch for operations that it has forgotten.
+ *
+ * @returns when the journal was created
+ */
+export async function openTables(database: Database): Promise<number> {
+  const read = async (): Promise<Row | undefined> =>
+    (await database.read('SELECT format, born_at_ms FROM billonce_journal'))[0]
+  let row = await read().catch((error: unknown) => {
+    if (error instanceof Error && String(error.cause).includes('no such table')) return undefined
+    throw error
+  })
+  if (!row) {
+    for (const sql of TABLES) await database.write(sql)
+    await database.write('INSERT INTO billonce_journal VALUES (1, ?, ?) ON CONFLICT DO NOTHING', [FORMAT, Date.now()])
+    row = await read()
+  }
+  const [format, bornAtMs] = [Number(row?.['format']), Number(row?.['born_at_ms'])]
+  if (format > FORMAT) {
+    const message = `The journal has format ${format}, and this version reads up to ${FORMAT}. Update billonce.`
+    throw new JournalUnavailableError(message, { fault: 'newer-format' })
+  }
+  if (format === FORMAT && Number.isFinite(bornAtMs)) return bornAtMs
+  throw new JournalUnavailableError(
+    "The row of billonce_journal cannot be read. Check that the driver's all() returns objects keyed by column name.",
+    { fault: 'foreign' },
+  )
+}

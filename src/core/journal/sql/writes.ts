@@ -1,0 +1,83 @@
+/**
+ * The writes of `sqlJournal`. D1 has no interactive transactions, so each statement checks its own precondition. That
+ * also makes it safe to repeat after a lost response.
+ */
+import type { JournalEntry } from '../../model/entry.ts'
+import { encodeEntry } from '../codec.ts'
+import { getPrunableFromMs, isUnchangedSinceRead } from '../store.ts'
+import type { InsertResult, Seen } from '../store.ts'
+import type { Database } from './database.ts'
+import type { SqlValue } from './drivers.ts'
+import { decodeRow, selectRows } from './reads.ts'
+
+const SAME_OPERATION = 'operation_id = ? AND kind = ? AND scope = ? AND subject IS ?'
+const SAME_KEY = 'key = ? AND endpoint = ?'
+/** Takes the list as one JSON value, because D1 allows only 100 parameters. */
+const IS_LISTED = '(key, endpoint, version) IN (SELECT value ->> 0, value ->> 1, value ->> 2 FROM json_each(?))'
+const ALL_EXIST = `(SELECT count(*) FROM billonce_entries WHERE ${IS_LISTED}) = ?`
+
+const INSERT = `INSERT INTO billonce_entries
+  (version, state, prunable_from_ms, is_lean, entry, key, endpoint, operation_id, kind, scope, subject)
+  SELECT ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?
+  WHERE (SELECT count(*) = ? AND count(*) = total(${IS_LISTED}) FROM billonce_entries WHERE ${SAME_OPERATION})
+  ON CONFLICT (key, endpoint) DO NOTHING`
+const REPLACE = `UPDATE billonce_entries SET version = ?, state = ?, prunable_from_ms = ?, is_lean = ?, entry = ?
+  WHERE ${SAME_KEY} AND version = ?`
+const MARK_FORGOTTEN = `INSERT INTO billonce_forgotten SELECT ?, ? WHERE ${ALL_EXIST}
+  ON CONFLICT (kind) DO UPDATE SET named_at_ms = max(named_at_ms, excluded.named_at_ms)`
+const REMOVE = `DELETE FROM billonce_entries WHERE ${IS_LISTED} AND ${ALL_EXIST}`
+
+const MAX_INSERT_TRIES = 3
+
+export async function insertEntry(
+  database: Database,
+  entry: JournalEntry,
+  seen: readonly Seen[],
+): Promise<InsertResult> {
+  const text = encodeEntry(entry)
+  const name = [entry.operationId, entry.kind, entry.scope, entry.subject]
+  const key = [entry.key, entry.endpoint]
+  const values = [...listChangingValues(entry, text), ...key, ...name, seen.length, encodeVersions(seen), ...name]
+  for (let tries = 1; ; tries++) {
+    const { changes, isInDoubt } = await database.write(INSERT, values)
+    if (changes > 0) return { inserted: true }
+    const rows = await selectRows(database, `(${SAME_OPERATION}) OR (${SAME_KEY})`, [...name, ...key])
+    // If the stored entry is exactly ours, an earlier try was committed and only its response was lost.
+    if (isInDoubt && rows.some((row) => row['entry'] === text)) return { inserted: true }
+    const found = rows.map(decodeRow)
+    const isKeyTaken = found.some((other) => other.key === entry.key && other.endpoint === entry.endpoint)
+    // Otherwise the conflicting entry was pruned between the two statements.
+    const isConflict = isKeyTaken || !isUnchangedSinceRead(found, seen)
+    if (isConflict || tries === MAX_INSERT_TRIES) return { inserted: false, found }
+  }
+}
+
+export async function replaceEntry(database: Database, entry: JournalEntry): Promise<boolean> {
+  const text = encodeEntry(entry)
+  const key = [entry.key, entry.endpoint]
+  const values = [...listChangingValues(entry, text), ...key, entry.version - 1]
+  const { changes, isInDoubt } = await database.write(REPLACE, values)
+  return changes > 0 || (isInDoubt && (await selectRows(database, SAME_KEY, key))[0]?.['entry'] === text)
+}
+
+/** Raises `knowsSinceMs` before it deletes. After a crash in between, the journal vouches for less, never for more. */
+export async function removeEntries(database: Database, entries: readonly JournalEntry[]): Promise<boolean> {
+  if (entries.length === 0) return true
+  const versions = encodeVersions(entries)
+  const latestMs = new Map<string, number>()
+  for (const { kind, namedAtMs } of entries) latestMs.set(kind, Math.max(namedAtMs, latestMs.get(kind) ?? -Infinity))
+  for (const mark of latestMs)
+    if ((await database.write(MARK_FORGOTTEN, [...mark, versions, entries.length])).changes === 0) return false
+  const { changes, isInDoubt } = await database.write(REMOVE, [versions, versions, entries.length])
+  if (changes > 0 || !isInDoubt) return changes > 0
+  const hasListedKey = '(key, endpoint) IN (SELECT value ->> 0, value ->> 1 FROM json_each(?))'
+  return (await selectRows(database, hasListedKey, [versions])).length === 0
+}
+
+function listChangingValues(entry: JournalEntry, text: string): SqlValue[] {
+  return [entry.version, entry.state, getPrunableFromMs(entry), entry.request.body === null ? 1 : 0, text]
+}
+
+function encodeVersions(entries: readonly Seen[]): string {
+  return JSON.stringify(entries.map(({ key, endpoint, version }) => [key, endpoint, version]))
+}
