@@ -5,31 +5,37 @@
 import { JournalUnavailableError } from '../errors.ts'
 import type { JournalStore } from './store.ts'
 
-/** Creates a journal that rejects every call with an error that lists the alternatives. */
+/** Creates a journal that rejects every call with an error that names a journal for this runtime. */
 export function defaultJournal(): JournalStore {
-  const refuse = (): Promise<never> =>
-    Promise.reject(
-      new JournalUnavailableError(
-        'This runtime has no default journal, so nothing can be written down and nothing is sent. Pass one: ' +
-          'journal: sqliteJournal({ path }) from billonce/stores/sqlite for Node, indexedDbJournal() from ' +
-          'billonce/stores/indexeddb for browsers, or memoryJournal(), which forgets everything when the process ends.',
-        { fault: 'unavailable' },
-      ),
-    )
+  const reject = (): Promise<never> => {
+    const message = `This runtime has no default journal, and requests are stored before they are sent. Set the journal option to ${suggestJournal()}.`
+    return Promise.reject(new JournalUnavailableError(message, { fault: 'unavailable' }))
+  }
   return {
     durable: true,
     owner: 'none',
-    insert: refuse,
-    replace: refuse,
-    get: refuse,
-    getByKey: refuse,
-    history: refuse,
-    listDeliverable: refuse,
-    countOpen: refuse,
-    list: refuse,
-    remove: refuse,
-    knowsSinceMs: refuse,
-    isGone: refuse,
+    insert: reject,
+    replace: reject,
+    get: reject,
+    getByKey: reject,
+    history: reject,
+    listDeliverable: reject,
+    countOpen: reject,
+    list: reject,
+    remove: reject,
+    knowsSinceMs: reject,
+    isGone: reject,
     close: () => Promise.resolve(),
   }
+}
+
+function suggestJournal(): string {
+  const { navigator, EdgeRuntime } = globalThis as { navigator?: Partial<Navigator>; EdgeRuntime?: string }
+  const turso = 'sqlJournal(libsqlDriver(client)) from billonce/stores/sql, for Turso'
+  // Vercel's Edge runtime: https://vercel.com/docs/functions/runtimes/edge#check-if-you're-running-on-the-edge-runtime
+  if (EdgeRuntime) return turso
+  if (navigator?.userAgent === 'Cloudflare-Workers')
+    return 'sqlJournal(d1Driver(env.DB)) or sqlJournal(durableObjectDriver(ctx.storage)) from billonce/stores/sql'
+  if (navigator?.product === 'ReactNative') return 'sqlJournal(expoDriver(database)) from billonce/stores/sql'
+  return `sqliteJournal({ path }) from billonce/stores/sqlite in Node, indexedDbJournal() from billonce/stores/indexeddb in a browser, or ${turso}. For tests there is memoryJournal()`
 }

@@ -1,20 +1,20 @@
 /** The default journal of each runtime. */
 import { existsSync } from 'node:fs'
-import { expect, test } from 'vitest'
-import { defaultJournal as journalOfNode } from '../../../src/core/journal/default-node.ts'
-import { defaultJournal as journalOfNobody } from '../../../src/core/journal/default-none.ts'
+import { expect, onTestFinished, test, vi } from 'vitest'
+import { defaultJournal as nodeJournal } from '../../../src/core/journal/default-node.ts'
+import { defaultJournal as missingJournal } from '../../../src/core/journal/default-none.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 
 test('the default journal in Node is durable and creates no file until it is used', async () => {
   const wasThere = existsSync('.billonce')
-  const journal = journalOfNode()
+  const journal = nodeJournal()
   expect(journal.durable).toBe(true)
   await journal.close()
   expect(existsSync('.billonce')).toBe(wasThere)
 })
 
 test('the default journal in an unknown runtime rejects every call and lists the alternatives', async () => {
-  const journal = journalOfNobody()
+  const journal = missingJournal()
   const entry = sampleEntry()
   const calls = [
     journal.insert(entry, []),
@@ -37,4 +37,15 @@ test('the default journal in an unknown runtime rejects every call and lists the
     })
   }
   await journal.close()
+})
+
+test.each([
+  ['navigator', { userAgent: 'Cloudflare-Workers' }, ['d1Driver', 'durableObjectDriver']],
+  ['navigator', { product: 'ReactNative' }, ['expoDriver']],
+  ['EdgeRuntime', 'edge-runtime', ['libsqlDriver']],
+])('with %s = %j, the error suggests only %j', async (name, value, drivers) => {
+  vi.stubGlobal(name, value)
+  onTestFinished(() => void vi.unstubAllGlobals())
+  const message = await missingJournal().countOpen().catch(String)
+  expect((message as string).match(/\w+Driver|sqliteJournal|indexedDbJournal|memoryJournal/g)).toEqual(drivers)
 })
