@@ -38,20 +38,30 @@ export function raceDeadline<T>(
   })
 }
 
+/** {@link raceDeadline} on the platform's timers, for code that has no injected clock. `Infinity` sets no timer. */
+export function raceTimeout<T>(work: Promise<T>, timeoutMs: number): Promise<T | undefined> {
+  if (timeoutMs === Infinity) return work
+  const timer = (ms: number, wake: () => void): (() => void) => {
+    const id = setTimeout(wake, ms)
+    return () => clearTimeout(id)
+  }
+  return raceDeadline({ monotonicMs: () => 0, timer }, work, timeoutMs)
+}
+
 /**
- * Runs `work` for each item, in order, with at most `most` running at once. Resolves when all have finished. `work`
+ * Runs `work` for each item, in order, with at most `limit` running at once. Resolves when all have finished. `work`
  * must not reject.
  */
 export async function forEachConcurrent<T>(
   items: AsyncIterable<T> | Iterable<T>,
-  most: number,
+  limit: number,
   work: (item: T) => Promise<void>,
 ): Promise<void> {
   const working = new Set<Promise<void>>()
   for await (const item of items) {
-    while (working.size >= most) await Promise.race(working)
-    const one: Promise<void> = work(item).finally(() => working.delete(one))
-    working.add(one)
+    while (working.size >= limit) await Promise.race(working)
+    const task: Promise<void> = work(item).finally(() => working.delete(task))
+    working.add(task)
   }
   await Promise.all(working)
 }

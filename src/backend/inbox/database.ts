@@ -2,15 +2,15 @@
  * The inbox's tables, and transactions on the user's pool. Statements are batched, so that the inbox adds only one
  * round trip to a request.
  */
-import { mustBe } from '../../core/errors.ts'
+import { InvalidInputError, mustBe } from '../../core/errors.ts'
+import { MAX_TRANSACTION_MS, runOrmTransaction } from '../postgres/orm-transaction.ts'
+import type { OrmAdapter } from '../postgres/orm-transaction.ts'
 import { Connections, createQuery, runAll, withClient } from '../postgres/pool.ts'
-import type { PostgresClient, PostgresPool, ResultRow } from '../postgres/pool.ts'
+import type { PostgresClient, PostgresPool, Query, ResultRow } from '../postgres/pool.ts'
 import { buildMigrationScript, readTableNames, runMigration } from '../postgres/schema.ts'
 import { guardTransaction } from '../postgres/transaction-guard.ts'
+import { createTransactionQuery } from '../postgres/transaction-query.ts'
 import type { PostgresJournalPlace, TableNames } from '../postgres/schema.ts'
-
-/** Includes the wait for a connection. */
-const MAX_TRANSACTION_MS = 60_000
 
 /** A client from your pool, inside a transaction. */
 export interface Transaction extends PostgresClient {
@@ -21,33 +21,46 @@ export interface Transaction extends PostgresClient {
   ): Promise<{ readonly rows: Row[]; readonly rowCount?: number | null }>
 }
 
-/** A transaction's result, and the SQL that ends it. */
+/** A transaction after its first statements. */
+interface OpenTransaction {
+  /** The rows of those statements. */
+  readonly rows: readonly ResultRow[]
+  /** What a handler gets: the ORM's transaction, or a {@link Transaction}. */
+  readonly db: unknown
+  readonly query: Query
+}
+
+/** A transaction's result, and the last statements before its commit. */
 export interface TransactionEnd<T> {
   readonly result: T
-  /** The final statements, ending in `COMMIT` or `ROLLBACK`. */
-  readonly sql: string
+  readonly statements: readonly string[]
 }
+
+type TransactionWork<T> = (open: OpenTransaction) => TransactionEnd<T> | Promise<TransactionEnd<T>>
 
 /** What the first connection found out about the database. */
 interface DatabaseSetup {
-  /** The first statements of every transaction. */
-  readonly begin: string
+  readonly name: string
+  /** The statements that follow every `BEGIN`. */
+  readonly settings: readonly string[]
   /** Tables from an older version lack this index until the user runs {@link inboxSql}. */
   readonly hasIndexBySource: boolean
 }
 
-/** A column for {@link Database.buildDuplicateCommit}. */
-export const HAS_STANDBY = `current_setting('synchronous_standby_names') <> '' AS "hasStandby"`
+/** A column for {@link Database.buildStandbyWait}. */
+export const HAS_STANDBY = `current_setting('synchronous_standby_names') <> '' AS has_standby`
 
 export class Database {
   /** Quoted, schema-qualified table names. */
   readonly requests: string
   readonly events: string
   readonly #connections: Connections<DatabaseSetup>
+  readonly #ormAdapter: OrmAdapter<unknown> | undefined
 
   /** @throws {InvalidInputError} the pool, schema or prefix is invalid */
-  constructor(pool: PostgresPool, place: PostgresJournalPlace) {
+  constructor(pool: PostgresPool, place: PostgresJournalPlace, ormAdapter?: OrmAdapter<unknown>) {
     mustBe(typeof (pool as unknown as ResultRow | undefined)?.['connect'] === 'function', 'pool', 'a Pool of pg')
+    this.#ormAdapter = ormAdapter
     const names = readTableNames(place)
     this.requests = qualifyName(names, 'requests')
     this.events = qualifyName(names, 'events')
@@ -64,44 +77,63 @@ export class Database {
 
   /** Runs statements in a transaction of their own, and returns all rows. */
   async run(sql: string): Promise<readonly ResultRow[]> {
-    return await this.transaction(sql, (_, rows) => ({ result: rows, sql: 'COMMIT' }))
+    return await this.transaction([sql], ({ rows }) => ({ result: rows, statements: [] }))
   }
 
   /**
-   * Runs `work` in a transaction.
+   * Runs `work` in a transaction on the pool.
    *
    * @param opening the first statements; their rows are passed to `work`
    * @throws any error from `work` or the database. The transaction was rolled back, unless the response to its `COMMIT`
    *   was lost.
    */
-  async transaction<T>(
-    opening: string,
-    work: (client: Transaction, rows: readonly ResultRow[]) => TransactionEnd<T> | Promise<TransactionEnd<T>>,
-  ): Promise<T> {
-    const { begin } = await this.open()
+  async transaction<T>(opening: readonly string[], work: TransactionWork<T>): Promise<T> {
+    const { settings } = await this.open()
     return await this.#connections.transaction(async (client) => {
-      const { result, sql } = await work(
-        guardTransaction(client, 'reject') as Transaction,
-        await runAll(client, `${begin}${opening}`),
-      )
-      await runAll(client, sql)
+      const rows = await runAll(client, ['BEGIN ISOLATION LEVEL READ COMMITTED', ...settings, ...opening].join('; '))
+      const db = guardTransaction(client, 'reject')
+      const { result, statements } = await work({ rows, db, query: createQuery(client) })
+      await runAll(client, [...statements, 'COMMIT'].join('; '))
       return result
     }, MAX_TRANSACTION_MS)
   }
 
   /**
-   * Builds the SQL that commits a duplicate. The original may not be replicated yet, if its process died while waiting
+   * Like {@link Database.transaction}, for work that calls a handler. With an adapter, the ORM opens the transaction.
+   * The statements are then sent one by one, because ORMs do not return the rows of several.
+   */
+  async handlerTransaction<T>(opening: readonly string[], work: TransactionWork<T>): Promise<T> {
+    if (!this.#ormAdapter) return await this.transaction(opening, work)
+    const { name, settings } = await this.open()
+    return await runOrmTransaction(this.#ormAdapter, async (db, client) => {
+      const query = createTransactionQuery(client)
+      for (const statement of ['SET TRANSACTION ISOLATION LEVEL READ COMMITTED', ...settings]) await query(statement)
+      const [connected] = await query('SELECT current_database()::text AS name')
+      if (connected?.['name'] !== name)
+        throw new InvalidInputError('ormAdapter', 'The ORM uses another database than the pool. Connect both to one.')
+      const rows: ResultRow[] = []
+      for (const statement of opening) rows.push(...(await query(statement)))
+      const { result, statements } = await work({ rows, db, query })
+      for (const statement of statements) await query(statement)
+      return result
+    })
+  }
+
+  /**
+   * Builds the last statements for a duplicate. The original may not be replicated yet, if its process died while waiting
    * for the synchronous standby, so this commit must wait for the standby too. PostgreSQL waits only if the transaction
    * wrote to the WAL (xact.c), so we insert a dummy row and roll it back. Locking the stored event instead would block
    * until its handler finishes.
    *
    * @param rows must include the column {@link HAS_STANDBY}
    */
-  buildDuplicateCommit(rows: readonly ResultRow[]): string {
-    if (!rows.some((row) => row['hasStandby'] === true)) return 'COMMIT'
-    return `SAVEPOINT billonce_wait;
-      INSERT INTO ${this.requests} (account, key, path, fields, status, answer) VALUES ('', pg_backend_pid(), '', '', 0, '');
-      ROLLBACK TO SAVEPOINT billonce_wait; COMMIT`
+  buildStandbyWait(rows: readonly ResultRow[]): string[] {
+    if (!rows.some((row) => row['has_standby'] === true)) return []
+    return [
+      'SAVEPOINT billonce_wait',
+      `INSERT INTO ${this.requests} (account, key, path, fields, status, answer) VALUES ('', pg_backend_pid(), '', '', 0, '')`,
+      'ROLLBACK TO SAVEPOINT billonce_wait',
+    ]
   }
 }
 
@@ -109,21 +141,24 @@ async function setUpDatabase(client: PostgresClient, names: TableNames): Promise
   const query = createQuery(client)
   const [found] = await query(`SELECT to_regclass('${qualifyName(names, 'events')}') IS NOT NULL AS "isThere",
     (SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass('${qualifyName(names, 'events_by_source')}')) AS "hasIndex",
-    current_setting('synchronous_commit') AS commit, current_setting('idle_in_transaction_session_timeout') AS idle`)
+    current_database() AS name, current_setting('synchronous_commit') AS commit, current_setting('idle_in_transaction_session_timeout') AS idle`)
   const isNew = found?.['isThere'] !== true
   if (isNew) await runMigration(query, names, buildInboxTablesSql(names), 'inboxSql')
-  return { begin: buildBeginSql(found), hasIndexBySource: isNew || found['hasIndex'] === true }
+  return {
+    name: String(found?.['name']),
+    settings: buildSettings(found),
+    hasIndexBySource: isNew || found['hasIndex'] === true,
+  }
 }
 
 /**
- * Builds the SQL that starts every transaction. It forces a durable commit, and sets an idle timeout so that a frozen
+ * Builds the settings of every transaction. They force a durable commit, and set an idle timeout so that a frozen
  * process cannot hold its locks forever. `remote_apply` and a timeout set by the user are kept.
  */
-function buildBeginSql(settings: ResultRow | undefined): string {
-  const commit = settings?.['commit'] === 'remote_apply' ? 'remote_apply' : 'on'
-  const idle =
-    settings?.['idle'] === '0' ? `SET LOCAL idle_in_transaction_session_timeout = ${MAX_TRANSACTION_MS};` : ''
-  return `BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL synchronous_commit = ${commit}; ${idle}`
+function buildSettings(session: ResultRow | undefined): string[] {
+  const commit = `SET LOCAL synchronous_commit = ${session?.['commit'] === 'remote_apply' ? 'remote_apply' : 'on'}`
+  const idle = `SET LOCAL idle_in_transaction_session_timeout = ${MAX_TRANSACTION_MS}`
+  return session?.['idle'] === '0' ? [commit, idle] : [commit]
 }
 
 /**
@@ -135,9 +170,13 @@ export function inboxSql(place: PostgresJournalPlace = {}): string {
   return `${buildMigrationScript(names, buildInboxTablesSql(names)).trim().replaceAll(/^ {4}/gm, '')}\n`
 }
 
-/** Quotes a string for SQL. The `E'…'` form does not depend on `standard_conforming_strings`. */
+/**
+ * Quotes a string for SQL. The `E'…'` form does not depend on `standard_conforming_strings`. `$` and `?` are escaped,
+ * because an ORM would take them for placeholders.
+ */
 export function quoteLiteral(text: string): string {
-  return `E'${text.replace(/['\\]/g, '$&$&')}'`
+  const escaped = text.replace(/['\\]/g, '$&$&').replaceAll('$', '\\044').replaceAll('?', '\\077')
+  return `E'${escaped}'`
 }
 
 function qualifyName({ schema, prefix }: TableNames, name: string): string {

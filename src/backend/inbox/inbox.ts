@@ -3,12 +3,16 @@
  * effect once, no matter how often it arrives.
  */
 import { mustBe } from '../../core/errors.ts'
+import { DAY_MS } from '../../core/model/time.ts'
 import { Database } from './database.ts'
+import type { Transaction } from './database.ts'
 import { WebhookQueue } from './webhooks.ts'
 import type { EventName, EventSource, EventWork, FailingEvent } from './webhooks.ts'
 import { respondToErrors } from './read-request.ts'
 import { applyOnce } from './requests.ts'
 import type { OnceOptions, OnceWork } from './requests.ts'
+import { readOrmAdapter } from '../postgres/orm-transaction.ts'
+import type { OrmAdapter, TransactionOr } from '../postgres/orm-transaction.ts'
 import type { PostgresPool } from '../postgres/pool.ts'
 import type { PostgresJournalPlace } from '../postgres/schema.ts'
 
@@ -30,9 +34,16 @@ export { microsoftGraph, sendgrid, standardWebhooks, stripeEvents } from './webh
 export { answerNode } from '../node-adapter.ts'
 export type { NodeRequest, NodeResponse } from '../node-adapter.ts'
 
-export interface InboxOptions extends PostgresJournalPlace {
+export interface InboxOptions<Tx = unknown> extends PostgresJournalPlace {
   /** Your `pg` pool for the database that your handlers write to. The inbox never closes it. */
   readonly pool: PostgresPool
+  /**
+   * Makes `db` in the handlers a transaction of your ORM, such as with `prismaAdapter(prisma)` from `billonce/postgres`.
+   * The ORM must use the same database as `pool`.
+   *
+   * @default `db` is a `pg` client
+   */
+  readonly ormAdapter?: OrmAdapter<Tx> | undefined
   /**
    * Called with handler errors, database errors and warnings, such as for a key that seems to contain a missing value.
    *
@@ -41,7 +52,7 @@ export interface InboxOptions extends PostgresJournalPlace {
   readonly onError?: ((error: unknown) => void) | undefined
 }
 
-export interface Inbox {
+export interface Inbox<Db = Transaction> {
   /**
    * Applies a request once for each `account` and `Idempotency-Key`. The handler's writes, the key and the response are
    * committed together. Never rejects.
@@ -60,7 +71,7 @@ export interface Inbox {
    * | handler throws | 500. Nothing is stored, so a retry runs the handler again |
    *
    * A duplicate has the same path and the same JSON, ignoring field order and `volatileFields`. `eur` equals `EUR`, and
-   * `1` equals `"1"`. `db` rejects `BEGIN`, `COMMIT` and `ROLLBACK`, but allows savepoints.
+   * `1` equals `"1"`. Without `ormAdapter`, `db` rejects `BEGIN`, `COMMIT` and `ROLLBACK`, but allows savepoints.
    *
    * @param work the handler. It must write only through `db`, leave the transaction open, call no other system, and
    *   finish within 60 seconds.
@@ -72,7 +83,7 @@ export interface Inbox {
    *   }),
    * )
    */
-  once(request: Request, options: OnceOptions, work: OnceWork): Promise<Response>
+  once(request: Request, options: OnceOptions, work: OnceWork<Db>): Promise<Response>
 
   /**
    * Creates the webhook endpoint for one sender. Call it at startup, so that stored events are processed after a
@@ -92,7 +103,7 @@ export interface Inbox {
    */
   events<E>(
     source: EventSource<E>,
-    work: EventWork<E>,
+    work: EventWork<E, Db>,
   ): (request: Request, options: { readonly account: string }) => Promise<Response>
 
   /**
@@ -132,7 +143,7 @@ export interface Inbox {
   prune(options: { readonly olderThanMs: number }): Promise<number>
 }
 
-const MIN_PRUNE_AGE_MS = 40 * 86_400_000
+const MIN_PRUNE_AGE_MS = 40 * DAY_MS
 
 /**
  * Creates an inbox. The first request creates its tables if they do not exist.
@@ -141,14 +152,14 @@ const MIN_PRUNE_AGE_MS = 40 * 86_400_000
  * @example
  * const inbox = createInbox({ pool: new Pool({ connectionString: process.env['DATABASE_URL'] }) })
  */
-export function createInbox(options: InboxOptions): Inbox {
+export function createInbox<Tx = unknown>(options: InboxOptions<Tx>): Inbox<TransactionOr<Tx, Transaction>> {
   mustBe(typeof options === 'object' && (options as unknown) !== null, 'options', 'an object with a pool')
   const { pool, onError = (error) => console.error('billonce/inbox:', error) } = options
-  const database = new Database(pool, options)
+  const database = new Database(pool, options, readOrmAdapter(options.ormAdapter))
   const events = new WebhookQueue(database, onError)
-  return {
-    once: async (request, about, work) =>
-      await respondToErrors(async () => await applyOnce(database, request, about, work, onError), onError),
+  const inbox: Inbox<unknown> = {
+    once: async (request, onceOptions, work) =>
+      await respondToErrors(async () => await applyOnce(database, request, onceOptions, work, onError), onError),
     events(source, work) {
       events.register(source, work)
       return async (request, { account }) =>
@@ -174,4 +185,6 @@ export function createInbox(options: InboxOptions): Inbox {
       return rows.reduce((sum, row) => sum + Number(row['count'] ?? 0), 0)
     },
   }
+  // The adapter decides what `db` is.
+  return inbox as Inbox<TransactionOr<Tx, Transaction>>
 }

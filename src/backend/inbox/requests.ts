@@ -11,7 +11,6 @@ import { isJsonObject } from '../../core/model/json.ts'
 import { createFingerprint, findDifferingFields } from '../../core/model/fingerprint.ts'
 import { findMissingValue, findSuspiciousPart, readName } from '../../core/model/identifiers.ts'
 import { deriveKey, readOperationId } from '../../core/model/key.ts'
-import { runAll } from '../postgres/pool.ts'
 import type { ResultRow } from '../postgres/pool.ts'
 import { HAS_STANDBY, quoteLiteral } from './database.ts'
 import type { Database, Transaction, TransactionEnd } from './database.ts'
@@ -32,7 +31,7 @@ export interface OnceOptions {
 }
 
 /** What the handler of `inbox.once` receives for a request that has not taken effect yet. */
-export interface OnceRequest {
+export interface OnceRequest<Db = Transaction> {
   readonly body: JsonObject
   /** The request's `Idempotency-Key`. Another account may use the same key. */
   readonly key: string
@@ -42,12 +41,12 @@ export interface OnceRequest {
    * of any charge that this request causes, so that two accounts with the same key are both charged.
    */
   readonly operationId: string
-  /** The database client of the transaction. Make all writes through it. */
-  readonly db: Transaction
+  /** The database client of the transaction, or your ORM's transaction. Make all writes through it. */
+  readonly db: Db
 }
 
 /** Handles a request, and returns the fields of the JSON response. The response's `id` defaults to the key. */
-export type OnceWork = (request: OnceRequest) => Promise<object | undefined> | object | undefined
+export type OnceWork<Db = Transaction> = (request: OnceRequest<Db>) => Promise<object | undefined> | object | undefined
 
 /** A registered symbol, so that an inbox also recognizes a `declined()` from another copy of this package. */
 const DECLINED = Symbol.for('billonce.declined')
@@ -111,22 +110,26 @@ export async function applyOnce(
   database: Database,
   request: Request,
   options: OnceOptions,
-  work: OnceWork,
+  work: OnceWork<unknown>,
   onWarning: (warning: Error) => void,
 ): Promise<Response> {
-  const asked = await parseOnceRequest(request, options)
-  const named = `FROM ${database.requests} WHERE account = ${quoteLiteral(asked.account)} AND key = ${quoteLiteral(asked.key)}`
-  const lock = quoteLiteral([database.requests, asked.account, asked.key].join('\n'))
+  const parsed = await parseOnceRequest(request, options)
+  const fromStored = `FROM ${database.requests} WHERE account = ${quoteLiteral(parsed.account)} AND key = ${quoteLiteral(parsed.key)}`
+  const lock = quoteLiteral([database.requests, parsed.account, parsed.key].join('\n'))
   // Take the lock first: under READ COMMITTED, the next statement then sees what the previous lock holder stored. For
   // speed, a new request gets no rows or columns back. Only a duplicate needs a second query.
-  const opening = `SELECT WHERE NOT pg_try_advisory_xact_lock(hashtextextended(${lock}, 0)); SELECT ${named}; SAVEPOINT billonce_work`
-  return await database.transaction(opening, async (db, rows) => {
+  const opening = [
+    `SELECT WHERE NOT pg_try_advisory_xact_lock(hashtextextended(${lock}, 0))`,
+    `SELECT ${fromStored}`,
+    'SAVEPOINT billonce_work',
+  ]
+  return await database.handlerTransaction(opening, async ({ rows, db, query }) => {
     if (rows.length > 0) {
-      const [stored] = await runAll(db, `SELECT path, fields, status, answer, ${HAS_STANDBY} ${named}`)
-      if (stored) return { result: replayResponse(stored, asked), sql: database.buildDuplicateCommit([stored]) }
+      const [stored] = await query(`SELECT path, fields, status, answer, ${HAS_STANDBY} ${fromStored}`)
+      if (stored) return { result: replayResponse(stored, parsed), statements: database.buildStandbyWait([stored]) }
       throw new HttpError(409, 'idempotency_key_in_use', 'A request with this key is under way. Send it again later.')
     }
-    const { key, account, body } = asked
+    const { key, account, body } = parsed
     const missing = findMissingValue(key)
     if (missing !== undefined)
       throw new HttpError(
@@ -142,7 +145,7 @@ export async function applyOnce(
       )
     return buildCommit(
       await work({ body, key, account, operationId: buildOperationId(account, key), db }),
-      asked,
+      parsed,
       database,
     )
   })
@@ -176,11 +179,11 @@ async function parseOnceRequest(request: Request, options: OnceOptions): Promise
 }
 
 /** Returns the stored response, or throws a 422 if the key was used for a different request. */
-function replayResponse(stored: ResultRow, asked: ParsedRequest): Response {
+function replayResponse(stored: ResultRow, parsed: ParsedRequest): Response {
   const fields = JSON.parse(String(stored['fields'])) as Fingerprint
   const differing = [
-    ...(stored['path'] === asked.path ? [] : ['the path']),
-    ...findDifferingFields(fields, asked.fields, asked.volatileFields, asked.body),
+    ...(stored['path'] === parsed.path ? [] : ['the path']),
+    ...findDifferingFields(fields, parsed.fields, parsed.volatileFields, parsed.body),
   ]
   if (differing.length > 0)
     throw new HttpError(
@@ -193,20 +196,22 @@ function replayResponse(stored: ResultRow, asked: ParsedRequest): Response {
 
 function buildCommit(
   result: object | undefined,
-  asked: ParsedRequest,
+  parsed: ParsedRequest,
   { requests }: Database,
 ): TransactionEnd<Response> {
   const isDeclined = isDeclinedResult(result)
   const isFields = result === undefined || !(result instanceof Response || Array.isArray(result))
   mustBe(isFields, 'The result of the work', 'an object with the fields of the answer, not a Response or a list')
   const status = isDeclined ? 402 : 200
-  const text = isDeclined ? errorJson(result.code, result.message) : JSON.stringify({ id: asked.key, ...result })
-  const values = [asked.account, asked.key, asked.path, JSON.stringify(asked.fields), String(status), text]
+  const text = isDeclined ? errorJson(result.code, result.message) : JSON.stringify({ id: parsed.key, ...result })
+  const values = [parsed.account, parsed.key, parsed.path, JSON.stringify(parsed.fields), String(status), text]
   return {
     result: jsonResponse(status, text),
-    // RELEASE fails if the handler has ended the transaction itself.
-    sql: `${isDeclined ? 'ROLLBACK TO SAVEPOINT billonce_work; ' : ''}RELEASE SAVEPOINT billonce_work;
-      INSERT INTO ${requests} (account, key, path, fields, status, answer) VALUES (${values.map(quoteLiteral).join(', ')});
-      COMMIT`,
+    statements: [
+      ...(isDeclined ? ['ROLLBACK TO SAVEPOINT billonce_work'] : []),
+      // RELEASE fails if the handler has ended the transaction itself.
+      'RELEASE SAVEPOINT billonce_work',
+      `INSERT INTO ${requests} (account, key, path, fields, status, answer) VALUES (${values.map(quoteLiteral).join(', ')})`,
+    ],
   }
 }

@@ -53,14 +53,14 @@ export interface EventSource<E> {
 }
 
 /** What an event handler receives. */
-export interface DueEvent<E> extends ReceivedEvent<E> {
+export interface DueEvent<E, Db = Transaction> extends ReceivedEvent<E> {
   readonly account: string
-  /** The database client of the transaction that marks the event as done. */
-  readonly db: Transaction
+  /** The database client of the transaction that marks the event as done, or your ORM's transaction. */
+  readonly db: Db
 }
 
 /** Handles an event. The event is done when the handler resolves, and is retried if it throws. */
-export type EventWork<E> = (due: DueEvent<E>) => unknown
+export type EventWork<E, Db = Transaction> = (due: DueEvent<E, Db>) => unknown
 
 /** Identifies a stored event. */
 export interface EventName {
@@ -96,7 +96,7 @@ type EventColumns = [nr: string, source: string, account: string, id: string]
 export class WebhookQueue {
   readonly #database: Database
   readonly #onError: (error: unknown) => void
-  readonly #handlers = new Map<string, EventWork<unknown>>()
+  readonly #handlers = new Map<string, EventWork<unknown, unknown>>()
   readonly #workers = new Set<Promise<void>>()
   #timer: ReturnType<typeof setInterval> | undefined
   #claimCount = 0
@@ -107,15 +107,15 @@ export class WebhookQueue {
   }
 
   /** @throws {InvalidInputError} the source's name is missing or already registered */
-  register<E>(source: EventSource<E>, work: EventWork<E>): void {
+  register<E>(source: EventSource<E>, work: EventWork<E, unknown>): void {
     const name = readName(source.name, 'source.name')
     mustBe(!this.#handlers.has(name), 'source.name', `another name than '${name}', which has a handler already`)
-    this.#handlers.set(name, work as EventWork<unknown>)
+    this.#handlers.set(name, work as EventWork<unknown, unknown>)
   }
 
   /** Verifies a webhook and stores its events. Resolves after they are committed. */
   async receive<E>(source: EventSource<E>, request: Request, account: string): Promise<Response> {
-    const whose = quoteLiteral(readName(account, 'account'))
+    const quotedAccount = quoteLiteral(readName(account, 'account'))
     const bytes = await readInboxBody(request)
     const { headers, url } = request
     let why = `The source ${source.name} rejected this webhook. Check its secret.`
@@ -143,20 +143,21 @@ export class WebhookQueue {
       throw refusal
     }
     const { rows, unnamed, faults } = await buildEventRows(read, bytes)
-    if (rows.length > 0) await this.#store(rows.map((row) => `(${quoteLiteral(source.name)}, ${whose}, ${row})`))
+    if (rows.length > 0)
+      await this.#store(rows.map((row) => `(${quoteLiteral(source.name)}, ${quotedAccount}, ${row})`))
     if (this.#timer) this.#startWorker()
-    const ofAll = `of ${read.length} events of ${source.name}`
+    const total = `of ${read.length} events of ${source.name}`
     if (unnamed.length > 0)
       this.#onError(
         new Error(
-          `${unnamed.length} ${ofAll} have no id of 1 to 255 characters. They are stored but not worked on: listFailing() shows them, and rerun() starts one. Give such events an id in the \`read\` of the source, or leave them out there.`,
+          `${unnamed.length} ${total} have no id of 1 to 255 characters. They are stored but not worked on: listFailing() shows them, and rerun() starts one. Give such events an id in the \`read\` of the source, or leave them out there.`,
           { cause: unnamed[0] },
         ),
       )
     if (faults.length === 0) return jsonResponse(status, '{"received":true}')
     if (faults.every((fault) => fault instanceof RangeError)) {
       this.#onError(
-        new Error(`${faults.length} ${ofAll} are nested too deep, and were refused. The others are stored.`),
+        new Error(`${faults.length} ${total} are nested too deep, and were refused. The others are stored.`),
       )
       throw createTooDeepError()
     }
@@ -164,7 +165,7 @@ export class WebhookQueue {
     throw new HttpError(
       500,
       'event-not-readable',
-      `${faults.length} ${ofAll} are no JSON. The others are stored. Return plain data from the \`read\` of the source.`,
+      `${faults.length} ${total} are no JSON. The others are stored. Return plain data from the \`read\` of the source.`,
       { cause: faults[0] },
     )
   }
@@ -177,9 +178,9 @@ export class WebhookQueue {
       SELECT EXISTS (SELECT FROM stored) AS "isNew", ${HAS_STANDBY}`
     for (let tries = 1; ; tries += 1) {
       try {
-        return await database.transaction(insert, (_, found) => ({
+        return await database.transaction([insert], ({ rows: found }) => ({
           result: undefined,
-          sql: found[0]?.['isNew'] === true ? 'COMMIT' : database.buildDuplicateCommit(found),
+          statements: found[0]?.['isNew'] === true ? [] : database.buildStandbyWait(found),
         }))
       } catch (error) {
         // 23505 is a unique violation. `ON CONFLICT` covers the primary key, so the sequence for `nr` must be behind.
@@ -251,10 +252,10 @@ export class WebhookQueue {
   /** Starts another worker, unless the limit is reached. A worker exits when no event is due. */
   #startWorker(): void {
     if (this.#workers.size >= MAX_WORKERS) return
-    const lane = this.#drain(() => this.#timer === undefined)
+    const worker = this.#drain(() => this.#timer === undefined)
       .catch(this.#onError)
-      .finally(() => this.#workers.delete(lane))
-    this.#workers.add(lane)
+      .finally(() => this.#workers.delete(worker))
+    this.#workers.add(worker)
   }
 
   async #drain(isStopped: () => boolean): Promise<void> {
@@ -276,12 +277,12 @@ export class WebhookQueue {
     const sources = [...this.#handlers.keys()].map(quoteLiteral)
     // Rotate the sources, so that a burst from one does not starve the others.
     sources.push(...sources.splice(0, this.#claimCount++ % sources.length))
-    const firstOf = (names: string, order: string): string =>
+    const selectFirst = (names: string, order: string): string =>
       `(SELECT nr FROM ${events} WHERE done_at IS NULL AND next_at <= now() AND source = ANY(ARRAY[${names}])
         ORDER BY ${order} LIMIT 1 FOR UPDATE SKIP LOCKED)`
     const next = hasIndexBySource
-      ? `coalesce(${sources.map((name) => firstOf(name, 'source, next_at')).join(', ')})`
-      : firstOf(sources.join(', '), 'next_at')
+      ? `coalesce(${sources.map((name) => selectFirst(name, 'source, next_at')).join(', ')})`
+      : selectFirst(sources.join(', '), 'next_at')
     // With stale statistics after a burst, PostgreSQL expects few rows and sorts them all. Disabling sorts forces it to
     // use the index.
     const [row] = await this.#database.run(
@@ -300,16 +301,18 @@ export class WebhookQueue {
     // The advisory lock is held while the handler runs, so a second worker skips the event. The row lock is waited for,
     // because other workers' claims hold it briefly.
     const isOurs = `pg_try_advisory_xact_lock(hashtextextended(${quoteLiteral(`${events}\n${nr}`)}, 0))`
-    const opening = `SELECT event FROM ${events} WHERE nr = ${nr} AND ${IS_OPEN} AND ${isOurs} FOR UPDATE;
-      SAVEPOINT billonce_work`
+    const opening = [
+      `SELECT event FROM ${events} WHERE nr = ${nr} AND ${IS_OPEN} AND ${isOurs} FOR UPDATE`,
+      'SAVEPOINT billonce_work',
+    ]
     try {
-      await this.#database.transaction(opening, async (db, [row]) => {
-        if (!row) return { result: undefined, sql: 'ROLLBACK' }
+      await this.#database.handlerTransaction(opening, async ({ rows: [row], db }) => {
+        if (!row) return { result: undefined, statements: [] }
         const event: unknown = JSON.parse(String(row['event']))
         await this.#handlers.get(source)?.({ id, account, event, db })
         const done = `UPDATE ${events} SET done_at = now(), error = NULL WHERE nr = ${nr}`
         // RELEASE fails if the handler has ended the transaction itself.
-        return { result: undefined, sql: `RELEASE SAVEPOINT billonce_work; ${done}; COMMIT` }
+        return { result: undefined, statements: ['RELEASE SAVEPOINT billonce_work', done] }
       })
     } catch (error) {
       this.#onError(new Error(`The event ${id} of ${source} failed. It will be tried again.`, { cause: error }))

@@ -1,4 +1,4 @@
-/** `billonce/postgres`: the PostgreSQL journal, and `enqueueIn`, a transactional outbox for billing writes. */
+/** `billonce/postgres`: the PostgreSQL journal, `enqueueIn` (a transactional outbox for billing writes), and ORM adapters. */
 import type { BillingClient, WriteOptions } from '../../core/client/api.ts'
 import { getInternals, openEntry } from '../../core/client/internals.ts'
 import { Journal } from '../../core/journal/journal.ts'
@@ -22,6 +22,9 @@ import type { Outcome, Queued } from '../../core/model/outcome.ts'
 import type { Receipt } from '../../core/model/verdict.ts'
 import type { PostgresClient } from './journal.ts'
 
+export { drizzleAdapter, kyselyAdapter, postgresJsAdapter, prismaAdapter } from './orm-adapters.ts'
+export type { DrizzleSql } from './orm-adapters.ts'
+export type { OrmAdapter } from './orm-transaction.ts'
 export { migratePostgresJournal, postgresJournal, postgresJournalSql } from './journal.ts'
 export type {
   PostgresClient,
@@ -56,7 +59,7 @@ export interface OwnWrites {
  * a transaction in the wrong database is only detected if the pool has a free connection within half a second.
  *
  * @param billing a client whose journal is a `postgresJournal` in the same database
- * @param transaction the `pg` client on which you ran `BEGIN`, not the pool
+ * @param transaction the `pg` client on which you ran `BEGIN`, not the pool; or `ormAdapter.wrap(transaction)`
  * @param write `'charge'`, `'usage'`, `'credits'`, or your own definition
  * @returns `queued`, which takes effect when you commit, or the outcome of an existing operation
  * @throws {InvalidInputError} a parameter is invalid, the journal is in another database, or no transaction is open

@@ -2,6 +2,8 @@
  * Connection handling for the journal and the inbox on the user's pool: error listeners, one-time setup, transactions,
  * timeouts, and discarding broken connections.
  */
+import type { EventEmitter } from 'node:events'
+import { raceTimeout } from '../../core/async.ts'
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { classifyDriverError } from './errors.ts'
 
@@ -113,6 +115,17 @@ function ignoreClientErrors(client: PostgresPoolClient): void {
   client.on?.('error', ignore)
 }
 
+/** Keeps a connection that breaks in an ORM's transaction from crashing the process. Ignores anything but a `pg` pool. */
+export function ignoreCheckedOutErrors(pool: unknown): void {
+  const emitter = pool as Partial<Pick<EventEmitter, 'on' | 'listeners'>> | undefined
+  if (emitter?.listeners?.('acquire').includes(ensureErrorListener) === false)
+    emitter.on?.('acquire', ensureErrorListener)
+}
+
+function ensureErrorListener(client: EventEmitter): void {
+  if (!client.listeners('error').includes(ignore)) client.on('error', ignore)
+}
+
 /**
  * Checks out a connection, runs `use` until `untilMs` at the latest, and releases it. A connection that broke or timed
  * out is closed, because it may still be running a statement.
@@ -126,43 +139,29 @@ export async function withClient<T>(
   isUsableAfter: (error: unknown) => boolean = (error) => !classifyDriverError(error).isConnectionOver,
 ): Promise<T> {
   let isLate = false
-  let lent: CheckedOutClient | undefined
-  const work = (async () => {
+  let checkedOut: CheckedOutClient | undefined
+  const work = async (): Promise<{ readonly result: T } | undefined> => {
     const client = await pool.connect()
     if (isLate) {
       client.release()
-      throw new Error('late')
+      return undefined
     }
-    lent = new CheckedOutClient(client)
-    const answer = await use(client)
-    if (lent.isStandbySkipped) throw new Error('The wait of a commit for the synchronous standby was canceled.')
-    return answer
-  })()
-  let timer: ReturnType<typeof setTimeout> | undefined
-  const late = new Promise<never>((_, reject) => {
-    if (untilMs === Infinity) return
-    timer = setTimeout(
-      () => {
-        isLate = true
-        reject(new JournalUnavailableError('The database did not answer in time.', { fault: 'timeout' }))
-      },
-      Math.max(1, untilMs - performance.now()),
-    )
-  })
-  try {
-    const answer = await Promise.race([work, late])
-    lent?.release(true)
-    return answer
-  } catch (error) {
-    work.catch(() => {})
-    lent?.release(!isLate && isUsableAfter(error))
-    throw error
-  } finally {
-    clearTimeout(timer)
+    checkedOut = new CheckedOutClient(client)
+    const result = await use(client)
+    if (checkedOut.isStandbySkipped) throw new Error('The wait of a commit for the synchronous standby was canceled.')
+    return { result }
   }
+  const finished = await raceTimeout(work(), Math.max(1, untilMs - performance.now())).catch((error: unknown) => {
+    checkedOut?.release(isUsableAfter(error))
+    throw error
+  })
+  isLate = !finished
+  checkedOut?.release(!isLate)
+  if (!finished) throw new JournalUnavailableError('The database did not answer in time.', { fault: 'timeout' })
+  return finished.result
 }
 
-type Listen = (event: 'error' | 'notice', listener: (told: object) => void) => unknown
+type Listen = (event: 'error' | 'notice', listener: (detail: object) => void) => unknown
 
 /** Watches a checked-out connection for errors and replication warnings. */
 class CheckedOutClient {

@@ -6,14 +6,17 @@ import type { Journal } from '../../core/journal/journal.ts'
 import type { Claim, JournalEntry } from '../../core/model/entry.ts'
 import { raceDeadline } from '../../core/async.ts'
 import { retryUntilDone } from '../../core/retry.ts'
-import type { PostgresClient } from '../postgres/journal.ts'
+import { runOrmTransaction } from '../postgres/orm-transaction.ts'
+import type { OrmAdapter } from '../postgres/orm-transaction.ts'
+import { findSqlState } from '../postgres/transaction-query.ts'
 import type { NewPayment } from './answer.ts'
 import { CallbackRegistry } from './callback-registry.ts'
 import { decodeRevision, encodeRevision, isOrderEntry } from './order/state.ts'
 import { decodeRefund, encodeRefund, isCallbackDue, toReversal } from './refund/state.ts'
 import type { Reversal } from './refund/answer.ts'
 
-type Db = PostgresClient | undefined
+/** The ORM's transaction, the journal's client, or `undefined` if the journal has no transactions. */
+type Db = unknown
 
 export interface Callbacks {
   readonly onPaid?: ((operationId: string, payment: NewPayment, db: Db) => unknown) | undefined
@@ -50,15 +53,17 @@ export class CallbackRunner {
   readonly #journal: Journal
   readonly #callbacks: Callbacks
   readonly #onError: ReportError
+  readonly #ormAdapter: OrmAdapter<Db> | undefined
   readonly #registry: CallbackRegistry
   /** The last queued call for each order or refund. Its callbacks never overlap. */
   readonly #queues = new Map<string, { readonly id: string; readonly done: Promise<boolean> }>()
   readonly #running = new Set<Promise<unknown>>()
 
-  constructor(journal: Journal, callbacks: Callbacks, onError: ReportError) {
+  constructor(journal: Journal, callbacks: Callbacks, onError: ReportError, ormAdapter?: OrmAdapter<Db>) {
     this.#journal = journal
     this.#callbacks = callbacks
     this.#onError = onError
+    this.#ormAdapter = ormAdapter
     const names = (['onPaid', 'onFailed', 'onRefundFailed'] as const).filter((name) => callbacks[name])
     this.#registry = new CallbackRegistry(journal, names)
   }
@@ -148,11 +153,20 @@ export class CallbackRunner {
   /** The process that writes the "done" mark first runs the callback. If the callback fails, the mark is rolled back. */
   async #runInTransaction(entry: JournalEntry, due: DueCallback): Promise<JournalEntry> {
     const done = due.markDone(this.#journal.clock.nowMs())
-    const hasRun = await this.#journal.store.transaction?.(async (db, within) => {
-      if (!(await within.replace(done))) return false
-      await this.#call(entry, due, db as PostgresClient)
-      return true
-    })
+    const { store } = this.#journal
+    const hasRun = this.#ormAdapter
+      ? await runOrmTransaction(this.#ormAdapter, async (db, client) => {
+          const within = await store.within?.(client)
+          if (!(await within?.replace(done))) return false
+          // Not through `#call`: only `runOrmTransaction` can stop a late callback from writing.
+          await due.run(this.#callbacks, db)
+          return true
+        })
+      : await store.transaction?.(async (db, within) => {
+          if (!(await within.replace(done))) return false
+          await this.#call(entry, due, db)
+          return true
+        })
     return hasRun ? done : await this.#journal.reread(entry)
   }
 
@@ -236,8 +250,7 @@ function findDueCallback(entry: JournalEntry): DueCallback | undefined {
   }
 }
 
-/** SQLSTATE class 40: PostgreSQL rolled the transaction back and asks for a retry. ORMs put that error in `cause`. */
+/** SQLSTATE class 40: PostgreSQL rolled the transaction back and asks for a retry. */
 function isTransactionConflict(error: unknown): boolean {
-  const { code, cause } = Object(error) as { code?: unknown; cause?: { code?: unknown } }
-  return [code, cause?.code].some((one) => String(one).startsWith('40'))
+  return findSqlState(error)?.startsWith('40') === true
 }

@@ -1,11 +1,16 @@
 /** The options of `stripePayments`. */
 import type { JournalStore } from '../../core/journal/store.ts'
 import type { PostgresClient } from '../postgres/journal.ts'
+import type { OrmAdapter, TransactionOr } from '../postgres/orm-transaction.ts'
 import type { NewPayment } from './answer.ts'
 import type { Order } from './order/input.ts'
 import type { Reversal } from './refund/answer.ts'
 
-export interface StripePaymentsOptions {
+/** The last argument of the callbacks: your ORM's transaction, or else the journal's client. */
+type Db<Tx> = TransactionOr<Tx, PostgresClient | undefined>
+
+/** `Tx` is your ORM's transaction, and is inferred from `ormAdapter`. */
+export interface StripePaymentsOptions<Tx = unknown> {
   /**
    * The shop and its mode, such as `shop-eu/live`. Never use a user or a session: a guest who signs in still has the same
    * order. Two databases that share a Stripe account need two scopes.
@@ -27,6 +32,13 @@ export interface StripePaymentsOptions {
    */
   readonly journal?: JournalStore | undefined
   /**
+   * Makes `db` in the callbacks a transaction of your ORM, such as with `prismaAdapter(prisma)` from `billonce/postgres`.
+   * Needs a `postgresJournal` in the ORM's database.
+   *
+   * @default `db` is a `pg` client
+   */
+  readonly ormAdapter?: OrmAdapter<Tx> | undefined
+  /**
    * Returns what is to be paid, from your own data. Return `undefined` if there is no such order, or if the sender of the
    * request may not pay it. It is called for every request from a page, even one that only reads the state.
    *
@@ -41,34 +53,30 @@ export interface StripePaymentsOptions {
    * `billonce list` shows the order as `accepted`. Four callbacks run at a time, each for a minute at most.
    *
    * With `postgresJournal`, `db` is a client of your pool, inside the transaction that marks the order as done. So your
-   * writes through it commit exactly once, and a transaction of your own becomes a savepoint. With other journals `db` is
-   * `undefined`, and `onPaid` may be called twice after a crash.
+   * writes through it commit exactly once, and a transaction of your own becomes a savepoint. With `ormAdapter`, `db` is
+   * your ORM's transaction. With other journals `db` is `undefined`, and `onPaid` may be called twice after a crash.
    *
    * Once any process of the scope has had this callback, a process without it leaves the call to the others. The same
    * holds for `onFailed` and `onRefundFailed`. To retire a callback, pass an empty function.
    */
-  readonly onPaid?: ((operationId: string, payment: NewPayment, db: PostgresClient | undefined) => unknown) | undefined
+  readonly onPaid?: ((operationId: string, payment: NewPayment, db: Db<Tx>) => unknown) | undefined
   /**
    * Called once for each failed try whose caller was not given the result, and again until it succeeds: a debit that the
    * bank rejects after days, or a try whose caller died or got `checking`. The order can be paid again, unless `code` is
    * `canceled`. `db` is the same as for `onPaid`.
    */
-  readonly onFailed?: ((operationId: string, code: string, db: PostgresClient | undefined) => unknown) | undefined
+  readonly onFailed?: ((operationId: string, code: string, db: Db<Tx>) => unknown) | undefined
   /**
    * Called when a refund of `refund()` fails, which can be weeks after `refunded`, or when Stripe rejects one that
    * `start()` has sent; and again until it succeeds. `id` is your ID of the refund. `db` is the same as for `onPaid`.
    */
-  readonly onRefundFailed?:
-    | ((operationId: string, id: string, code: string, db: PostgresClient | undefined) => unknown)
-    | undefined
+  readonly onRefundFailed?: ((operationId: string, id: string, code: string, db: Db<Tx>) => unknown) | undefined
   /**
    * Called for a dispute, and for a refund that `refund()` did not make, such as one in the Dashboard: once for each new
    * `status`, and again until it succeeds. Needs the webhooks `refund.*` and `charge.dispute.*`. `db` is the same as for
    * `onPaid`.
    */
-  readonly onReversed?:
-    | ((operationId: string, reversal: Reversal, db: PostgresClient | undefined) => unknown)
-    | undefined
+  readonly onReversed?: ((operationId: string, reversal: Reversal, db: Db<Tx>) => unknown) | undefined
   /**
    * Called with rejected requests, failed callbacks, and anything else that needs a person.
    *
@@ -91,6 +99,7 @@ export const OPTION_NAMES: readonly (keyof StripePaymentsOptions)[] = [
   'onRefundFailed',
   'onReversed',
   'order',
+  'ormAdapter',
   'returnUrl',
   'scope',
   'secretKey',

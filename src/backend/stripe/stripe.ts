@@ -10,11 +10,12 @@ import { MINUTE_MS } from '../../core/model/time.ts'
 import { readSecret } from '../../core/model/secrets.ts'
 import { answerNode } from '../node-adapter.ts'
 import type { NodeRequest, NodeResponse } from '../node-adapter.ts'
+import { readOrmAdapter } from '../postgres/orm-transaction.ts'
 import { readSigningSecrets } from '../signature.ts'
 import type { Answer } from './answer.ts'
 import { SecretKeyError, StripeApi } from './api.ts'
 import { CallbackRunner } from './callbacks.ts'
-import type { ReportError } from './callbacks.ts'
+import type { Callbacks, ReportError } from './callbacks.ts'
 import { OPTION_NAMES } from './options.ts'
 import type { StripePaymentsOptions } from './options.ts'
 import { offSessionCard } from './order/card.ts'
@@ -139,7 +140,7 @@ export interface StripePayments {
  * const payments = stripePayments({ scope: 'shop-eu/live', secretKey, webhookSecret, returnUrl, order: findOrder, onPaid: markAsPaid })
  * app.all('/billing/*', (context) => payments.handle(context.req.raw))
  */
-export function stripePayments(options: StripePaymentsOptions): StripePayments {
+export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments {
   assertObject(options, 'options')
   assertKnownOptions(options, OPTION_NAMES, '')
   const { scope, returnUrl } = options
@@ -152,6 +153,9 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
   const webhookSecrets = isBuilding ? [] : readSigningSecrets(options.webhookSecret ?? [], 'webhookSecret')
   mustBe(URL.canParse(returnUrl), 'returnUrl', 'an absolute URL')
   mustBe(typeof options.order === 'function', 'order', 'a function')
+  const ormAdapter = readOrmAdapter(options.ormAdapter)
+  const canJoin = options.journal?.within !== undefined && options.journal.transaction !== undefined
+  mustBe(!ormAdapter || canJoin, 'journal', "a postgresJournal in your ORM's database if you pass ormAdapter")
   const client = createBillingClient({
     baseUrl: options.baseUrl ?? 'https://api.stripe.com',
     endpoint: ORDERS_ENDPOINT,
@@ -176,9 +180,9 @@ export function stripePayments(options: StripePaymentsOptions): StripePayments {
     }
     report(error, operationId)
   }
-  const callbacks = { ...options, onError }
+  const callbacks = { ...(options as Callbacks), onError }
   const stripe = new StripeApi(receiver, secretKey, returnUrl)
-  const runner = new CallbackRunner(journal, callbacks, onError)
+  const runner = new CallbackRunner(journal, callbacks, onError, ormAdapter)
   const orders = new Orders(journal, stripe, runner, onError)
   const resumer = new OrderResumer(journal, orders, onError)
   const refunds = new Refunds(journal, stripe, orders, runner, callbacks)

@@ -1,0 +1,143 @@
+/** Adapters for ORMs. They import no ORM: each describes the few public methods that it calls. */
+import { mustBe } from '../../core/errors.ts'
+import { MAX_TRANSACTION_MS } from './orm-transaction.ts'
+import type { OrmAdapter } from './orm-transaction.ts'
+import { ignoreCheckedOutErrors } from './pool.ts'
+
+/** The part of Drizzle's `sql` that billonce uses. */
+export interface DrizzleSql {
+  raw(text: string): unknown
+  param(value: unknown): unknown
+  join(chunks: never[]): unknown
+}
+
+/**
+ * Connects billonce to Drizzle, on `pg` or postgres.js 4.
+ *
+ * @param db the result of `drizzle()`
+ * @param sql the `sql` export of `drizzle-orm`
+ * @throws {InvalidInputError} an argument is not Drizzle's
+ * @example
+ * const ormAdapter = drizzleAdapter(db, sql)
+ * await db.transaction((tx) => enqueueIn(billing, ormAdapter.wrap(tx), 'charge', price, { operationId }))
+ */
+export function drizzleAdapter<Tx extends { execute(query: never): PromiseLike<unknown> }>(
+  db: { transaction(work: (transaction: Tx) => Promise<void>): PromiseLike<unknown>; readonly $client?: unknown },
+  sql: DrizzleSql,
+): OrmAdapter<Tx> {
+  assertMethod(db, 'transaction', 'db', 'the result of drizzle()')
+  assertMethod(sql, 'param', 'sql', "the sql export of 'drizzle-orm'")
+  // Drizzle adds no error listener to the connection of a transaction.
+  ignoreCheckedOutErrors(db.$client)
+  return {
+    transaction: (work) => db.transaction(work),
+    wrap(transaction) {
+      assertMethod(transaction, 'execute', 'transaction', 'a transaction of Drizzle')
+      return {
+        async query(text, values = []) {
+          // Without `sql.param`, Drizzle would spread an array into a list of parameters.
+          const chunks = text
+            .split(/\$(\d+)/)
+            .map((part, index) => (index % 2 === 0 ? sql.raw(part) : sql.param(values[Number(part) - 1])))
+          const result = await transaction.execute(sql.join(chunks as never[]) as never)
+          return Array.isArray(result) ? { rows: result } : (result as { rows: unknown[] })
+        },
+      }
+    },
+  }
+}
+
+/**
+ * Connects billonce to Prisma. The transactions that it opens for callbacks may take 60 seconds instead of Prisma's 5.
+ *
+ * @param prisma your `PrismaClient`, with or without extensions
+ * @throws {InvalidInputError} it is not a `PrismaClient`
+ * @example
+ * const ormAdapter = prismaAdapter(prisma)
+ * await prisma.$transaction((tx) => enqueueIn(billing, ormAdapter.wrap(tx), 'charge', price, { operationId }))
+ */
+export function prismaAdapter<
+  Tx extends { $queryRawUnsafe(text: string, ...values: unknown[]): PromiseLike<unknown> },
+>(prisma: {
+  $transaction(
+    work: (transaction: Tx) => Promise<void>,
+    options: { maxWait: number; timeout: number },
+  ): PromiseLike<unknown>
+}): OrmAdapter<Tx> {
+  assertMethod(prisma, '$transaction', 'prisma', 'a PrismaClient')
+  return {
+    rejectsLateQueries: true,
+    // The defaults are 2 and 5 seconds (https://www.prisma.io/docs/orm/prisma-client/queries/transactions).
+    transaction: (work) => prisma.$transaction(work, { maxWait: MAX_TRANSACTION_MS, timeout: MAX_TRANSACTION_MS }),
+    wrap(transaction) {
+      assertMethod(transaction, '$queryRawUnsafe', 'transaction', 'a transaction of Prisma')
+      return {
+        query: async (text, values = []) => ({
+          rows: (await transaction.$queryRawUnsafe(text, ...values)) as unknown[],
+        }),
+      }
+    },
+  }
+}
+
+/**
+ * Connects billonce to Kysely 0.29 or newer. Your plugins apply to your own queries only.
+ *
+ * @param db your `Kysely` instance
+ * @param compiledQuery the `CompiledQuery` export of `kysely`
+ * @throws {InvalidInputError} an argument is not Kysely's
+ * @example
+ * const ormAdapter = kyselyAdapter(db, CompiledQuery)
+ * await db.transaction().execute((tx) => enqueueIn(billing, ormAdapter.wrap(tx), 'charge', price, { operationId }))
+ */
+export function kyselyAdapter<
+  Tx extends { withoutPlugins(): { executeQuery(query: never): Promise<{ readonly rows: unknown[] }> } },
+>(
+  db: { transaction(): { execute(work: (transaction: Tx) => Promise<void>): PromiseLike<unknown> } },
+  compiledQuery: { raw(text: string, values?: unknown[]): unknown },
+): OrmAdapter<Tx> {
+  assertMethod(db, 'transaction', 'db', 'a Kysely instance')
+  assertMethod(compiledQuery, 'raw', 'compiledQuery', "the CompiledQuery export of 'kysely'")
+  return {
+    rejectsLateQueries: true,
+    transaction: (work) => db.transaction().execute(work),
+    wrap(transaction) {
+      assertMethod(transaction, 'withoutPlugins', 'transaction', 'a transaction of Kysely')
+      // `ParseJSONResultsPlugin` would parse the stored entries.
+      const plain = transaction.withoutPlugins()
+      return { query: (text, values) => plain.executeQuery(compiledQuery.raw(text, values) as never) }
+    },
+  }
+}
+
+/**
+ * Connects billonce to postgres.js 4. Version 3 is unsafe: after a transaction's connection breaks, it can run the
+ * remaining statements outside the transaction (https://github.com/porsager/postgres/issues/1155).
+ *
+ * @param sql the result of `postgres()`
+ * @throws {InvalidInputError} it is not the result of `postgres()`
+ * @example
+ * const ormAdapter = postgresJsAdapter(sql)
+ * await sql.begin((tx) => enqueueIn(billing, ormAdapter.wrap(tx), 'charge', price, { operationId }))
+ */
+export function postgresJsAdapter<Tx extends { unsafe(text: string, values: never[]): PromiseLike<unknown> }>(sql: {
+  begin(mode: string, work: (transaction: Tx) => Promise<void>): PromiseLike<unknown>
+}): OrmAdapter<Tx> {
+  assertMethod(sql, 'begin', 'sql', 'the result of postgres()')
+  return {
+    rejectsLateQueries: true,
+    transaction: (work) => sql.begin('', work),
+    wrap(transaction) {
+      assertMethod(transaction, 'unsafe', 'transaction', 'a transaction of postgres.js')
+      return {
+        query: async (text, values = []) => ({
+          rows: (await transaction.unsafe(text, values as never[])) as unknown[],
+        }),
+      }
+    },
+  }
+}
+
+function assertMethod(value: unknown, method: string, field: string, expected: string): void {
+  mustBe(typeof (value as Record<string, unknown> | null | undefined)?.[method] === 'function', field, expected)
+}

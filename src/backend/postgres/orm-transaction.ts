@@ -1,0 +1,105 @@
+/** Runs the user's callback in a transaction that the user's ORM opens, so that the callback can use that ORM. */
+import { raceTimeout } from '../../core/async.ts'
+import { JournalUnavailableError, mustBe } from '../../core/errors.ts'
+import { classifyDriverError } from './errors.ts'
+import type { PostgresClient, Query } from './pool.ts'
+import { createTransactionQuery, findSqlState } from './transaction-query.ts'
+
+/**
+ * Connects billonce to an ORM. Use `drizzleAdapter`, `prismaAdapter`, `kyselyAdapter` or `postgresJsAdapter`, or write
+ * these two functions for another ORM.
+ */
+export interface OrmAdapter<Tx> {
+  /** Runs `work` in a new transaction. It must commit if `work` resolves, and roll back and reject if `work` rejects. */
+  readonly transaction: (work: (transaction: Tx) => Promise<void>) => PromiseLike<unknown>
+  /** Turns a transaction into a client for `enqueueIn`. Its `query` gets one statement, with parameters `$1` to `$n`. */
+  readonly wrap: (transaction: Tx) => PostgresClient
+  /**
+   * Whether the ORM rejects queries on a transaction that has ended. If not, billonce ends the connection of a callback
+   * that runs out of time, because its later writes would commit by themselves, and the retry would repeat them.
+   *
+   * @default false
+   */
+  readonly rejectsLateQueries?: boolean | undefined
+}
+
+/**
+ * The adapter's transaction, or `Default` if there is no adapter to infer `Tx` from. A default for `Tx` itself would not
+ * do, because `Parameters<typeof stripePayments>` and `ReturnType<typeof createInbox>` ignore it.
+ */
+export type TransactionOr<Tx, Default> = 0 extends 1 & Tx ? NoInfer<Tx> : unknown extends Tx ? Default : NoInfer<Tx>
+
+/** The time limit of a callback's transaction, including the wait for a connection. */
+export const MAX_TRANSACTION_MS = 60_000
+
+/** @throws {InvalidInputError} the option is set, and is not an adapter */
+export function readOrmAdapter<Tx>(adapter: OrmAdapter<Tx> | undefined): OrmAdapter<unknown> | undefined {
+  mustBe(
+    adapter === undefined || (typeof adapter?.transaction === 'function' && typeof adapter.wrap === 'function'),
+    'ormAdapter',
+    'the result of drizzleAdapter, prismaAdapter, kyselyAdapter or postgresJsAdapter from billonce/postgres',
+  )
+  return adapter as OrmAdapter<unknown> | undefined
+}
+
+/**
+ * Runs `work` in a transaction of the ORM, and resolves once that is committed.
+ *
+ * @throws any error from `work` or the ORM. The transaction was rolled back, unless the response to its `COMMIT` was lost
+ *   or late.
+ */
+export async function runOrmTransaction<T>(
+  adapter: OrmAdapter<unknown>,
+  work: (transaction: unknown, client: PostgresClient) => Promise<T>,
+): Promise<T> {
+  let finished: { readonly result: T } | undefined
+  let isLate = false
+  let onLate: (() => void) | undefined
+  const run = async (transaction: unknown): Promise<void> => {
+    if (isLate) throw createTimeoutError()
+    const client = adapter.wrap(transaction)
+    const query = createTransactionQuery(client)
+    const late = new Promise<undefined>((resolve) => (onLate = () => resolve(undefined)))
+    const running = work(transaction, client).then((result) => ({ result }))
+    const inTime = await Promise.race([running, late])
+    if (!inTime) {
+      if (!adapter.rejectsLateQueries && !(await endConnection(query))) await running
+      throw createTimeoutError()
+    }
+    // If the callback has swallowed an SQL error, COMMIT silently rolls back. SELECT 1 throws instead.
+    await query('SELECT 1 AS ok')
+    finished = inTime
+  }
+  const hasEnded = await raceTimeout(
+    Promise.resolve(adapter.transaction(run)).then(() => true),
+    MAX_TRANSACTION_MS,
+  )
+  if (!hasEnded) {
+    isLate = true
+    onLate?.()
+    throw createTimeoutError()
+  }
+  // Knex resolves after `trx.rollback()`.
+  if (!finished) throw new Error('The ORM ended the transaction before its callback had finished.')
+  return finished.result
+}
+
+function createTimeoutError(): JournalUnavailableError {
+  return new JournalUnavailableError("The ORM's transaction did not get a connection and finish in 60 seconds.", {
+    fault: 'timeout',
+  })
+}
+
+/**
+ * Ends the connection of a callback that is still running.
+ *
+ * @returns `false` if the server rejected that, so the transaction has to stay open until the callback ends
+ */
+async function endConnection(query: Query): Promise<boolean> {
+  try {
+    await query('SELECT pg_terminate_backend(pg_backend_pid())')
+    return true
+  } catch (error) {
+    return classifyDriverError({ code: findSqlState(error) }).isConnectionOver
+  }
+}

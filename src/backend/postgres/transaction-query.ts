@@ -1,0 +1,84 @@
+/** Runs our statements in a transaction of the user's driver or ORM, each of which has its own results and errors. */
+import { InvalidInputError } from '../../core/errors.ts'
+import { classifyDriverError, failureToError } from './errors.ts'
+import type { PostgresClient, Query, ResultRow } from './pool.ts'
+
+/** Where drivers and ORMs keep the details of a failed statement. */
+interface QueryError {
+  readonly code?: unknown
+  readonly originalCode?: unknown
+  readonly message?: unknown
+  readonly cause?: unknown
+  readonly meta?: { readonly code?: unknown; readonly driverAdapterError?: unknown } | null
+}
+
+const MAX_ERROR_DEPTH = 5
+/** No SQLSTATE class is `P1` to `P9`. Those are Prisma's own codes. */
+const SQLSTATE = /^(?!P[1-9])(?=.*\d)[0-9A-Z]{5}$/
+
+/**
+ * Returns a function that runs one statement, and throws `JournalUnavailableError` if that fails.
+ *
+ * @throws {InvalidInputError} `transaction` is not a client
+ */
+export function createTransactionQuery(transaction: object): Query {
+  const client = transaction as PostgresClient
+  if (typeof (client as Partial<PostgresClient> | null)?.query !== 'function') throw createUnknownTransactionError()
+  return async (text, values) => {
+    let result: Partial<Awaited<ReturnType<PostgresClient['query']>>> | undefined
+    try {
+      result = await (values === undefined ? client.query(text) : client.query(text, values))
+    } catch (error) {
+      throw failureToError(classifyDriverError(toDriverError(error, text)))
+    }
+    // TypeORM's `EntityManager` has a `query` method that returns the bare rows.
+    const rows = Array.isArray(result) ? result : result?.rows
+    if (!Array.isArray(rows)) throw createUnknownTransactionError()
+    return (rows as ResultRow[]).map(restoreColumnNames)
+  }
+}
+
+function createUnknownTransactionError(): InvalidInputError {
+  return new InvalidInputError(
+    'transaction',
+    "transaction must be a client of pg on which you ran BEGIN. For an ORM's transaction, pass adapter.wrap(transaction), with drizzleAdapter, prismaAdapter, kyselyAdapter or postgresJsAdapter from billonce/postgres.",
+  )
+}
+
+/** Undoes plugins that rename `operation_id` to `operationId`, `OperationId` or `operation-id`. */
+function restoreColumnNames(row: ResultRow): ResultRow {
+  const restored = { ...row }
+  for (const [name, value] of Object.entries(row))
+    restored[name.replaceAll(/(?<=[a-z])(?=[A-Z])|-/g, '_').toLowerCase()] = value
+  return restored
+}
+
+/** The error and its causes, outermost first. */
+function listCauses(error: unknown): QueryError[] {
+  const causes: QueryError[] = []
+  for (let next = error; typeof next === 'object' && next !== null && causes.length < MAX_ERROR_DEPTH;) {
+    const cause: QueryError = next
+    causes.push(cause)
+    next = cause.cause ?? cause.meta?.driverAdapterError
+  }
+  return causes
+}
+
+/** PostgreSQL's error code, however an ORM has wrapped it. */
+export function findSqlState(error: unknown): string | undefined {
+  return listCauses(error)
+    .flatMap(({ code, originalCode, meta }) => [code, originalCode, meta?.code])
+    .find((code): code is string => typeof code === 'string' && SQLSTATE.test(code))
+}
+
+/** Drizzle and Knex put the statement and its values into their messages, so those messages are dropped. */
+function toDriverError(error: unknown, statement: string): Pick<QueryError, 'code' | 'message'> {
+  const sqlState = findSqlState(error)
+  if (sqlState !== undefined) return { code: sqlState }
+  const { code, message } = listCauses(error).at(-1) ?? {}
+  const hasStatement = String(message).includes(statement.slice(0, 12))
+  return {
+    code: /^P\d{4}$/.test(String(code)) ? `Prisma ${String(code)}` : code,
+    message: hasStatement ? 'The statement failed without a response from the database.' : message,
+  }
+}
