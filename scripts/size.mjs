@@ -7,6 +7,7 @@ for (const { name, path, import: names, limit } of JSON.parse(readFileSync('.siz
   const { outputFiles } = await build({
     stdin: { contents: `export ${names} from './${path}'`, resolveDir: '.' },
     bundle: true,
+    external: ['react'],
     minify: true,
     format: 'esm',
     write: false,

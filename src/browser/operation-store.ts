@@ -1,5 +1,5 @@
 /**
- * Caches the state of a client's operations for the React hooks. The cache outlives components, so a remounted
+ * Caches the state of a client's operations for stores and hooks. The cache outlives components, so a remounted
  * component finds the call that its predecessor started.
  *
  * The journal is the source of truth. It is read on mount, on client events, and when the page regains focus. It is
@@ -13,6 +13,7 @@ import { InvalidInputError } from '../core/errors.ts'
 import type { AnyBillingError } from '../core/errors.ts'
 import type { BillingEvent } from '../core/events.ts'
 import type { Outcome, Queued } from '../core/model/outcome.ts'
+import { isPageHidden } from './store.ts'
 
 /**
  * An error from a call or from reading the journal. Use `code` to tell the errors apart. An error without a `code`
@@ -75,9 +76,9 @@ abstract class JournalQuery<S> {
   #isReading = false
   #isStale = false
 
-  constructor(state: S, pauseMs: number) {
+  constructor(state: S, debounceMs: number) {
     this.#state = state
-    this.#debounceMs = pauseMs
+    this.#debounceMs = debounceMs
   }
 
   get state(): S {
@@ -116,7 +117,7 @@ abstract class JournalQuery<S> {
 
 /** Tracks one operation, and this page's calls to it. */
 export class OperationQuery extends JournalQuery<AnyOperationState> {
-  readonly #store: OperationStore
+  readonly #cache: OperationCache
   readonly #name: OperationIdentity
   /** `undefined` until the journal has been read, and `null` if the operation is not in it. */
   #outcome: Outcome | Queued | null | undefined
@@ -128,9 +129,9 @@ export class OperationQuery extends JournalQuery<AnyOperationState> {
   /** `false` right after a call threw, so that the refresh that follows does not clear the error. */
   #canClearCallError = true
 
-  constructor(page: OperationStore, name: OperationIdentity) {
+  constructor(cache: OperationCache, name: OperationIdentity) {
     super(LOADING_OPERATION, 0)
-    this.#store = page
+    this.#cache = cache
     this.#name = name
   }
 
@@ -185,7 +186,7 @@ export class OperationQuery extends JournalQuery<AnyOperationState> {
     // The journal may have newer data: the state after an error, the progress of an unfinished operation, or a later
     // revision from another tab after a rejection.
     if (result.phase === 'error' || this.isOpen || result.outcome.status === 'rejected') this.refresh()
-    this.#store.update()
+    this.#cache.update()
     return result
   }
 
@@ -201,18 +202,18 @@ export class OperationQuery extends JournalQuery<AnyOperationState> {
       this.#readError = toOperationError(thrown)
     }
     this.#publish()
-    this.#store.update()
+    this.#cache.update()
   }
 
   async #find(): Promise<Outcome | undefined> {
     const { kind, operationId, subject } = this.#name
     validateSubject(this.#name)
-    return await this.#store.client.find({ kind, operationId, ...(subject === undefined ? {} : { subject }) })
+    return await this.#cache.client.find({ kind, operationId, ...(subject === undefined ? {} : { subject }) })
   }
 
   #applyRead(outcome: Outcome | undefined): void {
     const before = this.#outcome
-    const isNews = this.#canClearCallError
+    const canClearError = this.#canClearCallError
     this.#canClearCallError = true
     if (!outcome) {
       // Keep a known outcome even if the journal was cleared. Cache "not found" only while a component is mounted.
@@ -222,7 +223,7 @@ export class OperationQuery extends JournalQuery<AnyOperationState> {
     if (before && JSON.stringify(omitTransientFields(before)) === JSON.stringify(omitTransientFields(outcome))) return
     if (before && isStaleRead(outcome, before)) return
     this.#outcome = outcome
-    if (isNews) this.#callError = undefined
+    if (canClearError) this.#callError = undefined
   }
 
   #publish(): void {
@@ -238,13 +239,13 @@ export class OperationQuery extends JournalQuery<AnyOperationState> {
 
 /** Tracks the unfinished operations that match a filter. */
 export class ListQuery extends JournalQuery<OpenOperationsState> {
-  readonly #store: OperationStore
+  readonly #cache: OperationCache
   readonly #filter: EntriesFilter
   #entriesJson = ''
 
-  constructor(page: OperationStore, filter: EntriesFilter) {
+  constructor(cache: OperationCache, filter: EntriesFilter) {
     super(LOADING_LIST, LIST_DEBOUNCE_MS)
-    this.#store = page
+    this.#cache = cache
     this.#filter = filter
   }
 
@@ -259,7 +260,7 @@ export class ListQuery extends JournalQuery<OpenOperationsState> {
   protected async read(): Promise<void> {
     try {
       const entries: EntryView[] = []
-      for await (const entry of listEntries(this.#store.client, this.#filter)) entries.push(entry)
+      for await (const entry of listEntries(this.#cache.client, this.#filter)) entries.push(entry)
       const text = JSON.stringify(entries.map((entry) => ({ ...entry, outcome: omitTransientFields(entry.outcome) })))
       if (this.state.phase !== 'known' || text !== this.#entriesJson) {
         this.#entriesJson = text
@@ -268,12 +269,12 @@ export class ListQuery extends JournalQuery<OpenOperationsState> {
     } catch (thrown) {
       this.setState({ phase: 'error', error: toOperationError(thrown), entries: this.state.entries })
     }
-    this.#store.update()
+    this.#cache.update()
   }
 }
 
 /** Holds all queries of one client, and refreshes those that are mounted. */
-export class OperationStore {
+export class OperationCache {
   readonly client: BillingClient
   readonly #operations: Map<string, OperationQuery> = new Map()
   readonly #lists: Map<string, ListQuery> = new Map()
@@ -309,20 +310,20 @@ export class OperationStore {
   }
 
   /** Subscribes a component to a query, and returns a function that unsubscribes it. */
-  mount(shown: OperationQuery | ListQuery, onChange: () => void): () => void {
+  mount(query: OperationQuery | ListQuery, onChange: () => void): () => void {
     // Wrap it, because the same `onChange` may be subscribed twice.
     const listener = (): void => onChange()
-    const isFirst = shown.listeners.size === 0
-    shown.listeners.add(listener)
-    this.#mounted.add(shown)
+    const isFirst = query.listeners.size === 0
+    query.listeners.add(listener)
+    this.#mounted.add(query)
     this.#stopListening ??= this.#listen()
     // A query that already has a subscriber is up to date.
-    if (isFirst || shown.state.phase === 'error') shown.refresh()
+    if (isFirst || query.state.phase === 'error') query.refresh()
     return () => {
-      if (!shown.listeners.delete(listener)) return
-      if (shown.listeners.size === 0) {
-        this.#mounted.delete(shown)
-        if (shown instanceof OperationQuery) shown.release()
+      if (!query.listeners.delete(listener)) return
+      if (query.listeners.size === 0) {
+        this.#mounted.delete(query)
+        if (query instanceof OperationQuery) query.release()
       }
       if (this.#mounted.size === 0) {
         this.#stopListening?.()
@@ -334,14 +335,14 @@ export class OperationStore {
 
   /** Starts or stops polling, and evicts unused queries. Called after every change. */
   update(): void {
-    const isWanted = !isPageHidden() && [...this.#mounted].some((shown) => shown.isOpen)
+    const isWanted = !isPageHidden() && [...this.#mounted].some((query) => query.isOpen)
     if (!isWanted) {
       clearTimeout(this.#timer)
       this.#timer = undefined
     } else {
       this.#timer ??= setTimeout(() => {
         this.#timer = undefined
-        for (const shown of this.#mounted) if (shown.isOpen) shown.refresh()
+        for (const query of this.#mounted) if (query.isOpen) query.refresh()
         this.update()
       }, POLL_INTERVAL_MS)
     }
@@ -358,39 +359,39 @@ export class OperationStore {
   }
 
   #listen(): () => void {
-    const look = (): void => {
+    const refreshAll = (): void => {
       this.update()
-      if (!isPageHidden()) for (const shown of this.#mounted) shown.refresh()
+      if (!isPageHidden()) for (const query of this.#mounted) query.refresh()
     }
     const page = typeof document === 'undefined' ? undefined : document
     const view = page?.defaultView
     const stop = this.client.subscribe((event) => {
       if (!CHANGE_EVENTS.has(event.type) || !('key' in event) || event.key === undefined) return
-      for (const shown of this.#mounted) if (shown.isAffectedBy(event as ChangeEvent)) shown.refresh()
+      for (const query of this.#mounted) if (query.isAffectedBy(event as ChangeEvent)) query.refresh()
     })
-    page?.addEventListener('visibilitychange', look)
-    view?.addEventListener('pageshow', look)
+    page?.addEventListener('visibilitychange', refreshAll)
+    view?.addEventListener('pageshow', refreshAll)
     // Another window may have changed the journal.
-    view?.addEventListener('focus', look)
+    view?.addEventListener('focus', refreshAll)
     return () => {
       stop()
-      page?.removeEventListener('visibilitychange', look)
-      view?.removeEventListener('pageshow', look)
-      view?.removeEventListener('focus', look)
+      page?.removeEventListener('visibilitychange', refreshAll)
+      view?.removeEventListener('pageshow', refreshAll)
+      view?.removeEventListener('focus', refreshAll)
     }
   }
 }
 
-const stores: WeakMap<BillingClient, OperationStore> = /* @__PURE__ */ new WeakMap()
+const stores: WeakMap<BillingClient, OperationCache> = /* @__PURE__ */ new WeakMap()
 
-export function getOperationStore(client: BillingClient): OperationStore {
-  const page = stores.get(client) ?? new OperationStore(client)
-  stores.set(client, page)
-  return page
+export function getOperationStore(client: BillingClient): OperationCache {
+  const cache = stores.get(client) ?? new OperationCache(client)
+  stores.set(client, cache)
+  return cache
 }
 
 /** Like `getOperationStore`, but creates nothing, so it is safe to call during render. */
-export function peekOperationStore(client: BillingClient): OperationStore | undefined {
+export function peekOperationStore(client: BillingClient): OperationCache | undefined {
   return stores.get(client)
 }
 
@@ -406,10 +407,6 @@ export function validateSubject({ kind, subject, subjectField }: OperationIdenti
 
 export function toCacheKey({ kind, operationId, subject }: OperationIdentity): string {
   return JSON.stringify([kind, operationId, subject ?? null])
-}
-
-function isPageHidden(): boolean {
-  return typeof document !== 'undefined' && document.visibilityState === 'hidden'
 }
 
 function toOperationError(thrown: unknown): OperationError {

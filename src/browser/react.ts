@@ -1,10 +1,7 @@
-/**
- * `billonce/react`: hooks that start an operation and track its state across unmounts and page reloads. Rendering and
- * mounting never send a request, and unmounting never stops one. The state lives in operation-store.ts.
- */
-import { useCallback, useSyncExternalStore } from 'react'
-import type { BillingClient, WriteOptions } from '../core/client/api.ts'
-import { InvalidInputError } from '../core/errors.ts'
+/** `billonce/react`: hooks for the stores of `billonce/browser`. Rendering sends nothing, and unmounting stops no call. */
+import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from 'react'
+import type { BillingClient } from '../core/client/api.ts'
+import { OPEN_STATES } from '../core/model/entry.ts'
 import type { OpenState } from '../core/model/entry.ts'
 import type {
   ChargeParams,
@@ -17,63 +14,67 @@ import type {
   UsageReceipt,
   UsageVolatile,
 } from '../core/model/builtin-writes.ts'
-import type { AnyWriteDefinition, WriteDefinition } from '../core/model/operation.ts'
-import type { Outcome, Queued } from '../core/model/outcome.ts'
+import type { WriteDefinition } from '../core/model/operation.ts'
 import type { Receipt } from '../core/model/verdict.ts'
-import {
-  getOperationStore,
-  LOADING_LIST,
-  LOADING_OPERATION,
-  peekOperationStore,
-  validateSubject,
-} from './operation-store.ts'
-import type { OpenOperationsState, OperationError, OperationIdentity } from './operation-store.ts'
+import { bindOperation } from './operation.ts'
+import type { AnyWrite, Operation, OperationName } from './operation.ts'
+import { getOperationStore, LOADING_LIST, LOADING_OPERATION, peekOperationStore } from './operation-store.ts'
+import type { OpenOperationsState } from './operation-store.ts'
+import { INITIAL_PAYMENT_STATE, withMessage } from './payment-state.ts'
+import type { PaymentState } from './payment-state.ts'
+import type { PaymentActions, PaymentOptions, PayParams } from './payment-store.ts'
+import { PaymentTracker } from './payment-tracker.ts'
 
+export type { Operation, OperationName, OperationState, SettledState, StartOptions } from './operation.ts'
 export type { OpenOperationsState, OperationError } from './operation-store.ts'
+export type { PaymentRefusalCode } from './payment-report.ts'
+export type { PaymentCode, PaymentDeclineCode, PaymentMessages, PaymentState } from './payment-state.ts'
+export type { PaymentActions, PaymentOptions, PayParams } from './payment-store.ts'
 
-/** Identifies the operation that a hook tracks. */
-export interface OperationName {
-  /** Your ID for the business event, such as `order-991`. */
-  readonly operationId: string
-  /** The operation's subject, such as the meter of a usage record. Pass it only for writes that have one. */
-  readonly subject?: string | undefined
-}
+/** The state of a payment, and the functions that change it. */
+export type UsePaymentResult = PaymentState & PaymentActions
 
-/** The state of an operation, as a union tagged by `phase`. */
-export type OperationState<R extends Receipt = Receipt> =
-  /**
-   * No such operation is known. `isReading` is `true` until the journal has been read, including on the server and
-   * before hydration. Keep the pay button disabled until then, because an earlier visit may have started the operation.
-   */
-  | { readonly phase: 'idle'; readonly isReading: boolean }
-  /** A call from this page is in progress. `outcome` is the latest one from the journal, if any. */
-  | { readonly phase: 'working'; readonly outcome: Outcome<R> | Queued | undefined }
-  | SettledState<R>
+/** The payments that are on display or being paid, by URL and order. */
+const trackers = /* @__PURE__ */ new Map<string, PaymentTracker>()
 
-/** The result of a call. An outcome in the `known` phase may not be final yet, and is updated when it changes. */
-export type SettledState<R extends Receipt = Receipt> =
-  | { readonly phase: 'known'; readonly outcome: Outcome<R> | Queued }
-  /**
-   * The last call threw, or the journal could not be read. The operation may still have succeeded: check `outcome` and
-   * `error.sentByThisCall`. The next call or a new outcome clears the error.
-   */
-  | { readonly phase: 'error'; readonly error: OperationError; readonly outcome: Outcome<R> | Queued | undefined }
-
-/** The options of a write, without `operationId`, which the hook supplies. */
-export type StartOptions<V extends string = string> = Omit<WriteOptions<V>, 'operationId'>
-
-export interface Operation<P extends object, R extends Receipt, V extends string> {
-  readonly state: OperationState<R>
-  /**
-   * Starts the operation, or joins it if it is already running. Call it from an event handler, never during render.
-   * Repeated calls take effect once. Unmounting does not stop the operation, and only `options.signal` aborts the wait.
-   *
-   * To try again after a rejection, pass `{ revision: outcome.revision + 1 }`. The `backend()` dialect does not need
-   * that.
-   *
-   * @returns the result of the call. It never rejects, so you do not have to await it.
-   */
-  readonly start: (params: P, options?: StartOptions<V>) => Promise<SettledState<R>>
+/**
+ * Returns the state of an order's payment, and `pay`. It wraps the store of `createPaymentStore`, which describes when
+ * the backend is asked. All components with the same `url` and `order` share one state.
+ *
+ * @example
+ * const payment = usePayment({ url: '/billing', order: 'order-991' })
+ * const pay = () => payment.pay({ amount: 4800, currency: 'eur', paymentMethod: createToken })
+ */
+export function usePayment(options: PaymentOptions): UsePaymentResult {
+  const key = JSON.stringify([options.url, options.order])
+  const { subscribe, getState, pay, refresh } = useMemo(() => {
+    // Never called during render, so a server keeps no tracker.
+    const getTracker = (): PaymentTracker => {
+      const tracker: PaymentTracker =
+        trackers.get(key) ?? new PaymentTracker(options, () => trackers.get(key) === tracker && trackers.delete(key))
+      trackers.set(key, tracker)
+      return tracker
+    }
+    return {
+      subscribe: (onChange: () => void) => getTracker().subscribe(onChange),
+      getState: () => trackers.get(key)?.state ?? INITIAL_PAYMENT_STATE,
+      pay: (params: PayParams) => getTracker().pay(params),
+      refresh: () => trackers.get(key)?.refresh(),
+    }
+  }, [key])
+  const state = useSyncExternalStore(subscribe, getState, getServerPaymentState)
+  const messages = useRef(options.messages)
+  useEffect(() => {
+    messages.current = options.messages
+    // A `fetch` may hold a token that has changed since the last render.
+    const tracker = trackers.get(key)
+    if (tracker) tracker.options = { ...tracker.options, ...options }
+  })
+  const payWithMessage = useCallback(
+    async (params: PayParams) => withMessage(await pay(params), messages.current),
+    [pay],
+  )
+  return { ...withMessage(state, options.messages), pay: payWithMessage, refresh }
 }
 
 /**
@@ -110,37 +111,14 @@ export function useOperation<P extends object, R extends Receipt, V extends stri
   write: WriteDefinition<P, R, V>,
   name: OperationName,
 ): Operation<P, R, V>
-export function useOperation(
-  client: BillingClient,
-  write: BuiltInKind | AnyWriteDefinition,
-  name: OperationName,
-): AnyOperation {
-  const kind = typeof write === 'string' ? write : write.kind
-  const subjectField = typeof write === 'string' ? SUBJECT_FIELDS[write] : write.subject
+export function useOperation(client: BillingClient, write: AnyWrite, name: OperationName): AnyOperation {
   const { operationId, subject } = name
-  const read = useCallback(
-    () =>
-      peekOperationStore(client)?.peekOperation({ kind, operationId, subject, subjectField })?.state ??
-      LOADING_OPERATION,
-    [client, kind, operationId, subject, subjectField],
-  )
-  const subscribe = useCallback(
-    (onChange: () => void) => {
-      const page = getOperationStore(client)
-      return page.mount(page.getOperation({ kind, operationId, subject, subjectField }), onChange)
-    },
-    [client, kind, operationId, subject, subjectField],
-  )
-  const start = useCallback<AnyOperation['start']>(
-    (params, options) => {
-      const called: OperationIdentity = { kind, operationId, subject, subjectField }
-      return getOperationStore(client)
-        .getOperation(called)
-        .run(() => callClient(client, write, called, params, options))
-    },
-    [client, write, kind, operationId, subject, subjectField],
-  )
-  return { state: useSyncExternalStore(subscribe, read, getServerOperationState), start }
+  const bind = () => bindOperation(client, write, { operationId, subject })
+  // A definition may be a new object on every render. That changes `start`, but must not renew the subscription.
+  const kind = typeof write === 'string' ? write : write.kind
+  const { watch, getState } = useMemo(bind, [client, kind, operationId, subject])
+  const { start } = useMemo(bind, [client, write, operationId, subject])
+  return { state: useSyncExternalStore(watch, getState, getServerOperationState), start }
 }
 
 /** The filter of `useOpenOperations`. An entry must match every field. */
@@ -165,54 +143,23 @@ export function useOpenOperations(client: BillingClient, filter: OpenOperationsF
   const read = useCallback(() => peekOperationStore(client)?.peekList(text)?.state ?? LOADING_LIST, [client, text])
   const subscribe = useCallback(
     (onChange: () => void) => {
-      const page = getOperationStore(client)
-      const [ofKind, ofOperationId, ofStates] = JSON.parse(text) as [string | null, string | null, readonly OpenState[]]
-      const wanted = { kind: ofKind ?? undefined, operationId: ofOperationId ?? undefined, states: ofStates }
-      return page.mount(page.getList(text, wanted), onChange)
+      const cache = getOperationStore(client)
+      const [wantedKind, wantedId, wantedStates] = JSON.parse(text) as [
+        string | null,
+        string | null,
+        readonly OpenState[],
+      ]
+      const wanted = { kind: wantedKind ?? undefined, operationId: wantedId ?? undefined, states: wantedStates }
+      return cache.mount(cache.getList(text, wanted), onChange)
     },
     [client, text],
   )
   return useSyncExternalStore(subscribe, read, getServerListState)
 }
 
-type BuiltInKind = 'charge' | 'usage' | 'credits'
-// oxlint-disable-next-line typescript/no-explicit-any -- what fits the write is said by the overloads
+// oxlint-disable-next-line typescript/no-explicit-any -- the overloads give the types for each write
 type AnyOperation = Operation<any, any, string>
-
-const OPEN_STATES: readonly OpenState[] = ['pending', 'sending', 'accepted', 'unknown']
-const SUBJECT_FIELDS: Readonly<Record<BuiltInKind, string | undefined>> = {
-  charge: undefined,
-  usage: 'meter',
-  credits: undefined,
-}
 
 const getServerOperationState = (): typeof LOADING_OPERATION => LOADING_OPERATION
 const getServerListState = (): OpenOperationsState => LOADING_LIST
-
-async function callClient(
-  client: BillingClient,
-  write: BuiltInKind | AnyWriteDefinition,
-  name: OperationIdentity,
-  params: object,
-  options: StartOptions | undefined,
-): Promise<Outcome | Queued> {
-  validateSubject(name)
-  const { operationId, subject, subjectField } = name
-  // Missing `params` are reported by the client.
-  const given = (params as Readonly<Record<string, unknown>> | undefined) ?? {}
-  if (subjectField !== undefined && given[subjectField] !== subject) {
-    throw new InvalidInputError(subjectField, `${subjectField} must be the subject in the operation's name.`)
-  }
-  const all = { ...options, operationId }
-  switch (write) {
-    // These casts are safe: the overloads type the arguments, and the client validates them.
-    case 'charge':
-      return await client.charge(params as ChargeParams, all as WriteOptions<ChargeVolatile>)
-    case 'usage':
-      return await client.recordUsage(params as UsageParams, all as WriteOptions<UsageVolatile>)
-    case 'credits':
-      return await client.consumeCredits(params as CreditsParams, all as WriteOptions<CreditsVolatile>)
-    default:
-      return await client.write(write, params, all)
-  }
-}
+const getServerPaymentState = (): PaymentState => INITIAL_PAYMENT_STATE

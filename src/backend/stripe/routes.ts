@@ -41,11 +41,15 @@ export async function handleRequest(request: Request, context: RouteContext): Pr
   const pathname = URL.canParse(request.url) ? new URL(request.url).pathname : request.url
   try {
     if (!(request instanceof Request)) throw new HttpError(500, 'no-request', NOT_A_REQUEST)
+    if (request.method === 'OPTIONS' && request.headers.has('origin')) {
+      const hint = `If ${JSON.stringify(request.headers.get('origin')?.slice(0, 100))} is your page, add it to allowedOrigins.`
+      throw new HttpError(405, 'wrong-method', `This origin is not allowed.\n${hint}`)
+    }
     const [, route] = /\/(charges|webhook)\/?$/.exec(pathname) ?? []
     // Some proxies decode the path, so an order ID may contain slashes here.
     const [, id] = /\/charges\/(.+?)\/?$/.exec(pathname) ?? []
     if (route === undefined && id === undefined) {
-      // A page whose browser claims to be offline tests the connection with a HEAD request.
+      // A page tests its connection and the CORS settings with a HEAD request.
       if (request.method === 'HEAD') return new Response(null, { status: 404 })
       throw new HttpError(404, 'unknown-path', 'This URL does not exist. Use …/charges, …/charges/{id} or …/webhook.')
     }
@@ -63,7 +67,7 @@ export async function handleRequest(request: Request, context: RouteContext): Pr
     const { status, code, message } = error
     // The order ID stays out of the log, because it may be an e-mail address.
     const title = `${request.method} ${pathname.replace(/(?<=\/charges\/).*/, '…')} was answered with ${status} (${code})`
-    // Anybody can ask for an order that does not exist, so that is not worth reporting.
+    // Any visitor can ask for an order that does not exist, so that is not worth reporting.
     if (code !== 'unknown-order') context.onError(new Error(`${title}: ${message}`))
     // The page gets only the first line. The other lines are for the shop's developers.
     return errorResponse(status, code, message.replace(/\n.*/s, ''))
@@ -103,9 +107,10 @@ async function handleState(inPath: string, query: URLSearchParams, context: Rout
   const order = tryCheckOrder(await loadOrder(id, context), Date.now())
   const { answer } = await context.orders.run(id, { kind: 'find', order: 'error' in order ? undefined : order })
   // A later try may pay the order. The response repeats the `try` of the query, so that the page can detect a cached copy.
+  const echo = query.get('try')
   return !answer || 'code' in answer
-    ? ok({ id, status: 'failed', code: answer?.code ?? 'not-paid', try: query.get('try') })
-    : toResponse(id, answer)
+    ? ok({ id, status: 'failed', code: answer?.code ?? 'not-paid', try: echo })
+    : toResponse(id, answer, echo ?? undefined)
 }
 
 async function handleWebhook(request: Request, context: RouteContext): Promise<Response> {
@@ -145,16 +150,17 @@ async function loadOrder(id: string, context: RouteContext): Promise<Order> {
   return order
 }
 
-function toResponse(id: string, answer: Answer): Response {
+/** @param echo repeated as `try` while the order is open */
+function toResponse(id: string, answer: Answer, echo?: string): Response {
   switch (answer.status) {
     case 'paid': {
       const { id: payment, amount, currency } = answer.payment
       return ok({ id, status: 'succeeded', payment, amount, currency })
     }
     case 'requires-action':
-      return ok({ id, status: 'requires_action', nextAction: { url: answer.url } })
+      return ok({ id, status: 'requires_action', nextAction: { url: answer.url }, try: echo })
     case 'processing':
-      return ok({ id, status: 'processing' })
+      return ok({ id, status: 'processing', try: echo })
     case 'declined':
       return errorResponse(402, answer.code, 'The card was not charged. Try another one.')
     case 'refused':

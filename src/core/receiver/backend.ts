@@ -15,6 +15,11 @@ const KEY_RETENTION_MS = 2 * 3_600_000
 const UNSAFE_IN_PATH = /(?:^|\/)\.{0,2}(?:\/|$)|[\\%?#]/
 const QUERY_PATH = 'charges/-?id='
 
+/** The path at which the backend reports the state of an order. */
+export function toStatusPath(operationId: string): string {
+  return (UNSAFE_IN_PATH.test(operationId) ? QUERY_PATH : 'charges/') + encodeURIComponent(operationId)
+}
+
 /**
  * The dialect for a browser whose backend runs `stripePayments` of `billonce/stripe`. That backend deduplicates by
  * operation ID, so a charge needs no `revision`: after a decline, call it again with any card.
@@ -23,7 +28,7 @@ const QUERY_PATH = 'charges/-?id='
  * const billing = createBillingClient({ baseUrl: `${location.origin}/billing`, scope: 'guest', dialect: backend() })
  */
 export function backend(): Dialect {
-  const spoken = standard({
+  const base = standard({
     keyRetentionMs: KEY_RETENTION_MS,
     // The backend checks the order before it rejects, so its rejection covers every earlier attempt.
     recordedRefusals: { charge: [402, 422] },
@@ -31,23 +36,22 @@ export function backend(): Dialect {
     repeats: { charge: [] },
     lookUp: { path: () => 'charges', misses: 1, delayMs: 0 },
   })
-  const lookUp = spoken.lookUp as DialectLookUp
+  const lookUp = base.lookUp as DialectLookUp
   return {
-    ...spoken,
+    ...base,
     name: 'backend',
     checkedOn: '2026-12-17',
     takesByName: true,
     lookUp: {
       ...lookUp,
-      path: ({ operationId }) =>
-        (UNSAFE_IN_PATH.test(operationId) ? QUERY_PATH : 'charges/') + encodeURIComponent(operationId),
+      path: ({ operationId }) => toStatusPath(operationId),
       read(reply, asked) {
         const { key, operationId } = asked
         if (reply.status !== 200 || operationId === undefined) return lookUp.read(reply, asked)
-        const { id, payment, try: askedBy } = readJsonBody(reply) ?? {}
+        const { id, payment, try: echoedTry } = readJsonBody(reply) ?? {}
         // `stripePayments` sends `payment` for a paid order, and `try` for an unpaid one. Other backends use their own
         // IDs.
-        const isOurs = askedBy === undefined ? !payment || id === operationId : askedBy === key
+        const isOurs = echoedTry === undefined ? !payment || id === operationId : echoedTry === key
         if (isOurs) return lookUp.read(reply, asked)
         // The response is about another order, or it is a stale "not paid" from a cache. Retry with a URL that is
         // unique to this key.
@@ -56,7 +60,7 @@ export function backend(): Dialect {
       },
     },
     classify(reply, asked) {
-      const verdict = spoken.classify(reply, asked)
+      const verdict = base.classify(reply, asked)
       return verdict.kind === 'refused'
         ? { kind: 'refused', rejection: { ...verdict.rejection, ofOneTry: true } }
         : verdict

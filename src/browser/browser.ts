@@ -1,0 +1,10 @@
+/** `billonce/browser`: stores for Svelte, Vue and pages without a framework. `billonce/react` wraps them in hooks. */
+export { createOperationStore } from './operation.ts'
+export type { OperationName, OperationState, OperationStore, SettledState, StartOptions } from './operation.ts'
+export type { OperationError } from './operation-store.ts'
+export type { PaymentRefusalCode } from './payment-report.ts'
+export { paymentMessages } from './payment-state.ts'
+export type { PaymentCode, PaymentDeclineCode, PaymentMessages, PaymentState } from './payment-state.ts'
+export { createPaymentStore } from './payment-store.ts'
+export type { PaymentActions, PaymentOptions, PaymentStore, PayParams } from './payment-store.ts'
+export type { Store } from './store.ts'

@@ -1,0 +1,35 @@
+/** Names a missing setting in the console when the backend is on another origin. */
+
+const loggedHints = /* @__PURE__ */ new Set<string>()
+
+/**
+ * A page cannot tell a request that CORS has blocked from a lost one. So after a failure, this sends a request that has
+ * no effect but needs the same preflight as a payment.
+ */
+export async function hintIfBlocked(baseUrl: string, send: typeof fetch): Promise<void> {
+  if (!isCrossOrigin(baseUrl) || globalThis.navigator?.onLine === false) return
+  try {
+    await send(`${baseUrl}cors-check`, {
+      method: 'HEAD',
+      headers: { 'content-type': 'application/json', 'idempotency-key': 'cors' },
+    })
+  } catch {
+    logOnce(
+      `billonce: ${baseUrl} is down, or CORS blocks it. Pass allowedOrigins: ['${location.origin}'] to stripePayments, and route OPTIONS requests to it.`,
+    )
+  }
+}
+
+export function hintAtCookies(baseUrl: string): void {
+  if (isCrossOrigin(baseUrl))
+    logOnce(`billonce: ${baseUrl} denied access to the order. If it needs cookies, pass cookies: true.`)
+}
+
+function isCrossOrigin(url: string): boolean {
+  return typeof location !== 'undefined' && new URL(url).origin !== location.origin
+}
+
+function logOnce(hint: string): void {
+  if (!loggedHints.has(hint)) console.error(hint)
+  loggedHints.add(hint)
+}

@@ -1,0 +1,180 @@
+/** The store for one operation of a client. `useOperation` wraps it, and operation-store.ts holds its state. */
+import type { BillingClient, WriteOptions } from '../core/client/api.ts'
+import { InvalidInputError } from '../core/errors.ts'
+import { callListener } from '../core/events.ts'
+import type {
+  ChargeParams,
+  ChargeReceipt,
+  ChargeVolatile,
+  CreditsParams,
+  CreditsReceipt,
+  CreditsVolatile,
+  UsageParams,
+  UsageReceipt,
+  UsageVolatile,
+} from '../core/model/builtin-writes.ts'
+import type { AnyWriteDefinition, WriteDefinition } from '../core/model/operation.ts'
+import type { Outcome, Queued } from '../core/model/outcome.ts'
+import type { Receipt } from '../core/model/verdict.ts'
+import { getOperationStore, LOADING_OPERATION, peekOperationStore, validateSubject } from './operation-store.ts'
+import type { OperationError, OperationIdentity } from './operation-store.ts'
+import { isServer } from './store.ts'
+import type { Store } from './store.ts'
+
+/** Identifies the operation to track. */
+export interface OperationName {
+  /** Your ID for the business event, such as `order-991`. */
+  readonly operationId: string
+  /** The operation's subject, such as the meter of a usage record. Pass it only for writes that have one. */
+  readonly subject?: string | undefined
+}
+
+/** The state of an operation, as a union tagged by `phase`. */
+export type OperationState<R extends Receipt = Receipt> =
+  /**
+   * No such operation is known. `isReading` is `true` until the journal has been read, including on the server and
+   * before hydration. Keep the pay button disabled until then, because an earlier visit may have started the operation.
+   */
+  | { readonly phase: 'idle'; readonly isReading: boolean }
+  /** A call from this page is in progress. `outcome` is the latest one from the journal, if any. */
+  | { readonly phase: 'working'; readonly outcome: Outcome<R> | Queued | undefined }
+  | SettledState<R>
+
+/** The result of a call. An outcome in the `known` phase may not be final yet, and is updated when it changes. */
+export type SettledState<R extends Receipt = Receipt> =
+  | { readonly phase: 'known'; readonly outcome: Outcome<R> | Queued }
+  /**
+   * The last call threw, or the journal could not be read. The operation may still have succeeded: check `outcome` and
+   * `error.sentByThisCall`. The next call or a new outcome clears the error.
+   */
+  | { readonly phase: 'error'; readonly error: OperationError; readonly outcome: Outcome<R> | Queued | undefined }
+
+/** The options of a write, without `operationId`, which comes from the operation's name. */
+export type StartOptions<V extends string = string> = Omit<WriteOptions<V>, 'operationId'>
+
+export interface Operation<P extends object, R extends Receipt, V extends string> {
+  readonly state: OperationState<R>
+  /**
+   * Starts the operation, or joins it if it is already running. Call it from an event handler, never during render.
+   * Repeated calls take effect once. Unmounting does not stop the operation, and only `options.signal` aborts the wait.
+   *
+   * To try again after a rejection, pass `{ revision: outcome.revision + 1 }`. The `backend()` dialect does not need
+   * that.
+   *
+   * @returns the result of the call. It never rejects, so you do not have to await it.
+   */
+  readonly start: (params: P, options?: StartOptions<V>) => Promise<SettledState<R>>
+}
+
+/** The state of one operation, and the function that starts it. */
+export interface OperationStore<P extends object, R extends Receipt, V extends string>
+  extends Store<OperationState<R>>, Pick<Operation<P, R, V>, 'start'> {}
+
+/**
+ * Creates a store for one operation, for Svelte, Vue or a page without a framework. It behaves like `useOperation` of
+ * `billonce/react`: all stores of one client and operation share a state, and subscribing sends nothing.
+ *
+ * @param write `'charge'`, `'usage'`, `'credits'`, or a definition made by `defineWrite`
+ * @example
+ * const debit = createOperationStore(billing, 'credits', { operationId: 'image:img-55' })
+ * debit.subscribe((state) => console.log(state.phase))
+ * await debit.start({ amount: 4 })
+ */
+export function createOperationStore(
+  client: BillingClient,
+  write: 'charge',
+  name: OperationName,
+): OperationStore<ChargeParams, ChargeReceipt, ChargeVolatile>
+export function createOperationStore(
+  client: BillingClient,
+  write: 'usage',
+  name: OperationName & { readonly subject: string },
+): OperationStore<UsageParams, UsageReceipt, UsageVolatile>
+export function createOperationStore(
+  client: BillingClient,
+  write: 'credits',
+  name: OperationName,
+): OperationStore<CreditsParams, CreditsReceipt, CreditsVolatile>
+export function createOperationStore<P extends object, R extends Receipt, V extends string>(
+  client: BillingClient,
+  write: WriteDefinition<P, R, V>,
+  name: OperationName,
+): OperationStore<P, R, V>
+export function createOperationStore(client: BillingClient, write: AnyWrite, name: OperationName): AnyOperationStore {
+  const { getState, watch, start } = bindOperation(client, write, name)
+  return {
+    getState,
+    subscribe(listener) {
+      const notify = (): void => callListener(listener, getState())
+      const unsubscribe = isServer() ? () => {} : watch(notify)
+      notify()
+      return unsubscribe
+    },
+    start,
+  }
+}
+
+export type AnyWrite = BuiltInKind | AnyWriteDefinition
+type BuiltInKind = 'charge' | 'usage' | 'credits'
+// oxlint-disable-next-line typescript/no-explicit-any -- the overloads give the types for each write
+type AnyOperationStore = OperationStore<any, any, string>
+
+interface BoundOperation extends Omit<AnyOperationStore, 'subscribe'> {
+  /** Like `subscribe`, but reports only changes. */
+  readonly watch: (onChange: () => void) => () => void
+}
+
+const SUBJECT_FIELDS: Readonly<Record<BuiltInKind, string | undefined>> = {
+  charge: undefined,
+  usage: 'meter',
+  credits: undefined,
+}
+
+/** Neither this function nor `getState` creates any shared state, so both are safe to call during render. */
+export function bindOperation(client: BillingClient, write: AnyWrite, name: OperationName): BoundOperation {
+  const identity: OperationIdentity = {
+    kind: typeof write === 'string' ? write : write.kind,
+    operationId: name.operationId,
+    subject: name.subject,
+    subjectField: typeof write === 'string' ? SUBJECT_FIELDS[write] : write.subject,
+  }
+  return {
+    getState: () => peekOperationStore(client)?.peekOperation(identity)?.state ?? LOADING_OPERATION,
+    watch(onChange) {
+      const cache = getOperationStore(client)
+      return cache.mount(cache.getOperation(identity), onChange)
+    },
+    start: (params, options) =>
+      getOperationStore(client)
+        .getOperation(identity)
+        .run(() => callClient(client, write, identity, params, options)),
+  }
+}
+
+async function callClient(
+  client: BillingClient,
+  write: AnyWrite,
+  name: OperationIdentity,
+  params: object,
+  options: StartOptions | undefined,
+): Promise<Outcome | Queued> {
+  validateSubject(name)
+  const { operationId, subject, subjectField } = name
+  // Missing `params` are reported by the client.
+  const given = (params as Readonly<Record<string, unknown>> | undefined) ?? {}
+  if (subjectField !== undefined && given[subjectField] !== subject) {
+    throw new InvalidInputError(subjectField, `${subjectField} must be the subject in the operation's name.`)
+  }
+  const all = { ...options, operationId }
+  switch (write) {
+    // These casts are safe: the overloads type the arguments, and the client validates them.
+    case 'charge':
+      return await client.charge(params as ChargeParams, all as WriteOptions<ChargeVolatile>)
+    case 'usage':
+      return await client.recordUsage(params as UsageParams, all as WriteOptions<UsageVolatile>)
+    case 'credits':
+      return await client.consumeCredits(params as CreditsParams, all as WriteOptions<CreditsVolatile>)
+    default:
+      return await client.write(write, params, all)
+  }
+}

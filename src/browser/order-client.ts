@@ -1,0 +1,141 @@
+/** The requests and journal reads for one order of a checkout page. payment-store.ts decides when to make them. */
+import type { BillingClient } from '../core/client/api.ts'
+import { createBillingClient } from '../core/client/client.ts'
+import { buildOutcome, getInternals } from '../core/client/internals.ts'
+import { InvalidInputError } from '../core/errors.ts'
+import type { Listener } from '../core/events.ts'
+import type { JournalStore } from '../core/journal/store.ts'
+import type { ChargeParams } from '../core/model/builtin-writes.ts'
+import { getQuietAtMs, isDeliverable } from '../core/model/entry.ts'
+import type { JournalEntry } from '../core/model/entry.ts'
+import type { Outcome } from '../core/model/outcome.ts'
+import { parseRetryAfterMs } from '../core/model/reply.ts'
+import { backend, toStatusPath } from '../core/receiver/backend.ts'
+import { parseStatusResponse } from './payment-report.ts'
+import type { Report } from './payment-report.ts'
+import type { Knowledge } from './payment-state.ts'
+
+export interface OrderClientOptions {
+  readonly baseUrl: string
+  readonly order: string
+  readonly fetch: typeof fetch
+  readonly journal: JournalStore | undefined
+  /** Replaces `journal` if that fails. This is safe only because the backend deduplicates by order. */
+  readonly fallback: JournalStore
+  readonly onEvent: Listener
+}
+
+export class OrderClient {
+  readonly #order: string
+  readonly #durable: BillingClient
+  readonly #fallback: BillingClient
+  #client: BillingClient
+  #isResuming = false
+
+  constructor({ baseUrl, order, fetch, journal, fallback, onEvent }: OrderClientOptions) {
+    const createClient = (store: JournalStore | undefined): BillingClient => {
+      // The scope is the same for all customers, because the backend decides who may pay an order.
+      const client = createBillingClient({ baseUrl, scope: 'guest', dialect: backend(), journal: store, fetch })
+      client.subscribe(onEvent)
+      return client
+    }
+    this.#order = order
+    this.#durable = createClient(journal)
+    this.#fallback = createClient(fallback)
+    this.#client = this.#durable
+  }
+
+  /** Asks the backend for the state of the order. Never rejects. */
+  async fetchReport(): Promise<{ readonly report: Report; readonly retryAfterMs: number | undefined }> {
+    const nonce = createNonce()
+    const statusPath = toStatusPath(this.#order)
+    const path = `${statusPath}${statusPath.includes('?') ? '&' : '?'}try=${nonce}`
+    const request = { method: 'GET', path, body: null, contentType: null, keyHeader: null, headers: {} }
+    const reply = await getInternals(this.#client).receiver.send({ request, freshHeaders: {} })
+    const retryAfterMs = reply !== 'not-sent' && reply.kind === 'http' ? parseRetryAfterMs(reply) : undefined
+    return { report: parseStatusResponse(reply, this.#order, nonce), retryAfterMs }
+  }
+
+  /**
+   * Stores a new try, then sends it and retries it for up to a minute.
+   *
+   * @throws {InvalidInputError} a parameter is invalid; nothing was sent
+   */
+  async charge(params: ChargeParams): Promise<Outcome> {
+    // Each try gets its own key and body. Otherwise a second try with a saved card would get the result of the first,
+    // from the journal or from Stripe.
+    const idempotencyKey = createNonce()
+    const send = (): Promise<Outcome> =>
+      this.#client.charge(
+        { ...params, metadata: { try: idempotencyKey } },
+        { operationId: this.#order, idempotencyKey },
+      )
+    try {
+      const outcome = await send()
+      // A stored success may belong to an earlier order with this ID, so let the backend decide.
+      if (outcome.status !== 'succeeded' || outcome.source === 'receiver') return outcome
+    } catch (error) {
+      if (error instanceof InvalidInputError) throw error
+    }
+    this.#client = this.#fallback
+    return await send()
+  }
+
+  /**
+   * Makes one more attempt for each try that has no result, unless it is more than an hour old. Never rejects.
+   *
+   * @returns the outcome of the latest such try, if it has ended
+   */
+  async resume(): Promise<Outcome | undefined> {
+    if (this.#isResuming) return undefined
+    this.#isResuming = true
+    let outcome: Outcome | undefined
+    try {
+      for (const open of (await this.#listTries()).filter(isDeliverable)) {
+        const internals = getInternals(this.#client)
+        const budget = { ...internals.calls.createBudget(), attempts: 1, by: 'resume' } as const
+        const { entry, heardReceiver } = await internals.deliveries.getOrStart(open).join(budget)
+        outcome = isDeliverable(entry)
+          ? undefined
+          : buildOutcome(internals, entry, heardReceiver ? 'receiver' : 'journal')
+      }
+    } catch {
+      // The journal failed. The try stays open, and the next poll resumes it again.
+    }
+    this.#isResuming = false
+    return outcome
+  }
+
+  /** Finds a try of any tab that a response requested at `askedAtMs` cannot account for. Never rejects. */
+  async findOpenTry(askedAtMs: number): Promise<Knowledge['openTry']> {
+    const open = (await this.#listTries()).findLast(
+      (entry) =>
+        isDeliverable(entry) ||
+        // It is no longer sent, but a lost request may still arrive.
+        (entry.state === 'unknown' && askedAtMs < getQuietAtMs(entry, 0)) ||
+        // It ended after the request. A time in the future only means that the clock was set back.
+        (entry.highestWallMs > askedAtMs && entry.highestWallMs <= Date.now()),
+    )
+    return open && (open.state === 'pending' && open.reason === 'offline' ? 'offline' : 'confirming')
+  }
+
+  /** Stops all retries. Requests in flight still finish. */
+  close(): void {
+    for (const client of [this.#durable, this.#fallback]) client.close().catch(() => {})
+  }
+
+  /** The first call also creates the database, so that `charge` does not have to wait for that. */
+  async #listTries(): Promise<readonly JournalEntry[]> {
+    const read = (): Promise<readonly JournalEntry[]> =>
+      getInternals(this.#client).journal.findRevisions({ kind: 'charge', operationId: this.#order })
+    return await read().catch(() => {
+      this.#client = this.#fallback
+      return read()
+    })
+  }
+}
+
+/** `crypto.randomUUID` is unavailable without HTTPS. */
+function createNonce(): string {
+  return crypto.getRandomValues(new Uint32Array(4)).join('-')
+}

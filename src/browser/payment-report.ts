@@ -1,0 +1,94 @@
+/** Parses what the routes of `stripePayments` say about an order. */
+import { isJsonObject } from '../core/model/json.ts'
+import type { JsonObject } from '../core/model/json.ts'
+import type { Outcome } from '../core/model/outcome.ts'
+import type { Reply } from '../core/model/reply.ts'
+import { readError } from '../core/receiver/error-body.ts'
+import { readJsonBody } from '../core/receiver/json-body.ts'
+
+const REFUSAL_CODES = ['price-changed', 'canceled', 'too-many-tries', 'not-possible', 'other-payment'] as const
+
+/** Why the backend does not take a payment. The same as `RefusalCode` of `billonce/stripe`. */
+export type PaymentRefusalCode = 'price-changed' | 'canceled' | 'too-many-tries' | 'not-possible' | 'other-payment'
+
+/** The backend says that the order is not paid. */
+export type Unpaid =
+  | { readonly kind: 'unpaid' }
+  | { readonly kind: 'declined'; readonly declineCode: string }
+  | { readonly kind: 'refused'; readonly code: PaymentRefusalCode }
+
+/** What one response says about the order. The last three kinds say nothing about its payment. */
+export type Report =
+  | Unpaid
+  | { readonly kind: 'paid'; readonly amount: number | undefined; readonly currency: string | undefined }
+  | { readonly kind: 'action'; readonly url: string | undefined }
+  | { readonly kind: 'processing' }
+  | { readonly kind: 'denied'; readonly code: 'signed-out' | 'unknown-order' }
+  /** An error, or a response from a cache or proxy. */
+  | { readonly kind: 'unclear' }
+  | { readonly kind: 'lost' }
+
+const UNCLEAR: Report = { kind: 'unclear' }
+
+/**
+ * Parses the response to `GET …/charges/{order}`.
+ *
+ * @param nonce the `try` of the query. The backend repeats it unless the order is paid, which exposes a cached copy
+ */
+export function parseStatusResponse(reply: Reply | 'not-sent', order: string, nonce: string): Report {
+  if (reply === 'not-sent' || reply.kind === 'lost') return { kind: 'lost' }
+  if (reply.status === 401 || reply.status === 403) return { kind: 'denied', code: 'signed-out' }
+  if (readError(reply)?.code === 'unknown-order') return { kind: 'denied', code: 'unknown-order' }
+  const body = readJsonBody(reply)
+  const isFresh = body?.['try'] === undefined || body['try'] === nonce
+  return reply.status === 200 && body && isFresh ? parseOrder(body, order) : UNCLEAR
+}
+
+/** What the response to a try says about the order. `undefined` if it says nothing, or if there was none. */
+export function parseOutcome(outcome: Outcome, order: string): Report | undefined {
+  // The journal only knows what was true at some earlier time.
+  if (outcome.source !== 'receiver') return undefined
+  if (outcome.status === 'succeeded' || outcome.status === 'accepted') return parseOrder(outcome.receipt.reply, order)
+  // Any other rejection was made without checking the order.
+  if (outcome.status !== 'rejected' || !outcome.rejection.behindKey) return undefined
+  const { kind, code = '' } = outcome.rejection
+  if (kind === 'declined') return { kind, declineCode: code }
+  return parseRefusal(code) ?? { kind: 'refused', code: 'not-possible' }
+}
+
+export function isUnpaid(report: Report): report is Unpaid {
+  return report.kind === 'unpaid' || report.kind === 'declined' || report.kind === 'refused'
+}
+
+/** Whether a payment has been started, and waits for the customer or the bank. */
+export function isInProgress(report: Report | undefined): boolean {
+  return report?.kind === 'action' || report?.kind === 'processing'
+}
+
+function parseOrder({ id, status, amount, currency, nextAction, code }: JsonObject, order: string): Report {
+  if (id !== order) return UNCLEAR
+  switch (status) {
+    case 'succeeded':
+      return {
+        kind: 'paid',
+        amount: typeof amount === 'number' ? amount : undefined,
+        currency: typeof currency === 'string' ? currency : undefined,
+      }
+    case 'requires_action': {
+      const url = isJsonObject(nextAction) && nextAction['url']
+      return { kind: 'action', url: typeof url === 'string' && /^https?:\/\//i.test(url) ? url : undefined }
+    }
+    case 'processing':
+      return { kind: 'processing' }
+    case 'failed':
+      if (typeof code !== 'string' || code === 'not-paid') return { kind: 'unpaid' }
+      return parseRefusal(code) ?? { kind: 'declined', declineCode: code }
+    default:
+      return UNCLEAR
+  }
+}
+
+function parseRefusal(given: string): Unpaid | undefined {
+  const code = REFUSAL_CODES.find((known) => known === given)
+  return code && { kind: 'refused', code }
+}

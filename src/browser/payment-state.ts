@@ -1,0 +1,166 @@
+/** The state that a checkout page displays, as a pure function of what the page knows. */
+import type { PaymentRefusalCode, Report, Unpaid } from './payment-report.ts'
+
+type Status =
+  /**
+   * It is not known whether the order is paid. `confirming` and `offline` mean that a try of this browser is open.
+   * `unknown-order` is also what the backend says if the customer may not see the order.
+   */
+  | {
+      readonly status: 'checking'
+      readonly code: 'checking' | 'confirming' | 'offline' | 'unreachable' | 'signed-out' | 'unknown-order'
+    }
+  /** The backend has just said that the order is not paid, and no try of this browser is open. */
+  | { readonly status: 'unpaid'; readonly code: 'unpaid' }
+  /** The `paymentMethod` callback is running (`preparing`), or the first request is in flight. */
+  | { readonly status: 'paying'; readonly code: 'preparing' | 'paying' }
+  /** The customer has to continue at `url`, for 3-D Secure, a voucher or a wallet. It is always an http(s) URL. */
+  | { readonly status: 'action-required'; readonly code: 'action-required'; readonly url: string }
+  /** A payment waits for the customer, but there is no URL to offer. A hosted Checkout Session is one example. */
+  | { readonly status: 'incomplete'; readonly code: 'incomplete' }
+  /** The bank is processing the payment, which can take days. */
+  | { readonly status: 'processing'; readonly code: 'processing' }
+  /**
+   * The order was paid. A refund does not change that. `amount` is what was charged, in minor units. It and `currency`
+   * are `undefined` once the backend's journal has been pruned.
+   */
+  | {
+      readonly status: 'paid'
+      readonly code: 'paid'
+      readonly amount: number | undefined
+      readonly currency: string | undefined
+    }
+  /** Like `unpaid`, and the last try failed. `declineCode` is Stripe's own code, which is not meant for customers. */
+  | { readonly status: 'declined'; readonly code: PaymentDeclineCode; readonly declineCode: string }
+  /** The backend does not take the payment, and another card would not help. */
+  | { readonly status: 'refused'; readonly code: PaymentRefusalCode }
+  /**
+   * The last `pay()` failed, which says nothing about the order. With `no-payment-method`, the callback returned nothing
+   * or threw `error`. With `error`, the cause is a bug in the page, and is logged to the console.
+   */
+  | { readonly status: 'error'; readonly code: 'no-payment-method' | 'error'; readonly error: unknown }
+
+/** The state of an order's payment, as a union tagged by `status`. */
+export type PaymentState = Status & {
+  /** Whether `pay()` would start a try. That is safe even while `checking`, because the backend charges an order once. */
+  readonly canPay: boolean
+  /** What to tell the customer: the message for `code`. */
+  readonly message: string
+}
+
+/** Why a try failed. `declined` stands for every reason that has no code of its own. */
+export type PaymentDeclineCode =
+  | 'declined'
+  | 'authentication-failed'
+  | 'expired-card'
+  | 'incorrect-cvc'
+  | 'insufficient-funds'
+  | 'new-card-needed'
+
+/** Identifies a state and its message. Codes never change. */
+export type PaymentCode = Status['code']
+
+/** A message for each code. Use this type for a complete translation. */
+export type PaymentMessages = Readonly<Record<PaymentCode, string>>
+
+const CHECKING_MESSAGE = 'Checking the payment status…'
+
+/** The default messages. Each one has to be true in every case that leads to its code. */
+export const paymentMessages: PaymentMessages = {
+  checking: CHECKING_MESSAGE,
+  confirming: "We're checking your payment. You'll only be charged once.",
+  offline: "You seem to be offline. Keep this page open, and we'll keep trying. You'll only be charged once.",
+  unreachable: "We can't check the payment status right now. We'll keep trying.",
+  'signed-out': "We can't check the payment status. Please sign in again.",
+  'unknown-order': "We can't find this order. Please sign in again or contact us.",
+  unpaid: "This order hasn't been paid yet.",
+  preparing: 'Checking your payment details…',
+  paying: 'Sending your payment…',
+  'action-required': 'One more step is needed to complete your payment.',
+  incomplete: "A payment for this order has been started, but it isn't complete yet.",
+  processing: 'Your payment is being processed. This can take a few days.',
+  paid: 'Thank you! This order has been paid.',
+  declined: "The payment didn't go through. Please try another payment method.",
+  'authentication-failed': "The payment wasn't confirmed with your bank. Please try again.",
+  'expired-card': 'The card has expired. Please try another payment method.',
+  'incorrect-cvc': "The card's security code is incorrect. Please try again.",
+  'insufficient-funds': 'The payment was declined for insufficient funds. Please try another payment method.',
+  'new-card-needed': "We couldn't use these payment details. Please enter them again.",
+  'price-changed': 'The price has changed. Please reload the page.',
+  canceled: 'This order was canceled.',
+  'too-many-tries': 'There were too many payment attempts. Please contact us.',
+  'not-possible': "We can't take this payment. Please contact us.",
+  'other-payment': 'There is already a different payment for this order number. Please contact us.',
+  'no-payment-method': "We couldn't read your payment details. Please check them and try again.",
+  error: "Something went wrong. Please try again. You'll only be charged once.",
+}
+
+/** Everything that the state depends on. */
+export interface Knowledge {
+  /** The backend's latest response. `undefined` if there is none, or if it may be out of date. */
+  readonly report?: Report | undefined
+  /** Set if a try of this browser may still pay the order, or may have paid it since `report` was requested. */
+  readonly openTry?: 'confirming' | 'offline' | undefined
+  /** The progress of this page's `pay()`. */
+  readonly call?: 'preparing' | 'paying' | 'retrying' | undefined
+  /** Why this page's last try failed. Later reports only describe the order, and omit reasons such as a changed price. */
+  readonly rejection?: Unpaid | undefined
+  /** Why this page's last `pay()` did not become a try. */
+  readonly failure?: { readonly code: 'no-payment-method' | 'error'; readonly error: unknown } | undefined
+}
+
+/** Stripe's codes (https://docs.stripe.com/declines/codes), and `new-card-needed` of `billonce/stripe`. */
+const DECLINE_CODES: ReadonlyMap<string, PaymentDeclineCode> = /* @__PURE__ */ new Map([
+  ['authentication_required', 'authentication-failed'],
+  ['payment_intent_authentication_failure', 'authentication-failed'],
+  ['expired_card', 'expired-card'],
+  ['incorrect_cvc', 'incorrect-cvc'],
+  ['invalid_cvc', 'incorrect-cvc'],
+  ['insufficient_funds', 'insufficient-funds'],
+  ['new-card-needed', 'new-card-needed'],
+])
+
+/** No new try can succeed in these states. */
+const UNPAYABLE_CODES: readonly PaymentCode[] = ['paid', 'processing', 'canceled', 'too-many-tries', 'other-payment']
+
+/** The state on a server and before hydration, when a click would do nothing. */
+export const INITIAL_PAYMENT_STATE: PaymentState = {
+  status: 'checking',
+  code: 'checking',
+  canPay: false,
+  message: CHECKING_MESSAGE,
+}
+
+export function toPaymentState(knowledge: Knowledge): PaymentState {
+  const status = decideStatus(knowledge)
+  const canPay = !knowledge.call && !UNPAYABLE_CODES.includes(status.code)
+  return { ...status, canPay, message: paymentMessages[status.code] }
+}
+
+export function withMessage(state: PaymentState, messages: Partial<PaymentMessages> | undefined): PaymentState {
+  return { ...state, message: messages?.[state.code] ?? state.message }
+}
+
+/** The first rule that matches wins. */
+function decideStatus({ report, openTry, call, rejection, failure }: Knowledge): Status {
+  if (report?.kind === 'paid') return { status: 'paid', code: 'paid', amount: report.amount, currency: report.currency }
+  if (call === 'preparing' || call === 'paying') return { status: 'paying', code: call }
+  if (report?.kind === 'processing') return { status: 'processing', code: 'processing' }
+  if (report?.kind === 'action') {
+    const { url } = report
+    return url
+      ? { status: 'action-required', code: 'action-required', url }
+      : { status: 'incomplete', code: 'incomplete' }
+  }
+  if (report?.kind === 'denied') return { status: 'checking', code: report.code }
+  if (openTry || call) return { status: 'checking', code: openTry ?? 'confirming' }
+  if (report?.kind === 'refused') return { status: 'refused', code: report.code }
+  if (failure) return { status: 'error', ...failure }
+  if (!report) return { status: 'checking', code: 'checking' }
+  if (report.kind === 'lost' || report.kind === 'unclear') return { status: 'checking', code: 'unreachable' }
+  const reason = rejection ?? report
+  if (reason.kind === 'refused') return { status: 'refused', code: reason.code }
+  if (reason.kind === 'unpaid') return { status: 'unpaid', code: 'unpaid' }
+  const { declineCode } = reason
+  return { status: 'declined', code: DECLINE_CODES.get(declineCode) ?? 'declined', declineCode }
+}

@@ -1,0 +1,283 @@
+/**
+ * Keeps the state of an order's payment up to date: it asks the backend, resumes open tries and runs `pay()`.
+ * payment-state.ts turns what it learns into the state.
+ */
+import { exponentialMs } from '../core/backoff.ts'
+import { assertKnownOptions } from '../core/client/option-readers.ts'
+import { mustBe } from '../core/errors.ts'
+import { callListener } from '../core/events.ts'
+import type { BillingEvent } from '../core/events.ts'
+import { memoryJournal } from '../core/journal/memory.ts'
+import type { ChargeParams } from '../core/model/builtin-writes.ts'
+import { readName } from '../core/model/identifiers.ts'
+import type { Outcome } from '../core/model/outcome.ts'
+import { createRuntime } from '../core/runtime.ts'
+import { hintAtCookies, hintIfBlocked } from './cors-hints.ts'
+import { OrderClient } from './order-client.ts'
+import { isInProgress, isUnpaid, parseOutcome } from './payment-report.ts'
+import type { Report } from './payment-report.ts'
+import { INITIAL_PAYMENT_STATE, toPaymentState } from './payment-state.ts'
+import type { Knowledge, PaymentState } from './payment-state.ts'
+import type { PaymentOptions, PayParams } from './payment-store.ts'
+import { isPageHidden, isServer } from './store.ts'
+
+const FIRST_POLL_MS = 2000
+/** The longest interval during the first `FAST_POLLS` polls, about ten minutes, in which a customer may be waiting. */
+const MAX_FAST_POLL_MS = 10_000
+const FAST_POLLS = 60
+const MAX_POLL_MS = 60_000
+
+export class PaymentTracker {
+  /** A React component replaces these on every render. `url` and `order` stay the same. */
+  options: PaymentOptions
+  state: PaymentState = INITIAL_PAYMENT_STATE
+  readonly #onIdle: (() => void) | undefined
+  readonly #runtime = createRuntime()
+  readonly #fallbackJournal = memoryJournal()
+  readonly #listeners = new Set<() => void>()
+  #knowledge: Knowledge = {}
+  /** Exists while there is a listener or a call, until the order is paid. */
+  #session: Session | undefined
+  /** Belongs to the next or running check. Aborting it discards the response, which may then be out of date. */
+  #check = new AbortController()
+  #isChecking = false
+  #polls = 0
+  #tries = 0
+
+  /**
+   * @param onIdle called when the tracker has stopped, and knows nothing that a new one would not find out
+   * @throws {InvalidInputError} an option is invalid
+   */
+  constructor(options: PaymentOptions, onIdle?: () => void) {
+    assertKnownOptions(options, ['url', 'order', 'cookies', 'messages', 'fetch', 'journal'], '')
+    mustBe(typeof options.url === 'string', 'url', "a string, such as '/billing'")
+    readName(options.order, 'order')
+    this.options = options
+    this.#onIdle = onIdle
+  }
+
+  subscribe(onChange: () => void): () => void {
+    if (isServer()) return () => {}
+    // Wrapped, because the same function may be subscribed twice.
+    const listener = (): void => onChange()
+    if (!this.#session && this.state.status !== 'paid') this.#start()
+    this.#listeners.add(listener)
+    return () => {
+      this.#listeners.delete(listener)
+      // Deferred, because React unsubscribes and subscribes again in StrictMode, or when one component replaces another.
+      queueMicrotask(() => this.#stopIfUnused())
+    }
+  }
+
+  async pay({ paymentMethod, ...price }: PayParams): Promise<PaymentState> {
+    if (!toPaymentState(this.#knowledge).canPay) return this.state
+    this.#update({ call: 'preparing', failure: undefined })
+    const token = await createToken(paymentMethod)
+    // Another device may have paid while the token was being created.
+    if (this.state.status !== 'paid') {
+      if (token.id || price.amount === 0) await this.#sendTry({ ...price, paymentMethod: token.id })
+      else this.#update({ failure: { code: 'no-payment-method', error: token.error } })
+    }
+    this.#update({ call: undefined })
+    const { state } = this
+    this.#stopIfUnused()
+    return state
+  }
+
+  /** Checks now, and starts the back-off again. */
+  refresh(): void {
+    this.#polls = 0
+    this.#scheduleCheck(0)
+  }
+
+  async #sendTry(params: ChargeParams): Promise<void> {
+    try {
+      const session = this.#session ?? this.#start()
+      this.#tries += 1
+      this.#polls = 0
+      this.#update({ call: 'paying', openTry: 'confirming', report: undefined, rejection: undefined })
+      this.#schedulePoll()
+      const outcome = await session.client.charge(params)
+      // The check that follows explains `unknown-order`. Other such rejections mean that the request is malformed.
+      if (outcome.status === 'rejected' && !outcome.rejection.behindKey && outcome.rejection.code !== 'unknown-order')
+        throw new Error(`billonce: the backend responded with ${outcome.rejection.status}. Its onError says why.`)
+      await this.#applyOutcome(session, outcome)
+    } catch (error) {
+      // Once the order is paid, the client is closed, and may throw for that reason.
+      if (this.state.status !== 'paid') console.error(error)
+      this.#update({ failure: { code: 'error', error } })
+      this.refresh()
+    }
+  }
+
+  async #applyOutcome(session: Session, outcome: Outcome): Promise<void> {
+    const report = parseOutcome(outcome, this.options.order)
+    if (report?.kind === 'paid') return this.#finish(report)
+    const rejection = report && isUnpaid(report) ? report : undefined
+    this.#update({ rejection })
+    // A check that overlapped with the try may be the newer response, so ask again if they disagree.
+    if (!report || (rejection && isInProgress(this.#knowledge.report))) return this.refresh()
+    this.#polls = 0
+    await this.#applyReport(session, report, Date.now(), this.#replaceCheck())
+  }
+
+  async #runCheck(session: Session, signal: AbortSignal): Promise<void> {
+    this.#isChecking = true
+    if (!this.#knowledge.call) void this.#resume(session)
+    const askedAtMs = Date.now()
+    const { report, retryAfterMs } = await session.client.fetchReport()
+    // "Paid" is final, so it counts however late it arrives.
+    if (report.kind === 'paid' && session === this.#session) return this.#finish(report)
+    if (signal.aborted) return
+    if (report.kind === 'lost') void hintIfBlocked(session.baseUrl, this.#fetch)
+    if (report.kind === 'denied' && !this.options.cookies) hintAtCookies(session.baseUrl)
+    const last = this.#knowledge.report
+    // One lost poll must not take away the link to the bank.
+    const shown = report.kind === 'lost' && last && isInProgress(last) ? last : report
+    await this.#applyReport(session, shown, askedAtMs, signal, retryAfterMs)
+  }
+
+  async #resume(session: Session): Promise<void> {
+    const tries = this.#tries
+    const outcome = await session.client.resume()
+    if (outcome && tries === this.#tries && session === this.#session) await this.#applyOutcome(session, outcome)
+  }
+
+  async #applyReport(
+    session: Session,
+    report: Report,
+    askedAtMs: number,
+    signal: AbortSignal,
+    retryAfterMs?: number,
+  ): Promise<void> {
+    if (isInProgress(report)) this.#update({ report, openTry: undefined, rejection: undefined })
+    else {
+      const openTry = await session.client.findOpenTry(askedAtMs)
+      if (signal.aborted) return
+      this.#update({ report, openTry })
+    }
+    // A listener may have started a try, which has its own schedule.
+    if (!signal.aborted) this.#schedulePoll(retryAfterMs)
+  }
+
+  #schedulePoll(retryAfterMs = 0): void {
+    const capMs = this.#polls < FAST_POLLS ? MAX_FAST_POLL_MS : MAX_POLL_MS
+    const backoffMs = exponentialMs(FIRST_POLL_MS, this.#polls++, capMs)
+    this.#scheduleCheck(Math.max(backoffMs, Math.min(retryAfterMs, MAX_POLL_MS)))
+  }
+
+  #scheduleCheck(delayMs: number): void {
+    const signal = this.#replaceCheck()
+    const session = this.#session
+    if (!session) return
+    void this.#runtime.sleep(delayMs, signal, 'idle').then(async () => {
+      const isPollUseless = delayMs > 0 && (isPageHidden() || this.state.code === 'canceled')
+      if (!signal.aborted && !isPollUseless) await this.#runCheck(session, signal)
+    })
+  }
+
+  #replaceCheck(): AbortSignal {
+    this.#check.abort()
+    this.#check = new AbortController()
+    this.#isChecking = false
+    return this.#check.signal
+  }
+
+  #start(): Session {
+    const { url, order, journal } = this.options
+    const baseUrl = new URL(url, globalThis.document?.baseURI).href.replace(/\/?$/, '/')
+    // After the page was hidden, or after another tab has tried to pay, the last report may be out of date.
+    const invalidate = (): void => {
+      this.#update({ report: undefined })
+      this.refresh()
+    }
+    // The report stays on display here. A click from Stripe's iframe on the pay button also focuses the window.
+    const onFocus = (): void => {
+      this.#polls = 0
+      if (!this.#isChecking) this.refresh()
+    }
+    const onEvent = (event: BillingEvent): void => {
+      // oxlint-disable-next-line unicorn/require-post-message-target-origin -- a BroadcastChannel takes no origin
+      if (event.type === 'state' && session === this.#session) otherTabs?.postMessage(null)
+      if (event.type === 'attempt-ended' && event.why === 'network') void hintIfBlocked(baseUrl, this.#fetch)
+      if ((event.type === 'retry-scheduled' || event.type === 'held') && this.#knowledge.call === 'paying')
+        this.#update({ call: 'retrying' })
+    }
+    const fallback = this.#fallbackJournal
+    const client = new OrderClient({ baseUrl, order, fetch: this.#fetch, journal, fallback, onEvent })
+    const otherTabs = openChannel(`billonce:${baseUrl}${order}`)
+    otherTabs?.addEventListener('message', invalidate)
+    const stopWaking = this.#runtime.onWake(invalidate)
+    globalThis.addEventListener?.('focus', onFocus)
+    const close = (): void => {
+      globalThis.removeEventListener?.('focus', onFocus)
+      stopWaking()
+      otherTabs?.close()
+      client.close()
+    }
+    const session: Session = { baseUrl, client, close }
+    this.#session = session
+    this.#update({})
+    this.refresh()
+    return session
+  }
+
+  #finish(report: Report): void {
+    this.#stop()
+    this.#update({ report, openTry: undefined, call: undefined })
+  }
+
+  #stopIfUnused(): void {
+    if (this.#listeners.size > 0 || this.#knowledge.call) return
+    this.#stop()
+    this.#update({ report: undefined, rejection: undefined, failure: undefined })
+    // An open try may exist only in the fallback journal.
+    if (!this.#knowledge.openTry) this.#onIdle?.()
+  }
+
+  #stop(): void {
+    this.#replaceCheck()
+    this.#session?.close()
+    this.#session = undefined
+  }
+
+  #update(change: Knowledge): void {
+    // "Paid" is never taken back.
+    if (this.state.status === 'paid') return
+    this.#knowledge = { ...this.#knowledge, ...change }
+    const state = toPaymentState(this.#knowledge)
+    const isSame = Object.entries(state).every(([name, value]) => value === this.state[name as keyof PaymentState])
+    if (isSame) return
+    this.state = state
+    for (const listener of this.#listeners) callListener(listener, undefined)
+  }
+
+  readonly #fetch: typeof fetch = (url, init) => {
+    const { cookies, fetch: send = fetch } = this.options
+    return send(url, cookies ? { credentials: 'include', ...init } : init)
+  }
+}
+
+interface Session {
+  readonly baseUrl: string
+  readonly client: OrderClient
+  readonly close: () => void
+}
+
+/** Runs the callback before its first `await`, because a wallet such as Apple Pay opens only during the click. */
+async function createToken(source: PayParams['paymentMethod']): Promise<{ id?: string | undefined; error?: unknown }> {
+  try {
+    return { id: (await (typeof source === 'function' ? source() : source)) || undefined }
+  } catch (error) {
+    return { error }
+  }
+}
+
+function openChannel(name: string): BroadcastChannel | undefined {
+  try {
+    return new BroadcastChannel(name)
+  } catch {
+    // Firefox throws where storage is forbidden. Other tabs then notice a try at their next poll.
+    return undefined
+  }
+}

@@ -1,0 +1,21 @@
+/** A value that changes. It follows Svelte's store contract (https://svelte.dev/docs/svelte/stores#Store-contract). */
+export interface Store<State> {
+  /** Returns the current state. It is the same object until the state changes. */
+  readonly getState: () => State
+  /**
+   * Calls the listener with the current state at once, and again after every change. The state is kept up to date only
+   * while there is a listener. On a server, nothing is read or sent.
+   *
+   * @returns a function that unsubscribes
+   */
+  readonly subscribe: (listener: (state: State) => void) => () => void
+}
+
+/** Svelte also subscribes to stores while it renders on a server. */
+export function isServer(): boolean {
+  return typeof document === 'undefined'
+}
+
+export function isPageHidden(): boolean {
+  return !isServer() && document.visibilityState === 'hidden'
+}

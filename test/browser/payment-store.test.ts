@@ -1,0 +1,520 @@
+/** The payment store against `stripePayments` and a fake Stripe, in virtual time. */
+import { InvalidInputError, memoryJournal } from 'billonce'
+import type { RefusalCode } from 'billonce/stripe'
+import { describe, expect, expectTypeOf, test, vi } from 'vitest'
+import { createPaymentStore } from '../../src/browser/browser.ts'
+import type { PaymentRefusalCode } from '../../src/browser/browser.ts'
+import { chairs, openShop, order } from '../backend/stripe/shop.ts'
+import type { Shop } from '../backend/stripe/shop.ts'
+import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
+import { pass, quiet, settled, virtualTime } from '../support/world.ts'
+import {
+  fakeBrowser,
+  fireOnWindow,
+  loseResponse,
+  offline,
+  online,
+  onPost,
+  openTab,
+  setVisibility,
+} from './checkout-page.ts'
+import type { Network, Tab } from './checkout-page.ts'
+
+virtualTime()
+fakeBrowser()
+
+const VISA = 'pm_card_visa'
+const NO_FUNDS = 'pm_card_chargeDeclinedInsufficientFunds'
+const THREE_D_SECURE = 'pm_card_threeDSecure2Required'
+const DEBIT = 'pm_usBankAccount_processing'
+const MINUTE_MS = 60_000
+
+const sleep = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms))
+const respond =
+  (body: object, init?: ResponseInit): Network =>
+  () =>
+    Promise.resolve(Response.json(body, init))
+const delayResponse =
+  (ms: number): Network =>
+  async (_, forward) => {
+    const response = await forward()
+    await sleep(ms)
+    return response
+  }
+
+async function load(shop: Shop, options?: Parameters<typeof openTab>[1]): Promise<Tab> {
+  const tab = openTab(shop, options)
+  await pass(1000)
+  return tab
+}
+
+function answerBank(shop: Shop, { state }: Tab, says: 'yes' | 'no'): void {
+  shop.stripe.answerCheck(state.status === 'action-required' ? state.url : expect.fail(state.code), says)
+}
+
+/** Leaves a try in the journal whose request never arrived, as a tab does that is closed at that moment. */
+async function abandonTry(shop: Shop, orderId: string = order.operationId): Promise<Tab> {
+  const tab = await load(shop, { order: orderId })
+  tab.network = () => new Promise(() => {})
+  void tab.store.pay({ ...chairs, paymentMethod: VISA })
+  await quiet()
+  tab.close()
+  // A closed tab's timers never fire.
+  vi.clearAllTimers()
+  return tab
+}
+
+describe('paying', () => {
+  test('asks the backend at a relative URL, and pays once', async () => {
+    const shop = openShop()
+    const tab = await load(shop)
+    expect(await tab.pay(VISA)).toMatchObject({ status: 'paid', ...chairs, canPay: false })
+    expect(tab.codes).toEqual(['checking', 'unpaid', 'preparing', 'paying', 'paid'])
+    expect(tab.requests[1]?.url).toBe('https://shop.example/billing/charges')
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('opens the journal on load, and stores the key before it sends', async () => {
+    const calls: string[] = []
+    const journal = interceptJournal(memoryJournal(), (call, run) => (calls.push(call.method), run()))
+    const tab = await load(openShop(), { journal })
+    expect(calls).toContain('history')
+    let stored: unknown
+    tab.network = async (request, forward) => {
+      stored = await journal.getByKey(request.headers.get('idempotency-key') ?? '')
+      return await forward()
+    }
+    await tab.pay(VISA)
+    expect(stored).toMatchObject([{ state: 'sending' }])
+  })
+
+  test('ignores clicks while the token is being created and while the request is in flight', async () => {
+    const shop = openShop({ stripe: { latencyMs: 300 } })
+    const tab = await load(shop)
+    const paymentMethod = vi.fn(() => sleep(5000).then(() => shop.stripe.token(VISA)))
+    for (const afterMs of [0, 3000, 2100]) {
+      await pass(afterMs)
+      void tab.store.pay({ ...chairs, paymentMethod })
+      expect(paymentMethod).toHaveBeenCalledOnce()
+      expect(tab.state).toMatchObject({ status: 'paying', canPay: false })
+    }
+    await pass(5000)
+    expect([tab.state.status, tab.count('POST')]).toEqual(['paid', 1])
+  })
+
+  test.each([
+    ['throws', () => Promise.reject(new Error('incomplete number'))],
+    ['returns nothing', () => undefined],
+  ])('sends nothing if the token callback %s, and allows another try', async (_, paymentMethod) => {
+    const tab = await load(openShop())
+    const state = await settled(tab.store.pay({ ...chairs, paymentMethod }))
+    expect(state).toMatchObject({ status: 'error', code: 'no-payment-method', canPay: true })
+    expect(tab.count('POST')).toBe(0)
+    expect((await tab.pay(VISA)).status).toBe('paid')
+  })
+
+  test('sends nothing if another browser pays while the token is being created', async () => {
+    const shop = openShop()
+    const slow = await load(shop)
+    const paying = slow.store.pay({ ...chairs, paymentMethod: () => sleep(30_000).then(() => VISA) })
+    await openTab(shop).pay(VISA)
+    expect([(await settled(paying)).status, slow.count('POST')]).toEqual(['paid', 0])
+  })
+
+  test('pays a free order without a payment method', async () => {
+    const shop = openShop()
+    shop.orders.set(order.operationId, { amount: 0, currency: 'eur' })
+    const state = await settled(openTab(shop).store.pay({ amount: 0, currency: 'eur' }))
+    expect(state).toMatchObject({ status: 'paid', amount: 0 })
+  })
+
+  test.each([
+    ['an amount that is no integer', { amount: 12.5 }, /amount/],
+    ['a token that the backend cannot read', { paymentMethod: 'not a token' }, /400/],
+  ])('logs %s, and allows another try', async (_, params, cause) => {
+    const log = vi.spyOn(console, 'error').mockImplementation(() => {})
+    const tab = await load(openShop())
+    await settled(tab.store.pay({ ...chairs, paymentMethod: VISA, ...params }))
+    await quiet()
+    expect(tab.state).toMatchObject({ status: 'error', code: 'error', canPay: true })
+    expect(String(log.mock.calls[0]?.[0])).toMatch(cause)
+  })
+
+  test('takes a good card after a decline', async () => {
+    const shop = openShop()
+    const tab = await load(shop)
+    const declined = { status: 'declined', code: 'insufficient-funds', declineCode: 'insufficient_funds', canPay: true }
+    expect(await tab.pay(NO_FUNDS)).toMatchObject(declined)
+    expect((await load(shop)).state).toMatchObject(declined)
+    expect((await tab.pay(VISA)).status).toBe('paid')
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('keeps reporting a changed price, until the new one is paid', async () => {
+    const shop = openShop()
+    const tab = await load(shop)
+    shop.orders.set(order.operationId, { ...chairs, amount: 6000 })
+    await tab.pay(VISA)
+    await pass(MINUTE_MS)
+    expect(tab.state).toMatchObject({ status: 'refused', code: 'price-changed', canPay: true })
+    await settled(tab.store.pay({ ...chairs, amount: 6000, paymentMethod: VISA }))
+    expect(tab.state).toMatchObject({ status: 'paid', amount: 6000 })
+    expectTypeOf<PaymentRefusalCode>().toEqualTypeOf<RefusalCode>()
+  })
+
+  test('says "checking" while responses are lost, and retries with the same key', async () => {
+    const shop = openShop()
+    const tab = await load(shop)
+    tab.network = loseResponse
+    void tab.store.pay({ ...chairs, paymentMethod: VISA })
+    await pass(5 * MINUTE_MS)
+    tab.network = online
+    await pass(MINUTE_MS)
+    expect([...new Set(tab.codes.slice(2))]).toEqual(['preparing', 'paying', 'confirming', 'paid'])
+    const keys = tab.requests.flatMap(({ headers }) => headers.get('idempotency-key') ?? [])
+    expect([keys.length > 5, new Set(keys).size, shop.stripe.ledger.charges.length]).toEqual([true, 1, 1])
+  })
+
+  test('sends a try that was made offline once the network is back', async () => {
+    const tab = await load(openShop())
+    vi.stubGlobal('navigator', { onLine: false })
+    tab.network = offline
+    await tab.pay(VISA)
+    await pass(2000)
+    expect(tab.state).toMatchObject({ status: 'checking', code: 'offline' })
+    vi.stubGlobal('navigator', { onLine: true })
+    tab.network = online
+    await pass(10_000)
+    expect(tab.state.status).toBe('paid')
+  })
+
+  test('continues a try after the last listener has left', async () => {
+    const shop = openShop({ stripe: { latencyMs: 300 } })
+    const fetch = (async (url: string, init) =>
+      await shop.payments.handle(new Request(url, init))) as typeof globalThis.fetch
+    const store = createPaymentStore({ url: '/billing', order: order.operationId, fetch, journal: memoryJournal() })
+    const unsubscribe = store.subscribe(() => {})
+    const paying = store.pay({ ...chairs, paymentMethod: VISA })
+    unsubscribe()
+    expect((await settled(paying)).status).toBe('paid')
+  })
+})
+
+describe('changes elsewhere', () => {
+  test('shows an order that another browser has paid, even after a refund', async () => {
+    const shop = openShop()
+    const [payer, watcher] = [await load(shop), await load(shop)]
+    await watcher.pay(NO_FUNDS)
+    await payer.pay(VISA)
+    await pass(10_000)
+    expect(watcher.state.status).toBe('paid')
+    await settled(shop.payments.refund(order.operationId, { id: 'return-1' }))
+    expect((await load(shop)).codes).toEqual(['checking', 'paid'])
+  })
+
+  test.each([
+    ['yes', 'paid'],
+    ['no', 'authentication-failed'],
+  ] as const)('notices that 3-D Secure ended with "%s"', async (says, code) => {
+    const shop = openShop()
+    const tab = await load(shop)
+    await tab.pay(THREE_D_SECURE)
+    await pass(2 * MINUTE_MS)
+    answerBank(shop, tab, says)
+    await pass(10_000)
+    expect(tab.state.code).toBe(code)
+  })
+
+  test('starts 3-D Secure again with the same saved card, in this browser and in another', async () => {
+    const shop = openShop()
+    const first = await load(shop)
+    for (const tab of [first, first, await load(shop)]) {
+      await settled(tab.store.pay({ ...chairs, paymentMethod: THREE_D_SECURE }))
+      answerBank(shop, tab, 'no')
+      await pass(10_000)
+      expect(tab.state.code).toBe('authentication-failed')
+    }
+  })
+
+  test.each([
+    ['succeeded', 'paid'],
+    ['failed', 'declined'],
+  ] as const)('follows a debit that has %s after three days', async (result, status) => {
+    const shop = openShop()
+    const tab = await load(shop)
+    expect(await tab.pay(DEBIT)).toMatchObject({ status: 'processing', canPay: false })
+    setVisibility('hidden')
+    await pass(3 * 24 * 60 * MINUTE_MS)
+    shop.stripe.settle(String(shop.stripe.events[0]?.data.object['id']), result)
+    setVisibility('visible')
+    await pass(1)
+    expect(tab.state.status).toBe(status)
+  })
+
+  test('stops at a canceled order', async () => {
+    const shop = openShop()
+    await settled(shop.payments.cancel(order.operationId))
+    const tab = await load(shop)
+    await pass(10 * MINUTE_MS)
+    expect(tab.state).toMatchObject({ status: 'refused', code: 'canceled', canPay: false })
+    expect(tab.requests).toHaveLength(1)
+  })
+})
+
+describe('polling', () => {
+  test('backs off to 10 s, then to a minute, and stops once the order is paid', async () => {
+    const tab = await load(openShop())
+    await pass(MINUTE_MS)
+    expect(tab.count('GET')).toBe(8)
+    await pass(20 * MINUTE_MS)
+    const before = tab.count('GET')
+    await pass(10 * MINUTE_MS)
+    expect(tab.count('GET') - before).toBe(10)
+    await tab.pay(VISA)
+    tab.requests.length = 0
+    fireOnWindow('focus')
+    await pass(10 * MINUTE_MS)
+    expect(tab.requests).toEqual([])
+  })
+
+  test('sends nothing while hidden, or without a listener', async () => {
+    const tab = await load(openShop())
+    setVisibility('hidden')
+    await pass(10 * MINUTE_MS)
+    expect(tab.requests).toHaveLength(1)
+    setVisibility('visible')
+    await quiet()
+    tab.close()
+    await quiet()
+    expect([tab.requests.length, vi.getTimerCount()]).toEqual([2, 0])
+  })
+
+  test('checks on focus without changing the state meanwhile', async () => {
+    const shop = openShop()
+    const tab = await load(shop)
+    await openTab(shop).pay(VISA)
+    fireOnWindow('focus')
+    await quiet()
+    expect(tab.codes).toEqual(['checking', 'unpaid', 'paid'])
+  })
+
+  test('drops the old state at once when the page is restored from the back/forward cache', async () => {
+    const shop = openShop()
+    const tab = await load(shop)
+    await tab.pay(THREE_D_SECURE)
+    answerBank(shop, tab, 'yes')
+    fireOnWindow('pageshow')
+    expect(tab.state.code).toBe('checking')
+    await quiet()
+    expect(tab.state.code).toBe('paid')
+  })
+
+  test('waits for Retry-After', async () => {
+    const tab = await load(openShop(), { network: respond({}, { status: 429, headers: { 'retry-after': '30' } }) })
+    await pass(28_000)
+    expect(tab.requests).toHaveLength(1)
+  })
+
+  test('keeps the link to the bank when a poll is lost, but not "unpaid"', async () => {
+    const shop = openShop()
+    const [unpaid, atBank] = [await load(shop), await load(shop)]
+    unpaid.network = offline
+    await atBank.pay(THREE_D_SECURE)
+    atBank.network = offline
+    await pass(10_000)
+    expect([unpaid.state.code, atBank.state.code]).toEqual(['unreachable', 'action-required'])
+  })
+})
+
+describe('responses that prove nothing', () => {
+  test('ignores an "unpaid" that was overtaken by a try', async () => {
+    const shop = openShop()
+    const tab = openTab(shop, { network: delayResponse(1500) })
+    await quiet()
+    tab.network = online
+    await tab.pay(THREE_D_SECURE)
+    await pass(1600)
+    expect(tab.codes).toEqual(['checking', 'preparing', 'paying', 'action-required'])
+  })
+
+  test('asks again if a decline arrives after a poll has seen a later payment', async () => {
+    const shop = openShop()
+    const tab = await load(shop, { network: onPost(delayResponse(5000)) })
+    const paying = tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS })
+    await quiet()
+    await openTab(shop).pay(DEBIT)
+    await settled(paying)
+    await quiet()
+    expect(tab.codes.slice(3)).toEqual(['paying', 'processing'])
+  })
+
+  test.each([NO_FUNDS, THREE_D_SECURE, DEBIT])('detects a cached response after %s', async (card) => {
+    const shop = openShop()
+    await openTab(shop).pay(card)
+    const cached = await settled(shop.ask(`charges/${order.operationId}?try=1`))
+    const tab = await load(shop, { network: () => Promise.resolve(cached.clone()) })
+    expect(tab.codes).toEqual(['checking', 'unreachable'])
+  })
+
+  test.each<[string, Network, string]>([
+    ['another order', respond({ id: 'order-1', status: 'succeeded' }), 'unreachable'],
+    ['an unknown status', respond({ id: order.operationId, status: 'new' }), 'unreachable'],
+    ['a login page', () => Promise.resolve(new Response('<h1>Sign in</h1>')), 'unreachable'],
+    ["a router's 404", respond({ message: 'Not found' }, { status: 404 }), 'unreachable'],
+    ['an expired login', respond({}, { status: 401 }), 'signed-out'],
+    ['an order of another customer', respond({ error: { code: 'unknown-order' } }, { status: 404 }), 'unknown-order'],
+  ])('says "checking" for %s', async (_, network, code) => {
+    const tab = await load(openShop(), { network })
+    expect(tab.state).toMatchObject({ status: 'checking', code })
+    tab.network = online
+    tab.store.refresh()
+    await quiet()
+    expect(tab.state.status).toBe('unpaid')
+  })
+
+  test('does not report "unpaid" when the login expires after a lost response', async () => {
+    const shop = openShop()
+    const tab = await load(shop)
+    tab.network = async (request, forward) => {
+      tab.network = respond({}, { status: 401 })
+      return await loseResponse(request, forward)
+    }
+    await tab.pay(VISA)
+    await pass(MINUTE_MS)
+    expect(tab.state.code).toBe('signed-out')
+    tab.network = online
+    await pass(10_000)
+    expect([...new Set(tab.codes.slice(3))]).toEqual(['paying', 'confirming', 'signed-out', 'paid'])
+  })
+
+  test.each([undefined, 'javascript:alert(1)', '//bank.example'])('offers no link for the URL %s', async (url) => {
+    const network = respond({ id: order.operationId, status: 'requires_action', nextAction: { url } })
+    const { state } = await load(openShop(), { network })
+    expect(state).toEqual({ status: 'incomplete', code: 'incomplete', canPay: true, message: expect.any(String) })
+  })
+
+  test.each(['a/../b', 'ada@example.com?#%', '..'])('finds the order %s', async (id) => {
+    const shop = openShop()
+    shop.orders.set(id, chairs)
+    await openTab(shop, { order: id }).pay(VISA)
+    expect((await load(shop, { order: id })).state.status).toBe('paid')
+  })
+})
+
+describe('the journal', () => {
+  test("resumes this order's try that a closed tab left, and no other", async () => {
+    const shop = openShop()
+    shop.orders.set('order-2', chairs)
+    const closed = await abandonTry(shop)
+    await pass(59 * MINUTE_MS)
+    const other = await load(shop, { journal: closed.journal, order: 'order-2' })
+    expect([other.state.status, other.count('POST')]).toEqual(['unpaid', 0])
+    const tab = await load(shop, { journal: closed.journal })
+    expect(tab.codes).not.toContain('unpaid')
+    expect(tab.state.status).toBe('paid')
+    const [before, after] = [closed, tab].map(({ requests }) => requests.find(({ method }) => method === 'POST'))
+    expect(after?.headers.get('idempotency-key')).toBe(before?.headers.get('idempotency-key'))
+  })
+
+  test('does not resume a try after an hour', async () => {
+    const shop = openShop()
+    const { journal } = await abandonTry(shop)
+    await pass(61 * MINUTE_MS)
+    const tab = await load(shop, { journal })
+    expect([tab.state.status, tab.count('POST')]).toEqual(['unpaid', 0])
+  })
+
+  test('says "checking" while the backend says "unpaid" and a try cannot get through', async () => {
+    const shop = openShop()
+    const { journal } = await abandonTry(shop)
+    const tab = await load(shop, { journal, network: onPost(offline) })
+    await pass(10 * MINUTE_MS)
+    expect(tab.codes).toEqual(['checking', 'confirming'])
+  })
+
+  test('withholds a decline while the lost request of an earlier card may still arrive', async () => {
+    const shop = openShop()
+    const tab = await load(shop, { network: onPost(offline) })
+    await tab.pay(VISA)
+    tab.network = onPost(async (request, forward) =>
+      (await request.text()).includes(NO_FUNDS) ? await forward() : await offline(request, forward),
+    )
+    expect((await settled(tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS }))).code).toBe('confirming')
+    await pass(2 * MINUTE_MS + 10_000)
+    expect(tab.state.code).toBe('insufficient-funds')
+  })
+
+  test.each(['history', 'insert', 'replace'])('pays from memory if %s fails', async (method) => {
+    const shop = openShop()
+    const journal = interceptJournal(memoryJournal(), (call, run) =>
+      call.method === method ? Promise.reject(createJournalError()) : run(),
+    )
+    const tab = await load(shop, { journal })
+    expect((await tab.pay(NO_FUNDS)).status).toBe('declined')
+    expect((await tab.pay(VISA)).status).toBe('paid')
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('believes the backend, not the journal, when an order ID is used again', async () => {
+    const { journal } = await load(openShop()).then(async (tab) => (await tab.pay(VISA), tab))
+    const newShop = openShop()
+    const tab = await load(newShop, { journal })
+    expect(tab.state.status).toBe('unpaid')
+    await tab.pay(VISA)
+    expect(newShop.stripe.ledger.charges).toHaveLength(1)
+  })
+})
+
+describe('another origin', () => {
+  test('names allowedOrigins within seconds if CORS blocks the try, and says "checking"', async () => {
+    const log = vi.spyOn(console, 'error').mockImplementation(() => {})
+    const network: Network = (request, forward) => (request.method === 'GET' ? online : offline)(request, forward)
+    const tab = await load(openShop(), { url: 'https://blocked.shop.example/billing', network })
+    void tab.store.pay({ ...chairs, paymentMethod: VISA })
+    await pass(1000)
+    expect(tab.state.status).toBe('checking')
+    await pass(MINUTE_MS)
+    expect(log.mock.calls).toEqual([[expect.stringContaining("allowedOrigins: ['https://shop.example']")]])
+  })
+
+  test('does not blame CORS for a lost response', async () => {
+    const log = vi.spyOn(console, 'error')
+    const tab = await load(openShop(), { url: 'https://lossy.shop.example/billing', network: onPost(loseResponse) })
+    expect((await tab.pay(VISA)).status).toBe('paid')
+    expect(log).not.toHaveBeenCalled()
+  })
+
+  test('names the cookies option if access is denied, and sends cookies with it', async () => {
+    const log = vi.spyOn(console, 'error').mockImplementation(() => {})
+    const network: Network = (request, forward) =>
+      (request.credentials === 'include' ? online : respond({}, { status: 401 }))(request, forward)
+    const options = { url: 'https://api.shop.example/billing', network }
+    expect((await openTab(openShop(), { ...options, cookies: true }).pay(VISA)).status).toBe('paid')
+    expect(log).not.toHaveBeenCalled()
+    await load(openShop(), options)
+    expect(log.mock.calls).toEqual([[expect.stringContaining('cookies: true')]])
+  })
+})
+
+describe('the store', () => {
+  test('replaces messages by code, and keeps the identity of an unchanged state', async () => {
+    const tab = await load(openShop(), { messages: { unpaid: 'Noch nicht bezahlt.' } })
+    const { state } = tab
+    await pass(MINUTE_MS)
+    expect(tab.state).toBe(state)
+    expect(state.message).toBe('Noch nicht bezahlt.')
+  })
+
+  test('does nothing on a server', async () => {
+    vi.stubGlobal('document', undefined)
+    const tab = await load(openShop())
+    expect(tab.state).toMatchObject({ status: 'checking', canPay: false })
+    expect([tab.codes, tab.requests, vi.getTimerCount()]).toEqual([['checking'], [], 0])
+  })
+
+  test.each([{ order: undefined }, { order: 991 }, { url: undefined }, { cookie: true }])('rejects %o', (bad) => {
+    expect(() => createPaymentStore({ url: '/billing', order: 'order-991', ...(bad as object) })).toThrow(
+      InvalidInputError,
+    )
+  })
+})
