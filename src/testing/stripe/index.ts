@@ -1,7 +1,7 @@
 /**
- * `billonce/testing/stripe`: an in-memory fake of Stripe, with payment intents, refunds, usage and webhooks. It
- * responds to the official `stripe` package like the real API, stores idempotency keys, and records every charge. It
- * shares no code with the billing client.
+ * `billonce/testing/stripe`: an in-memory fake of Stripe, with payment intents, Checkout Sessions, refunds, usage
+ * and webhooks. It responds to the official `stripe` package like the real API, stores idempotency keys,
+ * and records every charge. It shares no code with the billing client.
  */
 import { systemClock, type ReceiverClock } from '../clock.ts'
 import { createFaults, type Fault, type Faults } from '../faults.ts'
@@ -11,21 +11,26 @@ import type { Delivery, IncomingRequest } from '../wire.ts'
 import { TEST_CARDS, type Card } from './cards.ts'
 import { serveAuthenticationPage } from './authentication-page.ts'
 import { Middleware, parseUrl } from './middleware.ts'
+import { serveCheckoutPage } from './checkout-page.ts'
 import type { Intent } from './intents.ts'
 import { Payments, type Charge, type StripeEvent } from './payments.ts'
+import type { Coupon, Price } from './pricing.ts'
 import { Refunds, type Dispute, type Refund } from './refunds.ts'
 import { createRoutes } from './routes.ts'
+import type { CheckoutSession } from './session-params.ts'
+import { Sessions, type SessionInput, type SessionOptions, type SessionResult } from './sessions.ts'
 import { type MeterEvent, Usage } from './usage.ts'
 import { signWebhook, type WebhookOptions } from './webhook.ts'
 
 export type { Card, Charge, Dispute, Intent, MeterEvent, Refund, StripeEvent, WebhookOptions }
+export type { CheckoutSession, Coupon, Price, SessionInput, SessionOptions, SessionResult }
 export type { Decline } from './cards.ts'
 export type { IntentStatus, MethodOptions } from './intents.ts'
 export type { MethodType } from './methods.ts'
 export { TEST_CARDS }
 
 /** Options for the fake Stripe. All have a default. */
-export interface StripeOptions {
+export interface StripeOptions extends SessionOptions {
   /**
    * Default {@link systemClock}, which works with fake timers. `manualClock()` stands still until a test advances it.
    */
@@ -33,7 +38,8 @@ export interface StripeOptions {
   /**
    * Faults to inject, created with the same functions as for `createReceiver`. The `kind` of a target is `create`,
    * `retrieve`, `list`, `search`, `update`, `confirm`, `cancel`, `capture`, `token`, `usage`, `refund`,
-   * `retrieve-refund`, `list-refunds`, `retrieve-dispute` or `events`.
+   * `retrieve-refund`, `list-refunds`, `retrieve-dispute`, `events`, `create-session`, `retrieve-session`,
+   * `list-sessions` or `expire-session`.
    */
   readonly faults?: readonly Fault[]
   /** Your own cards by id, in addition to {@link TEST_CARDS}. */
@@ -48,6 +54,12 @@ export interface StripeOptions {
    * allows it only for a limited time, so test with both.
    */
   readonly cancelsDebits?: boolean
+  /** Prices by ID, for the `line_items` of Checkout Sessions. `price_data` needs none. */
+  readonly prices?: Readonly<Record<string, Price>>
+  /** Coupons by ID. The ID is also the promotion code that a customer can enter. */
+  readonly coupons?: Readonly<Record<string, Coupon>>
+  /** The tax that a session with `automatic_tax` adds when the customer pays. Default 20. */
+  readonly taxPercent?: number
   /** The status of a new refund. Default `succeeded`; Stripe returns `pending` if your balance is too low. */
   readonly refundStatus?: Refund['status']
   /** Whether intents can be searched. Default true. Stripe has no search for businesses in India. */
@@ -68,6 +80,8 @@ export interface StripeLedger {
   readonly requests: readonly LedgerRequest[]
   /** Successful charges, oldest first. */
   readonly charges: readonly Charge[]
+  /** All Checkout Sessions, oldest first, each in its current state. */
+  readonly sessions: readonly CheckoutSession[]
   /** All refunds, oldest first, each in its current state. */
   readonly refunds: readonly Refund[]
   /** Usage that was counted, oldest first. */
@@ -87,6 +101,18 @@ export interface Stripe {
   readonly events: readonly StripeEvent[]
   /** Returns the current state of an intent. */
   intent(id: string): Intent
+  /** Returns the current state of a Checkout Session, given its ID or URL. */
+  session(idOrUrl: string): CheckoutSession
+  /** Returns the intent of a Checkout Session, even if the session does not name it. `undefined` before any attempt. */
+  sessionIntent(idOrUrl: string): Intent | undefined
+  /**
+   * Presses "Pay" on the hosted page of a Checkout Session, as the customer. A person can open the same URL if
+   * `startServer` serves the fake.
+   *
+   * @param card the ID of a test card, or the result of charging it. Default `pm_card_visa`
+   * @throws {Error} for a promotion code, currency or payment method that the page does not offer
+   */
+  paySession(idOrUrl: string, card?: string | Card, input?: SessionInput): SessionResult
   /**
    * Creates a confirmation token, as Stripe.js does in the browser. It is single-use, and includes a mandate for a
    * debit.
@@ -100,7 +126,7 @@ export interface Stripe {
    */
   saveCard(card: string | Card, customer: string): string
   /**
-   * Creates an intent as Stripe Checkout does. The API cannot confirm or cancel it.
+   * Creates an intent as Stripe Checkout does, without a session. The API cannot confirm or cancel it.
    *
    * @param params.amount in the smallest unit of the currency
    */
@@ -152,9 +178,11 @@ export interface Stripe {
  * Creates an in-memory fake of Stripe. It opens no socket and starts nothing in the background.
  *
  * It supports these requests, and responds to others with 404: create, retrieve, list, search, update, confirm, cancel
- * and capture of payment intents; create, retrieve and list of refunds; retrieve of disputes; the list of events;
- * confirmation tokens of the test helpers; and v1 meter events. It accepts any secret key and any customer id. `expand`
- * is accepted and ignored. After ten failed payment attempts an intent is canceled, as at Stripe.
+ * and capture of payment intents; create, retrieve, list and expire of hosted Checkout Sessions in mode `payment`;
+ * create, retrieve and list of refunds; retrieve of disputes; the list of events; confirmation tokens of the test
+ * helpers; and v1 meter events. It accepts any secret key and any customer id. `expand` is ignored, except for a
+ * session's `payment_intent`. After ten failed payment attempts an intent is canceled, as at Stripe. A session whose
+ * time is up expires at the next use of the fake.
  *
  * @example
  * const fake = createStripe({ faults: [loseReply({ kind: 'confirm', times: 1 })] })
@@ -181,25 +209,54 @@ export function createStripe(options: StripeOptions = {}): Stripe {
       options.onEvent?.(event)
     },
   })
+  const catalog = {
+    prices: new Map(Object.entries(options.prices ?? {})),
+    coupons: new Map(Object.entries(options.coupons ?? {})),
+    taxPercent: options.taxPercent ?? 20,
+  }
+  const sessions = new Sessions(payments, catalog, options)
+  const afterExpiry = <T>(work: () => T): T => {
+    sessions.expireOverdue()
+    return work()
+  }
   const refunds = new Refunds(payments, charges, options.refundStatus ?? 'succeeded')
-  const routes = createRoutes(payments, refunds, new Usage((event) => void usage.push(event)), events, nowMs)
+  const routes = createRoutes(payments, sessions, refunds, new Usage((event) => void usage.push(event)), events, nowMs)
   const middleware = new Middleware(routes, clock, faults, options)
   const handle = async (request: IncomingRequest): Promise<Delivery> => {
     const url = parseUrl(request)
-    return serveAuthenticationPage(payments, url) ?? middleware.handle(request, url)
+    sessions.expireOverdue()
+    return (
+      serveAuthenticationPage(payments, url) ??
+      serveCheckoutPage(sessions, request, url) ??
+      middleware.handle(request, url)
+    )
   }
   return {
     fetch: async (input, init) => fetchFrom(handle, input, init),
     handle,
-    ledger: { requests: middleware.ledger.requests, charges, refunds: refunds.refunds, usage },
+    ledger: {
+      requests: middleware.ledger.requests,
+      charges,
+      refunds: refunds.refunds,
+      usage,
+      get sessions() {
+        return afterExpiry(() => sessions.listAll())
+      },
+    },
     faults,
     clock,
-    events,
-    intent: (id) => payments.find(id),
+    get events() {
+      return afterExpiry(() => events)
+    },
+    intent: (id) => afterExpiry(() => payments.find(id)),
+    session: (idOrUrl) => afterExpiry(() => sessions.inspect(parseSessionId(idOrUrl)).session),
+    sessionIntent: (idOrUrl) => afterExpiry(() => sessions.inspect(parseSessionId(idOrUrl)).intent),
+    paySession: (idOrUrl, card = 'pm_card_visa', input) =>
+      afterExpiry(() => sessions.pay(parseSessionId(idOrUrl), card, input)),
     token: (card) => payments.makeToken(card),
     saveCard: (card, customer) => payments.saveCard(card, customer),
     checkout: ({ amount, ...more }) => payments.createForCheckout({ ...more, amount: String(amount) }),
-    answerCheck: (check, says) => payments.answerCheck(check, says),
+    answerCheck: (check, says) => afterExpiry(() => payments.answerCheck(check, says)),
     settle: (id, result) => payments.settle(id, result),
     cancel: (id, reason) => payments.cancel(id, reason ?? null),
     refund: (id, amount) => refunds.create({ payment_intent: id, amount: String(amount ?? '') }),
@@ -212,4 +269,8 @@ export function createStripe(options: StripeOptions = {}): Stripe {
       { url = 'https://shop.example/webhook', secret = webhookSecret, signedAtMs = clock.nowMs() } = {},
     ) => signWebhook(event, { url, secret, signedAtMs }),
   }
+}
+
+function parseSessionId(idOrUrl: string): string {
+  return idOrUrl.slice(idOrUrl.lastIndexOf('/') + 1)
 }

@@ -101,6 +101,8 @@ interface PaymentRecord {
   /** When the intent last changed in a way that search has to index. */
   changedAtMs: number
   payment: Payment
+  /** Tells the intent's Checkout Session about each change. */
+  onChange?: ((intent: Intent) => void) | undefined
 }
 
 export const DEFAULT_ACCOUNT = 'acct_default'
@@ -158,10 +160,33 @@ export class Payments {
   }
 
   /** Creates an intent as Stripe Checkout does for its hosted page. */
-  createForCheckout(params: Params): Intent {
+  createForCheckout(params: Params, account: string = DEFAULT_ACCOUNT, onChange?: (intent: Intent) => void): Intent {
     const intent = this.newIntent(params)
-    this.insert(intent, DEFAULT_ACCOUNT)
+    this.insert(intent, account)
+    this.getRecord(intent.id).onChange = onChange
     return intent
+  }
+
+  /**
+   * Confirms an intent as the hosted page does, with the total that the page shows now.
+   *
+   * @throws {ApiError} 400 for a payment method that the intent does not accept
+   */
+  confirmForCheckout(id: string, card: Card, terms: { amount: number; currency: string; returnUrl: string }): void {
+    const { payment } = this.getRecord(id)
+    const { amount, currency, returnUrl } = terms
+    const intent = withSettings({ ...payment.intent, amount, currency }, {})
+    const attempt: Attempt = {
+      card,
+      paymentMethod: this.newId('pm'),
+      canRequireAction: true,
+      authenticationUrl: buildAuthenticationUrl(new URL(returnUrl).origin, id, payment.tries + 1),
+      returnUrl,
+      useStripeSdk: false,
+      atS: this.nowS(),
+    }
+    checkConfirm({ intent, attempt, isOffSession: false, givesMandate: true, hasMandate: false }, payment.intent)
+    this.apply(id, attemptPayment({ ...payment, intent }, attempt))
   }
 
   /** @throws {ApiError} 404 `resource_missing` */
@@ -400,6 +425,7 @@ export class Payments {
       this.options.onCharge({ ...charge, account: record.account, atMs: this.options.nowMs() })
     }
     for (const type of events) this.emit(`payment_intent.${type}`, id, caller)
+    record.onChange?.(payment.intent)
     // Without a caller, this is an asynchronous failure of an earlier payment, so there is no request to fail.
     if (error && caller) throw error
     return payment.intent
@@ -408,13 +434,17 @@ export class Payments {
   /** Emits an event for an intent, or for an `object` that belongs to it. */
   emit(type: string, id: string, caller?: Caller, object?: object): void {
     const { account, payment } = this.getRecord(id)
+    this.publish(type, account, object ?? payment.intent, caller)
+  }
+
+  publish(type: string, account: string, object: object, caller?: Caller): void {
     this.options.onEvent({
       id: this.newId('evt'),
       object: 'event',
       api_version: API_VERSION,
       ...(account !== DEFAULT_ACCOUNT && { account }),
       created: this.nowS(),
-      data: { object: { ...(object ?? payment.intent) } },
+      data: { object: { ...object } },
       livemode: false,
       pending_webhooks: 1,
       request: caller ? { id: caller.requestId, idempotency_key: caller.key ?? null } : null,
@@ -429,7 +459,7 @@ export class Payments {
     throw new ApiError(404, { type: 'invalid_request_error', code: 'resource_missing', message, param: 'intent' })
   }
 
-  private resolveCard(card: string | Card): Card {
+  resolveCard(card: string | Card): Card {
     if (typeof card !== 'string') return card
     const known = this.options.cards.get(card)
     if (known) return known

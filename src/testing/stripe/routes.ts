@@ -3,6 +3,7 @@ import { paginate } from './search.ts'
 import { readChoice, readMap, readString, type Params } from './form.ts'
 import { DEFAULT_ACCOUNT, type Caller, type Payments, type StripeEvent } from './payments.ts'
 import type { Refunds } from './refunds.ts'
+import type { Sessions } from './sessions.ts'
 import type { Usage } from './usage.ts'
 
 export interface Route {
@@ -29,6 +30,17 @@ const CONFIRMING =
   'confirmation_token error_on_requires_action mandate mandate_data off_session radar_options return_url use_stripe_sdk'
 /** @see https://docs.stripe.com/api/payment_intents/cancel */
 const REASONS = ['abandoned', 'duplicate', 'fraudulent', 'requested_by_customer']
+/** Parameters of Checkout Sessions. Those that only change the page's fields or looks are accepted and ignored. */
+const SESSION =
+  'adaptive_pricing after_expiration allow_promotion_codes allowed_payment_method_types automatic_tax ' +
+  'billing_address_collection branding_settings cancel_url client_reference_id consent_collection currency ' +
+  'custom_fields custom_text customer customer_account customer_creation customer_email customer_update discounts ' +
+  'excluded_payment_method_types expand expires_at integration_identifier invoice_creation line_items locale ' +
+  'managed_payments metadata mode name_collection optional_items origin_context payment_intent_data ' +
+  'payment_method_collection payment_method_configuration payment_method_data payment_method_options permissions ' +
+  'phone_number_collection redirect_on_completion return_url saved_payment_method_options setup_intent_data ' +
+  'shipping_address_collection shipping_options submit_type subscription_data success_url tax_id_collection ui_mode ' +
+  'wallet_options'
 const PAGING = 'created ending_before expand limit starting_after'
 /** Events are listed for 30 days: https://docs.stripe.com/api/events/list */
 const EVENTS_MS = 30 * 24 * 3_600_000
@@ -38,6 +50,7 @@ const lockById = (_params: Params, id: string): string => id
 
 export function createRoutes(
   payments: Payments,
+  sessions: Sessions,
   refunds: Refunds,
   usage: Usage,
   events: readonly StripeEvent[],
@@ -109,6 +122,35 @@ export function createRoutes(
       names: splitNames('amount_to_capture application_fee_amount expand final_capture metadata statement_descriptor'),
       getLockId: lockById,
       run: (params, caller, id) => payments.capture(id, params, caller),
+    },
+    {
+      kind: 'create-session',
+      method: 'POST',
+      path: /^\/v1\/checkout\/sessions$/,
+      names: splitNames(SESSION),
+      run: (params, caller) => sessions.create(params, caller),
+    },
+    {
+      kind: 'list-sessions',
+      method: 'GET',
+      path: /^\/v1\/checkout\/sessions$/,
+      names: splitNames(PAGING, 'customer payment_intent status'),
+      run: (params, caller) => sessions.list(params, caller),
+    },
+    {
+      kind: 'retrieve-session',
+      method: 'GET',
+      path: /^\/v1\/checkout\/sessions\/(\w+)$/,
+      names: splitNames('expand'),
+      run: (params, caller, id) => sessions.retrieve(id, params, caller),
+    },
+    {
+      kind: 'expire-session',
+      method: 'POST',
+      path: /^\/v1\/checkout\/sessions\/(\w+)\/expire$/,
+      names: splitNames('expand'),
+      getLockId: lockById,
+      run: (params, caller, id) => sessions.expire(id, params, caller),
     },
     {
       kind: 'refund',

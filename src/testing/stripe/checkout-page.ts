@@ -1,0 +1,113 @@
+/** The hosted page of a Checkout Session, for manual testing in a browser. Automated tests call `paySession` instead. */
+import type { Delivery, IncomingRequest } from '../wire.ts'
+import { ApiError } from './errors.ts'
+import { formatMoney, html, redirect, renderPage, type Html } from './html.ts'
+import { calculateTotals, type Cart } from './pricing.ts'
+import type { CheckoutSession } from './session-params.ts'
+import type { Sessions } from './sessions.ts'
+
+/** The page's payment methods. A debit is offered only in its currency. */
+const CHOICES: readonly { readonly id: string; readonly label: string; readonly currency?: string }[] = [
+  { id: 'pm_card_visa', label: 'A card that pays' },
+  { id: 'pm_card_threeDSecure2Required', label: 'A card that needs 3-D Secure' },
+  { id: 'pm_card_chargeDeclined', label: 'A card that is declined' },
+  { id: 'pm_sepaDebit_successDelayed_de', label: 'A SEPA debit that takes days', currency: 'eur' },
+  { id: 'pm_usBankAccount_processing', label: 'An ACH debit that takes days', currency: 'usd' },
+]
+
+/** Serves the page and handles its form. `undefined` for any other URL. */
+export function serveCheckoutPage(sessions: Sessions, request: IncomingRequest, url: URL): Delivery | undefined {
+  const id = /^\/c\/pay\/(\w+)$/.exec(url.pathname)?.[1]
+  if (id === undefined) return undefined
+  try {
+    if (request.method === 'POST') return submit(sessions, id, new URLSearchParams(request.body))
+    // The 3-D Secure page sends the customer back with this parameter.
+    return url.searchParams.has('redirect_status') ? showResult(sessions, id) : showSession(sessions, id)
+  } catch (error) {
+    if (!(error instanceof ApiError)) throw error
+    if (error.status === 404) return renderPage(404, 'Checkout not found', html`<p>${error.message}</p>`)
+    return showSession(sessions, id, error.message)
+  }
+}
+
+function submit(sessions: Sessions, id: string, form: URLSearchParams): Delivery {
+  const promotionCode = form.get('code')?.trim() || undefined
+  const { status, intent } = sessions.pay(id, form.get('method') ?? '', { promotionCode })
+  if (status === 'closed') return showSession(sessions, id)
+  const action = intent?.next_action?.['redirect_to_url'] as { url: string } | undefined
+  return action ? redirect(new URL(action.url)) : showResult(sessions, id)
+}
+
+function showResult(sessions: Sessions, id: string): Delivery {
+  const { session, intent } = sessions.inspect(id)
+  if (session.status === 'complete' && session.success_url !== null) {
+    // https://docs.stripe.com/payments/checkout/custom-success-page
+    return redirect(new URL(session.success_url.replaceAll('{CHECKOUT_SESSION_ID}', id)))
+  }
+  return showSession(sessions, id, intent?.last_payment_error?.['message'] as string | undefined)
+}
+
+function showSession(sessions: Sessions, id: string, error?: string): Delivery {
+  const { session, cart } = sessions.inspect(id)
+  const backLink = renderBackLink(session)
+  if (session.status === 'expired') {
+    return renderPage(
+      200,
+      'This checkout has expired',
+      html`<p>It can no longer be paid.</p>
+        ${backLink}`,
+    )
+  }
+  if (session.status === 'complete') {
+    return renderPage(
+      200,
+      'This checkout is complete',
+      html`<p>It takes no further payment.</p>
+        ${backLink}`,
+    )
+  }
+  const options = CHOICES.filter(({ currency = cart.currency }) => currency === cart.currency).map(
+    (choice) => html`<option value="${choice.id}">${choice.label}</option>`,
+  )
+  const content = html`${renderCart(cart)} ${error !== undefined && html`<p role="alert">${error}</p>`}
+    <form method="post" action="/c/pay/${id}">
+      <label
+        >Payment method
+        <select name="method">
+          ${options}
+        </select></label
+      >
+      ${session.allow_promotion_codes === true && html`<label>Promotion code <input name="code" /></label>`}
+      <button class="primary">Pay</button>
+    </form>
+    ${backLink}`
+  return renderPage(200, 'Checkout', content)
+}
+
+function renderCart(cart: Cart): Html {
+  const { lines, discount, shipping, tax, total } = calculateTotals(cart)
+  const renderRow = (label: string, amount: number): Html =>
+    html`<tr>
+      <th scope="row">${label}</th>
+      <td>${formatMoney(amount, cart.currency)}</td>
+    </tr>`
+  const items = lines.map(({ name, quantity, amount }) =>
+    renderRow(quantity > 1 ? `${name} × ${quantity}` : name, amount),
+  )
+  const extras = Object.entries({ Discount: -discount, Shipping: shipping, Tax: tax })
+    .filter(([, amount]) => amount !== 0)
+    .map(([label, amount]) => renderRow(label, amount))
+  return html`<table>
+    <tbody>
+      ${items}${extras}
+    </tbody>
+    <tfoot>
+      ${renderRow('Total', total)}
+    </tfoot>
+  </table>`
+}
+
+function renderBackLink({ cancel_url: url }: CheckoutSession): Html | false {
+  // A `javascript:` URL would run in the page.
+  return url !== null && /^https?:/i.test(url) && html`<a class="button" href="${url}">Back to the shop</a>`
+}

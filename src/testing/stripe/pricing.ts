@@ -1,0 +1,109 @@
+/** Calculates the total of a Checkout Session from its line items, discount, shipping and tax. */
+import { invalid, malformed } from './errors.ts'
+import { readBoolean, readInteger, readObject, readString, requireFields, type Params } from './form.ts'
+import { checkCurrency } from './money.ts'
+
+/** A price that line items can name by its ID. */
+export interface Price {
+  /** In the smallest unit of the currency. */
+  readonly amount: number
+  readonly currency: string
+  /** The product's name on the hosted page. @default the ID of the price */
+  readonly name?: string
+  /** Amounts in other currencies, as in Stripe's `currency_options`. */
+  readonly currencyOptions?: Readonly<Record<string, number>>
+}
+
+/** A discount. `amountOff` is in the smallest unit of the session's currency. */
+export type Coupon = { readonly percentOff: number } | { readonly amountOff: number }
+
+export interface Catalog {
+  readonly prices: ReadonlyMap<string, Price>
+  readonly coupons: ReadonlyMap<string, Coupon>
+  readonly taxPercent: number
+}
+
+export interface Cart {
+  readonly items: readonly (Price & { readonly name: string; readonly quantity: number })[]
+  readonly currency: string
+  readonly coupon: Coupon | undefined
+  readonly shipping: number
+  readonly taxPercent: number
+}
+
+/** The amounts of a cart, in the smallest unit of its currency. */
+export interface Totals {
+  readonly lines: readonly { readonly name: string; readonly quantity: number; readonly amount: number }[]
+  readonly subtotal: number
+  readonly discount: number
+  readonly shipping: number
+  readonly tax: number
+  readonly total: number
+}
+
+/** @throws {ApiError} 400 for missing line items, or an unknown price or coupon */
+export function readCart(params: Params, catalog: Catalog): Cart {
+  const lineItems = readObject(params, 'line_items')
+  const items = Object.keys(lineItems).map((index) => readItem(readObject(lineItems, index), index, catalog))
+  const [first] = items
+  if (!first) throw malformed('Missing required param: line_items.', { code: 'parameter_missing', param: 'line_items' })
+  if ('discounts' in params && 'allow_promotion_codes' in params) {
+    const message = 'You may only specify one of these parameters: allow_promotion_codes, discounts.'
+    throw malformed(message, { code: 'parameters_exclusive', param: 'allow_promotion_codes' })
+  }
+  const discount = readObject(readObject(params, 'discounts'), '0')
+  const couponId = readString(discount, 'coupon') ?? readString(discount, 'promotion_code')
+  // Checkout preselects the first shipping option.
+  const shipping = ['shipping_options', '0', 'shipping_rate_data', 'fixed_amount'].reduce(readObject, params)
+  return {
+    items,
+    currency: checkCurrency(readString(params, 'currency') ?? first.currency),
+    coupon: couponId === undefined ? undefined : findCoupon(couponId, catalog),
+    shipping: readInteger(shipping, 'amount') ?? 0,
+    taxPercent: readBoolean(readObject(params, 'automatic_tax'), 'enabled') ? catalog.taxPercent : 0,
+  }
+}
+
+/** @throws {ApiError} 400 for an unknown coupon */
+export function findCoupon(id: string, { coupons }: Catalog): Coupon {
+  const coupon = coupons.get(id)
+  if (coupon) return coupon
+  throw invalid(`No such coupon: '${id}'`, { code: 'resource_missing', param: 'discounts' })
+}
+
+/** @throws {ApiError} 400 if an item has no price in the cart's currency */
+export function calculateTotals({ items, currency, coupon, shipping, taxPercent }: Cart): Totals {
+  const lines = items.map(({ name, quantity, ...price }) => {
+    const unitAmount = price.currency === currency ? price.amount : price.currencyOptions?.[currency]
+    if (unitAmount === undefined) throw invalid(`${name} has no price in ${currency}.`, { param: 'line_items' })
+    return { name, quantity, amount: unitAmount * quantity }
+  })
+  const subtotal = lines.reduce((sum, { amount }) => sum + amount, 0)
+  const off = coupon && ('percentOff' in coupon ? Math.round((subtotal * coupon.percentOff) / 100) : coupon.amountOff)
+  const discount = Math.min(off ?? 0, subtotal)
+  const tax = Math.round(((subtotal - discount) * taxPercent) / 100)
+  return { lines, subtotal, discount, shipping, tax, total: subtotal - discount + shipping + tax }
+}
+
+function readItem(item: Params, index: string, { prices }: Catalog): Cart['items'][number] {
+  const param = `line_items[${index}]`
+  const quantity = readInteger(item, 'quantity') ?? 0
+  if (quantity < 1) throw malformed('Quantity is required, and must be at least 1.', { param: `${param}[quantity]` })
+  const id = readString(item, 'price')
+  if (id !== undefined) {
+    const price = prices.get(id)
+    if (price) return { name: id, ...price, quantity }
+    const message = `No such price: '${id}'. Add it to the fake Stripe's \`prices\`.`
+    throw invalid(message, { code: 'resource_missing', param: `${param}[price]` })
+  }
+  const data = readObject(item, 'price_data')
+  const product = readString(data, 'product')
+  const name = `${param}[price_data]`
+  requireFields({ [name]: data }, name, `currency unit_amount ${product === undefined ? 'product_data.name' : ''}`)
+  return {
+    name: product ?? readString(readObject(data, 'product_data'), 'name') ?? '',
+    amount: readInteger(data, 'unit_amount') ?? 0,
+    currency: checkCurrency(readString(data, 'currency') ?? ''),
+    quantity,
+  }
+}
