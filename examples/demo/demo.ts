@@ -8,8 +8,8 @@ import { run, situations, type Result } from './run.ts'
 
 const HELP = `Usage: ./dev demo [--json]
 
-Charges one order with the official Stripe SDK, with a fixed key, and with billonce, while things go wrong.
-Ends with 0 if billonce charged once and knew it each time, else with 1.
+Charges one order with the official Stripe SDK, with a fixed key, and with billonce, under injected failures.
+Exits with 0 if billonce always charged once and reported "paid", and with 1 otherwise.
 `
 
 const INTRO = `
@@ -17,16 +17,16 @@ const INTRO = `
   that was killed, or does not know whether the order is paid, runs again.
 
   automatic key   the official Stripe SDK (imitated): a random key for each call
-  fixed key       the same, with the order's number as the key
-  billonce        writes the payment down before it charges
+  fixed key       the same, with the order ID as the key
+  billonce        stores the payment before it charges
 
-  How often was the customer charged or refunded, and what does the program say?
+  How often was the customer charged or refunded, and what status was reported?
 
 `
 
 const CONCLUSION = `
-  Charges are counted at a stand-in for Stripe. Like Stripe, it forgets a key
-  after a day, and repeats an error 500 for the same key. If neither can happen
+  Charges are counted by a fake Stripe server. Like Stripe, it expires a key
+  after a day, and replays a 500 error for the same key. If neither can happen
   to you, a fixed key may be enough: docs/comparison.md
 
 `
@@ -48,7 +48,7 @@ for (const [signal, exitCode] of [
   })
 }
 const folder = mkdtempSync(join(tmpdir(), 'billonce-demo-'))
-// The programs have ended by then.
+// The child processes have exited by then.
 process.on('exit', () => rmSync(folder, { recursive: true, force: true, maxRetries: 3 }))
 
 try {
@@ -67,14 +67,14 @@ async function demo(): Promise<void> {
   if (!json) process.stdout.write(INTRO + line('', heads))
   for (const situation of situations) {
     const options = { folder, signal: interrupted.signal }
-    // oxlint-disable-next-line no-await-in-loop -- a row after the other, for the reader
+    // oxlint-disable-next-line no-await-in-loop -- rows are printed in order
     const row = await Promise.all(NAMES.map((program) => run(program, situation, options)))
     if (!json) process.stdout.write(line(situation.name, row.map(cellOf)))
     results.push(...row.map((result, at) => ({ situation: situation.name, program: NAMES[at], ...result })))
   }
   process.stdout.write(json ? `${JSON.stringify(results)}\n` : CONCLUSION)
   if (results.some((result) => result.program === 'billonce' && !isRight(result))) {
-    console.error('billonce broke its promise. Please report it.')
+    console.error('billonce did not charge exactly once and report "paid". Please report this bug.')
     process.exitCode = 1
   }
 }
@@ -89,12 +89,12 @@ function cellOf(result: Result): string {
   return styleText(isRight(result) ? 'green' : 'red', text.padEnd(CELL_WIDTH))
 }
 
-/** The card is good, so the order has to be paid, once. */
+/** The card is valid, so the order must be paid exactly once. */
 function isRight({ charges, says }: Result): boolean {
   return charges === 1 && says === 'paid'
 }
 
-/** Ends the process if there is nothing to run. */
+/** Exits the process on `--help` or an invalid flag. */
 function readOptions(): { readonly json: boolean } {
   try {
     const { values } = parseArgs({

@@ -1,9 +1,9 @@
-/** Three programs that charge a saved card for the same order. Each says whether the order is paid. */
+/** Three programs that charge a saved card for the same order. Each reports whether the order is paid. */
 import { journaledFetch, stripeApi } from 'billonce/fetch'
 import { stripePayments } from 'billonce/stripe'
 import { createPaymentIntent, post } from './sdk.ts'
 
-export type Says = 'paid' | 'not paid' | 'unknown'
+export type Status = 'paid' | 'not paid' | 'unknown'
 
 const { STRIPE_URL = '' } = process.env
 export const order = {
@@ -16,23 +16,23 @@ export const order = {
 
 export const programs = {
   /** The official SDK, as most people call it. */
-  async 'automatic key'(): Promise<Says> {
+  async 'automatic key'(): Promise<Status> {
     return await createPaymentIntent(STRIPE_URL, order)
   },
 
-  /** The official SDK, and the order's number as the key. */
-  async 'fixed key'(): Promise<Says> {
+  /** The official SDK, and the order ID as the key. */
+  async 'fixed key'(): Promise<Status> {
     return await createPaymentIntent(STRIPE_URL, order, order.id)
   },
 
   /** The journal is an SQLite file, which both devices and the next start share. */
-  async billonce(): Promise<Says> {
+  async billonce(): Promise<Status> {
     const payments = stripePayments({
       scope: 'demo/test',
       secretKey: 'sk_test_demo',
       baseUrl: STRIPE_URL,
       returnUrl: 'https://shop.example',
-      order: () => undefined, // no page pays here
+      order: () => undefined, // there is no checkout page
     })
     const { id, ...details } = order
     const { status } = await payments.charge(id, details)
@@ -44,15 +44,15 @@ export const programs = {
 
 export type Program = keyof typeof programs
 
-const refund = (payment: string, key?: string, fetch?: typeof globalThis.fetch): Promise<Says> =>
+const refund = (payment: string, key?: string, fetch?: typeof globalThis.fetch): Promise<Status> =>
   post(`${STRIPE_URL}/v1/refunds`, { payment_intent: payment, amount: '500' }, key, fetch)
 
-/** The same three give a part of a payment back. Each says whether the refund is paid. */
-export const refunds: Record<Program, (payment: string) => Promise<Says>> = {
+/** The same three programs, refunding part of a payment. Each reports whether the refund is paid. */
+export const refunds: Record<Program, (payment: string) => Promise<Status>> = {
   'automatic key': (payment) => refund(payment),
   'fixed key': (payment) => refund(payment, 'return-7'),
 
-  /** The same SDK and the same key, with billonce beneath it. */
+  /** The same SDK and the same key, with billonce as its `fetch`. */
   async billonce(payment) {
     const { fetch, billing } = journaledFetch({
       api: stripeApi({ baseUrl: STRIPE_URL }),

@@ -1,4 +1,4 @@
-/** Puts a program into a situation, and counts at Stripe how often the customer was charged. */
+/** Runs a program in one failure scenario, and counts the charges at the fake Stripe server. */
 import { fork, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync } from 'node:fs'
@@ -7,12 +7,12 @@ import { fileURLToPath } from 'node:url'
 import { loseReply, savedFailure, type Fault, type FaultTarget } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
-import { order, type Program, type Says } from './programs.ts'
+import { order, type Program, type Status } from './programs.ts'
 import { createPaymentIntent } from './sdk.ts'
 
 export interface Situation {
   readonly name: string
-  /** Between the program and Stripe. */
+  /** Faults to inject between the program and Stripe. */
   readonly faults?: readonly Fault[]
   /** The program is killed when Stripe has charged the card, and started again after this time. */
   readonly killedForMs?: number
@@ -25,8 +25,8 @@ export interface Situation {
 export interface Result {
   /** How often the customer was charged, or refunded. */
   readonly charges: number
-  /** The last word of the program; the least certain one, if two devices differ. */
-  readonly says: Says
+  /** The program's final status. If two devices disagree, the less certain one. */
+  readonly says: Status
 }
 
 /** The first request that charges the card. billonce creates a payment first, and charges in a second request. */
@@ -39,7 +39,7 @@ const charging: FaultTarget = {
 const DAY_MS = 24 * 60 * 60 * 1000
 
 export const situations: readonly Situation[] = [
-  { name: 'the reply is lost', faults: [loseReply(charging)] },
+  { name: 'the response is lost', faults: [loseReply(charging)] },
   { name: 'killed, started again', killedForMs: 0 },
   { name: 'killed, started next day', killedForMs: DAY_MS },
   { name: 'two devices at once', devices: 2 },
@@ -48,7 +48,7 @@ export const situations: readonly Situation[] = [
   { name: 'refund, again the next day', killedForMs: DAY_MS, isRefund: true },
 ]
 
-/** Stripe's time for a request. Two devices meet in it. */
+/** How long Stripe takes per request: long enough for the requests of two devices to overlap. */
 const LATENCY_MS = 200
 
 /**
@@ -79,7 +79,7 @@ export async function run(
     },
   })
 
-  const start = async (): Promise<Says> => {
+  const start = async (): Promise<Status> => {
     const worker = fork(fileURLToPath(new URL('worker.ts', import.meta.url)), {
       env: {
         ...process.env,
@@ -88,14 +88,14 @@ export async function run(
         STRIPE_URL: server.url,
         BILLONCE_JOURNAL: journal,
         CLOCK_AHEAD_MS: String(stripe.clock.nowMs() - Date.now()),
-        NODE_COMPILE_CACHE: join(folder, 'compiled'), // a start takes half the time
+        NODE_COMPILE_CACHE: join(folder, 'compiled'), // halves the startup time
       },
       signal,
       killSignal: 'SIGKILL',
     })
     workers.push(worker)
-    let says: Says | undefined
-    worker.on('message', (message) => (says = message as Says))
+    let says: Status | undefined
+    worker.on('message', (message) => (says = message as Status))
     // Its last message may come after its exit, but not after `disconnect`.
     await Promise.all([once(worker, 'exit'), once(worker, 'disconnect')])
     if (worker.killed) return await start()

@@ -4,7 +4,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Says } from './programs.ts'
+import type { Status } from './programs.ts'
 
 const MAX_RETRIES = 2
 const RETRY_DELAY_MS = 500
@@ -23,7 +23,7 @@ export async function createPaymentIntent(
   baseUrl: string,
   { amount, currency, customer, paymentMethod }: Order,
   idempotencyKey?: string,
-): Promise<Says> {
+): Promise<Status> {
   const card = { payment_method: paymentMethod, off_session: 'true', confirm: 'true' }
   return await post(
     `${baseUrl}/v1/payment_intents`,
@@ -32,20 +32,20 @@ export async function createPaymentIntent(
   )
 }
 
-/** Any write of the SDK, such as `stripe.refunds.create`. `fetch` is that of its option `httpClient`. */
+/** Any write of the SDK, such as `stripe.refunds.create`. `fetch` stands for the SDK's `httpClient` option. */
 export async function post(
   url: string,
   params: Record<string, string>,
   idempotencyKey: string = `stripe-node-retry-${randomUUID()}`,
   fetch: typeof globalThis.fetch = globalThis.fetch,
-): Promise<Says> {
+): Promise<Status> {
   const request = {
     method: 'POST',
     headers: { authorization: 'Bearer sk_test_demo', 'idempotency-key': idempotencyKey },
     body: new URLSearchParams(params),
   }
   for (let retries = 0; ; retries += 1) {
-    // oxlint-disable-next-line no-await-in-loop -- one try after the other
+    // oxlint-disable-next-line no-await-in-loop -- retries are sequential
     const response = await fetch(url, request).catch(() => undefined)
     if (retries === MAX_RETRIES || !shouldRetry(response)) return meaningOf(response)
     // oxlint-disable-next-line no-await-in-loop
@@ -60,7 +60,7 @@ function shouldRetry(response: Response | undefined): boolean {
 }
 
 /** 402 is a declined card. Any other error leaves open whether the card was charged. */
-function meaningOf(response: Response | undefined): Says {
+function meaningOf(response: Response | undefined): Status {
   if (response?.ok) return 'paid'
   return response?.status === 402 ? 'not paid' : 'unknown'
 }

@@ -1,5 +1,5 @@
-/** Runs one of the programs in a process of its own, which can be killed. Tells run.ts what the program says. */
-import { programs, refunds, type Program, type Says } from './programs.ts'
+/** Runs one of the programs in a child process that can be killed, and sends its status to run.ts. */
+import { programs, refunds, type Program, type Status } from './programs.ts'
 
 const { PROGRAM, REFUND_OF, CLOCK_AHEAD_MS } = process.env
 
@@ -8,13 +8,13 @@ const MOST_TRIES = 3
 
 process.on('disconnect', () => process.exit())
 
-// After a day at Stripe, it is the next day here too.
+// Keep this process's clock in step with the fake server's.
 const now = Date.now
 Date.now = () => now() + Number(CLOCK_AHEAD_MS)
 
-let says: Says = 'unknown'
+let says: Status = 'unknown'
 for (let tries = 0; tries < MOST_TRIES && says === 'unknown'; tries += 1) {
-  // oxlint-disable-next-line no-await-in-loop -- one try after the other
+  // oxlint-disable-next-line no-await-in-loop -- retries are sequential
   says = await (REFUND_OF ? refunds[PROGRAM as Program](REFUND_OF) : programs[PROGRAM as Program]())
 }
 process.send?.(says, () => process.disconnect())

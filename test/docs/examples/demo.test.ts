@@ -1,6 +1,5 @@
 /**
- * `./dev demo` as a person or a program meets it: started as a process, judged by what it prints, how it ends and what it
- * leaves behind. What happens on the way is the demo's own subject.
+ * Runs `./dev demo` as a process, and checks its output, its exit code, and that it leaves no files or processes behind.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -12,11 +11,11 @@ import { afterEach, beforeEach, expect, test } from 'vitest'
 import { nodeArguments } from '../../support/node-program.ts'
 
 const DEMO = fileURLToPath(new URL('../../../examples/demo/demo.ts', import.meta.url))
-/** It starts some thirty processes, and the machine may have other things to do. */
-const PATIENT = { timeout: 90_000 }
+/** The demo starts about thirty processes, which is slow on a busy machine. */
+const SLOW = { timeout: 90_000 }
 
 let folder: string
-/** Where the demo has to put what it needs. */
+/** The demo's temporary directory. */
 let temporary: string
 /** Every process of the demo writes its id here when it starts. */
 let pidFile: string
@@ -35,7 +34,7 @@ afterEach(() => {
   rmSync(folder, { recursive: true, force: true, maxRetries: 3 })
 })
 
-test('counts who was charged how often, and nothing remains', PATIENT, async () => {
+test('counts the charges of each program, and cleans up', SLOW, async () => {
   const { code, stdout, stderr } = await runDemo(['--json'])
   expect(code, stderr).toBe(0)
   const results = JSON.parse(stdout) as { situation: string; program: string; charges: number; says: string }[]
@@ -43,7 +42,7 @@ test('counts who was charged how often, and nothing remains', PATIENT, async () 
   const table: Record<string, string[]> = {}
   for (const { situation, charges, says } of results) (table[situation] ??= []).push(`${charges} ${says}`)
   expect(table).toStrictEqual({
-    'the reply is lost': ['1 paid', '1 paid', '1 paid'],
+    'the response is lost': ['1 paid', '1 paid', '1 paid'],
     'killed, started again': ['2 paid', '1 paid', '1 paid'],
     'killed, started next day': ['2 paid', '2 paid', '1 paid'],
     'two devices at once': ['2 paid', '1 paid', '1 paid'],
@@ -55,8 +54,8 @@ test('counts who was charged how often, and nothing remains', PATIENT, async () 
 })
 
 test(
-  'prints a table for 80 columns, and ends with 1 if billonce charges twice',
-  { ...PATIENT, tags: 'long' },
+  'prints a table for 80 columns, and exits with 1 if billonce charges twice',
+  { ...SLOW, tags: 'long' },
   async () => {
     const { code, stdout, stderr } = await runDemo(
       [],
@@ -65,7 +64,7 @@ test(
     expect(code).toBe(1)
     expect(stdout).toMatch(/^ {2}killed, started again +✗ twice, paid +✓ once, paid +✗ twice, paid$/m)
     expect(Math.max(...stdout.split('\n').map((line) => line.length))).toBeLessThanOrEqual(80)
-    expect(stderr).toContain('billonce broke its promise')
+    expect(stderr).toContain('billonce did not charge exactly once')
   },
 )
 
@@ -80,7 +79,7 @@ test.each([
   expect(pids()).toHaveLength(1)
 })
 
-test('a program that fails ends it with 1 and with what the program said', { ...PATIENT, tags: 'long' }, async () => {
+test('a program that fails ends it with 1 and with what the program said', { ...SLOW, tags: 'long' }, async () => {
   const { code, stdout, stderr } = await runDemo(
     ['--json'],
     `if (process.env.PROGRAM === 'fixed key') { console.error('no such luck'); process.exit(3) }`,
@@ -97,7 +96,7 @@ test.each([
   ['SIGTERM', 143],
 ] as const)(
   '%s ends it in order: no process and no file remains',
-  { ...PATIENT, tags: 'long' },
+  { ...SLOW, tags: 'long' },
   async (signal, exitCode) => {
     const running = startDemo(['--json'])
     await expect.poll(() => pids().length, { timeout: 30_000 }).toBeGreaterThan(3)
@@ -109,7 +108,7 @@ test.each([
   },
 )
 
-test('killed itself, it leaves no program behind', { ...PATIENT, tags: 'long' }, async () => {
+test('killed itself, it leaves no program behind', { ...SLOW, tags: 'long' }, async () => {
   const running = startDemo(['--json'])
   await expect.poll(() => pids().length, { timeout: 30_000 }).toBeGreaterThan(3)
   running.process.kill('SIGKILL')
