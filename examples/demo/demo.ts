@@ -64,33 +64,33 @@ try {
 async function demo(): Promise<void> {
   const results = []
   const heads = NAMES.map((name) => styleText('bold', name.padEnd(CELL_WIDTH)))
-  if (!json) process.stdout.write(INTRO + line('', heads))
+  if (!json) process.stdout.write(INTRO + formatLine('', heads))
   for (const situation of situations) {
     const options = { folder, signal: interrupted.signal }
     // oxlint-disable-next-line no-await-in-loop -- rows are printed in order
     const row = await Promise.all(NAMES.map((program) => run(program, situation, options)))
-    if (!json) process.stdout.write(line(situation.name, row.map(cellOf)))
-    results.push(...row.map((result, at) => ({ situation: situation.name, program: NAMES[at], ...result })))
+    if (!json) process.stdout.write(formatLine(situation.name, row.map(formatCell)))
+    results.push(...row.map((result, index) => ({ situation: situation.name, program: NAMES[index], ...result })))
   }
   process.stdout.write(json ? `${JSON.stringify(results)}\n` : CONCLUSION)
-  if (results.some((result) => result.program === 'billonce' && !isRight(result))) {
+  if (results.some((result) => result.program === 'billonce' && !isCorrect(result))) {
     console.error('billonce did not charge exactly once and report "paid". Please report this bug.')
     process.exitCode = 1
   }
 }
 
-function line(label: string, cells: readonly string[]): string {
+function formatLine(label: string, cells: readonly string[]): string {
   return `  ${[label.padEnd(LABEL_WIDTH), ...cells].join('  ').trimEnd()}\n`
 }
 
-function cellOf(result: Result): string {
+function formatCell(result: Result): string {
   const times = ['never', 'once', 'twice'][result.charges] ?? `${result.charges} times`
-  const text = `${isRight(result) ? '✓' : '✗'} ${times}, ${result.says}`
-  return styleText(isRight(result) ? 'green' : 'red', text.padEnd(CELL_WIDTH))
+  const text = `${isCorrect(result) ? '✓' : '✗'} ${times}, ${result.says}`
+  return styleText(isCorrect(result) ? 'green' : 'red', text.padEnd(CELL_WIDTH))
 }
 
 /** The card is valid, so the order must be paid exactly once. */
-function isRight({ charges, says }: Result): boolean {
+function isCorrect({ charges, says }: Result): boolean {
   return charges === 1 && says === 'paid'
 }
 

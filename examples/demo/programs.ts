@@ -59,8 +59,8 @@ export const refunds: Record<Program, (payment: string) => Promise<Status>> = {
       scope: 'demo/test',
       credentials: { authorization: 'Bearer sk_test_demo' },
     })
-    const says = await refund(payment, 'return-7', fetch)
+    const status = await refund(payment, 'return-7', fetch)
     await billing.close()
-    return says
+    return status
   },
 }

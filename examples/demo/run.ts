@@ -105,8 +105,8 @@ export async function run(
 
   try {
     if (isRefund) await createPaymentIntent(server.url, order)
-    const said = await Promise.all(Array.from({ length: devices }, start))
-    const says = (['unknown', 'not paid'] as const).find((word) => said.includes(word)) ?? 'paid'
+    const statuses = await Promise.all(Array.from({ length: devices }, start))
+    const says = (['unknown', 'not paid'] as const).find((status) => statuses.includes(status)) ?? 'paid'
     return { charges: effects.length, says }
   } finally {
     await server.close()

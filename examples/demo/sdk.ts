@@ -47,7 +47,7 @@ export async function post(
   for (let retries = 0; ; retries += 1) {
     // oxlint-disable-next-line no-await-in-loop -- retries are sequential
     const response = await fetch(url, request).catch(() => undefined)
-    if (retries === MAX_RETRIES || !shouldRetry(response)) return meaningOf(response)
+    if (retries === MAX_RETRIES || !shouldRetry(response)) return toStatus(response)
     // oxlint-disable-next-line no-await-in-loop
     await sleep(RETRY_DELAY_MS)
   }
@@ -60,7 +60,7 @@ function shouldRetry(response: Response | undefined): boolean {
 }
 
 /** 402 is a declined card. Any other error leaves open whether the card was charged. */
-function meaningOf(response: Response | undefined): Status {
+function toStatus(response: Response | undefined): Status {
   if (response?.ok) return 'paid'
   return response?.status === 402 ? 'not paid' : 'unknown'
 }

@@ -4,7 +4,7 @@ import { programs, refunds, type Program, type Status } from './programs.ts'
 const { PROGRAM, REFUND_OF, CLOCK_AHEAD_MS } = process.env
 
 /** A job that does not know whether the order is paid is run again, as job queues do. */
-const MOST_TRIES = 3
+const MAX_TRIES = 3
 
 process.on('disconnect', () => process.exit())
 
@@ -12,9 +12,9 @@ process.on('disconnect', () => process.exit())
 const now = Date.now
 Date.now = () => now() + Number(CLOCK_AHEAD_MS)
 
-let says: Status = 'unknown'
-for (let tries = 0; tries < MOST_TRIES && says === 'unknown'; tries += 1) {
+let status: Status = 'unknown'
+for (let tries = 0; tries < MAX_TRIES && status === 'unknown'; tries += 1) {
   // oxlint-disable-next-line no-await-in-loop -- retries are sequential
-  says = await (REFUND_OF ? refunds[PROGRAM as Program](REFUND_OF) : programs[PROGRAM as Program]())
+  status = await (REFUND_OF ? refunds[PROGRAM as Program](REFUND_OF) : programs[PROGRAM as Program]())
 }
-process.send?.(says, () => process.disconnect())
+process.send?.(status, () => process.disconnect())
