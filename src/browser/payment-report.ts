@@ -1,6 +1,6 @@
 /** Parses what the routes of `stripePayments` say about an order. */
-import { isJsonObject } from '../core/model/json.ts'
 import type { JsonObject } from '../core/model/json.ts'
+import { readActionUrl } from '../core/model/outcome.ts'
 import type { Outcome } from '../core/model/outcome.ts'
 import type { Reply } from '../core/model/reply.ts'
 import { readError } from '../core/receiver/error-body.ts'
@@ -74,10 +74,8 @@ function parseOrder({ id, status, amount, currency, nextAction, code }: JsonObje
         amount: typeof amount === 'number' ? amount : undefined,
         currency: typeof currency === 'string' ? currency : undefined,
       }
-    case 'requires_action': {
-      const url = isJsonObject(nextAction) && nextAction['url']
-      return { kind: 'action', url: typeof url === 'string' && /^https?:\/\//i.test(url) ? url : undefined }
-    }
+    case 'requires_action':
+      return { kind: 'action', url: readActionUrl(nextAction) }
     case 'processing':
       return { kind: 'processing' }
     case 'failed':

@@ -3,10 +3,11 @@
  * iframe simulates a reload. Requests go through the parent window, because the fake server must outlive the page.
  */
 import { createBillingClient } from 'billonce'
+import { useOperation } from 'billonce/react'
 import { indexedDbJournal } from 'billonce/stores/indexeddb'
 import { createElement, StrictMode } from 'react'
+import type { ReactElement } from 'react'
 import { createRoot } from 'react-dom/client'
-import { Checkout } from '../../examples/react-checkout.tsx'
 
 /** The bridge from the iframe to the test. It passes plain values, because a `Request` cannot cross windows. */
 export interface PageWire {
@@ -38,7 +39,11 @@ const billing = createBillingClient({
 })
 billing.start()
 
+function Pay(): ReactElement {
+  const { state, start } = useOperation(billing, 'charge', { operationId: 'order-991' })
+  const onClick = (): void => void start({ amount: 5000, currency: 'usd', paymentMethod: 'pm_card' })
+  return createElement('button', { onClick }, state.phase === 'known' ? state.outcome.status : state.phase)
+}
+
 const container = document.body.appendChild(document.createElement('main'))
-createRoot(container).render(
-  createElement(StrictMode, null, createElement(Checkout, { billing, order: 'order-991', amount: 5000 })),
-)
+createRoot(container).render(createElement(StrictMode, null, createElement(Pay)))

@@ -11,7 +11,6 @@ import type { ReactElement } from 'react'
 import { hydrateRoot } from 'react-dom/client'
 import { renderToString } from 'react-dom/server.browser'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { Checkout, OpenPayments } from '../../examples/react-checkout.tsx'
 import { newName, openJournal } from '../core/journal/indexeddb-support.ts'
 import type { PageWire } from './react-page.ts'
 
@@ -73,9 +72,6 @@ function setUp(options: { receiver?: Receiver; isHeld?: boolean; client?: Partia
   }
   return { receiver, billing: make(options.client), reloaded: make, sent, release }
 }
-
-/** The example's button uses `aria-disabled` instead of `disabled`, so that it keeps the focus. */
-const mayPay = (button: HTMLButtonElement): boolean => button.ariaDisabled === 'false'
 
 const inStrictMode = (element: ReactElement): ReactElement => createElement(StrictMode, null, element)
 
@@ -545,14 +541,10 @@ describe('server-side rendering', () => {
   test('hydrates without warnings, and reads the journal only afterwards', async () => {
     const { billing, sent } = setUp()
     await billing.charge(coffee, { operationId: 'order-991' })
+    const List = (): string => useOpenOperations(billing).phase
     const App = (): ReactElement =>
       inStrictMode(
-        createElement(
-          'main',
-          null,
-          createElement(Checkout, { billing, order: 'order-991', amount: 5000 }),
-          createElement(OpenPayments, { billing }),
-        ),
+        createElement('main', null, createElement(Pay, { billing, operationId: 'order-991' }), createElement(List)),
       )
     const transaction = vi.spyOn(IDBDatabase.prototype, 'transaction')
     const listeners = vi.spyOn(EventTarget.prototype, 'addEventListener')
@@ -561,7 +553,7 @@ describe('server-side rendering', () => {
     expect(transaction).not.toHaveBeenCalled()
     expect(listeners).not.toHaveBeenCalled()
     expect(subscribe).not.toHaveBeenCalled()
-    expect(html).not.toContain('Paid')
+    expect(html).not.toContain('succeeded')
     vi.restoreAllMocks()
 
     const errors = vi.spyOn(console, 'error')
@@ -573,7 +565,7 @@ describe('server-side rendering', () => {
       root.unmount()
       container.remove()
     })
-    await waitFor(() => expect(container.textContent).toContain('Paid. Thank you!'))
+    await waitFor(() => expect(container.textContent).toBe('succeededknown'))
     expect(recovered).toEqual([])
     expect(errors).not.toHaveBeenCalled()
     expect(sent.count).toBe(1)
@@ -602,18 +594,17 @@ describe('closing the page while a charge is in flight', () => {
     }
     Object.assign(window, { pageWire: wire })
     const first = await openPage()
-    await waitFor(() => expect(mayPay(payIn(first))).toBe(true), { timeout: 10_000 })
+    await waitFor(() => expect(payIn(first).textContent).toBe('idle'), { timeout: 10_000 })
     payIn(first).click()
     await waitFor(() => expect(receiver.ledger.effects).toHaveLength(1), { timeout: 10_000 })
-    expect(first.contentDocument?.body.textContent).toContain('Paying…')
+    expect(payIn(first).textContent).toBe('working')
     first.remove()
 
     isHeld = false
     const second = await openPage()
-    await waitFor(() => expect(second.contentDocument?.body.textContent).toContain('Paid. Thank you!'), {
+    await waitFor(() => expect(payIn(second).textContent).toBe('succeeded'), {
       timeout: 20_000,
     })
-    expect(mayPay(payIn(second))).toBe(false)
     expect(receiver.ledger.effects).toHaveLength(1)
     expect(requests).toHaveLength(2)
     expect(requests[1]).toEqual(requests[0])

@@ -1,20 +1,21 @@
 /** Server-side rendering of the React hooks has no side effects. */
 import { createBillingClient } from 'billonce'
 import type { BillingClient } from 'billonce'
+import { createOperationStore } from 'billonce/browser'
+import { useOpenOperations, useOperation, usePayment } from 'billonce/react'
 import { createElement, StrictMode } from 'react'
 import { renderToString } from 'react-dom/server'
 import { expect, test, vi } from 'vitest'
-import { Checkout, OpenPayments } from '../../examples/react-checkout.tsx'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
 import { setUp } from '../support/world.ts'
 
-const page = (billing: BillingClient) =>
-  createElement(
-    StrictMode,
-    null,
-    createElement(Checkout, { billing, order: 'order-991', amount: 5000 }),
-    createElement(OpenPayments, { billing }),
-  )
+function Hooks({ billing }: { readonly billing: BillingClient }): string {
+  const { state } = useOperation(billing, 'charge', { operationId: 'order-991' })
+  const { status, canPay } = usePayment({ url: '/billing', order: 'order-991' })
+  return [state.phase, useOpenOperations(billing).phase, status, canPay].join()
+}
+
+const page = (billing: BillingClient) => createElement(StrictMode, null, createElement(Hooks, { billing }))
 
 test('server rendering does not read the journal, subscribe, set timers or send requests', async () => {
   const world = setUp()
@@ -34,6 +35,8 @@ test('server rendering does not read the journal, subscribe, set timers or send 
   const subscribe = vi.spyOn(billing, 'subscribe')
   const timer = vi.spyOn(globalThis, 'setTimeout')
   const html = renderToString(page(billing))
+  // Svelte subscribes while it renders.
+  createOperationStore(billing, 'charge', { operationId: 'order-991' }).subscribe(() => {})
   expect(timer).not.toHaveBeenCalled()
   timer.mockRestore()
   await new Promise((resolve) => setTimeout(resolve, 20))
@@ -41,11 +44,10 @@ test('server rendering does not read the journal, subscribe, set timers or send 
   expect(touched).toEqual([])
   expect(world.receiver.ledger.requests).toHaveLength(requests)
   // The order is paid, but server rendering does not read the journal.
-  expect(html).not.toContain('Paid')
-  expect(html).toContain('<ul></ul>')
+  expect(html).toBe('idle,reading,checking,false')
 })
 
 test('renders on the server with a client that has no journal', () => {
   const billing = createBillingClient({ baseUrl: 'https://billing.test/', scope: 'org_42/test' })
-  expect(renderToString(page(billing))).toContain('Pay')
+  expect(renderToString(page(billing))).toContain('idle')
 })

@@ -26,6 +26,13 @@ export interface StripePaymentsOptions<Tx = unknown> {
   /** The URL to which the bank sends the customer after 3-D Secure. */
   readonly returnUrl: string
   /**
+   * The origins of your pages, such as `https://shop.example`, if they differ from the backend's. Their requests get CORS
+   * headers that allow cookies, so list only sites that you trust. Route `OPTIONS` requests to the handler too.
+   *
+   * @default []
+   */
+  readonly allowedOrigins?: readonly string[] | undefined
+  /**
    * Where orders are stored. Use `postgresJournal({ pool })` for several machines.
    *
    * @default an SQLite file
@@ -90,6 +97,7 @@ export interface StripePaymentsOptions<Tx = unknown> {
 }
 
 export const OPTION_NAMES: readonly (keyof StripePaymentsOptions)[] = [
+  'allowedOrigins',
   'baseUrl',
   'fetch',
   'journal',

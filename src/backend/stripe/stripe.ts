@@ -16,6 +16,7 @@ import type { Answer } from './answer.ts'
 import { SecretKeyError, StripeApi } from './api.ts'
 import { CallbackRunner } from './callbacks.ts'
 import type { Callbacks, ReportError } from './callbacks.ts'
+import { handleWithCors, readAllowedOrigins } from './cors.ts'
 import { OPTION_NAMES } from './options.ts'
 import type { StripePaymentsOptions } from './options.ts'
 import { offSessionCard } from './order/card.ts'
@@ -47,7 +48,7 @@ export interface StripePayments {
    * Never rejects. The body must not have been read.
    *
    * A charge needs the content type `application/json` and the header `Idempotency-Key`, so a page of another site
-   * cannot send one unless your CORS headers allow it.
+   * cannot send one unless it is in `allowedOrigins`.
    *
    * @param from passed to `order`, such as Hono's context
    * @example
@@ -156,6 +157,7 @@ export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>)
   const ormAdapter = readOrmAdapter(options.ormAdapter)
   const canJoin = options.journal?.within !== undefined && options.journal.transaction !== undefined
   mustBe(!ormAdapter || canJoin, 'journal', "a postgresJournal in your ORM's database if you pass ormAdapter")
+  const allowedOrigins = readAllowedOrigins(options.allowedOrigins)
   const client = createBillingClient({
     baseUrl: options.baseUrl ?? 'https://api.stripe.com',
     endpoint: ORDERS_ENDPOINT,
@@ -202,15 +204,17 @@ export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>)
     }
   }
   const handle: StripePayments['handle'] = async (request, from) =>
-    await handleRequest(request, {
-      orders,
-      refunds,
-      returnUrl,
-      webhookSecrets,
-      order: (id) => options.order(id, request, from),
-      onError: (error) => onError(error, undefined),
-      isStarted,
-    })
+    await handleWithCors(request, allowedOrigins, () =>
+      handleRequest(request, {
+        orders,
+        refunds,
+        returnUrl,
+        webhookSecrets,
+        order: (id) => options.order(id, request, from),
+        onError: (error) => onError(error, undefined),
+        isStarted,
+      }),
+    )
 
   return {
     handle,

@@ -6,6 +6,7 @@ import { describeOperation, NotSucceededError, UnreachableError } from '../error
 
 import { isDeliverable } from './entry.ts'
 import type { Contradiction, JournalEntry, PendingReason, SendingReason, UnknownReason } from './entry.ts'
+import { isJsonObject } from './json.ts'
 import type { JsonValue } from './json.ts'
 import type { IdempotencyKey } from './key.ts'
 import { explainReceipt } from './receipt-hints.ts'
@@ -45,7 +46,7 @@ export interface Accepted<R extends Receipt = Receipt> extends OutcomeBase {
   readonly progress: Progress
   /**
    * With `requires_action`: the customer's next step, as the server sent it. Only the call that received the response
-   * gets secrets such as a `client_secret`. The rest, such as a redirect URL, survives a reload.
+   * gets secrets such as a `client_secret`. The rest, such as a redirect URL, survives a reload. `getActionUrl` returns that URL.
    */
   readonly nextAction?: JsonValue
   /** For the developer: the status in the receipt that led to this outcome. */
@@ -231,6 +232,24 @@ export function unwrap<R extends Receipt>(outcome: Outcome<R> | Queued): R {
     hint,
   ]
   throw new NotSucceededError(parts.filter(Boolean).join(' '), outcome)
+}
+
+/**
+ * Returns the URL at which the customer has to continue, such as the page for 3-D Secure. It is `undefined` unless the
+ * outcome is `accepted` and `nextAction.url` is an http or https URL.
+ *
+ * @example
+ * const url = getActionUrl(outcome)
+ * if (url) location.assign(url)
+ */
+export function getActionUrl(outcome: Outcome | Queued): string | undefined {
+  return outcome.status === 'accepted' ? readActionUrl(outcome.nextAction) : undefined
+}
+
+/** A page puts the URL into a link, where another scheme, such as `javascript:`, could run code. */
+export function readActionUrl(nextAction: JsonValue | undefined): string | undefined {
+  const url = isJsonObject(nextAction) && nextAction['url']
+  return typeof url === 'string' && /^https?:\/\//i.test(url) ? url : undefined
 }
 
 const STATUS_MESSAGES = {
