@@ -59,38 +59,48 @@ const NO_RULES: LookUpRules = { misses: Infinity, delayMs: Infinity }
  * @throws {EvidenceRefusedError} the evidence is not acceptable, or not yet; it was not applied
  */
 export async function applyEvidence(
-  { journal, receiver }: WriteContext,
-  of: JournalEntry,
+  context: WriteContext,
+  target: JournalEntry,
   evidence: Evidence,
 ): Promise<JournalEntry> {
+  const { entry, refuse, retryAfterMs } = await tryApplyEvidence(context, target, evidence)
+  if (!refuse) return entry
+  const fields =
+    evidence.found === 'applied' ? ` in ${findMismatches(entry.expected, evidence.receipt).join(', ')}` : ''
+  throw new EvidenceRefusedError(
+    `${describeOperation(entry)} refuses the evidence: ${REFUSAL_MESSAGES[refuse]}${fields}.`,
+    {
+      reason: refuse,
+      retryAfterMs,
+      entry: toEntryGlimpse(entry),
+    },
+  )
+}
+
+/** Like `applyEvidence`, but returns the reason for a refusal instead of throwing. */
+async function tryApplyEvidence(
+  { journal, receiver }: WriteContext,
+  target: JournalEntry,
+  evidence: Evidence,
+): Promise<{ entry: JournalEntry; refuse?: EvidenceRefusal; retryAfterMs?: number }> {
   const { clock } = journal
-  const rules = receiver.findDialect(of)?.lookUp ?? NO_RULES
+  const rules = receiver.findDialect(target)?.lookUp ?? NO_RULES
   // If the clock was set back, correct the entry's times before they are compared.
-  let entry = await journal.change(of, (now, nowMs) => advance(now, { kind: 'looked-at' }, nowMs))
+  let entry = await journal.change(target, (now, nowMs) => advance(now, { kind: 'looked-at' }, nowMs))
   for (;;) {
     const claim = (await journal.isHolderGone(entry)) ? null : entry.claim
     const judgement = judgeEvidence({ ...entry, claim }, evidence, rules, clock.nowMs())
     if ('refuse' in judgement) {
-      const { refuse, retryAfterMs } = judgement
-      journal.emit(entry, { type: 'evidence-refused', reason: refuse })
-      const fields =
-        evidence.found === 'applied' ? ` in ${findMismatches(entry.expected, evidence.receipt).join(', ')}` : ''
-      throw new EvidenceRefusedError(
-        `${describeOperation(entry)} refuses the evidence: ${REFUSAL_MESSAGES[refuse]}${fields}.`,
-        {
-          reason: refuse,
-          retryAfterMs,
-          entry: toEntryGlimpse(entry),
-        },
-      )
+      journal.emit(entry, { type: 'evidence-refused', reason: judgement.refuse })
+      return { ...judgement, entry }
     }
-    if (judgement.take === 'nothing') return entry
+    if (judgement.take === 'nothing') return { entry }
     const next = advance(entry, { kind: 'evidence', evidence, take: judgement.take }, clock.nowMs())
-    if (next === entry) return entry
+    if (next === entry) return { entry }
     entry = await journal.tryChange(entry, next)
     if (entry !== next) continue
     journal.emit(entry, { type: 'evidence', source: evidence.source, found: evidence.found })
-    return entry
+    return { entry }
   }
 }
 
@@ -105,16 +115,16 @@ export interface ReconcilePlan {
 
 /** Looks up all entries that need evidence, a few at a time. A failure does not stop the others. */
 export async function runReconcile(
-  ends: WriteContext,
+  context: WriteContext,
   { lookUp, most, onProgress, isOver }: ReconcilePlan,
 ): Promise<ReconcileSummary> {
-  const { journal } = ends
+  const { journal } = context
   const counts = { succeeded: 0, rejected: 0, misses: 0, unsettled: 0, contradicted: 0, failed: 0 }
   let found = 0
   let done = 0
   const look = async (entry: JournalEntry): Promise<void> => {
     found += 1
-    counts[await reconcileEntry(ends, entry, lookUp)] += 1
+    counts[await reconcileEntry(context, entry, lookUp)] += 1
     done += 1
     onProgress?.({ done, found })
   }
@@ -129,61 +139,58 @@ export async function runReconcile(
  * @returns `undefined` if no dialect has look-ups
  */
 export async function reconcileWithDialects(
-  ends: WriteContext,
+  context: WriteContext,
   { pause, ...how }: Pick<ReconcilePlan, 'most' | 'isOver'> & { readonly pause?: () => Promise<void> },
 ): Promise<ReconcileSummary | undefined> {
-  const { receiver } = ends
+  const { receiver } = context
   if (!receiver.settings.dialects.some((dialect) => dialect.lookUp)) return undefined
   const lookUp = async (entry: JournalEntry): Promise<LookUpFinding> => {
     if (!receiver.findDialect(entry)?.lookUp) return { found: 'unclear' }
     await pause?.()
     return how.isOver() ? { found: 'unclear' } : await receiver.lookUp(entry)
   }
-  return await runReconcile(ends, { ...how, lookUp })
+  return await runReconcile(context, { ...how, lookUp })
 }
 
 async function reconcileEntry(
-  ends: WriteContext,
+  context: WriteContext,
   entry: JournalEntry,
   lookUp: (entry: JournalEntry) => Promise<LookUpFinding>,
 ): Promise<'succeeded' | 'rejected' | 'misses' | 'unsettled' | 'contradicted' | 'failed'> {
-  const { journal } = ends
+  const { journal } = context
   // Date the evidence to the start of the look-up. "Not found" says nothing about a request that arrives after that.
   const askedAtMs = journal.clock.moment()
   try {
-    const answer = await lookUp(entry)
-    if (answer.found === 'unclear') return 'unsettled'
-    const after = await applyEvidence(ends, entry, { ...answer, atMs: askedAtMs() })
+    const finding = await lookUp(entry)
+    if (finding.found === 'unclear') return 'unsettled'
+    const { entry: after, refuse } = await tryApplyEvidence(context, entry, { ...finding, atMs: askedAtMs() })
+    if (refuse) return 'unsettled'
     if (after.contradiction) return 'contradicted'
     if (after.state === 'succeeded' || after.state === 'rejected') return after.state
     return after.misses > entry.misses ? 'misses' : 'unsettled'
   } catch (error) {
-    if (error instanceof EvidenceRefusedError) return 'unsettled'
     journal.emit(entry, { type: 'look-up-failed', hint: describeCallbackError('lookUp', error) })
     return 'failed'
   }
 }
 
-/** Looks up an entry at the server and applies the result as evidence. */
-export async function settleByLookUp(ends: WriteContext, entry: JournalEntry): Promise<JournalEntry> {
-  const { receiver } = ends
-  const answer = await receiver.lookUp(entry)
-  return answer.found === 'unclear' ? entry : await applyEvidence(ends, entry, answer)
+/** Looks up an entry at the server and applies the result, if it is acceptable as evidence. */
+export async function settleByLookUp(context: WriteContext, entry: JournalEntry): Promise<JournalEntry> {
+  const { receiver } = context
+  const finding = await receiver.lookUp(entry)
+  if (finding.found === 'unclear') return entry
+  const result = await tryApplyEvidence(context, entry, finding)
+  return result.refuse ? entry : result.entry
 }
 
 /**
  * Looks up an accepted entry again if the server deduplicates by operation ID. The customer may have completed 3-D
  * Secure since, on this device or another.
  */
-export async function refreshIfAccepted(ends: WriteContext, entry: JournalEntry): Promise<JournalEntry> {
-  const { receiver } = ends
+export async function refreshIfAccepted(context: WriteContext, entry: JournalEntry): Promise<JournalEntry> {
+  const { receiver } = context
   if (entry.state !== 'accepted' || !receiver.findDialect(entry)?.takesByName) return entry
-  try {
-    return await settleByLookUp(ends, entry)
-  } catch (error) {
-    if (error instanceof EvidenceRefusedError) return entry
-    throw error
-  }
+  return await settleByLookUp(context, entry)
 }
 
 async function* listNeedingEvidence(journal: Journal, isOver: () => boolean): AsyncGenerator<JournalEntry> {

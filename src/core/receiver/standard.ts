@@ -8,6 +8,7 @@ import { encodeJson, readPath } from '../model/operation.ts'
 import { matchesRequest } from '../model/receipt.ts'
 import { interpretStatus } from '../model/receipt-status.ts'
 import { isMarkedReplay, parseRetryAfterMs } from '../model/reply.ts'
+import { DAY_MS, HOUR_MS } from '../model/time.ts'
 import type { Statuses, StatusMeaning } from '../model/receipt-status.ts'
 import type { HttpReply } from '../model/reply.ts'
 import type { NotAccepted, Progress, Receipt, Rejection, Verdict } from '../model/verdict.ts'
@@ -102,11 +103,10 @@ const MAX_KEY_LENGTH = 255
  * @throws {InvalidInputError} an option is invalid
  */
 export function standard(options: StandardOptions = {}): Dialect {
-  const { keyRetentionMs = 86_400_000, longestRequestMs = 120_000, windowMarginMs, statuses = {} } = options
-  const { withoutKey = [], doneIfExists = ['usage'] } = options
-  const recordedRefusals = toKindMap({ charge: [402], credits: [402], ...options.recordedRefusals })
-  if (keyRetentionMs !== 'unpublished') checkPositiveMs(keyRetentionMs, 'keyRetentionMs')
-  checkPositiveMs(longestRequestMs, 'longestRequestMs')
+  const { keyRetentionMs, longestRequestMs, lookUp, windowMarginMs, statuses = {} } = options
+  if (keyRetentionMs !== undefined && keyRetentionMs !== 'unpublished')
+    checkPositiveMs(keyRetentionMs, 'keyRetentionMs')
+  if (longestRequestMs !== undefined) checkPositiveMs(longestRequestMs, 'longestRequestMs')
   mustBe(windowMarginMs === undefined || windowMarginMs >= 0, 'windowMarginMs', 'a number of milliseconds from 0')
   const headers = readHeaders(options.headers ?? {}, KEY_HEADER)
   const repeats = toKindMap(options.repeats)
@@ -116,25 +116,42 @@ export function standard(options: StandardOptions = {}): Dialect {
   const paths = toKindMap(options.paths)
   for (const [kind, path] of paths) readPath(path, `paths.${kind}`)
   return {
-    name: 'standard',
-    version: 1,
-    checkedOn: '2026-11-30',
-    keyLimits: { minLength: 1, maxLength: options.maxKeyLength ?? MAX_KEY_LENGTH },
+    ...createStandardDialect(options),
     headers,
-    longestRequestMs,
     windowMarginMs,
-    keyRetentionMs: () => keyRetentionMs,
-    takesKey: (kind) => !withoutKey.includes(kind),
-    keepsRejections: () => options.keepsRejections ?? true,
-    keyHeader: (key) => ({ name: KEY_HEADER, value: options.keyFormat === 'quoted' ? `"${key}"` : key }),
+    statuses,
+    lookUp: lookUp && createLookUp(lookUp, statuses),
+    repeats: (kind) => repeats.get(kind),
+    acceptanceMs: (kind) => acceptance.get(kind),
     encode: (definition, fields) => ({
       ...(definition.encode ?? encodeJson)(fields),
       path: paths.get(definition.kind) ?? definition.path,
     }),
-    repeats: (kind) => repeats.get(kind),
-    acceptanceMs: (kind) => acceptance.get(kind),
-    statuses,
-    lookUp: options.lookUp && createLookUp(options.lookUp, statuses),
+  }
+}
+
+/**
+ * The part of `standard()` that a client without a `dialect` option needs. Its bundle then has neither the validation of
+ * the options nor the look-up.
+ *
+ * @internal
+ */
+export function createStandardDialect(options: StandardOptions = {}): Dialect {
+  const { keyRetentionMs = DAY_MS, longestRequestMs = 120_000, statuses = {} } = options
+  const { withoutKey = [], doneIfExists = ['usage'] } = options
+  const recordedRefusals = toKindMap({ charge: [402], credits: [402], ...options.recordedRefusals })
+  return {
+    name: 'standard',
+    version: 1,
+    checkedOn: '2026-11-30',
+    keyLimits: { minLength: 1, maxLength: options.maxKeyLength ?? MAX_KEY_LENGTH },
+    headers: {},
+    longestRequestMs,
+    keyRetentionMs: () => keyRetentionMs,
+    takesKey: (kind) => !withoutKey.includes(kind),
+    keepsRejections: () => options.keepsRejections ?? true,
+    keyHeader: (key) => ({ name: KEY_HEADER, value: options.keyFormat === 'quoted' ? `"${key}"` : key }),
+    encode: (definition, fields) => ({ ...(definition.encode ?? encodeJson)(fields), path: definition.path }),
     classify(reply, asked) {
       const { kind } = asked.definition
       const isDone = doneIfExists.includes(kind) && !withoutKey.includes(kind)
@@ -174,7 +191,7 @@ function checkPositiveMs(ms: number, field: string): void {
  * Only a receipt with a final status, or a 404 from the look-up endpoint itself, is evidence. Anything else is
  * `unclear`.
  */
-function createLookUp({ path, misses = 3, delayMs = 3_600_000 }: StandardLookUp, statuses: Statuses): DialectLookUp {
+function createLookUp({ path, misses = 3, delayMs = HOUR_MS }: StandardLookUp, statuses: Statuses): DialectLookUp {
   mustBe(Number.isInteger(misses) && misses >= 1, 'lookUp.misses', 'a whole number from 1')
   mustBe(delayMs >= 0 && Number.isFinite(delayMs), 'lookUp.delayMs', 'a number of milliseconds from 0')
   return {
