@@ -363,7 +363,7 @@ function toBatchable(settings: BatchSettings, url: string, init: RequestInit): B
   if (text === undefined) return undefined
   const bytes = new TextEncoder().encode(text).length + 1
   if (settings.frameBytes + bytes > settings.maxBytes) return undefined
-  const sorted = Object.entries(shared).toSorted(([one], [other]) => (one < other ? -1 : 1))
+  const sorted = Object.entries(shared).sort(([one], [other]) => (one < other ? -1 : 1))
   const group = JSON.stringify([method, url, contentType, sorted, others])
   return { key, body, group, url, init, headers: shared, signal: signal ?? undefined, text, bytes }
 }

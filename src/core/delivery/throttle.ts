@@ -96,11 +96,11 @@ export class Throttle {
   readonly #inFlight = new Map<string, TrackedAttempt>()
 
   constructor(policy: ThrottlePolicy) {
-    const exponentOf = (ms: number): number => Math.max(1, Math.ceil(Math.log2(ms / Math.max(1, policy.baseMs))))
+    const toExponent = (ms: number): number => Math.max(1, Math.ceil(Math.log2(ms / Math.max(1, policy.baseMs))))
     this.#policy = policy
     this.maxConcurrency = policy.most
-    this.#capExponent = exponentOf(policy.capMs)
-    this.#maxExponent = Math.max(this.#capExponent, exponentOf(policy.longestMs))
+    this.#capExponent = toExponent(policy.capMs)
+    this.#maxExponent = Math.max(this.#capExponent, toExponent(policy.longestMs))
   }
 
   /** Whether entries are sent one at a time, with a delay between them. */
@@ -219,8 +219,8 @@ export class Throttle {
     if (!this.#isFailing) return this.isSpreading ? fullJitterMs(this.#gapMs, random) : 0
     const { baseMs, capMs, longestMs } = this.#policy
     const exponent = Math.floor(this.exponent)
-    const mostMs = exponent > this.#capExponent ? longestMs : capMs
-    return fullJitterMs(exponentialMs(baseMs, exponent, mostMs), random)
+    const maxMs = exponent > this.#capExponent ? longestMs : capMs
+    return fullJitterMs(exponentialMs(baseMs, exponent, maxMs), random)
   }
 
   /**
@@ -245,11 +245,9 @@ export interface QueueItem {
  * with the other entries, which would otherwise starve behind entries that always fail. Within each group, the least
  * recently tried entry goes first.
  */
-export function orderQueue(turns: readonly QueueItem[], most: number): QueueItem[] {
-  const sorted = turns.toSorted(
-    (one, other) => Number(other.isInDoubt) - Number(one.isInDoubt) || one.sinceMs - other.sinceMs,
-  )
+export function orderQueue(items: readonly QueueItem[], most: number): QueueItem[] {
+  const sorted = [...items].sort((a, b) => Number(b.isInDoubt) - Number(a.isInDoubt) || a.sinceMs - b.sinceMs)
   const others = sorted.filter(({ isInDoubt }) => !isInDoubt)
   // An item can appear twice in the interleaved list; the set keeps the first.
-  return [...new Set(sorted.flatMap((turn, index) => [turn, others[index] ?? turn]))].slice(0, most)
+  return [...new Set(sorted.flatMap((item, index) => [item, others[index] ?? item]))].slice(0, most)
 }

@@ -51,7 +51,7 @@ export function memoryJournal(): JournalStore {
     const entries: JournalEntry[] = []
     let last = after
     // A reopened entry moves to the end of the map, so sort by insertion order.
-    for (const row of [...some].toSorted((one, other) => one.number - other.number)) {
+    for (const row of [...some].sort((one, other) => one.number - other.number)) {
       if (after !== undefined && row.number <= Number(after)) continue
       const entry = decodeEntry(row.text)
       if (!isWanted(entry)) continue

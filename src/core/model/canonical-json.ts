@@ -7,7 +7,7 @@ export function toCanonicalJson(value: JsonValue): string {
   if (Array.isArray(value)) return `[${value.map(toCanonicalJson).join(',')}]`
   if (!isJsonObject(value)) return JSON.stringify(value)
   const members = Object.keys(value)
-    .toSorted()
+    .sort()
     .map((name) => `${JSON.stringify(name)}:${toCanonicalJson(value[name] ?? null)}`)
   return `{${members.join(',')}}`
 }

@@ -30,7 +30,7 @@ function getDigest(text: string): string {
 
 /** Digests the given fields and skips absent ones. `Object.fromEntries` allows any field name, even `__proto__`. */
 export function createFingerprint(fields: JsonObject, asked: readonly string[]): Fingerprint {
-  const present = asked.toSorted().filter((name) => fields[name] !== undefined)
+  const present = asked.filter((name) => fields[name] !== undefined).sort()
   return Object.fromEntries(present.map((name) => [name, getDigest(toCanonicalJson(fields[name] ?? null))]))
 }
 
@@ -56,7 +56,7 @@ export function findDifferingFields(
           listEquivalentForms(name, asked[name] ?? null).some((text) => getDigest(text) === stored[name])
         ),
     )
-    .toSorted()
+    .sort()
 }
 
 /** JSON strings that mean the same value: `eur` and `EUR`, `1` and `'1'`, `0.5` and `0.50`, or look-alike strings. */

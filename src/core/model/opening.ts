@@ -47,7 +47,7 @@ export function decideOpening(found: readonly JournalEntry[], wanted: Wanted, no
   assertNoOtherOwner(found, named, wanted)
   const revisions = named
     .filter((entry) => entry.endpoint === wanted.endpoint)
-    .toSorted((one, other) => one.revision - other.revision)
+    .sort((one, other) => one.revision - other.revision)
   const latest = revisions.at(-1)
   if (!latest) return { kind: 'open', revision: wanted.revision ?? 1 }
 

@@ -196,7 +196,7 @@ async function probeFromServer(question: Probe, crossOrigin: boolean): Promise<F
   const reply = await tryFetch(question, crossOrigin ? { headers: { origin } } : {})
   if (!reply) return createUnknownFindings(question, false)
   if (!crossOrigin) return createUnknownFindings(question, true)
-  const names = headers.map((name) => name.toLowerCase()).toSorted()
+  const names = headers.map((name) => name.toLowerCase()).sort()
   const preflight = await tryFetch(question, {
     method: 'OPTIONS',
     headers: { origin, 'access-control-request-method': 'POST', 'access-control-request-headers': names.join(',') },
