@@ -23,7 +23,7 @@ export interface Runtime {
   /** What `navigator.onLine` says. It can be wrong either way, so ask `Connectivity` instead. */
   isOnline(): boolean
   /**
-   * Runs the listener when the page becomes visible, resumes or comes online, and returns a function that unsubscribes.
+   * Runs the listener when the page becomes visible, resumes or comes online, or on `wakeClients()`, and returns a function that unsubscribes.
    * `isRestored` is `true` if the page was restored from the back/forward cache.
    */
   onWake(listener: (isRestored: boolean) => void): () => void
@@ -51,6 +51,35 @@ export interface Clock extends Pick<Runtime, 'nowMs' | 'monotonicMs' | 'sleep' |
 /** Globals that every call needs: for keys, timeouts, and decoding responses. */
 const REQUIRED_GLOBALS = ['AbortController', 'TextDecoder', 'TextEncoder', 'crypto', 'fetch'] as const
 
+/** Packages for the globals that React Native may lack. */
+const POLYFILLS: Readonly<Record<string, string>> = {
+  crypto: 'react-native-get-random-values',
+  TextDecoder: '@bacons/text-decoder',
+}
+
+/** Shared by all clients, because the network and the app's state are the device's. */
+const wakeListeners = new Set<() => void>()
+
+/**
+ * Tells every client that the app is in the foreground or online again, so that waiting writes are tried at once instead
+ * of after their back-off. React Native needs this; in a browser, clients listen to the page's events themselves. A
+ * wrong or repeated call is harmless.
+ *
+ * @example
+ * AppState.addEventListener('change', (state) => {
+ *   if (state === 'active') wakeClients()
+ * })
+ */
+export function wakeClients(): void {
+  // A copy, because a listener may subscribe again.
+  for (const wake of Array.from(wakeListeners)) wake()
+}
+
+/** Whether this is a page, one of its workers, or a React Native app. */
+export function isDevice(): boolean {
+  return !!globalThis.location || globalThis.navigator?.product === 'ReactNative'
+}
+
 /**
  * Called before anything is written. Otherwise a charge could be sent whose response cannot be read.
  *
@@ -58,7 +87,11 @@ const REQUIRED_GLOBALS = ['AbortController', 'TextDecoder', 'TextEncoder', 'cryp
  */
 export function assertRequiredGlobals(userFetch: typeof fetch | undefined): void {
   const missing = REQUIRED_GLOBALS.find((name) => !(globalThis[name] || (name === 'fetch' && userFetch)))
-  if (missing) throwInvalid(missing, 'is missing in this runtime; load a polyfill before the first call')
+  if (missing)
+    throwInvalid(
+      missing,
+      `is missing in this runtime; load ${POLYFILLS[missing] ?? 'a polyfill'} before the first call`,
+    )
 }
 
 /** The runtime for production: the platform's own clocks, timers and `fetch`. */
@@ -112,18 +145,18 @@ function startIdleTimer(ms: number, wake: () => void): ReturnType<typeof setTime
 }
 
 function onWake(listener: (isRestored: boolean) => void): () => void {
-  // Node has no such events.
-  if (typeof addEventListener === 'undefined') return () => {}
-  const stops: (() => void)[] = []
+  const wake = (): void => listener(false)
+  wakeListeners.add(wake)
+  const stops: (() => unknown)[] = [() => wakeListeners.delete(wake)]
   // Not with a `signal`: under Jest, the window of jsdom rejects the signals of Node.
   const on = (target: EventTarget, type: string, handler: (event: Event) => void): void => {
     target.addEventListener(type, handler)
     stops.push(() => target.removeEventListener(type, handler))
   }
-  const wake = (): void => listener(false)
-  // Workers have this event too; the others exist only in pages.
-  on(globalThis, 'online', wake)
-  if (typeof document !== 'undefined') {
+  // Node and React Native have no such events. Workers have only `online`.
+  const hasEvents = typeof addEventListener !== 'undefined'
+  if (hasEvents) on(globalThis, 'online', wake)
+  if (hasEvents && typeof document !== 'undefined') {
     on(globalThis, 'pageshow', (event) => listener((event as PageTransitionEvent).persisted))
     on(document, 'visibilitychange', () => {
       if (document.visibilityState === 'visible') wake()

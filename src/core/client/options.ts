@@ -90,7 +90,9 @@ export interface BillingClientOptions {
   readonly retry?: RetryOptions | undefined
   /**
    * Who else may use the same operation IDs. With `shared`, other devices or journals may, so a key's age counts from
-   * the event time or the first call. With `own`, only this journal does, so it counts from the first attempt.
+   * the event time or the first call. With `own`, only this journal does, so it counts from the first attempt, and a write
+   * can wait offline for any time. Use `own` only for IDs that this device alone creates: if another device has sent
+   * the same ID, a late attempt bills it twice. A browser or app that queues writes without this option gets a warning.
    * @default `'shared'`, or `'own'` with `backend()`
    */
   readonly names?: 'shared' | 'own' | undefined
@@ -112,7 +114,8 @@ export interface BillingClientOptions {
   readonly maxBacklog?: number | undefined
   /**
    * Replaces the global `fetch`. It is called with `(url, init)`, where the URL and the body are strings, and must not
-   * retry by itself. While `navigator.onLine` is `false`, it also gets `HEAD` requests that check the network.
+   * retry by itself. While `navigator.onLine` is `false`, and after a network failure, it also gets `HEAD` and `GET`
+   * requests that check the network.
    */
   readonly fetch?: typeof fetch | undefined
 }
@@ -196,6 +199,7 @@ export function readOptions(options: BillingClientOptions): Settings {
     writes,
     policy,
     names,
+    hasChosenNames: options.names !== undefined,
     concurrency,
     // bench/herd.bench.ts measures these values with many clients that recover from an outage at once.
     pace: {

@@ -30,13 +30,15 @@ import { findBodyFault } from '../receiver/attempt-hints.ts'
 import type { CredentialsResult } from '../receiver/credentials.ts'
 import type { Receiver } from '../receiver/receiver.ts'
 import { raceDeadline } from '../async.ts'
+import { exponentialMs } from '../backoff.ts'
 import { retryUntilDone } from '../retry.ts'
 import { Waiters } from './waiters.ts'
 import type { DeliveryResult, WaitBudget } from './waiters.ts'
 import type { DeliveryContext } from './context.ts'
 import type { WriteContext } from './evidence.ts'
 import { settleByLookUp } from './evidence.ts'
-import { scheduleRetry } from './retry-schedule.ts'
+import { findNetworkFailure } from './network-failure.ts'
+import { backoffMs, scheduleRetry } from './retry-schedule.ts'
 
 /** Work done while opening the entry, which its first attempt can reuse. */
 export interface Prepared {
@@ -83,24 +85,24 @@ const NOT_SENT: NotSent = { kind: 'not-sent' }
  * @returns the entry to insert; `prepared` is absent if nothing can be sent now
  */
 export async function prepareNewEntry(
-  ends: WriteContext,
+  context: WriteContext,
   draft: JournalEntry,
   isQueued: boolean,
 ): Promise<{ entry: JournalEntry; prepared?: Prepared }> {
   /** If credentials take longer than this, the entry is stored without waiting for them. */
-  const AT_HAND_MS = 25
-  const { journal, receiver } = ends
+  const MAX_CREDENTIALS_WAIT_MS = 25
+  const { journal, receiver } = context
   const { clock } = journal
   const after = (event: EntryEvent): JournalEntry => ({ ...advance(draft, event, clock.nowMs()), version: 1 })
-  const at = getSituation(ends, draft)
-  const move = decideNextAction(draft, { ...at, isOnline: at.isOnline || isQueued })
+  const at = getSituation(context, draft)
+  const action = decideNextAction(draft, { ...at, isOnline: at.isOnline || isQueued })
   // For example, the browser is offline: the entry is stored as held, and the call waits for the network.
-  if (move.kind === 'change') return { entry: after(move.event), prepared: {} }
-  if (move.kind !== 'ask-for-credentials' || isQueued) return { entry: draft, prepared: {} }
+  if (action.kind === 'change') return { entry: after(action.event), prepared: {} }
+  if (action.kind !== 'ask-for-credentials' || isQueued) return { entry: draft, prepared: {} }
   const credentials = receiver.getCredentials(draft)
   const login = receiver.settings.hasFixedCredentials
     ? await credentials
-    : await raceDeadline(clock, credentials, clock.monotonicMs() + AT_HAND_MS)
+    : await raceDeadline(clock, credentials, clock.monotonicMs() + MAX_CREDENTIALS_WAIT_MS)
   if (!login) return { entry: draft, prepared: { credentials } }
   // Without credentials nothing can be sent. The entry is stored as held, and the call returns.
   if ('held' in login) return { entry: after({ kind: 'held', reason: login.held, nextAttemptAtMs: clock.nowMs() }) }
@@ -120,6 +122,7 @@ export class Delivery implements StepDetails {
   readonly #receiver: Receiver
   readonly #waiters: Waiters
   #prepared: Prepared
+  /** Includes failed network checks, which take the place of an attempt in the back-off and in the throttle. */
   #attemptsMade = 0
   /** The number of `attempt-began` events, including attempts whose request was never sent. */
   #attemptsEmitted = 0
@@ -130,15 +133,15 @@ export class Delivery implements StepDetails {
   /** When the next attempt is due, in monotonic time. If `undefined`, only a stored `Retry-After` delays it. */
   #dueAtMonotonicMs: number | undefined
   /** Set while we poll an entry that another client has leased. */
-  #leaseWait: { readonly sinceMonotonicMs: number; readonly pollMs: number } | undefined
+  #leaseWait: { readonly sinceMonotonicMs: number; readonly polls: number } | undefined
 
-  constructor(sending: DeliveryContext, entry: DeliverableEntry, prepared: Prepared) {
-    this.#context = sending
-    this.#journal = sending.journal
-    this.#receiver = sending.receiver
+  constructor(context: DeliveryContext, entry: DeliverableEntry, prepared: Prepared) {
+    this.#context = context
+    this.#journal = context.journal
+    this.#receiver = context.receiver
     this.entry = entry
     this.#prepared = prepared
-    this.#waiters = new Waiters(sending.journal)
+    this.#waiters = new Waiters(context.journal)
     this.#done = this.#run()
     this.ended = this.#releaseLease()
   }
@@ -158,12 +161,12 @@ export class Delivery implements StepDetails {
    * @throws {DeliveryAbortedError} the signal fired
    * @throws {JournalUnavailableError} the journal failed
    */
-  async join(patience: WaitBudget): Promise<DeliveryResult> {
-    const { signal } = patience
+  async join(budget: WaitBudget): Promise<DeliveryResult> {
+    const { signal } = budget
     const madeBefore = this.#attemptsMade
-    const heardBefore = this.#clearResponses
+    const clearBefore = this.#clearResponses
     const hasSent = (): boolean => this.#attemptsMade > madeBefore
-    await this.#waiters.wait(this.#done, patience, this.#attemptsMade)
+    await this.#waiters.wait(this.#done, budget, this.#attemptsMade)
     if (signal?.aborted) throw createAbortedError(this.entry, hasSent(), signal)
     // Another client may have sent, settled or canceled the entry meanwhile. Reload it before reporting "not sent",
     // because a caller who believes that may charge the customer in another way.
@@ -177,7 +180,7 @@ export class Delivery implements StepDetails {
       entry: this.#withReceipt ?? this.entry,
       isOnRecord: this.#withReceipt === undefined,
       hasSent: hasSent(),
-      heardReceiver: this.#clearResponses > heardBefore,
+      heardReceiver: this.#clearResponses > clearBefore,
     }
   }
 
@@ -201,23 +204,32 @@ export class Delivery implements StepDetails {
     this.#prepared = { credentials }
     if (begunWith) return await this.#send(begunWith)
     let login: CredentialsResult | undefined
+    let isNetworkChecked = false
     for (;;) {
       const at = await this.#readSituation(login)
       if (!this.#waiters.hasAny) return NOT_SENT
-      const move = decideNextAction(this.entry, at)
-      switch (move.kind) {
+      const action = decideNextAction(this.entry, at)
+      switch (action.kind) {
         case 'rest':
           return NOT_SENT
         case 'change':
-          await this.#commit(move.event)
+          await this.#commit(action.event)
           break
         case 'wait':
           // The browser may be wrong about being offline.
-          if (move.until === 'online' && (await this.#receiver.connectivity.check())) break
-          if (move.until !== 'due' && !this.#waiters.hasForeground) return NOT_SENT
+          if (action.until === 'online' && (await this.#receiver.connectivity.check())) break
+          if (action.until !== 'due' && !this.#waiters.hasForeground) return NOT_SENT
           // Take the signal now. The wait starts a few ticks later, and must not miss a `close()` in between.
-          return { kind: 'blocked', until: move.until, waitMs: at.waitMs, interrupt: this.#waiters.changed }
+          return { kind: 'blocked', until: action.until, waitMs: at.waitMs, interrupt: this.#waiters.changed }
         case 'ask-for-credentials':
+          // A call always sends: its caller is waiting, and must not depend on a ping that the server may block.
+          if (!isNetworkChecked && !this.#waiters.hasCall && this.#receiver.network.needsCheck(this.entry)) {
+            isNetworkChecked = await this.#receiver.network.check(this.entry, (sinceMs) =>
+              findNetworkFailure(this.#journal, sinceMs),
+            )
+            if (isNetworkChecked || this.#waiters.hasCall) break
+            return await this.#holdOffline()
+          }
           login = await (this.#prepared.credentials ?? this.#receiver.getCredentials(this.entry))
           this.#prepared = {}
           break
@@ -230,6 +242,18 @@ export class Delivery implements StepDetails {
         }
       }
     }
+  }
+
+  /** Leaves the entry unsent after a failed network check, and backs off as after a failed attempt. */
+  async #holdOffline(): Promise<AttemptResult> {
+    const { policy, receiver } = this.#context
+    const { runtime } = receiver
+    this.#attemptsMade += 1
+    if (getStateReason(this.entry).reason !== 'offline')
+      await this.#commit({ kind: 'held', reason: 'offline', nextAttemptAtMs: runtime.nowMs() })
+    const { entry } = this
+    const waitMs = backoffMs(this.#attemptsMade, policy.baseDelayMs, policy.maxDelayMs, runtime.random)
+    return isDeliverable(entry) ? { kind: 'failed', entry, waitMs } : NOT_SENT
   }
 
   /** Decides whether the delivery continues. If it does not, closes it in the same tick. */
@@ -287,11 +311,11 @@ export class Delivery implements StepDetails {
   async #wait({ until, waitMs, interrupt }: Blocked): Promise<void> {
     /** The poll interval while another client holds the lease. It doubles up to the maximum. */
     const FIRST_POLL_MS = 25
-    const MOST_POLL_MS = 500
+    const MAX_POLL_MS = 500
     /** An offline page checks the network this often, because some browsers send no `online` event. */
-    const OFFLINE_LOOK_MS = 1000
+    const OFFLINE_POLL_MS = 1000
     const { runtime } = this.#receiver
-    let ms = OFFLINE_LOOK_MS
+    let ms = OFFLINE_POLL_MS
     // Another client may cancel or settle the entry during the wait.
     let mayChange = true
     if (until !== 'free') this.#leaseWait = undefined
@@ -299,11 +323,11 @@ export class Delivery implements StepDetails {
       this.#dueAtMonotonicMs ??= runtime.monotonicMs() + waitMs
       // Another client's attempt may still get a response, so poll the entry during the wait.
       mayChange = this.entry.attempts.some((attempt) => attempt.result === 'unrecorded')
-      ms = mayChange ? Math.min(waitMs, MOST_POLL_MS) : waitMs
+      ms = mayChange ? Math.min(waitMs, MAX_POLL_MS) : waitMs
     } else if (until === 'free') {
-      const { sinceMonotonicMs = runtime.monotonicMs(), pollMs = FIRST_POLL_MS } = this.#leaseWait ?? {}
-      this.#leaseWait = { sinceMonotonicMs, pollMs: Math.min(pollMs * 2, MOST_POLL_MS) }
-      ms = pollMs
+      const { sinceMonotonicMs = runtime.monotonicMs(), polls = 0 } = this.#leaseWait ?? {}
+      this.#leaseWait = { sinceMonotonicMs, polls: polls + 1 }
+      ms = exponentialMs(FIRST_POLL_MS, polls, MAX_POLL_MS)
     }
     // End the wait early when the page wakes up or comes online.
     const stop = runtime.onWake(() => this.interruptWait())
@@ -315,28 +339,29 @@ export class Delivery implements StepDetails {
   /** Sends the request of an attempt that is already stored, and records the result. */
   async #send(headers: Readonly<Record<string, string>>): Promise<AttemptResult> {
     const { clock } = this.#journal
-    const of = this.entry
-    if (!isDeliverable(of) || of.request.body === null) return NOT_SENT
-    const attempt = of.attemptsBegun
+    const begun = this.entry
+    if (!isDeliverable(begun) || begun.request.body === null) return NOT_SENT
+    const attempt = begun.attemptsBegun
     const beganAtMs = clock.monotonicMs()
     this.#attemptsEmitted += 1
     // Count before sending, so that this attempt does not use up a later caller's retries.
     this.#attemptsMade += 1
-    this.#journal.emit(of, { type: 'attempt-began', attempt, windowEndsAtMs: getKeyExpiryMs(of) })
+    this.#journal.emit(begun, { type: 'attempt-began', attempt, windowEndsAtMs: getKeyExpiryMs(begun) })
     // Checked just before the first byte is sent. The page or process may have been frozen since the attempt was
     // stored. By now the server may have forgotten the key, or another client may have settled the entry.
     const mayLeave = (): boolean => {
-      const isFresh = clock.nowMs() < (of.attempts.at(-1)?.beganAtMs ?? 0) + MAX_SEND_DELAY_MS
-      return this.#waiters.hasAny && isFresh && of.claim !== null && !isWindowOver(of, clock.nowMs())
+      const isFresh = clock.nowMs() < (begun.attempts.at(-1)?.beganAtMs ?? 0) + MAX_SEND_DELAY_MS
+      return this.#waiters.hasAny && isFresh && begun.claim !== null && !isWindowOver(begun, clock.nowMs())
     }
-    const reply = await this.#receiver.attempt(of, headers, mayLeave)
+    const reply = await this.#receiver.attempt(begun, headers, mayLeave)
     const durationMs = clock.monotonicMs() - beganAtMs
     if (reply === 'not-sent') {
       await this.#undoAttempt(attempt, durationMs)
       return NOT_SENT
     }
-    const waitMs = await this.#record(of, reply, durationMs)
+    const waitMs = await this.#record(begun, reply, durationMs)
     const { entry } = this
+    this.#receiver.network.recordAttempt(entry.attempts.at(-1))
     if (isDeliverable(entry) && !this.#withReceipt) return { kind: 'failed', entry, waitMs }
     if (entry.state === 'unknown' && entry.reason === 'already-exists') {
       // The server knows the operation but did not return its result, so look it up. If that fails, `resume()` tries
@@ -351,24 +376,24 @@ export class Delivery implements StepDetails {
    *
    * @returns the delay before a call may retry; `undefined` if calls do not retry this result
    */
-  async #record(of: DeliverableEntry, reply: Reply, durationMs: number): Promise<number | undefined> {
+  async #record(begun: DeliverableEntry, reply: Reply, durationMs: number): Promise<number | undefined> {
     const { journal, pace, policy, receiver } = this.#context
-    const attempt = of.attemptsBegun
-    const verdict = receiver.classify(of, reply)
+    const attempt = begun.attemptsBegun
+    const verdict = receiver.classify(begun, reply)
     const lacksReceipt = reply.kind === 'http' && verdict.kind === 'unclear' && verdict.why === 'not-a-receipt'
     const bodyFault = lacksReceipt && reply.status < 300 && findBodyFault(reply)
     const facts = { ...getReplyFacts(reply), ...(bodyFault && { bodyFault }) }
-    const freesKey = receiver.findDialect(of)?.keepsRejections(of.kind) === false
+    const freesKey = receiver.findDialect(begun)?.keepsRejections(begun.kind) === false
     // Only a first revision can be proven unsent. An earlier revision was sent, and may have taken effect on a server
     // that deduplicates by operation ID.
-    const isUnsent = reply.kind === 'lost' && of.revision === 1 && reply.isUnsent
-    const heard = { attempt, verdict, facts, freesKey, isUnsent, mayBeOfTwo: receiver.runtime.maySendTwice() }
+    const isUnsent = reply.kind === 'lost' && begun.revision === 1 && reply.isUnsent
+    const response = { attempt, verdict, facts, freesKey, isUnsent, mayBeOfTwo: receiver.runtime.maySendTwice() }
     if (verdict.kind !== 'unclear') this.#clearResponses += 1
     let waitMs: number | undefined
     const decide = (before: JournalEntry, nowMs: number): JournalEntry => {
       this.entry = before
       const timing = { nextAttemptAtMs: nowMs, notBeforeMs: 0 }
-      const entry = advance(before, { kind: 'replied', ...heard, timing, claim: null }, nowMs)
+      const entry = advance(before, { kind: 'replied', ...response, timing, claim: null }, nowMs)
       if (verdict.kind === 'succeeded' || verdict.kind === 'accepted') this.#withReceipt = entry
       if (!isDeliverable(entry)) return entry
       // If the server forgets a rejected key, an earlier attempt that is still in flight may succeed. Wait until none
@@ -379,7 +404,7 @@ export class Delivery implements StepDetails {
       waitMs = mayGoOn ? byCall.nextAttemptAtMs - nowMs : undefined
       return waitMs !== undefined && this.#waiters.canRetry(this.#attemptsMade, waitMs)
         ? setNextAttempt(entry, attempt, byCall, journal.createClaim(byCall.nextAttemptAtMs))
-        : setNextAttempt(entry, attempt, byBackground(pace.countFailures(of.key) ?? before.attemptsBegun), null)
+        : setNextAttempt(entry, attempt, byBackground(pace.countFailures(begun.key) ?? before.attemptsBegun), null)
     }
     try {
       this.entry = await journal.change(this.entry, decide, this)
@@ -404,15 +429,15 @@ export class Delivery implements StepDetails {
     }
     for (;;) {
       const at = await this.#readSituation(undefined)
-      const move = decideNextAction(this.entry, { ...at, isWanted: false })
-      if (move.kind !== 'change') return
-      await this.#commit(move.event)
+      const action = decideNextAction(this.entry, { ...at, isWanted: false })
+      if (action.kind !== 'change') return
+      await this.#commit(action.event)
     }
   }
 
   /** Copies fields one by one, so that no other part of a response can leak into events. */
   #emitAttemptEnded(attempt: number, { status, networkCode, markedReplay }: ReplyFacts, durationMs: number): void {
-    const ended = this.entry.attempts.find((one) => one.number === attempt)
+    const ended = this.entry.attempts.find(({ number }) => number === attempt)
     this.#journal.emit(this.entry, {
       type: 'attempt-ended',
       attempt,
@@ -499,15 +524,15 @@ export function createJournalTimeoutError(entry: JournalEntry, sentByThisCall: b
 }
 
 export function createAbortedError(
-  of: JournalEntry | 'opening' | undefined,
+  target: JournalEntry | 'opening' | undefined,
   sentByThisCall: boolean,
   signal: AbortSignal,
 ): DeliveryAbortedError {
-  const entry = typeof of === 'object' ? of : undefined
+  const entry = typeof target === 'object' ? target : undefined
   return new DeliveryAbortedError(
     entry
       ? `${describeOperation(entry)} is not canceled, only the wait was aborted; it is ${entry.state}.`
-      : of
+      : target
         ? 'The call was aborted. It sent nothing; the operation may be stored, and sent later.'
         : 'The call was aborted; it wrote and sent nothing.',
     { sentByThisCall, entry: entry && toEntryGlimpse(entry), cause: signal.reason },

@@ -55,12 +55,13 @@ export type Opened =
  * @throws {JournalUnavailableError} nothing was sent
  * @throws {BackpressureError} the backlog is full; nothing was written
  */
-export async function openEntry(ends: WriteContext, given: Call, backlog?: BacklogLimit): Promise<Opened> {
-  const { journal, receiver } = ends
+export async function openEntry(context: WriteContext, given: Call, backlog?: BacklogLimit): Promise<Opened> {
+  const { journal, receiver } = context
+  if (given.background && given.names === 'shared') receiver.warnAboutSharedNames()
   const { clock } = journal.store
   if (clock) await journal.step('read', () => clock.look())
   const call = await useStoredSpelling(journal, given)
-  const wanted = toWanted(ends, call)
+  const wanted = toWanted(context, call)
   const { eventAtMs } = call
   // If the event is older than this journal, an earlier journal that was since deleted may already have billed it.
   const mayPredateJournal =
@@ -85,12 +86,12 @@ export async function openEntry(ends: WriteContext, given: Call, backlog?: Backl
         found = await read()
         continue
       }
-      const draft = initEntry({ ...buildEntryDraft(ends, call, opening), mayPredateJournal }, journal.clock.nowMs())
-      const { entry, prepared } = await prepareNewEntry(ends, draft, call.background)
+      const draft = initEntry({ ...buildEntryDraft(context, call, opening), mayPredateJournal }, journal.clock.nowMs())
+      const { entry, prepared } = await prepareNewEntry(context, draft, call.background)
       const seen = found?.filter((other) => other.subject === entry.subject || other.key === entry.key)
       const result = await journal.insert(entry, seen ?? [])
       if (result.inserted) {
-        emitIfHeld(ends, entry)
+        emitIfHeld(context, entry)
         return isDeliverable(entry) && prepared ? { kind: 'deliver', entry, prepared } : { kind: 'answer', entry }
       }
       backlog?.release()
@@ -103,7 +104,7 @@ export async function openEntry(ends: WriteContext, given: Call, backlog?: Backl
     if (opening.kind === 'reopen')
       entry = advance(
         entry,
-        { kind: 'reopened', wanted: { ...buildEntryDraft(ends, call, entry), mayPredateJournal } },
+        { kind: 'reopened', wanted: { ...buildEntryDraft(context, call, entry), mayPredateJournal } },
         nowMs,
       )
     else if (eventAtMs !== undefined) entry = advance(entry, { kind: 'dated', eventAtMs, mayPredateJournal }, nowMs)
@@ -177,7 +178,7 @@ export function decideOpeningOrEmit(journal: Journal, found: readonly JournalEnt
     return decideOpening(found, wanted, journal.clock.nowMs())
   } catch (error) {
     const isRefusal = error instanceof OperationConflictError || error instanceof RevisionRefusedError
-    const entry = isRefusal ? found.find((one) => one.key === error.entry?.key) : undefined
+    const entry = isRefusal ? found.find(({ key }) => key === error.entry?.key) : undefined
     if (isRefusal && entry) {
       journal.emit(
         entry,

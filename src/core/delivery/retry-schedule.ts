@@ -6,6 +6,7 @@ import type { JournalEntry, Timing } from '../model/entry.ts'
 import { getKeyExpiryMs, isDeliverable } from '../model/entry.ts'
 import { isClientError } from '../model/reply.ts'
 import type { ReplyFacts } from '../model/reply.ts'
+import { DAY_MS } from '../model/time.ts'
 import type { Verdict } from '../model/verdict.ts'
 
 export interface RetryPolicy {
@@ -29,11 +30,11 @@ export const MAX_BACKGROUND_DELAY_MS = 300_000
 /** The first back-off of background delivery is random between 0 and this. */
 export function backgroundBaseMs({ baseDelayMs }: RetryPolicy): number {
   /** A call may retry without a delay, because its attempts are limited. Background delivery would spin. */
-  const LEAST_BACKGROUND_BASE_MS = 100
-  return Math.max(baseDelayMs, LEAST_BACKGROUND_BASE_MS)
+  const MIN_BACKGROUND_BASE_MS = 100
+  return Math.max(baseDelayMs, MIN_BACKGROUND_BASE_MS)
 }
 /** A longer `Retry-After` is clamped to this. */
-const MAX_RETRY_AFTER_MS = 86_400_000
+const MAX_RETRY_AFTER_MS = DAY_MS
 
 export interface AttemptReport {
   /** The entry with the verdict applied. */
@@ -98,8 +99,8 @@ export function scheduleRetry(after: AttemptReport, policy: RetryPolicy, random:
  * usual.
  */
 function busyDelayMs(attemptsMade: number, policy: RetryPolicy, random: () => number): number {
-  const mostMs = exponentialMs(policy.baseDelayMs, attemptsMade + 2, policy.maxDelayMs)
-  return Math.floor((mostMs * (1 + random())) / 2)
+  const maxMs = exponentialMs(policy.baseDelayMs, attemptsMade + 2, policy.maxDelayMs)
+  return Math.floor((maxMs * (1 + random())) / 2)
 }
 
 /**

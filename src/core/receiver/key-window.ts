@@ -1,7 +1,7 @@
 /** How long an idempotency key may be resent. After that the server may have forgotten it, and would bill again. */
+import { HOUR_MS } from '../model/time.ts'
 import type { Dialect } from './dialect.ts'
 
-const HOUR_MS = 3_600_000
 /** Assumed for servers that do not publish how long they remember a key. */
 const UNPUBLISHED_RETENTION_MS = 12 * HOUR_MS
 

@@ -10,6 +10,7 @@ import type { AnyWriteDefinition } from '../model/operation.ts'
 import { isJsonObject, isWellFormed } from '../model/json.ts'
 import type { Reply } from '../model/reply.ts'
 import type { Verdict } from '../model/verdict.ts'
+import { isDevice } from '../runtime.ts'
 import type { Clock, Runtime } from '../runtime.ts'
 import { Connectivity } from '../transport/connectivity.ts'
 import { send } from '../transport/exchange.ts'
@@ -19,6 +20,7 @@ import { describeCallbackError, requestCredentials } from './credentials.ts'
 import type { CredentialsResult, CredentialsSettings } from './credentials.ts'
 import type { Dialect } from './dialect.ts'
 import { getKeyWindowMs, getWindowMarginMs } from './key-window.ts'
+import { NetworkGuard } from './network-guard.ts'
 
 /** The result of a look-up. */
 export type LookUpFinding = Evidence | { readonly found: 'unclear' }
@@ -34,6 +36,8 @@ export interface ReceiverSettings extends CredentialsSettings {
   readonly writes: readonly AnyWriteDefinition[]
   readonly policy: { readonly attemptTimeoutMs: number }
   readonly fetch: typeof fetch | undefined
+  /** Whether the user has set the `names` option. */
+  readonly hasChosenNames: boolean
 }
 
 /** How the server treats one kind of write, according to the dialect. */
@@ -53,10 +57,12 @@ export class Receiver {
   /** Write definitions by kind: built-in ones, those from the options, and those passed to `write()`. */
   readonly definitions: Map<string, AnyWriteDefinition>
   readonly connectivity: Connectivity
+  readonly network: NetworkGuard = new NetworkGuard(this)
   readonly #facts = new Map<string, WriteFacts>()
   readonly #context: ExchangeContext
   /** Why the `credentials` callback last failed. */
   #credentialsError: string | undefined
+  #hasWarned = false
 
   constructor(settings: ReceiverSettings, runtime: Runtime & Clock, closing: AbortSignal) {
     const { baseUrl, policy, writes } = settings
@@ -96,6 +102,15 @@ export class Receiver {
     }
   }
 
+  /** Warns once, on a device, that a queued write with a shared operation ID does not survive a long time offline. */
+  warnAboutSharedNames(): void {
+    if (this.#hasWarned || this.settings.hasChosenNames || !isDevice()) return
+    this.#hasWarned = true
+    console.warn(
+      "billonce: a queued write is never sent if its key expires offline. Pass names: 'own' only if this device alone creates its operation IDs, otherwise names: 'shared'.",
+    )
+  }
+
   /** Why an entry has no credentials, as far as this client knows. Never contains a secret. */
   explainMissingCredentials(entry: JournalEntry): string | undefined {
     return 'reason' in entry && entry.reason === 'no-credentials' ? this.#credentialsError : undefined
@@ -124,7 +139,7 @@ export class Receiver {
 
   /** Aborts the requests in flight. Their responses count as lost. */
   abortRequests(): void {
-    for (const drop of this.#context.inFlight) drop()
+    for (const abort of this.#context.inFlight) abort()
   }
 
   /**
@@ -138,9 +153,9 @@ export class Receiver {
     try {
       const dialect = this.findDialect(entry)
       const statuses = dialect?.statuses
-      const said = definition && dialect?.classify(reply, { definition, key, expected, operationId, statuses })
+      const classified = definition && dialect?.classify(reply, { definition, key, expected, operationId, statuses })
       // Converted to JSON and back, so that the caller gets the same value as after a restart.
-      const verdict = JSON.parse(JSON.stringify(said)) as Verdict
+      const verdict = JSON.parse(JSON.stringify(classified)) as Verdict
       if (isStorableVerdict(verdict)) return verdict
     } catch {
       // Falls through to `unclear`.
@@ -162,12 +177,12 @@ export class Receiver {
     if (!entry.keyed) return UNCLEAR
     const path = askAt ?? dialect.lookUp.path({ ...entry, path: entry.request.path })
     if (path === undefined) return UNCLEAR
-    const at = await this.getCredentials(entry)
-    if ('held' in at) return UNCLEAR
+    const credentials = await this.getCredentials(entry)
+    if ('held' in credentials) return UNCLEAR
     const askedAtMs = this.runtime.moment()
     const { headers } = entry.request
     const request = { method: 'GET', path, body: null, contentType: null, keyHeader: null, headers }
-    const reply = await this.send({ request, freshHeaders: at.headers })
+    const reply = await this.send({ request, freshHeaders: credentials.headers })
     if (reply === 'not-sent' || reply.kind === 'lost') return UNCLEAR
     const { key, expected, operationId } = entry
     const finding = dialect.lookUp.read(reply, { definition, key, expected, operationId, statuses: dialect.statuses })

@@ -1,14 +1,21 @@
 /**
- * Decides whether the device is offline. `navigator.onLine` can stay `false` on a working network
+ * Checks the network with requests that have no effect. `navigator.onLine` can stay `false` on a working network
  * (https://github.com/TanStack/query/issues/4772), and a client that believed it would never send a payment. Simply sending
- * does not work either: in a browser a failed write is `unknown`, whereas an offline page should get `deferred`. So the flag is
- * checked with a request that has no effect.
+ * does not work either: in a browser a failed write is `unknown`, whereas an offline page should get `deferred`.
  */
 import { raceDeadline } from '../async.ts'
 import type { ExchangeContext } from './exchange.ts'
 
-/** How long the result of a check is reused. */
-const RESULT_TTL_MS = 5000
+/** A request without effect. Its path is relative to `baseUrl`. */
+export interface Ping extends RequestInit {
+  readonly path?: string | undefined
+}
+
+/** Resolves for any response, whatever its status and CORS headers. */
+export const OPAQUE_PING: Ping = { method: 'HEAD', mode: 'no-cors', credentials: 'omit' }
+
+/** How long a response counts as proof that the network works. */
+export const RESULT_TTL_MS = 5000
 const CHECK_TIMEOUT_MS = 10_000
 /**
  * A `fetch` option gets its first check only after this long offline. Programs written for 0.1.0 combine
@@ -39,38 +46,47 @@ export class Connectivity {
 
   /** Runs a check if one is due, or joins the one in flight. Resolves to `isOnline()`, and never rejects. */
   async check(): Promise<boolean> {
-    const nowMs = this.#context.runtime.monotonicMs()
-    this.#nextCheckAtMs ??= nowMs + this.#delayMs
-    if (nowMs >= this.#nextCheckAtMs) this.#checking ??= this.#ping()
+    const { runtime } = this.#context
+    this.#nextCheckAtMs ??= runtime.monotonicMs() + this.#delayMs
+    if (runtime.monotonicMs() >= this.#nextCheckAtMs) {
+      // A `Cross-Origin-Resource-Policy` header (Helmet's default) fails `no-cors` requests from other origins, but not
+      // CORS requests: https://fetch.spec.whatwg.org/#cross-origin-resource-policy-header
+      this.#checking ??= this.ping(OPAQUE_PING, { ...OPAQUE_PING, mode: 'cors' }).then((response) => {
+        this.#nextCheckAtMs = runtime.monotonicMs() + RESULT_TTL_MS
+        if (response) this.#reachableUntilMs = this.#nextCheckAtMs
+        this.#checking = undefined
+      })
+    }
     await this.#checking
     return this.isOnline()
   }
 
-  async #ping(): Promise<void> {
+  /**
+   * Sends a request, and the fallback if that one fails.
+   *
+   * @returns the response, without its body; `undefined` if none came in time. Never rejects
+   */
+  async ping(first: Ping, fallback?: Ping): Promise<Response | undefined> {
     const { baseUrl, closing, runtime } = this.#context
     const controller = new AbortController()
     const { signal } = controller
     const abort = (): void => controller.abort()
-    const request = async (mode: RequestMode): Promise<Response> =>
+    const request = async ({ path = '', ...init }: Ping): Promise<Response> =>
       await runtime.transport(
-        baseUrl,
-        { method: 'HEAD', mode, cache: 'no-store', credentials: 'omit', signal },
+        baseUrl + path,
+        { ...init, cache: 'no-store', signal },
         () => !closing.aborted && !signal.aborted,
       )
     // A check that hangs must delay neither `close()` nor a page that has come back online.
     closing.addEventListener('abort', abort)
     const stopListening = runtime.onWake(abort)
-    // Any response counts. A `Cross-Origin-Resource-Policy` header (Helmet's default) fails `no-cors` requests from other
-    // origins, but not CORS requests: https://fetch.spec.whatwg.org/#cross-origin-resource-policy-header
-    const responded = request('no-cors')
-      .catch(() => request('cors'))
+    const responded = request(first)
+      .catch(() => fallback && request(fallback))
       .catch(() => undefined)
     const response = await raceDeadline(runtime, responded, runtime.monotonicMs() + CHECK_TIMEOUT_MS, signal)
     abort()
     stopListening()
     closing.removeEventListener('abort', abort)
-    this.#nextCheckAtMs = runtime.monotonicMs() + RESULT_TTL_MS
-    if (response) this.#reachableUntilMs = this.#nextCheckAtMs
-    this.#checking = undefined
+    return response
   }
 }

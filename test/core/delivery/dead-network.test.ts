@@ -1,0 +1,323 @@
+/** A device that is offline for a week, or on a network that is up and leads nowhere. */
+import { backend, createBillingClient, forgetfulJournal, wakeClients } from 'billonce'
+import type { BillingClient, BillingClientOptions } from 'billonce'
+import { fetchInBatches, standardBatches } from 'billonce/batch'
+import { resumeOnSync } from 'billonce/service-worker'
+import { createReceiver } from 'billonce/testing'
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
+import { BASE_URL, coffee, pass, SCOPE, settled, viewsOf, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+beforeEach(() => {
+  vi.stubGlobal('location', new URL('https://app.test/'))
+  vi.stubGlobal('navigator', { onLine: true })
+})
+afterEach(() => {
+  vi.unstubAllGlobals()
+  vi.restoreAllMocks()
+})
+
+type Network = (input: Parameters<typeof fetch>[0], init: RequestInit) => Promise<Response>
+
+const failing: Network = () => Promise.reject(new TypeError('Failed to fetch'))
+const portalPage = (status: number) =>
+  new Response('<h1>Sign in</h1>', { status, headers: { 'content-type': 'text/html' } })
+const DEAD_NETWORKS: Record<string, Network> = {
+  'fails every request': failing,
+  'never responds': () => new Promise(() => {}),
+  'serves a portal page': async () => portalPage(200),
+  'responds with 511': async () => portalPage(511),
+  'redirects to a portal': async (_input, { redirect }) => portalPage(redirect === 'manual' ? 302 : 200),
+}
+
+function setUpDevice(network: Network, options: Partial<BillingClientOptions> = {}) {
+  const receiver = createReceiver()
+  const journal = forgetfulJournal()
+  const device = {
+    network,
+    working: receiver.fetch as Network,
+    ledger: receiver.ledger,
+    requests: [] as RequestInit[],
+    fetch: (async (input, init = {}) => {
+      device.requests.push(init)
+      return await device.network(input, init)
+    }) as typeof fetch,
+    launch: (more: Partial<BillingClientOptions> = {}): BillingClient =>
+      createBillingClient({
+        baseUrl: BASE_URL,
+        scope: SCOPE,
+        journal,
+        names: 'own',
+        fetch: device.fetch,
+        ...options,
+        ...more,
+      }),
+    /** Opens the app for a while, and records some writes. */
+    async use(writes: number, forMs: number = 3 * MINUTE_MS): Promise<void> {
+      const billing = device.launch()
+      billing.start()
+      await record(billing, writes)
+      await pass(forMs)
+      await settled(billing.close())
+    },
+    async countStates(): Promise<Record<string, number>> {
+      const counts: Record<string, number> = {}
+      for (const { state } of await viewsOf(device.launch())) counts[state] = (counts[state] ?? 0) + 1
+      return counts
+    },
+  }
+  return device
+}
+
+let trips = 0
+async function record(billing: BillingClient, count: number): Promise<void> {
+  for (let done = 0; done < count; done += 1)
+    await billing.recordUsage({ meter: 'km', quantity: 3 }, { operationId: `trip-${++trips}`, background: true })
+}
+
+test('delivers every write after a week offline', async () => {
+  const device = setUpDevice(failing)
+  vi.stubGlobal('navigator', { onLine: false })
+  await device.use(10)
+  await pass(7 * DAY_MS)
+  vi.stubGlobal('navigator', { onLine: true })
+  device.network = device.working
+  await device.use(0)
+  expect(await device.countStates()).toEqual({ succeeded: 10 })
+  expect(device.ledger.effects).toHaveLength(10)
+})
+
+test.each(Object.entries(DEAD_NETWORKS))(
+  'daily launches on a network that %s leave one write unknown',
+  async (_name, network) => {
+    const device = setUpDevice(network)
+    for (let day = 0; day <= 7; day += 1) {
+      await device.use(2)
+      await pass(DAY_MS)
+    }
+    expect(await device.countStates()).toEqual({ unknown: 1, pending: 15 })
+    device.network = device.working
+    await device.use(0)
+    expect(await device.countStates()).toEqual({ unknown: 1, succeeded: 15 })
+    expect(device.ledger.effects).toHaveLength(15)
+  },
+)
+
+test('an app that stays open for a week leaves one write unknown', { tags: ['long'], timeout: 120_000 }, async () => {
+  const device = setUpDevice(failing)
+  const billing = device.launch()
+  billing.start()
+  for (let day = 0; day < 7; day += 1) {
+    await record(billing, 1)
+    await pass(DAY_MS)
+  }
+  device.network = device.working
+  await pass(10 * MINUTE_MS)
+  expect(await device.countStates()).toEqual({ unknown: 1, succeeded: 6 })
+  await settled(billing.close())
+})
+
+test('an attempt that hung until the app was killed counts as a failure', async () => {
+  const device = setUpDevice(DEAD_NETWORKS['never responds']!)
+  await record(device.launch(), 1)
+  await pass(1000)
+  vi.clearAllTimers()
+  await pass(2 * DAY_MS)
+  await device.use(3)
+  expect(await device.countStates()).toEqual({ unknown: 1, pending: 3 })
+})
+
+test('a tab that has had responses notices the failure of another tab', async () => {
+  const device = setUpDevice(failing)
+  device.network = device.working
+  const tab = device.launch()
+  await record(tab, 1)
+  await pass(MINUTE_MS)
+  device.network = failing
+  await device.use(1)
+  await record(tab, 1)
+  await pass(HOUR_MS)
+  expect(await device.countStates()).toEqual({ succeeded: 1, sending: 1, pending: 1 })
+  await settled(tab.close())
+})
+
+test('a held write is reported as not sent, and can be canceled', async () => {
+  const device = setUpDevice(failing, { names: 'shared' })
+  await device.use(2)
+  const ref = { kind: 'usage', operationId: `trip-${trips}` }
+  const billing = device.launch()
+  const outcome = await billing.find(ref)
+  expect(outcome).toMatchObject({ status: 'deferred', reason: 'offline', attempts: 0 })
+  expect(JSON.stringify(device.requests)).not.toContain(outcome?.key)
+  expect(await settled(billing.cancel(ref))).toMatchObject({ status: 'canceled' })
+})
+
+test('resume() sends no further write after the first failure', async () => {
+  const device = setUpDevice(failing)
+  vi.stubGlobal('navigator', { onLine: false })
+  await device.use(20, 0)
+  vi.stubGlobal('navigator', { onLine: true })
+  for (let day = 0; day <= 7; day += 1) {
+    await settled(device.launch({ concurrency: 2 }).resume())
+    await pass(DAY_MS)
+  }
+  expect(await device.countStates()).toEqual({ unknown: 2, pending: 18 })
+  device.network = device.working
+  expect(await settled(device.launch().resume())).toMatchObject({ succeeded: 18 })
+})
+
+test('the service worker sends no write after the page has failed, and asks for another sync', async () => {
+  const device = setUpDevice(failing)
+  await device.use(5)
+  await pass(2 * DAY_MS)
+  const worker = new EventTarget()
+  vi.stubGlobal('addEventListener', worker.addEventListener.bind(worker))
+  vi.stubGlobal('removeEventListener', worker.removeEventListener.bind(worker))
+  resumeOnSync(() => device.launch())
+  const sync = () =>
+    settled(
+      new Promise((waitUntil) =>
+        worker.dispatchEvent(Object.assign(new Event('sync'), { tag: 'billonce', waitUntil })),
+      ),
+    )
+  await expect(sync()).rejects.toThrow('4 entries are left')
+  expect(await device.countStates()).toEqual({ unknown: 1, pending: 4 })
+  device.network = device.working
+  await sync()
+  expect(device.ledger.effects).toHaveLength(4)
+})
+
+test('no batch is sent after the first failure', async () => {
+  const device = setUpDevice(failing)
+  await device.use(6)
+  await pass(2 * DAY_MS)
+  const billing = device.launch({ fetch: fetchInBatches(standardBatches(), { fetch: device.fetch }) })
+  expect(await settled(billing.resume())).toMatchObject({ waiting: 5 })
+  expect(await device.countStates()).toEqual({ unknown: 1, pending: 5 })
+  device.network = device.working
+  await settled(billing.resume())
+  expect(device.ledger.effects).toHaveLength(5)
+})
+
+test('sends no check on a network that has not failed', async () => {
+  const device = setUpDevice(failing)
+  device.network = device.working
+  await device.use(20)
+  await device.use(20)
+  expect(device.requests.map(({ method }) => method)).toEqual(Array(40).fill('POST'))
+})
+
+describe('a server that blocks checks', () => {
+  async function setUpAfterOutage(outageMs: number, allowed: readonly string[]) {
+    const device = setUpDevice(failing)
+    await device.use(3)
+    await pass(outageMs)
+    device.network = (input, init) => (allowed.includes(init.method!) ? device.working : failing)(input, init)
+    return device
+  }
+
+  test('gets the writes if only HEAD is blocked', async () => {
+    const device = await setUpAfterOutage(2 * DAY_MS, ['GET', 'POST'])
+    await device.use(0)
+    expect(device.ledger.effects).toHaveLength(2)
+  })
+
+  test('gets the writes once the uncertain one has a response', async () => {
+    const device = await setUpAfterOutage(HOUR_MS, ['POST'])
+    await device.use(0)
+    expect(await device.countStates()).toEqual({ succeeded: 3 })
+  })
+
+  test('gets a call at once, and then the queued writes', async () => {
+    const device = await setUpAfterOutage(2 * DAY_MS, ['POST'])
+    const billing = device.launch({
+      credentials: ({ scope }) => new Promise((resolve) => setTimeout(resolve, 50, { scope, headers: {} })),
+    })
+    expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
+    await pass(MINUTE_MS)
+    expect(await settled(billing.resume())).toMatchObject({ succeeded: 2 })
+  })
+
+  test('gets the writes ten days after the failure at the latest', async () => {
+    const device = await setUpAfterOutage(10 * DAY_MS, ['POST'])
+    await device.use(0)
+    expect(device.ledger.effects).toHaveLength(2)
+  })
+})
+
+describe('a backend worker', () => {
+  beforeEach(() => void vi.unstubAllGlobals())
+
+  test('sends no check for writes whose keys age anyway', async () => {
+    const device = setUpDevice(failing, { names: 'shared' })
+    await device.use(3)
+    expect(new Set(device.requests.map(({ method }) => method))).toEqual(new Set(['POST']))
+  })
+
+  test('recovers from a short outage as fast with checks as without', async () => {
+    vi.spyOn(Math, 'random').mockReturnValue(0.5)
+    const measureRecoveryMs = async (names: 'own' | 'shared'): Promise<number> => {
+      const device = setUpDevice(failing, { names })
+      const billing = device.launch()
+      await record(billing, 20)
+      await pass(5000)
+      device.network = device.working
+      let ms = 0
+      for (; device.ledger.effects.length < 20 && ms < HOUR_MS; ms += 500) await pass(500)
+      await settled(billing.close())
+      return ms
+    }
+    expect(await measureRecoveryMs('own')).toBeLessThanOrEqual(await measureRecoveryMs('shared'))
+  })
+})
+
+test('wakeClients() ends the wait of a call for the network', async () => {
+  const device = setUpDevice(failing)
+  vi.stubGlobal('navigator', { onLine: false })
+  const call = device.launch().charge(coffee, { operationId: 'order-1' })
+  await pass(100)
+  vi.stubGlobal('navigator', { onLine: true })
+  device.network = device.working
+  wakeClients()
+  await pass(10)
+  expect(device.ledger.effects).toHaveLength(1)
+  await call
+})
+
+describe('the warning about shared operation IDs', () => {
+  async function countWarnings(options: Partial<BillingClientOptions>, background = true): Promise<number> {
+    const warn = vi.spyOn(console, 'warn').mockImplementation(() => {})
+    const billing = setUpDevice(failing, { names: undefined }).launch(options)
+    for (const operationId of ['a', 'b'])
+      await settled(billing.charge(coffee, { operationId, ...(background && { background }) }))
+    await settled(billing.close())
+    return warn.mock.calls.length
+  }
+
+  test('is printed once in a browser', async () => {
+    expect(await countWarnings({})).toBe(1)
+  })
+
+  test('is printed once in React Native', async () => {
+    vi.unstubAllGlobals()
+    vi.stubGlobal('navigator', { product: 'ReactNative' })
+    expect(await countWarnings({})).toBe(1)
+  })
+
+  test.each([{ names: 'own' }, { names: 'shared' }, { dialect: backend() }] as const)(
+    'is not printed with option %#',
+    async (options) => {
+      expect(await countWarnings(options)).toBe(0)
+    },
+  )
+
+  test('is not printed for calls that wait', async () => {
+    expect(await countWarnings({}, false)).toBe(0)
+  })
+
+  test('is not printed on a server', async () => {
+    vi.unstubAllGlobals()
+    expect(await countWarnings({})).toBe(0)
+  })
+})
