@@ -2,6 +2,7 @@
  * Schedules statements on a limited number of connections, and batches queued calls of the same kind. A statement is
  * retried after a connection error, which is safe because writes compare versions.
  */
+import { exponentialMs } from '../../core/backoff.ts'
 import { classifyDriverError, failureToError } from './errors.ts'
 import { createQuery, withClient } from './pool.ts'
 import type { PostgresPool, Query } from './pool.ts'
@@ -45,7 +46,7 @@ export interface SchedulerSettings {
 
 /** A queued call. */
 interface Job {
-  readonly of: BatchHandler<never, unknown>
+  readonly handler: BatchHandler<never, unknown>
   readonly ask: unknown
   readonly marks: readonly string[]
   readonly size: number
@@ -66,9 +67,9 @@ const UNBATCHED: BatchHandler<(query: Query) => Promise<unknown>, unknown> = {
   marksOf: () => ['alone'],
   sizeOf: () => 0,
   run: async (query, asks) => {
-    const answers: unknown[] = []
-    for (const { ask } of asks) answers.push(await ask(query))
-    return answers
+    const results: unknown[] = []
+    for (const { ask } of asks) results.push(await ask(query))
+    return results
   },
 }
 
@@ -86,8 +87,8 @@ export class QueryScheduler {
   }
 
   /** Runs a call, batched with other calls of the same kind where possible. */
-  runBatched<Ask, Answer>(of: BatchHandler<Ask, Answer>, ask: Ask): Promise<Answer> {
-    return this.#enqueue(of, ask) as Promise<Answer>
+  runBatched<Ask, Answer>(handler: BatchHandler<Ask, Answer>, ask: Ask): Promise<Answer> {
+    return this.#enqueue(handler, ask) as Promise<Answer>
   }
 
   /** Runs statements on their own connection. They may be retried, so they must be idempotent. */
@@ -100,13 +101,13 @@ export class QueryScheduler {
     while (this.#open.size > 0) await Promise.allSettled(this.#open)
   }
 
-  #enqueue(of: BatchHandler<never, unknown>, ask: unknown): Promise<unknown> {
+  #enqueue(handler: BatchHandler<never, unknown>, ask: unknown): Promise<unknown> {
     const promise = new Promise<unknown>((resolve, reject) => {
       this.#waiting.push({
-        of,
+        handler,
         ask,
-        marks: of.marksOf(ask as never),
-        size: of.sizeOf(ask as never),
+        marks: handler.marksOf(ask as never),
+        size: handler.sizeOf(ask as never),
         untilMs: performance.now() + this.#settings.timeoutMs,
         tries: 0,
         isAlone: false,
@@ -160,7 +161,7 @@ export class QueryScheduler {
     const marks = new Set(first.marks)
     let size = first.size
     for (const job of first.isAlone ? [] : this.#waiting) {
-      if (job === first || job.of.kind !== first.of.kind || job.isAlone || job.notBeforeMs > nowMs) continue
+      if (job === first || job.handler.kind !== first.handler.kind || job.isAlone || job.notBeforeMs > nowMs) continue
       if (group.size >= MAX_BATCH_SIZE || size + job.size > MAX_BATCH_CHARS) break
       if (job.marks.some((mark) => marks.has(mark))) continue
       group.add(job)
@@ -173,23 +174,23 @@ export class QueryScheduler {
 
   /** Never rejects: errors go to the callers in the batch. */
   async #runBatch(group: readonly Job[]): Promise<void> {
-    const of = group[0]?.of
-    if (!of) return
+    const handler = group[0]?.handler
+    if (!handler) return
     const isShared = group.length > 1
     const untilMs = Math.min(...group.map((job) => job.untilMs))
     const leftMs = Math.max(1, Math.floor(untilMs - performance.now() - RESPONSE_MARGIN_MS))
     const lockMs = Math.min(leftMs, isShared ? LOCK_TIMEOUT_MS.inGroup : LOCK_TIMEOUT_MS.alone)
     let wasSent = false
     try {
-      const answers = await withClient(this.#settings.pool, untilMs, async (client) => {
+      const results = await withClient(this.#settings.pool, untilMs, async (client) => {
         wasSent = true
         const asks = group.map(({ ask, isInDoubt }) => ({ ask: ask as never, isInDoubt }))
-        return await of.run(createQuery(client), asks, lockMs)
+        return await handler.run(createQuery(client), asks, lockMs)
       })
-      for (const [index, job] of group.entries()) job.resolve(answers[index])
+      for (const [index, job] of group.entries()) job.resolve(results[index])
     } catch (error) {
       for (const job of group) {
-        if (planRetry(job, error, wasSent && !of.isRead, isShared)) this.#waiting.push(job)
+        if (planRetry(job, error, wasSent && !handler.isRead, isShared)) this.#waiting.push(job)
         else job.reject(failureToError(classifyDriverError(error), job.isInDoubt))
       }
     }
@@ -204,7 +205,7 @@ function planRetry(job: Job, error: unknown, mayBeDone: boolean, wasShared: bool
   switch (failure.kind) {
     case 'broken':
       job.isInDoubt ||= mayBeDone && !failure.isRefusal
-      job.notBeforeMs = nowMs + FIRST_RETRY_MS * 2 ** (job.tries - 1) * (0.5 + Math.random())
+      job.notBeforeMs = nowMs + exponentialMs(FIRST_RETRY_MS, job.tries - 1) * (0.5 + Math.random())
       return job.tries < MAX_TRIES && job.notBeforeMs < job.untilMs
     case 'busy':
       // Another transaction holds a lock. Retry each call separately, so that only the affected one waits.
