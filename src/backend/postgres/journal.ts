@@ -12,6 +12,7 @@ import type { PostgresJournalPlace } from './schema.ts'
 import { buildStatements } from './statements.ts'
 import { guardTransaction } from './transaction-guard.ts'
 import { createTransactionJournal } from './transaction-journal.ts'
+import { Poller } from './poller.ts'
 import { QueryScheduler } from './query-scheduler.ts'
 import type { PostgresPool } from './pool.ts'
 
@@ -79,7 +80,8 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
   const database = new Database(settings)
   const sql = buildStatements(settings.names, true)
   const groups = createBatchHandlers(sql, database)
-  const claims = new Leases((run) => database.run(run), sql, settings.pollMs)
+  const leases = new Leases((run) => database.run(run), sql)
+  const poller = new Poller((run) => database.run(run), sql, settings.pollMs)
   const methods = createStoreMethods(settings.names, sql, {
     insert: (ask) => database.runBatched(groups.insert, ask),
     replace: (row) => database.runBatched(groups.replace, row),
@@ -93,9 +95,10 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
     durable: !settings.allowFsyncOff,
     clock: database.clock,
     listDeliverable: (of, limit, after, taking) =>
-      taking ? claims.take(of, limit, after, taking) : methods.listDeliverable(of, limit, after),
+      taking ? leases.take(of, limit, after, taking) : methods.listDeliverable(of, limit, after),
     listPrunable: (of, due, limit, after) => listPrunable((run) => database.run(run), sql, of, due, limit, after),
-    watchDeliverable: (of, kinds, onDeliverable) => claims.watch(of, kinds, onDeliverable),
+    watchDeliverable: ({ endpoint, scope }, kinds, onDeliverable) =>
+      poller.watch({ endpoint, scope, kinds, onDeliverable }),
     // oxlint-disable-next-line typescript/require-await -- async turns a throw into a rejection
     async within(transaction) {
       database.assertOpen()
@@ -112,7 +115,7 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
       return isLeaseOwnerGone(owner)
     },
     async close() {
-      claims.close()
+      poller.stop()
       await database.close()
     },
     get owner() {

@@ -1,4 +1,4 @@
-/** Leases each deliverable entry to one worker process, and polls for new entries. */
+/** Leases each deliverable entry to one worker process. */
 import { getProcessOwner, isProcessGone, loadBuiltin } from '../../core/journal/process-owner.ts'
 import type { Page, Taking } from '../../core/journal/store.ts'
 import { decodeRowPage, readCursor } from './rows.ts'
@@ -6,27 +6,21 @@ import { toPlaceId } from './statements.ts'
 import type { Statements } from './statements.ts'
 import type { Query } from './pool.ts'
 
-type RunQueries = <Answer>(run: (query: Query) => Promise<Answer>) => Promise<Answer>
+export type RunQueries = <Answer>(run: (query: Query) => Promise<Answer>) => Promise<Answer>
 interface EndpointScope {
   readonly endpoint: string
   readonly scope: string
 }
 
-/** The upper limit of the polling interval, which grows when the query is slow. */
-const MAX_POLL_MS = 30_000
-
 export class Leases {
   readonly #run: RunQueries
   readonly #sql: Statements
-  readonly #pollMs: number
   /** Lease owners whose process has exited. Owner IDs are never reused. */
   readonly #deadOwners = new Set<string>()
-  readonly #watches = new Set<() => void>()
 
-  constructor(ask: RunQueries, sql: Statements, pollMs: number) {
-    this.#run = ask
+  constructor(run: RunQueries, sql: Statements) {
+    this.#run = run
     this.#sql = sql
-    this.#pollMs = pollMs
   }
 
   /** Leases entries that are due and not leased by another worker. The last page also summarizes the remaining ones. */
@@ -42,14 +36,14 @@ export class Leases {
       const page = decodeRowPage(rows)
       if (rows.length >= size) return { ...page, next: String(rows.at(-1)?.['at']) }
       const [left] = await this.#run((query) => query(this.#sql.left, [placeId, kinds, owner]))
-      const isNews = this.#detectDeadOwners((left?.['holders'] as readonly string[] | null) ?? [])
+      const hasNewDeadOwner = this.#detectDeadOwners((left?.['holders'] as readonly string[] | null) ?? [])
       // A dead owner's entries can be leased now, without waiting for the leases to expire.
-      if (isNews && rows.length === 0) continue
+      if (hasNewDeadOwner && rows.length === 0) continue
       const nextAtMs = left?.['next_at_ms']
       const strange = Number(left?.['strange'] ?? 0)
       return {
         ...page,
-        left: { strange, nextAtMs: isNews ? 0 : typeof nextAtMs === 'string' ? Number(nextAtMs) : undefined },
+        left: { strange, nextAtMs: hasNewDeadOwner ? 0 : typeof nextAtMs === 'string' ? Number(nextAtMs) : undefined },
       }
     }
   }
@@ -60,53 +54,6 @@ export class Leases {
     for (const holder of holders)
       if (isLeaseOwnerGone(holder.slice(0, holder.lastIndexOf('#')))) this.#deadOwners.add(holder)
     return this.#deadOwners.size > before
-  }
-
-  /** @returns a function that stops polling */
-  watch(place: EndpointScope, kinds: () => readonly string[], onDeliverable: () => void): () => void {
-    const placeId = toPlaceId(place)
-    let isOver = false
-    let timer: ReturnType<typeof setTimeout> | undefined
-    const later = (ms: number): void => {
-      timer = setTimeout(() => void look(), ms)
-      ;(timer as { unref?: () => void }).unref?.()
-    }
-    const look = async (): Promise<void> => {
-      const tookMs = await this.#poll(placeId, kinds(), () => {
-        if (!isOver) onDeliverable()
-      })
-      // Back off when the query is slow, so that polling uses at most about 5 % of a connection's time.
-      if (!isOver) later(Math.max(this.#pollMs, Math.min(20 * tookMs, MAX_POLL_MS)))
-    }
-    const stop = (): void => {
-      isOver = true
-      clearTimeout(timer)
-      this.#watches.delete(stop)
-    }
-    this.#watches.add(stop)
-    later(this.#pollMs)
-    return stop
-  }
-
-  close(): void {
-    for (const stop of this.#watches) stop()
-  }
-
-  /** @returns how long the statement took, in milliseconds */
-  async #poll(placeId: string, kinds: readonly string[], onDeliverable: () => void): Promise<number> {
-    let tookMs = 0
-    try {
-      const found = await this.#run(async (query) => {
-        const beganAtMs = performance.now()
-        const rows = await query(this.#sql.isAnything, [placeId, kinds])
-        tookMs = performance.now() - beganAtMs
-        return rows
-      })
-      if (found.length > 0) onDeliverable()
-    } catch {
-      // Ignored: the next delivery run gets the same error and reports it.
-    }
-    return tookMs
   }
 }
 

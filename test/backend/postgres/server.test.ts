@@ -892,7 +892,7 @@ test('every statement uses an index on a table with 200,000 final entries', asyn
     ['prunable', sql.prunable, dueNow],
     ['take', sql.take, [place, '0', ['charge'], 'planned', ['a'], 16, 'a', 60_000, '-Infinity']],
     ['left', sql.left, [place, ['charge'], 'a']],
-    ['isAnything', sql.isAnything, [place, ['charge']]],
+    ['dueScopes', sql.dueScopes, [['charge']]],
     ['list newest open', newest.text, newest.values],
     ['list open', open.text, open.values],
     ['list open anywhere', openAnywhere.text, openAnywhere.values],
@@ -943,12 +943,12 @@ test('polls and listings use the partial indexes even with stale planner statist
   await admin.query(`ANALYZE ${schema}.billonce_entries`)
   await admin.query(`UPDATE ${schema}.billonce_entries SET state = 'succeeded', prunable_from_ms = 1, is_lean = false`)
   await admin.query(`VACUUM ${schema}.billonce_entries`)
-  const { isAnything, deliverable, take, left } = buildStatements(readTableNames({ schema }), true)
+  const { dueScopes, deliverable, take, left } = buildStatements(readTableNames({ schema }), true)
   const { place_id: place } = toRow(order(0))
   const { endpoint, scope } = order(0)
   const waiting = await listOf({ endpoint, scope, states: ['unknown'] })
   const explained: readonly (readonly [string, unknown[]])[] = [
-    [isAnything, [place, ['charge']]],
+    [dueScopes, [['charge']]],
     [deliverable, [place, '0', 64]],
     [left, [place, ['charge'], 'a']],
     [take, [place, '0', ['charge'], 'planned', ['a'], 16, 'a', 60_000, '-Infinity']],

@@ -1,0 +1,93 @@
+/** Polls for entries that are due and not leased. All watchers of a journal share one timer and one query. */
+import { callListener } from '../../core/events.ts'
+import type { RunQueries } from './leases.ts'
+import type { Statements } from './statements.ts'
+
+export interface Watcher {
+  readonly endpoint: string
+  /** Without a scope, all scopes of the endpoint are watched. */
+  readonly scope?: string
+  readonly kinds: () => readonly string[]
+  readonly onDeliverable: (scope: string) => void
+}
+
+/** The upper limit of the polling interval, which grows when the query is slow. */
+const MAX_POLL_MS = 30_000
+
+export class Poller {
+  readonly #run: RunQueries
+  readonly #sql: Statements
+  readonly #pollMs: number
+  readonly #watchers = new Set<Watcher>()
+  #timer: ReturnType<typeof setTimeout> | undefined
+  #isPolling = false
+
+  constructor(run: RunQueries, sql: Statements, pollMs: number) {
+    this.#run = run
+    this.#sql = sql
+    this.#pollMs = pollMs
+  }
+
+  /** @returns a function that stops watching */
+  watch(watcher: Watcher): () => void {
+    this.#watchers.add(watcher)
+    this.#schedule(this.#pollMs)
+    return () => {
+      this.#watchers.delete(watcher)
+      if (this.#watchers.size === 0) this.stop()
+    }
+  }
+
+  stop(): void {
+    this.#watchers.clear()
+    clearTimeout(this.#timer)
+    this.#timer = undefined
+  }
+
+  #schedule(delayMs: number): void {
+    if (this.#timer !== undefined || this.#isPolling || this.#watchers.size === 0) return
+    this.#timer = setTimeout(() => void this.#poll(), delayMs)
+    ;(this.#timer as { unref?: () => void }).unref?.()
+  }
+
+  async #poll(): Promise<void> {
+    this.#timer = undefined
+    this.#isPolling = true
+    let tookMs = 0
+    try {
+      // A watcher must not be woken for a kind that it cannot send, so each set of kinds has its own query.
+      const groups = new Map<string, Watcher[]>()
+      for (const watcher of this.#watchers) {
+        const kinds = JSON.stringify(watcher.kinds())
+        if (!groups.get(kinds)?.push(watcher)) groups.set(kinds, [watcher])
+      }
+      for (const [kinds, watchers] of groups) tookMs += await this.#notify(JSON.parse(kinds) as string[], watchers)
+    } catch {
+      // Ignored: the next delivery run gets the same error and reports it.
+    }
+    this.#isPolling = false
+    // Back off when the query is slow, so that polling uses at most about 5 % of a connection's time.
+    this.#schedule(Math.max(this.#pollMs, Math.min(20 * tookMs, MAX_POLL_MS)))
+  }
+
+  /** @returns how long the statement took, in milliseconds */
+  async #notify(kinds: readonly string[], watchers: readonly Watcher[]): Promise<number> {
+    let tookMs = 0
+    const rows = await this.#run(async (query) => {
+      const beganAtMs = performance.now()
+      const found = await query(this.#sql.dueScopes, [kinds])
+      tookMs = performance.now() - beganAtMs
+      return found
+    })
+    const dueScopes = new Map<unknown, Set<string>>()
+    for (const { endpoint, scope } of rows)
+      dueScopes.set(endpoint, (dueScopes.get(endpoint) ?? new Set<string>()).add(String(scope)))
+    for (const watcher of watchers) {
+      const due = dueScopes.get(watcher.endpoint)
+      if (!due || !this.#watchers.has(watcher)) continue
+      for (const scope of watcher.scope === undefined ? due : [watcher.scope])
+        if (due.has(scope)) callListener(watcher.onDeliverable, scope)
+    }
+    return tookMs
+  }
+}
