@@ -144,7 +144,10 @@ export type BillingEvent =
       readonly fault: JournalFault
       readonly atMs: number
     })
-  /** The journal has unsent entries that this client skips. `why` gives the reason. */
+  /**
+   * The number of unsent entries that this client skips for the reason `why` has changed. `count` is the new total, and 0
+   * once they are gone.
+   */
   | {
       readonly type: 'left-alone'
       readonly why: 'other-endpoint' | 'other-scope' | 'unknown-kind' | 'unreadable'

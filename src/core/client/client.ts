@@ -1,27 +1,27 @@
 /** `createBillingClient` wires up the journal, the connection to the server, and the delivery between them. */
-import { readCall, readRef, registerDefinition } from './call-options.ts'
-import { assertKnownOptions, readMs } from './option-readers.ts'
-import { readOptions } from './options.ts'
-import type { BillingClientOptions, Settings } from './options.ts'
-import { Events } from '../events.ts'
-import { ResumeRunner } from '../delivery/resume.ts'
-import { Receiver } from '../receiver/receiver.ts'
 import { raceDeadline } from '../async.ts'
-import { createRuntime } from '../runtime.ts'
-import type { Runtime } from '../runtime.ts'
-import { DeliveryRegistry } from '../delivery/delivery-registry.ts'
-import { Journal } from '../journal/journal.ts'
-import { attachInternals } from './internals.ts'
-import type { WriteContext } from './internals.ts'
+import { BackgroundDelivery } from '../delivery/background.ts'
 import { CallRunner, waitForJournal } from '../delivery/call-runner.ts'
 import { cancelEntry } from '../delivery/cancel.ts'
+import { DeliveryRegistry } from '../delivery/delivery-registry.ts'
 import { findOutcome } from '../delivery/find-outcome.ts'
-import { BackgroundDelivery } from '../delivery/background.ts'
+import { ResumeRunner } from '../delivery/resume.ts'
 import { Throttle } from '../delivery/throttle.ts'
+import { Events } from '../events.ts'
+import { Journal } from '../journal/journal.ts'
 import type { AnyWriteDefinition } from '../model/operation.ts'
 import type { Outcome, Queued } from '../model/outcome.ts'
 import type { Receipt } from '../model/verdict.ts'
+import { Receiver } from '../receiver/receiver.ts'
+import { createRuntime } from '../runtime.ts'
+import type { Runtime } from '../runtime.ts'
 import type { BillingClient, CloseOptions, WriteCall, WriteOptions } from './api.ts'
+import { readCall, readRef, registerDefinition } from './call-options.ts'
+import { attachInternals } from './internals.ts'
+import type { WriteContext } from './internals.ts'
+import { assertKnownOptions, readMs } from './option-readers.ts'
+import { readOptions } from './options.ts'
+import type { BillingClientOptions, Settings } from './options.ts'
 
 /** Extra time for `close()` to store the last responses. */
 const CLOSE_SLACK_MS = 5000
@@ -46,16 +46,28 @@ export function createBillingClient(options: BillingClientOptions): BillingClien
 }
 
 /** @internal The same with a runtime of the caller's; for tests. */
-export function createClient(options: BillingClientOptions, world: Runtime): BillingClient {
+export function createClient(options: BillingClientOptions, platform: Runtime): BillingClient {
   const settings = readOptions(options)
-  const { policy } = settings
   const closing = new AbortController()
-  const { journal, receiver } = createJournalAndReceiver(settings, world, closing.signal)
-  const sending = { journal, receiver, policy, pace: new Throttle(settings.pace) }
-  const deliveries = new DeliveryRegistry(sending)
-  const background = new BackgroundDelivery(sending, deliveries, settings.maxBacklog)
-  const calls = new CallRunner(sending, deliveries, background)
-  const resuming = new ResumeRunner(sending, deliveries)
+  return assembleClient(settings, closing, createJournalAndReceiver(settings, platform, closing.signal))
+}
+
+/**
+ * @internal Builds a client around its journal and receiver.
+ *
+ * @param closing `close()` aborts it. The journal and the receiver must have its signal
+ */
+export function assembleClient(
+  settings: Settings,
+  closing: AbortController,
+  { journal, receiver }: WriteContext,
+): BillingClient {
+  const { policy } = settings
+  const context = { journal, receiver, policy, pace: new Throttle(settings.pace) }
+  const deliveries = new DeliveryRegistry(context)
+  const background = new BackgroundDelivery(context, deliveries, settings.maxBacklog)
+  const calls = new CallRunner(context, deliveries, background)
+  const resuming = new ResumeRunner(context, deliveries, background.leftAlone)
 
   const write = async (
     definition: AnyWriteDefinition,
@@ -83,7 +95,7 @@ export function createClient(options: BillingClientOptions, world: Runtime): Bil
       await deliveries.drain()
       if (settings.ownsStore) await settings.store.close()
     })
-    await raceDeadline(world, closed, world.monotonicMs() + withinMs)
+    await raceDeadline(journal.clock, closed, journal.clock.monotonicMs() + withinMs)
     receiver.abortRequests()
   }
 
@@ -105,12 +117,12 @@ export function createClient(options: BillingClientOptions, world: Runtime): Bil
       const deadlineMs = readMs(resumeOptions.deadlineMs, 'deadlineMs', policy.deadlineMs, 1)
       return await resuming.run(deadlineMs, resumeOptions.onProgress)
     },
-    find: async (ref) => await findOutcome(sending, readRef(ref)),
+    find: async (ref) => await findOutcome(context, readRef(ref)),
     async cancel(ref) {
       calls.assertOpen()
       const named = readRef(ref)
       // An aborted call may still be creating the entry, so wait for that first.
-      const canceling = deliveries.waitUntilOpened().then(() => cancelEntry(sending, named))
+      const canceling = deliveries.waitUntilOpened().then(() => cancelEntry(context, named))
       return await waitForJournal(journal, canceling, calls.createBudget())
     },
     subscribe: (listener) => journal.events.subscribe(listener),
@@ -121,20 +133,20 @@ export function createClient(options: BillingClientOptions, world: Runtime): Bil
   return client
 }
 
-function createJournalAndReceiver(settings: Settings, world: Runtime, closing: AbortSignal): WriteContext {
+function createJournalAndReceiver(settings: Settings, platform: Runtime, closing: AbortSignal): WriteContext {
   /** Browsers delay the timers of a hidden tab by up to a minute, and such a tab must not lose its lease. */
-  const CLAIM_SLACK_MS = 60_000
+  const LEASE_SLACK_MS = 60_000
   const { endpoint, policy, scope, store } = settings
   // Machines that share a journal compare its timestamps, so they all use the store's clock.
-  const timeOf = (localMs: number): number => store.clock?.atMs(localMs) ?? localMs
+  const toJournalTime = (localMs: number): number => store.clock?.atMs(localMs) ?? localMs
   const runtime = {
-    ...world,
-    nowMs: () => timeOf(world.nowMs()),
+    ...platform,
+    nowMs: () => toJournalTime(platform.nowMs()),
     moment() {
-      const atMs = world.nowMs()
-      const atMonotonicMs = world.monotonicMs()
+      const atMs = platform.nowMs()
+      const atMonotonicMs = platform.monotonicMs()
       // Rounded up, because the monotonic clock has fractions of a millisecond.
-      return () => timeOf(Math.min(atMs, Math.ceil(world.nowMs() - world.monotonicMs() + atMonotonicMs)))
+      return () => toJournalTime(Math.min(atMs, Math.ceil(platform.nowMs() - platform.monotonicMs() + atMonotonicMs)))
     },
   }
   const receiver = new Receiver(settings, runtime, closing)
@@ -143,7 +155,7 @@ function createJournalAndReceiver(settings: Settings, world: Runtime, closing: A
     clock: runtime,
     closing,
     deadlineMs: policy.deadlineMs,
-    leaseMs: policy.attemptTimeoutMs + CLAIM_SLACK_MS,
+    leaseMs: policy.attemptTimeoutMs + LEASE_SLACK_MS,
     statusesOf: (entry) => receiver.findDialect(entry)?.statuses,
   })
   return { journal, receiver }

@@ -43,6 +43,11 @@ export function attachInternals(client: object, parts: ClientInternals): void {
   Object.assign(client, { [INTERNALS]: () => ({ version: VERSION, parts }) })
 }
 
+/** Like `attachInternals`, for a client whose internals are created on demand. */
+export function attachLazyInternals(client: object, getParts: () => ClientInternals): void {
+  Object.assign(client, { [INTERNALS]: () => ({ version: VERSION, parts: getParts() }) })
+}
+
 /** @throws {InvalidInputError} if `billing` is not a client, or was created by another version of billonce */
 export function getInternals(billing: object): ClientInternals {
   const internals = (billing as WithInternals | undefined)?.[INTERNALS]?.()

@@ -14,9 +14,10 @@ import type { DeliveryContext } from './context.ts'
 import { reconcileWithDialects } from './evidence.ts'
 import { SendQueue } from './send-queue.ts'
 import { JournalScan } from './journal-scan.ts'
+import { LeftAloneReporter } from './left-alone.ts'
 
 /** Scan the journal this often even if nothing is due, because other processes may have added entries. */
-const POLL_INTERVAL_MS = 30_000
+export const POLL_INTERVAL_MS = 30_000
 /** The minimum time between two scans, unless the throttle sets the delay. */
 const MIN_POLL_INTERVAL_MS = 250
 
@@ -25,13 +26,15 @@ const ONE_ATTEMPT: WaitBudget = { attempts: 1, deadlineAtMs: Infinity, by: 'back
 
 export class BackgroundDelivery {
   readonly backlog: BacklogLimit
+  readonly leftAlone: LeftAloneReporter
   /** The number of `start()` calls that have not been stopped. */
   #starts = 0
   /** Without `start()`, only entries created since this wall time are delivered. */
   #sinceMs = Infinity
   /** The wall time of the next scan. `Infinity`: at the next regular poll. `undefined`: no open entry is known. */
   #nextScanAtMs: number | undefined
-  #isRunning = false
+  /** The main loop, while it runs. */
+  #running: Promise<void> | undefined
   /** Set by `start()` or a page wake-up, until the next scan. */
   #isWoken = false
   /** A round of look-ups is running. */
@@ -40,6 +43,8 @@ export class BackgroundDelivery {
   #halt = new AbortController()
   /** Ends the sleep between two scans. */
   #wake = new AbortController()
+  /** Ends the throttle's delay during an outage. */
+  #endPause: AbortController | undefined
   #stopListening: (() => void) | undefined
   /** The attempts in flight, by idempotency key. */
   readonly #inFlight = new Map<string, Promise<unknown>>()
@@ -47,12 +52,13 @@ export class BackgroundDelivery {
   readonly #context: DeliveryContext
   readonly #deliveries: DeliveryRegistry
 
-  constructor(sending: DeliveryContext, deliveries: DeliveryRegistry, maxBacklog: number) {
-    this.#context = sending
+  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, maxBacklog: number) {
+    this.#context = context
     this.#deliveries = deliveries
-    this.backlog = new BacklogLimit(sending.journal, maxBacklog)
-    this.#queue = new SendQueue(sending.journal, sending.pace)
-    sending.journal.closing.addEventListener('abort', () => this.#stopIfInactive())
+    this.backlog = new BacklogLimit(context.journal, maxBacklog)
+    this.leftAlone = new LeftAloneReporter(context.journal)
+    this.#queue = new SendQueue(context.journal, context.pace, this.leftAlone)
+    context.journal.closing.addEventListener('abort', () => this.#stopIfInactive())
   }
 
   /** @returns a function that stops background delivery; requests in flight still finish */
@@ -68,6 +74,19 @@ export class BackgroundDelivery {
       this.#starts -= 1
       this.#stopIfInactive()
     }
+  }
+
+  /**
+   * Without `start()`, delivers the entries that were created since this wall time, until none is left. `Infinity` stops
+   * that.
+   *
+   * @returns a promise that resolves when the main loop ends
+   */
+  deliverSince(sinceMs: number): Promise<void> | undefined {
+    this.#sinceMs = sinceMs
+    this.#scheduleScan(0)
+    this.#stopIfInactive()
+    return this.#running
   }
 
   /** Called when a call leaves its entry open. Triggers a scan if `start()` is active. */
@@ -95,6 +114,8 @@ export class BackgroundDelivery {
     const { pace, receiver } = this.#context
     const { runtime } = receiver
     let isEager = false
+    // Yield once, so that clients that start in the same tick share one count.
+    await Promise.resolve()
     while (this.#isActive) {
       await this.#pause()
       if (!this.#isActive) break
@@ -114,33 +135,42 @@ export class BackgroundDelivery {
       // This timer keeps the process alive, so that a short script does not exit before its queue is sent.
       await runtime.sleep(MIN_POLL_INTERVAL_MS, this.#halt.signal)
       this.#wake = new AbortController()
-      const untilDueMs = Math.min(
-        POLL_INTERVAL_MS - MIN_POLL_INTERVAL_MS,
-        (this.#nextScanAtMs ?? Infinity) - runtime.nowMs(),
-      )
+      // Idle clients all poll at the same moment, so that they share one count.
+      const untilDueMs =
+        this.#nextScanAtMs === undefined
+          ? POLL_INTERVAL_MS - (runtime.monotonicMs() % POLL_INTERVAL_MS)
+          : Math.min(POLL_INTERVAL_MS - MIN_POLL_INTERVAL_MS, this.#nextScanAtMs - runtime.nowMs())
       if (this.#isActive && !this.#isWoken) await runtime.sleep(untilDueMs, this.#wake.signal, 'idle')
     }
-    this.#isRunning = false
+    this.#running = undefined
     this.#sinceMs = Infinity
     this.#queue.clear()
     this.#stopIfInactive()
   }
 
-  /** Waits between attempts, and after a start or wake-up. A new entry does not shorten the wait. */
+  /**
+   * Waits between attempts, and after a start or wake-up. A new entry does not shorten the wait. A wake-up does, because
+   * the failures may have been the device's.
+   */
   async #pause(): Promise<void> {
     const { journal, pace, receiver } = this.#context
     const { runtime } = receiver
-    let waitMs = 0
-    if (this.#isWoken) {
-      // A failed read is emitted as an event, and `#sendDue` reads the journal again.
-      const waiting = await journal.countWaiting().catch(() => 0)
-      waitMs = pace.wake(waiting, runtime.nowMs(), runtime.random)
-    }
-    if (this.#queue.isPauseDue) waitMs = Math.max(waitMs, pace.waitMs(runtime.random))
-    this.#queue.isPauseDue = false
     // During an outage this timer does not keep the process alive. Otherwise it does, so that a short script sends its
     // queue before it exits.
-    if (waitMs > 0) await runtime.sleep(waitMs, this.#halt.signal, pace.exponent > 0 ? 'idle' : undefined)
+    const sleep = (ms: number, signal: AbortSignal): Promise<void> =>
+      runtime.sleep(ms, signal, pace.exponent > 0 ? 'idle' : undefined)
+    const { isPauseDue } = this.#queue
+    this.#queue.isPauseDue = false
+    if (isPauseDue && !this.#isWoken) {
+      this.#endPause = new AbortController()
+      await sleep(pace.waitMs(runtime.random), this.#endPause.signal)
+    }
+    if (this.#isWoken && this.#isActive) {
+      // A failed read is emitted as an event, and `#sendDue` reads the journal again.
+      const open = await journal.countOpen(true).catch(() => [])
+      const waiting = journal.sumCounts(open, ['pending', 'sending'])
+      await sleep(pace.wake(waiting, runtime.nowMs(), runtime.random), this.#halt.signal)
+    }
   }
 
   /** Sends the due entries within the concurrency limit, until the throttle requires a delay. */
@@ -152,20 +182,20 @@ export class BackgroundDelivery {
     while (this.#inFlight.size >= pace.concurrency) await Promise.race(this.#inFlight.values())
     if (signal.aborted || pace.isSlow !== isSlow) return this.#scheduleScan(0)
     this.#nextScanAtMs = undefined
-    const pass = new JournalScan(this.#context, { due, most, sinceMs: this.#starts > 0 ? -Infinity : this.#sinceMs })
-    const ofPass = new Set<Promise<unknown>>()
-    for await (const entry of this.#queue.entries(pass, this.#scheduleScan)) {
+    const scan = new JournalScan(this.#context, { due, most, sinceMs: this.#starts > 0 ? -Infinity : this.#sinceMs })
+    const attempts = new Set<Promise<unknown>>()
+    for await (const entry of this.#queue.entries(scan, this.#scheduleScan)) {
       await this.#deliveries.waitUntilOpened(entry)
       if (this.#inFlight.has(entry.key)) continue
       while (this.#inFlight.size >= pace.concurrency) await Promise.race(this.#inFlight.values())
       // The server has started to fail, which changes the send order. Scan again.
       if (signal.aborted || (pace.isSlow && !isSlow)) return this.#scheduleScan(0)
-      const mayOthersGo: Promise<boolean> = this.#attempt(entry, Infinity).finally(() => ofPass.delete(mayOthersGo))
-      ofPass.add(mayOthersGo)
-      if (isSlow && !(await mayOthersGo)) break
+      const mayContinue: Promise<boolean> = this.#attempt(entry, Infinity).finally(() => attempts.delete(mayContinue))
+      attempts.add(mayContinue)
+      if (isSlow && !(await mayContinue)) break
     }
-    await Promise.all(ofPass)
-    if (pass.nextAtMs < Infinity) this.#scheduleScan(pass.nextAtMs)
+    await Promise.all(attempts)
+    if (scan.nextAtMs < Infinity) this.#scheduleScan(scan.nextAtMs)
   }
 
   /**
@@ -175,23 +205,23 @@ export class BackgroundDelivery {
    *   journal failure). A scan passes `Infinity`, to avoid a busy loop
    * @returns whether to continue with the next entry without a delay
    */
-  async #attempt(of: DeliverableEntry, untriedAtMs: number): Promise<boolean> {
+  async #attempt(queued: DeliverableEntry, untriedAtMs: number): Promise<boolean> {
     const { journal, pace } = this.#context
-    pace.begin(of.key, of.attempts.at(-1)?.beganAtMs)
-    const joined = this.#deliveries.getOrStart(of).join({ ...ONE_ATTEMPT, signal: this.#halt.signal })
+    pace.begin(queued.key, queued.attempts.at(-1)?.beganAtMs)
+    const joined = this.#deliveries.getOrStart(queued).join({ ...ONE_ATTEMPT, signal: this.#halt.signal })
     // Failures are emitted as events.
     const attempt = joined.catch(() => undefined)
-    this.#inFlight.set(of.key, attempt)
+    this.#inFlight.set(queued.key, attempt)
     const delivered = await attempt
-    const { entry = of, hasSent = false } = delivered ?? {}
-    this.#inFlight.delete(of.key)
+    const { entry = queued, hasSent = false } = delivered ?? {}
+    this.#inFlight.delete(queued.key)
     const nowMs = journal.clock.nowMs()
-    pace.end(of.key, hasSent ? (isDeliverable(entry) ? 'failed' : 'answered') : 'none', nowMs)
+    pace.end(queued.key, hasSent ? (isDeliverable(entry) ? 'failed' : 'answered') : 'none', nowMs)
     if (hasSent) this.#queue.trackAttempt(entry)
     this.#queue.isPauseDue ||= hasSent
     if (!isDeliverable(entry)) {
       if (pace.isSlow) this.#scheduleScan(0)
-      else if (!this.#isRunning && this.#inFlight.size === 0) this.#sinceMs = Infinity
+      else if (!this.#running && this.#inFlight.size === 0) this.#sinceMs = Infinity
       return true
     }
     this.#scheduleScan(hasSent || entry.nextAttemptAtMs > nowMs ? getNextCheckAtMs(entry) : untriedAtMs)
@@ -203,18 +233,23 @@ export class BackgroundDelivery {
   /** Looks up the entries that are accepted or unknown. Never rejects. */
   async #runLookUps(): Promise<void> {
     /** The maximum random delay between two look-ups, so that clients that start together do not flood the server. */
-    const BETWEEN_QUESTIONS_MS = 6000
+    const MAX_LOOK_UP_GAP_MS = 6000
     if (this.#isLookingUp || this.#starts === 0) return
     this.#isLookingUp = true
-    const { runtime } = this.#context.receiver
+    const { journal, receiver } = this.#context
+    const { runtime } = receiver
     const { signal } = this.#halt
     let isFirst = true
     const pause = async (): Promise<void> => {
-      if (!isFirst) await runtime.sleep(runtime.random() * BETWEEN_QUESTIONS_MS, signal, 'idle')
+      if (!isFirst) await runtime.sleep(runtime.random() * MAX_LOOK_UP_GAP_MS, signal, 'idle')
       isFirst = false
     }
-    // Failures are emitted as events.
-    await reconcileWithDialects(this.#context, { most: 1, isOver: () => signal.aborted, pause }).catch(() => {})
+    try {
+      if (journal.sumCounts(await journal.countOpen(true), ['accepted', 'unknown']) > 0)
+        await reconcileWithDialects(this.#context, { most: 1, isOver: () => signal.aborted, pause })
+    } catch {
+      // Failures are emitted as events.
+    }
     this.#isLookingUp = false
   }
 
@@ -226,12 +261,11 @@ export class BackgroundDelivery {
   readonly #scheduleScan = (atMs: number): void => {
     if (!this.#isActive) return
     this.#nextScanAtMs = Math.min(this.#nextScanAtMs ?? Infinity, atMs)
+    this.#context.journal.forgetCount()
     if (this.#halt.signal.aborted) this.#halt = new AbortController()
     this.#stopListening ??= this.#listen()
     this.#wake.abort()
-    if (this.#isRunning) return
-    this.#isRunning = true
-    void this.#run()
+    this.#running ??= this.#run()
   }
 
   #listen(): () => void {
@@ -240,6 +274,7 @@ export class BackgroundDelivery {
     const stopWaking = runtime.onWake(() => {
       this.#isWoken = true
       this.#wake.abort()
+      this.#endPause?.abort()
     })
     const kinds = (): string[] => [...definitions.keys()]
     const stopWatching = store.watchDeliverable?.(place, kinds, () => this.#scheduleScan(0))
@@ -255,5 +290,6 @@ export class BackgroundDelivery {
     this.#stopListening = undefined
     this.#halt.abort()
     this.#wake.abort()
+    this.#endPause?.abort()
   }
 }

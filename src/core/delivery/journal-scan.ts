@@ -1,14 +1,10 @@
 /** One scan of the deliverable entries, oldest first, for `resume()` and background delivery. It sends nothing. */
-import type { BillingEvent } from '../events.ts'
-import type { OpenCount, Page, Taking } from '../journal/store.ts'
+import type { Page, Taking } from '../journal/store.ts'
 import { getNextCheckAtMs, isDeliverable } from '../model/entry.ts'
 import type { DeliverableEntry } from '../model/entry.ts'
 import { decideNextAction } from '../model/next-action.ts'
 import { getSituation } from './delivery.ts'
 import type { WriteContext } from './evidence.ts'
-
-/** Deliverable entries of another endpoint or scope. */
-type Elsewhere = Omit<OpenCount, 'state'>
 
 export class JournalScan {
   /** The number of deliverable entries read so far, whether due or not. */
@@ -18,13 +14,13 @@ export class JournalScan {
   isPartitioned = false
   /** The earliest wall time at which a skipped entry becomes due. */
   nextAtMs: number = Infinity
-  #unknownKinds = 0
+  unknownKinds = 0
   readonly #context: WriteContext
   readonly #filter: Pick<Taking, 'due' | 'most' | 'sinceMs'>
 
-  constructor(ends: WriteContext, wanted: Pick<Taking, 'due' | 'most' | 'sinceMs'>) {
-    this.#context = ends
-    this.#filter = wanted
+  constructor(context: WriteContext, filter: Pick<Taking, 'due' | 'most' | 'sinceMs'>) {
+    this.#context = context
+    this.#filter = filter
   }
 
   /**
@@ -43,7 +39,7 @@ export class JournalScan {
       journal.store.listDeliverable(journal.place, isTaking ? 64 : 256, after, taking)
     for await (const { entries, left, unreadable } of journal.listPages('list', read)) {
       this.isPartitioned ||= left !== undefined
-      this.#unknownKinds += (left?.strange ?? 0) + entries.filter(({ kind }) => !kinds.includes(kind)).length
+      this.unknownKinds += (left?.strange ?? 0) + entries.filter(({ kind }) => !kinds.includes(kind)).length
       this.nextAtMs = Math.min(this.nextAtMs, left?.nextAtMs ?? Infinity)
       this.unreadable += unreadable
       this.found += entries.length
@@ -55,30 +51,11 @@ export class JournalScan {
   /** Whether the entry matches the filter and is due now. If it is due later, updates `nextAtMs`. */
   accept(entry: DeliverableEntry): boolean {
     const { due, sinceMs } = this.#filter
-    const at = getSituation(this.#context, entry)
-    if (!at.knows.kind || entry.namedAtMs < sinceMs || this.#context.journal.closing.aborted) return false
-    const waitMs = (due === 'planned' ? entry.nextAttemptAtMs : entry.notBeforeMs) - at.nowMs
-    if (due === 'any' || decideNextAction(entry, { ...at, waitMs, isOnline: true }).kind !== 'wait') return true
+    const situation = getSituation(this.#context, entry)
+    if (!situation.knows.kind || entry.namedAtMs < sinceMs || this.#context.journal.closing.aborted) return false
+    const waitMs = (due === 'planned' ? entry.nextAttemptAtMs : entry.notBeforeMs) - situation.nowMs
+    if (due === 'any' || decideNextAction(entry, { ...situation, waitMs, isOnline: true }).kind !== 'wait') return true
     this.nextAtMs = Math.min(this.nextAtMs, getNextCheckAtMs(entry))
     return false
-  }
-
-  /** Emits `left-alone` for entries that this client cannot send. Returns the counts for other endpoints and scopes. */
-  reportSkipped(open: readonly OpenCount[]): Elsewhere[] {
-    const { clock, events, place } = this.#context.journal
-    const tell = (why: Extract<BillingEvent, { type: 'left-alone' }>['why'], count: number): void => {
-      if (count > 0) events.emit({ type: 'left-alone', why, count, atMs: clock.nowMs() })
-    }
-    const sums = new Map<string, Elsewhere>()
-    for (const { endpoint, scope, state, count } of open) {
-      const isHere = endpoint === place.endpoint && scope === place.scope
-      if (isHere || (state !== 'pending' && state !== 'sending')) continue
-      const id = JSON.stringify([endpoint, scope])
-      sums.set(id, { endpoint, scope, count: (sums.get(id)?.count ?? 0) + count })
-    }
-    for (const one of sums.values()) tell(one.endpoint === place.endpoint ? 'other-scope' : 'other-endpoint', one.count)
-    tell('unknown-kind', this.#unknownKinds)
-    tell('unreadable', this.unreadable)
-    return [...sums.values()]
   }
 }

@@ -1,13 +1,15 @@
 /** `resume()`: delivers every open entry in the journal and counts the results. */
 import { callListener } from '../events.ts'
+import type { OpenCount } from '../journal/store.ts'
 import { isDeliverable } from '../model/entry.ts'
-import type { DeliverableEntry, EntryState } from '../model/entry.ts'
+import type { DeliverableEntry } from '../model/entry.ts'
 import { forEachConcurrent } from '../async.ts'
 import type { DeliveryRegistry } from './delivery-registry.ts'
 import type { DeliveryContext } from './context.ts'
 import { reconcileWithDialects } from './evidence.ts'
 import type { ReconcileSummary } from './evidence.ts'
 import { JournalScan } from './journal-scan.ts'
+import type { LeftAloneReporter } from './left-alone.ts'
 
 /** The result of `resume()`. The counts up to `failed` cover the entries that were deliverable when it started. */
 export interface ResumeSummary {
@@ -43,11 +45,13 @@ export interface ResumeProgress {
 export class ResumeRunner {
   readonly #context: DeliveryContext
   readonly #deliveries: DeliveryRegistry
+  readonly #leftAlone: LeftAloneReporter
   #running: Promise<ResumeSummary> | undefined
   readonly #listeners = new Set<(progress: ResumeProgress) => void>()
 
-  constructor(sending: DeliveryContext, deliveries: DeliveryRegistry) {
-    this.#context = sending
+  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, leftAlone: LeftAloneReporter) {
+    this.#context = context
+    this.#leftAlone = leftAlone
     this.#deliveries = deliveries
   }
 
@@ -65,53 +69,64 @@ export class ResumeRunner {
     const { journal, pace, policy } = this.#context
     const { clock, place } = journal
     const { maxConcurrency: most } = pace
-    const open = await journal.step('list', (store) => store.countOpen())
-    const pass = new JournalScan(this.#context, { due: 'any', most, sinceMs: -Infinity })
+    const open = await journal.countOpen()
+    const scan = new JournalScan(this.#context, { due: 'any', most, sinceMs: -Infinity })
     const counts = { succeeded: 0, accepted: 0, rejected: 0, canceled: 0, unknown: 0, waiting: 0, failed: 0 }
     let done = 0
-    const tellProgress = (): void => {
-      for (const watcher of this.#listeners) callListener(watcher, { done, found: pass.found })
+    const reportProgress = (): void => {
+      for (const listener of this.#listeners) callListener(listener, { done, found: scan.found })
     }
     async function* entries(): AsyncGenerator<DeliverableEntry> {
-      for await (const page of pass.pages(true)) {
-        tellProgress()
+      for await (const page of scan.pages(true)) {
+        reportProgress()
         yield* page
       }
     }
     const deliver = async (entry: DeliverableEntry): Promise<void> => {
       try {
         await this.#deliveries.waitUntilOpened(entry)
-        const patience = {
+        const budget = {
           attempts: policy.maxAttempts,
           deadlineAtMs: clock.monotonicMs() + deadlineMs,
           by: 'resume',
         } as const
-        const after = pass.accept(entry) ? (await this.#deliveries.getOrStart(entry).join(patience)).entry : entry
+        const after = scan.accept(entry) ? (await this.#deliveries.getOrStart(entry).join(budget)).entry : entry
         counts[isDeliverable(after) ? 'waiting' : after.state] += 1
       } catch {
         // The failure was emitted as an event. Continue with the other entries.
         counts.failed += 1
       }
       done += 1
-      tellProgress()
+      reportProgress()
     }
     await forEachConcurrent(entries(), most, deliver)
-    const elsewhere = pass.reportSkipped(open)
+    this.#leftAlone.reportScan(scan, open)
     const untilMs = clock.monotonicMs() + deadlineMs
     const lookUps = await reconcileWithDialects(this.#context, { most, isOver: () => clock.monotonicMs() >= untilMs })
-    const before = (state: EntryState): number =>
-      open.find((one) => one.endpoint === place.endpoint && one.scope === place.scope && one.state === state)?.count ??
-      0
+    const before = (...states: OpenCount['state'][]): number => journal.sumCounts(open, states)
     // Entries that a shared journal withheld from this worker also count as waiting.
-    const kept = pass.isPartitioned ? Math.max(0, before('pending') + before('sending') - pass.found) : 0
+    const withheld = scan.isPartitioned ? Math.max(0, before('pending', 'sending') - scan.found) : 0
     return {
-      total: pass.found + kept,
+      total: scan.found + withheld,
       ...counts,
-      waiting: counts.waiting + kept,
-      unreadable: pass.unreadable,
+      waiting: counts.waiting + withheld,
+      unreadable: scan.unreadable,
       needEvidence: { accepted: before('accepted') + counts.accepted, unknown: before('unknown') + counts.unknown },
-      elsewhere,
+      elsewhere: sumDeliverable(open).filter(
+        ({ endpoint, scope }) => endpoint !== place.endpoint || scope !== place.scope,
+      ),
       ...(lookUps && { lookUps }),
     }
   }
+}
+
+/** Sums the `pending` and `sending` entries of each endpoint and scope. */
+export function sumDeliverable(open: readonly OpenCount[]): ResumeSummary['elsewhere'] {
+  const sums = new Map<string, ResumeSummary['elsewhere'][number]>()
+  for (const { endpoint, scope, state, count } of open) {
+    if (state !== 'pending' && state !== 'sending') continue
+    const id = JSON.stringify([endpoint, scope])
+    sums.set(id, { endpoint, scope, count: (sums.get(id)?.count ?? 0) + count })
+  }
+  return [...sums.values()]
 }

@@ -10,6 +10,7 @@ import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import { orderQueue } from './throttle.ts'
 import type { QueueItem, Throttle } from './throttle.ts'
 import type { JournalScan } from './journal-scan.ts'
+import type { LeftAloneReporter } from './left-alone.ts'
 
 /** One scan queues this many entries, so that a long backlog is not read again for each attempt. */
 const MAX_QUEUE_LENGTH = 64
@@ -22,33 +23,34 @@ export class SendQueue {
   #lastAttemptAtMs = -Infinity
   readonly #journal: Journal
   readonly #throttle: Throttle
+  readonly #leftAlone: LeftAloneReporter
 
-  constructor(journal: Journal, pace: Throttle) {
+  constructor(journal: Journal, throttle: Throttle, leftAlone: LeftAloneReporter) {
     this.#journal = journal
-    this.#throttle = pace
+    this.#throttle = throttle
+    this.#leftAlone = leftAlone
   }
 
   /**
    * Yields the due entries, until the throttle requires a delay.
    *
-   * @param comeBack called with the wall time of the next scan if entries remain
+   * @param scheduleScan called with the wall time of the next scan if entries remain
    */
-  async *entries(pass: JournalScan, comeBack: (atMs: number) => void): AsyncGenerator<DeliverableEntry> {
+  async *entries(scan: JournalScan, scheduleScan: (atMs: number) => void): AsyncGenerator<DeliverableEntry> {
     if (this.#throttle.isSlow) {
-      if (this.#items.length === 0) await this.#fill(pass, comeBack)
-      else comeBack(Infinity)
+      if (this.#items.length === 0) await this.#fill(scan, scheduleScan)
+      else scheduleScan(Infinity)
       if (this.#items.length === 0) this.#throttle.stopSpreading()
       for (let entry = await this.#next(); entry; entry = await this.#next()) yield entry
-      if (!this.#throttle.isSlow) comeBack(0)
+      if (!this.#throttle.isSlow) scheduleScan(0)
       return
     }
     this.clear()
-    const open = await this.#journal.step('list', (store) => store.countOpen())
-    try {
-      for await (const page of pass.pages(true)) for (const entry of page) if (pass.accept(entry)) yield entry
-    } finally {
-      pass.reportSkipped(open)
-    }
+    const open = await this.#journal.countOpen(true)
+    // Idle clients share the count, so they make no query of their own.
+    if (this.#journal.sumCounts(open, ['pending', 'sending']) > 0)
+      for await (const page of scan.pages(true)) for (const entry of page) if (scan.accept(entry)) yield entry
+    this.#leftAlone.reportScan(scan, open)
   }
 
   clear(): void {
@@ -66,13 +68,13 @@ export class SendQueue {
   }
 
   /** Reads all deliverable entries and keeps the first `MAX_QUEUE_LENGTH` in send order. */
-  async #fill(pass: JournalScan, comeBack: (atMs: number) => void): Promise<void> {
+  async #fill(scan: JournalScan, scheduleScan: (atMs: number) => void): Promise<void> {
     const knownAtMs = this.#lastAttemptAtMs
-    for await (const page of pass.pages(false)) {
+    for await (const page of scan.pages(false)) {
       for (const entry of page) {
         this.trackAttempt(entry)
-        if (!pass.accept(entry)) continue
-        comeBack(Infinity)
+        if (!scan.accept(entry)) continue
+        scheduleScan(Infinity)
         if (!(await this.#journal.isHeldByOther(entry))) this.#items.push(toQueueItem(entry))
       }
       this.#items = orderQueue(this.#items, MAX_QUEUE_LENGTH)
@@ -85,10 +87,10 @@ export class SendQueue {
   /** @returns `undefined` if a delay is due, another client sent first, or the queue is empty */
   async #next(): Promise<DeliverableEntry | undefined> {
     if (this.isPauseDue) return undefined
-    let noticed: 'failed' | 'answered' | undefined
+    let result: 'failed' | 'answered' | undefined
     let isOvertaken = false
-    for (let [turn] = this.#items; turn && !this.#journal.closing.aborted; [turn] = this.#items) {
-      const { key, sinceMs } = turn
+    for (let [item] = this.#items; item && !this.#journal.closing.aborted; [item] = this.#items) {
+      const { key, sinceMs } = item
       const entry = await this.#journal.get(key)
       const isTried = entry !== undefined && toQueueItem(entry).sinceMs > sinceMs
       if (entry && !isTried && isDeliverable(entry) && !(await this.#journal.isHeldByOther(entry))) {
@@ -101,15 +103,15 @@ export class SendQueue {
       // Another client sent this entry first. Count its result as our own.
       isOvertaken = true
       this.trackAttempt(entry)
-      if (entry.attempts.at(-1)?.endedAtMs !== undefined && noticed !== 'answered')
-        noticed = isDeliverable(entry) ? 'failed' : 'answered'
+      if (entry.attempts.at(-1)?.endedAtMs !== undefined && result !== 'answered')
+        result = isDeliverable(entry) ? 'failed' : 'answered'
     }
-    if (isOvertaken) this.#skipTurn(noticed)
+    if (isOvertaken) this.#skipTurn(result)
     return undefined
   }
 
-  #skipTurn(noticed: 'failed' | 'answered' | undefined): void {
-    if (noticed) this.#throttle.recordResult(noticed, this.#journal.clock.nowMs())
+  #skipTurn(result: 'failed' | 'answered' | undefined): void {
+    if (result) this.#throttle.recordResult(result, this.#journal.clock.nowMs())
     this.isPauseDue = true
   }
 }

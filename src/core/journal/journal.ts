@@ -13,7 +13,7 @@ import type { Statuses } from '../model/receipt-status.ts'
 import { raceDeadline } from '../async.ts'
 import type { Clock } from '../runtime.ts'
 import { isUnchangedSinceRead } from './store.ts'
-import type { InsertResult, JournalStore, Page, Seen } from './store.ts'
+import type { InsertResult, JournalStore, OpenCount, Page, Seen } from './store.ts'
 
 export interface JournalSettings {
   /** The client only handles entries of this endpoint and scope. */
@@ -49,6 +49,12 @@ function nextClientId(): string {
   globals[counter] = (globals[counter] ?? 0) + 1
   return `c${globals[counter]}`
 }
+
+/** How long the clients of one store share a result of `countOpen`. */
+const SHARED_COUNT_MS = 250
+
+/** The latest count of each store. */
+const sharedCounts = new WeakMap<JournalStore, { atMs: number; open: Promise<readonly OpenCount[]> }>()
 
 export class Journal {
   readonly store: JournalStore
@@ -136,7 +142,7 @@ export class Journal {
         const named = all.filter(
           (entry) => entry.endpoint === endpoint && (subject === undefined || entry.subject === subject),
         )
-        if (named.length > 0) return named.toSorted((one, other) => one.revision - other.revision)
+        if (named.length > 0) return named.sort((one, other) => one.revision - other.revision)
       }
     }
     return []
@@ -163,13 +169,36 @@ export class Journal {
     }
   }
 
+  /**
+   * Counts the open entries of all endpoints and scopes.
+   *
+   * @param isShared accept a count that any client of this store has just started, unless `forgetCount` ran since
+   */
+  countOpen(isShared?: boolean): Promise<readonly OpenCount[]> {
+    return this.step('list', (store) => {
+      const atMs = this.clock.monotonicMs()
+      let count = sharedCounts.get(store)
+      if (!isShared || !count || atMs > count.atMs + SHARED_COUNT_MS)
+        sharedCounts.set(store, (count = { atMs, open: store.countOpen() }))
+      return count.open
+    })
+  }
+
+  /** Call this when there may be an entry that the shared count lacks. */
+  forgetCount(): void {
+    sharedCounts.delete(this.store)
+  }
+
   /** Counts this client's entries that are `pending` or `sending`. */
   async countWaiting(): Promise<number> {
+    return this.sumCounts(await this.countOpen(), ['pending', 'sending'])
+  }
+
+  /** Sums the counts of this client's endpoint and scope in these states. */
+  sumCounts(open: readonly OpenCount[], states: readonly OpenCount['state'][]): number {
     let sum = 0
-    for (const { endpoint, scope, state, count } of await this.step('list', (store) => store.countOpen())) {
-      const isHere = endpoint === this.place.endpoint && scope === this.place.scope
-      if (isHere && (state === 'pending' || state === 'sending')) sum += count
-    }
+    for (const { endpoint, scope, state, count } of open)
+      if (endpoint === this.place.endpoint && scope === this.place.scope && states.includes(state)) sum += count
     return sum
   }
 
