@@ -31,12 +31,14 @@ export type { Evidence, EvidenceRecord, EvidenceSource, Finding } from './core/m
 export type { EvidenceRefusal, LookUpRules } from './core/model/judgement.ts'
 export type {
   AcceptedEntry,
+  Acknowledgment,
   Attempt,
   AttemptResult,
   CanceledEntry,
   Claim,
   Contradiction,
   EntryBase,
+  EntryNotes,
   EntryState,
   HoldReason,
   JournalEntry,

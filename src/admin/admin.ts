@@ -17,6 +17,8 @@ import type { OperationRef, ReconcileProgress, ReconcileSummary, WriteContext } 
 import type { Journal } from '../core/journal/journal.ts'
 import { throwNoLookUp } from '../core/receiver/receiver.ts'
 import type { LookUpFinding, Receiver } from '../core/receiver/receiver.ts'
+import { readRequestedAmounts } from './amounts.ts'
+import type { Amounts } from './amounts.ts'
 import { checkJournalHealth } from './health.ts'
 import type { JournalHealth } from './health.ts'
 import { openNextRevision } from './next-revision.ts'
@@ -35,12 +37,19 @@ import type { StatusMeaning } from '../core/model/receipt-status.ts'
 import type { Receipt, Rejection } from '../core/model/verdict.ts'
 import { parseReceived } from '../core/model/parse-json.ts'
 import { readAtMs, readTimeMs as readTimeMsAt } from '../core/model/timestamp.ts'
+import { DAY_MS } from '../core/model/time.ts'
 import { isJsonObject } from '../core/model/json.ts'
 import type { JsonObject } from '../core/model/json.ts'
 import { readRef } from '../core/client/call-options.ts'
 import { assertKnownOptions, assertObject, readMs } from '../core/client/option-readers.ts'
 import type { Page } from '../core/journal/store.ts'
 
+export { acknowledgeAlert, findAlerts } from './alerts.ts'
+export type { Alert, AlertOptions, EntryAlert, UnreadableAlert, WebhookAlert } from './alerts.ts'
+export type { EntryAlertReason } from './alert-rules.ts'
+/** @internal For the command line. */
+export { hasLostAmounts, readAmounts, readCustomer } from './amounts.ts'
+export type { Amounts } from './amounts.ts'
 export type { JournalHealth, OpenCounts } from './health.ts'
 export type { PruneSummary } from './prune.ts'
 export type { ReconcileProgress, ReconcileSummary } from '../core/client/internals.ts'
@@ -59,7 +68,7 @@ export interface EntriesFilter {
 }
 
 /** A journal entry, which is one revision of an operation, without its request body. */
-export interface EntryView {
+export interface EntryView extends Amounts {
   readonly key: string
   readonly kind: string
   readonly subject: string | null
@@ -252,19 +261,19 @@ export async function retryRejected(
   const { calls, deliveries, journal, receiver } = getInternals(billing)
   calls.assertOpen()
   assertKnownOptions(options, ['deadlineMs', 'signal'], '')
-  const patience = calls.createBudget(readMs(options.deadlineMs, 'deadlineMs', undefined, 1), options.signal)
+  const budget = calls.createBudget(readMs(options.deadlineMs, 'deadlineMs', undefined, 1), options.signal)
   const calledAtMs = journal.clock.moment()
   const opening = (async () =>
     await openNextRevision({ journal, receiver }, await requireEntry(journal, ref), calledAtMs))()
-  const { kind, entry } = await waitForJournal(journal, opening, patience)
+  const { kind, entry } = await waitForJournal(journal, opening, budget)
   if (kind === 'answer') return await readOperationOutcome({ journal, receiver }, entry)
-  const delivered = await deliveries.getOrStart(entry).join(patience)
-  return await calls.resolveOutcome(delivered, patience)
+  const delivered = await deliveries.getOrStart(entry).join(budget)
+  return await calls.resolveOutcome(delivered, budget)
 }
 
 /**
- * Removes old data: first bodies and receipts, and later whole usage operations. Unfinished and contradicted entries
- * are kept.
+ * Removes old data: first bodies and receipts, and later whole usage operations. Amount, currency and quantity
+ * outlast the body. Unfinished entries are kept, and so are those for which {@link findAlerts} has an alert.
  *
  * @example
  * await prune(billing, { finalMs: 90 * 86_400_000 })
@@ -292,7 +301,7 @@ async function requireEntry(journal: Journal, ref: OperationRef): Promise<Journa
   return entry
 }
 
-function toEntryView(ends: WriteContext, entry: JournalEntry): EntryView {
+function toEntryView(context: WriteContext, entry: JournalEntry): EntryView {
   return {
     key: entry.key,
     kind: entry.kind,
@@ -308,18 +317,19 @@ function toEntryView(ends: WriteContext, entry: JournalEntry): EntryView {
     windowEndsAtMs: getKeyExpiryMs(entry),
     evidence: entry.evidence,
     misses: entry.misses,
-    outcome: buildOutcome(ends, entry),
+    outcome: buildOutcome(context, entry),
+    ...readRequestedAmounts(entry),
   }
 }
 
 async function runUserLookUp(billing: BillingClient, entry: JournalEntry, lookUp: LookUp): Promise<LookUpFinding> {
   const result = await lookUp(toEntryView(getInternals(billing), entry))
   // A receipt that is not final settles nothing.
-  const standing =
+  const meaning =
     result.found === 'applied'
       ? classifyReceiptStatus(getInternals(billing).receiver, entry, parseReceiptJson(result.receipt))
       : undefined
-  if (standing === 'processing' || standing === 'requires_action') return { found: 'unclear' }
+  if (meaning === 'processing' || meaning === 'requires_action') return { found: 'unclear' }
   return result.found === 'unclear' ? result : readEvidence(billing, entry, { source: 'look-up', ...result })
 }
 
@@ -327,12 +337,12 @@ async function runUserLookUp(billing: BillingClient, entry: JournalEntry, lookUp
  * Validates evidence like {@link recordEvidence}, without recording it. The receipt is parsed by the write's
  * definition, like a response.
  *
- * @param of the entry, or an object with its `kind`
+ * @param entry the entry, or an object with its `kind`
  * @throws {InvalidInputError} a field of the evidence is invalid
  * @example
  * readEvidence(billing, { kind: 'charge' }, { source: 'webhook', found: 'applied', receipt: await request.text() })
  */
-export function readEvidence(billing: BillingClient, of: Pick<EntryView, 'kind'>, given: EvidenceInput): Evidence {
+export function readEvidence(billing: BillingClient, entry: Pick<EntryView, 'kind'>, given: EvidenceInput): Evidence {
   const { journal, receiver } = getInternals(billing)
   assertObject(given, 'evidence')
   const nowMs = journal.clock.nowMs()
@@ -340,7 +350,7 @@ export function readEvidence(billing: BillingClient, of: Pick<EntryView, 'kind'>
   const from = readEvidenceSource(given)
   switch (given.found) {
     case 'applied': {
-      const receipt = readEvidenceReceipt(receiver, of, given.receipt)
+      const receipt = readEvidenceReceipt(receiver, entry, given.receipt)
       return { ...from, atMs, found: 'applied', receipt }
     }
     case 'not-applied': {
@@ -382,8 +392,8 @@ function parseReceiptJson(given: unknown, rounded: Set<string> = new Set()): Jso
   return reply
 }
 
-function readEvidenceReceipt(receiver: Receiver, of: Pick<JournalEntry, 'kind'>, given: unknown): Receipt {
-  const { kind } = of
+function readEvidenceReceipt(receiver: Receiver, entry: Pick<JournalEntry, 'kind'>, given: unknown): Receipt {
+  const { kind } = entry
   const rounded = new Set<string>()
   const reply = parseReceiptJson(given, rounded)
   let receipt: Receipt | undefined
@@ -397,10 +407,10 @@ function readEvidenceReceipt(receiver: Receiver, of: Pick<JournalEntry, 'kind'>,
   if (!receipt) throwInvalid('receipt', `must be that of a ${kind}, with an id${why}`)
   if (rounded.has(receipt.id))
     throwInvalid('receipt', 'has an id beyond 2^53 - 1, which JSON.parse has rounded; give the receipt as text')
-  const standing = classifyReceiptStatus(receiver, of, receipt)
-  if (standing === 'not-applied')
+  const meaning = classifyReceiptStatus(receiver, entry, receipt)
+  if (meaning === 'not-applied')
     throwInvalid('receipt', `has status ${receipt.status ?? ''}; if that is final, pass found: 'not-applied'`)
-  if (standing === 'processing' || standing === 'requires_action')
+  if (meaning === 'processing' || meaning === 'requires_action')
     throwInvalid('receipt', `has status ${receipt.status ?? ''}, which is not final`)
   return receipt
 }
@@ -408,11 +418,11 @@ function readEvidenceReceipt(receiver: Receiver, of: Pick<JournalEntry, 'kind'>,
 /** Interprets a receipt's status with the entry's dialect. Returns `undefined` for an unrecognized status. */
 function classifyReceiptStatus(
   receiver: Receiver,
-  of: Pick<JournalEntry, 'kind'> & Partial<Pick<JournalEntry, 'dialect'>>,
+  entry: Pick<JournalEntry, 'kind'> & Partial<Pick<JournalEntry, 'dialect'>>,
   receipt: object,
 ): StatusMeaning | undefined {
-  const { dialect = receiver.settings.dialect } = of
-  return interpretStatus(receipt, of.kind, receiver.findDialect({ dialect })?.statuses)
+  const { dialect = receiver.settings.dialect } = entry
+  return interpretStatus(receipt, entry.kind, receiver.findDialect({ dialect })?.statuses)
 }
 
 function readEvidenceSource(given: EvidenceInput): EvidenceSource {
@@ -440,8 +450,6 @@ export function readFilter(filter: EntriesFilter): EntriesFilter {
   if (stray !== undefined) throwInvalid('states', `may not hold ${String(stray)}`)
   return filter
 }
-
-const DAY_MS = 86_400_000
 
 function readRetention(options: PruneOptions): Retention {
   assertKnownOptions(options, ['dryRun', 'finalMs', 'namesMs', 'onProgress'], '')

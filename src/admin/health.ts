@@ -52,9 +52,9 @@ export async function checkJournalHealth(journal: Journal): Promise<JournalHealt
   if (read instanceof JournalUnavailableError) return { ...base, status: 'unavailable', fault: read.fault }
   const open = { pending: 0, sending: 0, accepted: 0, unknown: 0 }
   let openElsewhere = 0
-  for (const { endpoint: of, scope: whose, state, count } of read.counts) {
-    if (of === endpoint && whose === scope) open[state] += count
-    else openElsewhere += count
+  for (const group of read.counts) {
+    if (group.endpoint === endpoint && group.scope === scope) open[group.state] += group.count
+    else openElsewhere += group.count
   }
   return { ...base, status: 'readable', open, oldestOpenAtMs: read.oldestOpenAtMs, openElsewhere }
 }

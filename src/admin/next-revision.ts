@@ -16,26 +16,26 @@ import { deriveKey, isSameOperation } from '../core/model/key.ts'
  */
 export async function openNextRevision(
   { journal, receiver }: WriteContext,
-  of: JournalEntry,
+  rejected: JournalEntry,
   calledAtMs: () => number,
 ): Promise<Opened> {
   const { clock, store } = journal
   /** Entries of other operations that already use the next revision's key. */
   let others: readonly JournalEntry[] = []
   for (;;) {
-    const all = await journal.step('read', () => store.history(of))
-    const revisions = all.filter((entry) => entry.subject === of.subject)
+    const all = await journal.step('read', () => store.history(rejected))
+    const revisions = all.filter((entry) => entry.subject === rejected.subject)
     const latest = revisions
-      .filter((entry) => entry.endpoint === of.endpoint)
-      .toSorted((one, other) => one.revision - other.revision)
+      .filter((entry) => entry.endpoint === rejected.endpoint)
+      .sort((a, b) => a.revision - b.revision)
       .at(-1)
     const dialect = latest && receiver.findDialect(latest)
     // Another client has just opened the next revision: deliver that one.
-    if (latest && latest.revision === of.revision + 1 && isDeliverable(latest))
+    if (latest && latest.revision === rejected.revision + 1 && isDeliverable(latest))
       return { kind: 'deliver', entry: latest, prepared: {} }
     if (
       latest?.state !== 'rejected' ||
-      latest.revision > of.revision ||
+      latest.revision > rejected.revision ||
       latest.contradiction ||
       latest.request.body === null ||
       !dialect
@@ -44,9 +44,9 @@ export async function openNextRevision(
         latest?.state === 'rejected'
           ? 'it is contradicted, has a later revision, or its body or dialect is gone'
           : 'it is not rejected'
-      throw new RevisionRefusedError(`${describeOperation(of)} cannot be tried again from the journal: ${why}.`, {
+      throw new RevisionRefusedError(`${describeOperation(rejected)} cannot be tried again from the journal: ${why}.`, {
         reason: 'nothing-to-retry',
-        entry: toEntryGlimpse(latest ?? of),
+        entry: toEntryGlimpse(latest ?? rejected),
       })
     }
     const revision = latest.revision + 1
@@ -73,7 +73,7 @@ export async function openNextRevision(
     const result = await journal.insert(entry, revisions)
     if (result.inserted && isDeliverable(entry)) return { kind: 'deliver', entry, prepared: {} }
     // Another client opened a revision, or another operation uses the key. Reload and decide again.
-    others = result.inserted ? [] : result.found.filter((entry) => !isSameOperation(entry, of))
+    others = result.inserted ? [] : result.found.filter((entry) => !isSameOperation(entry, rejected))
   }
 }
 
@@ -85,14 +85,15 @@ function createNextRevisionDraft(
   revision: number,
   dialect: Dialect,
   nowMs: number,
-  mostMs = Infinity,
+  maxMs = Infinity,
 ): EntryDraft {
   const key = deriveKey(latest, revision)
   // Cap the time limit, because a reopened entry keeps its original `namedAtMs` but has a later `sendBeforeAtMs`.
-  const sendBeforeMs = Math.min(mostMs, (latest.sendBeforeAtMs ?? 0) - latest.namedAtMs)
+  const sendBeforeMs = Math.min(maxMs, (latest.sendBeforeAtMs ?? 0) - latest.namedAtMs)
+  const { notes: _notes, ...base } = getEntryBase(latest)
   return {
     // `initEntry` resets the attempts, lease and evidence.
-    ...getEntryBase(latest),
+    ...base,
     key,
     revision,
     request: { ...latest.request, ...applyKey(latest.request.body ?? '', key, dialect) },

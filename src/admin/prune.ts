@@ -1,6 +1,6 @@
 /**
  * Pruning removes the bodies and receipts of old final entries, and later whole operations. The journal records how far
- * each kind has been pruned, so that a replayed old event is not mistaken for a new one.
+ * each kind has been pruned, so that a replayed old event is not mistaken for a new revision.
  */
 import { isChangedByPruning } from '../backend/stripe/order/state.ts'
 import type { Journal } from '../core/journal/journal.ts'
@@ -8,6 +8,8 @@ import { isFinal, isWindowOver } from '../core/model/entry.ts'
 import { pruneEntry } from '../core/model/transitions.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
 import type { Page, Prunable } from '../core/journal/store.ts'
+import { dependsOnRevisions, findProblem, skipIfUnreadable } from './alert-rules.ts'
+import { keepAmounts } from './amounts.ts'
 
 export interface PruneSummary {
   /** The number of entries whose body and receipt were removed. They still deduplicate. */
@@ -72,17 +74,24 @@ async function planPruneStep(journal: Journal, entry: JournalEntry, due: Prunabl
   const namesAtMs = due.namesAtMs[entry.kind] ?? -Infinity
   // With `names: 'own'`, operations are never deleted, because a reused operation ID would look new and be billed
   // again.
-  const isOld = (one: JournalEntry): boolean =>
-    one.window.names !== 'own' && isFinal(one) && !one.contradiction && one.settledAtMs <= namesAtMs
-  if (isOld(entry)) {
-    const revisions = await journal.findRevisions(entry)
+  const isOld = (revision: JournalEntry): boolean =>
+    revision.window.names !== 'own' && isFinal(revision) && !revision.contradiction && revision.settledAtMs <= namesAtMs
+  let revisions: readonly JournalEntry[] = []
+  if (isOld(entry)) revisions = await journal.findRevisions(entry)
+  else if (dependsOnRevisions(entry)) revisions = await journal.findRevisions(entry).catch(skipIfUnreadable)
+  // The person who handles an alert needs the entry, and `retryRejected` needs its body.
+  const hasAlert = (revision: JournalEntry): boolean => findProblem(revision, revisions, nowMs, 0) !== undefined
+  if (hasAlert(entry)) return undefined
+  if (isOld(entry) && !revisions.some(hasAlert)) {
     // A repeated call would start again at revision 1. A later revision may have succeeded under another key, so wait
     // until the first key is too old to be sent.
-    const isRemoved = revisions.every((one) => isOld(one) && (revisions.length === 1 || isWindowOver(one, nowMs)))
+    const isRemoved = revisions.every(
+      (revision) => isOld(revision) && (revisions.length === 1 || isWindowOver(revision, nowMs)),
+    )
     // Delete all revisions when we visit the first. Pruning a later one separately would make that delete fail.
     if (isRemoved) return entry.revision === revisions[0]?.revision ? { revisions } : undefined
   }
   if (!isFinal(entry) || entry.request.body === null || entry.settledAtMs > due.bodiesAtMs) return undefined
-  const lean = isChangedByPruning(entry) ? entry : pruneEntry(entry)
+  const lean = isChangedByPruning(entry) ? entry : pruneEntry(entry, keepAmounts(entry))
   return lean === entry ? undefined : { lean }
 }

@@ -52,6 +52,7 @@ export async function deliverSdkWrite(
   if (entry.state === 'unknown' && receiver.findDialect(entry)?.lookUp)
     entry =
       (await raceDeadline(journal.clock, lookUpSdkWrite(parts, entry), patience.deadlineAtMs, write.signal)) ?? entry
+  await calls.markSeen(entry)
   return { entry, hint }
 }
 

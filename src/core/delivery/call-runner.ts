@@ -5,6 +5,7 @@
 import { ClientClosedError, JournalUnavailableError } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
 import { isDeliverable } from '../model/entry.ts'
+import type { JournalEntry } from '../model/entry.ts'
 import { toQueuedOutcome } from '../model/outcome.ts'
 import type { Outcome, Queued } from '../model/outcome.ts'
 import { raceDeadline } from '../async.ts'
@@ -25,8 +26,8 @@ export class CallRunner {
   readonly #background: BackgroundDelivery
   #isRuntimeChecked = false
 
-  constructor(ends: DeliveryContext, deliveries: DeliveryRegistry, background: BackgroundDelivery) {
-    this.#context = ends
+  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, background: BackgroundDelivery) {
+    this.#context = context
     this.#deliveries = deliveries
     this.#background = background
   }
@@ -48,10 +49,10 @@ export class CallRunner {
   }
 
   /** Stores the operation. Then sends it and waits for the outcome, or hands it to background delivery. */
-  async run(call: Call, patience: WaitBudget): Promise<Outcome | Queued> {
+  async run(call: Call, budget: WaitBudget): Promise<Outcome | Queued> {
     const { journal } = this.#context
     const { clock } = journal
-    const { deadlineAtMs, signal } = patience
+    const { deadlineAtMs, signal } = budget
     const opening = this.#deliveries.serialize({ ...call.operation, operationId: call.operationId }, async () => {
       this.assertOpen()
       const opened = await openEntry(this.#context, call, call.background ? this.#background.backlog : undefined)
@@ -62,23 +63,40 @@ export class CallRunner {
         return { opened }
       }
       // Join before the next call for this operation is opened, so that it finds this delivery.
-      const joined = this.#deliveries.getOrStart(opened.entry, opened.prepared).join(patience)
+      const joined = this.#deliveries.getOrStart(opened.entry, opened.prepared).join(budget)
       // Prevent an unhandled rejection if the caller has already left.
       joined.catch(() => {})
       return { opened, joined }
     })
-    const { opened, joined } = await waitForJournal(journal, opening, patience)
-    if (joined) return await this.resolveOutcome(await joined, patience)
+    const { opened, joined } = await waitForJournal(journal, opening, budget)
+    if (joined) {
+      const delivered = await joined
+      await this.markSeen(delivered.entry)
+      return await this.resolveOutcome(delivered, budget)
+    }
     const { kind, entry } = opened
     if (kind === 'deliver')
       return toQueuedOutcome(entry, { nowMs: clock.nowMs(), source: 'journal', durable: journal.store.durable })
     if (call.background) return buildOutcome(this.#context, entry)
     // Check the other revisions. If an earlier one may have taken effect, the outcome must not be `deferred`.
     if (entry.state === 'pending' && entry.revision > 1)
-      return await this.resolveOutcome({ entry, hasSent: false, heardReceiver: false, isOnRecord: true }, patience)
+      return await this.resolveOutcome({ entry, hasSent: false, heardReceiver: false, isOnRecord: true }, budget)
     const looked = await raceDeadline(clock, refreshIfAccepted(this.#context, entry), deadlineAtMs, signal)
     if (signal?.aborted) throw createAbortedError(entry, false, signal)
+    await this.markSeen(looked ?? entry)
     return buildOutcome(this.#context, looked ?? entry)
+  }
+
+  /**
+   * Records that a caller gets the entry's rejection, so that it raises no alert. Never rejects: if the write fails,
+   * there is one alert too many.
+   */
+  async markSeen(entry: JournalEntry): Promise<void> {
+    const { journal } = this.#context
+    const { clock } = journal
+    if (!entry.notes?.unseen) return
+    const writing = journal.tryChange(entry, { ...entry, version: entry.version + 1, notes: undefined })
+    await raceDeadline(clock, writing, clock.monotonicMs() + FINAL_READ_TIMEOUT_MS).catch(() => {})
   }
 
   /** Turns the result of a delivery into the caller's outcome. */
@@ -105,13 +123,13 @@ export class CallRunner {
       // Another process may have started to send the entry, so we cannot report "not sent".
       if (looked === undefined && entry.state === 'pending') throw createJournalTimeoutError(entry, hasSent)
     }
-    const said = buildOutcome(
+    const outcome = buildOutcome(
       this.#context,
       entry,
       heardReceiver ? 'receiver' : 'journal',
       receiver.explainLastAttempt(entry),
     )
-    return isOnRecord ? said : { ...said, durable: false }
+    return isOnRecord ? outcome : { ...outcome, durable: false }
   }
 }
 

@@ -56,9 +56,9 @@ export class Waiters {
   }
 
   notifyChanged(): void {
-    const nudge = this.#changed
+    const controller = this.#changed
     this.#changed = undefined
-    nudge?.abort(WAIT_ENDED)
+    controller?.abort(WAIT_ENDED)
   }
 
   /** Whether any caller is still waiting. */
@@ -90,13 +90,13 @@ export class Waiters {
    *
    * @throws the error of the delivery
    */
-  async wait(done: Promise<void>, patience: WaitBudget, attemptsMade: number): Promise<void> {
-    const caller = { ...patience, attempts: attemptsMade + patience.attempts }
+  async wait(done: Promise<void>, budget: WaitBudget, attemptsMade: number): Promise<void> {
+    const caller = { ...budget, attempts: attemptsMade + budget.attempts }
     this.hasNew = true
     this.#budgets.add(caller)
     this.notifyChanged()
     try {
-      await raceDeadline(this.#clock, done, patience.deadlineAtMs, patience.signal)
+      await raceDeadline(this.#clock, done, budget.deadlineAtMs, budget.signal)
     } finally {
       this.#budgets.delete(caller)
       this.notifyChanged()
@@ -105,11 +105,10 @@ export class Waiters {
 
   /** Ignores callers that have aborted or are past their deadline. */
   #some(isWanted: (caller: WaitBudget) => boolean): boolean {
-    if (this.#closing.aborted) return false
     const nowMs = this.#clock.monotonicMs()
-    for (const caller of this.#budgets) {
-      if (!caller.signal?.aborted && nowMs < caller.deadlineAtMs && isWanted(caller)) return true
-    }
-    return false
+    return (
+      !this.#closing.aborted &&
+      [...this.#budgets].some((caller) => !caller.signal?.aborted && nowMs < caller.deadlineAtMs && isWanted(caller))
+    )
   }
 }

@@ -30,6 +30,8 @@ export function encodeEntry(entry: JournalEntry): string {
     if (!check(value)) throw new Error(`Not written: its ${name} is wrong.`)
     list.push(pack && value ? pack(value as never, entry) : value)
   }
+  // Fields that came after format 1 share one trailing object, which older versions ignore.
+  if (entry.notes) list.push({ notes: entry.notes })
   return JSON.stringify(list)
 }
 
@@ -67,6 +69,8 @@ export function decodeEntry(text: string, columns: Columns = {}): JournalEntry {
 function unpackFields(state: unknown, values: unknown[]): JsonObject {
   const entry: Record<string, unknown> = { state }
   for (const [name] of getFields(state)) entry[name] = values.shift()
+  const { notes } = Object(values[0]) as JsonObject
+  if (isJsonObject(notes)) entry['notes'] = notes
   if (state === 'accepted') entry['nextAction'] ??= null
   const [method, path, contentType, body, headers, headerName, headerValue] = [entry['request']].flat()
   const [names, startAtMs, lengthMs, marginMs] = [entry['window']].flat()

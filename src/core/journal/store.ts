@@ -27,6 +27,11 @@ export interface ListFilter {
 export interface NewestFilter extends ListFilter {
   /** Only entries with a contradiction. This is an optimization hint: a journal may also return other entries. */
   readonly contradicted?: true | undefined
+  /**
+   * Only final entries that may raise an alert: those with a contradiction or `notes.unseen`, those canceled by
+   * `send-before` or `too-late`, and later revisions that succeeded. This is an optimization hint too.
+   */
+  readonly flagged?: true | undefined
 }
 
 /** The number of entries in each state. A state without entries may be missing. */
@@ -241,6 +246,11 @@ export interface JournalStore extends Partial<SharedJournal> {
    * @param owner the journal `owner` of that process or tab, without `#` and client ID
    */
   isGone(owner: string): Promise<boolean>
+  /**
+   * Like `watchDeliverable`, for all scopes of an endpoint. Without it, `createTenants` takes up to 30 s to find an entry
+   * that another process has stored.
+   */
+  watchScopes?(endpoint: string, kinds: () => readonly string[], onDeliverable: (scope: string) => void): () => void
   /** Reports this site's storage usage and persistence, without opening the journal. Only browser journals have it. */
   storage?(): Promise<StorageReport>
   /** Waits for pending calls, then closes files, connections and threads. Later calls reject with fault `closed`. */

@@ -146,6 +146,25 @@ export type UnknownReason =
   /** The key is still valid, but the server has rejected the request for a day, or attempts have failed for 35 days. */
   | 'keeps-failing'
 
+/** A person has dealt with the alert that has this `reason` and `sinceMs`. */
+export interface Acknowledgment {
+  readonly reason: string
+  readonly sinceMs: number
+  readonly by: string
+  readonly why: string
+  readonly atMs: number
+}
+
+/**
+ * The fields that 0.1.0 and 0.2.0 do not know, and drop when they rewrite the entry. So only alerts depend on them, and
+ * no rule about sending.
+ */
+export interface EntryNotes {
+  /** No caller has received the entry's rejection. */
+  readonly unseen?: true | undefined
+  readonly acknowledged?: readonly Acknowledgment[] | undefined
+}
+
 /** The fields that entries have in every state. */
 export interface EntryBase extends OperationName {
   /** Incremented on every change, for optimistic locking. */
@@ -190,6 +209,7 @@ export interface EntryBase extends OperationName {
   readonly evidence: readonly EvidenceRecord[]
   /** How many lookups found nothing. */
   readonly misses: number
+  readonly notes?: EntryNotes | undefined
 }
 
 /** When a deliverable entry may be tried again. */
@@ -307,7 +327,7 @@ export function getQuietAtMs(entry: JournalEntry, exceptAttempt: number): number
   const last = entry.attempts.findLast(
     (attempt) => attempt.number !== exceptAttempt && mayBeUnderWay.includes(attempt.result),
   )
-  return last === undefined ? 0 : last.beganAtMs + entry.longestRequestMs
+  return last ? last.beganAtMs + entry.longestRequestMs : 0
 }
 
 /**
@@ -376,6 +396,7 @@ export type EntryDraft = Omit<
   | 'contradiction'
   | 'evidence'
   | 'misses'
+  | 'notes'
 >
 
 /**

@@ -35,6 +35,9 @@ import { isClientError } from './reply.ts'
 import type { ReplyFacts } from './reply.ts'
 import type { Receipt, Rejection, Verdict } from './verdict.ts'
 
+/** A rejection is stored as unseen, because its caller may die or time out during the write. The caller removes the mark. */
+const UNSEEN = { unseen: true } as const
+
 /**
  * Replaces the body of a batch that has not been attempted yet, and optionally its due time. If another client has
  * begun an attempt meanwhile, storing the result fails on the version check.
@@ -181,7 +184,7 @@ function shiftTimesBack(entry: JournalEntry, byMs: number): JournalEntry {
     attempts: entry.attempts.map((attempt) => ({
       ...attempt,
       beganAtMs: earlier(attempt.beganAtMs),
-      ...(attempt.endedAtMs === undefined ? {} : { endedAtMs: earlier(attempt.endedAtMs) }),
+      ...(attempt.endedAtMs !== undefined && { endedAtMs: earlier(attempt.endedAtMs) }),
     })),
     lastAmbiguousAtMs: earlier(entry.lastAmbiguousAtMs),
     claim: claim && { ...claim, untilMs: earlier(claim.untilMs) },
@@ -219,24 +222,26 @@ function applyEvidenceEvent(
   if (isRepeat && isFinal(entry)) return entry
   const noted = { ...entry, evidence: records, misses: take === 'miss' ? entry.misses + 1 : entry.misses }
   if (take === 'miss') return noted
-  const said = toReportedResult(evidence)
-  const isPaidLater = said.receipt !== null && mayBePaidLater(entry)
+  const reported = toReportedResult(evidence)
+  const isPaidLater = reported.receipt !== null && mayBePaidLater(entry)
   const isSettled = entry.contradiction
     ? evidence.source !== 'decision'
-    : isFinal(entry) && !isPaidLater && !isSameResult(entry, said)
-  if (isSettled) return addContradiction(noted, null, said, nowMs)
-  if (isFinal(entry) && !isPaidLater && !entry.contradiction) return confirmRejection(noted, said)
+    : isFinal(entry) && !isPaidLater && !isSameResult(entry, reported)
+  if (isSettled) return addContradiction(noted, null, reported, nowMs)
+  if (isFinal(entry) && !isPaidLater && !entry.contradiction) return confirmRejection(noted, reported)
   const base = { ...getEntryBase(noted), contradiction: null }
-  const next: JournalEntry = said.receipt
-    ? { ...base, state: 'succeeded', receipt: said.receipt, settledAtMs: nowMs }
-    : { ...base, state: 'rejected', rejection: said.rejection, settledAtMs: nowMs }
+  // A lookup may run in the background, whereas webhooks and decisions come from the application.
+  const notes = evidence.source === 'look-up' ? UNSEEN : undefined
+  const next: JournalEntry = reported.receipt
+    ? { ...base, state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }
+    : { ...base, state: 'rejected', rejection: reported.rejection, settledAtMs: nowMs, notes }
   // Two different receipts may mean a double charge, which needs a manual decision.
   const held = getStoredReceipt(entry)
   const isAnother =
     evidence.source !== 'decision' &&
     held !== null &&
-    said.receipt !== null &&
-    isDifferentEffect(entry, held, said.receipt)
+    reported.receipt !== null &&
+    isDifferentEffect(entry, held, reported.receipt)
   return isAnother ? addContradiction(next, null, { word: 'accepted', receipt: held, rejection: null }, nowMs) : next
 }
 
@@ -252,23 +257,16 @@ type ReportedResult =
   | { readonly word: 'refused'; readonly receipt: null; readonly rejection: Rejection }
 
 function toReportedResult(evidence: Evidence): ReportedResult {
-  switch (evidence.found) {
-    case 'applied':
-      return { word: 'succeeded', receipt: evidence.receipt, rejection: null }
-    case 'not-applied':
-      return { word: 'refused', receipt: null, rejection: { ...evidence.rejection, kind: 'not-applied' } }
-    case 'nothing':
-      // The server has not seen the key, so another device's request with it could still succeed.
-      return { word: 'refused', receipt: null, rejection: { kind: 'not-applied', status: 0, behindKey: false } }
-    default:
-      throw new UnreachableError(evidence)
-  }
+  if (evidence.found === 'applied') return { word: 'succeeded', receipt: evidence.receipt, rejection: null }
+  // If the server has not seen the key, another device's request with it could still succeed.
+  const rejection = evidence.found === 'nothing' ? { status: 0, behindKey: false } : evidence.rejection
+  return { word: 'refused', receipt: null, rejection: { ...rejection, kind: 'not-applied' } }
 }
 
-function isSameResult(entry: JournalEntry, said: ReportedResult): boolean {
+function isSameResult(entry: JournalEntry, reported: ReportedResult): boolean {
   if (entry.state === 'succeeded')
-    return said.receipt !== null && !isDifferentEffect(entry, entry.receipt, said.receipt)
-  return said.receipt === null
+    return reported.receipt !== null && !isDifferentEffect(entry, entry.receipt, reported.receipt)
+  return reported.receipt === null
 }
 
 /** Whether two receipts stand for two effects. A receipt whose ID is just the key matches any effect under that key. */
@@ -282,20 +280,22 @@ function mayBePaidLater(entry: JournalEntry): boolean {
 }
 
 function getStoredReceipt(entry: JournalEntry): Receipt | null {
-  return entry.state === 'succeeded' || entry.state === 'accepted' || entry.state === 'unknown' ? entry.receipt : null
+  return 'receipt' in entry ? entry.receipt : null
 }
 
 /**
  * Removes the bodies and attempts from a final entry. Keeps its IDs, state and receipt ID, so that a repeated call is
  * still deduplicated. Returns an open or contradicted entry unchanged.
+ *
+ * @param expected replaces the entry's own
  */
-export function pruneEntry(entry: JournalEntry): JournalEntry {
+export function pruneEntry(entry: JournalEntry, expected: JournalEntry['expected'] = {}): JournalEntry {
   if (!isFinal(entry) || entry.contradiction) return entry
   const lean = {
     ...entry,
     version: entry.version + 1,
     request: { ...entry.request, body: null, headers: {} },
-    expected: {},
+    expected,
     attempts: [],
   }
   if (lean.state === 'succeeded') return { ...lean, receipt: { id: lean.receipt.id, reply: {} } }
@@ -370,7 +370,7 @@ function applyAttemptStart(entry: DeliverableEntry, claim: Claim, nowMs: number)
 function applyVerdict(entry: JournalEntry, event: EntryEvent & { kind: 'replied' }, nowMs: number): JournalEntry {
   const { verdict } = event
   const ended = (why?: string, result: AttemptResult = verdict.kind): JournalEntry =>
-    endAttempt(entry, event, { result, ...(why === undefined ? {} : { why }) }, nowMs)
+    endAttempt(entry, event, { result, ...(why && { why }) }, nowMs)
   switch (verdict.kind) {
     case 'succeeded':
     case 'accepted':
@@ -483,13 +483,13 @@ function applyReceipt(
 function applyRejection(
   entry: JournalEntry,
   event: EntryEvent & { kind: 'replied' },
-  said: Rejection,
+  reported: Rejection,
   nowMs: number,
 ): JournalEntry {
   // If the server forgets a rejected key, an earlier attempt that is still in flight may succeed. A rejection also
   // says nothing about attempts that had another key in the header.
   const isOfOne = (event.freesKey && nowMs < getQuietAtMs(entry, event.attempt)) || findKeySpendingAttempt(entry)
-  const rejection = isOfOne ? { ...said, behindKey: false } : said
+  const rejection = isOfOne ? { ...reported, behindKey: false } : reported
   const isBelieved = rejection.behindKey || !isInDoubt(entry, event.attempt)
   const noted = endAttempt(entry, event, { result: isBelieved ? 'refused' : 'refused-unproven' }, nowMs)
   if (!isBelieved) return setReason(noted, 'refused-unproven')
@@ -497,8 +497,9 @@ function applyRejection(
     return addContradiction(noted, event, { word: 'refused', receipt: null, rejection }, nowMs)
   }
   // Even a mismatched receipt proves that the server did something, and a rejection does not undo that.
-  const isSettled = !isDeliverable(noted) && !(noted.state === 'unknown' && noted.receipt === null)
-  return !isSettled ? { ...getEntryBase(noted), state: 'rejected', rejection, settledAtMs: nowMs } : noted
+  return isDeliverable(noted) || (noted.state === 'unknown' && !noted.receipt)
+    ? { ...getEntryBase(noted), state: 'rejected', rejection, settledAtMs: nowMs, notes: UNSEEN }
+    : noted
 }
 
 /** Records the first result that contradicts the entry's state. The state itself does not change. */

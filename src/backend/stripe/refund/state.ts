@@ -121,6 +121,7 @@ export function encodeRefund(refund: StoredRefund, nowMs: number): JournalEntry 
   const base = {
     ...getEntryBase(entry),
     version: entry.version + 1,
+    highestWallMs: status === getRefundFacts(entry)?.['status'] ? entry.highestWallMs : nowMs,
     contradiction: null,
     expected: { ...entry.expected, ...price, facts },
     droppedInDoubt: uncertain?.count ?? 0,
@@ -132,7 +133,11 @@ export function encodeRefund(refund: StoredRefund, nowMs: number): JournalEntry 
     return { ...base, claim: entry.claim, state: 'accepted', receipt, progress: 'processing', nextAction: null }
   if (RETURNED.includes(status)) return { ...base, state: 'succeeded', receipt, settledAtMs: nowMs }
   const rejection = { kind: 'not-applied', code: facts.code || status, status: 0, behindKey: true } as const
-  return { ...base, state: 'rejected', rejection, settledAtMs: nowMs }
+  // The customer is still owed the money, so this raises an alert even after `onRefundFailed`. Only a rejection that
+  // goes straight to the caller does not: it was never stored with its callback due.
+  const isSeenByCaller = state.kind === 'refused' && getRefundFacts(entry)?.['status'] !== 'refused'
+  const notes = refund.isOwn && !isSeenByCaller ? { notes: { ...entry.notes, unseen: true } as const } : {}
+  return { ...base, ...notes, state: 'rejected', rejection, settledAtMs: nowMs }
 }
 
 function encodeStatus(state: RefundState): string {

@@ -1,0 +1,229 @@
+/** Finds the money in a journal that is waiting for a person, and records that a person has dealt with it. */
+import { decodeRevision, encodeRevision, isOrderEntry } from '../backend/stripe/order/state.ts'
+import type { BillingClient } from '../core/client/api.ts'
+import { getInternals } from '../core/client/internals.ts'
+import { assertKnownOptions, assertObject, readMs } from '../core/client/option-readers.ts'
+import { mustBe } from '../core/errors.ts'
+import { throwUnexplainedConflict } from '../core/journal/journal.ts'
+import type { JournalStore, NewestFilter, Page } from '../core/journal/store.ts'
+import { OPEN_STATES } from '../core/model/entry.ts'
+import type { Acknowledgment, JournalEntry } from '../core/model/entry.ts'
+import { readName } from '../core/model/identifiers.ts'
+import { MINUTE_MS } from '../core/model/time.ts'
+import { dependsOnRevisions, findProblem, listProblems, skipIfUnreadable } from './alert-rules.ts'
+import type { Problem } from './alert-rules.ts'
+import { readAmounts } from './amounts.ts'
+import type { Amounts } from './amounts.ts'
+
+/** An operation, order or refund that needs a person. */
+export interface EntryAlert extends Problem, Amounts {
+  readonly key: string
+  readonly endpoint: string
+  readonly scope: string
+  readonly kind: string
+  readonly subject: string | null
+  readonly operationId: string
+  readonly revision: number
+}
+
+/** A webhook that the inbox has stored, and that no handler has completed. */
+export interface WebhookAlert {
+  readonly reason: 'webhook-failing'
+  readonly source: string
+  readonly account: string
+  readonly id: string
+  /** When it arrived, as a Unix time in milliseconds. */
+  readonly sinceMs: number
+}
+
+/** Entries that are damaged, or that a newer version of billonce has written. They are not sent. */
+export interface UnreadableAlert {
+  readonly reason: 'unreadable'
+  readonly count: number
+}
+
+/** Switch on `reason`. */
+export type Alert = EntryAlert | WebhookAlert | UnreadableAlert
+
+interface FailingWebhook extends Pick<WebhookAlert, 'source' | 'account' | 'id'> {
+  readonly receivedAt: Date
+}
+
+export interface AlertOptions {
+  /** How long a delivery, a callback or a webhook may take before it counts, in milliseconds. @default 30 minutes */
+  readonly olderThanMs?: number | undefined
+  /** Only entries of this scope. @default all scopes */
+  readonly scope?: string | undefined
+  /** Only entries of this endpoint. @default all endpoints */
+  readonly endpoint?: string | undefined
+  /** Your inbox from `billonce/inbox`, to include its failing webhooks. */
+  readonly inbox?: { listFailing(): Promise<readonly FailingWebhook[]> } | undefined
+}
+
+const DEFAULT_OLDER_THAN_MS = 30 * MINUTE_MS
+const PAGE_SIZE = 256
+/** A rejection is stored first, and marked as seen by its caller in a second write. This is the time for that write. */
+const SEEN_WITHIN_MS = 1000
+
+/**
+ * Answers "does any money need a person?" for all scopes and endpoints of a journal. An alert stays until its cause is
+ * gone or you call {@link acknowledgeAlert}. It changes and sends nothing.
+ *
+ * @param source a journal, or any client that uses it
+ * @returns the alerts, oldest first; empty if all is well
+ * @throws {InvalidInputError} an option is invalid
+ * @throws {JournalUnavailableError} the journal could not be read. Treat that as an alert too
+ * @example
+ * const alerts = await findAlerts(billing)
+ * if (alerts.length > 0) console.error(`${alerts.length} billing alerts. Run: npx billonce alerts`)
+ */
+export async function findAlerts(source: BillingClient | JournalStore, options: AlertOptions = {}): Promise<Alert[]> {
+  const store = getStore(source)
+  assertKnownOptions(options, ['endpoint', 'inbox', 'olderThanMs', 'scope'], '')
+  const { endpoint, scope, inbox } = options
+  // Any other value would match no entry, and so report that all is well.
+  for (const [name, value] of Object.entries({ endpoint, scope }))
+    mustBe(value === undefined || (typeof value === 'string' && value !== ''), name, 'a non-empty string')
+  mustBe(inbox === undefined || typeof inbox?.listFailing === 'function', 'inbox', 'an inbox from createInbox')
+  const olderThanMs = readMs(options.olderThanMs, 'olderThanMs', DEFAULT_OLDER_THAN_MS, 0, Number.MAX_SAFE_INTEGER)
+  const nowMs = await readClock(store)
+
+  // A map, because an entry that is settled during the scan is listed twice.
+  const found = new Map<string, EntryAlert>()
+  let unreadable = 0
+  const check = async (entry: JournalEntry): Promise<void> => {
+    const id = JSON.stringify([entry.endpoint, entry.key])
+    const revisions = dependsOnRevisions(entry) ? await readRevisions(store, entry) : []
+    const problem = findProblem(entry, revisions, nowMs, olderThanMs)
+    if (problem) found.set(id, toEntryAlert(entry, problem))
+    else found.delete(id)
+  }
+  const justRejected: JournalEntry[] = []
+  // Open entries come first, so that an entry that is settled meanwhile is not missed.
+  for (const filter of [{ states: OPEN_STATES }, { states: FINAL_STATES, flagged: true }] as const) {
+    for await (const { entries, unreadable: count } of listPages(store, { endpoint, scope, ...filter })) {
+      unreadable += count
+      await Promise.all(entries.map(check))
+      justRejected.push(...entries.filter((entry) => isJustRejected(entry, nowMs)))
+    }
+  }
+  if (justRejected.length > 0) await new Promise((resolve) => setTimeout(resolve, SEEN_WITHIN_MS))
+  await Promise.all(
+    justRejected.map(async (entry) => await check((await store.get(entry.endpoint, entry.key)) ?? entry)),
+  )
+
+  const webhooks = ((await inbox?.listFailing()) ?? [])
+    .map(toWebhookAlert)
+    .filter(({ sinceMs }) => nowMs - sinceMs >= olderThanMs)
+  const alerts = [...found.values(), ...webhooks].sort((a, b) => a.sinceMs - b.sinceMs)
+  return unreadable > 0 ? [{ reason: 'unreadable', count: unreadable }, ...alerts] : alerts
+}
+
+/**
+ * Records that a person has dealt with an alert, so that {@link findAlerts} no longer returns it. Nothing else changes:
+ * an undelivered entry is still sent, and a new problem of the same entry raises a new alert.
+ *
+ * @param source a journal, or any client that uses it
+ * @param alert an alert about an entry, from {@link findAlerts}
+ * @param note who decided, and why. Both are stored
+ * @returns `false` if the entry no longer has this problem
+ * @throws {InvalidInputError} the note is invalid, or the alert is about a webhook or unreadable entries
+ * @throws {JournalUnavailableError} the journal failed; call again
+ * @example
+ * for (const alert of await findAlerts(billing, { scope: 'org_42' })) {
+ *   if (alert.reason === 'rejected') await acknowledgeAlert(billing, alert, { by: 'Ada', why: 'billed by invoice' })
+ * }
+ */
+export async function acknowledgeAlert(
+  source: BillingClient | JournalStore,
+  alert: Pick<EntryAlert, 'endpoint' | 'key' | 'reason' | 'sinceMs'>,
+  note: { readonly by: string; readonly why: string },
+): Promise<boolean> {
+  const store = getStore(source)
+  mustBe(typeof alert?.key === 'string' && typeof alert.endpoint === 'string', 'alert', 'an alert about an entry')
+  assertObject(note, 'note')
+  const { endpoint, key, reason, sinceMs } = alert
+  const record = { reason, sinceMs, by: readName(note.by, 'by'), why: readName(note.why, 'why') }
+  const isSame = (one: { readonly reason: string; readonly sinceMs: number }): boolean =>
+    one.reason === reason && one.sinceMs === sinceMs
+  const atMs = await readClock(store)
+  for (let lostVersion: number | undefined; ;) {
+    const entry = await store.get(endpoint, key)
+    if (!entry) return false
+    if (entry.version === lostVersion) throwUnexplainedConflict()
+    if (entry.notes?.acknowledged?.some(isSame)) return true
+    const revisions = await readRevisions(store, entry)
+    if (!listProblems(entry, revisions).some(isSame)) return false
+    if (await store.replace(addAcknowledgment(entry, revisions, { ...record, atMs }))) return true
+    lostVersion = entry.version
+  }
+}
+
+const FINAL_STATES = ['succeeded', 'rejected', 'canceled'] as const
+
+function getStore(source: BillingClient | JournalStore): JournalStore {
+  const isStore = typeof (source as Partial<JournalStore> | undefined)?.listDeliverable === 'function'
+  return isStore ? (source as JournalStore) : getInternals(source).journal.store
+}
+
+async function readClock({ clock }: JournalStore): Promise<number> {
+  await clock?.look()
+  return clock?.atMs(Date.now()) ?? Date.now()
+}
+
+async function* listPages(store: JournalStore, filter: NewestFilter): AsyncGenerator<Page> {
+  let after: string | undefined
+  do {
+    const page =
+      filter.flagged && store.listNewest
+        ? await store.listNewest(filter, PAGE_SIZE, after)
+        : await store.list(filter, PAGE_SIZE, after)
+    yield page
+    after = page.next
+  } while (after !== undefined)
+}
+
+async function readRevisions(store: JournalStore, entry: JournalEntry): Promise<readonly JournalEntry[]> {
+  const { endpoint, scope, kind, subject, operationId } = entry
+  const all = await store.history({ scope, kind, operationId }).catch(skipIfUnreadable)
+  return all.filter((other) => other.endpoint === endpoint && other.subject === subject)
+}
+
+function isJustRejected(entry: JournalEntry, nowMs: number): boolean {
+  return entry.state === 'rejected' && entry.notes?.unseen === true && nowMs - entry.settledAtMs < SEEN_WITHIN_MS
+}
+
+/** The next version of the entry. */
+function addAcknowledgment(
+  entry: JournalEntry,
+  revisions: readonly JournalEntry[],
+  record: Acknowledgment,
+): JournalEntry {
+  const { reason } = record
+  const acknowledged = [...(entry.notes?.acknowledged ?? []), record]
+  let next = toNextVersion(entry)
+  // Evidence cannot decide about an order, so the acknowledgment ends its contradiction, which is an unexpected payment.
+  if (reason === 'contradicted' && isOrderEntry(entry)) {
+    next = { ...next, contradiction: null }
+    const second = listProblems(next, revisions).find((problem) => problem.reason === 'paid-twice')
+    if (second) acknowledged.push({ ...record, reason: second.reason, sinceMs: second.sinceMs })
+  }
+  const isAboutRejection = reason === 'rejected' || reason === 'refund-failed'
+  return { ...next, notes: { ...entry.notes, ...(isAboutRejection && { unseen: undefined }), acknowledged } }
+}
+
+/** A try that 0.1.0 or 0.2.0 began is recognized by the entry's version, so it is stored before that changes. */
+function toNextVersion(entry: JournalEntry): JournalEntry {
+  const revision = isOrderEntry(entry) ? decodeRevision(entry) : undefined
+  if (revision?.state.kind !== 'open' || revision.tries.length === 0) return { ...entry, version: entry.version + 1 }
+  return { ...encodeRevision(revision, entry.highestWallMs), contradiction: entry.contradiction }
+}
+
+function toEntryAlert(entry: JournalEntry, problem: Problem): EntryAlert {
+  const { key, endpoint, scope, kind, subject, operationId, revision } = entry
+  return { ...problem, key, endpoint, scope, kind, subject, operationId, revision, ...readAmounts(entry) }
+}
+
+function toWebhookAlert({ source, account, id, receivedAt }: FailingWebhook): WebhookAlert {
+  return { reason: 'webhook-failing', source, account, id, sinceMs: receivedAt.getTime() }
+}

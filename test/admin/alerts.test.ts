@@ -1,0 +1,387 @@
+/** `findAlerts` and `acknowledgeAlert` for the writes of a client: each fault raises an alert, and healthy work does not. */
+import { forgetfulJournal, JournalUnavailableError, standard } from 'billonce'
+import { acknowledgeAlert, findAlerts, prune, reconcile, recordEvidence, retryRejected } from 'billonce/admin'
+import type { EntryAlert } from 'billonce/admin'
+import { decodeEntry, encodeEntry } from 'billonce/extend'
+import type { JournalStore } from 'billonce/extend'
+import { journaledFetch, stripeApi } from 'billonce/fetch'
+import { meter } from 'billonce/meter'
+import { delay, loseReply, savedFailure, status } from 'billonce/testing'
+import { describe, expect, test } from 'vitest'
+import { coffee, pass, SCOPE, settled, setUp, viewsOf, virtualTime, vouch } from '../support/world.ts'
+import type { World } from '../support/world.ts'
+
+virtualTime()
+
+const MINUTE_MS = 60_000
+const HOUR_MS = 3_600_000
+const DAY_MS = 86_400_000
+const order = { operationId: 'order-1' }
+const charge = { kind: 'charge', ...order }
+const job = { kind: 'usage', operationId: 'job-1' }
+const tokens = { meter: 'tokens', quantity: 900 }
+const declined = { ...coffee, paymentMethod: 'pm_declined' }
+const note = { by: 'Ada', why: 'billed by invoice' }
+const unknownMeter = (times = 1) => status(400, { times, body: { error: { code: 'unknown_meter' } } })
+
+async function listAlerts({ journal }: World): Promise<EntryAlert[]> {
+  return (await settled(findAlerts(journal))) as EntryAlert[]
+}
+
+async function summarize(world: World): Promise<string[]> {
+  return (await listAlerts(world)).map(({ reason, detail }) => `${reason}: ${detail}`)
+}
+
+async function rejectInBackground({ billing, receiver }: World): Promise<void> {
+  receiver.faults.add(unknownMeter())
+  await billing.recordUsage(tokens, { operationId: job.operationId, background: true })
+  await settled(billing.resume())
+}
+
+async function holdBack({ billing, receiver }: World, httpStatus: number): Promise<void> {
+  receiver.faults.add(status(httpStatus))
+  await settled(billing.charge(coffee, order))
+  await pass(40 * MINUTE_MS)
+}
+
+/** Each fault, with the alert that it has to raise. */
+const FAULTS: readonly (readonly [name: string, alert: unknown, cause: (world: World) => Promise<unknown>])[] = [
+  ['background usage is rejected', 'rejected: unknown_meter', rejectInBackground],
+  [
+    'a background charge expires, because its credentials were revoked',
+    'expired: send-before',
+    async (world) => {
+      await holdBack(world, 401)
+      await pass(HOUR_MS)
+      await settled(world.billing.resume())
+    },
+  ],
+  ['the server keeps responding with 401', 'undelivered: unauthorized', (world) => holdBack(world, 401)],
+  ['the server keeps responding with 403', 'undelivered: unauthorized', (world) => holdBack(world, 403)],
+  ['the server keeps responding with 404', 'undelivered: misrouted', (world) => holdBack(world, 404)],
+  ['the server keeps responding with 503', 'undelivered: no-clear-reply', (world) => holdBack(world, 503)],
+  [
+    'no process resumes another tenant',
+    'undelivered: no-credentials',
+    async ({ another }) => {
+      const tenant = another({ scope: 'org_7/test', credentials: () => Promise.reject(new Error('Revoked.')) })
+      await settled(tenant.recordUsage(tokens, order))
+      await tenant.close()
+      await pass(HOUR_MS)
+    },
+  ],
+  [
+    'the caller times out before the decline',
+    'rejected: card_declined',
+    async ({ billing, receiver }) => {
+      receiver.faults.add(delay(5000))
+      expect((await settled(billing.charge(declined, { ...order, deadlineMs: 1000 }))).status).toBe('unknown')
+      await pass(MINUTE_MS)
+    },
+  ],
+  [
+    'the response is lost, and another process gets the decline',
+    'rejected: card_declined',
+    async ({ another, billing, receiver }) => {
+      receiver.faults.add(loseReply({ times: 1 }))
+      await settled(another({ retry: { maxAttempts: 1 } }).charge(declined, order))
+      await settled(billing.resume())
+    },
+  ],
+  [
+    'the caller times out while the decline is being stored',
+    'rejected: card_declined',
+    async ({ another, journal }) => {
+      const replace: JournalStore['replace'] = async (entry) => {
+        await new Promise((resolve) => setTimeout(resolve, 5000))
+        return await journal.replace(entry)
+      }
+      const client = another({ journal: { ...journal, replace } })
+      expect((await settled(client.charge(declined, { ...order, deadlineMs: 1000 }))).status).toBe('unknown')
+      await pass(MINUTE_MS)
+    },
+  ],
+  [
+    "a meter's batch is rejected",
+    'rejected: unknown_meter',
+    async ({ billing, receiver }) => {
+      receiver.faults.add(unknownMeter())
+      await meter(billing, 'tokens').add(900)
+      await pass(MINUTE_MS)
+    },
+  ],
+  [
+    "a meter's process ends with an open batch",
+    'undelivered: not-yet-tried',
+    async ({ billing }) => {
+      await meter(billing, 'tokens').add(900)
+      await billing.close()
+      await pass(HOUR_MS)
+    },
+  ],
+  [
+    'the outcome is unknown',
+    'unknown: recorded-failure',
+    async ({ billing, receiver }) => {
+      receiver.faults.add(savedFailure(500))
+      await settled(billing.charge(coffee, order))
+    },
+  ],
+  [
+    'a lookup finds that a debit has failed',
+    'rejected: not-applied',
+    async ({ billing }) => {
+      await billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, order)
+      await reconcile(billing, () => ({ found: 'not-applied' }))
+    },
+  ],
+  [
+    'a debit never gets its result',
+    'still-processing: processing',
+    async ({ billing }) => {
+      await billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, order)
+      await pass(22 * DAY_MS)
+    },
+  ],
+  [
+    'a webhook contradicts a receipt',
+    'contradicted: refused',
+    async ({ billing }) => {
+      await billing.charge(coffee, order)
+      await recordEvidence(billing, charge, { source: 'webhook', found: 'not-applied' })
+    },
+  ],
+  [
+    'a declined revision turns out to be paid, like the next one',
+    expect.stringMatching(/^paid-twice: ch_first, ch_/),
+    async ({ billing }) => {
+      await billing.charge(declined, order)
+      await billing.charge(coffee, { ...order, revision: 2 })
+      const paid = { found: 'applied', receipt: { id: 'ch_first' } } as const
+      await recordEvidence(billing, { ...charge, revision: 1 }, { source: 'webhook', ...paid })
+      await recordEvidence(billing, { ...charge, revision: 1 }, { source: 'decision', ...note, ...paid })
+    },
+  ],
+]
+
+test.each(FAULTS)('alerts, also after prune, until it is acknowledged: %s', async (_name, expected, cause) => {
+  const world = setUp()
+  await cause(world)
+  expect(await summarize(world)).toEqual([expected])
+  await settled(prune(world.another(), { finalMs: 0, namesMs: { usage: 0, charge: 0 } }))
+  expect(await summarize(world)).toEqual([expected])
+
+  const [alert] = await listAlerts(world)
+  expect(await acknowledgeAlert(world.journal, alert!, note)).toBe(true)
+  expect(await summarize(world)).toEqual([])
+  const { notes } = (await world.journal.get(alert!.endpoint, alert!.key))!
+  expect(notes?.acknowledged).toMatchObject([{ ...note, reason: alert!.reason }])
+})
+
+describe('stays quiet', () => {
+  test.each<readonly [string, (world: World) => Promise<unknown>]>([
+    ['for a decline that its caller saw', ({ billing }) => billing.charge(declined, order)],
+    [
+      'for a background decline that a repeated call has returned',
+      async ({ billing }) => {
+        await billing.charge(declined, { ...order, background: true })
+        await billing.resume()
+        await billing.charge(declined, order)
+      },
+    ],
+    [
+      'for a second card after a decline',
+      async ({ billing }) => {
+        await billing.charge(declined, order)
+        await billing.charge(coffee, { ...order, revision: 2 })
+      },
+    ],
+    [
+      'for a decline that an SDK has received',
+      async ({ journal }) => {
+        const respond = async (): Promise<Response> =>
+          await Promise.resolve(
+            Response.json({ error: { type: 'card_error', code: 'card_declined' } }, { status: 402 }),
+          )
+        const api = stripeApi({ baseUrl: 'https://stripe.test' })
+        const credentials = { authorization: 'Bearer sk_test_1' }
+        const { fetch } = journaledFetch({ api, scope: SCOPE, credentials, journal, fetch: respond })
+        const headers = { 'idempotency-key': 'order-1', 'content-type': 'application/x-www-form-urlencoded' }
+        await fetch('https://stripe.test/v1/payment_intents', { method: 'POST', headers, body: 'amount=1' })
+        expect((await journal.list({ states: ['rejected'] }, 10)).entries).toHaveLength(1)
+      },
+    ],
+    [
+      'for a write that its caller canceled',
+      async ({ billing, receiver }) => {
+        receiver.faults.add(status(401))
+        await billing.charge(coffee, order)
+        await billing.cancel(charge)
+      },
+    ],
+    [
+      "for a failed debit that the application's webhook handler recorded",
+      async ({ billing }) => {
+        await billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, order)
+        await recordEvidence(billing, charge, { source: 'webhook', found: 'not-applied' })
+      },
+    ],
+    [
+      'for a rejection that an older version stored',
+      async (world) => {
+        await rejectInBackground(world)
+        const [entry] = (await world.journal.list({}, 1)).entries
+        const fields = JSON.parse(encodeEntry({ ...entry!, version: entry!.version + 1 })) as unknown[]
+        await world.journal.replace(decodeEntry(JSON.stringify(fields.slice(0, -1))))
+      },
+    ],
+  ])('%s', async (_name, act) => {
+    const world = setUp()
+    await settled(act(world))
+    await pass(30 * DAY_MS)
+    expect(await summarize(world)).toEqual([])
+  })
+
+  test('during a short outage, unless olderThanMs is shorter', async () => {
+    const world = setUp({ receiver: { faults: [status(503)] } })
+    await settled(world.billing.charge(coffee, order))
+    await pass(20 * MINUTE_MS)
+    expect(await summarize(world)).toEqual([])
+    expect(await findAlerts(world.billing, { olderThanMs: 10 * MINUTE_MS })).toHaveLength(1)
+  })
+
+  test('while a meter collects a long batch, and while a debit is processing', async () => {
+    const world = setUp()
+    await meter(world.billing, 'tokens', { flushEveryMs: DAY_MS }).add(900)
+    await world.billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, order)
+    await pass(20 * HOUR_MS)
+    expect(await summarize(world)).toEqual([])
+  })
+
+  test('between the write of a decline and the write that marks it as seen', async () => {
+    const world = setUp()
+    const { journal } = world
+    let during: Promise<unknown> | undefined
+    const replace: JournalStore['replace'] = async (entry) => {
+      if (entry.state === 'rejected' && !entry.notes) {
+        during = findAlerts(journal)
+        await new Promise((resolve) => setTimeout(resolve, 100))
+      }
+      return await journal.replace(entry)
+    }
+    await settled(world.another({ journal: { ...journal, replace } }).charge(declined, order))
+    expect(await settled(during!)).toEqual([])
+  })
+})
+
+test.each([
+  ['fails', () => Promise.reject(new Error('The disk is full.'))],
+  ['hangs', () => new Promise<never>(() => {})],
+])('a caller gets its decline at once if the write that marks it as seen %s', async (_name, fail) => {
+  const world = setUp()
+  const { journal } = world
+  const replace: JournalStore['replace'] = (entry) => (entry.notes ? journal.replace(entry) : fail())
+  const startedAtMs = Date.now()
+  const outcome = await settled(world.another({ journal: { ...journal, replace } }).charge(declined, order))
+  expect(outcome.status).toBe('rejected')
+  expect(Date.now() - startedAtMs).toBeLessThan(1000)
+})
+
+test('an alert names the operation and its amount, in any scope and endpoint', async () => {
+  const world = setUp()
+  const tenant = world.another({ scope: 'org_7/test', endpoint: 'other' })
+  await rejectInBackground({ ...world, billing: tenant })
+  expect(await settled(findAlerts(world.billing))).toMatchObject([
+    { ...job, scope: 'org_7/test', endpoint: 'other', subject: 'tokens', revision: 1, quantity: 900, amount: null },
+  ])
+  expect(await findAlerts(world.billing, { scope: SCOPE })).toEqual([])
+  expect(await findAlerts(world.billing, { endpoint: 'third' })).toEqual([])
+})
+
+test('a retry ends the alert only if it succeeds', async () => {
+  const world = setUp()
+  await rejectInBackground(world)
+  await vouch(world.billing, job)
+  expect(await listAlerts(world)).toMatchObject([{ revision: 1 }])
+  world.receiver.faults.add(unknownMeter())
+  await retryRejected(world.billing, job)
+  expect(await listAlerts(world)).toMatchObject([{ revision: 2 }])
+  await vouch(world.billing, job)
+  await retryRejected(world.billing, job)
+  expect(await listAlerts(world)).toEqual([])
+})
+
+test('an acknowledgment does not hide a later problem of the same entry', async () => {
+  const world = setUp()
+  const expire = async (): Promise<void> => {
+    await pass(HOUR_MS)
+    await settled(world.billing.resume())
+  }
+  await holdBack(world, 401)
+  const [undelivered] = await listAlerts(world)
+  await acknowledgeAlert(world.billing, undelivered!, note)
+  await expire()
+  const [expired] = await listAlerts(world)
+  expect(expired?.reason).toBe('expired')
+  await acknowledgeAlert(world.billing, expired!, note)
+  await settled(world.billing.charge(coffee, order))
+  await expire()
+  expect(await summarize(world)).toEqual(['expired: send-before'])
+})
+
+test('an acknowledged entry is still delivered, and an outdated alert cannot be acknowledged', async () => {
+  const world = setUp({ receiver: { faults: [status(401, { times: 2 })] } })
+  await world.billing.charge(coffee, order)
+  await world.billing.charge(coffee, { operationId: 'order-2' })
+  await pass(40 * MINUTE_MS)
+  const [first, second] = await listAlerts(world)
+  await acknowledgeAlert(world.billing, first!, note)
+  await settled(world.billing.resume())
+  expect(world.receiver.ledger.effects).toHaveLength(2)
+  expect(await acknowledgeAlert(world.billing, second!, note)).toBe(false)
+})
+
+test('usage that the server no longer accepts raises an alert', async () => {
+  const world = setUp({ client: { dialect: { ...standard(), acceptanceMs: () => HOUR_MS } } })
+  world.receiver.faults.add(status(401, { times: 1 }))
+  await world.billing.recordUsage(tokens, order)
+  await pass(2 * HOUR_MS)
+  await settled(world.billing.resume())
+  expect(await summarize(world)).toEqual(['expired: too-late'])
+})
+
+test('prune removes an entry once its alert is acknowledged', async () => {
+  const world = setUp()
+  await rejectInBackground(world)
+  await pass(50 * DAY_MS)
+  expect(await prune(world.billing)).toEqual({ bodies: 0, operations: 0 })
+  await acknowledgeAlert(world.billing, (await listAlerts(world))[0]!, note)
+  expect(await prune(world.billing)).toEqual({ bodies: 0, operations: 1 })
+})
+
+test('lists have the amount and quantity of entries in any state, also after prune', async () => {
+  const world = setUp()
+  await world.billing.charge(declined, order)
+  await world.billing.recordUsage({ meter: 'tokens', quantity: '0.25' }, order)
+  const expected = [
+    { state: 'rejected', amount: 450, currency: 'eur', quantity: null },
+    { state: 'succeeded', amount: null, currency: null, quantity: '0.25' },
+  ]
+  expect(await viewsOf(world.billing)).toMatchObject(expected)
+  expect((await prune(world.billing, { finalMs: 0 })).bodies).toBe(2)
+  expect(await viewsOf(world.billing)).toMatchObject(expected)
+  expect(JSON.stringify(await world.journal.list({}, 10))).not.toContain('cus_1')
+})
+
+test('a journal that cannot be read is an error, not an empty list', async () => {
+  const journal = forgetfulJournal()
+  await journal.close()
+  await expect(findAlerts(journal)).rejects.toThrow(JournalUnavailableError)
+})
+
+test.each([{ scope: 42 }, { endpoint: '' }, { olderThan: 1 }, { olderThanMs: -1 }, { inbox: {} }])(
+  'rejects the options %j',
+  async (options) => {
+    await expect(findAlerts(forgetfulJournal(), options as object)).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT' })
+  },
+)

@@ -1,0 +1,287 @@
+/** `findAlerts` for Stripe orders and refunds, and the amounts that pruning keeps of them. */
+import { acknowledgeAlert, findAlerts, prune } from 'billonce/admin'
+import type { EntryAlert } from 'billonce/admin'
+import { savedFailure } from 'billonce/testing'
+import { expect, test } from 'vitest'
+import { decodeRevision, encodeRevision } from '../../src/backend/stripe/order/state.ts'
+import {
+  DAY_MS,
+  DEBIT,
+  DECLINED,
+  expiredKey,
+  HOUR_MS,
+  ID,
+  lastIntent,
+  MINUTE_MS,
+  openAdminClient,
+  postCharge,
+  runDyingJob,
+  runJob,
+  saveCard,
+  sendWebhook,
+  stripeError,
+  THREE_D_SECURE,
+  VISA,
+} from '../backend/stripe/guarantees/actions.ts'
+import { chairs, entryOf, openShop } from '../backend/stripe/shop.ts'
+import type { Shop } from '../backend/stripe/shop.ts'
+import { backUp, createJournal, restore } from '../backend/stripe/simulation/database.ts'
+import { pass, settled, viewsOf, virtualTime } from '../support/world.ts'
+
+virtualTime()
+
+const note = { by: 'Ada', why: 'settled by hand' }
+const fail = (): never => {
+  throw new Error('A bug.')
+}
+
+async function listAlerts({ journal }: Shop): Promise<EntryAlert[]> {
+  return (await settled(findAlerts(journal))) as EntryAlert[]
+}
+
+async function summarize(shop: Shop): Promise<string[]> {
+  return (await listAlerts(shop)).map(({ reason, detail }) => `${reason}: ${detail}`)
+}
+
+async function refund(shop: Shop): Promise<string> {
+  return (await settled(shop.payments.refund(ID, { id: 'return-7', amount: 500 }))).status
+}
+
+async function failRefund(shop: Shop): Promise<void> {
+  await postCharge(shop, VISA)
+  await refund(shop)
+  await pass(5 * DAY_MS)
+  shop.stripe.settleRefund(shop.stripe.ledger.refunds[0]!.id, 'failed', 'declined')
+  await sendWebhook(shop, 'refund.failed')
+}
+
+/** Resumes for an hour, as `start()` would. */
+async function keepRunning(shop: Shop): Promise<void> {
+  for (let run = 0; run < 4; run += 1) {
+    await pass(15 * MINUTE_MS)
+    await settled(shop.payments.resume())
+  }
+}
+
+test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise<unknown>]>([
+  [
+    'onPaid keeps throwing',
+    'callback-due: onPaid',
+    async (shop) => {
+      shop.payments = shop.newBackend({ onPaid: fail })
+      await postCharge(shop, VISA)
+      expect(await summarize(shop)).toEqual([])
+      await keepRunning(shop)
+    },
+  ],
+  [
+    'onFailed keeps throwing',
+    'callback-due: onFailed',
+    async (shop) => {
+      shop.payments = shop.newBackend({ onFailed: fail })
+      await postCharge(shop, DEBIT)
+      shop.stripe.settle(lastIntent(shop), 'failed')
+      await keepRunning(shop)
+    },
+  ],
+  [
+    'a job dies after its confirm, and no process resumes',
+    'undelivered: payment-try',
+    async (shop) => {
+      await runDyingJob(shop, saveCard(shop, VISA), 'after confirm')
+      await pass(HOUR_MS)
+    },
+  ],
+  [
+    'a job dies, and the secret key has expired',
+    'undelivered: payment-try',
+    async (shop) => {
+      await runDyingJob(shop, saveCard(shop, VISA), 'before create')
+      shop.stripe.faults.add(expiredKey())
+      await keepRunning(shop)
+    },
+  ],
+  [
+    'a debit never gets its result',
+    'still-processing: processing',
+    async (shop) => {
+      await postCharge(shop, DEBIT)
+      await pass(20 * DAY_MS)
+      expect(await summarize(shop)).toEqual([])
+      await pass(2 * DAY_MS)
+    },
+  ],
+  [
+    'an order is paid twice after a restored backup',
+    expect.stringMatching(/^(paid-twice|contradicted): pi_/),
+    async (shop) => {
+      const backup = await backUp(shop.journal)
+      await postCharge(shop, DEBIT)
+      const debit = lastIntent(shop)
+      await pass(2 * DAY_MS)
+      Object.assign(shop, { journal: await restore(backup) })
+      shop.payments = shop.newBackend({ journal: shop.journal })
+      await postCharge(shop, VISA)
+      shop.stripe.settle(debit, 'succeeded')
+      await sendWebhook(shop, 'payment_intent.succeeded')
+      expect(shop.stripe.ledger.charges).toHaveLength(2)
+    },
+  ],
+  ['a refund fails days later', 'refund-failed: declined', failRefund],
+  [
+    'onRefundFailed keeps throwing',
+    'callback-due: onRefundFailed',
+    async (shop) => {
+      shop.payments = shop.newBackend({ onRefundFailed: fail })
+      await failRefund(shop)
+      expect(await summarize(shop)).toEqual([])
+      await keepRunning(shop)
+    },
+  ],
+  [
+    'onReversed keeps throwing',
+    'callback-due: onReversed',
+    async (shop) => {
+      shop.payments = shop.newBackend({ onReversed: fail })
+      await postCharge(shop, VISA)
+      shop.stripe.dispute(lastIntent(shop))
+      await sendWebhook(shop, 'charge.dispute.created')
+      await keepRunning(shop)
+    },
+  ],
+  [
+    'a refund has no result',
+    'undelivered: checking',
+    async (shop) => {
+      await postCharge(shop, VISA)
+      shop.stripe.faults.add(savedFailure(500))
+      expect(await refund(shop)).toBe('checking')
+      await pass(HOUR_MS)
+    },
+  ],
+  [
+    'a refund is given up',
+    'unknown: recorded-failure',
+    async (shop) => {
+      await postCharge(shop, VISA)
+      shop.stripe.faults.add(savedFailure(500, { when: ({ method }) => method === 'POST' }))
+      await refund(shop)
+      await pass(DAY_MS)
+      await keepRunning(shop)
+    },
+  ],
+  [
+    'Stripe rejects a refund after its caller got "checking"',
+    'refund-failed: charge_disputed',
+    async (shop) => {
+      await postCharge(shop, VISA)
+      const outage = stripeError(429, {}, { when: ({ path }) => path.includes('refunds') })
+      shop.stripe.faults.add(outage)
+      expect(await refund(shop)).toBe('checking')
+      shop.stripe.faults.remove(outage)
+      shop.stripe.dispute(lastIntent(shop))
+      await keepRunning(shop)
+    },
+  ],
+])('alerts, also after prune, until it is acknowledged: %s', async (_name, expected, cause) => {
+  const shop = openShop({ journal: createJournal(90 * DAY_MS), stripe: { cancelsDebits: false } })
+  await cause(shop)
+  expect(await summarize(shop)).toEqual([expected])
+  await settled(prune(openAdminClient(shop), { finalMs: 0 }))
+  const alerts = await listAlerts(shop)
+  expect(alerts).toMatchObject([{ operationId: ID, amount: expect.any(Number) }])
+  expect(await acknowledgeAlert(shop.journal, alerts[0]!, note)).toBe(true)
+  expect(await summarize(shop)).toEqual([])
+})
+
+test.each<readonly [string, (shop: Shop) => Promise<unknown>]>([
+  ['a paid order', (shop) => postCharge(shop, VISA)],
+  ['a customer who left after a decline', (shop) => postCharge(shop, DECLINED)],
+  ['a customer who left at 3-D Secure', (shop) => postCharge(shop, THREE_D_SECURE)],
+  ['a declined saved card that its job saw', (shop) => runJob(shop, saveCard(shop, DECLINED))],
+  [
+    'an order that was paid after its price changed',
+    async (shop) => {
+      await postCharge(shop, DECLINED)
+      shop.orders.set(ID, { ...chairs, amount: 4500 })
+      await postCharge(shop, VISA)
+    },
+  ],
+  [
+    'a canceled order',
+    async (shop) => {
+      await postCharge(shop, DECLINED)
+      await settled(shop.payments.cancel(ID))
+    },
+  ],
+  [
+    'a refund, and a rejected refund that its caller saw',
+    async (shop) => {
+      await postCharge(shop, VISA)
+      expect(await refund(shop)).toBe('refunded')
+      expect((await settled(shop.payments.refund(ID, { id: 'too-much', amount: 9000 }))).status).toBe('refused')
+    },
+  ],
+  [
+    'an open dispute that onReversed has reported',
+    async (shop) => {
+      shop.payments = shop.newBackend({ onReversed() {} })
+      await postCharge(shop, VISA)
+      shop.stripe.dispute(lastIntent(shop))
+      await sendWebhook(shop, 'charge.dispute.created')
+    },
+  ],
+])('stays quiet for %s', async (_name, act) => {
+  const shop = openShop()
+  await act(shop)
+  await pass(30 * DAY_MS)
+  expect(await summarize(shop)).toEqual([])
+  await keepRunning(shop)
+  expect(await summarize(shop)).toEqual([])
+})
+
+test('onPaid still runs after its alert was acknowledged', async () => {
+  const shop = openShop()
+  await runJob(shop, saveCard(shop, VISA), shop.newBackend({ onPaid: fail }))
+  await pass(HOUR_MS)
+  await acknowledgeAlert(shop.journal, (await listAlerts(shop))[0]!, note)
+  await settled(shop.payments.resume())
+  expect(shop.told).toEqual([ID])
+})
+
+test('an acknowledgment keeps a try that an older version began', async () => {
+  const shop = openShop()
+  await runDyingJob(shop, saveCard(shop, VISA), 'before confirm')
+  // Version 0.2.0 stores no tries. It leaves the card in the body of the entry's second version.
+  const older = openShop()
+  await older.journal.insert({ ...(await entryOf(shop))!, version: 2, attempts: [], claim: null }, [])
+  await pass(HOUR_MS)
+  await acknowledgeAlert(older.journal, (await listAlerts(older))[0]!, note)
+  expect(await summarize(older)).toEqual([])
+  await settled(shop.newBackend({ journal: older.journal }).resume())
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test('acknowledging an unexpected payment clears the contradiction of its order', async () => {
+  const shop = openShop()
+  await postCharge(shop, VISA)
+  const receipt = { id: 'pi_other', status: 'unexpected', reply: {} }
+  const contradiction = { atMs: Date.now(), attempt: null, word: 'receipt-differs', receipt, rejection: null } as const
+  await shop.journal.replace({ ...encodeRevision(decodeRevision((await entryOf(shop))!), Date.now()), contradiction })
+  expect(await summarize(shop)).toEqual(['contradicted: pi_other'])
+  await acknowledgeAlert(shop.journal, (await listAlerts(shop))[0]!, note)
+  expect(await entryOf(shop)).toMatchObject({ state: 'succeeded', contradiction: null })
+})
+
+test('a pruned order keeps its amount for lists, and has no terms as before', async () => {
+  const shop = openShop()
+  shop.orders.set(ID, { ...chairs, customer: 'cus_1' })
+  await postCharge(shop, VISA)
+  await prune(openAdminClient(shop), { finalMs: 0 })
+  expect(await viewsOf(openAdminClient(shop))).toMatchObject([chairs])
+  const entry = (await entryOf(shop))!
+  expect(entry).toMatchObject({ receipt: { reply: {} }, request: { body: null } })
+  expect(decodeRevision(entry).terms).toBeUndefined()
+  expect(await postCharge(shop, VISA)).toBe('succeeded')
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
