@@ -1,9 +1,18 @@
 /** Lists and counts entries by a filter. Uses an index if one fits, and otherwise scans the table in slices. */
-import { isOpenState } from '../../core/model/entry.ts'
+import { ENTRY_STATES, isOpenState } from '../../core/model/entry.ts'
 import type { ListFilter, NewestFilter, Page, StateCounts } from '../../core/journal/store.ts'
 import type { ResultRow } from './pool.ts'
 import { decodeRowPage, readCursor } from './rows.ts'
-import { IS_DELIVERABLE, IS_WAITING } from './schema.ts'
+import {
+  buildIndexCheck,
+  INDEXED_KEY_LENGTH,
+  INDEXED_OPERATION_LENGTH,
+  IS_CONTRADICTED,
+  IS_DELIVERABLE,
+  IS_FLAGGED,
+  IS_SETTLED,
+  IS_WAITING,
+} from './schema.ts'
 import type { TableNames } from './schema.ts'
 import { buildAfterCondition, STORED_COLUMNS, toNameId, toPlaceId } from './statements.ts'
 
@@ -21,10 +30,11 @@ const MAX_ID = '9223372036854775807'
 
 export async function listFiltered(
   ask: RunStatement,
-  { entries }: TableNames,
+  names: TableNames,
   filter: NewestFilter,
   { limit, after, isNewestFirst }: Paging,
 ): Promise<Page> {
+  const { entries } = names
   const { endpoint, scope, kind, operationId } = filter
   const { wanted, values } = buildFilter(filter, 3)
   const [beyond, upTo, way, end] = isNewestFirst ? ['<', '>=', 'DESC', 'min'] : ['>', '<=', 'ASC', 'max']
@@ -34,9 +44,13 @@ export async function listFiltered(
   // `id + 0` keeps the planner from choosing the primary key and reading the whole table.
   let order = `id + 0 ${way}`
   const digest = `$${values.length + 3}`
+  const indexed = chooseListingIndex(filter, digest)
   if (scope !== undefined && kind !== undefined && operationId !== undefined) {
     ranges = [`name_id = ${digest}`]
     values.push(toNameId({ scope, kind, operationId }))
+  } else if (indexed.ranges.length > 0 && (await hasListingIndexes(ask, names))) {
+    ranges = indexed.ranges
+    values.push(...indexed.values)
   } else if (ranges.length > 0 && endpoint !== undefined && scope !== undefined) {
     const ofPlace = isNewestFirst
       ? `(place_id, id) < (${digest}::uuid, $1::int8) AND place_id >= ${digest}::uuid`
@@ -74,15 +88,19 @@ export async function listFiltered(
   }
 }
 
-/** Counts with the partial indexes if the filter has only open states, and otherwise scans the table in slices. */
-export async function countByState(
-  ask: RunStatement,
-  { entries }: TableNames,
-  filter: ListFilter,
-): Promise<StateCounts> {
+/** Counts with the partial indexes if they fit the filter, and otherwise scans the table in slices. */
+export async function countByState(ask: RunStatement, names: TableNames, filter: ListFilter): Promise<StateCounts> {
+  const { entries } = names
+  const { endpoint, scope } = filter
   const { wanted, values } = buildFilter(filter, 1)
   const counted = `state, count(*) FILTER (WHERE ${wanted}) AS count`
-  const ranges = listOpenIndexConditions(filter)
+  let ranges = listOpenIndexConditions(filter)
+  if (ranges.length > 0 && endpoint !== undefined && scope !== undefined) {
+    const ofPlace = buildAfterCondition(`$${values.push(toPlaceId({ endpoint, scope }))}`, '0')
+    ranges = ranges.map((range) => `${range} AND ${ofPlace}`)
+  } else if (ranges.length === 0 && hasOnlyStates(filter) && (await hasListingIndexes(ask, names))) {
+    ranges = [IS_DELIVERABLE, IS_WAITING, IS_SETTLED]
+  }
   const rows: ResultRow[] = []
   for (const range of ranges)
     rows.push(...(await ask(`SELECT ${counted} FROM ${entries} WHERE ${range} GROUP BY state`, values)))
@@ -101,7 +119,7 @@ export async function countByState(
 
 /** @param first the number of the first parameter */
 function buildFilter(filter: NewestFilter, first: number): { readonly wanted: string; readonly values: unknown[] } {
-  const { endpoint, scope, kind, operationId, states, keyPrefix, contradicted } = filter
+  const { endpoint, scope, kind, operationId, states, keyPrefix, contradicted, flagged } = filter
   const values: unknown[] = []
   const conditions = ['true']
   const parameter = (value: unknown): string => `$${first + values.push(value) - 1}`
@@ -109,9 +127,45 @@ function buildFilter(filter: NewestFilter, first: number): { readonly wanted: st
     if (value !== undefined) conditions.push(`${column} = ${parameter(value)}`)
   if (states !== undefined) conditions.push(`state = ANY(${parameter(states)}::text[])`)
   if (keyPrefix !== undefined) conditions.push(`starts_with(key, ${parameter(keyPrefix)})`)
-  // An entry with a contradiction is never prunable, and its encoded form has a `word` field (codec.ts).
-  if (contradicted) conditions.push(`prunable_from_ms IS NULL AND strpos(entry, '"word":') > 0`)
+  if (contradicted) conditions.push(IS_CONTRADICTED)
+  if (flagged) conditions.push(IS_FLAGGED)
   return { wanted: conditions.join(' AND '), values }
+}
+
+/**
+ * Returns the ranges of the optional indexes that cover a filter, or none.
+ *
+ * @param parameter the placeholder of the returned value
+ */
+function chooseListingIndex(filter: NewestFilter, parameter: string): { ranges: string[]; values: string[] } {
+  const { operationId, keyPrefix, contradicted, flagged, states } = filter
+  if (operationId !== undefined) {
+    const range = `left(operation_id, ${INDEXED_OPERATION_LENGTH}) = left(${parameter}::text, ${INDEXED_OPERATION_LENGTH})`
+    return { ranges: [range], values: [operationId] }
+  }
+  if (keyPrefix !== undefined) {
+    // U+10FFFF works as an upper bound, because no key contains it.
+    const start = `left(${parameter}::text, ${INDEXED_KEY_LENGTH})`
+    return {
+      ranges: [`left(key, ${INDEXED_KEY_LENGTH}) BETWEEN ${start} AND ${start} || chr(1114111)`],
+      values: [keyPrefix],
+    }
+  }
+  if (contradicted || flagged) return { ranges: [IS_FLAGGED], values: [] }
+  // With another condition, one statement might read all entries of a state.
+  if (!hasOnlyStates(filter) || !states || states.some(isOpenState)) return { ranges: [], values: [] }
+  return {
+    ranges: ENTRY_STATES.filter((state) => states.includes(state)).map((state) => `state = '${state}'`),
+    values: [],
+  }
+}
+
+function hasOnlyStates({ endpoint, scope, kind, operationId }: ListFilter): boolean {
+  return [endpoint, scope, kind, operationId].every((value) => value === undefined)
+}
+
+async function hasListingIndexes(ask: RunStatement, names: TableNames): Promise<boolean> {
+  return (await ask(`SELECT 1 WHERE ${buildIndexCheck(names)}`, [])).length > 0
 }
 
 /** Returns the conditions of the partial indexes that cover a filter, or none if it includes final states. */

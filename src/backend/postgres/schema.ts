@@ -45,6 +45,38 @@ function assertIdentifier(value: unknown, field: string, most: number): void {
 export const IS_DELIVERABLE = "state IN ('pending', 'sending')"
 export const IS_WAITING = "state IN ('accepted', 'unknown')"
 export const IS_PRUNABLE = 'prunable_from_ms IS NOT NULL'
+export const IS_SETTLED = "state IN ('succeeded', 'rejected', 'canceled')"
+/** An entry with a contradiction is never prunable, and its encoded form has a `word` field (codec.ts). */
+export const IS_CONTRADICTED = `prunable_from_ms IS NULL AND strpos(entry, '"word":') > 0`
+/**
+ * The entries of `NewestFilter.flagged`, and those that are visibly damaged or of a newer format. It reads the encoded
+ * entry, because older versions would not maintain a new column. In it, the revision stands between the operation ID
+ * and the request.
+ */
+export const IS_FLAGGED = `(${[
+  IS_CONTRADICTED,
+  `strpos(entry, '"unseen":true') > 0`,
+  "state = 'canceled' AND NOT is_lean",
+  `state = 'succeeded' AND strpos(entry, '",1,["') = 0`,
+  `entry NOT LIKE '[1,"%]'`,
+].join(' OR ')})`
+
+/** Only the start of a value is indexed, because a B-tree limits its length. */
+export const INDEXED_OPERATION_LENGTH = 100
+export const INDEXED_KEY_LENGTH = 16
+
+/**
+ * The indexes for lists and alerts, by name. Tables of 0.1.0 and 0.2.0 lack them until they are migrated. A query that
+ * sorts by `id + 0` can use them but not the primary key, whatever the planner's statistics say.
+ */
+const LISTING_INDEXES = {
+  entries_by_operation: `(left(operation_id, ${INDEXED_OPERATION_LENGTH}))`,
+  entries_by_prefix: `(left(key, ${INDEXED_KEY_LENGTH}))`,
+  entries_settled: `(state, (id + 0)) WHERE ${IS_SETTLED}`,
+  entries_flagged: `((id + 0)) WHERE ${IS_FLAGGED}`,
+}
+/** Building an index blocks writes. For a larger table, that could outlast the timeout of the journal's calls. */
+const MAX_ROWS_TO_INDEX = 2_000_000
 
 /**
  * Creates the entries table, and a small metadata table for the format version, the creation time and the pruning
@@ -102,7 +134,33 @@ export function buildTablesDdl(names: TableNames): string {
           ('born_at_ms', floor(extract(epoch FROM clock_timestamp()) * 1000)::bigint::text);
       END IF;
     END
+    $billonce$;${buildListingIndexDdl(names)}`
+}
+
+/** The indexes are optional, so a role that does not own the table skips them. */
+function buildListingIndexDdl(names: TableNames): string {
+  const { entries, prefix } = names
+  const creations = Object.entries(LISTING_INDEXES).map(
+    ([name, definition]) => `
+        CREATE INDEX IF NOT EXISTS "${prefix}${name}" ON ${entries} ${definition};`,
+  )
+  // Check first, because IF NOT EXISTS locks the table even if the index is there.
+  return `
+    DO $billonce$
+    BEGIN
+      IF ${buildIndexCheck(names)} THEN RETURN; END IF;
+      -- For a larger table, run these statements yourself, with CREATE INDEX CONCURRENTLY.
+      IF NOT EXISTS (SELECT FROM ${entries} OFFSET ${MAX_ROWS_TO_INDEX}) THEN${creations.join('')}
+      END IF;
+    EXCEPTION WHEN insufficient_privilege THEN NULL;
+    END
     $billonce$;`
+}
+
+/** An SQL condition: whether the indexes for lists and alerts exist and are complete. */
+export function buildIndexCheck({ schema, prefix }: TableNames): string {
+  const indexes = Object.keys(LISTING_INDEXES).map((name) => `to_regclass('"${schema}"."${prefix}${name}"')`)
+  return `(SELECT count(*) FROM pg_catalog.pg_index WHERE indisvalid AND indexrelid IN (${indexes.join(', ')})) = ${indexes.length}`
 }
 
 /**

@@ -1,0 +1,176 @@
+/** Lists and alerts on PostgreSQL: they read index ranges, and give the same result on tables without those indexes. */
+import { acknowledgeAlert, findAlerts, recordEvidence } from 'billonce/admin'
+import type { EntryAlert } from 'billonce/admin'
+import type { JournalStore } from 'billonce/extend'
+import { enqueueIn, migratePostgresJournal, postgresJournal } from 'billonce/postgres'
+import { status } from 'billonce/testing'
+import pg from 'pg'
+import { afterAll, beforeAll, expect, test, vi } from 'vitest'
+import { billonce } from '../../cli/cli.ts'
+import { newDatabase } from '../../support/postgres.ts'
+import type { PostgresServer } from '../../support/postgres.ts'
+import { coffee, setUp } from '../../support/world.ts'
+
+vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
+
+const COPIES = 20_000
+const INDEXES = ['by_operation', 'by_prefix', 'settled', 'flagged'].map((name) => `billonce_entries_${name}`).join(', ')
+const declined = { ...coffee, paymentMethod: 'pm_declined' }
+const paid = { found: 'applied', receipt: { id: 'ch_first' } } as const
+const note = { by: 'Ada', why: 'checked' }
+
+let server: PostgresServer
+let pool: pg.Pool
+let journal: JournalStore
+let key = ''
+
+/** Copies the paid charge. The keys are as random as real ones. */
+async function addCopies(from: number, to: number): Promise<void> {
+  const same =
+    'endpoint, version, scope, kind, subject, state, is_lean, subject_id, nth, place_id, named_at_ms, prunable_from_ms'
+  await pool.query(`INSERT INTO billonce_entries (${same}, key, operation_id, entry, key_id, name_id)
+    SELECT ${same}, uuid::text, 'copy-' || n, replace(replace(entry, key, uuid::text), operation_id, 'copy-' || n), uuid, uuid
+    FROM (SELECT * FROM billonce_entries WHERE operation_id = 'order-991') e, generate_series(${from}, ${to}) n,
+      LATERAL (SELECT md5(n::text)::uuid AS uuid) u`)
+  await pool.query('VACUUM ANALYZE billonce_entries')
+}
+
+beforeAll(async () => {
+  server = await newDatabase()
+  pool = new pg.Pool({ connectionString: server.url })
+  journal = postgresJournal({ pool })
+  const { billing, receiver } = setUp({ journal })
+  ;({ key } = await billing.charge(coffee, { operationId: 'order-991' }))
+  await billing.charge(declined, { operationId: 'seen' })
+  await billing.charge(coffee, { operationId: 'contradicted' })
+  await recordEvidence(
+    billing,
+    { kind: 'charge', operationId: 'contradicted' },
+    { source: 'webhook', found: 'not-applied' },
+  )
+  const first = await billing.charge(declined, { operationId: 'twice' })
+  await billing.charge(coffee, { operationId: 'twice', revision: 2 })
+  await recordEvidence(billing, { key: first.key }, { source: 'webhook', ...paid })
+  await recordEvidence(billing, { key: first.key }, { source: 'decision', ...note, ...paid })
+  await billing.charge(coffee, { operationId: 'damaged' })
+  await billing.charge(coffee, { operationId: 'newer' })
+  await pool.query(`UPDATE billonce_entries SET entry = left(entry, 200) WHERE operation_id = 'damaged';
+    UPDATE billonce_entries SET entry = '[2' || substr(entry, 3) WHERE operation_id = 'newer'`)
+
+  const enqueue = async (operationId: string, options = {}): Promise<void> => {
+    const transaction = await pool.connect()
+    await transaction.query('BEGIN')
+    await enqueueIn(billing, transaction, 'charge', coffee, { operationId, ...options })
+    await transaction.query('COMMIT')
+    transaction.release()
+  }
+  receiver.faults.add(status(400, { body: { error: { code: 'bad_deploy' } } }))
+  await enqueue('rejected')
+  await enqueue('expired', { sendBeforeMs: 1 })
+  await new Promise((resolve) => setTimeout(resolve, 20))
+  await billing.resume()
+  await enqueue('stranded')
+  await billing.close()
+  await addCopies(1, COPIES)
+})
+afterAll(async () => {
+  await journal?.close()
+  await pool?.end()
+  await server?.stop()
+})
+
+const READS: Readonly<Record<string, (store: JournalStore) => Promise<unknown>>> = {
+  'an operation ID': (store) => store.list({ operationId: 'order-991' }, 10),
+  'a key prefix': (store) => store.list({ keyPrefix: key.slice(0, 8) }, 10),
+  'a long key prefix': (store) => store.list({ keyPrefix: key.slice(0, 30) }, 10),
+  contradictions: async (store) => await store.listNewest?.({ contradicted: true }, 10),
+  'a rare state': async (store) => await store.listNewest?.({ states: ['canceled'] }, 10),
+  'all final states': async (store) => await store.listNewest?.({ states: ['succeeded', 'rejected', 'canceled'] }, 10),
+  alerts: (store) => findAlerts(store, { olderThanMs: 0 }),
+  'the counts': async (store) => await store.countByState?.({}),
+}
+
+test('finds every kind of alert among the other entries', async () => {
+  const alerts = await findAlerts(journal, { olderThanMs: 0 })
+  expect(
+    alerts
+      .map((alert) => `${alert.reason} ${'count' in alert ? alert.count : (alert as EntryAlert).operationId}`)
+      .toSorted(),
+  ).toEqual([
+    'contradicted contradicted',
+    'expired expired',
+    'paid-twice twice',
+    'rejected rejected',
+    'undelivered stranded',
+    'unreadable 2',
+  ])
+})
+
+test.each(Object.entries(READS))('reads few pages of the table for %s', async (_name, read) => {
+  const sent: { text: string; values: unknown[] | undefined }[] = []
+  const { prototype } = pg.Client
+  const spy = vi.spyOn(prototype, 'query')
+  await read(journal)
+  for (const [first, values] of spy.mock.calls as unknown as [
+    string | { text: string; values?: unknown[] },
+    unknown[]?,
+  ][])
+    sent.push(
+      typeof first === 'string' ? { text: first, values } : { text: first.text, values: first.values ?? values },
+    )
+  spy.mockRestore()
+
+  let pages = 0
+  for (const { text, values } of sent.filter((statement) => statement.text.includes('"billonce_entries"'))) {
+    const { rows } = await pool.query(`EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) ${text}`, values)
+    const { Plan: plan } = rows[0]['QUERY PLAN'][0] as { Plan: Record<string, number> }
+    pages += plan['Shared Hit Blocks']! + plan['Shared Read Blocks']!
+  }
+  // The table has about 4,000 pages.
+  expect(pages).toBeGreaterThan(0)
+  expect(pages).toBeLessThan(200)
+})
+
+test('tables of an older version give the same results, and the migration adds the indexes', async () => {
+  const readAll = (): Promise<unknown[]> => Promise.all(Object.values(READS).map((read) => read(journal)))
+  const listIndexes = async (): Promise<unknown[]> =>
+    (await pool.query("SELECT indexdef FROM pg_indexes WHERE tablename = 'billonce_entries' ORDER BY 1")).rows
+  const [results, indexes] = [await readAll(), await listIndexes()]
+  await pool.query(`DROP INDEX ${INDEXES}`)
+  expect(await readAll()).toEqual(results)
+  await migratePostgresJournal(pool)
+  expect(await listIndexes()).toEqual(indexes)
+})
+
+test('a repeated migration does not wait for an open transaction', async () => {
+  const transaction = await pool.connect()
+  await transaction.query('BEGIN; LOCK billonce_entries IN ROW EXCLUSIVE MODE')
+  await expect(migratePostgresJournal(pool)).resolves.toBeUndefined()
+  await transaction.query('ROLLBACK')
+  transaction.release()
+})
+
+test('an acknowledged rejection leaves the index of flagged entries', async () => {
+  const listFlagged = async (): Promise<unknown> =>
+    (await journal.listNewest?.({ flagged: true, states: ['rejected'] }, 10))?.entries
+  expect(await listFlagged()).toHaveLength(1)
+  const alert = (await findAlerts(journal)).find(({ reason }) => reason === 'rejected') as EntryAlert
+  await acknowledgeAlert(journal, alert, note)
+  expect(await listFlagged()).toEqual([])
+})
+
+test(
+  'list and show take under a second with a million entries',
+  { tags: ['long'], timeout: 900_000 },
+  async ({ annotate }) => {
+    await addCopies(COPIES + 1, 1_000_000)
+    for (const command of [['list'], ['show', 'order-991'], ['show', key.slice(0, 8)]]) {
+      const startedAtMs = performance.now()
+      const { stdout } = await billonce([...command, '--journal', server.url])
+      const tookMs = performance.now() - startedAtMs
+      await annotate(`${command.join(' ')}: ${Math.round(tookMs)} ms`)
+      expect(stdout).toContain('succeeded')
+      expect.soft(tookMs, command.join(' ')).toBeLessThan(1000)
+    }
+  },
+)
