@@ -1,5 +1,8 @@
 /** What `stripePayments` reports about an order. */
 
+/** The payment ID of an order that costs nothing. */
+export const FREE_PAYMENT_ID = 'free'
+
 /** The payment of an order. */
 export interface Payment {
   /** The ID of the payment intent, `pi_…`, or `free` for an order that costs nothing. */
@@ -15,6 +18,18 @@ export interface NewPayment extends Payment {
   readonly amount: number
   /** In lower case, such as `eur`. */
   readonly currency: string
+  /** Set if the order was paid on Stripe's hosted page. `amount` is then the total with discounts, tax and shipping. */
+  readonly checkout?: PaidSession
+}
+
+/** The Checkout Session that paid an order. */
+export interface PaidSession {
+  /** `cs_…` */
+  readonly id: string
+  /** `cus_…`: the customer that you passed, or one that Stripe created. */
+  readonly customer: string | undefined
+  /** Your `metadata`, as it was in the session that was paid. */
+  readonly metadata: Readonly<Record<string, string>>
 }
 
 /**
@@ -36,3 +51,8 @@ export type Answer =
   | { readonly status: 'refused'; readonly code: RefusalCode }
   /** Not known yet, so ask again. `retryAfterMs` is set if a person has to fix something first, such as the secret key. */
   | { readonly status: 'checking'; readonly retryAfterMs?: number }
+
+/** The result of `payments.checkout`. For `requires-action`, redirect the customer to `url`. */
+export type CheckoutAnswer =
+  | { readonly status: 'requires-action'; readonly url: string }
+  | Exclude<Answer, { readonly status: 'requires-action' | 'declined' }>

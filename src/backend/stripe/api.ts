@@ -5,7 +5,7 @@ import { parseReceived } from '../../core/model/parse-json.ts'
 import type { JsonValue } from '../../core/model/json.ts'
 import type { Reply } from '../../core/model/reply.ts'
 import type { Receiver } from '../../core/receiver/receiver.ts'
-import { accountHeaders, INTENTS_PATH } from './entry.ts'
+import { accountHeaders, INTENTS_PATH, isSessionId, SESSIONS_PATH } from './entry.ts'
 import { API_VERSION, encodeForm, FORM_CONTENT_TYPE } from './form.ts'
 import { NEW_CARD_NEEDED, parseConfirmResponse, parseIntent } from './intent.ts'
 import type { ConfirmResult, Intent } from './intent.ts'
@@ -22,7 +22,10 @@ const CONFIRM_NAMESPACE: Uint8Array = /* @__PURE__ */ Uint8Array.from([
 
 type StripeRequest = Parameters<Receiver['send']>[0]['request']
 
-/** A payment intent, and the connected account that it belongs to. */
+type Query = Readonly<Record<string, string | undefined>>
+type Parser<T> = (json: JsonValue) => T | undefined
+
+/** A payment intent or a Checkout Session, and the connected account that it belongs to. */
 export interface IntentRef {
   readonly intentId: string
   readonly account: string | undefined
@@ -31,6 +34,8 @@ export interface IntentRef {
 export type ListResult =
   /** Every page was read. Only this result can prove that something does not exist. */
   | { readonly kind: 'complete'; readonly items: readonly JsonValue[] }
+  /** There are more pages than were allowed. */
+  | { readonly kind: 'cut-short'; readonly items: readonly JsonValue[] }
   /** A 404, or a 200 without a list, as a proxy or an incomplete test double would send. */
   | { readonly kind: 'no-list' }
   /** A 400, as for a search in a country that has none. */
@@ -47,6 +52,12 @@ export class SecretKeyError extends Error {
     super(message)
     this.isForbidden = isForbidden
   }
+}
+
+/** The filter of a list for a range of creation times, with both ends included. */
+export function createdBetween(fromMs: number, toMs: number = Infinity): Query {
+  const from = String(Math.max(0, Math.floor(fromMs / 1000)))
+  return { 'created[gte]': from, 'created[lte]': toMs === Infinity ? undefined : String(Math.ceil(toMs / 1000)) }
 }
 
 export class StripeApi {
@@ -97,21 +108,44 @@ export class StripeApi {
     return reply.status === 400 && getField(json, 'error') ? { kind: 'rejected' } : toUnclear(reply)
   }
 
-  /** Fetches the current state of an intent. */
-  async retrieve({ intentId, account }: IntentRef): Promise<Intent | 'missing' | 'unclear'> {
-    const reply = await this.get(account, `${INTENTS_PATH}/${encodeURIComponent(intentId)}`)
-    if (reply.kind === 'lost') return 'unclear'
-    if (reply.status === 404) return 'missing'
-    const intent = reply.status === 200 ? parseIntent(parseReceived(reply.body)) : undefined
-    return intent?.id === intentId ? intent : 'unclear'
+  /** Asks Stripe to expire a session. Only a retrieve can tell what that means for its payment. */
+  async expire(ref: IntentRef): Promise<{ kind: 'expired' } | { kind: 'rejected' } | Unclear> {
+    const reply = await this.#post(ref, 'expire', '', crypto.randomUUID())
+    if (reply.kind === 'lost') return toUnclear(reply)
+    const json = parseReceived(reply.body)
+    if (reply.status === 200 && getString(json, 'id') === ref.intentId) return { kind: 'expired' }
+    return reply.status === 400 && getField(json, 'error') ? { kind: 'rejected' } : toUnclear(reply)
+  }
+
+  /** @returns `undefined` unless the list is complete */
+  async listAll<T>(
+    account: string | undefined,
+    path: string,
+    query: Query,
+    parse: Parser<T>,
+  ): Promise<T[] | undefined> {
+    return this.parseAll(await this.list(account, path, query), parse)
+  }
+
+  /** With real money, one unreadable item makes a list worthless as a proof. A user's fake may return partial objects. */
+  parseAll<T>(result: ListResult, parse: Parser<T>): T[] | undefined {
+    if (result.kind !== 'complete') return undefined
+    const items = result.items.flatMap((item) => parse(item) ?? [])
+    return this.isLive && items.length < result.items.length ? undefined : items
   }
 
   /** Reads all pages of a list or a search (https://docs.stripe.com/api/pagination). */
-  async list(account: string | undefined, path: string, query: Readonly<Record<string, string>>): Promise<ListResult> {
+  async list(
+    account: string | undefined,
+    path: string,
+    query: Query,
+    maxPages: number = MAX_PAGES,
+  ): Promise<ListResult> {
+    const filters = Object.entries(query).flatMap(([name, value]) => (value === undefined ? [] : [[name, value]]))
     const items: JsonValue[] = []
-    let cursor: Readonly<Record<string, string>> = {}
-    for (let page = 0; page < MAX_PAGES; page += 1) {
-      const reply = await this.get(account, `${path}?${new URLSearchParams({ ...query, limit: '100', ...cursor })}`)
+    let cursor: string[][] = []
+    for (let page = 0; page < maxPages; page += 1) {
+      const reply = await this.get(account, `${path}?${new URLSearchParams([...filters, ['limit', '100'], ...cursor])}`)
       if (reply.kind === 'lost') return { kind: 'unclear' }
       const json = parseReceived(reply.body)
       const error = getField(json, 'error')
@@ -125,10 +159,10 @@ export class StripeApi {
       items.push(...(data as JsonValue[]))
       if (hasMore !== true) return { kind: 'complete', items }
       const next = 'query' in query ? getString(json, 'next_page') : getString(data.at(-1) as JsonValue, 'id')
-      if (next === '') break
-      cursor = 'query' in query ? { page: next } : { starting_after: next }
+      if (next === '') return { kind: 'unclear' }
+      cursor = [['query' in query ? 'page' : 'starting_after', next]]
     }
-    return { kind: 'unclear' }
+    return { kind: 'cut-short', items }
   }
 
   async get(account: string | undefined, path: string): Promise<Reply> {
@@ -137,7 +171,7 @@ export class StripeApi {
   }
 
   async #post({ intentId, account }: IntentRef, action: string, body: string, key: string): Promise<Reply> {
-    const path = `${INTENTS_PATH}/${intentId}/${action}`
+    const path = `${isSessionId(intentId) ? SESSIONS_PATH : INTENTS_PATH}/${intentId}/${action}`
     const keyHeader = { name: 'idempotency-key', value: key }
     const headers = accountHeaders(account)
     return await this.send({ method: 'POST', path, keyHeader, contentType: FORM_CONTENT_TYPE, headers, body })

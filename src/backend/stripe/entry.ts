@@ -7,12 +7,19 @@ import type { OperationName } from '../../core/model/key.ts'
 import { FORM_CONTENT_TYPE } from './form.ts'
 
 export const INTENTS_PATH = 'v1/payment_intents'
+export const SESSIONS_PATH = 'v1/checkout/sessions'
+/** https://docs.stripe.com/metadata#data */
+export const MAX_METADATA_KEYS = 50
 /** The kind of an order's entries. `isOwnedByModule` matches it, so that only Stripe's responses change an order. */
 export const ORDER_KIND = 'stripe-payment'
 /** Refunds and disputes have their own endpoint, because 0.1.0 reads every entry of the orders' endpoint as an order. */
 export const REFUNDS_ENDPOINT = 'stripe-refunds'
 /** The endpoint and kind of the entry that records a scope's callbacks. It stands for no request. */
 export const REGISTRY_ENDPOINT = 'stripe-callbacks'
+
+export function isSessionId(id: string): boolean {
+  return id.startsWith('cs_')
+}
 
 export function accountHeaders(account: string | undefined): Readonly<Record<string, string>> {
   return account === undefined ? {} : { 'stripe-account': account }

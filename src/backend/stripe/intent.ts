@@ -8,17 +8,25 @@ import { isJsonObject } from '../../core/model/json.ts'
 import type { JsonObject, JsonValue } from '../../core/model/json.ts'
 import { isMarkedReplay } from '../../core/model/reply.ts'
 import type { Reply } from '../../core/model/reply.ts'
-import type { Answer } from './answer.ts'
+import type { Answer, NewPayment, PaidSession } from './answer.ts'
 import { getField, getString, toUnclear } from './response.ts'
 import type { Unclear } from './response.ts'
 
-/** Our metadata on an intent. A webhook finds its entry by the key, and restores a lost entry from all three. */
-export const INTENT_METADATA = { key: 'billonce_key', scope: 'billonce_scope', order: 'billonce_order' } as const
+/**
+ * Our metadata on an intent or a session. A webhook finds its entry by the key, and restores a lost entry from all of
+ * them. `checkout` holds the digest of a session's parameters, and marks the intent that belongs to a session.
+ */
+export const INTENT_METADATA = {
+  key: 'billonce_key',
+  scope: 'billonce_scope',
+  order: 'billonce_order',
+  checkout: 'billonce_checkout',
+} as const
 
 /** The decline code for a token or saved card that is used, unknown, or belongs to another customer. */
 export const NEW_CARD_NEEDED = 'new-card-needed'
 
-/** The fields of a payment intent that we use. */
+/** The fields of a payment intent that we use. A Checkout Session has the same shape: see session.ts. */
 export interface Intent {
   readonly id: string
   readonly status: string
@@ -33,10 +41,27 @@ export interface Intent {
   /** Why the last card was declined. */
   readonly declineCode: string | undefined
   readonly customer: string | undefined
+  readonly createdAtMs: number
   /** The fields of `INTENT_METADATA`; `''` where the intent has none. */
   readonly key: string
   readonly scope: string
   readonly order: string
+  readonly checkoutDigest: string
+  readonly session?: SessionDetails
+}
+
+/** What only a Checkout Session has. */
+export interface SessionDetails {
+  /** `open`, `complete` or `expired`. */
+  readonly status: string
+  /** `payment_status` is `unpaid`. */
+  readonly isUnpaid: boolean
+  /** The hosted page, while the session is open. */
+  readonly url: string | undefined
+  readonly expiresAtMs: number
+  /** The intent that Stripe created when the customer confirmed, or `free`. */
+  readonly intentId: string | undefined
+  readonly checkout: PaidSession
 }
 
 export function parseIntent(json: JsonValue | undefined): Intent | undefined {
@@ -53,10 +78,25 @@ export function parseIntent(json: JsonValue | undefined): Intent | undefined {
     actionUrl: isJsonObject(action) ? findActionUrl(action) : undefined,
     declineCode: isJsonObject(error) ? parseDeclineCode(error) : undefined,
     customer: typeof customer === 'string' ? customer : undefined,
-    key: getString(metadata, INTENT_METADATA.key),
-    scope: getString(metadata, INTENT_METADATA.scope),
-    order: getString(metadata, INTENT_METADATA.order),
+    createdAtMs: Number(json['created'] ?? 0) * 1000,
+    ...parseMetadata(metadata),
   }
+}
+
+export function parseMetadata(json: JsonValue | undefined): Pick<Intent, 'key' | 'scope' | 'order' | 'checkoutDigest'> {
+  return {
+    key: getString(json, INTENT_METADATA.key),
+    scope: getString(json, INTENT_METADATA.scope),
+    order: getString(json, INTENT_METADATA.order),
+    checkoutDigest: getString(json, INTENT_METADATA.checkout),
+  }
+}
+
+/** The payment of an intent or a session that has succeeded. */
+export function toPayment({ id, amount, currency, session }: Intent): NewPayment {
+  return session
+    ? { id: session.intentId ?? id, amount, currency, checkout: session.checkout }
+    : { id, amount, currency }
 }
 
 /**
@@ -78,7 +118,7 @@ function parseDeclineCode(error: JsonObject): string {
   return typeof code === 'string' ? code : 'card_declined'
 }
 
-/** Whether the customer holds a voucher or payment instructions, which can be paid days later, unlike 3-D Secure. */
+/** Whether the customer holds a voucher, payment instructions or a hosted page, which outlast 3-D Secure by far. */
 export function hasVoucherOut({ status, actionType }: Intent): boolean {
   return status === 'requires_action' && actionType !== 'redirect_to_url' && actionType !== 'use_stripe_sdk'
 }
@@ -87,7 +127,7 @@ export function hasVoucherOut({ status, actionType }: Intent): boolean {
 export function toAnswer(intent: Intent): Answer {
   switch (intent.status) {
     case 'succeeded':
-      return { status: 'paid', payment: { id: intent.id, amount: intent.amount, currency: intent.currency } }
+      return { status: 'paid', payment: toPayment(intent) }
     case 'requires_action':
       return { status: 'requires-action', url: intent.actionUrl }
     case 'canceled':
@@ -111,10 +151,14 @@ export type CreateResult =
   | { readonly kind: 'failed' }
   | Unclear
 
-export function parseCreateResponse(reply: Reply): CreateResult {
+/** @param parse reads the intent or the session that was asked for */
+export function parseCreateResponse(
+  reply: Reply,
+  parse: (json: JsonValue | undefined) => Intent | undefined,
+): CreateResult {
   if (reply.kind === 'lost') return toUnclear(reply)
   const json = parseReceived(reply.body)
-  const intent = parseIntent(json)
+  const intent = parse(json)
   if (intent) return { kind: 'created', intentId: intent.id }
   const error = getField(json, 'error')
   if (!isJsonObject(error) || ![400, 402, 404, 500].includes(reply.status)) return toUnclear(reply)

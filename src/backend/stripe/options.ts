@@ -2,7 +2,7 @@
 import type { JournalStore } from '../../core/journal/store.ts'
 import type { PostgresClient } from '../postgres/journal.ts'
 import type { OrmAdapter, TransactionOr } from '../postgres/orm-transaction.ts'
-import type { NewPayment } from './answer.ts'
+import type { NewPayment, PaidSession } from './answer.ts'
 import type { Order } from './order/input.ts'
 import type { Reversal } from './refund/answer.ts'
 
@@ -45,6 +45,13 @@ export interface StripePaymentsOptions<Tx = unknown> {
    * @default `db` is a `pg` client
    */
   readonly ormAdapter?: OrmAdapter<Tx> | undefined
+  /**
+   * Allows `payments.checkout`. Set it in every process of the scope: it tells them that an order may have a Checkout
+   * Session, which they have to look for after a lost journal. A restricted key then needs access to Checkout Sessions.
+   *
+   * @default false
+   */
+  readonly checkout?: boolean | undefined
   /**
    * Returns what is to be paid, from your own data. Return `undefined` if there is no such order, or if the sender of the
    * request may not pay it. It is called for every request from a page, even one that only reads the state.
@@ -96,9 +103,23 @@ export interface StripePaymentsOptions<Tx = unknown> {
   readonly fetch?: typeof fetch | undefined
 }
 
+/** The options of a shop that is paid only on Stripe's hosted page. It needs no `order`, and every payment has a session. */
+export interface CheckoutOnlyOptions<Tx = unknown> extends Omit<
+  StripePaymentsOptions<Tx>,
+  'checkout' | 'order' | 'onPaid'
+> {
+  readonly checkout: true
+  readonly order?: undefined
+  /** The same as `onPaid` of {@link StripePaymentsOptions}. */
+  readonly onPaid?:
+    | ((operationId: string, payment: NewPayment & { readonly checkout: PaidSession }, db: Db<Tx>) => unknown)
+    | undefined
+}
+
 export const OPTION_NAMES: readonly (keyof StripePaymentsOptions)[] = [
   'allowedOrigins',
   'baseUrl',
+  'checkout',
   'fetch',
   'journal',
   'onError',

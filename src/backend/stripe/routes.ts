@@ -14,6 +14,7 @@ import type { Order } from './order/input.ts'
 import type { Orders } from './order/orders.ts'
 import { parseReversal } from './refund/parse.ts'
 import type { Refunds, WebhookResult } from './refund/refunds.ts'
+import { parseSession } from './session.ts'
 
 export interface RouteContext {
   readonly orders: Orders
@@ -49,6 +50,9 @@ export async function handleRequest(request: Request, context: RouteContext): Pr
     // Some proxies decode the path, so an order ID may contain slashes here.
     const [, id] = /\/charges\/(.+?)\/?$/.exec(pathname) ?? []
     if (route === undefined && id === undefined) {
+      // A shop that only uses Checkout has a single route, and may give it any path.
+      if (request.method === 'POST' && request.headers.has('stripe-signature'))
+        return await handleWebhook(request, context)
       // A page tests its connection and the CORS settings with a HEAD request.
       if (request.method === 'HEAD') return new Response(null, { status: 404 })
       throw new HttpError(404, 'unknown-path', 'This URL does not exist. Use …/charges, …/charges/{id} or …/webhook.')
@@ -133,7 +137,7 @@ async function handleWebhook(request: Request, context: RouteContext): Promise<R
   const object = getField(getField(event, 'data'), 'object')
   const account = getString(event, 'account') || undefined
   // An event only says which object to retrieve, because events arrive late, twice and out of order.
-  const [intent, reversal] = [parseIntent(object), parseReversal(object)]
+  const [intent, reversal] = [parseIntent(object) ?? parseSession(object), parseReversal(object)]
   let result: WebhookResult = reversal ? await refunds.refresh(reversal, account) : 'done'
   const order = intent && (await orders.refresh(intent, account))
   if (order?.answer?.status === 'checking') result = 'unclear'

@@ -5,25 +5,28 @@
 import { createBillingClient } from '../../core/client/client.ts'
 import { assertKnownOptions, assertObject } from '../../core/client/option-readers.ts'
 import { getInternals } from '../../core/client/internals.ts'
-import { mustBe } from '../../core/errors.ts'
+import { mustBe, throwInvalid } from '../../core/errors.ts'
 import { MINUTE_MS } from '../../core/model/time.ts'
 import { readSecret } from '../../core/model/secrets.ts'
 import { answerNode } from '../node-adapter.ts'
 import type { NodeRequest, NodeResponse } from '../node-adapter.ts'
 import { readOrmAdapter } from '../postgres/orm-transaction.ts'
 import { readSigningSecrets } from '../signature.ts'
-import type { Answer } from './answer.ts'
+import type { Answer, CheckoutAnswer } from './answer.ts'
 import { SecretKeyError, StripeApi } from './api.ts'
 import { CallbackRunner } from './callbacks.ts'
 import type { Callbacks, ReportError } from './callbacks.ts'
 import { handleWithCors, readAllowedOrigins } from './cors.ts'
 import { OPTION_NAMES } from './options.ts'
-import type { StripePaymentsOptions } from './options.ts'
+import type { CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
 import { offSessionCard } from './order/card.ts'
-import { checkOrder, tryCheckOrder, withSavedCard } from './order/input.ts'
+import { checkCheckout } from './order/checkout-input.ts'
+import type { CheckoutParams } from './order/checkout-input.ts'
+import { checkOrder, parseCreatedAt, tryCheckOrder, withSavedCard } from './order/input.ts'
 import type { Order } from './order/input.ts'
 import { ORDERS_ENDPOINT } from './order/new-revision.ts'
 import { Orders } from './order/orders.ts'
+import { restoreOrders } from './order/restore.ts'
 import { OrderResumer } from './order/resume.ts'
 import type { RefundAnswer } from './refund/answer.ts'
 import { checkAccount } from './refund/params.ts'
@@ -33,9 +36,10 @@ import { handleRequest } from './routes.ts'
 
 export type { NodeRequest, NodeResponse } from '../node-adapter.ts'
 export type { PostgresClient } from '../postgres/journal.ts'
-export type { Answer, NewPayment, Payment, RefusalCode } from './answer.ts'
+export type { Answer, CheckoutAnswer, NewPayment, PaidSession, Payment, RefusalCode } from './answer.ts'
 export type { FormFields, FormValue } from './form.ts'
-export type { StripePaymentsOptions } from './options.ts'
+export type { CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
+export type { CheckoutParams } from './order/checkout-input.ts'
 export type { Order } from './order/input.ts'
 export type { Refund, RefundAnswer, Reversal } from './refund/answer.ts'
 export type { RefundParams } from './refund/params.ts'
@@ -81,6 +85,16 @@ export interface StripePayments {
     order: Order & ({ readonly paymentMethod: string } | { readonly amount: 0; readonly paymentMethod?: undefined }),
   ): Promise<Answer>
   /**
+   * Returns the URL of Stripe's hosted page for an order. Every call with the same parameters gets the same Checkout
+   * Session; other parameters expire it first. So only one page of the order can be paid. Needs `checkout: true`.
+   *
+   * @returns `requires-action` with the URL; or the order's state, if it cannot be paid now. After `checking`, call again
+   * @throws {InvalidInputError} a parameter is invalid or not covered; nothing was sent
+   * @example
+   * const answer = await payments.checkout('order-991', { stripe: { line_items: [{ price: 'price_1', quantity: 1 }] } })
+   */
+  checkout(operationId: string, params: CheckoutParams): Promise<CheckoutAnswer>
+  /**
    * The current state of an order. Unless the journal has it as paid or closed, this asks Stripe.
    *
    * @returns `undefined` if nobody has tried to pay it
@@ -125,10 +139,20 @@ export interface StripePayments {
    * week old take turns, and share 50 requests a run.
    */
   resume(): Promise<void>
+  /**
+   * After a lost or restored journal, first reads Stripe's sessions and payments since a date, and restores their orders.
+   * `onPaid` runs again for each paid order that the journal had lost.
+   *
+   * @param options.account a connected account to read instead of your own
+   * @throws {Error} Stripe gave no clear response: call it again
+   */
+  resume(options: { readonly since: Date | string | number; readonly account?: string | undefined }): Promise<void>
   /** Closes the client and the default journal. A journal that you passed stays open. */
   close(): Promise<void>
 }
 
+/** For a shop that is paid only on Stripe's hosted page. To charge saved cards too, pass `order: () => undefined`. */
+export function stripePayments<Tx = unknown>(options: CheckoutOnlyOptions<Tx>): Omit<StripePayments, 'charge'>
 /**
  * Creates the backend's half of a payment. It does nothing before the first request.
  *
@@ -141,7 +165,8 @@ export interface StripePayments {
  * const payments = stripePayments({ scope: 'shop-eu/live', secretKey, webhookSecret, returnUrl, order: findOrder, onPaid: markAsPaid })
  * app.all('/billing/*', (context) => payments.handle(context.req.raw))
  */
-export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments {
+export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
+export function stripePayments<Tx>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments {
   assertObject(options, 'options')
   assertKnownOptions(options, OPTION_NAMES, '')
   const { scope, returnUrl } = options
@@ -153,7 +178,10 @@ export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>)
     : readSecret(options.secretKey, 'secretKey', /^[rs]k_\w+$/, "Stripe's secret key, sk_… or rk_…")
   const webhookSecrets = isBuilding ? [] : readSigningSecrets(options.webhookSecret ?? [], 'webhookSecret')
   mustBe(URL.canParse(returnUrl), 'returnUrl', 'an absolute URL')
-  mustBe(typeof options.order === 'function', 'order', 'a function')
+  const { checkout: hasCheckout = false } = options
+  mustBe(typeof hasCheckout === 'boolean', 'checkout', 'true or false')
+  const isOrderLeftOut = hasCheckout && options.order === undefined
+  mustBe(typeof options.order === 'function' || isOrderLeftOut, 'order', 'a function')
   const ormAdapter = readOrmAdapter(options.ormAdapter)
   const canJoin = options.journal?.within !== undefined && options.journal.transaction !== undefined
   mustBe(!ormAdapter || canJoin, 'journal', "a postgresJournal in your ORM's database if you pass ormAdapter")
@@ -185,7 +213,7 @@ export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>)
   const callbacks = { ...(options as Callbacks), onError }
   const stripe = new StripeApi(receiver, secretKey, returnUrl)
   const runner = new CallbackRunner(journal, callbacks, onError, ormAdapter)
-  const orders = new Orders(journal, stripe, runner, onError)
+  const orders = new Orders(journal, stripe, runner, onError, hasCheckout)
   const resumer = new OrderResumer(journal, orders, onError)
   const refunds = new Refunds(journal, stripe, orders, runner, callbacks)
 
@@ -210,7 +238,7 @@ export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>)
         refunds,
         returnUrl,
         webhookSecrets,
-        order: (id) => options.order(id, request, from),
+        order: (id) => options.order?.(id, request, from),
         onError: (error) => onError(error, undefined),
         isStarted,
       }),
@@ -239,6 +267,12 @@ export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>)
       onError(new Error(`Nothing was charged: ${order.error}`), operationId)
       return await orders.ask(operationId, { kind: 'reject', code: 'not-possible', card })
     },
+    async checkout(operationId, params) {
+      if (!hasCheckout) throwInvalid('checkout', 'must be true in the options of stripePayments, in every process')
+      const checkout = checkCheckout(params, returnUrl, clock.nowMs())
+      // This request never tries a card, and its `requires-action` always has the session's URL.
+      return (await orders.ask(operationId, { kind: 'checkout', checkout })) as CheckoutAnswer
+    },
     async find(operationId, more?: { readonly account?: string | undefined }) {
       return (await orders.run(operationId, { kind: 'find', account: checkAccount(more?.account) })).answer
     },
@@ -253,7 +287,23 @@ export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>)
       if (!isStarted && !isBuilding) void runInBackground()
       isStarted = true
     },
-    resume: () => resume(Infinity),
+    async resume(more?: { readonly since?: unknown; readonly account?: string | undefined }) {
+      // A scheduler may pass arguments of its own.
+      if (more?.since !== undefined && !isBuilding) {
+        const nowMs = clock.nowMs()
+        const { since } = more
+        const sinceMs =
+          since instanceof Date ? since.getTime() : since === 0 ? 0 : (parseCreatedAt(since, nowMs) ?? NaN)
+        mustBe(Number.isFinite(sinceMs), 'since', 'a Date, or a timestamp with a time zone')
+        await restoreOrders(stripe, orders, {
+          sinceMs,
+          nowMs,
+          account: checkAccount(more.account),
+          hasSessions: hasCheckout,
+        })
+      }
+      await resume(Infinity)
+    },
     close: () => client.close(),
   }
 }

@@ -34,10 +34,13 @@ const BY_INTENT_STATUS: ReadonlyMap<string, readonly [string, string]> = new Map
   ['requires_confirmation', ['the saved card was not charged', `Run the job again. ${CANCEL}`]],
   ['requires_payment_method', ['it is not paid', UNPAID]],
   ['canceled', ['this payment intent is canceled, and charged nothing', UNPAID]],
+  // The statuses of a Checkout Session that names no intent.
+  ['open', ['its Checkout Session is open and not paid', `The customer can still pay on Stripe's page. ${CANCEL}`]],
+  ['expired', ['this Checkout Session has ended without a payment', UNPAID]],
 ])
 
 export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanation {
-  const { state, tries, failures } = decodeRevision(entry)
+  const { state, session, tries, failures } = decodeRevision(entry)
   const describe = (source: string, status: string, detail?: string | null): Explanation => {
     const [meaning, nextStep] = BY_INTENT_STATUS.get(status) ?? [
       `its status is ${status}`,
@@ -56,10 +59,9 @@ export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanatio
   }
   if (state.kind === 'closed')
     return { meaning: 'The shop has closed the order. It can no longer be paid.', nextStep: 'Nothing.' }
-  if (state.kind === 'unsupported')
-    return { meaning: 'A later version of billonce has stored this order.', nextStep: 'Update billonce.' }
-  if (state.kind === 'open' && state.phase !== 'unpaid')
-    return describe('Stripe said', state.phase === 'processing' ? 'processing' : 'requires_action')
+  if (state.kind === 'open' && state.phase === 'processing') return describe('Stripe said', 'processing')
+  if (state.kind === 'open' && state.phase === 'awaiting-action')
+    return describe('Stripe said', session ? 'open' : 'requires_action')
   if (tries.length > 0) {
     return {
       meaning: 'A payment attempt is running, or its caller got no result. It may still pay the order.',
@@ -74,7 +76,8 @@ export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanatio
       nextStep: `For the current status, run billonce show with --ask-stripe, or call payments.find(). ${UNPAID}`,
     }
   }
-  if (state.kind === 'ended' && state.reason === 'canceled') return describe('Stripe said', 'canceled')
+  if (state.kind === 'ended' && state.reason === 'canceled')
+    return describe('Stripe said', session ? 'expired' : 'canceled')
   return {
     meaning: 'No payment intent is on record.',
     nextStep: `For the current status, call payments.find(). ${UNPAID}`,
@@ -82,8 +85,8 @@ export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanatio
 }
 
 /**
- * Fetches an order's payment intent from Stripe, with the key in `STRIPE_SECRET_KEY`. Returns `undefined` if the
- * journal has no intent for the order.
+ * Fetches an order's payment intent or Checkout Session from Stripe, with the key in `STRIPE_SECRET_KEY`. Returns
+ * `undefined` if the journal has neither for the order.
  */
 export async function fetchIntentStatus(
   entry: JournalEntry,
@@ -92,27 +95,46 @@ export async function fetchIntentStatus(
   if (!isOrderEntry(entry)) throw usageError('--ask-stripe is for orders of stripePayments, and this entry is not one.')
   const { state } = decodeRevision(entry)
   const id = (state.kind === 'open' ? state.intentId : 'payment' in state && state.payment?.id) || ''
-  if (!/^pi_\w+$/.test(id)) return undefined
+  if (!/^(?:pi|cs)_\w+$/.test(id)) return undefined
+  const object = await fetchObject(entry, baseUrl, id)
+  if (id.startsWith('pi_')) return toLiveIntent(object)
+  if (object.payment_status !== 'unpaid' && object.status === 'complete') return { status: 'succeeded', detail: null }
+  const intent = object.payment_intent
+    ? toLiveIntent(await fetchObject(entry, baseUrl, object.payment_intent))
+    : undefined
+  if (intent && intent.status !== 'requires_payment_method' && intent.status !== 'canceled') return intent
+  const unproven = object.status === 'open' ? null : 'unless 3-D Secure is still running; payments.find() checks that'
+  return { status: object.status === 'open' ? 'open' : 'expired', detail: intent ? intent.detail : unproven }
+}
+
+/** The fields of a payment intent or a Checkout Session that are shown. */
+interface StripeObject {
+  readonly id?: string
+  readonly status: string
+  readonly payment_status?: string
+  readonly payment_intent?: string | null
+  readonly next_action?: { readonly type?: string } | null
+  readonly last_payment_error?: { readonly code?: string; readonly decline_code?: string } | null
+}
+
+function toLiveIntent({ status, next_action: action, last_payment_error: error }: StripeObject): LiveIntent {
+  return { status, detail: action?.type ?? error?.decline_code ?? error?.code ?? null }
+}
+
+async function fetchObject(entry: JournalEntry, baseUrl: string, id: string): Promise<StripeObject> {
   const key = process.env['STRIPE_SECRET_KEY']?.trim() ?? ''
   if (!/^[rs]k_\w+$/.test(key))
     throw usageError('--ask-stripe needs STRIPE_SECRET_KEY: a key that may read payment intents, rk_… or sk_….')
-  const response = await fetch(`${baseUrl}v1/payment_intents/${id}`, {
+  const path = id.startsWith('cs_') ? 'checkout/sessions' : 'payment_intents'
+  const response = await fetch(`${baseUrl}v1/${path}/${encodeURIComponent(id)}`, {
     headers: { ...entry.request.headers, authorization: `Bearer ${key}` },
     redirect: 'manual',
     signal: AbortSignal.timeout(10_000),
   }).catch(() => undefined)
-  const intent = Object(await response?.json().catch(() => undefined)) as {
-    readonly id?: string
-    readonly status: string
-    readonly next_action?: { readonly type?: string } | null
-    readonly last_payment_error?: { readonly code?: string; readonly decline_code?: string } | null
-  }
-  if (intent.id !== id) {
-    const why = response
-      ? `responded with ${response.status}. Check the account and mode of STRIPE_SECRET_KEY`
-      : 'did not respond'
-    throw new CliError(EXIT.attention, 'ERR_NO_ANSWER', `Stripe ${why}. The order may or may not be paid.`)
-  }
-  const { status, next_action: action, last_payment_error: error } = intent
-  return { status, detail: action?.type ?? error?.decline_code ?? error?.code ?? null }
+  const object = Object(await response?.json().catch(() => undefined)) as StripeObject
+  if (object.id === id) return object
+  const why = response
+    ? `responded with ${response.status}. Check the account and mode of STRIPE_SECRET_KEY`
+    : 'did not respond'
+  throw new CliError(EXIT.attention, 'ERR_NO_ANSWER', `Stripe ${why}. The order may or may not be paid.`)
 }

@@ -1,4 +1,7 @@
-/** Cancels an open intent. Nothing may replace it, and no try on it may fail, until Stripe reports it as canceled. */
+/**
+ * Cancels an open intent, or expires a session. Nothing may replace it, and no try on it may fail, until Stripe reports
+ * that it can never be paid.
+ */
 import { describeOperation } from '../../../core/errors.ts'
 import { hasVoucherOut, toAnswer } from '../intent.ts'
 import { toRef, update, WAIT } from './situation.ts'
@@ -15,6 +18,7 @@ export function cancelIntent(revision: RevisionIn<'open'>, situation: Situation)
   if (!intent) return { kind: 'retrieve', ref: toRef(revision) }
   if (toAnswer(intent).status === 'processing') return finish(situation, { status: 'processing' })
   // An OXXO or Boleto voucher cannot be canceled before it expires (https://docs.stripe.com/payments/oxxo/accept-a-payment).
+  // Stripe may likewise refuse to expire a session whose customer is in 3-D Secure.
   // From here on it counts as processing, so it ends in `onPaid` or `onFailed`.
   if (attempt.rejections > 0 && hasVoucherOut(intent)) {
     if (state.phase === 'processing') return finish(situation, { status: 'processing' })

@@ -140,7 +140,7 @@ export function withSavedCard(order: CheckedOrder, token: string): CheckedOrder 
   return { ...order, params: { ...params, ...options, payment_method: token }, warnings }
 }
 
-function listMethodOptions({ payment_method_options: options }: FormFields): (readonly [string, JsonObject])[] {
+export function listMethodOptions({ payment_method_options: options }: FormFields): (readonly [string, JsonObject])[] {
   const all = Object.entries(isJsonObject(options) ? options : {})
   return all.flatMap(([method, one]) => (isJsonObject(one) ? [[method, one] as const] : []))
 }
@@ -149,7 +149,7 @@ function listMethodOptions({ payment_method_options: options }: FormFields): (re
  * `order()` often returns a whole database row, whose own `createdAt` was never meant for us. So a value is read only
  * if it is unambiguous, and it never makes the order invalid.
  */
-function parseCreatedAt(value: unknown, nowMs: number): number | undefined {
+export function parseCreatedAt(value: unknown, nowMs: number): number | undefined {
   if (typeof value === 'number' || typeof value === 'bigint' || (typeof value === 'string' && /^\d+$/.test(value))) {
     // Between the year 2000 and tomorrow, Unix seconds and milliseconds cannot be confused.
     const isPlausible = (atMs: number): boolean => atMs >= Date.UTC(2000, 0) && atMs <= nowMs + DAY_MS

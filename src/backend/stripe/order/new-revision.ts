@@ -1,18 +1,18 @@
 /** Builds revisions that have not been stored yet. */
 import { deriveKey, readOperationId } from '../../../core/model/key.ts'
 import type { OperationName } from '../../../core/model/key.ts'
-import { isJsonObject } from '../../../core/model/json.ts'
-import { createEntry, INTENTS_PATH, ORDER_KIND } from '../entry.ts'
+import { createEntry, INTENTS_PATH, MAX_METADATA_KEYS, ORDER_KIND, SESSIONS_PATH } from '../entry.ts'
 import { encodeForm } from '../form.ts'
 import type { FormFields } from '../form.ts'
 import { INTENT_METADATA } from '../intent.ts'
+import { toFields } from './checkout-input.ts'
+import type { CheckedCheckout } from './checkout-input.ts'
+import { getAskedCreatedAtMs } from './situation.ts'
 import type { Situation } from './situation.ts'
 import type { Revision, RevisionState, Terms } from './state.ts'
 
 /** The endpoint of all entries of orders. */
 export const ORDERS_ENDPOINT = 'stripe'
-/** https://docs.stripe.com/metadata#data */
-const MAX_METADATA_KEYS = 50
 /** Each 500 on a create uses up a revision, so a long outage can lead to high numbers. */
 const MAX_SEARCHED_REVISION = 5000
 
@@ -36,10 +36,12 @@ export function createRevision(situation: Situation, number: number, state: Revi
   const { name, revisions, request, nowMs } = situation
   const entry = createEntry({ name, revision: number, endpoint: ORDERS_ENDPOINT, path: INTENTS_PATH }, nowMs)
   return {
-    entry: { ...entry, eventAtMs: request.order?.createdAtMs ?? null },
+    entry: { ...entry, eventAtMs: getAskedCreatedAtMs(request) ?? null },
     state,
     terms: undefined,
-    account: request.order?.terms.account,
+    session: undefined,
+    isSecondPayment: false,
+    account: request.kind === 'checkout' ? request.checkout.account : request.order?.terms.account,
     // The intents of 0.1.0 carry only the key. Such an order goes on that way, because after a lost journal every version
     // has to send the same bytes under a revision's key.
     isNamed: revisions.length === 0 || revisions.some(({ isNamed }) => isNamed),
@@ -54,8 +56,7 @@ export function createRevision(situation: Situation, number: number, state: Revi
 export function createDraft(situation: Situation, terms: Terms, params: FormFields): Revision {
   const revision = createRevision(situation, getNextNumber(situation), { kind: 'draft' })
   const { entry } = revision
-  const given = isJsonObject(params['metadata']) ? params['metadata'] : {}
-  const withKey = { ...given, [INTENT_METADATA.key]: entry.key }
+  const withKey = { ...toFields(params['metadata']), [INTENT_METADATA.key]: entry.key }
   const withName = { ...withKey, [INTENT_METADATA.scope]: entry.scope, [INTENT_METADATA.order]: entry.operationId }
   // An empty value unsets a key, so it takes no room.
   const hasRoom = Object.values(withName).filter((value) => (value ?? '') !== '').length <= MAX_METADATA_KEYS
@@ -63,4 +64,25 @@ export function createDraft(situation: Situation, terms: Terms, params: FormFiel
   const { account: _account, ...price } = terms
   const body = encodeForm({ ...params, ...price, metadata: isNamed ? withName : withKey })
   return { ...revision, entry: { ...entry, request: { ...entry.request, body } }, terms, isNamed }
+}
+
+/** The next revision, with the request that creates its session. Nobody can pay it before we hand out its URL. */
+export function createSessionDraft(situation: Situation, { params, digest, customer }: CheckedCheckout): Revision {
+  const revision = createRevision(situation, getNextNumber(situation), { kind: 'draft' })
+  const { entry } = revision
+  const addMetadata = (fields: FormFields): FormFields => ({
+    ...fields,
+    metadata: {
+      ...toFields(fields['metadata']),
+      [INTENT_METADATA.key]: entry.key,
+      [INTENT_METADATA.scope]: entry.scope,
+      [INTENT_METADATA.order]: entry.operationId,
+      [INTENT_METADATA.checkout]: digest,
+    },
+  })
+  // The intent does not inherit the session's metadata (https://docs.stripe.com/metadata#copy-metadata).
+  const intentData = addMetadata(toFields(params['payment_intent_data']))
+  const body = encodeForm({ ...addMetadata(params), payment_intent_data: intentData })
+  const request = { ...entry.request, path: SESSIONS_PATH, body }
+  return { ...revision, entry: { ...entry, request }, session: { digest, customer }, isNamed: true }
 }

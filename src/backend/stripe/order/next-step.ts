@@ -2,26 +2,28 @@
  * The state machine of an order: one pure function chooses the next step from the revisions, the request and what
  * Stripe has said. Three rules make an order charge once:
  *
- * 1. An intent is created without confirming it, and its ID is stored before a card may pay it.
- * 2. A new intent follows only after Stripe has reported the old one as canceled.
+ * 1. The ID of an intent or session is stored before a card may pay it, or before its URL is handed out.
+ * 2. A new intent or session follows only after Stripe has reported that the old one can never be paid.
  * 3. "Not paid" is reported only when no try can move money any more.
  */
 import { describeOperation, UnreachableError } from '../../../core/errors.ts'
 import { toCanonicalJson } from '../../../core/model/canonical-json.ts'
-import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import type { Answer, Payment } from '../answer.ts'
 import { judgeConfirm, NEW_CARD_NEEDED, toAnswer } from '../intent.ts'
 import { settleAbandonedTries } from './abandoned-tries.ts'
+import { hasTerms, toTerms } from './adopt.ts'
 import { cancelIntent } from './cancel-intent.ts'
 import { deriveTryId, isOffSession, isSavingCard } from './card.ts'
 import type { Card } from './card.ts'
+import type { CheckedCheckout } from './checkout-input.ts'
 import type { CheckedOrder } from './input.ts'
-import { createDraft, createRevision, getNextNumber } from './new-revision.ts'
+import { createDraft, createRevision, createSessionDraft, getNextNumber } from './new-revision.ts'
 import { recordCreate, recordIntents, recordPayment } from './observe.ts'
-import { canJournalVouch, findCreatedAtMs, hasTerms, needsSearch, recover, SEARCH, toTerms } from './recovery.ts'
-import { toRef, update, WAIT } from './situation.ts'
+import { canJournalVouch, findCreatedAtMs, needsSearch, recover } from './recovery.ts'
+import { SEARCH, toRef, update, WAIT } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, FREE_PAYMENT_ID, isIn } from './state.ts'
+import { digest, findPaid, FREE_PAYMENT_ID, isIn } from './state.ts'
 import type { Revision, RevisionIn, Terms } from './state.ts'
 import {
   endRevision,
@@ -35,6 +37,10 @@ import {
 } from './tries.ts'
 
 const DEFAULT_MAX_INTENTS = 10
+/** Sessions expire by themselves, so they are limited by the day, and do not count as intents. */
+const MAX_SESSIONS_A_DAY = 10
+/** A session with less time left is replaced, so that it does not expire while the customer types. */
+const MIN_SESSION_MS = 10 * MINUTE_MS
 /** Each 500 on a create uses up a revision. After this many in one call, the caller gets `checking`. */
 const MAX_FAILED_CREATES = 5
 /** A lease with less time left is renewed before a confirm. */
@@ -46,11 +52,13 @@ const CHECKING: Answer = { status: 'checking' }
 const CANCELED: Answer = { status: 'refused', code: 'canceled' }
 const NOT_POSSIBLE: Answer = { status: 'refused', code: 'not-possible' }
 const TOO_MANY_TRIES: Answer = { status: 'refused', code: 'too-many-tries' }
+const OTHER_PAYMENT: Answer = { status: 'refused', code: 'other-payment' }
+const REUSED_ID_ADVICE = 'Was this order number used before? Nothing was charged again. Give the new order another ID.'
 
 export function nextStep(situation: Situation): Step {
   const step =
     recordCreate(situation) ?? recover(situation) ?? recordIntents(situation) ?? tidyUp(situation) ?? serve(situation)
-  const needsStripe = step.kind !== 'update' && step.kind !== 'finish'
+  const needsStripe = step.kind !== 'update' && step.kind !== 'note-unexpected' && step.kind !== 'finish'
   return needsStripe && situation.stripe.isSecretKeyRejected ? answerWithoutStripe(situation) : step
 }
 
@@ -84,6 +92,8 @@ function serve(situation: Situation): Step {
   switch (request.kind) {
     case 'pay':
       return answerOwnTry(situation, request.card) ?? pay(situation, request.order, request.card)
+    case 'checkout':
+      return checkout(situation, request.checkout)
     case 'reject':
       return reject(situation, request.code)
     case 'find':
@@ -128,8 +138,38 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
   if (needsSearch(situation, 'create')) return SEARCH
   const { amount, currency } = order.terms
   if (amount === 0) return recordPayment(current, { id: FREE_PAYMENT_ID, amount, currency }, situation)
-  if (stripe.failedCreates >= MAX_FAILED_CREATES) return finish(situation, CHECKING)
-  return stripe.created?.result.kind === 'failed' ? WAIT : { kind: 'create', draft: current }
+  return create(current, situation)
+}
+
+function checkout(situation: Situation, asked: CheckedCheckout): Step {
+  const { revisions, stripe, nowMs } = situation
+  if (stripe.created?.result.kind === 'rejected') return answerNo(situation, NOT_POSSIBLE)
+  const current = revisions.findLast((revision) => isIn(revision, 'draft', 'open'))
+  if (!current) {
+    const today = listCanceled(situation).filter(({ entry, session }) => session && entry.namedAtMs > nowMs - DAY_MS)
+    if (today.length >= MAX_SESSIONS_A_DAY) return answerNo(situation, TOO_MANY_TRIES)
+    return update(createSessionDraft(situation, asked))
+  }
+
+  const isUsable = current === revisions.at(-1) && current.session?.digest === asked.digest
+  const outdated = listOpen(situation).find((revision) => revision !== current || !isUsable)
+  if (outdated) return replaceIntent(outdated, situation)
+  if (isIn(current, 'open')) {
+    // Even a new session is retrieved, because the response to a create may be a replay of an old `open`.
+    const session = stripe.intents.get(current.state.intentId)?.session
+    if (!session) return { kind: 'retrieve', ref: toRef(current) }
+    if (session.status !== 'open') return finish(situation, { status: 'processing' })
+    if (session.expiresAtMs - nowMs < MIN_SESSION_MS) return replaceIntent(current, situation)
+    return finish(situation, session.url === undefined ? CHECKING : { status: 'requires-action', url: session.url })
+  }
+  if (!isUsable) return update(endRevision(current, 'not-created'))
+  return needsSearch(situation, 'create') ? SEARCH : create(current, situation)
+}
+
+function create(draft: Revision, situation: Situation): Step {
+  const { failedCreates, created } = situation.stripe
+  if (failedCreates >= MAX_FAILED_CREATES) return finish(situation, CHECKING)
+  return created?.result.kind === 'failed' ? WAIT : { kind: 'create', draft }
 }
 
 /** Whether the revision's intent can take this card for these terms. */
@@ -139,8 +179,13 @@ function fits(revision: Revision, terms: Terms, card: Card): boolean {
   )
 }
 
-function hasUsedAllIntents({ revisions, request: { order } }: Situation): boolean {
-  const canceled = revisions.filter(({ state }) => state.kind === 'ended' && state.reason === 'canceled')
+function listCanceled({ revisions }: Situation): Revision[] {
+  return revisions.filter(({ state }) => state.kind === 'ended' && state.reason === 'canceled')
+}
+
+function hasUsedAllIntents(situation: Situation): boolean {
+  const { order } = situation.request
+  const canceled = listCanceled(situation).filter(({ session }) => !session)
   return canceled.length >= (order?.maxIntents ?? DEFAULT_MAX_INTENTS) && order?.terms.amount !== 0
 }
 
@@ -222,8 +267,21 @@ function findAction(situation: Situation): Step | undefined {
 }
 
 /** Order numbers repeat after a move to a new database, so a payment counts only if it can be meant for this order. */
-function answerPaid(situation: Situation, revision: Revision, payment: Payment): Step {
-  const asked = situation.request.order?.terms
+function answerPaid(situation: Situation, revision: Revision, { id, amount, currency }: Payment): Step {
+  const { request } = situation
+  // Only `onPaid` gets the session's details, because they are not kept after it has run.
+  const payment = { id, amount, currency }
+  const asked = request.order?.terms
+  if (request.kind === 'checkout' || revision.session) {
+    // Amounts say nothing here: a session's total is unknown in advance, and a large discount is no other order.
+    const askedCustomer = request.kind === 'checkout' ? request.checkout.customer : asked?.customer
+    const { customer } = revision.session ?? revision.terms ?? {}
+    const paidDigest = customer === undefined ? revision.entry.fingerprint['customer'] : digest(customer)
+    if (!askedCustomer || !paidDigest || paidDigest === digest(askedCustomer))
+      return finish(situation, { status: 'paid', payment })
+    const error = `${describeOperation(revision.entry)} was paid by another customer, with ${id}. ${REUSED_ID_ADVICE}`
+    return finish(situation, OTHER_PAYMENT, error)
+  }
   if (!asked || isIn(revision, 'overruled')) return finish(situation, { status: 'paid', payment })
   let paid = { ...revision.terms, amount: payment.amount, currency: payment.currency }
   if (payment.amount === undefined && payment.id.startsWith('pi_')) {
@@ -238,8 +296,8 @@ function answerPaid(situation: Situation, revision: Revision, payment: Payment):
   if (!isOtherCustomer && !(isComparable && Number(paid.amount) * 2 < asked.amount))
     return finish(situation, { status: 'paid', payment })
   const [was, is] = [paid, asked].map(({ amount = null, currency = null }) => toCanonicalJson([amount, currency]))
-  const error = `${describeOperation(revision.entry)}: ${was} was paid by ${payment.id}, and ${is} is asked for. Was this order number used before? Nothing was charged again. Give the new order another ID.`
-  return finish(situation, { status: 'refused', code: 'other-payment' }, error)
+  const error = `${describeOperation(revision.entry)}: ${was} was paid by ${payment.id}, and ${is} is asked for. ${REUSED_ID_ADVICE}`
+  return finish(situation, OTHER_PAYMENT, error)
 }
 
 /** Stripe rejects the secret key. That is a "no" only if neither an earlier try nor a lost journal can have paid. */

@@ -1,8 +1,9 @@
 /** Applies what Stripe has said to the revisions. Nothing else may change whether an order is paid. */
 import { describeOperation } from '../../../core/errors.ts'
 import type { NewPayment } from '../answer.ts'
-import { hasVoucherOut, NEW_CARD_NEEDED, toAnswer } from '../intent.ts'
+import { hasVoucherOut, NEW_CARD_NEEDED, toAnswer, toPayment } from '../intent.ts'
 import type { Intent } from '../intent.ts'
+import { withIntent } from './adopt.ts'
 import { update } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
 import { findPaid, isIn } from './state.ts'
@@ -17,8 +18,10 @@ export function recordCreate({ revisions, stripe: { created } }: Situation): Ste
     update(endRevision({ ...draft, tries: draft.tries.map(change) }, 'not-created'))
   // Stripe replays an error for a day, so after any error the next try needs a new revision with a new key.
   switch (result.kind) {
-    case 'created':
-      return update({ ...draft, state: { kind: 'open', intentId: result.intentId, phase: 'unpaid' } })
+    case 'created': {
+      const phase = draft.session ? 'awaiting-action' : 'unpaid'
+      return update({ ...draft, state: { kind: 'open', intentId: result.intentId, phase } })
+    }
     case 'card-rejected': {
       const card = created.savedCard
       return endWith((one) => (card && one.savedCard === card ? { ...one, declineCode: NEW_CARD_NEEDED } : one))
@@ -49,11 +52,14 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   const inPhase = (phase: Phase, changes?: Partial<Revision>): Step | undefined =>
     phase === state.phase ? undefined : update({ ...revision, ...changes, state: { ...state, phase } })
 
-  if (status === 'paid')
-    return recordPayment(revision, { id: intent.id, amount: intent.amount, currency: intent.currency }, situation)
+  // After a lost journal, an older version may have stored the intent of a session instead of the session.
+  if (intent.id !== state.intentId) return update(withIntent(revision, intent, revision.account))
+  if (status === 'paid') return recordPayment(revision, toPayment(intent), situation)
   if (intent.status === 'canceled') {
     // The caller of a debit was only told `processing`. So `onFailed` is due, unless the shop itself is canceling the order.
-    const hasFailed = state.phase === 'processing' && situation.request.kind !== 'cancel'
+    // A debit on the hosted page can begin and fail between two polls, and then only the session's status shows it.
+    const hasFailed =
+      (state.phase === 'processing' && situation.request.kind !== 'cancel') || intent.session?.status === 'complete'
     const withCode = (one: Try): Try =>
       one.isSent && isAbandoned(one, situation) ? { ...one, declineCode: one.declineCode ?? intent.declineCode } : one
     const next = { ...revision, tries: tries.map(withCode), failures: hasFailed ? withFailure : failures }
@@ -76,5 +82,9 @@ export function recordPayment(revision: Revision, payment: NewPayment, situation
   if (!earlier) return update({ ...settled, state: { kind: 'paid', payment }, lease: situation.callbackLease })
   // Running `onPaid` again would ship twice, so a person has to decide.
   const error = `${describeOperation(revision.entry)} was paid twice, by ${earlier.payment.id} and ${payment.id}. onPaid runs only for the first. Refund one of them in Stripe's Dashboard.`
-  return { kind: 'update', revision: { ...settled, state: { kind: 'fulfilled', payment } }, error }
+  return {
+    kind: 'update',
+    revision: { ...settled, state: { kind: 'fulfilled', payment }, isSecondPayment: true },
+    error,
+  }
 }

@@ -28,14 +28,23 @@ export class Orders {
   readonly #warned = new Set<string>()
   #journalSinceMs: number | undefined
 
-  constructor(journal: Journal, stripe: StripeApi, callbacks: CallbackRunner, onError: ReportError) {
+  constructor(
+    journal: Journal,
+    stripe: StripeApi,
+    callbacks: CallbackRunner,
+    onError: ReportError,
+    hasCheckout: boolean,
+  ) {
     const search = new IntentSearch(stripe, journal.clock)
     const polls: RunContext['polls'] = new ExpiringCache(journal.clock, POLL_CACHE_MS)
-    this.#context = { journal, stripe, search, callbacks, onError, polls }
+    this.#context = { journal, stripe, search, callbacks, onError, polls, hasCheckout }
   }
 
   /** Like `run`, for the requests that always have an answer. */
-  async ask(operationId: string, request: OrderRequest & { kind: 'pay' | 'reject' | 'cancel' }): Promise<Answer> {
+  async ask(
+    operationId: string,
+    request: OrderRequest & { kind: 'pay' | 'checkout' | 'reject' | 'cancel' },
+  ): Promise<Answer> {
     return (await this.run(operationId, request)).answer ?? { status: 'checking' }
   }
 
@@ -66,7 +75,7 @@ export class Orders {
   }
 
   /**
-   * Refreshes the order that an intent belongs to, and restores it if the journal has lost it.
+   * Refreshes the order that an intent or a session belongs to, and restores it if the journal has lost it.
    *
    * @returns `undefined` if the intent belongs to no order of this scope
    */

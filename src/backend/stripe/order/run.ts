@@ -1,14 +1,18 @@
-/** The loop that carries out the steps of `scheduleRetry`, for `pay`, `find`, `cancel`, webhooks and `resume` alike. */
+/** The loop that carries out the steps of `nextStep`, for `pay`, `checkout`, `find`, `cancel`, webhooks and `resume` alike. */
 import { describeOperation, UnreachableError } from '../../../core/errors.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
 import type { Answer } from '../answer.ts'
 import { SecretKeyError } from '../api.ts'
 import type { IntentRef, StripeApi } from '../api.ts'
 import type { CallbackRunner, ReportError } from '../callbacks.ts'
-import { parseCreateResponse } from '../intent.ts'
-import type { Intent } from '../intent.ts'
+import { isSessionId } from '../entry.ts'
+import { parseCreateResponse, parseIntent } from '../intent.ts'
 import { repeatUntilClear } from '../polling.ts'
 import type { Pass } from '../polling.ts'
+import { retrieve } from '../retrieve.ts'
+import type { Retrieved } from '../retrieve.ts'
+import { parseSession } from '../session.ts'
+import { isOnRecord } from './adopt.ts'
 import type { ExpiringCache } from './cache.ts'
 import { deriveTryId, findSavedCard } from './card.ts'
 import { createOrderName } from './new-revision.ts'
@@ -25,7 +29,8 @@ export interface RunContext {
   readonly callbacks: CallbackRunner
   readonly onError: ReportError
   /** Retrieves of the last second. Pages may poll as often as they like, and Stripe is asked once a second. */
-  readonly polls: ExpiringCache<Promise<Intent | 'missing' | 'unclear'>>
+  readonly polls: ExpiringCache<Promise<Retrieved>>
+  readonly hasCheckout: boolean
   readonly journalSinceMs: number
 }
 
@@ -65,7 +70,7 @@ export class OrderRun {
     const { journal } = this.#context
     const { kind } = this.#request
     const result =
-      kind === 'pay' || kind === 'reject' || kind === 'cancel'
+      kind === 'pay' || kind === 'checkout' || kind === 'reject' || kind === 'cancel'
         ? await repeatUntilClear(journal, (isTimeUp) => this.#pass(() => !isTimeUp()))
         : await this.#pass((step) => !journal.closing.aborted && maySend(step))
     return result.kind === 'done' ? result.value : { status: 'checking' }
@@ -97,6 +102,11 @@ export class OrderRun {
       }
       const situation = this.#describe()
       const step = nextStep(situation)
+      if (step.kind === 'note-unexpected') {
+        if (await order.noteUnexpected(step.payment)) for (const error of [...errors, step.error]) this.#report(error)
+        written = 'stale'
+        continue
+      }
       if ('error' in step && step.error !== undefined) errors.push(step.error)
       if (step.kind === 'update') {
         written = await order.stage(step.revision)
@@ -137,7 +147,7 @@ export class OrderRun {
   }
 
   #describe(): Situation {
-    const { journal, callbacks, journalSinceMs } = this.#context
+    const { journal, callbacks, hasCheckout, journalSinceMs } = this.#context
     return {
       name: createOrderName(journal.place.scope, this.order.operationId),
       revisions: this.order.revisions,
@@ -147,6 +157,7 @@ export class OrderRun {
       lease: { ...journal.createClaim(), owner: this.#owner },
       callbackLease: callbacks.leaseForOnPaid(),
       deadOwners: this.#deadOwners,
+      hasCheckout,
       journalSinceMs,
     }
   }
@@ -166,7 +177,8 @@ export class OrderRun {
       return await this.#ask(step, situation)
     } catch (error) {
       const { kind } = this.#request
-      if (!(error instanceof SecretKeyError) || !(kind === 'pay' || kind === 'reject' || kind === 'find')) throw error
+      if (!(error instanceof SecretKeyError) || kind === 'cancel' || kind === 'webhook' || kind === 'resume')
+        throw error
       this.#context.onError(error, this.order.operationId)
       this.#facts.isSecretKeyRejected = true
       return true
@@ -179,8 +191,8 @@ export class OrderRun {
     const facts = this.#facts
     switch (step.kind) {
       case 'create': {
-        const { entry } = step.draft
-        const result = parseCreateResponse(await stripe.send(entry.request))
+        const { entry, session } = step.draft
+        const result = parseCreateResponse(await stripe.send(entry.request), session ? parseSession : parseIntent)
         if (result.kind === 'unclear') {
           this.#mayRetry = result.mayRetry
           return false
@@ -192,7 +204,7 @@ export class OrderRun {
         if (result.kind === 'failed') facts.failedCreates += 1
         if (result.kind === 'rejected')
           this.#report(
-            `Stripe rejects the payment intent of ${describeOperation(entry)}: ${result.detail}. Nothing was charged.`,
+            `Stripe rejects the ${session ? 'Checkout Session' : 'payment intent'} of ${describeOperation(entry)}: ${result.detail}. Nothing was charged.`,
           )
         return true
       }
@@ -210,11 +222,12 @@ export class OrderRun {
       case 'cancel': {
         const { intentId } = step.ref
         const declineCode = facts.intents.get(intentId)?.declineCode
-        const result = await stripe.cancel(step.ref)
+        const result = isSessionId(intentId) ? await stripe.expire(step.ref) : await stripe.cancel(step.ref)
         const rejections = (facts.cancels.get(intentId)?.rejections ?? 0) + Number(result.kind === 'rejected')
         facts.cancels.set(intentId, { rejections, isCurrent: true })
         facts.intents.delete(intentId)
         if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
+        if (result.kind === 'expired' && isOnRecord(intentId, situation.revisions)) facts.hasSeenLatest = true
         if (result.kind !== 'canceled') return true
         // A canceled intent may no longer show why its last card was declined.
         facts.intents.set(intentId, { ...result.intent, declineCode: result.intent.declineCode ?? declineCode })
@@ -225,12 +238,12 @@ export class OrderRun {
         const { intentId } = step.ref
         const intent = await this.#retrieve(step.ref)
         if (intent === 'unclear') return false
-        if (intent !== 'missing') facts.intents.set(intentId, intent)
+        if (intent !== 'missing') facts.intents.set(intentId, intent).set(intent.id, intent)
         else if (step.mayBeMissing) facts.missing.add(intentId)
         else {
           const advice = 'Check that the secretKey belongs to the same account and mode (test, live) as the scope.'
           throw new Error(
-            `Stripe does not know ${intentId}, the payment intent of ${this.order.operationId}. ${advice}`,
+            `Stripe does not know ${intentId}, the ${isSessionId(intentId) ? 'Checkout Session' : 'payment intent'} of ${this.order.operationId}. ${advice}`,
           )
         }
         return true
@@ -243,12 +256,12 @@ export class OrderRun {
     }
   }
 
-  async #retrieve(ref: IntentRef): Promise<Intent | 'missing' | 'unclear'> {
+  async #retrieve(ref: IntentRef): Promise<Retrieved> {
     const { stripe, polls } = this.#context
-    if (this.#request.kind !== 'find' || this.#facts.cancels.size > 0) return await stripe.retrieve(ref)
+    if (this.#request.kind !== 'find' || this.#facts.cancels.size > 0) return await retrieve(stripe, ref)
     // Any write to the order makes an earlier poll out of date.
     const cacheKey = [ref.intentId, ...this.order.revisions.map(({ entry }) => entry.version)].join()
-    return await (polls.get(cacheKey) ?? polls.set(cacheKey, stripe.retrieve(ref)))
+    return await (polls.get(cacheKey) ?? polls.set(cacheKey, retrieve(stripe, ref)))
   }
 
   #report(message: string): void {

@@ -1,16 +1,18 @@
-/** Searches Stripe for the intents of an order that the journal may not know. */
+/** Searches Stripe for the intents and sessions of an order that the journal may not know. */
 import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import type { Clock } from '../../../core/runtime.ts'
 import { deriveKey } from '../../../core/model/key.ts'
 import type { OperationName } from '../../../core/model/key.ts'
-import { SecretKeyError } from '../api.ts'
-import type { ListResult, StripeApi } from '../api.ts'
+import { createdBetween, SecretKeyError } from '../api.ts'
+import type { StripeApi } from '../api.ts'
 import { INTENTS_PATH } from '../entry.ts'
 import { INTENT_METADATA, parseIntent } from '../intent.ts'
 import type { Intent } from '../intent.ts'
 import { ExpiringCache } from './cache.ts'
 import { findRevisionNumber } from './new-revision.ts'
-import { findCreatedAtMs, YOUNG_JOURNAL_MS } from './recovery.ts'
+import { findCreatedAtMs, findSearchStartMs, isFirstTry } from './recovery.ts'
+import { listSessions } from './session-search.ts'
+import { getAskedAccount } from './situation.ts'
 import type { FoundIntent, Situation } from './situation.ts'
 import type { Revision } from './state.ts'
 
@@ -42,14 +44,13 @@ export class IntentSearch {
     this.#recent = new ExpiringCache(clock, MINUTE_MS)
   }
 
-  /** @returns all intents of the order; `undefined` if that is not certain */
+  /** @returns all intents and sessions of the order; `undefined` if that is not certain */
   async find(situation: Situation, isExpected: boolean): Promise<readonly FoundIntent[] | undefined> {
     const { name, request, revisions } = situation
-    const asked = request.kind === 'webhook' ? request.found.account : (request.order?.terms.account ?? request.account)
+    const asked = request.kind === 'webhook' ? request.found.account : getAskedAccount(request)
     const accounts = new Set(revisions.map(({ account }) => account))
-    if (request.order || asked !== undefined || accounts.size === 0) accounts.add(asked)
-    const isCacheable =
-      !isExpected && revisions.every(({ entry, state }) => entry.revision === 1 && state.kind === 'draft')
+    if (request.order || request.kind === 'checkout' || asked !== undefined || accounts.size === 0) accounts.add(asked)
+    const isCacheable = !isExpected && isFirstTry(situation)
     const cacheKey = JSON.stringify([name.operationId, ...accounts])
     const cached = isCacheable ? this.#results.get(cacheKey) : undefined
     if (cached) return cached
@@ -87,9 +88,26 @@ export class IntentSearch {
     isExpected: boolean,
     identify: (intent: Intent) => number | undefined,
   ): Promise<Intents> {
-    const { name, revisions, nowMs } = situation
-    // Both requests run at the same time, because a customer is waiting.
-    const listing = this.#listRecent(account, isExpected)
+    if (!situation.hasCheckout && !situation.revisions.some(({ session }) => session))
+      return await this.#findIntents(situation, account, this.#listRecent(account, isExpected), identify)
+    const sessions = await listSessions(this.#stripe, situation, account, isExpected)
+    if (!sessions) return undefined
+    // A customer can give a lost session an intent at any time. So the intents are listed afterwards, and a cached list
+    // will only do for an order that has no session.
+    const hasSession = sessions.some((session) => identify(session) !== undefined)
+    const listing = this.#listRecent(account, isExpected, !hasSession)
+    const intents = await this.#findIntents(situation, account, listing, identify)
+    return intents && [...sessions, ...intents]
+  }
+
+  /** @param listing the newest intents. It runs beside the search, because a customer is waiting */
+  async #findIntents(
+    situation: Situation,
+    account: string | undefined,
+    listing: Promise<Intents>,
+    identify: (intent: Intent) => number | undefined,
+  ): Promise<Intents> {
+    const { name, revisions } = situation
     listing.catch(() => {})
     const hits: Intent[] = []
     // The clause with the order's ID finds every revision, however high its number.
@@ -98,15 +116,13 @@ export class IntentSearch {
     for (let number = 1; number <= lastUnnamed + REVISIONS_AHEAD; clauses = []) {
       while (clauses.length < MAX_CLAUSES) clauses.push(toClause(INTENT_METADATA.key, deriveKey(name, number++)))
       const result = await this.#stripe.list(account, `${INTENTS_PATH}/search`, { query: clauses.join(' OR ') })
-      const intents = this.#parse(result)
+      const intents = this.#stripe.parseAll(result, parseIntent)
       if (!intents) {
         // India has no search (https://docs.stripe.com/search). Without `createdAt`, the list covers only 30 days, so
         // with real money it does not stand in for a search that has merely failed.
-        const createdAtMs = findCreatedAtMs(situation)
-        if (this.#stripe.isLive && createdAtMs === undefined && result.kind !== 'rejected') return undefined
-        const firstTryAtMs = revisions[0]?.entry.namedAtMs ?? nowMs
-        const sinceMs = Math.min(createdAtMs ?? firstTryAtMs - YOUNG_JOURNAL_MS, firstTryAtMs) - HOUR_MS
-        return await this.#listSince(account, sinceMs)
+        const isGuess = findCreatedAtMs(situation) === undefined
+        if (this.#stripe.isLive && isGuess && result.kind !== 'rejected') return undefined
+        return await this.#listSince(account, findSearchStartMs(situation))
       }
       hits.push(...intents)
       for (const intent of intents) if (intent.order === '') lastUnnamed = Math.max(lastUnnamed, identify(intent) ?? 0)
@@ -116,9 +132,10 @@ export class IntentSearch {
   }
 
   /** The list is consistent at once, so it shows the intents that the search does not know yet. */
-  async #listRecent(account: string | undefined, isExpected: boolean): Promise<Intents> {
+  async #listRecent(account: string | undefined, isExpected: boolean, mayCache = true): Promise<Intents> {
     const list = (lagMs: number): Promise<Intents> => this.#listSince(account, this.#clock.nowMs() - lagMs)
     if (isExpected) return await list(MAX_SEARCH_LAG_MS)
+    if (!mayCache) return await list(SEARCH_LAG_MS)
     const cacheKey = account ?? ''
     const listing = this.#recent.get(cacheKey) ?? this.#recent.set(cacheKey, list(SEARCH_LAG_MS))
     let intents: Intents
@@ -131,17 +148,10 @@ export class IntentSearch {
   }
 
   async #listSince(account: string | undefined, sinceMs: number): Promise<Intents> {
-    const query = { 'created[gte]': String(Math.max(0, Math.floor(sinceMs / 1000))) }
-    const result = await this.#stripe.list(account, INTENTS_PATH, query)
+    const result = await this.#stripe.list(account, INTENTS_PATH, createdBetween(sinceMs))
     // A user's fake may lack this route, so under a test key that counts as "none".
     const isMissing = result.kind === 'no-list' || result.kind === 'rejected'
-    return isMissing && !this.#stripe.isLive ? [] : this.#parse(result)
-  }
-
-  #parse(result: ListResult): Intents {
-    if (result.kind !== 'complete') return undefined
-    const intents = result.items.flatMap((item) => parseIntent(item) ?? [])
-    return this.#stripe.isLive && intents.length < result.items.length ? undefined : intents
+    return isMissing && !this.#stripe.isLive ? [] : this.#stripe.parseAll(result, parseIntent)
   }
 }
 

@@ -1,10 +1,11 @@
-/** The input and the output of `scheduleRetry`. */
+/** The input and the output of `nextStep`. */
 import type { Claim } from '../../../core/model/entry.ts'
 import type { OperationName } from '../../../core/model/key.ts'
-import type { Answer } from '../answer.ts'
+import type { Answer, Payment } from '../answer.ts'
 import type { IntentRef } from '../api.ts'
 import type { ConfirmResult, CreateResult, Intent } from '../intent.ts'
 import type { Card } from './card.ts'
+import type { CheckedCheckout } from './checkout-input.ts'
 import type { CheckedOrder } from './input.ts'
 import type { Revision, RevisionIn } from './state.ts'
 
@@ -17,13 +18,14 @@ export type OrderRequest = {
   | { readonly kind: 'pay'; readonly order: CheckedOrder; readonly card: Card }
   /** The card must not be charged, but an earlier try may have paid the order. */
   | { readonly kind: 'reject'; readonly code: 'price-changed' | 'not-possible'; readonly card: Card }
+  | { readonly kind: 'checkout'; readonly checkout: CheckedCheckout }
   | { readonly kind: 'find' }
   | { readonly kind: 'cancel' }
   | { readonly kind: 'webhook'; readonly found: FoundIntent }
   | { readonly kind: 'resume' }
 )
 
-/** An intent that carries the key of one of the order's revisions. Its status may be out of date. */
+/** An intent or a session that carries the key of one of the order's revisions. Its status may be out of date. */
 export interface FoundIntent {
   readonly intent: Intent
   readonly account: string | undefined
@@ -32,7 +34,7 @@ export interface FoundIntent {
 
 /** What Stripe has said during this run. The loop in run.ts fills it in. */
 export interface StripeFacts {
-  /** Current intents by ID. One that can still change is dropped after a wait, or when another process writes. */
+  /** Current intents and sessions by ID. One that can still change is dropped after a wait, or when another process writes. */
   readonly intents: Map<string, Intent>
   /** IDs that Stripe does not know. */
   readonly missing: Set<string>
@@ -66,6 +68,8 @@ export interface Situation {
   readonly callbackLease: Claim | null
   /** Owners of leases whose process is known to have ended. */
   readonly deadOwners: ReadonlySet<string>
+  /** Whether the orders of this scope may have Checkout Sessions. */
+  readonly hasCheckout: boolean
   /** The journal knows every order that was first tried after this time. */
   readonly journalSinceMs: number
 }
@@ -74,6 +78,7 @@ export interface Situation {
 export type StripeStep =
   | { readonly kind: 'create'; readonly draft: Revision }
   | { readonly kind: 'confirm'; readonly ref: IntentRef; readonly card: Card }
+  /** Cancels an intent, or expires a session. */
   | { readonly kind: 'cancel'; readonly ref: IntentRef }
   /** `mayBeMissing`: a person typed the ID, so a 404 is not an error. */
   | { readonly kind: 'retrieve'; readonly ref: IntentRef; readonly mayBeMissing?: boolean }
@@ -84,6 +89,8 @@ export type Step =
   | StripeStep
   /** Change or add a revision. It is durable before the next request to Stripe, and before the answer. */
   | { readonly kind: 'update'; readonly revision: Revision; readonly error?: string | undefined }
+  /** Store and report a payment that must not pay the order. */
+  | { readonly kind: 'note-unexpected'; readonly payment: Payment; readonly error: string }
   /** Nothing can be said yet. A caller waits and goes on; the background leaves it to its next run. */
   | { readonly kind: 'wait' }
   /** Store `updates`, then end the run. `answer` is `undefined` if nobody has tried the order, or nobody asked. */
@@ -95,6 +102,17 @@ export type Step =
     }
 
 export const WAIT: Step = { kind: 'wait' }
+export const SEARCH: Step = { kind: 'search', isExpected: false }
+
+/** The connected account that the caller has named. */
+export function getAskedAccount(request: OrderRequest): string | undefined {
+  return request.kind === 'checkout' ? request.checkout.account : (request.order?.terms.account ?? request.account)
+}
+
+/** The order's `createdAt`, if the caller has it. */
+export function getAskedCreatedAtMs(request: OrderRequest): number | undefined {
+  return (request.kind === 'checkout' ? request.checkout : request.order)?.createdAtMs
+}
 
 export function update(revision: Revision): Step {
   return { kind: 'update', revision }

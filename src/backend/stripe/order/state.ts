@@ -1,25 +1,27 @@
 /**
  * The state of an order, and its stored form. An order is a list of revisions. Each revision is one journal entry, and
- * stands for one payment intent. CONTRIBUTING.md has the state diagram.
+ * stands for one payment intent or one Checkout Session. CONTRIBUTING.md has the state diagram.
  *
  * Only `decodeRevision` and `encodeRevision` know how a state is stored. Versions 0.1.0 and 0.2.0 may work on the same
  * journal during a deploy, so every state is stored in a form that they handle safely.
  */
 import { UnreachableError } from '../../../core/errors.ts'
 import { getEntryBase } from '../../../core/model/entry.ts'
-import type { Attempt, Claim, EntryBase, JournalEntry } from '../../../core/model/entry.ts'
+import type { Attempt, Claim, Contradiction, EntryBase, JournalEntry } from '../../../core/model/entry.ts'
 import { toEvidenceRecord } from '../../../core/model/evidence.ts'
 import type { Evidence } from '../../../core/model/evidence.ts'
 import { createFingerprint } from '../../../core/model/fingerprint.ts'
+import { isJsonObject } from '../../../core/model/json.ts'
 import type { JsonObject, JsonValue } from '../../../core/model/json.ts'
 import type { Receipt } from '../../../core/model/verdict.ts'
-import type { NewPayment, Payment } from '../answer.ts'
-import { accountHeaders, getAccount, ORDER_KIND, REGISTRY_ENDPOINT } from '../entry.ts'
+import { FREE_PAYMENT_ID } from '../answer.ts'
+import type { NewPayment, PaidSession, Payment } from '../answer.ts'
+import { accountHeaders, getAccount, isSessionId, ORDER_KIND, REGISTRY_ENDPOINT } from '../entry.ts'
 import { INTENT_METADATA } from '../intent.ts'
+import { getString } from '../response.ts'
 import { deriveTryId, findSavedCard, offSessionCard, replaceSavedCard } from './card.ts'
 
-/** The payment ID of an order that costs nothing. */
-export const FREE_PAYMENT_ID = 'free'
+export { FREE_PAYMENT_ID }
 
 /** What an intent charges. A change of any of these needs a new intent. */
 export type Terms = {
@@ -29,11 +31,21 @@ export type Terms = {
   readonly account?: string
 }
 
-/** What Stripe last reported about an open intent. `unpaid`: no card was tried yet, or the last one was declined. */
+/** What a Checkout Session was created with. Other parameters need a new session. */
+export interface SessionTerms {
+  /** The digest of all parameters; `''` after pruning. */
+  readonly digest: string
+  readonly customer: string | undefined
+}
+
+/**
+ * What Stripe last reported about an open intent or session. `unpaid`: no card was tried yet, or the last one was
+ * declined. A session is `awaiting-action` while its hosted page is open.
+ */
 export type Phase = 'unpaid' | 'awaiting-action' | 'processing'
 
 export type EndReason =
-  /** Stripe has canceled the intent. */
+  /** Stripe has canceled the intent, or the session can never be paid. */
   | 'canceled'
   /** No intent was stored, and nobody can pay an intent whose ID they do not know. */
   | 'not-created'
@@ -45,7 +57,7 @@ export type EndReason =
 export type RevisionState =
   /** The request that creates the intent is stored, but no intent ID yet. */
   | { readonly kind: 'draft' }
-  /** The intent's ID is stored, so a card may pay it. */
+  /** The ID of the intent or session is stored, so a card may pay it, or its URL may be handed out. */
   | { readonly kind: 'open'; readonly intentId: string; readonly phase: Phase }
   /** Paid, and `onPaid` is due. */
   | { readonly kind: 'paid'; readonly payment: NewPayment }
@@ -57,8 +69,6 @@ export type RevisionState =
   | { readonly kind: 'closed' }
   /** In 0.1.0, a person's evidence could end an entry, as paid or not. Stripe has yet to confirm that. */
   | { readonly kind: 'overruled'; readonly payment: Payment | undefined }
-  /** A later version has stored something other than a payment intent, such as a Checkout Session. */
-  | { readonly kind: 'unsupported'; readonly id: string }
 
 /** A try whose caller has not been given its result yet. It ends in an answer, in `onPaid` or in `onFailed`. */
 export interface Try {
@@ -80,8 +90,12 @@ export interface Revision {
   /** The entry as it is stored. Version 0 means that it has not been stored yet. */
   readonly entry: JournalEntry
   readonly state: RevisionState
-  /** `undefined` for an intent that the shop's own code created, and after pruning. */
+  /** `undefined` for a session, for an intent that the shop's own code created, and after pruning. */
   readonly terms: Terms | undefined
+  /** Set if the revision is a Checkout Session. */
+  readonly session: SessionTerms | undefined
+  /** The order was already paid when this revision was paid too. */
+  readonly isSecondPayment: boolean
   readonly account: string | undefined
   /** Whether the order's intents carry its scope and ID in their metadata. */
   readonly isNamed: boolean
@@ -116,9 +130,28 @@ export function isCallbackRecord({ endpoint, kind }: JournalEntry): boolean {
 
 /** The revision that paid the order, whether or not `onPaid` has run. */
 export function findPaid(revisions: readonly Revision[]): { revision: Revision; payment: Payment } | undefined {
-  const revision = revisions.findLast(({ state }) => 'payment' in state && state.payment)
+  const paid = revisions.filter(({ state }) => 'payment' in state && state.payment)
+  const revision = paid.findLast(({ isSecondPayment }) => !isSecondPayment) ?? paid.at(-1)
   const payment = revision && 'payment' in revision.state ? revision.state.payment : undefined
   return revision && payment && { revision, payment }
+}
+
+/** The digest of a value, as the entry's fingerprint has it. Fingerprints survive pruning. */
+export function digest(value: string): string {
+  return createFingerprint({ value }, ['value'])['value'] ?? ''
+}
+
+/** Whether the revision was for this connected account, or for the platform if `account` is `undefined`. */
+export function isInAccount(revision: Revision, account: string | undefined): boolean {
+  const stored = revision.account === undefined ? revision.entry.fingerprint['account'] : digest(revision.account)
+  return stored === (account === undefined ? undefined : digest(account))
+}
+
+/** The next version of an entry, with a payment that did not pay the order. It stays listed until a person decides. */
+export function addUnexpectedPayment(entry: JournalEntry, payment: Payment, nowMs: number): JournalEntry {
+  const record = toEvidenceRecord({ source: 'look-up', found: 'applied', atMs: nowMs, receipt: encodePayment(payment) })
+  const evidence = [...entry.evidence, record].slice(-MAX_EVIDENCE_RECORDS)
+  return { ...entry, version: entry.version + 1, evidence, contradiction: toContradiction(payment, nowMs) }
 }
 
 /** Whether pruning this entry would change the state of an order, for this version or for an older one. */
@@ -137,6 +170,12 @@ const PHASE_STATUSES = {
   'awaiting-action': 'requires_action',
   processing: 'processing',
 } as const satisfies Record<Phase, string>
+/**
+ * While a session's entry is open, its receipt has the session's ID and a status with this prefix. Older versions fail to
+ * retrieve that ID as an intent, so they charge nothing, write nothing, and run no callback.
+ */
+const SESSION_STATUS_PREFIX = 'checkout-'
+const UNEXPECTED_STATUS = 'unexpected'
 const END_REASONS: readonly EndReason[] = ['canceled', 'not-created', 'abandoned', 'withdrawn']
 /** The lease of a try in 0.1.0 and 0.2.0. */
 const LEGACY_LEASE_MS = 70_000
@@ -146,11 +185,16 @@ export function decodeRevision(entry: JournalEntry): Revision {
   const state = decodeState(entry)
   const tries = 'settledAtMs' in entry || state.kind === 'paid' ? [] : decodeTries(entry, state)
   const { claim, expected, request } = entry
+  const isSession = 'checkout' in entry.fingerprint
   const isTryLease = tries.some(({ lease }) => lease.owner === claim?.owner && lease.untilMs === claim.untilMs)
   return {
     entry,
     state,
-    terms: decodeTerms(expected),
+    terms: isSession ? undefined : decodeTerms(expected),
+    session: isSession
+      ? { digest: getString(expected, 'checkout'), customer: getString(expected, 'customer') || undefined }
+      : undefined,
+    isSecondPayment: 'isSecondPayment' in entry.fingerprint,
     account: getAccount(entry),
     isNamed: INTENT_METADATA.order in entry.fingerprint || request.body?.includes(INTENT_METADATA.order) === true,
     tries,
@@ -164,7 +208,7 @@ function decodeState(entry: JournalEntry): RevisionState {
   switch (entry.state) {
     case 'accepted': {
       const { id, status, reply } = entry.receipt
-      if (id.startsWith('cs_')) return { kind: 'unsupported', id }
+      if (isSessionId(id)) return decodeSessionState(entry.receipt)
       // Only pruning removes the amount, and it leaves open entries alone.
       if (status === 'succeeded') return { kind: 'paid', payment: decodePayment(entry.receipt) as NewPayment }
       const stored = status === 'failed' ? reply['status'] : status
@@ -180,11 +224,34 @@ function decodeState(entry: JournalEntry): RevisionState {
     }
     case 'canceled':
       // A closing revision never had a price. Pruning empties `expected`, but keeps the fingerprint.
-      return 'amount' in entry.fingerprint ? { kind: 'ended', reason: 'withdrawn' } : { kind: 'closed' }
+      return 'amount' in entry.fingerprint || 'checkout' in entry.fingerprint
+        ? { kind: 'ended', reason: 'withdrawn' }
+        : { kind: 'closed' }
     default: {
       const reason = END_REASONS.find((one) => one === entry.expected['ended'])
       return reason ? { kind: 'ended', reason } : { kind: 'draft' }
     }
+  }
+}
+
+function decodeSessionState({ id, status = '', reply }: Receipt): RevisionState {
+  switch (status.slice(SESSION_STATUS_PREFIX.length)) {
+    case 'paid': {
+      const { customer, metadata } = reply
+      const checkout: PaidSession = {
+        id,
+        customer: typeof customer === 'string' ? customer : undefined,
+        metadata: (isJsonObject(metadata) ? metadata : {}) as PaidSession['metadata'],
+      }
+      const payment = decodePayment({ id: getString(reply, 'payment'), reply }) as NewPayment
+      return { kind: 'paid', payment: { ...payment, checkout } }
+    }
+    case 'ended':
+      return { kind: 'ended', reason: 'canceled' }
+    case 'processing':
+      return { kind: 'open', intentId: id, phase: 'processing' }
+    default:
+      return { kind: 'open', intentId: id, phase: 'awaiting-action' }
   }
 }
 
@@ -211,7 +278,8 @@ function decodeFailures(entry: JournalEntry): readonly string[] {
   const codes = (value: JsonValue | undefined): string[] => (Array.isArray(value) ? value.map(String) : [])
   if ('settledAtMs' in entry) return []
   if (entry.state !== 'accepted') return codes(entry.expected['failures'])
-  const { code, laterCodes } = entry.receipt.reply
+  const { code, laterCodes, failures } = entry.receipt.reply
+  if (isSessionId(entry.receipt.id)) return codes(failures)
   return entry.receipt.status === 'failed' ? [typeof code === 'string' ? code : 'not-paid', ...codes(laterCodes)] : []
 }
 
@@ -247,6 +315,12 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
     return { ...base, claim: null, evidence: records, settledAtMs: nowMs }
   }
   const pending = { state: 'pending', reason: 'not-yet-tried', nextAttemptAtMs: nowMs, notBeforeMs: 0 } as const
+  const sessionReceipt = encodeSessionReceipt(revision)
+  if (sessionReceipt) {
+    const isWaitingForCustomer = sessionReceipt.status === `${SESSION_STATUS_PREFIX}open` && failures.length === 0
+    const progress = isWaitingForCustomer ? 'requires_action' : 'processing'
+    return { ...base, state: 'accepted', receipt: sessionReceipt, progress, nextAction: null }
+  }
   switch (state.kind) {
     case 'draft':
       return { ...base, ...pending }
@@ -263,16 +337,24 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
     }
     case 'paid':
       // The entry stays open until `onPaid` has run, so that `resume` and `billonce list` find it.
-      return { ...base, state: 'accepted', receipt: encodePayment(state), progress: 'processing', nextAction: null }
+      return {
+        ...base,
+        state: 'accepted',
+        receipt: encodePayment(state.payment),
+        progress: 'processing',
+        nextAction: null,
+      }
     case 'fulfilled': {
-      const receipt = encodePayment(state)
-      return { ...settle({ source: 'look-up', found: 'applied', atMs: nowMs, receipt }), state: 'succeeded', receipt }
+      const receipt = encodePayment(state.payment)
+      const settled = settle({ source: 'look-up', found: 'applied', atMs: nowMs, receipt })
+      const contradiction = revision.isSecondPayment ? toContradiction(state.payment, nowMs) : base.contradiction
+      return { ...settled, state: 'succeeded', receipt, contradiction }
     }
     case 'ended': {
       // The entry stays open while it owes a result. These fields make it differ from every order, so an older version
       // moves on to the next revision instead of sending this one.
       if (tries.length > 0 || failures.length > 0)
-        return { ...base, ...pending, expected: { ...terms, ended: state.reason, failures } }
+        return { ...base, ...pending, expected: { ...base.expected, ended: state.reason, failures } }
       const rejection = { kind: 'not-applied', code: state.reason, status: 0, behindKey: true } as const
       const evidence = { source: 'look-up', found: 'not-applied', atMs: nowMs, rejection } as const
       return { ...settle(evidence), state: 'rejected', rejection }
@@ -280,20 +362,47 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
     case 'closed':
       return { ...base, state: 'canceled', by: 'caller', settledAtMs: nowMs }
     case 'overruled':
-    case 'unsupported':
       throw new Error(`A revision in the state ${state.kind} is never written.`)
     default:
       throw new UnreachableError(state)
   }
 }
 
+/** `undefined` unless the revision is a session whose entry has to stay open. */
+function encodeSessionReceipt({ entry, state, tries, failures }: Revision): Receipt | undefined {
+  const receipt = (id: string, status: string, reply: JsonObject): Receipt | undefined =>
+    isSessionId(id) ? { id, status: SESSION_STATUS_PREFIX + status, reply } : undefined
+  if (state.kind === 'open')
+    return receipt(state.intentId, state.phase === 'processing' ? 'processing' : 'open', { failures })
+  if (state.kind === 'paid' && state.payment.checkout) {
+    const { id: payment, amount, currency, checkout } = state.payment
+    const { id, customer = null, metadata } = checkout
+    return receipt(id, 'paid', { payment, amount, currency, customer, metadata })
+  }
+  const owesResult = state.kind === 'ended' && tries.length + failures.length > 0
+  return owesResult && entry.state === 'accepted' ? receipt(entry.receipt.id, 'ended', { failures }) : undefined
+}
+
+/** A session's `expected` has its digest, so it equals no card order. Its amount is known only once it is paid. */
+function encodeExpected({ state, terms, session, account }: Revision): JsonObject {
+  if (!session) return terms ?? {}
+  const { amount, currency } = ('payment' in state && state.payment) || {}
+  const fields = { checkout: session.digest, customer: session.customer, account, amount, currency }
+  return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined)) as JsonObject
+}
+
 function encodeBase(revision: Revision, nowMs: number): EntryBase {
-  const { entry, state, terms, account, tries } = revision
+  const { entry, state, account, tries } = revision
+  const expected = encodeExpected(revision)
   // Older versions charge a saved card that they find in the body, so it stands there only while its try is open.
   const dueCard = state.kind === 'open' ? tries.find(isSavedCardDue)?.savedCard : undefined
   const body = state.kind === 'draft' ? entry.request.body : replaceSavedCard(entry.request.body, dueCard)
   // The fingerprint survives pruning, so it also remembers the account and that the order's intents carry its ID.
-  const remembered = { ...terms, account, [INTENT_METADATA.order]: revision.isNamed || undefined } as JsonObject
+  const flags = {
+    [INTENT_METADATA.order]: revision.isNamed || undefined,
+    isSecondPayment: revision.isSecondPayment || undefined,
+  }
+  const remembered = { ...expected, account, ...flags } as JsonObject
   // Older versions report no "no" while a lease lasts.
   const tryLease = tries.findLast((one) => one.declineCode === undefined && one.isSent)?.lease
   return {
@@ -301,18 +410,23 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
     version: entry.version + 1,
     request: { ...entry.request, headers: accountHeaders(account), body },
     fingerprint: createFingerprint(remembered, Object.keys(remembered)),
-    expected: terms ?? {},
+    expected,
     attempts: tries.map((one, index): StoredTry => {
       return { number: index + 1, beganAtMs: one.beganAtMs, result: one.isSent ? 'unrecorded' : 'not-sent', try: one }
     }),
     claim: revision.lease ?? tryLease ?? null,
     lastAmbiguousAtMs: revision.lastTryAtMs,
     highestWallMs: Math.max(entry.highestWallMs, nowMs),
-    contradiction: null,
+    // Stripe's response settles what a person's evidence has contradicted, but not a payment too many.
+    contradiction: entry.contradiction?.receipt?.status === UNEXPECTED_STATUS ? entry.contradiction : null,
   }
 }
 
-function encodePayment({ payment }: { readonly payment: Payment }): Receipt {
-  const { id, amount = null, currency = null } = payment
-  return { id, status: 'succeeded', reply: { amount, currency } }
+function encodePayment({ id, amount, currency }: Payment): Receipt {
+  return { id, status: 'succeeded', reply: { amount: amount ?? null, currency: currency ?? null } }
+}
+
+function toContradiction(payment: Payment, atMs: number): Contradiction {
+  const receipt = { ...encodePayment(payment), status: UNEXPECTED_STATUS }
+  return { atMs, attempt: null, word: 'receipt-differs', receipt, rejection: null }
 }

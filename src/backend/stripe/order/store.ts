@@ -6,8 +6,9 @@ import { throwInvalid } from '../../../core/errors.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
 import { findMissingValue } from '../../../core/model/identifiers.ts'
+import type { Payment } from '../answer.ts'
 import { ORDER_KIND } from '../entry.ts'
-import { decodeRevision, encodeRevision, isIn } from './state.ts'
+import { addUnexpectedPayment, decodeRevision, encodeRevision, isIn } from './state.ts'
 import type { Revision } from './state.ts'
 
 /** `stale`: the revisions in memory may differ from the journal, so they have to be loaded again. */
@@ -41,9 +42,6 @@ export class StoredOrder {
   async load(): Promise<void> {
     this.#entries = await this.#read()
     this.discard()
-    const unsupported = this.revisions.find((revision) => isIn(revision, 'unsupported'))
-    if (unsupported)
-      throw new Error(`A later version of billonce has stored ${unsupported.state.id} for this order. Update billonce.`)
   }
 
   /** Drops an update that has not been written. */
@@ -87,6 +85,18 @@ export class StoredOrder {
     const isRevived =
       before.version > 0 && isIn(revision, 'draft', 'open') && !isIn(decodeRevision(before), 'draft', 'open')
     return isRevived ? 'stale' : 'current'
+  }
+
+  /**
+   * Notes a payment that did not pay the order, on its latest revision. The order has to be loaded again afterwards.
+   *
+   * @returns `false` if another process wrote first
+   */
+  async noteUnexpected(payment: Payment): Promise<boolean> {
+    const entry = (await this.flush()) === 'current' ? this.#entries.at(-1) : undefined
+    if (!entry) return false
+    const next = addUnexpectedPayment(entry, payment, this.#journal.clock.nowMs())
+    return (await this.#journal.tryChange(entry, next)) === next
   }
 
   async #read(): Promise<readonly JournalEntry[]> {

@@ -15,6 +15,7 @@ import type { CallbackRunner, Callbacks, ReportError } from '../callbacks.ts'
 import { createEntry, REFUNDS_ENDPOINT } from '../entry.ts'
 import { encodeForm } from '../form.ts'
 import { getField } from '../response.ts'
+import { retrieve } from '../retrieve.ts'
 import type { Orders } from '../order/orders.ts'
 import { findPaid } from '../order/state.ts'
 import type { Revision } from '../order/state.ts'
@@ -148,7 +149,7 @@ export class Refunds {
     const isSame = known?.intentId === intentId && (known.state.kind !== 'made' || known.state.id === reversal.id)
     if (known && isSame) return known.entry
     if (intentId === '' || (reversal.ownId === '' && !this.#callbacks.onReversed)) return 'not-ours'
-    const intent = await stripe.retrieve({ intentId, account })
+    const intent = await retrieve(stripe, { intentId, account })
     if (typeof intent === 'string') return intent === 'missing' ? 'not-ours' : 'unclear'
     // The payment comes first, because the journal may not know of it yet.
     const order = await this.#orders.refresh(intent, account)

@@ -32,7 +32,7 @@ virtualTime()
 const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(500))
 const COMMITS = ['a7c8308', '532e8e5'] as const
 const isAvailable = hasReleases()
-const releases = {} as Record<Release, typeof stripePayments>
+const releases = {} as Record<Release, Awaited<ReturnType<typeof loadRelease>>>
 let folder: string
 
 beforeAll(async () => {

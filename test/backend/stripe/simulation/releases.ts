@@ -3,9 +3,11 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
-import type { StripePayments, stripePayments } from 'billonce/stripe'
+import type { StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import * as currentCodec from '../../../../src/core/journal/codec.ts'
 import { repositoryRoot } from '../../../support/bundle.ts'
+
+type CreatePayments = (options: StripePaymentsOptions) => StripePayments
 
 const RELEASES = {
   a7c8308: { stripe: 'src/stripe.ts', codec: 'src/stores/codec.ts' },
@@ -28,7 +30,7 @@ export function hasReleases(): boolean {
 }
 
 /** @param parent a folder inside the repository, so that the release finds its dependencies */
-export async function loadRelease(commit: Release, parent: string): Promise<typeof stripePayments> {
+export async function loadRelease(commit: Release, parent: string): Promise<CreatePayments> {
   const folder = join(parent, commit)
   mkdirSync(folder)
   const input = execFileSync('git', ['archive', commit, 'package.json', 'src'], {
@@ -36,7 +38,7 @@ export async function loadRelease(commit: Release, parent: string): Promise<type
     maxBuffer: 2 ** 26,
   })
   execFileSync('tar', ['-x', '-C', folder], { input })
-  const release = (await import(join(folder, RELEASES[commit].stripe))) as { stripePayments: typeof stripePayments }
+  const release = (await import(join(folder, RELEASES[commit].stripe))) as { stripePayments: CreatePayments }
   const codec = (await import(join(folder, RELEASES[commit].codec))) as Codec
   return ({ journal, ...options }) => ({
     ...MISSING,

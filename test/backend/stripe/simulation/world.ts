@@ -1,6 +1,6 @@
 /** One order, a fake Stripe, and a fleet of processes on one journal. Everything that they do goes into the trace. */
 import type { JournalStore } from 'billonce/extend'
-import type { Order, stripePayments } from 'billonce/stripe'
+import type { Order, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe, StripeEvent } from 'billonce/testing/stripe'
 import { createJournal } from './database.ts'
@@ -32,7 +32,7 @@ export interface Setup {
 }
 
 /** The `stripePayments` of each version that runs in the fleet, by name. The first is the current one. */
-export type Versions = Readonly<Record<string, typeof stripePayments>>
+export type Versions = Readonly<Record<string, (options: StripePaymentsOptions) => StripePayments>>
 
 export interface Answer {
   readonly status: string

@@ -1,0 +1,76 @@
+/**
+ * Parses Checkout Sessions. The state machine of an order sees a session as an `Intent` that has the session's ID:
+ * `requires_action` while it is open, and `canceled` once it can never be paid.
+ */
+import { isJsonObject } from '../../core/model/json.ts'
+import type { JsonValue } from '../../core/model/json.ts'
+import { FREE_PAYMENT_ID } from './answer.ts'
+import { INTENT_METADATA, parseMetadata } from './intent.ts'
+import type { Intent, SessionDetails } from './intent.ts'
+import { getString } from './response.ts'
+
+export type Session = Intent & { readonly session: SessionDetails }
+
+const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
+
+export function isSession(intent: Intent | undefined): intent is Session {
+  return intent?.session !== undefined
+}
+
+/** A session that is no longer open counts as `processing` until `applyIntents` has been given its intents. */
+export function parseSession(json: JsonValue | undefined): Session | undefined {
+  if (!isJsonObject(json) || json['object'] !== 'checkout.session') return undefined
+  const { id, status, amount_total: amount, created, expires_at: expiresAt, metadata, payment_intent: intent } = json
+  if (typeof id !== 'string' || typeof status !== 'string') return undefined
+  if (typeof created !== 'number' || typeof expiresAt !== 'number') return undefined
+  const paymentStatus = getString(json, 'payment_status')
+  const isFree = status === 'complete' && (paymentStatus === 'no_payment_required' || amount === 0)
+  const customer = getString(json, 'customer') || undefined
+  const shopMetadata = Object.entries(isJsonObject(metadata) ? metadata : {})
+    .filter(([name]) => !OWN_METADATA.includes(name))
+    .map(([name]) => [name, getString(metadata, name)] as const)
+  return {
+    id,
+    status: isFree ? 'succeeded' : status === 'open' ? 'requires_action' : 'processing',
+    // The sessions of other modes, which a list includes, may have no amount.
+    amount: typeof amount === 'number' ? amount : 0,
+    currency: getString(json, 'currency'),
+    actionType: 'checkout',
+    // Only `checkout` hands out the session's URL, because it has compared the parameters.
+    actionUrl: undefined,
+    declineCode: undefined,
+    // A customer that Stripe created for a guest does not say whose order this is.
+    customer: getString(json, 'customer_creation') === '' ? customer : undefined,
+    createdAtMs: created * 1000,
+    ...parseMetadata(metadata),
+    session: {
+      status,
+      isUnpaid: paymentStatus === 'unpaid',
+      url: getString(json, 'url') || undefined,
+      expiresAtMs: expiresAt * 1000,
+      intentId: isFree ? FREE_PAYMENT_ID : typeof intent === 'string' ? intent : getString(intent, 'id') || undefined,
+      checkout: { id, customer, metadata: Object.fromEntries(shopMetadata) },
+    },
+  }
+}
+
+/**
+ * The session's real status. `complete` does not mean paid, because a debit may still fail, and `expired` does not mean
+ * unpaid, because 3-D Secure may still finish.
+ *
+ * @param intents the intent that the session names, or else every intent that carries its key
+ */
+export function applyIntents(parsed: Session, intents: readonly Intent[]): Session {
+  const { session } = parsed
+  const paid = intents.find(({ status }) => status === 'succeeded')
+  if (paid) {
+    // A session that does not name its intent may not show what the customer chose, such as a promotion code.
+    const { amount, currency } = paid.id === session.intentId && session.status === 'complete' ? parsed : paid
+    return { ...parsed, status: 'succeeded', amount, currency, session: { ...session, intentId: paid.id } }
+  }
+  const isDead =
+    (session.status === 'expired' || session.status === 'complete') &&
+    session.isUnpaid &&
+    intents.every(({ status }) => status === 'canceled' || status === 'requires_payment_method')
+  return isDead ? { ...parsed, status: 'canceled', declineCode: intents[0]?.declineCode } : parsed
+}
