@@ -89,9 +89,11 @@ export class Network {
   /** The `fetch` of one process. */
   fetch(from: Process, url: string, init: RequestInit): Promise<Response> {
     if (!from.isAlive) return new Promise(() => {})
-    // The client's connectivity check.
-    if (init.method === 'HEAD')
-      return from.place.machine.isOnline ? Promise.resolve(new Response()) : Promise.reject(new TypeError('offline'))
+    // The client's connectivity checks.
+    if (init.method === 'HEAD' || init.method === 'GET') {
+      const { isOnline } = from.place.machine
+      return isOnline ? Promise.resolve(new Response(null, { status: 405 })) : Promise.reject(new TypeError('offline'))
+    }
     const path = new URL(url).pathname.slice(1)
     const headers = new Headers(init.headers)
     const login = headers.get('authorization') ?? ''

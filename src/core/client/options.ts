@@ -14,7 +14,7 @@ import type { CredentialsProvider } from '../receiver/credentials.ts'
 import type { Dialect } from '../receiver/dialect.ts'
 import { getKeyWindowMs, getWindowMarginMs } from '../receiver/key-window.ts'
 import type { ReceiverSettings } from '../receiver/receiver.ts'
-import { checkStatuses, createStandardDialect } from '../receiver/standard.ts'
+import { checkStatuses, DEFAULT_DIALECT } from '../receiver/standard.ts'
 import { assertKnownOptions, assertObject, readInteger, readMs } from './option-readers.ts'
 
 /** The limits and the back-off for the retries of one call. */
@@ -160,7 +160,7 @@ const CLIENT_OPTIONS = [
 export function readOptions(options: BillingClientOptions): Settings {
   assertKnownOptions(options, CLIENT_OPTIONS, '')
   const baseUrl = readBaseUrl(options.baseUrl)
-  const dialects = [options.dialect === undefined ? createStandardDialect() : options.dialect].flat().map(readDialect)
+  const dialects = [options.dialect === undefined ? DEFAULT_DIALECT : options.dialect].flat().map(readDialect)
   const dialect = readDialect(dialects[0])
   const policy = readPolicy(options.retry ?? {}, dialect.takesByName === true)
   const anyCurrency: unknown = options.anyCurrency ?? false

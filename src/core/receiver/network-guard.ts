@@ -59,7 +59,7 @@ export class NetworkGuard {
     // A server that allows only its API's routes, or only signed-in users, still responds to this request.
     const read: Ping = {
       method: 'GET',
-      path: entry.request.path.split('?')[0],
+      path: entry.request.path,
       headers: 'headers' in credentials ? credentials.headers : {},
       redirect: 'manual',
     }

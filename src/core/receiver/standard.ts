@@ -96,6 +96,30 @@ export interface StandardLookUp {
 const KEY_HEADER = 'idempotency-key'
 /** The draft sets no limit. Most providers document this one. */
 const MAX_KEY_LENGTH = 255
+const LONGEST_REQUEST_MS = 120_000
+
+/**
+ * What `standard()` is without options. A client that uses it bundles neither the options nor the look-up.
+ *
+ * @internal
+ */
+export const DEFAULT_DIALECT: Dialect = {
+  name: 'standard',
+  version: 1,
+  checkedOn: '2026-11-30',
+  keyLimits: { minLength: 1, maxLength: MAX_KEY_LENGTH },
+  headers: {},
+  longestRequestMs: LONGEST_REQUEST_MS,
+  keyRetentionMs: () => DAY_MS,
+  takesKey: () => true,
+  keepsRejections: () => true,
+  keyHeader: (value) => ({ name: KEY_HEADER, value }),
+  encode: (definition, fields) => ({ ...(definition.encode ?? encodeJson)(fields), path: definition.path }),
+  classify(reply, asked) {
+    const { kind } = asked.definition
+    return classify(reply, asked, kind === 'charge' || kind === 'credits' ? [402] : [], kind === 'usage', {})
+  },
+}
 
 /**
  * Creates the dialect for a JSON API that deduplicates by the `Idempotency-Key` header. Clients use it by default.
@@ -103,10 +127,11 @@ const MAX_KEY_LENGTH = 255
  * @throws {InvalidInputError} an option is invalid
  */
 export function standard(options: StandardOptions = {}): Dialect {
-  const { keyRetentionMs, longestRequestMs, lookUp, windowMarginMs, statuses = {} } = options
-  if (keyRetentionMs !== undefined && keyRetentionMs !== 'unpublished')
-    checkPositiveMs(keyRetentionMs, 'keyRetentionMs')
-  if (longestRequestMs !== undefined) checkPositiveMs(longestRequestMs, 'longestRequestMs')
+  const { keyRetentionMs = DAY_MS, longestRequestMs = LONGEST_REQUEST_MS, windowMarginMs, statuses = {} } = options
+  const { withoutKey = [], doneIfExists = ['usage'] } = options
+  const recordedRefusals = toKindMap({ charge: [402], credits: [402], ...options.recordedRefusals })
+  if (keyRetentionMs !== 'unpublished') checkPositiveMs(keyRetentionMs, 'keyRetentionMs')
+  checkPositiveMs(longestRequestMs, 'longestRequestMs')
   mustBe(windowMarginMs === undefined || windowMarginMs >= 0, 'windowMarginMs', 'a number of milliseconds from 0')
   const headers = readHeaders(options.headers ?? {}, KEY_HEADER)
   const repeats = toKindMap(options.repeats)
@@ -116,42 +141,23 @@ export function standard(options: StandardOptions = {}): Dialect {
   const paths = toKindMap(options.paths)
   for (const [kind, path] of paths) readPath(path, `paths.${kind}`)
   return {
-    ...createStandardDialect(options),
-    headers,
-    windowMarginMs,
-    statuses,
-    lookUp: lookUp && createLookUp(lookUp, statuses),
-    repeats: (kind) => repeats.get(kind),
-    acceptanceMs: (kind) => acceptance.get(kind),
-    encode: (definition, fields) => ({
-      ...(definition.encode ?? encodeJson)(fields),
-      path: paths.get(definition.kind) ?? definition.path,
-    }),
-  }
-}
-
-/**
- * The part of `standard()` that a client without a `dialect` option needs. Its bundle then has neither the validation of
- * the options nor the look-up.
- *
- * @internal
- */
-export function createStandardDialect(options: StandardOptions = {}): Dialect {
-  const { keyRetentionMs = DAY_MS, longestRequestMs = 120_000, statuses = {} } = options
-  const { withoutKey = [], doneIfExists = ['usage'] } = options
-  const recordedRefusals = toKindMap({ charge: [402], credits: [402], ...options.recordedRefusals })
-  return {
-    name: 'standard',
-    version: 1,
-    checkedOn: '2026-11-30',
+    ...DEFAULT_DIALECT,
     keyLimits: { minLength: 1, maxLength: options.maxKeyLength ?? MAX_KEY_LENGTH },
-    headers: {},
+    headers,
     longestRequestMs,
+    windowMarginMs,
     keyRetentionMs: () => keyRetentionMs,
     takesKey: (kind) => !withoutKey.includes(kind),
     keepsRejections: () => options.keepsRejections ?? true,
     keyHeader: (key) => ({ name: KEY_HEADER, value: options.keyFormat === 'quoted' ? `"${key}"` : key }),
-    encode: (definition, fields) => ({ ...(definition.encode ?? encodeJson)(fields), path: definition.path }),
+    encode: (definition, fields) => ({
+      ...(definition.encode ?? encodeJson)(fields),
+      path: paths.get(definition.kind) ?? definition.path,
+    }),
+    repeats: (kind) => repeats.get(kind),
+    acceptanceMs: (kind) => acceptance.get(kind),
+    statuses,
+    lookUp: options.lookUp && createLookUp(options.lookUp, statuses),
     classify(reply, asked) {
       const { kind } = asked.definition
       const isDone = doneIfExists.includes(kind) && !withoutKey.includes(kind)
