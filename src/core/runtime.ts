@@ -2,6 +2,9 @@
 import { throwInvalid } from './errors.ts'
 import { createTransport, maySendTwice } from './transport/transport.ts'
 import type { Transport } from './transport/transport.ts'
+import { wakeListeners } from './wake.ts'
+
+export { wakeClients } from './wake.ts'
 
 export interface Runtime {
   /** Wall-clock time, for timestamps that outlive the process: key windows, leases, scheduled attempts. */
@@ -55,24 +58,6 @@ const REQUIRED_GLOBALS = ['AbortController', 'TextDecoder', 'TextEncoder', 'cryp
 const POLYFILLS: Readonly<Record<string, string>> = {
   crypto: 'react-native-get-random-values',
   TextDecoder: '@bacons/text-decoder',
-}
-
-/** Shared by all clients, because the network and the app's state are the device's. */
-const wakeListeners = new Set<() => void>()
-
-/**
- * Tells every client that the app is in the foreground or online again, so that waiting writes are tried at once instead
- * of after their back-off. React Native needs this; in a browser, clients listen to the page's events themselves. A
- * wrong or repeated call is harmless.
- *
- * @example
- * AppState.addEventListener('change', (state) => {
- *   if (state === 'active') wakeClients()
- * })
- */
-export function wakeClients(): void {
-  // A copy, because a listener may subscribe again.
-  for (const wake of Array.from(wakeListeners)) wake()
 }
 
 /** Whether this is a page, one of its workers, or a React Native app. */
