@@ -41,6 +41,8 @@ const DEFAULT_MAX_INTENTS = 10
 const MAX_SESSIONS_A_DAY = 10
 /** A session with less time left is replaced, so that it does not expire while the customer types. */
 const MIN_SESSION_MS = 10 * MINUTE_MS
+/** How long a call waits for another call's create. */
+const MAX_CREATE_MS = 3000
 /** Each 500 on a create uses up a revision. After this many in one call, the caller gets `checking`. */
 const MAX_FAILED_CREATES = 5
 /** A lease with less time left is renewed before a confirm. */
@@ -162,7 +164,11 @@ function checkout(situation: Situation, asked: CheckedCheckout): Step {
     if (session.expiresAtMs - nowMs < MIN_SESSION_MS) return replaceIntent(current, situation)
     return finish(situation, session.url === undefined ? CHECKING : { status: 'requires-action', url: session.url })
   }
-  if (!isUsable) return update(endRevision(current, 'not-created'))
+  if (!isUsable) {
+    // Let another call finish its create. Otherwise two calls could end each other's drafts, and neither would get a URL.
+    const isBeingCreated = Math.abs(nowMs - current.entry.namedAtMs) < MAX_CREATE_MS
+    return isBeingCreated ? WAIT : update(endRevision(current, 'not-created'))
+  }
   return needsSearch(situation, 'create') ? SEARCH : create(current, situation)
 }
 
@@ -192,7 +198,7 @@ function hasUsedAllIntents(situation: Situation): boolean {
 /** A call replaces at most one intent. Otherwise a fault that every new intent shares would use up all of them. */
 function replaceIntent(revision: RevisionIn<'open'>, situation: Situation): Step {
   const { cancels } = situation.stripe
-  const isSecond = cancels.size > 0 && !cancels.has(revision.state.intentId)
+  const isSecond = [...cancels.values()].some(({ hasReplaced }) => hasReplaced) && !cancels.has(revision.state.intentId)
   return isSecond ? finish(situation, CHECKING) : cancelIntent(revision, situation)
 }
 

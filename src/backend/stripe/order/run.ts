@@ -223,11 +223,16 @@ export class OrderRun {
         const { intentId } = step.ref
         const declineCode = facts.intents.get(intentId)?.declineCode
         const result = isSessionId(intentId) ? await stripe.expire(step.ref) : await stripe.cancel(step.ref)
-        const rejections = (facts.cancels.get(intentId)?.rejections ?? 0) + Number(result.kind === 'rejected')
-        facts.cancels.set(intentId, { rejections, isCurrent: true })
+        const before = facts.cancels.get(intentId)
+        const isOwn = isOnRecord(intentId, situation.revisions)
+        facts.cancels.set(intentId, {
+          rejections: (before?.rejections ?? 0) + Number(result.kind === 'rejected'),
+          isCurrent: true,
+          hasReplaced: before?.hasReplaced === true || (isOwn && result.kind !== 'rejected'),
+        })
         facts.intents.delete(intentId)
         if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
-        if (result.kind === 'expired' && isOnRecord(intentId, situation.revisions)) facts.hasSeenLatest = true
+        if (result.kind === 'expired' && isOwn) facts.hasSeenLatest = true
         if (result.kind !== 'canceled') return true
         // A canceled intent may no longer show why its last card was declined.
         facts.intents.set(intentId, { ...result.intent, declineCode: result.intent.declineCode ?? declineCode })

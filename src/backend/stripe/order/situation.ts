@@ -32,6 +32,14 @@ export interface FoundIntent {
   readonly revisionNumber: number
 }
 
+export interface CancelAttempt {
+  readonly rejections: number
+  /** `false` after a wait. */
+  readonly isCurrent: boolean
+  /** It may have ended a live revision of the order, unlike the cancel of a stray or of one that was dead already. */
+  readonly hasReplaced: boolean
+}
+
 /** What Stripe has said during this run. The loop in run.ts fills it in. */
 export interface StripeFacts {
   /** Current intents and sessions by ID. One that can still change is dropped after a wait, or when another process writes. */
@@ -43,8 +51,8 @@ export interface StripeFacts {
   failedCreates: number
   /** The last confirm. */
   confirmed?: { readonly intentId: string; readonly tryId: string; readonly result: ConfirmResult } | undefined
-  /** The intents that this run has asked to cancel. `isCurrent` is `false` after a wait. */
-  readonly cancels: Map<string, { readonly rejections: number; readonly isCurrent: boolean }>
+  /** The intents and sessions that this run has asked to cancel. */
+  readonly cancels: Map<string, CancelAttempt>
   /** The result of a complete search. */
   found?: readonly FoundIntent[] | undefined
   /**
