@@ -15,6 +15,7 @@ const GIVEN = `
     const billing: BillingClient
     const outcome: Outcome<ChargeReceipt>
     const session: { readonly scope: string; readonly token: string; refresh(): Promise<void> }
+    function redirect(url: string): never
     function freshToken(): string
     function showThanks(receiptId: string): void
     function askTheCustomer(nextAction: unknown): void
