@@ -69,6 +69,7 @@ export default defineConfig({
           { text: 'Unknown outcomes', link: '/unknown' },
           { text: 'Journals', link: '/journals' },
           { text: 'PostgreSQL', link: '/postgres' },
+          { text: 'Many tenants', link: '/tenants' },
           { text: 'Usage at volume', link: '/usage' },
           { text: 'Receivers of usage', link: '/receivers' },
           { text: 'React', link: '/react' },

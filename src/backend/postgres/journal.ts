@@ -99,6 +99,7 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
     listPrunable: (of, due, limit, after) => listPrunable((run) => database.run(run), sql, of, due, limit, after),
     watchDeliverable: ({ endpoint, scope }, kinds, onDeliverable) =>
       poller.watch({ endpoint, scope, kinds, onDeliverable }),
+    watchScopes: (endpoint, kinds, onDeliverable) => poller.watch({ endpoint, kinds, onDeliverable }),
     // oxlint-disable-next-line typescript/require-await -- async turns a throw into a rejection
     async within(transaction) {
       database.assertOpen()

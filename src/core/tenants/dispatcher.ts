@@ -1,0 +1,99 @@
+/**
+ * `tenants.start()`: finds the scopes that have entries to send, and runs the background delivery of each until it has
+ * none left. Each scope has its own throttle, so one tenant's failures delay no other.
+ */
+import { getInternals } from '../client/internals.ts'
+import type { ClientInternals } from '../client/internals.ts'
+import { POLL_INTERVAL_MS } from '../delivery/background.ts'
+import type { BackgroundDelivery } from '../delivery/background.ts'
+import { reconcileWithDialects } from '../delivery/evidence.ts'
+import type { OpenCount } from '../journal/store.ts'
+import type { ScopeClients } from './scope-clients.ts'
+import { Stagger } from './stagger.ts'
+
+export class Dispatcher {
+  readonly #root: ClientInternals
+  readonly #clients: ScopeClients
+  readonly #stagger: Stagger
+  readonly #halt = new AbortController()
+  /** Scopes that wait for a slot. */
+  readonly #queued = new Set<string>()
+  /** The running deliveries, by scope. */
+  readonly #active = new Map<string, { background: BackgroundDelivery; running: Promise<void> | undefined }>()
+  readonly #stopWatching: (() => void) | undefined
+
+  /**
+   * Starts at once.
+   *
+   * @param countOpen counts the open entries of all endpoints and scopes
+   */
+  constructor(root: ClientInternals, clients: ScopeClients, countOpen: () => Promise<readonly OpenCount[]>) {
+    const { journal, receiver } = root
+    this.#root = root
+    this.#clients = clients
+    this.#stagger = new Stagger(journal.clock)
+    const kinds = (): string[] => [...receiver.definitions.keys()]
+    this.#stopWatching = journal.store.watchScopes?.(journal.place.endpoint, kinds, (scope) => this.wake(scope))
+    void this.#poll(countOpen)
+  }
+
+  /** Makes sure that the scope's entries are scanned. */
+  wake(scope: string): void {
+    if (this.#halt.signal.aborted || this.#queued.has(scope)) return
+    if (this.#active.has(scope)) return void this.#deliver(scope)
+    this.#queued.add(scope)
+    void this.#stagger.run(async () => {
+      this.#queued.delete(scope)
+      if (!this.#halt.signal.aborted) await this.#deliver(scope)
+    })
+  }
+
+  /** Requests in flight still finish. */
+  stop(): void {
+    this.#halt.abort()
+    this.#stopWatching?.()
+    for (const { background } of this.#active.values()) void background.deliverSince(Infinity)
+  }
+
+  async #deliver(scope: string): Promise<void> {
+    const { background } = getInternals(this.#clients.get(scope))
+    const running = background.deliverSince(-Infinity)
+    if (this.#active.get(scope)?.running === running) return
+    this.#active.set(scope, { background, running })
+    await running
+    if (this.#active.get(scope)?.running === running) this.#active.delete(scope)
+  }
+
+  /** Finds what the journal's watcher cannot: entries that are not due yet, or are leased by a process that has died. */
+  async #poll(countOpen: () => Promise<readonly OpenCount[]>): Promise<void> {
+    const { clock, place } = this.#root.journal
+    const { signal } = this.#halt
+    let needsLookUps = this.#root.settings.dialects.some((dialect) => dialect.lookUp)
+    while (!signal.aborted) {
+      try {
+        const open = (await countOpen()).filter(({ endpoint }) => endpoint === place.endpoint)
+        for (const scope of listScopes(open, ['pending', 'sending'])) this.wake(scope)
+        if (needsLookUps) this.#runLookUps(listScopes(open, ['accepted', 'unknown']))
+        needsLookUps = false
+      } catch {
+        // The failure was emitted as an event. Try again at the next poll.
+      }
+      await clock.sleep(POLL_INTERVAL_MS, signal, 'idle')
+    }
+  }
+
+  /** Looks up the entries that are accepted or unknown. Deliveries do not wait for this. */
+  #runLookUps(scopes: Iterable<string>): void {
+    const stagger = new Stagger(this.#root.journal.clock)
+    const isOver = (): boolean => this.#halt.signal.aborted
+    const lookUp = async (scope: string): Promise<void> => {
+      if (!isOver()) await reconcileWithDialects(getInternals(this.#clients.get(scope)), { most: 1, isOver })
+    }
+    // Failures are emitted as events.
+    for (const scope of scopes) stagger.run(() => lookUp(scope)).catch(() => {})
+  }
+}
+
+function listScopes(open: readonly OpenCount[], states: readonly OpenCount['state'][]): Set<string> {
+  return new Set(open.filter(({ state }) => states.includes(state)).map(({ scope }) => scope))
+}

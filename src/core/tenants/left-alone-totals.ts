@@ -1,0 +1,38 @@
+/** Turns the `left-alone` counts of all scopes into one total for each reason, because a gauge keeps only one value. */
+import type { LeftAloneReason, LeftAloneReporter } from '../delivery/left-alone.ts'
+import { sumDeliverable } from '../delivery/resume.ts'
+import type { OpenCount } from '../journal/store.ts'
+
+export class LeftAloneTotals {
+  readonly #byReason = new Map<LeftAloneReason, Map<string, number>>()
+  readonly #reporter: LeftAloneReporter
+  readonly #endpoint: string
+
+  constructor(reporter: LeftAloneReporter, endpoint: string) {
+    this.#reporter = reporter
+    this.#endpoint = endpoint
+  }
+
+  /** Records what the client of one scope has reported. */
+  set(why: LeftAloneReason, scope: string, count: number): void {
+    const byScope = this.#byReason.get(why) ?? new Map<string, number>()
+    this.#byReason.set(why, byScope.set(scope, count))
+    this.#reporter.report(why, sum(byScope.values()))
+  }
+
+  /** Reports the entries of other endpoints, and forgets the scopes that have no deliverable entry left. */
+  update(open: readonly OpenCount[]): void {
+    const places = sumDeliverable(open)
+    const elsewhere = places.filter(({ endpoint }) => endpoint !== this.#endpoint)
+    this.#reporter.report('other-endpoint', sum(elsewhere.map(({ count }) => count)))
+    const scopes = new Set(places.filter(({ endpoint }) => endpoint === this.#endpoint).map(({ scope }) => scope))
+    for (const [why, byScope] of this.#byReason) {
+      for (const scope of byScope.keys()) if (!scopes.has(scope)) byScope.delete(scope)
+      this.#reporter.report(why, sum(byScope.values()))
+    }
+  }
+}
+
+function sum(counts: Iterable<number>): number {
+  return [...counts].reduce((total, count) => total + count, 0)
+}

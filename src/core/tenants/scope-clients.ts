@@ -1,0 +1,93 @@
+/**
+ * Creates the client of a scope on demand, and keeps it only while something uses it: a call, a meter or background
+ * delivery. So memory does not grow with the number of tenants.
+ */
+import type { BillingClient, CloseOptions } from '../client/api.ts'
+import { assembleClient } from '../client/client.ts'
+import type { ClientInternals } from '../client/internals.ts'
+import { Events } from '../events.ts'
+import type { BillingEvent } from '../events.ts'
+import { Journal } from '../journal/journal.ts'
+import type { OpenCount } from '../journal/store.ts'
+import { OPEN_STATES } from '../model/entry.ts'
+import type { AnyWriteDefinition } from '../model/operation.ts'
+import { Receiver } from '../receiver/receiver.ts'
+
+export class ScopeClients {
+  /** All work of a client refers to its journal, so the journal is collected only after that work has ended. */
+  readonly #journals = new Map<string, WeakRef<Journal>>()
+  readonly #clients = new WeakMap<Journal, BillingClient>()
+  readonly #cleanUp = new FinalizationRegistry<string>((scope) => {
+    if (!this.#journals.get(scope)?.deref()) this.#journals.delete(scope)
+  })
+  readonly #root: ClientInternals
+  readonly #onEvent: (event: BillingEvent, scope: string) => void
+  #isClosed = false
+
+  /** @param root provides the settings, the clock and the write definitions of all scopes */
+  constructor(root: ClientInternals, onEvent: (event: BillingEvent, scope: string) => void) {
+    this.#root = root
+    this.#onEvent = onEvent
+  }
+
+  get(scope: string): BillingClient {
+    return this.#find(scope) ?? this.#create(scope)
+  }
+
+  /** Closes all clients, including those that are created later. */
+  async close(options: CloseOptions): Promise<void> {
+    this.#isClosed = true
+    await Promise.all([...this.#journals.keys()].map(async (scope) => await this.#find(scope)?.close(options)))
+  }
+
+  #find(scope: string): BillingClient | undefined {
+    const journal = this.#journals.get(scope)?.deref()
+    return journal && this.#clients.get(journal)
+  }
+
+  #create(scope: string): BillingClient {
+    const root = this.#root
+    const settings = { ...root.settings, scope, ownsStore: false }
+    const closing = new AbortController()
+    if (this.#isClosed) closing.abort()
+    const place = { endpoint: settings.endpoint, scope }
+    const journal = new ScopeJournal(settings.store, new Events(), {
+      ...root.journal.settings,
+      place,
+      closing: closing.signal,
+    })
+    const client = assembleClient(settings, closing, {
+      journal,
+      receiver: new ScopeReceiver(root.receiver, closing.signal),
+    })
+    client.subscribe((event) => this.#onEvent(event, scope))
+    this.#journals.set(scope, new WeakRef(journal))
+    this.#clients.set(journal, client)
+    this.#cleanUp.register(journal, scope)
+    return client
+  }
+}
+
+/** Counts only its own scope, so that the backlogs of other tenants do not slow it down. */
+class ScopeJournal extends Journal {
+  override countOpen(): Promise<readonly OpenCount[]> {
+    const { place } = this
+    return this.step('list', async (store) => {
+      const counts = await store.countByState?.({ ...place, states: OPEN_STATES })
+      if (counts) return OPEN_STATES.map((state) => ({ ...place, state, count: counts[state] ?? 0 }))
+      return (await store.countOpen()).filter(
+        ({ endpoint, scope }) => endpoint === place.endpoint && scope === place.scope,
+      )
+    })
+  }
+}
+
+/** Shares the write definitions with all scopes, so that a definition outlives the client that registered it. */
+class ScopeReceiver extends Receiver {
+  override readonly definitions: Map<string, AnyWriteDefinition>
+
+  constructor(root: Receiver, closing: AbortSignal) {
+    super(root.settings, root.runtime, closing)
+    this.definitions = root.definitions
+  }
+}

@@ -1,0 +1,164 @@
+// Declares `Symbol.asyncDispose` for users whose `lib` setting lacks it.
+/// <reference lib="esnext.disposable" preserve="true" />
+/** `billonce/tenants`: clients and background delivery for all scopes of one billing API. */
+import type { BillingClient, CloseOptions, ResumeOptions } from '../client/api.ts'
+import { createBillingClient } from '../client/client.ts'
+import { getInternals } from '../client/internals.ts'
+import { assertKnownOptions, assertObject, readMs } from '../client/option-readers.ts'
+import type { BillingClientOptions } from '../client/options.ts'
+import type { ResumeSummary } from '../delivery/resume.ts'
+import { ClientClosedError, mustBe, throwInvalid } from '../errors.ts'
+import { callListener } from '../events.ts'
+import type { BillingEvent } from '../events.ts'
+import type { OpenCount } from '../journal/store.ts'
+import { readName } from '../model/identifiers.ts'
+import type { Credentials, CredentialsRequest } from '../receiver/credentials.ts'
+import { Dispatcher } from './dispatcher.ts'
+import { createLazyClient } from './lazy-client.ts'
+import { LeftAloneTotals } from './left-alone-totals.ts'
+import { resumeScopes } from './resume-scopes.ts'
+import { ScopeClients } from './scope-clients.ts'
+
+/** The options of a client, without `scope`. `concurrency` and `maxBacklog` apply to each scope separately. */
+export interface TenantsOptions extends Omit<BillingClientOptions, 'scope' | 'credentials'> {
+  /**
+   * Returns the credentials of the requested scope. It is called before each attempt, and has 10 s. If it throws or
+   * returns another scope, the entry waits and nothing is sent.
+   */
+  readonly credentials: (request: CredentialsRequest) => Credentials | Promise<Credentials>
+}
+
+/** All scopes of one billing API. Create it with {@link createTenants}. */
+export interface Tenants {
+  /**
+   * Returns a client for one scope. It is cheap, so get one for each job. It needs no `start()`, and its `close()` does
+   * nothing.
+   *
+   * @throws {InvalidInputError} the scope is invalid
+   */
+  client(scope: string): BillingClient
+  /**
+   * Starts background delivery for this endpoint's entries of every scope, including scopes that this process has never
+   * used. If the dialect supports lookups, it also checks `accepted` and `unknown` operations once.
+   *
+   * @returns a function that stops it. Requests in flight still finish.
+   * @throws {ClientClosedError} after `close()`
+   */
+  start(): () => void
+  /**
+   * Runs a client's `resume()` for every scope that has open entries, and adds up the results. `elsewhere` lists the
+   * entries of other endpoints.
+   *
+   * @throws {JournalUnavailableError} the journal cannot be read. Entries of some scopes may have been sent
+   * @throws {ClientClosedError} `close()` was called before every scope had started
+   */
+  resume(options?: ResumeOptions): Promise<ResumeSummary>
+  /**
+   * Calls the listener for the events of all scopes. Errors from the listener are ignored.
+   *
+   * @param listener its `scope` is `undefined` for `left-alone`, which has the total of all scopes, and for a failed poll
+   * @returns a function that unsubscribes
+   */
+  subscribe(listener: (event: BillingEvent, scope: string | undefined) => void): () => void
+  /**
+   * Closes the clients of all scopes, like a client's `close()`.
+   *
+   * @throws {JournalUnavailableError} if the default journal could not be closed
+   */
+  close(options?: CloseOptions): Promise<void>
+  [Symbol.asyncDispose](): Promise<void>
+}
+
+/**
+ * Creates the clients of a worker that bills for many tenants, one scope each. Idle cost and memory grow with the open
+ * entries, not with the tenants. It opens no file, database or timer before the first call.
+ *
+ * @throws {InvalidInputError} an option is invalid, or `credentials` is not a function
+ * @example
+ * const tenants = createTenants({
+ *   baseUrl: 'https://api.example.com',
+ *   credentials: ({ scope }) => ({ scope, headers: { authorization: `Bearer ${process.env[`KEY_${scope}`]}` } }),
+ * })
+ * tenants.start()
+ * await tenants.client('org_42').recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'export:job-7' })
+ */
+export function createTenants(options: TenantsOptions): Tenants {
+  assertObject(options, 'options')
+  if ('scope' in options) throwInvalid('scope', 'is not an option of createTenants; pass it to tenants.client(scope)')
+  mustBe(
+    typeof options.credentials === 'function',
+    'credentials',
+    "a function that returns { scope, headers }, because fixed headers would bill every tenant's entries to one account",
+  )
+  // This client is never started and makes no writes, so its scope is not used. It validates the options, polls the
+  // journal, and closes the default one.
+  const rootClient = createBillingClient({ ...options, scope: 'all' })
+  const root = getInternals(rootClient)
+  const leftAlone = new LeftAloneTotals(root.background.leftAlone, root.settings.endpoint)
+  const listeners = new Set<(event: BillingEvent, scope: string | undefined) => void>()
+  const subscriptions = new Set<object>()
+  const starts = new Set<object>()
+  let dispatcher: Dispatcher | undefined
+  let isClosed = false
+
+  const emit = (event: BillingEvent, scope?: string): void => {
+    for (const listener of listeners) callListener(() => listener(event, scope), undefined)
+  }
+  rootClient.subscribe(emit)
+  const clients = new ScopeClients(root, (event, scope) => {
+    if (event.type === 'left-alone') return leftAlone.set(event.why, scope, event.count)
+    // A call has left its entry open, so continue in the background.
+    if (event.type === 'delivery-ended' && (event.state === 'pending' || event.state === 'sending'))
+      dispatcher?.wake(scope)
+    emit(event, scope)
+  })
+  const countOpen = async (): Promise<readonly OpenCount[]> => {
+    const open = await root.journal.countOpen()
+    leftAlone.update(open)
+    return open
+  }
+  const assertOpen = (): void => {
+    if (isClosed) throw new ClientClosedError('The tenants were closed; this call wrote and sent nothing.')
+  }
+  const stop = (): void => {
+    dispatcher?.stop()
+    dispatcher = undefined
+  }
+  const close = async (closeOptions: CloseOptions = {}): Promise<void> => {
+    assertKnownOptions(closeOptions, ['withinMs'], '')
+    readMs(closeOptions.withinMs, 'withinMs', undefined, 0)
+    isClosed = true
+    stop()
+    await clients.close(closeOptions)
+    // Last, because the other clients need the journal to store their responses.
+    await rootClient.close(closeOptions)
+  }
+
+  return {
+    client: (scope) => createLazyClient(readName(scope, 'scope'), clients, subscriptions),
+    start() {
+      assertOpen()
+      root.calls.assertOpen()
+      const start = {}
+      starts.add(start)
+      dispatcher ??= new Dispatcher(root, clients, countOpen)
+      return () => {
+        if (starts.delete(start) && starts.size === 0) stop()
+      }
+    },
+    async resume(resumeOptions = {}) {
+      assertOpen()
+      assertKnownOptions(resumeOptions, ['deadlineMs', 'onProgress'], '')
+      readMs(resumeOptions.deadlineMs, 'deadlineMs', undefined, 1)
+      return await resumeScopes(root, clients, await countOpen(), resumeOptions)
+    },
+    subscribe(listener) {
+      // Wrapped, so that a listener that subscribes twice is called twice.
+      const own: typeof listener = (event, scope) => listener(event, scope)
+      listeners.add(own)
+      return () => void listeners.delete(own)
+    },
+    close,
+    [Symbol.asyncDispose]: () => close(),
+  }
+}
