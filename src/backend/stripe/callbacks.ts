@@ -2,6 +2,7 @@
  * Runs the shop's callbacks until they succeed. Whether one is due follows from the entry of the order or the refund,
  * so any process that has the callback can run it.
  */
+import type { WaitUntil } from '../../core/client/options.ts'
 import type { Journal } from '../../core/journal/journal.ts'
 import type { Claim, JournalEntry } from '../../core/model/entry.ts'
 import { raceDeadline } from '../../core/async.ts'
@@ -53,16 +54,24 @@ export class CallbackRunner {
   readonly #journal: Journal
   readonly #callbacks: Callbacks
   readonly #onError: ReportError
+  readonly #keepAlive: WaitUntil
   readonly #ormAdapter: OrmAdapter<Db> | undefined
   readonly #registry: CallbackRegistry
   /** The last queued call for each order or refund. Its callbacks never overlap. */
   readonly #queues = new Map<string, { readonly id: string; readonly done: Promise<boolean> }>()
   readonly #running = new Set<Promise<unknown>>()
 
-  constructor(journal: Journal, callbacks: Callbacks, onError: ReportError, ormAdapter?: OrmAdapter<Db>) {
+  constructor(
+    journal: Journal,
+    callbacks: Callbacks,
+    onError: ReportError,
+    keepAlive: WaitUntil,
+    ormAdapter?: OrmAdapter<Db>,
+  ) {
     this.#journal = journal
     this.#callbacks = callbacks
     this.#onError = onError
+    this.#keepAlive = keepAlive
     this.#ormAdapter = ormAdapter
     const names = (['onPaid', 'onFailed', 'onRefundFailed'] as const).filter((name) => callbacks[name])
     this.#registry = new CallbackRegistry(journal, names)
@@ -94,6 +103,13 @@ export class CallbackRunner {
     return results?.every(Boolean) ?? false
   }
 
+  /** Waits for the running and queued callbacks, at most for as long as one may run. */
+  async waitUntilIdle(): Promise<void> {
+    const { clock, closing } = this.#journal
+    const queued = [...this.#queues.values()].map(({ done }) => done)
+    await raceDeadline(clock, Promise.all(queued), clock.monotonicMs() + MAX_RUN_MS, closing)
+  }
+
   #enqueue(entry: JournalEntry, due: DueCallback): Promise<boolean> {
     const queue = isOrderEntry(entry) ? `order ${entry.operationId}` : entry.key
     const id = `${entry.key} ${due.id}`
@@ -108,6 +124,7 @@ export class CallbackRunner {
       })
       .finally(() => this.#queues.get(queue)?.done === done && this.#queues.delete(queue))
     this.#queues.set(queue, { id, done })
+    this.#keepAlive(done)
     return done
   }
 

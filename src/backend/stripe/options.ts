@@ -1,4 +1,5 @@
 /** The options of `stripePayments`. */
+import type { WaitUntil } from '../../core/client/options.ts'
 import type { JournalStore } from '../../core/journal/store.ts'
 import type { PostgresClient } from '../postgres/journal.ts'
 import type { OrmAdapter, TransactionOr } from '../postgres/orm-transaction.ts'
@@ -101,6 +102,13 @@ export interface StripePaymentsOptions<Tx = unknown> {
   readonly baseUrl?: string | undefined
   /** Replaces the global `fetch`. It must not retry by itself. */
   readonly fetch?: typeof fetch | undefined
+  /**
+   * The `waitUntil` of a serverless host, from `cloudflare:workers` or `@vercel/functions`, or
+   * `(promise) => ctx.waitUntil(promise)`. With it, a callback that takes longer than 5 s continues after the response.
+   *
+   * @default none; such a host then leaves the callback to a webhook or `resume()`
+   */
+  readonly waitUntil?: WaitUntil | undefined
 }
 
 /** The options of a shop that is paid only on Stripe's hosted page. It needs no `order`, and every payment has a session. */
@@ -132,5 +140,6 @@ export const OPTION_NAMES: readonly (keyof StripePaymentsOptions)[] = [
   'returnUrl',
   'scope',
   'secretKey',
+  'waitUntil',
   'webhookSecret',
 ]

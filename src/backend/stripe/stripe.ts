@@ -5,7 +5,9 @@
 import { createBillingClient } from '../../core/client/client.ts'
 import { assertKnownOptions, assertObject } from '../../core/client/option-readers.ts'
 import { getInternals } from '../../core/client/internals.ts'
+import type { WaitUntil } from '../../core/client/options.ts'
 import { mustBe, throwInvalid } from '../../core/errors.ts'
+import type { JournalStore } from '../../core/journal/store.ts'
 import { MINUTE_MS } from '../../core/model/time.ts'
 import { readSecret } from '../../core/model/secrets.ts'
 import { answerNode } from '../node-adapter.ts'
@@ -33,6 +35,7 @@ import { checkAccount } from './refund/params.ts'
 import type { RefundParams } from './refund/params.ts'
 import { Refunds } from './refund/refunds.ts'
 import { handleRequest } from './routes.ts'
+import { createForHost } from './serverless.ts'
 
 export type { NodeRequest, NodeResponse } from '../node-adapter.ts'
 export type { PostgresClient } from '../postgres/journal.ts'
@@ -135,7 +138,7 @@ export interface StripePayments {
   start(): void
   /**
    * Checks the open orders and refunds at Stripe, finishes tries and refunds whose caller has died, and runs the callbacks
-   * that are due. Call it from a cron job where no process keeps running. Declined orders whose last try is more than a
+   * that are due, waiting up to a minute for them. Call it from a cron job where no process keeps running. Declined orders whose last try is more than a
    * week old take turns, and share 50 requests a run.
    */
   resume(): Promise<void>
@@ -169,6 +172,20 @@ export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>)
 export function stripePayments<Tx>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments {
   assertObject(options, 'options')
   assertKnownOptions(options, OPTION_NAMES, '')
+  return createForHost(options, options.onError ?? logError, (journal, keepAlive) =>
+    createPayments(options, journal, keepAlive),
+  )
+}
+
+function logError(error: unknown): void {
+  console.error('billonce/stripe:', error instanceof SecretKeyError ? error.message : error)
+}
+
+function createPayments<Tx>(
+  options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>,
+  store: JournalStore | undefined,
+  keepAlive: WaitUntil,
+): StripePayments {
   const { scope, returnUrl } = options
   // Next.js runs the routes while it builds, without secrets. So a missing key is reported only when it is needed.
   const isBuilding = globalThis.process?.env['NEXT_PHASE'] === 'phase-production-build'
@@ -190,7 +207,7 @@ export function stripePayments<Tx>(options: StripePaymentsOptions<Tx> | Checkout
     baseUrl: options.baseUrl ?? 'https://api.stripe.com',
     endpoint: ORDERS_ENDPOINT,
     scope,
-    journal: options.journal,
+    journal: store,
     names: 'own',
     fetch: options.fetch,
     // Shorter than a page waits. If Stripe is still working by then, it is asked again under the same key.
@@ -198,9 +215,7 @@ export function stripePayments<Tx>(options: StripePaymentsOptions<Tx> | Checkout
   })
   const { journal, receiver } = getInternals(client)
   const { clock, closing } = journal
-  const report: ReportError =
-    options.onError ??
-    ((error) => console.error('billonce/stripe:', error instanceof SecretKeyError ? error.message : error))
+  const report: ReportError = options.onError ?? logError
   let nextKeyReportAtMs = 0
   // With a wrong key, every page, webhook and open order fails in the same way. One report a minute is enough.
   const onError: ReportError = (error, operationId) => {
@@ -212,7 +227,7 @@ export function stripePayments<Tx>(options: StripePaymentsOptions<Tx> | Checkout
   }
   const callbacks = { ...(options as Callbacks), onError }
   const stripe = new StripeApi(receiver, secretKey, returnUrl)
-  const runner = new CallbackRunner(journal, callbacks, onError, ormAdapter)
+  const runner = new CallbackRunner(journal, callbacks, onError, keepAlive, ormAdapter)
   const orders = new Orders(journal, stripe, runner, onError, hasCheckout)
   const resumer = new OrderResumer(journal, orders, onError)
   const refunds = new Refunds(journal, stripe, orders, runner, callbacks)
@@ -303,6 +318,8 @@ export function stripePayments<Tx>(options: StripePaymentsOptions<Tx> | Checkout
         })
       }
       await resume(Infinity)
+      // A cron job ends when this resolves. It would cut a slow callback short in every run.
+      await runner.waitUntilIdle()
     },
     close: () => client.close(),
   }

@@ -1,4 +1,5 @@
 /** `createBillingClient` wires up the journal, the connection to the server, and the delivery between them. */
+import { createForRuntime } from '#workerd'
 import { raceDeadline } from '../async.ts'
 import { BackgroundDelivery } from '../delivery/background.ts'
 import { CallRunner, waitForJournal } from '../delivery/call-runner.ts'
@@ -42,7 +43,7 @@ const CLOSE_SLACK_MS = 5000
  * @throws {InvalidInputError} if an option is invalid. The error names the option.
  */
 export function createBillingClient(options: BillingClientOptions): BillingClient {
-  return createClient(options, createRuntime(options?.fetch))
+  return createForRuntime(options, (own) => createClient(own, createRuntime(own?.fetch)))
 }
 
 /** @internal The same with a runtime of the caller's; for tests. */
@@ -62,8 +63,8 @@ export function assembleClient(
   closing: AbortController,
   { journal, receiver }: WriteContext,
 ): BillingClient {
-  const { policy } = settings
-  const context = { journal, receiver, policy, pace: new Throttle(settings.pace) }
+  const { keepAlive, policy } = settings
+  const context = { journal, receiver, policy, keepAlive, pace: new Throttle(settings.pace) }
   const deliveries = new DeliveryRegistry(context)
   const background = new BackgroundDelivery(context, deliveries, settings.maxBacklog)
   const calls = new CallRunner(context, deliveries, background)

@@ -4,6 +4,7 @@ import type { ThrottlePolicy } from '../delivery/throttle.ts'
 import { backgroundBaseMs, MAX_BACKGROUND_DELAY_MS, maxCallDurationMs } from '../delivery/retry-schedule.ts'
 import type { RetryPolicy } from '../delivery/retry-schedule.ts'
 import { InvalidInputError, mustBe, throwInvalid } from '../errors.ts'
+import { callListener } from '../events.ts'
 import type { JournalStore } from '../journal/store.ts'
 import { readName } from '../model/identifiers.ts'
 import { creditsWrite, defineChargeWrite, usageWrite } from '../model/builtin-writes.ts'
@@ -118,7 +119,17 @@ export interface BillingClientOptions {
    * requests that check the network.
    */
   readonly fetch?: typeof fetch | undefined
+  /**
+   * The `waitUntil` of a serverless host, from `cloudflare:workers` or `@vercel/functions`, or
+   * `(promise) => ctx.waitUntil(promise)`. With it, requests in flight finish after the response, and a
+   * `background: true` write is retried for 25 s. Call `resume()` from a cron job for the rest.
+   * @default none; such a host then stops the work at the response
+   */
+  readonly waitUntil?: WaitUntil | undefined
 }
+
+/** Keeps a serverless function running until the promise has settled. */
+export type WaitUntil = (promise: Promise<unknown>) => void
 
 /** Headers, or a function that returns them. */
 export type CredentialsOption = Readonly<Record<string, string>> | CredentialsProvider
@@ -134,6 +145,7 @@ export interface Settings extends ReceiverSettings {
   readonly concurrency: number
   readonly pace: ThrottlePolicy
   readonly maxBacklog: number
+  readonly keepAlive: WaitUntil | undefined
 }
 
 const CLIENT_OPTIONS = [
@@ -149,6 +161,7 @@ const CLIENT_OPTIONS = [
   'names',
   'retry',
   'scope',
+  'waitUntil',
   'writes',
 ] as const satisfies readonly (keyof BillingClientOptions)[]
 
@@ -165,7 +178,9 @@ export function readOptions(options: BillingClientOptions): Settings {
   const policy = readPolicy(options.retry ?? {}, dialect.takesByName === true)
   const anyCurrency: unknown = options.anyCurrency ?? false
   mustBe(typeof anyCurrency === 'boolean', 'anyCurrency', 'true or false')
-  mustBe(options.fetch === undefined || typeof options.fetch === 'function', 'fetch', 'a function')
+  for (const name of ['fetch', 'waitUntil'] as const)
+    mustBe(options[name] === undefined || typeof options[name] === 'function', name, 'a function')
+  const { waitUntil } = options
   mustBe(
     options.journal === undefined || typeof options.journal?.insert === 'function',
     'journal',
@@ -213,6 +228,7 @@ export function readOptions(options: BillingClientOptions): Settings {
         ? Infinity
         : readInteger(options.maxBacklog, 'maxBacklog', 100_000, 1, Number.MAX_SAFE_INTEGER),
     fetch: options.fetch,
+    keepAlive: waitUntil && ((work) => callListener(waitUntil, work)),
   }
 }
 

@@ -4,6 +4,7 @@
  *
  * The queue is in the journal, not in memory. throttle.ts sets the concurrency and the delays, and send-queue.ts sets the order.
  */
+import { raceDeadline } from '../async.ts'
 import type { Taking } from '../journal/store.ts'
 import { getNextCheckAtMs, isDeliverable, isHoldReason } from '../model/entry.ts'
 import type { DeliverableEntry } from '../model/entry.ts'
@@ -20,6 +21,8 @@ import { LeftAloneReporter } from './left-alone.ts'
 export const POLL_INTERVAL_MS = 30_000
 /** The minimum time between two scans, unless the throttle sets the delay. */
 const MIN_POLL_INTERVAL_MS = 250
+/** How long a serverless host is asked to keep retrying a new entry. Cloudflare stops a Worker 30 s after its response. */
+const KEEP_ALIVE_MS = 25_000
 
 /** Background delivery makes one attempt at a time per entry, without a deadline. */
 const ONE_ATTEMPT: WaitBudget = { attempts: 1, deadlineAtMs: Infinity, by: 'background' }
@@ -99,14 +102,24 @@ export class BackgroundDelivery {
    * older than the first such entry are not delivered.
    */
   enqueue(entry: DeliverableEntry): void {
-    const { journal, pace } = this.#context
-    if (journal.closing.aborted) return
+    const { journal, keepAlive, pace } = this.#context
+    const { clock, closing } = journal
+    if (closing.aborted) return
     if (this.#starts === 0) this.#sinceMs = Math.min(this.#sinceMs, entry.namedAtMs)
     if (this.#halt.signal.aborted) this.#halt = new AbortController()
+    let attempt: Promise<unknown> | undefined
     if (pace.isSlow || this.#inFlight.size >= pace.concurrency) {
       this.#queue.add(entry)
       this.#scheduleScan(0)
-    } else void this.#attempt(entry, 0)
+    } else attempt = this.#attempt(entry, 0)
+    // If the first attempt fails, it has started the main loop by the time it ends.
+    keepAlive?.(
+      raceDeadline(
+        clock,
+        Promise.resolve(attempt).then(() => this.#running),
+        clock.monotonicMs() + KEEP_ALIVE_MS,
+      ),
+    )
   }
 
   /** The main loop: applies the throttle's delay, sends what is due, and sleeps until the next scan. */

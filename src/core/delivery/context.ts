@@ -6,4 +6,6 @@ import type { RetryPolicy } from './retry-schedule.ts'
 export interface DeliveryContext extends WriteContext {
   readonly policy: RetryPolicy
   readonly pace: Throttle
+  /** Passes work that may outlive its call to the host's `waitUntil`. Never throws. */
+  readonly keepAlive: ((work: Promise<unknown>) => void) | undefined
 }

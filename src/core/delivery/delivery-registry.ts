@@ -16,8 +16,8 @@ export class DeliveryRegistry {
   readonly #active = new Map<string, Set<Work>>()
   readonly #context: DeliveryContext
 
-  constructor(sending: DeliveryContext) {
-    this.#context = sending
+  constructor(context: DeliveryContext) {
+    this.#context = context
   }
 
   /**
@@ -28,12 +28,12 @@ export class DeliveryRegistry {
     const { clock } = this.#context.journal
     const id = toRegistryKey(name)
     const before = listOpeningCalls(this.#active.get(id))
-    const mine =
+    const opening =
       before.length > 0
         ? raceDeadline(clock, Promise.all(before), clock.monotonicMs() + TAKEOVER_MS).then(open)
         : open()
-    this.#add(id, { ended: mine.catch(() => {}) })
-    return mine
+    this.#add(id, { ended: opening.catch(() => {}) })
+    return opening
   }
 
   /**
@@ -65,6 +65,7 @@ export class DeliveryRegistry {
   #add<W extends Work>(id: string, work: W): W {
     const works = this.#active.get(id) ?? new Set()
     this.#active.set(id, works.add(work))
+    this.#context.keepAlive?.(work.ended)
     void work.ended.then(() => {
       works.delete(work)
       if (works.size === 0) this.#active.delete(id)

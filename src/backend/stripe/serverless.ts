@@ -1,0 +1,44 @@
+/** Adapts `stripePayments` to hosts whose requests end. core/client/request-isolator.ts explains what workerd needs. */
+import type { WaitUntil } from '../../core/client/options.ts'
+import { createWaitUntilError, isWorkerd, RequestIsolator } from '../../core/client/request-isolator.ts'
+import { mustBe } from '../../core/errors.ts'
+import type { JournalStore } from '../../core/journal/store.ts'
+import type { ReportError } from './callbacks.ts'
+import type { StripePaymentsOptions } from './options.ts'
+import type { StripePayments } from './stripe.ts'
+
+type Method = (...args: unknown[]) => Promise<unknown>
+
+/** Creates the payments. In workerd, each call runs on an instance of its own, except for `start()`. */
+export function createForHost(
+  { journal, waitUntil }: Pick<StripePaymentsOptions, 'journal' | 'waitUntil'>,
+  onError: ReportError,
+  create: (journal: JournalStore | undefined, keepAlive: WaitUntil) => StripePayments,
+): StripePayments {
+  mustBe(waitUntil === undefined || typeof waitUntil === 'function', 'waitUntil', 'a function')
+  // A payment does not depend on `waitUntil`, because `resume()` finishes whatever the host stops.
+  const keepAlive: WaitUntil = (work) => {
+    try {
+      waitUntil?.(work)
+    } catch (error) {
+      onError(createWaitUntilError(error), undefined)
+    }
+  }
+  const root = create(journal, keepAlive)
+  if (!journal || !isWorkerd()) return root
+
+  const isolator = new RequestIsolator(journal, keepAlive, create)
+  const methods = Object.keys(root).map((name): [string, Method] => [
+    name,
+    (...args) => isolator.run((payments) => (Reflect.get(payments, name) as Method)(...args)),
+  ])
+  return {
+    // Every method returns a promise, except for those below.
+    ...(Object.fromEntries(methods) as unknown as StripePayments),
+    handleNode: (request, response) => isolator.open().instance.handleNode(request, response),
+    start: () => root.start(),
+    async close() {
+      await Promise.all([root.close(), isolator.close()])
+    },
+  }
+}

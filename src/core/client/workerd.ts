@@ -1,0 +1,60 @@
+/** Makes a client safe to keep at module level in a Cloudflare Worker. request-isolator.ts explains why it needs help. */
+import type { AnyWriteDefinition } from '../model/operation.ts'
+import type { BillingClient } from './api.ts'
+import { registerDefinition } from './call-options.ts'
+import { getInternals } from './internals.ts'
+import type { BillingClientOptions } from './options.ts'
+import { isWorkerd, RequestIsolator } from './request-isolator.ts'
+
+/** Creates a client. In workerd, each of its calls runs on another client, with the same writes and listeners. */
+export function createForRuntime(
+  options: BillingClientOptions,
+  create: (options: BillingClientOptions) => BillingClient,
+): BillingClient {
+  const root = create(options)
+  if (!isWorkerd()) return root
+  const internals = getInternals(root)
+  const { store, events, closing } = internals.journal
+  const shared = { ...options }
+  const isolator = new RequestIsolator(store, options.waitUntil, (journal, waitUntil) => {
+    const client = create({ ...shared, journal, waitUntil })
+    const { definitions } = getInternals(client).receiver
+    for (const [kind, definition] of internals.receiver.definitions) definitions.set(kind, definition)
+    client.subscribe((event) => events.emit(event))
+    return client
+  })
+  const isolate = <Name extends 'charge' | 'recordUsage' | 'consumeCredits' | 'write' | 'resume' | 'cancel'>(
+    name: Name,
+  ) =>
+    ((...args: unknown[]) =>
+      isolator.run((client) => Reflect.apply(client[name], client, args) as Promise<unknown>)) as BillingClient[Name]
+  const write = isolate('write')
+  const close: BillingClient['close'] = async (closeOptions) => {
+    const closingRoot = root.close(closeOptions)
+    // Invalid options close nothing.
+    await Promise.all([closingRoot, closing.aborted && isolator.close(closeOptions)])
+  }
+  return {
+    ...root,
+    charge: isolate('charge'),
+    recordUsage: isolate('recordUsage'),
+    consumeCredits: isolate('consumeCredits'),
+    write: (async (...args: Parameters<typeof write>) => {
+      registerDefinition(internals, args[0] as AnyWriteDefinition)
+      return await write(...args)
+    }) as BillingClient['write'],
+    resume: isolate('resume'),
+    cancel: isolate('cancel'),
+    start() {
+      internals.calls.assertOpen()
+      const stopDelivery = isolator.open().instance.start()
+      closing.addEventListener('abort', stopDelivery)
+      return () => {
+        closing.removeEventListener('abort', stopDelivery)
+        stopDelivery()
+      }
+    },
+    close,
+    [Symbol.asyncDispose]: () => close(),
+  }
+}
