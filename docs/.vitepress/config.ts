@@ -68,6 +68,7 @@ export default defineConfig({
           { text: 'Naming operations', link: '/naming' },
           { text: 'Unknown outcomes', link: '/unknown' },
           { text: 'Journals', link: '/journals' },
+          { text: 'Serverless', link: '/serverless' },
           { text: 'PostgreSQL', link: '/postgres' },
           { text: 'Many tenants', link: '/tenants' },
           { text: 'Usage at volume', link: '/usage' },

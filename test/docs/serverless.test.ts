@@ -1,0 +1,174 @@
+/** Runs the recipes of docs/serverless.md as they are printed, with fakes for the modules and servers around them. */
+import { execFile, spawnSync } from 'node:child_process'
+import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { dirname, join } from 'node:path'
+import { promisify } from 'node:util'
+import { createReceiver, status } from 'billonce/testing'
+import { startServer } from 'billonce/testing/server'
+import { createStripe } from 'billonce/testing/stripe'
+import { build } from 'esbuild'
+import { expect, onTestFinished, test, vi } from 'vitest'
+import { repositoryRoot } from '../support/bundle.ts'
+import { newDatabase } from '../support/postgres.ts'
+import { programText } from '../support/thread-as-text.ts'
+import { bundleWorker, startWorker } from '../support/workerd.ts'
+import { blocksOf, textOf } from './markdown.ts'
+
+const page = textOf('docs/serverless.md')
+const [cloudflare = '', vercelClient = '', vercelRoute = '', lambda = ''] = blocksOf(page, 'js').map(({ code }) => code)
+const usage = (id: string) => ({ id, customer: 'cus_1', occurredAt: new Date(Date.now() + 60_000).toISOString() })
+
+/** Writes files into a new folder inside the repository, where `billonce` resolves by name. */
+function writeProject(files: Record<string, string>): string {
+  mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
+  const folder = mkdtempSync(join(repositoryRoot, '.cache/serverless-'))
+  onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
+  for (const [name, code] of Object.entries(files)) {
+    mkdirSync(dirname(join(folder, name)), { recursive: true })
+    writeFileSync(join(folder, name), code)
+  }
+  return folder
+}
+
+test(
+  'Cloudflare: sends after the response, and the cron finishes what a restart has left',
+  { tags: ['long'] },
+  async () => {
+    const folder = writeProject({
+      'worker.js': cloudflare,
+      'orders.js': `
+      export const findOrder = () => ({ amount: 1250, currency: 'eur' })
+      export const markAsPaid = async (id) => { if (!(await fetch('https://shop.test/' + id)).ok) throw new Error('down') }`,
+    })
+    const [receiver, stripe] = [createReceiver(), createStripe()]
+    const paid: string[] = []
+    let isShopDown = true
+    const worker = await startWorker(
+      await bundleWorker(`export { default } from ${JSON.stringify(`${folder}/worker.js`)}`),
+      {
+        vars: { BILLING_TOKEN: 'token', STRIPE_SECRET_KEY: 'sk_test_1', STRIPE_WEBHOOK_SECRET: 'whsec_test' },
+        async outbound(input, init) {
+          const { host, pathname } = new URL(input as string)
+          if (host !== 'shop.test') return await (host === 'api.stripe.com' ? stripe : receiver).fetch(input, init)
+          if (!isShopDown) paid.push(pathname)
+          return new Response(null, { status: isShopDown ? 500 : 200 })
+        },
+      },
+    )
+    onTestFinished(() => worker.dispose())
+    const post = (path: string, body: object): Promise<Response> =>
+      worker.fetch(path, {
+        method: 'POST',
+        headers: { 'content-type': 'application/json', 'idempotency-key': 'try-1' },
+        body: JSON.stringify(body),
+      })
+
+    expect((await post('/export', usage('export-1'))).status).toBe(202)
+    await expect.poll(() => receiver.ledger.effects, { timeout: 20_000 }).toHaveLength(1)
+    // The wait that the server asks for keeps the retry from starting before the restart.
+    receiver.faults.add(status(503, { times: 1, headers: { 'retry-after': '4' } }))
+    const charge = {
+      operationId: 'order-1',
+      amount: 1250,
+      currency: 'eur',
+      paymentMethod: stripe.token('pm_card_visa'),
+    }
+    expect(await (await post('/billing/charges', charge)).json()).toMatchObject({ status: 'succeeded' })
+    await post('/export', usage('export-2'))
+    await expect.poll(() => receiver.ledger.requests, { timeout: 20_000 }).toHaveLength(2)
+    await (await worker.fetch('/billing/charges/order-1')).text()
+    await worker.restart()
+    expect([receiver.ledger.effects.length, paid]).toEqual([1, []])
+
+    isShopDown = false
+    await worker.runCron()
+    await worker.runCron()
+    expect([receiver.ledger.effects.length, stripe.ledger.charges.length, paid]).toEqual([2, 1, ['/order-1']])
+  },
+)
+
+test('Vercel: hands a background write to waitUntil, and guards the cron route', async () => {
+  const receiver = createReceiver()
+  const folder = writeProject({
+    'lib/billing.js': vercelClient.replace('@vercel/functions', './host.js'),
+    'lib/host.js': 'export const promises = []; export const waitUntil = (promise) => void promises.push(promise)',
+    'app/api/resume/route.js': vercelRoute,
+    'index.js': ['lib/billing', 'lib/host', 'app/api/resume/route']
+      .map((name) => `export * from './${name}.js'`)
+      .join(';'),
+  })
+  vi.stubGlobal('fetch', receiver.fetch)
+    .stubEnv('TURSO_URL', `file:${folder}/turso.db`)
+    .stubEnv('CRON_SECRET', 'secret')
+  onTestFinished(() => void vi.unstubAllGlobals().unstubAllEnvs())
+  const { billing, promises, GET } = (await import(join(folder, 'index.js'))) as {
+    billing: import('billonce').BillingClient
+    promises: Promise<unknown>[]
+    GET: (request: Request) => Promise<Response>
+  }
+  await billing.charge({ amount: 450, currency: 'eur' }, { operationId: 'order-1', background: true })
+  await Promise.all(promises)
+  expect(receiver.ledger.effects).toHaveLength(1)
+  const runCron = (authorization: string) => GET(new Request('https://shop.test/', { headers: { authorization } }))
+  expect((await runCron('Bearer wrong')).status).toBe(401)
+  expect(await (await runCron('Bearer secret')).json()).toMatchObject({ total: 0 })
+})
+
+// File permissions do not bind root, so the folder is mounted read-only in a private mount namespace.
+const UNSHARE = process.getuid?.() === 0 ? ['--mount'] : ['--map-root-user', '--mount']
+const canMount = spawnSync('unshare', [...UNSHARE, 'true']).status === 0
+
+test.runIf(canMount).each(['cjs', 'esm'] as const)(
+  'Lambda: the %s bundle runs in a read-only folder, and the cron delivers after an outage',
+  { tags: ['long'] },
+  async (format) => {
+    const receiver = createReceiver({ faults: [status(429, { request: 1, headers: { 'retry-after': '1' } })] })
+    await using server = await startServer(receiver)
+    const database = await newDatabase()
+    const folder = mkdtempSync(join(tmpdir(), 'billonce-lambda-'))
+    onTestFinished(async () => {
+      rmSync(folder, { recursive: true, force: true })
+      await database.stop()
+    })
+    const file = format === 'esm' ? 'index.mjs' : 'index.cjs'
+    await build({
+      stdin: { contents: lambda, resolveDir: repositoryRoot },
+      bundle: true,
+      platform: 'node',
+      format,
+      conditions: ['billonce-source'],
+      banner: format === 'esm' ? { js: /--banner:js="(.*?)"/.exec(page)?.[1] ?? '' } : {},
+      plugins: [
+        {
+          name: 'thread-as-shipped',
+          setup: (esbuild) =>
+            esbuild.onLoad({ filter: /sqlite\/program\.ts$/ }, async () => ({
+              contents: `export const program = ${JSON.stringify(await programText())}`,
+            })),
+        },
+      ],
+      outfile: join(folder, file),
+      logLevel: 'error',
+    })
+    /** Each invocation is a cold start, and the process ends as soon as the handler returns. */
+    const invoke = async (event: object): Promise<unknown> => {
+      const program = `import('./${file}').then(async ({ handler }) => {
+        console.log(JSON.stringify(await handler(${JSON.stringify(event)}))); process.exit() })`
+      const script = 'mount --bind -o ro "$0" "$0" && cd "$0" && ! touch probe && exec "$1" -e "$2"'
+      const env = {
+        PATH: process.env['PATH'],
+        DATABASE_URL: database.url,
+        BILLING_URL: server.url,
+        BILLING_TOKEN: 'token',
+      }
+      const args = [...UNSHARE, 'sh', '-c', script, folder, process.execPath, program]
+      return JSON.parse((await promisify(execFile)('unshare', args, { env })).stdout)
+    }
+    const event = usage('export-1')
+    expect(await invoke(event)).toBe('deferred')
+    expect(await invoke({ cron: true })).toMatchObject({ succeeded: 1 })
+    expect(await invoke(event)).toBe('succeeded')
+    expect([receiver.ledger.effects.length, readdirSync(folder)]).toEqual([1, [file]])
+  },
+)
