@@ -53,7 +53,7 @@ export const IS_CONTRADICTED = `prunable_from_ms IS NULL AND strpos(entry, '"wor
  * entry, because older versions would not maintain a new column. In it, the revision stands between the operation ID
  * and the request.
  */
-export const IS_FLAGGED = `(${[
+export const IS_FLAGGED: string = `(${[
   IS_CONTRADICTED,
   `strpos(entry, '"unseen":true') > 0`,
   "state = 'canceled' AND NOT is_lean",
