@@ -31,7 +31,7 @@ export class Dispatcher {
     const { journal, receiver } = root
     this.#root = root
     this.#clients = clients
-    this.#stagger = new Stagger(journal.clock)
+    this.#stagger = new Stagger(journal.clock, clients)
     const kinds = (): string[] => [...receiver.definitions.keys()]
     this.#stopWatching = journal.store.watchScopes?.(journal.place.endpoint, kinds, (scope) => this.wake(scope))
     void this.#poll(countOpen)
@@ -42,7 +42,7 @@ export class Dispatcher {
     if (this.#halt.signal.aborted || this.#queued.has(scope)) return
     if (this.#active.has(scope)) return void this.#deliver(scope)
     this.#queued.add(scope)
-    void this.#stagger.run(async () => {
+    void this.#stagger.run(scope, async () => {
       this.#queued.delete(scope)
       if (!this.#halt.signal.aborted) await this.#deliver(scope)
     })
@@ -84,13 +84,13 @@ export class Dispatcher {
 
   /** Looks up the entries that are accepted or unknown. Deliveries do not wait for this. */
   #runLookUps(scopes: Iterable<string>): void {
-    const stagger = new Stagger(this.#root.journal.clock)
+    const stagger = new Stagger(this.#root.journal.clock, this.#clients)
     const isOver = (): boolean => this.#halt.signal.aborted
     const lookUp = async (scope: string): Promise<void> => {
       if (!isOver()) await reconcileWithDialects(getInternals(this.#clients.get(scope)), { most: 1, isOver })
     }
     // Failures are emitted as events.
-    for (const scope of scopes) stagger.run(() => lookUp(scope)).catch(() => {})
+    for (const scope of scopes) stagger.run(scope, () => lookUp(scope)).catch(() => {})
   }
 }
 

@@ -29,7 +29,7 @@ export async function resumeScopes(
   { deadlineMs, onProgress }: ResumeOptions,
 ): Promise<ResumeSummary> {
   const scopes = new Set(open.filter(({ endpoint }) => endpoint === settings.endpoint).map(({ scope }) => scope))
-  const stagger = new Stagger(journal.clock)
+  const stagger = new Stagger(journal.clock, clients)
   let progress: ResumeProgress = { done: 0, found: 0 }
   const resume = (scope: string): Promise<ResumeSummary> => {
     let before: ResumeProgress = { done: 0, found: 0 }
@@ -40,7 +40,7 @@ export async function resumeScopes(
     }
     return clients.get(scope).resume({ deadlineMs, onProgress: addProgress })
   }
-  const results = await Promise.allSettled([...scopes].map((scope) => stagger.run(() => resume(scope))))
+  const results = await Promise.allSettled([...scopes].map((scope) => stagger.run(scope, () => resume(scope))))
   const summaries = results.map((result) => {
     if (result.status === 'rejected') throw result.reason
     return result.value

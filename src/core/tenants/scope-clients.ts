@@ -8,14 +8,15 @@ import type { ClientInternals } from '../client/internals.ts'
 import { Events } from '../events.ts'
 import type { BillingEvent } from '../events.ts'
 import { Journal } from '../journal/journal.ts'
-import type { OpenCount } from '../journal/store.ts'
+import type { StepDetails } from '../journal/journal.ts'
+import type { JournalStore, OpenCount } from '../journal/store.ts'
 import { OPEN_STATES } from '../model/entry.ts'
 import type { AnyWriteDefinition } from '../model/operation.ts'
 import { Receiver } from '../receiver/receiver.ts'
 
 export class ScopeClients {
   /** All work of a client refers to its journal, so the journal is collected only after that work has ended. */
-  readonly #journals = new Map<string, WeakRef<Journal>>()
+  readonly #journals = new Map<string, WeakRef<ScopeJournal>>()
   readonly #clients = new WeakMap<Journal, BillingClient>()
   readonly #cleanUp = new FinalizationRegistry<string>((scope) => {
     if (!this.#journals.get(scope)?.deref()) this.#journals.delete(scope)
@@ -32,6 +33,11 @@ export class ScopeClients {
 
   get(scope: string): BillingClient {
     return this.#find(scope) ?? this.#create(scope)
+  }
+
+  /** Whether the scope is waiting for one of its first journal calls. */
+  isStartingUp(scope: string): boolean {
+    return this.#journals.get(scope)?.deref()?.isStartingUp === true
   }
 
   /** Closes all clients, including those that are created later. */
@@ -68,8 +74,31 @@ export class ScopeClients {
   }
 }
 
-/** Counts only its own scope, so that the backlogs of other tenants do not slow it down. */
+/** Enough journal calls to find and send an entry. */
+const STARTUP_STEPS = 10
+
 class ScopeJournal extends Journal {
+  #stepsBegun = 0
+  #stepsEnded = 0
+
+  get isStartingUp(): boolean {
+    return this.#stepsEnded < Math.min(this.#stepsBegun, STARTUP_STEPS)
+  }
+
+  override async step<T>(
+    step: Parameters<Journal['step']>[0],
+    action: (store: JournalStore) => Promise<T>,
+    details?: StepDetails,
+  ): Promise<T> {
+    this.#stepsBegun += 1
+    try {
+      return await super.step(step, action, details)
+    } finally {
+      this.#stepsEnded += 1
+    }
+  }
+
+  /** Counts only this scope, so that the backlogs of other tenants do not slow it down. */
   override countOpen(): Promise<readonly OpenCount[]> {
     const { place } = this
     return this.step('list', async (store) => {

@@ -1,9 +1,13 @@
 /** Starts the work of many scopes gradually. */
 import { raceDeadline } from '../async.ts'
 import type { Clock } from '../runtime.ts'
+import type { ScopeClients } from './scope-clients.ts'
 
 const SLOTS = 8
-/** Work that takes longer continues without a slot, so that a slow tenant cannot hold up the others. */
+/**
+ * Work that takes longer continues without a slot, so that a slow tenant cannot hold up the others. If it is the journal
+ * that is slow, the slot is kept, because more scopes would only lengthen its queue.
+ */
 const MAX_SLOT_MS = 100
 
 /**
@@ -12,19 +16,23 @@ const MAX_SLOT_MS = 100
  */
 export class Stagger {
   readonly #clock: Clock
+  readonly #clients: ScopeClients
   readonly #waiting: (() => void)[] = []
   #freeSlots = SLOTS
 
-  constructor(clock: Clock) {
+  constructor(clock: Clock, clients: ScopeClients) {
+    this.#clients = clients
     this.#clock = clock
   }
 
   /** Runs `work` when a slot is free, in the order of the calls. */
-  async run<T>(work: () => Promise<T>): Promise<T> {
+  async run<T>(scope: string, work: () => Promise<T>): Promise<T> {
     if (this.#freeSlots > 0) this.#freeSlots -= 1
     else await new Promise<void>((resolve) => this.#waiting.push(resolve))
     const working = work()
-    await raceDeadline(this.#clock, Promise.allSettled([working]), this.#clock.monotonicMs() + MAX_SLOT_MS)
+    const ended = Promise.allSettled([working])
+    while (!(await raceDeadline(this.#clock, ended, this.#clock.monotonicMs() + MAX_SLOT_MS)))
+      if (!this.#clients.isStartingUp(scope)) break
     const next = this.#waiting.shift()
     if (next) next()
     else this.#freeSlots += 1

@@ -196,6 +196,25 @@ describe('start()', () => {
     expect(receiver.ledger.requests).toHaveLength(40)
   })
 
+  test('does not queue more scopes in front of a call while the journal is slow', async () => {
+    let isSlow = false
+    let pending = 0
+    let mostPending = 0
+    const journal = interceptJournal(memoryJournal(), async (_call, run) => {
+      mostPending = Math.max(mostPending, (pending += 1))
+      if (isSlow) await new Promise((resolve) => setTimeout(resolve, 450))
+      pending -= 1
+      return await run()
+    })
+    const { tenants, receiver, leave } = setUp({ journal })
+    await leave(listScopes(40))
+    isSlow = true
+    tenants.start()
+    await pass(25_000)
+    expect(receiver.ledger.effects).toHaveLength(40)
+    expect(mostPending).toBe(8)
+  })
+
   test('looks up the accepted operations of every scope', async () => {
     const asked: (string | null)[] = []
     const dialect = standard({ lookUp: { path: ({ key }) => `v1/operations/${key}` } })
