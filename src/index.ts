@@ -6,7 +6,7 @@ export type { OperationRef } from './core/delivery/find-outcome.ts'
 export type { BillingClientOptions, CredentialsOption, RetryOptions } from './core/client/options.ts'
 export type { Credentials, CredentialsRequest } from './core/receiver/credentials.ts'
 
-export { unwrap } from './core/model/outcome.ts'
+export { getActionUrl, unwrap } from './core/model/outcome.ts'
 export type {
   Accepted,
   Canceled,

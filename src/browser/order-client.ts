@@ -4,6 +4,7 @@ import { createBillingClient } from '../core/client/client.ts'
 import { buildOutcome, getInternals } from '../core/client/internals.ts'
 import { InvalidInputError } from '../core/errors.ts'
 import type { Listener } from '../core/events.ts'
+import { memoryJournal } from '../core/journal/memory.ts'
 import type { JournalStore } from '../core/journal/store.ts'
 import type { ChargeParams } from '../core/model/builtin-writes.ts'
 import { getQuietAtMs, isDeliverable } from '../core/model/entry.ts'
@@ -11,7 +12,8 @@ import type { JournalEntry } from '../core/model/entry.ts'
 import type { Outcome } from '../core/model/outcome.ts'
 import { parseRetryAfterMs } from '../core/model/reply.ts'
 import { backend, toStatusPath } from '../core/receiver/backend.ts'
-import { parseStatusResponse } from './payment-report.ts'
+import type { Dialect } from '../core/receiver/dialect.ts'
+import { parseOrder, parseStatusResponse } from './payment-report.ts'
 import type { Report } from './payment-report.ts'
 import type { Knowledge } from './payment-state.ts'
 
@@ -23,6 +25,8 @@ export interface OrderClientOptions {
   /** Replaces `journal` if that fails. This is safe only because the backend deduplicates by order. */
   readonly fallback: JournalStore
   readonly onEvent: Listener
+  /** Called as soon as a try's response says "paid". That needs no journal, so the customer does not wait for the disk. */
+  readonly onPaid: (report: Report) => void
 }
 
 export class OrderClient {
@@ -32,10 +36,18 @@ export class OrderClient {
   #client: BillingClient
   #isResuming = false
 
-  constructor({ baseUrl, order, fetch, journal, fallback, onEvent }: OrderClientOptions) {
+  constructor({ baseUrl, order, fetch, journal, fallback, onEvent, onPaid }: OrderClientOptions) {
+    const base = backend()
+    const classify: Dialect['classify'] = (reply, asked) => {
+      const verdict = base.classify(reply, asked)
+      const report = verdict.kind === 'succeeded' ? parseOrder(verdict.receipt.reply, order) : undefined
+      if (report?.kind === 'paid') onPaid(report)
+      return verdict
+    }
+    const dialect = { ...base, classify }
     const createClient = (store: JournalStore | undefined): BillingClient => {
       // The scope is the same for all customers, because the backend decides who may pay an order.
-      const client = createBillingClient({ baseUrl, scope: 'guest', dialect: backend(), journal: store, fetch })
+      const client = createBillingClient({ baseUrl, scope: 'guest', dialect, journal: store, fetch })
       client.subscribe(onEvent)
       return client
     }
@@ -133,6 +145,23 @@ export class OrderClient {
       return read()
     })
   }
+}
+
+let isWarm = false
+
+/**
+ * Runs one charge against a journal in memory and a fixed response, while the customer types. It stores and sends
+ * nothing. Engines compile a function when it is first called, which otherwise delays the real charge by about 60 ms on
+ * a slow phone.
+ */
+export function warmUp(baseUrl: string): void {
+  if (isWarm) return
+  isWarm = true
+  const fetch = (): Promise<Response> =>
+    Promise.resolve(new Response('{"id":"warm-up"}', { headers: { 'content-type': 'application/json' } }))
+  createBillingClient({ baseUrl, scope: 'guest', dialect: backend(), journal: memoryJournal(), fetch })
+    .charge({ amount: 1, currency: 'usd' }, { operationId: 'warm-up', deadlineMs: 1000 })
+    .catch(() => {})
 }
 
 /** `crypto.randomUUID` is unavailable without HTTPS. */

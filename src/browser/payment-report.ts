@@ -65,7 +65,8 @@ export function isInProgress(report: Report | undefined): boolean {
   return report?.kind === 'action' || report?.kind === 'processing'
 }
 
-function parseOrder({ id, status, amount, currency, nextAction, code }: JsonObject, order: string): Report {
+/** Parses the body of a 200 response from either route. */
+export function parseOrder({ id, status, amount, currency, nextAction, code }: JsonObject, order: string): Report {
   if (id !== order) return UNCLEAR
   switch (status) {
     case 'succeeded':

@@ -13,7 +13,7 @@ import { readName } from '../core/model/identifiers.ts'
 import type { Outcome } from '../core/model/outcome.ts'
 import { createRuntime } from '../core/runtime.ts'
 import { hintAtCookies, hintIfBlocked } from './cors-hints.ts'
-import { OrderClient } from './order-client.ts'
+import { OrderClient, warmUp } from './order-client.ts'
 import { isInProgress, isUnpaid, parseOutcome } from './payment-report.ts'
 import type { Report } from './payment-report.ts'
 import { INITIAL_PAYMENT_STATE, toPaymentState } from './payment-state.ts'
@@ -43,6 +43,8 @@ export class PaymentTracker {
   #isChecking = false
   #polls = 0
   #tries = 0
+  /** Ends the wait of a running `pay()`, whose request may still be in flight when a poll finds the order paid. */
+  #endCall: (() => void) | undefined
 
   /**
    * @param onIdle called when the tracker has stopped, and knows nothing that a new one would not find out
@@ -75,8 +77,10 @@ export class PaymentTracker {
     const token = await createToken(paymentMethod)
     // Another device may have paid while the token was being created.
     if (this.state.status !== 'paid') {
-      if (token.id || price.amount === 0) await this.#sendTry({ ...price, paymentMethod: token.id })
-      else this.#update({ failure: { code: 'no-payment-method', error: token.error } })
+      if (token.id || price.amount === 0) {
+        const paid = new Promise<void>((resolve) => (this.#endCall = resolve))
+        await Promise.race([paid, this.#sendTry({ ...price, paymentMethod: token.id })])
+      } else this.#update({ failure: { code: 'no-payment-method', error: token.error } })
     }
     this.#update({ call: undefined })
     const { state } = this
@@ -112,7 +116,7 @@ export class PaymentTracker {
 
   async #applyOutcome(session: Session, outcome: Outcome): Promise<void> {
     const report = parseOutcome(outcome, this.options.order)
-    if (report?.kind === 'paid') return this.#finish(report)
+    if (session !== this.#session) return
     const rejection = report && isUnpaid(report) ? report : undefined
     this.#update({ rejection })
     // A check that overlapped with the try may be the newer response, so ask again if they disagree.
@@ -135,12 +139,13 @@ export class PaymentTracker {
     // One lost poll must not take away the link to the bank.
     const shown = report.kind === 'lost' && last && isInProgress(last) ? last : report
     await this.#applyReport(session, shown, askedAtMs, signal, retryAfterMs)
+    if (this.state.canPay) warmUp(session.baseUrl)
   }
 
   async #resume(session: Session): Promise<void> {
     const tries = this.#tries
     const outcome = await session.client.resume()
-    if (outcome && tries === this.#tries && session === this.#session) await this.#applyOutcome(session, outcome)
+    if (outcome && tries === this.#tries) await this.#applyOutcome(session, outcome)
   }
 
   async #applyReport(
@@ -196,15 +201,22 @@ export class PaymentTracker {
       this.#polls = 0
       if (!this.#isChecking) this.refresh()
     }
+    const notifyOtherTabs = (): void => {
+      // A closed channel would throw.
+      if (session === this.#session) otherTabs?.postMessage(null)
+    }
+    const onPaid = (report: Report): void => {
+      notifyOtherTabs()
+      this.#finish(report)
+    }
     const onEvent = (event: BillingEvent): void => {
-      // oxlint-disable-next-line unicorn/require-post-message-target-origin -- a BroadcastChannel takes no origin
-      if (event.type === 'state' && session === this.#session) otherTabs?.postMessage(null)
+      if (event.type === 'state') notifyOtherTabs()
       if (event.type === 'attempt-ended' && event.why === 'network') void hintIfBlocked(baseUrl, this.#fetch)
       if ((event.type === 'retry-scheduled' || event.type === 'held') && this.#knowledge.call === 'paying')
         this.#update({ call: 'retrying' })
     }
     const fallback = this.#fallbackJournal
-    const client = new OrderClient({ baseUrl, order, fetch: this.#fetch, journal, fallback, onEvent })
+    const client = new OrderClient({ baseUrl, order, fetch: this.#fetch, journal, fallback, onEvent, onPaid })
     const otherTabs = openChannel(`billonce:${baseUrl}${order}`)
     otherTabs?.addEventListener('message', invalidate)
     const stopWaking = this.#runtime.onWake(invalidate)
@@ -225,6 +237,7 @@ export class PaymentTracker {
   #finish(report: Report): void {
     this.#stop()
     this.#update({ report, openTry: undefined, call: undefined })
+    this.#endCall?.()
   }
 
   #stopIfUnused(): void {

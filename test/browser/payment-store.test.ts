@@ -175,6 +175,23 @@ describe('paying', () => {
     expect([keys.length > 5, new Set(keys).size, shop.stripe.ledger.charges.length]).toEqual([true, 1, 1])
   })
 
+  test('reports "paid" without waiting for the journal to store it', async () => {
+    const journal = interceptJournal(memoryJournal(), (call, run) =>
+      call.method === 'replace' ? sleep(5000).then(run) : run(),
+    )
+    const tab = await load(openShop(), { journal })
+    const clickedAtMs = Date.now()
+    expect([(await tab.pay(VISA)).status, Date.now() - clickedAtMs]).toEqual(['paid', 0])
+    await pass(5000)
+    expect(await journal.countOpen()).toEqual([])
+  })
+
+  test('learns from a poll that the order is paid while the response hangs', async () => {
+    const tab = await load(openShop(), { network: onPost(delayResponse(25_000)) })
+    const clickedAtMs = Date.now()
+    expect([(await tab.pay(VISA)).status, Date.now() - clickedAtMs]).toEqual(['paid', 2000])
+  })
+
   test('sends a try that was made offline once the network is back', async () => {
     const tab = await load(openShop())
     vi.stubGlobal('navigator', { onLine: false })
