@@ -12,6 +12,7 @@ import type { EntriesFilter, EntryView } from '../admin/admin.ts'
 import { InvalidInputError } from '../core/errors.ts'
 import type { AnyBillingError } from '../core/errors.ts'
 import type { BillingEvent } from '../core/events.ts'
+import { isOpenState } from '../core/model/entry.ts'
 import type { Outcome, Queued } from '../core/model/outcome.ts'
 import { isPageHidden } from './store.ts'
 
@@ -250,7 +251,7 @@ export class ListQuery extends JournalQuery<OpenOperationsState> {
   }
 
   get isOpen(): boolean {
-    return this.state.entries.length > 0
+    return this.state.entries.some(({ state }) => isOpenState(state))
   }
 
   isAffectedBy(event: ChangeEvent): boolean {

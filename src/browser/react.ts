@@ -2,7 +2,7 @@
 import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from 'react'
 import type { BillingClient } from '../core/client/api.ts'
 import { OPEN_STATES } from '../core/model/entry.ts'
-import type { OpenState } from '../core/model/entry.ts'
+import type { EntryState } from '../core/model/entry.ts'
 import type {
   ChargeParams,
   ChargeReceipt,
@@ -125,15 +125,18 @@ export function useOperation(client: BillingClient, write: AnyWrite, name: Opera
 export interface OpenOperationsFilter {
   readonly kind?: string | undefined
   readonly operationId?: string | undefined
-  /** @default `['pending', 'sending', 'accepted', 'unknown']` */
-  readonly states?: readonly OpenState[] | undefined
+  /**
+   * Add `rejected` to keep operations in the list that the server has turned down.
+   * @default `['pending', 'sending', 'accepted', 'unknown']`
+   */
+  readonly states?: readonly EntryState[] | undefined
 }
 
 /**
  * Returns the unfinished operations of the client's scope and endpoint, oldest first, and keeps the list up to date.
  *
  * Changes by other tabs or processes appear when the page regains focus, and within 2 seconds while the page is visible
- * and the list is not empty. During server rendering the list is empty. Final entries that are contradicted are not
+ * and the list has an open entry. During server rendering the list is empty. Final entries that are contradicted are not
  * included; list them with `listEntries(client, { contradicted: true })` from `billonce/admin`.
  */
 export function useOpenOperations(client: BillingClient, filter: OpenOperationsFilter = {}): OpenOperationsState {
@@ -147,7 +150,7 @@ export function useOpenOperations(client: BillingClient, filter: OpenOperationsF
       const [wantedKind, wantedId, wantedStates] = JSON.parse(text) as [
         string | null,
         string | null,
-        readonly OpenState[],
+        readonly EntryState[],
       ]
       const wanted = { kind: wantedKind ?? undefined, operationId: wantedId ?? undefined, states: wantedStates }
       return cache.mount(cache.getList(text, wanted), onChange)

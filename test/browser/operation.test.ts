@@ -1,7 +1,9 @@
 import { getActionUrl } from 'billonce'
 import { createOperationStore } from 'billonce/browser'
-import { expect, test } from 'vitest'
-import { coffee, quiet, settled, setUp, virtualTime } from '../support/world.ts'
+import type { OpenOperationsFilter } from 'billonce/react'
+import { expect, test, vi } from 'vitest'
+import { getOperationStore } from '../../src/browser/operation-store.ts'
+import { coffee, pass, quiet, settled, setUp, virtualTime } from '../support/world.ts'
 import { fakeBrowser } from './checkout-page.ts'
 
 virtualTime()
@@ -21,6 +23,18 @@ test('an operation store calls its listener at once, and shares its state with o
   expect([...new Set(phases)]).toEqual(['idle', 'working', 'known'])
   expect(receiver.ledger.effects).toHaveLength(1)
   unsubscribe()
+})
+
+test('a list can include rejected operations, and does not poll for them', async () => {
+  const { billing } = setUp({
+    client: { fetch: () => Promise.resolve(Response.json({ error: { code: 'no' } }, { status: 402 })) },
+  })
+  await settled(billing.charge(coffee, order))
+  const filter: OpenOperationsFilter = { states: ['pending', 'rejected'] }
+  const list = getOperationStore(billing).getList('with rejected', filter)
+  getOperationStore(billing).mount(list, () => {})
+  await pass(100)
+  expect([list.state.entries.length, vi.getTimerCount()]).toEqual([1, 0])
 })
 
 test.each([

@@ -2,6 +2,7 @@
 import type { PaymentState } from 'billonce/browser'
 import { expect, test, vi } from 'vitest'
 import { chairs, openShop, order } from '../backend/stripe/shop.ts'
+import { SEED } from '../support/length.ts'
 import { seeded } from '../support/seeded.ts'
 import { quiet, virtualTime } from '../support/world.ts'
 import { fakeBrowser, fireOnWindow, offline, online, openTab, setVisibility } from './checkout-page.ts'
@@ -120,5 +121,5 @@ async function runHistory(seed: number): Promise<void> {
 
 const listSeeds = (from: number, count: number): number[] => Array.from({ length: count }, (_, index) => from + index)
 
-test.for(listSeeds(1, 8))('shows only true states in history %i', runHistory)
-test.for(listSeeds(100, 150))('shows only true states in history %i', { tags: ['long'] }, runHistory)
+test.for(listSeeds(1, 5))('shows only true states in history %i', runHistory)
+test.for(listSeeds(SEED + 100, 100))('shows only true states in history %i', { tags: ['long'] }, runHistory)

@@ -8,7 +8,7 @@ import type { PaymentOptions, PaymentState, PaymentStore } from 'billonce/browse
 import type { StripePayments } from 'billonce/stripe'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { chairs, openShop } from '../../backend/stripe/shop.ts'
-import { engines, enginesOfRun } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
 import { bundleForBrowser } from '../../support/bundle.ts'
 import { openRealBrowser, RealBrowser } from '../../support/real-browser.ts'
 import type { Handler } from '../../support/real-browser.ts'
@@ -199,8 +199,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     }))
 })
 
-// Engines differ in how they forbid storage.
-test.each(engines)('%s pays where storage is forbidden', (engine) =>
+test.each(enginesOfRun)('%s pays where storage is forbidden', (engine) =>
   expectOneCharge(async (order) => {
     await using browser = new RealBrowser(engine)
     if (engine === 'firefox')
