@@ -11,7 +11,7 @@ import { getQuietAtMs, isDeliverable } from '../core/model/entry.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
 import type { Outcome } from '../core/model/outcome.ts'
 import { parseRetryAfterMs } from '../core/model/reply.ts'
-import { backend, toStatusPath } from '../core/receiver/backend.ts'
+import { createBackendDialect, toStatusPath } from '../core/receiver/backend.ts'
 import type { Dialect } from '../core/receiver/dialect.ts'
 import { parseOrder, parseStatusResponse } from './payment-report.ts'
 import type { Report } from './payment-report.ts'
@@ -37,7 +37,7 @@ export class OrderClient {
   #isResuming = false
 
   constructor({ baseUrl, order, fetch, journal, fallback, onEvent, onPaid }: OrderClientOptions) {
-    const base = backend()
+    const base = createBackendDialect()
     const classify: Dialect['classify'] = (reply, asked) => {
       const verdict = base.classify(reply, asked)
       const report = verdict.kind === 'succeeded' ? parseOrder(verdict.receipt.reply, order) : undefined
@@ -159,7 +159,7 @@ export function warmUp(baseUrl: string): void {
   isWarm = true
   const fetch = (): Promise<Response> =>
     Promise.resolve(new Response('{"id":"warm-up"}', { headers: { 'content-type': 'application/json' } }))
-  createBillingClient({ baseUrl, scope: 'guest', dialect: backend(), journal: memoryJournal(), fetch })
+  createBillingClient({ baseUrl, scope: 'guest', dialect: createBackendDialect(), journal: memoryJournal(), fetch })
     .charge({ amount: 1, currency: 'usd' }, { operationId: 'warm-up', deadlineMs: 1000 })
     .catch(() => {})
 }

@@ -1,8 +1,8 @@
 import { mustBe } from '../errors.ts'
 import { encodeJson } from '../model/operation.ts'
-import type { Dialect, DialectLookUp } from './dialect.ts'
+import type { Dialect } from './dialect.ts'
 import { readJsonBody } from './json-body.ts'
-import { standard } from './standard.ts'
+import { classify, createLookUp, DEFAULT_DIALECT } from './standard.ts'
 
 /**
  * The backend never forgets an operation ID. This value only limits how long the browser retries a payment
@@ -28,20 +28,9 @@ export function toStatusPath(operationId: string): string {
  * const billing = createBillingClient({ baseUrl: `${location.origin}/billing`, scope: 'guest', dialect: backend() })
  */
 export function backend(): Dialect {
-  const base = standard({
-    keyRetentionMs: KEY_RETENTION_MS,
-    // The backend checks the order before it rejects, so its rejection covers every earlier attempt.
-    recordedRefusals: { charge: [402, 422] },
-    // Do not compare the receipt with the request: the backend sets the price, and a paid order stays paid.
-    repeats: { charge: [] },
-    lookUp: { path: () => 'charges', misses: 1, delayMs: 0 },
-  })
-  const lookUp = base.lookUp as DialectLookUp
+  const lookUp = createLookUp({ path: () => 'charges', misses: 1, delayMs: 0 }, {})
   return {
-    ...base,
-    name: 'backend',
-    checkedOn: '2026-12-17',
-    takesByName: true,
+    ...createBackendDialect(),
     lookUp: {
       ...lookUp,
       path: ({ operationId }) => toStatusPath(operationId),
@@ -59,8 +48,23 @@ export function backend(): Dialect {
         return { found: 'unclear', askAt }
       },
     },
+  }
+}
+
+/** `backend()` without its look-up. The payment store asks the backend itself, and need not bundle that code. */
+export function createBackendDialect(): Dialect {
+  return {
+    ...DEFAULT_DIALECT,
+    name: 'backend',
+    checkedOn: '2026-12-17',
+    takesByName: true,
+    statuses: {},
+    keyRetentionMs: () => KEY_RETENTION_MS,
+    // Do not compare the receipt with the request: the backend sets the price, and a paid order stays paid.
+    repeats: () => [],
     classify(reply, asked) {
-      const verdict = base.classify(reply, asked)
+      // The backend checks the order before it responds with 402 or 422, so that covers every earlier attempt.
+      const verdict = classify(reply, asked, [402, 422], false, asked.statuses ?? {})
       return verdict.kind === 'refused'
         ? { kind: 'refused', rejection: { ...verdict.rejection, ofOneTry: true } }
         : verdict

@@ -196,8 +196,13 @@ function checkPositiveMs(ms: number, field: string): void {
 /**
  * Only a receipt with a final status, or a 404 from the look-up endpoint itself, is evidence. Anything else is
  * `unclear`.
+ *
+ * @internal
  */
-function createLookUp({ path, misses = 3, delayMs = HOUR_MS }: StandardLookUp, statuses: Statuses): DialectLookUp {
+export function createLookUp(
+  { path, misses = 3, delayMs = HOUR_MS }: StandardLookUp,
+  statuses: Statuses,
+): DialectLookUp {
   mustBe(Number.isInteger(misses) && misses >= 1, 'lookUp.misses', 'a whole number from 1')
   mustBe(delayMs >= 0 && Number.isFinite(delayMs), 'lookUp.delayMs', 'a number of milliseconds from 0')
   return {
@@ -243,8 +248,9 @@ function isLookUpMiss(reply: HttpReply, { key, operationId = key }: Asked): bool
  * Classifies a response. The order matters: specific errors are checked before general ones.
  *
  * @param recorded statuses of rejections that the server stores under the key
+ * @internal
  */
-function classify(
+export function classify(
   reply: HttpReply,
   asked: Asked,
   recorded: readonly number[],

@@ -40,7 +40,7 @@ async function openCheckout(browser: RealBrowser, options: Partial<PaymentOption
   browser.handle('/checkout.js', () => new Response(bundle.files.get('checkout.js'), { headers }))
   const tab = reloaded ?? (await openTab(browser))
   await tab.run(async (_, given) => {
-    // Hidden from Vite, which would rewrite the import.
+    // oxlint-disable-next-line no-eval -- hides the import from Vite, which would rewrite it
     const { createPaymentStore } = await (0, eval)("import('/checkout.js')")
     const checkout: Checkout = { store: createPaymentStore({ url: '/billing', ...given }), codes: [], logs: [] }
     console.error = (text) => checkout.logs.push(String(text))
