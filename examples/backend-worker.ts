@@ -153,7 +153,7 @@ function wordsFor(outcome: Outcome): string {
     case 'unknown':
       // Never a failure. Charging in another way now may be the second charge.
       return outcome.delivery === 'continues'
-        ? `no answer yet (${outcome.reason}); the next run asks again under the same key`
-        : `may be done, a person has to look it up (${outcome.reason}, key ${outcome.key})`
+        ? `no response yet (${outcome.reason}); the next run retries with the same key`
+        : `outcome unknown, look it up manually (${outcome.reason}, key ${outcome.key})`
   }
 }

@@ -7,7 +7,9 @@ import { readSecret } from '../core/model/secrets.ts'
 
 /** Validates one signing secret, or a list of them if several Stripe endpoints share a URL. */
 export function readSigningSecrets(value: unknown, field: string): readonly string[] {
-  return [value].flat().map((one) => readSecret(one, field, /^whsec_./, "Stripe's secret of the endpoint, whsec_…"))
+  return [value]
+    .flat()
+    .map((one) => readSecret(one, field, /^whsec_./, "the endpoint's signing secret from Stripe, whsec_…"))
 }
 
 /** Senders sign every delivery again, so an older signature indicates a replay attack. */
@@ -57,7 +59,7 @@ export function describeMismatch(option: string): string {
 export function checkSignatureAge(ageMs: number): string | undefined {
   if (Math.abs(ageMs) <= MAX_SIGNATURE_AGE_MS) return undefined
   const off = `${Math.round(Math.abs(ageMs) / 60_000)} minutes ${ageMs > 0 ? 'ahead of' : 'behind'}`
-  return `The signature is right, but the clock of this machine is ${off} its time, and 5 are allowed. Set the clock, unless this is an old message that was sent again.`
+  return `The signature is valid, but this machine's clock is ${off} its timestamp, and the tolerance is 5 minutes. Correct the clock, unless this is a replay of an old webhook.`
 }
 
 function decodeHex(text: string): Uint8Array<ArrayBuffer> {

@@ -274,18 +274,26 @@ function createMetricsRecorder(meter: Meter): (event: BillingEvent, deliveryMs: 
   const histogram = (name: string, description: string, explicitBucketBoundaries: number[]) =>
     meter.createHistogram(`billonce.${name}`, { unit: 's', description, advice: { explicitBucketBoundaries } })
 
-  const opened = counter('operations.opened', 'operation', 'Entries that were made.')
-  const operations = counter('operations', 'operation', 'Entries that reached a state in which nothing is sent.')
+  const opened = counter('operations.opened', 'operation', 'Entries created.')
+  const operations = counter('operations', 'operation', 'Entries that are no longer being sent.')
   const answers = counter('answers', 'call', 'Calls answered from the journal, without a request.')
   const attempts = counter('attempts', 'attempt', 'Attempts that ended.')
-  const retries = counter('retries', 'retry', 'Further attempts that were scheduled.')
-  const holds = counter('holds', 'hold', 'Entries that had to wait for the network or a login.')
-  const conflicts = counter('conflicts', 'conflict', 'Calls refused because of other parameters.')
-  const revisionsRefused = counter('revisions.refused', 'call', 'Calls refused because a revision may not be opened.')
-  const evidence = counter('evidence', 'evidence', 'Evidence that was taken.')
-  const evidenceRefused = counter('evidence.refused', 'evidence', 'Evidence that was not taken.')
-  const contradictions = counter('contradictions', 'contradiction', 'Contradictory answers; a person decides.')
-  const faults = counter('storage.faults', 'fault', 'Steps of the journal that failed.')
+  const retries = counter('retries', 'retry', 'Retries scheduled.')
+  const holds = counter('holds', 'hold', 'Entries that had to wait for the network or for credentials.')
+  const conflicts = counter(
+    'conflicts',
+    'conflict',
+    'Calls rejected because their parameters differ from the stored ones.',
+  )
+  const revisionsRefused = counter('revisions.refused', 'call', 'Calls rejected because a new revision is not allowed.')
+  const evidence = counter('evidence', 'evidence', 'Evidence recorded.')
+  const evidenceRefused = counter('evidence.refused', 'evidence', 'Evidence rejected.')
+  const contradictions = counter(
+    'contradictions',
+    'contradiction',
+    'Contradictory results, which need a manual decision.',
+  )
+  const faults = counter('storage.faults', 'fault', 'Failed journal operations.')
   const leftAlone = meter.createGauge('billonce.entries.left_alone', {
     unit: '{entry}',
     description: 'Deliverable entries that this client does not send, as last seen.',

@@ -101,13 +101,13 @@ function getSubjectPath(kind: string, fields: JsonObject): string {
   mustBe(PATHS.has(kind), 'dialect', `another one for ${kind}: buildbase() takes usage and credits only`)
   const field = kind === 'usage' ? 'customer' : 'account'
   const subject = fields[field]
-  mustBe(typeof subject === 'string', field, "the id of BuildBase's workspace, or 'me'")
+  mustBe(typeof subject === 'string', field, "the ID of a BuildBase workspace, or 'me'")
   return subject === 'me' ? 'me' : `workspaces/${encodeURIComponent(subject)}`
 }
 
 function toUsageBody({ meter = null, quantity, metadata = {}, occurredAt }: JsonObject): JsonObject {
   mustBe(typeof quantity === 'number', 'quantity', 'a whole number for BuildBase')
-  mustBe(occurredAt === undefined, 'occurredAt', 'left out: BuildBase counts usage when it arrives')
+  mustBe(occurredAt === undefined, 'occurredAt', 'omitted, because BuildBase dates usage by its arrival')
   return { quotaSlug: meter, quantity, metadata }
 }
 

@@ -124,8 +124,8 @@ export class CountFailedError extends JournalUnavailableError {
   constructor(counted: 'no' | 'perhaps', cause: JournalUnavailableError) {
     const consequence =
       counted === 'no'
-        ? 'Nothing was counted; count again.'
-        : 'The journal may have taken the count; counted again, it may be billed twice.'
+        ? 'Nothing was counted, so it is safe to retry.'
+        : 'The journal may have stored the count, so a retry could bill it twice.'
     super(`${cause.message} ${consequence}`, { fault: cause.fault, cause })
     this.counted = counted
   }

@@ -165,17 +165,21 @@ function checkReceiver(receiver: UsageReceiver): void {
   mustBe(receiver.keyRetentionMs !== undefined, 'keyRetentionMs', "a number of milliseconds, or 'unpublished'")
   for (const name of ['event', 'isCounted'] as const) mustBe(typeof receiver[name] === 'function', name, 'a function')
   mustBe(['function', 'undefined'].includes(typeof receiver.isRefused), 'isRefused', 'a function')
-  mustBe(parseReceived(`${wrap[0]}{}${wrap[1]}`), 'wrap', 'two texts that make JSON around an event')
+  mustBe(parseReceived(`${wrap[0]}{}${wrap[1]}`), 'wrap', 'a prefix and a suffix that form valid JSON around an event')
   if (batch === undefined) return
   assertKnownOptions(batch, [...ofRequest, 'maxItems'], 'batch.')
   const [before, after] = batch.wrap ?? wrap
-  mustBe(parseReceived(`${before}{},{}${after}`), 'batch.wrap', "two texts that make a JSON list, such as ['[', ']']")
+  mustBe(
+    parseReceived(`${before}{},{}${after}`),
+    'batch.wrap',
+    "a prefix and a suffix that form a JSON array, such as ['[', ']']",
+  )
 }
 
 function toUsage(fields: JsonObject, namedAtMs: number | undefined): Usage {
   const { meter, customer, quantity, occurredAt, metadata = {} } = fields as Partial<Usage> & Pick<Usage, 'meter'>
   const time = occurredAt ?? namedAtMs
-  mustBe(customer, 'customer', 'given: the receiver has to know whom to bill')
+  mustBe(customer, 'customer', 'set, so that the provider knows whom to bill')
   mustBe(time !== undefined, 'occurredAt', 'given')
   const quantityText = String(quantity)
   return {

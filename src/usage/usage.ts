@@ -59,7 +59,11 @@ const ARRAY_WRAPPER = ['[', ']'] as const
  * const dialect = openMeter({ deduplicates: true })
  */
 export function openMeter(options: OpenMeterOptions): BatchDialect {
-  mustBe(typeof options?.deduplicates === 'boolean', 'deduplicates', 'true or false: does your OpenMeter drop repeats?')
+  mustBe(
+    typeof options?.deduplicates === 'boolean',
+    'deduplicates',
+    'true or false: does your OpenMeter deduplicate events?',
+  )
   const { valueField, keyRetentionMs = 'unpublished' } = readUsageOptions(options, 'deduplicates')
   // @openmeter/sdk 1.0.0-beta.232, `ingestEvents`; https://openmeter.io/docs/concepts/usage-events
   return usageDialect({

@@ -147,7 +147,7 @@ test('backup rejects an existing file, a leftover WAL or a missing folder, and w
   for (const target of [copy, path, folder.file('old'), folder.file('missing/copy')]) {
     expect(await billonce(['backup', target, '-j', path])).toMatchObject({
       code: 3,
-      stderr: expect.stringContaining('Name a new file'),
+      stderr: expect.stringContaining('Pass a new path'),
     })
   }
   expect(readFileSync(copy, 'utf8')).toBe('yesterday')

@@ -35,7 +35,7 @@ describe('readTextFile', () => {
   test.each([
     ['Windows-1252', latin1(json), /not in UTF-8.*Windows-1252.*Save it as UTF-8/],
     ['UTF-16 without a byte order mark', utf16(json).subarray(2), /looks like UTF-16 without a byte order mark/],
-    ['binary data', Buffer.from('PK\u0003\u0004\u0000\u00ff workbook', 'latin1'), /looks like a file that is no text/],
+    ['binary data', Buffer.from('PK\u0003\u0004\u0000\u00ff workbook', 'latin1'), /looks like a binary file/],
   ])('rejects %s and names the detected format', async (_, content, message) => {
     const path = fileOf(content)
     await expect(readTextFile('receipt file', path)).rejects.toEqual(refused(message))

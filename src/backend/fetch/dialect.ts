@@ -66,7 +66,7 @@ export function createSdkDialect(api: SdkApi): Dialect {
   mustBe(api && typeof api === 'object', 'api', 'an SdkApi, such as stripeApi()')
   assertKnownOptions(api, SDK_API_MEMBERS, 'api.')
   const { keyRetentionMs, windowMarginMs, keepsRefusals = false } = api
-  mustBe(!api.keyHeader !== !api.keyField, 'api.keyHeader', 'given, or else api.keyField')
+  mustBe(!api.keyHeader !== !api.keyField, 'api.keyHeader', 'set, unless api.keyField is')
   mustBe(keyRetentionMs, 'api.keyRetentionMs', "a number of milliseconds, or 'unpublished'")
   mustBe(api.maxKeyLength >= 1, 'api.maxKeyLength', 'a number of characters')
   const isFit = (name: unknown): boolean => typeof name === 'string' && !/authorization|api-?key/i.test(name)
@@ -86,7 +86,7 @@ export function createSdkDialect(api: SdkApi): Dialect {
 }
 
 function rejectDirectWrite(): never {
-  return throwInvalid('billing', 'of journaledFetch opens no write by itself; call the SDK')
+  return throwInvalid('billing', 'of journaledFetch cannot start a write; call the SDK')
 }
 
 /** Classifies a provider's response. The first check that matches wins, so their order matters. */

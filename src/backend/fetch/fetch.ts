@@ -88,7 +88,7 @@ export function journaledFetch(options: JournaledFetchOptions): JournaledFetch {
   const { api, storedKeys = false, ...given } = options
   const { credentials } = given
   const dialect = createSdkDialect(api)
-  mustBe(credentials, 'credentials', 'given: start() needs them after a crash')
+  mustBe(credentials, 'credentials', 'set, because start() needs them after a crash')
   mustBe(typeof storedKeys === 'boolean', 'storedKeys', 'true or false')
   const keyHeader = dialect.keyHeader('').name
   const fixed = typeof credentials === 'function' ? undefined : readHeaders(credentials, keyHeader, 'credentials')
@@ -146,12 +146,17 @@ function validateSdkWrite(
   fixed: Readonly<Record<string, string>> | undefined,
 ): void {
   const field = 'idempotencyKey'
-  if (key.length > api.maxKeyLength) throwInvalid(field, `has ${key.length} characters; it takes ${api.maxKeyLength}`)
+  if (key.length > api.maxKeyLength)
+    throwInvalid(field, `has ${key.length} characters; the maximum is ${api.maxKeyLength}`)
   const missing = findMissingValue(readName(key, field))
   if (missing) throwInvalid(field, `contains '${missing}': a value is missing`)
   const names = fixed ? ['Authorization', 'X-API-Key', ...Object.keys(fixed)] : []
   const other = names.find((name) => headers.has(name) && headers.get(name) !== fixed?.[name.toLowerCase()])
-  if (other) throw new InvalidInputError('credentials', `This request has another ${other} than credentials.`)
+  if (other)
+    throw new InvalidInputError(
+      'credentials',
+      `The ${other} header of this request differs from the one in credentials.`,
+    )
 }
 
 function toSdkCallError(cause: BillingError): SdkCallError {
@@ -162,6 +167,6 @@ function toSdkCallError(cause: BillingError): SdkCallError {
   if (cause instanceof InvalidInputError)
     return new SdkCallError('invalid', `${message} Nothing was written or sent.`, details)
   // The journal is unavailable, so an earlier call with this key may have succeeded.
-  const way = 'Nobody knows yet whether this was done. Call again with the same key.'
+  const way = 'The outcome is not known yet. Retry with the same key.'
   return new SdkCallError('unknown', `${message} ${way}`, details)
 }

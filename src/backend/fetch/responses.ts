@@ -86,11 +86,8 @@ export async function buildSdkResponse(
   const failure = (kind: SdkErrorKind, ...sentences: (string | undefined)[]): SdkCallError =>
     new SdkCallError(kind, sentences.join(' ').trim(), { sentByThisCall: hasSent, entry: toEntryGlimpse(entry) })
   const ended = (why: string): SdkCallError =>
-    failure(
-      'unknown',
-      `Nobody knows whether this was done, and ${why}. Nothing more is sent. Look for it at the provider.`,
-    )
-  if (entry.contradiction) throw ended('two answers contradict each other')
+    failure('unknown', `The outcome is unknown, and ${why}. It is not retried. Look it up at the provider.`)
+  if (entry.contradiction) throw ended('two results contradict each other')
   // Pass on any valid 2xx, even a decline that cannot settle the entry yet.
   if (reply && parseSdkReceipt(api, reply, entry.key)) return toFetchResponse(reply)
   // Use our captured response only if it matches the last attempt, which another process may have made.
@@ -102,7 +99,11 @@ export async function buildSdkResponse(
       // An object from a lookup may be in the format of another API version, so prefer to fetch it again.
       const isExact = kept !== undefined && entry.attempts.some(({ result }) => result === 'succeeded')
       const body = isExact ? kept : ((await refetchObject(parts, api, entry, write)) ?? kept)
-      if (body === undefined) throw failure('done', `Done: ${entry.receipt.id}. Its reply is not kept.`)
+      if (body === undefined)
+        throw failure(
+          'done',
+          `The request was already processed (${entry.receipt.id}), but its response is not stored.`,
+        )
       const headers: Record<string, string> = { 'idempotent-replayed': 'true' }
       if (api.replayHeader) headers[api.replayHeader.toLowerCase()] = 'true'
       if (body !== '') headers['content-type'] = 'application/json'
@@ -110,26 +111,27 @@ export async function buildSdkResponse(
     }
     case 'rejected': {
       const { kind, status, reply: said } = entry.rejection
-      if (kind === 'not-applied' || !said) throw failure('not-done', 'This was not done. Call again to send it.')
+      if (kind === 'not-applied' || !said)
+        throw failure('not-done', 'The request had no effect. Call again to send it.')
       return last ?? Response.json(said, { status })
     }
     case 'canceled':
       if (last) return last
-      throw failure('not-done', 'This was not done. Call again to send it.', hint)
+      throw failure('not-done', 'The request had no effect. Call again to send it.', hint)
     case 'unknown':
-      if (entry.reason === 'recorded-failure') throw ended('the provider has saved a failure under the key')
+      if (entry.reason === 'recorded-failure') throw ended('the provider has stored a failure under the key')
       if (entry.reason === 'keeps-failing') throw ended('its attempts have kept failing')
       if (entry.reason === 'superseded') throw ended('a request to cancel it was made')
-      if (entry.reason !== 'key-conflict') throw ended('the provider may have forgotten the key')
+      if (entry.reason !== 'key-conflict') throw ended('the key may have expired at the provider')
       if (last) return last
-      throw failure('conflict', `The provider knows the key ${entry.key} with other parameters. Look for it there.`)
+      throw failure('conflict', `The provider has seen the key ${entry.key} with other parameters. Look it up there.`)
     case 'pending':
     case 'sending':
     case 'accepted':
       break
   }
-  const words = 'Nobody knows yet whether this was done. It is asked again under the same key.'
-  throw failure('unknown', words, 'Do not do it in another way.', hint)
+  const words = 'The outcome is not known yet. The request is retried with the same key.'
+  throw failure('unknown', words, 'Do not repeat it with another key or by hand.', hint)
 }
 
 /** Fetches the current state of the object that a write created. Returns `undefined` if that is not possible. */

@@ -27,7 +27,7 @@ export function readText(
   }
   const nuls = bytes.filter((byte) => byte === 0).length
   if (nuls === 0) return { looksLike: 'Windows-1252 or another old encoding' }
-  return { looksLike: nuls * 4 > bytes.length ? 'UTF-16 without a byte order mark' : 'a file that is no text' }
+  return { looksLike: nuls * 4 > bytes.length ? 'UTF-16 without a byte order mark' : 'a binary file' }
 }
 
 /** Trims a value and strips its surrounding quotes, which Docker keeps when it reads an env file. */

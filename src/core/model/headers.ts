@@ -39,7 +39,7 @@ export function readHeaders(
     // A token that was read from a file often ends in a line break.
     const text = typeof value === 'string' ? value.trim() : '\n'
     if (!HEADER_NAME.test(lower) || !HEADER_VALUE.test(text))
-      throwInvalid(`${field}.${lower}`, 'has a line break or is no text that HTTP can carry')
+      throwInvalid(`${field}.${lower}`, 'has a line break or is not a valid header value')
     read[lower] = text
   }
   return read

@@ -30,7 +30,7 @@ const MISSING_PART =
 export function readName(value: unknown, field: string): string {
   mustBe(typeof value === 'string' && value.replace(INVISIBLE, ''), field, 'a string that is not blank')
   assertValueAndLength(value, field, NAME_LIMITS)
-  if (INVALID_CHARACTER.test(value)) throwInvalid(field, 'has a control character or half a surrogate pair')
+  if (INVALID_CHARACTER.test(value)) throwInvalid(field, 'has a control character or a lone surrogate')
   return value
 }
 
@@ -38,7 +38,7 @@ export function readName(value: unknown, field: string): string {
 export function assertValueAndLength(value: string, field: string, { minLength, maxLength }: typeof NAME_LIMITS): void {
   if (MISSING_VALUES.includes(value)) throwInvalid(field, `is '${value}': a value is missing`)
   if (value.length < minLength || value.length > maxLength)
-    throwInvalid(field, `has ${value.length} characters; it takes ${minLength} to ${maxLength}`)
+    throwInvalid(field, `has ${value.length} characters; expected ${minLength} to ${maxLength}`)
 }
 
 /**

@@ -39,10 +39,10 @@ function readValue(value: unknown, path: string, above: readonly object[]): Json
   /** Deep enough for any metadata, shallow enough that no stack overflows. */
   const MAX_DEPTH = 64
   if (value === null || typeof value === 'boolean') return value
-  if (typeof value === 'string') return isWellFormed(value) ? value : throwInvalid(path, 'has half a surrogate pair')
+  if (typeof value === 'string') return isWellFormed(value) ? value : throwInvalid(path, 'has a lone surrogate')
   if (typeof value === 'number') {
     mustBe(Number.isFinite(value), path, 'finite')
-    if (Math.abs(value) > Number.MAX_SAFE_INTEGER) throwInvalid(path, 'is beyond 2^53 - 1; give it as a string')
+    if (Math.abs(value) > Number.MAX_SAFE_INTEGER) throwInvalid(path, 'is beyond 2^53 - 1; pass it as a string')
     return value === 0 ? 0 : value
   }
   if (typeof value !== 'object') throwInvalid(path, `is a ${typeof value}, which JSON cannot carry`)
@@ -79,5 +79,5 @@ export function applyToJson(value: object): unknown {
 export function assertPlainObject(value: object, path: string): void {
   const prototype = Object.getPrototypeOf(value) as object | null
   if (prototype && Object.getPrototypeOf(prototype))
-    throwInvalid(path, `is a ${prototype.constructor.name}, not plain data; give it as text`)
+    throwInvalid(path, `is a ${prototype.constructor.name}, not plain data; pass a string`)
 }

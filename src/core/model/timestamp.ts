@@ -10,11 +10,11 @@ import { mustBe, throwInvalid } from '../errors.ts'
  * @throws {InvalidInputError} if it is not a number, or is in another unit
  */
 export function readAtMs(value: unknown, field: string, nowMs: number = Infinity): number {
-  mustBe(typeof value === 'number' && Number.isFinite(value), field, 'wall time in milliseconds')
+  mustBe(typeof value === 'number' && Number.isFinite(value), field, 'Unix time in milliseconds')
   if (value > 1e14 || (value < 1e11 && nowMs - value > 3e11))
     throwInvalid(
       field,
-      `is far from the current time, as if in ${value > 1e14 ? 'micro' : ''}seconds; give milliseconds`,
+      `is far from the current time, as if in ${value > 1e14 ? 'micro' : ''}seconds; pass milliseconds`,
     )
   return value
 }
@@ -26,7 +26,7 @@ export function readAtMs(value: unknown, field: string, nowMs: number = Infinity
  * exist, which some engines move to the next month.
  *
  * @param nowMs see {@link readAtMs}
- * @returns wall time in milliseconds
+ * @returns Unix time in milliseconds
  * @throws {InvalidInputError} it is none of these, or was made from a time in another unit
  */
 export function readTimeMs(value: unknown, field: string, nowMs?: number): number {

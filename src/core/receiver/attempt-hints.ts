@@ -22,11 +22,11 @@ export function findBodyFault(reply: HttpReply): BodyFault | undefined {
 /** The likely cause of a failed attempt, if its record shows one. */
 export function explainAttempt({ bodyFault, networkCode, status, why }: Partial<Attempt> = {}): string | undefined {
   if (why === 'redirect') {
-    return `The server answered with a redirect${status ? ` (${status})` : ''}, which is never followed: check baseUrl.`
+    return `The response was a redirect${status ? ` (${status})` : ''}, which is never followed: check baseUrl.`
   }
   if (networkCode === 'REPLY_TOO_LONG') return 'The last response was larger than 4 MiB.'
-  if (networkCode) return `The last attempt had no reply: ${networkCode}.`
+  if (networkCode) return `The last attempt got no response: ${networkCode}.`
   if (why === 'undecodable') return 'The last response was not valid UTF-8.'
   if (bodyFault) return `The last response (${status}) is not a receipt: its body ${BODY_FAULTS[bodyFault]}.`
-  return why && status ? `The last reply was not clear: ${why} (${status}).` : undefined
+  return why && status ? `The last response was unclear: ${why} (${status}).` : undefined
 }

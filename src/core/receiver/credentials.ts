@@ -62,7 +62,7 @@ export async function requestCredentials(
   })()
   if (settings.hasFixedCredentials) return await login
   const inTime = await raceDeadline(runtime, login, runtime.monotonicMs() + CREDENTIALS_TIMEOUT_MS)
-  return inTime ?? throwInvalid('credentials', 'did not answer within 10 s')
+  return inTime ?? throwInvalid('credentials', 'timed out after 10 s')
 }
 
 /** Describes why a user's callback failed. A foreign error's message may contain a secret, so only its name is kept. */

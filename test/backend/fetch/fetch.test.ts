@@ -55,7 +55,10 @@ test('returns client_secret to every caller without storing it, even after prune
 test('reports billonce-done if the response is neither stored nor fetchable', async () => {
   const { pay, charges } = setUp([status(404, { kind: 'retrieve' })])
   const { id } = await pay()
-  await expect(pay()).rejects.toMatchObject({ code: 'billonce-done', message: `Done: ${id}. Its reply is not kept.` })
+  await expect(pay()).rejects.toMatchObject({
+    code: 'billonce-done',
+    message: `The request was already processed (${id}), but its response is not stored.`,
+  })
   expect(charges).toHaveLength(1)
 })
 
@@ -72,7 +75,7 @@ test("finds a refund in Stripe's events after a cached 500", async () => {
 test('does not mistake a declined payment for a paid one in a lookup', async () => {
   const { pay, stand, billing, requests, charges } = setUp([loseReply(first)], once)
   const declined = () => pay({ payment_method: 'pm_card_chargeDeclined' })
-  await expect(declined()).rejects.toThrow('Nobody knows yet')
+  await expect(declined()).rejects.toThrow('The outcome is not known yet')
   // Stripe has an event with our key, although no money moved.
   expect(stand.events).toContainEqual(
     expect.objectContaining({
@@ -81,7 +84,7 @@ test('does not mistake a declined payment for a paid one in a lookup', async () 
     }),
   )
   passDays(1)
-  await expect(declined()).rejects.toThrow('Nobody knows whether')
+  await expect(declined()).rejects.toThrow('The outcome is unknown')
   expect(requests.map(({ method }) => method)).toEqual(['POST', 'GET'])
   expect(await billing.find({ key })).toMatchObject({ status: 'unknown' })
   expect(charges).toHaveLength(0)
@@ -119,7 +122,7 @@ test.for(['update', 'confirm', 'capture', 'cancel'] as const)(
 test('resends an expired write after a manual decision, but not after an empty lookup', async () => {
   const { pay, billing, charges } = setUp([loseRequest(first)], once)
   for (let day = 0; day < 5; day += 1) {
-    await expect(pay()).rejects.toThrow('Nobody knows')
+    await expect(pay()).rejects.toThrow(/The outcome is (?:unknown|not known yet)/)
     passDays(1)
   }
   expect(charges).toHaveLength(0)
@@ -184,7 +187,7 @@ test('joins the request in flight when called again after an SDK timeout', async
 test('treats another Stripe-Account as a conflict, but not another API version or field order', async () => {
   const { pay, billing, requests, charges } = setUp([loseRequest(first)], once)
   const how = { stripeAccount: 'acct_1' }
-  await expect(pay({ metadata: { a: 1, b: 2 } }, how)).rejects.toThrow('Nobody knows')
+  await expect(pay({ metadata: { a: 1, b: 2 } }, how)).rejects.toThrow(/The outcome is (?:unknown|not known yet)/)
   await billing.resume()
   expect(requests[1]?.account).toBe('acct_1')
   await pay({ metadata: { b: 2, a: 1 } }, { ...how, apiVersion: '2020-08-27' })
@@ -202,7 +205,10 @@ test('rejects a key from another scope, but allows it at another provider', asyn
 })
 
 test.for([
-  [{ apiKey: 'sk_test_2' }, 'This request has another Authorization than credentials. Nothing was written or sent.'],
+  [
+    { apiKey: 'sk_test_2' },
+    'The Authorization header of this request differs from the one in credentials. Nothing was written or sent.',
+  ],
   [{ idempotencyKey: 'order-undefined' }, 'a value is missing'],
   [{ idempotencyKey: 'k'.repeat(256) }, 'has 256 characters'],
 ] as const)('rejects wrong credentials or an invalid key before storing anything (%#)', async ([how, words]) => {

@@ -80,9 +80,9 @@ describe.for(Object.keys(sdks) as SdkName[])('%s', { timeout: 90_000 }, (name) =
   test('does not resend an unanswered write after the provider has forgotten the key', length, async () => {
     const { provider, errorOf } = await setUp(name, 1)
     provider.after = () => 'lose'
-    expect(inspect(await errorOf(500))).toContain('Nobody knows yet whether this was done.')
+    expect(inspect(await errorOf(500))).toContain('The outcome is not known yet.')
     forgetKeys()
-    expect(inspect(await errorOf(500))).toContain('may have forgotten the key. Nothing more is sent.')
+    expect(inspect(await errorOf(500))).toContain('may have expired at the provider. It is not retried.')
     expect(provider.effects).toHaveLength(1)
   })
 
@@ -110,9 +110,9 @@ describe.for(Object.keys(sdks) as SdkName[])('%s', { timeout: 90_000 }, (name) =
   test('keeps the outcome unknown after a cached 500', length, async () => {
     const { provider, errorOf } = await setUp(name, 2)
     provider.after = () => 'fail'
-    expect(inspect(await errorOf(500))).toContain('Nobody knows')
+    expect(inspect(await errorOf(500))).toMatch(/The outcome is (?:unknown|not known yet)/)
     forgetKeys()
-    expect(inspect(await errorOf(500))).toContain('Nothing more is sent')
+    expect(inspect(await errorOf(500))).toContain('It is not retried')
     expect(provider.effects).toHaveLength(1)
   })
 

@@ -149,7 +149,7 @@ test.each([
   const endpoint = createInbox({ pool: new pg.Pool(), onError: (error) => errors.push(error) }).events(source, () => {})
   const request = new Request('https://shop.example/hooks', { method: 'POST', headers, body: '{"test": 2432232314}' })
   expect((await endpoint(request, { account: 'shop' })).status).toBe(400)
-  expect(String(errors)).toContain(`the clock of this machine is ${words}`)
+  expect(String(errors)).toContain(`this machine's clock is ${words}`)
 })
 
 const POLAR_TOKEN = 'ovyN6cPrTv56AApvzCaJno08SSmGJmgbWilb33N2JuK'

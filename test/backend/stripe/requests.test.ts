@@ -111,7 +111,7 @@ test('names clock skew as the cause of a rejected webhook, whichever secret sign
   const clock = vi.spyOn(Date, 'now').mockReturnValue(Date.now() + 7 * 60_000)
   expect((await shop.payments.handle(webhook)).status).toBe(400)
   clock.mockRestore()
-  expect(String(shop.errors)).toMatch(/signature-too-old.*clock of this machine is 7 minutes ahead/)
+  expect(String(shop.errors)).toMatch(/signature-too-old.*machine's clock is 7 minutes ahead/)
 })
 
 test.each(['card_1', 'src_1'])('accepts %s as a saved card', async (paymentMethod) => {

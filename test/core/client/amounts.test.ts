@@ -270,7 +270,7 @@ describe('event times', () => {
   test('rejects an invalid event time', async () => {
     const { billing } = setUp()
     await expect(billing.recordUsage(usage, { ...order, eventAtMs: 1_796_061_600 })).rejects.toThrow(
-      'give milliseconds',
+      'pass milliseconds',
     )
     for (const eventAtMs of [
       Number.NaN,

@@ -114,7 +114,7 @@ const broken: [string, CredentialsOption, string][] = [
     'credentials threw: RangeError.',
   ],
   ['reject', () => Promise.reject(new Error('offline')), 'credentials threw: Error.'],
-  ['never answer', () => new Promise(() => {}), 'credentials did not answer within 10 s.'],
+  ['never answer', () => new Promise(() => {}), 'credentials timed out after 10 s.'],
   ['give nothing', () => undefined as unknown as Credentials, 'credentials must return { scope, headers }.'],
   ['give no headers', () => ({ scope: SCOPE }) as Credentials, 'credentials must be an object of strings.'],
   [

@@ -54,11 +54,11 @@ describe('parsing the journal path', () => {
 test.each([
   ['postgresql://ada:hunter2@db.example.com/app', /address of a database.*postgresJournal/],
   ['"postgres://ada:hunter2@db.example.com/app"', /address of a database.*postgresJournal/],
-  ['mysql://ada:hunter2@db.example.com/app', /address of something else.*path of a file/],
-  ['file://hunter2.example.com/journal.sqlite', /no URL of a file on this machine.*path/],
-  ['file:journal.sqlite?key=hunter2', /no URL of a file on this machine.*path/],
-  ['${HUNTER2}/journal.sqlite', /only a shell replaces.*whole path/],
-  ['~hunter2/journal.sqlite', /only a shell replaces.*whole path/],
+  ['mysql://ada:hunter2@db.example.com/app', /unsupported URL.*file path/],
+  ['file://hunter2.example.com/journal.sqlite', /not a local file URL.*path/],
+  ['file:journal.sqlite?key=hunter2', /not a local file URL.*path/],
+  ['${HUNTER2}/journal.sqlite', /only a shell expands.*full path/],
+  ['~hunter2/journal.sqlite', /only a shell expands.*full path/],
 ])('rejects %s with advice, without quoting it or creating a folder', (text, message) => {
   vi.stubEnv('BILLONCE_JOURNAL', text)
   const field = (name: string): unknown =>
@@ -78,8 +78,8 @@ describe('a journal that 0.1.0 created at the literal, unparsed path', () => {
   test.each([
     ['~/billonce-test-of-a-place/journal.sqlite', /billonce has put a journal at \S+\/~\/billonce-test/],
     ['"/nowhere/journal.sqlite"', /then move the file and its -wal to \/nowhere\/journal\.sqlite/],
-    ['postgresql://ada:hunter2@db.example.com/app', /at \S+\/postgresql:….*a folder that lasts/],
-    ['mysql://ada:hunter2@db.example.com/app', /at \S+\/mysql:….*a folder that lasts/],
+    ['postgresql://ada:hunter2@db.example.com/app', /at \S+\/postgresql:….*a persistent folder/],
+    ['mysql://ada:hunter2@db.example.com/app', /at \S+\/mysql:….*a persistent folder/],
   ])('opens the one at %s, and warns once without the password', async (text, message) => {
     await leaveJournal(text)
     vi.stubEnv('BILLONCE_JOURNAL', text)

@@ -109,7 +109,7 @@ describe.runIf(isRoot)('several users', () => {
     chmodSync(folder, 0o1777)
     expect(await printed(['insert', ''], { ...one, cwd: folder })).toEqual({ inserted: true })
     vi.spyOn(process, 'cwd').mockReturnValue(folder)
-    await expectRefused(/belongs to user 65533.*name its path/, {})
+    await expectRefused(/belongs to user 65533.*pass its path/, {})
     // An operator opens the journal by its path, while its owner keeps writing.
     const journal = open({ path: join(folder, '.billonce', 'journal.sqlite') })
     expect((await journal.list({}, 10)).entries).toHaveLength(1)

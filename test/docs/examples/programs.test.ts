@@ -98,7 +98,7 @@ test('backend-worker: it says for each outcome what is to be done, and the next 
     expect.stringMatching(/^export:job-7: done /),
     'export:job-8: not yet (rate-limited); the next run goes on',
     expect.stringMatching(
-      /^image:img-55: may be done, a person has to look it up \(recorded-failure, key [\da-f-]{36}\)$/,
+      /^image:img-55: outcome unknown, look it up manually \(recorded-failure, key [\da-f-]{36}\)$/,
     ),
   ])
 

@@ -52,7 +52,7 @@ export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
 
   /** Tracks a call so that `close` can wait for it. Rejects once the journal is closing. */
   async function call<T>(work: () => Promise<T>): Promise<T> {
-    if (closing) throw new JournalUnavailableError('The journal was closed; make a new one.', { fault: 'closed' })
+    if (closing) throw new JournalUnavailableError('The journal is closed; create a new one.', { fault: 'closed' })
     const result = work()
     calls.add(result)
     try {
@@ -106,7 +106,7 @@ async function readKnowsSinceMs(database: Connection, kind: string): Promise<num
     Promise.all([promisifyRequest(store.get(META_KEY)), promisifyRequest(store.get(PRUNED_PREFIX + kind))]),
   )
   if (!meta)
-    throw new JournalUnavailableError('The journal has no birth date. It was left unchanged.', {
+    throw new JournalUnavailableError('The journal has no creation time. It was left unchanged.', {
       fault: 'damaged',
     })
   return Math.max(meta.bornAtMs, forgotten?.latestMs ?? 0)

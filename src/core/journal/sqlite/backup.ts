@@ -22,7 +22,7 @@ export function backUp(file: JournalFile, target: string): number {
   // SQLite would apply a leftover WAL or rollback journal to the copy.
   const taken = ['', '-wal', '-journal'].map((end) => target + end).find((one) => existsSync(one))
   if (taken !== undefined)
-    throw threadError('unavailable', `${taken} exists, and a backup replaces nothing. Name a new file.`)
+    throw threadError('unavailable', `${taken} exists and is never overwritten. Pass a new path.`)
   const draft = `${target}.${Math.random().toString(36).slice(2)}.unfinished`
   try {
     closeSync(openSync(draft, 'wx', 0o600))
@@ -40,8 +40,8 @@ export function backUp(file: JournalFile, target: string): number {
     if (fault === 'damaged' || isBusy(error)) throw error
     const next =
       fault === 'full'
-        ? 'Free some space there, or name another disk'
-        : 'Name a new file in a folder that exists and that this user can write'
+        ? 'Free some space there, or use another disk'
+        : 'Pass a new path in an existing, writable folder'
     throw threadError(
       fault,
       `The backup ${target} could not be written (${errcode === undefined ? code : message}). The journal is unchanged. ${next}.`,

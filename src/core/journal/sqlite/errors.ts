@@ -30,7 +30,7 @@ export function newerFormatError(path: string, format: number): ThreadError {
 export function unconfirmedBackupError(path: string): ThreadError {
   return threadError(
     'unavailable',
-    `The journal ${path} is a backup. Its open entries may have been sent since it was made, so it sends nothing until a person has checked them. To begin, run billonce confirm-backup with this path as --journal.`,
+    `The journal ${path} is a backup. Its open entries may have been sent since it was made, so it sends nothing until you have checked them. To begin, run billonce confirm-backup with this path as --journal.`,
   )
 }
 
@@ -65,7 +65,7 @@ export function toErrorResponse(id: number, error: unknown, { path, busyTimeoutM
       return answer(`The journal ${path} was locked by another process for more than ${busyTimeoutMs} ms.`)
     default:
       return answer(
-        `The journal ${path} cannot be used (${detail}). This user must be able to write the file and its folder, on a disk that outlives the process. Name another path with sqliteJournal({ path }) or BILLONCE_JOURNAL, or keep the journal in PostgreSQL (billonce/postgres). If a journal exists already, move it to the new place: it knows what was sent.`,
+        `The journal ${path} cannot be used (${detail}). This user must be able to write the file and its folder, on a disk that outlives the process. Set another path with sqliteJournal({ path }) or BILLONCE_JOURNAL, or keep the journal in PostgreSQL (billonce/postgres). If a journal exists already, move it there: it records what was sent.`,
       )
   }
 }

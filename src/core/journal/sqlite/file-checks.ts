@@ -62,7 +62,7 @@ export function assertSafePermissions({ path, isNamed }: ThreadSettings, file: s
       if (isNamed || stat.uid === user || (stat.uid === 0 && one !== file)) continue
       throw threadError(
         'foreign',
-        `${one} belongs to user ${stat.uid}, and this process runs as user ${user}. The journal was not opened, because charges of that user would be sent with your credentials. If it is the right file, name its path (sqliteJournal({ path }), BILLONCE_JOURNAL or --journal) or change its owner (chown). Otherwise name another path.`,
+        `${one} belongs to user ${stat.uid}, and this process runs as user ${user}. The journal was not opened, because charges of that user would be sent with your credentials. If it is the right file, pass its path (sqliteJournal({ path }), BILLONCE_JOURNAL or --journal) or change its owner (chown). Otherwise use another path.`,
       )
     }
   }

@@ -196,9 +196,9 @@ function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
   const file = realpathSync(path)
   const identity = identifyFile(path)
   const there = statSync(path)
-  if (there.isDirectory()) throw threadError('unavailable', `The journal ${path} is a folder. Name a file in it.`)
+  if (there.isDirectory()) throw threadError('unavailable', `The journal ${path} is a folder. Pass a file path.`)
   // We create files atomically, so an empty one means data loss from a power failure or a full disk.
-  if (there.size === 0) throw damagedFileError(path, 'it is empty, and a journal never is')
+  if (there.size === 0) throw damagedFileError(path, 'the file is empty')
   assertSafePermissions(settings, file)
   assertWalUsable(path, file)
   // Validate on a read-only connection. Closing a writable one would checkpoint the WAL into a file that may be
@@ -241,7 +241,7 @@ function validateFile(db: DatabaseSync, { path, opensBackup }: ThreadSettings, f
   if (readPragma(db, 'application_id') !== APPLICATION_ID)
     throw threadError(
       'foreign',
-      `${path} is a database, but not a journal of billonce. It was left unchanged. Name another path.`,
+      `${path} is a database, but not a billonce journal. It was left unchanged. Use another path.`,
     )
   const format = Number(readPragma(db, 'user_version'))
   // Reject reads too: a stored PaymentIntent could be confirmed at Stripe without any write to the journal.
@@ -252,7 +252,7 @@ function validateFile(db: DatabaseSync, { path, opensBackup }: ThreadSettings, f
     throw damagedFileError(path, `format ${format}, missing: ${missing.join(', ') || 'nothing'}`)
   assertNotTruncated(path, file, Number(readPragma(db, 'page_count')), Number(readPragma(db, 'page_size')))
   const born = db.prepare('SELECT born_at_ms FROM journal').get()
-  if (born === undefined) throw damagedFileError(path, 'it does not say when it was created')
+  if (born === undefined) throw damagedFileError(path, 'it has no creation time')
   db.exec('COMMIT')
   return Number(born['born_at_ms'])
 }

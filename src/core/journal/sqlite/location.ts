@@ -44,12 +44,12 @@ export function readPlace(named?: string): JournalPlace {
   if (old !== undefined && old !== path && isThere(old)) {
     const found = `An older version of billonce has put a journal at ${redactDatabaseUrl(old)}. It may have open entries.`
     if (path !== undefined && isThere(path)) {
-      const warning = `${found} It is not used, because there is another one at ${path}. To finish its entries, name it with --journal.`
+      const warning = `${found} It is not used, because there is another one at ${path}. To finish its entries, pass it with --journal.`
       return { path, isNamed, warning }
     }
-    const target = path ?? 'a folder that lasts, and name the new path'
+    const target = path ?? 'a persistent folder, and set the new path'
     const who = address === undefined ? 'It is used' : 'Clients without the option `journal` use it'
-    const warning = `${found} ${who} until you move it: end its processes, then move the file and its -wal to ${target}.`
+    const warning = `${found} ${who} until you move it: stop its processes, then move the file and its -wal to ${target}.`
     return { path: old, address, isNamed: true, warning }
   }
   if (address !== undefined) return { address, isNamed }
@@ -66,15 +66,13 @@ function readPath(text: string, field: string): string | InvalidInputError {
     return wrong('must be the path of a file. For a journal in memory, use memoryJournal().')
   }
   if (/^file:/i.test(text)) {
-    return (
-      fileUrlToPath(text) ?? wrong('is no URL of a file on this machine. Write the path: /var/lib/shop/billing.sqlite.')
-    )
+    return fileUrlToPath(text) ?? wrong('is not a local file URL. Pass a path such as /var/lib/shop/billing.sqlite.')
   }
   if (/^[a-z][a-z\d+.:-]+:\/\//i.test(text)) {
-    return wrong('is the address of something else than a journal. Write the path of a file, or postgresql://….')
+    return wrong('is an unsupported URL. Pass a file path, or postgresql://….')
   }
   if (/^(?:~[^/\\]+|\$(?!HOME\b|\{HOME\})\{?\w+\}?|%(?!USERPROFILE%)\w+%)[/\\]/i.test(text)) {
-    return wrong('begins with a name that only a shell replaces by a folder. Write the whole path.')
+    return wrong('starts with a variable or ~ that only a shell expands. Pass the full path.')
   }
   return text.replace(
     /^(?:~|\$HOME|\$\{HOME\}|%USERPROFILE%)(?=$|[/\\])/i,
