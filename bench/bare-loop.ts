@@ -6,7 +6,7 @@
 import { Worker } from 'node:worker_threads'
 import { bareOperation } from './bare-operation.ts'
 import type { Work } from './journal-work.ts'
-import { operationOf, writtenRows } from './journal-work.ts'
+import { createOperation, writtenRows } from './journal-work.ts'
 
 const THREAD = `
   const { parentPort, workerData, receiveMessageOnPort } = require('node:worker_threads')
@@ -34,7 +34,7 @@ export interface BareLoop {
 
 export async function bareLoop(path: string): Promise<BareLoop> {
   // The journal makes the file, so that the tables and indexes are the same.
-  const { insert, update, valuesOf } = bareOperation('entries', await writtenRows(path), 'key', () => '?')
+  const { insert, update, buildValues } = bareOperation('entries', await writtenRows(path), 'key', () => '?')
   const worker = new Worker(THREAD, { eval: true, workerData: { path, statements: [insert, update] } })
   const waiting: (() => void)[] = []
   worker.on('message', (done: number) => {
@@ -53,8 +53,8 @@ export async function bareLoop(path: string): Promise<BareLoop> {
     })
   return {
     async work() {
-      const { key, operationId } = operationOf().begun
-      const [inserted, updated] = valuesOf({ key, operation_id: operationId })
+      const { key, operationId } = createOperation().begun
+      const [inserted, updated] = buildValues({ key, operation_id: operationId })
       await ask(0, inserted)
       await ask(1, updated)
     },

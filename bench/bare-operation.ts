@@ -7,8 +7,8 @@ export type Row = Readonly<Record<string, unknown>>
 export interface BareOperation {
   readonly insert: string
   readonly update: string
-  /** The values of both statements for another operation; `own` has the columns in which it differs. */
-  readonly valuesOf: (own: Row) => readonly [inserted: unknown[], updated: unknown[]]
+  /** The values of both statements for another operation; `values` has the columns in which it differs. */
+  readonly buildValues: (values: Row) => readonly [inserted: unknown[], updated: unknown[]]
 }
 
 /**
@@ -29,9 +29,9 @@ export function bareOperation(
   return {
     insert: `INSERT INTO ${table} (${columns.join(', ')}) VALUES (${marks.join(', ')})`,
     update: `UPDATE ${table} SET ${changes.join(', ')} WHERE ${unique} = ${mark(changed.length + 1)} AND version = 1`,
-    valuesOf: (own) => [
-      columns.map((column) => own[column] ?? begun[column]),
-      [...changed.map((column) => settled[column]), own[unique]],
+    buildValues: (values) => [
+      columns.map((column) => values[column] ?? begun[column]),
+      [...changed.map((column) => settled[column]), values[unique]],
     ],
   }
 }

@@ -118,12 +118,12 @@ async function deliver(
 
 try {
   for (let round = 1 - WARM_UP_ROUNDS; round <= ROUNDS; round += 1) {
-    for (const one of cases) {
+    for (const benchCase of cases) {
       // Each round begins with the other.
       for (const isBatched of round % 2 ? [false, true] : [true, false]) {
-        await deliver(one, isBatched, round < 1 ? undefined : isBatched ? one.inBatches : one.alone)
+        await deliver(benchCase, isBatched, round < 1 ? undefined : isBatched ? benchCase.inBatches : benchCase.alone)
         progress(
-          `round ${round} of ${ROUNDS}, ${one.concurrency} at a time, ${one.delayMs} ms${isBatched ? ', batches' : ''}`,
+          `round ${round} of ${ROUNDS}, ${benchCase.concurrency} at a time, ${benchCase.delayMs} ms${isBatched ? ', batches' : ''}`,
         )
       }
     }
@@ -132,8 +132,8 @@ try {
   server.send('keys')
   const [keys] = (await once(server, 'message')) as [number]
   assert.equal(keys, runs * EVENTS, 'keys that the server has seen')
-  const ratio = ({ alone, inBatches }: Case, what: keyof Figures): number =>
-    median(ratios(inBatches[what], alone[what]))
+  const ratio = ({ alone, inBatches }: Case, metric: keyof Figures): number =>
+    median(ratios(inBatches[metric], alone[metric]))
   report({
     name: 'batch',
     tables: [
@@ -149,21 +149,21 @@ try {
           'ratio',
           'requests for an event',
         ],
-        rows: cases.map((one) => [
-          `${one.concurrency} at a time, a server that takes ${one.delayMs} ms`,
-          median(one.alone.rate),
-          median(one.inBatches.rate),
-          ratio(one, 'rate'),
-          median(one.alone.cpuUs),
-          median(one.inBatches.cpuUs),
-          ratio(one, 'cpuUs'),
-          median(one.inBatches.requests),
+        rows: cases.map((benchCase) => [
+          `${benchCase.concurrency} at a time, a server that takes ${benchCase.delayMs} ms`,
+          median(benchCase.alone.rate),
+          median(benchCase.inBatches.rate),
+          ratio(benchCase, 'rate'),
+          median(benchCase.alone.cpuUs),
+          median(benchCase.inBatches.cpuUs),
+          ratio(benchCase, 'cpuUs'),
+          median(benchCase.inBatches.requests),
         ]),
       },
     ],
-    goals: cases.map((one) => ({
-      name: `${one.concurrency} at a time, ${one.delayMs} ms: batches / single events`,
-      measured: ratio(one, 'rate'),
+    goals: cases.map((benchCase) => ({
+      name: `${benchCase.concurrency} at a time, ${benchCase.delayMs} ms: batches / single events`,
+      measured: ratio(benchCase, 'rate'),
       atLeast: 1,
     })),
     details: { cases },

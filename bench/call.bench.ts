@@ -57,31 +57,34 @@ const url = `${baseUrl}/v1/usage`
 const headers = { 'content-type': 'application/json', authorization: 'Bearer sk_test' }
 
 /** As usage is: one meter, small counts, many customers. */
-const bodyOf = (number: number): { meter: string; quantity: number; customer: string } => ({
+const buildBody = (number: number): { meter: string; quantity: number; customer: string } => ({
   meter: 'exports',
   quantity: 1 + (number % 9),
   customer: `cus_${number % 2000}`,
 })
-const nameOf = (number: number): string => `bench-${number}`
+const buildOperationId = (number: number): string => `bench-${number}`
 
 const plain: Call = async (number) => {
-  const body = JSON.stringify(bodyOf(number))
+  const body = JSON.stringify(buildBody(number))
   const response = await fetch(url, {
     method: 'POST',
     body,
-    headers: { ...headers, 'idempotency-key': nameOf(number) },
+    headers: { ...headers, 'idempotency-key': buildOperationId(number) },
   })
   return await response.json()
 }
 const withKy: Call = (number) => {
-  const own = { ...headers, 'idempotency-key': nameOf(number) }
-  return ky.post(url, { json: bodyOf(number), retry: 0, timeout: false, headers: own }).json()
+  const keyedHeaders = { ...headers, 'idempotency-key': buildOperationId(number) }
+  return ky.post(url, { json: buildBody(number), retry: 0, timeout: false, headers: keyedHeaders }).json()
 }
 const retrying = axios.create({ adapter: 'http' })
 axiosRetry(retrying, { retries: 3, retryCondition: () => true })
 const withAxios: Call = async (number) =>
-  (await retrying.post<unknown>(url, bodyOf(number), { headers: { ...headers, 'idempotency-key': nameOf(number) } }))
-    .data
+  (
+    await retrying.post<unknown>(url, buildBody(number), {
+      headers: { ...headers, 'idempotency-key': buildOperationId(number) },
+    })
+  ).data
 const flush = rawFlushes(join(folder, 'raw'))
 /** The least that is as durable: a record before and one after, with the event loop standing still meanwhile. */
 const byHand: Call = async (number) => {
@@ -100,9 +103,12 @@ const withStripe = (httpClient: StripeHttpClient): Call => {
     httpClient,
   })
   return (number) => {
-    const { meter, quantity, customer } = bodyOf(number)
+    const { meter, quantity, customer } = buildBody(number)
     const payload = { stripe_customer_id: customer, value: String(quantity) }
-    return stripe.billing.meterEvents.create({ event_name: meter, payload }, { idempotencyKey: nameOf(number) })
+    return stripe.billing.meterEvents.create(
+      { event_name: meter, payload },
+      { idempotencyKey: buildOperationId(number) },
+    )
   }
 }
 const billonce = (journal: JournalStore, fetchOfUser?: typeof fetch): Call => {
@@ -114,7 +120,7 @@ const billonce = (journal: JournalStore, fetchOfUser?: typeof fetch): Call => {
     fetch: fetchOfUser,
   })
   return async (number) => {
-    const { status } = await billing.recordUsage(bodyOf(number), { operationId: nameOf(number) })
+    const { status } = await billing.recordUsage(buildBody(number), { operationId: buildOperationId(number) })
     assert.equal(status, 'succeeded')
   }
 }
@@ -175,9 +181,9 @@ try {
             while (left > 0) {
               left -= 1
               number += 1
-              const at = performance.now()
+              const startMs = performance.now()
               await call(number)
-              tookMs.push(performance.now() - at)
+              tookMs.push(performance.now() - startMs)
             }
           }),
         )
@@ -197,8 +203,12 @@ try {
   const [keys] = (await once(server, 'message')) as [number]
   assert.equal(keys, number, 'keys that the server has seen')
 
-  const to = (of: Subject, concurrency: Concurrency, what: 'p50Ms' | 'cpuUs' | 'rate', below: Subject = base): number =>
-    median(ratios(of.rounds[concurrency][what], below.rounds[concurrency][what]))
+  const ratioTo = (
+    measured: Subject,
+    concurrency: Concurrency,
+    metric: 'p50Ms' | 'cpuUs' | 'rate',
+    below: Subject = base,
+  ): number => median(ratios(measured.rounds[concurrency][metric], below.rounds[concurrency][metric]))
   const sum = kyAlone.rounds[1].p50Ms.map((ms, round) => ms + 2 * (flushMs[round] ?? Number.NaN))
   const layers: readonly (readonly [string, Subject, Subject | undefined])[] = [
     ['request, p-retry and engine, on the forgetful journal', engine, undefined],
@@ -206,8 +216,17 @@ try {
     ["for comparison: Node's fetch alone", rawFetch, undefined],
     ['for comparison: the same by ky', kyAlone, undefined],
   ]
-  const difference = (what: 'p50Ms' | 'cpuUs', concurrency: Concurrency, one: Subject, less?: Subject): number =>
-    median(one.rounds[concurrency][what].map((value, round) => value - (less?.rounds[concurrency][what][round] ?? 0)))
+  const difference = (
+    metric: 'p50Ms' | 'cpuUs',
+    concurrency: Concurrency,
+    measured: Subject,
+    baseline?: Subject,
+  ): number =>
+    median(
+      measured.rounds[concurrency][metric].map(
+        (value, round) => value - (baseline?.rounds[concurrency][metric][round] ?? 0),
+      ),
+    )
 
   report({
     name: 'call',
@@ -215,25 +234,25 @@ try {
       ...CONCURRENCIES.map((concurrency) => ({
         title: `${concurrency === 1 ? 'One at a time' : `${concurrency} at a time`}; ratios to ${BASE}, which writes nothing down`,
         head: ['client', 'p50 ms', 'ratio', 'CPU us', 'ratio', 'calls/s', 'ratio'],
-        rows: subjects.map((one) => [
-          one.name,
-          median(one.rounds[concurrency].p50Ms),
-          to(one, concurrency, 'p50Ms'),
-          median(one.rounds[concurrency].cpuUs),
-          to(one, concurrency, 'cpuUs'),
-          median(one.rounds[concurrency].rate),
-          to(one, concurrency, 'rate'),
+        rows: subjects.map((measured) => [
+          measured.name,
+          median(measured.rounds[concurrency].p50Ms),
+          ratioTo(measured, concurrency, 'p50Ms'),
+          median(measured.rounds[concurrency].cpuUs),
+          ratioTo(measured, concurrency, 'cpuUs'),
+          median(measured.rounds[concurrency].rate),
+          ratioTo(measured, concurrency, 'rate'),
         ]),
       })),
       {
         title: 'What each layer adds',
         head: ['layer', 'ms alone', 'CPU us alone', 'CPU us at 64'],
         rows: [
-          ...layers.map(([name, one, less]) => [
+          ...layers.map(([name, measured, baseline]) => [
             name,
-            difference('p50Ms', 1, one, less),
-            difference('cpuUs', 1, one, less),
-            difference('cpuUs', 64, one, less),
+            difference('p50Ms', 1, measured, baseline),
+            difference('cpuUs', 1, measured, baseline),
+            difference('cpuUs', 64, measured, baseline),
           ]),
           ['a raw flush of 512 bytes right after another', median(flushMs), '', ''],
           ['a raw flush between calls, when the disk had a rest', difference('p50Ms', 1, between, kyAlone) / 2, '', ''],
@@ -241,16 +260,16 @@ try {
       },
     ],
     goals: [
-      { name: '64 at a time: p50 / ky + p-retry', measured: to(sqlite, 64, 'p50Ms'), atMost: 1.2 },
-      { name: '64 at a time: CPU / ky + p-retry', measured: to(sqlite, 64, 'cpuUs'), atMost: 1.2 },
-      { name: '64, billonce/undici: p50 / ky + p-retry', measured: to(byUndici, 64, 'p50Ms'), atMost: 1.2 },
-      { name: '64, billonce/undici: CPU / ky + p-retry', measured: to(byUndici, 64, 'cpuUs'), atMost: 1.2 },
+      { name: '64 at a time: p50 / ky + p-retry', measured: ratioTo(sqlite, 64, 'p50Ms'), atMost: 1.2 },
+      { name: '64 at a time: CPU / ky + p-retry', measured: ratioTo(sqlite, 64, 'cpuUs'), atMost: 1.2 },
+      { name: '64, billonce/undici: p50 / ky + p-retry', measured: ratioTo(byUndici, 64, 'p50Ms'), atMost: 1.2 },
+      { name: '64, billonce/undici: CPU / ky + p-retry', measured: ratioTo(byUndici, 64, 'cpuUs'), atMost: 1.2 },
       {
         name: "64 at a time: rate / stripe's fetch client",
-        measured: to(sqlite, 64, 'rate', stripeFetch),
+        measured: ratioTo(sqlite, 64, 'rate', stripeFetch),
         atLeast: 0.95,
       },
-      { name: 'alone: p50 / ky between two raw flushes', measured: to(sqlite, 1, 'p50Ms', between), atMost: 1.5 },
+      { name: 'alone: p50 / ky between two raw flushes', measured: ratioTo(sqlite, 1, 'p50Ms', between), atMost: 1.5 },
       {
         name: 'alone: p50 / (ky + two raw flushes right after each other)',
         measured: median(ratios(sqlite.rounds[1].p50Ms, sum)),

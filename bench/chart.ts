@@ -14,7 +14,7 @@ const COLORS = [OURS, '#d9480f', '#868e96', '#b08900']
 const FONT = 'system-ui, sans-serif'
 const SHOWN_SECONDS = 300
 /** The bottom of the logarithmic scale. */
-const LEAST_LOAD = 0.5
+const MIN_LOAD = 0.5
 
 interface Results {
   readonly machine: { readonly node: string; readonly platform: string; readonly cores: number }
@@ -32,7 +32,7 @@ interface HerdDetails {
   }[]
 }
 
-function resultsOf(bench: string): Results {
+function readResults(bench: string): Results {
   const file = join(RESULTS, `${bench}.json`)
   if (!existsSync(file)) throw new Error(`There are no results of \`${bench}\`: run \`./dev bench ${bench}\` first.`)
   return JSON.parse(readFileSync(file, 'utf8')) as Results
@@ -72,13 +72,13 @@ async function draw(name: string, spec: Spec): Promise<void> {
 
 /** Scenario B: what comes to a server after an outage of a minute, second by second. */
 async function drawHerd(): Promise<void> {
-  const { results } = resultsOf('herd').details as HerdDetails
+  const { results } = readResults('herd').details as HerdDetails
   const shown = results.filter(({ name }) => !name.startsWith('billonce, base'))
-  const legendOf = (name: string): string => (name.endsWith('given up') ? `${name}: nearly all are lost` : name)
+  const formatLegend = (name: string): string => (name.endsWith('given up') ? `${name}: nearly all are lost` : name)
   const values = shown.flatMap(({ name, scenarios }) =>
     (scenarios.find(({ scenario }) => scenario === 'B')?.seeds[0]?.load ?? [])
       .slice(0, SHOWN_SECONDS)
-      .map((load, second) => ({ policy: legendOf(name), second, load: Math.max(load, LEAST_LOAD) })),
+      .map((load, second) => ({ policy: formatLegend(name), second, load: Math.max(load, MIN_LOAD) })),
   )
   await draw('herd', {
     title: {
@@ -91,8 +91,8 @@ async function drawHerd(): Promise<void> {
     data: [{ name: 'table', values }],
     scales: [
       { name: 'x', type: 'linear', domain: [0, SHOWN_SECONDS], range: 'width' },
-      { name: 'y', type: 'log', domain: [LEAST_LOAD, 25], range: 'height' },
-      { name: 'color', type: 'ordinal', domain: shown.map(({ name }) => legendOf(name)), range: COLORS },
+      { name: 'y', type: 'log', domain: [MIN_LOAD, 25], range: 'height' },
+      { name: 'color', type: 'ordinal', domain: shown.map(({ name }) => formatLegend(name)), range: COLORS },
     ],
     axes: [
       { orient: 'left', scale: 'y', values: [0.5, 1, 2, 5, 10, 20], grid: true, title: 'to capacity', format: '~g' },
@@ -136,7 +136,7 @@ async function drawHerd(): Promise<void> {
 
 /** A call beside what one would take instead: one at a time, and 64. */
 async function drawCall(): Promise<void> {
-  const { tables, machine } = resultsOf('call')
+  const { tables, machine } = readResults('call')
   const [alone, together] = tables
   if (!alone || !together) throw new Error('The results of `call` have no tables.')
   const bars = (table: string, title: string, left: boolean): GroupMark => ({
@@ -184,7 +184,7 @@ async function drawCall(): Promise<void> {
       },
     ],
   })
-  const valuesOf = ({ rows }: Results['tables'][number]): object[] => rows.map(([client, ms]) => ({ client, ms }))
+  const toValues = ({ rows }: Results['tables'][number]): object[] => rows.map(([client, ms]) => ({ client, ms }))
   await draw('call', {
     title: {
       text: 'What a call takes',
@@ -192,8 +192,8 @@ async function drawCall(): Promise<void> {
     },
     height: 24 * alone.rows.length,
     data: [
-      { name: 'alone', values: valuesOf(alone) },
-      { name: 'together', values: valuesOf(together) },
+      { name: 'alone', values: toValues(alone) },
+      { name: 'together', values: toValues(together) },
     ],
     layout: { padding: 24, columns: 2, bounds: 'full', align: 'each' },
     marks: [bars('alone', 'one at a time', true), bars('together', '64 at a time', false)],

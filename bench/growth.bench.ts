@@ -15,7 +15,7 @@ import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { build } from 'esbuild'
 import { programText } from '../test/support/thread-as-text.ts'
-import { DAY_MS, fillJournal, loadOf, operationOf, workOf } from './journal-work.ts'
+import { DAY_MS, fillJournal, measureLoad, createOperation, createWork } from './journal-work.ts'
 import { median, progress, quantile, ratios, report } from './report.ts'
 import { firstRound, roundsOr, sized } from './size.ts'
 
@@ -36,7 +36,7 @@ const open = (path: string): JournalStore => {
   journals.push(journal)
   return journal
 }
-const of = operationOf().begun
+const template = createOperation().begun
 
 // The thread as the package has it. From its sources it would load Node's TypeScript parser, which no user pays for.
 const child = join(folder, 'child.mjs')
@@ -61,7 +61,7 @@ async function openIn(path: string): Promise<{ tookMs: number; count: number; mb
 
 /** A client that prunes what was settled this many days ago, bodies and names. */
 async function pruneOlder(journal: JournalStore, days: number): Promise<{ ms: number; operations: number }> {
-  const { endpoint, scope } = of
+  const { endpoint, scope } = template
   const client = createBillingClient({ baseUrl: endpoint, scope, journal })
   const beganMs = performance.now()
   const { operations } = await prune(client, {
@@ -96,9 +96,9 @@ try {
   const rates = { empty: [] as number[], large: [] as number[] }
   const beginP99Ms: number[] = []
   for (let round = firstRound; round <= ROUNDS; round += 1) {
-    const beside = await loadOf(workOf(inEmpty), 64, SLICE_MS)
-    const filled = await loadOf(workOf(inLarge), 64, SLICE_MS)
-    const begins = await loadOf(async () => void (await inLarge.insert(operationOf().begun, [])), 8, SLICE_MS)
+    const beside = await measureLoad(createWork(inEmpty), 64, SLICE_MS)
+    const filled = await measureLoad(createWork(inLarge), 64, SLICE_MS)
+    const begins = await measureLoad(async () => void (await inLarge.insert(createOperation().begun, [])), 8, SLICE_MS)
     if (round === 0) continue
     rates.empty.push(beside.rate)
     rates.large.push(filled.rate)
@@ -115,11 +115,11 @@ try {
     idle.large.push(other.ms)
   }
   progress('pruning while others work')
-  const before = await loadOf(workOf(inLarge), 8, 4 * SLICE_MS)
+  const before = await measureLoad(createWork(inLarge), 8, 4 * SLICE_MS)
   let isPruning = true
   const during: number[] = []
   const working = (async () => {
-    while (isPruning) during.push(...(await loadOf(workOf(inLarge), 8, 100)).tookMs)
+    while (isPruning) during.push(...(await measureLoad(createWork(inLarge), 8, 100)).tookMs)
   })()
   const pruned = await pruneOlder(inLarge, 90 * (1 - 1 / 50))
   isPruning = false
@@ -132,7 +132,7 @@ try {
   for (let round = 0; round < 10; round += 1) {
     await Promise.all(
       Array.from({ length: 64 }, async () => {
-        for (let count = 0; count < EACH; count += 1) await workOf(inSteady)()
+        for (let count = 0; count < EACH; count += 1) await createWork(inSteady)()
       }),
     )
     const { operations } = await pruneOlder(inSteady, 0)

@@ -130,12 +130,12 @@ interface Timed {
   readonly number: number
 }
 
-function isBefore(one: Timed, other: Timed): boolean {
-  return one.atMs < other.atMs || (one.atMs === other.atMs && one.number < other.number)
+function isBefore(a: Timed, b: Timed): boolean {
+  return a.atMs < b.atMs || (a.atMs === b.atMs && a.number < b.number)
 }
 
 /** Mulberry32: small, seeded, even enough for waits. */
-function seeded(seed: number): () => number {
+function createRandom(seed: number): () => number {
   let state = seed
   return () => {
     state = (state + 0x6d2b79f5) | 0
@@ -148,7 +148,7 @@ function seeded(seed: number): () => number {
 function simulate(scenario: Scenario, policy: Policy, seed: number): Measured {
   const { capacity, perSecond, queues, lastsMs } = scenario
   const agenda = new Agenda()
-  const random = seeded(seed)
+  const random = createRandom(seed)
   const arrivals: number[] = []
   let requests = 0
   let inOutage = 0
@@ -273,13 +273,13 @@ function simulate(scenario: Scenario, policy: Policy, seed: number): Measured {
 // --------------------------------------------------------------------------------------------------------- the policies
 
 /** Each operation for itself: tried again after a wait, `most` times or for ever. */
-function perOperation(nextMs: (attempt: number, random: () => number) => number, most = Infinity): Policy {
+function perOperation(nextMs: (attempt: number, random: () => number) => number, maxAttempts = Infinity): Policy {
   return (world) => ({
     born(operation) {
       const attempt = (): void =>
         world.send(operation, (isAnswered) => {
           if (isAnswered) return
-          if (operation.attempts >= most) world.giveUp(operation)
+          if (operation.attempts >= maxAttempts) world.giveUp(operation)
           else world.at(world.now() + nextMs(operation.attempts, world.random), attempt)
         })
       attempt()
@@ -288,7 +288,7 @@ function perOperation(nextMs: (attempt: number, random: () => number) => number,
 }
 
 /** Background delivery as in core/delivery/background.ts, by its rules: core/delivery/throttle.ts and the entries' own back-off. */
-function paced(policy: ThrottlePolicy): Policy {
+function createPacedPolicy(policy: ThrottlePolicy): Policy {
   return (world) => {
     const pace = new Throttle(policy)
     const open = new Map<string, Operation>()
@@ -297,17 +297,17 @@ function paced(policy: ThrottlePolicy): Policy {
     let timer = 0
     let number = 0
 
-    const turnOf = ([key, { attempts, lastAttemptAtMs }]: [string, Operation]): QueueItem => ({
+    const toQueueItem = ([key, { attempts, lastAttemptAtMs }]: [string, Operation]): QueueItem => ({
       key,
       isInDoubt: attempts > 0,
       sinceMs: lastAttemptAtMs ?? 0,
     })
     const lookIn = (ms: number): void => {
-      const mine = (timer += 1)
+      const timerId = (timer += 1)
       world.at(world.now() + ms, () => {
-        if (mine !== timer) return
+        if (timerId !== timer) return
         isPausing = false
-        look()
+        poll()
       })
     }
     const send = (key: string, operation: Operation): void => {
@@ -323,18 +323,18 @@ function paced(policy: ThrottlePolicy): Policy {
         }
         pace.end(key, isAnswered ? 'answered' : 'failed', world.now())
         const pauseMs = pace.waitMs(world.random)
-        if (pauseMs === 0) return look()
+        if (pauseMs === 0) return poll()
         isPausing = true
         lookIn(pauseMs)
       })
     }
-    const look = (): void => {
+    const poll = (): void => {
       if (isPausing || inFlight >= pace.concurrency) return
-      const due = [...open].filter(([, one]) => !one.isInFlight && one.nextAttemptAtMs <= world.now())
-      const room = pace.concurrency - inFlight
+      const due = [...open].filter(([, result]) => !result.isInFlight && result.nextAttemptAtMs <= world.now())
+      const freeSlots = pace.concurrency - inFlight
       const first = pace.isSlow
-        ? orderQueue(due.map(turnOf), room).map(({ key }) => key)
-        : due.slice(0, room).map(([key]) => key)
+        ? orderQueue(due.map(toQueueItem), freeSlots).map(({ key }) => key)
+        : due.slice(0, freeSlots).map(([key]) => key)
       for (const key of first) send(key, open.get(key)!)
       if (inFlight > 0 || open.size === 0) return
       const nextAtMs = Math.min(...Array.from(open.values(), (operation) => operation.nextAttemptAtMs))
@@ -343,7 +343,7 @@ function paced(policy: ThrottlePolicy): Policy {
     return {
       born(operation) {
         open.set(String((number += 1)), operation)
-        look()
+        poll()
       },
     }
   }
@@ -356,8 +356,11 @@ const { pace: shipped, policy: defaults } = readOptions({ baseUrl: 'https://api.
 
 const OURS = 'billonce, as shipped'
 const POLICIES: readonly { readonly name: string; readonly policy: Policy }[] = [
-  { name: OURS, policy: paced(shipped) },
-  { name: `billonce, base ${shipped.baseMs / 2} ms`, policy: paced({ ...shipped, baseMs: shipped.baseMs / 2 }) },
+  { name: OURS, policy: createPacedPolicy(shipped) },
+  {
+    name: `billonce, base ${shipped.baseMs / 2} ms`,
+    policy: createPacedPolicy({ ...shipped, baseMs: shipped.baseMs / 2 }),
+  },
   { name: 'full jitter for each operation', policy: perOperation(fullJitter) },
   {
     name: 'no jitter',
@@ -371,8 +374,8 @@ const POLICIES: readonly { readonly name: string; readonly policy: Policy }[] = 
 ]
 
 /** The worst of the seeds. */
-const worst = (of: readonly Measured[], name: Exclude<keyof Measured, 'load'>): number => {
-  const values = of.map((one) => one[name])
+const worst = (runs: readonly Measured[], name: Exclude<keyof Measured, 'load'>): number => {
+  const values = runs.map((run) => run[name])
   return name === 'good' ? Math.min(...values) : Math.max(...values)
 }
 
@@ -391,7 +394,7 @@ progress()
 const never = (seconds: number): string => (Number.isFinite(seconds) ? `${seconds.toFixed(0)} s` : 'never')
 const percent = (part: number): string => `${(100 * part).toFixed(part > 0 && part < 0.1 ? 1 : 0)} %`
 const ofOurs = (scenario: Scenario['name'], name: Exclude<keyof Measured, 'load'>): number =>
-  worst(results[0]?.scenarios.find((one) => one.scenario === scenario)?.seeds ?? [], name)
+  worst(results[0]?.scenarios.find((result) => result.scenario === scenario)?.seeds ?? [], name)
 
 for (const { name } of SCENARIOS)
   assert.ok(Number.isFinite(ofOurs(name, 'drainS')), `${name}: operations of the outage are still open`)
@@ -401,7 +404,7 @@ report({
     title: `${scenario}: the worst of ${SEEDS.length} seeds; peak and good as ratios to capacity; "never": not within ${(lastsMs - DOWN_MS) / 1000} s`,
     head: ['policy', 'peak', 'good', 'drained', 'requests/op', 'in the outage', 'lost'],
     rows: results.map(({ name, scenarios }) => {
-      const seeds = scenarios.find((one) => one.scenario === scenario)?.seeds ?? []
+      const seeds = scenarios.find((result) => result.scenario === scenario)?.seeds ?? []
       return [
         name,
         worst(seeds, 'peak'),

@@ -35,9 +35,9 @@ const work: OnceWork = async ({ account, body, db }) => {
 
 /** A transaction whose first and last statements depend on the request's key. */
 const between =
-  (statementsOf: (key: string) => readonly string[]): Consume =>
+  (buildStatements: (key: string) => readonly string[]): Consume =>
   async (request, account) => {
-    const [first = '', last = ''] = statementsOf(request.headers.get('idempotency-key') ?? '')
+    const [first = '', last = ''] = buildStatements(request.headers.get('idempotency-key') ?? '')
     const body = (await request.json()) as { amount: number }
     const db = await pool.connect()
     try {
@@ -116,8 +116,8 @@ try {
   )
   assert.deepEqual(rows, [{ debits: String(debits), taken: String(debits) }])
   const [base, subject, statements] = subjects.map(({ rates }) => rates)
-  const ratioAt = (callers: number, of = subject): number =>
-    median(ratios(of?.get(callers) ?? [], base?.get(callers) ?? []))
+  const ratioAt = (callers: number, measured = subject): number =>
+    median(ratios(measured?.get(callers) ?? [], base?.get(callers) ?? []))
   report({
     name: 'inbox',
     tables: [

@@ -6,7 +6,7 @@
  */
 import { once } from 'node:events'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { loadOf, operationOf, workOf } from './journal-work.ts'
+import { measureLoad, createOperation, createWork } from './journal-work.ts'
 import { quantile } from './report.ts'
 
 const [task, path = '', concurrency = '64', forMs = '1000'] = process.argv.slice(2)
@@ -17,7 +17,7 @@ function residentMb(): number {
   return process.memoryUsage().rss / 2 ** 20
 }
 
-const of = operationOf().begun
+const template = createOperation().begun
 const before = residentMb()
 const beganMs = performance.now()
 const journal = sqliteJournal({ path })
@@ -25,7 +25,7 @@ if (task === 'open') {
   let count = 0
   let after: string | undefined
   do {
-    const page = await journal.listDeliverable(of, 256, after)
+    const page = await journal.listDeliverable(template, 256, after)
     count += page.entries.length
     after = page.next
   } while (after !== undefined)
@@ -35,7 +35,7 @@ if (task === 'open') {
   await journal.countOpen()
   console.log('ready')
   await once(process.stdin, 'data')
-  const { rate, tookMs } = await loadOf(workOf(journal), Number(concurrency), Number(forMs))
+  const { rate, tookMs } = await measureLoad(createWork(journal), Number(concurrency), Number(forMs))
   const operations = tookMs.length
   console.log(JSON.stringify({ operations, rate, p99Ms: quantile(tookMs, 0.99), maxMs: Math.max(...tookMs) }))
   process.stdin.destroy()

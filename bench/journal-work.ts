@@ -21,7 +21,7 @@ export interface Operation {
 /** Keys are random by nature, which is what makes a large index slow; names are numbered, as orders and jobs are. */
 let number = 0
 
-export function operationOf(kind = 'usage'): Operation {
+export function createOperation(kind = 'usage'): Operation {
   const key = randomUUID()
   const sample = {
     key,
@@ -40,9 +40,9 @@ export function operationOf(kind = 'usage'): Operation {
 /** Begins and settles one operation, each durable. */
 export type Work = () => Promise<void>
 
-export function workOf(store: JournalStore): Work {
+export function createWork(store: JournalStore): Work {
   return async () => {
-    const { begun, settled } = operationOf()
+    const { begun, settled } = createOperation()
     const { inserted } = await store.insert(begun, [])
     if (!inserted || !(await store.replace(settled))) throw new Error('An operation of its own name was refused.')
   }
@@ -61,7 +61,7 @@ type Row = Record<string, SQLOutputValue>
 /** The rows that the journal writes for an operation, with all columns that its table has now. They do not stay in the file. */
 export async function writtenRows(path: string): Promise<readonly [begun: Row, settled: Row]> {
   const journal = sqliteJournal({ path })
-  const { begun, settled } = operationOf()
+  const { begun, settled } = createOperation()
   await journal.insert(begun, [])
   const db = new DatabaseSync(path)
   const read = (): Row => db.prepare('SELECT * FROM entries WHERE key = ?').get(begun.key) ?? {}
@@ -83,7 +83,7 @@ export interface Load {
 }
 
 /** Does a work so many at a time for a while. */
-export async function loadOf(work: Work, concurrency: number, forMs: number): Promise<Load> {
+export async function measureLoad(work: Work, concurrency: number, forMs: number): Promise<Load> {
   const tookMs: number[] = []
   const lateMs: number[] = []
   let dueAtMs = performance.now() + 1
@@ -109,7 +109,7 @@ export async function loadOf(work: Work, concurrency: number, forMs: number): Pr
 
 /** The same timer where nothing is done. */
 export async function idleLateMs(forMs: number): Promise<number> {
-  const { lateMs } = await loadOf(() => new Promise((resolve) => setTimeout(resolve, forMs)), 1, forMs)
+  const { lateMs } = await measureLoad(() => new Promise((resolve) => setTimeout(resolve, forMs)), 1, forMs)
   return quantile(lateMs, 0.99)
 }
 
@@ -119,7 +119,7 @@ export async function idleLateMs(forMs: number): Promise<number> {
  */
 export async function fillJournal(path: string, finals: number, opens: number): Promise<void> {
   const journal = sqliteJournal({ path })
-  await Promise.all(Array.from({ length: opens }, () => journal.insert(operationOf().begun, [])))
+  await Promise.all(Array.from({ length: opens }, () => journal.insert(createOperation().begun, [])))
   await journal.close()
   const [, { id: _id, ...settled }] = await writtenRows(path)
   const db = new DatabaseSync(path)
@@ -129,7 +129,7 @@ export async function fillJournal(path: string, finals: number, opens: number): 
     .replaceAll(String(settled['key']), '{key}')
     .replaceAll(String(settled['operation_id']), 'export-{number}')
     .replace(/\d+\]$/, '{settled}]')
-  const own: Record<string, string> = {
+  const env: Record<string, string> = {
     key: 'key',
     operation_id: "'export-' || (:first + i)",
     prunable_from_ms: ':began + i * :step',
@@ -137,7 +137,7 @@ export async function fillJournal(path: string, finals: number, opens: number): 
       "replace(replace(replace(:text, '{key}', key), '{number}', :first + i), '{settled}', CAST(:began + i * :step AS INTEGER))",
   }
   const columns = Object.keys(settled)
-  const same = Object.fromEntries(Object.entries(settled).filter(([column]) => !(column in own)))
+  const same = Object.fromEntries(Object.entries(settled).filter(([column]) => !(column in env)))
   const indexes = db.prepare("SELECT name, sql FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL").all()
   db.exec('PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -400000')
   // The indexes afterwards: in the order of their keys that is much faster.
@@ -145,7 +145,7 @@ export async function fillJournal(path: string, finals: number, opens: number): 
   db.prepare(
     `WITH RECURSIVE n (i, key) AS (
        SELECT 1, lower(hex(randomblob(16))) UNION ALL SELECT i + 1, lower(hex(randomblob(16))) FROM n WHERE i < :finals)
-     INSERT INTO entries (${columns.join(', ')}) SELECT ${columns.map((column) => own[column] ?? `:${column}`).join(', ')} FROM n`,
+     INSERT INTO entries (${columns.join(', ')}) SELECT ${columns.map((column) => env[column] ?? `:${column}`).join(', ')} FROM n`,
   ).run({
     ...same,
     finals,

@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { bareLoop } from './bare-loop.ts'
-import { idleLateMs, loadOf, settledIn, workOf } from './journal-work.ts'
+import { idleLateMs, measureLoad, settledIn, createWork } from './journal-work.ts'
 import type { Work } from './journal-work.ts'
 import { median, progress, quantile, ratios, report } from './report.ts'
 import { roundsOr, sized } from './size.ts'
@@ -19,10 +19,10 @@ const CONCURRENCIES = [1, 64, 512] as const
 type Concurrency = (typeof CONCURRENCIES)[number]
 
 const folder = mkdtempSync(join(tmpdir(), 'billonce-bench-'))
-const pathOf = (file: string): string => join(folder, `${file}.sqlite`)
-const flushed = sqliteJournal({ path: pathOf('flushed') })
-const lazy = sqliteJournal({ path: pathOf('lazy'), settle: 'lazy' })
-const bare = await bareLoop(pathOf('bare'))
+const getPath = (file: string): string => join(folder, `${file}.sqlite`)
+const flushed = sqliteJournal({ path: getPath('flushed') })
+const lazy = sqliteJournal({ path: getPath('lazy'), settle: 'lazy' })
+const bare = await bareLoop(getPath('bare'))
 
 const figures = (): Record<Concurrency, { rate: number[]; p50Ms: number[]; p99Ms: number[]; lateP99Ms: number[] }> => ({
   1: { rate: [], p50Ms: [], p99Ms: [], lateP99Ms: [] },
@@ -32,8 +32,8 @@ const figures = (): Record<Concurrency, { rate: number[]; p50Ms: number[]; p99Ms
 const subject = (name: string, file: string, work: Work) => ({ name, file, work, operations: 0, figures: figures() })
 const subjects = [
   subject('bare loop', 'bare', bare.work),
-  subject('SQLite journal', 'flushed', workOf(flushed)),
-  subject('SQLite journal, settle lazy', 'lazy', workOf(lazy)),
+  subject('SQLite journal', 'flushed', createWork(flushed)),
+  subject('SQLite journal, settle lazy', 'lazy', createWork(lazy)),
 ] as const
 const [base, journal] = subjects
 
@@ -42,23 +42,23 @@ try {
   for (let round = sized(-1, 1); round <= ROUNDS; round += 1) {
     if (round > 0) idle.push(await idleLateMs(SLICE_MS))
     for (const concurrency of CONCURRENCIES) {
-      for (const one of round % 2 === 0 ? subjects : subjects.toReversed()) {
-        const { name, work, figures: of } = one
-        const { rate, tookMs, lateMs } = await loadOf(work, concurrency, SLICE_MS)
-        one.operations += tookMs.length
+      for (const subject of round % 2 === 0 ? subjects : subjects.toReversed()) {
+        const { name, work, figures: samples } = subject
+        const { rate, tookMs, lateMs } = await measureLoad(work, concurrency, SLICE_MS)
+        subject.operations += tookMs.length
         if (round < 1) continue
-        of[concurrency].rate.push(rate)
-        of[concurrency].p50Ms.push(median(tookMs))
-        of[concurrency].p99Ms.push(quantile(tookMs, 0.99))
-        of[concurrency].lateP99Ms.push(quantile(lateMs, 0.99))
+        samples[concurrency].rate.push(rate)
+        samples[concurrency].p50Ms.push(median(tookMs))
+        samples[concurrency].p99Ms.push(quantile(tookMs, 0.99))
+        samples[concurrency].lateP99Ms.push(quantile(lateMs, 0.99))
         progress(`round ${round} of ${ROUNDS}, ${concurrency} at a time: ${name}`)
       }
     }
   }
   progress()
-  for (const { name, file, operations } of subjects) assert.equal(settledIn(pathOf(file)), operations, name)
-  const rateOf = (one: (typeof subjects)[number], concurrency: Concurrency): number =>
-    median(ratios(one.figures[concurrency].rate, base.figures[concurrency].rate))
+  for (const { name, file, operations } of subjects) assert.equal(settledIn(getPath(file)), operations, name)
+  const getRate = (subject: (typeof subjects)[number], concurrency: Concurrency): number =>
+    median(ratios(subject.figures[concurrency].rate, base.figures[concurrency].rate))
   const lateAdded = (concurrency: Concurrency): number =>
     median(journal.figures[concurrency].lateP99Ms.map((ms, round) => ms - (idle[round] ?? 0)))
   report({
@@ -67,13 +67,13 @@ try {
       ...CONCURRENCIES.map((concurrency) => ({
         title: `${concurrency} at a time; rates as ratios to the bare loop`,
         head: ['', 'operations/s', 'ratio', 'p50 ms', 'p99 ms', 'loop late p99 ms'],
-        rows: subjects.map((one) => [
-          one.name,
-          median(one.figures[concurrency].rate),
-          rateOf(one, concurrency),
-          median(one.figures[concurrency].p50Ms),
-          median(one.figures[concurrency].p99Ms),
-          median(one.figures[concurrency].lateP99Ms),
+        rows: subjects.map((subject) => [
+          subject.name,
+          median(subject.figures[concurrency].rate),
+          getRate(subject, concurrency),
+          median(subject.figures[concurrency].p50Ms),
+          median(subject.figures[concurrency].p99Ms),
+          median(subject.figures[concurrency].lateP99Ms),
         ]),
       })),
       { title: 'The event loop where nothing is done', head: ['', 'late p99 ms'], rows: [['idle', median(idle)]] },
@@ -81,13 +81,16 @@ try {
     goals: [
       ...CONCURRENCIES.map((concurrency) => ({
         name: `${concurrency} at a time: rate / bare loop`,
-        measured: rateOf(journal, concurrency),
+        measured: getRate(journal, concurrency),
         atLeast: 0.9,
       })),
       { name: '64 at a time: p99 lateness of the loop added, ms', measured: lateAdded(64), atMost: 1 },
       { name: '512 at a time: p99 lateness of the loop added, ms', measured: lateAdded(512), atMost: 3 },
     ],
-    details: { rounds: Object.fromEntries(subjects.map((one) => [one.name, one.figures])), idleLateP99Ms: idle },
+    details: {
+      rounds: Object.fromEntries(subjects.map((subject) => [subject.name, subject.figures])),
+      idleLateP99Ms: idle,
+    },
   })
 } finally {
   await bare.close()

@@ -10,7 +10,7 @@ import { createBillingClient } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { meter } from 'billonce/meter'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { loadOf } from './journal-work.ts'
+import { measureLoad } from './journal-work.ts'
 import { median, progress, quantile, report } from './report.ts'
 import { firstRound, roundsOr, sized } from './size.ts'
 
@@ -68,7 +68,7 @@ try {
     for (const { subject, concurrency, rate, p50Ms, p99Ms, cpuUs } of rows) {
       progress(`round ${round} of ${ROUNDS}, ${concurrency} at a time: ${subject.name}`)
       const before = process.cpuUsage()
-      const load = await loadOf(subject.work, concurrency, SLICE_MS)
+      const load = await measureLoad(subject.work, concurrency, SLICE_MS)
       const { user, system } = process.cpuUsage(before)
       subject.counts += load.tookMs.length
       // The first round warms up.
@@ -87,13 +87,13 @@ try {
       {
         title: 'Counts and usage records, written and not sent',
         head: ['', 'at a time', 'a second', 'p50 ms', 'p99 ms', 'CPU us each'],
-        rows: rows.map((one) => [
-          one.subject.name,
-          one.concurrency,
-          median(one.rate),
-          median(one.p50Ms),
-          median(one.p99Ms),
-          median(one.cpuUs),
+        rows: rows.map((row) => [
+          row.subject.name,
+          row.concurrency,
+          median(row.rate),
+          median(row.p50Ms),
+          median(row.p99Ms),
+          median(row.cpuUs),
         ]),
       },
     ],

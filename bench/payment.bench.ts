@@ -33,7 +33,7 @@ let stand = createStripe()
 let trips = { reads: 0, writes: 0 }
 const toStand = (async (url: string, init?: RequestInit) => await stand.fetch(url, init)) as typeof fetch
 
-function counted(journal: JournalStore): JournalStore {
+function withCallCounter(journal: JournalStore): JournalStore {
   return new Proxy(journal, {
     get(target, name: keyof JournalStore) {
       const member: unknown = Reflect.get(target, name)
@@ -49,7 +49,7 @@ function counted(journal: JournalStore): JournalStore {
 function withJournal(journal: JournalStore): (id: string) => Promise<unknown> {
   const order = { ...chairs, createdAt: new Date() }
   const options = { scope: 'bench', secretKey: 'sk_test_1', returnUrl, fetch: toStand, order: () => order }
-  const payments = stripePayments({ ...options, journal: counted(journal) })
+  const payments = stripePayments({ ...options, journal: withCallCounter(journal) })
   return async (operationId) => {
     const headers = { 'content-type': 'application/json', 'idempotency-key': operationId }
     const body = JSON.stringify({ ...chairs, operationId, paymentMethod: 'pm_card_visa' })

@@ -27,13 +27,13 @@ type Operate = (name: string) => Promise<void>
 
 const server = await startPostgres()
 const pools: pg.Pool[] = []
-const poolOf = (max: number): pg.Pool => {
+const createPool = (max: number): pg.Pool => {
   const pool = new pg.Pool({ connectionString: server.url, max })
   pools.push(pool)
   return pool
 }
 
-const journal = postgresJournal({ pool: poolOf(CONNECTIONS), schema: SCHEMA, connections: CONNECTIONS })
+const journal = postgresJournal({ pool: createPool(CONNECTIONS), schema: SCHEMA, connections: CONNECTIONS })
 
 const withJournal =
   (store: typeof journal): Operate =>
@@ -42,35 +42,35 @@ const withJournal =
     await store.replace(sampleEntry({ operationId: name, state: 'succeeded', version: 2 }))
   }
 
-const own = poolOf(1)
-const written = async (): Promise<Row> => (await own.query<Row>(`SELECT * FROM ${TABLE}`)).rows[0] ?? {}
+const singlePool = createPool(1)
+const written = async (): Promise<Row> => (await singlePool.query<Row>(`SELECT * FROM ${TABLE}`)).rows[0] ?? {}
 const settled = async (): Promise<number | undefined> => {
-  const { rows } = await own.query<{ count: number }>(
+  const { rows } = await singlePool.query<{ count: number }>(
     `SELECT count(*)::int AS count FROM ${TABLE} WHERE state = 'succeeded'`,
   )
   return rows[0]?.count
 }
 
 await journal.insert(sampleEntry({ state: 'sending' }), [])
-const begun = await written()
+const before = await written()
 await journal.replace(sampleEntry({ state: 'succeeded', version: 2 }))
-const statements = bareOperation(TABLE, [begun, await written()], 'key_id', (nth) => `$${nth}`)
-await own.query(`DELETE FROM ${TABLE}`)
+const statements = bareOperation(TABLE, [before, await written()], 'key_id', (nth) => `$${nth}`)
+await singlePool.query(`DELETE FROM ${TABLE}`)
 
 /** The same rows in the same table with the same indexes, and nothing looked at. */
 const bare =
   (pool: pg.Pool): Operate =>
   async (name) => {
     const ids = { key_id: crypto.randomUUID(), name_id: crypto.randomUUID() }
-    const [inserted, updated] = statements.valuesOf({ ...ids, key: name, operation_id: name })
+    const [inserted, updated] = statements.buildValues({ ...ids, key: name, operation_id: name })
     await pool.query(statements.insert, inserted)
     await pool.query(statements.update, updated)
   }
 
 const subjects: readonly { readonly name: string; readonly operate: Operate; readonly rates: Map<number, number[]> }[] =
   [
-    { name: `bare loop, ${CONNECTIONS} connections`, operate: bare(poolOf(CONNECTIONS)), rates: new Map() },
-    { name: 'bare loop, one connection a caller', operate: bare(poolOf(64)), rates: new Map() },
+    { name: `bare loop, ${CONNECTIONS} connections`, operate: bare(createPool(CONNECTIONS)), rates: new Map() },
+    { name: 'bare loop, one connection a caller', operate: bare(createPool(64)), rates: new Map() },
     { name: `journal, ${CONNECTIONS} connections`, operate: withJournal(journal), rates: new Map() },
   ]
 
@@ -120,19 +120,19 @@ try {
   for (let index = 0; index < 100; index += 1) await journal.insert(sampleEntry({ operationId: `open-${index}` }), [])
   for (const finals of [1000, FINALS]) {
     progress(`${finals} final entries`)
-    await own.query(`DELETE FROM ${TABLE} WHERE state = 'succeeded'`)
-    let made = 0
+    await singlePool.query(`DELETE FROM ${TABLE} WHERE state = 'succeeded'`)
+    let createdCount = 0
     await Promise.all(
       Array.from({ length: 1000 }, async () => {
-        while (made < finals) {
-          made += 1
-          const operationId = `final-${finals}-${made}`
+        while (createdCount < finals) {
+          createdCount += 1
+          const operationId = `final-${finals}-${createdCount}`
           await journal.insert(sampleEntry({ operationId, state: 'succeeded', namedAtMs: Date.now() }), [])
         }
       }),
     )
     assert.equal(await settled(), finals, 'final entries')
-    await own.query(`VACUUM ANALYZE ${TABLE}`)
+    await singlePool.query(`VACUUM ANALYZE ${TABLE}`)
     const ofCalls: number[][] = []
     for (const { call } of calls) {
       const took: number[] = []
@@ -163,7 +163,7 @@ try {
         title: 'Calls that have nothing to do with what is final',
         head: ['', 'ms with 1,000 final', `ms with ${FINALS.toLocaleString('en')}`, 'ratio'],
         rows: calls.map(({ name }, index) => {
-          const [few, lots] = tookMs.map((one) => one[index] ?? [])
+          const [few, lots] = tookMs.map((times) => times[index] ?? [])
           return [name, median(few ?? []), median(lots ?? []), median(ratios(lots ?? [], few ?? []))]
         }),
       },

@@ -37,9 +37,9 @@ async function run(count: number, path: string): Promise<readonly Found[]> {
     }),
   )
   await Promise.all(children.map(({ stdout }) => once(stdout, 'data')))
-  const said = children.map(({ stdout }) => text(stdout))
+  const outputs = children.map(({ stdout }) => text(stdout))
   for (const { stdin } of children) stdin.write('go\n')
-  return (await Promise.all(said)).map((line) => JSON.parse(line) as Found)
+  return (await Promise.all(outputs)).map((line) => JSON.parse(line) as Found)
 }
 
 try {
@@ -53,24 +53,24 @@ try {
     for (const count of COUNTS) {
       const path = join(folder, `${round}-${count}.sqlite`)
       const found = await run(count, path)
-      const operations = found.reduce((sum, one) => sum + one.operations, 0)
+      const operations = found.reduce((sum, load) => sum + load.operations, 0)
       assert.equal(settledIn(path), operations, `settled by ${count} processes`)
       const db = new DatabaseSync(path)
       assert.equal(db.prepare('PRAGMA integrity_check').get()?.['integrity_check'], 'ok')
       db.close()
       const rates = found.map(({ rate }) => rate)
-      const of = figures.get(count)
-      of?.sum.push(rates.reduce((sum, rate) => sum + rate, 0))
-      of?.fair.push(Math.min(...rates) / Math.max(...rates))
-      of?.p99Ms.push(Math.max(...found.map(({ p99Ms }) => p99Ms)))
-      of?.maxMs.push(Math.max(...found.map(({ maxMs }) => maxMs)))
+      const samples = figures.get(count)
+      samples?.sum.push(rates.reduce((sum, rate) => sum + rate, 0))
+      samples?.fair.push(Math.min(...rates) / Math.max(...rates))
+      samples?.p99Ms.push(Math.max(...found.map(({ p99Ms }) => p99Ms)))
+      samples?.maxMs.push(Math.max(...found.map(({ maxMs }) => maxMs)))
       for (const end of ['', '-wal', '-shm']) rmSync(path + end, { force: true })
       progress(`round ${round + 1} of ${ROUNDS}: ${count} processes`)
     }
   }
   progress()
-  const of = (count: number) => figures.get(count) ?? { sum: [], fair: [], p99Ms: [], maxMs: [] }
-  const together = (count: number): number => median(ratios(of(count).sum, of(1).sum))
+  const getSamples = (count: number) => figures.get(count) ?? { sum: [], fair: [], p99Ms: [], maxMs: [] }
+  const together = (count: number): number => median(ratios(getSamples(count).sum, getSamples(1).sum))
   report({
     name: 'processes',
     tables: [
@@ -79,18 +79,18 @@ try {
         head: ['processes', 'operations/s together', 'ratio', 'slowest / fastest', 'p99 ms', 'longest ms'],
         rows: COUNTS.map((count) => [
           String(count),
-          median(of(count).sum),
+          median(getSamples(count).sum),
           together(count),
-          median(of(count).fair),
-          median(of(count).p99Ms),
-          Math.max(...of(count).maxMs),
+          median(getSamples(count).fair),
+          median(getSamples(count).p99Ms),
+          Math.max(...getSamples(count).maxMs),
         ]),
       },
     ],
     goals: [
-      { name: '4 processes: slowest / fastest', measured: median(of(4).fair), atLeast: 0.8 },
+      { name: '4 processes: slowest / fastest', measured: median(getSamples(4).fair), atLeast: 0.8 },
       { name: '4 processes together / one', measured: together(4), atLeast: 0.75 },
-      { name: '4 processes: p99, ms', measured: median(of(4).p99Ms), atMost: 100 },
+      { name: '4 processes: p99, ms', measured: median(getSamples(4).p99Ms), atMost: 100 },
     ],
     details: Object.fromEntries(figures),
   })

@@ -39,8 +39,8 @@ export interface Report {
 
 /** Prints a report and writes it. A missed goal is no error, since a bench may swing. */
 export function report({ name, tables, goals = [], details }: Report): void {
-  for (const table of tables) console.log(`\n${textOf(table)}`)
-  if (goals.length > 0) console.log(`\n${textOf(tableOf(goals))}`)
+  for (const table of tables) console.log(`\n${formatTable(table)}`)
+  if (goals.length > 0) console.log(`\n${formatTable(buildGoalTable(goals))}`)
   if (isShort) {
     console.log('\nA short run: the figures mean nothing, and were not written.')
     return
@@ -68,11 +68,11 @@ export function progress(text = ''): void {
 }
 
 export function median(values: readonly number[]): number {
-  return values.toSorted((one, other) => one - other)[Math.floor(values.length / 2)] ?? Number.NaN
+  return values.toSorted((a, b) => a - b)[Math.floor(values.length / 2)] ?? Number.NaN
 }
 
 export function quantile(values: readonly number[], part: number): number {
-  const sorted = values.toSorted((one, other) => one - other)
+  const sorted = values.toSorted((a, b) => a - b)
   return sorted[Math.min(sorted.length - 1, Math.floor(sorted.length * part))] ?? Number.NaN
 }
 
@@ -85,7 +85,7 @@ function isMet({ measured, atMost = Infinity, atLeast = -Infinity }: Goal): bool
   return measured <= atMost && measured >= atLeast
 }
 
-function tableOf(goals: readonly Goal[]): Table {
+function buildGoalTable(goals: readonly Goal[]): Table {
   const wish = ({ atMost, atLeast }: Goal): string =>
     [atLeast === undefined ? [] : `>= ${atLeast}`, atMost === undefined ? [] : `<= ${atMost}`].flat().join(', ')
   return {
@@ -95,8 +95,8 @@ function tableOf(goals: readonly Goal[]): Table {
   }
 }
 
-function textOf({ title, head, rows }: Table): string {
-  const cells = [head, ...rows.map((row) => row.map(cellOf))]
+function formatTable({ title, head, rows }: Table): string {
+  const cells = [head, ...rows.map((row) => row.map(formatCell))]
   const widths = head.map((_name, column) => Math.max(...cells.map((row) => row[column]?.length ?? 0)))
   const lines = cells.map((row) =>
     row
@@ -107,7 +107,7 @@ function textOf({ title, head, rows }: Table): string {
   return [title, ...lines].join('\n')
 }
 
-function cellOf(cell: Cell): string {
+function formatCell(cell: Cell): string {
   if (typeof cell === 'string') return cell
   return Math.abs(cell) < 100 ? String(Number(cell.toFixed(2))) : cell.toFixed(0)
 }

@@ -84,12 +84,12 @@ try {
   for (const event of events) {
     if (stopping.signal.aborted) break
     try {
-      console.log(`${nameOf(event)}: ${wordsFor(await bill(event))}`)
+      console.log(`${getOperationId(event)}: ${describeOutcome(await bill(event))}`)
     } catch (error) {
       // The same name with other parameters is a mistake in our data. It must not hold up the rest of the list; all other
       // errors (no journal, stopped) end the run, since the next event would meet them too.
       if (!(error instanceof OperationConflictError)) throw error
-      console.error(`${nameOf(event)}: was billed before with another ${error.fields.join(', ')}`)
+      console.error(`${getOperationId(event)}: was billed before with another ${error.fields.join(', ')}`)
       process.exitCode = 1
     }
   }
@@ -106,7 +106,7 @@ if (server) {
 }
 
 /** The operationId: the event, not the run and not the attempt. */
-function nameOf(event: BusinessEvent): string {
+function getOperationId(event: BusinessEvent): string {
   switch (event.kind) {
     case 'invoice-due':
       return `invoice:${event.invoice}`
@@ -118,7 +118,7 @@ function nameOf(event: BusinessEvent): string {
 }
 
 function bill(event: BusinessEvent): Promise<Outcome> {
-  const options = { operationId: nameOf(event), signal: stopping.signal }
+  const options = { operationId: getOperationId(event), signal: stopping.signal }
   const { customer } = event
   switch (event.kind) {
     case 'invoice-due': {
@@ -133,7 +133,7 @@ function bill(event: BusinessEvent): Promise<Outcome> {
 }
 
 /** What is to be done about each outcome. The compiler says so when one is missing. */
-function wordsFor(outcome: Outcome): string {
+function describeOutcome(outcome: Outcome): string {
   switch (outcome.status) {
     case 'succeeded':
       return outcome.source === 'journal'

@@ -51,11 +51,11 @@ async function work(baseUrl: string): Promise<void> {
 /** Starts Stripe with a paid order, kills the first worker, starts the second, and counts. */
 async function watch(): Promise<void> {
   let kill: (() => void) | undefined
-  const stand = createStripe({ onEvent: ({ type }) => type === 'refund.created' && kill?.() })
-  const shop = new Stripe(SECRET_KEY, { httpClient: Stripe.createFetchHttpClient(stand.fetch) })
+  const fakeStripe = createStripe({ onEvent: ({ type }) => type === 'refund.created' && kill?.() })
+  const shop = new Stripe(SECRET_KEY, { httpClient: Stripe.createFetchHttpClient(fakeStripe.fetch) })
   const card = { payment_method: 'pm_card_visa', confirm: true, off_session: true }
   const { id } = await shop.paymentIntents.create({ amount: 4800, currency: 'eur', ...card })
-  const server = await startServer(stand)
+  const server = await startServer(fakeStripe)
   const folder = mkdtempSync(join(tmpdir(), 'billonce-refund-'))
   const env = { ...process.env, BILLONCE_JOURNAL: join(folder, 'journal.sqlite') }
   try {
@@ -63,10 +63,10 @@ async function watch(): Promise<void> {
     kill = () => first.kill('SIGKILL')
     await once(first, 'exit')
     console.log('Stripe  has refunded, and the worker is killed; a day passes')
-    stand.clock.advance(DAY_MS)
+    fakeStripe.clock.advance(DAY_MS)
     const [code] = await once(fork(import.meta.filename, [server.url, id, String(DAY_MS)], { env }), 'exit')
-    console.log(`Stripe  refunds made: ${stand.ledger.refunds.length}`)
-    if (code !== 0 || stand.ledger.refunds.length !== 1) process.exitCode = 1
+    console.log(`Stripe  refunds made: ${fakeStripe.ledger.refunds.length}`)
+    if (code !== 0 || fakeStripe.ledger.refunds.length !== 1) process.exitCode = 1
   } finally {
     await server.close()
     rmSync(folder, { recursive: true, force: true })

@@ -34,7 +34,7 @@ const folders = new Set(
 )
 const texts = [...folders].sort().map((folder) => {
   const { name, version, license } = JSON.parse(readFileSync(join(root, folder, 'package.json'), 'utf8'))
-  const file = readdirSync(join(root, folder)).find((one) => /^licen[cs]e/i.test(one))
+  const file = readdirSync(join(root, folder)).find((entry) => /^licen[cs]e/i.test(entry))
   // The licences require their text to be distributed with the code.
   if (!file) throw new Error(`${name} has no licence text.`)
   return `${name} ${version} (${license})\n\n${readFileSync(join(root, folder, file), 'utf8').trim()}\n`

@@ -36,7 +36,7 @@ function sortGroups(project) {
   const order = [...modules.map(({ name }) => name), ...CLIENT_GROUP]
   const clientGroup = project.getChildByName('billonce').groups.find(({ title }) => title === 'Client')
   for (const { children } of [...project.groups, clientGroup]) {
-    children.sort((one, other) => order.indexOf(one.name) - order.indexOf(other.name))
+    children.sort((a, b) => order.indexOf(a.name) - order.indexOf(b.name))
   }
 }
 

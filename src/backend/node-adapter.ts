@@ -48,19 +48,21 @@ async function toFetchRequest(request: NodeRequest, stream: ReadableStream<Uint8
   const { method = 'GET', url = '/', originalUrl = url, headers, rawBody, body } = request
   const all = Object.entries(headers).filter(([name, value]) => value !== undefined && !name.startsWith(':'))
   const init = { method, headers: all.map(([name, value]): [string, string] => [name, String(value)]) }
-  const address = `http://${String(headers['host'] ?? 'localhost')}${originalUrl}`
-  if (method === 'GET' || method === 'HEAD') return new Request(address, init)
-  const kept = [rawBody, body].find((one) => typeof one === 'string' || one instanceof Uint8Array)
-  const isRead = kept === undefined && request.readableEnded
+  const href = `http://${String(headers['host'] ?? 'localhost')}${originalUrl}`
+  if (method === 'GET' || method === 'HEAD') return new Request(href, init)
+  const bufferedBody = [rawBody, body].find(
+    (candidate) => typeof candidate === 'string' || candidate instanceof Uint8Array,
+  )
+  const isRead = bufferedBody === undefined && request.readableEnded
   const half = { duplex: 'half' }
-  const made = new Request(address, {
+  const webRequest = new Request(href, {
     ...init,
     ...half,
-    body: isRead ? '' : ((kept as BodyInit | undefined) ?? stream),
+    body: isRead ? '' : ((bufferedBody as BodyInit | undefined) ?? stream),
   })
   // Other middleware has consumed the body. Set `bodyUsed`, so that `handle` reports the misconfiguration.
-  if (isRead) await made.text()
-  return made
+  if (isRead) await webRequest.text()
+  return webRequest
 }
 
 /**

@@ -9,7 +9,7 @@ import { readSecret } from '../core/model/secrets.ts'
 export function readSigningSecrets(value: unknown, field: string): readonly string[] {
   return [value]
     .flat()
-    .map((one) => readSecret(one, field, /^whsec_./, "the endpoint's signing secret from Stripe, whsec_…"))
+    .map((candidate) => readSecret(candidate, field, /^whsec_./, "the endpoint's signing secret from Stripe, whsec_…"))
 }
 
 /** Senders sign every delivery again, so an older signature indicates a replay attack. */
@@ -37,7 +37,9 @@ export async function checkStripeSignature(
   const signed = encoder.encode(`${time}.${body}`)
   const checks = secrets.flatMap((secret) => {
     const key = crypto.subtle.importKey('raw', encoder.encode(secret), algorithm, false, ['verify'])
-    return signatures.map(async (one) => await crypto.subtle.verify('HMAC', await key, decodeHex(one), signed))
+    return signatures.map(
+      async (candidate) => await crypto.subtle.verify('HMAC', await key, decodeHex(candidate), signed),
+    )
   })
   if (!(await Promise.all(checks)).includes(true)) return { code: 'wrong' }
   // Like Stripe's SDK, accept a timestamp in the future.

@@ -57,11 +57,11 @@ export async function forEachConcurrent<T>(
   limit: number,
   work: (item: T) => Promise<void>,
 ): Promise<void> {
-  const working = new Set<Promise<void>>()
+  const running = new Set<Promise<void>>()
   for await (const item of items) {
-    while (working.size >= limit) await Promise.race(working)
-    const task: Promise<void> = work(item).finally(() => working.delete(task))
-    working.add(task)
+    while (running.size >= limit) await Promise.race(running)
+    const task: Promise<void> = work(item).finally(() => running.delete(task))
+    running.add(task)
   }
-  await Promise.all(working)
+  await Promise.all(running)
 }

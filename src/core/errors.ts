@@ -27,8 +27,8 @@ export interface BillingErrorDetails {
 /**
  * @internal Names an operation in messages, by its key. An `operationId` may be an e-mail address.
  */
-export function describeOperation(of: { readonly kind: string; readonly key: string }): string {
-  return `The operation (${of.kind}, key ${of.key})`
+export function describeOperation(operation: { readonly kind: string; readonly key: string }): string {
+  return `The operation (${operation.kind}, key ${operation.key})`
 }
 
 /**
@@ -83,19 +83,19 @@ export class InvalidInputError extends BillingError {
 }
 
 /**
- * @internal Refuses an input. The message is the name of the field, then `what`.
+ * @internal Throws for an invalid input. The message is the field's name followed by `problem`.
  * @throws {InvalidInputError} always
  */
-export function throwInvalid(field: string, what: string): never {
-  throw new InvalidInputError(field, `${field} ${what}.`)
+export function throwInvalid(field: string, problem: string): never {
+  throw new InvalidInputError(field, `${field} ${problem}.`)
 }
 
 /**
  * @internal Refuses an input that is not right.
- * @throws {InvalidInputError} unless `isRight`
+ * @throws {InvalidInputError} unless `isValid`
  */
-export function mustBe(isRight: unknown, field: string, what: string): asserts isRight {
-  if (!isRight) throwInvalid(field, `must be ${what}`)
+export function mustBe(isValid: unknown, field: string, expected: string): asserts isValid {
+  if (!isValid) throwInvalid(field, `must be ${expected}`)
 }
 
 /** Why a journal could not do its work. */

@@ -14,8 +14,8 @@ interface BatchedWrite {
 /** @returns `undefined` if the text is not a batch, or a key could not be sent in a header */
 export function readBatch(text: string): readonly BatchedWrite[] | undefined {
   if (!isJson(text)) return undefined
-  const items = partsOf(fieldsOf(text).get('items') ?? '', '[').map((item) => {
-    const fields = fieldsOf(item)
+  const items = splitParts(splitFields(text).get('items') ?? '', '[').map((item) => {
+    const fields = splitFields(item)
     const key: unknown = JSON.parse(fields.get('key') ?? 'null')
     const body = fields.get('body')
     return typeof key === 'string' && /^[\x20-\x7e]+$/.test(key) && body !== undefined ? { key, body } : undefined
@@ -27,11 +27,11 @@ export function readBatch(text: string): readonly BatchedWrite[] | undefined {
 export function itemReply(key: string, delivery: Delivery): string {
   if (delivery.how !== 'reply') return ''
   const { status, headers, body } = delivery
-  const own = Object.fromEntries(
+  const itemHeaders = Object.fromEntries(
     // Omit defaults: the batch response has the date, and the content type is `application/json` unless stated.
     Object.entries(headers).filter(([name, value]) => name !== 'date' && value !== 'application/json'),
   )
-  return `{"key":${JSON.stringify(key)},"status":${status},"headers":${JSON.stringify(own)}${isJson(body) ? `,"body":${body}` : ''}}`
+  return `{"key":${JSON.stringify(key)},"status":${status},"headers":${JSON.stringify(itemHeaders)}${isJson(body) ? `,"body":${body}` : ''}}`
 }
 
 function isJson(text: string): boolean {
@@ -44,15 +44,16 @@ function isJson(text: string): boolean {
 }
 
 /** Maps each field of a JSON object to its raw JSON value. Empty if `text` is not an object. */
-function fieldsOf(text: string): ReadonlyMap<string, string> {
-  const parts = partsOf(text, '{')
+function splitFields(text: string): ReadonlyMap<string, string> {
+  const parts = splitParts(text, '{')
   const fields = new Map<string, string>()
-  for (let at = 0; at < parts.length; at += 2) fields.set(JSON.parse(parts[at] ?? '""') as string, parts[at + 1] ?? '')
+  for (let index = 0; index < parts.length; index += 2)
+    fields.set(JSON.parse(parts[index] ?? '""') as string, parts[index + 1] ?? '')
   return fields
 }
 
 /** Splits valid JSON into the raw items of an array, or the alternating names and values of an object. */
-function partsOf(text: string, opening: '[' | '{'): string[] {
+function splitParts(text: string, opening: '[' | '{'): string[] {
   if (!text.trimStart().startsWith(opening)) return []
   const parts: string[] = []
   let depth = 0

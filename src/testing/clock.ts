@@ -19,7 +19,7 @@ export interface ReceiverClock {
 }
 
 /** A longer timer overflows 32 bits and fires at once. Long sleeps are therefore split. */
-const LONGEST_TIMER_MS = 2 ** 31 - 1
+const MAX_TIMER_MS = 2 ** 31 - 1
 
 interface Sleeper {
   readonly dueAtMs: number
@@ -40,7 +40,7 @@ export function manualClock(startMs: number = Date.UTC(2030, 0, 1)): ReceiverClo
     sleep: (ms) =>
       ms <= 0 ? Promise.resolve() : new Promise((wake) => void sleepers.add({ dueAtMs: nowMs + ms, wake })),
     advance: (ms) => {
-      nowMs += checkedStep(ms)
+      nowMs += validateStep(ms)
       wakeDue(sleepers, nowMs)
     },
   }
@@ -61,7 +61,7 @@ export function systemClock(): ReceiverClock {
       for (let leftMs = ms; leftMs > 0; leftMs = dueAtMs - nowMs()) {
         await new Promise<void>((resolve) => {
           const sleeper: Sleeper = { dueAtMs, wake: () => settle() }
-          const timer = setTimeout(() => settle(), Math.min(leftMs, LONGEST_TIMER_MS))
+          const timer = setTimeout(() => settle(), Math.min(leftMs, MAX_TIMER_MS))
           const settle = (): void => {
             clearTimeout(timer)
             sleepers.delete(sleeper)
@@ -72,13 +72,13 @@ export function systemClock(): ReceiverClock {
       }
     },
     advance: (ms) => {
-      offsetMs += checkedStep(ms)
+      offsetMs += validateStep(ms)
       wakeDue(sleepers, nowMs())
     },
   }
 }
 
-function checkedStep(ms: number): number {
+function validateStep(ms: number): number {
   if (!Number.isFinite(ms) || ms < 0) throw new RangeError(`advance needs 0 or more milliseconds, not ${ms}`)
   return ms
 }

@@ -69,22 +69,22 @@ export type RecoveryPoint = 'started' | 'effect-made' | 'finished'
 
 /** The request never arrives. The connection closes, and the receiver does not know of the request. */
 export function loseRequest(target: FaultTarget = {}): Fault {
-  return { name: 'lose-request', target: checked(target) }
+  return { name: 'lose-request', target: validateTarget(target) }
 }
 
 /** The connection is reset before the receiver has read the request. */
 export function resetBefore(target: FaultTarget = {}): Fault {
-  return { name: 'reset-before', target: checked(target) }
+  return { name: 'reset-before', target: validateTarget(target) }
 }
 
 /** The server processes the request, but the response is lost: the connection closes before any byte is sent. */
 export function loseReply(target: FaultTarget = {}): Fault {
-  return { name: 'lose-reply', target: checked(target) }
+  return { name: 'lose-reply', target: validateTarget(target) }
 }
 
 /** The server processes the request, then the connection is reset. */
 export function resetAfter(target: FaultTarget = {}): Fault {
-  return { name: 'reset-after', target: checked(target) }
+  return { name: 'reset-after', target: validateTarget(target) }
 }
 
 /**
@@ -98,7 +98,7 @@ export function cutBody(
   options: FaultTarget & { readonly framing?: 'length' | 'chunked'; readonly keepBytes?: number } = {},
 ): Fault {
   const { framing = 'length', keepBytes, ...target } = options
-  return { name: 'cut-body', framing, keepBytes, target: checked(target) }
+  return { name: 'cut-body', framing, keepBytes, target: validateTarget(target) }
 }
 
 /**
@@ -112,7 +112,7 @@ export function stall(
   options: FaultTarget & { readonly after?: 'nothing' | 'headers'; readonly afterEffect?: boolean } = {},
 ): Fault {
   const { after = 'nothing', afterEffect = true, ...target } = options
-  return { name: 'stall', after, afterEffect, target: checked(target) }
+  return { name: 'stall', after, afterEffect, target: validateTarget(target) }
 }
 
 /** Options of {@link status}. */
@@ -151,7 +151,7 @@ export function status(code: number, options: FaultTarget & StatusOptions = {}):
     headers: { ...lowerCased, ...(type === undefined ? {} : { 'content-type': type }) },
     body: text,
     afterEffect,
-    target: checked(target),
+    target: validateTarget(target),
   }
 }
 
@@ -168,7 +168,7 @@ export function redirect(location: string, options: FaultTarget & { readonly cod
 
 /** Processing takes `ms` milliseconds. The key is in progress until then, and the response is sent at the end. */
 export function delay(ms: number, target: FaultTarget = {}): Fault {
-  return { name: 'delay', ms, target: checked(target) }
+  return { name: 'delay', ms, target: validateTarget(target) }
 }
 
 /**
@@ -184,7 +184,7 @@ export function savedFailure(
   if (!Number.isInteger(code) || code < 500 || code > 599)
     throw new RangeError(`savedFailure needs a status from 500 to 599, not ${code}`)
   const { afterEffect = false, ...target } = options
-  return { name: 'saved-failure', status: code, afterEffect, target: checked(target) }
+  return { name: 'saved-failure', status: code, afterEffect, target: validateTarget(target) }
 }
 
 /**
@@ -202,13 +202,13 @@ export function slowConflict(
   const { attempts, ms, retryAfterSeconds, ...target } = options
   if (attempts === undefined && ms === undefined)
     throw new RangeError('slowConflict needs attempts or ms. Otherwise it never ends')
-  return { name: 'slow-conflict', attempts, ms, retryAfterSeconds, target: checked(target) }
+  return { name: 'slow-conflict', attempts, ms, retryAfterSeconds, target: validateTarget(target) }
 }
 
 /** The server expires the request's key early (every key with `all: true`) and treats the request as new. */
 export function forgetKeys(options: FaultTarget & { readonly all?: boolean } = {}): Fault {
   const { all = false, ...target } = options
-  return { name: 'forget-keys', all, target: checked(target) }
+  return { name: 'forget-keys', all, target: validateTarget(target) }
 }
 
 /**
@@ -218,7 +218,7 @@ export function forgetKeys(options: FaultTarget & { readonly all?: boolean } = {
  */
 export function wrongReceipt(options: FaultTarget & { readonly fields: Readonly<Record<string, unknown>> }): Fault {
   const { fields, ...target } = options
-  return { name: 'wrong-receipt', fields, target: checked(target) }
+  return { name: 'wrong-receipt', fields, target: validateTarget(target) }
 }
 
 /**
@@ -226,7 +226,7 @@ export function wrongReceipt(options: FaultTarget & { readonly fields: Readonly<
  * Durable data survives, and the next request with the key resumes from that point.
  */
 export function crashAt(at: RecoveryPoint, target: FaultTarget = {}): Fault {
-  return { name: 'crash', at, target: checked(target) }
+  return { name: 'crash', at, target: validateTarget(target) }
 }
 
 /**
@@ -244,7 +244,7 @@ export function crashAt(at: RecoveryPoint, target: FaultTarget = {}): Fault {
 export function chaos(options: FaultTarget & { readonly faults?: readonly Fault[] } = {}): Fault {
   const { faults = DEFAULT_MIX, probability = 0.3, seed = 1, timesPerKey = 3, ...target } = options
   if (faults.length === 0) throw new RangeError('chaos needs at least one fault in `faults`')
-  return { name: 'chaos', faults, target: checked({ ...target, probability, seed, timesPerKey }) }
+  return { name: 'chaos', faults, target: validateTarget({ ...target, probability, seed, timesPerKey }) }
 }
 
 const DEFAULT_MIX: readonly Fault[] = [
@@ -319,7 +319,7 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
   const list: Fault[] = [...initial]
   const hits = new Map<Fault, { all: number; byKey: Map<string, number> }>()
 
-  const hitsOf = (fault: Fault): { all: number; byKey: Map<string, number> } => {
+  const getHits = (fault: Fault): { all: number; byKey: Map<string, number> } => {
     const counted = hits.get(fault) ?? { all: 0, byKey: new Map<string, number>() }
     hits.set(fault, counted)
     return counted
@@ -332,8 +332,8 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
       (kind === undefined || kind === request.kind) &&
       (key === undefined || key === request.key) &&
       (account === undefined || account === request.account) &&
-      (times === undefined || hitsOf(fault).all < times) &&
-      (timesPerKey === undefined || (hitsOf(fault).byKey.get(keyIdOf(request)) ?? 0) < timesPerKey) &&
+      (times === undefined || getHits(fault).all < times) &&
+      (timesPerKey === undefined || (getHits(fault).byKey.get(getKeyId(request)) ?? 0) < timesPerKey) &&
       (when === undefined || when(request)) &&
       (probability === undefined || draw(seed ?? 1, fault.name, request) < probability)
     )
@@ -365,16 +365,16 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
       const found = list.flatMap((fault) => resolve(fault, request) ?? [])
       const front = found.find(({ fault }) => stageOf(fault) === 'front')
       const inside = found.filter(
-        ({ fault }, at) =>
-          stageOf(fault) === 'inside' && found.findIndex((other) => other.fault.name === fault.name) === at,
+        ({ fault }, index) =>
+          stageOf(fault) === 'inside' && found.findIndex((other) => other.fault.name === fault.name) === index,
       )
       const back = found.find(({ fault }) => stageOf(fault) === 'back')
       // A request that never reaches the server uses up no other faults. They remain for the next request.
       const applied = front ? [front] : back ? [...inside, back] : inside
       for (const hit of applied.flatMap(({ path }) => path)) {
-        const counted = hitsOf(hit)
+        const counted = getHits(hit)
         counted.all += 1
-        counted.byKey.set(keyIdOf(request), (counted.byKey.get(keyIdOf(request)) ?? 0) + 1)
+        counted.byKey.set(getKeyId(request), (counted.byKey.get(getKeyId(request)) ?? 0) + 1)
       }
       if (front) return { front: front.fault, inside: [] }
       return { inside: inside.map(({ fault }) => fault), ...(back ? { back: back.fault } : {}) }
@@ -382,7 +382,7 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
   }
 }
 
-function keyIdOf(request: FaultRequest): string {
+function getKeyId(request: FaultRequest): string {
   return JSON.stringify([request.account, request.key])
 }
 
@@ -397,7 +397,7 @@ function draw(seed: number, purpose: string, request: FaultRequest): number {
 /** FNV-1a over UTF-16 code units. Not a cryptographic hash. */
 export function hash32(text: string, start = 0x811c9dc5): number {
   let hash = start
-  for (let at = 0; at < text.length; at++) hash = Math.imul(hash ^ text.charCodeAt(at), 0x01000193)
+  for (let index = 0; index < text.length; index++) hash = Math.imul(hash ^ text.charCodeAt(index), 0x01000193)
   return hash >>> 0
 }
 
@@ -410,7 +410,7 @@ function mulberry32(seed: number): number {
 }
 
 /** Throws for a target that can never match. Otherwise the fault would never fire and the test would pass vacuously. */
-function checked(target: FaultTarget): FaultTarget {
+function validateTarget(target: FaultTarget): FaultTarget {
   for (const name of ['attempt', 'request', 'times', 'timesPerKey'] as const) {
     for (const count of [target[name] ?? []].flat()) {
       if (!Number.isInteger(count) || count < 1)

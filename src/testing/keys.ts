@@ -194,9 +194,9 @@ export class Keys {
       atMs: nowMs,
       request: entry.number,
     })
-    const wrong = fault('wrong-receipt')
-    if (wrong) entry.faults.push(wrong.name)
-    record.reply ??= this.#replies.json(result.status ?? 200, JSON.stringify({ ...receipt, ...wrong?.fields }))
+    const wrongReceipt = fault('wrong-receipt')
+    if (wrongReceipt) entry.faults.push(wrongReceipt.name)
+    record.reply ??= this.#replies.json(result.status ?? 200, JSON.stringify({ ...receipt, ...wrongReceipt?.fields }))
     return failure ? 'failed' : 'executed'
   }
 

@@ -206,7 +206,7 @@ export function createLedger(): LedgerBook {
       ),
     effectsOf: (filter) => effects.filter((effect) => matches(filter, effect, () => businessNameOf(effect))),
     duplicates,
-    summary: (nameOf) => summaryOf(requests, effects, duplicates(nameOf)),
+    summary: (nameOf) => summarize(requests, effects, duplicates(nameOf)),
     clear: () => {
       requests.length = 0
       effects.length = 0
@@ -237,7 +237,7 @@ function matches(
   )
 }
 
-function summaryOf(
+function summarize(
   requests: readonly LedgerRequest[],
   effects: readonly LedgerEffect[],
   duplicates: readonly Duplicate[],

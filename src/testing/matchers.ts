@@ -47,24 +47,26 @@ export type EffectMatcher = (received: unknown, fields?: EffectFields) => Matche
  * expect(receiver).toHaveOneEffect({ amount: 5000 })
  */
 export const matchers: Readonly<Record<keyof EffectMatchers, EffectMatcher>> = {
-  toHaveOneEffect: (received, fields) => resultOf(received, fields, 1),
-  toHaveNoEffect: (received, fields) => resultOf(received, fields, 0),
+  toHaveOneEffect: (received, fields) => matchEffectCount(received, fields, 1),
+  toHaveNoEffect: (received, fields) => matchEffectCount(received, fields, 0),
 }
 
-function resultOf(received: unknown, fields: EffectFields = {}, wanted: 0 | 1): MatcherResult {
+function matchEffectCount(received: unknown, fields: EffectFields = {}, wanted: 0 | 1): MatcherResult {
   const ledger = readLedger(received)
-  const effects = effectsOf(ledger)
+  const effects = listEffects(ledger)
   const found = effects.filter((effect) => hasFields(effect, fields))
   const pass = found.length === wanted
   const message = (): string => {
-    const which = Object.keys(fields).length === 0 ? '' : ` with ${textOf(fields)}`
+    const which = Object.keys(fields).length === 0 ? '' : ` with ${formatFields(fields)}`
     const expected = `Expected ${pass ? 'not ' : ''}${wanted === 1 ? 'one effect' : 'no effect'}${which}.`
-    const shown = effects.map((all) => Object.fromEntries(Object.entries(all).filter(([name]) => SHOWN.has(name))))
+    const shown = effects.map((all) =>
+      Object.fromEntries(Object.entries(all).filter(([name]) => SHOWN_FIELDS.has(name))),
+    )
     return [
       `${expected} Found ${found.length}.`,
       '',
-      ...listOf('effect', shown.map(textOf)),
-      ...listOf('request', ledger.requests.map(lineOf)),
+      ...formatList('effect', shown.map(formatFields)),
+      ...formatList('request', ledger.requests.map(formatRequest)),
       ...(ledger.requests.length === 0 ? [NOTHING_ARRIVED] : []),
     ].join('\n')
   }
@@ -81,7 +83,7 @@ function readLedger(received: unknown): Ledger | StripeLedger {
   throw new TypeError('Pass the result of createReceiver() or createStripe() to expect().')
 }
 
-function effectsOf(ledger: Ledger | StripeLedger): EffectFields[] {
+function listEffects(ledger: Ledger | StripeLedger): EffectFields[] {
   if ('effects' in ledger) return ledger.effects.map(({ params, kind, key }) => ({ kind, ...params, key }))
   return [
     ...ledger.charges.map((charge) => ({ kind: 'charge', ...charge })),
@@ -100,27 +102,27 @@ function hasFields(actual: unknown, wanted: unknown): boolean {
 }
 
 /** The fields whose values a failure message may show. Others may be secret. */
-const SHOWN = new Set(['kind', 'key', 'amount', 'currency', 'meter', 'quantity', 'eventName', 'value'])
+const SHOWN_FIELDS = new Set(['kind', 'key', 'amount', 'currency', 'meter', 'quantity', 'eventName', 'value'])
 
-function textOf(fields: EffectFields): string {
+function formatFields(fields: EffectFields): string {
   const parts = Object.entries(fields).map(([name, value]) =>
-    SHOWN.has(name) && typeof value !== 'object' ? `${name}: ${JSON.stringify(value)}` : `${name}: …`,
+    SHOWN_FIELDS.has(name) && typeof value !== 'object' ? `${name}: ${JSON.stringify(value)}` : `${name}: …`,
   )
   return `{ ${parts.join(', ')} }`
 }
 
-function lineOf({ method, path, key, did, faults }: LedgerRequest): string {
+function formatRequest({ method, path, key, did, faults }: LedgerRequest): string {
   const applied = faults.length === 0 ? '' : ` (${faults.join(', ')})`
   return `${method} ${path}, ${key === undefined ? 'no key' : `key ${key}`}: ${did}${applied}`
 }
 
-const LONGEST_LIST = 20
+const MAX_LISTED = 20
 
-function listOf(name: string, lines: readonly string[]): string[] {
-  const more = lines.length - LONGEST_LIST
+function formatList(name: string, lines: readonly string[]): string[] {
+  const omitted = lines.length - MAX_LISTED
   return [
     `${lines.length} ${name}${lines.length === 1 ? '' : 's'}${lines.length === 0 ? '' : ':'}`,
-    ...lines.slice(0, LONGEST_LIST).map((line) => `  ${line}`),
-    ...(more > 0 ? [`  and ${more} more`] : []),
+    ...lines.slice(0, MAX_LISTED).map((line) => `  ${line}`),
+    ...(omitted > 0 ? [`  and ${omitted} more`] : []),
   ]
 }

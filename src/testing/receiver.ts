@@ -126,10 +126,10 @@ const DAY_MS = 24 * 60 * 60 * 1000
  * @see draft-ietf-httpapi-idempotency-key-header-07
  */
 export function createReceiver(options: ReceiverOptions = {}): Receiver {
-  const door = new Door(options)
-  const { ledger, faults, clock, keys, routes } = door
+  const handler = new RequestHandler(options)
+  const { ledger, faults, clock, keys, routes } = handler
   // No member uses `this`, so users may destructure them.
-  const handle: Receiver['handle'] = (request) => door.handle(request)
+  const handle: Receiver['handle'] = (request) => handler.handle(request)
   return {
     fetch: async (input, init) => fetchFrom(handle, input, init),
     handle,
@@ -142,12 +142,12 @@ export function createReceiver(options: ReceiverOptions = {}): Receiver {
     keyState: (key, account) => keys.stateOf(key, account),
     crash: () => keys.crash(),
     forgetKeys: (key) => keys.forget(key),
-    reset: () => door.reset(),
+    reset: () => handler.reset(),
   }
 }
 
 /** The HTTP layer of the fake server: everything that happens before and after the key is handled. */
-class Door {
+class RequestHandler {
   readonly ledger = createLedger()
   readonly faults: FaultBook
   readonly clock: ReceiverClock
@@ -160,7 +160,7 @@ class Door {
 
   constructor(options: ReceiverOptions) {
     const { clock = systemClock(), keyRetentionMs = DAY_MS, latencyMs = 0, keepsRejections = true } = options
-    const { keyOf = keyHeaderOf, requiresKey = true, maxKeyLength = 255, invalidStatus = 400 } = options
+    const { keyOf = readKeyHeader, requiresKey = true, maxKeyLength = 255, invalidStatus = 400 } = options
     this.#options = options
     this.#checks = { keyOf, requiresKey, maxKeyLength, invalidStatus }
     this.#replies = new Replies(clock, options.errorFormat, options.busyRetryAfterSeconds)
@@ -174,9 +174,9 @@ class Door {
   async handle(incoming: IncomingRequest, item?: { batch: number; key: string }): Promise<Delivery> {
     const { keyOf } = this.#checks
     const path = new URL(incoming.url, 'http://receiver').pathname
-    const singlePath = batchedPathOf(this.routes, path)
-    const kind = routeOf(this.routes, path)?.kind ?? (singlePath === undefined ? undefined : 'batch')
-    const account = accountOf(this.#options.accounts, incoming)
+    const singlePath = findBatchedPath(this.routes, path)
+    const kind = findRoute(this.routes, path)?.kind ?? (singlePath === undefined ? undefined : 'batch')
+    const account = findAccount(this.#options.accounts, incoming)
     const key = item ? item.key : keyOf(incoming)
     const entry = this.ledger.open({
       atMs: this.clock.nowMs(),
@@ -238,14 +238,14 @@ class Door {
     const { requiresKey, maxKeyLength, invalidStatus } = this.#checks
     const { problem } = this.#replies
     const { account, key } = entry
-    const route = routeOf(this.routes, entry.path)
+    const route = findRoute(this.routes, entry.path)
     if (account === undefined) return problem(401, 'unauthorized', 'These credentials belong to no account.')
     if (!route) return problem(404, 'not_found', `There is no ${entry.path} here.`)
     const method = route.method ?? 'POST'
     if (entry.method !== method) return problem(405, 'method_not_allowed', `${method} only.`, { allow: method })
     if (key === undefined && requiresKey) {
-      const given = incoming.headers.get('idempotency-key')
-      return given === null
+      const keyHeader = incoming.headers.get('idempotency-key')
+      return keyHeader === null
         ? problem(400, 'idempotency_key_missing', 'This write needs an Idempotency-Key.')
         : problem(400, 'idempotency_key_invalid', 'The Idempotency-Key cannot be read.')
     }
@@ -254,8 +254,8 @@ class Door {
     }
     const params = readParams(entry.body, incoming.headers.get('content-type') ?? '')
     if (!params) return problem(400, 'body_unreadable', 'The body is not a JSON object.')
-    const wrong = route.check?.(params)
-    if (wrong !== undefined) return problem(invalidStatus, 'parameter_invalid', wrong)
+    const validationError = route.check?.(params)
+    if (validationError !== undefined) return problem(invalidStatus, 'parameter_invalid', validationError)
     return { entry, route, params, account, key }
   }
 
@@ -346,14 +346,14 @@ export async function fetchFrom(
 }
 
 /** The route for a request's path. The path may have a base path before that of the route. The longest match counts. */
-function routeOf(routes: Readonly<Record<string, Route>>, path: string): Route | undefined {
+function findRoute(routes: Readonly<Record<string, Route>>, path: string): Route | undefined {
   const fitting = Object.keys(routes).filter((known) => path.endsWith(`/${known}`))
   fitting.sort((a, b) => b.length - a.length)
   return fitting[0] === undefined ? undefined : routes[fitting[0]]
 }
 
 /** For the path of a batch: the path of its items as single requests. */
-function batchedPathOf(routes: Readonly<Record<string, Route>>, path: string): string | undefined {
+function findBatchedPath(routes: Readonly<Record<string, Route>>, path: string): string | undefined {
   for (const [single, { batchPath }] of Object.entries(routes))
     if (batchPath !== undefined && path.endsWith(`/${batchPath}`)) return path.slice(0, -batchPath.length) + single
   return undefined
@@ -363,7 +363,7 @@ function batchedPathOf(routes: Readonly<Record<string, Route>>, path: string): s
  * Reads the key from the header, with or without quotes (structured-field string, RFC 8941, 3.3.3). Parameters after it
  * are ignored. `"abc"` and `abc` are the same key.
  */
-function keyHeaderOf({ headers }: IncomingRequest): string | undefined {
+function readKeyHeader({ headers }: IncomingRequest): string | undefined {
   const value = headers.get('idempotency-key')?.trim()
   if (value === undefined || value === '') return undefined
   if (!value.startsWith('"')) return value
@@ -371,7 +371,7 @@ function keyHeaderOf({ headers }: IncomingRequest): string | undefined {
   return quoted === undefined || quoted === '' ? undefined : quoted.replace(/\\(["\\])/g, '$1')
 }
 
-function accountOf(accounts: ReceiverOptions['accounts'], request: IncomingRequest): string | undefined {
+function findAccount(accounts: ReceiverOptions['accounts'], request: IncomingRequest): string | undefined {
   if (typeof accounts === 'function') return accounts(request)
   const token = request.headers.get('authorization')?.replace(/^bearer\s+/i, '')
   if (accounts) return token !== undefined && Object.hasOwn(accounts, token) ? accounts[token] : undefined
@@ -381,10 +381,10 @@ function accountOf(accounts: ReceiverOptions['accounts'], request: IncomingReque
   return `account-${hashes.map((hash) => hash.toString(16).padStart(8, '0')).join('')}`
 }
 
-const MAY_HOLD_A_SECRET = /authori[sz]ation|cookie|secret|token|api-?key|passw|credential|signature/i
+const SECRET_HEADERS = /authori[sz]ation|cookie|secret|token|api-?key|passw|credential|signature/i
 
 export function withoutSecrets(headers: Headers): Record<string, string> {
   return Object.fromEntries(
-    [...headers].map(([name, value]) => [name, MAY_HOLD_A_SECRET.test(name) ? '[withheld]' : value]),
+    [...headers].map(([name, value]) => [name, SECRET_HEADERS.test(name) ? '[withheld]' : value]),
   )
 }

@@ -2,7 +2,7 @@
 import type { ReceiverClock } from './clock.ts'
 import type { Reply } from './wire.ts'
 
-const TYPES_OF_ERROR: Readonly<Record<number, string>> = {
+const ERROR_TYPES: Readonly<Record<number, string>> = {
   401: 'authentication_error',
   402: 'card_error',
   409: 'idempotency_error',
@@ -31,7 +31,7 @@ export class Replies {
   }
 
   readonly problem = (status: number, code: string, message: string, headers?: Reply['headers']): Reply => {
-    const type = TYPES_OF_ERROR[status] ?? (status >= 500 ? 'api_error' : 'invalid_request_error')
+    const type = ERROR_TYPES[status] ?? (status >= 500 ? 'api_error' : 'invalid_request_error')
     if (this.#errorFormat === 'error')
       return this.json(status, JSON.stringify({ error: { type, code, message } }), headers)
     const details = { type: `https://billonce.example/problems/${code}`, title: message, status, code }

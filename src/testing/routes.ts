@@ -99,7 +99,7 @@ export function standardRoutes(ownMethods?: typeof TEST_PAYMENT_METHODS, credits
               : undefined,
       respond: (params, { account }) => {
         const meter = JSON.stringify([account, params['meter'], params['customer']])
-        const used = sumOf(meters.get(meter) ?? '0', String(params['quantity']))
+        const used = addDecimals(meters.get(meter) ?? '0', String(params['quantity']))
         meters.set(meter, used)
         return { receipt: { object: 'usage', ...params, standing: { meter: params['meter'], used } } }
       },
@@ -158,7 +158,7 @@ function readForm(body: string): Params {
 }
 
 /** Adds two decimal strings exactly. With floating point, a meter would show 0.30000000000000004. */
-function sumOf(a: string, b: string): string {
+function addDecimals(a: string, b: string): string {
   const places = Math.max(...[a, b].map((text) => (text.split('.')[1] ?? '').length))
   const [first = 0n, second = 0n] = [a, b].map((text) => {
     const [whole = '', fraction = ''] = text.split('.')

@@ -93,7 +93,7 @@ export async function startServer(
       else response.writeHead(403).end()
       return
     }
-    const body = await bodyOf(request)
+    const body = await readBody(request)
     if (body === undefined) {
       response.writeHead(413, { connection: 'close' }).end()
       return
@@ -158,7 +158,7 @@ function deliver(delivery: Delivery, response: ServerResponse, connections: 'kee
 }
 
 /** The body as text; `undefined` if it is too long. */
-async function bodyOf(request: IncomingMessage): Promise<string | undefined> {
+async function readBody(request: IncomingMessage): Promise<string | undefined> {
   const parts: Buffer[] = []
   let bytes = 0
   for await (const part of request as AsyncIterable<Buffer>) {

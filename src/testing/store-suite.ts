@@ -38,7 +38,7 @@ export interface SuiteCase {
  * for (const { name, run } of storeSuite(() => myPlace())) test(name, run)
  */
 export function storeSuite(newPlace: () => StorePlace | Promise<StorePlace>): readonly SuiteCase[] {
-  const caseOf = ([name, body]: readonly [string, (site: Site) => Promise<void>]): SuiteCase => ({
+  const toSuiteCase = ([name, body]: readonly [string, (site: Site) => Promise<void>]): SuiteCase => ({
     name,
     run: async () => {
       const place = await newPlace()
@@ -56,7 +56,7 @@ export function storeSuite(newPlace: () => StorePlace | Promise<StorePlace>): re
       }
     },
   })
-  return Object.entries(CASES).map(caseOf)
+  return Object.entries(CASES).map(toSuiteCase)
 }
 
 /** The fields that a sample can set. The fields of its state are added. */
@@ -185,16 +185,16 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     const store = await open()
     for (const [index, state] of SAMPLE_STATES.entries()) {
       const entry = sampleEntry({ operationId: `order-${index}`, state })
-      same(await store.insert(entry, []), { inserted: true }, `insert in state ${state}`)
-      same(await store.get(entry.endpoint, entry.key), entry, `get in state ${state}`)
+      assertEqual(await store.insert(entry, []), { inserted: true }, `insert in state ${state}`)
+      assertEqual(await store.get(entry.endpoint, entry.key), entry, `get in state ${state}`)
     }
-    for (const entry of grown()) {
+    for (const entry of buildChangedEntries()) {
       await insert(store, entry)
-      same(await store.get(entry.endpoint, entry.key), entry, `get of ${entry.operationId}`)
+      assertEqual(await store.get(entry.endpoint, entry.key), entry, `get of ${entry.operationId}`)
     }
-    same(await store.get('https://api.example.com/', 'no such key'), undefined, 'get of an absent key')
-    same(await store.getByKey('no such key'), [], 'getByKey of an absent key')
-    same(
+    assertEqual(await store.get('https://api.example.com/', 'no such key'), undefined, 'get of an absent key')
+    assertEqual(await store.getByKey('no such key'), [], 'getByKey of an absent key')
+    assertEqual(
       await store.history({ scope: 'org_1/test', kind: 'charge', operationId: 'no' }),
       [],
       'history of an absent name',
@@ -205,56 +205,76 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     const store = await open()
     const first = sampleEntry({ state: 'rejected', version: 3 })
     const second = sampleEntry({ revision: 2 })
-    same(await store.insert(first, [seenOf(second)]), { inserted: false, found: [] }, 'insert that saw a missing entry')
+    assertEqual(
+      await store.insert(first, [toSeen(second)]),
+      { inserted: false, found: [] },
+      'insert that saw a missing entry',
+    )
     await insert(store, first)
-    same(await store.insert(second, []), { inserted: false, found: [first] }, 'next revision, seen nothing')
-    const stale = { ...seenOf(first), version: 2 }
-    same(
+    assertEqual(await store.insert(second, []), { inserted: false, found: [first] }, 'next revision, seen nothing')
+    const stale = { ...toSeen(first), version: 2 }
+    assertEqual(
       await store.insert(second, [stale]),
       { inserted: false, found: [first] },
       'next revision, seen an older version',
     )
-    const twice = [seenOf(first), seenOf(second)]
-    same(await store.insert(second, twice), { inserted: false, found: [first] }, 'next revision, seen too much')
-    same(await store.get(second.endpoint, second.key), undefined, 'the entry after refused inserts')
-    same(await store.insert(second, [seenOf(first)]), { inserted: true }, 'next revision, seen as it is')
-    const found = await store.insert(sampleEntry({ revision: 3 }), [seenOf(first)])
-    sameSet(found.inserted ? [] : found.found, [first, second], 'all revisions are found')
+    const twice = [toSeen(first), toSeen(second)]
+    assertEqual(await store.insert(second, twice), { inserted: false, found: [first] }, 'next revision, seen too much')
+    assertEqual(await store.get(second.endpoint, second.key), undefined, 'the entry after refused inserts')
+    assertEqual(await store.insert(second, [toSeen(first)]), { inserted: true }, 'next revision, seen as it is')
+    const found = await store.insert(sampleEntry({ revision: 3 }), [toSeen(first)])
+    assertSameItems(found.inserted ? [] : found.found, [first, second], 'all revisions are found')
   },
 
   'insert takes an entry only if its endpoint and key are as seen': async ({ open }) => {
     const store = await open()
-    const held = sampleEntry({ key: 'brought along' })
-    await insert(store, held)
+    const existing = sampleEntry({ key: 'brought along' })
+    await insert(store, existing)
     const otherName = sampleEntry({ operationId: 'order-2', key: 'brought along' })
-    same(await store.insert(otherName, []), { inserted: false, found: [held] }, 'the same key under another name')
+    assertEqual(
+      await store.insert(otherName, []),
+      { inserted: false, found: [existing] },
+      'the same key under another name',
+    )
     const otherPlace = sampleEntry({
       operationId: 'order-2',
       key: 'brought along',
       endpoint: 'https://other.example.com/',
     })
-    same(await store.insert(otherPlace, []), { inserted: true }, 'the same key and another name at another endpoint')
-    sameSet(await store.getByKey('brought along'), [held, otherPlace], 'getByKey')
-    same(await store.get(otherPlace.endpoint, 'brought along'), otherPlace, 'get by endpoint')
+    assertEqual(
+      await store.insert(otherPlace, []),
+      { inserted: true },
+      'the same key and another name at another endpoint',
+    )
+    assertSameItems(await store.getByKey('brought along'), [existing, otherPlace], 'getByKey')
+    assertEqual(await store.get(otherPlace.endpoint, 'brought along'), otherPlace, 'get by endpoint')
   },
 
   'an insert never overwrites an entry': async ({ open }) => {
     const store = await open()
-    const held = sampleEntry({ state: 'succeeded', version: 4 })
-    await insert(store, held)
+    const existing = sampleEntry({ state: 'succeeded', version: 4 })
+    await insert(store, existing)
     const again = sampleEntry({ body: 'other' })
-    same(await store.insert(again, [seenOf(held)]), { inserted: false, found: [held] }, 'insert over a seen entry')
-    same(await store.get(held.endpoint, held.key), held, 'the entry that was there')
+    assertEqual(
+      await store.insert(again, [toSeen(existing)]),
+      { inserted: false, found: [existing] },
+      'insert over a seen entry',
+    )
+    assertEqual(await store.get(existing.endpoint, existing.key), existing, 'the entry that was there')
   },
 
   'a name is found under every endpoint': async ({ open }) => {
     const store = await open()
-    const here = sampleEntry()
-    const there = sampleEntry({ endpoint: 'https://moved.example.com/' })
-    await insert(store, here)
-    same(await store.insert(there, []), { inserted: false, found: [here] }, 'the same name at another endpoint')
-    same(await store.insert(there, [seenOf(here)]), { inserted: true }, 'the same, seen')
-    sameSet(await store.history(here), [here, there], 'history')
+    const original = sampleEntry()
+    const moved = sampleEntry({ endpoint: 'https://moved.example.com/' })
+    await insert(store, original)
+    assertEqual(
+      await store.insert(moved, []),
+      { inserted: false, found: [original] },
+      'the same name at another endpoint',
+    )
+    assertEqual(await store.insert(moved, [toSeen(original)]), { inserted: true }, 'the same, seen')
+    assertSameItems(await store.history(original), [original, moved], 'history')
   },
 
   'another scope, kind, subject or id is another name': async ({ open }) => {
@@ -271,13 +291,13 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
       sampleEntry({ operationId: 'order-1 ' }),
     ]
     for (const entry of entries) await insert(store, entry)
-    for (const entry of entries) same(await store.get(entry.endpoint, entry.key), entry, 'get')
-    sameSet(
+    for (const entry of entries) assertEqual(await store.get(entry.endpoint, entry.key), entry, 'get')
+    assertSameItems(
       await store.history({ scope: 'org_1/test', kind: 'usage', operationId: 'order-1' }),
       entries.slice(3, 7),
       'all subjects',
     )
-    same(
+    assertEqual(
       await store.history({ scope: 'org_2/test', kind: 'charge', operationId: 'order-1' }),
       [entries[1]],
       'own scope',
@@ -309,11 +329,11 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     const entries = [...named, sampleEntry({ body })]
     for (const entry of entries) await insert(store, entry)
     for (const entry of entries) {
-      same(await store.get(entry.endpoint, entry.key), entry, 'get')
-      same(await store.history(entry), [entry], 'history')
-      same(await store.listDeliverable(entry, 10), { entries: [entry], unreadable: 0 }, 'listDeliverable')
+      assertEqual(await store.get(entry.endpoint, entry.key), entry, 'get')
+      assertEqual(await store.history(entry), [entry], 'history')
+      assertEqual(await store.listDeliverable(entry, 10), { entries: [entry], unreadable: 0 }, 'listDeliverable')
     }
-    sameSet(
+    assertSameItems(
       await store.countOpen(),
       entries.map(({ endpoint, scope, state }) => ({ endpoint, scope, state, count: 1 })),
       'countOpen',
@@ -337,8 +357,8 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     ])
     for (const entry of entries) await insert(store, entry)
     for (const entry of entries) {
-      same(await store.history(entry), [entry], 'history')
-      same(await store.get(entry.endpoint, entry.key), entry, 'get')
+      assertEqual(await store.history(entry), [entry], 'history')
+      assertEqual(await store.get(entry.endpoint, entry.key), entry, 'get')
     }
   },
 
@@ -346,9 +366,10 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     const stores = [await open(), await open()]
     const entry = sampleEntry()
     const results = await Promise.all(times(50, (index) => pick(stores, index).insert(entry, [])))
-    same(results.filter(({ inserted }) => inserted).length, 1, 'number of winners')
-    for (const result of results) if (!result.inserted) same(result.found, [entry], 'the entries that the others found')
-    same(await collect((after) => pick(stores, 0).list({}, 100, after)), [entry], 'the stored entries')
+    assertEqual(results.filter(({ inserted }) => inserted).length, 1, 'number of winners')
+    for (const result of results)
+      if (!result.inserted) assertEqual(result.found, [entry], 'the entries that the others found')
+    assertEqual(await collect((after) => pick(stores, 0).list({}, 100, after)), [entry], 'the stored entries')
   },
 
   'exactly one of ten simultaneous inserts of one name succeeds, whatever their keys and endpoints': async ({
@@ -360,11 +381,11 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
         sampleEntry({ operationId: `order-${round}`, key: `key ${round} ${index}`, endpoint: `place ${index % 3}` }),
       )
       const results = await Promise.all(entries.map((entry, index) => pick(stores, index).insert(entry, [])))
-      same(results.filter(({ inserted }) => inserted).length, 1, 'number of winners')
+      assertEqual(results.filter(({ inserted }) => inserted).length, 1, 'number of winners')
       const winner = entries[results.findIndex(({ inserted }) => inserted)]
       for (const result of results)
-        if (!result.inserted) same(result.found, [winner], 'the entries that the others found')
-      same(
+        if (!result.inserted) assertEqual(result.found, [winner], 'the entries that the others found')
+      assertEqual(
         await pick(stores, 0).history(sampleEntry({ operationId: `order-${round}` })),
         [winner],
         'the stored entries',
@@ -376,34 +397,34 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     const stores = [await open(), await open()]
     const entries = times(50, (index) => sampleEntry({ operationId: `order-${index}` }))
     const results = await Promise.all(entries.map((entry, index) => pick(stores, index).insert(entry, [])))
-    same(
+    assertEqual(
       results,
       times(50, () => ({ inserted: true })),
       'results',
     )
-    sameSet(await collect((after) => pick(stores, 0).list({}, 7, after)), entries, 'the stored entries')
+    assertSameItems(await collect((after) => pick(stores, 0).list({}, 7, after)), entries, 'the stored entries')
   },
 
   'replace is a compare-and-set on the version': async ({ open }) => {
     const store = await open()
     const first = sampleEntry()
-    same(await store.replace(sampleEntry({ version: 2 })), false, 'replace of an absent entry')
-    same(await store.get(first.endpoint, first.key), undefined, 'the entry after a refused replace')
+    assertEqual(await store.replace(sampleEntry({ version: 2 })), false, 'replace of an absent entry')
+    assertEqual(await store.get(first.endpoint, first.key), undefined, 'the entry after a refused replace')
     await insert(store, first)
     const neighbour = sampleEntry({ operationId: 'order-2' })
     await insert(store, neighbour)
     for (const version of [1, 3, 0])
-      same(await store.replace(sampleEntry({ version, state: 'sending' })), false, `version ${version} over 1`)
-    same(await store.get(first.endpoint, first.key), first, 'the entry after refused replaces')
-    same(await store.replace(sampleEntry({ version: 2, state: 'sending' })), true, 'version 2 over 1')
-    same(await store.replace(sampleEntry({ version: 2, state: 'succeeded' })), false, 'version 2 over 2')
-    same(
+      assertEqual(await store.replace(sampleEntry({ version, state: 'sending' })), false, `version ${version} over 1`)
+    assertEqual(await store.get(first.endpoint, first.key), first, 'the entry after refused replaces')
+    assertEqual(await store.replace(sampleEntry({ version: 2, state: 'sending' })), true, 'version 2 over 1')
+    assertEqual(await store.replace(sampleEntry({ version: 2, state: 'succeeded' })), false, 'version 2 over 2')
+    assertEqual(
       await store.replace(sampleEntry({ version: 3, endpoint: 'https://other.example.com/' })),
       false,
       'the same key at another endpoint',
     )
-    same(await store.get(first.endpoint, first.key), sampleEntry({ version: 2, state: 'sending' }), 'get')
-    same(await store.get(neighbour.endpoint, neighbour.key), neighbour, 'its neighbour')
+    assertEqual(await store.get(first.endpoint, first.key), sampleEntry({ version: 2, state: 'sending' }), 'get')
+    assertEqual(await store.get(neighbour.endpoint, neighbour.key), neighbour, 'its neighbour')
   },
 
   'exactly one of fifty simultaneous replaces succeeds': async ({ open }) => {
@@ -411,8 +432,8 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     await insert(pick(stores, 0), sampleEntry())
     const wanted = times(50, (index) => sampleEntry({ version: 2, state: 'sending', body: `body ${index}` }))
     const results = await Promise.all(wanted.map((entry, index) => pick(stores, index).replace(entry)))
-    same(results.filter(Boolean).length, 1, 'number of winners')
-    same(
+    assertEqual(results.filter(Boolean).length, 1, 'number of winners')
+    assertEqual(
       await pick(stores, 1).get(sampleEntry().endpoint, sampleEntry().key),
       wanted[results.indexOf(true)],
       'the stored entries',
@@ -420,21 +441,21 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
   },
 
   'another store sees a change at once': async ({ open }) => {
-    const one = await open()
+    const first = await open()
     const other = await open()
-    await insert(one, sampleEntry())
-    same(await other.get(sampleEntry().endpoint, sampleEntry().key), sampleEntry(), 'an insert')
-    same(await other.replace(sampleEntry({ version: 2, state: 'succeeded' })), true, 'replace by the other')
-    same(await one.replace(sampleEntry({ version: 2, state: 'sending' })), false, 'replace by the one')
-    same((await one.get(sampleEntry().endpoint, sampleEntry().key))?.state, 'succeeded', 'a replace')
-    same(await one.knowsSinceMs('charge'), await other.knowsSinceMs('charge'), 'birth')
+    await insert(first, sampleEntry())
+    assertEqual(await other.get(sampleEntry().endpoint, sampleEntry().key), sampleEntry(), 'an insert')
+    assertEqual(await other.replace(sampleEntry({ version: 2, state: 'succeeded' })), true, 'replace by the other')
+    assertEqual(await first.replace(sampleEntry({ version: 2, state: 'sending' })), false, 'replace by the one')
+    assertEqual((await first.get(sampleEntry().endpoint, sampleEntry().key))?.state, 'succeeded', 'a replace')
+    assertEqual(await first.knowsSinceMs('charge'), await other.knowsSinceMs('charge'), 'birth')
   },
 
   'callers share no object with the journal': async ({ open }) => {
     const store = await open()
     const entry = sampleEntry({ state: 'sending' })
     await insert(store, entry)
-    spoil(entry)
+    mutate(entry)
     const pristine = sampleEntry({ state: 'sending' })
     const read = async (): Promise<unknown[]> => [
       await store.get(pristine.endpoint, pristine.key),
@@ -443,13 +464,13 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
       ...(await store.list({}, 10)).entries,
       ...(await store.listDeliverable(pristine, 10)).entries,
     ]
-    same(
+    assertEqual(
       await read(),
       times(5, () => pristine),
       'after the inserted object was changed',
     )
-    for (const given of await read()) spoil(given as JournalEntry)
-    same(
+    for (const entry of await read()) mutate(entry as JournalEntry)
+    assertEqual(
       await read(),
       times(5, () => pristine),
       'after the objects given out were changed',
@@ -458,40 +479,44 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
 
   'deliverable entries of one endpoint and scope are listed in the order of naming': async ({ open }) => {
     const store = await open()
-    const mine = await fill(store, 8, {})
+    const inGroup = await fill(store, 8, {})
     await fill(store, 3, { scope: 'org_2/test' })
     await fill(store, 2, { endpoint: 'https://other.example.com/', kind: 'credits' })
     for (const state of SAMPLE_STATES.slice(2)) await insert(store, sampleEntry({ operationId: state, state }))
     const sending = sampleEntry({ operationId: 'late', state: 'sending', namedAtMs: 1_760_000_999_000 })
     await insert(store, sending)
-    same(
+    assertEqual(
       await store.listDeliverable({ endpoint: sending.endpoint, scope: sending.scope }, 100),
-      { entries: [...mine, sending], unreadable: 0 },
+      { entries: [...inGroup, sending], unreadable: 0 },
       'all',
     )
     for (const limit of [1, 2, 3, 4, 8, 9]) {
-      same(
+      assertEqual(
         await collect((after) => store.listDeliverable(sending, limit, after), limit),
-        [...mine, sending],
+        [...inGroup, sending],
         `in pages of ${limit}`,
       )
     }
-    same(await store.listDeliverable({ endpoint: 'no', scope: 'no' }, 10), { entries: [], unreadable: 0 }, 'of nobody')
-    const countOf = (endpoint: string, scope: string, state: EntryState, count: number): unknown => ({
+    assertEqual(
+      await store.listDeliverable({ endpoint: 'no', scope: 'no' }, 10),
+      { entries: [], unreadable: 0 },
+      'of nobody',
+    )
+    const toCount = (endpoint: string, scope: string, state: EntryState, count: number): unknown => ({
       endpoint,
       scope,
       state,
       count,
     })
-    sameSet(
+    assertSameItems(
       await store.countOpen(),
       [
-        countOf(sending.endpoint, sending.scope, 'pending', 8),
-        countOf(sending.endpoint, sending.scope, 'sending', 1),
-        countOf(sending.endpoint, sending.scope, 'accepted', 1),
-        countOf(sending.endpoint, sending.scope, 'unknown', 1),
-        countOf(sending.endpoint, 'org_2/test', 'pending', 3),
-        countOf('https://other.example.com/', sending.scope, 'pending', 2),
+        toCount(sending.endpoint, sending.scope, 'pending', 8),
+        toCount(sending.endpoint, sending.scope, 'sending', 1),
+        toCount(sending.endpoint, sending.scope, 'accepted', 1),
+        toCount(sending.endpoint, sending.scope, 'unknown', 1),
+        toCount(sending.endpoint, 'org_2/test', 'pending', 3),
+        toCount('https://other.example.com/', sending.scope, 'pending', 2),
       ],
       'countOpen',
     )
@@ -501,9 +526,9 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     const store = await open()
     const other = await open()
     const entries = await fill(store, 25, {})
-    const of = sampleEntry()
+    const sample = sampleEntry()
     const settle = async (entry: JournalEntry): Promise<void> =>
-      same(
+      assertEqual(
         await store.replace({
           ...sampleEntry({ ...entry, state: 'succeeded', version: entry.version + 1 }),
           namedAtMs: entry.namedAtMs,
@@ -511,19 +536,19 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
         true,
         'settle',
       )
-    const first = await store.listDeliverable(of, 10)
-    same(first.entries, entries.slice(0, 10), 'first page')
+    const first = await store.listDeliverable(sample, 10)
+    assertEqual(first.entries, entries.slice(0, 10), 'first page')
     // Settles the whole first page, as a delivery run does, and two entries of later pages.
     for (const entry of [...entries.slice(0, 10), ...entries.slice(12, 14)]) await settle(entry)
-    check(typeof first.next === 'string', 'a cursor is text')
-    const second = await other.listDeliverable(of, 10, first.next)
-    same(second.entries, [...entries.slice(10, 12), ...entries.slice(14, 22)], 'second page')
+    assert(typeof first.next === 'string', 'a cursor is text')
+    const second = await other.listDeliverable(sample, 10, first.next)
+    assertEqual(second.entries, [...entries.slice(10, 12), ...entries.slice(14, 22)], 'second page')
     for (const entry of second.entries) await settle(entry)
     await insert(store, sampleEntry({ operationId: 'new', namedAtMs: 1_770_000_000_000 }))
-    const third = await store.listDeliverable(of, 3, second.next)
-    same(third.entries, entries.slice(22), 'third page')
-    const left = await collect((after) => store.listDeliverable(of, 10, after))
-    same(
+    const third = await store.listDeliverable(sample, 3, second.next)
+    assertEqual(third.entries, entries.slice(22), 'third page')
+    const left = await collect((after) => store.listDeliverable(sample, 10, after))
+    assertEqual(
       left.map(({ operationId }) => operationId),
       [...entries.slice(22).map(({ operationId }) => operationId), 'new'],
       'the remaining entries',
@@ -532,15 +557,15 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
 
   'an entry that is closed and opened again is counted correctly': async ({ open }) => {
     const store = await open()
-    const of = sampleEntry()
+    const sample = sampleEntry()
     await insert(store, sampleEntry())
     for (const [index, state] of (['canceled', 'pending', 'sending', 'unknown', 'succeeded'] as const).entries()) {
-      same(await store.replace(sampleEntry({ version: index + 2, state })), true, `to ${state}`)
+      assertEqual(await store.replace(sampleEntry({ version: index + 2, state })), true, `to ${state}`)
       const count = state === 'pending' || state === 'sending' ? 1 : 0
-      same((await store.listDeliverable(of, 10)).entries.length, count, `listed when ${state}`)
-      const { endpoint, scope } = of
+      assertEqual((await store.listDeliverable(sample, 10)).entries.length, count, `listed when ${state}`)
+      const { endpoint, scope } = sample
       const open = ['canceled', 'succeeded'].includes(state) ? [] : [{ endpoint, scope, state, count: 1 }]
-      same(await store.countOpen(), open, `counted when ${state}`)
+      assertEqual(await store.countOpen(), open, `counted when ${state}`)
     }
   },
 
@@ -583,14 +608,14 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
       { scope: 'org_3/test' },
     ]
     for (const filter of filters) {
-      const wanted = entries.filter((entry) => fits(entry, filter))
+      const wanted = entries.filter((entry) => matchesFilter(entry, filter))
       for (const limit of [1, 5, 100]) {
-        const given = await collect((after) => store.list(filter, limit, after), limit)
-        sameSet(given, wanted, `list ${JSON.stringify(filter)} in pages of ${limit}`)
-        const one = given.filter((entry) => entry.endpoint === 'one' && entry.scope === 'org_1/test')
-        same(
-          one,
-          one.toSorted((a, b) => a.namedAtMs - b.namedAtMs),
+        const listed = await collect((after) => store.list(filter, limit, after), limit)
+        assertSameItems(listed, wanted, `list ${JSON.stringify(filter)} in pages of ${limit}`)
+        const matching = listed.filter((entry) => entry.endpoint === 'one' && entry.scope === 'org_1/test')
+        assertEqual(
+          matching,
+          matching.toSorted((a, b) => a.namedAtMs - b.namedAtMs),
           'the order within one endpoint and scope',
         )
       }
@@ -602,14 +627,14 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     const store = await open()
     const sinceMs = await store.knowsSinceMs('charge')
     // One second of tolerance, because the wall clock may be set while the suite runs.
-    check(sinceMs >= before - 1000 && sinceMs <= Date.now() + 1000, `since ${sinceMs}, opened at ${before}`)
-    same(await store.knowsSinceMs('no such kind'), sinceMs, 'of another kind')
+    assert(sinceMs >= before - 1000 && sinceMs <= Date.now() + 1000, `since ${sinceMs}, opened at ${before}`)
+    assertEqual(await store.knowsSinceMs('no such kind'), sinceMs, 'of another kind')
     await insert(store, sampleEntry())
-    same(await store.knowsSinceMs('charge'), sinceMs, 'after an insert')
+    assertEqual(await store.knowsSinceMs('charge'), sinceMs, 'after an insert')
     if (!place.keeps) return
     await store.close()
     await new Promise((resolve) => setTimeout(resolve, 5))
-    same(await (await open()).knowsSinceMs('charge'), sinceMs, 'after reopening')
+    assertEqual(await (await open()).knowsSinceMs('charge'), sinceMs, 'after reopening')
   },
 
   'listPrunable, if there is one, returns each due entry once, and no open entry': async ({ open }) => {
@@ -640,55 +665,67 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
       sampleEntry({ operationId: 'open', state: 'unknown' }),
     ])
       await insert(store, entry)
-    const of = sampleEntry()
+    const sample = sampleEntry()
     const found = async (due: Parameters<typeof list>[1], limit: number): Promise<readonly JournalEntry[]> =>
-      collect((after) => list(of, due, limit, after))
+      collect((after) => list(sample, due, limit, after))
     const atMs = 1_760_000_010_000
     for (const limit of [1, 3, 100]) {
       const none = { bodiesAtMs: 0, namesAtMs: {} }
-      sameSet(await found(none, limit), [], `nothing due, ${limit} at a time`)
+      assertSameItems(await found(none, limit), [], `nothing due, ${limit} at a time`)
       const bodies = { bodiesAtMs: atMs, namesAtMs: {} }
-      sameSet(await found(bodies, limit), [...charges, ...meters.slice(0, 2)], `bodies, ${limit} at a time`)
+      assertSameItems(await found(bodies, limit), [...charges, ...meters.slice(0, 2)], `bodies, ${limit} at a time`)
       const names = { bodiesAtMs: 0, namesAtMs: { usage: atMs } }
-      sameSet(await found(names, limit), meters, `names of usage, ${limit} at a time`)
-      const both = { bodiesAtMs: atMs, namesAtMs: { usage: atMs, charge: atMs } }
-      sameSet(await found(both, limit), [...charges, ...meters, lean], `both, ${limit} at a time`)
+      assertSameItems(await found(names, limit), meters, `names of usage, ${limit} at a time`)
+      const cutoffs = { bodiesAtMs: atMs, namesAtMs: { usage: atMs, charge: atMs } }
+      assertSameItems(await found(cutoffs, limit), [...charges, ...meters, lean], `both, ${limit} at a time`)
     }
     // Entries that were pruned or removed are not due again.
     const [first, second] = charges
     if (!first || !second) throw new Error('There are seven.')
-    same(await store.remove([first]), true, 'remove')
+    assertEqual(await store.remove([first]), true, 'remove')
     const pruned = { ...second, version: second.version + 1, request: { ...second.request, body: null } }
-    same(await store.replace(pruned), true, 'replace')
+    assertEqual(await store.replace(pruned), true, 'replace')
     const left = await found({ bodiesAtMs: atMs, namesAtMs: {} }, 100)
-    sameSet(left, [...charges.slice(2), ...meters.slice(0, 2)], 'the remaining entries')
+    assertSameItems(left, [...charges.slice(2), ...meters.slice(0, 2)], 'the remaining entries')
   },
 
   'remove deletes all given entries in these versions, or none': async ({ open }) => {
     const store = await open()
-    const of = { state: 'succeeded', version: 3 } as const
-    const there = [sampleEntry(of), sampleEntry({ ...of, revision: 2 }), sampleEntry({ ...of, operationId: 'order-2' })]
-    for (const [index, entry] of there.entries())
-      same(await store.insert(entry, there.slice(0, index % 2).map(seenOf)), { inserted: true }, `insert ${index}`)
+    const settled = { state: 'succeeded', version: 3 } as const
+    const stored = [
+      sampleEntry(settled),
+      sampleEntry({ ...settled, revision: 2 }),
+      sampleEntry({ ...settled, operationId: 'order-2' }),
+    ]
+    for (const [index, entry] of stored.entries())
+      assertEqual(
+        await store.insert(entry, stored.slice(0, index % 2).map(toSeen)),
+        { inserted: true },
+        `insert ${index}`,
+      )
     const sinceMs = await store.knowsSinceMs('charge')
-    const wrong: Readonly<Record<string, JournalEntry>> = {
-      'that is not there': sampleEntry({ ...of, operationId: 'order-3' }),
-      'in an older version': sampleEntry({ ...of, operationId: 'order-2', version: 2 }),
-      'in a newer version': sampleEntry({ ...of, operationId: 'order-2', version: 4 }),
-      'at another endpoint': sampleEntry({ ...of, operationId: 'order-2', endpoint: 'https://other.example.com/' }),
+    const mismatches: Readonly<Record<string, JournalEntry>> = {
+      'that is not there': sampleEntry({ ...settled, operationId: 'order-3' }),
+      'in an older version': sampleEntry({ ...settled, operationId: 'order-2', version: 2 }),
+      'in a newer version': sampleEntry({ ...settled, operationId: 'order-2', version: 4 }),
+      'at another endpoint': sampleEntry({
+        ...settled,
+        operationId: 'order-2',
+        endpoint: 'https://other.example.com/',
+      }),
     }
-    for (const [what, one] of Object.entries(wrong)) {
-      const late = { ...one, namedAtMs: 9_000_000_000_000 }
-      same(await store.remove([...there.slice(0, 2), late]), false, `remove with one ${what}, the last`)
-      same(await store.remove([late, ...there.slice(0, 2)]), false, `remove with one ${what}, the first`)
-      same(await store.remove([late]), false, `remove of one ${what}`)
+    for (const [label, actualText] of Object.entries(mismatches)) {
+      const late = { ...actualText, namedAtMs: 9_000_000_000_000 }
+      assertEqual(await store.remove([...stored.slice(0, 2), late]), false, `remove with one ${label}, the last`)
+      assertEqual(await store.remove([late, ...stored.slice(0, 2)]), false, `remove with one ${label}, the first`)
+      assertEqual(await store.remove([late]), false, `remove of one ${label}`)
     }
-    sameSet(await collect((after) => store.list({}, 10, after)), there, 'the entries after refused removes')
-    same(await store.knowsSinceMs('charge'), sinceMs, 'knowsSinceMs after refused removes')
-    same(await store.remove([]), true, 'remove of nothing')
-    same(await store.remove(there.slice(0, 2)), true, 'remove of an operation')
-    same(await store.remove(there.slice(0, 2)), false, 'the same again')
-    same(await collect((after) => store.list({}, 10, after)), there.slice(2), 'the remaining entries')
+    assertSameItems(await collect((after) => store.list({}, 10, after)), stored, 'the entries after refused removes')
+    assertEqual(await store.knowsSinceMs('charge'), sinceMs, 'knowsSinceMs after refused removes')
+    assertEqual(await store.remove([]), true, 'remove of nothing')
+    assertEqual(await store.remove(stored.slice(0, 2)), true, 'remove of an operation')
+    assertEqual(await store.remove(stored.slice(0, 2)), false, 'the same again')
+    assertEqual(await collect((after) => store.list({}, 10, after)), stored.slice(2), 'the remaining entries')
   },
 
   'a removed entry is in no listing, and its name is free again': async ({ open }) => {
@@ -701,41 +738,41 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     for (const state of SAMPLE_STATES) {
       const entry = sampleEntry({ kind: 'usage', subject: 'api-calls', state })
       await insert(store, entry)
-      same(await other.remove([entry]), true, `remove in state ${state}`)
-      same(await store.get(entry.endpoint, entry.key), undefined, 'get')
-      same(await store.getByKey(entry.key), [], 'getByKey')
-      same(await store.history(entry), [neighbour], 'history')
-      same((await store.list({}, 10)).entries, [neighbour], 'list')
-      same(
+      assertEqual(await other.remove([entry]), true, `remove in state ${state}`)
+      assertEqual(await store.get(entry.endpoint, entry.key), undefined, 'get')
+      assertEqual(await store.getByKey(entry.key), [], 'getByKey')
+      assertEqual(await store.history(entry), [neighbour], 'history')
+      assertEqual((await store.list({}, 10)).entries, [neighbour], 'list')
+      assertEqual(
         (await store.list({ states: [state] }, 10)).entries,
         state === 'pending' ? [neighbour] : [],
         'list of a state',
       )
-      same(await store.listDeliverable(entry, 10), { entries: [neighbour], unreadable: 0 }, 'listDeliverable')
-      same(await store.countOpen(), [{ endpoint, scope, state: 'pending', count: 1 }], 'countOpen')
-      same(await store.replace({ ...entry, version: 2 }), false, 'replace')
+      assertEqual(await store.listDeliverable(entry, 10), { entries: [neighbour], unreadable: 0 }, 'listDeliverable')
+      assertEqual(await store.countOpen(), [{ endpoint, scope, state: 'pending', count: 1 }], 'countOpen')
+      assertEqual(await store.replace({ ...entry, version: 2 }), false, 'replace')
     }
     const again = sampleEntry({ kind: 'usage', subject: 'api-calls', body: 'again' })
     await insert(other, again)
-    same(await store.get(again.endpoint, again.key), again, 'get of the same name, inserted again')
-    sameSet(await store.history(again), [neighbour, again], 'history of the same name, inserted again')
+    assertEqual(await store.get(again.endpoint, again.key), again, 'get of the same name, inserted again')
+    assertSameItems(await store.history(again), [neighbour, again], 'history of the same name, inserted again')
   },
 
   'the journal remembers the latest removed naming of each kind': async ({ place, open }) => {
     const store = await open()
     const bornAtMs = await store.knowsSinceMs('charge')
-    const entryOf = (kind: string, operationId: string, namedAtMs: number): JournalEntry =>
+    const buildEntry = (kind: string, operationId: string, namedAtMs: number): JournalEntry =>
       sampleEntry({ kind, operationId, namedAtMs, state: 'succeeded' })
     // Use times after the journal's creation. Earlier times only occur with a wrong clock.
-    const charges = [entryOf('charge', 'a', bornAtMs + 5000), entryOf('charge', 'b', bornAtMs + 9000.5)]
-    const earlier = entryOf('charge', 'c', bornAtMs + 7000)
-    const credits = entryOf('credits', 'a', bornAtMs + 6000)
-    const ancient = entryOf('usage', 'a', 1_000)
-    const kept = entryOf('charge', 'd', bornAtMs + 20_000)
+    const charges = [buildEntry('charge', 'a', bornAtMs + 5000), buildEntry('charge', 'b', bornAtMs + 9000.5)]
+    const earlier = buildEntry('charge', 'c', bornAtMs + 7000)
+    const credits = buildEntry('credits', 'a', bornAtMs + 6000)
+    const ancient = buildEntry('usage', 'a', 1_000)
+    const kept = buildEntry('charge', 'd', bornAtMs + 20_000)
     for (const entry of [...charges, earlier, credits, ancient, kept]) await insert(store, entry)
-    same(await store.remove([...charges, credits]), true, 'remove of two kinds')
-    same(await store.remove([earlier]), true, 'remove of an earlier one')
-    same(await store.remove([ancient]), true, 'remove of one from before its birth')
+    assertEqual(await store.remove([...charges, credits]), true, 'remove of two kinds')
+    assertEqual(await store.remove([earlier]), true, 'remove of an earlier one')
+    assertEqual(await store.remove([ancient]), true, 'remove of one from before its birth')
     const read = async (from: JournalStore): Promise<readonly number[]> => [
       await from.knowsSinceMs('charge'),
       await from.knowsSinceMs('credits'),
@@ -743,18 +780,18 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
       await from.knowsSinceMs('no such kind'),
     ]
     const wanted = [bornAtMs + 9000.5, bornAtMs + 6000, bornAtMs, bornAtMs]
-    same(await read(store), wanted, 'since when it knows')
-    same(await read(await open()), wanted, 'since when another knows')
+    assertEqual(await read(store), wanted, 'since when it knows')
+    assertEqual(await read(await open()), wanted, 'since when another knows')
     await insert(store, charges[0] as JournalEntry)
-    same(await store.remove(charges.slice(0, 1)), true, 'remove of one that was inserted again')
-    same(await read(store), wanted, 'since when it knows after that')
-    same((await store.list({}, 10)).entries, [kept], 'the stored entries')
+    assertEqual(await store.remove(charges.slice(0, 1)), true, 'remove of one that was inserted again')
+    assertEqual(await read(store), wanted, 'since when it knows after that')
+    assertEqual((await store.list({}, 10)).entries, [kept], 'the stored entries')
     if (!place.keeps) return
     await store.close()
     const again = await open()
-    same(await read(again), wanted, 'since when it knows, opened again')
-    same((await again.list({}, 10)).entries, [kept], 'the entries, opened again')
-    same(await again.history(earlier), [], 'history, opened again')
+    assertEqual(await read(again), wanted, 'since when it knows, opened again')
+    assertEqual((await again.list({}, 10)).entries, [kept], 'the entries, opened again')
+    assertEqual(await again.history(earlier), [], 'history, opened again')
   },
 
   'unusual kinds are remembered separately': async ({ open }) => {
@@ -767,13 +804,13 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     for (const entry of entries) await insert(store, entry)
     // Remove concurrently, as several clients would. Each removal must be recorded, even in a shared commit.
     const results = await Promise.all(entries.map((entry) => store.remove([entry])))
-    same(
+    assertEqual(
       results,
       entries.map(() => true),
       'results',
     )
-    for (const { kind, namedAtMs } of entries) same(await store.knowsSinceMs(kind), namedAtMs, `of ${kind}`)
-    same(await store.knowsSinceMs('charge'), bornAtMs, 'of a kind of which none was removed')
+    for (const { kind, namedAtMs } of entries) assertEqual(await store.knowsSinceMs(kind), namedAtMs, `of ${kind}`)
+    assertEqual(await store.knowsSinceMs('charge'), bornAtMs, 'of a kind of which none was removed')
   },
 
   'simultaneous removes all count for their kind': async ({ open }) => {
@@ -790,13 +827,13 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     )
     for (const entry of entries) await insert(store, entry)
     const results = await Promise.all(entries.map((entry, index) => pick(stores, index).remove([entry])))
-    same(
+    assertEqual(
       results,
       entries.map(() => true),
       'results',
     )
-    same(await store.knowsSinceMs('charge'), bornAtMs + 1019, 'since when it knows')
-    same(await store.list({}, 100), { entries: [], unreadable: 0 }, 'the remaining entries')
+    assertEqual(await store.knowsSinceMs('charge'), bornAtMs + 1019, 'since when it knows')
+    assertEqual(await store.list({}, 100), { entries: [], unreadable: 0 }, 'the remaining entries')
   },
 
   'exactly one of several simultaneous replaces and removes succeeds': async ({ open }) => {
@@ -813,11 +850,15 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
         return (index + (round % 3)) % 3 === 0 ? store.replace(next) : store.remove([neighbour, entry])
       })
       const results = await Promise.all(calls)
-      same(results.filter(Boolean).length, 1, 'number of winners')
+      assertEqual(results.filter(Boolean).length, 1, 'number of winners')
       const isRemoved = (results.indexOf(true) + (round % 3)) % 3 !== 0
-      same(await pick(stores, 1).get(entry.endpoint, entry.key), isRemoved ? undefined : next, 'the stored entries')
+      assertEqual(
+        await pick(stores, 1).get(entry.endpoint, entry.key),
+        isRemoved ? undefined : next,
+        'the stored entries',
+      )
       const left = await pick(stores, 1).get(neighbour.endpoint, neighbour.key)
-      same(left, isRemoved ? undefined : neighbour, 'its neighbour')
+      assertEqual(left, isRemoved ? undefined : neighbour, 'its neighbour')
     }
   },
 
@@ -827,28 +868,32 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
       const entry = sampleEntry({ operationId: `order-${round}`, state: 'rejected' })
       const next = sampleEntry({ operationId: `order-${round}`, revision: 2 })
       await insert(pick(stores, 0), entry)
-      const insertion = pick(stores, round).insert(next, [seenOf(entry)])
+      const insertion = pick(stores, round).insert(next, [toSeen(entry)])
       const removal = pick(stores, round + 1).remove([entry])
       const result = await insertion
-      same(await removal, true, 'remove')
-      same(result.inserted ? [] : result.found, [], 'the entries that a refused insert found')
-      same(await pick(stores, 0).history(entry), result.inserted ? [next] : [], 'the stored entries')
+      assertEqual(await removal, true, 'remove')
+      assertEqual(result.inserted ? [] : result.found, [], 'the entries that a refused insert found')
+      assertEqual(await pick(stores, 0).history(entry), result.inserted ? [next] : [], 'the stored entries')
     }
   },
 
   'entries survive closing and opening, if the journal is durable': async ({ place, open }) => {
     const store = await open()
-    same(store.durable, place.keeps, 'durable')
+    assertEqual(store.durable, place.keeps, 'durable')
     const entries = await fill(store, 5, {})
     const settled = sampleEntry({ ...entries[0], version: 2, state: 'succeeded' })
-    same(await store.replace(settled), true, 'replace')
+    assertEqual(await store.replace(settled), true, 'replace')
     const page = await store.list({}, 2)
     if (!place.keeps) return
     await store.close()
     const again = await open()
-    sameSet(await collect((after) => again.list({}, 2, after)), [settled, ...entries.slice(1)], 'the stored entries')
-    same((await again.listDeliverable(settled, 10)).entries, entries.slice(1), 'deliverable')
-    same((await again.list({}, 10, page.next)).entries, entries.slice(2), 'where the listing goes on')
+    assertSameItems(
+      await collect((after) => again.list({}, 2, after)),
+      [settled, ...entries.slice(1)],
+      'the stored entries',
+    )
+    assertEqual((await again.listDeliverable(settled, 10)).entries, entries.slice(1), 'deliverable')
+    assertEqual((await again.list({}, 10, page.next)).entries, entries.slice(2), 'where the listing goes on')
   },
 
   'after close every call is refused with fault closed': async ({ open }) => {
@@ -856,7 +901,7 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     await insert(store, sampleEntry())
     const lastCall = store.replace(sampleEntry({ version: 2, state: 'succeeded' }))
     const closing = store.close()
-    same(await lastCall, true, 'a call that was open when it was closed')
+    assertEqual(await lastCall, true, 'a call that was open when it was closed')
     await closing
     await store.close()
     const entry = sampleEntry({ operationId: 'order-2' })
@@ -872,33 +917,33 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
       remove: () => store.remove([sampleEntry({ version: 2, state: 'succeeded' })]),
       knowsSinceMs: () => store.knowsSinceMs('charge'),
     }
-    for (const [name, call] of Object.entries(calls)) await refuses(call, 'closed', name)
+    for (const [name, call] of Object.entries(calls)) await assertFault(call, 'closed', name)
   },
 
   'a store closed before its first use has no effect and is closed': async ({ open }) => {
     const store = await open()
     await store.close()
-    await refuses(() => store.knowsSinceMs('charge'), 'closed', 'knowsSinceMs')
+    await assertFault(() => store.knowsSinceMs('charge'), 'closed', 'knowsSinceMs')
   },
 
   'closing one store leaves the others open': async ({ place, open }) => {
     if (!place.keeps) return
-    const one = await open()
+    const first = await open()
     const other = await open()
-    await insert(one, sampleEntry())
-    await one.close()
-    same(await other.get(sampleEntry().endpoint, sampleEntry().key), sampleEntry(), 'get')
-    same(await other.replace(sampleEntry({ version: 2 })), true, 'replace')
+    await insert(first, sampleEntry())
+    await first.close()
+    assertEqual(await other.get(sampleEntry().endpoint, sampleEntry().key), sampleEntry(), 'get')
+    assertEqual(await other.replace(sampleEntry({ version: 2 })), true, 'replace')
   },
 
   'all stores of a process have the same owner, and it is not gone': async ({ open }) => {
-    const one = await open()
+    const first = await open()
     const other = await open()
-    check(typeof one.owner === 'string' && one.owner !== '', 'owner is a text')
-    same(other.owner, one.owner, 'owner of the other')
-    same(await one.isGone(one.owner), false, 'whether it is gone itself')
+    assert(typeof first.owner === 'string' && first.owner !== '', 'owner is a text')
+    assertEqual(other.owner, first.owner, 'owner of the other')
+    assertEqual(await first.isGone(first.owner), false, 'whether it is gone itself')
     for (const stranger of ['', 'somebody', '1', 'x'.repeat(1000)])
-      same(await one.isGone(stranger), false, 'whether a stranger is gone')
+      assertEqual(await first.isGone(stranger), false, 'whether a stranger is gone')
   },
 
   'unreadable rows are counted, block only their own name, and stay unchanged': async ({ place, open }) => {
@@ -911,22 +956,26 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     await place.editText(newer, () => '[999,{"of":"later"}]')
     await place.editText(torn, (text) => text.slice(0, text.length / 2))
     const read = async (): Promise<void> => {
-      same(await store.list({}, 10), { entries: [readable], unreadable: 2 }, 'list')
-      same(await store.listDeliverable(readable, 10), { entries: [readable], unreadable: 2 }, 'listDeliverable')
+      assertEqual(await store.list({}, 10), { entries: [readable], unreadable: 2 }, 'list')
+      assertEqual(await store.listDeliverable(readable, 10), { entries: [readable], unreadable: 2 }, 'listDeliverable')
       const counted = await countUnreadable((after) => store.list({}, 1, after))
-      same(counted, 2, 'list in pages of one')
-      await refuses(() => store.get(newer.endpoint, newer.key), 'newer-format', 'get of a newer one')
-      await refuses(() => store.get(torn.endpoint, torn.key), 'damaged', 'get of a torn one')
-      await refuses(() => store.history(newer), 'newer-format', 'history of a newer one')
-      await refuses(() => store.getByKey(newer.key), 'newer-format', 'getByKey of a newer one')
+      assertEqual(counted, 2, 'list in pages of one')
+      await assertFault(() => store.get(newer.endpoint, newer.key), 'newer-format', 'get of a newer one')
+      await assertFault(() => store.get(torn.endpoint, torn.key), 'damaged', 'get of a torn one')
+      await assertFault(() => store.history(newer), 'newer-format', 'history of a newer one')
+      await assertFault(() => store.getByKey(newer.key), 'newer-format', 'getByKey of a newer one')
     }
     await read()
-    await refuses(() => store.insert(newer, []), 'newer-format', 'insert over a newer one')
-    await refuses(() => store.insert(sampleEntry({ revision: 2 }), []), 'newer-format', 'next revision of a newer one')
-    await refuses(() => store.insert(torn, []), 'damaged', 'insert over a torn one')
+    await assertFault(() => store.insert(newer, []), 'newer-format', 'insert over a newer one')
+    await assertFault(
+      () => store.insert(sampleEntry({ revision: 2 }), []),
+      'newer-format',
+      'next revision of a newer one',
+    )
+    await assertFault(() => store.insert(torn, []), 'damaged', 'insert over a torn one')
     await insert(store, sampleEntry({ operationId: 'order-4', state: 'succeeded', scope: 'org_2/test' }))
-    same((await store.listDeliverable(readable, 10)).unreadable, 2, 'unreadable afterwards')
-    await refuses(() => store.get(newer.endpoint, newer.key), 'newer-format', 'the newer one afterwards')
+    assertEqual((await store.listDeliverable(readable, 10)).unreadable, 2, 'unreadable afterwards')
+    await assertFault(() => store.get(newer.endpoint, newer.key), 'newer-format', 'the newer one afterwards')
   },
 
   'a row whose text differs from its columns or is incomplete counts as damaged, not as absent': async ({
@@ -945,24 +994,29 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
       ['state', ({ state }) => state, 'unknown'],
       ['attempt', () => attempt, null],
     ]
-    for (const [index, [what, partOf, other]] of parts.entries()) {
+    for (const [index, [label, pickPart, other]] of parts.entries()) {
       const entry = { ...sampleEntry({ operationId: `order-${index}` }), attempts: [attempt] }
       await insert(store, entry)
-      const part = JSON.stringify(partOf(entry))
+      const part = JSON.stringify(pickPart(entry))
       await place.editText(entry, (text) => {
-        check(text.includes(part), `the text has the ${what}`)
+        assert(text.includes(part), `the text has the ${label}`)
         return text.replace(part, JSON.stringify(other))
       })
-      await refuses(() => store.get(entry.endpoint, entry.key), 'damaged', `get, another ${what}`, entry.key)
-      await refuses(() => store.getByKey(entry.key), 'damaged', `getByKey, another ${what}`, entry.key)
-      await refuses(() => store.history(entry), 'damaged', `history, another ${what}`, entry.key)
-      await refuses(() => store.insert(entry, []), 'damaged', `insert, another ${what}`, entry.key)
+      await assertFault(() => store.get(entry.endpoint, entry.key), 'damaged', `get, another ${label}`, entry.key)
+      await assertFault(() => store.getByKey(entry.key), 'damaged', `getByKey, another ${label}`, entry.key)
+      await assertFault(() => store.history(entry), 'damaged', `history, another ${label}`, entry.key)
+      await assertFault(() => store.insert(entry, []), 'damaged', `insert, another ${label}`, entry.key)
       const next = sampleEntry({ operationId: entry.operationId, revision: 2 })
-      await refuses(() => store.insert(next, []), 'damaged', `insert of the next revision, another ${what}`, entry.key)
+      await assertFault(
+        () => store.insert(next, []),
+        'damaged',
+        `insert of the next revision, another ${label}`,
+        entry.key,
+      )
     }
     const unreadable = { entries: [], unreadable: parts.length }
-    same(await store.list({}, 100), unreadable, 'list')
-    same(await store.listDeliverable(sampleEntry(), 100), unreadable, 'listDeliverable')
+    assertEqual(await store.list({}, 100), unreadable, 'list')
+    assertEqual(await store.listDeliverable(sampleEntry(), 100), unreadable, 'listDeliverable')
   },
 
   'an entry from get can be replaced by its next version': async ({ place, open }) => {
@@ -972,18 +1026,19 @@ const CASES: Readonly<Record<string, (site: Site) => Promise<void>>> = {
     await insert(store, entry)
     await place.editText(entry, (text) => text.replace('41', '42'))
     // A journal that stores the version only inside the serialized entry cannot have a version mismatch.
-    const given = await store.get(entry.endpoint, entry.key).catch(() => undefined)
-    if (given) same(await store.replace({ ...given, version: given.version + 1 }), true, 'replace of what was given')
-    else await refuses(() => store.get(entry.endpoint, entry.key), 'damaged', 'get', entry.key)
+    const loaded = await store.get(entry.endpoint, entry.key).catch(() => undefined)
+    if (loaded)
+      assertEqual(await store.replace({ ...loaded, version: loaded.version + 1 }), true, 'replace of what was given')
+    else await assertFault(() => store.get(entry.endpoint, entry.key), 'damaged', 'get', entry.key)
   },
 }
 
 async function insert(store: JournalStore, entry: JournalEntry): Promise<void> {
-  same(await store.insert(entry, []), { inserted: true }, `insert of ${entry.operationId}`)
+  assertEqual(await store.insert(entry, []), { inserted: true }, `insert of ${entry.operationId}`)
 }
 
 /** Entries that have changed over time: pruned, looked up, contradicted. */
-function grown(): readonly JournalEntry[] {
+function buildChangedEntries(): readonly JournalEntry[] {
   const [pruned, found, contradicted] = ['pruned', 'found', 'contradicted'].map((operationId) =>
     sampleEntry({ operationId, state: 'succeeded' }),
   ) as [JournalEntry, JournalEntry, JournalEntry]
@@ -1014,18 +1069,18 @@ async function fill(store: JournalStore, count: number, sample: Sample): Promise
 
 async function collect(page: (after: string | undefined) => Promise<Page>, limit = Infinity): Promise<JournalEntry[]> {
   const entries: JournalEntry[] = []
-  await walk(page, (one) => {
-    check(one.entries.length <= limit, `a page of ${one.entries.length} entries, the limit is ${limit}`)
-    same(one.unreadable, 0, 'unreadable')
-    entries.push(...one.entries)
+  await walk(page, (result) => {
+    assert(result.entries.length <= limit, `a page of ${result.entries.length} entries, the limit is ${limit}`)
+    assertEqual(result.unreadable, 0, 'unreadable')
+    entries.push(...result.entries)
   })
   return entries
 }
 
 async function countUnreadable(page: (after: string | undefined) => Promise<Page>): Promise<number> {
   let count = 0
-  await walk(page, (one) => {
-    count += one.unreadable
+  await walk(page, (result) => {
+    count += result.unreadable
   })
   return count
 }
@@ -1033,15 +1088,15 @@ async function countUnreadable(page: (after: string | undefined) => Promise<Page
 async function walk(page: (after: string | undefined) => Promise<Page>, visit: (page: Page) => void): Promise<void> {
   let after: string | undefined
   for (let turn = 0; turn < 1000; turn++) {
-    const one = await page(after)
-    visit(one)
-    if (one.next === undefined) return
-    after = one.next
+    const result = await page(after)
+    visit(result)
+    if (result.next === undefined) return
+    after = result.next
   }
   throw new Error('The pages have no end.')
 }
 
-function fits(entry: JournalEntry, filter: ListFilter): boolean {
+function matchesFilter(entry: JournalEntry, filter: ListFilter): boolean {
   const isField = (name: 'endpoint' | 'scope' | 'kind' | 'operationId'): boolean =>
     filter[name] === undefined || filter[name] === entry[name]
   return (
@@ -1053,12 +1108,12 @@ function fits(entry: JournalEntry, filter: ListFilter): boolean {
   )
 }
 
-function seenOf({ endpoint, key, version }: JournalEntry): Seen {
+function toSeen({ endpoint, key, version }: JournalEntry): Seen {
   return { endpoint, key, version }
 }
 
 /** Mutates an entry, including nested fields, as a careless caller might. */
-function spoil(entry: JournalEntry): void {
+function mutate(entry: JournalEntry): void {
   const open = entry as unknown as {
     version: number
     request: { body: string }
@@ -1079,26 +1134,26 @@ function pick<T>(list: readonly T[], index: number): T {
   return list[index % list.length] as T
 }
 
-function check(holds: boolean, what: string): void {
-  if (!holds) throw new Error(what)
+function assert(holds: boolean, label: string): void {
+  if (!holds) throw new Error(label)
 }
 
-function same(actual: unknown, expected: unknown, what: string): void {
-  const [one, other] = [textOf(actual), textOf(expected)]
-  check(one === other, `${what}:\n  is        ${cut(one)}\n  should be ${cut(other)}`)
+function assertEqual(actual: unknown, expected: unknown, label: string): void {
+  const [actualText, other] = [serialize(actual), serialize(expected)]
+  assert(actualText === other, `${label}:\n  is        ${truncate(actualText)}\n  should be ${truncate(other)}`)
 }
 
 /** Compares ignoring order, for results whose order the contract does not guarantee. */
-function sameSet(actual: readonly unknown[], expected: readonly unknown[], what: string): void {
-  same(actual.map(textOf).toSorted(), expected.map(textOf).toSorted(), what)
+function assertSameItems(actual: readonly unknown[], expected: readonly unknown[], label: string): void {
+  assertEqual(actual.map(serialize).toSorted(), expected.map(serialize).toSorted(), label)
 }
 
-function cut(text: string): string {
+function truncate(text: string): string {
   return text.length > 2000 ? `${text.slice(0, 2000)} …` : text
 }
 
 /** Serializes a value independently of property order. A missing property equals an `undefined` one. */
-function textOf(value: unknown): string {
+function serialize(value: unknown): string {
   return (
     JSON.stringify(value, (_, part: unknown) =>
       typeof part === 'object' && part !== null && !Array.isArray(part)
@@ -1109,18 +1164,18 @@ function textOf(value: unknown): string {
 }
 
 /** @param named a string that the error message must contain */
-async function refuses(call: () => Promise<unknown>, fault: string, what: string, named = ''): Promise<void> {
-  let answer: unknown
+async function assertFault(call: () => Promise<unknown>, fault: string, label: string, named = ''): Promise<void> {
+  let result: unknown
   try {
-    answer = await call()
+    result = await call()
   } catch (error) {
-    const { code, fault: given } = error as { code?: unknown; fault?: unknown }
-    check(
-      code === 'ERR_JOURNAL_UNAVAILABLE' && given === fault,
-      `${what}: refused with ${String(given)} (${String(error)}), should be ${fault}`,
+    const { code, fault: actualFault } = error as { code?: unknown; fault?: unknown }
+    assert(
+      code === 'ERR_JOURNAL_UNAVAILABLE' && actualFault === fault,
+      `${label}: refused with ${String(actualFault)} (${String(error)}), should be ${fault}`,
     )
-    check(String(error).includes(named), `${what}: ${String(error)} does not name ${named}`)
+    assert(String(error).includes(named), `${label}: ${String(error)} does not name ${named}`)
     return
   }
-  throw new Error(`${what}: gave ${cut(textOf(answer))}, should have been refused with fault ${fault}`)
+  throw new Error(`${label}: gave ${truncate(serialize(result))}, should have been refused with fault ${fault}`)
 }

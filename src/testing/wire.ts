@@ -40,7 +40,7 @@ export type Delivery =
   | ({ readonly how: 'stalled'; readonly after: 'nothing' | 'headers' } & Reply)
 
 /** Statuses for which `Response` allows no body. */
-const WITHOUT_BODY: ReadonlySet<number> = new Set([204, 205, 304])
+const NULL_BODY_STATUSES: ReadonlySet<number> = new Set([204, 205, 304])
 
 /**
  * Turns a delivery into the result of `fetch`. A network failure rejects with a `TypeError`, as in every runtime. A
@@ -54,7 +54,7 @@ export async function responseOf(delivery: Delivery, signal?: AbortSignal | null
   switch (delivery.how) {
     case 'reply': {
       const { status, body } = delivery
-      return new Response(WITHOUT_BODY.has(status) || body === '' ? null : body, {
+      return new Response(NULL_BODY_STATUSES.has(status) || body === '' ? null : body, {
         status,
         headers: framedHeadersOf(delivery),
       })
@@ -65,11 +65,11 @@ export async function responseOf(delivery: Delivery, signal?: AbortSignal | null
       throw new TypeError('fetch failed')
     case 'cut': {
       const { status, body, keepBytes } = delivery
-      return new Response(brokenBody(body, keepBytes), { status, headers: framedHeadersOf(delivery) })
+      return new Response(createTruncatedBody(body, keepBytes), { status, headers: framedHeadersOf(delivery) })
     }
     case 'stalled': {
       if (delivery.after === 'nothing') return unlessAborted(new Promise<never>(() => {}), signal)
-      return new Response(silentBody(signal), { status: delivery.status, headers: framedHeadersOf(delivery) })
+      return new Response(createStalledBody(signal), { status: delivery.status, headers: framedHeadersOf(delivery) })
     }
   }
 }
@@ -81,7 +81,7 @@ export async function responseOf(delivery: Delivery, signal?: AbortSignal | null
 export function framedHeadersOf(delivery: Extract<Delivery, Reply>): Record<string, string> {
   const { status, headers, body, how } = delivery
   if (how === 'cut' && delivery.framing === 'chunked') return { ...headers, 'transfer-encoding': 'chunked' }
-  if (WITHOUT_BODY.has(status)) return headers
+  if (NULL_BODY_STATUSES.has(status)) return headers
   // Declare at least 1 byte: with a length of 0, a stalled response would be complete.
   const bytes = Math.max(new TextEncoder().encode(body).length, how === 'stalled' ? 1 : 0)
   return { ...headers, 'content-length': String(bytes) }
@@ -98,17 +98,17 @@ export function unlessAborted<T>(promise: Promise<T>, signal?: AbortSignal | nul
   })
 }
 
-function brokenBody(body: string, keepBytes: number): ReadableStream<Uint8Array> {
-  const kept = new TextEncoder().encode(body).slice(0, keepBytes)
-  let given = kept.length === 0
+function createTruncatedBody(body: string, keepBytes: number): ReadableStream<Uint8Array> {
+  const bytes = new TextEncoder().encode(body).slice(0, keepBytes)
+  let isSent = bytes.length === 0
   return new ReadableStream<Uint8Array>(
     {
       pull(controller) {
-        if (given) {
+        if (isSent) {
           controller.error(new TypeError('terminated'))
         } else {
-          given = true
-          controller.enqueue(kept)
+          isSent = true
+          controller.enqueue(bytes)
         }
       },
     },
@@ -117,7 +117,7 @@ function brokenBody(body: string, keepBytes: number): ReadableStream<Uint8Array>
   )
 }
 
-function silentBody(signal?: AbortSignal | null): ReadableStream<Uint8Array> {
+function createStalledBody(signal?: AbortSignal | null): ReadableStream<Uint8Array> {
   let giveUp = (): void => {}
   return new ReadableStream<Uint8Array>({
     start(controller) {

@@ -136,13 +136,13 @@ function toStandardReply(reply: HttpReply, kind: string, key: string): HttpReply
  * Maps a receipt's fields to the request's names. BuildBase reports 0 for a duplicate, which must not count as a
  * mismatch.
  */
-function toReceiptFields(said: JsonObject, kind: string): JsonObject | undefined {
-  const counted = kind === 'usage' ? (said['used'] ?? said['quantity']) : said['consumed']
+function toReceiptFields(data: JsonObject, kind: string): JsonObject | undefined {
+  const counted = kind === 'usage' ? (data['used'] ?? data['quantity']) : data['consumed']
   if (counted === undefined) return undefined
   const repeated = counted === 0 ? null : counted
   return kind === 'usage'
-    ? { ...said, quantity: repeated, standing: said }
-    : { ...said, amount: repeated, balance: said['balanceAfter'] ?? null }
+    ? { ...data, quantity: repeated, standing: data }
+    : { ...data, amount: repeated, balance: data['balanceAfter'] ?? null }
 }
 
 /**
@@ -168,8 +168,8 @@ const LOOK_UP: DialectLookUp = {
     kind === 'credits' ? path.replace(/consume$/, `transactions?limit=${MAX_ITEMS}`) : undefined,
   read(reply, { key, definition }) {
     const json = reply.status === 200 ? readJsonBody(reply) : undefined
-    const said = isJsonObject(json?.['data']) ? json['data'] : json
-    const debits = Array.isArray(said?.['docs']) ? said['docs'].filter(isJsonObject) : []
+    const data = isJsonObject(json?.['data']) ? json['data'] : json
+    const debits = Array.isArray(data?.['docs']) ? data['docs'].filter(isJsonObject) : []
     const debit = debits.find(({ metadata }) => isJsonObject(metadata) && metadata[KEY_IN_METADATA] === key)
     const receipt = debit && definition.readReceipt(toDebitReceiptFields(debit))
     return receipt ? { found: 'applied', receipt } : { found: 'unclear' }

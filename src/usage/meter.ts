@@ -280,16 +280,16 @@ class Counter {
   /** The next version of the open batch, or the first of a new one. */
   #buildNextVersion(callers: readonly Caller[]): BatchVersion {
     const { id, dated, flushAt, flushEveryMs } = this.#settings
-    const kept = this.#stored
+    const stored = this.#stored
     const nowMs = this.#journal.clock.nowMs()
-    const before = kept?.params ?? { ...this.#settings.params, occurredAt: dated ? new Date(nowMs) : undefined }
+    const before = stored?.params ?? { ...this.#settings.params, occurredAt: dated ? new Date(nowMs) : undefined }
     const quantity = callers.map((caller) => caller.quantity).reduce(addQuantities, before.quantity)
     const params = { ...before, quantity }
-    const counts = (kept?.counts ?? 0) + callers.filter(({ isFlush }) => !isFlush).length
+    const counts = (stored?.counts ?? 0) + callers.filter(({ isFlush }) => !isFlush).length
     const isLast = counts >= flushAt || callers.some(({ isFlush }) => isFlush)
-    const operationId = kept?.entry.operationId ?? `${id}:${randomOperationId()}`
+    const operationId = stored?.entry.operationId ?? `${id}:${randomOperationId()}`
     const draft = this.#client.draftOf(params, operationId)
-    const entry = kept?.entry ?? { ...initEntry(draft, nowMs), version: 0, nextAttemptAtMs: nowMs + flushEveryMs }
+    const entry = stored?.entry ?? { ...initEntry(draft, nowMs), version: 0, nextAttemptAtMs: nowMs + flushEveryMs }
     return { entry: updateUnsentRequest(entry, draft, nowMs, isLast ? nowMs : undefined), params, counts, isLast }
   }
 

@@ -52,7 +52,7 @@ export function standardBatches(options: StandardBatchesOptions = {}): BatchRule
     read(reply) {
       const replies = readJsonBody(reply)?.['items']
       if (reply.status !== 200 || !Array.isArray(replies)) return undefined
-      return replies.flatMap((one: JsonValue) => (isJsonObject(one) ? parseItemReply(one) : []))
+      return replies.flatMap((item: JsonValue) => (isJsonObject(item) ? parseItemReply(item) : []))
     },
     refusesWhole(reply) {
       if (NOT_ACCEPTED_REASONS[reply.status] !== undefined) return true
@@ -63,10 +63,10 @@ export function standardBatches(options: StandardBatchesOptions = {}): BatchRule
   }
 }
 
-function parseItemReply(one: JsonObject): ItemReply | [] {
-  const { key, status, body } = one
+function parseItemReply(item: JsonObject): ItemReply | [] {
+  const { key, status, body } = item
   if (typeof key !== 'string') return []
-  const headers = isJsonObject(one['headers']) ? one['headers'] : {}
+  const headers = isJsonObject(item['headers']) ? item['headers'] : {}
   return {
     key,
     // `Response` throws for status 0, so the item counts as lost.

@@ -156,8 +156,8 @@ export function usageDialect(receiver: UsageReceiver): Dialect {
 
 function checkReceiver(receiver: UsageReceiver): void {
   const ofRequest = ['contentType', 'path', 'wrap']
-  const own = ['acceptanceMs', 'batch', 'event', 'isCounted', 'isRefused', 'keyField', 'keyRetentionMs', 'name']
-  assertKnownOptions(receiver, [...ofRequest, ...own], '')
+  const optionNames = ['acceptanceMs', 'batch', 'event', 'isCounted', 'isRefused', 'keyField', 'keyRetentionMs', 'name']
+  assertKnownOptions(receiver, [...ofRequest, ...optionNames], '')
   const { wrap = ['', ''], batch } = receiver
   readName(receiver.name, 'name')
   readName(receiver.keyField, 'keyField')
@@ -201,12 +201,12 @@ function classify(receiver: UsageReceiver, spoken: Dialect, reply: HttpReply, as
   const { status, headers } = reply
   const withoutBody = spoken.classify({ ...reply, body: '' }, asked)
   if (reply.isRedirect || status >= 500 || status === 408 || NOT_ACCEPTED_REASONS[status]) return withoutBody
-  const said = { ...readContent(reply), key: asked.key, index: 0, count: 1 }
-  const { json } = said
+  const result = { ...readContent(reply), key: asked.key, index: 0, count: 1 }
+  const { json } = result
   const type = headers['content-type']
-  if (type === COUNTED_TYPE || (type !== REJECTED_TYPE && receiver.isCounted(said)))
+  if (type === COUNTED_TYPE || (type !== REJECTED_TYPE && receiver.isCounted(result)))
     return { kind: 'succeeded', receipt: { id: asked.key, reply: json } }
-  const isNamed = type === REJECTED_TYPE || receiver.isRefused?.(said)
+  const isNamed = type === REJECTED_TYPE || receiver.isRefused?.(result)
   if (!isNamed && (status < 400 || MISROUTED_STATUSES.includes(status) || !readJsonBody(reply))) return withoutBody
   // Many APIs reject without an `error` field.
   const { code = json['code'], message = json['message'] ?? json['detail'] } = readError(reply) ?? {}
@@ -247,15 +247,15 @@ function createBatchRules(
     after,
     textOf: ({ body }) => eventIn(body),
     read: (reply, items) =>
-      forEach(reply, items).flatMap((said) => {
-        const type = receiver.isCounted(said) ? COUNTED_TYPE : receiver.isRefused?.(said) && REJECTED_TYPE
+      forEach(reply, items).flatMap((result) => {
+        const type = receiver.isCounted(result) ? COUNTED_TYPE : receiver.isRefused?.(result) && REJECTED_TYPE
         // Keep the body only for a rejection, which needs its reason. Otherwise every entry would store the whole batch
         // response.
         const body = type === REJECTED_TYPE ? reply.body : ''
-        return type ? { key: said.key, status: reply.status, headers: { 'content-type': type }, body } : []
+        return type ? { key: result.key, status: reply.status, headers: { 'content-type': type }, body } : []
       }),
     refusesWhole: ({ status }) => NOT_ACCEPTED_REASONS[status] !== undefined,
     refusedKeys: (reply, items) =>
-      forEach(reply, items).flatMap((said) => (receiver.isRefused?.(said) ? said.key : [])),
+      forEach(reply, items).flatMap((result) => (receiver.isRefused?.(result) ? result.key : [])),
   }
 }

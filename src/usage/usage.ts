@@ -227,9 +227,9 @@ export function polar(options: CustomerUsageOptions = {}): BatchDialect {
 
 function readUsageOptions(
   options: CustomerUsageOptions,
-  ...more: readonly string[]
+  ...extraFields: readonly string[]
 ): { valueField: string; customerField: string; keyRetentionMs: number | undefined } {
-  assertKnownOptions(options, ['keyRetentionMs', 'valueField', ...more], '')
+  assertKnownOptions(options, ['keyRetentionMs', 'valueField', ...extraFields], '')
   const { valueField = 'value', customerField = 'external_customer_id', keyRetentionMs } = options
   const fields = ['customer_id', 'external_customer_id']
   mustBe(fields.includes(customerField), 'customerField', fields.join(' or '))
@@ -238,7 +238,7 @@ function readUsageOptions(
 
 /** The values of one field in an object or a list of objects, as one flat list. */
 function pluckValues(objects: JsonValue | undefined, field: string): JsonValue[] {
-  return [objects].flat().flatMap((one) => (isJsonObject(one) ? (one[field] ?? []) : []))
+  return [objects].flat().flatMap((object) => (isJsonObject(object) ? (object[field] ?? []) : []))
 }
 
 /** Orb and Polar accept a quantity as a string, but sum only numbers. */

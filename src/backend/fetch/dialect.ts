@@ -174,8 +174,8 @@ function createSdkLookUp(api: SdkApi, lookUp: SdkLookUp): DialectLookUp {
     },
     read(reply, { key }) {
       const json = reply.status === 200 ? parseReceived(reply.body) : undefined
-      const made = isJsonObject(json) ? lookUp.read(json, key) : undefined
-      const receipt = made && parseSdkReceipt(api, { ...reply, body: JSON.stringify(made) }, key)
+      const match = isJsonObject(json) ? lookUp.read(json, key) : undefined
+      const receipt = match && parseSdkReceipt(api, { ...reply, body: JSON.stringify(match) }, key)
       return receipt ? { found: 'applied', receipt } : { found: 'unclear' }
     },
   }

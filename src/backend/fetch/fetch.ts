@@ -167,6 +167,6 @@ function toSdkCallError(cause: BillingError): SdkCallError {
   if (cause instanceof InvalidInputError)
     return new SdkCallError('invalid', `${message} Nothing was written or sent.`, details)
   // The journal is unavailable, so an earlier call with this key may have succeeded.
-  const way = 'The outcome is not known yet. Retry with the same key.'
-  return new SdkCallError('unknown', `${message} ${way}`, details)
+  const advice = 'The outcome is not known yet. Retry with the same key.'
+  return new SdkCallError('unknown', `${message} ${advice}`, details)
 }

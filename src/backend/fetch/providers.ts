@@ -176,8 +176,8 @@ export function stripeApi({ baseUrl = 'https://api.stripe.com' }: ApiOptions = {
         const type = isPayment ? 'payment_intent.succeeded' : STRIPE_EVENTS[path]
         // Allow for request latency and clock skew.
         const from = Math.floor((firstAtMs - 5 * MINUTE_MS) / 1000)
-        const to = Math.ceil((lastAtMs + 10 * MINUTE_MS) / 1000)
-        return type && `v1/events?type=${type}&created[gte]=${from}&created[lte]=${to}&limit=100`
+        const toSeconds = Math.ceil((lastAtMs + 10 * MINUTE_MS) / 1000)
+        return type && `v1/events?type=${type}&created[gte]=${from}&created[lte]=${toSeconds}&limit=100`
       },
       read({ data: events }, key) {
         for (const { request, data } of filterObjects(events)) {

@@ -48,14 +48,14 @@ export async function readSdkRequest(
   if (!(origin + pathname).startsWith(baseUrl)) return passed('other-address')
 
   const headers = new Headers(init?.headers ?? request?.headers)
-  const given = init?.body ?? undefined
+  const sdkBody = init?.body ?? undefined
   const contentType =
-    headers.get('content-type') || (given instanceof URLSearchParams ? FORM_CONTENT_TYPE : NO_CONTENT_TYPE)
+    headers.get('content-type') || (sdkBody instanceof URLSearchParams ? FORM_CONTENT_TYPE : NO_CONTENT_TYPE)
   const isForm = contentType.toLowerCase().startsWith(FORM_CONTENT_TYPE)
   const isText = isForm || /^application\/([\w.-]+\+)?json\b/i.test(contentType)
-  const isStream = typeof given === 'object' && (Symbol.asyncIterator in given || given instanceof FormData)
-  if (isStream || (!isText && (given ?? request?.body))) return passed('file')
-  const body = await (given === undefined && request ? request.clone() : new Response(given)).text()
+  const isStream = typeof sdkBody === 'object' && (Symbol.asyncIterator in sdkBody || sdkBody instanceof FormData)
+  if (isStream || (!isText && (sdkBody ?? request?.body))) return passed('file')
+  const body = await (sdkBody === undefined && request ? request.clone() : new Response(sdkBody)).text()
 
   const fields = parseTopLevelFields(body, isForm)
   const key = api.keyHeader ? headers.get(api.keyHeader) : parseId(fields[api.keyField ?? ''])
@@ -66,7 +66,7 @@ export async function readSdkRequest(
 
   // A stored path cannot be empty.
   const path = (origin + pathname + search).slice(baseUrl.length) || './'
-  const frozen = [...headers].filter(([name]) => api.frozen.some((one) => one.toLowerCase() === name))
+  const frozen = [...headers].filter(([name]) => api.frozen.some((frozenName) => frozenName.toLowerCase() === name))
   // 'the address', 'the header …' and 'the body' are stored in fingerprints and must not change.
   const compared = { ...fields, 'the address': `${method} ${path}` } as Record<string, JsonObject[string]>
   for (const [name, value] of frozen) if (!/version|authenticate/.test(name)) compared[`the header ${name}`] = value

@@ -53,22 +53,22 @@ export function captureResponses(
     // The core always sets a key header and a content type, but the SDK's request may have had neither.
     if (!api.keyHeader) delete sent[keyHeader]
     if (sent['content-type'] === NO_CONTENT_TYPE) delete sent['content-type']
-    const tell = (reply?: ReplyText): void => {
+    const notifyCalls = (reply?: ReplyText): void => {
       for (const call of waiting) if (call.write.key === key) Object.assign(call, { hasSent: true, reply })
     }
-    tell()
+    notifyCalls()
     const response = await send(url, { ...init, headers: sent, body: init?.body || null }, mayLeave)
     // Decode a 4xx leniently. A decoding error would look like a network error and cause a retry.
     const body = new TextDecoder('utf-8', { fatal: !isClientError(response) }).decode(await readLimitedBody(response))
     const headers = Object.fromEntries([...response.headers].filter(([name]) => !ENCODING_HEADERS.includes(name)))
     const reply = { status: response.status, headers, body }
-    tell(reply)
+    notifyCalls(reply)
     // The core reads these two headers under Stripe's names.
-    const marks = {
+    const stripeHeaders = {
       'idempotent-replayed': response.headers.get(api.replayHeader ?? 'idempotent-replayed') ?? '',
       'stripe-should-retry': (api.stopHeader && response.headers.get(api.stopHeader)) ?? '',
     }
-    return toFetchResponse({ ...reply, headers: { ...headers, ...marks } })
+    return toFetchResponse({ ...reply, headers: { ...headers, ...stripeHeaders } })
   }
 }
 
@@ -85,9 +85,9 @@ export async function buildSdkResponse(
 ): Promise<Response> {
   const failure = (kind: SdkErrorKind, ...sentences: (string | undefined)[]): SdkCallError =>
     new SdkCallError(kind, sentences.join(' ').trim(), { sentByThisCall: hasSent, entry: toEntryGlimpse(entry) })
-  const ended = (why: string): SdkCallError =>
+  const unknownOutcome = (why: string): SdkCallError =>
     failure('unknown', `The outcome is unknown, and ${why}. It is not retried. Look it up at the provider.`)
-  if (entry.contradiction) throw ended('two results contradict each other')
+  if (entry.contradiction) throw unknownOutcome('two results contradict each other')
   // Pass on any valid 2xx, even a decline that cannot settle the entry yet.
   if (reply && parseSdkReceipt(api, reply, entry.key)) return toFetchResponse(reply)
   // Use our captured response only if it matches the last attempt, which another process may have made.
@@ -95,10 +95,10 @@ export async function buildSdkResponse(
   switch (entry.state) {
     case 'succeeded': {
       const { httpStatus, redactedBody, httpBody = redactedBody } = entry.receipt.reply
-      const kept = typeof httpBody === 'string' ? httpBody : undefined
+      const storedBody = typeof httpBody === 'string' ? httpBody : undefined
       // An object from a lookup may be in the format of another API version, so prefer to fetch it again.
-      const isExact = kept !== undefined && entry.attempts.some(({ result }) => result === 'succeeded')
-      const body = isExact ? kept : ((await refetchObject(parts, api, entry, write)) ?? kept)
+      const isExact = storedBody !== undefined && entry.attempts.some(({ result }) => result === 'succeeded')
+      const body = isExact ? storedBody : ((await refetchObject(parts, api, entry, write)) ?? storedBody)
       if (body === undefined)
         throw failure(
           'done',
@@ -110,19 +110,19 @@ export async function buildSdkResponse(
       return toFetchResponse({ status: typeof httpStatus === 'number' ? httpStatus : 200, headers, body })
     }
     case 'rejected': {
-      const { kind, status, reply: said } = entry.rejection
-      if (kind === 'not-applied' || !said)
+      const { kind, status, reply: errorBody } = entry.rejection
+      if (kind === 'not-applied' || !errorBody)
         throw failure('not-done', 'The request had no effect. Call again to send it.')
-      return last ?? Response.json(said, { status })
+      return last ?? Response.json(errorBody, { status })
     }
     case 'canceled':
       if (last) return last
       throw failure('not-done', 'The request had no effect. Call again to send it.', hint)
     case 'unknown':
-      if (entry.reason === 'recorded-failure') throw ended('the provider has stored a failure under the key')
-      if (entry.reason === 'keeps-failing') throw ended('its attempts have kept failing')
-      if (entry.reason === 'superseded') throw ended('a request to cancel it was made')
-      if (entry.reason !== 'key-conflict') throw ended('the key may have expired at the provider')
+      if (entry.reason === 'recorded-failure') throw unknownOutcome('the provider has stored a failure under the key')
+      if (entry.reason === 'keeps-failing') throw unknownOutcome('its attempts have kept failing')
+      if (entry.reason === 'superseded') throw unknownOutcome('a request to cancel it was made')
+      if (entry.reason !== 'key-conflict') throw unknownOutcome('the key may have expired at the provider')
       if (last) return last
       throw failure('conflict', `The provider has seen the key ${entry.key} with other parameters. Look it up there.`)
     case 'pending':
@@ -130,8 +130,8 @@ export async function buildSdkResponse(
     case 'accepted':
       break
   }
-  const words = 'The outcome is not known yet. The request is retried with the same key.'
-  throw failure('unknown', words, 'Do not repeat it with another key or by hand.', hint)
+  const explanation = 'The outcome is not known yet. The request is retried with the same key.'
+  throw failure('unknown', explanation, 'Do not repeat it with another key or by hand.', hint)
 }
 
 /** Fetches the current state of the object that a write created. Returns `undefined` if that is not possible. */
@@ -144,10 +144,10 @@ async function refetchObject(
   const { id } = entry.receipt
   const path = id === entry.key ? undefined : api.readPath?.(write.path, encodeURIComponent(id), write.body)
   if (!path) return undefined
-  const login = await receiver.getCredentials(entry)
-  if ('held' in login) return undefined
+  const credentials = await receiver.getCredentials(entry)
+  if ('held' in credentials) return undefined
   const request = { method: 'GET', path, headers: write.frozen, body: null, contentType: null, keyHeader: null }
-  const reply = await receiver.send({ request, freshHeaders: login.headers })
+  const reply = await receiver.send({ request, freshHeaders: credentials.headers })
   return reply !== 'not-sent' && reply.kind === 'http' && parseSdkReceipt(api, reply, entry.key)?.id === id
     ? reply.body
     : undefined

@@ -27,7 +27,7 @@ export async function withStoredKey(
   return { ...write, key, fingerprint, body: replaceKey(write, keyField, key) }
 }
 
-function replaceKey({ body, key: given }: SdkWrite, field: string, key: string): string {
+function replaceKey({ body, key: sdkKey }: SdkWrite, field: string, key: string): string {
   if (parseReceived(body) === undefined) {
     const form = new URLSearchParams(body)
     form.set(field, key)
@@ -37,6 +37,6 @@ function replaceKey({ body, key: given }: SdkWrite, field: string, key: string):
   return body.replaceAll(
     /("(?:[^"\\]|\\.)*")(?:\s*:\s*("(?:[^"\\]|\\.)*"))?/g,
     (member, name: string, value?: string) =>
-      value && JSON.parse(name) === field && JSON.parse(value) === given ? `${name}:${JSON.stringify(key)}` : member,
+      value && JSON.parse(name) === field && JSON.parse(value) === sdkKey ? `${name}:${JSON.stringify(key)}` : member,
   )
 }

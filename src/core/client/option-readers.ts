@@ -16,12 +16,12 @@ export function readMs<D extends number | undefined>(
   value: unknown,
   name: string,
   defaultMs: D,
-  leastMs: number,
-  mostMs: number = 2 ** 31 - 1,
+  minMs: number,
+  maxMs: number = 2 ** 31 - 1,
 ): number | D {
   if (value === undefined) return defaultMs
-  const isRight = typeof value === 'number' && value >= leastMs && value <= mostMs
-  if (!isRight) throwInvalid(name, `must be a number of milliseconds from ${leastMs} to ${mostMs}`)
+  const isRight = typeof value === 'number' && value >= minMs && value <= maxMs
+  if (!isRight) throwInvalid(name, `must be a number of milliseconds from ${minMs} to ${maxMs}`)
   return value
 }
 
@@ -29,11 +29,11 @@ export function readInteger<D extends number | undefined>(
   value: unknown,
   name: string,
   byDefault: D,
-  least: number,
-  most: number,
+  min: number,
+  max: number,
 ): number | D {
   if (value === undefined) return byDefault
-  const isRight = typeof value === 'number' && Number.isInteger(value) && value >= least && value <= most
-  if (!isRight) throwInvalid(name, `must be a whole number from ${least} to ${most}`)
+  const isRight = typeof value === 'number' && Number.isInteger(value) && value >= min && value <= max
+  if (!isRight) throwInvalid(name, `must be a whole number from ${min} to ${max}`)
   return value
 }

@@ -12,11 +12,11 @@ interface ProcessIdentity {
 
 export function getProcessOwner(): string {
   const site = globalThis as { [OWNER]?: string }
-  site[OWNER] ??= textOf(identifyProcess())
+  site[OWNER] ??= formatIdentity(identifyProcess())
   return site[OWNER]
 }
 
-function textOf({ place, pid, threadId }: ProcessIdentity): string {
+function formatIdentity({ place, pid, threadId }: ProcessIdentity): string {
   return `${pid}/${threadId}/${crypto.getRandomValues(new Uint32Array(2)).join('-')}/${place}`
 }
 
@@ -43,13 +43,13 @@ function readPidNamespace(): string {
  * is slow but safe. A running process never looks gone. Owners on other machines or in other threads cannot be checked.
  */
 export function isProcessGone(owner: string): boolean {
-  const own = getProcessOwner()
-  if (owner === own) return false
+  const thisOwner = getProcessOwner()
+  if (owner === thisOwner) return false
   const [, pid = '', threadId = '', place = ''] = /^(\d+)\/(\d+)\/[\d-]+\/(.*)$/s.exec(owner) ?? []
-  const here = identifyProcess()
-  if (pid === '' || place !== here.place) return false
+  const self = identifyProcess()
+  if (pid === '' || place !== self.place) return false
   // Our PID and thread ID with another random part means an earlier process that had our PID.
-  if (Number(pid) === here.pid) return Number(threadId) === here.threadId
+  if (Number(pid) === self.pid) return Number(threadId) === self.threadId
   try {
     globalThis.process.kill(Number(pid), 0)
     return false

@@ -24,13 +24,13 @@ export const HEADER_VALUE: RegExp = /^([!-~\x80-\xff]([\t -~\x80-\xff]*[!-~\x80-
  * @throws {InvalidInputError} with the header's name, never its value
  */
 export function readHeaders(
-  given: unknown,
+  input: unknown,
   keyHeaderName: string,
   field = 'headers',
 ): Readonly<Record<string, string>> {
-  mustBe(typeof given === 'object' && given !== null, field, 'an object of strings')
+  mustBe(typeof input === 'object' && input !== null, field, 'an object of strings')
   const read: Record<string, string> = {}
-  const pairs = Symbol.iterator in given ? [...(given as Iterable<[string, unknown]>)] : Object.entries(given)
+  const pairs = Symbol.iterator in input ? [...(input as Iterable<[string, unknown]>)] : Object.entries(input)
   for (const [name, value] of pairs) {
     const lower = name.toLowerCase()
     if (lower === keyHeaderName.toLowerCase() || RESERVED_HEADERS.includes(lower)) {

@@ -75,6 +75,8 @@ export function listLookAlikes(name: string): readonly string[] {
 
 /** The invisible characters in an ID, such as `U+200B`. A plain space counts only if the ID is not trimmed. */
 export function findHiddenCharacters(name: string): readonly string[] {
-  const hidden = (name.match(INVISIBLE) ?? []).filter((one) => one !== ' ' || name !== name.trim())
-  return [...new Set(hidden)].map((one) => `U+${one.codePointAt(0)?.toString(16).toUpperCase().padStart(4, '0')}`)
+  const hidden = (name.match(INVISIBLE) ?? []).filter((character) => character !== ' ' || name !== name.trim())
+  return [...new Set(hidden)].map(
+    (character) => `U+${character.codePointAt(0)?.toString(16).toUpperCase().padStart(4, '0')}`,
+  )
 }

@@ -80,13 +80,8 @@ export function randomOperationId(): OperationId {
   }
 }
 
-export function isSameOperation(one: OperationName, other: OperationName): boolean {
-  return (
-    one.scope === other.scope &&
-    one.kind === other.kind &&
-    one.subject === other.subject &&
-    one.operationId === other.operationId
-  )
+export function isSameOperation(a: OperationName, b: OperationName): boolean {
+  return a.scope === b.scope && a.kind === b.kind && a.subject === b.subject && a.operationId === b.operationId
 }
 
 let encoder: TextEncoder | undefined

@@ -31,8 +31,8 @@ export function readQuantity(value: unknown, field: string): number | string {
  * @returns a number if the sum is a safe integer, or else a decimal string without trailing zeros
  * @throws {InvalidInputError} if the sum has too many digits for a quantity
  */
-export function addQuantities(one: number | string, other: number | string): number | string {
-  const [first, second] = [String(one).split('.'), String(other).split('.')]
+export function addQuantities(a: number | string, b: number | string): number | string {
+  const [first, second] = [String(a).split('.'), String(b).split('.')]
   const decimals = Math.max(first[1]?.length ?? 0, second[1]?.length ?? 0)
   const scaled = ([whole = '', rest = '']: readonly string[]): bigint => BigInt(whole + rest.padEnd(decimals, '0'))
   const digits = String(scaled(first) + scaled(second)).padStart(decimals + 1, '0')

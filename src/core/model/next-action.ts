@@ -44,41 +44,41 @@ export type NextAction =
 const REST: NextAction = { kind: 'rest' }
 
 /** The first rule that matches wins. */
-export function decideNextAction(entry: JournalEntry, at: Situation): NextAction {
-  const { nowMs } = at
+export function decideNextAction(entry: JournalEntry, situation: Situation): NextAction {
+  const { nowMs } = situation
   if (!isDeliverable(entry)) return REST
   // Correct the entry's times first, because all rules below compare them with the clock.
   if (getClockSetBackMs(entry, nowMs) > 0) return toChangeAction({ kind: 'looked-at' })
-  if (isClaimedByOther(entry, at.owner, nowMs) && !at.isClaimVoid) return { kind: 'wait', until: 'free' }
+  if (isClaimedByOther(entry, situation.owner, nowMs) && !situation.isClaimVoid) return { kind: 'wait', until: 'free' }
   // A contradicted revision may have been paid. Sending this one could charge twice, so wait for a manual decision.
-  if (at.others.some((other) => other.contradiction !== null)) return REST
-  const end = findEndEvent(entry, at)
+  if (situation.others.some((other) => other.contradiction !== null)) return REST
+  const end = findEndEvent(entry, situation)
   if (end) return toChangeAction(end)
-  if (!at.knows.kind || !at.isWanted) return REST
-  if (at.waitMs > 0) return { kind: 'wait', until: 'due' }
-  if (!at.isOnline)
+  if (!situation.knows.kind || !situation.isWanted) return REST
+  if (situation.waitMs > 0) return { kind: 'wait', until: 'due' }
+  if (!situation.isOnline)
     return entry.reason === 'offline' ? { kind: 'wait', until: 'online' } : toHoldAction('offline', nowMs)
-  if (at.login === undefined) return { kind: 'ask-for-credentials' }
-  if (at.login === 'at-hand') return { kind: 'send' }
-  return entry.reason === at.login ? REST : toHoldAction(at.login, nowMs)
+  if (situation.login === undefined) return { kind: 'ask-for-credentials' }
+  if (situation.login === 'at-hand') return { kind: 'send' }
+  return entry.reason === situation.login ? REST : toHoldAction(situation.login, nowMs)
 }
 
 /** The event that ends the delivery without another attempt, if there is one. */
-function findEndEvent(entry: DeliverableEntry, at: Situation): EntryEvent | undefined {
+function findEndEvent(entry: DeliverableEntry, situation: Situation): EntryEvent | undefined {
   // Another revision succeeded, or the customer has since chosen another card.
-  const isSuperseded = at.others.some(
-    (other) => other.state === 'succeeded' || (at.takesByName && other.revision > entry.revision),
+  const isSuperseded = situation.others.some(
+    (other) => other.state === 'succeeded' || (situation.takesByName && other.revision > entry.revision),
   )
   if (isSuperseded) {
     return entry.state === 'pending' ? { kind: 'canceled', by: 'superseded' } : { kind: 'ended', reason: 'superseded' }
   }
-  if (isPastSendBefore(entry, at.nowMs)) return { kind: 'canceled', by: 'send-before' }
-  if (isTooLate(entry, at.nowMs)) return { kind: 'canceled', by: 'too-late' }
-  if (isWindowOver(entry, at.nowMs)) {
+  if (isPastSendBefore(entry, situation.nowMs)) return { kind: 'canceled', by: 'send-before' }
+  if (isTooLate(entry, situation.nowMs)) return { kind: 'canceled', by: 'too-late' }
+  if (isWindowOver(entry, situation.nowMs)) {
     const isOfAnother = entry.mayPredateJournal && entry.attemptsBegun === 0
     return { kind: 'ended', reason: isOfAnother ? 'may-predate-journal' : 'window-over' }
   }
-  if (!at.knows.dialect) return { kind: 'ended', reason: 'dialect-missing' }
+  if (!situation.knows.dialect) return { kind: 'ended', reason: 'dialect-missing' }
   // Without an idempotency key, resending a request that may have succeeded could charge twice.
   if (!entry.keyed && entry.state === 'sending') return { kind: 'ended', reason: 'takes-no-key' }
   return undefined

@@ -151,11 +151,11 @@ export function readOperation<P extends object>(
     if (value !== undefined) fields[name] = readJson(value, name)
   }
   // Fingerprint what the caller passed: no defaults, but including parameters that `readParams` renames.
-  const given = params as Readonly<Record<string, unknown>>
+  const record = params as Readonly<Record<string, unknown>>
   const asked = Object.create(null) as Record<string, JsonValue>
   // Inherited fields count too, such as the getters of a class: `readParams` sees them as well.
-  for (const name in fields) if (given[name] !== undefined) asked[name] = fields[name] ?? null
-  for (const [name, value] of Object.entries(given)) if (value !== undefined) asked[name] ??= readJson(value, name)
+  for (const name in fields) if (record[name] !== undefined) asked[name] = fields[name] ?? null
+  for (const [name, value] of Object.entries(record)) if (value !== undefined) asked[name] ??= readJson(value, name)
   const { kind, subject, eventTime } = definition
   const occurredAt = eventTime === undefined ? undefined : fields[eventTime]
   return {

@@ -8,10 +8,10 @@ import type { JsonValue } from './json.ts'
  * @returns `undefined` for invalid JSON, or for more than 1,000 levels of nesting. Without that limit, the stack size
  *   would decide whether a value can be stored.
  */
-export function parseReceived(given: string): JsonValue | undefined {
+export function parseReceived(source: string): JsonValue | undefined {
   try {
     // `trim` also removes a byte order mark.
-    const text = given.trim()
+    const text = source.trim()
     const value = JSON.parse(text) as JsonValue
     // Fast path: too short to be nested that deeply, and without a long number.
     if (text.length < 2000 && !/\de|[\d.]{16}/i.test(text)) return value

@@ -28,12 +28,12 @@ const NOT_PAID_YET = /^(open|(creat|sav|approv|submitt|receiv|(partially)?author
 export function interpretStatus(receipt: object, kind: string, statuses: Statuses = {}): StatusMeaning | undefined {
   const status: unknown = 'status' in receipt ? receipt.status : ''
   if (typeof status !== 'string') return 'applied'
-  const own = Object.keys(statuses).find((name) => normalizeStatus(name) === normalizeStatus(status))
-  const word = normalizeStatus((own !== undefined && statuses[own]) || status)
-  if (FAILED.test(word)) return 'not-applied'
-  if (NEEDS_CUSTOMER.test(word)) return 'requires_action'
-  if (IN_PROGRESS.test(word) || (kind === 'charge' && NOT_PAID_YET.test(word))) return 'processing'
-  return SUCCEEDED.test(word) ? 'applied' : undefined
+  const customName = Object.keys(statuses).find((name) => normalizeStatus(name) === normalizeStatus(status))
+  const normalized = normalizeStatus((customName !== undefined && statuses[customName]) || status)
+  if (FAILED.test(normalized)) return 'not-applied'
+  if (NEEDS_CUSTOMER.test(normalized)) return 'requires_action'
+  if (IN_PROGRESS.test(normalized) || (kind === 'charge' && NOT_PAID_YET.test(normalized))) return 'processing'
+  return SUCCEEDED.test(normalized) ? 'applied' : undefined
 }
 
 function normalizeStatus(status: string): string {

@@ -19,15 +19,15 @@ export function pickExpectedFields(fields: JsonObject, repeated: readonly string
  */
 export function matchesRequest(expected: JsonObject, receipt: Receipt): boolean {
   return Object.entries(expected).every(([name, asked]) => {
-    const said = receipt.reply[name]
-    if (said === undefined || said === null || said === asked) return true
+    const actual = receipt.reply[name]
+    if (actual === undefined || actual === null || actual === asked) return true
     // Some servers return the expanded customer object instead of its ID.
-    if (typeof asked === 'string' && isJsonObject(said)) return parseId(said['id']) === asked
-    const one = toComparable(asked)
-    const other = toComparable(said)
-    if (one === other) return true
-    if (name === 'currency') return one.toLowerCase() === other.toLowerCase()
-    const decimal = normalizeDecimal(one)
+    if (typeof asked === 'string' && isJsonObject(actual)) return parseId(actual['id']) === asked
+    const comparable = toComparable(asked)
+    const other = toComparable(actual)
+    if (comparable === other) return true
+    if (name === 'currency') return comparable.toLowerCase() === other.toLowerCase()
+    const decimal = normalizeDecimal(comparable)
     return decimal !== undefined && decimal === normalizeDecimal(other)
   })
 }
@@ -39,15 +39,15 @@ function toComparable(value: JsonValue): string {
 /**
  * Reads a receipt: its `id` as a string, and its `status` if that is a string.
  *
- * @param more a check for each additional field to copy. A field that fails its check is left out.
+ * @param extraChecks a check for each additional field to copy. A field that fails its check is left out.
  */
 export function readReceipt(
   reply: JsonObject,
-  more: Readonly<Record<string, (value: JsonValue | undefined) => boolean>> = {},
+  extraChecks: Readonly<Record<string, (value: JsonValue | undefined) => boolean>> = {},
 ): Receipt | undefined {
   const id = parseId(reply['id'])
   const read: Record<string, unknown> = {}
-  for (const [name, isRight] of Object.entries({ status: isString, ...more })) {
+  for (const [name, isRight] of Object.entries({ status: isString, ...extraChecks })) {
     if (isRight(reply[name])) read[name] = reply[name]
   }
   return id === undefined ? undefined : { id, reply, ...read }

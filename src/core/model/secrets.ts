@@ -25,8 +25,8 @@ const SECRET_FIELD =
  * Removes secret fields from response data, at any depth, so that it can be stored. URLs stay, because a returning
  * customer needs the 3-D Secure link again.
  */
-export function removeSecrets<T extends object>(said: T): T {
-  const text = JSON.stringify(said)
-  if (!SECRET_FIELD.test(text)) return said
+export function removeSecrets<T extends object>(response: T): T {
+  const text = JSON.stringify(response)
+  if (!SECRET_FIELD.test(text)) return response
   return JSON.parse(text, (name, value: unknown) => (SECRET_FIELD.test(name) ? undefined : value)) as T
 }

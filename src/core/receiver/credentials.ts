@@ -52,7 +52,7 @@ export async function requestCredentials(
     attempt: entry.attemptsBegun + 1,
     ...(previousStatus === undefined ? {} : { previousStatus }),
   }
-  const login = (async (): Promise<CredentialsResult> => {
+  const pending = (async (): Promise<CredentialsResult> => {
     const { scope, headers } = Object(await settings.credentials(request)) as Partial<Credentials>
     if (scope === undefined) throwInvalid('credentials', 'must return { scope, headers }')
     if (scope !== request.scope) return { held: 'other-login' }
@@ -60,8 +60,8 @@ export async function requestCredentials(
     if (settings.hasFixedCredentials && headers) return { headers }
     return { headers: readHeaders(headers, entry.request.keyHeader.name, 'credentials') }
   })()
-  if (settings.hasFixedCredentials) return await login
-  const inTime = await raceDeadline(runtime, login, runtime.monotonicMs() + CREDENTIALS_TIMEOUT_MS)
+  if (settings.hasFixedCredentials) return await pending
+  const inTime = await raceDeadline(runtime, pending, runtime.monotonicMs() + CREDENTIALS_TIMEOUT_MS)
   return inTime ?? throwInvalid('credentials', 'timed out after 10 s')
 }
 

@@ -51,30 +51,30 @@ export function createConnection(name: string, openTimeoutMs: number): Connectio
 
   function open(): Promise<IDBDatabase> {
     if (!opened) {
-      const mine: Promise<IDBDatabase> = connect(name, openTimeoutMs, () => void letGo(mine)).catch(
+      const attempt: Promise<IDBDatabase> = connect(name, openTimeoutMs, () => void release(attempt)).catch(
         (error: unknown) => {
           // In all browser engines, an open request sometimes never fires an event, and a second request helps. Do not
           // retry a blocked request: the second would queue behind the first.
           if (error instanceof JournalUnavailableError && error.fault === 'timeout')
-            return connect(name, openTimeoutMs, () => void letGo(mine))
+            return connect(name, openTimeoutMs, () => void release(attempt))
           throw error
         },
       )
-      opened = mine
-      mine.catch(() => void letGo(mine))
+      opened = attempt
+      attempt.catch(() => void release(attempt))
     }
     return opened
   }
 
   /** Closes a connection, so that the next call opens a new one. Running transactions still finish. */
-  async function letGo(one: Promise<IDBDatabase>): Promise<void> {
-    if (opened === one) opened = undefined
-    await one.then((database) => database.close()).catch(() => {})
+  async function release(connection: Promise<IDBDatabase>): Promise<void> {
+    if (opened === connection) opened = undefined
+    await connection.then((database) => database.close()).catch(() => {})
   }
 
   async function transact<T>(...[mode, callback]: TransactionArgs<T>): Promise<T> {
-    const mine = open()
-    const database = await mine
+    const connection = open()
+    const database = await connection
     try {
       const transaction = database.transaction(STORE, mode, { durability: 'strict' })
       const work = Promise.resolve(callback(transaction.objectStore(STORE)))
@@ -87,7 +87,7 @@ export function createConnection(name: string, openTimeoutMs: number): Connectio
         return 'timeout'
       })
     } catch (error) {
-      void letGo(mine)
+      void release(connection)
       throw error
     }
   }
@@ -108,7 +108,7 @@ export function createConnection(name: string, openTimeoutMs: number): Connectio
       }
     },
     async close(): Promise<void> {
-      if (opened) await letGo(opened)
+      if (opened) await release(opened)
     },
   }
 }

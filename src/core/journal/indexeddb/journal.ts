@@ -122,18 +122,18 @@ function prepareInsert(entry: JournalEntry, seen: readonly Seen[]): WriteRequest
     touches: listTouchedIds(row),
     claim,
     async decide(store, isRetry) {
-      const [family, own]: [Row[], Row | undefined] = await Promise.all([
+      const [family, ownRow]: [Row[], Row | undefined] = await Promise.all([
         promisifyRequest(store.index('family').getAll([row.scope, row.kind, row.operationId])),
         promisifyRequest(store.get(toRowId(row))),
       ])
       // If the stored row is exactly ours, the first transaction committed although it reported a failure.
-      if (isRetry && own?.text === row.text) return [{ inserted: true }, claim]
+      if (isRetry && ownRow?.text === row.text) return [{ inserted: true }, claim]
       const rows = family.filter((other) => toRowId(other) !== toRowId(row))
       const found = rows.map(decodeIndexedRow).filter((other) => isSameOperation(other, name))
       // Never overwrite an entry with the same endpoint and key, even if the caller has seen it.
-      const there = own && decodeIndexedRow(own)
-      if (there) found.push(there)
-      if (there || !isUnchangedSinceRead(found, seen)) return [{ inserted: false, found }, there?.claim ?? null]
+      const existing = ownRow && decodeIndexedRow(ownRow)
+      if (existing) found.push(existing)
+      if (existing || !isUnchangedSinceRead(found, seen)) return [{ inserted: false, found }, existing?.claim ?? null]
       store.put(row, toRowId(row))
       return [{ inserted: true }, claim]
     },
@@ -150,8 +150,8 @@ function prepareReplace(entry: JournalEntry): WriteRequest<boolean> {
       const stored: Row | undefined = await promisifyRequest(store.get(toRowId(row)))
       if (!stored) return [false, null]
       if (isRetry && stored.text === row.text) return [true, claim]
-      const there = decodeIndexedRow(stored)
-      if (there.version !== version - 1) return [false, there.claim]
+      const existing = decodeIndexedRow(stored)
+      if (existing.version !== version - 1) return [false, existing.claim]
       store.put(row, toRowId(row))
       return [true, claim]
     },
@@ -159,18 +159,18 @@ function prepareReplace(entry: JournalEntry): WriteRequest<boolean> {
 }
 
 function prepareRemove(entries: readonly JournalEntry[]): WriteRequest<boolean> {
-  const gone = entries.map((entry) => ({ id: toRowId(entry), version: entry.version }))
+  const removals = entries.map((entry) => ({ id: toRowId(entry), version: entry.version }))
   const latest = new Map<string, number>()
   for (const { kind, namedAtMs } of entries) latest.set(kind, Math.max(latest.get(kind) ?? 0, namedAtMs))
   return {
     touches: [...entries.flatMap(listTouchedIds), ...Array.from(latest.keys(), (kind) => PRUNED_PREFIX + kind)],
     claim: null,
     async decide(store, isRetry) {
-      const stored: (Row | undefined)[] = await Promise.all(gone.map(({ id }) => promisifyRequest(store.get(id))))
+      const stored: (Row | undefined)[] = await Promise.all(removals.map(({ id }) => promisifyRequest(store.get(id))))
       // Either the first transaction committed, or another tab has removed the same entries. Both count as success.
       if (isRetry && stored.every((row) => row === undefined)) return [true, null]
       const isThere = (row: Row | undefined, index: number): boolean =>
-        row !== undefined && decodeIndexedRow(row).version === gone[index]?.version
+        row !== undefined && decodeIndexedRow(row).version === removals[index]?.version
       if (!stored.every(isThere)) return [false, null]
       // Record the removal before deleting. If a put throws, nothing is deleted, and a cutoff that is too late is safe.
       for (const [kind, latestMs] of latest) {
@@ -178,7 +178,7 @@ function prepareRemove(entries: readonly JournalEntry[]): WriteRequest<boolean> 
         const record: PrunedRecord = { latestMs: Math.max(before?.latestMs ?? 0, latestMs) }
         store.put(record, PRUNED_PREFIX + kind)
       }
-      for (const { id } of gone) store.delete(id)
+      for (const { id } of removals) store.delete(id)
       return [true, null]
     },
   }

@@ -40,12 +40,12 @@ export interface OwnerLock {
  */
 export function createOwnerLock(): OwnerLock {
   const claims = new Set<string>()
-  let held: Promise<void> | undefined
+  let acquired: Promise<void> | undefined
   let free = (): void => {}
   let listening: AbortController | undefined
 
   const ask = (): Promise<void> => {
-    held ??= new Promise<void>((granted) => {
+    acquired ??= new Promise<void>((granted) => {
       const locks = getWebLocks()
       if (!locks) return granted()
       const freed = new Promise<void>((resolve) => {
@@ -56,17 +56,17 @@ export function createOwnerLock(): OwnerLock {
         granted()
         return freed
       })
-      const mine = free
+      const ownRelease = free
       const lost = (): void => {
-        if (free === mine) held = undefined
+        if (free === ownRelease) acquired = undefined
         granted()
       }
       request.then(lost, lost)
     })
-    return held
+    return acquired
   }
   const leave = (): void => {
-    held = undefined
+    acquired = undefined
     free()
   }
   const come = (): void => void ask()

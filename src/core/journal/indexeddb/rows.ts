@@ -28,8 +28,8 @@ export function isAfterKey(row: Row, place: IDBValidKey[]): boolean {
 }
 
 /** The row's ID and its operation's ID. They are arrays of different lengths, so they cannot collide. */
-export function listTouchedIds(of: Pick<Row, 'endpoint' | 'key' | 'scope' | 'kind' | 'operationId'>): string[] {
-  return [toRowId(of), JSON.stringify([of.scope, of.kind, of.operationId])]
+export function listTouchedIds(row: Pick<Row, 'endpoint' | 'key' | 'scope' | 'kind' | 'operationId'>): string[] {
+  return [toRowId(row), JSON.stringify([row.scope, row.kind, row.operationId])]
 }
 
 export function toIndexedRow(entry: JournalEntry): Row {

@@ -20,9 +20,9 @@ export function backUp(file: JournalFile, target: string): number {
   // A copy of a backup is only as recent as that backup, so it keeps its time.
   const atMs = file.format === BACKUP_FORMAT ? file.bornAtMs : file.applicationNowMs
   // SQLite would apply a leftover WAL or rollback journal to the copy.
-  const taken = ['', '-wal', '-journal'].map((end) => target + end).find((one) => existsSync(one))
-  if (taken !== undefined)
-    throw threadError('unavailable', `${taken} exists and is never overwritten. Pass a new path.`)
+  const existing = ['', '-wal', '-journal'].map((end) => target + end).find((candidate) => existsSync(candidate))
+  if (existing !== undefined)
+    throw threadError('unavailable', `${existing} exists and is never overwritten. Pass a new path.`)
   const draft = `${target}.${Math.random().toString(36).slice(2)}.unfinished`
   try {
     closeSync(openSync(draft, 'wx', 0o600))
@@ -47,7 +47,7 @@ export function backUp(file: JournalFile, target: string): number {
       `The backup ${target} could not be written (${errcode === undefined ? code : message}). The journal is unchanged. ${next}.`,
     )
   } finally {
-    for (const one of [draft, `${draft}-journal`]) if (existsSync(one)) rmSync(one)
+    for (const candidate of [draft, `${draft}-journal`]) if (existsSync(candidate)) rmSync(candidate)
   }
 }
 

@@ -35,13 +35,14 @@ const NO_HARD_LINK_CODES = ['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS', 'EMLINK'
 export function createFile(Database: typeof DatabaseSync, settings: ThreadSettings, bornAtMs: number): void {
   const { path, isNamed } = settings
   const folder = dirname(path)
-  const made = makeFolder(folder)
+  const created = makeFolder(folder)
   assertLocalFileSystem(settings)
   assertSafePermissions(settings, path)
   // The default folder is usually inside a Git checkout, and the journal must not be committed.
   if (!isNamed) ignoreExists(() => writeFileSync(join(folder, '.gitignore'), '*\n', { flag: 'wx', mode: 0o600 }))
-  const left = ['-wal', '-journal'].find((end) => statSync(path + end, { throwIfNoEntry: false })?.size)
-  if (left !== undefined && !existsSync(path)) throw damagedFileError(path, `it is gone, but ${path}${left} is there`)
+  const leftover = ['-wal', '-journal'].find((end) => statSync(path + end, { throwIfNoEntry: false })?.size)
+  if (leftover !== undefined && !existsSync(path))
+    throw damagedFileError(path, `it is gone, but ${path}${leftover} is there`)
   const draft = `${path}.${Math.random().toString(36).slice(2)}.new`
   closeSync(openSync(draft, 'wx', 0o600))
   try {
@@ -50,7 +51,7 @@ export function createFile(Database: typeof DatabaseSync, settings: ThreadSettin
   } finally {
     for (const end of ['', '-wal', '-shm', '-journal']) rmSync(draft + end, { force: true })
   }
-  for (const one of [folder, ...made.map((child) => dirname(child))]) syncFolder(one)
+  for (const directory of [folder, ...created.map((child) => dirname(child))]) syncFolder(directory)
 }
 
 function createSchema(db: DatabaseSync, bornAtMs: number): void {
@@ -78,8 +79,13 @@ function createSchema(db: DatabaseSync, bornAtMs: number): void {
  */
 function makeFolder(folder: string): readonly string[] {
   const missing: string[] = []
-  for (let one = folder; !existsSync(one) && one !== dirname(one); one = dirname(one)) missing.push(one)
-  for (const one of missing.toReversed()) ignoreExists(() => mkdirSync(one, 0o700))
+  for (
+    let directory = folder;
+    !existsSync(directory) && directory !== dirname(directory);
+    directory = dirname(directory)
+  )
+    missing.push(directory)
+  for (const directory of missing.toReversed()) ignoreExists(() => mkdirSync(directory, 0o700))
   return missing
 }
 

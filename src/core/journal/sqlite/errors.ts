@@ -13,10 +13,10 @@ export function threadError(fault: JournalFault, message: string): ThreadError {
   return Object.assign(new Error(message), { fault })
 }
 
-export function damagedFileError(path: string, what: string): ThreadError {
+export function damagedFileError(path: string, detail: string): ThreadError {
   return threadError(
     'damaged',
-    `The journal ${path} is damaged (${what}). It was left unchanged. Keep it: it may hold what was sent.`,
+    `The journal ${path} is damaged (${detail}). It was left unchanged. Keep it: it may hold what was sent.`,
   )
 }
 
@@ -50,8 +50,8 @@ export function isExistsError(error: unknown): boolean {
 
 /** Builds the message that reports a failed task to the main thread. */
 export function toErrorResponse(id: number, error: unknown, { path, busyTimeoutMs }: ThreadSettings): TaskResult {
-  const { fault: own, errcode, code, message } = error as ThreadError
-  if (own !== undefined) return { id, fault: own, message, detail: null }
+  const { fault: knownFault, errcode, code, message } = error as ThreadError
+  if (knownFault !== undefined) return { id, fault: knownFault, message, detail: null }
   // Messages of system errors already begin with their code.
   const detail = errcode === undefined ? message : `SQLite error ${errcode}: ${message}`
   const fault = toFault(errcode, code)

@@ -53,28 +53,28 @@ export function assertSafePermissions({ path, isNamed }: ThreadSettings, file: s
   // Windows has no POSIX owners or modes.
   if (user === undefined) return
   const files = [path, file, ...['-wal', '-shm', '-journal'].map((end) => file + end)]
-  for (const one of new Set([dirname(path), dirname(file), ...files])) {
-    for (const stat of [lstatSync(one, { throwIfNoEntry: false }), statSync(one, { throwIfNoEntry: false })]) {
+  for (const target of new Set([dirname(path), dirname(file), ...files])) {
+    for (const stat of [lstatSync(target, { throwIfNoEntry: false }), statSync(target, { throwIfNoEntry: false })]) {
       if (stat === undefined) continue
-      assertNotWritableByAll(path, one, stat)
+      assertNotWritableByAll(path, target, stat)
       // Allow root except on the file itself: root owns mount points, and briefly owns the -wal and -shm files when it
       // opens the journal.
-      if (isNamed || stat.uid === user || (stat.uid === 0 && one !== file)) continue
+      if (isNamed || stat.uid === user || (stat.uid === 0 && target !== file)) continue
       throw threadError(
         'foreign',
-        `${one} belongs to user ${stat.uid}, and this process runs as user ${user}. The journal was not opened, because charges of that user would be sent with your credentials. If it is the right file, pass its path (sqliteJournal({ path }), BILLONCE_JOURNAL or --journal) or change its owner (chown). Otherwise use another path.`,
+        `${target} belongs to user ${stat.uid}, and this process runs as user ${user}. The journal was not opened, because charges of that user would be sent with your credentials. If it is the right file, pass its path (sqliteJournal({ path }), BILLONCE_JOURNAL or --journal) or change its owner (chown). Otherwise use another path.`,
       )
     }
   }
 }
 
-function assertNotWritableByAll(path: string, one: string, stat: Stats): void {
+function assertNotWritableByAll(path: string, target: string, stat: Stats): void {
   // A symlink's own mode is always world-writable and has no effect.
   if (stat.isSymbolicLink() || (stat.mode & 0o002) === 0) return
   const orElse = stat.isDirectory() ? ', or keep the journal in a folder of its own' : ''
   throw threadError(
     'foreign',
-    `Every user of this machine can write to ${one}, and could have charges sent with your credentials. The journal ${path} was not opened. Remove that permission (chmod o-w)${orElse}.`,
+    `Every user of this machine can write to ${target}, and could have charges sent with your credentials. The journal ${path} was not opened. Remove that permission (chmod o-w)${orElse}.`,
   )
 }
 
@@ -124,8 +124,12 @@ function listWalPages(file: string, pageSize: number): readonly number[] {
     const head = Buffer.alloc(WAL_HEADER_BYTES)
     const frame = Buffer.alloc(FRAME_HEADER_BYTES)
     readSync(wal, head, 0, WAL_HEADER_BYTES, 0)
-    for (let at = WAL_HEADER_BYTES; at + FRAME_HEADER_BYTES + pageSize <= size; at += FRAME_HEADER_BYTES + pageSize) {
-      readSync(wal, frame, 0, FRAME_HEADER_BYTES, at)
+    for (
+      let offset = WAL_HEADER_BYTES;
+      offset + FRAME_HEADER_BYTES + pageSize <= size;
+      offset += FRAME_HEADER_BYTES + pageSize
+    ) {
+      readSync(wal, frame, 0, FRAME_HEADER_BYTES, offset)
       // Only frames whose salts match the header are current. The rest are left over from before a WAL restart.
       if (head.compare(frame, 8, 16, 16, 24) !== 0) break
       pages.push(frame.readUInt32BE(0))

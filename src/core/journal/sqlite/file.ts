@@ -195,19 +195,19 @@ function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
   if (!existsSync(path)) createFile(sqlite.DatabaseSync, settings, nowMs)
   const file = realpathSync(path)
   const identity = identifyFile(path)
-  const there = statSync(path)
-  if (there.isDirectory()) throw threadError('unavailable', `The journal ${path} is a folder. Pass a file path.`)
+  const stats = statSync(path)
+  if (stats.isDirectory()) throw threadError('unavailable', `The journal ${path} is a folder. Pass a file path.`)
   // We create files atomically, so an empty one means data loss from a power failure or a full disk.
-  if (there.size === 0) throw damagedFileError(path, 'the file is empty')
+  if (stats.size === 0) throw damagedFileError(path, 'the file is empty')
   assertSafePermissions(settings, file)
   assertWalUsable(path, file)
   // Validate on a read-only connection. Closing a writable one would checkpoint the WAL into a file that may be
   // damaged.
-  const look = new sqlite.DatabaseSync(file, { readOnly: true })
+  const reader = new sqlite.DatabaseSync(file, { readOnly: true })
   let db: DatabaseSync | undefined
   let checkpointer: DatabaseSync | undefined
   try {
-    const bornAtMs = validateFile(look, settings, file)
+    const bornAtMs = validateFile(reader, settings, file)
     db = new sqlite.DatabaseSync(file)
     configure(db, path)
     checkpointer = new sqlite.DatabaseSync(file)
@@ -220,13 +220,13 @@ function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
     db?.close()
     throw error
   } finally {
-    look.close()
+    reader.close()
   }
 }
 
 /** Retries, because another process may be creating, resetting or deleting the WAL right now. */
 function assertWalUsable(path: string, file: string): void {
-  for (let look = 0; look < 20; look++) {
+  for (let attempt = 0; attempt < 20; attempt++) {
     if (isWalUsable(file)) return
     sleepBriefly()
   }

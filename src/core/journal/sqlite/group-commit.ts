@@ -115,10 +115,10 @@ export class GroupCommit {
   /**
    * Runs a group of writes and commits it.
    *
-   * @param most writes that arrive meanwhile join the group, up to this size
+   * @param limit writes that arrive meanwhile join the group, up to this size
    * @returns `undefined` if the group failed. Each write has then been rejected or queued for a retry
    */
-  #writeAll(group: QueuedWrite[], most: number): readonly TaskResult[] | undefined {
+  #writeAll(group: QueuedWrite[], limit: number): readonly TaskResult[] | undefined {
     const answers: TaskResult[] = []
     let isWritten = false
     try {
@@ -126,9 +126,9 @@ export class GroupCommit {
       // The group grows while the loop runs.
       for (const { task } of group) {
         answers.push({ id: task.id, value: runWrite(this.#file, task) })
-        if (answers.length < group.length || group.length >= most) continue
+        if (answers.length < group.length || group.length >= limit) continue
         this.#channel.receive()
-        group.push(...this.#waiting.splice(0, most - group.length))
+        group.push(...this.#waiting.splice(0, limit - group.length))
       }
       isWritten = true
       this.#file.statement('COMMIT').run()

@@ -32,15 +32,15 @@ const DEFAULT_PATH = '.billonce/journal.sqlite'
  */
 export function readPlace(named?: string): JournalPlace {
   const environment = 'process' in globalThis ? globalThis.process.env?.['BILLONCE_JOURNAL'] : undefined
-  const given = named ?? environment?.trim() ?? ''
-  const text = unquoted(given)
+  const raw = named ?? environment?.trim() ?? ''
+  const text = unquoted(raw)
   const isNamed = named !== undefined || text !== ''
   const address = /^postgres(?:ql)?:/i.test(text) ? text : undefined
   const read = isNamed ? readPath(text, named === undefined ? 'BILLONCE_JOURNAL' : 'path') : DEFAULT_PATH
   const path = typeof read === 'string' && address === undefined ? toAbsolutePath(read) : undefined
 
   const isThere = (file: string): boolean => loadBuiltin('node:fs')?.existsSync(file) === true
-  const old = given === '' ? undefined : toAbsolutePath(given)
+  const old = raw === '' ? undefined : toAbsolutePath(raw)
   if (old !== undefined && old !== path && isThere(old)) {
     const found = `An older version of billonce has put a journal at ${redactDatabaseUrl(old)}. It may have open entries.`
     if (path !== undefined && isThere(path)) {
@@ -60,19 +60,19 @@ export function readPlace(named?: string): JournalPlace {
 
 /** Expands a value to a file path, or returns the error that explains why it is not one. */
 function readPath(text: string, field: string): string | InvalidInputError {
-  const wrong = (why: string): InvalidInputError => new InvalidInputError(field, `${field} ${why}`)
-  if (text === '' || text.includes('\0')) return wrong('must be the path of a file.')
+  const invalid = (problem: string): InvalidInputError => new InvalidInputError(field, `${field} ${problem}`)
+  if (text === '' || text.includes('\0')) return invalid('must be the path of a file.')
   if (/^(?:file:)?:memory:/i.test(text)) {
-    return wrong('must be the path of a file. For a journal in memory, use memoryJournal().')
+    return invalid('must be the path of a file. For a journal in memory, use memoryJournal().')
   }
   if (/^file:/i.test(text)) {
-    return fileUrlToPath(text) ?? wrong('is not a local file URL. Pass a path such as /var/lib/shop/billing.sqlite.')
+    return fileUrlToPath(text) ?? invalid('is not a local file URL. Pass a path such as /var/lib/shop/billing.sqlite.')
   }
   if (/^[a-z][a-z\d+.:-]+:\/\//i.test(text)) {
-    return wrong('is an unsupported URL. Pass a file path, or postgresql://….')
+    return invalid('is an unsupported URL. Pass a file path, or postgresql://….')
   }
   if (/^(?:~[^/\\]+|\$(?!HOME\b|\{HOME\})\{?\w+\}?|%(?!USERPROFILE%)\w+%)[/\\]/i.test(text)) {
-    return wrong('starts with a variable or ~ that only a shell expands. Pass the full path.')
+    return invalid('starts with a variable or ~ that only a shell expands. Pass the full path.')
   }
   return text.replace(
     /^(?:~|\$HOME|\$\{HOME\}|%USERPROFILE%)(?=$|[/\\])/i,

@@ -53,8 +53,12 @@ class Thread {
       this.#worker.on('exit', () => {
         onEnd()
         // Drain the results that the worker sent before it exited.
-        for (let one = threads.receiveMessageOnPort(port1); one; one = threads.receiveMessageOnPort(port1))
-          this.#inbox.push(...(one.message as readonly TaskResult[]))
+        for (
+          let received = threads.receiveMessageOnPort(port1);
+          received;
+          received = threads.receiveMessageOnPort(port1)
+        )
+          this.#inbox.push(...(received.message as readonly TaskResult[]))
         port1.close()
         this.#end()
         resolve()
@@ -62,13 +66,13 @@ class Thread {
     })
   }
 
-  request(task: keyof Tasks, what: object, onSettled: () => void): Promise<unknown> {
+  request(task: keyof Tasks, input: object, onSettled: () => void): Promise<unknown> {
     return new Promise((resolve, reject) => {
       // Keeps the process alive while a call waits.
       if (this.#pending.size === 0) this.#keepAlive(true)
       this.#lastId++
       this.#pending.set(this.#lastId, { resolve, reject, onSettled })
-      this.#outbox.push({ id: this.#lastId, task, ...what } as Task)
+      this.#outbox.push({ id: this.#lastId, task, ...input } as Task)
       if (this.#outbox.length > 1) return
       // Batch the tasks of one event loop turn. A caller that was also alone last time skips that wait.
       if (this.#wasAlone && this.#pending.size === 1) void Promise.resolve().then(() => this.#flush())
@@ -83,9 +87,9 @@ class Thread {
   }
 
   #keepAlive(isWanted: boolean): void {
-    for (const one of [this.#worker, this.#port]) {
-      if (isWanted) one.ref()
-      else one.unref()
+    for (const handle of [this.#worker, this.#port]) {
+      if (isWanted) handle.ref()
+      else handle.unref()
     }
   }
 
@@ -108,8 +112,8 @@ class Thread {
     if (this.#inbox.length > 0) runNextTurn(() => this.#settleSome())
   }
 
-  #settle(most: number): void {
-    for (const answer of this.#inbox.splice(0, most)) {
+  #settle(limit: number): void {
+    for (const answer of this.#inbox.splice(0, limit)) {
       const caller = this.#pending.get(answer.id)
       if (!caller) continue
       this.#pending.delete(answer.id)
@@ -157,9 +161,9 @@ export class ThreadClient {
    *
    * @throws {JournalUnavailableError} the journal is closed, or the thread cannot be started
    */
-  request<Name extends keyof Tasks>(task: Name, what: Tasks[Name]['ask']): Promise<Tasks[Name]['answer']> {
+  request<Name extends keyof Tasks>(task: Name, input: Tasks[Name]['ask']): Promise<Tasks[Name]['answer']> {
     this.assertOpen()
-    const answer = this.#getThread().request(task, what, this.#onSettled)
+    const answer = this.#getThread().request(task, input, this.#onSettled)
     this.#pendingCount += 1
     // `Tasks` defines the result type of each task.
     return answer as Promise<Tasks[Name]['answer']>

@@ -45,8 +45,8 @@ function enqueueBatch({ tasks, nowMs }: Batch): void {
 }
 
 function receive(): void {
-  for (let one = receiveMessageOnPort(port); one !== undefined; one = receiveMessageOnPort(port)) {
-    enqueueBatch(one.message as Batch)
+  for (let received = receiveMessageOnPort(port); received !== undefined; received = receiveMessageOnPort(port)) {
+    enqueueBatch(received.message as Batch)
   }
 }
 

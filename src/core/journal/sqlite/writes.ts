@@ -31,8 +31,13 @@ function insert(file: JournalFile, { row, seen }: Tasks['insert']['ask']): reado
     `SELECT ${COLUMNS} FROM entries WHERE (${SAME_OPERATION}) OR (key = ? AND endpoint = ?) ORDER BY id`,
     [...name, key, endpoint],
   )
-  const isSeen = (one: SqliteRow): boolean =>
-    seen.some((it) => one['endpoint'] === it[0] && one['key'] === it[1] && one['version'] === it[2])
+  const isSeen = (candidate: SqliteRow): boolean =>
+    seen.some(
+      (expected) =>
+        candidate['endpoint'] === expected[0] &&
+        candidate['key'] === expected[1] &&
+        candidate['version'] === expected[2],
+    )
   // Never overwrite an existing entry, even if the caller has seen it.
   return found.length === seen.length && found.every(isSeen) && insertRow(file, row) ? null : found.map(toStored)
 }
