@@ -1,7 +1,7 @@
 /**
- * The bare loop that the SQLite journal is measured against: the same design and the same file (node:sqlite in a thread, WAL,
- * synchronous FULL, group commit of what waits), and nothing else. It makes no entry, checks nothing, looks for nothing that is
- * there already, copes with no other process and with no error. What the journal has to do beyond this is what it costs.
+ * The baseline for the SQLite journal: the same design and schema (node:sqlite in a thread, WAL, synchronous FULL,
+ * group commit), but without building entries, validation, duplicate checks, other processes or error handling. The
+ * difference is the journal's overhead.
  */
 import { Worker } from 'node:worker_threads'
 import { bareOperation } from './bare-operation.ts'
@@ -33,7 +33,7 @@ export interface BareLoop {
 }
 
 export async function bareLoop(path: string): Promise<BareLoop> {
-  // The journal makes the file, so that the tables and indexes are the same.
+  // Let the journal create the file, so that the tables and indexes are the same.
   const { insert, update, buildValues } = bareOperation('entries', await writtenRows(path), 'key', () => '?')
   const worker = new Worker(THREAD, { eval: true, workerData: { path, statements: [insert, update] } })
   const waiting: (() => void)[] = []

@@ -1,13 +1,13 @@
 /**
- * The statements of a bare loop: one INSERT and one UPDATE for an operation. They are made from the rows that the journal
- * itself wrote for an operation, so they have the columns that its table has now.
+ * The baseline's SQL: one INSERT and one UPDATE per operation. Both are generated from rows that the journal wrote, so
+ * they always match its current schema.
  */
 export type Row = Readonly<Record<string, unknown>>
 
 export interface BareOperation {
   readonly insert: string
   readonly update: string
-  /** The values of both statements for another operation; `values` has the columns in which it differs. */
+  /** The parameters of both statements for another operation, given the columns in which it differs. */
   readonly buildValues: (values: Row) => readonly [inserted: unknown[], updated: unknown[]]
 }
 

@@ -1,7 +1,7 @@
 /**
- * What batches on the wire are worth: single events of usage, queued together and delivered in the background from an SQLite
- * journal, one request each and through `fetchInBatches`, in turn, in one run. The server does nothing but answer; it answers at
- * once, or after a time as a server elsewhere does.
+ * Measures the gain from batching. Usage events are queued in an SQLite journal and delivered in the background,
+ * alternately with one request each and through `fetchInBatches`. The server responds at once, or after a delay that
+ * simulates network latency.
  */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
@@ -17,14 +17,14 @@ import { roundsOr, sized } from './size.ts'
 
 const ROUNDS = roundsOr(5)
 const EVENTS = sized(2000, 100)
-/** Rounds that are not counted, until what runs is compiled. */
+/** Rounds that warm up the JIT and are not counted. */
 const WARM_UP_ROUNDS = sized(1, 0)
 const CONCURRENCIES = sized([8, 100], [100])
 const DELAYS_MS = sized([0, 20], [20])
 
 /**
- * In a process of its own, so that its work is not counted. The first part of the path is how long it takes. Asked by a message, it
- * says for how many keys it had requests.
+ * The server runs in its own process, so that its CPU time is not counted. The first path segment sets its delay. On an
+ * IPC message, it reports how many keys it has seen.
  */
 const SERVER = `
   const { createServer } = require('node:http')
@@ -66,7 +66,7 @@ const server = spawn(process.execPath, ['-e', SERVER], { stdio: ['ignore', 'inhe
 const [port] = (await once(server, 'message')) as [number]
 let runs = 0
 
-/** From the first call to the last record. */
+/** Measures from the first call to the last journal write. */
 async function deliver(
   { delayMs, concurrency }: Case,
   isBatched: boolean,
@@ -119,7 +119,7 @@ async function deliver(
 try {
   for (let round = 1 - WARM_UP_ROUNDS; round <= ROUNDS; round += 1) {
     for (const benchCase of cases) {
-      // Each round begins with the other.
+      // Alternate which variant runs first.
       for (const isBatched of round % 2 ? [false, true] : [true, false]) {
         await deliver(benchCase, isBatched, round < 1 ? undefined : isBatched ? benchCase.inBatches : benchCase.alone)
         progress(

@@ -1,6 +1,6 @@
 /**
- * What one call costs beside what a user would take instead, which writes nothing down, and what each layer of it costs. All
- * at the same local server, in turn, in one run; the ratios are what counts, since machines differ and swing.
+ * Measures one call, layer by layer, against alternatives that have no journal. All variants take turns against the
+ * same local server. Compare the ratios, because absolute times vary by machine and load.
  */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
@@ -23,12 +23,15 @@ import { roundsOr, sized } from './size.ts'
 
 const ROUNDS = roundsOr(9)
 const CALLS = sized({ 1: 150, 64: 960 }, { 1: 5, 64: 64 })
-/** Rounds that are not counted, until what runs is compiled. */
+/** Rounds that warm up the JIT and are not counted. */
 const WARM_UP_ROUNDS = sized(4, 0)
 const CONCURRENCIES = [1, 64] as const
 type Concurrency = (typeof CONCURRENCIES)[number]
 
-/** In a process of its own, so that its work is not counted. Asked by a message, it says for how many keys it had requests. */
+/**
+ * The server runs in its own process, so that its CPU time is not counted. On an IPC message, it reports how many keys
+ * it has seen.
+ */
 const SERVER = `
   const { createServer } = require('node:http')
   const keys = new Set()
@@ -45,7 +48,7 @@ type Call = (number: number) => Promise<unknown>
 interface Subject {
   readonly name: string
   readonly call: Call
-  /** A round each: the median latency in ms, calls per second, CPU of the process with all its threads in us per call. */
+  /** One value per round: median latency in ms, calls per second, and CPU time of all threads in µs per call. */
   readonly rounds: Record<Concurrency, { p50Ms: number[]; rate: number[]; cpuUs: number[] }>
 }
 
@@ -56,7 +59,7 @@ const baseUrl = `http://127.0.0.1:${port}`
 const url = `${baseUrl}/v1/usage`
 const headers = { 'content-type': 'application/json', authorization: 'Bearer sk_test' }
 
-/** As usage is: one meter, small counts, many customers. */
+/** Typical usage: one meter, small quantities, many customers. */
 const buildBody = (number: number): { meter: string; quantity: number; customer: string } => ({
   meter: 'exports',
   quantity: 1 + (number % 9),
@@ -86,7 +89,7 @@ const withAxios: Call = async (number) =>
     })
   ).data
 const flush = rawFlushes(join(folder, 'raw'))
-/** The least that is as durable: a record before and one after, with the event loop standing still meanwhile. */
+/** The simplest equally durable alternative: one blocking write before the request and one after. */
 const byHand: Call = async (number) => {
   flush.take(1)
   const receipt = await withKy(number)
@@ -124,7 +127,9 @@ const billonce = (journal: JournalStore, fetchOfUser?: typeof fetch): Call => {
     assert.equal(status, 'succeeded')
   }
 }
-/** A new one each round: what it keeps is in memory, and collecting garbage around that is no cost of a call. */
+/**
+ * Recreated each round, because garbage collection over a growing in-memory journal would distort the cost of a call.
+ */
 let forgetful: Call = () => Promise.reject(new Error('No round has begun'))
 const durable = sqliteJournal({ path: join(folder, 'journal.sqlite') })
 const lazy = sqliteJournal({ path: join(folder, 'lazy.sqlite'), settle: 'lazy' })
@@ -168,7 +173,7 @@ try {
   for (let round = 1 - WARM_UP_ROUNDS; round <= ROUNDS; round += 1) {
     for (const concurrency of CONCURRENCIES) {
       forgetful = billonce(forgetfulJournal())
-      // Each round begins with another, so that none always comes after the same.
+      // Rotate the order, so that no variant always runs after the same one.
       const turn = (round + WARM_UP_ROUNDS) % subjects.length
       for (const { name, call, rounds } of [...subjects.slice(turn), ...subjects.slice(0, turn)]) {
         const calls = CALLS[concurrency]

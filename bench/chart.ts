@@ -1,6 +1,4 @@
-/**
- * Draws the charts of the docs, docs/images/bench-*.svg, from what the benches `call` and `herd` wrote last on this machine.
- */
+/** Draws docs/images/bench-*.svg from the latest results of the `call` and `herd` benchmarks on this machine. */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { parse, View } from 'vega'
@@ -8,7 +6,7 @@ import type { Config, GroupMark, Spec } from 'vega'
 import { RESULTS } from './report.ts'
 
 const IMAGES = join(import.meta.dirname, '../docs/images')
-/** Told apart without colour vision; the first is ours. */
+/** A colour-blind-safe palette. The first colour is for billonce. */
 const OURS = '#0b6bcb'
 const COLORS = [OURS, '#d9480f', '#868e96', '#b08900']
 const FONT = 'system-ui, sans-serif'
@@ -70,7 +68,7 @@ async function draw(name: string, spec: Spec): Promise<void> {
   console.log(`docs/images/${file}`)
 }
 
-/** Scenario B: what comes to a server after an outage of a minute, second by second. */
+/** Scenario B: the requests per second that reach a server after a one-minute outage. */
 async function drawHerd(): Promise<void> {
   const { results } = readResults('herd').details as HerdDetails
   const shown = results.filter(({ name }) => !name.startsWith('billonce, base'))
@@ -134,7 +132,7 @@ async function drawHerd(): Promise<void> {
   })
 }
 
-/** A call beside what one would take instead: one at a time, and 64. */
+/** A billonce call compared with the alternatives, at concurrency 1 and 64. */
 async function drawCall(): Promise<void> {
   const { tables, machine } = readResults('call')
   const [alone, together] = tables

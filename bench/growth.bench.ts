@@ -1,7 +1,7 @@
 /**
- * What a journal with a million final entries costs beside one with a thousand, or none: to open it and list what is open, to
- * work in it, to prune it; and whether its file stops growing when as much is pruned as comes in. With other numbers:
- * BENCH_FINALS=100000.
+ * Compares a journal that has a million settled entries with a small or empty one: opening it, listing open entries,
+ * writing and pruning. Also checks that the file stops growing when pruning keeps up with new entries. Set
+ * BENCH_FINALS=100000 for another size.
  */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
@@ -22,7 +22,7 @@ import { firstRound, roundsOr, sized } from './size.ts'
 const ROUNDS = roundsOr(9)
 const FINALS = Number(process.env['BENCH_FINALS'] ?? sized(1_000_000, 1000))
 const SLICE_MS = sized(500, 20)
-/** Operations of each of 64 callers in a round in which as much goes as comes. */
+/** Operations per caller (of 64) in each round of the steady-state test. */
 const EACH = sized(150, 5)
 const OPENS = 100
 
@@ -38,7 +38,7 @@ const open = (path: string): JournalStore => {
 }
 const template = createOperation().begun
 
-// The thread as the package has it. From its sources it would load Node's TypeScript parser, which no user pays for.
+// Use the bundled worker thread. Running it from source would load Node's TypeScript parser, which users never do.
 const child = join(folder, 'child.mjs')
 const contents = `export const program = ${JSON.stringify(await programText())}`
 await build({
@@ -53,13 +53,13 @@ await build({
   ],
 })
 
-/** In a process of its own. */
+/** Measures in a child process. */
 async function openIn(path: string): Promise<{ tookMs: number; count: number; mb: number }> {
   const { stdout } = await promisify(execFile)(process.execPath, ['--expose-gc', child, 'open', path])
   return JSON.parse(stdout) as { tookMs: number; count: number; mb: number }
 }
 
-/** A client that prunes what was settled this many days ago, bodies and names. */
+/** A client that prunes entries that were settled this many days ago, including their operation IDs. */
 async function pruneOlder(journal: JournalStore, days: number): Promise<{ ms: number; operations: number }> {
   const { endpoint, scope } = template
   const client = createBillingClient({ baseUrl: endpoint, scope, journal })
@@ -106,7 +106,7 @@ try {
     progress(`round ${round} of ${ROUNDS}: rate and begins`)
   }
 
-  // Nothing is due in either; then a fiftieth of the large one, while others begin and settle.
+  // First with nothing due in either journal. Then with 2 % of the large one due, during concurrent writes.
   const idle = { small: [] as number[], large: [] as number[] }
   for (let round = firstRound; round <= ROUNDS; round += 1) {
     const [one, other] = [await pruneOlder(inSmall, 3650), await pruneOlder(inLarge, 3650)]
@@ -126,7 +126,7 @@ try {
   await working
   assert.ok(pruned.operations >= Math.floor(FINALS / 50), `only ${pruned.operations} operations were pruned`)
 
-  // As much goes as comes: each round settles some and then lets go of all.
+  // Steady state: each round settles some entries and then prunes them all.
   const sizes: number[] = []
   const inSteady = open(steady)
   for (let round = 0; round < 10; round += 1) {

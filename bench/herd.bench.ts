@@ -1,11 +1,13 @@
 /**
- * What many clients are to a receiver that comes back after an outage: simulated, seeded, with the engine's own rules of pace
- * and back-off, beside what users would have instead. The receiver was down for a minute; nothing is ever given up
- * unless the policy says so.
+ * Simulates the thundering herd after a one-minute server outage. Compares billonce's real throttling and back-off
+ * rules with common retry policies. The simulation is seeded, and an operation is abandoned only if its policy gives
+ * up.
  *
- * A, in step: 10,000 clients, one operation each at t = 0; 500 a second are served, a refusal costs a tenth of that.
- * B, steady: 10,000 clients, 1,000 operations a second together; 1,500 a second are served, a refusal costs a tenth.
- * C: as B, but the receiver queues ten seconds of work, and clients give up a try after five: it does the work nevertheless.
+ * - A: 10,000 clients start one operation each at t = 0. The server handles 500 per second, and a rejection costs a
+ * tenth of a success.
+ * - B: 10,000 clients start 1,000 operations per second in total. The server handles 1,500 per second.
+ * - C: like B, but the server queues ten seconds of work. Clients time out after five, and the server still does the
+ * work.
  */
 import assert from 'node:assert/strict'
 import { backoffMs } from '../src/core/delivery/retry-schedule.ts'
@@ -25,7 +27,7 @@ const SEEDS = sized([1, 2, 3], [1])
 interface Scenario {
   readonly name: 'A' | 'B' | 'C'
   readonly capacity: number
-  /** Operations a second of all clients; 0: one each at t = 0. */
+  /** Operations per second across all clients. 0 means one per client at t = 0. */
   readonly perSecond: number
   readonly queues: boolean
   readonly lastsMs: number
@@ -37,8 +39,6 @@ const SCENARIOS: readonly Scenario[] = [
   { name: 'C', capacity: 0.15 * CLIENTS, perSecond: CLIENTS / 10, queues: true, lastsMs: 480_000 },
 ]
 
-// ------------------------------------------------------------------------------------------------------- the simulation
-
 interface Operation {
   readonly bornAtMs: number
   attempts: number
@@ -48,7 +48,7 @@ interface Operation {
 }
 
 interface Client {
-  /** Something of this client's is to be looked at, or has been born. */
+  /** Called when the client has a new operation. */
   born(operation: Operation): void
 }
 
@@ -56,7 +56,7 @@ interface World {
   now(): number
   readonly random: () => number
   at(ms: number, action: () => void): void
-  /** One attempt; calls back with what the client sees of it. */
+  /** Makes one attempt, and calls back with the result that the client sees. */
   send(operation: Operation, ended: (isAnswered: boolean) => void): void
   giveUp(operation: Operation): void
 }
@@ -68,14 +68,14 @@ interface Measured {
   readonly good: number
   readonly drainS: number
   readonly perOperation: number
-  /** The part of the operations born in the outage that was given up. */
+  /** The share of operations started during the outage that were abandoned. */
   readonly lost: number
   readonly inOutage: number
-  /** Requests in each second after the outage, to capacity. */
+  /** Requests in each second after the outage, relative to capacity. */
   readonly load: readonly number[]
 }
 
-/** A binary heap of things to do, in order of time, then of asking. */
+/** A binary heap of scheduled actions, ordered by time and then by insertion. */
 class Agenda {
   nowMs = 0
   #number = 0
@@ -96,7 +96,7 @@ class Agenda {
     heap[index] = item
   }
 
-  /** @returns whether there was something to do before the end */
+  /** @returns whether an action was due before the end */
   step(endMs: number): boolean {
     const heap = this.#heap
     const [first] = heap
@@ -134,7 +134,7 @@ function isBefore(a: Timed, b: Timed): boolean {
   return a.atMs < b.atMs || (a.atMs === b.atMs && a.number < b.number)
 }
 
-/** Mulberry32: small, seeded, even enough for waits. */
+/** Mulberry32: a small seeded PRNG that is uniform enough for jitter. */
 function createRandom(seed: number): () => number {
   let state = seed
   return () => {
@@ -157,10 +157,10 @@ function simulate(scenario: Scenario, policy: Policy, seed: number): Measured {
   let lost = 0
   let lastOfOutageMs = 0
   let openOfOutage = 0
-  /** Work that may be done at once, for a receiver that refuses; a tenth of a second of it is saved up at most. */
+  /** The token bucket of a server that sheds load. It holds at most 100 ms of capacity. */
   let credit = capacity / 10
   let creditAtMs = DOWN_MS
-  /** When a receiver that queues has done what it has. */
+  /** When a queueing server will have drained its queue. */
   let idleAtMs = DOWN_MS
 
   const isOfOutage = (operation: Operation): boolean => operation.bornAtMs < DOWN_MS
@@ -172,7 +172,7 @@ function simulate(scenario: Scenario, policy: Policy, seed: number): Measured {
       lastOfOutageMs = agenda.nowMs
     }
   }
-  /** When the reply is there; `undefined` if the receiver refuses or cannot be reached. */
+  /** When the response arrives. `undefined` if the server rejects the request or is down. */
   const replyAtMs = (): number | undefined => {
     const now = agenda.nowMs
     if (now < DOWN_MS) return undefined
@@ -243,7 +243,7 @@ function simulate(scenario: Scenario, policy: Policy, seed: number): Measured {
     client.born(operation)
   }
   const bearSteadily = (client: Client): void => {
-    // Each client's operations come at random, all of them together at the rate of the scenario.
+    // Operations arrive at random, at the scenario's total rate.
     const pauseMs = -Math.log(1 - random()) * ((CLIENTS / perSecond) * 1000)
     agenda.at(agenda.nowMs + pauseMs, () => {
       bear(client)
@@ -270,9 +270,7 @@ function simulate(scenario: Scenario, policy: Policy, seed: number): Measured {
   }
 }
 
-// --------------------------------------------------------------------------------------------------------- the policies
-
-/** Each operation for itself: tried again after a wait, `most` times or for ever. */
+/** Retries each operation independently after a delay, up to `maxAttempts` attempts. */
 function perOperation(nextMs: (attempt: number, random: () => number) => number, maxAttempts = Infinity): Policy {
   return (world) => ({
     born(operation) {
@@ -287,7 +285,7 @@ function perOperation(nextMs: (attempt: number, random: () => number) => number,
   })
 }
 
-/** Background delivery as in core/delivery/background.ts, by its rules: core/delivery/throttle.ts and the entries' own back-off. */
+/** Models core/delivery/background.ts, with the real throttle and each entry's back-off. */
 function createPacedPolicy(policy: ThrottlePolicy): Policy {
   return (world) => {
     const pace = new Throttle(policy)
@@ -351,7 +349,7 @@ function createPacedPolicy(policy: ThrottlePolicy): Policy {
 
 const fullJitter = (attempt: number, random: () => number): number => backoffMs(attempt, 1000, 30_000, random)
 
-/** The defaults of a client; options.ts has them. */
+/** The client's defaults, from options.ts. */
 const { pace: shipped, policy: defaults } = readOptions({ baseUrl: 'https://api.example.com', scope: 'bench' })
 
 const OURS = 'billonce, as shipped'
@@ -367,13 +365,13 @@ const POLICIES: readonly { readonly name: string; readonly policy: Policy }[] = 
     policy: perOperation((attempt) => Math.min(30_000, 1000 * 2 ** (attempt - 1))),
   },
   {
-    // As clients of payment providers do by default: half a second, doubled up to two, a quarter of it at random.
+    // The default of payment providers' SDKs: 0.5 s, doubling up to 2 s, with 25 % jitter.
     name: 'two retries, then given up',
     policy: perOperation((attempt, random) => Math.min(2000, 500 * 2 ** (attempt - 1)) * (0.75 + random() / 4), 3),
   },
 ]
 
-/** The worst of the seeds. */
+/** The worst result across all seeds. */
 const worst = (runs: readonly Measured[], name: Exclude<keyof Measured, 'load'>): number => {
   const values = runs.map((run) => run[name])
   return name === 'good' ? Math.min(...values) : Math.max(...values)

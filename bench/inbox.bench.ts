@@ -1,7 +1,7 @@
 /**
- * An endpoint with the inbox, beside the same endpoint with a bare transaction on the same pool: a debit is written and
- * taken off a balance. A third endpoint sends the inbox's statements without its code, which shows what the database costs.
- * All in turn, in one process, on a server of its own or that of BILLONCE_TEST_POSTGRES.
+ * Compares an endpoint that uses the inbox with one that uses a plain transaction on the same pool. Both insert a debit
+ * and update a balance. A third endpoint sends only the inbox's SQL, which isolates the database's share. Starts its
+ * own PostgreSQL server unless BILLONCE_TEST_POSTGRES is set.
  */
 import assert from 'node:assert/strict'
 import { createInbox } from 'billonce/inbox'
@@ -52,7 +52,7 @@ const between =
 
 const withInbox: Consume = async (request, account) => await inbox.once(request, { account }, work)
 
-/** A request as a server hands it over. */
+/** A request as an HTTP server would pass it in. */
 function newRequest(): Request {
   const body = '{"amount":1}'
   const headers = {

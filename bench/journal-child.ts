@@ -1,8 +1,8 @@
 /**
- * One process at a journal, for benches that need a fresh one or several: says what it found as JSON on stdout.
+ * A child process for benchmarks that need a fresh process or several. Prints its results as JSON.
  *
- * journal-child.ts open <path>: opens the journal and lists what is open, and says how long that took and what memory it took
- * journal-child.ts load <path> <concurrency> <ms>: says `ready`, waits for a line, and works
+ * - `open <path>` opens the journal, lists the open entries, and reports time and memory.
+ * - `load <path> <concurrency> <ms>` prints `ready`, waits for a line on stdin, and generates load.
  */
 import { once } from 'node:events'
 import { sqliteJournal } from 'billonce/stores/sqlite'
@@ -11,7 +11,7 @@ import { quantile } from './report.ts'
 
 const [task, path = '', concurrency = '64', forMs = '1000'] = process.argv.slice(2)
 
-/** With what can be collected collected, where the process was told how. */
+/** Memory use, after garbage collection if the process runs with `--expose-gc`. */
 function residentMb(): number {
   ;(globalThis as { gc?: () => void }).gc?.()
   return process.memoryUsage().rss / 2 ** 20

@@ -1,6 +1,6 @@
 /**
- * What the benches of the SQLite journal share: operations with random keys, as keys are; files with as many final entries
- * as wanted; load, and what it does to the event loop of the thread that asks for it.
+ * Helpers for the SQLite journal benchmarks: sample operations, prefilled files, and a load generator that also
+ * measures event loop delay.
  */
 import { DatabaseSync } from 'node:sqlite'
 import type { SQLOutputValue } from 'node:sqlite'
@@ -12,13 +12,15 @@ import { quantile } from './report.ts'
 
 export const DAY_MS = 86_400_000
 
-/** One operation: its entry as it begins and as it is settled. */
+/** An operation's entry when it starts and when it is settled. */
 export interface Operation {
   readonly begun: JournalEntry
   readonly settled: JournalEntry
 }
 
-/** Keys are random by nature, which is what makes a large index slow; names are numbered, as orders and jobs are. */
+/**
+ * Keys are random, like real ones, which makes a large index slow. Operation IDs are sequential, like order numbers.
+ */
 let number = 0
 
 export function createOperation(kind = 'usage'): Operation {
@@ -28,7 +30,7 @@ export function createOperation(kind = 'usage'): Operation {
     operationId: `export-${process.pid}-${(number += 1)}`,
     kind,
     subject: 'exports',
-    // A sample is settled a second after it was named.
+    // A sample entry is settled one second after its creation.
     namedAtMs: Date.now() - 1000,
   }
   return {
@@ -37,7 +39,7 @@ export function createOperation(kind = 'usage'): Operation {
   }
 }
 
-/** Begins and settles one operation, each durable. */
+/** Inserts and settles one operation, with two durable writes. */
 export type Work = () => Promise<void>
 
 export function createWork(store: JournalStore): Work {
@@ -58,7 +60,7 @@ export function settledIn(path: string): number {
 
 type Row = Record<string, SQLOutputValue>
 
-/** The rows that the journal writes for an operation, with all columns that its table has now. They do not stay in the file. */
+/** The rows that the journal writes for an operation, with all current columns. They are deleted afterwards. */
 export async function writtenRows(path: string): Promise<readonly [begun: Row, settled: Row]> {
   const journal = sqliteJournal({ path })
   const { begun, settled } = createOperation()
@@ -76,13 +78,13 @@ export async function writtenRows(path: string): Promise<readonly [begun: Row, s
 
 export interface Load {
   readonly rate: number
-  /** Latencies of single pieces of work. */
+  /** Latencies of individual operations. */
   readonly tookMs: readonly number[]
-  /** How late a timer of 1 ms was. */
+  /** Event loop delay: how late a 1 ms timer fired. */
   readonly lateMs: readonly number[]
 }
 
-/** Does a work so many at a time for a while. */
+/** Runs `work` with the given concurrency for `forMs`. */
 export async function measureLoad(work: Work, concurrency: number, forMs: number): Promise<Load> {
   const tookMs: number[] = []
   const lateMs: number[] = []
@@ -107,15 +109,15 @@ export async function measureLoad(work: Work, concurrency: number, forMs: number
   return { rate: (tookMs.length / (performance.now() - beganMs)) * 1000, tookMs, lateMs }
 }
 
-/** The same timer where nothing is done. */
+/** The event loop delay of an idle process, for comparison. */
 export async function idleLateMs(forMs: number): Promise<number> {
   const { lateMs } = await measureLoad(() => new Promise((resolve) => setTimeout(resolve, forMs)), 1, forMs)
   return quantile(lateMs, 0.99)
 }
 
 /**
- * Makes a journal with final entries, settled one after the other over the last 90 days, and open ones. By SQL, since a
- * million calls would take their time; the rows are those that calls would have left.
+ * Creates a journal with open entries, and settled ones spread over the last 90 days. Uses plain SQL, because a million
+ * calls would be slow. The rows are the same that calls would write.
  */
 export async function fillJournal(path: string, finals: number, opens: number): Promise<void> {
   const journal = sqliteJournal({ path })
@@ -124,7 +126,7 @@ export async function fillJournal(path: string, finals: number, opens: number): 
   const [, { id: _id, ...settled }] = await writtenRows(path)
   const db = new DatabaseSync(path)
   const beganAtMs = Date.now() - 90 * DAY_MS
-  // What a succeeded entry ends with is when it was settled.
+  // The last field of a succeeded entry is the time when it was settled.
   const text = String(settled['entry'])
     .replaceAll(String(settled['key']), '{key}')
     .replaceAll(String(settled['operation_id']), 'export-{number}')
@@ -140,7 +142,7 @@ export async function fillJournal(path: string, finals: number, opens: number): 
   const same = Object.fromEntries(Object.entries(settled).filter(([column]) => !(column in env)))
   const indexes = db.prepare("SELECT name, sql FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL").all()
   db.exec('PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -400000')
-  // The indexes afterwards: in the order of their keys that is much faster.
+  // Building the indexes afterwards is much faster.
   for (const index of indexes) db.exec(`DROP INDEX ${String(index['name'])}`)
   db.prepare(
     `WITH RECURSIVE n (i, key) AS (

@@ -1,6 +1,6 @@
 /**
- * The SQLite journal beside the bare loop of the same design (bare-loop.ts), in turn, on files of their own that grow alike;
- * one operation is a begin and a settle, each durable, under a random key. And what the journal does to the event loop.
+ * Compares the SQLite journal with the baseline in bare-loop.ts, on separate files that grow at the same rate. An
+ * operation is a durable insert and a durable update with a random key. Also measures event loop delay.
  */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'

@@ -1,6 +1,6 @@
 /**
- * What a count costs: `add()` of a meter on the SQLite journal, in turn with a usage record of its own for each event. Nothing is
- * sent meanwhile, so these are the costs of the caller alone.
+ * Compares a meter's `add()` with one usage record per event, on the SQLite journal. Nothing is sent, so only the
+ * caller's cost is measured.
  */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'

@@ -1,6 +1,6 @@
 /**
- * One payment through `stripePayments`, beside Stripe's own client with a fixed key, which writes nothing down. All pay
- * at the stand-in in this process, which answers at once: the difference is the cost of the journal.
+ * Compares a payment through `stripePayments` with the Stripe SDK and a fixed key. Both use an in-process fake that
+ * responds at once, so the difference is the cost of the journal.
  */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -28,7 +28,7 @@ const server = await newDatabase()
 const pool = new pg.Pool({ connectionString: server.url })
 const [sqlite, postgres] = [sqliteJournal({ path: join(folder, 'journal.sqlite') }), postgresJournal({ pool })]
 
-/** Both are made anew for each measurement. */
+/** Both are recreated for each measurement. */
 let stand = createStripe()
 let trips = { reads: 0, writes: 0 }
 const toStand = (async (url: string, init?: RequestInit) => await stand.fetch(url, init)) as typeof fetch

@@ -1,8 +1,8 @@
 /**
- * What the journal in PostgreSQL costs beside a bare loop at the same table, as pgbench would run it: one INSERT and one
- * UPDATE for an operation, each a commit of its own, by as many connections as the journal has, and by one for each caller.
- * All at one server on this machine, in turn, in one run. Then what the calls cost that have nothing to do with what is final,
- * beside 200,000 final entries (BENCH_FINALS=…). A server of its own, or that of BILLONCE_TEST_POSTGRES.
+ * Compares the PostgreSQL journal with a pgbench-style baseline on the same table: one INSERT and one UPDATE per
+ * operation, each committed separately. The baseline runs with the journal's number of connections, and with one per
+ * caller. Then measures calls that should not slow down next to 200,000 settled entries (BENCH_FINALS). Starts its own
+ * server unless BILLONCE_TEST_POSTGRES is set.
  */
 import assert from 'node:assert/strict'
 import { createBillingClient } from 'billonce'
@@ -22,7 +22,7 @@ const CONNECTIONS = 4
 const SCHEMA = 'bench'
 const TABLE = `${SCHEMA}.billonce_entries`
 
-/** One operation: begun and settled, both durable. */
+/** Inserts and settles one operation, with two durable writes. */
 type Operate = (name: string) => Promise<void>
 
 const server = await startPostgres()
@@ -57,7 +57,7 @@ await journal.replace(sampleEntry({ state: 'succeeded', version: 2 }))
 const statements = bareOperation(TABLE, [before, await written()], 'key_id', (nth) => `$${nth}`)
 await singlePool.query(`DELETE FROM ${TABLE}`)
 
-/** The same rows in the same table with the same indexes, and nothing looked at. */
+/** The baseline: the same rows, table and indexes, without any checks. */
 const bare =
   (pool: pg.Pool): Operate =>
   async (name) => {

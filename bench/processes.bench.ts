@@ -1,7 +1,7 @@
 /**
- * Several processes on one SQLite journal, 64 operations at a time each, against one: what they do together, whether each gets
- * its share, and how long the slowest waits. The file must be whole afterwards: run it on Node 22.13 too, whose SQLite has
- * the WAL-reset bug.
+ * Compares several processes on one SQLite journal with a single one, at 64 concurrent operations each: total
+ * throughput, fairness and worst latency. The file must pass an integrity check afterwards. Run it on Node 22.13 too,
+ * whose SQLite has the WAL-reset bug.
  */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
@@ -28,7 +28,7 @@ interface Found {
 
 const folder = mkdtempSync(join(tmpdir(), 'billonce-bench-'))
 
-/** So many processes on a file of their own, which begin together. */
+/** Starts this many processes at the same time, on a new file. */
 async function run(count: number, path: string): Promise<readonly Found[]> {
   const child = join(import.meta.dirname, 'journal-child.ts')
   const children = Array.from({ length: count }, () =>

@@ -1,11 +1,11 @@
 /**
- * What a flush costs where nothing but the disk is in the way: 512 bytes over blocks that were written before, by one
- * system call that returns when they are on the disk (O_DSYNC). Where the system has no such flag, a write and an fdatasync.
+ * Measures the disk's raw flush latency: overwrites 512 bytes with O_DSYNC, or with a write and an fdatasync where that
+ * flag is missing.
  */
 import { closeSync, constants, fdatasyncSync, fsyncSync, openSync, writeSync } from 'node:fs'
 
 export interface RawFlushes {
-  /** Milliseconds of each of so many flushes, one after the other. */
+  /** The duration of each of a series of flushes, in milliseconds. */
   take(count: number): readonly number[]
   close(): void
 }

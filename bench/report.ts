@@ -1,22 +1,20 @@
-/**
- * What every bench ends with: tables and goals on the terminal, and the same as JSON under test-results/bench.
- */
+/** Prints a benchmark's tables and goals, and writes them as JSON to test-results/bench. */
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { availableParallelism, cpus } from 'node:os'
 import { join } from 'node:path'
 import { isShort } from './size.ts'
 
-/** Where the results are, a file for each bench. */
+/** The folder for results, with one file per benchmark. */
 export const RESULTS: string = join(import.meta.dirname, '../test-results/bench')
 
 export type Cell = string | number
 
 export interface Table {
-  /** What is measured, and what a ratio is to. */
+  /** What is measured, and the baseline of any ratio. */
   readonly title: string
-  /** Names of the columns; the first column says what the row is about. */
+  /** The column headings. The first column labels the row. */
   readonly head: readonly string[]
-  /** Numbers are printed with two decimals below 100 and with none above; texts as they are. */
+  /** Numbers below 100 are printed with two decimals, and larger ones with none. */
   readonly rows: readonly (readonly Cell[])[]
 }
 
@@ -29,15 +27,15 @@ export interface Goal {
 }
 
 export interface Report {
-  /** Names the file of the results: `herd` is test-results/bench/herd.json. */
+  /** The name of the result file: `herd` becomes test-results/bench/herd.json. */
   readonly name: string
   readonly tables: readonly Table[]
   readonly goals?: readonly Goal[] | undefined
-  /** Whatever else a chart or a later comparison needs, such as each round's figures. */
+  /** Extra data for charts and later comparisons, such as each round's figures. */
   readonly details?: unknown
 }
 
-/** Prints a report and writes it. A missed goal is no error, since a bench may swing. */
+/** Prints and saves a report. A missed goal is not an error, because benchmarks are noisy. */
 export function report({ name, tables, goals = [], details }: Report): void {
   for (const table of tables) console.log(`\n${formatTable(table)}`)
   if (goals.length > 0) console.log(`\n${formatTable(buildGoalTable(goals))}`)
@@ -62,7 +60,7 @@ export function report({ name, tables, goals = [], details }: Report): void {
   console.log(`\nWritten to test-results/bench/${name}.json`)
 }
 
-/** Shows what is under way, where somebody looks on; nothing with no text. */
+/** Shows a status line on a terminal. An empty string clears it. */
 export function progress(text = ''): void {
   if (process.stderr.isTTY) process.stderr.write(`\r${text.padEnd(78)}${text === '' ? '\r' : ''}`)
 }
@@ -76,7 +74,7 @@ export function quantile(values: readonly number[], part: number): number {
   return sorted[Math.min(sorted.length - 1, Math.floor(sorted.length * part))] ?? Number.NaN
 }
 
-/** Round by round, for what swings with the machine swings for all of a round; take the median of it. */
+/** Divides round by round, so that machine noise within a round cancels out. Take the median of the result. */
 export function ratios(above: readonly number[], below: readonly number[]): number[] {
   return above.map((value, index) => value / (below[index] ?? Number.NaN))
 }

@@ -1,4 +1,4 @@
-/** How large a bench is. With BENCH_SHORT=1 it does the same work at a small size, for its result and not for its time. */
+/** With BENCH_SHORT=1, a benchmark runs at a small size, which checks that it works but gives no useful times. */
 export const isShort: boolean = process.env['BENCH_SHORT'] === '1'
 
 export function sized<Size>(usual: Size, short: Size): Size {
@@ -8,7 +8,7 @@ export function sized<Size>(usual: Size, short: Size): Size {
 /** Round 0 warms up and is not counted; a short run has none. */
 export const firstRound: number = sized(0, 1)
 
-/** The rounds that are counted: BENCH_ROUNDS, else the usual number. */
+/** The number of counted rounds: BENCH_ROUNDS, or else the default. */
 export function roundsOr(usual: number): number {
   return Number(process.env['BENCH_ROUNDS'] ?? sized(usual, 1))
 }

@@ -1,10 +1,10 @@
 /**
- * What happens to a charge whose process is killed while it is on the wire?
+ * Shows what happens to a charge whose process is killed while the request is in flight.
  *
  *     node --conditions=billonce-source examples/after-a-crash.ts
  *
- * A receiver on a real socket, a worker in a process of its own. The worker is killed with SIGKILL at the worst moment: the
- * receiver has made the charge, and its reply is not back yet. A second worker then runs the same program.
+ * A fake server listens on a real socket, and a worker runs in a child process. The worker gets SIGKILL after the server
+ * has made the charge, but before the response arrives. A second worker then runs the same program.
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -20,14 +20,14 @@ const [, , baseUrl] = process.argv
 if (baseUrl === undefined) await watch()
 else await work(baseUrl)
 
-/** The program that gets killed. It knows nothing of crashes: what it does at the second start is what it does at the first. */
+/** The program that gets killed. It has no special code for crashes, and does the same on every start. */
 async function work(url: string): Promise<void> {
   // The journal is the SQLite file that BILLONCE_JOURNAL names.
   const billing = createBillingClient({ baseUrl: url, scope: 'shop/test' })
   billing.subscribe((event) => {
-    if (event.type === 'attempt-began') console.log(`worker    attempt ${event.attempt} of key ${event.key} leaves`)
+    if (event.type === 'attempt-began') console.log(`worker    attempt ${event.attempt} of key ${event.key} begins`)
   })
-  // Enough by itself: it sends what was left open. Here the call that follows would do it too, since it has the same name.
+  // Sends whatever an earlier process left open. Here the call below would do so too, because it has the same operation ID.
   const { total } = await billing.resume()
   console.log(`worker    started; left open by an earlier process: ${total}`)
   const outcome = await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-991' })
@@ -36,7 +36,7 @@ async function work(url: string): Promise<void> {
   await billing.close()
 }
 
-/** Starts the receiver and the worker, kills the one, starts it again, and counts. */
+/** Starts the server and the worker, kills and restarts the worker, and counts the charges. */
 async function watch(): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-crash-'))
   const receiver = createReceiver()
@@ -44,7 +44,7 @@ async function watch(): Promise<void> {
   const server = await startServer({
     async handle(request) {
       const delivery = await receiver.handle(request)
-      // The effect is made and the reply not sent: from here on nobody but the receiver knows about the charge.
+      // The charge is made, but the response is not sent yet, so only the server knows about it.
       kill?.()
       return delivery
     },
@@ -59,7 +59,7 @@ async function watch(): Promise<void> {
     kill = () => {
       first.kill('SIGKILL')
       kill = undefined
-      console.log(`receiver  charges made: ${receiver.ledger.effects.length}; killing the worker before it hears of it`)
+      console.log(`receiver  charges made: ${receiver.ledger.effects.length}; killing the worker before the response`)
     }
     await once(first, 'exit')
 

@@ -1,18 +1,18 @@
 /**
- * How does a worker bill what happened, so that a crash, a deploy or a second run bills nothing twice?
+ * A worker that bills business events exactly once, despite crashes, deploys and repeated runs.
  *
  *     node --conditions=billonce-source examples/backend-worker.ts
  *
- * It first takes up what an earlier run left open, then goes through its list, and says for each event what came of it.
- * Run it again: the events that are done are answered from the journal, without a request. It bills at BILLING_URL, or
- * without one at a test receiver of its own, which loses replies and declines one card.
+ * It resumes what an earlier run left open, then bills each event in its list and prints the outcome.
+ * Run it again: finished events are answered from the journal, without a request. It sends to BILLING_URL, or else
+ * to a fake server that loses responses and declines one card.
  */
 import { createBillingClient, OperationConflictError } from 'billonce'
 import type { Outcome } from 'billonce'
 import { chaos, createReceiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 
-/** What happened. Each event has a name in the business, and that name is what makes it billable once. */
+/** Each event has a business ID, which becomes the operation ID and so prevents billing it twice. */
 type BusinessEvent =
   | {
       readonly kind: 'invoice-due'
@@ -21,13 +21,13 @@ type BusinessEvent =
       readonly amountMinor: number
       readonly currency: string
       readonly card: string
-      /** Kept with the invoice, and raised when the customer gives another card after a refusal. */
+      /** Stored with the invoice, and incremented when the customer enters another card after a decline. */
       readonly tries: number
     }
   | { readonly kind: 'export-finished'; readonly job: string; readonly customer: string; readonly rows: number }
   | { readonly kind: 'image-rendered'; readonly image: string; readonly customer: string; readonly credits: number }
 
-// A table of your database. Nothing in it comes from the clock of this run, or the second run would ask for something else.
+// A table in your database. No value may depend on the current time, or a second run would send other parameters.
 const events: readonly BusinessEvent[] = [
   {
     kind: 'invoice-due',
@@ -66,28 +66,28 @@ const server = process.env['BILLING_URL'] === undefined ? await startServer(rece
 
 const billing = createBillingClient({
   baseUrl: process.env['BILLING_URL'] ?? server?.url ?? '',
-  // The address of the test receiver is another one each time; the id stays, and with it the names in the journal.
+  // The fake server's URL changes on each run. A fixed endpoint ID lets later runs find the same journal entries.
   endpoint: 'billing',
   scope: 'acme/test',
   credentials: { authorization: `Bearer ${process.env['BILLING_KEY'] ?? 'sk_test_acme'}` },
 })
 
-// A deploy says SIGTERM. The waiting ends, the operation does not: the next run takes it up.
+// A deploy sends SIGTERM. That aborts the wait but not the operation, which the next run resumes.
 const stopping = new AbortController()
 for (const signal of ['SIGTERM', 'SIGINT'] as const) process.once(signal, () => stopping.abort())
 
 try {
   const { total, succeeded, waiting, needEvidence } = await billing.resume()
   if (total > 0) console.log(`left open by earlier runs: ${total}, now done: ${succeeded}, still waiting: ${waiting}`)
-  if (needEvidence.unknown > 0) console.log(`to be looked up by a person: ${needEvidence.unknown}`)
+  if (needEvidence.unknown > 0) console.log(`need a manual look-up: ${needEvidence.unknown}`)
 
   for (const event of events) {
     if (stopping.signal.aborted) break
     try {
       console.log(`${getOperationId(event)}: ${describeOutcome(await bill(event))}`)
     } catch (error) {
-      // The same name with other parameters is a mistake in our data. It must not hold up the rest of the list; all other
-      // errors (no journal, stopped) end the run, since the next event would meet them too.
+      // The same operation ID with other parameters is a bug in our data, and must not block the other events. Any other
+      // error (no journal, aborted) ends the run, because the next event would fail too.
       if (!(error instanceof OperationConflictError)) throw error
       console.error(`${getOperationId(event)}: was billed before with another ${error.fields.join(', ')}`)
       process.exitCode = 1
@@ -95,17 +95,17 @@ try {
   }
 } catch (error) {
   if (!stopping.signal.aborted) throw error
-  console.log('stopped; the next run goes on from here')
+  console.log('stopped; the next run continues from here')
 } finally {
   await billing.close()
   await server?.close()
 }
 if (server) {
   const { requests, effects, duplicates } = receiver.ledger.summary()
-  console.log(`the test receiver counts requests: ${requests}, effects: ${effects}, made twice: ${duplicates}`)
+  console.log(`fake server: requests: ${requests}, effects: ${effects}, duplicates: ${duplicates}`)
 }
 
-/** The operationId: the event, not the run and not the attempt. */
+/** The operation ID identifies the event, not the run or the attempt. */
 function getOperationId(event: BusinessEvent): string {
   switch (event.kind) {
     case 'invoice-due':
@@ -132,7 +132,7 @@ function bill(event: BusinessEvent): Promise<Outcome> {
   }
 }
 
-/** What is to be done about each outcome. The compiler says so when one is missing. */
+/** Handles each outcome. The compiler reports a missing case. */
 function describeOutcome(outcome: Outcome): string {
   switch (outcome.status) {
     case 'succeeded':
@@ -140,18 +140,18 @@ function describeOutcome(outcome: Outcome): string {
         ? `done before (${outcome.receipt.id})`
         : `done (${outcome.receipt.id}, attempts: ${outcome.attempts})`
     case 'accepted':
-      // Made, and not concluded. It is not sent again; the receiver's webhook says how it ends.
-      return `made, ${outcome.progress === 'requires_action' ? 'the customer has to confirm it' : 'the bank is at it'}`
+      // Created, but not finished. It is not sent again, and a webhook reports the result.
+      return `accepted, ${outcome.progress === 'requires_action' ? 'the customer has to confirm it' : 'the bank is processing it'}`
     case 'rejected':
-      // A definite no. With another card this is the next revision, which the invoice keeps as `tries`.
-      return `refused (${outcome.rejection.code ?? outcome.rejection.kind}); write to the customer`
+      // Definitely not charged. Another card needs the next revision, which the invoice stores as `tries`.
+      return `rejected (${outcome.rejection.code ?? outcome.rejection.kind}); write to the customer`
     case 'deferred':
-      // Certainly not done: no login, rate limit, wrong address. The next run tries again.
-      return `not yet (${outcome.reason}); the next run goes on`
+      // No effect yet: missing credentials, a rate limit or a wrong URL. The next run retries.
+      return `not yet (${outcome.reason}); the next run retries`
     case 'canceled':
       return 'not done: it waited too long to be sent'
     case 'unknown':
-      // Never a failure. Charging in another way now may be the second charge.
+      // Never treat this as a failure: charging in another way now could charge twice.
       return outcome.delivery === 'continues'
         ? `no response yet (${outcome.reason}); the next run retries with the same key`
         : `outcome unknown, look it up manually (${outcome.reason}, key ${outcome.key})`

@@ -1,10 +1,10 @@
 /**
- * A worker refunds with Stripe's official SDK, and is killed before it hears the reply. Its job comes back the next day,
+ * A worker refunds with Stripe's official SDK, and is killed before the response arrives. Its job comes back the next day,
  * when Stripe has forgotten the key. The customer gets one refund.
  *
  *     node --conditions=billonce-source examples/sdk-refund.ts
  *
- * It needs the package `stripe`, which `./dev test` installs. Stripe itself is a stand-in.
+ * It needs the package `stripe`, which `./dev test` installs. Stripe itself is faked.
  */
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
@@ -22,13 +22,13 @@ const DAY_MS = 86_400_000
 const [, , standInUrl, payment = '', aheadMs] = process.argv
 if (standInUrl === undefined) await watch()
 else {
-  // After a day at Stripe, it is the next day here too.
+  // Keep this process's clock in step with the fake server's.
   const now = Date.now
   Date.now = () => now() + Number(aheadMs)
   await work(standInUrl)
 }
 
-/** The worker. It knows nothing of crashes. Its journal is the SQLite file that BILLONCE_JOURNAL names. */
+/** The worker. It has no special code for crashes. Its journal is the SQLite file that BILLONCE_JOURNAL names. */
 async function work(baseUrl: string): Promise<void> {
   const credentials = { authorization: `Bearer ${SECRET_KEY}` }
   const { fetch, billing } = journaledFetch({ api: stripeApi({ baseUrl }), scope: 'shop/test', credentials })

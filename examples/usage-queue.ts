@@ -1,11 +1,11 @@
 /**
- * How does a job queue report the counts in a table, so that a crash neither loses nor doubles any?
+ * Reports usage counts from a table through a job queue, so that a crash neither loses nor duplicates any.
  *
  *     node --conditions=billonce-source examples/usage-queue.ts
  *
- * DATABASE_URL names a PostgreSQL. Every minute one job of pg-boss takes the counts out of the table, and others report them.
- * The name of each report is made when its counts are taken, and travels with the job. So every try has the same key, also on
- * another machine with another journal. The reports go to BILLING_URL, or without one to a test receiver.
+ * Set DATABASE_URL to a PostgreSQL database. Every minute, a pg-boss job moves the counts from the table into report jobs.
+ * Each report's operation ID is created at that point and stored in its job, so every retry has the same key, even on
+ * another machine with another journal. The reports go to BILLING_URL, or else to a fake server.
  */
 import { createBillingClient } from 'billonce'
 import { createReceiver } from 'billonce/testing'
@@ -37,7 +37,7 @@ await database.executeSql(
 )
 await database.executeSql(`INSERT INTO export_counts VALUES ('cus_ada', 1), ('cus_ben', 5), ('cus_ada', 2)`)
 
-// After its last retry pg-boss gives a job up, and the counts in it would not be billed. The default is two retries.
+// After its last retry, pg-boss abandons a job, and its counts would never be billed. The default is two retries.
 await boss.createQueue('report-counts', { retryLimit: 1000, retryBackoff: true, retryDelayMax: 3600 })
 await boss.work<Batch>('report-counts', { batchSize: 100, perJobResults: true }, async (jobs) => {
   const reports = jobs.map(async ({ id, data: { operationId, customer, quantity, takenAt } }) => {

@@ -52,10 +52,10 @@ test('first-charge: a lost reply is one charge, and the second run is answered f
   })
 })
 
-test('after-a-crash: killed on the wire, started again, one charge', async () => {
+test('after-a-crash: a worker killed mid-request and restarted charges once', async () => {
   const { code, lines } = await run('after-a-crash.ts')
   expect(code, lines.join('\n')).toBe(0)
-  expect(lines).toContain('receiver  charges made: 1; killing the worker before it hears of it')
+  expect(lines).toContain('receiver  charges made: 1; killing the worker before the response')
   expect(lines).toContain('worker    started; left open by an earlier process: 1')
   expect(lines).toContain('worker    order-991 succeeded, receipt ch_000001, attempts: 2')
   expect(lines.at(-1)).toBe('receiver  requests: 2, keys: 1, bodies: 1, charges made: 1')
@@ -67,17 +67,17 @@ test('sdk-refund: killed, started the next day, one refund', async () => {
   expect(lines.slice(-2)).toEqual([expect.stringMatching(/^worker {2}re_\w+ succeeded$/), 'Stripe  refunds made: 1'])
 })
 
-test('backend-worker: with a receiver of its own it bills each event once, and the second run bills none', async () => {
+test('backend-worker: bills each event once, and nothing on a second run', async () => {
   const first = await run('backend-worker.ts')
   expect(first.code, first.lines.join('\n')).toBe(0)
-  expect(first.lines.at(-1)).toMatch(/^the test receiver counts requests: \d+, effects: 5, made twice: 0$/)
+  expect(first.lines.at(-1)).toMatch(/^fake server: requests: \d+, effects: 5, duplicates: 0$/)
   const second = await run('backend-worker.ts')
   expect(second.code, second.lines.join('\n')).toBe(0)
   expect(second.lines).toContain('export:job-7: done before (us_000004)')
-  expect(second.lines.at(-1)).toBe('the test receiver counts requests: 0, effects: 0, made twice: 0')
+  expect(second.lines.at(-1)).toBe('fake server: requests: 0, effects: 0, duplicates: 0')
 })
 
-test('backend-worker: it says for each outcome what is to be done, and the next run goes on', async () => {
+test('backend-worker: prints each outcome, and resumes on the next run', async () => {
   const receiver = createReceiver({
     faults: [
       status(429, {
@@ -93,10 +93,10 @@ test('backend-worker: it says for each outcome what is to be done, and the next 
   const { lines } = await run('backend-worker.ts', env)
   expect(lines).toEqual([
     expect.stringMatching(/^invoice:2031-0117: done \(ch_\d+, attempts: 2\)$/),
-    'invoice:2031-0118: refused (card_declined); write to the customer',
-    'invoice:2031-0119: made, the customer has to confirm it',
+    'invoice:2031-0118: rejected (card_declined); write to the customer',
+    'invoice:2031-0119: accepted, the customer has to confirm it',
     expect.stringMatching(/^export:job-7: done /),
-    'export:job-8: not yet (rate-limited); the next run goes on',
+    'export:job-8: not yet (rate-limited); the next run retries',
     expect.stringMatching(
       /^image:img-55: outcome unknown, look it up manually \(recorded-failure, key [\da-f-]{36}\)$/,
     ),
@@ -105,12 +105,12 @@ test('backend-worker: it says for each outcome what is to be done, and the next 
   receiver.faults.clear()
   const next = await run('backend-worker.ts', env)
   expect(next.lines).toContain('left open by earlier runs: 1, now done: 1, still waiting: 0')
-  expect(next.lines).toContain('to be looked up by a person: 1')
+  expect(next.lines).toContain('need a manual look-up: 1')
   expect(next.lines.find((line) => line.startsWith('export:job-8'))).toMatch(/done before/)
   expect(receiver.ledger.duplicates()).toEqual([])
 })
 
-test('backend-worker: stopped by a deploy while a charge is on the wire, the next run takes it up', async () => {
+test('backend-worker: resumes a charge that SIGTERM interrupted', async () => {
   const receiver = createReceiver({ faults: [stall({ request: 1 })] })
   let arrived = (): void => {}
   const isOnTheWire = new Promise<void>((resolve) => (arrived = resolve))
@@ -126,7 +126,7 @@ test('backend-worker: stopped by a deploy while a charge is on the wire, the nex
   await isOnTheWire
   await server.close()
   const first = await child
-  expect(first.lines).toEqual(['stopped; the next run goes on from here'])
+  expect(first.lines).toEqual(['stopped; the next run continues from here'])
 
   await using again = await startServer(receiver)
   const second = await run('backend-worker.ts', { BILLING_URL: again.url })
