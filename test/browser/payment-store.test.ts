@@ -129,7 +129,7 @@ describe('paying', () => {
   })
 
   test.each([
-    ['an amount that is no integer', { amount: 12.5 }, /amount/],
+    ['a fractional amount', { amount: 12.5 }, /amount/],
     ['a token that the backend cannot read', { paymentMethod: 'not a token' }, /400/],
   ])('logs %s, and allows another try', async (_, params, cause) => {
     const log = vi.spyOn(console, 'error').mockImplementation(() => {})
@@ -378,7 +378,7 @@ describe('responses that prove nothing', () => {
     ['an unknown status', respond({ id: order.operationId, status: 'new' }), 'unreachable'],
     ['a login page', () => Promise.resolve(new Response('<h1>Sign in</h1>')), 'unreachable'],
     ["a router's 404", respond({ message: 'Not found' }, { status: 404 }), 'unreachable'],
-    ['an expired login', respond({}, { status: 401 }), 'signed-out'],
+    ['an expired session', respond({}, { status: 401 }), 'signed-out'],
     ['an order of another customer', respond({ error: { code: 'unknown-order' } }, { status: 404 }), 'unknown-order'],
   ])('says "checking" for %s', async (_, network, code) => {
     const tab = await load(openShop(), { network })

@@ -46,7 +46,7 @@ describe('the example batch rules', async () => {
 
   test.each<[what: string, answer: Response]>([
     ['a login page', new Response('<h1>Sign in</h1>', { headers: { 'content-type': 'text/html' } })],
-    ['the JSON of somebody else', Response.json({ ok: true })],
+    ['unrelated JSON', Response.json({ ok: true })],
     ['a count that is less', Response.json({ accepted: 1 })],
   ])('do not treat %s as success', async (_what, answer) => {
     expect(await sendTwo(answer)).toMatchObject({ told: ['lost', 'lost'], sent: [{}] })

@@ -796,10 +796,10 @@ describe('session settings', () => {
     const steps: Readonly<Record<string, () => Promise<unknown>>> = {
       'the making of the tables': () => store.countOpen(),
       insert: () => store.insert(order(1), []),
-      'insert that is refused': () => store.insert(order(1), []),
+      'conflicting insert': () => store.insert(order(1), []),
       'handing out': () => store.listDeliverable(order(1), 9, undefined, taking),
       replace: () => store.replace(next),
-      'replace that is refused': () => store.replace(next),
+      'conflicting replace': () => store.replace(next),
       prune: () => store.listPrunable?.(next, { bodiesAtMs: Date.now(), namesAtMs: {} }, 9) ?? expect.fail(),
       remove: () => store.remove([next]),
       migration: () => migratePostgresJournal(pool, { schema }),

@@ -54,7 +54,7 @@ async function paidShop(stripe: StripeOptions = {}, order: Partial<Order> = {}) 
 
 test.each([
   ['a lost request', loseRequest({ kind: 'refund', times: 1 })],
-  ['lost replies', loseReply({ kind: 'refund' })],
+  ['lost responses', loseReply({ kind: 'refund' })],
   ['a saved 500 behind which it was made', savedFailure(500, { kind: 'refund', afterEffect: true })],
 ])('two processes create one refund after %s, and no second one two days later', async (_, fault) => {
   const shop = await paidShop({ faults: [fault], latencyMs: 50 })

@@ -35,7 +35,7 @@ describe('rejects a request with a clear error and charges nothing', () => {
       415,
       'not-json',
     ],
-    ['with a body that is no JSON', 'charges', { method: 'POST', headers: json, body: '{' }, 400, 'not-an-object'],
+    ['with a body that is not JSON', 'charges', { method: 'POST', headers: json, body: '{' }, 400, 'not-an-object'],
     [
       'with a body of 10 MB',
       'charges',
@@ -58,13 +58,13 @@ describe('rejects a request with a clear error and charges nothing', () => {
       'no-operation-id',
     ],
     [
-      'for an order of somebody else',
+      'for another user’s order',
       'charges',
       { method: 'POST', headers: json, body: charge.replace('991', '992') },
       404,
       'unknown-order',
     ],
-    ['for the state of an order of somebody else', 'charges/order-992', {}, 404, 'unknown-order'],
+    ['for the state of another user’s order', 'charges/order-992', {}, 404, 'unknown-order'],
     [
       'in an old encoding, in which another order could be meant',
       'charges',

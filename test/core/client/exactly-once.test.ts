@@ -37,7 +37,7 @@ virtualTime()
 const FAULTS: Readonly<Record<string, (target: FaultTarget) => Fault>> = {
   'lose the request': loseRequest,
   'reset before': resetBefore,
-  'lose the reply': loseReply,
+  'lose the response': loseReply,
   'reset after': resetAfter,
   'cut by length': cutBody,
   'cut in chunks': (target) => cutBody({ ...target, framing: 'chunked' }),

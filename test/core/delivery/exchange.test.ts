@@ -27,7 +27,7 @@ describe('in virtual time', () => {
     'terminated',
     'network error',
     'Network request failed',
-    'a text that nobody has seen before',
+    'an unrecognized message',
     '',
   ])('retries a TypeError with the message %j as a lost response', async (message) => {
     await failsOnce(new TypeError(message))

@@ -58,8 +58,8 @@ const settings: Record<string, Setting> = {
       page.fire('online', 'pageshow', 'visibilitychange')
     },
   },
-  'the receiver hangs': { fault: () => stall() },
-  'the receiver fails': { fault: () => status(503) },
+  'the server hangs': { fault: () => stall() },
+  'the server fails': { fault: () => status(503) },
   'the clock goes back by hours': {
     fault: () => status(503),
     meanwhile: (_page, step) => {

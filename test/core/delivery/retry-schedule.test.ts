@@ -104,7 +104,7 @@ describe('whether a call retries', () => {
     ['busy', true],
     ['not-accepted', false],
     ['refused', false],
-    ['refused behind the key', false],
+    ['rejected after the key check', false],
     ['conflict', false],
     ['recorded-failure', false],
     ['receipt-differs', false],
@@ -226,8 +226,8 @@ describe('Retry-After', () => {
 
 describe('time limits', () => {
   test.each<[string, number | 'unpublished', number, number]>([
-    ['what the receiver says, less the margin', 24 * HOUR_MS, HOUR_MS, 23 * HOUR_MS],
-    ['half a day where it says nothing, less the margin', 'unpublished', HOUR_MS, 11 * HOUR_MS],
+    ['the published retention minus the margin', 24 * HOUR_MS, HOUR_MS, 23 * HOUR_MS],
+    ['12 hours minus the margin if no retention is published', 'unpublished', HOUR_MS, 11 * HOUR_MS],
     ['nothing, where the margin is as long', HOUR_MS, HOUR_MS, 0],
   ])('the window is %s', (_, keyRetentionMs, windowMarginMs, windowMs) => {
     expect(getKeyWindowMs(standard({ keyRetentionMs, windowMarginMs }), 'charge')).toBe(windowMs)

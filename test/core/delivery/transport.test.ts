@@ -312,19 +312,19 @@ describe.each<[string, () => typeof fetch | undefined]>([
 
   test.each<[string, RequestListener, object]>([
     ['a redirect', (_, response) => response.writeHead(307, { location: '/elsewhere' }).end(), { why: 'redirect' }],
-    ['a reply that is compressed all the same (gzip)', compressed('gzip', gzipSync), { result: 'succeeded' }],
-    ['a reply that is compressed all the same (deflate)', compressed('deflate', deflateSync), { result: 'succeeded' }],
-    ['a reply that is compressed all the same (br)', compressed('br', brotliCompressSync), { result: 'succeeded' }],
-    ['a reply that says so in capitals', compressed('GZIP', gzipSync), { result: 'succeeded' }],
-    ['a reply that is very long when it is unpacked', compressed('gzip', () => BOMB), TOO_LONG],
-    ['a reply that only says it is compressed', compressed('gzip', (text) => text), { why: 'network' }],
-    ['a reply in an encoding that nobody knows', compressed('zz', gzipSync), { why: 'undecodable' }],
+    ['an unexpectedly compressed response (gzip)', compressed('gzip', gzipSync), { result: 'succeeded' }],
+    ['an unexpectedly compressed response (deflate)', compressed('deflate', deflateSync), { result: 'succeeded' }],
+    ['an unexpectedly compressed response (br)', compressed('br', brotliCompressSync), { result: 'succeeded' }],
+    ['an upper-case Content-Encoding', compressed('GZIP', gzipSync), { result: 'succeeded' }],
+    ['a response that decompresses to a huge body', compressed('gzip', () => BOMB), TOO_LONG],
+    ['an uncompressed body labelled as compressed', compressed('gzip', (text) => text), { why: 'network' }],
+    ['an unknown Content-Encoding', compressed('zz', gzipSync), { why: 'undecodable' }],
     [
-      'a compressed reply of nothing',
+      'an empty compressed response',
       (_, response) => response.writeHead(429, { 'content-encoding': 'gzip', 'retry-after': '9' }).end(),
       { result: 'not-accepted', why: 'rate-limited' },
     ],
-    ['a reply that may have no body', (_, response) => response.writeHead(205).end(RECEIPT), { why: 'not-a-receipt' }],
+    ['a status that allows no body', (_, response) => response.writeHead(205).end(RECEIPT), { why: 'not-a-receipt' }],
     [
       'no content, and its length',
       bytes('HTTP/1.1 204 No Content', `content-length: ${RECEIPT.length}`, '', ''),

@@ -82,7 +82,7 @@ describe('state transitions', () => {
     sending: [sending, 1],
     'sending, in doubt': [after(sending, replied(1, 'unclear'), began), 2],
     'sending, older than the journal': [after(named({ mayPredateJournal: true }), began), 1],
-    'sending, a reply that is late': [after(sending, began, replied(2, 'unclear')), 1],
+    'sending, a late response': [after(sending, began, replied(2, 'unclear')), 1],
     accepted: [after(sending, began, replied(2, 'accepted')), 1],
     unknown: [after(sending, ended), 1],
     'unknown, in doubt': [after(sending, replied(1, 'unclear'), began, ended), 2],
@@ -140,7 +140,7 @@ describe('state transitions', () => {
     sending                         |    s     |    s    |   s   |    p     |  s   |   u   |    s     |    s     |     S     |    a     |        u        |    s    |  s   |    u     |        u         |      p       |    R    |   R
     sending, in doubt               |    s     |    s    |   s   |    s     |  s   |   u   |    s     |    s     |     S     |    a     |        u        |    s    |  s   |    u     |        u         |      s       |    s    |   R
     sending, older than the journal |    s     |    s    |   s   |    s     |  s   |   u   |    s     |    s     |     S     |    a     |        u        |    s    |  s   |    u     |        u         |      s       |    s    |   R
-    sending, a reply that is late   |    s     |    s    |   s   |    s     |  s   |   u   |    s     |    s     |     S     |    a     |        u        |    s    |  s   |    u     |        u         |      s       |    s    |   R
+    sending, a late response   |    s     |    s    |   s   |    s     |  s   |   u   |    s     |    s     |     S     |    a     |        u        |    s    |  s   |    u     |        u         |      s       |    s    |   R
     accepted                        |    a     |    a    |   a   |    a     |  a   |   a   |    a     |    a     |     S     |    a     |        a        |    a    |  a   |    a     |        a         |      a       |    a    |   a
     unknown                         |    u     |    u    |   u   |    u     |  u   |   u   |    u     |    u     |     S     |    a     |        u        |    u    |  u   |    u     |        u         |      u       |    R    |   R
     unknown, in doubt               |    u     |    u    |   u   |    u     |  u   |   u   |    u     |    u     |     S     |    a     |        u        |    u    |  u   |    u     |        u         |      u       |    u    |   R

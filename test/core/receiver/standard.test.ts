@@ -170,7 +170,7 @@ const TABLE: readonly Row[] = [
     '404 with HTML': reply(404, html),
     '405 with nothing': reply(405, { type: '', body: '' }),
     '415 with text': reply(415, { type: 'text/plain', body: 'Unsupported' }),
-    '421 with JSON that is no error': reply(421, { body: { message: 'Misdirected' } }),
+    '421 with JSON that is not an error': reply(421, { body: { message: 'Misdirected' } }),
     '426 with HTML': reply(426, html),
   }),
   ...rows(refused({ kind: 'declined', code: 'card_declined', status: 402, behindKey: true }), 'rejected', 'rejected', {
@@ -210,7 +210,7 @@ const TABLE: readonly Row[] = [
     '422 cut off': reply(422, { body: '{"error":{"code":"invalid' }),
     '422 with an error sent as text/plain': reply(422, { type: 'text/plain', body: error('invalid') }),
     '422 with a JSON array': reply(422, { body: ['invalid'] }),
-    '400 with a link to something else than a description': reply(400, linked('/style.css', 'rel="preload"')),
+    '400 with a Link header that is not a description': reply(400, linked('/style.css', 'rel="preload"')),
     '402 with only a link': reply(402, linked('https://developer.example.com/idempotency')),
     '431': reply(431, html),
   }),

@@ -107,7 +107,7 @@ test('onPaid may undo a part of its work with a savepoint', async () => {
 })
 
 test.each([
-  ['a transaction of its own', ['BEGIN', "INSERT INTO steps VALUES ('paid')", 'COMMIT']],
+  ['a separate transaction', ['BEGIN', "INSERT INTO steps VALUES ('paid')", 'COMMIT']],
   ['a transaction in one string', ["BEGIN; INSERT INTO steps VALUES ('paid'); COMMIT"]],
   [
     'a transaction that it rolls back',
