@@ -297,7 +297,7 @@ export interface FaultBook extends Faults {
 }
 
 /** The stage of a request at which a fault applies. */
-export function stageOf(fault: ConcreteFault): 'front' | 'inside' | 'back' {
+export function getFaultStage(fault: ConcreteFault): 'front' | 'inside' | 'back' {
   switch (fault.name) {
     case 'lose-request':
     case 'reset-before':
@@ -363,12 +363,12 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
     },
     planFor: (request) => {
       const found = list.flatMap((fault) => resolve(fault, request) ?? [])
-      const front = found.find(({ fault }) => stageOf(fault) === 'front')
+      const front = found.find(({ fault }) => getFaultStage(fault) === 'front')
       const inside = found.filter(
         ({ fault }, index) =>
-          stageOf(fault) === 'inside' && found.findIndex((other) => other.fault.name === fault.name) === index,
+          getFaultStage(fault) === 'inside' && found.findIndex((other) => other.fault.name === fault.name) === index,
       )
-      const back = found.find(({ fault }) => stageOf(fault) === 'back')
+      const back = found.find(({ fault }) => getFaultStage(fault) === 'back')
       // A request that never reaches the server uses up no other faults. They remain for the next request.
       const applied = front ? [front] : back ? [...inside, back] : inside
       for (const hit of applied.flatMap(({ path }) => path)) {

@@ -200,7 +200,7 @@ export class Keys {
     return failure ? 'failed' : 'executed'
   }
 
-  stateOf(key: string, account?: string): KeyState | undefined {
+  getState(key: string, account?: string): KeyState | undefined {
     const found = [...this.#records.values()].filter(
       (record) => record.key === key && (account === undefined || record.account === account),
     )

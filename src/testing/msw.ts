@@ -4,7 +4,7 @@
  */
 import { http, HttpResponse, type HttpHandler } from 'msw'
 import type { Receiver } from './receiver.ts'
-import { responseOf } from './wire.ts'
+import { toResponse } from './wire.ts'
 
 /** Selects the requests to intercept. */
 export interface HandlersOptions {
@@ -37,7 +37,7 @@ export function handlers(receiver: Handled, options: HandlersOptions = {}): Http
       const { method, url, headers } = request
       const delivery = await receiver.handle({ method, url, headers, body: await request.text() })
       // msw would treat a rejection as a bug in the handler and respond with 500.
-      return responseOf(delivery, request.signal).catch(() => HttpResponse.error())
+      return toResponse(delivery, request.signal).catch(() => HttpResponse.error())
     }),
   )
 }

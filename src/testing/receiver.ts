@@ -11,7 +11,7 @@ import { Keys, type KeyState, type Write } from './keys.ts'
 import { createLedger, type Ledger, type OpenRequest, type Sent } from './ledger.ts'
 import { Replies } from './replies.ts'
 import { readParams, standardRoutes, type ChargeBehavior, type Route } from './routes.ts'
-import { responseOf, unlessAborted, type Delivery, type IncomingRequest, type Reply } from './wire.ts'
+import { toResponse, type Delivery, type IncomingRequest, type Reply, unlessAborted } from './wire.ts'
 
 /** Options of a receiver. All have a default. */
 export interface ReceiverOptions {
@@ -139,7 +139,7 @@ export function createReceiver(options: ReceiverOptions = {}): Receiver {
     paths: Object.entries(routes).flatMap(([path, { batchPath }]) =>
       batchPath === undefined ? [path] : [path, batchPath],
     ),
-    keyState: (key, account) => keys.stateOf(key, account),
+    keyState: (key, account) => keys.getState(key, account),
     crash: () => keys.crash(),
     forgetKeys: (key) => keys.forget(key),
     reset: () => handler.reset(),
@@ -329,7 +329,7 @@ export async function fetchFrom(
   const body = await request.text()
   signal?.throwIfAborted()
   const { method, url, headers, redirect } = request
-  const served = handle({ method, url, headers, body }).then((delivery) => responseOf(delivery, signal))
+  const served = handle({ method, url, headers, body }).then((delivery) => toResponse(delivery, signal))
   const response = await unlessAborted(served, signal)
 
   const location = response.headers.get('location')

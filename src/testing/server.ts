@@ -5,7 +5,7 @@
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { AddressInfo, Socket } from 'node:net'
 import type { Receiver } from './receiver.ts'
-import { framedHeadersOf, type Delivery } from './wire.ts'
+import { buildFramingHeaders, type Delivery } from './wire.ts'
 
 /** Cross-origin access for browsers. */
 export interface CorsOptions {
@@ -134,7 +134,7 @@ function deliver(delivery: Delivery, response: ServerResponse, connections: 'kee
     case 'reply': {
       if (connections === 'close') response.setHeader('connection', 'close')
       if (connections === 'drop') response.on('finish', () => socket?.end())
-      response.writeHead(delivery.status, framedHeadersOf(delivery)).end(delivery.body)
+      response.writeHead(delivery.status, buildFramingHeaders(delivery)).end(delivery.body)
       return
     }
     case 'closed':
@@ -144,7 +144,7 @@ function deliver(delivery: Delivery, response: ServerResponse, connections: 'kee
       socket?.resetAndDestroy()
       return
     case 'cut': {
-      response.writeHead(delivery.status, framedHeadersOf(delivery)).flushHeaders()
+      response.writeHead(delivery.status, buildFramingHeaders(delivery)).flushHeaders()
       const part = Buffer.from(delivery.body).subarray(0, delivery.keepBytes)
       // `destroySoon` flushes before it closes, so the client still receives the partial body.
       if (part.length === 0) socket?.destroySoon()
@@ -152,7 +152,8 @@ function deliver(delivery: Delivery, response: ServerResponse, connections: 'kee
       return
     }
     case 'stalled':
-      if (delivery.after === 'headers') response.writeHead(delivery.status, framedHeadersOf(delivery)).flushHeaders()
+      if (delivery.after === 'headers')
+        response.writeHead(delivery.status, buildFramingHeaders(delivery)).flushHeaders()
       return
   }
 }

@@ -50,13 +50,13 @@ const NULL_BODY_STATUSES: ReadonlySet<number> = new Set([204, 205, 304])
  *
  * @param signal of the request; without one, a stalled delivery never ends
  */
-export async function responseOf(delivery: Delivery, signal?: AbortSignal | null): Promise<Response> {
+export async function toResponse(delivery: Delivery, signal?: AbortSignal | null): Promise<Response> {
   switch (delivery.how) {
     case 'reply': {
       const { status, body } = delivery
       return new Response(NULL_BODY_STATUSES.has(status) || body === '' ? null : body, {
         status,
-        headers: framedHeadersOf(delivery),
+        headers: buildFramingHeaders(delivery),
       })
     }
     case 'closed':
@@ -65,11 +65,14 @@ export async function responseOf(delivery: Delivery, signal?: AbortSignal | null
       throw new TypeError('fetch failed')
     case 'cut': {
       const { status, body, keepBytes } = delivery
-      return new Response(createTruncatedBody(body, keepBytes), { status, headers: framedHeadersOf(delivery) })
+      return new Response(createTruncatedBody(body, keepBytes), { status, headers: buildFramingHeaders(delivery) })
     }
     case 'stalled': {
       if (delivery.after === 'nothing') return unlessAborted(new Promise<never>(() => {}), signal)
-      return new Response(createStalledBody(signal), { status: delivery.status, headers: framedHeadersOf(delivery) })
+      return new Response(createStalledBody(signal), {
+        status: delivery.status,
+        headers: buildFramingHeaders(delivery),
+      })
     }
   }
 }
@@ -78,7 +81,7 @@ export async function responseOf(delivery: Delivery, signal?: AbortSignal | null
  * Returns a delivery's headers plus `Content-Length` or `Transfer-Encoding`. Without them, a client (and msw in Node)
  * would treat the closed connection as the end of the body, and a truncated body would look complete.
  */
-export function framedHeadersOf(delivery: Extract<Delivery, Reply>): Record<string, string> {
+export function buildFramingHeaders(delivery: Extract<Delivery, Reply>): Record<string, string> {
   const { status, headers, body, how } = delivery
   if (how === 'cut' && delivery.framing === 'chunked') return { ...headers, 'transfer-encoding': 'chunked' }
   if (NULL_BODY_STATUSES.has(status)) return headers

@@ -98,7 +98,7 @@ export function meter(billing: BillingClient, name: string, options: MeterOption
       refuseIfClosed: () => calls.assertOpen(),
       admit: () => background.backlog.reserve(),
       queue: (entry) => background.enqueue(entry),
-      draftOf(batch, operationId) {
+      createDraft(batch, operationId) {
         const { call } = readCall(parts, usageWrite, batch, { operationId })
         return buildEntryDraft(parts, { ...call, names: 'unique' }, { revision: 1 })
       },
@@ -152,7 +152,7 @@ interface ClientServices {
   admit(): Promise<void>
   /** Hands a finished batch to background delivery. */
   queue(entry: DeliverableEntry): void
-  draftOf(batch: UsageParams, operationId: string): EntryDraft
+  createDraft(batch: UsageParams, operationId: string): EntryDraft
 }
 
 /** A pending `add()` or `flush()` call. A flush has quantity 0. */
@@ -288,7 +288,7 @@ class Counter {
     const counts = (stored?.counts ?? 0) + callers.filter(({ isFlush }) => !isFlush).length
     const isLast = counts >= flushAt || callers.some(({ isFlush }) => isFlush)
     const operationId = stored?.entry.operationId ?? `${id}:${randomOperationId()}`
-    const draft = this.#client.draftOf(params, operationId)
+    const draft = this.#client.createDraft(params, operationId)
     const entry = stored?.entry ?? { ...initEntry(draft, nowMs), version: 0, nextAttemptAtMs: nowMs + flushEveryMs }
     return { entry: updateUnsentRequest(entry, draft, nowMs, isLast ? nowMs : undefined), params, counts, isLast }
   }

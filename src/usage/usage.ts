@@ -7,6 +7,7 @@ import { mustBe } from '../core/errors.ts'
 import { readName } from '../core/model/identifiers.ts'
 import { isJsonObject } from '../core/model/json.ts'
 import type { JsonValue } from '../core/model/json.ts'
+import { DAY_MS } from '../core/model/time.ts'
 import { usageDialect } from './usage-dialect.ts'
 import type { BatchDialect } from './usage-dialect.ts'
 
@@ -39,7 +40,6 @@ export interface CustomerUsageOptions extends UsageOptions {
   readonly customerField?: 'customer_id' | 'external_customer_id' | undefined
 }
 
-const DAY_MS = 86_400_000
 /** Stands for "forever", because the journal can only store a finite key window. */
 const FOREVER_MS = 36_500 * DAY_MS
 /** The batch limit of Lago and Metronome. We found no documented limit for the others. */

@@ -2,6 +2,7 @@
 import { mustBe } from '../../core/errors.ts'
 import { isJsonObject } from '../../core/model/json.ts'
 import type { JsonObject } from '../../core/model/json.ts'
+import { HOUR_MS, MINUTE_MS } from '../../core/model/time.ts'
 
 /**
  * Why billonce cannot give the SDK a response from the provider.
@@ -125,9 +126,6 @@ export interface ApiOptions {
   /** The base URL that the SDK calls, such as a sandbox. @default the provider's production URL */
   readonly baseUrl?: string | undefined
 }
-
-const MINUTE_MS = 60_000
-const HOUR_MS = 3_600_000
 
 /**
  * The event that Stripe emits for a `POST` to each path. It contains the request's key (stripe 23, `Events.d.ts`,
