@@ -104,7 +104,7 @@ describe('whether a call retries', () => {
     ['busy', true],
     ['not-accepted', false],
     ['refused', false],
-    ['rejected after the key check', false],
+    ['refused behind the key', false],
     ['conflict', false],
     ['recorded-failure', false],
     ['receipt-differs', false],
