@@ -134,9 +134,9 @@ export class Sessions {
   expireOverdue(): void {
     for (const record of this.records.values()) {
       const { status, expires_at } = record.session
-      if (status === 'open' && expires_at <= this.payments.nowS() && !this.mustWaitForCharge(record)) {
-        this.markExpired(record)
-      }
+      if (status !== 'open' || expires_at > this.payments.nowS() || this.mustWaitForCharge(record)) continue
+      // An `onEvent` callback can get here after a slow charge has succeeded and before the session is complete.
+      if (this.getIntent(record)?.status !== 'succeeded') this.markExpired(record)
     }
   }
 
