@@ -1,7 +1,7 @@
 /** The ways in which Stripe and the network fail during a history. */
 import { loseReply, loseRequest, savedFailure, status } from 'billonce/testing'
 import type { Fault, FaultTarget } from 'billonce/testing'
-import { INTERNAL } from './world.ts'
+import { INTERNAL } from './traffic.ts'
 import type { World } from './world.ts'
 
 type Condition = NonNullable<FaultTarget['when']>
@@ -42,6 +42,12 @@ export function createOutages(world: World): Record<string, Fault> {
     'the search is down': status(503, { kind: 'search' }),
     'every response is lost': loseReply({ when }),
     'Stripe is unreachable': loseRequest({ when }),
+    ...(world.setup.checkout && {
+      'every new session gets a 500': savedFailure(500, { kind: 'create-session', when }),
+      'every expire is lost': loseRequest({ kind: 'expire-session' }),
+      'the list of sessions is down': status(503, { kind: 'list-sessions' }),
+      'the list of intents is down': status(503, { kind: 'list' }),
+    }),
   }
 }
 

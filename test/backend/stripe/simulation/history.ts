@@ -4,7 +4,7 @@ import { seeded } from '../../../support/seeded.ts'
 import { pass, settled } from '../../../support/world.ts'
 import { createRandomFaults } from './faults.ts'
 import { INVARIANTS } from './invariants.ts'
-import { deliver, deploy, payInPage, resume, settleDebits, STEPS } from './steps.ts'
+import { checkOut, deliver, deploy, payInPage, payOnHostedPage, resume, settleDebits, STEPS } from './steps.ts'
 import type { StepKind } from './steps.ts'
 import type { Call } from './trace.ts'
 import { DAY_MS, World } from './world.ts'
@@ -52,6 +52,42 @@ const GROUPS: readonly (readonly Run[])[] = [
   ['backup', 'restore', ['backup', 'slowPage', 'price', 'page', 'restore'], ['outage', 'job', 'backup', 'repair']],
 ]
 
+/** The same for a shop that uses the hosted page. Cards are a group here, so some shops have only sessions. */
+const CHECKOUT_ALWAYS: readonly Run[] = [
+  'checkout',
+  'hosted',
+  ['checkout', 'slowHosted'],
+  ['checkout', 'slowHosted', 'price', 'checkout'],
+  ['price', 'checkout'],
+  'resume',
+  'minutes',
+  'days',
+  'customer',
+  'bank',
+]
+const CHECKOUT_GROUPS: readonly (readonly Run[])[] = [
+  ['page', 'job', 'repeat', ['slowPage', 'checkout'], ['checkout', 'slowHosted', 'page'], ['checkout', 'job']],
+  ['poll', 'find', 'webhook', 'start'],
+  ['cancel', ['checkout', 'slowHosted', 'cancel']],
+  ['signIn', ['checkout', 'slowHosted', 'signIn', 'checkout']],
+  ['script', 'dashboard', 'refund', 'prune', ['checkout', 'hosted', 'find', 'prune']],
+  ['outage', 'repair', 'lateSession', ['outage', 'checkout', 'repair'], ['outage', 'price', 'checkout', 'repair']],
+  [
+    'lose',
+    'resumeSince',
+    ['checkout', 'lose'],
+    ['checkout', 'slowHosted', 'lose'],
+    ['lose', 'cancel'],
+    ['lose', 'find'],
+  ],
+  [
+    'backup',
+    'restore',
+    ['backup', 'price', 'checkout', 'slowHosted', 'restore'],
+    ['backup', 'page', 'checkout', 'restore'],
+  ],
+]
+
 export function createHistory(seed: number, without: readonly StepKind[] = []): History {
   const random = seeded(seed)
   const pick = <T>(choices: readonly T[]): T => choices[Math.floor(random() * choices.length)] as T
@@ -70,11 +106,34 @@ export function createHistory(seed: number, without: readonly StepKind[] = []): 
     stripe: pick([undefined, undefined, undefined, undefined, saving, { payment_method_options: { card: saving } }]),
   }
   const runs = [...ALWAYS, ...GROUPS.filter(() => random() < 0.4).flat()]
-  const steps = Array.from({ length: RUNS_PER_HISTORY }, () => pick(runs))
+  return { seed, setup, steps: drawSteps(runs, without, random) }
+}
+
+/** A history in which the order can also be paid on the hosted page. */
+export function createCheckoutHistory(seed: number, without: readonly StepKind[] = []): History {
+  const random = seeded(seed + 2 ** 30)
+  const checkout = {
+    expireDuringPayment: (['reject', 'cancel-intent', 'let-finish'] as const)[seed % 3] ?? 'reject',
+    linksIntentEarly: random() < 0.5,
+    statusAfterAsyncFailure: random() < 0.5 ? 'canceled' : 'requires_payment_method',
+    isGuest: random() < 0.4,
+  } as const
+  const runs = [...CHECKOUT_ALWAYS, ...CHECKOUT_GROUPS.filter(() => random() < 0.4).flat()]
+  // A guest has no saved card.
+  const steps = drawSteps(runs, checkout.isGuest ? [...without, 'job'] : without, random)
+  // In a busy account, other sessions push the order's off the first page of the list before the journal is lost.
+  const isBusy = random() < 0.3
+  const withTraffic = steps.flatMap((step) =>
+    isBusy && ['lose', 'restore'].includes(step.kind) ? [{ ...step, kind: 'traffic' as const }, step] : [step],
+  )
+  return { seed, setup: { ...createHistory(seed).setup, checkout }, steps: withTraffic }
+}
+
+function drawSteps(runs: readonly Run[], without: readonly StepKind[], random: () => number): History['steps'] {
+  return Array.from({ length: RUNS_PER_HISTORY }, () => runs[Math.floor(random() * runs.length)] ?? [])
     .flat()
     .filter((kind) => !without.includes(kind))
     .map((kind) => ({ kind, seed: Math.floor(random() * 2 ** 31) }))
-  return { seed, setup, steps }
 }
 
 export async function play({ seed, setup, steps }: History, versions: Versions): Promise<Result> {
@@ -95,7 +154,7 @@ export async function play({ seed, setup, steps }: History, versions: Versions):
   await recover(world)
   // Checked before the last payment too, because its `onPaid` would hide a try that ended in silence.
   const violations = findViolations(world)
-  const last = await payWithGoodCard(world)
+  const last = await (setup.checkout && seed % 4 > 0 ? payOnNewPage(world) : payWithGoodCard(world))
   if (last.status !== 'paid' && last.code !== 'canceled' && last.code !== 'too-many-tries')
     violations.set('a good card pays in the end', `${last.status} ${last.code ?? ''}`)
   world.killAll()
@@ -116,9 +175,15 @@ async function recover(world: World): Promise<void> {
     await settled(Promise.all(world.running))
   }
   while (world.failedRefunds.length > 0) await STEPS.stripe(world)
-  // Limit: only a webhook can bring back a paid order that the journal has lost and that nobody asks about.
+  // Limit: a paid order that the journal has lost and that nobody asks about needs a webhook or `resume({ since })`.
   if (world.trace.losses.length === 0) return
-  for (const event of world.stripe.events.filter(({ type }) => type === 'payment_intent.succeeded')) {
+  if (world.setup.checkout && world.random() < 0.5) {
+    resume(world, world.boot('server', 'current'), new Date(world.startMs))
+    await settled(Promise.all(world.running))
+    return
+  }
+  const types = ['payment_intent.succeeded', 'checkout.session.completed']
+  for (const event of world.stripe.events.filter(({ type }) => types.includes(type))) {
     await deliver(world, world.boot('server', 'current'), event)
     await settled(Promise.all(world.running))
   }
@@ -132,6 +197,17 @@ async function payWithGoodCard(world: World): Promise<Call> {
     const call = payInPage(world, server, token, world.order.amount)
     await settled(Promise.all(world.running))
     if (call.status !== 'checking' || repeats === MAX_PAGE_REPEATS) return call
+  }
+}
+
+/** Clicks "Buy" and pays, until `checkout` has a final answer. */
+async function payOnNewPage(world: World): Promise<Call> {
+  const server = world.boot('server', 'current')
+  for (let repeats = 0; ; repeats += 1) {
+    const call = checkOut(world, server)
+    await settled(Promise.all(world.running))
+    if (!['checking', 'requires-action'].includes(call.status) || repeats === MAX_PAGE_REPEATS) return call
+    payOnHostedPage(world, 'pm_card_visa')
   }
 }
 

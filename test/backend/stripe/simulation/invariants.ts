@@ -13,6 +13,8 @@ export const INVARIANTS = {
     return first && second && `${first.intent} and ${second.intent} were both paid`
   },
 
+  'one payable session or intent at a time': ({ overlaps: [first] }) => first?.join(' and '),
+
   'one refund an ID'(trace) {
     for (const [index, second] of trace.refunds.entries()) {
       const first = trace.refunds.slice(0, index).find(({ id }) => id === second.id)
@@ -105,7 +107,9 @@ export const INVARIANTS = {
     const silent = trace.calls.find((call) => {
       // A page asks again by itself, so only its debits count: those fail when the customer has long left.
       const isAbandoned =
-        call.kind === 'job' ? isUnanswered(call) : call.kind === 'page' && call.status === 'processing'
+        call.kind === 'job'
+          ? isUnanswered(call)
+          : ['page', 'checkout'].includes(call.kind) && call.status === 'processing'
       if (!isAbandoned) return false
       // Limit: a worker that died before it sent its card may have stored nothing, and a lost journal forgets the try.
       if (call.status === 'died' && !hasSent(trace, call, ['create', 'confirm'], call.endTick)) return false
@@ -122,6 +126,16 @@ export const INVARIANTS = {
     return silent && describe(silent)
   },
 
+  'every failed debit or voucher of a session reaches onFailed'(trace) {
+    const silent = trace.failedSessions.find(({ id, tick, isExpired }) => {
+      if (isExpired) return false
+      // Limit: a lost journal forgets the session.
+      if (trace.calls.some(({ subject, endTick }) => subject === id && trace.isLost(endTick))) return false
+      return !trace.callbacks.some((run) => run.name === 'onFailed' && run.tick > tick)
+    })
+    return silent?.id
+  },
+
   'onFailed runs once, and only for an abandoned try'(trace) {
     const runs = trace.callbacks.filter(({ name }) => name === 'onFailed')
     const extra = runs.find(({ tick }) => {
@@ -130,12 +144,14 @@ export const INVARIANTS = {
       // Limit: a backup that was taken during a try does not know that its caller got an answer.
       const abandoned = trace.calls.filter(
         (call) =>
-          (call.kind === 'job' || call.kind === 'page' || (call.kind === 'cancel' && call.status === 'processing')) &&
+          (call.kind === 'job' ||
+            call.kind === 'page' ||
+            (['cancel', 'checkout'].includes(call.kind) && call.status === 'processing')) &&
           call.startTick < tick &&
           (isUnanswered(call) ||
             trace.losses.some(({ fromTick }) => call.startTick < fromTick && fromTick < call.endTick)),
       )
-      return done.length >= abandoned.length
+      return done.length >= abandoned.length + trace.failedSessions.filter((failure) => failure.tick < tick).length
     })
     return extra && `it ran ${runs.length} times`
   },

@@ -3,13 +3,15 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { stripePayments } from 'billonce/stripe'
 import type { StripePayments } from 'billonce/stripe'
-import { loseRequest } from 'billonce/testing'
+import { loseReply, loseRequest } from 'billonce/testing'
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../../../support/bundle.ts'
 import { SEED, shareOf } from '../../../support/length.ts'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { HostedShop, TWO_PACKS } from '../checkout/hosted-shop.ts'
 import {
   DAY_MS,
+  DEBIT,
   DECLINED,
   expiredKey,
   HOUR_MS,
@@ -23,7 +25,7 @@ import {
 } from '../guarantees/actions.ts'
 import { openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
-import { createHistory, simulate } from './history.ts'
+import { createCheckoutHistory, createHistory, simulate } from './history.ts'
 import { hasReleases, loadRelease } from './releases.ts'
 import type { Release } from './releases.ts'
 
@@ -99,6 +101,62 @@ describe.each(COMMITS)('%s', (commit) => {
     await runCron(shop)
     expect([shop.stripe.ledger.requests.filter(({ kind }) => kind === 'confirm').length, shop.failed]).toEqual([1, []])
   })
+
+  test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
+    [
+      'whose create has no response',
+      async (shop) => {
+        shop.stripe.faults.add(loseReply({ kind: 'create-session' }))
+        await shop.checkout()
+        shop.stripe.faults.clear()
+      },
+    ],
+    ['that is open', async (shop) => await shop.open()],
+    ['that has replaced another', async (shop) => [await shop.open({ stripe: TWO_PACKS }), await shop.open()]],
+    ['that has expired', async (shop) => [await shop.open(), await shop.runCron()]],
+    ['that is processing', async (shop) => [shop.pay(await shop.open(), DEBIT), await shop.find()]],
+    [
+      'whose debit has failed',
+      async (shop) => {
+        const url = await shop.open()
+        shop.pay(url, DEBIT)
+        shop.finish(url, 'failed')
+        await shop.find()
+      },
+    ],
+    [
+      'whose onPaid is due',
+      async (shop) => {
+        shop.pay(await shop.open())
+        await shop.step(
+          shop.boot({ onPaid: async () => await Promise.reject(new Error('The database is down.')) }).find(ID),
+        )
+      },
+    ],
+    ['that is paid', async (shop) => [shop.pay(await shop.open()), await shop.find()]],
+  ])('takes no second payment and loses no onPaid for a session %s', async (_, prepare) => {
+    const shop = new HostedShop()
+    await prepare(shop)
+    const release = openRelease(commit, shop.shop)
+    await runInBackground(release)
+    // A release throws on a stored session that is not final.
+    await Promise.allSettled([runJob(shop.shop, saveCard(shop.shop, VISA), release)])
+    await shop.checkout()
+    for (const url of shop.urls)
+      if (shop.pay(url) === 'closed' && shop.stripe.sessionIntent(url)) shop.finish(url, 'succeeded')
+    await shop.runCron()
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+    // The release's `onPaid` gets no `checkout`, so it may run only for its own card.
+    const isSessionPaid = shop.stripe.ledger.sessions.some(({ payment_status }) => payment_status === 'paid')
+    expect([shop.paid.length, shop.shop.told.length]).toEqual(isSessionPaid ? [1, 0] : [0, 1])
+  })
+
+  test('does not close an order whose session is open', async () => {
+    const shop = new HostedShop()
+    const url = await shop.open()
+    await expect(settled(openRelease(commit, shop.shop).cancel(ID))).rejects.toBeInstanceOf(Error)
+    expect([shop.pay(url), await shop.find()]).toEqual(['paid', 'paid'])
+  })
 })
 
 test('an unanswered refund of 532e8e5 is not sent again after 23 hours', async () => {
@@ -113,21 +171,33 @@ test('an unanswered refund of 532e8e5 is not sent again after 23 hours', async (
   expect(shop.stripe.ledger.refunds).toEqual([])
 })
 
-test(
-  `an order is charged once and reaches onPaid in ${HISTORIES} histories of a mixed fleet`,
+test('532e8e5 refunds an order that a session has paid', async () => {
+  const shop = new HostedShop()
+  shop.pay(await shop.open())
+  await shop.find()
+  const answer = await settled(openRelease('532e8e5', shop.shop).refund(ID, { id: 'return-7', amount: 500 }))
+  expect([answer.status, shop.stripe.ledger.refunds.length]).toEqual(['refunded', 1])
+})
+
+test.for([
+  ['cards', createHistory, HISTORIES],
+  ['sessions and cards', createCheckoutHistory, Math.ceil(HISTORIES / 4)],
+] as const)(
+  'an order is charged once and reaches onPaid in histories of a mixed fleet with %s',
   { timeout: 120_000 + HISTORIES * 500 },
-  async () => {
+  async ([, create, length]) => {
     // The releases have known faults with these steps, and with the invariants that are left out below.
     const without = ['lose', 'restore', 'script', 'refundOutage', 'stripe'] as const
     const checked = [
       'one charge an order',
+      'one payable session or intent at a time',
       'a canceled order stays unpaid',
       'answers about the order are true',
       'every payment reaches onPaid',
       'onPaid runs once, and only for a payment',
       'a good card pays in the end',
     ]
-    const histories = Array.from({ length: HISTORIES }, (_, index) => createHistory(SEED + index, without))
+    const histories = Array.from({ length }, (_, index) => create(SEED + index, without))
     const report = await simulate(histories, { current: stripePayments, ...releases }, (name) => checked.includes(name))
     expect(report === '', report).toBe(true)
   },

@@ -1,12 +1,13 @@
 /** The things that can happen to an order. A step starts calls; the history decides whether to wait for them. */
 import { createBillingClient } from 'billonce'
 import { prune } from 'billonce/desk'
-import type { Card, StripeEvent } from 'billonce/testing/stripe'
+import type { Card, SessionInput, StripeEvent } from 'billonce/testing/stripe'
 import { pass, quiet, settled } from '../../../support/world.ts'
 import { backUp, createJournal, restore } from './database.ts'
 import { createOutages, createRandomFaults, createRefundOutage } from './faults.ts'
 import type { Process } from './process.ts'
 import type { Call } from './trace.ts'
+import { addTraffic, OTHER_ORDER } from './traffic.ts'
 import { DAY_MS, ORDER_ID, SCOPE } from './world.ts'
 import type { Answer, World } from './world.ts'
 
@@ -23,6 +24,28 @@ export const STEPS = {
   slowPage: (world) => tryInPage(world, world.pick([THREE_D_SECURE, pickSlowMethod(world)])),
   job: (world) => tryInJob(world, world.pick([...CARDS, 'pm_card_visa', 'removed', DEBIT])),
   paidJob: (world) => tryInJob(world, 'pm_card_visa'),
+  checkout: (world) => void checkOut(world, pickProcess(world, 'current')),
+  hosted(world) {
+    const promotionCode = world.pick([undefined, undefined, 'SIXTY', 'FREE'])
+    payOnHostedPage(world, world.pick([...CARDS, pickSlowMethod(world)]), { promotionCode })
+  },
+  /** A payment on the hosted page whose result comes later. */
+  slowHosted(world) {
+    const card = world.pick([THREE_D_SECURE, THREE_D_SECURE, pickSlowMethod(world), 'pm_card_visa'])
+    payOnHostedPage(world, card, { isSlow: card === 'pm_card_visa' })
+  },
+  async traffic(world) {
+    world.trace.note('other customers open 101 sessions')
+    await addTraffic(world.stripe, world.setup.account)
+  },
+  signIn(world) {
+    world.order = { ...world.order, customer: 'cus_1' }
+    world.trace.note('the customer signs in')
+  },
+  async lateSession(world) {
+    await settled(world.completeFailedCreates())
+  },
+  resumeSince: (world) => resume(world, pickProcess(world, 'current'), new Date(world.startMs)),
   repeat: (world) => world.repeatTry?.(),
   poll(world) {
     const process = pickProcess(world)
@@ -40,7 +63,7 @@ export const STEPS = {
   /** Support runs a script that has no callbacks. */
   script: (world) => world.pick([find, find, resume, refund])(world, world.boot('script')),
   async webhook(world) {
-    const { events } = world.stripe
+    const events = world.stripe.events.filter(({ data }) => data.object['client_reference_id'] !== OTHER_ORDER)
     if (events.length > 0) await deliver(world, pickProcess(world), world.pick([...events, ...events.slice(-1)]))
   },
   async start(world) {
@@ -108,9 +131,9 @@ export const STEPS = {
 export type StepKind = keyof typeof STEPS
 
 /** A server, or a worker that is killed at some point of its work. */
-function pickProcess(world: World): Process {
-  if (world.random() < 0.75) return world.pickServer()
-  const worker = world.boot('worker')
+function pickProcess(world: World, version?: string): Process {
+  if (world.random() < 0.75) return world.pickServer(version)
+  const worker = world.boot('worker', version)
   worker.killAfter(Math.floor(world.random() * 11))
   return worker
 }
@@ -137,6 +160,28 @@ function tryInJob(world: World, card: string): void {
     world.call(process, 'job', paymentMethod, async () => await process.payments.charge(ORDER_ID, order))
   }
   world.repeatTry()
+}
+
+export function checkOut(world: World, process: Process): Call {
+  const { amount, currency, customer, account, createdAt } = world.order
+  const price_data = { currency, unit_amount: amount, product_data: { name: 'Chairs' } }
+  const stripe = { line_items: [{ price_data, quantity: 1 }], allow_promotion_codes: true }
+  const call = world.call(process, 'checkout', `click-${world.trace.calls.length}`, async () => {
+    const answer = await process.payments.checkout(ORDER_ID, { stripe, customer, account, createdAt })
+    if (answer.status !== 'requires-action' || process.isDead) return answer
+    call.subject = world.stripe.session(answer.url).id
+    world.handOut(answer.url)
+    return { ...answer, code: call.subject }
+  })
+  return call
+}
+
+/** The customer presses "Pay" in every tab, the oldest first. */
+export function payOnHostedPage(world: World, card: string | Card, input?: SessionInput): void {
+  for (const url of world.urls) {
+    const { session, status } = world.stripe.paySession(url, card, input)
+    if (status !== 'closed') world.trace.note(`the page of ${session.id} says ${status}`)
+  }
 }
 
 export function payInPage(world: World, process: Process, token: string, amount: number): Call {
@@ -184,8 +229,12 @@ function refund(world: World, process: Process): void {
   world.call(process, 'refund', id, async () => await process.payments.refund(ORDER_ID, params))
 }
 
-export function resume(world: World, process: Process): void {
-  world.call(process, 'resume', undefined, async () => await process.payments.resume().then(() => ({ status: 'done' })))
+export function resume(world: World, process: Process, since?: Date): void {
+  const { payments } = process
+  world.call(process, 'resume', since && 'since the start', async () => {
+    await (since ? payments.resume({ since, account: world.setup.account }) : payments.resume())
+    return { status: 'done' }
+  })
 }
 
 export async function deliver(world: World, process: Process, event: StripeEvent): Promise<void> {

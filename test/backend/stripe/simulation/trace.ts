@@ -6,9 +6,9 @@
 
 /** A call of the shop or a request of a page. `page` and `job` are tries: they bring a payment method. */
 export interface Call {
-  readonly kind: 'page' | 'job' | 'poll' | 'find' | 'cancel' | 'refund' | 'webhook' | 'resume'
-  /** The payment method of a try, or the ID of a refund. */
-  readonly subject: string | undefined
+  readonly kind: 'page' | 'job' | 'checkout' | 'poll' | 'find' | 'cancel' | 'refund' | 'webhook' | 'resume'
+  /** The payment method of a try, or the ID of a refund. For `checkout`, the ID of its session once it has one. */
+  subject: string | undefined
   /** The order's price and age when the call began. An order without `createdAt` has no age. */
   readonly price: number
   readonly orderAgeMs: number | undefined
@@ -31,7 +31,7 @@ export interface SentRequest {
   status?: number
 }
 
-/** An event of one of the order's intents. */
+/** An event of one of the order's intents. A session that completes for free counts as an intent that has succeeded. */
 export interface IntentEvent {
   readonly tick: number
   readonly atMs: number
@@ -39,9 +39,9 @@ export interface IntentEvent {
   readonly amount: number
   /** Without `payment_intent.`. */
   readonly type: string
-  /** The payment method of the intent's last confirm. */
+  /** The payment method of the intent's last confirm, or the ID of its session. */
   readonly paymentMethod: string | undefined
-  /** The customer has completed 3-D Secure or paid a voucher. */
+  /** The customer has completed 3-D Secure, paid a voucher or used the hosted page. */
   readonly isByCustomer: boolean
 }
 
@@ -73,6 +73,10 @@ export class Trace {
   readonly refunds: MadeRefund[] = []
   readonly callbacks: Callback[] = []
   readonly losses: Loss[] = []
+  /** Payments that failed after their session had closed: a debit, a voucher, or 3-D Secure after `expire`. */
+  readonly failedSessions: { readonly tick: number; readonly id: string; readonly isExpired: boolean }[] = []
+  /** Each time that several sessions or intents were payable or paid at once: their IDs. */
+  readonly overlaps: (readonly string[])[] = []
   /** The history as a person reads it. */
   readonly lines: string[] = []
   readonly #startMs = Date.now()

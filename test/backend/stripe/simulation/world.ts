@@ -2,12 +2,14 @@
 import type { JournalStore } from 'billonce/extend'
 import type { Order, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
-import type { Stripe, StripeEvent } from 'billonce/testing/stripe'
+import type { SessionOptions, Stripe, StripeEvent } from 'billonce/testing/stripe'
 import { createJournal } from './database.ts'
 import type { Backup } from './database.ts'
+import { listPayable } from './payable.ts'
 import { Process } from './process.ts'
 import { Trace } from './trace.ts'
 import type { Call, Callback, SentRequest } from './trace.ts'
+import { OTHER_ORDER, postToStripe } from './traffic.ts'
 
 export const ORDER_ID = 'order-991'
 export const SCOPE = 'shop/test'
@@ -29,6 +31,8 @@ export interface Setup {
   readonly hasCreatedAt: boolean
   readonly journalAgeMs: number
   readonly stripe: Order['stripe']
+  /** Set if the shop also uses the hosted page. A guest's order has no customer. */
+  readonly checkout?: SessionOptions & { readonly isGuest: boolean }
 }
 
 /** The `stripePayments` of each version that runs in the fleet, by name. The first is the current one. */
@@ -48,6 +52,10 @@ export class World {
   readonly running = new Set<Promise<void>>()
   /** Refunds that got a 500, which Stripe may still make: https://docs.stripe.com/error-low-level#server-errors */
   readonly failedRefunds: { readonly tick: number; readonly body: string }[] = []
+  /** Bodies of session creates that got a 500, which Stripe may still carry out. */
+  readonly failedCreates = new Set<string>()
+  /** The session URLs that were handed out, oldest first. */
+  readonly urls = new Set<string>()
   order: Order
   journal: JournalStore
   backup: (Backup & { readonly tick: number }) | undefined
@@ -67,21 +75,29 @@ export class World {
     const { latencyMs, changesCardInAction, cancelsDebits, currency } = setup
     this.setup = setup
     this.#versions = versions
-    this.stripe = createStripe({ latencyMs, changesCardInAction, cancelsDebits, onEvent: (event) => this.#see(event) })
+    this.stripe = createStripe({
+      ...setup.checkout,
+      coupons: { SIXTY: { percentOff: 60 }, FREE: { percentOff: 100 } },
+      latencyMs,
+      changesCardInAction,
+      cancelsDebits,
+      onEvent: (event) => this.#see(event),
+    })
     this.journal = createJournal(setup.journalAgeMs)
     const createdAt = setup.hasCreatedAt ? new Date() : undefined
-    this.order = { amount: 5000, currency, customer: 'cus_1', account: setup.account, createdAt, stripe: setup.stripe }
+    const customer = setup.checkout?.isGuest ? undefined : 'cus_1'
+    this.order = { amount: 5000, currency, customer, account: setup.account, createdAt, stripe: setup.stripe }
   }
 
   pick<T>(choices: readonly T[]): T {
     return choices[Math.floor(this.random() * choices.length)] as T
   }
 
-  /** One of two long-running processes. */
-  pickServer(): Process {
-    const index = this.pick([0, 1])
+  /** One of two long-running processes. A third runs the calls that need a certain `version`. */
+  pickServer(version?: string): Process {
+    const index = version !== undefined && Object.keys(this.#versions).length > 1 ? 2 : this.pick([0, 1])
     const server = this.#servers[index]
-    return server && !server.isDead ? server : (this.#servers[index] = this.boot('server'))
+    return server && !server.isDead ? server : (this.#servers[index] = this.boot('server', version))
   }
 
   /** Starts a process. A `script` has no callbacks. */
@@ -103,6 +119,7 @@ export class World {
         webhookSecret: 'whsec_test',
         returnUrl: 'https://shop.example/thanks',
         order: () => this.order,
+        ...(this.setup.checkout && version === 'current' && { checkout: true }),
         onError: (error) => void (process.isDead || this.trace.note(`${name}: onError ${String(error).slice(0, 120)}`)),
         ...(role !== 'script' && {
           onPaid: (_id, payment) => process.unlessKilled(() => record('onPaid', payment.id)),
@@ -143,10 +160,16 @@ export class World {
     return call
   }
 
+  /** A customer has got the URL of a session. */
+  handOut(url: string): void {
+    this.urls.add(url)
+    this.#recordOverlap()
+  }
+
   /** The IDs of the intents that have this status now. */
   findIntents(status: string): string[] {
     const ids = new Set(this.trace.events.map(({ intent }) => intent))
-    return [...ids].filter((id) => this.stripe.intent(id).status === status)
+    return [...ids].filter((id) => id.startsWith('pi_') && this.stripe.intent(id).status === status)
   }
 
   /** The customer completes or abandons 3-D Secure, or pays a voucher or lets it expire. */
@@ -161,14 +184,15 @@ export class World {
     const failed = this.failedRefunds.shift()
     if (!failed) return
     this.#failedTick = failed.tick
-    const { account } = this.setup
-    const headers = {
-      authorization: 'Bearer sk_test_1',
-      [INTERNAL]: 'true',
-      ...(account && { 'stripe-account': account }),
-    }
-    await this.stripe.fetch('https://api.stripe.com/v1/refunds', { method: 'POST', headers, body: failed.body })
+    await postToStripe(this.stripe, 'refunds', failed.body, this.setup.account)
     this.#failedTick = undefined
+  }
+
+  /** Stripe creates the sessions for which it had answered 500. */
+  async completeFailedCreates(): Promise<void> {
+    const bodies = [...this.failedCreates]
+    this.failedCreates.clear()
+    for (const body of bodies) await postToStripe(this.stripe, 'checkout/sessions', body, this.setup.account)
   }
 
   async #send(sender: string, input: Request | URL | string, init?: RequestInit): Promise<Response> {
@@ -179,7 +203,9 @@ export class World {
     const params = new URLSearchParams(body)
     const subject = params.get('confirmation_token') ?? params.get('payment_method') ?? params.get('metadata[return]')
     const line = this.trace.lines.length
-    const tick = this.trace.note(`    ${sender} sends ${kind} ${/pi_\d+/.exec(pathname)?.[0] ?? ''} ${subject ?? ''}`)
+    const tick = this.trace.note(
+      `    ${sender} sends ${kind} ${/(pi|cs_test)_\d+/.exec(pathname)?.[0] ?? ''} ${subject ?? ''}`,
+    )
     const sent: SentRequest = { tick, atMs: Date.now(), kind, subject: subject ?? undefined }
     this.trace.requests.push(sent)
     const { method, headers, url } = request
@@ -190,6 +216,7 @@ export class World {
       this.trace.lines[line] += ` → ${response.status}${response.headers.has('idempotent-replayed') ? ' replayed' : ''}`
       if (kind === 'refund' && response.status === 500 && this.#isUnmade(number, body))
         this.failedRefunds.push({ tick, body })
+      if (kind === 'create-session' && response.status === 500) this.failedCreates.add(body)
       return response.status === 500 && this.setup.hidesErrors ? new Response('Bad Gateway', { status: 502 }) : response
     } catch (error) {
       this.trace.lines[line] += ' → connection lost'
@@ -207,14 +234,21 @@ export class World {
   }
 
   #see({ type, data: { object }, request }: StripeEvent): void {
+    if (object['client_reference_id'] === OTHER_ORDER) return
     const tick = this.trace.note(`    Stripe: ${type} ${String(object['id'])}`)
     if (type === 'refund.created') {
       const id = (object['metadata'] as Record<string, string | undefined>)['return']
       const isLate = request?.idempotency_key === null
       if (id !== undefined) this.trace.refunds.push({ tick, id, failedTick: isLate ? this.#failedTick : undefined })
     }
-    if (!type.startsWith('payment_intent.')) return
     const intent = String(object['id'])
+    if (type === 'checkout.session.async_payment_failed')
+      this.trace.failedSessions.push({ tick, id: intent, isExpired: false })
+    const isFree = object['payment_status'] === 'no_payment_required'
+    if (!type.startsWith('payment_intent.') && !isFree) return
+    const session = isFree ? intent : this.#findSession(intent)
+    if (session && type === 'payment_intent.payment_failed' && this.stripe.session(session).status === 'expired')
+      this.trace.failedSessions.push({ tick, id: session, isExpired: true })
     const cause = this.stripe.ledger.requests.findLast(({ key }) => key === request?.idempotency_key)
     if (request && cause?.kind === 'confirm') {
       const params = new URLSearchParams(cause.body)
@@ -224,19 +258,29 @@ export class World {
       tick,
       atMs: Date.now(),
       intent,
-      amount: Number(object['amount']),
-      type: type.slice('payment_intent.'.length),
-      paymentMethod: this.#paymentMethods.get(intent),
-      isByCustomer: this.#isCustomerActing,
+      amount: isFree ? 0 : Number(object['amount']),
+      type: isFree ? 'succeeded' : type.slice('payment_intent.'.length),
+      paymentMethod: session ?? this.#paymentMethods.get(intent),
+      isByCustomer: this.#isCustomerActing || session !== undefined,
     })
+    this.#recordOverlap()
+  }
+
+  #findSession(intent: string): string | undefined {
+    const url = [...this.urls].find((candidate) => this.stripe.sessionIntent(candidate)?.id === intent)
+    return url && this.stripe.session(url).id
+  }
+
+  #recordOverlap(): void {
+    const payable = this.urls.size > 0 ? listPayable(this.stripe, this.urls) : []
+    if (payable.length > 1) this.trace.overlaps.push(payable)
   }
 }
 
-/** The header of a request that stands for Stripe's own work. No fault hits it. */
-export const INTERNAL = 'x-inside-stripe'
-
 function classify(method: string, path: string): string {
-  const [, , resource, id, verb] = path.split('/')
+  const [, , resource, id, verb] = path.replace('/checkout/', '/').split('/')
+  if (resource === 'sessions' && method === 'POST') return `${verb ?? 'create'}-session`
+  if (resource === 'sessions') return id === undefined ? 'list-sessions' : 'retrieve-session'
   if (resource !== 'payment_intents') return method === 'POST' ? 'refund' : `get-${resource}`
   if (method === 'POST') return verb ?? 'create'
   if (id === undefined) return 'list'

@@ -1,0 +1,186 @@
+/** The journal is lost, or restored from a backup, while Stripe has a session of the order. */
+import { describe, expect, test } from 'vitest'
+import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { DAY_MS, DEBIT, ID, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
+import { backUp, createJournal, restore } from '../simulation/database.ts'
+import { addTraffic, postToStripe } from '../simulation/traffic.ts'
+import { EXPIRE_SWITCHES, HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
+
+virtualTime()
+
+const LOSSES = ['lost', 'restored without the order', 'restored with an older session'] as const
+
+/** Opens a session that the journal will not have after `lose()`. */
+async function openAndLose(shop: HostedShop, loss: (typeof LOSSES)[number], customer: string | undefined) {
+  const since = new Date()
+  shop.defaults = { stripe: { ...PACK, allow_promotion_codes: true }, customer, createdAt: since }
+  shop.shop.orders.set(ID, { amount: 5000, currency: 'eur', customer, createdAt: since })
+  if (loss === 'restored with an older session') await shop.open({ stripe: TWO_PACKS })
+  const backup = await backUp(shop.journal)
+  const url = await shop.open()
+  const lose = async (waitMs: number): Promise<void> => {
+    await pass(waitMs)
+    shop.replaceJournal(loss === 'lost' ? createJournal() : await restore(backup))
+  }
+  return { url, since, lose }
+}
+
+describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({ loss, customer }))))(
+  '$loss, customer: $customer',
+  ({ loss, customer }) => {
+    test.each([
+      ['the same parameters', {}, 5000],
+      ['other parameters', { stripe: { ...TWO_PACKS, locale: 'de' } }, 10_000],
+    ])('an open session meets %s', async (_, params, amount) => {
+      const shop = new HostedShop()
+      const { lose } = await openAndLose(shop, loss, customer)
+      await lose(1000)
+      await shop.open(params)
+      for (const url of shop.urls) shop.pay(url)
+      await shop.runCron()
+      shop.expectPaidOnce(amount)
+    })
+
+    test('a card closes the open session', async () => {
+      const shop = new HostedShop()
+      const { url, lose } = await openAndLose(shop, loss, customer)
+      await lose(1000)
+      expect([await shop.payByCard(VISA), shop.pay(url)]).toEqual(['succeeded', 'closed'])
+    })
+
+    test('cancel closes the open session', async () => {
+      const shop = new HostedShop()
+      const { url, lose } = await openAndLose(shop, loss, customer)
+      await lose(1000)
+      expect([await shop.cancel(), shop.pay(url)]).toEqual(['canceled', 'closed'])
+    })
+
+    test('a debit that is processing gets no second session', async () => {
+      const shop = new HostedShop()
+      const { url, lose } = await openAndLose(shop, loss, customer)
+      shop.pay(url, DEBIT)
+      await lose(2 * DAY_MS)
+      expect(await shop.checkout()).toEqual({ status: 'processing' })
+      shop.finish(url, 'succeeded')
+      await shop.runCron()
+      shop.expectPaidOnce(5000)
+    })
+
+    describe.each([
+      ['paid', undefined, 5000],
+      ['free', 'FREE', 0],
+    ])('a %s session', (_, promotionCode, amount) => {
+      test.each(['checkout at once', 'checkout after days', 'webhooks', 'resume({ since })'])(
+        'is found by %s',
+        async (source) => {
+          const shop = new HostedShop()
+          const { url, since, lose } = await openAndLose(shop, loss, customer)
+          shop.pay(url, VISA, { promotionCode })
+          await lose(source === 'checkout at once' ? 1000 : 2 * DAY_MS)
+          if (source === 'webhooks') await shop.deliver()
+          else if (source.startsWith('resume')) await shop.step(shop.payments.resume({ since }))
+          else expect(await shop.checkout()).toMatchObject({ status: 'paid' })
+          expect(shop.paid).toMatchObject([{ amount, checkout: { id: shop.stripe.session(url).id } }])
+          expect(shop.paid[0]?.checkout?.metadata).toEqual(PACK.metadata)
+          expect(await shop.checkout()).toMatchObject({ status: 'paid' })
+        },
+      )
+    })
+  },
+)
+
+test.each(EXPIRE_SWITCHES)(
+  'a lost session in 3-D Secure is paid once ($expireDuringPayment, linksIntentEarly: $linksIntentEarly)',
+  async (switches) => {
+    const shop = new HostedShop(switches)
+    const { url, lose } = await openAndLose(shop, 'lost', 'cus_1')
+    shop.pay(url, THREE_D_SECURE)
+    await lose(1000)
+    await shop.checkout({ stripe: TWO_PACKS })
+    shop.finish(url, 'succeeded')
+    await pass(2 * MINUTE_MS)
+    for (const other of shop.urls) shop.pay(other)
+    await shop.runCron()
+    shop.expectPaidOnce(switches.expireDuringPayment === 'cancel-intent' ? 10_000 : 5000)
+  },
+)
+
+describe.each(LOSSES)('a busy account, journal %s', (loss) => {
+  describe.each([
+    ['a customer', 'cus_1', 'cus_1'],
+    ['a guest', undefined, undefined],
+    ['a guest who signs in', undefined, 'cus_1'],
+  ])('%s', (_, before, customer) => {
+    test.each([
+      ['open', 'requires-action', 1000],
+      ['paid', 'paid', 1000],
+      ['paid', 'paid', 2 * DAY_MS],
+    ])('checkout finds the %s session and says %s after %i ms', async (state, status, waitMs) => {
+      const shop = new HostedShop()
+      const { url, lose } = await openAndLose(shop, loss, before)
+      if (state === 'paid') shop.pay(url)
+      await addTraffic(shop.stripe)
+      await lose(waitMs)
+      expect(await shop.checkout({ customer })).toMatchObject({ status })
+      for (const other of shop.urls) shop.pay(other)
+      await shop.find()
+      shop.expectPaidOnce(5000)
+    })
+  })
+
+  test('resume({ since }) reads past the first page', async () => {
+    const shop = new HostedShop()
+    const { url, since, lose } = await openAndLose(shop, loss, undefined)
+    shop.pay(url, VISA, { promotionCode: 'FREE' })
+    await addTraffic(shop.stripe)
+    await lose(2 * DAY_MS)
+    await shop.step(shop.payments.resume({ since }))
+    expect(shop.paid).toMatchObject([{ id: 'free' }])
+  })
+})
+
+describe("a stray session with the order's metadata", () => {
+  async function openWithStray(shop: HostedShop, account?: string): Promise<{ url: string; stray: string }> {
+    const url = await shop.open()
+    const body = shop.stripe.ledger.requests.find(({ kind }) => kind === 'create-session')?.body ?? ''
+    await postToStripe(shop.stripe, 'checkout/sessions', body, account)
+    return { url, stray: shop.stripe.ledger.sessions.at(-1)?.id ?? '' }
+  }
+
+  /** Without the checks of `shop.deliver`, because the test itself has made a second session payable. */
+  async function deliverAll({ payments, stripe }: HostedShop): Promise<void> {
+    for (const event of stripe.events.slice()) await settled(payments.handle(await stripe.webhook(event)))
+  }
+
+  test('is expired if it is open', async () => {
+    const shop = new HostedShop()
+    const { url, stray } = await openWithStray(shop)
+    await shop.step(shop.payments.resume({ since: Date.now() - DAY_MS }))
+    expect([shop.pay(stray), shop.pay(url)]).toEqual(['closed', 'paid'])
+  })
+
+  test("pays the order, and the order's own session is expired", async () => {
+    const shop = new HostedShop()
+    const { url, stray } = await openWithStray(shop)
+    shop.stripe.paySession(stray)
+    await deliverAll(shop)
+    expect(shop.pay(url)).toBe('closed')
+    shop.expectPaidOnce(5000)
+  })
+
+  test.each([
+    ['is a second payment', undefined, 1],
+    ['was paid in another account', 'acct_2', 0],
+  ])('is reported once and runs no onPaid if it %s', async (_, account, payments) => {
+    const shop = new HostedShop()
+    const { url, stray } = await openWithStray(shop, account)
+    if (payments > 0) shop.pay(url)
+    const { intent } = shop.stripe.paySession(stray)
+    await deliverAll(shop)
+    await deliverAll(shop)
+    expect(shop.paid).toHaveLength(payments)
+    expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining(intent?.id ?? '')])
+    const { entries } = await shop.journal.list({}, 100)
+    expect(entries.some(({ contradiction }) => contradiction)).toBe(true)
+  })
+})

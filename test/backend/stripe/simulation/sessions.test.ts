@@ -1,0 +1,20 @@
+/** Random histories of an order that can be paid on the hosted page, under every setting of the fake Stripe. */
+import { stripePayments } from 'billonce/stripe'
+import { expect, test } from 'vitest'
+import { SEED, shareOf } from '../../../support/length.ts'
+import { virtualTime } from '../../../support/world.ts'
+import { createCheckoutHistory, simulate } from './history.ts'
+
+virtualTime()
+
+const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(500))
+
+test(
+  `the invariants hold in ${HISTORIES} histories with sessions`,
+  { timeout: 120_000 + HISTORIES * 500 },
+  async () => {
+    const histories = Array.from({ length: HISTORIES }, (_, index) => createCheckoutHistory(SEED + index))
+    const report = await simulate(histories, { current: stripePayments })
+    expect(report === '', report).toBe(true)
+  },
+)
