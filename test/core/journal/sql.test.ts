@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { inspect } from 'node:util'
 import { createClient } from '@libsql/client'
+import type { EntryState } from 'billonce/admin'
 import { capacitorDriver, d1Driver, expoDriver, libsqlDriver, sqlJournal } from 'billonce/stores/sql'
 import type { SqlDriver } from 'billonce/stores/sql'
 import { stripePayments } from 'billonce/stripe'
@@ -135,24 +136,28 @@ describe('when the database fails', () => {
     expect(await journal.insert(sampleEntry({ body: 'new' }), [])).toEqual({ inserted: true })
   })
 
-  test.each([1, 2, 3, 4, 5, 6, 7, 8, 9])('a process that dies after write %i leaves a sound journal', async (last) => {
-    const node = createNodeDriver()
-    const entry = sampleEntry({ state: 'succeeded', namedAtMs: Date.now() + 60_000 })
-    let writes = 0
-    await new Promise<void>((died) => {
-      const dying = sqlJournal(
-        interceptWrites(node, async (_, next) => {
-          const changes = await next()
-          return ++writes < last ? changes : await new Promise<never>(() => died())
-        }),
-      )
-      void dying.insert(entry, []).then(() => dying.remove([entry]))
-    })
-    const journal = sqlJournal(node)
-    const isForgotten = last >= 7 && (await journal.history(entry)).length === 0
-    expect(await journal.knowsSinceMs('charge')).toBeGreaterThanOrEqual(isForgotten ? entry.namedAtMs : Date.now())
-    expect(await journal.insert(sampleEntry({ operationId: 'order-2' }), [])).toEqual({ inserted: true })
-  })
+  // Seven writes create the journal, one inserts the entry, and two remove it.
+  test.each([1, 2, 3, 4, 5, 6, 7, 8, 9, 10])(
+    'a process that dies after write %i leaves a sound journal',
+    async (last) => {
+      const node = createNodeDriver()
+      const entry = sampleEntry({ state: 'succeeded', namedAtMs: Date.now() + 60_000 })
+      let writes = 0
+      await new Promise<void>((died) => {
+        const dying = sqlJournal(
+          interceptWrites(node, async (_, next) => {
+            const changes = await next()
+            return ++writes < last ? changes : await new Promise<never>(() => died())
+          }),
+        )
+        void dying.insert(entry, []).then(() => dying.remove([entry]))
+      })
+      const journal = sqlJournal(node)
+      expect(await journal.history(entry)).toEqual(last === 8 || last === 9 ? [entry] : [])
+      expect(await journal.knowsSinceMs('charge')).toBe(last >= 9 ? entry.namedAtMs : Date.now())
+      expect(await journal.insert(sampleEntry({ operationId: 'order-2' }), [])).toEqual({ inserted: true })
+    },
+  )
 
   test('a first call that never ends does not block the next', async () => {
     const node = createNodeDriver()
@@ -203,6 +208,30 @@ test('lists newest first, and counts by state', async () => {
   expect([first?.entries, second]).toEqual([[entries[2], entries[1]], { entries: [entries[0]], unreadable: 0 }])
   expect((await journal.list({ keyPrefix: 'key-1' }, 10)).entries).toEqual([entries[1]])
   expect(await journal.countByState?.({})).toEqual({ succeeded: 2, pending: 1 })
+})
+
+test('lists only the entries that may raise an alert, if asked to', async () => {
+  const driver = createNodeDriver()
+  const journal = sqlJournal(driver)
+  const sample = (operationId: string, state: EntryState, more = {}) => ({
+    ...sampleEntry({ operationId, state }),
+    ...more,
+  })
+  const contradiction = { atMs: 3, attempt: null, word: 'refused', receipt: null, rejection: null }
+  const flagged = [
+    sample('contradicted', 'succeeded', { contradiction }),
+    sample('unseen', 'rejected', { notes: { unseen: true } }),
+    sample('expired', 'canceled', { by: 'send-before' }),
+    sample('late', 'canceled', { by: 'too-late' }),
+    sample('second', 'succeeded', { revision: 2 }),
+  ]
+  const seen = sample('seen', 'rejected', { notes: { unseen: true } })
+  const torn = sample('torn', 'succeeded')
+  for (const entry of [...flagged, seen, torn, sample('paid', 'succeeded'), sample('canceled', 'canceled')])
+    await journal.insert(entry, [])
+  await journal.replace(sample('seen', 'rejected', { version: 2 }))
+  await createSqlPlace(driver).editText?.(torn, (text) => text.slice(0, 40))
+  expect(await journal.listNewest?.({ flagged: true }, 10)).toEqual({ entries: flagged.toReversed(), unreadable: 1 })
 })
 
 test('a charge costs two statements, and a new journal object one more', async () => {

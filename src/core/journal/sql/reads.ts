@@ -1,12 +1,13 @@
-/** The queries of `sqlJournal`. D1 bills every row that a query scans, so open entries are read through their index. */
+/** The queries of `sqlJournal`. D1 bills every row that a query scans, so open and flagged entries have indexes. */
 import { isOpenState } from '../../model/entry.ts'
 import type { JournalEntry } from '../../model/entry.ts'
 import { decodeEntry } from '../codec.ts'
 import { decodeRows, readRowId } from '../rows.ts'
 import { COLUMNS, IS_OPEN } from '../sqlite/schema.ts'
-import type { Cursor, ListFilter, Page, Prunable, StateCounts } from '../store.ts'
+import type { Cursor, ListFilter, NewestFilter, Page, Prunable, StateCounts } from '../store.ts'
 import type { Database, Row } from './database.ts'
 import type { SqlValue } from './drivers.ts'
+import { IS_FLAGGED } from './schema.ts'
 
 /** The part of a query from `FROM` to the end of `WHERE`. */
 interface Selection {
@@ -44,7 +45,8 @@ export async function countByState(database: Database, { sql, values }: Selectio
   return Object.fromEntries(rows.map(({ state, count }) => [state, Number(count)])) as StateCounts
 }
 
-export function buildSelection({ endpoint, scope, kind, operationId, states, keyPrefix }: ListFilter): Selection {
+export function buildSelection(filter: NewestFilter): Selection {
+  const { endpoint, scope, kind, operationId, states, keyPrefix, contradicted, flagged } = filter
   const conditions = ['1']
   const values: SqlValue[] = []
   const add = (condition: string, ...more: readonly SqlValue[]): void => {
@@ -57,7 +59,8 @@ export function buildSelection({ endpoint, scope, kind, operationId, states, key
   // U+10FFFF works as an upper bound, because no key contains it.
   if (keyPrefix) add('key >= ? AND key < ?', keyPrefix, `${keyPrefix}\u{10ffff}`)
   const isOpen = states?.length && states.every(isOpenState) && operationId === undefined && !keyPrefix
-  const index = isOpen ? `INDEXED BY billonce_open WHERE ${IS_OPEN} AND` : 'WHERE'
+  let index = isOpen ? `INDEXED BY billonce_open WHERE ${IS_OPEN} AND` : 'WHERE'
+  if (flagged || contradicted) index = `INDEXED BY billonce_flagged WHERE ${IS_FLAGGED} AND`
   return { sql: `FROM billonce_entries ${index} ${conditions.join(' AND ')}`, values }
 }
 

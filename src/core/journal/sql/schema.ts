@@ -6,17 +6,21 @@ import type { Database, Row } from './database.ts'
 /** The format of the tables. It is stored in a row, because D1 and Turso do not let us set `user_version`. */
 const FORMAT = 1
 
+/** The entries of `NewestFilter.flagged`, and those that are visibly damaged or of a newer format (codec.ts). */
+export const IS_FLAGGED = `(is_flagged = 1 OR entry NOT LIKE '[1,"%]')`
+
 /**
- * Each statement is safe to repeat, because there is no transaction around them. The columns mean the same as in
+ * Each statement is safe to repeat, because there is no transaction around them. Most columns are those of
  * ../sqlite/schema.ts. `billonce_journal` comes last, so its row proves that the rest was created.
  */
 const TABLES = [
   `CREATE TABLE IF NOT EXISTS billonce_entries (
     id INTEGER PRIMARY KEY, endpoint TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL, scope TEXT NOT NULL,
     kind TEXT NOT NULL, subject TEXT, operation_id TEXT NOT NULL, state TEXT NOT NULL, prunable_from_ms REAL,
-    is_lean INTEGER NOT NULL, entry TEXT NOT NULL, UNIQUE (key, endpoint))`,
+    is_lean INTEGER NOT NULL, is_flagged INTEGER NOT NULL, entry TEXT NOT NULL, UNIQUE (key, endpoint))`,
   'CREATE INDEX IF NOT EXISTS billonce_by_name ON billonce_entries (operation_id, kind, scope)',
   `CREATE INDEX IF NOT EXISTS billonce_open ON billonce_entries (endpoint, scope, state) WHERE ${IS_OPEN}`,
+  `CREATE INDEX IF NOT EXISTS billonce_flagged ON billonce_entries (id) WHERE ${IS_FLAGGED}`,
   'CREATE TABLE IF NOT EXISTS billonce_forgotten (kind TEXT PRIMARY KEY NOT NULL, named_at_ms REAL NOT NULL)',
   `CREATE TABLE IF NOT EXISTS billonce_journal (
     id INTEGER PRIMARY KEY, format INTEGER NOT NULL, born_at_ms REAL NOT NULL)`,

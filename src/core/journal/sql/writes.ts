@@ -17,11 +17,12 @@ const IS_LISTED = '(key, endpoint, version) IN (SELECT value ->> 0, value ->> 1,
 const ALL_EXIST = `(SELECT count(*) FROM billonce_entries WHERE ${IS_LISTED}) = ?`
 
 const INSERT = `INSERT INTO billonce_entries
-  (version, state, prunable_from_ms, is_lean, entry, key, endpoint, operation_id, kind, scope, subject)
-  SELECT ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?
+  (version, state, prunable_from_ms, is_lean, is_flagged, entry, key, endpoint, operation_id, kind, scope, subject)
+  SELECT ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?
   WHERE (SELECT count(*) = ? AND count(*) = total(${IS_LISTED}) FROM billonce_entries WHERE ${SAME_OPERATION})
   ON CONFLICT (key, endpoint) DO NOTHING`
-const REPLACE = `UPDATE billonce_entries SET version = ?, state = ?, prunable_from_ms = ?, is_lean = ?, entry = ?
+const REPLACE = `UPDATE billonce_entries
+  SET version = ?, state = ?, prunable_from_ms = ?, is_lean = ?, is_flagged = ?, entry = ?
   WHERE ${SAME_KEY} AND version = ?`
 const MARK_FORGOTTEN = `INSERT INTO billonce_forgotten SELECT ?, ? WHERE ${ALL_EXIST}
   ON CONFLICT (kind) DO UPDATE SET named_at_ms = max(named_at_ms, excluded.named_at_ms)`
@@ -75,7 +76,15 @@ export async function removeEntries(database: Database, entries: readonly Journa
 }
 
 function listChangingValues(entry: JournalEntry, text: string): SqlValue[] {
-  return [entry.version, entry.state, getPrunableFromMs(entry), entry.request.body === null ? 1 : 0, text]
+  const isLean = entry.request.body === null
+  return [entry.version, entry.state, getPrunableFromMs(entry), Number(isLean), Number(isFlagged(entry)), text]
+}
+
+/** See `NewestFilter.flagged`. */
+function isFlagged(entry: JournalEntry): boolean {
+  if (entry.contradiction || entry.notes?.unseen) return true
+  if (entry.state === 'canceled') return entry.by === 'send-before' || entry.by === 'too-late'
+  return entry.state === 'succeeded' && entry.revision > 1
 }
 
 function encodeVersions(entries: readonly Seen[]): string {

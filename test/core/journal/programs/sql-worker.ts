@@ -44,8 +44,8 @@ async function countScannedRows(database: D1Database, state: string): Promise<Re
   await journal.insert(entry, [])
   await execute(
     `WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000)
-    INSERT INTO billonce_entries (endpoint, key, version, scope, kind, operation_id, state, is_lean, entry)
-    SELECT ?, 'old' || i, 1, ?, 'charge', 'old' || i, ?, 0, '' FROM n`,
+    INSERT INTO billonce_entries (endpoint, key, version, scope, kind, operation_id, state, is_lean, is_flagged, entry)
+    SELECT ?, 'old' || i, 1, ?, 'charge', 'old' || i, ?, 0, 0, '[1,""]' FROM n`,
     [endpoint, scope, state],
   )
   const next = sampleEntry({ revision: 2 })
@@ -56,6 +56,7 @@ async function countScannedRows(database: D1Database, state: string): Promise<Re
     history: () => journal.history(entry),
     listDeliverable: () => journal.listDeliverable(entry, 10),
     listOpen: () => journal.list({ endpoint, scope, states: ['pending', 'sending', 'accepted', 'unknown'] }, 10),
+    listFlagged: async () => await journal.listNewest?.({ states: ['succeeded', 'rejected'], flagged: true }, 10),
     countOpen: () => journal.countOpen(),
     remove: () => journal.remove([entry]),
   }
