@@ -6,6 +6,7 @@ import type { SessionInput } from 'billonce/testing/stripe'
 import { describe, expect, test } from 'vitest'
 import { pass, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, ID, MINUTE_MS, openAdminClient, VISA } from '../guarantees/actions.ts'
+import { chairs } from '../shop.ts'
 import { HostedShop, PACK } from './hosted-shop.ts'
 
 virtualTime()
@@ -29,7 +30,7 @@ describe('without webhooks', () => {
 
   test('a shop without order() is paid, and its routes for cards charge nothing', async () => {
     const shop = new HostedShop()
-    shop.shop.payments = stripePayments({
+    const payments = stripePayments({
       scope: 'shop/test',
       secretKey: 'sk_test_1',
       returnUrl: 'https://shop.example/thanks',
@@ -38,9 +39,13 @@ describe('without webhooks', () => {
       checkout: true,
       onPaid: (_id, payment) => void shop.paid.push(payment),
     })
-    const url = await shop.open()
-    expect(await shop.payByCard(VISA)).not.toBe('succeeded')
-    expect([shop.pay(url), await shop.find()]).toEqual(['paid', 'paid'])
+    const answer = await shop.step(payments.checkout(ID, { stripe: PACK }))
+    const headers = { 'content-type': 'application/json', 'idempotency-key': 'key-1' }
+    const body = JSON.stringify({ operationId: ID, ...chairs, paymentMethod: shop.stripe.token(VISA) })
+    const request = new Request('https://shop.example/billing/charges', { method: 'POST', headers, body })
+    expect((await shop.step(payments.handle(request))).ok).toBe(false)
+    expect(shop.pay(answer.status === 'requires-action' ? answer.url : '')).toBe('paid')
+    await shop.step(payments.resume())
     shop.expectPaidOnce(5000)
   })
 })
