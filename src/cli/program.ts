@@ -1,6 +1,8 @@
 /** Defines the global flags, adds the commands from commands/, and turns errors into exit codes. */
 import { readFileSync } from 'node:fs'
 import { Command, CommanderError, Option } from 'commander'
+import { addAcknowledgeCommand } from './commands/acknowledge.ts'
+import { addAlertsCommand } from './commands/alerts.ts'
 import { addBackupCommand } from './commands/backup.ts'
 import { addCancelCommand } from './commands/cancel.ts'
 import { addCompletionCommand } from './commands/completion.ts'
@@ -23,12 +25,14 @@ import type { SetExitCode } from './session.ts'
 
 /** In the order of the help. */
 const COMMANDS = [
+  addAlertsCommand,
   addListCommand,
   addShowCommand,
   addStatsCommand,
   addExportCommand,
   addWebhooksCommand,
   addEvidenceCommand,
+  addAcknowledgeCommand,
   addCancelCommand,
   addBackupCommand,
   addConfirmBackupCommand,
@@ -42,13 +46,13 @@ const COMMANDS = [
 const EXIT_CODES_HELP = `Exit codes:
   0  success
   1  finished, but an entry is unknown, contradicted or still waiting,
-     or --exit-code found a match
+     there is an alert, or --exit-code found a match
   2  invalid flags, or an unusable config module or input file
   3  the journal is missing, locked, damaged, not a billonce journal, or from
      a newer version; it was left unchanged
   4  the journal has no such entry
-  5  refused: the evidence is insufficient, or the entry cannot be canceled or
-     retried; nothing was changed
+  5  refused: the evidence is insufficient, or the entry cannot be canceled,
+     retried or acknowledged; nothing was changed
   130  interrupted`
 
 /** Runs the command line and returns the exit code. */
@@ -122,9 +126,9 @@ Refer to an entry by its key, the key's first 8 characters, its operationId,
 or kind:operationId.
 
 Start here:
-  $ billonce stats                               number of entries in each state
-  $ billonce list --state unknown,contradicted   entries that need attention
-  $ billonce show charge:order-991               one entry, and what to do next
+  $ billonce alerts                  money that needs a person
+  $ billonce stats                   number of entries in each state
+  $ billonce show charge:order-991   one entry, and what to do next
 
 For a PostgreSQL journal, install the package pg and pass the database URL:
   $ BILLONCE_JOURNAL=postgresql://ada@db.example.com/app billonce stats

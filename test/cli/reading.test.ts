@@ -242,7 +242,9 @@ test('prints no body, receipt or credentials without --body', async () => {
   for (const command of commands) {
     const { code, stdout, stderr } = await onIt(...command.split(' '))
     expect(code).toBe(0)
-    for (const secret of Object.values(SECRETS)) expect(stdout + stderr).not.toContain(secret)
+    // The export has a column for the customer.
+    const secrets = command.startsWith('export') ? [SECRETS.description, SECRETS.token] : Object.values(SECRETS)
+    for (const secret of secrets) expect(stdout + stderr).not.toContain(secret)
     expect(stdout).not.toMatch(/nextAction|createdAt|paymentMethod/)
   }
   // Credentials are not even stored in the journal.
@@ -277,7 +279,7 @@ describe('export', () => {
     expect(stdout.replaceAll('\r\n', '')).not.toMatch(/[\r\n]/)
     const lines = stdout.split('\r\n')
     expect(lines[0]).toBe(
-      'kind,operation,subject,revision,state,reason,amount,currency,quantity,receipt_id,named_at,settled_at,attempts,key,scope,endpoint',
+      'kind,operation,subject,revision,state,reason,amount,currency,quantity,receipt_id,named_at,settled_at,attempts,key,scope,endpoint,customer',
     )
     expect(lines).toHaveLength(15)
     expect(lines[1]).toMatch(/^charge,order-991,,1,succeeded,,450,eur,,ch_\w+,\d{4}-[\d-]+T[\d:.]+Z,\d{4}/)

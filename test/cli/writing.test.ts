@@ -142,7 +142,7 @@ describe('prune', () => {
     expect(jsonLines(twice.stdout)[0]?.['body']).toContain('450')
     const pruned = await run(['show', 'charge:order-991', '--body'])
     expect(pruned.stdout).toContain('no longer kept')
-    expect((await run(['export', '--operation', 'order-991'])).stdout).toContain('succeeded,,,,,ch_')
+    expect((await run(['export', '--operation', 'order-991'])).stdout).toContain('succeeded,,450,eur,,ch_')
   })
 
   test('keeps recent entries by default', async () => {

@@ -1,10 +1,11 @@
 /**
- * `export`: writes entries as an Excel workbook, CSV or JSON lines. From a request body, only the amount, currency and
- * quantity are exported.
+ * `export`: writes entries as an Excel workbook, CSV or JSON lines. From a request body, only the amount, currency,
+ * quantity and customer are exported.
  */
 import { open, rename, rm } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
-import type { JournalEntry } from 'billonce/extend'
+import { hasLostAmounts, readCustomer } from 'billonce/admin'
+import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { Option } from 'commander'
 import type { Command } from 'commander'
 import { stringify } from 'csv-stringify/sync'
@@ -59,8 +60,9 @@ export function addExportCommand(program: Command, setExitCode: SetExitCode): vo
     .addHelpText(
       'after',
       `
-Amounts are in minor units, as they were sent: 1250 is 12.50 EUR. They are empty
-after the body was pruned.
+Amounts are in minor units, as they were sent: 1250 is 12.50 EUR. Pruning keeps
+them, but removes the customer, and later whole usage entries. If that affects
+the sums, a warning says so.
 
 For Excel and other spreadsheets, write a file that ends in .xlsx. When they open
 a CSV file, they round long IDs, drop leading zeros and read 1-2 as a date.
@@ -96,6 +98,7 @@ const COLUMNS = [
   'key',
   'scope',
   'endpoint',
+  'customer',
 ] as const
 
 type ExportRecord = Readonly<Record<(typeof COLUMNS)[number], string | number | null>>
@@ -120,6 +123,7 @@ function toExportRecord(entry: JournalEntry): ExportRecord {
     key: row.key,
     scope: row.scope,
     endpoint: row.endpoint,
+    customer: readCustomer(entry),
   }
 }
 
@@ -139,6 +143,7 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
   const sink = output === undefined ? undefined : await createAtomicFile(output)
   const progress = startProgress('exporting', out.json || sink === undefined)
   let count = 0
+  let withoutAmounts = 0
   let hasMangledNumbers = false
   async function* batches(): AsyncGenerator<readonly ExportRecord[]> {
     let batch: ExportRecord[] = []
@@ -148,6 +153,7 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
       const line = toExportRecord(entry)
       hasMangledNumbers ||=
         format === 'csv' && Object.values(line).some((field) => MANGLED_BY_SPREADSHEETS.test(String(field)))
+      if (hasLostAmounts(entry)) withoutAmounts += 1
       batch.push(line)
       count += 1
       if (batch.length < BATCH_SIZE) continue
@@ -172,12 +178,29 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
     progress.stop()
   }
   warnAboutUnreadableRows(reading, out)
+  if (withoutAmounts > 0)
+    out.warn(
+      `The sums are too low: an older version of billonce has pruned the amount or quantity of ${pluralize(withoutAmounts, 'entry')}.`,
+    )
+  const kind = flags.kind ?? 'usage'
+  const removedUntilMs = await findLastRemovedMs(store, kind)
+  if (removedUntilMs !== undefined && fromMs <= removedUntilMs)
+    out.warn(
+      `The sums may be too low: prune has removed whole ${kind} entries, created up to ${formatIsoTime(removedUntilMs)}.`,
+    )
   if (hasMangledNumbers)
     out.note(
       'A spreadsheet would drop leading zeros or round long numbers in this CSV. To avoid that, use -o entries.xlsx',
     )
   if (sink) out.note(`${pluralize(count, 'entry')} exported to ${output}.`)
   return EXIT.ok
+}
+
+/** When the newest entry of a kind that pruning has removed was created, if there is one. */
+async function findLastRemovedMs(store: JournalStore, kind: string): Promise<number | undefined> {
+  // Orders are never removed, so their time is that of the journal's creation.
+  const [sinceMs, createdAtMs] = await Promise.all([store.knowsSinceMs(kind), store.knowsSinceMs('stripe-payment')])
+  return sinceMs > createdAtMs ? sinceMs : undefined
 }
 
 async function* toSheetRows(

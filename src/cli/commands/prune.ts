@@ -32,7 +32,8 @@ export function addPruneCommand(program: Command, setExitCode: SetExitCode): voi
     .addHelpText(
       'after',
       `
-Open and contradicted entries are kept. The operation IDs of charges and
+Open entries are kept, and so are those that billonce alerts lists. Amount,
+currency and quantity outlast the body. The operation IDs of charges and
 credits are kept forever, so that a backfill a year later cannot bill again.
 
 Examples:

@@ -2,7 +2,7 @@
  * `show`: prints one entry in detail, with the next step. Body, receipt and response are printed only with `--body`.
  */
 import type { Attempt, EvidenceRecord } from 'billonce/desk'
-import type { Contradiction, JournalEntry, JournalStore } from 'billonce/extend'
+import type { Acknowledgment, Contradiction, JournalEntry, JournalStore } from 'billonce/extend'
 import type { Command } from 'commander'
 import { isOrderEntry } from '../../backend/stripe/order/state.ts'
 import { EXIT } from '../errors.ts'
@@ -115,6 +115,7 @@ function toDetailsJson(
     attemptList: entry.attempts,
     evidence: entry.evidence,
     misses: entry.misses,
+    acknowledged: entry.notes?.acknowledged ?? [],
     contradiction: entry.contradiction && toContradictionJson(entry.contradiction),
     isBeingSent: hasActiveLease(entry, nowMs),
     revisions: revisions.map((other) => ({ revision: other.revision, key: other.key, state: getShownState(other) })),
@@ -198,6 +199,7 @@ function formatDetails(
     refunds?.length ? formatSection('Refunds and disputes', formatRefundTable(refunds, bold), bold) : undefined,
     formatAttempts(entry, out),
     formatEvidence(entry, out),
+    formatAcknowledgments(entry, bold),
     revisions.length > 1
       ? formatSection(
           'Revisions',
@@ -296,6 +298,22 @@ function formatEvidence(entry: JournalEntry, out: Output): string | undefined {
     (text) => out.paint('bold', text),
   )
   return formatSection('Evidence', table, (text) => out.paint('bold', text))
+}
+
+function formatAcknowledgments({ notes }: JournalEntry, bold: (text: string) => string): string | undefined {
+  if (!notes?.acknowledged) return undefined
+  const table = formatTable<Acknowledgment>(
+    [
+      { head: 'AT', value: (record) => formatIsoTime(record.atMs) },
+      { head: 'ALERT', value: (record) => record.reason },
+      { head: 'BY', value: (record) => record.by },
+      { head: 'WHY', value: (record) => record.why },
+    ],
+    notes.acknowledged,
+    Number.POSITIVE_INFINITY,
+    bold,
+  )
+  return formatSection('Acknowledged', table, bold)
 }
 
 function formatPayloads(entry: JournalEntry, bold: (text: string) => string): readonly string[] {

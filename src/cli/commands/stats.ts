@@ -2,12 +2,13 @@
 import type { Command } from 'commander'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
+import { parseIntegerArg } from '../input/flag-values.ts'
 import { addFilterFlags, toEntryFilter } from '../input/shared-flags.ts'
 import type { FilterFlags } from '../input/shared-flags.ts'
 import { filterEntries, warnAboutUnreadableRows } from '../journal/scan.ts'
 import type { ScanStats } from '../journal/scan.ts'
 import { formatNeedsAttention, paintState, shortenEndpoint } from '../output/entry-table.ts'
-import { formatDuration, formatNumber, formatRelativeTime } from '../output/format.ts'
+import { formatDuration, formatNumber, formatRelativeTime, pluralize } from '../output/format.ts'
 import type { Output } from '../output/output.ts'
 import { isSettled, needsAttention, SHOWN_STATES, toEntryRow } from '../output/row.ts'
 import type { EntryRow, ShownState } from '../output/row.ts'
@@ -27,9 +28,22 @@ interface GroupStats {
   windowEndsAtMs: number | null
 }
 
+interface StatsFlags extends FilterFlags {
+  readonly exitCode?: true
+  readonly limit?: number
+}
+
+/** With the head, the total and the notes, this many rows fit a screen of 24 lines. */
+const DEFAULT_LIMIT = 15
+
 export function addStatsCommand(program: Command, setExitCode: SetExitCode): void {
   addFilterFlags(program.command('stats'))
     .description('Count entries by scope, endpoint, kind and state')
+    .option(
+      '-n, --limit <n>',
+      'at most this many rows, the most urgent first; 0 for all (default: 15)',
+      parseIntegerArg,
+    )
     .option('--exit-code', 'exit with 1 if any entry is unknown or contradicted')
     .addHelpText(
       'after',
@@ -41,7 +55,7 @@ Examples:
     .action(inSession('reads', stats, setExitCode))
 }
 
-async function stats({ store, out, nowMs }: Session, flags: FilterFlags & { exitCode?: true }): Promise<ExitCode> {
+async function stats({ store, out, nowMs }: Session, flags: StatsFlags): Promise<ExitCode> {
   const reading: ScanStats = { unreadable: 0 }
   const counts = new Map<string, GroupStats>()
   let total = 0
@@ -61,19 +75,40 @@ async function stats({ store, out, nowMs }: Session, flags: FilterFlags & { exit
   const groups = [...counts.values()].toSorted((a, b) =>
     JSON.stringify([a.endpoint, a.scope, a.kind]) < JSON.stringify([b.endpoint, b.scope, b.kind]) ? -1 : 1,
   )
-  const states = Object.fromEntries(
-    SHOWN_STATES.map((state) => [state, groups.reduce((sum, group) => sum + group.states[state], 0)]),
-  )
+  const sum = sumGroups(groups)
+  const { states } = sum
   const exitCode = flags.exitCode && attention > 0 ? EXIT.attention : EXIT.ok
   if (out.json) {
     await out.printJson({ total, needAttention: attention, unreadable: reading.unreadable, states, groups })
     return exitCode
   }
+  const { limit = DEFAULT_LIMIT } = flags
+  const shown = limit > 0 && groups.length > limit ? groups.toSorted(compareUrgency).slice(0, limit) : groups
   if (total === 0) out.note('No entry matches.')
-  else await out.print(formatStatsTable(groups, out, nowMs))
+  else await out.print(formatStatsTable(groups, groups.length > 1 ? [...shown, sum] : shown, out, nowMs))
+  if (shown.length < groups.length) {
+    const scopes = pluralize(new Set(groups.map(({ scope }) => scope)).size, 'scope')
+    out.note(`\n${formatNumber(limit)} of ${formatNumber(groups.length)} rows, from ${scopes}. All of them: --limit 0`)
+  }
   warnAboutUnreadableRows(reading, out)
   if (attention > 0) out.note(`\n${formatNeedsAttention(attention)}: billonce list --state unknown,contradicted`)
   return exitCode
+}
+
+function sumGroups(groups: readonly GroupStats[]): GroupStats {
+  const sum = createGroupStats({ endpoint: '', scope: '', kind: 'total' })
+  for (const group of groups) {
+    for (const state of SHOWN_STATES) sum.states[state] += group.states[state]
+    sum.attempts += group.attempts
+    sum.oldestOpenAtMs = pickEarlier(sum.oldestOpenAtMs, group.oldestOpenAtMs)
+    sum.windowEndsAtMs = pickEarlier(sum.windowEndsAtMs, group.windowEndsAtMs)
+  }
+  return sum
+}
+
+/** Sorts by the counts, in the order of `SHOWN_STATES`: most contradictions first, and most successes last. */
+function compareUrgency(a: GroupStats, b: GroupStats): number {
+  return SHOWN_STATES.map((state) => b.states[state] - a.states[state]).find((difference) => difference !== 0) ?? 0
 }
 
 const MIN_WIDTH_FOR_FULL_HEADS = 110
@@ -88,7 +123,13 @@ const SHORT_STATES: Readonly<Record<ShownState, string>> = {
   succeeded: 'SUCC',
 }
 
-function formatStatsTable(groups: readonly GroupStats[], out: Output, nowMs: number): string {
+/** @param groups all groups, which decide the columns */
+function formatStatsTable(
+  groups: readonly GroupStats[],
+  rows: readonly GroupStats[],
+  out: Output,
+  nowMs: number,
+): string {
   const varies = (value: (count: GroupStats) => string): boolean => new Set(groups.map(value)).size > 1
   const columns: readonly Column<GroupStats>[] = [
     ...(varies((group) => group.endpoint)
@@ -121,10 +162,10 @@ function formatStatsTable(groups: readonly GroupStats[], out: Output, nowMs: num
       hideIfEmpty: true,
     },
   ]
-  return formatTable(columns, groups, out.width, (text) => out.paint('bold', text))
+  return formatTable(columns, rows, out.width, (text) => out.paint('bold', text))
 }
 
-function createGroupStats({ endpoint, scope, kind }: EntryRow): GroupStats {
+function createGroupStats({ endpoint, scope, kind }: Pick<EntryRow, 'endpoint' | 'scope' | 'kind'>): GroupStats {
   const states: Record<ShownState, number> = {
     contradicted: 0,
     unknown: 0,

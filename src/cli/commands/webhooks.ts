@@ -1,10 +1,9 @@
 /** `webhooks`: lists inbox events that keep failing or that no worker has picked up, and reruns an event. */
-import { createInbox } from 'billonce/inbox'
-import type { EventName, FailingEvent, Inbox } from 'billonce/inbox'
+import type { EventName, FailingEvent } from 'billonce/inbox'
 import type { Command } from 'commander'
 import { CliError, EXIT, usageError } from '../errors.ts'
+import { withInbox } from '../journal/inbox.ts'
 import { readJournalPlace } from '../journal/open.ts'
-import { journalError, openPool } from '../journal/postgres.ts'
 import { formatDuration, formatRelativeTime } from '../output/format.ts'
 import { createOutput } from '../output/output.ts'
 import type { Output } from '../output/output.ts'
@@ -33,7 +32,7 @@ export function addWebhooksCommand(program: Command, setExitCode: SetExitCode): 
 
 /** @returns the number of listed events */
 async function webhooks(flags: GlobalFlags, out: Output, nowMs: number): Promise<number> {
-  const failing = await withInbox(flags, 'read', (inbox) => inbox.listFailing())
+  const failing = await withInbox(readAddress(flags), flags, 'read', (inbox) => inbox.listFailing())
   if (out.json) for (const event of failing) await out.printJson(event)
   else if (failing.length === 0) out.note('No webhook has failed.')
   else
@@ -72,7 +71,7 @@ async function webhooks(flags: GlobalFlags, out: Output, nowMs: number): Promise
 /** `webhooks rerun`: marks an event as due. The application's backend then processes it. */
 async function rerunWebhook(event: EventName, flags: GlobalFlags, out: Output): Promise<void> {
   const name = `event ${event.id} of ${event.source} for the account ${event.account}`
-  if (!(await withInbox(flags, 'change', (inbox) => inbox.rerun(event))))
+  if (!(await withInbox(readAddress(flags), flags, 'change', (inbox) => inbox.rerun(event))))
     throw new CliError(
       EXIT.notFound,
       'ERR_NOT_FOUND',
@@ -82,33 +81,9 @@ async function rerunWebhook(event: EventName, flags: GlobalFlags, out: Output): 
   else out.note(`The ${name} is due. Your backend will process it in inbox.start() or inbox.resume().`)
 }
 
-async function withInbox<T>(
-  flags: GlobalFlags,
-  verb: 'read' | 'change',
-  use: (inbox: Inbox) => Promise<T>,
-): Promise<T> {
-  const { schema = 'public', prefix = 'billonce_', wait } = flags
+function readAddress(flags: GlobalFlags): string {
   const { address } = readJournalPlace(flags.journal)
   if (address === undefined)
     throw usageError('The inbox is stored in PostgreSQL. Pass the database URL with --journal or BILLONCE_JOURNAL.')
-  const { pool, label, end } = await openPool(address, wait, '')
-  try {
-    const inbox = createInbox({ pool, schema, prefix })
-    // Check first, because the inbox would create missing tables on first use.
-    const { rows } = await pool.query<{ hasTable: boolean }>('SELECT to_regclass($1) IS NOT NULL AS "hasTable"', [
-      `"${schema}"."${prefix}events"`,
-    ])
-    if (rows[0]?.hasTable !== true)
-      throw journalError(
-        `There is no inbox in ${label}: it has no table ${schema}.${prefix}events. Nothing was created. If the tables have another schema or prefix, pass --schema and --prefix.`,
-      )
-    return await use(inbox)
-  } catch (error) {
-    if (error instanceof CliError || (error as { code?: unknown }).code === 'ERR_INVALID_INPUT') throw error
-    throw journalError(
-      `The inbox in ${label} cannot be used. Check that the database is running, and that the role may ${verb} the inbox's tables.`,
-    )
-  } finally {
-    await end()
-  }
+  return address
 }

@@ -19,12 +19,19 @@ export const ONLY_APPLICATION_SENDS =
 
 /** Says whether the entry has taken effect. */
 export function explainState(entry: JournalEntry): string {
+  if (findUnexpectedPayment(entry)) return explainOrder(entry).meaning
   if (isRefundEntry(entry) && !entry.contradiction) return explainRefund(entry).meaning
   if (isSdkWrite(entry) && getShownState(entry) === 'canceled')
     return 'The provider did not accept it. It had no effect.'
   if (readSdkProgress(entry) && !entry.contradiction)
     return 'The provider accepted the request, but had not authorized the payment yet. Its webhook has the result.'
   return isOrderEntry(entry) && !entry.contradiction ? explainOrder(entry).meaning : MEANINGS[getShownState(entry)]
+}
+
+/** The ID of a payment that carries this order's name, but did not pay it. */
+function findUnexpectedPayment(entry: JournalEntry): string | undefined {
+  const receipt = entry.contradiction?.receipt
+  return isOrderEntry(entry) && receipt?.status === 'unexpected' ? receipt.id : undefined
 }
 
 const MEANINGS: Readonly<Record<ShownState, string>> = {
@@ -116,6 +123,9 @@ const UNKNOWN_REASONS: Readonly<Record<UnknownReason, string>> = {
 export function explainContradiction(entry: JournalEntry): string | undefined {
   const { contradiction } = entry
   if (!contradiction) return undefined
+  const unexpected = findUnexpectedPayment(entry)
+  if (unexpected)
+    return `Stripe has a payment, ${escapeControls(unexpected)}, that did not pay this order: the order was paid already, or the money went to another account.`
   const recorded =
     entry.state === 'succeeded' || entry.state === 'accepted'
       ? `${entry.state} with receipt ${escapeControls(entry.receipt.id)}`
@@ -147,6 +157,9 @@ export function suggestNextStep(entry: JournalEntry, nowMs: number): string {
     return ONLY_APPLICATION_SENDS
   const ref = quoteForShell(entry.key, '<key>')
   const lookUp = `Look it up at the billing API by its key or operation ID. Then record the result: billonce evidence ${ref} --applied --receipt '{"id":"…"}' (or --not-applied) --by <you> --why <how you know>.`
+  const acknowledge = `billonce acknowledge ${ref} --by <you> --why <reason>`
+  if (findUnexpectedPayment(entry))
+    return `Refund it in the Stripe Dashboard if it is not owed. Then run: ${acknowledge}.`
   if (entry.contradiction) {
     const duplicateHint =
       entry.contradiction.receipt && 'receipt' in entry && entry.receipt
@@ -176,11 +189,18 @@ export function suggestNextStep(entry: JournalEntry, nowMs: number): string {
         ? `Another operation uses the same operationId. Give each its own. ${lookUp}`
         : `Do not charge in another way. If you have configured a look-up, run billonce reconcile. ${lookUp}`
     case 'rejected':
+      if (entry.notes?.unseen)
+        return `No caller saw this rejection. Fix the cause and run billonce retry ${ref}. Or, to leave it unbilled: ${acknowledge}.`
       return entry.request.body === null
         ? 'Nothing. For another try, make a new call with the next revision.'
         : `Nothing. If the rejection was a mistake, such as after a bad deploy, billonce retry ${ref} sends it again as the next revision.`
-    case 'canceled':
+    case 'canceled': {
+      const isAcknowledged = entry.notes?.acknowledged?.some(({ sinceMs }) => sinceMs === entry.settledAtMs)
+      if (entry.by === 'send-before' && !isAcknowledged)
+        return `Fix the cause and repeat the call in the application. Or, to leave it unbilled: ${acknowledge}.`
+      if (entry.by === 'too-late' && !isAcknowledged) return `Bill it in another way. Then run: ${acknowledge}.`
       return 'Nothing. If it is needed after all, call it again in the application (with reopen: true if a person canceled it).'
+    }
     case 'succeeded':
       return 'Nothing.'
     default:

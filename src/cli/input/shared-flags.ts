@@ -27,6 +27,16 @@ export function toEntryFilter({ endpoint, scope, kind, state, operation, olderTh
   return { endpoint, scope, kind, states: state, operation, olderThanMs: olderThan }
 }
 
+export type AlertFlags = Pick<FilterFlags, 'endpoint' | 'scope' | 'olderThan'>
+
+export function addAlertFlags(command: Command): Command {
+  return addGroupFlags(command).option(
+    '--older-than <duration>',
+    'how long a delivery, callback or webhook may take (default: 30m)',
+    parseDurationArg,
+  )
+}
+
 export function addGroupFlags(command: Command): Command {
   return command
     .option('--endpoint <endpoint>', 'only this endpoint, given as a URL or an ID', parseEndpointFlag)

@@ -1,6 +1,7 @@
 /** The summary of an entry that tables and JSON output show. It has neither the request body nor the response. */
-import type { EntryState } from 'billonce/desk'
-import type { JournalEntry, JsonValue } from 'billonce/extend'
+import { readAmounts } from 'billonce/admin'
+import type { Amounts, EntryState } from 'billonce/admin'
+import type { JournalEntry } from 'billonce/extend'
 import { readSdkDecline, readSdkProgress } from '../explain/sdk-response.ts'
 
 /** The stored state, or `contradicted` while the entry has an unresolved contradiction. */
@@ -109,37 +110,4 @@ export function isSettled(state: ShownState): boolean {
 /** Whether the entry needs manual action, because no retry will settle it. */
 export function needsAttention(row: Pick<EntryRow, 'state'>): boolean {
   return row.state === 'contradicted' || row.state === 'unknown'
-}
-
-export interface Amounts {
-  readonly amount: number | string | null
-  readonly currency: string | null
-  readonly quantity: number | string | null
-}
-
-/**
- * Reads amount, currency and quantity from a JSON body, or else from the fields that are expected in the receipt. All
- * are `null` once the body is pruned.
- */
-function readAmounts(entry: JournalEntry): Amounts {
-  const body = parseBodyFields(entry.request.body)
-  const field = (name: string): JsonValue | undefined => body[name] ?? entry.expected[name]
-  const [amount, currency, quantity] = [field('amount'), field('currency'), field('quantity')]
-  const isNumber = (value: unknown): value is number | string => typeof value === 'number' || typeof value === 'string'
-  return {
-    amount: isNumber(amount) ? amount : null,
-    currency: typeof currency === 'string' ? currency : null,
-    quantity: isNumber(quantity) ? quantity : null,
-  }
-}
-
-function parseBodyFields(text: string | null): Readonly<Record<string, JsonValue>> {
-  try {
-    const value: unknown = JSON.parse(text ?? '{}')
-    const isObject = typeof value === 'object' && value !== null && !Array.isArray(value)
-    // The cast is safe, because JSON.parse returns only JSON values.
-    return isObject ? (value as Record<string, JsonValue>) : {}
-  } catch {
-    return {}
-  }
 }

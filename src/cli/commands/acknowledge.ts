@@ -1,0 +1,94 @@
+/** `acknowledge`: records that a person has dealt with an alert. Sends nothing. */
+import { acknowledgeAlert, findAlerts } from 'billonce/admin'
+import type { AlertOptions, EntryAlert } from 'billonce/admin'
+import type { JournalStore } from 'billonce/extend'
+import { Option } from 'commander'
+import type { Command } from 'commander'
+import { CliError, EXIT, usageError } from '../errors.ts'
+import type { ExitCode } from '../errors.ts'
+import { ALERT_NEXT_STEPS } from '../explain/alert.ts'
+import { parseRevisionArg } from '../input/flag-values.ts'
+import { addAlertFlags } from '../input/shared-flags.ts'
+import type { AlertFlags } from '../input/shared-flags.ts'
+import { resolveRef } from '../journal/resolve-ref.ts'
+import type { RefOptions } from '../journal/resolve-ref.ts'
+import { formatAlertTable } from '../output/alert-table.ts'
+import { pluralize } from '../output/format.ts'
+import { inSession } from '../session.ts'
+import type { Session, SetExitCode } from '../session.ts'
+
+interface AcknowledgeFlags extends Pick<AlertFlags, 'olderThan'>, RefOptions {
+  readonly all?: string
+  readonly by: string
+  readonly why: string
+}
+
+/** This many acknowledgments share a commit. */
+const BATCH_SIZE = 100
+
+export function addAcknowledgeCommand(program: Command, setExitCode: SetExitCode): void {
+  const reasons = Object.keys(ALERT_NEXT_STEPS).filter((reason) => !['unreadable', 'webhook-failing'].includes(reason))
+  addAlertFlags(program.command('acknowledge'))
+    .description('End an alert that you have dealt with. Changes nothing else')
+    .argument('[ref]', 'a key, a key prefix, or an operationId such as order-991 or charge:order-991')
+    .option('--subject <subject>', 'the subject, such as the meter, if several operations share the operationId')
+    .option('--revision <n>', 'this revision (default: the one with an alert)', parseRevisionArg)
+    .addOption(new Option('--all <alert>', 'instead of one entry, all that have this alert').choices(reasons))
+    .requiredOption('--by <who>', 'the person who has dealt with it')
+    .requiredOption('--why <text>', 'how; one line of up to 255 characters')
+    .addHelpText(
+      'after',
+      `
+An undelivered entry is still sent, and a new problem raises a new alert.
+
+Examples:
+  $ billonce acknowledge charge:order-991 --by ana --why 'billed by invoice'
+  $ billonce acknowledge --all rejected --scope org_42/live \\
+      --by ana --why 'waived'`,
+    )
+    .action(inSession('writes', acknowledge, setExitCode))
+}
+
+async function acknowledge(
+  { store, out, nowMs }: Session,
+  flags: AcknowledgeFlags,
+  [ref]: readonly string[],
+): Promise<ExitCode> {
+  const { all, by, why, scope, endpoint, olderThan: olderThanMs } = flags
+  if ((ref === undefined) === (all === undefined))
+    throw usageError('Name one entry, or pass --all with a kind of alert.')
+  if (ref === undefined && (flags.subject !== undefined || flags.revision !== undefined))
+    throw usageError('--subject and --revision select one entry. Leave them out with --all.')
+  const alerts =
+    ref === undefined
+      ? (await findEntryAlerts(store, { scope, endpoint, olderThanMs })).filter(({ reason }) => reason === all)
+      : await findAlertsByRef(store, ref, flags)
+  const done: EntryAlert[] = []
+  for (let start = 0; start < alerts.length; start += BATCH_SIZE) {
+    const batch = alerts.slice(start, start + BATCH_SIZE)
+    const results = await Promise.all(batch.map((alert) => acknowledgeAlert(store, alert, { by, why })))
+    done.push(...batch.filter((_, index) => results[index]))
+  }
+  if (ref !== undefined && done.length === 0)
+    throw new CliError(EXIT.refused, 'ERR_NO_ALERT', 'This entry has no alert. billonce alerts lists those that do.')
+  if (out.json) for (const alert of done) await out.printJson(alert)
+  else {
+    if (done.length > 0) await out.print(formatAlertTable(done, out, nowMs))
+    out.note(`${pluralize(done.length, 'alert')} acknowledged.`)
+  }
+  return EXIT.ok
+}
+
+async function findEntryAlerts(store: JournalStore, options: AlertOptions): Promise<EntryAlert[]> {
+  return (await findAlerts(store, options)).filter((alert) => 'key' in alert)
+}
+
+/** An operation ID stands for its latest revision, but an earlier one may have the alert. */
+async function findAlertsByRef(store: JournalStore, ref: string, flags: AcknowledgeFlags): Promise<EntryAlert[]> {
+  const { key, scope, endpoint, kind, subject, operationId } = await resolveRef(store, ref, flags)
+  const alerts = (await findEntryAlerts(store, { scope, endpoint, olderThanMs: flags.olderThan ?? 0 })).filter(
+    (alert) => alert.kind === kind && alert.subject === subject && alert.operationId === operationId,
+  )
+  const own = alerts.filter((alert) => alert.key === key)
+  return own.length > 0 || flags.revision !== undefined ? own : alerts
+}

@@ -1,0 +1,216 @@
+/** The commands for monitoring and finance: `alerts`, `acknowledge`, `stats` with many scopes, and `export` after `prune`. */
+import { DatabaseSync } from 'node:sqlite'
+import { createInbox } from 'billonce/inbox'
+import { postgresJournal } from 'billonce/postgres'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { savedFailure, status } from 'billonce/testing'
+import pg from 'pg'
+import { expect, onTestFinished, test, vi } from 'vitest'
+import { pruneEntry } from '../../src/core/model/transitions.ts'
+import { chairs, entryOf, openShop } from '../backend/stripe/shop.ts'
+import { newDatabase } from '../support/postgres.ts'
+import { coffee, setUp } from '../support/world.ts'
+import type { World } from '../support/world.ts'
+import { billonce, jsonLines, temporaryFolder } from './cli.ts'
+import type { CliResult } from './cli.ts'
+
+vi.setConfig({ testTimeout: 60_000 })
+
+const NOTE = ['--by', 'Ada', '--why', 'billed by invoice']
+
+interface Setup extends World {
+  readonly path: string
+  readonly run: (...args: string[]) => Promise<CliResult>
+}
+
+function setUpFile(): Setup {
+  const folder = temporaryFolder()
+  const path = folder.file('journal.sqlite')
+  const journal = sqliteJournal({ path })
+  onTestFinished(async () => {
+    await journal.close()
+    folder.remove()
+  })
+  return { ...setUp({ journal }), path, run: (...args) => billonce([...args, '--journal', path]) }
+}
+
+/** Has background usage rejected, and dates the rejections back, so that no command waits for their callers. */
+async function rejectUsage(
+  { another, journal, receiver }: World,
+  scope: string,
+  ids: readonly string[],
+): Promise<void> {
+  const client = another({ scope })
+  receiver.faults.add(status(400, { times: ids.length, body: { error: { code: 'unknown_meter' } } }))
+  for (const operationId of ids)
+    await client.recordUsage({ meter: 'tokens', quantity: 900 }, { operationId, background: true })
+  await client.resume()
+  for (const entry of (await journal.list({ scope, states: ['rejected'] }, 100)).entries) {
+    if (entry.state === 'rejected')
+      await journal.replace({ ...entry, version: entry.version + 1, settledAtMs: entry.settledAtMs - 5000 })
+  }
+}
+
+test('alerts exits with 1 from an unseen rejection until it is acknowledged', async () => {
+  const world = setUpFile()
+  const { billing, run } = world
+  await billing.charge(coffee, { operationId: 'paid' })
+  await billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'declined' })
+  expect(await run('alerts')).toMatchObject({ code: 0, stdout: '' })
+
+  await rejectUsage(world, 'org_7/test', ['job-1'])
+  expect(await run('alerts')).toMatchObject({
+    code: 1,
+    stdout: expect.stringMatching(/rejected +usage:job-1 +unknown_meter +900 .*org_7\/test/),
+  })
+  expect((await run('stats', '--exit-code')).code).toBe(0)
+  expect((await run('alerts', '--scope', 'org_42/test')).code).toBe(0)
+  expect((await run('show', 'job-1')).stdout).toContain('billonce acknowledge')
+
+  expect((await run('acknowledge', 'job-1', ...NOTE)).code).toBe(0)
+  expect((await run('alerts')).code).toBe(0)
+  expect((await run('show', 'job-1')).stdout).toMatch(/rejected +Ada +billed by invoice/)
+  expect((await run('acknowledge', 'job-1', ...NOTE)).code).toBe(5)
+})
+
+test('acknowledge --all ends only the alerts of that kind and scope', async () => {
+  const world = setUpFile()
+  const { another, receiver, run } = world
+  await rejectUsage(world, 'org_1', ['job-1', 'job-2'])
+  await rejectUsage(world, 'org_2', ['job-3'])
+  receiver.faults.add(savedFailure(500))
+  await another({ scope: 'org_1' }).charge(coffee, { operationId: 'order-4' })
+  const limited = await run('alerts', '--limit', '1')
+  expect([limited.stdout.match(/org_\d/g)?.length, limited.stderr]).toEqual([1, expect.stringContaining('1 of 4')])
+
+  const done = await run('acknowledge', '--all', 'rejected', '--scope', 'org_1', '--json', ...NOTE)
+  expect(jsonLines(done.stdout)).toHaveLength(2)
+  expect(jsonLines((await run('alerts', '--json')).stdout)).toMatchObject([
+    { reason: 'rejected', operationId: 'job-3', quantity: 900 },
+    { reason: 'unknown', operationId: 'order-4', amount: 450 },
+  ])
+})
+
+test.each([
+  [[...NOTE]],
+  [['job-1']],
+  [['job-1', '--all', 'rejected', ...NOTE]],
+  [['--all', 'unreadable', ...NOTE]],
+  [['--all', 'rejected', '--subject', 'other', ...NOTE]],
+  [['job-1', '--by', ' ', '--why', 'none']],
+])('acknowledge %j is a usage error', async (args) => {
+  const world = setUpFile()
+  await rejectUsage(world, 'org_1', ['job-1'])
+  expect((await world.run('acknowledge', ...args)).code).toBe(2)
+  expect((await world.run('alerts')).code).toBe(1)
+})
+
+test('alerts reports a damaged entry', async () => {
+  const { billing, path, run } = setUpFile()
+  await billing.charge(coffee, { operationId: 'paid' })
+  const db = new DatabaseSync(path)
+  db.exec("UPDATE entries SET entry = 'garbage'")
+  db.close()
+  expect(await run('alerts')).toMatchObject({ code: 1, stdout: expect.stringMatching(/unreadable +1 entry/) })
+})
+
+test("alerts includes the failing webhooks of the database's inbox, if it has one", async () => {
+  const server = await newDatabase()
+  const pool = new pg.Pool({ connectionString: server.url })
+  const journal = postgresJournal({ pool })
+  onTestFinished(async () => {
+    await journal.close()
+    await pool.end()
+    await server.stop()
+  })
+  const alerts = (): Promise<CliResult> => billonce(['alerts', '--journal', server.url])
+  await journal.countOpen()
+  expect((await alerts()).code).toBe(0)
+
+  const inbox = createInbox({ pool, onError() {} })
+  const read = () => [
+    { id: 'evt_1', event: {} },
+    { id: '', event: {} },
+  ]
+  const endpoint = inbox.events({ name: 'mail', read }, () => Promise.reject(new Error('A bug.')))
+  await endpoint(new Request('https://shop.example/hooks', { method: 'POST' }), { account: 'our-shop' })
+  await inbox.resume()
+  expect((await alerts()).code).toBe(0)
+  await pool.query("UPDATE billonce_events SET received_at = now() - interval '1 hour'")
+  const { code, stdout } = await alerts()
+  expect([code, stdout.match(/^webhook-failing +mail (evt_1|no-id)/gm)?.length]).toEqual([1, 2])
+})
+
+test('show explains a payment that did not pay its order', async () => {
+  const { journal, run } = setUpFile()
+  const shop = openShop({ journal })
+  await shop.payments.charge('order-991', { ...chairs, paymentMethod: 'pm_card_visa' })
+  const entry = (await entryOf(shop))!
+  const receipt = { id: 'pi_other', status: 'unexpected', reply: {} }
+  const contradiction = { atMs: Date.now(), attempt: null, word: 'receipt-differs', receipt, rejection: null } as const
+  await journal.replace({ ...entry, version: entry.version + 1, contradiction })
+  expect((await run('show', 'order-991')).stdout).toMatch(/Stripe has a payment, pi_other,[^]*billonce\sacknowledge/)
+})
+
+test('stats fits a screen with 2,000 scopes, and shows the most urgent one and the total', async () => {
+  const { billing, journal, receiver, run } = setUpFile()
+  await billing.charge(coffee, { operationId: 'paid' })
+  const [paid] = (await journal.list({}, 1)).entries
+  const copies = Array.from({ length: 1999 }, (_, index) => ({
+    ...paid!,
+    scope: `a_${index}`,
+    key: `${index}-${paid!.key}`,
+  }))
+  await Promise.all(copies.map((copy) => journal.insert(copy as never, [])))
+  receiver.faults.add(savedFailure(500))
+  await billing.charge(coffee, { operationId: 'unknown' })
+
+  const { stdout, stderr } = await run('stats')
+  expect(`${stdout}${stderr}`.split('\n').length).toBeLessThanOrEqual(24)
+  const rows = stdout.trimEnd().split('\n')
+  expect(rows[1]).toMatch(/^org_42\/test +charge +1 +1 /)
+  expect(rows.at(-1)).toMatch(/total +1 +2,000 /)
+  expect((await run('stats', '--limit', '0')).stdout.trimEnd().split('\n')).toHaveLength(2002)
+  expect(jsonLines((await run('stats', '--json')).stdout)[0]?.['groups']).toHaveLength(2000)
+})
+
+test('export has the customer in its last column, and the same amounts after prune', async () => {
+  const { billing, journal, run } = setUpFile()
+  await billing.charge(coffee, { operationId: 'order-1' })
+  await billing.recordUsage({ meter: 'tokens', quantity: '0.25', customer: 'cus_2' }, { operationId: 'job-2' })
+  const order = { ...chairs, customer: 'cus_3', paymentMethod: 'pm_card_visa' }
+  await openShop({ journal }).payments.charge('order-3', order)
+  expect(
+    (await run('export')).stdout
+      .trimEnd()
+      .split('\r\n')
+      .map((line) => line.split(',').at(-1)),
+  ).toEqual(['customer', 'cus_1', 'cus_2', 'cus_3'])
+  expect(jsonLines((await run('prune', '--final-days', '0', '--json')).stdout)).toMatchObject([{ bodies: 3 }])
+  const { stdout, stderr } = await run('export', '--json')
+  expect(jsonLines(stdout)).toMatchObject([
+    { amount: 450, currency: 'eur', customer: null },
+    { quantity: '0.25', customer: null },
+    { ...chairs, customer: null },
+  ])
+  expect(stderr).toBe('')
+})
+
+test('export warns of amounts that an older version has pruned', async () => {
+  const { billing, journal, run } = setUpFile()
+  await billing.charge(coffee, { operationId: 'order-1' })
+  const [entry] = (await journal.list({}, 1)).entries
+  await journal.replace(pruneEntry(entry!))
+  expect(await run('export')).toMatchObject({ code: 0, stderr: expect.stringMatching(/too low.* 1 entry/) })
+})
+
+test('export warns if prune has removed usage of its period', async () => {
+  const { billing, journal, run } = setUpFile()
+  await journal.countOpen()
+  await new Promise((resolve) => setTimeout(resolve, 5))
+  await billing.recordUsage({ meter: 'tokens', quantity: 1 }, { operationId: 'job-1' })
+  await run('prune', '--usage-days', '0')
+  expect((await run('export')).stderr).toContain('removed whole usage entries')
+  expect((await run('export', '--from', '2100-01-01')).stderr).toBe('')
+  expect((await run('export', '--kind', 'charge')).stderr).toBe('')
+})
