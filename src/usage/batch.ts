@@ -224,9 +224,13 @@ class Batcher {
       // Take a snapshot: rules may match responses by position, which must not shift if an item is aborted.
       const sent = [...batch.items].map((item) => ({ key: item.key, body: item.body }))
       const { signal } = batch.stop
-      const own = { 'content-type': contentType }
+      const batchHeaders = { 'content-type': contentType }
       const batchUrl = `${url.slice(0, -rules.path.length)}${rules.batchPath}`
-      const response = await this.#send(batchUrl, { ...init, headers: { ...headers, ...own }, body, signal }, first)
+      const response = await this.#send(
+        batchUrl,
+        { ...init, headers: { ...headers, ...batchHeaders }, body, signal },
+        first,
+      )
       settle = await this.#readResponse(response, sent)
     } catch (error) {
       settle = (item) => item.fail(error)
@@ -246,11 +250,12 @@ class Batcher {
     const reply: BatchReply = { status, headers: Object.fromEntries(response.headers), body }
     if (response.ok) {
       // A key that is listed twice maps to `undefined`, because its result is ambiguous.
-      const said = new Map<string, ItemReply | undefined>()
-      for (const own of rules.read(reply, sent) ?? []) said.set(own.key, said.has(own.key) ? undefined : own)
+      const repliesByKey = new Map<string, ItemReply | undefined>()
+      for (const itemReply of rules.read(reply, sent) ?? [])
+        repliesByKey.set(itemReply.key, repliesByKey.has(itemReply.key) ? undefined : itemReply)
       return (item) => {
-        const own = said.get(item.key)
-        if (own) item.settle(createItemResponse(own, response.headers))
+        const itemReply = repliesByKey.get(item.key)
+        if (itemReply) item.settle(createItemResponse(itemReply, response.headers))
         else item.fail(new TypeError('The reply to its batch does not name it exactly once.'))
       }
     }
@@ -397,22 +402,22 @@ function isWholeBatchRejected(rules: BatchRules, reply: BatchReply): boolean {
 }
 
 async function createItemResponse({ status, headers, body }: ItemReply, ofBatch: Headers): Promise<Response> {
-  const own = new Headers(headers)
-  if (!own.has('content-type')) own.set('content-type', 'application/json')
+  const copy = new Headers(headers)
+  if (!copy.has('content-type')) copy.set('content-type', 'application/json')
   for (const name of SHARED_HEADERS) {
     const value = ofBatch.get(name)
-    if (value !== null && !own.has(name)) own.set(name, value)
+    if (value !== null && !copy.has(name)) copy.set(name, value)
   }
-  return new Response(NULL_BODY_STATUSES.has(status) ? null : body, { status, headers: own })
+  return new Response(NULL_BODY_STATUSES.has(status) ? null : body, { status, headers: copy })
 }
 
 async function copyBatchResponse(
   { status, statusText, headers }: Response,
   bytes: Uint8Array<ArrayBuffer>,
 ): Promise<Response> {
-  const own = new Headers(headers)
-  for (const name of BATCH_ONLY_HEADERS) own.delete(name)
-  return new Response(bytes, { status, statusText, headers: own })
+  const copy = new Headers(headers)
+  for (const name of BATCH_ONLY_HEADERS) copy.delete(name)
+  return new Response(bytes, { status, statusText, headers: copy })
 }
 
 interface BatchSettings {

@@ -143,8 +143,8 @@ function assertSameSdkRequest({ journal }: ClientInternals, entry: JournalEntry,
     entry.scope === journal.place.scope ? findDifferingFields(entry.fingerprint, fingerprint, []) : ['scope']
   if (fields.length === 0) return
   journal.emit(entry, { type: 'conflict', fields })
-  const what = `${fields.join(', ')} ${fields.length > 1 ? 'differ' : 'differs'}`
-  const message = `The key ${key} was used for another request: ${what}. Nothing was sent.`
+  const difference = `${fields.join(', ')} ${fields.length > 1 ? 'differ' : 'differs'}`
+  const message = `The key ${key} was used for another request: ${difference}. Nothing was sent.`
   throw new OperationConflictError(message, { fields, entry: toEntryGlimpse(entry) })
 }
 

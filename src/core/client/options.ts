@@ -315,8 +315,8 @@ function readPolicy(retry: RetryOptions, isByName: boolean): RetryPolicy {
   }
 }
 
-function readCredentials(given: CredentialsOption | undefined, scope: string, dialect: Dialect): CredentialsProvider {
-  if (typeof given === 'function') return given
-  const headers = readHeaders(given ?? {}, dialect.keyHeader('key').name, 'credentials')
+function readCredentials(option: CredentialsOption | undefined, scope: string, dialect: Dialect): CredentialsProvider {
+  if (typeof option === 'function') return option
+  const headers = readHeaders(option ?? {}, dialect.keyHeader('key').name, 'credentials')
   return () => ({ scope, headers })
 }

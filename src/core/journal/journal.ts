@@ -127,22 +127,22 @@ export class Journal {
    * Returns the revisions of an operation, oldest first. If there are none, tries the other spellings of its ID and
    * subject (Unicode forms, invisible characters) and returns the first match.
    *
-   * @param of a `subject` of `undefined` matches any subject
+   * @param target a `subject` of `undefined` matches any subject
    */
   async findRevisions(
-    of: { readonly kind: string; readonly operationId: string; readonly subject?: string | null | undefined },
+    target: { readonly kind: string; readonly operationId: string; readonly subject?: string | null | undefined },
     details?: StepDetails,
   ): Promise<readonly JournalEntry[]> {
     const { endpoint, scope } = this.place
     // A stored entry already has the right spelling, so try no others.
-    const spellings = 'version' in of ? (name: string) => [name] : listLookAlikes
-    for (const operationId of spellings(of.operationId)) {
-      const all = await this.step('read', (store) => store.history({ scope, kind: of.kind, operationId }), details)
-      for (const subject of of.subject ? spellings(of.subject) : [of.subject]) {
+    const spellings = 'version' in target ? (name: string) => [name] : listLookAlikes
+    for (const operationId of spellings(target.operationId)) {
+      const all = await this.step('read', (store) => store.history({ scope, kind: target.kind, operationId }), details)
+      for (const subject of target.subject ? spellings(target.subject) : [target.subject]) {
         const named = all.filter(
           (entry) => entry.endpoint === endpoint && (subject === undefined || entry.subject === subject),
         )
-        if (named.length > 0) return named.sort((one, other) => one.revision - other.revision)
+        if (named.length > 0) return named.sort((a, b) => a.revision - b.revision)
       }
     }
     return []
@@ -239,11 +239,11 @@ export class Journal {
 
   /** Updates an entry. After a version conflict, calls `decide` again with the newer version. */
   async change(
-    of: JournalEntry,
+    target: JournalEntry,
     decide: (entry: JournalEntry, nowMs: number) => JournalEntry,
     details?: StepDetails,
   ): Promise<JournalEntry> {
-    for (let entry = of; ;) {
+    for (let entry = target; ;) {
       const next = decide(entry, this.clock.nowMs())
       entry = await this.tryChange(entry, next, 'record', details)
       if (entry === next) return entry
@@ -276,10 +276,10 @@ export class Journal {
   }
 
   /** Records that an attempt's request was never sent. */
-  async markNotSent(of: JournalEntry, attempt: number, details?: StepDetails): Promise<JournalEntry> {
+  async markNotSent(target: JournalEntry, attempt: number, details?: StepDetails): Promise<JournalEntry> {
     const timing = { nextAttemptAtMs: this.clock.nowMs(), notBeforeMs: 0 }
     const event = { kind: 'not-sent', attempt, reason: 'not-yet-tried', timing, claim: null } as const
-    return await this.change(of, (entry, nowMs) => advance(entry, event, nowMs), details)
+    return await this.change(target, (entry, nowMs) => advance(entry, event, nowMs), details)
   }
 
   /** This client's lease owner ID: the ID of its process or tab, `#`, and its client ID. */
@@ -321,10 +321,10 @@ export class Journal {
       })
       if (after.state === 'succeeded' && !interpretStatus(after.receipt, after.kind, this.settings.statusesOf(after))) {
         // The status comes from the server and ends up in logs, so truncate it and strip control characters.
-        const word = String(after.receipt.status)
+        const receiptStatus = String(after.receipt.status)
           .slice(0, 40)
           .replace(/[\p{C}\p{Z}]+/gu, ' ')
-        this.emit(after, { type: 'unknown-status', word })
+        this.emit(after, { type: 'unknown-status', word: receiptStatus })
       }
     }
     if (!before) {

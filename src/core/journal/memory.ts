@@ -41,9 +41,10 @@ export function memoryJournal(): JournalStore {
     if (isOpen(entry)) open.set(id, row)
     else open.delete(id)
   }
-  const entriesOf = (some: Iterable<Row>): JournalEntry[] => Array.from(some, (row) => decodeEntry(row.text))
+  const decodeRows = (candidates: Iterable<Row>): JournalEntry[] =>
+    Array.from(candidates, (row) => decodeEntry(row.text))
   const page = (
-    some: Iterable<Row>,
+    candidates: Iterable<Row>,
     limit: number,
     after: string | undefined,
     isWanted: (entry: JournalEntry) => boolean,
@@ -51,7 +52,7 @@ export function memoryJournal(): JournalStore {
     const entries: JournalEntry[] = []
     let last = after
     // A reopened entry moves to the end of the map, so sort by insertion order.
-    for (const row of [...some].sort((one, other) => one.number - other.number)) {
+    for (const row of [...candidates].sort((a, b) => a.number - b.number)) {
       if (after !== undefined && row.number <= Number(after)) continue
       const entry = decodeEntry(row.text)
       if (!isWanted(entry)) continue
@@ -69,11 +70,11 @@ export function memoryJournal(): JournalStore {
       call(() => {
         const family = families.get(toHistoryId(entry)) ?? []
         const id = toEntryId(entry)
-        const own = rows.get(id)
-        const found = entriesOf(family).filter((other) => isSameOperation(other, entry) && toEntryId(other) !== id)
-        if (own) found.push(decodeEntry(own.text))
+        const existing = rows.get(id)
+        const found = decodeRows(family).filter((b) => isSameOperation(b, entry) && toEntryId(b) !== id)
+        if (existing) found.push(decodeEntry(existing.text))
         // Never overwrite an entry with the same endpoint and key, even if the caller has seen it.
-        if (own || !isUnchangedSinceRead(found, seen)) return { inserted: false, found } as const
+        if (existing || !isUnchangedSinceRead(found, seen)) return { inserted: false, found } as const
         lastNumber += 1
         const row: Row = { number: lastNumber, version: 0, text: '' }
         rows.set(id, row)
@@ -94,21 +95,21 @@ export function memoryJournal(): JournalStore {
         const row = rows.get(toEntryId({ endpoint, key }))
         return row && decodeEntry(row.text)
       }),
-    getByKey: (key) => call(() => entriesOf(rows.values()).filter((entry) => entry.key === key)),
-    history: (name) => call(() => entriesOf(families.get(toHistoryId(name)) ?? [])),
-    listDeliverable: (of, limit, after) =>
+    getByKey: (key) => call(() => decodeRows(rows.values()).filter((entry) => entry.key === key)),
+    history: (name) => call(() => decodeRows(families.get(toHistoryId(name)) ?? [])),
+    listDeliverable: (group, limit, after) =>
       call(() =>
         page(
           open.values(),
           limit,
           after,
-          (entry) => isDeliverable(entry) && entry.endpoint === of.endpoint && entry.scope === of.scope,
+          (entry) => isDeliverable(entry) && entry.endpoint === group.endpoint && entry.scope === group.scope,
         ),
       ),
     countOpen: () =>
       call(() => {
         const counts = new Map<string, OpenCount>()
-        for (const entry of entriesOf(open.values())) {
+        for (const entry of decodeRows(open.values())) {
           if (!isOpen(entry)) continue
           const { endpoint, scope, state } = entry
           const id = JSON.stringify([endpoint, scope, state])
@@ -126,7 +127,7 @@ export function memoryJournal(): JournalStore {
           const row = rows.get(id)
           families.set(
             toHistoryId(entry),
-            (families.get(toHistoryId(entry)) ?? []).filter((other) => other !== row),
+            (families.get(toHistoryId(entry)) ?? []).filter((b) => b !== row),
           )
           rows.delete(id)
           open.delete(id)

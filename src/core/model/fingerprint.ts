@@ -71,5 +71,5 @@ function listEquivalentForms(name: string, value: JsonValue): readonly string[] 
             rest || decimals ? `${whole}.${rest.padEnd(decimals, '0')}` : whole,
           )
         : listLookAlikes(text)
-  return alike.flatMap((one) => [one, `"${one}"`])
+  return alike.flatMap((variant) => [variant, `"${variant}"`])
 }

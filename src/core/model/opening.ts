@@ -45,9 +45,7 @@ export type Opening =
 export function decideOpening(found: readonly JournalEntry[], wanted: Wanted, nowMs: number): Opening {
   const named = found.filter((entry) => isSameOperation(entry, wanted))
   assertNoOtherOwner(found, named, wanted)
-  const revisions = named
-    .filter((entry) => entry.endpoint === wanted.endpoint)
-    .sort((one, other) => one.revision - other.revision)
+  const revisions = named.filter((entry) => entry.endpoint === wanted.endpoint).sort((a, b) => a.revision - b.revision)
   const latest = revisions.at(-1)
   if (!latest) return { kind: 'open', revision: wanted.revision ?? 1 }
 
@@ -55,14 +53,15 @@ export function decideOpening(found: readonly JournalEntry[], wanted: Wanted, no
   const contradicted = revisions.find((entry) => entry.contradiction !== null)
   if (contradicted) return { kind: 'answer', entry: contradicted }
   const revision = wanted.revision ?? latest.revision
-  const there = revisions.find((entry) => entry.revision === revision)
+  const existing = revisions.find((entry) => entry.revision === revision)
   // Once a revision has succeeded, no other may be sent. Only a call for a specific other revision that already has
   // a result gets that result instead.
   const succeeded = revisions.find((entry) => entry.state === 'succeeded')
-  const isAnsweredBy = wanted.revision === undefined || !there || isDeliverable(there) || there.state === 'canceled'
-  if (succeeded && succeeded !== there && isAnsweredBy) return { kind: 'answer', entry: succeeded }
-  return there
-    ? decideExistingRevision(there, wanted, nowMs)
+  const isAnsweredBy =
+    wanted.revision === undefined || !existing || isDeliverable(existing) || existing.state === 'canceled'
+  if (succeeded && succeeded !== existing && isAnsweredBy) return { kind: 'answer', entry: succeeded }
+  return existing
+    ? decideExistingRevision(existing, wanted, nowMs)
     : decideNextRevision(revisions, latest, revision, wanted, nowMs)
 }
 
@@ -86,18 +85,18 @@ function decideByOperationId(
   return { kind: 'open', revision: latest.revision + 1 }
 }
 
-function decideExistingRevision(there: JournalEntry, wanted: Wanted, nowMs: number): Opening {
-  if (wanted.idempotencyKey !== undefined && wanted.idempotencyKey !== there.key)
-    throw createConflictError(there, ['idempotencyKey'])
+function decideExistingRevision(existing: JournalEntry, wanted: Wanted, nowMs: number): Opening {
+  if (wanted.idempotencyKey !== undefined && wanted.idempotencyKey !== existing.key)
+    throw createConflictError(existing, ['idempotencyKey'])
   // A canceled entry has had no effect, so it may be reopened, even with a different body. An entry past its send
   // deadline counts as canceled, even if that is not stored yet.
-  if (isPastSendBefore(there, nowMs)) return { kind: 'reopen', entry: there }
-  if (there.state === 'canceled' && (there.by === 'send-before' || wanted.reopen))
-    return { kind: 'reopen', entry: there }
-  const volatileFields = [...there.volatileFields, ...wanted.volatileFields]
-  const fields = findDifferingFields(there.fingerprint, wanted.fingerprint, volatileFields, wanted.asked)
-  if (fields.length > 0) throw createConflictError(there, fields)
-  return isDeliverable(there) ? { kind: 'deliver', entry: there } : { kind: 'answer', entry: there }
+  if (isPastSendBefore(existing, nowMs)) return { kind: 'reopen', entry: existing }
+  if (existing.state === 'canceled' && (existing.by === 'send-before' || wanted.reopen))
+    return { kind: 'reopen', entry: existing }
+  const volatileFields = [...existing.volatileFields, ...wanted.volatileFields]
+  const fields = findDifferingFields(existing.fingerprint, wanted.fingerprint, volatileFields, wanted.asked)
+  if (fields.length > 0) throw createConflictError(existing, fields)
+  return isDeliverable(existing) ? { kind: 'deliver', entry: existing } : { kind: 'answer', entry: existing }
 }
 
 function decideNextRevision(
@@ -108,8 +107,8 @@ function decideNextRevision(
   nowMs: number,
 ): Opening {
   const key = wanted.idempotencyKey ?? deriveKey(wanted, revision)
-  const taken = revisions.find((entry) => entry.key === key)
-  if (taken) throw createConflictError(taken, ['idempotencyKey', 'revision'])
+  const sameKey = revisions.find((entry) => entry.key === key)
+  if (sameKey) throw createConflictError(sameKey, ['idempotencyKey', 'revision'])
   if (revision < latest.revision) {
     throw createRevisionError(latest, 'not-the-next', `the journal holds revision ${latest.revision}`)
   }
@@ -147,11 +146,11 @@ function decideNextRevision(
  * may lead to the same server, so endpoints count as separate only if both have explicit IDs.
  */
 function assertNoOtherOwner(found: readonly JournalEntry[], named: readonly JournalEntry[], wanted: Wanted): void {
-  const other = found.find((entry) => !named.includes(entry) && entry.endpoint === wanted.endpoint)
-  if (other)
+  const b = found.find((entry) => !named.includes(entry) && entry.endpoint === wanted.endpoint)
+  if (b)
     throw createConflictError(
-      other,
-      (['kind', 'operationId', 'scope', 'subject'] as const).filter((field) => other[field] !== wanted[field]),
+      b,
+      (['kind', 'operationId', 'scope', 'subject'] as const).filter((field) => b[field] !== wanted[field]),
     )
   const elsewhere = named.find(
     (entry) => entry.endpoint !== wanted.endpoint && !(entry.endpointNamed && wanted.endpointNamed),
@@ -160,14 +159,14 @@ function assertNoOtherOwner(found: readonly JournalEntry[], named: readonly Jour
 }
 
 function createConflictError(entry: JournalEntry, fields: readonly string[]): OperationConflictError {
-  const way = fields.includes('endpoint')
+  const advice = fields.includes('endpoint')
     ? // Another operationId might take effect twice.
       `If it is the same server, pass endpoint: '${entry.endpoint}'.`
     : entry.state === 'rejected'
       ? 'To try again, pass the next revision.'
       : 'Another write needs another operationId.'
   return new OperationConflictError(
-    `${describeOperation(entry)} is ${entry.state} already; this call differs in ${fields.join(', ')}. ${way}`,
+    `${describeOperation(entry)} is ${entry.state} already; this call differs in ${fields.join(', ')}. ${advice}`,
     { fields, entry: toEntryGlimpse(entry) },
   )
 }

@@ -211,8 +211,9 @@ function applyEvidenceEvent(
 ): JournalEntry {
   // Webhooks are delivered at least once. A duplicate must neither undo a manual decision nor be recorded twice.
   const record = toEvidenceRecord(evidence)
-  const isKnown = (one: EvidenceRecord): boolean => one.found === record.found && one.receiptId === record.receiptId
-  const decidedAt = entry.evidence.findLastIndex((one) => one.source === 'decision')
+  const isKnown = (earlier: EvidenceRecord): boolean =>
+    earlier.found === record.found && earlier.receiptId === record.receiptId
+  const decidedAt = entry.evidence.findLastIndex((earlier) => earlier.source === 'decision')
   const isOld = entry.evidence.slice(0, Math.max(0, decidedAt)).some(isKnown)
   if (record.source !== 'decision' && take !== 'miss' && isOld) return entry
   const last = entry.evidence.at(-1)
@@ -236,13 +237,13 @@ function applyEvidenceEvent(
     ? { ...base, state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }
     : { ...base, state: 'rejected', rejection: reported.rejection, settledAtMs: nowMs, notes }
   // Two different receipts may mean a double charge, which needs a manual decision.
-  const held = getStoredReceipt(entry)
+  const stored = getStoredReceipt(entry)
   const isAnother =
     evidence.source !== 'decision' &&
-    held !== null &&
+    stored !== null &&
     reported.receipt !== null &&
-    isDifferentEffect(entry, held, reported.receipt)
-  return isAnother ? addContradiction(next, null, { word: 'accepted', receipt: held, rejection: null }, nowMs) : next
+    isDifferentEffect(entry, stored, reported.receipt)
+  return isAnother ? addContradiction(next, null, { word: 'accepted', receipt: stored, rejection: null }, nowMs) : next
 }
 
 /** Once evidence confirms a rejection that only this device received, it holds for the attempts of all devices. */
@@ -270,8 +271,8 @@ function isSameResult(entry: JournalEntry, reported: ReportedResult): boolean {
 }
 
 /** Whether two receipts stand for two effects. A receipt whose ID is just the key matches any effect under that key. */
-function isDifferentEffect({ key }: JournalEntry, one: Receipt, other: Receipt): boolean {
-  return one.id !== other.id && one.id !== key && other.id !== key
+function isDifferentEffect({ key }: JournalEntry, a: Receipt, b: Receipt): boolean {
+  return a.id !== b.id && a.id !== key && b.id !== key
 }
 
 /** Whether the rejection concerns only one payment try, so that a later success is no contradiction. */
@@ -339,8 +340,8 @@ function reopenEntry(entry: JournalEntry, wanted: EntryDraft, nowMs: number): Jo
   }
 }
 
-function getEarliest(one: number | null, other: number | null): number | null {
-  return one === null ? other : Math.min(one, other ?? one)
+function getEarliest(a: number | null, b: number | null): number | null {
+  return a === null ? b : Math.min(a, b ?? a)
 }
 
 function applyAttemptStart(entry: DeliverableEntry, claim: Claim, nowMs: number): SendingEntry {
@@ -506,12 +507,12 @@ function applyRejection(
 function addContradiction(
   entry: JournalEntry,
   event: { readonly attempt: number } | null,
-  what: Pick<Contradiction, 'word' | 'receipt' | 'rejection'>,
+  details: Pick<Contradiction, 'word' | 'receipt' | 'rejection'>,
   nowMs: number,
 ): JournalEntry {
   return entry.contradiction
     ? entry
-    : { ...entry, contradiction: { atMs: nowMs, attempt: event?.attempt ?? null, ...what } }
+    : { ...entry, contradiction: { atMs: nowMs, attempt: event?.attempt ?? null, ...details } }
 }
 
 /** Records the end of an attempt. The entry returns to `pending` only if no attempt can have had an effect. */

@@ -41,7 +41,7 @@ export async function listPage(
       const between = others.filter(
         (row) => (!last || isAfterKey(row, last)) && (isEnd || (end && !isAfterKey(row, toSortKey(end)))),
       )
-      for (const row of [...rows, ...between].sort((one, other) => indexedDB.cmp(toSortKey(one), toSortKey(other)))) {
+      for (const row of [...rows, ...between].sort((a, b) => indexedDB.cmp(toSortKey(a), toSortKey(b)))) {
         const entry = tryDecodeRow(row)
         if (!entry) unreadable += 1
         else if (matchesFilter(entry, filter)) {

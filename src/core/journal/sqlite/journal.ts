@@ -121,10 +121,10 @@ function createWriteMethods(
       })
     },
     async remove(entries) {
-      const gone = entries.map(
+      const removals = entries.map(
         ({ endpoint, key, version, kind, namedAtMs }) => [endpoint, key, version, kind, namedAtMs] as const,
       )
-      return thread.request('remove', { gone })
+      return thread.request('remove', { gone: removals })
     },
   }
 }
