@@ -39,7 +39,7 @@ export async function fill(store: JournalStore, count: number, sample: Sample): 
 
 export async function collect(
   page: (after: string | undefined) => Promise<Page>,
-  limit = Infinity,
+  limit: number = Infinity,
 ): Promise<JournalEntry[]> {
   const entries: JournalEntry[] = []
   await walk(page, (result) => {
