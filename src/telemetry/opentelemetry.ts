@@ -8,8 +8,9 @@
 import { context, metrics, SpanKind, SpanStatusCode, trace, TraceFlags } from '@opentelemetry/api'
 import type { Attributes, Meter, Span, SpanContext, Tracer } from '@opentelemetry/api'
 import { v5 as uuidV5 } from 'uuid'
-import type { BillingClient } from '../core/client/api.ts'
+import type { PaymentEvent } from '../backend/stripe/events.ts'
 import type { BillingEvent } from '../core/events.ts'
+import { createStepRecorder, isPaymentStep } from './payment-steps.ts'
 
 export interface InstrumentOptions {
   /** @default `trace.getTracer('billonce')` */
@@ -57,10 +58,18 @@ export interface InstrumentOptions {
  * | `billonce.operation.duration` | histogram, `s`: a delivery | `billonce.state` |
  * | `billonce.operation.age` | histogram, `s`: time from the first call until the entry settles | `billonce.state` |
  *
+ * For `stripePayments`, each call, request to Stripe and callback gets a span, and a histogram in seconds:
+ *
+ * | name | attributes |
+ * | --- | --- |
+ * | `billonce.order.duration` | `billonce.call`, `billonce.result` |
+ * | `billonce.stripe.request.duration` | `http.request.method`, `url.template`, `http.response.status_code` |
+ * | `billonce.callback.duration` | `billonce.callback`, `billonce.result` |
+ *
  * An unknown entry that is settled later is counted in both states. Keys appear only in spans, never in metrics.
  * Nothing is kept in memory after a delivery ends.
  *
- * @param billing the client; only its `subscribe` is used
+ * @param billing a client, the tenants, or the result of `stripePayments`; only its `subscribe` is used
  * @returns a function that stops recording and ends any open spans. It is safe to call twice.
  * @see https://opentelemetry.io/docs/specs/semconv/
  * @example
@@ -72,10 +81,18 @@ export interface InstrumentOptions {
  * const stop = instrument(billing)
  * ```
  */
-export function instrument(billing: Pick<BillingClient, 'subscribe'>, options: InstrumentOptions = {}): () => void {
-  const tracing = new DeliveryTracer(options.tracer ?? trace.getTracer('billonce'))
-  const measure = createMetricsRecorder(options.meter ?? metrics.getMeter('billonce'))
-  const stopListening = billing.subscribe((event) => measure(event, tracing.record(event)))
+export function instrument(
+  billing: { subscribe(listener: (event: PaymentEvent) => void): () => void },
+  options: InstrumentOptions = {},
+): () => void {
+  const tracer = options.tracer ?? trace.getTracer('billonce')
+  const meter = options.meter ?? metrics.getMeter('billonce')
+  const tracing = new DeliveryTracer(tracer)
+  const measure = createMetricsRecorder(meter)
+  const recordStep = createStepRecorder(tracer, meter)
+  const stopListening = billing.subscribe((event) =>
+    isPaymentStep(event) ? recordStep(event) : measure(event, tracing.record(event)),
+  )
   return () => {
     stopListening()
     tracing.end()

@@ -69,12 +69,13 @@ test('the core imports no feature module', () => {
   expect(findViolations(['core/', 'index.ts', 'extend.ts'], (to) => to.startsWith('core/'))).toEqual([])
 })
 
-test('feature modules import neither core internals nor each other, except for admin/ and the Stripe state decoders', () => {
+test('feature modules import neither core internals nor each other, except for admin/ and Stripe states and events', () => {
   const isAllowed = (to: string, from: string): boolean =>
     to.startsWith('core/')
       ? !isIn(to, CORE_INTERNALS)
       : isSameModule(to, from) ||
         (from.startsWith('browser/') && to.startsWith('admin/')) ||
+        (from.startsWith('telemetry/') && to === 'backend/stripe/events.ts') ||
         (from.startsWith('admin/') && STRIPE_STATE.test(to))
   expect(findViolations(FEATURES, isAllowed)).toEqual([])
 })

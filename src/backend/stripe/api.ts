@@ -6,6 +6,7 @@ import type { JsonValue } from '../../core/model/json.ts'
 import type { Reply } from '../../core/model/reply.ts'
 import type { Receiver } from '../../core/receiver/receiver.ts'
 import { accountHeaders, INTENTS_PATH, isSessionId, SESSIONS_PATH } from './entry.ts'
+import type { PaymentEvents } from './events.ts'
 import { API_VERSION, encodeForm, FORM_CONTENT_TYPE } from './form.ts'
 import { NEW_CARD_NEEDED, parseConfirmResponse, parseIntent } from './intent.ts'
 import type { ConfirmResult, Intent } from './intent.ts'
@@ -66,13 +67,15 @@ export class StripeApi {
   readonly #receiver: Receiver
   readonly #secretKey: string
   readonly #returnUrl: string
+  readonly #events: PaymentEvents
 
-  constructor(receiver: Receiver, secretKey: string, returnUrl: string) {
+  constructor(receiver: Receiver, secretKey: string, returnUrl: string, events: PaymentEvents) {
     // An organization's key need not show its mode (https://docs.stripe.com/keys/organization-api-keys).
     this.isLive = /^[rs]k_(?:live|org)_/.test(secretKey)
     this.#receiver = receiver
     this.#secretKey = secretKey
     this.#returnUrl = returnUrl
+    this.#events = events
   }
 
   /** Pays an intent with a card. The same card in the same try always gets the same idempotency key. */
@@ -184,7 +187,17 @@ export class StripeApi {
   async send(request: StripeRequest, mayLeave?: () => boolean): Promise<Reply> {
     if (this.#secretKey === '') throw new SecretKeyError('The secretKey is missing. Nothing was charged.')
     const freshHeaders = { authorization: `Bearer ${this.#secretKey}`, 'stripe-version': API_VERSION }
-    const reply = await this.#receiver.send({ request, freshHeaders, ...(mayLeave && { mayLeave }) })
+    const reply = await this.#events.time(
+      () => this.#receiver.send({ request, freshHeaders, ...(mayLeave && { mayLeave }) }),
+      (ended) => ({
+        type: 'stripe-request',
+        method: request.method,
+        path: `/${request.path}`
+          .replace(/\?.*/s, '')
+          .replace(/(?<=\/(?:payment_intents|sessions|refunds|disputes)\/)(?!search$)[^/]+/, '*'),
+        status: typeof ended === 'object' && ended.kind === 'http' ? ended.status : undefined,
+      }),
+    )
     if (reply === 'not-sent') return { kind: 'lost', why: 'network', isUnsent: true }
     if (reply.kind === 'http' && (reply.status === 401 || reply.status === 403)) {
       const why = reply.status === 401 ? 'does not know the secretKey' : 'does not allow this to the secretKey'

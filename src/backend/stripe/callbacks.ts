@@ -12,6 +12,7 @@ import type { OrmAdapter } from '../postgres/orm-transaction.ts'
 import { findSqlState } from '../postgres/transaction-query.ts'
 import type { NewPayment } from './answer.ts'
 import { CallbackRegistry } from './callback-registry.ts'
+import type { PaymentEvents } from './events.ts'
 import { decodeRevision, encodeRevision, isOrderEntry } from './order/state.ts'
 import { decodeRefund, encodeRefund, isCallbackDue, toReversal } from './refund/state.ts'
 import type { Reversal } from './refund/answer.ts'
@@ -54,6 +55,7 @@ export class CallbackRunner {
   readonly #journal: Journal
   readonly #callbacks: Callbacks
   readonly #onError: ReportError
+  readonly #events: PaymentEvents
   readonly #keepAlive: WaitUntil
   readonly #ormAdapter: OrmAdapter<Db> | undefined
   readonly #registry: CallbackRegistry
@@ -65,12 +67,14 @@ export class CallbackRunner {
     journal: Journal,
     callbacks: Callbacks,
     onError: ReportError,
+    events: PaymentEvents,
     keepAlive: WaitUntil,
     ormAdapter?: OrmAdapter<Db>,
   ) {
     this.#journal = journal
     this.#callbacks = callbacks
     this.#onError = onError
+    this.#events = events
     this.#keepAlive = keepAlive
     this.#ormAdapter = ormAdapter
     const names = (['onPaid', 'onFailed', 'onRefundFailed'] as const).filter((name) => callbacks[name])
@@ -176,15 +180,16 @@ export class CallbackRunner {
           const within = await store.within?.(client)
           if (!(await within?.replace(done))) return false
           // Not through `#call`: only `runOrmTransaction` can stop a late callback from writing.
-          await due.run(this.#callbacks, db)
-          return true
+          return await this.#invoke(entry, due, db)
         })
       : await store.transaction?.(async (db, within) => {
           if (!(await within.replace(done))) return false
           await this.#call(entry, due, db)
           return true
         })
-    return hasRun ? done : await this.#journal.reread(entry)
+    if (!hasRun) return await this.#journal.reread(entry)
+    this.#journal.emitChange(entry, done)
+    return done
   }
 
   /** Without transactions, a lease keeps other processes from running the same callback, unless this one crashes. */
@@ -212,12 +217,22 @@ export class CallbackRunner {
 
   async #call(entry: JournalEntry, due: DueCallback, db: Db): Promise<void> {
     const { clock } = this.#journal
-    const call = (async () => {
-      await due.run(this.#callbacks, db)
-      return true
-    })()
-    if (await raceDeadline(clock, call, clock.monotonicMs() + MAX_RUN_MS)) return
+    if (await raceDeadline(clock, this.#invoke(entry, due, db), clock.monotonicMs() + MAX_RUN_MS)) return
     throw new Error(`${due.name} of ${entry.operationId} did not finish in 60 seconds. It will be called again.`)
+  }
+
+  async #invoke({ key }: JournalEntry, { name, run }: DueCallback, db: Db): Promise<true> {
+    if (!this.#callbacks[name]) return true
+    const call = async (): Promise<true> => {
+      await run(this.#callbacks, db)
+      return true
+    }
+    return await this.#events.time(call, (isDone) => ({
+      type: 'callback',
+      name,
+      key,
+      result: isDone ? 'done' : 'failed',
+    }))
   }
 }
 

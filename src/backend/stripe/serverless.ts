@@ -37,6 +37,7 @@ export function createForHost(
     ...(Object.fromEntries(methods) as unknown as StripePayments),
     handleNode: (request, response) => isolator.open().instance.handleNode(request, response),
     start: () => root.start(),
+    subscribe: (listener) => root.subscribe(listener),
     async close() {
       await Promise.all([root.close(), isolator.close()])
     },

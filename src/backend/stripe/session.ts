@@ -13,10 +13,6 @@ export type Session = Intent & { readonly session: SessionDetails }
 
 const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
 
-export function isSession(intent: Intent | undefined): intent is Session {
-  return intent?.session !== undefined
-}
-
 /** A session that is no longer open counts as `processing` until `applyIntents` has been given its intents. */
 export function parseSession(json: JsonValue | undefined): Session | undefined {
   if (!isJsonObject(json) || json['object'] !== 'checkout.session') return undefined

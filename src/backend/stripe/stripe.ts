@@ -19,6 +19,8 @@ import { SecretKeyError, StripeApi } from './api.ts'
 import { CallbackRunner } from './callbacks.ts'
 import type { Callbacks, ReportError } from './callbacks.ts'
 import { handleWithCors, readAllowedOrigins } from './cors.ts'
+import { PaymentEvents } from './events.ts'
+import type { PaymentEvent } from './events.ts'
 import { OPTION_NAMES } from './options.ts'
 import type { CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
 import { offSessionCard } from './order/card.ts'
@@ -40,6 +42,7 @@ import { createForHost } from './serverless.ts'
 export type { NodeRequest, NodeResponse } from '../node-adapter.ts'
 export type { PostgresClient } from '../postgres/journal.ts'
 export type { Answer, CheckoutAnswer, NewPayment, PaidSession, Payment, RefusalCode } from './answer.ts'
+export type { PaymentEvent, PaymentStepEvent } from './events.ts'
 export type { FormFields, FormValue } from './form.ts'
 export type { CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
 export type { CheckoutParams } from './order/checkout-input.ts'
@@ -150,12 +153,22 @@ export interface StripePayments {
    * @throws {Error} Stripe gave no clear response: call it again
    */
   resume(options: { readonly since: Date | string | number; readonly account?: string | undefined }): Promise<void>
+  /**
+   * Calls the listener for each call, request to Stripe, callback and change in the journal. Its errors are ignored.
+   * `instrument(payments)` from `billonce/opentelemetry` turns the events into spans and metrics.
+   *
+   * @returns a function that unsubscribes
+   */
+  subscribe(listener: (event: PaymentEvent) => void): () => void
   /** Closes the client and the default journal. A journal that you passed stays open. */
   close(): Promise<void>
 }
 
-/** For a shop that is paid only on Stripe's hosted page. To charge saved cards too, pass `order: () => undefined`. */
-export function stripePayments<Tx = unknown>(options: CheckoutOnlyOptions<Tx>): Omit<StripePayments, 'charge'>
+/**
+ * For a shop that is paid only on Stripe's hosted page. If you also charge saved cards, pass `order: () => undefined`, so
+ * that `onPaid` is typed for payments without a session.
+ */
+export function stripePayments<Tx = unknown>(options: CheckoutOnlyOptions<Tx>): StripePayments
 /**
  * Creates the backend's half of a payment. It does nothing before the first request.
  *
@@ -172,8 +185,9 @@ export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>)
 export function stripePayments<Tx>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments {
   assertObject(options, 'options')
   assertKnownOptions(options, OPTION_NAMES, '')
+  const events = new PaymentEvents()
   return createForHost(options, options.onError ?? logError, (journal, keepAlive) =>
-    createPayments(options, journal, keepAlive),
+    createPayments(options, journal, events, keepAlive),
   )
 }
 
@@ -184,6 +198,7 @@ function logError(error: unknown): void {
 function createPayments<Tx>(
   options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>,
   store: JournalStore | undefined,
+  events: PaymentEvents,
   keepAlive: WaitUntil,
 ): StripePayments {
   const { scope, returnUrl } = options
@@ -215,6 +230,9 @@ function createPayments<Tx>(
   })
   const { journal, receiver } = getInternals(client)
   const { clock, closing } = journal
+  // Without a listener, the journal builds no events.
+  let isForwarding = !events.isIdle
+  if (isForwarding) client.subscribe(events.emit)
   const report: ReportError = options.onError ?? logError
   let nextKeyReportAtMs = 0
   // With a wrong key, every page, webhook and open order fails in the same way. One report a minute is enough.
@@ -226,9 +244,9 @@ function createPayments<Tx>(
     report(error, operationId)
   }
   const callbacks = { ...(options as Callbacks), onError }
-  const stripe = new StripeApi(receiver, secretKey, returnUrl)
-  const runner = new CallbackRunner(journal, callbacks, onError, keepAlive, ormAdapter)
-  const orders = new Orders(journal, stripe, runner, onError, hasCheckout)
+  const stripe = new StripeApi(receiver, secretKey, returnUrl, events)
+  const runner = new CallbackRunner(journal, callbacks, onError, events, keepAlive, ormAdapter)
+  const orders = new Orders({ journal, stripe, callbacks: runner, onError, hasCheckout }, events)
   const resumer = new OrderResumer(journal, orders, onError)
   const refunds = new Refunds(journal, stripe, orders, runner, callbacks)
 
@@ -320,6 +338,11 @@ function createPayments<Tx>(
       await resume(Infinity)
       // A cron job ends when this resolves. It would cut a slow callback short in every run.
       await runner.waitUntilIdle()
+    },
+    subscribe(listener) {
+      if (!isForwarding) client.subscribe(events.emit)
+      isForwarding = true
+      return events.subscribe(listener)
     },
     close: () => client.close(),
   }

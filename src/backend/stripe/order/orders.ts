@@ -1,9 +1,7 @@
 /** The entry points for orders. Each starts a run, and afterwards runs the callbacks that have become due. */
-import type { Journal } from '../../../core/journal/journal.ts'
 import type { Answer } from '../answer.ts'
-import type { StripeApi } from '../api.ts'
-import type { CallbackRunner, ReportError } from '../callbacks.ts'
 import { ORDER_KIND } from '../entry.ts'
+import type { PaymentEvents } from '../events.ts'
 import type { Intent } from '../intent.ts'
 import { ExpiringCache } from './cache.ts'
 import { createOrderName, findRevisionNumber } from './new-revision.ts'
@@ -23,21 +21,20 @@ export interface OrderResult {
   readonly isCallbackDue: boolean
 }
 
+type OrdersContext = Pick<RunContext, 'journal' | 'stripe' | 'callbacks' | 'onError' | 'hasCheckout'>
+
 export class Orders {
+  readonly #events: PaymentEvents
   readonly #context: Omit<RunContext, 'journalSinceMs'>
   readonly #warned = new Set<string>()
   #journalSinceMs: number | undefined
 
-  constructor(
-    journal: Journal,
-    stripe: StripeApi,
-    callbacks: CallbackRunner,
-    onError: ReportError,
-    hasCheckout: boolean,
-  ) {
+  constructor(context: OrdersContext, events: PaymentEvents) {
+    const { journal, stripe } = context
     const search = new IntentSearch(stripe, journal.clock)
     const polls: RunContext['polls'] = new ExpiringCache(journal.clock, POLL_CACHE_MS)
-    this.#context = { journal, stripe, search, callbacks, onError, polls, hasCheckout }
+    this.#context = { ...context, search, polls }
+    this.#events = events
   }
 
   /** Like `run`, for the requests that always have an answer. */
@@ -49,6 +46,22 @@ export class Orders {
   }
 
   async run(operationId: string, request: OrderRequest, maySend?: (step: StripeStep) => boolean): Promise<OrderResult> {
+    return await this.#events.time(
+      () => this.#run(operationId, request, maySend),
+      (ended) => ({
+        type: 'order',
+        call: request.kind === 'reject' ? 'pay' : request.kind,
+        key: ended?.revisions.at(-1)?.entry.key,
+        result: ended ? (ended.answer?.status ?? 'none') : 'error',
+      }),
+    )
+  }
+
+  async #run(
+    operationId: string,
+    request: OrderRequest,
+    maySend?: (step: StripeStep) => boolean,
+  ): Promise<OrderResult> {
     const { journal, callbacks, onError } = this.#context
     for (const warning of request.order?.warnings ?? []) {
       if (!this.#warned.has(warning)) onError(new Error(warning), operationId)
