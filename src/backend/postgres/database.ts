@@ -54,14 +54,14 @@ export class Database {
   }
 
   /** Runs a call, batched into one statement with concurrent calls of the same kind. */
-  async runBatched<Ask, Answer>(of: BatchHandler<Ask, Answer>, ask: Ask): Promise<Answer> {
+  async runBatched<Input, T>(handler: BatchHandler<Input, T>, input: Input): Promise<T> {
     await this.open()
     await this.clock.look()
-    return await this.#scheduler.runBatched(of, ask)
+    return await this.#scheduler.runBatched(handler, input)
   }
 
   /** Runs statements outside a batch. They may be retried, so they must be idempotent. */
-  async run<Answer>(run: (query: Query) => Promise<Answer>): Promise<Answer> {
+  async run<T>(run: (query: Query) => Promise<T>): Promise<T> {
     await this.open()
     // Sync the clock first, because the caller compares the entry's times with the server's.
     await this.clock.look()
@@ -69,7 +69,7 @@ export class Database {
   }
 
   /** Runs `work` in a transaction on a pooled connection, and commits when it resolves. */
-  async transaction<Answer>(work: (client: PostgresPoolClient) => Promise<Answer>): Promise<Answer> {
+  async transaction<T>(work: (client: PostgresPoolClient) => Promise<T>): Promise<T> {
     this.assertOpen()
     return await this.#connections.transaction(async (client) => {
       await client.query('BEGIN')
@@ -89,12 +89,12 @@ export class Database {
 
   async #prepare(): Promise<void> {
     const { names, migrate, allowFsyncOff } = this.#settings
-    const look = (): Promise<number | undefined> =>
+    const inspect = (): Promise<number | undefined> =>
       this.#scheduler.run((query) => inspectDatabase(query, names, allowFsyncOff))
-    this.bornAtMs = await look()
+    this.bornAtMs = await inspect()
     if (this.bornAtMs === undefined && migrate) {
       await this.#scheduler.run((query) => createJournalTables(query, names))
-      this.bornAtMs = await look()
+      this.bornAtMs = await inspect()
     }
     if (this.bornAtMs !== undefined) {
       this.calls = await this.#scheduler.run((query) => findProcedureCalls(query, names))

@@ -31,8 +31,7 @@ export function createTransactionQuery(transaction: object): Query {
     } catch (error) {
       throw failureToError(classifyDriverError(toDriverError(error, text)))
     }
-    // TypeORM's `EntityManager` has a `query` method that returns the bare rows.
-    const rows = Array.isArray(result) ? result : result?.rows
+    const rows = result?.rows
     if (!Array.isArray(rows)) throw createUnknownTransactionError()
     return (rows as ResultRow[]).map(restoreColumnNames)
   }
@@ -41,7 +40,7 @@ export function createTransactionQuery(transaction: object): Query {
 function createUnknownTransactionError(): InvalidInputError {
   return new InvalidInputError(
     'transaction',
-    "transaction must be a client of pg on which you ran BEGIN. For an ORM's transaction, pass adapter.wrap(transaction), with drizzleAdapter, prismaAdapter, kyselyAdapter or postgresJsAdapter from billonce/postgres.",
+    "transaction must be a client of pg on which you ran BEGIN. For an ORM's transaction, pass adapter.wrap(transaction), with drizzleAdapter, prismaAdapter, kyselyAdapter or postgresJsAdapter from billonce/postgres. docs/orms.md has adapters for Knex and TypeORM.",
   )
 }
 

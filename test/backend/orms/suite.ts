@@ -47,10 +47,13 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
   let receiver: Receiver
   let billing: BillingClient
   let errors: unknown[]
+  /** A mistake in `killConnection` would pass for the failure that it is meant to cause. */
+  let isKillPending: boolean
 
   beforeEach(async () => {
     schema = `orm_${++schemaCount}`
     errors = []
+    isKillPending = false
     pool = new pg.Pool({ connectionString: getUrl() })
     await pool.query("CREATE TABLE IF NOT EXISTS grants (id text CHECK (id <> 'invalid')); TRUNCATE grants")
     orm = await connect(getUrl())
@@ -64,6 +67,7 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
     await journal.close()
     await orm.close()
     await pool.end()
+    if (isKillPending) throw new Error('The test did not kill the connection.')
   })
 
   const listGrants = async (): Promise<string[]> =>
@@ -77,8 +81,10 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
     return receiver.ledger.effects.length
   }
   const killConnection = async (tx: Tx): Promise<void> => {
+    isKillPending = true
     const { rows } = await orm.adapter.wrap(tx).query('SELECT pg_backend_pid() AS pid')
     await pool.query('SELECT pg_terminate_backend($1)', [(rows[0] as { pid: number }).pid])
+    isKillPending = false
     await sleep(50)
   }
   const grantInFailedNested = async (tx: Tx, id: string): Promise<void> => {

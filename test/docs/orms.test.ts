@@ -1,0 +1,51 @@
+/** Runs the Drizzle program of docs/orms.md. test/backend/orms/apps.test.ts runs the page's other blocks. */
+import { createBillingClient } from 'billonce'
+import { postgresJournal } from 'billonce/postgres'
+import type { StripePayments } from 'billonce/stripe'
+import { createReceiver } from 'billonce/testing'
+import { createStripe } from 'billonce/testing/stripe'
+import { mkdirSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import type pg from 'pg'
+import { expect, onTestFinished, test, vi } from 'vitest'
+import { repositoryRoot } from '../support/bundle.ts'
+import { newDatabase } from '../support/postgres.ts'
+import { blocksOf, textOf } from './markdown.ts'
+
+interface Program {
+  readonly pool: pg.Pool
+  readonly payments: StripePayments
+  placeOrder(id: string, amount: number): Promise<void>
+}
+
+test('the Drizzle program charges an order and grants a payment', { tags: ['long'] }, async () => {
+  const server = await newDatabase()
+  const stripe = createStripe()
+  vi.stubEnv('DATABASE_URL', server.url).stubEnv('STRIPE_SECRET_KEY', 'sk_test_1')
+  vi.stubGlobal('fetch', stripe.fetch).stubGlobal('findOrder', () => undefined)
+  const folder = join(repositoryRoot, '.cache/orms')
+  mkdirSync(folder, { recursive: true })
+  writeFileSync(join(folder, 'program.ts'), blocksOf(textOf('docs/orms.md'), 'ts')[0]?.code ?? '')
+  const program = (await import(join(folder, 'program.ts'))) as Program
+  const { pool, payments } = program
+  const receiver = createReceiver()
+  const journal = postgresJournal({ pool })
+  const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', journal, fetch: receiver.fetch })
+  vi.stubGlobal('billing', billing)
+  onTestFinished(async () => {
+    await Promise.all([billing.close(), payments.close()])
+    vi.unstubAllEnvs().unstubAllGlobals()
+    await pool.end()
+    await server.stop()
+  })
+  await pool.query('CREATE TABLE orders (id text PRIMARY KEY); CREATE TABLE grants (id text NOT NULL)')
+
+  await program.placeOrder('order-1', 900)
+  await billing.resume()
+  expect(receiver.ledger.effects).toHaveLength(1)
+
+  const paymentMethod = stripe.saveCard('pm_card_visa', 'cus_1')
+  await payments.charge('order-2', { amount: 900, currency: 'eur', customer: 'cus_1', paymentMethod })
+  await payments.resume()
+  expect((await pool.query('SELECT id FROM grants')).rows).toEqual([{ id: 'order-2' }])
+})
