@@ -1,26 +1,26 @@
-/** Who is signed in, what this phone promises to keep, and installing the app. Also the screen of those who are not signed in. */
+/** The sign-in screen, and the account sheet with storage persistence and installation. */
 import type { JournalHealth } from 'billonce/admin'
 import { requestPersistence } from 'billonce/stores/indexeddb'
-import { signIn, signOut } from './account.ts'
+import { signIn, signOut } from './auth.ts'
 import { accounts } from './accounts.ts'
 import type { Account } from './accounts.ts'
 import { byId, element, setText } from './dom.ts'
-import { tellOthers } from './phone-store.ts'
+import { broadcastChange } from './broadcast.ts'
 import type { Snapshot } from './session.ts'
-import { storageText } from './words.ts'
+import { describeStorage } from './labels.ts'
 
-/** Chromium's, not in TypeScript's library. */
+/** Only Chromium has this event, and TypeScript has no type for it. */
 interface InstallPrompt extends Event {
   prompt(): Promise<unknown>
 }
 
 export interface AccountSheet {
   show(snapshot: Snapshot | undefined): void
-  /** Asks the browser to keep what is not sent yet, once for each opening of the app, and only where it has not said yes. */
-  askToKeep(): Promise<void>
+  /** Requests persistent storage once per launch, unless it is already granted. */
+  requestPersistenceOnce(): Promise<void>
 }
 
-/** @param onChange somebody has signed in or out, or the browser has answered */
+/** @param onChange called after a sign-in, a sign-out or a persistence request */
 export function setUpAccountSheet(onChange: () => Promise<void>): AccountSheet {
   const sheet = byId('account-sheet', HTMLDialogElement)
   const opener = byId('open-account', HTMLButtonElement)
@@ -29,14 +29,14 @@ export function setUpAccountSheet(onChange: () => Promise<void>): AccountSheet {
   const keep = [...document.querySelectorAll<HTMLButtonElement>('.ask-to-keep')]
   let prompt: InstallPrompt | undefined
   let isAsked = false
-  let answer: JournalHealth['persistence'] | undefined
+  let persistence: JournalHealth['persistence'] | undefined
 
   byId('people', HTMLElement).append(
     ...accounts.map((account) => {
       const button = element(
         'button',
         { type: 'button', class: 'person' },
-        element('span', { class: 'avatar', 'aria-hidden': 'true' }, initialsOf(account)),
+        element('span', { class: 'avatar', 'aria-hidden': 'true' }, getInitials(account)),
         element('span', { class: 'name' }, account.name),
         element('span', { class: 'what' }, account.round),
       )
@@ -49,11 +49,11 @@ export function setUpAccountSheet(onChange: () => Promise<void>): AccountSheet {
     sheet.close()
     void change(signOut)
   })
-  const change = async (how: () => Promise<void>): Promise<void> => {
-    await how()
-    tellOthers()
+  const change = async (action: () => Promise<void>): Promise<void> => {
+    await action()
+    broadcastChange()
     await onChange()
-    // What was pressed is not there any more, and a keyboard would be left nowhere.
+    // The pressed button is gone, so move the keyboard focus.
     byId('main', HTMLElement).focus({ preventScroll: true })
   }
 
@@ -84,42 +84,42 @@ export function setUpAccountSheet(onChange: () => Promise<void>): AccountSheet {
   const ask = async (): Promise<void> => {
     isAsked = true
     // Firefox asks the user, and this waits for the answer.
-    answer = await requestPersistence()
+    persistence = await requestPersistence()
     await onChange()
   }
   for (const button of keep) button.addEventListener('click', () => void ask())
 
   return {
-    async askToKeep() {
-      if (!isAsked && answer !== 'persistent') await ask()
+    async requestPersistenceOnce() {
+      if (!isAsked && persistence !== 'persistent') await ask()
     },
     show(snapshot) {
       opener.hidden = snapshot === undefined
       if (!snapshot) return
       const { account, health } = snapshot
-      setText(byId('initials', HTMLElement), initialsOf(account))
-      setText(byId('account-initials', HTMLElement), initialsOf(account))
+      setText(byId('initials', HTMLElement), getInitials(account))
+      setText(byId('account-initials', HTMLElement), getInitials(account))
       setText(byId('whose', HTMLElement), `, account of ${account.name}`)
       setText(byId('account-name', HTMLElement), account.name)
       setText(byId('account-round', HTMLElement), account.round)
-      answer = health.persistence
-      const words = storageText(answer)
-      for (const id of ['storage-text', 'account-storage']) setText(byId(id, HTMLElement), words)
+      persistence = health.persistence
+      const text = describeStorage(persistence)
+      for (const id of ['storage-text', 'account-storage']) setText(byId(id, HTMLElement), text)
       byId('storage', HTMLElement).hidden = snapshot.visits.length === 0
-      byId('storage', HTMLElement).dataset['tone'] = answer === 'persistent' ? 'good' : 'wait'
-      for (const button of keep) button.hidden = answer !== 'not-granted'
+      byId('storage', HTMLElement).dataset['tone'] = persistence === 'persistent' ? 'good' : 'wait'
+      for (const button of keep) button.hidden = persistence !== 'not-granted'
       const waiting = health.status === 'readable' ? health.open.pending + health.open.sending : 0
       setText(
         byId('leaving', HTMLElement),
         waiting === 0
-          ? 'Everything of yours is with the office.'
+          ? 'All your visits have been sent.'
           : `${waiting} of yours ${waiting === 1 ? 'waits' : 'wait'} on this phone and will only be sent with your login. After signing out ${waiting === 1 ? 'it stays' : 'they stay'} here until you are back.`,
       )
     },
   }
 }
 
-function initialsOf({ name }: Account): string {
+function getInitials({ name }: Account): string {
   return name
     .split(' ')
     .map((part) => part.charAt(0))

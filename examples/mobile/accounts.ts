@@ -1,4 +1,4 @@
-/** The demo's technicians and where their rounds lead. Data only: the office reads it too. */
+/** The demo's technicians and the sites that they visit. The fake API reads this too. */
 
 export interface Site {
   /** The customer who pays for the minutes. */
@@ -11,7 +11,7 @@ export interface Account {
   readonly id: string
   readonly name: string
   readonly round: string
-  /** Whose billing operations these are: part of every key, so one account's visits are never another's. */
+  /** Part of every idempotency key, so that the visits of two accounts never mix. */
   readonly scope: string
   readonly token: string
   readonly sites: readonly Site[]

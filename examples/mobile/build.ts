@@ -1,6 +1,6 @@
 /**
- * Builds the app in memory: the page as any page is built, and the service worker as one classic script of its own, which gets
- * the list of the app's files. All addresses are relative, so it can be served from any folder.
+ * Builds the page and the service worker in memory. The worker is one classic script that contains the list of the app's
+ * files. All URLs are relative, so the app can be served from any folder.
  */
 import { createHash } from 'node:crypto'
 import { readdirSync, readFileSync } from 'node:fs'
@@ -28,14 +28,14 @@ export async function buildApp(): Promise<ReadonlyMap<string, AppFile>> {
   const files = new Map<string, AppFile>()
   const add = (path: string, body: string | Uint8Array): void => {
     const type = TYPES[path.split('.').at(-1) ?? '']
-    if (type === undefined) throw new Error(`Of what type is ${path}?`)
+    if (type === undefined) throw new Error(`${path} has no known content type.`)
     files.set(path === 'index.html' ? '' : path, { body, type })
   }
   for (const name of readdirSync(`${folder}public`)) add(name, readFileSync(`${folder}public/${name}`))
   for (const part of await bundle({ input: `${folder}index.html` })) {
     add(part.fileName, part.type === 'chunk' ? part.code : part.source)
   }
-  const shell = { version: digestOf(files), files: [...files.keys()] }
+  const shell = { version: hashFiles(files), files: [...files.keys()] }
   const [worker] = await bundle(
     { input: `${folder}worker.ts`, output: { format: 'iife', entryFileNames: 'worker.js' } },
     { SHELL: JSON.stringify(shell) },
@@ -55,16 +55,15 @@ async function bundle(
     configFile: false,
     logLevel: 'warn',
     define,
-    // In this repository only, where billonce is read from its sources; an app of yours needs no conditions.
+    // Only needed in this repository, where billonce is imported from its sources.
     resolve: { conditions: ['billonce-source', 'browser', 'module', 'import', 'default'] },
     build: { write: false, target: 'es2022', modulePreload: { polyfill: false }, rolldownOptions },
   })
-  if (Array.isArray(built) || !('output' in built)) throw new Error('vite built something else than one app')
+  if (Array.isArray(built) || !('output' in built)) throw new Error('Vite did not return a single build.')
   return built.output
 }
 
-/** Changes when a file does. */
-function digestOf(files: ReadonlyMap<string, AppFile>): string {
+function hashFiles(files: ReadonlyMap<string, AppFile>): string {
   const hash = createHash('sha256')
   for (const [path, { body }] of files) hash.update(path).update('\0').update(body)
   return hash.digest('hex').slice(0, 12)

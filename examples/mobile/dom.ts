@@ -6,19 +6,19 @@ export function byId<T extends Element>(id: string, type: abstract new (...args:
   return found
 }
 
-/** An element with attributes and children; text is text, never markup. */
+/** Creates an element. Strings become text nodes, never markup. */
 export function element<Name extends keyof HTMLElementTagNameMap>(
   name: Name,
   attributes: Readonly<Record<string, string>>,
   ...children: readonly (Node | string)[]
 ): HTMLElementTagNameMap[Name] {
-  const made = document.createElement(name)
-  for (const [attribute, value] of Object.entries(attributes)) made.setAttribute(attribute, value)
-  made.append(...children)
-  return made
+  const node = document.createElement(name)
+  for (const [attribute, value] of Object.entries(attributes)) node.setAttribute(attribute, value)
+  node.append(...children)
+  return node
 }
 
-/** One of the drawings that index.html holds. Words stand beside it, so nobody has to hear of it. */
+/** An icon from index.html. It is hidden from screen readers, because a label stands beside it. */
 export function icon(name: string): SVGSVGElement {
   const svg = document.createElementNS('http://www.w3.org/2000/svg', 'svg')
   const use = document.createElementNS('http://www.w3.org/2000/svg', 'use')
@@ -29,13 +29,13 @@ export function icon(name: string): SVGSVGElement {
   return svg
 }
 
-/** Changes text only where it differs: a screen reader says again what is set again. */
+/** Skips unchanged text, which a screen reader would announce again. */
 export function setText(node: Element, text: string): void {
   if (node.textContent !== text) node.textContent = text
 }
 
-/** Runs one at a time; calls during a run come to one more run after it. */
-export function coalesced(run: () => Promise<void>): () => Promise<void> {
+/** Prevents overlapping runs. Calls during a run share one follow-up run. */
+export function coalesce(run: () => Promise<void>): () => Promise<void> {
   let running: Promise<void> | undefined
   let next: Promise<void> | undefined
   const begin = (): Promise<void> => {

@@ -1,44 +1,40 @@
-/**
- * A field technician's app: records visits where there is often no network, and bills each once, whatever becomes of the
- * phone. This puts the parts together; what is billed how is in billing.ts.
- */
+/** The entry point of the page. The billing code is in billing.ts, visits.ts and session.ts. */
 import { NotCancelableError } from 'billonce'
 import { retryRejected } from 'billonce/admin'
 import { setUpAccountSheet } from './account-sheet.ts'
-import { setUpBench } from './bench.ts'
-import { setUpComposer } from './composer.ts'
+import { setUpDevPanel } from './dev-panel.ts'
+import { setUpVisitForm } from './visit-form.ts'
 import { byId, setText } from './dom.ts'
-import { keepSession } from './session.ts'
+import { createSessionManager } from './session.ts'
 import type { Snapshot } from './session.ts'
 import { setUpVisitList } from './visit-list.ts'
-import { barOf } from './words.ts'
-import type { VisitView } from './words.ts'
+import { getStatusBar } from './labels.ts'
+import type { Visit } from './visits.ts'
 
 const bar = byId('bar', HTMLElement)
 const sendNow = byId('send-now', HTMLButtonElement)
-const said = byId('said', HTMLElement)
-const bench = setUpBench()
-const session = keepSession(show)
+const announcement = byId('announcement', HTMLElement)
+const devPanel = setUpDevPanel()
+const session = createSessionManager(show)
 const account = setUpAccountSheet(() => session.refresh())
-const list = setUpVisitList({ withdraw: (view) => void withdraw(view), sendAgain: (view) => void sendAgain(view) })
-const composer = setUpComposer({
+const list = setUpVisitList({ withdraw: (visit) => void withdraw(visit), sendAgain: (visit) => void sendAgain(visit) })
+const form = setUpVisitForm({
   async record(visit) {
-    const recorded = await session.record(visit)
-    // A good moment: there is something to lose now, and a finger on the screen.
-    void account.askToKeep()
-    return recorded
+    await session.record(visit)
+    // Now there is something to lose, and the user has just tapped.
+    void account.requestPersistenceOnce()
   },
-  withdraw: (view) => void withdraw(view),
+  withdraw: (visit) => void withdraw(visit),
 })
 let shownScope: string | undefined
-let stopTelling = (): void => {}
+let stopLogging = (): void => {}
 
 function show(snapshot: Snapshot | undefined): void {
   if (shownScope !== snapshot?.account.scope) {
     shownScope = snapshot?.account.scope
-    stopTelling()
-    stopTelling = session.current?.billing.subscribe((event) => bench.tell(event)) ?? stopTelling
-    composer.reset()
+    stopLogging()
+    stopLogging = session.current?.billing.subscribe((event) => devPanel.logEvent(event)) ?? stopLogging
+    form.reset()
   }
   document.body.dataset['signedIn'] = String(snapshot !== undefined)
   byId('sign-in', HTMLElement).hidden = snapshot !== undefined
@@ -47,7 +43,7 @@ function show(snapshot: Snapshot | undefined): void {
   account.show(snapshot)
   if (!snapshot) return
   const { health } = snapshot
-  const now = barOf(health, { nowMs: Date.now(), isOnline: navigator.onLine, isAnswered: snapshot.isAnswered })
+  const now = getStatusBar(health, { nowMs: Date.now(), isOnline: navigator.onLine, isReachable: snapshot.isReachable })
   bar.dataset['tone'] = now.tone
   setText(byId('bar-text', HTMLElement), now.text)
   sendNow.hidden = !now.canSendNow
@@ -56,10 +52,10 @@ function show(snapshot: Snapshot | undefined): void {
   setText(
     byId('others-text', HTMLElement),
     others === 1
-      ? 'A visit of somebody else waits on this phone until they sign in.'
-      : `${others} visits of somebody else wait on this phone until they sign in.`,
+      ? 'A visit of another user waits on this phone until they sign in.'
+      : `${others} visits of another user wait on this phone until they sign in.`,
   )
-  composer.show(snapshot)
+  form.show(snapshot)
   list.show(snapshot.visits)
 }
 
@@ -67,32 +63,31 @@ sendNow.addEventListener('click', () => {
   sendNow.disabled = true
   session
     .sendNow()
-    // The bar says how it stands.
+    // The status bar shows the result.
     .catch(() => {})
     .finally(() => (sendNow.disabled = false))
 })
 
-async function withdraw({ entry }: VisitView): Promise<void> {
-  if (!entry) return
+async function withdraw({ entry }: Visit): Promise<void> {
   try {
     await session.current?.billing.cancel({ key: entry.key })
   } catch (error) {
     if (!(error instanceof NotCancelableError)) throw error
-    setText(said, 'It may have been sent already, so it cannot be withdrawn.')
+    setText(announcement, 'It may have been sent already, so it cannot be withdrawn.')
   }
   await session.refresh()
 }
 
-/** The office has put right why it refused: the same visit once more, as its next revision. */
-async function sendAgain({ entry }: VisitView): Promise<void> {
+/** Sends a rejected visit again as its next revision, once the cause has been fixed. */
+async function sendAgain({ entry }: Visit): Promise<void> {
   const billing = session.current?.billing
-  if (!entry || !billing) return
-  // What comes of it is in the journal, and so in the list.
+  if (!billing) return
+  // The list shows the outcome.
   await retryRejected(billing, { key: entry.key }).catch(() => {})
   await session.refresh()
 }
 
-// A sheet is closed by its button, by Escape and by a tap beside it.
+// Besides Escape, a sheet's close button and a tap on the backdrop close it.
 for (const sheet of document.querySelectorAll('dialog')) {
   sheet.addEventListener('click', (event) => {
     if (event.target === sheet) sheet.close()
@@ -101,5 +96,5 @@ for (const sheet of document.querySelectorAll('dialog')) {
 }
 
 void session.refresh()
-// Not needed to record anything, so nothing waits for it: without a worker the app wants a network to open.
+// The service worker is optional. Without it, the app needs a network to open.
 navigator.serviceWorker?.register('./worker.js').catch(() => {})

@@ -1,41 +1,41 @@
 /**
- * An installable app that records service visits without a network and bills each once; this builds and serves it.
+ * Builds and serves the app, with the fake billing API on the same origin.
  *
  *     node --conditions=billonce-source examples/mobile/serve.ts
  *
- * App, service worker and office are at one address, as behind one domain. PORT chooses the port; default 4174, or one that is
- * free if that is taken. What to try there is in README.md beside this file.
+ * `PORT` sets the port. The default is 4174, or a free port if that is taken.
  */
 import { createServer, request as httpRequest } from 'node:http'
 import type { IncomingMessage, Server, ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
+import { text } from 'node:stream/consumers'
 import { fileURLToPath } from 'node:url'
-import type { BenchOrder } from './bench-api.ts'
+import type { FaultSwitch } from './dev-api.ts'
 import { buildApp } from './build.ts'
-import { startOffice } from './office.ts'
-import type { Office } from './office.ts'
+import { startFakeApi } from './fake-api.ts'
+import type { FakeApi } from './fake-api.ts'
 
 export interface RunningApp {
-  /** Where the app is, with a slash at the end. */
+  /** With a trailing slash. */
   readonly url: string
-  readonly office: Office
+  readonly api: FakeApi
   close(): Promise<void>
 }
 
-/** Starts app and office. `port` 0: one that is free. */
+/** Starts the app and the API, by default on a free port. */
 export async function startApp(options: { readonly port?: number } = {}): Promise<RunningApp> {
   const server = createServer()
-  // First, since it is what may fail.
+  // Listen first, so that a taken port fails before the build.
   await listen(server, options.port ?? 0)
   const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/`
-  const [files, office] = await Promise.all([buildApp(), startOffice()])
-  const answer = async (request: IncomingMessage, response: ServerResponse): Promise<void> => {
+  const [files, api] = await Promise.all([buildApp(), startFakeApi()])
+  const handleRequest = async (request: IncomingMessage, response: ServerResponse): Promise<void> => {
     const { pathname } = new URL(request.url ?? '/', url)
-    if (pathname.startsWith('/billing/')) return handOn(request, response, office)
-    if (pathname === '/bench') {
-      if (request.method === 'POST') office.order(JSON.parse(await textOf(request)) as BenchOrder)
+    if (pathname.startsWith('/billing/')) return proxyToApi(request, response, api)
+    if (pathname === '/dev-panel') {
+      if (request.method === 'POST') api.setFault(JSON.parse(await text(request)) as FaultSwitch)
       response.writeHead(200, { 'content-type': 'application/json', 'cache-control': 'no-store' })
-      response.end(JSON.stringify(office.view()))
+      response.end(JSON.stringify(api.getState()))
       return
     }
     const file = files.get(pathname.slice(1))
@@ -46,43 +46,37 @@ export async function startApp(options: { readonly port?: number } = {}): Promis
     response.writeHead(200, { 'content-type': file.type, 'cache-control': 'no-cache' }).end(file.body)
   }
   server.on('request', (request, response) => {
-    answer(request, response).catch(() => response.destroy())
+    handleRequest(request, response).catch(() => response.destroy())
   })
   return {
     url,
-    office,
+    api,
     async close() {
       server.closeAllConnections()
       await new Promise((resolve) => server.close(resolve))
-      await office.close()
+      await api.close()
     },
   }
 }
 
-/** As a reverse proxy does it: what the office cuts off is cut off here too. */
-function handOn(request: IncomingMessage, response: ServerResponse, office: Office): void {
-  if (!office.isReachable) {
+/** If the API breaks its connection, so does the proxy. */
+function proxyToApi(request: IncomingMessage, response: ServerResponse, api: FakeApi): void {
+  if (!api.isReachable) {
     request.socket.resetAndDestroy()
     return
   }
   const inner = httpRequest(
-    `${office.url}${(request.url ?? '').slice('/billing'.length)}`,
+    `${api.url}${(request.url ?? '').slice('/billing'.length)}`,
     { method: request.method, headers: request.headers },
-    (reply) => {
-      response.writeHead(reply.statusCode ?? 502, reply.headers)
+    (upstream) => {
+      response.writeHead(upstream.statusCode ?? 502, upstream.headers)
       response.flushHeaders()
-      reply.on('error', () => response.destroy())
-      reply.pipe(response)
+      upstream.on('error', () => response.destroy())
+      upstream.pipe(response)
     },
   )
   inner.on('error', () => request.socket.destroy())
   request.pipe(inner)
-}
-
-async function textOf(request: IncomingMessage): Promise<string> {
-  const parts: Buffer[] = []
-  for await (const part of request) parts.push(part as Buffer)
-  return Buffer.concat(parts).toString('utf8')
 }
 
 async function listen(server: Server, port: number): Promise<void> {
@@ -96,7 +90,7 @@ async function listen(server: Server, port: number): Promise<void> {
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
-  // The same port each time, since a browser keeps what it has by address.
+  // The same port each time, because browser storage belongs to an origin.
   const port = Number(process.env['PORT'] ?? 4174)
   const app = await startApp({ port }).catch((error: unknown) => {
     if ((error as NodeJS.ErrnoException).code !== 'EADDRINUSE') throw error

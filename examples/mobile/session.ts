@@ -1,27 +1,26 @@
 /**
- * The signed-in account with its billing client, and what the page shows of it. The page asks the journal anew after each
- * event instead of keeping a copy in step: the worker and other tabs change it too.
+ * The signed-in account, its billing client, and the data that the page shows. The page reloads that data from the journal
+ * after each event, because the service worker and other tabs change it too.
  */
 import type { BillingClient } from 'billonce'
-import { journalHealth, listEntries } from 'billonce/admin'
-import type { EntryView, JournalHealth } from 'billonce/admin'
+import { journalHealth } from 'billonce/admin'
+import type { JournalHealth } from 'billonce/admin'
 import { requestSync, resumeInWorker } from 'billonce/service-worker'
-import { whoIsSignedIn } from './account.ts'
 import type { Account } from './accounts.ts'
-import { billingOf, note, noteWhatIsMissing } from './billing.ts'
-import { coalesced } from './dom.ts'
-import { onTold, tellOthers } from './phone-store.ts'
-import { addVisit, visitsOf } from './visits.ts'
-import type { Visit } from './visits.ts'
-import type { VisitView } from './words.ts'
+import { getSignedInAccount } from './auth.ts'
+import { createBilling } from './billing.ts'
+import { broadcastChange, onBroadcast } from './broadcast.ts'
+import { coalesce } from './dom.ts'
+import { listVisits, recordVisit } from './visits.ts'
+import type { NewVisit, Visit } from './visits.ts'
 
 export interface Snapshot {
   readonly account: Account
   readonly health: JournalHealth
-  /** The latest first. */
-  readonly visits: readonly VisitView[]
-  /** Whether the office answered the last attempt of this page. */
-  readonly isAnswered: boolean
+  /** Newest first. */
+  readonly visits: readonly Visit[]
+  /** Whether the server responded the last time that this page tried. */
+  readonly isReachable: boolean
 }
 
 export interface Session {
@@ -29,81 +28,66 @@ export interface Session {
   readonly billing: BillingClient
 }
 
-export interface SessionKeeper {
+export interface SessionManager {
   readonly current: Session | undefined
-  /** Finds out who is signed in and shows what there is. */
+  /** Reloads the account and its visits, and shows them. */
   refresh(): Promise<void>
-  /** Writes the visit down; resolves when it is on the phone, and rejects if it is not. */
-  record(visit: Pick<Visit, 'customer' | 'site' | 'minutes'>): Promise<Visit>
-  /** Tries at once what waits for its next try. */
+  /** Resolves once the visit is on disk. */
+  record(visit: NewVisit): Promise<void>
+  /** Sends the waiting visits without their back-off. */
   sendNow(): Promise<void>
 }
 
-/** @param show is called with every change, with nothing when nobody is signed in */
-export function keepSession(show: (snapshot: Snapshot | undefined) => void): SessionKeeper {
+/** @param show called after every change, with `undefined` if no user is signed in */
+export function createSessionManager(show: (snapshot: Snapshot | undefined) => void): SessionManager {
   let current: Session | undefined
-  let stop = (): void => {}
-  let isAnswered = true
+  let unsubscribe = (): void => {}
+  let isReachable = true
 
-  const enter = async (account: Account | undefined): Promise<void> => {
+  const switchAccount = async (account: Account | undefined): Promise<void> => {
     if (account?.scope === current?.account.scope) return
-    const left = current?.billing
-    stop()
+    const previous = current?.billing
+    unsubscribe()
     current = undefined
-    // What is on the wire ends and is written down, and no more is begun for the one who has left.
-    await left?.close()
+    // Requests in flight finish and are stored. No new one starts for the previous account.
+    await previous?.close()
     if (!account) return
-    const billing = billingOf(account.scope)
+    const billing = createBilling(account.scope)
     current = { account, billing }
-    isAnswered = true
-    const stopListening = billing.subscribe((event) => {
-      if (event.type === 'attempt-ended') isAnswered = event.status !== undefined
-      if (event.type === 'state') tellOthers()
-      void refresh()
+    isReachable = true
+    unsubscribe = billing.subscribe((event) => {
+      if (event.type === 'attempt-ended') isReachable = event.status !== undefined
+      if (event.type === 'held' && event.reason === 'offline' && navigator.onLine) isReachable = false
+      if (event.type === 'state') broadcastChange()
+      // A refresh reads the journal, so a storage fault would trigger the next one forever.
+      if (event.type !== 'storage-fault') void refresh()
     })
-    // What an earlier visit left open goes out now, and whenever the page comes back to life or online.
-    const stopDelivery = billing.start()
-    stop = () => {
-      stopListening()
-      stopDelivery()
-    }
-    await noteMissing()
-  }
-  /** Not with every refresh: a journal that fails tells it by an event, which refreshes. */
-  const noteMissing = async (): Promise<void> => {
-    // A journal that cannot be reached is told by its health, and what it could not take is tried again.
-    if (current) await noteWhatIsMissing(current.billing, current.account.scope).catch(() => {})
+    // Sends open visits now, and whenever the page wakes up or comes online.
+    billing.start()
   }
 
-  const refresh = coalesced(async () => {
-    await enter(await whoIsSignedIn())
+  const refresh = coalesce(async () => {
+    await switchAccount(await getSignedInAccount())
     if (!current) return show(undefined)
     const { account, billing } = current
-    // In this order: what is marked as noted by now is in the journal by then.
-    const visits = await visitsOf(account.scope)
-    const [health, entries] = await Promise.all([journalHealth(billing), latestEntries(billing)])
-    show({
-      account,
-      health,
-      visits: visits.map((visit) => ({
-        visit,
-        entry: entries?.get(visit.operationId),
-        isReadable: entries !== undefined,
-      })),
-      isAnswered,
-    })
+    // If the journal cannot be read, its health says so.
+    const [health, visits] = await Promise.all([
+      journalHealth(billing),
+      listVisits(billing, account.sites).catch(() => []),
+    ])
+    show({ account, health, visits, isReachable })
   })
 
-  onTold(() => void refresh())
+  onBroadcast(() => void refresh())
   for (const type of ['online', 'offline', 'pageshow']) addEventListener(type, () => void refresh())
   document.addEventListener('visibilitychange', () => void refresh())
-  // Hours pass, days change, and an attempt that never ended stops being "sending".
+  // Labels such as "Today" and "Sending" depend on the time.
   setInterval(() => {
-    if (document.visibilityState === 'visible') void noteMissing().then(refresh)
+    if (document.visibilityState === 'visible') void refresh()
   }, 10_000)
   let registration: ServiceWorkerRegistration | undefined
-  const whenWorking = navigator.serviceWorker?.ready.then((ready) => (registration = ready))
-  // Not everything is sent when the page goes: a worker may go on for a while.
+  const workerReady = navigator.serviceWorker?.ready.then((ready) => (registration = ready))
+  // The service worker can keep sending for a while after the page has closed.
   addEventListener('pagehide', () => {
     if (registration) resumeInWorker(registration)
   })
@@ -114,34 +98,15 @@ export function keepSession(show: (snapshot: Snapshot | undefined) => void): Ses
     },
     refresh,
     async record(visit) {
-      if (!current) throw new Error('Nobody is signed in.')
-      const { account, billing } = current
-      const added = await addVisit({ ...visit, scope: account.scope, endedAtMs: Date.now() })
-      // It is written down, so a journal that fails now does not undo it: asking for the visit once more would make it two.
-      await note(billing, added).catch(() => {})
-      // Should the app be closed or killed before it is sent, the browser wakes the worker, where it can (Chromium).
-      void whenWorking?.then((ready) => requestSync(ready))
-      tellOthers()
+      if (!current) throw new Error('No user is signed in.')
+      await recordVisit(current.billing, visit)
+      // If the app is closed before the visit is sent, Chromium wakes the service worker.
+      void workerReady?.then((ready) => requestSync(ready))
       await refresh()
-      return added
     },
     async sendNow() {
       await current?.billing.resume({ deadlineMs: 20_000 })
       await refresh()
     },
-  }
-}
-
-/** `undefined` if the journal cannot be read; its health tells why. */
-async function latestEntries(billing: BillingClient): Promise<ReadonlyMap<string, EntryView> | undefined> {
-  const latest = new Map<string, EntryView>()
-  try {
-    for await (const entry of listEntries(billing, { kind: 'usage' })) {
-      const known = latest.get(entry.operationId)
-      if (!known || known.revision < entry.revision) latest.set(entry.operationId, entry)
-    }
-    return latest
-  } catch {
-    return undefined
   }
 }

@@ -1,58 +1,59 @@
-/** The list of visits: a node for each, made once and changed in place, so that what is open stays open and focus stays put. */
+/** The list of visits. Rows are updated in place, so that they keep their focus and stay expanded. */
 import { byId, element, icon, setText } from './dom.ts'
-import { dayText, minutesText, standingOf, timeText } from './words.ts'
-import type { VisitView } from './words.ts'
+import { formatDay, formatMinutes, getStatus, formatTime } from './labels.ts'
+import type { Status } from './labels.ts'
+import type { Visit } from './visits.ts'
 
 export interface VisitList {
-  show(visits: readonly VisitView[]): void
+  show(visits: readonly Visit[]): void
 }
 
 export interface VisitActions {
-  withdraw(view: VisitView): void
-  sendAgain(view: VisitView): void
+  withdraw(visit: Visit): void
+  sendAgain(visit: Visit): void
 }
 
 interface Item {
   readonly node: HTMLLIElement
-  show(view: VisitView): void
+  show(visit: Visit): void
 }
 
 export function setUpVisitList(actions: VisitActions): VisitList {
   const days = byId('days', HTMLElement)
   const empty = byId('no-visits', HTMLElement)
-  const items = new Map<number, Item>()
+  const items = new Map<string, Item>()
   return {
     show(visits) {
       empty.hidden = visits.length > 0
       const nowMs = Date.now()
-      const groups = new Map<string, VisitView[]>()
-      for (const view of visits) {
-        const day = dayText(view.visit.endedAtMs, nowMs)
-        groups.set(day, [...(groups.get(day) ?? []), view])
+      const groups = new Map<string, Visit[]>()
+      for (const visit of visits) {
+        const day = formatDay(visit.endedAtMs, nowMs)
+        groups.set(day, [...(groups.get(day) ?? []), visit])
       }
-      const sections = [...groups].map(([day, views]) => {
-        const section = sectionOf(days, day)
-        place(
+      const sections = [...groups].map(([day, visits]) => {
+        const section = getSection(days, day)
+        setChildren(
           section.list,
-          views.map((view) => {
-            let item = items.get(view.visit.number)
-            if (!item) items.set(view.visit.number, (item = itemOf(view, actions)))
-            item.show(view)
+          visits.map((visit) => {
+            let item = items.get(visit.entry.operationId)
+            if (!item) items.set(visit.entry.operationId, (item = createItem(visit, actions)))
+            item.show(visit)
             return item.node
           }),
         )
-        const total = views
-          .filter((view) => !['refused', 'withdrawn'].includes(standing(view).look))
-          .reduce((sum, { visit }) => sum + visit.minutes, 0)
-        setText(section.total, minutesText(total))
+        const total = visits
+          .filter((visit) => !['refused', 'withdrawn'].includes(getCurrentStatus(visit).look))
+          .reduce((sum, visit) => sum + visit.minutes, 0)
+        setText(section.total, formatMinutes(total))
         return section.node
       })
-      place(days, sections)
+      setChildren(days, sections)
     },
   }
 }
 
-function sectionOf(days: HTMLElement, day: string): { node: HTMLElement; list: HTMLElement; total: HTMLElement } {
+function getSection(days: HTMLElement, day: string): { node: HTMLElement; list: HTMLElement; total: HTMLElement } {
   const found = [...days.children].find((child) => child instanceof HTMLElement && child.dataset['day'] === day)
   const node =
     found instanceof HTMLElement
@@ -64,25 +65,25 @@ function sectionOf(days: HTMLElement, day: string): { node: HTMLElement; list: H
           element('ol', {}),
         )
   const [list, total] = [node.querySelector('ol'), node.querySelector<HTMLElement>('.total')]
-  if (!list || !total) throw new Error('A day without a list')
+  if (!list || !total) throw new Error('The section has no list.')
   return { node, list, total }
 }
 
-/** Puts the nodes in this order and nothing else; one that is where it belongs is not touched. */
-function place(parent: Element, nodes: readonly Element[]): void {
+/** Replaces the children, without touching those that are already in place. */
+function setChildren(parent: Element, nodes: readonly Element[]): void {
   nodes.forEach((node, index) => {
     if (parent.children[index] !== node) parent.insertBefore(node, parent.children[index] ?? null)
   })
   while (parent.children.length > nodes.length) parent.lastElementChild?.remove()
 }
 
-function standing(view: VisitView): ReturnType<typeof standingOf> {
-  return standingOf(view, { nowMs: Date.now(), isOnline: navigator.onLine })
+function getCurrentStatus(visit: Visit): Status {
+  return getStatus(visit, { nowMs: Date.now(), isOnline: navigator.onLine })
 }
 
-function itemOf({ visit }: VisitView, actions: VisitActions): Item {
+function createItem({ endedAtMs, minutes, site }: Visit, actions: VisitActions): Item {
   const badge = element('span', { class: 'badge' })
-  const words = element('span', { class: 'words' })
+  const label = element('span', { class: 'status-label' })
   const more = element('p', {})
   const facts = element('p', { class: 'facts' })
   const withdraw = element('button', { type: 'button', class: 'quiet' }, 'Withdraw')
@@ -94,9 +95,9 @@ function itemOf({ visit }: VisitView, actions: VisitActions): Item {
     element(
       'span',
       { class: 'what' },
-      element('span', { class: 'site' }, visit.site),
-      element('span', { class: 'minutes' }, minutesText(visit.minutes)),
-      element('span', { class: 'when' }, `${timeText(visit.endedAtMs)} · `, words),
+      element('span', { class: 'site' }, site),
+      element('span', { class: 'minutes' }, formatMinutes(minutes)),
+      element('span', { class: 'when' }, `${formatTime(endedAtMs)} · `, label),
     ),
     icon('chevron'),
   )
@@ -105,28 +106,24 @@ function itemOf({ visit }: VisitView, actions: VisitActions): Item {
     {},
     element('details', { name: 'visit' }, summary, element('div', { class: 'more' }, more, facts, withdraw, again)),
   )
-  let shown: VisitView | undefined
+  let shown: Visit | undefined
   withdraw.addEventListener('click', () => shown && actions.withdraw(shown))
   again.addEventListener('click', () => shown && actions.sendAgain(shown))
   return {
     node,
-    show(view) {
-      shown = view
-      const { entry } = view
-      const now = standing(view)
+    show(visit) {
+      shown = visit
+      const now = getCurrentStatus(visit)
       if (node.dataset['look'] !== now.look) badge.replaceChildren(icon(now.look))
       node.dataset['look'] = now.look
-      setText(words, now.words)
-      setText(more, now.more)
-      const tries = entry?.attemptsBegun ?? 0
-      setText(
-        facts,
-        `Visit ${visit.number} of this phone${tries > 0 ? ` · ${tries} ${tries === 1 ? 'try' : 'tries'}` : ''}`,
-      )
+      setText(label, now.label)
+      setText(more, now.detail)
+      const attempts = visit.entry.attemptsBegun
+      setText(facts, `${attempts} ${attempts === 1 ? 'attempt' : 'attempts'}`)
       const pressed = [withdraw, again].find((button) => button === document.activeElement)
       withdraw.hidden = now.canWithdraw !== true
       again.hidden = now.canSendAgain !== true
-      // A keyboard that was on it would be left nowhere.
+      // The pressed button is gone, so move the keyboard focus.
       if (pressed?.hidden) summary.focus()
     },
   }

@@ -1,22 +1,19 @@
-/**
- * The service worker: the app's files from a cache, so that it opens without a network, and the delivery of what is open when
- * the browser wakes the worker, with the app closed too.
- */
+/** The service worker. It serves the app's files offline, and sends open visits while the app is closed. */
 import { resumeOnSync } from 'billonce/service-worker'
-import { whoIsSignedIn } from './account.ts'
-import { billingOf, noteWhatIsMissing } from './billing.ts'
-import { tellOthers } from './phone-store.ts'
+import { getSignedInAccount } from './auth.ts'
+import { createBilling } from './billing.ts'
+import { broadcastChange } from './broadcast.ts'
 
-/** What the build puts in: the files of the app, relative to this script, and a digest of them. */
+/** Injected by the build: the app's files, relative to this script, and their hash. */
 declare const SHELL: { readonly version: string; readonly files: readonly string[] }
 
-/** What is not in TypeScript's library of pages. */
+/** TypeScript's DOM types have no service worker events. */
 interface WaitEvent extends Event {
   waitUntil(work: Promise<unknown>): void
 }
 interface FetchEvent extends WaitEvent {
   readonly request: Request
-  respondWith(answer: Promise<Response>): void
+  respondWith(response: Promise<Response>): void
 }
 const worker = self as unknown as { readonly clients: { claim(): Promise<void> } }
 
@@ -25,7 +22,7 @@ const CACHE = PREFIX + SHELL.version
 const folder = new URL('./', location.href)
 const shell = new Set(SHELL.files.map((file) => new URL(file, folder).href))
 
-// A new version waits until the app is closed (no skipWaiting): one page never gets files of two versions.
+// A new version waits until the app is closed (no skipWaiting): a page never mixes files of two versions.
 addEventListener('install', (event) => {
   ;(event as WaitEvent).waitUntil(
     caches.open(CACHE).then((cache) => cache.addAll([...shell].map((file) => new Request(file, { cache: 'reload' })))),
@@ -37,7 +34,7 @@ addEventListener('activate', (event) => {
     (async () => {
       const old = (await caches.keys()).filter((name) => name.startsWith(PREFIX) && name !== CACHE)
       await Promise.all(old.map((name) => caches.delete(name)))
-      // The first visit is covered too, not only the second.
+      // Also control the page that installed this worker.
       await worker.clients.claim()
     })(),
   )
@@ -49,7 +46,7 @@ addEventListener('fetch', (event) => {
   const url = new URL(request.url)
   url.search = ''
   url.hash = ''
-  // Everything else goes its way untouched, above all what is billed: a cache must never answer for the office.
+  // All other requests go to the network. A cache must never respond for the billing API.
   if (request.method !== 'GET' || !shell.has(url.href)) return
   fetched.respondWith(fromCache(url.href, request))
 })
@@ -60,17 +57,11 @@ async function fromCache(file: string, request: Request): Promise<Response> {
 }
 
 resumeOnSync(async () => {
-  const account = await whoIsSignedIn()
+  const account = await getSignedInAccount()
   if (!account) return undefined
-  const billing = billingOf(account.scope)
+  const billing = createBilling(account.scope)
   billing.subscribe(({ type }) => {
-    if (type === 'state') tellOthers()
+    if (type === 'state') broadcastChange()
   })
-  try {
-    await noteWhatIsMissing(billing, account.scope)
-    return billing
-  } catch (error) {
-    await billing.close()
-    throw error
-  }
+  return billing
 })

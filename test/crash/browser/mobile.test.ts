@@ -6,7 +6,7 @@ import { createReceiver } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { buildApp } from '../../../examples/mobile/build.ts'
-import { officeAccounts } from '../../../examples/mobile/office.ts'
+import { accountsByToken } from '../../../examples/mobile/fake-api.ts'
 import { enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
@@ -25,7 +25,7 @@ async function openRound(engine: Engine): Promise<Round> {
   files ??= buildApp()
   const app = await files
   const browser = await openRealBrowser(engine)
-  const receiver = createReceiver({ accounts: officeAccounts })
+  const receiver = createReceiver({ accounts: accountsByToken })
   const round: Round = { browser, receiver, network: 'there' }
   browser.handle('/rounds/', async (request, exchange) => {
     if (round.network === 'gone') return exchange.reset()
@@ -85,7 +85,7 @@ function shown() {
   const document_ = document.querySelector('iframe')?.contentDocument
   return {
     bar: document_?.getElementById('bar-text')?.textContent ?? '',
-    words: [...(document_?.querySelectorAll('.day li .words') ?? [])].map((node) => node.textContent),
+    words: [...(document_?.querySelectorAll('.day li .status-label') ?? [])].map((node) => node.textContent),
   }
 }
 
@@ -97,7 +97,7 @@ async function record(browser: RealBrowser, sites: readonly string[]): Promise<v
   }
 }
 
-const wordsOf = async (browser: RealBrowser): Promise<readonly string[]> => (await browser.run(shown)).words
+const readLabels = async (browser: RealBrowser): Promise<readonly string[]> => (await browser.run(shown)).words
 const times = (count: number, words: string): string[] => Array.from({ length: count }, () => words)
 const settled = { timeout: 60_000, interval: 200 }
 
@@ -109,7 +109,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await browser.run(openApp, { isOnline: true, isControlled: true })
     await browser.run(press, 'Maren')
     await browser.run(press, 'Record ').then(() => browser.run(press, 'Next visit'))
-    await expect.poll(() => wordsOf(browser), settled).toEqual(['Recorded'])
+    await expect.poll(() => readLabels(browser), settled).toEqual(['Recorded'])
     receiver.reset()
 
     round.network = 'gone'
@@ -133,7 +133,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
 
     round.network = 'there'
     await browser.run(openApp, { isOnline: true, isControlled: true })
-    await expect.poll(() => wordsOf(browser), settled).toEqual(times(6, 'Recorded'))
+    await expect.poll(() => readLabels(browser), settled).toEqual(times(6, 'Recorded'))
     expect((await browser.run(shown)).bar).toBe('Nothing waiting · online')
     const { effects } = receiver.ledger
     expect(effects).toHaveLength(5)
@@ -156,13 +156,13 @@ describe.each(enginesOfRun)('%s', (engine) => {
     round.network = 'loses replies'
     await record(browser, ['Harbour Mill'])
     await expect.poll(() => receiver.ledger.effects.length, settled).toBe(1)
-    await expect.poll(() => wordsOf(browser), settled).toEqual(['Being checked'])
+    await expect.poll(() => readLabels(browser), settled).toEqual(['Being checked'])
 
     await browser.kill()
     round.network = 'there'
     await browser.launch()
     await browser.run(openApp, { isOnline: true, isControlled: true })
-    await expect.poll(() => wordsOf(browser), settled).toEqual(['Recorded'])
+    await expect.poll(() => readLabels(browser), settled).toEqual(['Recorded'])
     const { requests, effects } = receiver.ledger
     expect(effects).toHaveLength(1)
     expect(requests.length).toBeGreaterThan(1)

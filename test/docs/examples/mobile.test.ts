@@ -1,7 +1,6 @@
 /**
- * The app of examples/mobile as a technician meets it: built and served by its own command's code, in a real Chromium with a
- * profile on disk, against an office that counts. What a killed browser makes of it is in test/crash/browser/mobile.test.ts.
- * Left out where the machine has no Chromium. Screenshots are put into test-results/mobile.
+ * Uses examples/mobile in Chromium, with a profile on disk. test/crash/browser/mobile.test.ts kills the browser.
+ * Screenshots go to test-results/mobile.
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -39,8 +38,8 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
   afterAll(() => app?.close())
 
   beforeEach(async () => {
-    app.office.receiver.reset()
-    for (const trouble of app.office.view().on) app.office.order({ trouble, on: false })
+    app.api.receiver.reset()
+    for (const name of app.api.getState().faults) app.api.setFault({ name, on: false })
     profile = mkdtempSync(join(tmpdir(), 'billonce-mobile-'))
     await launch()
     page = await open()
@@ -83,8 +82,8 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
   }
   const bar = () => page.locator('#bar-text').textContent()
   /** What the list says, the latest first. */
-  const words = () => page.locator('.day li .words').allTextContents()
-  const effects = () => app.office.receiver.ledger.effects
+  const labels = () => page.locator('.day li .status-label').allTextContents()
+  const effects = () => app.api.receiver.ledger.effects
   const devTools = (): Promise<CDPSession> => context.newCDPSession(page)
 
   test('starts with one command', { tags: 'long' }, async () => {
@@ -107,7 +106,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await signIn()
     await record('Linden Court', 75)
     await page.locator('#done-title', { hasText: /^Recorded$/ }).waitFor()
-    expect(await words()).toEqual(['Recorded'])
+    expect(await labels()).toEqual(['Recorded'])
     expect(await bar()).toBe('Nothing waiting · online')
     expect(effects()).toHaveLength(1)
     const { account, params } = effects()[0]!
@@ -119,7 +118,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
   test('pressed twice, Record makes one visit', async () => {
     await signIn()
     await button(/^Record /).dblclick()
-    await eventually(words).toEqual(['Recorded'])
+    await eventually(labels).toEqual(['Recorded'])
     expect(effects()).toHaveLength(1)
   })
 
@@ -127,19 +126,20 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await signIn()
     await context.setOffline(true)
     for (const [index, site] of ['Harbour Mill', 'Linden Court', 'Quay Baths'].entries()) await record(site, 10 + index)
-    expect(await words()).toEqual(Array.from({ length: 3 }, () => 'Saved on this phone'))
+    expect(await labels()).toEqual(Array.from({ length: 3 }, () => 'Saved on this phone'))
     expect(await bar()).toMatch(/^3 waiting, the oldest since \d\d:\d\d · offline$/)
 
     await page.reload()
-    await eventually(words).toEqual(Array.from({ length: 3 }, () => 'Saved on this phone'))
+    await eventually(labels).toEqual(Array.from({ length: 3 }, () => 'Saved on this phone'))
+    expect(await page.locator('.day li .minutes').allTextContents()).toEqual(['12 min', '11 min', '10 min'])
     expect(await bar()).toMatch(/^3 waiting, the oldest since \d\d:\d\d · offline$/)
     // A link with something behind it, as a home screen adds it, is the same app.
     await page.goto(`${app.url}?from=home`)
-    await eventually(words).toHaveLength(3)
-    expect(app.office.receiver.ledger.requests).toHaveLength(0)
+    await eventually(labels).toHaveLength(3)
+    expect(app.api.receiver.ledger.requests).toHaveLength(0)
 
     await context.setOffline(false)
-    await eventually(words).toEqual(['Recorded', 'Recorded', 'Recorded'])
+    await eventually(labels).toEqual(['Recorded', 'Recorded', 'Recorded'])
     expect(effects().map(({ params }) => params['quantity'])).toEqual(expect.arrayContaining([10, 11, 12]))
     expect(effects()).toHaveLength(3)
   })
@@ -150,7 +150,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     async () => {
       await signIn()
       await record('Harbour Mill', 20)
-      await eventually(words).toEqual(['Recorded'])
+      await eventually(labels).toEqual(['Recorded'])
       const away = await startApp()
       const other = await context.newPage()
       await other.goto(away.url)
@@ -166,66 +166,54 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     },
   )
 
-  test(
-    'a reply that is lost is asked for again under the same key, and the visit is billed once',
-    { tags: 'long' },
-    async () => {
-      await signIn()
-      app.office.order({ trouble: 'lose-reply', on: true })
-      await record('Harbour Mill', 45)
-      await eventually(words).toEqual(['Recorded'])
-      const { requests } = app.office.receiver.ledger
-      expect(requests.length).toBeGreaterThan(1)
-      expect(new Set(requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
-      expect(effects()).toHaveLength(1)
-    },
-  )
+  test('retries a lost response with the same key', { tags: 'long' }, async () => {
+    await signIn()
+    app.api.setFault({ name: 'lose-response', on: true })
+    await record('Harbour Mill', 45)
+    await eventually(labels).toEqual(['Recorded'])
+    const { requests } = app.api.receiver.ledger
+    expect(requests.length).toBeGreaterThan(1)
+    expect(new Set(requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
+    expect(effects()).toHaveLength(1)
+  })
 
-  test(
-    'while the office cannot be reached the bar says so, and «Try now» goes on when it can',
-    { tags: 'long' },
-    async () => {
-      await signIn()
-      app.office.order({ trouble: 'unreachable', on: true })
-      await record('Harbour Mill', 45)
-      await eventually(words).toEqual(['Being checked'])
-      await eventually(bar).toMatch(/^1 waiting, the oldest since \d\d:\d\d · no answer$/)
-      app.office.order({ trouble: 'unreachable', on: false })
-      // Background delivery may be faster, and then the button is gone.
-      await button('Try now')
-        .click({ timeout: 5_000 })
-        .catch(() => {})
-      await eventually(words).toEqual(['Recorded'])
-      expect(effects()).toHaveLength(1)
-    },
-  )
+  test('shows that the API is unreachable, and delivers on "Try now"', { tags: 'long' }, async () => {
+    await signIn()
+    app.api.setFault({ name: 'unreachable', on: true })
+    await record('Harbour Mill', 45)
+    await eventually(labels).toEqual(['Being checked'])
+    await eventually(bar).toMatch(/^1 waiting, the oldest since \d\d:\d\d · no response$/)
+    app.api.setFault({ name: 'unreachable', on: false })
+    // Background delivery may be faster, and then the button is gone.
+    await button('Try now')
+      .click({ timeout: 5_000 })
+      .catch(() => {})
+    await eventually(labels).toEqual(['Recorded'])
+    expect(effects()).toHaveLength(1)
+  })
 
-  test(
-    'what the office refuses is not billed, says why, and can be sent again as the same visit',
-    { tags: 'long' },
-    async () => {
-      await signIn()
-      app.office.order({ trouble: 'refuse', on: true })
-      await record('Harbour Mill', 45)
-      await eventually(words).toEqual(['Not accepted'])
-      expect(await page.locator('#done-more').textContent()).toContain('The contract with this customer has ended.')
-      expect(effects()).toHaveLength(0)
-      await page.locator('.day summary').click()
-      await button('Send again').click()
-      await eventually(words).toEqual(['Recorded'])
-      expect(effects()).toHaveLength(1)
-    },
-  )
+  test('shows why a visit was rejected, and sends it again as the next revision', { tags: 'long' }, async () => {
+    await signIn()
+    app.api.setFault({ name: 'reject', on: true })
+    await record('Harbour Mill', 45)
+    await eventually(labels).toEqual(['Not accepted'])
+    expect(await page.locator('#done-more').textContent()).toContain('The contract with this customer has ended.')
+    expect(effects()).toHaveLength(0)
+    await page.locator('.day summary').click()
+    await button('Send again').click()
+    await eventually(labels).toEqual(['Recorded'])
+    expect(effects()).toHaveLength(1)
+  })
 
   test('what waits can be withdrawn, and is never sent', { tags: 'long' }, async () => {
     await signIn()
     await context.setOffline(true)
     await record('Harbour Mill', 45)
     await button('Withdraw').click()
-    await eventually(words).toEqual(['Withdrawn'])
+    await eventually(labels).toEqual(['Withdrawn'])
     await context.setOffline(false)
     await record('Linden Court', 20)
-    await eventually(words).toEqual(['Recorded', 'Withdrawn'])
+    await eventually(labels).toEqual(['Recorded', 'Withdrawn'])
     expect(effects().map(({ params }) => params['customer'])).toEqual(['linden-court'])
   })
 
@@ -239,9 +227,9 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
       await record('Linden Court', 20)
       expect(await page.locator('#done-what').textContent()).toBe('Linden Court, 20 min')
       await page.locator('#done-withdraw').click()
-      await eventually(words).toEqual(['Withdrawn', 'Saved on this phone'])
+      await eventually(labels).toEqual(['Withdrawn', 'Saved on this phone'])
       await context.setOffline(false)
-      await eventually(words).toEqual(['Withdrawn', 'Recorded'])
+      await eventually(labels).toEqual(['Withdrawn', 'Recorded'])
       expect(effects().map(({ params }) => params['customer'])).toEqual(['harbour-mill'])
     },
   )
@@ -254,10 +242,10 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(await page.locator('#leaving').textContent()).toContain('1 of yours waits on this phone')
     await button('Sign out').click()
     await signIn('Jonas')
-    await page.getByText('A visit of somebody else waits on this phone until they sign in.').waitFor()
+    await page.getByText('A visit of another user waits on this phone until they sign in.').waitFor()
     await context.setOffline(false)
     await record('Tram Museum', 15)
-    await eventually(words).toEqual(['Recorded'])
+    await eventually(labels).toEqual(['Recorded'])
     // The page and the worker have both had their chance.
     await button('Next visit').click()
     await page.evaluate(async () => {
@@ -265,7 +253,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
       active?.postMessage({ type: 'billonce', tag: 'billonce' })
     })
     await record('Tower House', 25)
-    await eventually(words).toEqual(['Recorded', 'Recorded'])
+    await eventually(labels).toEqual(['Recorded', 'Recorded'])
     expect(effects().map(({ account, params }) => `${account} ${String(params['customer'])}`)).toEqual([
       'jonas museum',
       'jonas tower-house',
@@ -274,7 +262,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await button(/account of Jonas Okoro/).click()
     await button('Sign out').click()
     await signIn('Maren')
-    await eventually(words).toEqual(['Recorded'])
+    await eventually(labels).toEqual(['Recorded'])
     expect(effects().map(({ account }) => account)).toEqual(['jonas', 'jonas', 'maren'])
   })
 
@@ -302,66 +290,44 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     })
     await eventually(() => effects().length).toBe(1)
     page = await open()
-    await eventually(words).toEqual(['Recorded'])
+    await eventually(labels).toEqual(['Recorded'])
     expect(effects()).toHaveLength(1)
   })
 
-  test('killed before the journal had it, a visit is noted at the next start, once', async () => {
+  test('an unreachable API gets one visit as a probe, and the others stay unsent across a reload', async () => {
     await signIn()
-    await context.setOffline(true)
+    app.api.setFault({ name: 'unreachable', on: true })
     await record('Harbour Mill', 45)
-    // What is left when the app dies between its two notes: the visit, and nothing in the journal or not marked as there.
-    await page.evaluate(async () => {
-      const database = await new Promise<IDBDatabase>((resolve, reject) => {
-        const request = indexedDB.open('rounds')
-        request.onsuccess = () => resolve(request.result)
-        request.onerror = () => reject(request.error)
-      })
-      const transaction = database.transaction('phone', 'readwrite')
-      const store = transaction.objectStore('phone')
-      await new Promise<void>((resolve) => {
-        store.get('visit:00000001').onsuccess = (event) => {
-          const { result } = event.target as IDBRequest<Record<string, unknown>>
-          store.put({ ...result, isNoted: false }, 'visit:00000001')
-          store.put(
-            { ...result, isNoted: false, number: 2, operationId: `${String(result['operationId'])}-2`, minutes: 5 },
-            'visit:00000002',
-          )
-        }
-        transaction.oncomplete = () => resolve()
-      })
-    })
+    await eventually(labels).toEqual(['Being checked'])
     await page.reload()
-    await eventually(words).toEqual(['Saved on this phone', 'Saved on this phone'])
-    await context.setOffline(false)
-    await eventually(words).toEqual(['Recorded', 'Recorded'])
-    expect(
-      effects()
-        .map(({ params }) => Number(params['quantity']))
-        .toSorted((a, b) => a - b),
-    ).toEqual([5, 45])
+    await record('Linden Court', 20)
+    await page.locator('#done-more', { hasText: 'It is sent when there is a network.' }).waitFor()
+    await eventually(labels).toEqual(['Saved on this phone', 'Being checked'])
+    app.api.setFault({ name: 'unreachable', on: false })
+    await page.reload()
+    await eventually(labels).toEqual(['Recorded', 'Recorded'])
+    expect(effects()).toHaveLength(2)
   })
 
-  test('while the journal cannot be opened a visit is kept all the same, and billed once when it can', async () => {
+  test('reports a visit that the journal cannot store, and bills it once when submitted again', async () => {
     await signIn()
     await page.addInitScript(() => {
-      if (localStorage.getItem('broken') === null) return
       const open = indexedDB.open.bind(indexedDB)
       indexedDB.open = (name, version) => {
-        if (name === 'billonce:journal') throw new DOMException('No.', 'SecurityError')
+        if (name === 'billonce:journal' && localStorage.getItem('broken'))
+          throw new DOMException('No.', 'SecurityError')
         return open(name, version)
       }
     })
     await page.evaluate(() => localStorage.setItem('broken', 'yes'))
     await page.reload()
-    await record('Harbour Mill', 45)
-    // The worker, whose journal opens, may have taken it by now, and the page cannot know.
-    await eventually(words).toEqual([expect.stringMatching(/^(Saved on this phone|Cannot be read now)$/)])
-    await eventually(bar).toBe('The browser’s storage does not answer: nothing can be sent')
-    expect(await page.locator('#problem').isVisible()).toBe(false)
+    await eventually(bar).toBe('The browser’s storage is unavailable: nothing can be recorded or sent')
+    await button(/^Record /).click()
+    await page.getByRole('alert').filter({ hasText: 'It could not be saved' }).waitFor()
+    expect(effects()).toHaveLength(0)
     await page.evaluate(() => localStorage.removeItem('broken'))
-    await page.reload()
-    await eventually(words).toEqual(['Recorded'])
+    await button(/^Record /).click()
+    await eventually(labels).toEqual(['Recorded'])
     expect(effects()).toHaveLength(1)
   })
 
@@ -442,7 +408,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(await page.evaluate(() => document.activeElement?.id)).toBe('next')
     await tabTo(/Linden Court.*35 min/)
     await page.keyboard.press('Enter')
-    await page.getByText('Visit 1 of this phone · 1 try').waitFor()
+    await page.getByText('1 attempt').waitFor()
     expect(effects().map(({ params }) => params['customer'])).toEqual(['linden-court'])
 
     // A button that goes when it was pressed leaves the focus on its visit, and one that signs out at the beginning.
@@ -454,7 +420,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await page.keyboard.press('Enter')
     await tabTo(/^Withdraw$/)
     await page.keyboard.press('Enter')
-    await eventually(words).toEqual(['Withdrawn', 'Recorded'])
+    await eventually(labels).toEqual(['Withdrawn', 'Recorded'])
     expect(await focus()).toBe('SUMMARY')
     await button(/Maren/).click()
     await tabTo(/Sign out/)
@@ -469,21 +435,23 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
       await button(/^Record/).click()
       await page.getByRole('alert').filter({ hasText: 'Enter whole minutes, from 1 to 1440.' }).waitFor()
     }
-    expect(await words()).toEqual([])
+    expect(await labels()).toEqual([])
   })
 
-  test('the developer’s sheet shows what the office did', { tags: 'long' }, async () => {
+  test('the developer panel shows the API’s ledger', { tags: 'long' }, async () => {
     await signIn()
-    await button('Test bench').click()
-    await page.getByRole('switch', { name: /Lose the next reply/ }).click()
+    await button('Developer panel').click()
+    await page.getByRole('switch', { name: /Lose the next response/ }).click()
     await page.keyboard.press('Escape')
     await record('Harbour Mill', 45)
-    await eventually(words).toEqual(['Recorded'])
-    await button('Test bench').click()
-    await eventually(() => page.locator('#bench-count-effects').textContent()).toBe('1')
-    await eventually(() => page.locator('#bench-count-requests').textContent()).toBe('2')
-    expect(await page.getByRole('switch', { name: /Lose the next reply/ }).getAttribute('aria-checked')).toBe('false')
-    expect(await page.locator('#bench-requests .word').allTextContents()).toEqual([
+    await eventually(labels).toEqual(['Recorded'])
+    await button('Developer panel').click()
+    await eventually(() => page.locator('#dev-panel-count-effects').textContent()).toBe('1')
+    await eventually(() => page.locator('#dev-panel-count-requests').textContent()).toBe('2')
+    expect(await page.getByRole('switch', { name: /Lose the next response/ }).getAttribute('aria-checked')).toBe(
+      'false',
+    )
+    expect(await page.locator('#dev-panel-requests .word').allTextContents()).toEqual([
       expect.stringMatching(/^replayed/),
       expect.stringMatching(/^executed/),
     ])
@@ -519,13 +487,13 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
       await record('Harbour Mill', 45)
       await page.locator('#done-title', { hasText: /^Recorded$/ }).waitFor()
       await look('3-recorded')
-      app.office.order({ trouble: 'refuse', on: true })
+      app.api.setFault({ name: 'reject', on: true })
       await record('Quay Baths', 25)
-      await eventually(words).toEqual(['Not accepted', 'Recorded'])
-      app.office.order({ trouble: 'unreachable', on: true })
+      await eventually(labels).toEqual(['Not accepted', 'Recorded'])
+      app.api.setFault({ name: 'unreachable', on: true })
       await record('Linden Court', 75)
-      await eventually(words).toContain('Being checked')
-      await look('4-no-answer')
+      await eventually(labels).toContain('Being checked')
+      await look('4-no-response')
       await context.setOffline(true)
       await record('St Anne', 20)
       await button('Next visit').click()
@@ -536,9 +504,9 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
       await look('6-account')
       await page.keyboard.press('Escape')
       await context.setOffline(false)
-      await button('Test bench').click()
-      await eventually(() => page.locator('#bench-count-effects').textContent()).toBe('1')
-      await look('7-bench')
+      await button('Developer panel').click()
+      await eventually(() => page.locator('#dev-panel-count-effects').textContent()).toBe('1')
+      await look('7-dev-panel')
       await page.keyboard.press('Escape')
       for (const width of [320, 360, 430, 1280]) {
         await page.setViewportSize({ width, height: width === 320 ? 568 : 900 })

@@ -1,30 +1,27 @@
-/**
- * The card where a visit is recorded: where, how long, one big button. After it the card says what was recorded, and the next
- * visit begins with another press, so that a double tap is never two visits.
- */
+/** The form that records a visit. It is then replaced by the visit's status, until the user starts the next visit. */
+import { randomOperationId } from 'billonce'
 import type { Site } from './accounts.ts'
 import { byId, element, icon, setText } from './dom.ts'
 import type { Snapshot } from './session.ts'
-import type { Visit } from './visits.ts'
-import { minutesText, standingOf } from './words.ts'
-import type { VisitView } from './words.ts'
+import type { NewVisit, Visit } from './visits.ts'
+import { formatMinutes, getStatus } from './labels.ts'
 
-const STEP = 5
-const USUAL = 30
-const MOST = 24 * 60
+const STEP_MINUTES = 5
+const DEFAULT_MINUTES = 30
+const MAX_MINUTES = 24 * 60
 
-export interface ComposerActions {
-  record(visit: Pick<Visit, 'customer' | 'site' | 'minutes'>): Promise<Visit>
-  withdraw(view: VisitView): void
+export interface VisitFormActions {
+  record(visit: NewVisit): Promise<void>
+  withdraw(visit: Visit): void
 }
 
-export interface Composer {
+export interface VisitForm {
   show(snapshot: Snapshot): void
   /** Another account has signed in. */
   reset(): void
 }
 
-export function setUpComposer(actions: ComposerActions): Composer {
+export function setUpVisitForm(actions: VisitFormActions): VisitForm {
   const form = byId('compose', HTMLFormElement)
   const done = byId('done', HTMLElement)
   const tiles = byId('sites', HTMLElement)
@@ -40,75 +37,80 @@ export function setUpComposer(actions: ComposerActions): Composer {
   let sites: readonly Site[] = []
   let chosen: string | undefined
   let isRecording = false
-  /** The visit that the card says something about, instead of the form. */
-  let recorded: Visit | undefined
-  let shown: VisitView | undefined
+  /** Set by the first submit. */
+  let draft: Pick<NewVisit, 'id' | 'endedAtMs'> | undefined
+  let isRecorded = false
+  let shown: Visit | undefined
 
-  const value = (): number | undefined => {
+  const readMinutes = (): number | undefined => {
     const number = Number(minutes.value)
-    return Number.isSafeInteger(number) && number >= 1 && number <= MOST ? number : undefined
+    return Number.isSafeInteger(number) && number >= 1 && number <= MAX_MINUTES ? number : undefined
   }
   const showValue = (): void => {
-    const now = value()
-    setText(label, now === undefined ? 'Record' : `Record ${minutesText(now)}`)
+    const now = readMinutes()
+    setText(label, now === undefined ? 'Record' : `Record ${formatMinutes(now)}`)
     fewer.disabled = now !== undefined && now <= 1
-    more.disabled = now !== undefined && now >= MOST
+    more.disabled = now !== undefined && now >= MAX_MINUTES
     minutes.setAttribute('aria-invalid', String(now === undefined))
   }
   const step = (by: number): void => {
-    const now = value() ?? USUAL
+    const now = readMinutes() ?? DEFAULT_MINUTES
     // To the next round number first: 7 becomes 10, not 12.
-    const stepped = by > 0 ? Math.floor(now / STEP) * STEP + STEP : Math.ceil(now / STEP) * STEP - STEP
-    minutes.value = String(Math.min(MOST, Math.max(1, stepped)))
-    say()
+    const stepped =
+      by > 0
+        ? Math.floor(now / STEP_MINUTES) * STEP_MINUTES + STEP_MINUTES
+        : Math.ceil(now / STEP_MINUTES) * STEP_MINUTES - STEP_MINUTES
+    minutes.value = String(Math.min(MAX_MINUTES, Math.max(1, stepped)))
+    showProblem()
     showValue()
   }
-  const say = (words = ''): void => {
-    setText(problem, words)
-    problem.hidden = words === ''
+  const showProblem = (text = ''): void => {
+    setText(problem, text)
+    problem.hidden = text === ''
   }
   const toggle = (): void => {
-    form.hidden = recorded !== undefined
-    done.hidden = recorded === undefined
+    form.hidden = isRecorded
+    done.hidden = !isRecorded
   }
 
-  fewer.addEventListener('click', () => step(-STEP))
-  more.addEventListener('click', () => step(STEP))
+  fewer.addEventListener('click', () => step(-STEP_MINUTES))
+  more.addEventListener('click', () => step(STEP_MINUTES))
   minutes.addEventListener('input', () => {
-    say()
+    showProblem()
     showValue()
   })
   minutes.addEventListener('focus', () => minutes.select())
   tiles.addEventListener('change', (event) => {
     chosen = (event.target as HTMLInputElement).value
-    say()
+    showProblem()
   })
 
   form.addEventListener('submit', (event) => {
     event.preventDefault()
     const site = sites.find(({ customer }) => customer === chosen)
-    const time = value()
+    const time = readMinutes()
     if (isRecording) return
-    if (!site) return say('Choose where you were.')
+    if (!site) return showProblem('Choose where you were.')
     if (time === undefined) {
-      say(`Enter whole minutes, from 1 to ${MOST}.`)
+      showProblem(`Enter whole minutes, from 1 to ${MAX_MINUTES}.`)
       return minutes.focus()
     }
     isRecording = true
+    draft ??= { id: randomOperationId(), endedAtMs: Date.now() }
     button.setAttribute('aria-disabled', 'true')
     actions
-      .record({ customer: site.customer, site: site.name, minutes: time })
+      .record({ ...draft, customer: site.customer, minutes: time })
       .then(
-        (visit) => {
-          recorded = visit
-          say()
-          // Before it is seen: the card still holds the visit before, and its button would withdraw that one.
+        () => {
+          isRecorded = true
+          showProblem()
+          // Update the card before showing it. Otherwise its button would withdraw the previous visit.
           if (latest) showDone(latest)
           toggle()
           next.focus()
           navigator.vibrate?.(12)
         },
-        () => say('It could not be saved on this phone, so nothing was recorded. Please try again.'),
+        () => showProblem('It could not be saved on this phone. Please try again.'),
       )
       .finally(() => {
         isRecording = false
@@ -116,9 +118,10 @@ export function setUpComposer(actions: ComposerActions): Composer {
       })
   })
   next.addEventListener('click', () => {
-    recorded = undefined
+    draft = undefined
+    isRecorded = false
     chosen = undefined
-    minutes.value = String(USUAL)
+    minutes.value = String(DEFAULT_MINUTES)
     showValue()
     toggle()
     button.focus()
@@ -133,14 +136,14 @@ export function setUpComposer(actions: ComposerActions): Composer {
     const today = new Date().toDateString()
     const visited = new Set(
       snapshot.visits
-        .filter(({ visit, entry }) => entry?.state !== 'canceled' && new Date(visit.endedAtMs).toDateString() === today)
-        .map(({ visit }) => visit.customer),
+        .filter(({ endedAtMs, entry }) => entry.state !== 'canceled' && new Date(endedAtMs).toDateString() === today)
+        .map(({ customer }) => customer),
     )
     if (sites !== snapshot.account.sites) {
       sites = snapshot.account.sites
-      tiles.replaceChildren(...sites.map(tile))
+      tiles.replaceChildren(...sites.map(createTile))
     }
-    // The next one of the round, until somebody chooses.
+    // Preselect the next site that has not been visited today.
     chosen ??= (sites.find(({ customer }) => !visited.has(customer)) ?? sites[0])?.customer
     for (const input of tiles.querySelectorAll('input')) {
       input.checked = input.value === chosen
@@ -148,40 +151,41 @@ export function setUpComposer(actions: ComposerActions): Composer {
       if (been) been.hidden = !visited.has(input.value)
     }
     showDone(snapshot)
+    // A write that timed out may have been stored after all.
+    if (shown && !isRecording) isRecorded = true
+    toggle()
   }
   const showDone = (snapshot: Snapshot): void => {
-    if (!recorded) return
-    const number = recorded.number
-    shown = snapshot.visits.find(({ visit }) => visit.number === number)
+    shown = snapshot.visits.find((visit) => visit.id === draft?.id)
     if (!shown) return
-    const { visit } = shown
-    const standing = standingOf(shown, { nowMs: Date.now(), isOnline: navigator.onLine })
-    if (done.dataset['look'] !== standing.look) badge.replaceChildren(icon(standing.look))
-    done.dataset['look'] = standing.look
-    setText(byId('done-title', HTMLElement), standing.words)
-    setText(byId('done-what', HTMLElement), `${visit.site}, ${minutesText(visit.minutes)}`)
-    setText(byId('done-more', HTMLElement), standing.more)
+    const status = getStatus(shown, { nowMs: Date.now(), isOnline: navigator.onLine })
+    if (done.dataset['look'] !== status.look) badge.replaceChildren(icon(status.look))
+    done.dataset['look'] = status.look
+    setText(byId('done-title', HTMLElement), status.label)
+    setText(byId('done-what', HTMLElement), `${shown.site}, ${formatMinutes(shown.minutes)}`)
+    setText(byId('done-more', HTMLElement), status.detail)
     const hadFocus = document.activeElement === withdraw
-    withdraw.hidden = standing.canWithdraw !== true
+    withdraw.hidden = status.canWithdraw !== true
     if (hadFocus && withdraw.hidden) next.focus()
   }
 
   return {
     show,
     reset() {
-      recorded = undefined
+      draft = undefined
+      isRecorded = false
       shown = undefined
       chosen = undefined
       sites = []
-      minutes.value = String(USUAL)
-      say()
+      minutes.value = String(DEFAULT_MINUTES)
+      showProblem()
       showValue()
       toggle()
     },
   }
 }
 
-function tile({ customer, name, what }: Site): HTMLElement {
+function createTile({ customer, name, what }: Site): HTMLElement {
   return element(
     'label',
     { class: 'tile' },

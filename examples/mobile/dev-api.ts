@@ -1,0 +1,28 @@
+/** The messages between the developer panel and the demo server. A real app has neither. */
+
+/** `unreachable` and `slow` last until they are switched off. The others affect one request. */
+export type FaultName = 'unreachable' | 'slow' | 'lose-response' | 'reject'
+
+export interface ApiState {
+  readonly faults: readonly FaultName[]
+  readonly requests: readonly RequestSummary[]
+  /** The number of billed visits. */
+  readonly effects: number
+  readonly minutes: number
+}
+
+export interface RequestSummary {
+  readonly number: number
+  readonly atMs: number
+  readonly key: string
+  readonly account: string
+  /** What the API did, such as `executed` or `replayed`. */
+  readonly did: string
+  /** The status, or why there was none. */
+  readonly response: string
+}
+
+export interface FaultSwitch {
+  readonly name: FaultName
+  readonly on: boolean
+}

@@ -1,0 +1,110 @@
+/** The developer panel: switches for the API's faults, its ledger, and the events of this page's client. */
+import type { BillingEvent } from 'billonce'
+import type { FaultSwitch, ApiState, RequestSummary, FaultName } from './dev-api.ts'
+import { byId, element, setText } from './dom.ts'
+
+const SWITCHES: readonly { readonly name: FaultName; readonly label: string; readonly hint: string }[] = [
+  { name: 'unreachable', label: 'API unreachable', hint: 'Connections are reset before a request is read' },
+  { name: 'slow', label: 'Slow API', hint: 'Each visit takes five seconds' },
+  { name: 'lose-response', label: 'Lose the next response', hint: 'The visit is billed, but the app gets no receipt' },
+  { name: 'reject', label: 'Reject the next visit', hint: 'A final 400, as for a contract that has ended' },
+]
+const POLL_MS = 1_000
+const MAX_ROWS = 30
+
+export interface DevPanel {
+  logEvent(event: BillingEvent): void
+}
+
+export function setUpDevPanel(): DevPanel {
+  const sheet = byId('dev-panel-sheet', HTMLDialogElement)
+  const requests = byId('dev-panel-requests', HTMLElement)
+  const events = byId('dev-panel-events', HTMLElement)
+  const eventRows: HTMLElement[] = []
+  const switches = new Map(
+    SWITCHES.map(({ name, label, hint }) => {
+      const button = element(
+        'button',
+        { type: 'button', class: 'switch', role: 'switch', 'aria-checked': 'false' },
+        element('span', { class: 'label' }, label, element('small', {}, hint)),
+        element('span', { class: 'knob', 'aria-hidden': 'true' }),
+      )
+      button.addEventListener('click', () => {
+        void sync({ name, on: button.getAttribute('aria-checked') !== 'true' })
+      })
+      return [name, button] as const
+    }),
+  )
+  byId('dev-panel-switches', HTMLElement).append(...switches.values())
+
+  const show = (state: ApiState | undefined): void => {
+    setText(byId('dev-panel-count-requests', HTMLElement), state ? String(state.requests.length) : '–')
+    setText(byId('dev-panel-count-effects', HTMLElement), state ? String(state.effects) : '–')
+    setText(byId('dev-panel-count-minutes', HTMLElement), state ? String(state.minutes) : '–')
+    for (const [name, button] of switches) {
+      button.setAttribute('aria-checked', String(state?.faults.includes(name) === true))
+      button.disabled = state === undefined
+    }
+    const rows = (state?.requests ?? []).toReversed().slice(0, MAX_ROWS).map(createRequestRow)
+    const nothing = state ? 'No request has arrived.' : 'The server of this page does not respond.'
+    requests.replaceChildren(...(rows.length > 0 ? rows : [element('li', { class: 'nothing' }, nothing)]))
+  }
+  const sync = async (change?: FaultSwitch): Promise<void> => {
+    try {
+      const response = await fetch('dev-panel', change ? { method: 'POST', body: JSON.stringify(change) } : {})
+      show(response.ok ? ((await response.json()) as ApiState) : undefined)
+    } catch {
+      show(undefined)
+    }
+  }
+  let timer: ReturnType<typeof setInterval> | undefined
+  byId('open-dev-panel', HTMLButtonElement).addEventListener('click', () => {
+    sheet.showModal()
+    void sync()
+    clearInterval(timer)
+    timer = setInterval(() => void sync(), POLL_MS)
+  })
+  sheet.addEventListener('close', () => clearInterval(timer))
+
+  return {
+    logEvent(event) {
+      const key = 'key' in event && event.key !== undefined ? event.key : ''
+      eventRows.unshift(createRow(event.atMs, event.type, describeEvent(event), key))
+      eventRows.length = Math.min(eventRows.length, MAX_ROWS)
+      events.replaceChildren(...eventRows)
+    },
+  }
+}
+
+function createRequestRow({ atMs, key, account, did, response }: RequestSummary): HTMLElement {
+  return createRow(atMs, did, `${response}${account === '' ? '' : `, ${account}`}`, key)
+}
+
+function createRow(atMs: number, title: string, facts: string, key: string): HTMLElement {
+  return element(
+    'li',
+    {},
+    element('time', {}, new Date(atMs).toLocaleTimeString('en-GB')),
+    element('span', { class: 'word' }, title, ...(facts === '' ? [] : [element('small', {}, facts)])),
+    element('code', {}, key.slice(0, 8)),
+  )
+}
+
+function describeEvent(event: BillingEvent): string {
+  switch (event.type) {
+    case 'state':
+      return `${event.from ?? 'new'} → ${event.to}${event.reason === undefined ? '' : `, ${event.reason}`}`
+    case 'attempt-began':
+      return `attempt ${event.attempt}`
+    case 'attempt-ended':
+      return [event.result, event.why, event.status].filter((part) => part !== undefined).join(', ')
+    case 'held':
+      return event.reason
+    case 'left-alone':
+      return `${event.count}, ${event.why}`
+    case 'storage-fault':
+      return `${event.step}, ${event.fault}`
+    default:
+      return ''
+  }
+}

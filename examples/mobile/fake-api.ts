@@ -1,0 +1,92 @@
+/** The fake billing API of `billonce/testing` on a real socket, with faults that the developer panel switches on. */
+import { createReceiver, cutBody, delay, status } from 'billonce/testing'
+import type { Fault, LedgerRequest, Receiver } from 'billonce/testing'
+import { startServer } from 'billonce/testing/server'
+import { accounts } from './accounts.ts'
+import type { FaultSwitch, ApiState, RequestSummary, FaultName } from './dev-api.ts'
+
+export interface FakeApi {
+  readonly receiver: Receiver
+  /** Without a trailing slash. */
+  readonly url: string
+  readonly isReachable: boolean
+  getState(): ApiState
+  setFault(fault: FaultSwitch): void
+  close(): Promise<void>
+}
+
+const SLOW_MS = 5_000
+
+/** A lost response still has its headers. Without them, the browser would repeat the request by itself. */
+const FAULTS: Readonly<Record<Exclude<FaultName, 'unreachable'>, () => Fault>> = {
+  'lose-response': () => cutBody({ keepBytes: 0, times: 1 }),
+  slow: () => delay(SLOW_MS),
+  reject: () =>
+    status(400, {
+      times: 1,
+      body: { error: { code: 'contract_ended', message: 'The contract with this customer has ended.' } },
+    }),
+}
+
+/** The account of each token. The API rejects any other token. */
+export const accountsByToken: Readonly<Record<string, string>> = Object.fromEntries(
+  accounts.map(({ token, id }) => [token, id]),
+)
+
+export async function startFakeApi(): Promise<FakeApi> {
+  const receiver = createReceiver({ accounts: accountsByToken })
+  const server = await startServer(receiver)
+  const armed = new Map<FaultName, { readonly fault: Fault | undefined; readonly afterRequest: number }>()
+
+  const disarm = (name: FaultName): void => {
+    const fault = armed.get(name)?.fault
+    if (fault) receiver.faults.remove(fault)
+    armed.delete(name)
+  }
+  /** Switches off the one-time faults that have fired. */
+  const disarmFired = (): void => {
+    for (const [name, { fault, afterRequest }] of armed) {
+      const hasHit = receiver.ledger.requests
+        .slice(afterRequest)
+        .some(({ faults }) => fault && faults.includes(fault.name))
+      if (fault?.target.times !== undefined && hasHit) disarm(name)
+    }
+  }
+  return {
+    receiver,
+    url: server.url,
+    get isReachable() {
+      return !armed.has('unreachable')
+    },
+    getState() {
+      disarmFired()
+      const { requests, effects } = receiver.ledger
+      return {
+        faults: [...armed.keys()],
+        requests: requests.map(summarizeRequest),
+        effects: effects.length,
+        minutes: effects.reduce((sum, { params }) => sum + Number(params['quantity']), 0),
+      }
+    },
+    setFault({ name, on }) {
+      disarm(name)
+      if (!on) return
+      const fault = name === 'unreachable' ? undefined : FAULTS[name]()
+      if (fault) receiver.faults.add(fault)
+      armed.set(name, { fault, afterRequest: receiver.ledger.requests.length })
+    },
+    close: () => server.close(),
+  }
+}
+
+const LOST = {
+  closed: 'no response',
+  reset: 'no response',
+  cut: 'response lost',
+  stalled: 'stalled',
+} as const
+
+function summarizeRequest({ number, atMs, key, account, did, sent }: LedgerRequest): RequestSummary {
+  const response = sent === undefined ? 'processing' : sent.how === 'reply' ? String(sent.status) : LOST[sent.how]
+  return { number, atMs, key: key ?? '', account: account ?? '', did, response }
+}
