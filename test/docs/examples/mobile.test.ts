@@ -43,11 +43,11 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     profile = mkdtempSync(join(tmpdir(), 'billonce-mobile-'))
     await launch()
     page = await open()
-  })
+  }, 60_000)
   afterEach(async () => {
     await context.close()
     rmSync(profile, { recursive: true, force: true, maxRetries: 10, retryDelay: 100 })
-  })
+  }, 60_000)
 
   /** On disk, since a private window has no Background Sync and cannot install anything. */
   const launch = async (): Promise<void> => {
