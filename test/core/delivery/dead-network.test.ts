@@ -285,6 +285,19 @@ test('wakeClients() ends the wait of a call for the network', async () => {
   await call
 })
 
+test('wakeClients() ends the back-off of background delivery', async () => {
+  const device = setUpDevice(failing)
+  const billing = device.launch()
+  billing.start()
+  await record(billing, 2)
+  await pass(2 * HOUR_MS)
+  device.network = device.working
+  wakeClients()
+  await pass(2000)
+  expect(device.ledger.effects).not.toHaveLength(0)
+  await settled(billing.close())
+})
+
 describe('the warning about shared operation IDs', () => {
   async function countWarnings(options: Partial<BillingClientOptions>, background = true): Promise<number> {
     const warn = vi.spyOn(console, 'warn').mockImplementation(() => {})

@@ -1,0 +1,3 @@
+import './globals.js'
+import '@bacons/text-decoder/install'
+import './app.js'
