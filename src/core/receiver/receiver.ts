@@ -129,10 +129,10 @@ export class Receiver {
     const spent = findKeySpendingAttempt(entry)
     const keyHeader = (spent && this.findDialect(entry)?.keyHeader(`${entry.key}.${spent}`)) || entry.request.keyHeader
     const request = { ...entry.request, keyHeader: entry.keyed ? keyHeader : null }
-    return send(this.#context, { request, freshHeaders, mayOutlive, mayLeave })
+    return this.send({ request, freshHeaders, mayOutlive, mayLeave })
   }
 
-  /** Sends any other request. Never rejects. */
+  /** Sends a request. Never rejects. */
   send(exchange: Exchange): Promise<Reply | 'not-sent'> {
     return send(this.#context, exchange)
   }
@@ -167,14 +167,13 @@ export class Receiver {
    * Asks the server whether it has applied an entry's write.
    *
    * @param askAt overrides the dialect's path, for the one repeat that a look-up may request
-   * @throws {InvalidInputError} the dialect has no look-up
+   * @returns `unclear` if the entry cannot be looked up
    */
   async lookUp(entry: JournalEntry, askAt?: string): Promise<LookUpFinding> {
     const dialect = this.findDialect(entry)
     const definition = this.definitions.get(entry.kind)
-    if (!dialect?.lookUp || !definition) return throwNoLookUp()
-    // The write was sent without a key, so the server cannot find it by key.
-    if (!entry.keyed) return UNCLEAR
+    // The server cannot find a write that was sent without a key.
+    if (!dialect?.lookUp || !definition || !entry.keyed) return UNCLEAR
     const path = askAt ?? dialect.lookUp.path({ ...entry, path: entry.request.path })
     if (path === undefined) return UNCLEAR
     const credentials = await this.getCredentials(entry)
