@@ -65,6 +65,7 @@ const DEFAULT_DEADLINE_MS = 60_000
  *   return createBillingClient({
  *     baseUrl: 'https://api.example.com',
  *     scope: login.scope,
+ *     names: 'own',
  *     credentials: () => ({ scope: login.scope, headers }),
  *   })
  * })
@@ -73,10 +74,10 @@ const DEFAULT_DEADLINE_MS = 60_000
 export function resumeOnSync(makeClient: MakeClient, options: ResumeOnSyncOptions = {}): void {
   const tag = options.tag ?? TAG
   const deadlineMs = options.deadlineMs ?? DEFAULT_DEADLINE_MS
-  const pass = serializeRuns(() => resumeOnce(makeClient, deadlineMs))
+  const run = serializeRuns(() => resumeOnce(makeClient, deadlineMs))
   const onSync = (event: Event): void => {
     const sync = event as WorkerEvent
-    if (sync.tag === tag) sync.waitUntil(pass())
+    if (sync.tag === tag) sync.waitUntil(run())
   }
   globalThis.addEventListener('sync', onSync)
   // The application registers periodic syncs itself, since they need a permission and an interval.
@@ -85,7 +86,7 @@ export function resumeOnSync(makeClient: MakeClient, options: ResumeOnSyncOption
     const message = event as WorkerEvent
     if (message.data?.type !== TAG || message.data.tag !== tag) return
     // The browser never retries a message, so failing it would not help. The page or the next event continues.
-    message.waitUntil(pass().catch(() => {}))
+    message.waitUntil(run().catch(() => {}))
   })
 }
 
