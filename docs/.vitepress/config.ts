@@ -73,7 +73,7 @@ export default defineConfig({
           { text: 'Many tenants', link: '/tenants' },
           { text: 'Usage at volume', link: '/usage' },
           { text: 'Receivers of usage', link: '/receivers' },
-          { text: 'React', link: '/react' },
+          { text: 'React, Svelte, Vue', link: '/react' },
           { text: 'Next.js, Vue, Angular', link: '/frameworks' },
           { text: 'Browsers, service workers', link: '/browser' },
           { text: 'Testing', link: '/testing' },

@@ -37,7 +37,8 @@ const GIVEN = `
     const stripe: {
       createConfirmationToken(of: object): Promise<{ confirmationToken?: { id: string }; error?: { message?: string } }>
     }
-    const Checkout: typeof import('../../examples/react-checkout.tsx').Checkout
+    function createToken(): Promise<string | undefined>
+    function PaymentElement(): null
   }
 `
 

@@ -5,6 +5,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:net'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
+import { paymentMessages } from 'billonce/browser'
 import { afterEach, expect, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { nodeArguments } from '../support/node-program.ts'
@@ -39,21 +40,24 @@ test('worker tutorial: charges once when the worker is killed and restarted', as
   expect(server.text()).not.toContain('requests: 3')
 })
 
-test('checkout tutorial: the page shows paid after the backend is killed mid-charge', async () => {
+test('checkout tutorial: the page shows paid after the backend has crashed mid-charge', async () => {
   const folder = await folderOf('docs/start-checkout.md')
   folder.write('browser.mjs', BROWSER)
   const stripe = folder.start('stripe.mjs')
   await stripe.says('charges at Stripe: 0')
-  const killed = folder.start('shop.mjs')
+  vi.stubEnv('CRASH', '1')
+  const crashing = folder.start('shop.mjs')
+  vi.unstubAllEnvs()
 
   const page = folder.start('page.mjs', '--import=./browser.mjs')
+  await crashing.ended
   await stripe.says('charges at Stripe: 1')
-  expect(page.text()).toBe('Paying …\n')
-  await killed.kill()
+  expect(crashing.text()).not.toContain('is paid')
+  await page.says(paymentMessages.confirming)
 
   const shop = folder.start('shop.mjs')
   await shop.says('order-991 is paid')
-  await page.says('Paid. Thank you!')
+  await page.says(paymentMessages.paid)
   expect(stripe.text()).not.toContain('charges at Stripe: 2')
 })
 
@@ -73,13 +77,18 @@ test('testing tutorial: the test fails for a plain retry loop and passes for bil
   expect(second.text()).toContain('✔ an order is charged once')
 })
 
-/** A minimal fake browser for page.mjs: a location, and a button that is clicked until the page shows "Paid". */
+/** A minimal fake browser for page.mjs. It prints the page's messages, and clicks Pay once the order is unpaid. */
 const BROWSER = `
-  globalThis.location = { origin: 'http://127.0.0.1:3000' }
-  const output = { replaceChildren: (text) => { console.log(text); if (text.includes('checking your payment')) press() } }
-  let press
-  const button = { addEventListener: (_, listener) => { press = listener; setTimeout(press) } }
-  globalThis.document = { querySelector: (name) => (name === 'button' ? button : output) }
+  const button = {}
+  const output = {
+    set textContent(text) {
+      console.log(text)
+      if (text.includes("hasn't been paid")) button.onclick()
+    },
+  }
+  globalThis.document = { baseURI: 'http://127.0.0.1:3000/', querySelector: (name) => (name === 'button' ? button : output) }
+  // Polling alone keeps no process alive.
+  setInterval(() => {}, 1000)
 `
 
 interface Program {

@@ -1,4 +1,6 @@
-/** Runs the backend and page examples of the README and docs/stripe.md against the fake Stripe. */
+/** Runs the backend examples of the README and docs/stripe.md against the fake Stripe. */
+import { createPaymentStore } from 'billonce/browser'
+import type { PaymentState } from 'billonce/browser'
 import type { StripePayments } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe } from 'billonce/testing/stripe'
@@ -9,39 +11,23 @@ import pg from 'pg'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { newDatabase } from '../support/postgres.ts'
-import { openShop } from '../backend/stripe/shop.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
 interface Backend {
   readonly GET: (request: Request) => Promise<Response>
 }
-interface Page {
-  readonly pay: (orderId: string, amount: number) => Promise<string>
-  readonly cameBack: (orderId: string) => Promise<string>
-  readonly opened: (orderId: string, show: (text: string) => void) => Promise<void>
-}
 
 /** Inside the repository, so that `billonce` resolves by name. */
 let folder: string
 let stand: Stripe
-/** The card that the customer enters. */
-let card: string
-/** The URLs that the page redirected to. */
-let went: string[]
 
 beforeEach(() => {
   folder = mkdtempSync(join(repositoryRoot, 'test/docs/stripe-'))
   stand = createStripe()
-  went = []
   vi.stubEnv('STRIPE_SECRET_KEY', 'sk_test_1')
   vi.stubEnv('STRIPE_WEBHOOK_SECRET', 'whsec_test')
   // The page runs in Node here, so its journal is a file.
   vi.stubEnv('BILLONCE_JOURNAL', join(folder, 'page.sqlite'))
-  vi.stubGlobal('location', { origin: 'https://shop.example', assign: (url: string) => void went.push(url) })
-  vi.stubGlobal('elements', { submit: () => Promise.resolve({}) })
-  vi.stubGlobal('stripe', {
-    createConfirmationToken: () => Promise.resolve({ confirmationToken: { id: stand.token(card) } }),
-  })
 })
 
 afterEach(() => {
@@ -58,6 +44,12 @@ async function load(name: string, document: string, words: string, given: Readon
   return (await import(/* @vite-ignore */ path)) as unknown
 }
 
+/** Pays as a page does. checkout-pages.test.ts runs the documented pages. */
+function createPay(currency: string): (order: string, amount: number, paymentMethod?: string) => Promise<PaymentState> {
+  return (order, amount, paymentMethod) =>
+    createPaymentStore({ url: 'https://shop.example/billing', order }).pay({ amount, currency, paymentMethod })
+}
+
 function connect(handle: (request: Request) => Promise<Response>): void {
   vi.stubGlobal('fetch', async (url: string, init: RequestInit = {}) => {
     if (url.startsWith('https://api.stripe.com/')) return await stand.fetch(url, init)
@@ -66,7 +58,7 @@ function connect(handle: (request: Request) => Promise<Response>): void {
   })
 }
 
-test('the README example charges an order once', { timeout: 60_000 }, async () => {
+test("the README's backend charges an order once", { timeout: 60_000 }, async () => {
   const orders = join(folder, 'orders.sqlite')
   const database = new DatabaseSync(orders)
   database.exec(
@@ -76,17 +68,14 @@ test('the README example charges an order once', { timeout: 60_000 }, async () =
     readonly payments: StripePayments
   }
   connect(payments.handle)
-  const { pay } = (await load('page', 'README.md', 'createConfirmationToken')) as Page
+  const pay = createPay('usd')
 
-  card = 'pm_card_chargeDeclined'
-  expect(await pay('order-991', 4800)).toBe('Your card was declined.')
-  expect(await pay('order-991', 4700)).toContain('The price has changed')
-  expect(await pay('order-992', 10)).toContain('Please contact us')
-  card = 'pm_card_threeDSecure2Required'
-  expect(await pay('order-991', 4800)).toContain('only be charged once')
-  stand.answerCheck(went[0] ?? '', 'yes')
-  card = 'pm_card_visa'
-  expect(await pay('order-991', 4800)).toBe('Thank you! You paid $48.00.')
+  expect((await pay('order-991', 4800, 'pm_card_chargeDeclined')).code).toBe('declined')
+  expect((await pay('order-991', 4700, 'pm_card_visa')).code).toBe('price-changed')
+  expect((await pay('order-992', 10, 'pm_card_visa')).code).toBe('not-possible')
+  const state = await pay('order-991', 4800, 'pm_card_threeDSecure2Required')
+  stand.answerCheck(state.status === 'action-required' ? state.url : '', 'yes')
+  expect(await pay('order-991', 4800, 'pm_card_visa')).toMatchObject({ status: 'paid', amount: 4800 })
   expect(stand.ledger.charges).toMatchObject([{ amount: 4800 }])
   await expect.poll(() => database.prepare('SELECT paid FROM orders').get()).toEqual({ paid: 4800 })
   database.close()
@@ -108,31 +97,17 @@ test('the docs/stripe.md example charges an order once', { timeout: 60_000 }, as
     }
     const { GET } = (await load('backend', 'docs/stripe.md', 'stripePayments({', given)) as Backend
     connect(GET)
-    const { pay, cameBack, opened } = (await load('page', 'docs/stripe.md', 'cameBack')) as Page
-    const shown: string[] = []
-    await opened('order-991', (text) => void shown.push(text))
-    expect(shown).toEqual([])
+    const pay = createPay('eur')
 
-    card = 'pm_card_chargeDeclined'
-    expect(await pay('order-991', 5000)).toBe('Your payment was declined. Please try another card.')
-    expect(await pay('order-991', 4900)).toContain('The price has changed')
-    card = 'pm_card_threeDSecure2Required'
-    expect(await pay('order-991', 5000)).toContain('Please complete the payment')
-    stand.answerCheck(went[0] ?? '', 'no')
-    expect(await cameBack('order-991')).toContain("Your bank didn't confirm the payment.")
-    await pay('order-991', 5000)
-    stand.answerCheck(went[1] ?? '', 'yes')
-    const thanks = 'Thank you! You paid €50.00.'
-    expect(await cameBack('order-991')).toBe(thanks)
-    await opened('order-991', (text) => void shown.push(text))
-    expect(shown.at(-1)).toBe(thanks)
-    expect(await pay('order-991', 6000)).toBe(thanks)
+    expect((await pay('order-991', 5000, 'pm_card_chargeDeclined')).code).toBe('declined')
+    expect((await pay('order-991', 4900, 'pm_card_visa')).code).toBe('price-changed')
+    for (const _ of [1, 2])
+      expect(await pay('order-991', 5000, 'pm_card_visa')).toMatchObject({ status: 'paid', amount: 5000 })
     expect((await admin.query('SELECT paid FROM orders')).rows).toEqual([{ paid: 5000 }])
+    expect((await pay('order-992', 5000, 'pm_card_visa')).status).toBe('checking')
     expect(stand.ledger.charges).toMatchObject([{ amount: 5000 }])
-    expect(await pay('order-992', 5000)).toContain("We can't find this order")
-    expect(await cameBack('order-992')).toContain('only be charged once')
     await admin.query("INSERT INTO orders VALUES ('order-992', 0, null, 'abc', null, now())")
-    expect(await pay('order-992', 0)).toBe('Thank you!')
+    expect((await pay('order-992', 0)).status).toBe('paid')
     expect((await admin.query("SELECT paid FROM orders WHERE id = 'order-992'")).rows).toEqual([{ paid: 0 }])
 
     await load('usage', 'docs/stripe.md', 'recordUsage')
@@ -142,21 +117,3 @@ test('the docs/stripe.md example charges an order once', { timeout: 60_000 }, as
     await server.stop()
   }
 })
-
-test.each(['README.md', 'docs/stripe.md'])(
-  'the page example of %s pays without persistent storage, and catches errors',
-  async (document) => {
-    writeFileSync(join(folder, 'file'), '')
-    vi.stubEnv('BILLONCE_JOURNAL', join(folder, 'file/page.sqlite'))
-    const shop = openShop()
-    shop.orders.set('order-991', { amount: 5000, currency: document === 'README.md' ? 'usd' : 'eur' })
-    stand = shop.stripe
-    connect(shop.payments.handle)
-    const { pay } = (await load('page', document, 'createConfirmationToken')) as Page
-    card = 'pm_card_visa'
-    for (const _ of [1, 2]) expect(await pay('order-991', 5000)).toMatch(/You paid .50\.00/)
-    expect(stand.ledger.charges).toHaveLength(1)
-    vi.stubGlobal('elements', { submit: () => Promise.reject(new Error('Stripe.js is blocked.')) })
-    expect(await pay('order-991', 5000)).toContain('You can try again')
-  },
-)

@@ -1,0 +1,115 @@
+/** Runs the checkout pages of the README and docs/react.md against `stripePayments` and the fake Stripe. */
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { paymentMessages } from 'billonce/browser'
+import type { PaymentCode, PaymentState, PayParams } from 'billonce/browser'
+import { createElement, StrictMode } from 'react'
+import type { FunctionComponent } from 'react'
+import { afterEach, beforeEach, expect, onTestFinished, test, vi } from 'vitest'
+import { builtinEnvironments } from 'vitest/runtime'
+import type { Ref } from 'vue'
+import { openShop } from '../backend/stripe/shop.ts'
+import type { Shop } from '../backend/stripe/shop.ts'
+import { blocksOf, textOf } from './markdown.ts'
+
+// Not the file's environment, in which `import.meta.url` would not be a file. React DOM and Vue need it when they load.
+await builtinEnvironments.jsdom.setup(globalThis, {})
+const { createRoot } = await import('react-dom/client')
+const { createApp, h, ref } = await import('vue')
+
+let folder: string
+let shop: Shop
+let card: string
+
+beforeEach(() => {
+  // Inside the repository, so that `billonce` resolves by name.
+  mkdirSync('.cache', { recursive: true })
+  folder = mkdtempSync(join(process.cwd(), '.cache/pages-'))
+  shop = openShop()
+  vi.stubEnv('BILLONCE_JOURNAL', join(folder, 'page.sqlite'))
+  vi.stubGlobal('fetch', (url: string, init: RequestInit) => shop.payments.handle(new Request(url, init)))
+  vi.stubGlobal('PaymentElement', () => null)
+  vi.stubGlobal('elements', { submit: () => Promise.resolve(card ? {} : { error: {} }) })
+  vi.stubGlobal('stripe', {
+    createConfirmationToken: () => Promise.resolve({ confirmationToken: { id: shop.stripe.token(card) } }),
+  })
+  document.body.innerHTML = '<main></main>'
+})
+
+afterEach(() => {
+  vi.unstubAllGlobals()
+  vi.unstubAllEnvs()
+  rmSync(folder, { recursive: true })
+})
+
+async function load<Exports>(page: string, language: string, name: string): Promise<Exports> {
+  const block = blocksOf(textOf(page), language).find(({ code }) => code.includes(`function ${name}(`))
+  const path = join(folder, `${name}.${language}`)
+  writeFileSync(path, block?.code ?? expect.fail(`${page} has no ${name}.`))
+  return (await import(/* @vite-ignore */ path)) as Exports
+}
+
+const find = <Name extends 'main' | 'button' | 'a' | 'output'>(name: Name) => document.querySelector(name)!
+const expectMessage = (code: PaymentCode): Promise<void> =>
+  expect.poll(() => document.body.textContent, { timeout: 10_000 }).toContain(paymentMessages[code])
+
+/** Pays after an empty form and a decline, with 3-D Secure. */
+async function runCheckout(): Promise<void> {
+  vi.stubGlobal('createToken', (await load<{ createToken: unknown }>('README.md', 'ts', 'createToken')).createToken)
+  await expectMessage('unpaid')
+  for (const [next, code] of [
+    ['', 'no-payment-method'],
+    ['pm_card_chargeDeclined', 'declined'],
+    ['pm_card_threeDSecure2Required', 'action-required'],
+  ] as const) {
+    card = next
+    find('button').click()
+    await expectMessage(code)
+  }
+  shop.stripe.answerCheck(find('a').href, 'yes')
+  document.dispatchEvent(new Event('visibilitychange'))
+  await expectMessage('paid')
+  expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 4800 }])
+}
+
+test.each([
+  ['README.md', 'usd'],
+  ['docs/react.md', 'eur'],
+])('the React page of %s charges once', async (page, currency) => {
+  shop.orders.set(page, { amount: 4800, currency })
+  const { Pay } = await load<{ Pay: FunctionComponent<{ order: string; amount: number }> }>(page, 'tsx', 'Pay')
+  const root = createRoot(find('main'))
+  onTestFinished(() => root.unmount())
+  root.render(createElement(StrictMode, null, createElement(Pay, { order: page, amount: 4800 })))
+  await runCheckout()
+})
+
+test("the README's page without a framework charges once", async () => {
+  shop.orders.set('order-991', { amount: 4800, currency: 'usd' })
+  find('main').innerHTML = '<button></button><a></a><output></output>'
+  type Page = { mountCheckout: (...args: unknown[]) => () => void }
+  const { mountCheckout } = await load<Page>('README.md', 'ts', 'mountCheckout')
+  onTestFinished(mountCheckout('order-991', 4800, find('button'), find('a'), find('output')))
+  await runCheckout()
+  expect([find('button').disabled, find('a').hidden]).toEqual([true, true])
+})
+
+test('the Vue composable pays, and follows a change of the order', async () => {
+  type Page = { usePayment: (order: () => string) => { state: Ref<PaymentState>; pay: (params: PayParams) => unknown } }
+  const { usePayment } = await load<Page>('docs/react.md', 'ts', 'usePayment')
+  const order = ref('order-991')
+  const app = createApp({
+    setup() {
+      const { state, pay } = usePayment(() => order.value)
+      const onClick = () => pay({ amount: 5000, currency: 'eur', paymentMethod: 'pm_card_visa' })
+      return () => h('button', { onClick }, state.value.message)
+    },
+  })
+  app.mount(find('main'))
+  onTestFinished(() => app.unmount())
+  find('button').click()
+  await expectMessage('paid')
+  shop.orders.set('order-992', { amount: 5000, currency: 'eur' })
+  order.value = 'order-992'
+  await expectMessage('unpaid')
+})
