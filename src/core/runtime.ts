@@ -1,10 +1,9 @@
 /** The environment of a client: clocks, timers, randomness, page events and the transport. Tests inject their own. */
+import { isReactNative, POLYFILLS } from '#react-native'
 import { throwInvalid } from './errors.ts'
 import { createTransport, maySendTwice } from './transport/transport.ts'
 import type { Transport } from './transport/transport.ts'
 import { wakeListeners } from './wake.ts'
-
-export { wakeClients } from './wake.ts'
 
 export interface Runtime {
   /** Wall-clock time, for timestamps that outlive the process: key windows, leases, scheduled attempts. */
@@ -26,8 +25,8 @@ export interface Runtime {
   /** What `navigator.onLine` says. It can be wrong either way, so ask `Connectivity` instead. */
   isOnline(): boolean
   /**
-   * Runs the listener when the page becomes visible, resumes or comes online, or on `wakeClients()`, and returns a function that unsubscribes.
-   * `isRestored` is `true` if the page was restored from the back/forward cache.
+   * Runs the listener when the page becomes visible, resumes or comes online, or on `wakeClients()`. Returns a function
+   * that unsubscribes. `isRestored` is `true` if the page was restored from the back/forward cache.
    */
   onWake(listener: (isRestored: boolean) => void): () => void
   /** Whether this is a page whose `fetch` supports `keepalive`, so that requests can outlive the page. */
@@ -54,15 +53,9 @@ export interface Clock extends Pick<Runtime, 'nowMs' | 'monotonicMs' | 'sleep' |
 /** Globals that every call needs: for keys, timeouts, and decoding responses. */
 const REQUIRED_GLOBALS = ['AbortController', 'TextDecoder', 'TextEncoder', 'crypto', 'fetch'] as const
 
-/** Packages for the globals that React Native may lack. */
-const POLYFILLS: Readonly<Record<string, string>> = {
-  crypto: 'react-native-get-random-values',
-  TextDecoder: '@bacons/text-decoder',
-}
-
 /** Whether this is a page, one of its workers, or a React Native app. */
 export function isDevice(): boolean {
-  return !!globalThis.location || globalThis.navigator?.product === 'ReactNative'
+  return !!globalThis.location || isReactNative()
 }
 
 /**

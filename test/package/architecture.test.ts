@@ -31,6 +31,7 @@ const ALLOWED_IMPORTERS: Record<string, string[]> = {
   'csv-stringify': ['cli/'],
   'string-width': ['cli/'],
   '#default-store': ['core/client/'],
+  '#react-native': ['core/runtime.ts'],
   '#workerd': ['core/client/'],
   '#late-body': ['core/transport/'],
   billonce: ['cli/', 'testing/'],
