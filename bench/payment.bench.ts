@@ -29,9 +29,9 @@ const pool = new pg.Pool({ connectionString: server.url })
 const [sqlite, postgres] = [sqliteJournal({ path: join(folder, 'journal.sqlite') }), postgresJournal({ pool })]
 
 /** Both are recreated for each measurement. */
-let stand = createStripe()
+let fake = createStripe()
 let trips = { reads: 0, writes: 0 }
-const toStand = (async (url: string, init?: RequestInit) => await stand.fetch(url, init)) as typeof fetch
+const fetchFake = (async (url: string, init?: RequestInit) => await fake.fetch(url, init)) as typeof fetch
 
 function withCallCounter(journal: JournalStore): JournalStore {
   return new Proxy(journal, {
@@ -46,9 +46,10 @@ function withCallCounter(journal: JournalStore): JournalStore {
   })
 }
 
-function withJournal(journal: JournalStore): (id: string) => Promise<unknown> {
-  const order = { ...chairs, createdAt: new Date() }
-  const options = { scope: 'bench', secretKey: 'sk_test_1', returnUrl, fetch: toStand, order: () => order }
+function withJournal(journal: JournalStore, onPaid?: () => void): (id: string) => Promise<unknown> {
+  const order = () => ({ ...chairs, createdAt: new Date() })
+  const scope = onPaid ? 'with-callback' : 'bench'
+  const options = { scope, secretKey: 'sk_test_1', returnUrl, fetch: fetchFake, order, onPaid }
   const payments = stripePayments({ ...options, journal: withCallCounter(journal) })
   return async (operationId) => {
     const headers = { 'content-type': 'application/json', 'idempotency-key': operationId }
@@ -57,7 +58,7 @@ function withJournal(journal: JournalStore): (id: string) => Promise<unknown> {
   }
 }
 
-const { paymentIntents } = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(toStand) })
+const { paymentIntents } = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(fetchFake) })
 async function withFixedKey(id: string): Promise<unknown> {
   const intent = await paymentIntents.create(chairs, { idempotencyKey: id })
   const card = { payment_method: 'pm_card_visa', return_url: returnUrl }
@@ -68,6 +69,7 @@ const subjects = [
   { name: 'stripe, fixed key', pay: withFixedKey },
   { name: 'billonce, SQLite', pay: withJournal(sqlite) },
   { name: 'billonce, PostgreSQL', pay: withJournal(postgres) },
+  { name: 'the same, onPaid in a transaction', pay: withJournal(postgres, () => {}) },
 ].map((subject) => ({ ...subject, timesMs: CALLERS.map((): number[] => []), counts: [0] }))
 
 try {
@@ -75,7 +77,7 @@ try {
     for (const [column, callers] of CALLERS.entries()) {
       for (const subject of subjects) {
         progress(`round ${round} of ${ROUNDS}, ${callers} callers: ${subject.name}`)
-        stand = createStripe()
+        fake = createStripe()
         trips = { reads: 0, writes: 0 }
         let left = PAYMENTS
         const began = performance.now()
@@ -84,9 +86,10 @@ try {
         }
         await Promise.all(Array.from({ length: callers }, call))
         if (round > 0) subject.timesMs[column]?.push((performance.now() - began) / PAYMENTS)
-        assert.equal(stand.ledger.charges.length, PAYMENTS)
-        assert.ok(trips.writes <= 4 * PAYMENTS, 'A payment takes more than four writes.')
-        subject.counts = [stand.ledger.requests.length, trips.reads, trips.writes].map((all) => all / PAYMENTS)
+        assert.equal(fake.ledger.charges.length, PAYMENTS)
+        // One more write records, once, that the scope has an `onPaid`.
+        assert.ok(trips.writes <= 4 * PAYMENTS + 1, 'A payment takes more than four writes.')
+        subject.counts = [fake.ledger.requests.length, trips.reads, trips.writes].map((all) => all / PAYMENTS)
       }
     }
   }

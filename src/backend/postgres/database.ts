@@ -8,6 +8,8 @@ import type { TableNames } from './schema.ts'
 import { QueryScheduler } from './query-scheduler.ts'
 import type { PostgresPool, PostgresPoolClient, Query } from './pool.ts'
 import type { BatchHandler } from './query-scheduler.ts'
+import { buildStatements } from './statements.ts'
+import type { Statements } from './statements.ts'
 
 export interface DatabaseSettings {
   readonly names: TableNames
@@ -28,6 +30,7 @@ export class Database {
   readonly #scheduler: QueryScheduler
   readonly #connections: Connections<void>
   #isClosed = false
+  #transactionStatements: Statements | undefined
   /** When the journal was created. Set by `open`. */
   bornAtMs: number | undefined
   /** Maps a statement to the procedure call that replaces it. Set by `open`. */
@@ -37,6 +40,11 @@ export class Database {
     this.#settings = settings
     this.#scheduler = new QueryScheduler(settings)
     this.#connections = new Connections(settings.pool, () => this.#prepare())
+  }
+
+  /** The statements for a transaction that someone else commits. */
+  get transactionStatements(): Statements {
+    return (this.#transactionStatements ??= buildStatements(this.names, false))
   }
 
   get names(): TableNames {
@@ -70,13 +78,12 @@ export class Database {
 
   /** Runs `work` in a transaction on a pooled connection, and commits when it resolves. */
   async transaction<T>(work: (client: PostgresPoolClient) => Promise<T>): Promise<T> {
-    this.assertOpen()
+    await this.open()
     return await this.#connections.transaction(async (client) => {
       await client.query('BEGIN')
       const result = await work(client)
-      // In an aborted transaction, COMMIT silently rolls back. SELECT 1 throws instead.
-      await client.query('SELECT 1')
-      await client.query('COMMIT')
+      // In an aborted transaction, COMMIT silently rolls back. SELECT 1 throws instead, and COMMIT is skipped.
+      await client.query('SELECT 1; COMMIT')
       return result
     })
   }

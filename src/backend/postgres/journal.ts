@@ -11,7 +11,8 @@ import { buildMigrationScript, inspectDatabase, readTableNames } from './schema.
 import type { PostgresJournalPlace } from './schema.ts'
 import { buildStatements } from './statements.ts'
 import { guardTransaction } from './transaction-guard.ts'
-import { createTransactionJournal } from './transaction-journal.ts'
+import { bindJournal, createTransactionJournal } from './transaction-journal.ts'
+import { createTransactionQuery } from './transaction-query.ts'
 import { Poller } from './poller.ts'
 import { QueryScheduler } from './query-scheduler.ts'
 import type { PostgresPool } from './pool.ts'
@@ -108,7 +109,7 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
     transaction: (work) =>
       database.transaction(
         async (client) =>
-          await work(guardTransaction(client, 'savepoint'), await createTransactionJournal(client, database)),
+          await work(guardTransaction(client, 'savepoint'), bindJournal(createTransactionQuery(client), database)),
       ),
     // oxlint-disable-next-line typescript/require-await -- async turns a throw into a rejection
     async isGone(owner) {

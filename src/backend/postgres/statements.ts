@@ -211,6 +211,9 @@ export interface Statements {
 export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): Statements {
   const { setup, isSetUp, first, synchronous } = buildSetup(isOwn)
   const answer = (list: string): string => `SELECT ${synchronous} AS synchronous, ${NOW_MS} AS now_ms, ${list}`
+  const toPlaceholder = (column: Column, columns: readonly Column[]): string =>
+    `$${columns.indexOf(column) + first}::${COLUMN_TYPES[column]}`
+  const setupCondition = isOwn ? SETUP_CONDITION : 'true'
   const stored = joinColumns(STORED_COLUMNS, 'e.')
   const given = joinColumns(MUTABLE_COLUMNS.filter((column) => column !== 'key_id'))
   const half = (states: string): string =>
@@ -254,16 +257,16 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
       ${answer("(SELECT string_agg(key_id::text, ',') FROM done) AS keys")}`,
 
     // Fast paths for a single entry, because planning the two statements above takes longer than writing a row.
-    // `insertOne` only applies if the caller saw no entries. Both run in their own transaction. If they write nothing,
+    // `insertOne` only applies if the caller saw no entries. If they write nothing,
     // they return no row, and the caller falls back to the batch statement.
     insertOne: `INSERT INTO ${entries} (nth, ${joinColumns(ALL_COLUMNS)}) SELECT 1, ${ALL_COLUMNS.map((column) => toPlaceholder(column, ALL_COLUMNS)).join(', ')}
-      WHERE ${SETUP_CONDITION}
+      WHERE ${setupCondition}
         AND NOT EXISTS (SELECT FROM ${entries} WHERE name_id = ${toPlaceholder('name_id', ALL_COLUMNS)} AND subject_id = ${toPlaceholder('subject_id', ALL_COLUMNS)})
       ON CONFLICT DO NOTHING RETURNING ${NOW_MS} AS now_ms`,
     replaceOne: `UPDATE ${entries} SET ${MUTABLE_COLUMNS.slice(1)
       .map((column) => `${column} = ${toPlaceholder(column, MUTABLE_COLUMNS)}`)
       .join(', ')}
-      WHERE key_id = ${toPlaceholder('key_id', MUTABLE_COLUMNS)} AND version = ${toPlaceholder('version', MUTABLE_COLUMNS)} - 1 AND ${SETUP_CONDITION}
+      WHERE key_id = ${toPlaceholder('key_id', MUTABLE_COLUMNS)} AND version = ${toPlaceholder('version', MUTABLE_COLUMNS)} - 1 AND ${setupCondition}
       RETURNING ${NOW_MS} AS now_ms`,
 
     // Takes four arrays: the task number, and each entry's key ID, version and kind ID.
@@ -368,10 +371,6 @@ export function buildAfterCondition(placeId: string, id: string): string {
 }
 
 /** Returns a column's parameter placeholder. They start at `$2`, because `$1` is the lock timeout. */
-function toPlaceholder(column: Column, columns: readonly Column[]): string {
-  return `$${columns.indexOf(column) + 2}::${COLUMN_TYPES[column]}`
-}
-
 function joinColumns(columns: readonly Column[], alias = ''): string {
   return columns.map((column) => `${alias}${column}`).join(', ')
 }

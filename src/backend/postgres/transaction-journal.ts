@@ -8,7 +8,7 @@ import { selectConflicts, selectRowsById } from './batch-handlers.ts'
 import { createStoreMethods } from './store-methods.ts'
 import type { Executor } from './store-methods.ts'
 import { buildMetaQuery, postgresJournalError, readFormat } from './schema.ts'
-import { buildStatements, NOW_MS, toChangeArrays, toColumnArrays } from './statements.ts'
+import { NOW_MS, toChangeArrays, toColumnArrays } from './statements.ts'
 import type { Query, ResultRow } from './pool.ts'
 import { createTransactionQuery } from './transaction-query.ts'
 
@@ -25,9 +25,14 @@ const BEGAN_AT = 'transaction_timestamp()::text AS began_at'
 export async function createTransactionJournal(transaction: object, database: Database): Promise<JournalStore> {
   const query = createTransactionQuery(transaction)
   await assertUsable(query, database)
+  return bindJournal(query, database)
+}
+
+/** Binds the journal to a transaction without any check, because the journal has opened it on its own pool. */
+export function bindJournal(query: Query, database: Database): JournalStore {
   const { names, clock } = database
   return {
-    ...createStoreMethods(names, buildStatements(names, false), createTransactionExecutor(query, database)),
+    ...createStoreMethods(names, database.transactionStatements, createTransactionExecutor(query, database)),
     durable: true,
     clock: { atMs: (localMs) => clock.atMs(localMs), look: async () => {} },
     // oxlint-disable-next-line typescript/require-await -- the contract's promise
@@ -76,8 +81,7 @@ function createNoTransactionError(): InvalidInputError {
   )
 }
 
-function createTransactionExecutor(query: Query, { names }: Database): Executor {
-  const sql = buildStatements(names, false)
+function createTransactionExecutor(query: Query, { transactionStatements: sql }: Database): Executor {
   const selectRows = async (text: string, id: string): Promise<readonly ResultRow[]> =>
     (await selectRowsById(query, text, [id])).get(id) ?? []
   return {
@@ -87,8 +91,7 @@ function createTransactionExecutor(query: Query, { names }: Database): Executor 
       return (await selectConflicts(query, sql, [row])).get(row.key_id) ?? []
     },
     async replace(row) {
-      const [written] = await query(sql.replace, toChangeArrays([row]))
-      return written?.['keys'] === row.key_id
+      return (await query(sql.replaceOne, toChangeArrays([row]).flat())).length > 0
     },
     remove: () =>
       Promise.reject(

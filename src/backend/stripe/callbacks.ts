@@ -136,7 +136,9 @@ export class CallbackRunner {
     const { clock, closing } = this.#journal
     const attempt = async (): Promise<CallbackAttempt> => {
       try {
-        return { kind: 'done', isComplete: await this.#runAll(await this.#journal.reread(entry)) }
+        // A transaction begins with the "done" mark, which fails if the entry is out of date.
+        const current = this.#journal.store.transaction ? entry : await this.#journal.reread(entry)
+        return { kind: 'done', isComplete: await this.#runAll(current) }
       } catch (error) {
         return { kind: 'failed', error }
       }
@@ -161,10 +163,11 @@ export class CallbackRunner {
         if (due.name === 'onReversed' || (await this.#registry.has(due.name))) return true
       }
       const { version } = entry
-      if (journal.store.transaction) entry = await this.#runInTransaction(entry, due)
-      else if (await journal.isHeldByOther(entry)) return false
-      else if (this.#callbacks[due.name]) entry = await this.#runWithLease(entry, due)
-      // There is nothing to run, so no lease is needed.
+      const hasCallback = this.#callbacks[due.name] !== undefined
+      if (hasCallback && journal.store.transaction) entry = await this.#runInTransaction(entry, due)
+      else if (!journal.store.transaction && (await journal.isHeldByOther(entry))) return false
+      else if (hasCallback) entry = await this.#runWithLease(entry, due)
+      // There is nothing to run, so neither a transaction nor a lease is needed.
       else entry = await journal.tryChange(entry, due.markDone(journal.clock.nowMs()))
       if (entry.version === version) return false
     }
@@ -222,7 +225,6 @@ export class CallbackRunner {
   }
 
   async #invoke({ key }: JournalEntry, { name, run }: DueCallback, db: Db): Promise<true> {
-    if (!this.#callbacks[name]) return true
     const call = async (): Promise<true> => {
       await run(this.#callbacks, db)
       return true
