@@ -8,7 +8,7 @@ import type { JournalStore } from './store.ts'
 /** Creates a journal that rejects every call with an error that names a journal for this runtime. */
 export function defaultJournal(): JournalStore {
   const reject = (): Promise<never> => {
-    const message = `This runtime has no default journal, and requests are stored before they are sent. Set the journal option to ${suggestJournal()}.`
+    const message = `This runtime has no default journal, and requests are stored before they are sent. Set the journal option to ${suggestJournal()}. For tests there is memoryJournal().`
     return Promise.reject(new JournalUnavailableError(message, { fault: 'unavailable' }))
   }
   return {
@@ -37,5 +37,5 @@ function suggestJournal(): string {
   if (navigator?.userAgent === 'Cloudflare-Workers')
     return 'sqlJournal(d1Driver(env.DB)) or sqlJournal(durableObjectDriver(ctx.storage)) from billonce/stores/sql'
   if (navigator?.product === 'ReactNative') return 'sqlJournal(expoDriver(database)) from billonce/stores/sql'
-  return `sqliteJournal({ path }) from billonce/stores/sqlite in Node, indexedDbJournal() from billonce/stores/indexeddb in a browser, or ${turso}. For tests there is memoryJournal()`
+  return `sqliteJournal({ path }) from billonce/stores/sqlite in Node, indexedDbJournal() from billonce/stores/indexeddb in a browser, or ${turso}`
 }

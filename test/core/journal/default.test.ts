@@ -47,5 +47,5 @@ test.each([
   vi.stubGlobal(name, value)
   onTestFinished(() => void vi.unstubAllGlobals())
   const message = await missingJournal().countOpen().catch(String)
-  expect((message as string).match(/\w+Driver|sqliteJournal|indexedDbJournal|memoryJournal/g)).toEqual(drivers)
+  expect((message as string).match(/\w+Driver|sqliteJournal|indexedDbJournal/g)).toEqual(drivers)
 })

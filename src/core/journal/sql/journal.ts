@@ -1,6 +1,6 @@
 /** `billonce/stores/sql`: a journal in any SQLite database with an asynchronous driver, such as D1, Turso or a phone's. */
 import { JournalUnavailableError, mustBe } from '../../errors.ts'
-import { IS_OPEN } from '../sqlite/schema.ts'
+import { IS_OPEN } from '../sqlite-columns.ts'
 import type { JournalStore, OpenCount } from '../store.ts'
 import { Database } from './database.ts'
 import type { SqlDriver, SqlValue } from './drivers.ts'

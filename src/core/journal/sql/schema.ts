@@ -1,6 +1,6 @@
 /** The tables of `sqlJournal`. They may share a database with the application's, so all names have a prefix. */
 import { JournalUnavailableError } from '../../errors.ts'
-import { IS_OPEN } from '../sqlite/schema.ts'
+import { IS_OPEN } from '../sqlite-columns.ts'
 import type { Database, Row } from './database.ts'
 
 /** The format of the tables. It is stored in a row, because D1 and Turso do not let us set `user_version`. */

@@ -1,10 +1,11 @@
 /** The worker's read queries. */
 import type { SQLInputValue } from 'node:sqlite'
 import { isOpenState } from '../../model/entry.ts'
+import { COLUMNS, IS_OPEN } from '../sqlite-columns.ts'
 import { backUp } from './backup.ts'
 import type { JournalFile, SqliteRow } from './file.ts'
 import type { Conditions, PrunableTask, RawPage, ReadTask, Stored, Tasks } from './protocol.ts'
-import { BACKUP_FORMAT, COLUMNS, IS_OPEN } from './schema.ts'
+import { BACKUP_FORMAT } from './schema.ts'
 import { toStored } from './writes.ts'
 
 /** A table scan covers this many IDs at a time, and then lets queued writes run. */

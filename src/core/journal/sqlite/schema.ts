@@ -1,5 +1,5 @@
 /** The tables and indexes of the SQLite file. */
-import { OPEN_STATES } from '../../model/entry.ts'
+import { IS_OPEN } from '../sqlite-columns.ts'
 
 /** 'bill' in ASCII. A file with another application id is not a journal. */
 export const APPLICATION_ID = 0x62696c6c
@@ -7,26 +7,6 @@ export const APPLICATION_ID = 0x62696c6c
 export const FILE_FORMAT = 1
 /** Marks an unconfirmed backup. It is a format version, so that older releases reject the file too. */
 export const BACKUP_FORMAT = 1001
-
-/** The columns from which an entry is read, in the order of `Stored`. */
-export const STORED_COLUMNS: readonly string[] = [
-  'entry',
-  'endpoint',
-  'key',
-  'version',
-  'state',
-  'scope',
-  'kind',
-  'subject',
-  'operation_id',
-]
-export const COLUMNS: string = STORED_COLUMNS.join(', ')
-
-/**
- * The condition of the partial index on open entries. A query must repeat it for SQLite to use the index. It avoids IN,
- * for which SQLite would fill a temporary table on every write.
- */
-export const IS_OPEN: string = `(${OPEN_STATES.map((state) => `state = '${state}'`).join(' OR ')})`
 
 /**
  * IDs increase in insertion order, which pagination relies on. `entries_by_name` starts with the operation ID, the most

@@ -1,8 +1,8 @@
 /** The worker's write statements. group-commit.ts decides when they are committed. */
+import { COLUMNS, STORED_COLUMNS } from '../sqlite-columns.ts'
 import { confirmBackupFile } from './backup.ts'
 import type { JournalFile, SqliteRow } from './file.ts'
 import type { Row, Stored, Tasks, WriteTask } from './protocol.ts'
-import { COLUMNS, STORED_COLUMNS } from './schema.ts'
 
 const SAME_OPERATION = 'operation_id = ? AND kind = ? AND scope = ? AND subject IS ?'
 const OPERATION_EXISTS = `SELECT 1 FROM entries WHERE ${SAME_OPERATION}`
