@@ -206,8 +206,8 @@ class RequestHandler {
     const fault = front ?? back
     if (answer === 'crashed') entry.did = 'crashed'
     else if (fault) entry.faults.push(fault.name)
-    const delivery: Delivery = answer === 'crashed' ? { how: 'reset' } : deliveryOf(fault, answer)
-    entry.sent = sentOf(delivery)
+    const delivery: Delivery = answer === 'crashed' ? { how: 'reset' } : applyFault(fault, answer)
+    entry.sent = describeSent(delivery)
     return delivery
   }
 
@@ -269,7 +269,7 @@ class RequestHandler {
 }
 
 /** Converts a delivery to its ledger record. */
-export function sentOf(delivery: Delivery): Sent {
+export function describeSent(delivery: Delivery): Sent {
   return {
     how: delivery.how,
     ...('status' in delivery && delivery.how !== 'stalled' && { status: delivery.status, body: delivery.body }),
@@ -278,7 +278,7 @@ export function sentOf(delivery: Delivery): Sent {
 }
 
 /** Applies a `front` or `back` fault to a response. */
-export function deliveryOf(fault: ConcreteFault | undefined, answer: Reply): Delivery {
+export function applyFault(fault: ConcreteFault | undefined, answer: Reply): Delivery {
   switch (fault?.name) {
     case 'lose-request':
     case 'lose-reply':

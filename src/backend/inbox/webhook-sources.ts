@@ -71,13 +71,13 @@ export function standardWebhooks<E = JsonObject>(options: {
       // During secret rotation, the header has one signature for each secret.
       const signatures = valueOf('signature')
         .split(' ')
-        .filter((one) => one.startsWith('v1,'))
+        .filter((signature) => signature.startsWith('v1,'))
       if (signatures.length === 0) return rejectWebhook(explain, describeMissingHeader('webhook-signature'))
       const imported = await Promise.all(
         keys.map((key) => crypto.subtle.importKey('raw', key, HMAC, false, ['verify'])),
       )
       const checks = imported.flatMap((key) =>
-        signatures.map((one) => crypto.subtle.verify(HMAC, key, decodeBase64(one.slice(3)), signed)),
+        signatures.map((signature) => crypto.subtle.verify(HMAC, key, decodeBase64(signature.slice(3)), signed)),
       )
       if (!(await Promise.all(checks)).includes(true)) return rejectWebhook(explain, describeMismatch('secret'))
       const why = checkSignatureAge(Date.now() - Number(time) * 1000)
@@ -129,7 +129,7 @@ export function microsoftGraph<E = JsonObject>(options: {
   readonly clientState: string | readonly string[]
 }): EventSource<E> {
   const words = 'the secret of the subscription, or a list of them'
-  const secrets = [options.clientState].flat().map((one) => readSecret(one, 'clientState', /./, words))
+  const secrets = [options.clientState].flat().map((secret) => readSecret(secret, 'clientState', /./, words))
   mustBe(secrets.length > 0, 'clientState', words)
   let digests: ReadonlySet<string> | undefined
   return {
@@ -144,9 +144,12 @@ export function microsoftGraph<E = JsonObject>(options: {
       const all = body['value'] as readonly JsonValue[]
       digests ??= new Set(await Promise.all(secrets.map(hashSecret)))
       const right: JsonObject[] = []
-      for (const one of all) {
-        const state = isJsonObject(one) && typeof one['clientState'] === 'string' ? one['clientState'].trim() : ''
-        if (state !== '' && digests.has(await hashSecret(state))) right.push(one as JsonObject)
+      for (const notification of all) {
+        const state =
+          isJsonObject(notification) && typeof notification['clientState'] === 'string'
+            ? notification['clientState'].trim()
+            : ''
+        if (state !== '' && digests.has(await hashSecret(state))) right.push(notification as JsonObject)
       }
       if (right.length === 0)
         return rejectWebhook(explain, 'No notification has a known `clientState`. Pass the one of your subscription.')
@@ -155,10 +158,10 @@ export function microsoftGraph<E = JsonObject>(options: {
           `${all.length - right.length} of ${all.length} notifications of Microsoft Graph have an unknown clientState, and were left out. If the subscription is yours, add its secret to clientState.`,
         )
       const { validationTokens } = body
-      return right.map((one) => {
+      return right.map((notification) => {
         // Graph may omit the ID. A random one means that duplicates are not detected, but no notification is lost.
-        const id = parseId(one['id']) ?? crypto.randomUUID()
-        return { id, event: { id, ...one, ...(validationTokens ? { validationTokens } : {}) } as E }
+        const id = parseId(notification['id']) ?? crypto.randomUUID()
+        return { id, event: { id, ...notification, ...(validationTokens ? { validationTokens } : {}) } as E }
       })
     },
   }

@@ -42,10 +42,10 @@ export function createBatchHandlers(sql: Statements, database: Pick<Database, 'c
   }
   // If a backend is terminated while it waits for the synchronous standby, its rows become visible although a failover
   // would lose them. So after a lost response, wait for the standby again before reporting success.
-  const confirmed = <Ask, Answer>(of: BatchHandler<Ask, Answer>): BatchHandler<Ask, Answer> => ({
-    ...of,
+  const confirmed = <Ask, Answer>(handler: BatchHandler<Ask, Answer>): BatchHandler<Ask, Answer> => ({
+    ...handler,
     async run(query, asks, lockMs) {
-      const answers = await of.run(query, asks, lockMs)
+      const answers = await handler.run(query, asks, lockMs)
       if (asks.some(({ isInDoubt }) => isInDoubt)) await write(query, sql.confirm, lockMs, [])
       return answers
     },

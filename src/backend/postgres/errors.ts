@@ -83,7 +83,7 @@ export function classifyDriverError(error: unknown): Failure {
       cause,
     }
   }
-  const begins = (codes: readonly string[]): boolean => codes.some((one) => state.startsWith(one))
+  const begins = (codes: readonly string[]): boolean => codes.some((prefix) => state.startsWith(prefix))
   const [fault, text] = FAULT_BY_SQLSTATE[state] ??
     FAULT_BY_SQLSTATE[state.slice(0, 2)] ?? [
       'unavailable',

@@ -95,9 +95,9 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
     ...methods,
     durable: !settings.allowFsyncOff,
     clock: database.clock,
-    listDeliverable: (of, limit, after, taking) =>
-      taking ? leases.take(of, limit, after, taking) : methods.listDeliverable(of, limit, after),
-    listPrunable: (of, due, limit, after) => listPrunable((run) => database.run(run), sql, of, due, limit, after),
+    listDeliverable: (place, limit, after, taking) =>
+      taking ? leases.take(place, limit, after, taking) : methods.listDeliverable(place, limit, after),
+    listPrunable: (place, due, limit, after) => listPrunable((run) => database.run(run), sql, place, due, limit, after),
     watchDeliverable: ({ endpoint, scope }, kinds, onDeliverable) =>
       poller.watch({ endpoint, scope, kinds, onDeliverable }),
     watchScopes: (endpoint, kinds, onDeliverable) => poller.watch({ endpoint, kinds, onDeliverable }),

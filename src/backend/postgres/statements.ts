@@ -52,7 +52,7 @@ export function toKindId(kind: string): string {
 /** Formats the entries that the caller of `insert` has read, in the way that the SQL aggregates the stored ones. */
 export function formatSeen(seen: readonly Seen[]): string {
   return seen
-    .map((one) => `${toKeyId(one)}:${one.version}`)
+    .map((entry) => `${toKeyId(entry)}:${entry.version}`)
     .toSorted()
     .join(',')
 }

@@ -54,7 +54,7 @@ export function createStoreMethods(names: TableNames, sql: Statements, access: E
       for (let tries = 1; ; tries += 1) {
         const found = (await access.insert(ask))?.map(decodeRow)
         if (!found) return { inserted: true }
-        const isRepeat = formatSeen(found) !== ask.seen || found.some((one) => toKeyId(one) === ask.row.key_id)
+        const isRepeat = formatSeen(found) !== ask.seen || found.some((other) => toKeyId(other) === ask.row.key_id)
         if (isRepeat || tries === 4) return { inserted: false, found }
         // Neither the operation nor the key exists, so the conflict was on `id`: the sequence is behind. Retry once
         // before repairing it, because another process may just have pruned the conflicting entries.
@@ -65,9 +65,9 @@ export function createStoreMethods(names: TableNames, sql: Statements, access: E
     get: async (endpoint, key) => (await access.get(toKeyId({ endpoint, key }))).map(decodeRow)[0],
     getByKey: async (key) => (await access.ask((query) => query(sql.getByKey, [key]))).map(decodeRow),
     history: async (name) => (await access.history(toNameId(name))).map(decodeRow),
-    async listDeliverable(of, limit, after): Promise<Page> {
+    async listDeliverable(place, limit, after): Promise<Page> {
       const from = readCursor(after)
-      const rows = await access.ask((query) => query(sql.deliverable, [toPlaceId(of), from, limit + 1]))
+      const rows = await access.ask((query) => query(sql.deliverable, [toPlaceId(place), from, limit + 1]))
       return decodeRowPage(rows, limit)
     },
     async countOpen(): Promise<readonly OpenCount[]> {
@@ -90,14 +90,14 @@ export function createStoreMethods(names: TableNames, sql: Statements, access: E
 export async function listPrunable(
   ask: Executor['ask'],
   sql: Statements,
-  of: { readonly endpoint: string; readonly scope: string },
+  place: { readonly endpoint: string; readonly scope: string },
   { bodiesAtMs, namesAtMs }: Prunable,
   limit: number,
   after: string | undefined,
 ): Promise<Page> {
   const from = readPruneCursor(after)
   const [kinds, atMs] = [Object.keys(namesAtMs), Object.values(namesAtMs)]
-  const values = [toPlaceId(of), bodiesAtMs, kinds, atMs, ...from, limit + 1]
+  const values = [toPlaceId(place), bodiesAtMs, kinds, atMs, ...from, limit + 1]
   const rows = await ask((query) => query(sql.prunable, values))
   const { entries, unreadable } = decodeRowPage(rows, limit)
   const last = rows.length > limit ? rows[limit - 1] : undefined

@@ -32,7 +32,7 @@ export function readForm(value: unknown, path: string): FormValue {
   if (json !== value) return readForm(json, path)
   const fields = Object.entries(value)
   if (fields.length === 0 && !Array.isArray(value)) assertPlainObject(value, path)
-  return Object.fromEntries(fields.map(([name, one]) => [name, readForm(one, `${path}.${name}`)]))
+  return Object.fromEntries(fields.map(([name, item]) => [name, readForm(item, `${path}.${name}`)]))
 }
 
 /** Encodes the fields in insertion order. */
@@ -46,8 +46,8 @@ function encodePairs(name: string, value: FormValue | undefined): string[] {
   if (value === undefined) return []
   if (value === null) return [`${name}=`]
   if (typeof value !== 'object') return [`${name}=${percentEncode(String(value))}`]
-  return Object.entries(value).flatMap(([inner, one]: [string, FormValue | undefined]) =>
-    encodePairs(`${name}[${percentEncode(inner)}]`, one),
+  return Object.entries(value).flatMap(([inner, item]: [string, FormValue | undefined]) =>
+    encodePairs(`${name}[${percentEncode(inner)}]`, item),
   )
 }
 

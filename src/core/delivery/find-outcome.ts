@@ -63,19 +63,19 @@ export function buildOutcome(
  * 2. A succeeded revision, if this one is still deliverable, canceled, superseded, or rejected for one try only.
  * 3. A revision that may have taken effect, if this one was never sent or its rejection does not cover earlier tries.
  */
-export async function findDecidingRevision(journal: Journal, of: JournalEntry): Promise<JournalEntry | undefined> {
-  const revisions = await journal.findRevisions(of)
-  const isOfOneTry = of.state === 'rejected' && of.rejection.ofOneTry === true
-  const isStopped = of.state === 'canceled' || (of.state === 'unknown' && of.reason === 'superseded')
-  const isUnsent = of.state === 'pending' || of.state === 'canceled'
+export async function findDecidingRevision(journal: Journal, entry: JournalEntry): Promise<JournalEntry | undefined> {
+  const revisions = await journal.findRevisions(entry)
+  const isOfOneTry = entry.state === 'rejected' && entry.rejection.ofOneTry === true
+  const isStopped = entry.state === 'canceled' || (entry.state === 'unknown' && entry.reason === 'superseded')
+  const isUnsent = entry.state === 'pending' || entry.state === 'canceled'
   const mayHaveWorked = (other: JournalEntry): boolean =>
-    other.state === 'sending' || other.state === 'unknown' || (of.state !== 'pending' && other.state === 'accepted')
+    other.state === 'sending' || other.state === 'unknown' || (entry.state !== 'pending' && other.state === 'accepted')
   return (
     revisions.find((other) => other.contradiction !== null) ??
-    (isStopped || isOfOneTry || isDeliverable(of)
+    (isStopped || isOfOneTry || isDeliverable(entry)
       ? revisions.find((other) => other.state === 'succeeded')
       : undefined) ??
-    (isUnsent || (isOfOneTry && !of.rejection.behindKey) ? revisions.find(mayHaveWorked) : undefined)
+    (isUnsent || (isOfOneTry && !entry.rejection.behindKey) ? revisions.find(mayHaveWorked) : undefined)
   )
 }
 

@@ -136,7 +136,7 @@ export interface SharedJournal {
    * @returns a function that stops watching
    */
   watchDeliverable(
-    of: { readonly endpoint: string; readonly scope: string },
+    place: { readonly endpoint: string; readonly scope: string },
     kinds: () => readonly string[],
     onDeliverable: () => void,
   ): () => void
@@ -196,7 +196,7 @@ export interface JournalStore extends Partial<SharedJournal> {
    *   and leases each to one worker. This only saves traffic: `replace` decides who may send. Other journals ignore it
    */
   listDeliverable(
-    of: { readonly endpoint: string; readonly scope: string },
+    place: { readonly endpoint: string; readonly scope: string },
     limit: number,
     after?: Cursor,
     taking?: Taking,
@@ -221,7 +221,7 @@ export interface JournalStore extends Partial<SharedJournal> {
    * Without this method, pruning reads all final entries instead of only the due ones.
    */
   listPrunable?(
-    of: { readonly endpoint: string; readonly scope: string },
+    place: { readonly endpoint: string; readonly scope: string },
     due: Prunable,
     limit: number,
     after?: Cursor,
@@ -269,7 +269,7 @@ export function getPrunableFromMs(entry: JournalEntry): number | null {
 /** Whether the stored entries are exactly those that the caller of `insert` has read. */
 export function isUnchangedSinceRead(found: readonly JournalEntry[], seen: readonly Seen[]): boolean {
   const isSeen = (entry: JournalEntry): boolean =>
-    seen.some((one) => one.endpoint === entry.endpoint && one.key === entry.key && one.version === entry.version)
+    seen.some((read) => read.endpoint === entry.endpoint && read.key === entry.key && read.version === entry.version)
   return found.length === seen.length && found.every(isSeen)
 }
 

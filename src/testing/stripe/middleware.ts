@@ -5,7 +5,7 @@
 import type { ReceiverClock } from '../clock.ts'
 import type { ConcreteFault, FaultBook } from '../faults.ts'
 import { createLedger, type LedgerBook, type OpenRequest } from '../ledger.ts'
-import { deliveryOf, faultsIn, sentOf, withoutSecrets } from '../receiver.ts'
+import { applyFault, faultsIn, describeSent, withoutSecrets } from '../receiver.ts'
 import type { Delivery, IncomingRequest, Reply } from '../wire.ts'
 import { checkNames, parseForm, type Params } from './form.ts'
 import { DEFAULT_ACCOUNT, type Caller } from './payments.ts'
@@ -65,8 +65,8 @@ export class Middleware {
     const fault = front ?? back
     if (fault) entry.faults.push(fault.name)
     const delivery: Delivery =
-      reply === 'crashed' ? { how: 'reset' } : fault ? deliveryOf(fault, reply) : { how: 'reply', ...reply }
-    entry.sent = sentOf(delivery)
+      reply === 'crashed' ? { how: 'reset' } : fault ? applyFault(fault, reply) : { how: 'reply', ...reply }
+    entry.sent = describeSent(delivery)
     return delivery
   }
 

@@ -187,7 +187,7 @@ export function withIntent(revision: Revision, intent: Intent, account: string |
     terms,
     session,
     account,
-    tries: isSame ? revision.tries : revision.tries.map((one) => ({ ...one, savedCard: undefined })),
+    tries: isSame ? revision.tries : revision.tries.map((cardTry) => ({ ...cardTry, savedCard: undefined })),
     isNamed: intent.order !== '',
   }
 }

@@ -92,7 +92,9 @@ export function checkOrder(order: Order, nowMs: number): CheckedOrder {
   if (reserved !== undefined)
     throwInvalid(`order.stripe.${reserved}`, 'cannot be set: the intent is created without a card')
   const params = readForm(stripe, 'order.stripe') as FormFields
-  const captures = [params, ...listMethodOptions(params).map(([, one]) => one)].map((one) => one['capture_method'])
+  const captures = [params, ...listMethodOptions(params).map(([, fields]) => fields)].map(
+    (fields) => fields['capture_method'],
+  )
   mustBe(!captures.includes('manual'), 'order.stripe.capture_method', 'automatic: held money is not tracked')
   mustBe(params['confirmation_method'] !== 'manual', 'order.stripe.confirmation_method', 'automatic')
   mustBe(returnUrl === undefined || URL.canParse(returnUrl), 'order.returnUrl', 'an absolute URL')
@@ -131,8 +133,10 @@ export function tryCheckOrder(order: Order, nowMs: number): CheckedOrder | { rea
 /** The order as an off-session charge creates it: with the saved card, and without any request to save a card. */
 export function withSavedCard(order: CheckedOrder, token: string): CheckedOrder {
   const { setup_future_usage: usage, ...params } = order.params
-  const saving = listMethodOptions(params).filter(([, one]) => (one['setup_future_usage'] ?? 'none') !== 'none')
-  const cleaned = Object.fromEntries(saving.map(([method, one]) => [method, { ...one, setup_future_usage: undefined }]))
+  const saving = listMethodOptions(params).filter(([, fields]) => (fields['setup_future_usage'] ?? 'none') !== 'none')
+  const cleaned = Object.fromEntries(
+    saving.map(([method, fields]) => [method, { ...fields, setup_future_usage: undefined }]),
+  )
   const options = saving.length > 0 && {
     payment_method_options: { ...(params['payment_method_options'] as FormFields), ...cleaned },
   }
@@ -142,7 +146,7 @@ export function withSavedCard(order: CheckedOrder, token: string): CheckedOrder 
 
 export function listMethodOptions({ payment_method_options: options }: FormFields): (readonly [string, JsonObject])[] {
   const all = Object.entries(isJsonObject(options) ? options : {})
-  return all.flatMap(([method, one]) => (isJsonObject(one) ? [[method, one] as const] : []))
+  return all.flatMap(([method, fields]) => (isJsonObject(fields) ? [[method, fields] as const] : []))
 }
 
 /**

@@ -121,13 +121,13 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
   const outdated = listOpen(situation).find((revision) => revision !== current || !isUsable)
   const willConfirm = !outdated && isIn(current, 'open')
   const id = deriveTryId(card)
-  const own = current.tries.find((one) => one.id === id)
+  const own = current.tries.find((cardTry) => cardTry.id === id)
   const isStored = own && isLeasedToThisRun(own, situation) && own.lease.untilMs > nowMs + MIN_LEASE_MS
   if (!isStored || (willConfirm && !own.isSent)) {
     const savedCard = isUsable && isOffSession(card) && order.terms.amount > 0 ? card.token : undefined
-    const one = { id, savedCard, beganAtMs: nowMs, lease, isReleased: false, isSent: willConfirm || !!own?.isSent }
+    const cardTry = { id, savedCard, beganAtMs: nowMs, lease, isReleased: false, isSent: willConfirm || !!own?.isSent }
     const otherLease = current.lease && current.lease.untilMs > nowMs ? current.lease : null
-    return update({ ...withTry(current, one), lease: otherLease, lastTryAtMs: nowMs })
+    return update({ ...withTry(current, cardTry), lease: otherLease, lastTryAtMs: nowMs })
   }
 
   if (outdated) return replaceIntent(outdated, situation)
@@ -222,7 +222,9 @@ function answerOwnTry(situation: Situation, card: Card): Step | undefined {
 function reject(situation: Situation, code: 'price-changed' | 'not-possible'): Step {
   const terms = situation.request.order?.terms
   // Once the page has been told that the price changed, nobody may pay the old one.
-  const outdated = situation.revisions.find((one) => terms && isIn(one, 'draft', 'open') && !hasTerms(one, terms))
+  const outdated = situation.revisions.find(
+    (revision) => terms && isIn(revision, 'draft', 'open') && !hasTerms(revision, terms),
+  )
   if (isIn(outdated, 'open')) return cancelIntent(outdated, situation)
   if (outdated) return update(endRevision(outdated, 'not-created'))
   const action = code === 'not-possible' ? findAction(situation) : undefined
@@ -255,7 +257,9 @@ function answerNo(situation: Situation, answer: Answer | undefined): Step {
   // Record that our own try has failed, so that two declined calls do not wait for each other.
   const declineCode = situation.request.kind === 'pay' && answer && 'code' in answer ? answer.code : undefined
   for (const revision of declineCode === undefined ? [] : situation.revisions) {
-    const own = revision.tries.find((one) => one.id === getOwnTryId(situation) && one.declineCode === undefined)
+    const own = revision.tries.find(
+      (cardTry) => cardTry.id === getOwnTryId(situation) && cardTry.declineCode === undefined,
+    )
     if (own) return update(withTry(revision, { ...own, declineCode }))
   }
   return WAIT
@@ -330,7 +334,7 @@ function checkInBackground(situation: Situation, isPaid: boolean): Step {
   const latest = revisions.at(-1)
   const isStale =
     isIn(latest, 'draft') && latest.tries.length === 0 && nowMs - latest.entry.namedAtMs > MAX_DRAFT_AGE_MS
-  const hasWork = isStale || revisions.some(({ tries }) => tries.some((one) => isAbandoned(one, situation)))
+  const hasWork = isStale || revisions.some(({ tries }) => tries.some((cardTry) => isAbandoned(cardTry, situation)))
   if (hasWork && !isIn(latest, 'closed') && needsSearch(situation, 'no')) return SEARCH
   return isStale ? update(endRevision(latest, 'abandoned')) : (settleAbandonedTries(situation) ?? done)
 }

@@ -14,7 +14,7 @@ export function recordCreate({ revisions, stripe: { created } }: Situation): Ste
   const draft = revisions.find(({ entry, state }) => entry.key === created?.key && state.kind === 'draft')
   if (!created || !draft) return undefined
   const { result } = created
-  const endWith = (change: (one: Try) => Try): Step =>
+  const endWith = (change: (cardTry: Try) => Try): Step =>
     update(endRevision({ ...draft, tries: draft.tries.map(change) }, 'not-created'))
   // Stripe replays an error for a day, so after any error the next try needs a new revision with a new key.
   switch (result.kind) {
@@ -24,12 +24,14 @@ export function recordCreate({ revisions, stripe: { created } }: Situation): Ste
     }
     case 'card-rejected': {
       const card = created.savedCard
-      return endWith((one) => (card && one.savedCard === card ? { ...one, declineCode: NEW_CARD_NEEDED } : one))
+      return endWith((cardTry) =>
+        card && cardTry.savedCard === card ? { ...cardTry, declineCode: NEW_CARD_NEEDED } : cardTry,
+      )
     }
     case 'rejected':
-      return endWith((one) => ({ ...one, declineCode: 'not-possible' }))
+      return endWith((cardTry) => ({ ...cardTry, declineCode: 'not-possible' }))
     case 'failed':
-      return endWith((one) => one)
+      return endWith((cardTry) => cardTry)
     default:
       return undefined
   }
@@ -60,8 +62,10 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
     // A debit on the hosted page can begin and fail between two polls, and then only the session's status shows it.
     const hasFailed =
       (state.phase === 'processing' && situation.request.kind !== 'cancel') || intent.session?.status === 'complete'
-    const withCode = (one: Try): Try =>
-      one.isSent && isAbandoned(one, situation) ? { ...one, declineCode: one.declineCode ?? intent.declineCode } : one
+    const withCode = (cardTry: Try): Try =>
+      cardTry.isSent && isAbandoned(cardTry, situation)
+        ? { ...cardTry, declineCode: cardTry.declineCode ?? intent.declineCode }
+        : cardTry
     const next = { ...revision, tries: tries.map(withCode), failures: hasFailed ? withFailure : failures }
     return update(endRevision(next, 'canceled'))
   }
@@ -72,7 +76,10 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   if (state.phase !== 'processing') return inPhase('unpaid')
   // Older versions mark a saved card as processing before they confirm it.
   if (hasLegacyTry(revision, situation.nowMs)) return undefined
-  return inPhase('unpaid', { failures: withFailure, tries: tries.filter((one) => !isAbandoned(one, situation)) })
+  return inPhase('unpaid', {
+    failures: withFailure,
+    tries: tries.filter((cardTry) => !isAbandoned(cardTry, situation)),
+  })
 }
 
 /** A payment ends every open try, and makes a due `onFailed` pointless. */

@@ -82,7 +82,9 @@ export class OrderRun {
     this.order.discard()
     for (const revision of this.order.revisions) {
       if (!revision.tries.some(({ lease }) => lease.owner === this.#owner)) continue
-      const tries = revision.tries.map((one) => (one.lease.owner === this.#owner ? { ...one, isReleased: true } : one))
+      const tries = revision.tries.map((cardTry) =>
+        cardTry.lease.owner === this.#owner ? { ...cardTry, isReleased: true } : cardTry,
+      )
       if ((await this.order.stage({ ...revision, tries })) === 'current') await this.order.flush()
     }
   }

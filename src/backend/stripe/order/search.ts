@@ -64,7 +64,7 @@ export class IntentSearch {
         const isUnused =
           account !== undefined &&
           account !== asked &&
-          !revisions.some((one) => one.account === account && hadIntent(one))
+          !revisions.some((revision) => revision.account === account && hadIntent(revision))
         if (isUnused && error instanceof SecretKeyError && error.isForbidden) return []
         throw error
       })

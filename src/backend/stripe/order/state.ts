@@ -219,7 +219,7 @@ function decodeState(entry: JournalEntry): RevisionState {
       // Only a receipt that came from a person repeats its ID.
       return { kind: 'id' in entry.receipt.reply ? 'overruled' : 'fulfilled', payment: decodePayment(entry.receipt) }
     case 'rejected': {
-      const reason = END_REASONS.find((one) => one === entry.rejection.code)
+      const reason = END_REASONS.find((known) => known === entry.rejection.code)
       return reason ? { kind: 'ended', reason } : { kind: 'overruled', payment: undefined }
     }
     case 'canceled':
@@ -228,7 +228,7 @@ function decodeState(entry: JournalEntry): RevisionState {
         ? { kind: 'ended', reason: 'withdrawn' }
         : { kind: 'closed' }
     default: {
-      const reason = END_REASONS.find((one) => one === entry.expected['ended'])
+      const reason = END_REASONS.find((known) => known === entry.expected['ended'])
       return reason ? { kind: 'ended', reason } : { kind: 'draft' }
     }
   }
@@ -287,9 +287,9 @@ function decodeTries(entry: JournalEntry, state: RevisionState): readonly Try[] 
   const { attempts, claim, request } = entry
   const stored = attempts.flatMap((attempt: StoredTry) => attempt.try ?? [])
   // Version 0.2.0 removes the body once it has reported a saved card as declined. That "no" is final here too.
-  if (state.kind === 'open' && request.body === null) return stored.filter((one) => !isSavedCardDue(one))
+  if (state.kind === 'open' && request.body === null) return stored.filter((cardTry) => !isSavedCardDue(cardTry))
   const savedCard = findSavedCard(request.body)
-  if (savedCard === undefined || stored.some((one) => one.savedCard === savedCard)) return stored
+  if (savedCard === undefined || stored.some((cardTry) => cardTry.savedCard === savedCard)) return stored
   // An older version began this try, and left only the card in the body. Once the intent is stored (version 2 of the
   // entry), it holds a lease until its caller has an answer.
   const isUnanswered = claim !== null || entry.version - entry.evidence.length <= 2
@@ -404,15 +404,20 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
   }
   const remembered = { ...expected, account, ...flags } as JsonObject
   // Older versions report no "no" while a lease lasts.
-  const tryLease = tries.findLast((one) => one.declineCode === undefined && one.isSent)?.lease
+  const tryLease = tries.findLast((cardTry) => cardTry.declineCode === undefined && cardTry.isSent)?.lease
   return {
     ...getEntryBase(entry),
     version: entry.version + 1,
     request: { ...entry.request, headers: accountHeaders(account), body },
     fingerprint: createFingerprint(remembered, Object.keys(remembered)),
     expected,
-    attempts: tries.map((one, index): StoredTry => {
-      return { number: index + 1, beganAtMs: one.beganAtMs, result: one.isSent ? 'unrecorded' : 'not-sent', try: one }
+    attempts: tries.map((cardTry, index): StoredTry => {
+      return {
+        number: index + 1,
+        beganAtMs: cardTry.beganAtMs,
+        result: cardTry.isSent ? 'unrecorded' : 'not-sent',
+        try: cardTry,
+      }
     }),
     claim: revision.lease ?? tryLease ?? null,
     lastAmbiguousAtMs: revision.lastTryAtMs,

@@ -52,7 +52,8 @@ export class StoredOrder {
 
   /** Checks that no other process has written since the last `load`. */
   async verify(): Promise<WriteResult> {
-    const versions = (entries: readonly JournalEntry[]): string => entries.map((one) => one.key + one.version).join()
+    const versions = (entries: readonly JournalEntry[]): string =>
+      entries.map((entry) => entry.key + entry.version).join()
     return versions(await this.#read()) === versions(this.#entries) ? 'current' : 'stale'
   }
 

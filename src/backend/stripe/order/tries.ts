@@ -13,28 +13,28 @@ export function getOwnTryId({ request }: Situation): string | undefined {
   return 'card' in request ? deriveTryId(request.card) : undefined
 }
 
-export function isLeasedToThisRun(one: Try, { lease }: Situation): boolean {
-  return one.lease.owner === lease.owner
+export function isLeasedToThisRun(cardTry: Try, { lease }: Situation): boolean {
+  return cardTry.lease.owner === lease.owner
 }
 
 /** Whether another call is working on the try right now. */
-function isAttended(one: Try, situation: Situation): boolean {
-  const { lease, isReleased } = one
+function isAttended(cardTry: Try, situation: Situation): boolean {
+  const { lease, isReleased } = cardTry
   const isValid = !isReleased && lease.untilMs > situation.nowMs && !situation.deadOwners.has(lease.owner)
-  return isValid && !isLeasedToThisRun(one, situation)
+  return isValid && !isLeasedToThisRun(cardTry, situation)
 }
 
 /** Whether no caller will come for the result. A page repeats its request by itself, so it gets the whole lease. */
-export function isAbandoned(one: Try, situation: Situation): boolean {
-  if (isLeasedToThisRun(one, situation)) return situation.request.kind === 'resume'
-  return one.savedCard === undefined ? one.lease.untilMs <= situation.nowMs : !isAttended(one, situation)
+export function isAbandoned(cardTry: Try, situation: Situation): boolean {
+  if (isLeasedToThisRun(cardTry, situation)) return situation.request.kind === 'resume'
+  return cardTry.savedCard === undefined ? cardTry.lease.untilMs <= situation.nowMs : !isAttended(cardTry, situation)
 }
 
 /** The stored tries, without the one that this run is paying with. */
-export function listOtherTries(situation: Situation): { readonly revision: Revision; readonly one: Try }[] {
+export function listOtherTries(situation: Situation): { readonly revision: Revision; readonly cardTry: Try }[] {
   const ownId = situation.request.kind === 'pay' ? getOwnTryId(situation) : undefined
   return situation.revisions.flatMap((revision) =>
-    revision.tries.filter(({ id }) => id !== ownId).map((one) => ({ revision, one })),
+    revision.tries.filter(({ id }) => id !== ownId).map((cardTry) => ({ revision, cardTry })),
   )
 }
 
@@ -47,33 +47,35 @@ export function hasLegacyTry({ state, lease, failures }: Revision, nowMs: number
 export function hasRunningTry(situation: Situation): boolean {
   return (
     situation.revisions.some((revision) => hasLegacyTry(revision, situation.nowMs)) ||
-    listOtherTries(situation).some(({ one }) => one.declineCode === undefined && isAttended(one, situation))
+    listOtherTries(situation).some(({ cardTry }) => cardTry.declineCode === undefined && isAttended(cardTry, situation))
   )
 }
 
 /** Whether another try could still move money without a new call: its confirm is unresolved, or its saved card is due. */
 export function hasUnresolvedTry(situation: Situation): boolean {
   return listOtherTries(situation).some(
-    ({ revision, one }) =>
-      isIn(revision, 'draft', 'open') && one.declineCode === undefined && (one.isSent || one.savedCard !== undefined),
+    ({ revision, cardTry }) =>
+      isIn(revision, 'draft', 'open') &&
+      cardTry.declineCode === undefined &&
+      (cardTry.isSent || cardTry.savedCard !== undefined),
   )
 }
 
 /** Adds the try, or replaces the one with the same ID. */
-export function withTry(revision: Revision, one: Try): Revision {
-  return { ...revision, tries: [...revision.tries.filter(({ id }) => id !== one.id), one] }
+export function withTry(revision: Revision, cardTry: Try): Revision {
+  return { ...revision, tries: [...revision.tries.filter(({ id }) => id !== cardTry.id), cardTry] }
 }
 
 export function withoutTry(revision: Revision, { id, savedCard }: Try): Revision {
-  const next = { ...revision, tries: revision.tries.filter((one) => one.id !== id) }
+  const next = { ...revision, tries: revision.tries.filter((cardTry) => cardTry.id !== id) }
   // A draft's request cannot change under its key, and an older version would charge the card in it. So the draft ends.
   const isInDraft = isIn(revision, 'draft') && savedCard && savedCard === findSavedCard(revision.entry.request.body)
   return isInDraft ? endRevision(next, 'not-created') : next
 }
 
 /** Turns an abandoned try into a due `onFailed`. */
-export function failTry(revision: Revision, one: Try, code: string): Revision {
-  const next = { ...withoutTry(revision, one), failures: [...revision.failures, code] }
+export function failTry(revision: Revision, cardTry: Try, code: string): Revision {
+  const next = { ...withoutTry(revision, cardTry), failures: [...revision.failures, code] }
   return isIn(next, 'draft') ? endRevision(next, 'not-created') : next
 }
 

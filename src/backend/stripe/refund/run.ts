@@ -29,12 +29,12 @@ export interface RefundContext {
 /** Sends the refund at most once, and records what Stripe says about it. */
 export async function runRefundPass(
   { journal, stripe, onError }: RefundContext,
-  of: JournalEntry,
+  stored: JournalEntry,
   { hasCaller = false, knownId }: { readonly hasCaller?: boolean; readonly knownId?: string } = {},
 ): Promise<Pass<undefined>> {
   const { clock, closing } = journal
-  const account = getAccount(of)
-  let refund = decodeRefund(await journal.reread(of, { entry: of, sentByThisCall: of.attemptsBegun > 0 }))
+  const account = getAccount(stored)
+  let refund = decodeRefund(await journal.reread(stored, { entry: stored, sentByThisCall: stored.attemptsBegun > 0 }))
   let facts: RefundFacts = { knownId }
   /** @returns `false` if another process was faster; then `refund` is that process's version */
   const store = async (next: StoredRefund): Promise<boolean> => {
@@ -50,31 +50,33 @@ export async function runRefundPass(
   for (let steps = 0; steps < MAX_STEPS; steps += 1) {
     const step = nextRefundStep(refund, facts, hasCaller, clock.nowMs())
     if (step.kind === 'retrieve') {
-      const reply = await stripe.get(account, `${of.request.path}/${encodeURIComponent(step.id)}`)
+      const reply = await stripe.get(account, `${stored.request.path}/${encodeURIComponent(step.id)}`)
       const current = reply.kind === 'http' && reply.status === 200 && parseReversal(parseReceived(reply.body))
       if (!current) break
       facts = { current }
     } else if (step.kind === 'list') {
       const notListedAtMs = clock.nowMs()
-      const list = await stripe.list(account, of.request.path, { payment_intent: refund.intentId })
+      const list = await stripe.list(account, stored.request.path, { payment_intent: refund.intentId })
       if (list.kind !== 'complete') break
-      const ours = list.items.find((item) => getString(getField(item, 'metadata'), REFUND_METADATA.key) === of.key)
+      const ours = list.items.find((item) => getString(getField(item, 'metadata'), REFUND_METADATA.key) === stored.key)
       const current = parseReversal(ours)
       if (ours !== undefined && !current) break
       facts = { ...facts, current, notListedAtMs }
     } else if (step.kind === 'send') {
       if (!(await store(step.refund))) continue
       const mayLeave = (): boolean => !closing.aborted && clock.nowMs() - step.listedAtMs < MAX_LIST_AGE_MS
-      const reply = await stripe.send({ ...of.request, body: step.body }, mayLeave).catch(async (error: unknown) => {
-        if (error instanceof SecretKeyError) await store(withoutLastAttempt(refund))
-        throw error
-      })
+      const reply = await stripe
+        .send({ ...stored.request, body: step.body }, mayLeave)
+        .catch(async (error: unknown) => {
+          if (error instanceof SecretKeyError) await store(withoutLastAttempt(refund))
+          throw error
+        })
       const result = parseRefundResponse(reply)
       if (result.kind !== 'made') facts = { result }
       else facts = result.isReplay ? { knownId: result.refund.id } : { current: result.refund }
     } else {
       if (step.refund && !(await store(step.refund))) continue
-      if (step.error !== undefined) onError(new Error(step.error), of.operationId)
+      if (step.error !== undefined) onError(new Error(step.error), stored.operationId)
       return step.kind === 'done' ? { kind: 'done', value: undefined } : { kind: 'unclear' }
     }
   }
