@@ -6,13 +6,13 @@
  * 2. A new intent or session follows only after Stripe has reported that the old one can never be paid.
  * 3. "Not paid" is reported only when no try can move money any more.
  */
-import { describeOperation, UnreachableError } from '../../../core/errors.ts'
-import { toCanonicalJson } from '../../../core/model/canonical-json.ts'
+import { UnreachableError } from '../../../core/errors.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
-import type { Answer, Payment } from '../answer.ts'
+import type { Answer } from '../answer.ts'
 import { judgeConfirm, NEW_CARD_NEEDED, toAnswer } from '../intent.ts'
 import { settleAbandonedTries } from './abandoned-tries.ts'
-import { hasTerms, toTerms } from './adopt.ts'
+import { hasTerms } from './adopt.ts'
+import { answerPaid } from './answer-paid.ts'
 import { cancelIntent } from './cancel-intent.ts'
 import { deriveTryId, isOffSession, isSavingCard } from './card.ts'
 import type { Card } from './card.ts'
@@ -23,7 +23,7 @@ import { recordCreate, recordIntents, recordPayment } from './observe.ts'
 import { canJournalVouch, findCreatedAtMs, needsSearch, recover } from './recovery.ts'
 import { SEARCH, toRef, update, WAIT } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { digest, findPaid, FREE_PAYMENT_ID, isIn } from './state.ts'
+import { findPaid, FREE_PAYMENT_ID, isIn } from './state.ts'
 import type { Revision, RevisionIn, Terms } from './state.ts'
 import {
   endRevision,
@@ -54,8 +54,6 @@ const CHECKING: Answer = { status: 'checking' }
 const CANCELED: Answer = { status: 'refused', code: 'canceled' }
 const NOT_POSSIBLE: Answer = { status: 'refused', code: 'not-possible' }
 const TOO_MANY_TRIES: Answer = { status: 'refused', code: 'too-many-tries' }
-const OTHER_PAYMENT: Answer = { status: 'refused', code: 'other-payment' }
-const REUSED_ID_ADVICE = 'Was this order number used before? Nothing was charged again. Give the new order another ID.'
 
 export function nextStep(situation: Situation): Step {
   const step =
@@ -274,40 +272,6 @@ function describeUnpaid(situation: Situation): Answer | undefined {
 function findAction(situation: Situation): Step | undefined {
   const action = listOpenAnswers(situation).find(({ status }) => status === 'requires-action')
   return action && finish(situation, action)
-}
-
-/** Order numbers repeat after a move to a new database, so a payment counts only if it can be meant for this order. */
-function answerPaid(situation: Situation, revision: Revision, { id, amount, currency }: Payment): Step {
-  const { request } = situation
-  // Only `onPaid` gets the session's details, because they are not kept after it has run.
-  const payment = { id, amount, currency }
-  const asked = request.order?.terms
-  if (request.kind === 'checkout' || revision.session) {
-    // Amounts say nothing here: a session's total is unknown in advance, and a large discount is no other order.
-    const askedCustomer = request.kind === 'checkout' ? request.checkout.customer : asked?.customer
-    const { customer } = revision.session ?? revision.terms ?? {}
-    const paidDigest = customer === undefined ? revision.entry.fingerprint['customer'] : digest(customer)
-    if (!askedCustomer || !paidDigest || paidDigest === digest(askedCustomer))
-      return finish(situation, { status: 'paid', payment })
-    const error = `${describeOperation(revision.entry)} was paid by another customer, with ${id}. ${REUSED_ID_ADVICE}`
-    return finish(situation, OTHER_PAYMENT, error)
-  }
-  if (!asked || isIn(revision, 'overruled')) return finish(situation, { status: 'paid', payment })
-  let paid = { ...revision.terms, amount: payment.amount, currency: payment.currency }
-  if (payment.amount === undefined && payment.id.startsWith('pi_')) {
-    // The entry was pruned, but Stripe still knows the payment.
-    const intent = situation.stripe.intents.get(payment.id)
-    if (!intent) return { kind: 'retrieve', ref: { intentId: payment.id, account: asked.account } }
-    paid = toTerms(intent, undefined)
-  }
-  // A guest who has signed in since is not another customer.
-  const isOtherCustomer = paid.customer && asked.customer && paid.customer !== asked.customer
-  const isComparable = paid.currency === asked.currency || paid.amount === 0
-  if (!isOtherCustomer && !(isComparable && Number(paid.amount) * 2 < asked.amount))
-    return finish(situation, { status: 'paid', payment })
-  const [was, is] = [paid, asked].map(({ amount = null, currency = null }) => toCanonicalJson([amount, currency]))
-  const error = `${describeOperation(revision.entry)}: ${was} was paid by ${payment.id}, and ${is} is asked for. ${REUSED_ID_ADVICE}`
-  return finish(situation, OTHER_PAYMENT, error)
 }
 
 /** Stripe rejects the secret key. That is a "no" only if neither an earlier try nor a lost journal can have paid. */

@@ -40,11 +40,14 @@ export async function runRefundPass(
   const store = async (next: StoredRefund): Promise<boolean> => {
     const { entry } = refund
     const encoded = encodeRefund(next, clock.nowMs())
-    const stored = await journal.tryChange(entry, encoded, 'record', { entry, sentByThisCall: entry.attemptsBegun > 0 })
-    refund = decodeRefund(stored)
+    const written = await journal.tryChange(entry, encoded, 'record', {
+      entry,
+      sentByThisCall: entry.attemptsBegun > 0,
+    })
+    refund = decodeRefund(written)
     // The response to our request still holds. A status may be older than what the other process has stored.
-    if (stored !== encoded) facts = { knownId: facts.current?.id ?? facts.knownId, result: facts.result }
-    return stored === encoded
+    if (written !== encoded) facts = { knownId: facts.current?.id ?? facts.knownId, result: facts.result }
+    return written === encoded
   }
 
   for (let steps = 0; steps < MAX_STEPS; steps += 1) {
