@@ -78,7 +78,7 @@ export function listProblems(entry: JournalEntry, revisions: readonly JournalEnt
   const { contradiction, namedAtMs } = entry
   if (contradiction) {
     const detail = contradiction.receipt?.id ?? contradiction.word
-    return [{ reason: 'contradicted', detail, sinceMs: contradiction.atMs }]
+    return [{ reason: isSecondPayment(entry) ? 'paid-twice' : 'contradicted', detail, sinceMs: contradiction.atMs }]
   }
   if (entry.state === 'unknown') return [{ reason: 'unknown', detail: entry.reason, sinceMs: namedAtMs }]
   if (entry.state === 'succeeded') return listSecondPayments(entry, revisions)
@@ -120,10 +120,16 @@ function listSecondPayments(
   entry: JournalEntry & { state: 'succeeded' },
   revisions: readonly JournalEntry[],
 ): Problem[] {
+  // Such a revision raises the alert itself. Older versions do not mark it, and may clear its contradiction.
+  if (revisions.some((other) => isSecondPayment(other) && (other.contradiction ?? other.notes?.acknowledged))) return []
   const earlier = revisions.filter(({ revision }) => revision < entry.revision).map(findPaymentId)
   const id = earlier.length > 0 ? findPaymentId(entry) : undefined
   const other = earlier.find((one) => one !== undefined && one !== id)
   return id && other ? [{ reason: 'paid-twice', detail: `${other}, ${id}`, sinceMs: entry.settledAtMs }] : []
+}
+
+function isSecondPayment(entry: JournalEntry): boolean {
+  return isOrderEntry(entry) && decodeRevision(entry).isSecondPayment
 }
 
 function findPaymentId(entry: JournalEntry): string | undefined {

@@ -154,7 +154,7 @@ export async function acknowledgeAlert(
     if (entry.notes?.acknowledged?.some(isSame)) return true
     const revisions = await readRevisions(store, entry)
     if (!listProblems(entry, revisions).some(isSame)) return false
-    if (await store.replace(addAcknowledgment(entry, revisions, { ...record, atMs }))) return true
+    if (await store.replace(addAcknowledgment(entry, { ...record, atMs }))) return true
     lostVersion = entry.version
   }
 }
@@ -194,29 +194,22 @@ function isJustRejected(entry: JournalEntry, nowMs: number): boolean {
 }
 
 /** The next version of the entry. */
-function addAcknowledgment(
-  entry: JournalEntry,
-  revisions: readonly JournalEntry[],
-  record: Acknowledgment,
-): JournalEntry {
-  const { reason } = record
+function addAcknowledgment(entry: JournalEntry, record: Acknowledgment): JournalEntry {
+  const isAboutRejection = record.reason === 'rejected' || record.reason === 'refund-failed'
   const acknowledged = [...(entry.notes?.acknowledged ?? []), record]
-  let next = toNextVersion(entry)
-  // Evidence cannot decide about an order, so the acknowledgment ends its contradiction, which is an unexpected payment.
-  if (reason === 'contradicted' && isOrderEntry(entry)) {
-    next = { ...next, contradiction: null }
-    const second = listProblems(next, revisions).find((problem) => problem.reason === 'paid-twice')
-    if (second) acknowledged.push({ ...record, reason: second.reason, sinceMs: second.sinceMs })
+  return {
+    ...toNextVersion(entry),
+    // Evidence cannot decide about an order, so the acknowledgment ends its contradiction, which is an unexpected payment.
+    contradiction: isOrderEntry(entry) ? null : entry.contradiction,
+    notes: { ...entry.notes, ...(isAboutRejection && { unseen: undefined }), acknowledged },
   }
-  const isAboutRejection = reason === 'rejected' || reason === 'refund-failed'
-  return { ...next, notes: { ...entry.notes, ...(isAboutRejection && { unseen: undefined }), acknowledged } }
 }
 
 /** A try that 0.1.0 or 0.2.0 began is recognized by the entry's version, so it is stored before that changes. */
 function toNextVersion(entry: JournalEntry): JournalEntry {
   const revision = isOrderEntry(entry) ? decodeRevision(entry) : undefined
   if (revision?.state.kind !== 'open' || revision.tries.length === 0) return { ...entry, version: entry.version + 1 }
-  return { ...encodeRevision(revision, entry.highestWallMs), contradiction: entry.contradiction }
+  return encodeRevision(revision, entry.highestWallMs)
 }
 
 function toEntryAlert(entry: JournalEntry, problem: Problem): EntryAlert {

@@ -23,6 +23,7 @@ import {
   THREE_D_SECURE,
   VISA,
 } from '../backend/stripe/guarantees/actions.ts'
+import { HostedShop } from '../backend/stripe/checkout/hosted-shop.ts'
 import { chairs, entryOf, openShop } from '../backend/stripe/shop.ts'
 import type { Shop } from '../backend/stripe/shop.ts'
 import { backUp, createJournal, restore } from '../backend/stripe/simulation/database.ts'
@@ -113,7 +114,7 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
   ],
   [
     'an order is paid twice after a restored backup',
-    expect.stringMatching(/^(paid-twice|contradicted): pi_/),
+    expect.stringMatching(/^paid-twice: pi_/),
     async (shop) => {
       const backup = await backUp(shop.journal)
       await postCharge(shop, DEBIT)
@@ -284,4 +285,35 @@ test('a pruned order keeps its amount for lists, and has no terms as before', as
   expect(decodeRevision(entry).terms).toBeUndefined()
   expect(await postCharge(shop, VISA)).toBe('succeeded')
   expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test('a second payment that an older version stored without a contradiction raises an alert', async () => {
+  const shop = openShop()
+  await postCharge(shop, VISA)
+  const first = (await entryOf(shop))!
+  const receipt = { id: 'pi_second', status: 'succeeded', reply: chairs }
+  await shop.journal.insert({ ...first, key: 'second', revision: 2, receipt } as never, [first])
+  expect(await summarize(shop)).toEqual([`paid-twice: ${lastIntent(shop)}, pi_second`])
+})
+
+test('stays quiet for a hosted Checkout page that was left open, and after it has expired', async () => {
+  const hosted = new HostedShop()
+  await hosted.open()
+  await pass(5 * HOUR_MS)
+  expect(await settled(findAlerts(hosted.journal))).toEqual([])
+  await pass(30 * DAY_MS)
+  expect(await settled(findAlerts(hosted.journal))).toEqual([])
+  await hosted.runCron()
+  expect(await settled(findAlerts(hosted.journal))).toEqual([])
+})
+
+test('alerts for a paid Checkout Session whose onPaid keeps throwing', async () => {
+  const hosted = new HostedShop()
+  hosted.pay(await hosted.open())
+  const broken = hosted.boot({ onPaid: fail })
+  for (let run = 0; run < 4; run += 1) {
+    await pass(15 * MINUTE_MS)
+    await settled(broken.resume())
+  }
+  expect(await settled(findAlerts(hosted.journal))).toMatchObject([{ reason: 'callback-due', ...chairs }])
 })

@@ -2,7 +2,7 @@
 import { acknowledgeAlert, findAlerts, recordEvidence } from 'billonce/admin'
 import type { EntryAlert } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
-import { enqueueIn, migratePostgresJournal, postgresJournal } from 'billonce/postgres'
+import { enqueueIn, migratePostgresJournal, postgresJournal, postgresJournalSql } from 'billonce/postgres'
 import { status } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, test, vi } from 'vitest'
@@ -160,17 +160,20 @@ test('an acknowledged rejection leaves the index of flagged entries', async () =
 })
 
 test(
-  'list and show take under a second with a million entries',
+  'list, show and alerts take under a second with a million entries',
   { tags: ['long'], timeout: 900_000 },
   async ({ annotate }) => {
+    await pool.query(`DROP INDEX ${INDEXES}`)
     await addCopies(COPIES + 1, 1_000_000)
-    for (const command of [['list'], ['show', 'order-991'], ['show', key.slice(0, 8)]]) {
+    await pool.query(postgresJournalSql())
+    const tookMs: Record<string, number> = {}
+    for (const command of ['list', 'show order-991', `show ${key.slice(0, 8)}`, 'alerts']) {
       const startedAtMs = performance.now()
-      const { stdout } = await billonce([...command, '--journal', server.url])
-      const tookMs = performance.now() - startedAtMs
-      await annotate(`${command.join(' ')}: ${Math.round(tookMs)} ms`)
-      expect(stdout).toContain('succeeded')
-      expect.soft(tookMs, command.join(' ')).toBeLessThan(1000)
+      const { stdout } = await billonce([...command.split(' '), '--journal', server.url])
+      tookMs[command] = Math.round(performance.now() - startedAtMs)
+      expect(stdout).toMatch(/charge/)
     }
+    await annotate(JSON.stringify(tookMs))
+    expect(Math.max(...Object.values(tookMs))).toBeLessThan(1000)
   },
 )

@@ -1,0 +1,64 @@
+/** Released versions read what alerts and pruning add to an entry. */
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { acknowledgeAlert, findAlerts, prune } from 'billonce/admin'
+import type { EntryAlert } from 'billonce/admin'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { ID, openAdminClient, runJob, saveCard, VISA } from '../backend/stripe/guarantees/actions.ts'
+import { chairs, entryOf, openShop } from '../backend/stripe/shop.ts'
+import type { Shop } from '../backend/stripe/shop.ts'
+import { hasReleases, loadRelease } from '../backend/stripe/simulation/releases.ts'
+import { repositoryRoot } from '../support/bundle.ts'
+import { pass, settled, virtualTime } from '../support/world.ts'
+
+virtualTime()
+
+describe.skipIf(!hasReleases()).each(['a7c8308', '532e8e5'] as const)('release %s', { tags: ['long'] }, (commit) => {
+  let folder = ''
+  let release: Awaited<ReturnType<typeof loadRelease>>
+  beforeAll(async () => {
+    mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
+    folder = mkdtempSync(join(repositoryRoot, '.cache', 'releases-'))
+    release = await loadRelease(commit, folder)
+  }, 120_000)
+  afterAll(() => rmSync(folder, { recursive: true }))
+
+  /** Repeats the charge, and lets the release work in the background for a while. */
+  const chargeWithRelease = async (shop: Shop): Promise<unknown> => {
+    const payments = release({
+      scope: 'shop/test',
+      secretKey: 'sk_test_1',
+      returnUrl: 'https://shop.example/thanks',
+      journal: shop.journal,
+      fetch: shop.stripe.fetch,
+      order: (id) => shop.orders.get(id),
+      onPaid: (id) => void shop.told.push(id),
+    })
+    const answer = await settled(
+      payments.charge(ID, { ...chairs, customer: 'cus_1', paymentMethod: saveCard(shop, VISA) }),
+    )
+    payments.start()
+    await pass(600_000)
+    await payments.close()
+    return answer
+  }
+
+  test('runs onPaid for an order whose alert was acknowledged', async () => {
+    const shop = openShop()
+    await runJob(shop, saveCard(shop, VISA), shop.newBackend({ onPaid: () => Promise.reject(new Error('A bug.')) }))
+    await pass(3_600_000)
+    const [alert] = await findAlerts(shop.journal)
+    await acknowledgeAlert(shop.journal, alert as EntryAlert, { by: 'Ada', why: 'shipped by hand' })
+    expect(await chargeWithRelease(shop)).toMatchObject({ status: 'paid' })
+    expect([shop.told, shop.stripe.ledger.charges.length]).toEqual([[ID], 1])
+  })
+
+  test('reports a pruned order that kept its amount as paid', async () => {
+    const shop = openShop()
+    await runJob(shop, saveCard(shop, VISA))
+    await prune(openAdminClient(shop), { finalMs: 0 })
+    expect(JSON.stringify((await entryOf(shop))?.expected)).toContain('5000')
+    expect(await chargeWithRelease(shop)).toMatchObject({ status: 'paid' })
+    expect([shop.told, shop.stripe.ledger.charges.length]).toEqual([[ID], 1])
+  })
+})
