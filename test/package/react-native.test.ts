@@ -172,7 +172,7 @@ test(
   { tags: ['long'], timeout: 900_000 },
   async () => {
     const folder = installApp('react-native')
-    onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
+    onTestFinished(() => rmSync(folder, { recursive: true, force: true }), 120_000)
     const metro = ['build', 'index.js', '--platform', 'android', '--minify', 'false', '--out', 'bundle.js']
     execFileSync(join(folder, 'node_modules/.bin/metro'), metro, { cwd: folder })
     const compiler = `node_modules/hermes-compiler/hermesc/${process.platform === 'darwin' ? 'osx' : 'linux64'}-bin/hermesc`
