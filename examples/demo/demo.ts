@@ -16,7 +16,8 @@ const INTRO = `
   Three programs charge a card for one order, and things go wrong. A program
   that was killed, or does not know whether the order is paid, runs again.
 
-  automatic key   the official Stripe SDK (imitated): a random key for each call
+  automatic key   the official Stripe SDK (imitated): a random key for each
+                  call, and so a new Checkout Session for each click
   fixed key       the same, with the order ID as the key
   billonce        stores the payment before it charges
 

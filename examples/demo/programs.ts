@@ -1,7 +1,7 @@
 /** Three programs that charge a saved card for the same order. Each reports whether the order is paid. */
 import { journaledFetch, stripeApi } from 'billonce/fetch'
 import { stripePayments } from 'billonce/stripe'
-import { createPaymentIntent, post } from './sdk.ts'
+import { createPaymentIntent, createSession, post, retrieveSessionStatus } from './sdk.ts'
 
 export type Status = 'paid' | 'not paid' | 'unknown'
 
@@ -12,6 +12,14 @@ export const order = {
   currency: 'usd',
   customer: 'cus_1',
   paymentMethod: 'pm_card_visa',
+}
+export const PRICE_ID = 'price_pen'
+
+const paymentOptions = {
+  scope: 'demo/test',
+  secretKey: 'sk_test_demo',
+  baseUrl: STRIPE_URL,
+  returnUrl: 'https://shop.example',
 }
 
 export const programs = {
@@ -27,13 +35,7 @@ export const programs = {
 
   /** The journal is an SQLite file, which both devices and the next start share. */
   async billonce(): Promise<Status> {
-    const payments = stripePayments({
-      scope: 'demo/test',
-      secretKey: 'sk_test_demo',
-      baseUrl: STRIPE_URL,
-      returnUrl: 'https://shop.example',
-      order: () => undefined, // there is no checkout page
-    })
+    const payments = stripePayments({ ...paymentOptions, order: () => undefined })
     const { id, ...details } = order
     const { status } = await payments.charge(id, details)
     await payments.close()
@@ -62,5 +64,30 @@ export const refunds: Record<Program, (payment: string) => Promise<Status>> = {
     const status = await refund(payment, 'return-7', fetch)
     await billing.close()
     return status
+  },
+}
+
+/** Sends the customer to Stripe's hosted page, and resolves when they are back. */
+export type Redirect = (url: string) => Promise<void>
+
+async function payWithNewSession(redirect: Redirect, key?: string): Promise<Status> {
+  const session = await createSession(STRIPE_URL, PRICE_ID, key)
+  if (!session) return 'unknown'
+  await redirect(session.url)
+  return await retrieveSessionStatus(STRIPE_URL, session.id)
+}
+
+/** The same three programs, handling a click on "Buy" with Stripe Checkout. Each reports what its success page says. */
+export const checkouts: Record<Program, (redirect: Redirect) => Promise<Status>> = {
+  'automatic key': (redirect) => payWithNewSession(redirect),
+  'fixed key': (redirect) => payWithNewSession(redirect, order.id),
+
+  async billonce(redirect) {
+    const payments = stripePayments({ ...paymentOptions, checkout: true })
+    const answer = await payments.checkout(order.id, { stripe: { line_items: [{ price: PRICE_ID, quantity: 1 }] } })
+    if (answer.status === 'requires-action') await redirect(answer.url)
+    const found = await payments.find(order.id)
+    await payments.close()
+    return found?.status === 'paid' ? 'paid' : 'unknown'
   },
 }

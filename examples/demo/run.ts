@@ -7,7 +7,7 @@ import { fileURLToPath } from 'node:url'
 import { loseReply, savedFailure, type Fault, type FaultTarget } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
-import { order, type Program, type Status } from './programs.ts'
+import { order, PRICE_ID, type Program, type Status } from './programs.ts'
 import { createPaymentIntent } from './sdk.ts'
 
 export interface Situation {
@@ -18,8 +18,11 @@ export interface Situation {
   readonly killedForMs?: number
   /** Default 1. */
   readonly devices?: number
-  /** The order is paid already, and the program refunds instead of charging. */
-  readonly isRefund?: boolean
+  /**
+   * Default `charge`, of a saved card. For `refund`, the order is paid already. For `checkout`, the customer opens
+   * Stripe's hosted page on every device, and then presses "Pay" on each.
+   */
+  readonly task?: 'charge' | 'refund' | 'checkout'
 }
 
 export interface Result {
@@ -45,7 +48,8 @@ export const situations: readonly Situation[] = [
   { name: 'two devices at once', devices: 2 },
   { name: 'error 500 after charging', faults: [savedFailure(500, { ...charging, afterEffect: true })] },
   { name: 'error 500, not charged', faults: [savedFailure(500, charging)] },
-  { name: 'refund, again the next day', killedForMs: DAY_MS, isRefund: true },
+  { name: 'refund, again the next day', killedForMs: DAY_MS, task: 'refund' },
+  { name: 'Checkout, paid in two tabs', devices: 2, task: 'checkout' },
 ]
 
 /** How long Stripe takes per request: long enough for the requests of two devices to overlap. */
@@ -58,11 +62,12 @@ const LATENCY_MS = 200
  */
 export async function run(
   program: Program,
-  { faults = [], killedForMs, devices = 1, isRefund = false }: Situation,
+  { faults = [], killedForMs, devices = 1, task = 'charge' }: Situation,
   { folder, signal }: { readonly folder: string; readonly signal: AbortSignal },
 ): Promise<Result> {
-  const stripe = createStripe({ faults, latencyMs: LATENCY_MS })
-  const effects = isRefund ? stripe.ledger.refunds : stripe.ledger.charges
+  const prices = { [PRICE_ID]: { amount: order.amount, currency: order.currency } }
+  const stripe = createStripe({ faults, prices, latencyMs: LATENCY_MS })
+  const effects = task === 'refund' ? stripe.ledger.refunds : stripe.ledger.charges
   const journal = join(mkdtempSync(join(folder, 'run-')), 'journal.sqlite')
   const workers: ChildProcess[] = []
   let isToBeKilled = killedForMs !== undefined
@@ -79,12 +84,25 @@ export async function run(
     },
   })
 
+  // The customer pays once each device shows a hosted page, or has finished without one.
+  const openTabs = new Map<ChildProcess, string>()
+  const readyWorkers = new Set<ChildProcess>()
+  const payWhenAllAreReady = (worker: ChildProcess): void => {
+    if (readyWorkers.add(worker).size < devices) return
+    for (const [tab, url] of openTabs) {
+      stripe.paySession(url)
+      tab.send('back')
+    }
+    openTabs.clear()
+  }
+
   const start = async (): Promise<Status> => {
     const worker = fork(fileURLToPath(new URL('worker.ts', import.meta.url)), {
       env: {
         ...process.env,
         PROGRAM: program,
-        REFUND_OF: isRefund ? stripe.ledger.charges[0]?.intent : '',
+        TASK: task,
+        PAYMENT_ID: stripe.ledger.charges[0]?.intent,
         STRIPE_URL: server.url,
         BILLONCE_JOURNAL: journal,
         CLOCK_AHEAD_MS: String(stripe.clock.nowMs() - Date.now()),
@@ -95,7 +113,11 @@ export async function run(
     })
     workers.push(worker)
     let says: Status | undefined
-    worker.on('message', (message) => (says = message as Status))
+    worker.on('message', (message: Status | { url: string }) => {
+      if (typeof message === 'string') says = message
+      else openTabs.set(worker, message.url)
+      payWhenAllAreReady(worker)
+    })
     // Its last message may come after its exit, but not after `disconnect`.
     await Promise.all([once(worker, 'exit'), once(worker, 'disconnect')])
     if (worker.killed) return await start()
@@ -104,7 +126,7 @@ export async function run(
   }
 
   try {
-    if (isRefund) await createPaymentIntent(server.url, order)
+    if (task === 'refund') await createPaymentIntent(server.url, order)
     const statuses = await Promise.all(Array.from({ length: devices }, start))
     const says = (['unknown', 'not paid'] as const).find((status) => statuses.includes(status)) ?? 'paid'
     return { charges: effects.length, says }

@@ -8,6 +8,7 @@ import type { Status } from './programs.ts'
 
 const MAX_RETRIES = 2
 const RETRY_DELAY_MS = 500
+const AUTHORIZATION = 'Bearer sk_test_demo'
 
 interface Order {
   /** Minor units. */
@@ -32,22 +33,45 @@ export async function createPaymentIntent(
   )
 }
 
+/** `stripe.checkout.sessions.create({ … }, { idempotencyKey })`. Resolves with `undefined` where the SDK throws. */
+export async function createSession(
+  baseUrl: string,
+  price: string,
+  idempotencyKey?: string,
+): Promise<{ id: string; url: string } | undefined> {
+  const item = { 'line_items[0][price]': price, 'line_items[0][quantity]': '1' }
+  const params = { mode: 'payment', success_url: 'https://shop.example', ...item }
+  const response = await send(`${baseUrl}/v1/checkout/sessions`, params, idempotencyKey)
+  return response?.ok ? ((await response.json()) as { id: string; url: string }) : undefined
+}
+
+/** `stripe.checkout.sessions.retrieve(id)`, as a success page calls it. */
+export async function retrieveSessionStatus(baseUrl: string, id: string): Promise<Status> {
+  const response = await fetch(`${baseUrl}/v1/checkout/sessions/${id}`, { headers: { authorization: AUTHORIZATION } })
+  const session = (await response.json()) as { payment_status: string }
+  return session.payment_status === 'paid' ? 'paid' : 'not paid'
+}
+
 /** Any write of the SDK, such as `stripe.refunds.create`. `fetch` stands for the SDK's `httpClient` option. */
-export async function post(
+export async function post(...request: Parameters<typeof send>): Promise<Status> {
+  return toStatus(await send(...request))
+}
+
+async function send(
   url: string,
   params: Record<string, string>,
   idempotencyKey: string = `stripe-node-retry-${randomUUID()}`,
   fetch: typeof globalThis.fetch = globalThis.fetch,
-): Promise<Status> {
+): Promise<Response | undefined> {
   const request = {
     method: 'POST',
-    headers: { authorization: 'Bearer sk_test_demo', 'idempotency-key': idempotencyKey },
+    headers: { authorization: AUTHORIZATION, 'idempotency-key': idempotencyKey },
     body: new URLSearchParams(params),
   }
   for (let retries = 0; ; retries += 1) {
     // oxlint-disable-next-line no-await-in-loop -- retries are sequential
     const response = await fetch(url, request).catch(() => undefined)
-    if (retries === MAX_RETRIES || !shouldRetry(response)) return toStatus(response)
+    if (retries === MAX_RETRIES || !shouldRetry(response)) return response
     // oxlint-disable-next-line no-await-in-loop
     await sleep(RETRY_DELAY_MS)
   }

@@ -1,7 +1,8 @@
 /** Runs one of the programs in a child process that can be killed, and sends its status to run.ts. */
-import { programs, refunds, type Program, type Status } from './programs.ts'
+import { once } from 'node:events'
+import { checkouts, programs, refunds, type Program, type Redirect, type Status } from './programs.ts'
 
-const { PROGRAM, REFUND_OF, CLOCK_AHEAD_MS } = process.env
+const { PROGRAM, TASK, PAYMENT_ID = '', CLOCK_AHEAD_MS } = process.env
 
 /** A job that does not know whether the order is paid is run again, as job queues do. */
 const MAX_TRIES = 3
@@ -12,9 +13,20 @@ process.on('disconnect', () => process.exit())
 const now = Date.now
 Date.now = () => now() + Number(CLOCK_AHEAD_MS)
 
+/** run.ts plays the customer. */
+const redirect: Redirect = async (url) => {
+  process.send?.({ url })
+  await once(process, 'message')
+}
+
+function runProgram(program: Program): Promise<Status> {
+  if (TASK === 'refund') return refunds[program](PAYMENT_ID)
+  return TASK === 'checkout' ? checkouts[program](redirect) : programs[program]()
+}
+
 let status: Status = 'unknown'
 for (let tries = 0; tries < MAX_TRIES && status === 'unknown'; tries += 1) {
   // oxlint-disable-next-line no-await-in-loop -- retries are sequential
-  status = await (REFUND_OF ? refunds[PROGRAM as Program](REFUND_OF) : programs[PROGRAM as Program]())
+  status = await runProgram(PROGRAM as Program)
 }
 process.send?.(status, () => process.disconnect())

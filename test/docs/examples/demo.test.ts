@@ -49,6 +49,7 @@ test('counts the charges of each program, and cleans up', SLOW, async () => {
     'error 500 after charging': ['2 paid', '1 unknown', '1 paid'],
     'error 500, not charged': ['1 paid', '0 unknown', '1 paid'],
     'refund, again the next day': ['2 paid', '2 paid', '1 paid'],
+    'Checkout, paid in two tabs': ['2 paid', '1 paid', '1 paid'],
   })
   expectNothingLeft()
 })
@@ -71,7 +72,7 @@ test(
 test.each([
   [['--speed', '9'], "Unknown option '--speed'"],
   [['now'], "Unexpected argument 'now'"],
-])('%j is refused with a message, and nothing is started', async (args, message) => {
+])('%j is rejected with a message, and nothing is started', async (args, message) => {
   const { code, stdout, stderr } = await runDemo(args)
   expect(code).toBe(2)
   expect(stdout).toBe('')
@@ -79,7 +80,7 @@ test.each([
   expect(pids()).toHaveLength(1)
 })
 
-test('a program that fails ends it with 1 and with what the program said', { ...SLOW, tags: 'long' }, async () => {
+test('exits with 1 and shows the output of a program that fails', { ...SLOW, tags: 'long' }, async () => {
   const { code, stdout, stderr } = await runDemo(
     ['--json'],
     `if (process.env.PROGRAM === 'fixed key') { console.error('no such luck'); process.exit(3) }`,
@@ -94,21 +95,17 @@ test('a program that fails ends it with 1 and with what the program said', { ...
 test.each([
   ['SIGINT', 130],
   ['SIGTERM', 143],
-] as const)(
-  '%s ends it in order: no process and no file remains',
-  { ...SLOW, tags: 'long' },
-  async (signal, exitCode) => {
-    const running = startDemo(['--json'])
-    await expect.poll(() => pids().length, { timeout: 30_000 }).toBeGreaterThan(3)
-    running.process.kill(signal)
-    const { code, stdout, stderr } = await running.ended
-    expect(code).toBe(exitCode)
-    expect(stdout + stderr).toBe('')
-    expectNothingLeft()
-  },
-)
+] as const)('leaves no process or file behind after %s', { ...SLOW, tags: 'long' }, async (signal, exitCode) => {
+  const running = startDemo(['--json'])
+  await expect.poll(() => pids().length, { timeout: 30_000 }).toBeGreaterThan(3)
+  running.process.kill(signal)
+  const { code, stdout, stderr } = await running.ended
+  expect(code).toBe(exitCode)
+  expect(stdout + stderr).toBe('')
+  expectNothingLeft()
+})
 
-test('killed itself, it leaves no program behind', { ...SLOW, tags: 'long' }, async () => {
+test('leaves no process behind after SIGKILL', { ...SLOW, tags: 'long' }, async () => {
   const running = startDemo(['--json'])
   await expect.poll(() => pids().length, { timeout: 30_000 }).toBeGreaterThan(3)
   running.process.kill('SIGKILL')
@@ -125,7 +122,7 @@ function startDemo(args: readonly string[], preloaded = ''): RunningDemo {
   )
   const started = spawn(process.execPath, [...nodeArguments, DEMO, ...args], {
     stdio: ['ignore', 'pipe', 'pipe'],
-    // FORCE_COLOR and the like are whoever's who runs the tests.
+    // Do not inherit variables such as FORCE_COLOR.
     env: {
       PATH: process.env['PATH'],
       NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'],
@@ -158,7 +155,7 @@ function expectNothingLeft(): void {
   expect(pids().filter(isAlive)).toStrictEqual([])
 }
 
-/** Of all processes that the demo has started, itself included. */
+/** The IDs of the demo's process and of all that it has started. */
 function pids(): readonly number[] {
   return readFileSync(pidFile, 'utf8').split('\n').filter(Boolean).map(Number)
 }

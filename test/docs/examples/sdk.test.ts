@@ -4,7 +4,7 @@ import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
 import OfficialStripe from 'stripe'
 import { expect, test } from 'vitest'
-import { createPaymentIntent } from '../../../examples/demo/sdk.ts'
+import { createPaymentIntent, createSession } from '../../../examples/demo/sdk.ts'
 
 const card = { amount: 4800, currency: 'usd', customer: 'cus_1' }
 
@@ -56,3 +56,21 @@ test.for<Case>([
   const [theirs, ours] = await Promise.all([play(official), play(imitated)])
   expect(ours).toStrictEqual(theirs)
 })
+
+test.for([undefined, 'order-991'])(
+  'creates a Checkout Session with the same parameters, with the key %s',
+  async (key) => {
+    const stripe = createStripe({ prices: { price_pen: { amount: 4800, currency: 'usd' } } })
+    const httpClient = OfficialStripe.createFetchHttpClient(stripe.fetch)
+    const server = await startServer(stripe)
+    const theirs = await new OfficialStripe('sk_test_demo', { httpClient }).checkout.sessions.create(
+      { mode: 'payment', success_url: 'https://shop.example', line_items: [{ price: 'price_pen', quantity: 1 }] },
+      key === undefined ? {} : { idempotencyKey: key },
+    )
+    const ours = await createSession(server.url, 'price_pen', key)
+    await server.close()
+    const [theirParams, ourParams] = stripe.ledger.requests.map(({ body }) => [...new URLSearchParams(body)])
+    expect(ourParams).toStrictEqual(theirParams)
+    expect(stripe.ledger.sessions.map(({ id }) => id)).toStrictEqual(key ? [ours?.id] : [theirs.id, ours?.id])
+  },
+)
