@@ -148,6 +148,16 @@ describe.each(['requires_payment_method', 'canceled'] as const)(
   },
 )
 
+test('a failed debit reaches onFailed if a declined card is the first to see it', async () => {
+  const shop = new HostedShop()
+  const url = await shop.open()
+  shop.pay(url, DEBIT)
+  shop.finish(url, 'failed')
+  await shop.payByCard('pm_card_chargeDeclined')
+  await shop.runCron()
+  expect(shop.shop.failed).toEqual([`${ID}: payment_method_provider_decline`])
+})
+
 test.each<[string, CheckoutParams['stripe'], SessionInput, number, string]>([
   ['a discount of 60 %', { allow_promotion_codes: true }, { promotionCode: 'SIXTY' }, 2000, 'eur'],
   ['tax', { automatic_tax: { enabled: true } }, {}, 6000, 'eur'],

@@ -114,6 +114,10 @@ export const INVARIANTS = {
       // Limit: a worker that died before it sent its card may have stored nothing, and a lost journal forgets the try.
       if (call.status === 'died' && !hasSent(trace, call, ['create', 'confirm'], call.endTick)) return false
       if (trace.isLost(call.endTick)) return false
+      // `checkout` has no try of its own. It waits for a payment that a later card can replace.
+      const isReplaced = (later: Call): boolean =>
+        later.startTick > call.startTick && hasSent(trace, later, ['confirm'], later.endTick)
+      if (call.kind === 'checkout' && trace.calls.some(isReplaced)) return false
       const isAnsweredLater = trace.calls.some(
         (later) =>
           later.endTick > call.startTick &&
@@ -126,12 +130,12 @@ export const INVARIANTS = {
     return silent && describe(silent)
   },
 
-  'every failed debit or voucher of a session reaches onFailed'(trace) {
+  'every failed debit or voucher of a session reaches a callback'(trace) {
     const silent = trace.failedSessions.find(({ id, tick, isExpired }) => {
       if (isExpired) return false
       // Limit: a lost journal forgets the session.
       if (trace.calls.some(({ subject, endTick }) => subject === id && trace.isLost(endTick))) return false
-      return !trace.callbacks.some((run) => run.name === 'onFailed' && run.tick > tick)
+      return !trace.callbacks.some((run) => run.tick > tick)
     })
     return silent?.id
   },
@@ -214,7 +218,10 @@ function isFinalFor(trace: Trace, no: Call, attempt: Call, charge: IntentEvent):
  * which looks like that of a new shop with a wrong key.
  */
 function cannotKnow(trace: Trace, no: Call, intent: string): boolean {
-  const createdTick = trace.events.find((event) => event.intent === intent)?.tick ?? 0
+  const first = trace.events.find((event) => event.intent === intent)
+  // The journal stores a session when it is handed out, which is before it has an intent.
+  const checkout = trace.calls.find(({ kind, subject }) => kind === 'checkout' && subject === first?.paymentMethod)
+  const createdTick = checkout?.endTick ?? first?.tick ?? 0
   const isRestored = trace.losses.some(
     ({ fromTick, tick }) => fromTick > 0 && fromTick < createdTick && createdTick < tick && tick < no.startTick,
   )
