@@ -9,13 +9,7 @@ export function writeLlmsText({ srcDir, outDir, pages, site }: SiteConfig<Defaul
   for (const copy of globSync('**/*.txt', { cwd: join(outDir, 'source') })) {
     cpSync(join(outDir, 'source', copy), join(outDir, 'markdown', copy.slice(0, -'.txt'.length)))
   }
-  const lines = [
-    `# ${site.title}`,
-    '',
-    `> ${site.description}`,
-    '',
-    'Begin with [the overview](markdown/docs/index.md).',
-  ]
+  const lines = [`# ${site.title}`, '', `> ${site.description}`]
   for (const group of site.themeConfig.sidebar as DefaultTheme.SidebarItem[]) {
     lines.push('', `## ${group.text}`, '')
     for (const { text, link } of group.items?.flatMap((item) => item.items ?? item) ?? []) {

@@ -42,8 +42,9 @@ afterEach(() => {
   rmSync(folder, { recursive: true })
 })
 
+/** Imports the page's first code block that defines or calls the function `name`. */
 async function load<Exports>(page: string, language: string, name: string): Promise<Exports> {
-  const block = blocksOf(textOf(page), language).find(({ code }) => code.includes(`function ${name}(`))
+  const block = blocksOf(textOf(page), language).find(({ code }) => code.includes(`${name}(`))
   const path = join(folder, `${name}.${language}`)
   writeFileSync(path, block?.code ?? expect.fail(`${page} has no ${name}.`))
   return (await import(/* @vite-ignore */ path)) as Exports
@@ -55,7 +56,7 @@ const expectMessage = (code: PaymentCode): Promise<void> =>
 
 /** Pays after an empty form and a decline, with 3-D Secure. */
 async function runCheckout(): Promise<void> {
-  vi.stubGlobal('createToken', (await load<{ createToken: unknown }>('README.md', 'ts', 'createToken')).createToken)
+  vi.stubGlobal('createToken', (await load<{ createToken: unknown }>('README.md', 'tsx', 'createToken')).createToken)
   await expectMessage('unpaid')
   for (const [next, code] of [
     ['', 'no-payment-method'],
@@ -87,9 +88,10 @@ test.each([
 test("the README's page without a framework charges once", async () => {
   shop.orders.set('order-991', { amount: 4800, currency: 'usd' })
   find('main').innerHTML = '<button></button><a></a><output></output>'
-  type Page = { mountCheckout: (...args: unknown[]) => () => void }
-  const { mountCheckout } = await load<Page>('README.md', 'ts', 'mountCheckout')
-  onTestFinished(mountCheckout('order-991', 4800, find('button'), find('a'), find('output')))
+  vi.stubGlobal('button', find('button'))
+  vi.stubGlobal('link', find('a'))
+  vi.stubGlobal('output', find('output'))
+  await load('README.md', 'ts', 'createPaymentStore')
   await runCheckout()
   expect([find('button').disabled, find('a').hidden]).toEqual([true, true])
 })
@@ -97,7 +99,9 @@ test("the README's page without a framework charges once", async () => {
 test('the Vue composable pays, and follows a change of the order', async () => {
   type Page = { usePayment: (order: () => string) => { state: Ref<PaymentState>; pay: (params: PayParams) => unknown } }
   const { usePayment } = await load<Page>('docs/react.md', 'ts', 'usePayment')
-  const order = ref('order-991')
+  // The README's page never unsubscribes from order-991, and stores of one order share their state.
+  shop.orders.set('order-993', { amount: 5000, currency: 'eur' })
+  const order = ref('order-993')
   const app = createApp({
     setup() {
       const { state, pay } = usePayment(() => order.value)

@@ -10,7 +10,7 @@ export function documents(): readonly string[] {
   const inExamples = readdirSync(join(repositoryRoot, 'examples'))
     .map((name) => `examples/${name}/README.md`)
     .filter((path) => existsSync(join(repositoryRoot, path)))
-  return [...[...all, ...inDocs].filter((path) => path.endsWith('.md')), ...inExamples]
+  return [...[...all, ...inDocs].filter((path) => path.endsWith('.md')), 'examples/README.md', ...inExamples]
 }
 
 export function textOf(path: string): string {

@@ -39,6 +39,10 @@ const GIVEN = `
     }
     function createToken(): Promise<string | undefined>
     function PaymentElement(): null
+    function markPaid(id: string, amount: number): Promise<void>
+    const button: HTMLButtonElement
+    const link: HTMLAnchorElement
+    const output: HTMLOutputElement
   }
 `
 
@@ -60,9 +64,12 @@ test('every TypeScript block compiles, and a deliberately wrong one does not', (
   expect(mistakesIn(folder, files, config)).toEqual([expect.stringMatching(/^wrong\.ts/)])
 })
 
-test('the README’s backend is identical to the checkout example', () => {
-  const backend = blocksOf(textOf('README.md'), 'ts').find(({ code }) => code.includes('stripePayments('))
-  expect(`${backend?.code}\n`).toBe(readFileSync(join(repositoryRoot, 'examples/checkout/shop.ts'), 'utf8'))
+test('the sidebar links to every page', () => {
+  const config = textOf('docs/.vitepress/config.ts')
+  const sidebar = config.slice(config.indexOf('sidebar:'))
+  const pages = globSync('*.md', { cwd: join(repositoryRoot, 'docs') }).map((name) => name.replace(/\.md$/, ''))
+  expect(pages).toContain('glossary')
+  expect(pages.filter((page) => !sidebar.includes(`link: '/${page}'`))).toEqual([])
 })
 
 test('every documented command exists', () => {

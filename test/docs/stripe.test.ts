@@ -6,7 +6,7 @@ import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe } from 'billonce/testing/stripe'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { DatabaseSync } from 'node:sqlite'
+import { Hono } from 'hono'
 import pg from 'pg'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
@@ -59,15 +59,17 @@ function connect(handle: (request: Request) => Promise<Response>): void {
 }
 
 test("the README's backend charges an order once", { timeout: 60_000 }, async () => {
-  const orders = join(folder, 'orders.sqlite')
-  const database = new DatabaseSync(orders)
-  database.exec(
-    "CREATE TABLE orders (id, total, paid); INSERT INTO orders VALUES ('order-991', 4800, 0), ('order-992', 10, 0)",
-  )
-  const { payments } = (await load('backend', 'README.md', 'stripePayments({', { 'orders.sqlite': orders })) as {
-    readonly payments: StripePayments
-  }
-  connect(payments.handle)
+  const totals = new Map([
+    ['order-991', 4800],
+    ['order-992', 10],
+  ])
+  const paid = new Map<string, number>()
+  const app = new Hono()
+  vi.stubGlobal('app', app)
+  vi.stubGlobal('findOrder', (id: string) => ({ amount: totals.get(id), currency: 'usd', createdAt: new Date() }))
+  vi.stubGlobal('markPaid', (id: string, amount: number) => paid.set(id, amount))
+  const { payments } = (await load('backend', 'README.md', 'stripePayments({')) as { readonly payments: StripePayments }
+  connect(async (request) => await app.fetch(request))
   const pay = createPay('usd')
 
   expect((await pay('order-991', 4800, 'pm_card_chargeDeclined')).code).toBe('declined')
@@ -77,8 +79,7 @@ test("the README's backend charges an order once", { timeout: 60_000 }, async ()
   stand.answerCheck(state.status === 'action-required' ? state.url : '', 'yes')
   expect(await pay('order-991', 4800, 'pm_card_visa')).toMatchObject({ status: 'paid', amount: 4800 })
   expect(stand.ledger.charges).toMatchObject([{ amount: 4800 }])
-  await expect.poll(() => database.prepare('SELECT paid FROM orders').get()).toEqual({ paid: 4800 })
-  database.close()
+  await expect.poll(() => [...paid]).toEqual([['order-991', 4800]])
   await payments.close()
 })
 

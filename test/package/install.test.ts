@@ -25,20 +25,28 @@ afterAll(() => rmSync(folder, { recursive: true, force: true }))
 test('npm installs from a git URL, and the README’s programs print the documented output', () => {
   const shop = newProject('shop')
   run('npm', ['install', `git+file://${clone}`], shop)
-  const program = blocksOf(textOf('README.md'), 'ts')[0]?.code ?? ''
-  writeFileSync(join(shop, 'charge.mjs'), program)
-  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('succeeded: 2 requests, 1 charge\n')
   expect(run('npx', ['billonce', '--version'], shop)).toMatch(/^\d+\.\d+\.\d+\n$/)
 
-  const blocks = ['ts', 'js'].flatMap((language) => blocksOf(textOf('README.md'), language))
-  const files = { 'shop.ts': 'stripePayments({', 'try.js': './shop.ts', 'worker.js': 'recordUsage' }
-  for (const [name, words] of Object.entries(files))
-    writeFileSync(join(shop, name), blocks.find(({ code }) => code.includes(words))?.code ?? '')
-  run('npm', ['pkg', 'set', 'type=module'], shop)
-  for (const source of ['receiver', 'journal']) {
-    expect(run(process.execPath, ['--experimental-strip-types', 'try.js'], shop)).toBe('2 calls, 1 charge, 4800 paid\n')
-    expect(run(process.execPath, ['worker.js'], shop)).toBe(`succeeded, says the ${source}\n`)
+  const blocks = blocksOf(textOf('README.md'), 'ts').map(({ code }) => code)
+  const worker = blocks.find((code) => code.includes('createReceiver(')) ?? ''
+  writeFileSync(join(shop, 'worker.mjs'), worker)
+  for (const output of ['succeeded, requests: 2, billed: 1', 'succeeded, requests: 0, billed: 0']) {
+    expect(run(process.execPath, ['worker.mjs'], shop)).toBe(`${output}\n`)
+    expect(worker).toContain(output)
   }
+
+  // The first example and the mobile one send to a real URL, so a fake replaces the global `fetch`.
+  const [program = ''] = blocks
+  const mobile = blocks.find((code) => code.includes('randomOperationId(')) ?? ''
+  const fake = `import { createReceiver } from 'billonce/testing'
+    const api = createReceiver()
+    globalThis.fetch = api.fetch
+    process.on('exit', () => console.log('billed:', api.ledger.effects.length))\n`
+  writeFileSync(join(shop, 'charge.mjs'), fake + program)
+  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('succeeded\nbilled: 1\n')
+  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('succeeded\nbilled: 0\n')
+  writeFileSync(join(shop, 'mobile.mjs'), `${fake}${mobile}\nawait billing.resume()`)
+  expect(run(process.execPath, ['mobile.mjs'], shop)).toBe('billed: 1\n')
 
   // `strict` rejects an import without types.
   writeFileSync(join(shop, 'charge.mts'), program)
