@@ -9,6 +9,7 @@ import { promisify } from 'node:util'
 import axe from 'axe-core'
 import * as billonce from 'billonce'
 import { chromium } from 'playwright'
+import type { Browser, Page } from 'playwright'
 import { beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import manifest from '../../package.json' with { type: 'json' }
 import { chromiumArgs, findBrowser } from '../support/browsers.ts'
@@ -33,6 +34,19 @@ async function serve(args: readonly string[], port = 0): Promise<URL> {
   })
   const [line] = await Promise.race([once(child.stdout, 'data'), ended])
   return new URL(/http\S+/.exec(String(line))?.[0] ?? '')
+}
+
+function launchChromium(): Promise<Browser> {
+  return chromium.launch({
+    args: [...chromiumArgs],
+    ...(found?.from === 'system' ? { executablePath: found.path } : {}),
+  })
+}
+
+/** Resolves once the page is interactive. */
+async function visit(page: Page, url: string): Promise<void> {
+  await page.goto(url)
+  await page.waitForFunction(() => '__vue_app__' in (document.querySelector('#app') ?? {}))
 }
 
 test.each(['scripts/serve-docs.mjs examples/checkout', 'examples/checkout/serve.ts', 'examples/mobile/serve.ts'])(
@@ -78,24 +92,67 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
     expect(page).toMatch(/`background\?` \|.*\| `false` \|/)
   })
 
+  test.runIf(found)('the search lists the right guide first', async () => {
+    const guides = {
+      '3-D Secure': '/stripe.html',
+      outbox: '/postgres.html',
+      offline: '/browser.html',
+      Prisma: '/orms.html',
+      Vercel: '/serverless.html',
+      CORS: '/react.html',
+    }
+    const url = await serve(['scripts/serve-docs.mjs'])
+    await using browser = await launchChromium()
+    const firstResults: Record<string, string> = {}
+    for (const query of Object.keys(guides)) {
+      // A new page for each query, because the search box restores its last results.
+      await using page = await browser.newPage()
+      await visit(page, url.href)
+      await page.getByRole('button', { name: 'Search' }).click()
+      await page.locator('#localsearch-input').fill(query)
+      const href = await page.locator('.VPLocalSearchBox a.result').first().getAttribute('href', { timeout: 120_000 })
+      firstResults[query] = new URL(href ?? '', url).pathname
+    }
+    expect(firstResults).toEqual(guides)
+  })
+
+  test.runIf(found)('clips no code at 1440 px, and no page scrolls sideways at 360 px', async () => {
+    const url = await serve(['scripts/serve-docs.mjs'])
+    await using browser = await launchChromium()
+    const page = await browser.newPage()
+    const overflowing: string[] = []
+    const paths = globSync(['*.html', '{bench,examples}/**/*.html'], { cwd: site })
+    expect(paths).toContain('stripe.html')
+    for (const path of paths) {
+      await visit(page, url.href + path)
+      for (const [width, selector] of [
+        [1440, 'html, pre'],
+        [360, 'html'],
+      ] as const) {
+        await page.setViewportSize({ width, height: 800 })
+        const overflows = await page
+          .locator(selector)
+          .evaluateAll((elements) => elements.some(({ scrollWidth, clientWidth }) => scrollWidth > clientWidth))
+        if (overflows) overflowing.push(`${path} at ${width} px`)
+      }
+    }
+    expect(overflowing).toEqual([])
+  })
+
   test.runIf(found).each([
     { colorScheme: 'light', width: 1280 },
     { colorScheme: 'dark', width: 1280 },
     { colorScheme: 'light', width: 360 },
   ] as const)('has no serious axe violations in $colorScheme mode at width $width', async ({ colorScheme, width }) => {
     const url = await serve(['scripts/serve-docs.mjs'])
-    await using browser = await chromium.launch({
-      args: [...chromiumArgs],
-      ...(found?.from === 'system' ? { executablePath: found.path } : {}),
-    })
+    await using browser = await launchChromium()
     const page = await browser.newPage({ colorScheme, viewport: { width, height: 800 }, reducedMotion: 'reduce' })
     const findings: string[] = []
     // The reference pages share one template, so two of them are enough.
     const pages = globSync(['*.html', '{bench,examples}/**/*.html', 'api/{index,billonce/meter}.html'], { cwd: site })
     expect(pages).toContain('testing.html')
     for (const path of pages) {
-      await page.goto(url.href + path)
-      await page.waitForFunction(() => '__vue_app__' in (document.querySelector('#app') ?? {}))
+      await visit(page, url.href + path)
       if (path === 'testing.html')
         await page.screenshot({ path: join(repositoryRoot, `test-results/site/${colorScheme}-${width}.png`) })
       await page.evaluate(axe.source)
