@@ -52,14 +52,17 @@ export const IS_CONTRADICTED = `prunable_from_ms IS NULL AND strpos(entry, '"wor
  * The entries of `NewestFilter.flagged`, and those that are visibly damaged or of a newer format. It reads the encoded
  * entry, because older versions would not maintain a new column. In it, the revision stands between the operation ID
  * and the request.
+ *
+ * The planner has no statistics for these conditions. It would expect most rows to match them, and scan the table. Of
+ * an equality it expects one row in 200.
  */
-export const IS_FLAGGED: string = `(${[
+export const IS_FLAGGED: string = `(CASE WHEN ${[
   IS_CONTRADICTED,
   `strpos(entry, '"unseen":true') > 0`,
   "state = 'canceled' AND NOT is_lean",
   `state = 'succeeded' AND strpos(entry, '",1,["') = 0`,
   `entry NOT LIKE '[1,"%]'`,
-].join(' OR ')})`
+].join(' OR ')} THEN 1 END = 1)`
 
 /** Only the start of a value is indexed, because a B-tree limits its length. */
 export const INDEXED_OPERATION_LENGTH = 100

@@ -32,7 +32,9 @@ async function addCopies(from: number, to: number): Promise<void> {
     SELECT ${same}, uuid::text, 'copy-' || n, replace(replace(entry, key, uuid::text), operation_id, 'copy-' || n), uuid, uuid
     FROM (SELECT * FROM billonce_entries WHERE operation_id = 'order-991') e, generate_series(${from}, ${to}) n,
       LATERAL (SELECT md5(n::text)::uuid AS uuid) u`)
-  await pool.query('VACUUM ANALYZE billonce_entries')
+  await pool.query('VACUUM billonce_entries')
+  // A small sample misses the rare entries, as the usual one does in a large table.
+  await pool.query('SET LOCAL default_statistics_target = 1; ANALYZE billonce_entries')
 }
 
 beforeAll(async () => {
@@ -84,6 +86,8 @@ const READS: Readonly<Record<string, (store: JournalStore) => Promise<unknown>>>
   'a key prefix': (store) => store.list({ keyPrefix: key.slice(0, 8) }, 10),
   'a long key prefix': (store) => store.list({ keyPrefix: key.slice(0, 30) }, 10),
   contradictions: async (store) => await store.listNewest?.({ contradicted: true }, 10),
+  'the first page of contradictions': async (store) => await store.listNewest?.({ contradicted: true }, 51),
+  "a small tenant's alerts": (store) => findAlerts(store, { scope: 'org_7/test' }),
   'a rare state': async (store) => await store.listNewest?.({ states: ['canceled'] }, 10),
   'all final states': async (store) => await store.listNewest?.({ states: ['succeeded', 'rejected', 'canceled'] }, 10),
   alerts: (store) => findAlerts(store, { olderThanMs: 0 }),
