@@ -39,7 +39,8 @@ async function addCopies(from: number, to: number): Promise<void> {
 
 beforeAll(async () => {
   server = await newDatabase()
-  pool = new pg.Pool({ connectionString: server.url })
+  // A parallel scan tempts the planner only in a large table, unless starting its workers is free.
+  pool = new pg.Pool({ connectionString: server.url, options: '-c parallel_setup_cost=0 -c parallel_tuple_cost=0' })
   journal = postgresJournal({ pool })
   const { billing, receiver } = setUp({ journal })
   ;({ key } = await billing.charge(coffee, { operationId: 'order-991' }))
