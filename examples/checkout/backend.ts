@@ -1,14 +1,17 @@
-/** Runs shop.ts as a process of its own, which serve.ts can kill, and tells it where it listens. */
+/** Serves shop.ts in a child process that serve.ts can kill, and sends the parent its URL. */
 import { startServer } from 'billonce/testing/server'
-import { payments } from './shop.ts'
+import { payments, redirectToHostedPage } from './shop.ts'
 
-const { url: address } = await startServer({
+const server = await startServer({
   async handle({ method, url, headers, body }) {
-    const request = new Request(new URL(url, 'http://shop'), { method, headers, body: body === '' ? null : body })
-    const response = await payments.handle(request)
+    const target = new URL(url, 'http://shop')
+    const response =
+      method === 'POST' && target.pathname === '/hosted-page'
+        ? await redirectToHostedPage(new URLSearchParams(body).get('order') ?? '')
+        : await payments.handle(new Request(target, { method, headers, body: body === '' ? null : body }))
     const text = await response.text()
     return { how: 'reply', status: response.status, headers: Object.fromEntries(response.headers), body: text }
   },
 })
-process.send?.(address)
+process.send?.(server.url)
 process.on('disconnect', () => process.exit())

@@ -1,26 +1,15 @@
-/** The page of the checkout: the client, and the component of react-checkout.tsx. The panel beside it is for trying things. */
-import { backend, createBillingClient } from 'billonce'
 import type { ReactNode } from 'react'
 import { createRoot } from 'react-dom/client'
-import { Checkout } from '../react-checkout.tsx'
 import { Panel } from './panel.tsx'
+import { PaymentForm } from './payment-form.tsx'
 
-const address = new URLSearchParams(location.search)
-const order = address.get('order') ?? ''
+const order = new URLSearchParams(location.search).get('order') ?? ''
 const amount = Number(document.body.dataset['total'])
 
-const billing = createBillingClient({ baseUrl: `${location.origin}/billing`, scope: 'guest', dialect: backend() })
-billing.start()
+render('checkout', <PaymentForm order={order} amount={amount} />)
+render('panel', <Panel order={order} />)
 
-// Who comes back from the bank wants to know what it said. Without an answer the page shows what it knows.
-if (address.has('redirect_status')) {
-  const patience = new Promise((resolve) => setTimeout(resolve, 2000))
-  await Promise.race([billing.resume().catch(() => {}), patience])
-}
-show('checkout', <Checkout billing={billing} order={order} amount={amount} />)
-show('panel', <Panel billing={billing} order={order} />)
-
-function show(id: string, what: ReactNode): void {
-  const place = document.getElementById(id)
-  if (place) createRoot(place).render(what)
+function render(id: string, content: ReactNode): void {
+  const container = document.getElementById(id)
+  if (container) createRoot(container).render(content)
 }

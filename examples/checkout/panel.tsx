@@ -1,102 +1,90 @@
-/**
- * Beside the page, for people who try things: what goes wrong at the next payment, what this browser has noted, and what Stripe has
- * taken. It only looks on; a shop has none.
- */
-import type { BillingClient } from 'billonce'
-import { listEntries } from 'billonce/admin'
-import type { EntryView } from 'billonce/admin'
+/** The panel beside the shop: it injects faults, and shows the order's requests and charges. A real shop has none. */
+import { usePayment } from 'billonce/react'
 import { useEffect, useState } from 'react'
-import type { Behind, Command, Fault } from './side.ts'
+import { formatDollars } from './money.ts'
+import type { Command, Fault, PanelState, TimelineEvent } from './panel-api.ts'
 
+const POLL_MS = 500
 const FAULTS: Readonly<Record<Fault, string>> = {
-  'lose-reply': 'The page gets no reply',
-  'lose-create': 'Stripe’s reply to “create” is lost',
-  'lose-confirm': 'Stripe’s reply to “confirm” is lost',
-  'saved-error': 'Stripe fails, and repeats it for a day',
-  kill: 'The backend is killed while Stripe works',
+  'lose-response': 'The response to the page is lost',
+  'lose-create': 'Stripe’s response to “create” is lost',
+  'lose-confirm': 'Stripe’s response to “confirm” is lost',
+  'saved-error': 'Stripe fails with 500, and replays it',
+  kill: 'The backend is killed during the charge',
 }
 
-export function Panel({ billing, order }: { billing: BillingClient; order: string }) {
-  const [behind, setBehind] = useState<Behind>({ armed: [], webhooks: 1 })
-  const [entries, setEntries] = useState<readonly EntryView[]>([])
-  const look = async (command?: Command): Promise<void> => {
-    const response = await fetch(`/side?order=${order}`, command && { method: 'POST', body: JSON.stringify(command) })
-    setBehind((await response.json()) as Behind)
-    if (command?.do === 'settle') await billing.resume()
-    const found: EntryView[] = []
-    for await (const entry of listEntries(billing, { operationId: order })) found.unshift(entry)
-    setEntries(found)
+export function Panel({ order }: { order: string }) {
+  const [state, setState] = useState<PanelState>({ armed: [], webhooks: 1, timeline: [] })
+  const { refresh } = usePayment({ url: '/billing', order })
+  const update = async (command?: Command): Promise<void> => {
+    const response = await fetch(`/panel?order=${order}`, command && { method: 'POST', body: JSON.stringify(command) })
+    setState((await response.json()) as PanelState)
+    if (command?.type === 'settle') refresh()
   }
-  // While the server or the journal is away, the panel shows what it knew.
-  const press = (command?: Command): void => void look(command).catch(() => {})
+  // While the server is down, the panel keeps its last state.
+  const send = (command?: Command): void => void update(command).catch(() => {})
   useEffect(() => {
-    const timer = setInterval(press, 500)
+    send()
+    const timer = setInterval(send, POLL_MS)
     return () => clearInterval(timer)
   }, [])
 
-  const { armed, webhooks, stripe } = behind
+  const { armed, webhooks, timeline, stripe } = state
   const debit = stripe?.intents.find(({ status }) => status === 'processing')?.id
   return (
     <>
-      <h2>Behind the page</h2>
-      {stripe ? (
-        <dl className="tiles">
-          <Tile name="requests" value={String(stripe.requests)} />
-          <Tile name={stripe.charges.length === 1 ? 'charge' : 'charges'} value={String(stripe.charges.length)} />
-          <Tile name="taken" value={`$${(stripe.charges.reduce((sum, cents) => sum + cents, 0) / 100).toFixed(2)}`} />
-        </dl>
-      ) : (
-        <p>
-          What Stripe has taken is in <a href="https://dashboard.stripe.com/test/payments">its Dashboard</a>.
-        </p>
-      )}
+      <h2>Behind the scenes</h2>
       <fieldset>
-        <legend>At the next payment, once</legend>
+        <legend>Break the next payment</legend>
         {(Object.keys(FAULTS) as Fault[])
-          .filter((fault) => stripe || fault === 'lose-reply')
+          .filter((fault) => stripe || fault === 'lose-response')
           .map((fault) => (
             <label key={fault}>
               <input
                 type="checkbox"
                 checked={armed.includes(fault)}
-                onChange={({ target }) => press({ do: 'arm', fault, on: target.checked })}
+                onChange={({ target }) => send({ type: 'arm', fault, isOn: target.checked })}
               />{' '}
               {FAULTS[fault]}
             </label>
           ))}
       </fieldset>
-      {stripe && (
-        <label>
-          Webhooks{' '}
-          <select value={webhooks} onChange={({ target }) => press({ do: 'webhooks', times: Number(target.value) })}>
-            <option value={1}>come once</option>
-            <option value={0}>never come</option>
-            <option value={3}>come three times</option>
-          </select>
-        </label>
-      )}
       <p className="buttons">
-        {stripe && <button onClick={() => press({ do: 'next-day' })}>Next day: Stripe forgets its keys</button>}
-        {debit && (
-          <button onClick={() => press({ do: 'settle', intent: debit, result: 'succeeded' })}>The bank pays</button>
+        {stripe && (
+          <label>
+            Webhooks{' '}
+            <select value={webhooks} onChange={({ target }) => send({ type: 'webhooks', times: Number(target.value) })}>
+              <option value={1}>once</option>
+              <option value={0}>never</option>
+              <option value={3}>three times</option>
+            </select>
+          </label>
         )}
+        {stripe && <button onClick={() => send({ type: 'next-day' })}>Expire Stripe’s keys</button>}
         {debit && (
-          <button onClick={() => press({ do: 'settle', intent: debit, result: 'failed' })}>The bank refuses</button>
+          <>
+            <button onClick={() => send({ type: 'settle', intent: debit, result: 'succeeded' })}>
+              Settle the debit
+            </button>
+            <button onClick={() => send({ type: 'settle', intent: debit, result: 'failed' })}>Fail the debit</button>
+          </>
         )}
         <a href={`/?order=${order}`} target="_blank">
-          This order in another tab
+          Open this order in another tab
         </a>
       </p>
-      <Notes
-        title="This browser has noted"
-        notes={entries.map(({ key, state, outcome }) => {
-          const why = outcome.status === 'rejected' ? `, ${outcome.rejection.code}` : ''
-          return { id: key, says: state + why }
-        })}
-      />
-      {stripe && (
-        <Notes title="Stripe has noted" notes={stripe.intents.map(({ id, status }) => ({ id, says: status }))} />
+      {stripe ? (
+        <dl className="tiles">
+          <Tile name="requests" value={String(timeline.length - stripe.charges.length)} />
+          <Tile name={stripe.charges.length === 1 ? 'charge' : 'charges'} value={String(stripe.charges.length)} />
+          <Tile name="charged" value={formatDollars(stripe.charges.reduce((sum, cents) => sum + cents, 0))} />
+        </dl>
+      ) : (
+        <p>
+          The charges are in <a href="https://dashboard.stripe.com/test/payments">Stripe’s Dashboard</a>.
+        </p>
       )}
+      <Timeline events={timeline} />
     </>
   )
 }
@@ -110,16 +98,28 @@ function Tile({ name, value }: { name: string; value: string }) {
   )
 }
 
-function Notes({ title, notes }: { title: string; notes: readonly { id: string; says: string }[] }) {
+function Timeline({ events }: { events: readonly TimelineEvent[] }) {
   return (
     <section>
-      <h3>{title}</h3>
-      {notes.length === 0 && <p>Nothing yet.</p>}
-      {notes.map(({ id, says }) => (
-        <p key={id} className="entry">
-          <strong>{says}</strong> <code>{id}</code>
-        </p>
-      ))}
+      <h3>Timeline</h3>
+      {events.length === 0 && <p>No payment has been sent yet.</p>}
+      <ol className="timeline">
+        {events.map(({ title, key, isRetry, result, tone }, index) => (
+          <li key={index} data-tone={tone}>
+            <span>{title}</span> <span className="result">{result}</span>{' '}
+            {key && (
+              <span className="key">
+                {isRetry ? <strong>retry, same key</strong> : 'key'} <code title={key}>{shortenKey(key)}</code>
+              </span>
+            )}
+          </li>
+        ))}
+      </ol>
     </section>
   )
+}
+
+/** Keeps both ends, because the keys of one order can share a prefix. */
+function shortenKey(key: string): string {
+  return `${key.slice(0, 8)}…${key.slice(-8)}`
 }

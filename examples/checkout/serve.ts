@@ -1,11 +1,8 @@
 /**
- * A checkout from the page to Stripe and back, in one command: the page, the backend (shop.ts) as a process of its own, a stand-in for
- * Stripe, and its webhooks.
+ * `./dev checkout`: serves the page, runs the backend (shop.ts) as a child process, and starts a fake Stripe.
  *
- *     node --conditions=billonce-source examples/checkout/serve.ts
- *
- * PORT chooses the port; default 4173, or a free one if that is taken. With STRIPE_SECRET_KEY=sk_test_… the backend talks to the
- * real Stripe, in test mode. What to try is in README.md beside this file.
+ * PORT sets the port. The default is 4173, or a free port if that is taken. With STRIPE_SECRET_KEY=sk_test_…, the
+ * backend uses the real Stripe in test mode.
  */
 import { fork } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
@@ -18,9 +15,12 @@ import { DatabaseSync } from 'node:sqlite'
 import { fileURLToPath } from 'node:url'
 import { startServer } from 'billonce/testing/server'
 import { build } from 'vite'
-import type { Behind, Command } from './side.ts'
-import { StandIn } from './stand-in.ts'
-import type { Backend } from './stand-in.ts'
+import { FakeStripe } from './fake-stripe.ts'
+import type { Backend } from './fake-stripe.ts'
+import { formatDollars } from './money.ts'
+import type { Command, PanelState } from './panel-api.ts'
+import { buildTimeline } from './timeline.ts'
+import type { PageRequest } from './timeline.ts'
 
 type Handle = Parameters<typeof startServer>[0]['handle']
 type Delivery = Awaited<ReturnType<Handle>>
@@ -28,7 +28,7 @@ type Delivery = Awaited<ReturnType<Handle>>
 export interface RunningShop {
   /** Without a slash at the end. */
   readonly url: string
-  readonly standIn: StandIn
+  readonly fakeStripe: FakeStripe
   readonly backend: Backend
   close(): Promise<void>
 }
@@ -39,53 +39,71 @@ const TYPES: Readonly<Record<string, string>> = { html: 'text/html', js: 'text/j
 const here = fileURLToPath(new URL('.', import.meta.url))
 
 /**
- * @param options.port default, or if it is taken: one that is free
- * @param options.secretKey of the real Stripe; default is the stand-in
+ * @param options.port a free port is used if this is absent or taken
+ * @param options.secretKey a test key of the real Stripe. Without it, the fake is used
  */
 export async function startShop(options: { port?: number; secretKey?: string | undefined } = {}): Promise<RunningShop> {
   const { port = 0, secretKey } = options
   if (secretKey !== undefined && !/^[rs]k_test_/.test(secretKey)) {
-    throw new Error(
-      'STRIPE_SECRET_KEY has to be a key of the test mode, sk_test_…: this page is for trying things out.',
-    )
+    throw new Error('STRIPE_SECRET_KEY must be a test key, sk_test_…, because this example uses test cards.')
   }
   const folder = mkdtempSync(join(tmpdir(), 'checkout-'))
   const orders = openOrders(folder)
   const backend = new BackendProcess(folder)
-  const standIn = new StandIn(backend)
+  const fakeStripe = new FakeStripe(backend)
   const files = await buildPage()
+  const pageRequests: PageRequest[] = []
+
+  const forwardCharge: Handle = async (request) => {
+    const key = request.headers.get('idempotency-key')?.replaceAll('"', '') ?? ''
+    const recorded: PageRequest = { atMs: Date.now(), key, body: request.body }
+    pageRequests.push(recorded)
+    const response = await forward(request, backend.url)
+    const delivery: Delivery = fakeStripe.armed.delete('lose-response') ? { how: 'closed' } : response
+    recorded.sent = delivery
+    return delivery
+  }
+
+  const getPanelState = (order: string): PanelState => ({
+    armed: [...fakeStripe.armed],
+    webhooks: fakeStripe.webhooks,
+    timeline: buildTimeline(
+      pageRequests.filter(({ body }) => body.includes(order)),
+      fakeStripe.findActivity(order),
+    ),
+    ...(secretKey ? {} : { stripe: fakeStripe.summarize(order) }),
+  })
 
   const handle: Handle = async (request) => {
     const { pathname, searchParams } = new URL(request.url, 'http://shop')
     const order = searchParams.get('order') ?? ''
-    if (pathname.startsWith('/billing/')) {
-      const delivery = await forward(request, backend.url)
-      return request.method === 'POST' && standIn.armed.delete('lose-reply') ? { how: 'closed' } : delivery
-    }
-    if (pathname === '/side') {
-      if (request.method === 'POST') standIn.obey(JSON.parse(request.body) as Command)
-      const { armed, webhooks } = standIn
-      const behind: Behind = { armed: [...armed], webhooks, ...(secretKey ? {} : { stripe: standIn.booksOf(order) }) }
-      return reply(200, 'application/json', JSON.stringify(behind))
+    if (pathname === '/billing/charges') return await forwardCharge(request)
+    if (pathname.startsWith('/billing/') || pathname === '/hosted-page') return await forward(request, backend.url)
+    if (pathname === '/panel') {
+      if (request.method === 'POST') fakeStripe.execute(JSON.parse(request.body) as Command)
+      return respond(200, 'application/json', JSON.stringify(getPanelState(order)))
     }
     const file = files.get(pathname === '/' ? '/index.html' : pathname)
-    if (file === undefined) return reply(404, 'text/plain', 'There is no such page.')
-    if (pathname !== '/') return reply(200, TYPES[pathname.split('.').at(-1) ?? ''] ?? 'text/plain', file)
+    if (file === undefined) return respond(404, 'text/plain', 'There is no such page.')
+    if (pathname !== '/') return respond(200, TYPES[pathname.split('.').at(-1) ?? ''] ?? 'text/plain', file)
     const total = orders.find(order)
-    if (total === undefined) return reply(303, 'text/plain', '', { location: `/?order=${orders.place()}` })
-    const page = file.replace('%CENTS%', String(total)).replace('%PRICE%', `$${(total / 100).toFixed(2)}`)
-    return reply(200, 'text/html', page)
+    if (total === undefined) return respond(303, 'text/plain', '', { location: `/?order=${orders.place()}` })
+    return respond(
+      200,
+      'text/html',
+      file.replace('%CENTS%', String(total)).replace('%PRICE%', () => formatDollars(total)),
+    )
   }
 
   const server = await startServer({ handle }, { port, cors: false }).catch(() =>
     startServer({ handle }, { cors: false }),
   )
-  const stripe = await standIn.listen()
+  const stripe = await fakeStripe.listen()
   const environment = { STRIPE_URL: stripe.url, STRIPE_SECRET_KEY: 'sk_test_1', STRIPE_WEBHOOK_SECRET: 'whsec_test' }
   await backend.start({ SHOP_URL: server.url, ...(secretKey ? { STRIPE_SECRET_KEY: secretKey } : environment) })
   return {
     url: server.url,
-    standIn,
+    fakeStripe,
     backend,
     async close() {
       await Promise.all([server.close(), stripe.close(), backend.kill()])
@@ -95,7 +113,7 @@ export async function startShop(options: { port?: number; secretKey?: string | u
   }
 }
 
-/** Runs backend.ts. What it has to remember is in its folder, as on a disk that outlives the container. */
+/** Runs backend.ts. Its databases are in `folder`, and survive a restart. */
 class BackendProcess implements Backend {
   url = 'http://127.0.0.1:9'
   #child: ChildProcess | undefined
@@ -116,9 +134,9 @@ class BackendProcess implements Backend {
   async kill(): Promise<void> {
     const child = this.#child
     if (!child || child.exitCode !== null || child.signalCode !== null) return
-    const gone = once(child, 'exit')
+    const exited = once(child, 'exit')
     child.kill('SIGKILL')
-    await gone
+    await exited
   }
 
   async restart(): Promise<void> {
@@ -127,7 +145,7 @@ class BackendProcess implements Backend {
   }
 }
 
-/** The shop's own database, in which somebody has ordered something. */
+/** The shop's own database. */
 function openOrders(folder: string) {
   const database = new DatabaseSync(join(folder, 'orders.sqlite'))
   database.exec(`PRAGMA journal_mode = WAL; PRAGMA busy_timeout = 5000;
@@ -146,20 +164,20 @@ function openOrders(folder: string) {
   }
 }
 
-/** Hands a request on, as a proxy in front of the backend does. */
-async function forward(request: Parameters<Handle>[0], to: string): Promise<Delivery> {
+/** Forwards a request, like a reverse proxy in front of the backend. */
+async function forward(request: Parameters<Handle>[0], origin: string): Promise<Delivery> {
   const { method, url, body } = request
   const headers = new Headers(request.headers)
   for (const name of ['connection', 'content-length', 'host']) headers.delete(name)
   try {
-    const response = await fetch(to + url, { method, headers, body: body === '' ? null : body })
-    return reply(response.status, 'application/json', await response.text(), Object.fromEntries(response.headers))
+    const response = await fetch(origin + url, { method, headers, body: body === '' ? null : body, redirect: 'manual' })
+    return respond(response.status, 'application/json', await response.text(), Object.fromEntries(response.headers))
   } catch {
-    return reply(502, 'text/html', '<!doctype html><title>502</title><h1>Bad Gateway</h1>')
+    return respond(502, 'text/html', '<!doctype html><title>502</title><h1>Bad Gateway</h1>')
   }
 }
 
-function reply(status: number, type: string, body: string, headers: Readonly<Record<string, string>> = {}): Delivery {
+function respond(status: number, type: string, body: string, headers: Readonly<Record<string, string>> = {}): Delivery {
   return {
     how: 'reply',
     status,
@@ -168,18 +186,18 @@ function reply(status: number, type: string, body: string, headers: Readonly<Rec
   }
 }
 
-/** The files of the page by path. */
+/** Bundles the page, and returns its files by path. */
 async function buildPage(): Promise<ReadonlyMap<string, string>> {
   const built = await build({
     root: here,
     base: './',
     configFile: false,
     logLevel: 'warn',
-    // In this repository only, where billonce is read from its sources; a page of yours needs no conditions.
+    // Only needed in this repository, where billonce resolves to its sources.
     resolve: { conditions: ['billonce-source', 'browser', 'module', 'import', 'default'] },
     build: { write: false, target: 'es2022', modulePreload: { polyfill: false } },
   })
-  if (Array.isArray(built) || !('output' in built)) throw new Error('vite built something else than a page')
+  if (Array.isArray(built) || !('output' in built)) throw new Error('Vite returned no bundle.')
   return new Map(
     built.output.map((file) => [`/${file.fileName}`, String(file.type === 'chunk' ? file.code : file.source)] as const),
   )
@@ -187,9 +205,9 @@ async function buildPage(): Promise<ReadonlyMap<string, string>> {
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
   const { PORT, STRIPE_SECRET_KEY: secretKey } = process.env
-  // The same port each time, since a browser keeps the journal by origin.
+  // Use the same port each time, because IndexedDB belongs to the origin.
   const shop = await startShop({ port: Number(PORT ?? 4173), secretKey })
   process.once('SIGINT', () => void shop.close().then(() => process.exit(130)))
   console.log(`checkout: ${shop.url}`)
-  console.log(`Stripe: ${secretKey ? 'the real one, in test mode' : 'a stand-in'}`)
+  console.log(`Stripe: ${secretKey ? 'real, in test mode' : 'fake'}`)
 }

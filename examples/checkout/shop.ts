@@ -1,23 +1,44 @@
-/** The backend of a shop: says what an order costs, and hears when it is paid. A route hands it each request under /billing. */
+/** The shop's backend. It decides what an order costs, and records that it is paid. */
 import { DatabaseSync } from 'node:sqlite'
 import { stripePayments } from 'billonce/stripe'
 
 const { SHOP_URL = 'https://shop.example', STRIPE_URL, STRIPE_SECRET_KEY = '', STRIPE_WEBHOOK_SECRET } = process.env
-export const database = new DatabaseSync('orders.sqlite')
-database.exec('CREATE TABLE IF NOT EXISTS orders (id TEXT PRIMARY KEY, total INTEGER, paid INTEGER DEFAULT 0)')
+const database = new DatabaseSync('orders.sqlite')
 
+/** Order IDs are random, so anyone who has one may pay it. A shop with accounts checks the signed-in user here. */
+function findOrder(id: string) {
+  const row = database.prepare('SELECT total FROM orders WHERE id = ?').get(id)
+  const returnUrl = `${SHOP_URL}/?order=${id}`
+  return row && { amount: Number(row['total']), currency: 'usd', returnUrl, stripe: { metadata: { order: id } } }
+}
+
+/** `payments.handle` serves everything under /billing. */
 export const payments = stripePayments({
   scope: 'paper-and-ink/test',
   secretKey: STRIPE_SECRET_KEY,
   webhookSecret: STRIPE_WEBHOOK_SECRET,
-  baseUrl: STRIPE_URL, // without it, Stripe itself
+  baseUrl: STRIPE_URL, // undefined for the real Stripe
   returnUrl: SHOP_URL,
-  order(id) {
-    // Nobody can guess the number of an order, so whoever has it may pay.
-    const order = database.prepare('SELECT total FROM orders WHERE id = ?').get(id)
-    const returnUrl = `${SHOP_URL}/?order=${id}`
-    return order && { amount: Number(order['total']), currency: 'usd', returnUrl, stripe: { metadata: { order: id } } }
-  },
+  checkout: true,
+  order: findOrder,
   onPaid: (id, { amount }) => database.prepare('UPDATE orders SET paid = ? WHERE id = ?').run(amount, id),
 })
 payments.start()
+
+/** Redirects to Stripe's hosted page, or back to the order if it cannot be paid now. */
+export async function redirectToHostedPage(id: string): Promise<Response> {
+  const order = findOrder(id)
+  if (!order) return new Response('This order does not exist.', { status: 404 })
+  const { amount, currency, returnUrl, stripe } = order
+  const price = { unit_amount: amount, currency, product_data: { name: 'Fountain pen' } }
+  const answer = await payments.checkout(id, {
+    returnUrl,
+    stripe: {
+      ...stripe,
+      line_items: [{ price_data: price, quantity: 1 }],
+      cancel_url: returnUrl,
+      payment_intent_data: stripe,
+    },
+  })
+  return Response.redirect(answer.status === 'requires-action' ? answer.url : returnUrl, 303)
+}

@@ -2,6 +2,7 @@
  * Runs the checkout example in every browser engine, and counts charges at the fake Stripe. The other flows are tested
  * in one engine, in test/docs/examples/checkout.test.ts.
  */
+import { paymentMessages } from 'billonce/browser'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { startShop } from '../../../examples/checkout/serve.ts'
 import type { RunningShop } from '../../../examples/checkout/serve.ts'
@@ -9,6 +10,8 @@ import { enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { RealBrowser } from '../../support/real-browser.ts'
+
+const { unpaid: UNPAID, declined: DECLINED, paid: PAID } = paymentMessages
 
 let shop: RunningShop
 
@@ -22,13 +25,13 @@ afterAll(async () => {
 /** Opens a browser and proxies the shop to the harness's origin, so that the harness can click the shop's buttons. */
 async function openAtShop(engine: Engine): Promise<RealBrowser> {
   const browser = await openRealBrowser(engine)
-  const handOn = async (request: Request): Promise<Response> => {
+  const forward = async (request: Request): Promise<Response> => {
     const { pathname, search } = new URL(request.url)
     const { method, headers } = request
     const body = method === 'POST' ? await request.text() : null
     return await fetch(shop.url + pathname.replace('/shop/', '/') + search, { method, headers, body })
   }
-  for (const path of ['/shop/', '/billing/', '/side']) browser.handle(path, handOn)
+  for (const path of ['/shop/', '/billing/', '/panel']) browser.handle(path, forward)
   return browser
 }
 
@@ -45,9 +48,9 @@ function openTab(_page: unknown, order: string): void {
 }
 
 /** Runs in the page: returns the status message of each tab. */
-function words(): string[] {
+function readMessages(): string[] {
   return [...document.querySelectorAll('iframe')].map(
-    ({ contentDocument }) => contentDocument?.querySelector('[role=status] strong')?.textContent ?? '',
+    ({ contentDocument }) => contentDocument?.querySelector('[role=status]')?.textContent ?? '',
   )
 }
 
@@ -58,8 +61,8 @@ function pressPay(_page: unknown, card: number): void {
   for (const page of pages) page?.querySelector<HTMLButtonElement>('#checkout button')?.click()
 }
 
-async function expectWords(browser: RealBrowser, ...expected: string[]): Promise<void> {
-  await expect.poll(() => browser.run(words), { timeout: 30_000 }).toEqual(expected)
+async function expectMessages(browser: RealBrowser, ...expected: string[]): Promise<void> {
+  await expect.poll(() => browser.run(readMessages), { timeout: 30_000 }).toEqual(expected)
 }
 
 describe.each(enginesOfRun)('%s', (engine) => {
@@ -67,26 +70,28 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await using browser = await openAtShop(engine)
     const order = await newOrder()
     await browser.run(openTab, order)
-    await expectWords(browser, "You'll only be charged once.")
+    await expectMessages(browser, UNPAID)
     await browser.run(pressPay, 1)
-    await expectWords(browser, 'Not paid.')
+    await expectMessages(browser, DECLINED)
     await browser.run(openTab, order)
-    await expectWords(browser, 'Not paid.', 'Not paid.')
+    await expectMessages(browser, DECLINED, DECLINED)
     await browser.run(pressPay, 0)
-    await expectWords(browser, 'Paid. Thank you!', 'Paid. Thank you!')
-    expect(shop.standIn.booksOf(order).charges).toHaveLength(1)
+    await expectMessages(browser, PAID, PAID)
+    expect(shop.fakeStripe.summarize(order).charges).toHaveLength(1)
   })
 
   test('shows the order as paid after the browser was killed mid-charge', async () => {
     await using browser = await openAtShop(engine)
     const order = await newOrder()
     await browser.run(openTab, order)
-    await expectWords(browser, "You'll only be charged once.")
+    await expectMessages(browser, UNPAID)
     await browser.run(pressPay, 0)
-    await expect.poll(() => shop.standIn.booksOf(order).requests, { timeout: 30_000, interval: 10 }).toBeGreaterThan(0)
+    await expect
+      .poll(() => shop.fakeStripe.summarize(order).requests, { timeout: 30_000, interval: 10 })
+      .toBeGreaterThan(0)
     await browser.relaunch()
     await browser.run(openTab, order)
-    await expectWords(browser, 'Paid. Thank you!')
-    expect(shop.standIn.booksOf(order).charges).toHaveLength(1)
+    await expectMessages(browser, PAID)
+    expect(shop.fakeStripe.summarize(order).charges).toHaveLength(1)
   })
 })

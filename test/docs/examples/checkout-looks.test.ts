@@ -1,6 +1,6 @@
 /**
- * The checkout of the examples as people meet it: wide and narrow, light and dark, by keyboard. Each state is left as a picture in
- * test-results/checkout for a person to look at.
+ * Layout and accessibility of the checkout example: wide and narrow, light and dark, and by keyboard. A screenshot of
+ * each state is saved in test-results/checkout.
  */
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
@@ -8,12 +8,12 @@ import axe from 'axe-core'
 import type { Page } from 'playwright'
 import { describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../../support/bundle.ts'
-import { booksOf, hasChromium, openTheShop, pay, says, visit } from './checkout.ts'
+import { summarizeOrder, hasChromium, setUpShop, pay, waitForMessage, visit } from './checkout.ts'
 
 const pictures = join(repositoryRoot, 'test-results/checkout')
 
-/** Nothing sticks out, and no accessibility rule is broken. */
-async function expectInOrder(page: Page, name: string): Promise<void> {
+/** Checks for horizontal overflow and violations of axe's rules. */
+async function expectAccessible(page: Page, name: string): Promise<void> {
   mkdirSync(pictures, { recursive: true })
   await page.screenshot({ path: join(pictures, `${name}.png`), fullPage: true, animations: 'disabled' })
   expect(await page.evaluate(() => document.documentElement.scrollWidth - innerWidth), name).toBeLessThanOrEqual(0)
@@ -26,32 +26,32 @@ async function expectInOrder(page: Page, name: string): Promise<void> {
 }
 
 describe.runIf(hasChromium)('the page', { tags: 'long' }, () => {
-  openTheShop()
+  setUpShop()
 
   test.each([
-    { name: 'wide-light', viewport: { width: 1280, height: 800 }, colorScheme: 'light' },
-    { name: 'wide-dark', viewport: { width: 1280, height: 800 }, colorScheme: 'dark' },
+    { name: 'wide-light', viewport: { width: 1440, height: 800 }, colorScheme: 'light' },
+    { name: 'wide-dark', viewport: { width: 1440, height: 800 }, colorScheme: 'dark' },
     { name: 'phone-light', viewport: { width: 360, height: 640 }, colorScheme: 'light' },
     { name: 'phone-dark', viewport: { width: 360, height: 640 }, colorScheme: 'dark' },
-  ] as const)('$name: nothing sticks out or breaks a rule', async ({ name, ...options }) => {
+  ] as const)('$name: has no overflow and no accessibility violation', async ({ name, ...options }) => {
     const page = await visit(options)
-    await expectInOrder(page, `${name}-ready`)
+    await expectAccessible(page, `${name}-ready`)
     await pay(page, 'A card that is declined')
-    await says(page, 'Not paid.')
-    await expectInOrder(page, `${name}-declined`)
-    await pay(page, 'A card whose bank asks you')
-    // On a phone too the next step is in view.
+    await waitForMessage(page, "didn't go through")
+    await expectAccessible(page, `${name}-declined`)
+    await pay(page, 'A card that needs 3-D Secure')
+    // The link must be visible without scrolling, even on a phone.
     await page.getByRole('link', { name: 'Continue to your bank' }).waitFor()
     expect(
       await page
         .getByRole('link', { name: 'Continue to your bank' })
         .evaluate((link) => link.getBoundingClientRect().bottom),
     ).toBeLessThanOrEqual(options.viewport.height)
-    await expectInOrder(page, `${name}-asked`)
+    await expectAccessible(page, `${name}-asked`)
     await pay(page, 'A good card')
-    await says(page, 'Paid.')
+    await waitForMessage(page, 'has been paid')
     await expect.poll(() => page.locator('.tiles').textContent()).toContain('1')
-    await expectInOrder(page, `${name}-paid`)
+    await expectAccessible(page, `${name}-paid`)
   })
 
   test('it can be used by keyboard alone, and the focus is never lost', async () => {
@@ -63,13 +63,13 @@ describe.runIf(hasChromium)('the page', { tags: 'long' }, () => {
     await page.keyboard.press('Tab')
     expect(await focused()).toBe('Pay $48.00')
     await page.keyboard.press('Enter')
-    await says(page, 'One more step.')
+    await waitForMessage(page, 'One more step')
     expect(await focused()).toBe('Pay $48.00')
     await page.keyboard.press('Tab')
     expect(await focused()).toBe('Continue to your bank')
     await page.keyboard.press('Enter')
     await page.getByRole('link', { name: 'Yes, it is me' }).press('Enter')
-    await says(page, 'Paid.')
-    expect(booksOf(page).charges).toHaveLength(1)
+    await waitForMessage(page, 'has been paid')
+    expect(summarizeOrder(page).charges).toHaveLength(1)
   })
 })

@@ -1,69 +1,123 @@
 /**
- * From the page to Stripe and back, as a customer does it: the page of examples/checkout in Chromium, its backend as a process, and
- * charges counted at the stand-in for Stripe. What the backend does in each history is in test/backend/stripe.
+ * Uses examples/checkout in Chromium as a customer would, and counts charges at the fake Stripe. The backend's own
+ * tests are in test/backend/stripe.
  */
+import type { Page } from 'playwright'
 import { describe, expect, test } from 'vitest'
 import { startShop } from '../../../examples/checkout/serve.ts'
-import { booksOf, hasChromium, openTheShop, pay, says, shop, visit } from './checkout.ts'
+import { summarizeOrder, hasChromium, setUpShop, pay, waitForMessage, shop, visit } from './checkout.ts'
 
 const PRICE = 4800
 
-test('a key of the live mode is refused', async () => {
+async function openHostedPage(page: Page): Promise<void> {
+  await page.getByRole('button', { name: 'hosted page' }).click()
+  await page.waitForURL('**/c/pay/*')
+}
+
+test('rejects a live key', async () => {
   await expect(startShop({ secretKey: 'sk_live_1' })).rejects.toThrow('sk_test_')
 })
 
 describe.runIf(hasChromium)('an order is charged once', () => {
-  openTheShop()
+  setUpShop()
 
   test.each([
-    'The page gets no reply',
-    'Stripe’s reply to “create” is lost',
-    'Stripe’s reply to “confirm” is lost',
-    'Stripe fails, and repeats it for a day',
-    'The backend is killed while Stripe works',
-  ])('%s, and no webhook comes', { tags: 'long' }, async (fault) => {
+    ['The response to the page is lost', 'pay response lost'],
+    ['Stripe’s response to “create” is lost', 'create intent response lost'],
+    ['Stripe’s response to “confirm” is lost', 'confirm intent response lost'],
+    ['Stripe fails with 500, and replays it', 'confirm intent 500 error retry, same key'],
+    ['The backend is killed during the charge', 'confirm intent backend killed'],
+  ])('%s, and no webhook comes', { tags: 'long' }, async (fault, row) => {
     const page = await visit()
-    shop.standIn.webhooks = 0
+    shop.fakeStripe.webhooks = 0
     await page.getByLabel(fault).click()
-    await expect.poll(() => shop.standIn.armed.size).toBe(1)
+    await expect.poll(() => shop.fakeStripe.armed.size).toBe(1)
     await pay(page, 'A good card')
-    await says(page, 'Paid. Thank you!')
-    expect(shop.standIn.armed.size).toBe(0)
-    expect(booksOf(page).charges).toEqual([PRICE])
+    await waitForMessage(page, 'Thank you! This order has been paid.')
+    expect(shop.fakeStripe.armed.size).toBe(0)
+    expect(summarizeOrder(page).charges).toEqual([PRICE])
+    await page.getByRole('listitem').filter({ hasText: row }).first().waitFor()
     await page.reload()
-    await says(page, 'Paid. Thank you!')
+    await waitForMessage(page, 'Thank you! This order has been paid.')
+  })
+
+  test('the timeline shows the lost response, its retry with the same key, and one charge', async () => {
+    const page = await visit()
+    shop.fakeStripe.armed.add('lose-create')
+    const sent = page.waitForRequest('**/billing/charges')
+    await pay(page, 'A good card')
+    await waitForMessage(page, 'has been paid')
+    await expect
+      .poll(() => page.getByRole('listitem').allTextContents(), { timeout: 10_000 })
+      .toEqual([
+        expect.stringMatching(/^Page → backend: pay 200 OK key/),
+        expect.stringMatching(/create intent response lost key/),
+        expect.stringMatching(/create intent 200 OK retry, same key/),
+        expect.stringMatching(/confirm intent 200 OK key/),
+        expect.stringMatching(/^Stripe charges \$48\.00/),
+      ])
+    const [pageKey, lostKey, retryKey, confirmKey] = await page
+      .locator('.timeline code')
+      .evaluateAll((keys) => keys.map((key) => key.getAttribute('title')))
+    expect((await sent).headers()['idempotency-key']).toContain(pageKey)
+    expect(retryKey).toBe(lostKey)
+    expect(confirmKey).not.toBe(lostKey)
+  })
+
+  test('two tabs press Pay on the hosted page', async () => {
+    const page = await visit()
+    const other = await page.context().newPage()
+    await other.goto(page.url())
+    await Promise.all([page, other].map(openHostedPage))
+    await page.getByRole('button', { name: 'Pay' }).click()
+    await waitForMessage(page, 'has been paid')
+    await other.getByRole('button', { name: 'Pay' }).click()
+    await other.getByRole('heading', { name: 'This checkout is complete' }).waitFor()
+    expect(summarizeOrder(page).charges).toEqual([PRICE])
+  })
+
+  test('a card pays while the hosted page is open in another tab', { tags: 'long' }, async () => {
+    const page = await visit()
+    const other = await page.context().newPage()
+    await other.goto(page.url())
+    await openHostedPage(other)
+    await pay(page, 'A good card')
+    await waitForMessage(page, 'has been paid')
+    await other.getByRole('button', { name: 'Pay' }).click()
+    await other.getByRole('heading', { name: 'This checkout has expired' }).waitFor()
+    expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
   test('declined, then another card', { tags: 'long' }, async () => {
     const page = await visit()
     await pay(page, 'A card that is declined')
-    await says(page, 'Not paid. Please try another card.')
-    expect(booksOf(page).charges).toEqual([])
+    await waitForMessage(page, 'Please try another payment method.')
+    expect(summarizeOrder(page).charges).toEqual([])
     await pay(page, 'A good card')
-    await says(page, 'Paid. Thank you!')
-    expect(booksOf(page).charges).toEqual([PRICE])
+    await waitForMessage(page, 'Thank you! This order has been paid.')
+    expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
-  test('the bank asks, and hears first no, then yes', async () => {
+  test('3-D Secure fails, and then succeeds', async () => {
     const page = await visit()
-    await pay(page, 'A card whose bank asks you')
+    await pay(page, 'A card that needs 3-D Secure')
     await page.getByRole('link', { name: 'Continue to your bank' }).click()
     await page.getByRole('link', { name: 'No' }).click()
-    await says(page, "Not paid. Your bank didn't confirm the payment.")
-    await pay(page, 'A card whose bank asks you')
+    await waitForMessage(page, "The payment wasn't confirmed with your bank.")
+    await pay(page, 'A card that needs 3-D Secure')
     await page.getByRole('link', { name: 'Continue to your bank' }).click()
     await page.getByRole('link', { name: 'Yes, it is me' }).click()
-    await says(page, 'Paid. Thank you!')
-    expect(booksOf(page).charges).toEqual([PRICE])
+    await waitForMessage(page, 'Thank you! This order has been paid.')
+    expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
-  test('the bank asks, and another card pays meanwhile', { tags: 'long' }, async () => {
+  test('another card pays while 3-D Secure is pending', { tags: 'long' }, async () => {
     const page = await visit()
-    await pay(page, 'A card whose bank asks you')
-    await says(page, 'One more step.')
+    await pay(page, 'A card that needs 3-D Secure')
+    await waitForMessage(page, 'One more step')
     await pay(page, 'A good card')
-    await says(page, 'Paid. Thank you!')
-    expect(booksOf(page)).toMatchObject({
+    await waitForMessage(page, 'Thank you! This order has been paid.')
+    expect(summarizeOrder(page)).toMatchObject({
       charges: [PRICE],
       intents: [{ status: 'canceled' }, { status: 'succeeded' }],
     })
@@ -71,35 +125,35 @@ describe.runIf(hasChromium)('an order is charged once', () => {
 
   test('a double click, in two tabs at once', async () => {
     const page = await visit()
-    shop.standIn.webhooks = 3
+    shop.fakeStripe.webhooks = 3
     const other = await page.context().newPage()
     await other.goto(page.url())
-    await says(other, "You'll only be charged once.")
+    await waitForMessage(other, "This order hasn't been paid yet.")
     const press = [page, other].map((tab) => tab.getByRole('button', { name: /^Pay/ }).dblclick())
     await Promise.all(press)
-    await Promise.all([page, other].map((tab) => says(tab, 'Paid. Thank you!')))
-    expect(booksOf(page).charges).toEqual([PRICE])
+    await Promise.all([page, other].map((tab) => waitForMessage(tab, 'Thank you! This order has been paid.')))
+    expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
-  test('closed while the charge is on the wire, the next visit finds it paid', async () => {
+  test('the next visit shows it as paid after the tab was closed mid-charge', async () => {
     const page = await visit()
     await pay(page, 'A good card')
-    await expect.poll(() => booksOf(page).requests).toBeGreaterThan(0)
-    const [address, context] = [page.url(), page.context()]
+    await expect.poll(() => summarizeOrder(page).requests).toBeGreaterThan(0)
+    const [url, context] = [page.url(), page.context()]
     await page.close()
     const next = await context.newPage()
-    await next.goto(address)
-    await says(next, 'Paid. Thank you!')
-    expect(booksOf(next).charges).toEqual([PRICE])
+    await next.goto(url)
+    await waitForMessage(next, 'Thank you! This order has been paid.')
+    expect(summarizeOrder(next).charges).toEqual([PRICE])
   })
 
   test('a bank debit is paid days later', { tags: 'long' }, async () => {
     const page = await visit()
     await pay(page, 'A bank debit that takes days')
-    await says(page, 'Your bank is processing the payment.')
-    expect(booksOf(page).charges).toEqual([])
-    await page.getByRole('button', { name: 'The bank pays' }).click()
-    await says(page, 'Paid. Thank you!')
-    expect(booksOf(page).charges).toEqual([PRICE])
+    await waitForMessage(page, 'Your payment is being processed.')
+    expect(summarizeOrder(page).charges).toEqual([])
+    await page.getByRole('button', { name: 'Settle the debit' }).click()
+    await waitForMessage(page, 'Thank you! This order has been paid.')
+    expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 })

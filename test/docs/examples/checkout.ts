@@ -1,4 +1,4 @@
-/** The checkout of the examples in a real Chromium, with its backend and its Stripe, for the tests that press its buttons. */
+/** Runs the checkout example in Chromium, with its backend and the fake Stripe. */
 import { chromium } from 'playwright'
 import type { Browser, BrowserContext, BrowserContextOptions, Page } from 'playwright'
 import { afterAll, afterEach, beforeAll, expect } from 'vitest'
@@ -13,15 +13,15 @@ export let shop: RunningShop
 let browser: Browser
 const contexts: BrowserContext[] = []
 
-/** To be called once in a file's suite: starts shop and browser before, and closes tabs after each test. */
-export function openTheShop(): void {
+/** Starts the shop and the browser for a suite, and closes the tabs after each test. */
+export function setUpShop(): void {
   beforeAll(async () => {
     shop = await startShop()
     browser = await chromium.launch({ executablePath: found?.path ?? '', args: [...chromiumArgs] })
   }, 60_000)
   afterEach(async () => {
     for (const context of contexts.splice(0)) await context.close()
-    shop.standIn.webhooks = 1
+    shop.fakeStripe.webhooks = 1
   })
   afterAll(async () => {
     await browser?.close()
@@ -29,19 +29,18 @@ export function openTheShop(): void {
   })
 }
 
-/** A customer with a browser of their own, at a new order. */
+/** Opens a new order in a new browser context. */
 export async function visit(options: BrowserContextOptions = {}): Promise<Page> {
   const context = await browser.newContext(options)
   contexts.push(context)
   const page = await context.newPage()
   await page.goto(shop.url)
-  await says(page, "You'll only be charged once.")
+  await waitForMessage(page, "This order hasn't been paid yet.")
   return page
 }
 
-/** Waits for the words that are read out. */
-export async function says(page: Page, words: string): Promise<void> {
-  await page.getByRole('status').filter({ hasText: words }).waitFor({ timeout: 30_000 })
+export async function waitForMessage(page: Page, message: string): Promise<void> {
+  await page.getByRole('status').filter({ hasText: message }).waitFor({ timeout: 30_000 })
 }
 
 export async function pay(page: Page, card: string): Promise<void> {
@@ -49,9 +48,9 @@ export async function pay(page: Page, card: string): Promise<void> {
   await page.getByRole('button', { name: /^Pay/ }).click()
 }
 
-/** What Stripe has of the page's order. */
-export function booksOf(page: Page): ReturnType<RunningShop['standIn']['booksOf']> {
+/** What the fake Stripe has recorded for the page's order. */
+export function summarizeOrder(page: Page): ReturnType<RunningShop['fakeStripe']['summarize']> {
   const order = new URL(page.url()).searchParams.get('order') ?? ''
   expect(order).toMatch(/^[0-9a-f]{16}$/)
-  return shop.standIn.booksOf(order)
+  return shop.fakeStripe.summarize(order)
 }
