@@ -1,6 +1,6 @@
 /**
- * Adapts a `Request` handler to frameworks that use `IncomingMessage` and `ServerResponse`, such as Express. The types
- * are structural, so this file imports nothing from Node.
+ * Adapts a `Request` handler to Fastify, and to frameworks that use `IncomingMessage` and `ServerResponse`, such as
+ * Express. The types are structural, so this file imports nothing from Node or a framework.
  */
 
 /** An `http.IncomingMessage`, or a framework's extension of it. */
@@ -36,15 +36,56 @@ export async function answerNode(
   handle: (request: Request) => Promise<Response>,
 ): Promise<void> {
   const { stream, drop } = createBodyStream(request)
-  // The `Request` constructor throws for some methods, such as TRACE. Treat those like an unknown route.
-  const answer = await handle(await toFetchRequest(request, stream).catch(() => new Request('http://localhost/')))
+  const answer = await handle(await toFetchRequest(request, stream).catch(createUnroutableRequest))
   response.statusCode = answer.status
   for (const [name, value] of answer.headers) response.setHeader(name, value)
   response.end(await answer.text())
   drop()
 }
 
-async function toFetchRequest(request: NodeRequest, stream: ReadableStream<Uint8Array>): Promise<Request> {
+/** The members of a Fastify 5 instance that `fastifyPlugin` uses. */
+export interface FastifyApp {
+  removeAllContentTypeParsers(): unknown
+  addContentTypeParser(
+    type: string,
+    options: { parseAs: 'buffer' },
+    parse: (request: unknown, body: unknown, done: (error: null, body: unknown) => void) => void,
+  ): unknown
+  all(path: string, handler: (request: { raw: NodeRequest; body: unknown }) => Promise<Response>): unknown
+}
+
+/**
+ * Returns a Fastify 5 plugin that serves the routes of `stripePayments`. Your hooks run as for any route, and `order`
+ * gets Fastify's request as its third argument. Bodies stay unparsed under the plugin's prefix only.
+ *
+ * @example
+ * app.register(fastifyPlugin(payments), { prefix: '/billing' })
+ */
+export function fastifyPlugin(payments: {
+  readonly handle: (request: Request, from?: unknown) => Promise<Response>
+}): (app: FastifyApp) => Promise<void> {
+  return async (app) => {
+    // Stripe signs the exact bytes. Parsers are scoped to the plugin:
+    // https://fastify.dev/docs/latest/Reference/ContentTypeParser/
+    app.removeAllContentTypeParsers()
+    app.addContentTypeParser('*', { parseAs: 'buffer' }, (_, body, done) => done(null, body))
+    app.all('/*', async (request) => {
+      const { method, url, headers } = request.raw
+      const parts = { method, url, headers, body: request.body, readableEnded: false }
+      return await payments.handle(await toFetchRequest(parts, null).catch(createUnroutableRequest), request)
+    })
+  }
+}
+
+/** The `Request` constructor throws for some methods, such as TRACE. Those are treated like an unknown route. */
+function createUnroutableRequest(): Request {
+  return new Request('http://localhost/')
+}
+
+async function toFetchRequest(
+  request: Omit<NodeRequest, 'on' | 'pause' | 'resume'>,
+  stream: ReadableStream<Uint8Array> | null,
+): Promise<Request> {
   const { method = 'GET', url = '/', originalUrl = url, headers, rawBody, body } = request
   const all = Object.entries(headers).filter(([name, value]) => value !== undefined && !name.startsWith(':'))
   const init = { method, headers: all.map(([name, value]): [string, string] => [name, String(value)]) }

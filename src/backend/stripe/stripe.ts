@@ -39,7 +39,8 @@ import { Refunds } from './refund/refunds.ts'
 import { handleRequest } from './routes.ts'
 import { createForHost } from './serverless.ts'
 
-export type { NodeRequest, NodeResponse } from '../node-adapter.ts'
+export { fastifyPlugin } from '../node-adapter.ts'
+export type { FastifyApp, NodeRequest, NodeResponse } from '../node-adapter.ts'
 export type { PostgresClient } from '../postgres/journal.ts'
 export type { Answer, CheckoutAnswer, NewPayment, PaidSession, Payment, RefusalCode } from './answer.ts'
 export type { PaymentEvent, PaymentStepEvent } from './events.ts'
@@ -67,7 +68,7 @@ export interface StripePayments {
    */
   readonly handle: (request: Request, from?: unknown) => Promise<Response>
   /**
-   * The same for Express and `node:http`.
+   * The same for Express, NestJS and `node:http`. For Fastify, use `fastifyPlugin`.
    *
    * If the body has already been read, `request.rawBody` is used, or `request.body` after `express.raw()`. Without those
    * bytes the response is 500 `body-already-read`, and `onError` shows which line to move.
