@@ -37,7 +37,13 @@ export default defineConfig({
     writeLlmsText(site)
   },
   themeConfig: {
-    search: { provider: 'local' },
+    search: {
+      provider: 'local',
+      // Rank the guides above the reference and the changelog, which repeat their words.
+      options: {
+        miniSearch: { searchOptions: { boostDocument: (id: string) => (/^\/(api|CHANGELOG)/.test(id) ? 0.5 : 1) } },
+      },
+    },
     outline: [2, 3],
     // Voice control needs the link's label to be its text.
     notFound: { linkText: 'Go to the overview', linkLabel: 'Go to the overview' },
@@ -77,7 +83,7 @@ export default defineConfig({
           { text: 'BuildBase', link: '/buildbase' },
           { text: 'Official SDKs', link: '/sdks' },
           { text: 'PostgreSQL and the outbox', link: '/postgres' },
-          { text: 'Drizzle, Prisma, other ORMs', link: '/orms' },
+          { text: 'Drizzle, Prisma, Kysely', link: '/orms' },
           { text: 'Many tenants', link: '/tenants' },
           { text: 'Serverless', link: '/serverless' },
           { text: 'Webhooks and the inbox', link: '/inbox' },
