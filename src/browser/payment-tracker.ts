@@ -118,7 +118,8 @@ export class PaymentTracker {
     const report = parseOutcome(outcome, this.options.order)
     if (session !== this.#session) return
     const rejection = report && isUnpaid(report) ? report : undefined
-    this.#update({ rejection })
+    // A poll during the call may have run before the try was stored, and so have found none open.
+    this.#update({ rejection, openTry: this.#knowledge.openTry ?? 'confirming' })
     // A check that overlapped with the try may be the newer response, so ask again if they disagree.
     if (!report || (rejection && isInProgress(this.#knowledge.report))) return this.refresh()
     this.#polls = 0

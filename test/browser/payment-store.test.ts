@@ -461,6 +461,19 @@ describe('the journal', () => {
     expect(tab.state.code).toBe('insufficient-funds')
   })
 
+  test('does not report "unpaid" from a poll that ran before a slow journal had stored the try', async () => {
+    const journal = interceptJournal(memoryJournal(), async ({ method }, run) => {
+      if (method === 'insert') await sleep(2500)
+      return await run()
+    })
+    const tab = await load(openShop(), { journal, network: onPost(respond({}, { status: 429 })) })
+    expect((await tab.pay(VISA)).code).toBe('confirming')
+    tab.network = online
+    await pass(20_000)
+    expect(tab.codes.slice(tab.codes.indexOf('paying'))).not.toContain('unpaid')
+    expect(tab.state.status).toBe('paid')
+  })
+
   test.each(['history', 'insert', 'replace'])('pays from memory if %s fails', async (method) => {
     const shop = openShop()
     const journal = interceptJournal(memoryJournal(), (call, run) =>
