@@ -119,7 +119,9 @@ export class PaymentTracker {
     if (session !== this.#session) return
     const rejection = report && isUnpaid(report) ? report : undefined
     // A poll during the call may have run before the try was stored, and so have found none open.
-    this.#update({ rejection, openTry: this.#knowledge.openTry ?? 'confirming' })
+    this.#update({ openTry: this.#knowledge.openTry ?? 'confirming' })
+    // An earlier try that ends without a response must not erase why the latest one failed.
+    if (report) this.#update({ rejection })
     // A check that overlapped with the try may be the newer response, so ask again if they disagree.
     if (!report || (rejection && isInProgress(this.#knowledge.report))) return this.refresh()
     this.#polls = 0

@@ -41,6 +41,8 @@ const delayResponse =
     await sleep(ms)
     return response
   }
+const blockCard = (card: string): Network =>
+  onPost(async (request, forward) => await ((await request.text()).includes(card) ? offline : online)(request, forward))
 
 async function load(shop: Shop, options?: Parameters<typeof openTab>[1]): Promise<Tab> {
   const tab = openTab(shop, options)
@@ -472,6 +474,17 @@ describe('the journal', () => {
     await pass(20_000)
     expect(tab.codes.slice(tab.codes.indexOf('paying'))).not.toContain('unpaid')
     expect(tab.state.status).toBe('paid')
+  })
+
+  test('reports a changed price although an earlier try ends afterwards', async () => {
+    const shop = openShop()
+    const tab = await load(shop, { network: onPost(offline) })
+    await settled(tab.store.pay({ ...chairs, paymentMethod: VISA }))
+    shop.orders.set(order.operationId, { ...chairs, amount: 6000 })
+    tab.network = blockCard(VISA)
+    await settled(tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS }))
+    await pass(3 * MINUTE_MS)
+    expect(tab.state.code).toBe('price-changed')
   })
 
   test.each(['history', 'insert', 'replace'])('pays from memory if %s fails', async (method) => {
