@@ -29,6 +29,12 @@ export interface OrderClientOptions {
   readonly onPaid: (report: Report) => void
 }
 
+/** When a report was requested, and the key of the try if the report is the response to one. */
+export interface ReportSource {
+  readonly atMs: number
+  readonly key?: string
+}
+
 export class OrderClient {
   readonly #order: string
   readonly #durable: BillingClient
@@ -118,9 +124,12 @@ export class OrderClient {
     return outcome
   }
 
-  /** Finds a try of any tab that a response requested at `askedAtMs` cannot account for. Never rejects. */
-  async findOpenTry(askedAtMs: number): Promise<Knowledge['openTry']> {
-    const open = (await this.#listTries()).findLast(
+  /** Finds a try of any tab that a report cannot account for. Never rejects. */
+  async findOpenTry({ atMs: askedAtMs, key }: ReportSource): Promise<Knowledge['openTry']> {
+    const tries = await this.#listTries()
+    // The response to a try says nothing about a later one.
+    if (key && key !== tries.at(-1)?.key) return 'confirming'
+    const open = tries.findLast(
       (entry) =>
         isDeliverable(entry) ||
         // It is no longer sent, but a lost request may still arrive.

@@ -14,6 +14,7 @@ import type { Outcome } from '../core/model/outcome.ts'
 import { createRuntime } from '../core/runtime.ts'
 import { hintAtCookies, hintIfBlocked } from './cors-hints.ts'
 import { OrderClient, warmUp } from './order-client.ts'
+import type { ReportSource } from './order-client.ts'
 import { isInProgress, isUnpaid, parseOutcome } from './payment-report.ts'
 import type { Report } from './payment-report.ts'
 import { INITIAL_PAYMENT_STATE, toPaymentState } from './payment-state.ts'
@@ -125,13 +126,13 @@ export class PaymentTracker {
     // A check that overlapped with the try may be the newer response, so ask again if they disagree.
     if (!report || (rejection && isInProgress(this.#knowledge.report))) return this.refresh()
     this.#polls = 0
-    await this.#applyReport(session, report, Date.now(), this.#replaceCheck())
+    await this.#applyReport(session, report, { atMs: Date.now(), key: outcome.key }, this.#replaceCheck())
   }
 
   async #runCheck(session: Session, signal: AbortSignal): Promise<void> {
     this.#isChecking = true
     if (!this.#knowledge.call) void this.#resume(session)
-    const askedAtMs = Date.now()
+    const asked = { atMs: Date.now() }
     const { report, retryAfterMs } = await session.client.fetchReport()
     // "Paid" is final, so it counts however late it arrives.
     if (report.kind === 'paid' && session === this.#session) return this.#finish(report)
@@ -141,7 +142,7 @@ export class PaymentTracker {
     const last = this.#knowledge.report
     // One lost poll must not take away the link to the bank.
     const shown = report.kind === 'lost' && last && isInProgress(last) ? last : report
-    await this.#applyReport(session, shown, askedAtMs, signal, retryAfterMs)
+    await this.#applyReport(session, shown, asked, signal, retryAfterMs)
     if (this.state.canPay) warmUp(session.baseUrl)
   }
 
@@ -154,13 +155,13 @@ export class PaymentTracker {
   async #applyReport(
     session: Session,
     report: Report,
-    askedAtMs: number,
+    asked: ReportSource,
     signal: AbortSignal,
     retryAfterMs?: number,
   ): Promise<void> {
     if (isInProgress(report)) this.#update({ report, openTry: undefined, rejection: undefined })
     else {
-      const openTry = await session.client.findOpenTry(askedAtMs)
+      const openTry = await session.client.findOpenTry(asked)
       if (signal.aborted) return
       this.#update({ report, openTry })
     }

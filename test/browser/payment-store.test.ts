@@ -487,6 +487,17 @@ describe('the journal', () => {
     expect(tab.state.code).toBe('price-changed')
   })
 
+  test('withholds a decline that arrives after another tab has started a debit', async () => {
+    const shop = openShop()
+    const tab = await load(shop, { network: onPost(delayResponse(1500)) })
+    void tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS })
+    await pass(200)
+    await openTab(shop, { journal: tab.journal }).pay(DEBIT)
+    await pass(10_000)
+    expect(tab.codes).not.toContain('insufficient-funds')
+    expect(tab.state.status).toBe('processing')
+  })
+
   test.each(['history', 'insert', 'replace'])('pays from memory if %s fails', async (method) => {
     const shop = openShop()
     const journal = interceptJournal(memoryJournal(), (call, run) =>
