@@ -122,7 +122,7 @@ export class PaymentTracker {
     // A poll during the call may have run before the try was stored, and so have found none open.
     this.#update({ openTry: this.#knowledge.openTry ?? 'confirming' })
     // An earlier try that ends without a response must not erase why the latest one failed.
-    if (report) this.#update({ rejection })
+    if (report) this.#update({ rejection, failure: undefined })
     // A check that overlapped with the try may be the newer response, so ask again if they disagree.
     if (!report || (rejection && isInProgress(this.#knowledge.report))) return this.refresh()
     this.#polls = 0
@@ -159,7 +159,7 @@ export class PaymentTracker {
     signal: AbortSignal,
     retryAfterMs?: number,
   ): Promise<void> {
-    if (isInProgress(report)) this.#update({ report, openTry: undefined, rejection: undefined })
+    if (isInProgress(report)) this.#update({ report, openTry: undefined, rejection: undefined, failure: undefined })
     else {
       const openTry = await session.client.findOpenTry(asked)
       if (signal.aborted) return

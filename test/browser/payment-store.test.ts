@@ -498,6 +498,18 @@ describe('the journal', () => {
     expect(tab.state.status).toBe('processing')
   })
 
+  test.each([THREE_D_SECURE, NO_FUNDS])('reports the result of %s after a click without a token', async (card) => {
+    const shop = openShop()
+    const tab = await load(shop, { network: card === NO_FUNDS ? onPost(offline) : online })
+    await tab.pay(card)
+    await tab.store.pay({ ...chairs, paymentMethod: () => undefined })
+    tab.network = online
+    await pass(15_000)
+    if (card === THREE_D_SECURE) answerBank(shop, tab, 'no')
+    await pass(15_000)
+    expect(tab.state.status).toBe('declined')
+  })
+
   test.each(['history', 'insert', 'replace'])('pays from memory if %s fails', async (method) => {
     const shop = openShop()
     const journal = interceptJournal(memoryJournal(), (call, run) =>
