@@ -2,12 +2,12 @@
 import type { BillingClient } from '../core/client/api.ts'
 import { createBillingClient } from '../core/client/client.ts'
 import { buildOutcome, getInternals } from '../core/client/internals.ts'
-import { InvalidInputError } from '../core/errors.ts'
+import { InvalidInputError, JournalUnavailableError } from '../core/errors.ts'
 import type { Listener } from '../core/events.ts'
 import { memoryJournal } from '../core/journal/memory.ts'
 import type { JournalStore } from '../core/journal/store.ts'
 import type { ChargeParams } from '../core/model/builtin-writes.ts'
-import { getQuietAtMs, isDeliverable } from '../core/model/entry.ts'
+import { getQuietAtMs, isDeliverable, isWindowOver } from '../core/model/entry.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
 import type { Outcome } from '../core/model/outcome.ts'
 import { parseRetryAfterMs } from '../core/model/reply.ts'
@@ -41,6 +41,8 @@ export class OrderClient {
   readonly #fallback: BillingClient
   #client: BillingClient
   #isResuming = false
+  /** Set once `journal` is no longer read. */
+  #isUnreadable = false
 
   constructor({ baseUrl, order, fetch, journal, fallback, onEvent, onPaid }: OrderClientOptions) {
     const base = createBackendDialect()
@@ -109,8 +111,9 @@ export class OrderClient {
     this.#isResuming = true
     let outcome: Outcome | undefined
     try {
-      for (const open of (await this.#listTries()).filter(isDeliverable)) {
-        const internals = getInternals(this.#client)
+      for (const { client, entry: open } of await this.#listTries()) {
+        if (!isDeliverable(open)) continue
+        const internals = getInternals(client)
         const budget = { ...internals.calls.createBudget(), attempts: 1, by: 'resume' } as const
         const { entry, heardReceiver } = await internals.deliveries.getOrStart(open).join(budget)
         outcome = isDeliverable(entry)
@@ -126,14 +129,16 @@ export class OrderClient {
 
   /** Finds a try of any tab that a report cannot account for. Never rejects. */
   async findOpenTry({ atMs: askedAtMs, key }: ReportSource): Promise<Knowledge['openTry']> {
-    const tries = await this.#listTries()
+    const tries = (await this.#listTries().catch(() => undefined))?.map(({ entry }) => entry)
+    if (!tries) return 'checking'
     // The response to a try says nothing about a later one.
     if (key && key !== tries.at(-1)?.key) return 'confirming'
     const open = tries.findLast(
       (entry) =>
-        isDeliverable(entry) ||
+        // A full journal cannot record that a try has expired.
+        (isDeliverable(entry) && !isWindowOver(entry, askedAtMs)) ||
         // It is no longer sent, but a lost request may still arrive.
-        (entry.state === 'unknown' && askedAtMs < getQuietAtMs(entry, 0)) ||
+        ((entry.state === 'unknown' || entry.state === 'sending') && askedAtMs < getQuietAtMs(entry, 0)) ||
         // It ended after the request. A time in the future only means that the clock was set back.
         (entry.highestWallMs > askedAtMs && entry.highestWallMs <= Date.now()),
     )
@@ -145,15 +150,38 @@ export class OrderClient {
     for (const client of [this.#durable, this.#fallback]) client.close().catch(() => {})
   }
 
-  /** The first call also creates the database, so that `charge` does not have to wait for that. */
-  async #listTries(): Promise<readonly JournalEntry[]> {
-    const read = (): Promise<readonly JournalEntry[]> =>
-      getInternals(this.#client).journal.findRevisions({ kind: 'charge', operationId: this.#order })
-    return await read().catch(() => {
+  /**
+   * Lists the tries of both journals, oldest first. A stored try counts even after the switch to memory, because a reload
+   * would resume it. The first call also creates the database, so that `charge` does not have to wait for that.
+   *
+   * @throws {JournalUnavailableError} the journal may hold a try, and may be readable at the next poll
+   */
+  async #listTries(): Promise<readonly Try[]> {
+    const read = async (client: BillingClient): Promise<Try[]> => {
+      const entries = await getInternals(client).journal.findRevisions({ kind: 'charge', operationId: this.#order })
+      return entries.map((entry) => ({ client, entry }))
+    }
+    const inMemory = await read(this.#fallback)
+    if (this.#isUnreadable) return inMemory
+    try {
+      // A try whose result could not be stored has continued in memory, under the same key.
+      const stored = (await read(this.#durable)).filter((a) => !inMemory.some((b) => a.entry.key === b.entry.key))
+      return [...stored, ...inMemory]
+    } catch (error) {
       this.#client = this.#fallback
-      return read()
-    })
+      const isTemporary = error instanceof JournalUnavailableError && ['timeout', 'blocked'].includes(error.fault)
+      // Once the customer has tried to pay from memory, stop waiting. Otherwise the page would never show a decline.
+      if (isTemporary && inMemory.length === 0) throw error
+      this.#isUnreadable = true
+      return inMemory
+    }
   }
+}
+
+/** A try, and the client whose journal holds it. */
+interface Try {
+  readonly client: BillingClient
+  readonly entry: JournalEntry
 }
 
 let isWarm = false

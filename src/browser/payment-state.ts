@@ -99,8 +99,11 @@ export const paymentMessages: PaymentMessages = {
 export interface Knowledge {
   /** The backend's latest response. `undefined` if there is none, or if it may be out of date. */
   readonly report?: Report | undefined
-  /** Set if a try of this browser may still pay the order, or may have paid it since `report` was requested. */
-  readonly openTry?: 'confirming' | 'offline' | undefined
+  /**
+   * Set if a try of this browser may still pay the order, or may have paid it since `report` was requested. `checking`
+   * means that the journal could not be read.
+   */
+  readonly openTry?: 'checking' | 'confirming' | 'offline' | undefined
   /** The progress of this page's `pay()`. */
   readonly call?: 'preparing' | 'paying' | 'retrying' | undefined
   /** Why this page's last try failed. Later reports only describe the order, and omit reasons such as a changed price. */

@@ -1,5 +1,5 @@
 /** The payment store against `stripePayments` and a fake Stripe, in virtual time. */
-import { InvalidInputError, memoryJournal } from 'billonce'
+import { InvalidInputError, JournalUnavailableError, memoryJournal } from 'billonce'
 import type { RefusalCode } from 'billonce/stripe'
 import { describe, expect, expectTypeOf, test, vi } from 'vitest'
 import { createPaymentStore } from 'billonce/browser'
@@ -43,6 +43,8 @@ const delayResponse =
   }
 const blockCard = (card: string): Network =>
   onPost(async (request, forward) => await ((await request.text()).includes(card) ? offline : online)(request, forward))
+const failWith = (fault: 'timeout' | 'full'): Promise<never> =>
+  Promise.reject(new JournalUnavailableError('The journal failed.', { fault }))
 
 async function load(shop: Shop, options?: Parameters<typeof openTab>[1]): Promise<Tab> {
   const tab = openTab(shop, options)
@@ -508,6 +510,40 @@ describe('the journal', () => {
     if (card === THREE_D_SECURE) answerBank(shop, tab, 'no')
     await pass(15_000)
     expect(tab.state.status).toBe('declined')
+  })
+
+  test('resumes a stored try, without "unpaid" first, once a journal that timed out responds again', async () => {
+    const shop = openShop()
+    const { journal } = await abandonTry(shop)
+    const recoversAtMs = Date.now() + 5000
+    const stuck = interceptJournal(journal, (_, run) => (Date.now() < recoversAtMs ? failWith('timeout') : run()))
+    const tab = await load(shop, { journal: stuck })
+    await pass(20_000)
+    expect(tab.codes).not.toContain('unpaid')
+    expect(tab.state.status).toBe('paid')
+  })
+
+  test('pays from memory if the journal keeps timing out', async () => {
+    const tab = await load(openShop(), { journal: interceptJournal(memoryJournal(), () => failWith('timeout')) })
+    expect(tab.state).toMatchObject({ code: 'checking', canPay: true })
+    expect((await tab.pay(NO_FUNDS)).status).toBe('declined')
+    expect((await tab.pay(VISA)).status).toBe('paid')
+  })
+
+  test('withholds a decline while a full journal holds a try that a reload would resume', async () => {
+    const shop = openShop()
+    const { journal } = await abandonTry(shop)
+    const full = interceptJournal(journal, ({ method }, run) =>
+      method === 'insert' || method === 'replace' ? failWith('full') : run(),
+    )
+    const tab = await load(shop, { journal: full })
+    await tab.pay(NO_FUNDS)
+    await pass(MINUTE_MS)
+    expect(tab.state.code).toBe('confirming')
+    vi.setSystemTime(Date.now() + 65 * MINUTE_MS)
+    await pass(MINUTE_MS)
+    expect(tab.state.code).toBe('insufficient-funds')
+    expect(shop.stripe.ledger.charges).toHaveLength(0)
   })
 
   test.each(['history', 'insert', 'replace'])('pays from memory if %s fails', async (method) => {
