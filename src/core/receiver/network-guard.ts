@@ -5,7 +5,7 @@
  */
 import type { Attempt, JournalEntry } from '../model/entry.ts'
 import { DAY_MS } from '../model/time.ts'
-import { OPAQUE_PING, RESULT_TTL_MS } from '../transport/connectivity.ts'
+import { OFFLINE_STATUSES, OPAQUE_PING, RESULT_TTL_MS } from '../transport/connectivity.ts'
 import type { Ping } from '../transport/connectivity.ts'
 import type { Receiver } from './receiver.ts'
 
@@ -62,20 +62,25 @@ export class NetworkGuard {
       path: entry.request.path,
       headers: 'headers' in credentials ? credentials.headers : {},
       redirect: 'manual',
+      // A captive portal, a login page or a service worker's offline page responds to every GET.
+      accept: isApiResponse,
     }
-    // A captive portal or a login page responds to every request. If one took the failed write, the response has to look
-    // like an API's.
-    const isReachable = await (failure.status === undefined
-      ? connectivity.ping(OPAQUE_PING, read)
-      : connectivity.ping(read).then((response) => response && isApiResponse(response)))
+    // If such a page took the failed write, it would respond to the HEAD request too.
+    const isPortal = failure.status !== undefined && mayBePortalStatus(failure.status)
+    const isReachable = await (isPortal ? connectivity.ping(read) : connectivity.ping(OPAQUE_PING, read))
     if (isReachable) this.#respondedAtMs = runtime.nowMs()
-    return !!isReachable
+    return isReachable
   }
 }
 
-/** Whether the attempt got no response, or one that a captive portal may have sent. */
+/** Whether the attempt got no response, or one that a captive portal or a service worker may have sent. */
 export function isNetworkFailure({ result, status }: Attempt): boolean {
-  return status === undefined || (result === 'unclear' && mayBePortalStatus(status))
+  // A 503 for a write usually comes from the API itself, and the throttle handles that.
+  return (
+    status === undefined ||
+    (status !== 503 && OFFLINE_STATUSES.includes(status)) ||
+    (result === 'unclear' && mayBePortalStatus(status))
+  )
 }
 
 function isApiResponse({ headers, status }: Response): boolean {

@@ -9,9 +9,17 @@ import type { ExchangeContext } from './exchange.ts'
 /** A request without effect. Its path is relative to `baseUrl`. */
 export interface Ping extends RequestInit {
   readonly path?: string | undefined
+  /** A further test of whether the response came from the server. */
+  readonly accept?: (response: Response) => boolean
 }
 
-/** Resolves for any response, whatever its status and CORS headers. */
+/**
+ * What service workers commonly respond with when the network fails. Angular's uses 504 for every request, even a POST
+ * (`safeFetch` in https://github.com/angular/angular/blob/main/packages/service-worker/worker/src/driver.ts).
+ */
+export const OFFLINE_STATUSES: readonly number[] = [408, 503, 504]
+
+/** Gets a response whatever the server's CORS headers are. */
 export const OPAQUE_PING: Ping = { method: 'HEAD', mode: 'no-cors', credentials: 'omit' }
 
 /** How long a response counts as proof that the network works. */
@@ -51,9 +59,9 @@ export class Connectivity {
     if (runtime.monotonicMs() >= this.#nextCheckAtMs) {
       // A `Cross-Origin-Resource-Policy` header (Helmet's default) fails `no-cors` requests from other origins, but not
       // CORS requests: https://fetch.spec.whatwg.org/#cross-origin-resource-policy-header
-      this.#checking ??= this.ping(OPAQUE_PING, { ...OPAQUE_PING, mode: 'cors' }).then((response) => {
+      this.#checking ??= this.ping(OPAQUE_PING, { ...OPAQUE_PING, mode: 'cors' }).then((isReachable) => {
         this.#nextCheckAtMs = runtime.monotonicMs() + RESULT_TTL_MS
-        if (response) this.#reachableUntilMs = this.#nextCheckAtMs
+        if (isReachable) this.#reachableUntilMs = this.#nextCheckAtMs
         this.#checking = undefined
       })
     }
@@ -64,29 +72,33 @@ export class Connectivity {
   /**
    * Sends a request, and the fallback if that one fails.
    *
-   * @returns the response, without its body; `undefined` if none came in time. Never rejects
+   * @returns whether the server responded in time. Never rejects
    */
-  async ping(first: Ping, fallback?: Ping): Promise<Response | undefined> {
+  async ping(first: Ping, fallback?: Ping): Promise<boolean> {
     const { baseUrl, closing, runtime } = this.#context
     const controller = new AbortController()
     const { signal } = controller
     const abort = (): void => controller.abort()
-    const request = async ({ path = '', ...init }: Ping): Promise<Response> =>
-      await runtime.transport(
-        baseUrl + path,
-        { ...init, cache: 'no-store', signal },
-        () => !closing.aborted && !signal.aborted,
-      )
+    const request = async ({ path = '', accept, ...init }: Ping): Promise<boolean> => {
+      try {
+        const response = await runtime.transport(
+          baseUrl + path,
+          { ...init, cache: 'no-store', signal },
+          () => !closing.aborted && !signal.aborted,
+        )
+        return !OFFLINE_STATUSES.includes(response.status) && (!accept || accept(response))
+      } catch {
+        return false
+      }
+    }
     // A check that hangs must delay neither `close()` nor a page that has come back online.
     closing.addEventListener('abort', abort)
     const stopListening = runtime.onWake(abort)
-    const responded = request(first)
-      .catch(() => fallback && request(fallback))
-      .catch(() => undefined)
-    const response = await raceDeadline(runtime, responded, runtime.monotonicMs() + CHECK_TIMEOUT_MS, signal)
+    const responded = request(first).then((isReachable) => isReachable || (fallback && request(fallback)))
+    const isReachable = await raceDeadline(runtime, responded, runtime.monotonicMs() + CHECK_TIMEOUT_MS, signal)
     abort()
     stopListening()
     closing.removeEventListener('abort', abort)
-    return response
+    return !!isReachable
   }
 }

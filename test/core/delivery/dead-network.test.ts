@@ -29,6 +29,9 @@ const DEAD_NETWORKS: Record<string, Network> = {
   'serves a portal page': async () => portalPage(200),
   'responds with 511': async () => portalPage(511),
   'redirects to a portal': async (_input, { redirect }) => portalPage(redirect === 'manual' ? 302 : 200),
+  'a service worker hides behind 504': async () => new Response(null, { status: 504 }),
+  'a service worker hides behind an offline page': (input, init) =>
+    init.method === 'GET' ? Promise.resolve(portalPage(200)) : failing(input, init),
 }
 
 function setUpDevice(network: Network, options: Partial<BillingClientOptions> = {}) {
@@ -86,6 +89,17 @@ test('delivers every write after a week offline', async () => {
   await device.use(0)
   expect(await device.countStates()).toEqual({ succeeded: 10 })
   expect(device.ledger.effects).toHaveLength(10)
+})
+
+test.each([408, 503, 504])('sends nothing offline although a service worker responds with %i', async (status) => {
+  const device = setUpDevice(async () => new Response(null, { status }))
+  vi.stubGlobal('navigator', { onLine: false })
+  await device.use(3)
+  await pass(7 * DAY_MS)
+  vi.stubGlobal('navigator', { onLine: true })
+  device.network = device.working
+  await device.use(0)
+  expect(await device.countStates()).toEqual({ succeeded: 3 })
 })
 
 test.each(Object.entries(DEAD_NETWORKS))(
