@@ -41,8 +41,8 @@ export class OrderClient {
   readonly #fallback: BillingClient
   #client: BillingClient
   #isResuming = false
-  /** Set once `journal` is no longer read. */
-  #isUnreadable = false
+  /** Whether `journal` has ever been read, or is no longer read. */
+  #storage: 'untried' | 'opened' | 'abandoned' = 'untried'
 
   constructor({ baseUrl, order, fetch, journal, fallback, onEvent, onPaid }: OrderClientOptions) {
     const base = createBackendDialect()
@@ -162,17 +162,19 @@ export class OrderClient {
       return entries.map((entry) => ({ client, entry }))
     }
     const inMemory = await read(this.#fallback)
-    if (this.#isUnreadable) return inMemory
+    if (this.#storage === 'abandoned') return inMemory
     try {
       // A try whose result could not be stored has continued in memory, under the same key.
       const stored = (await read(this.#durable)).filter((a) => !inMemory.some((b) => a.entry.key === b.entry.key))
+      this.#storage = 'opened'
       return [...stored, ...inMemory]
     } catch (error) {
       this.#client = this.#fallback
-      const isTemporary = error instanceof JournalUnavailableError && ['timeout', 'blocked'].includes(error.fault)
+      // Forbidden storage holds no try, but any other journal may.
+      const isStuck = error instanceof JournalUnavailableError && ['timeout', 'blocked'].includes(error.fault)
       // Once the customer has tried to pay from memory, stop waiting. Otherwise the page would never show a decline.
-      if (isTemporary && inMemory.length === 0) throw error
-      this.#isUnreadable = true
+      if ((isStuck || this.#storage === 'opened') && inMemory.length === 0) throw error
+      this.#storage = 'abandoned'
       return inMemory
     }
   }

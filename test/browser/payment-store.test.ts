@@ -546,6 +546,17 @@ describe('the journal', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(0)
   })
 
+  test('does not report "unpaid" when a journal with an open try stops working', async () => {
+    const shop = openShop()
+    const { journal } = await abandonTry(shop)
+    let isGone = false
+    const failing = interceptJournal(journal, (_, run) => (isGone ? Promise.reject(createJournalError()) : run()))
+    const tab = await load(shop, { journal: failing, network: onPost(offline) })
+    isGone = true
+    await pass(MINUTE_MS)
+    expect(tab.codes).toEqual(['checking', 'confirming', 'checking'])
+  })
+
   test.each(['history', 'insert', 'replace'])('pays from memory if %s fails', async (method) => {
     const shop = openShop()
     const journal = interceptJournal(memoryJournal(), (call, run) =>
