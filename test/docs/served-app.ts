@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { createServer } from 'node:net'
 import type { AddressInfo } from 'node:net'
 import type { Stripe } from 'billonce/testing/stripe'
-import { expect } from 'vitest'
+import { expect, vi } from 'vitest'
 
 export async function findFreePort(): Promise<number> {
   await using server = createServer().listen(0, '127.0.0.1')
@@ -24,7 +24,7 @@ export async function startApp(
     await exited
   }
   try {
-    await expect.poll(async () => child.exitCode ?? (await fetch(url)).status, { timeout: 55_000 }).toBeDefined()
+    await vi.waitFor(async () => child.exitCode ?? (await fetch(url)).status, { timeout: 55_000, interval: 100 })
     expect(child.exitCode).toBeNull()
   } catch (error) {
     await stop()
