@@ -5,6 +5,7 @@
  */
 import type { Attempt, JournalEntry } from '../model/entry.ts'
 import { DAY_MS } from '../model/time.ts'
+import { isDevice } from '../runtime.ts'
 import { OFFLINE_STATUSES, OPAQUE_PING, RESULT_TTL_MS } from '../transport/connectivity.ts'
 import type { Ping } from '../transport/connectivity.ts'
 import type { Receiver } from './receiver.ts'
@@ -20,13 +21,18 @@ export class NetworkGuard {
   /** The wall time of the server's last response, or 0 if a network failure came after it. */
   #respondedAtMs = 0
   #checking: Promise<boolean> | undefined
+  /** A server rarely restarts on a dead network, so it starts checking only after a failure of its own. */
+  #isWatching = isDevice()
 
   constructor(receiver: Receiver) {
     this.#receiver = receiver
   }
 
   recordAttempt(attempt: Attempt | undefined): void {
-    if (attempt) this.#respondedAtMs = isNetworkFailure(attempt) ? 0 : this.#receiver.runtime.nowMs()
+    if (!attempt) return
+    const hasFailed = isNetworkFailure(attempt)
+    this.#isWatching ||= hasFailed
+    this.#respondedAtMs = hasFailed ? 0 : this.#receiver.runtime.nowMs()
   }
 
   /**
@@ -36,6 +42,7 @@ export class NetworkGuard {
   needsCheck(entry: JournalEntry): boolean {
     const { runtime } = this.#receiver
     return (
+      this.#isWatching &&
       entry.state === 'pending' &&
       (entry.window.startAtMs === null || runtime.maySendTwice()) &&
       Math.abs(runtime.nowMs() - this.#respondedAtMs) > RESULT_TTL_MS

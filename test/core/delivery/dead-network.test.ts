@@ -269,6 +269,16 @@ describe('a backend worker', () => {
     expect(new Set(device.requests.map(({ method }) => method))).toEqual(new Set(['POST']))
   })
 
+  test('holds writes after its own failure, but sends no check for that of an earlier process', async () => {
+    const device = setUpDevice(failing)
+    await device.use(3)
+    await pass(2 * DAY_MS)
+    device.network = device.working
+    device.requests.length = 0
+    await settled(device.launch().resume())
+    expect(device.requests.map(({ method }) => method)).toEqual(['POST', 'POST'])
+  })
+
   test('recovers from a short outage as fast with checks as without', async () => {
     vi.spyOn(Math, 'random').mockReturnValue(0.5)
     const measureRecoveryMs = async (names: 'own' | 'shared'): Promise<number> => {
