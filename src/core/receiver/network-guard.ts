@@ -82,11 +82,8 @@ export class NetworkGuard {
 
 /** Whether the attempt got no response, or one that a captive portal or a service worker may have sent. */
 export function isNetworkFailure({ result, status }: Attempt): boolean {
-  // A 503 for a write usually comes from the API itself, and the throttle handles that.
   return (
-    status === undefined ||
-    (status !== 503 && OFFLINE_STATUSES.includes(status)) ||
-    (result === 'unclear' && mayBePortalStatus(status))
+    status === undefined || OFFLINE_STATUSES.includes(status) || (result === 'unclear' && mayBePortalStatus(status))
   )
 }
 

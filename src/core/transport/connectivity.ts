@@ -16,8 +16,9 @@ export interface Ping extends RequestInit {
 /**
  * What service workers commonly respond with when the network fails. Angular's uses 504 for every request, even a POST
  * (`safeFetch` in https://github.com/angular/angular/blob/main/packages/service-worker/worker/src/driver.ts).
+ * 503 is not listed, because a proxy in front of a working API may send it for every route that it does not know.
  */
-export const OFFLINE_STATUSES: readonly number[] = [408, 503, 504]
+export const OFFLINE_STATUSES: readonly number[] = [408, 504]
 
 /** Gets a response whatever the server's CORS headers are. */
 export const OPAQUE_PING: Ping = { method: 'HEAD', mode: 'no-cors', credentials: 'omit' }

@@ -91,7 +91,7 @@ test('delivers every write after a week offline', async () => {
   expect(device.ledger.effects).toHaveLength(10)
 })
 
-test.each([408, 503, 504])('sends nothing offline although a service worker responds with %i', async (status) => {
+test.each([408, 504])('sends nothing offline although a service worker responds with %i', async (status) => {
   const device = setUpDevice(async () => new Response(null, { status }))
   vi.stubGlobal('navigator', { onLine: false })
   await device.use(3)
@@ -233,6 +233,14 @@ describe('a server that blocks checks', () => {
 
   test('gets the writes if only HEAD is blocked', async () => {
     const device = await setUpAfterOutage(2 * DAY_MS, ['GET', 'POST'])
+    await device.use(0)
+    expect(device.ledger.effects).toHaveLength(2)
+  })
+
+  test('gets the writes if a proxy responds to both checks with 503', async () => {
+    const device = await setUpAfterOutage(2 * DAY_MS, [])
+    device.network = async (input, init) =>
+      init.method === 'POST' ? await device.working(input, init) : portalPage(503)
     await device.use(0)
     expect(device.ledger.effects).toHaveLength(2)
   })
