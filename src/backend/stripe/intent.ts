@@ -54,7 +54,7 @@ export interface Intent {
 export interface SessionDetails {
   /** `open`, `complete` or `expired`. */
   readonly status: string
-  /** `payment_status` is `unpaid`. */
+  /** The session does not say that it is paid. One with a total of 0 is unpaid until it is complete. */
   readonly isUnpaid: boolean
   /** The hosted page, while the session is open. */
   readonly url: string | undefined

@@ -18,7 +18,9 @@ export async function retrieve(stripe: StripeApi, { intentId: id, account }: Int
   const intent = await getObject(stripe, account, INTENTS_PATH, id, parseIntent)
   if (typeof intent === 'string' || intent.checkoutDigest === '') return intent
   const session = await findSession(stripe, intent, account)
-  if (!session) return 'unclear'
+  if (session === 'unclear') return session
+  // The shop's own code has copied the metadata to an intent of its own.
+  if (session === 'none') return intent
   // The intent was read before the session, so only a final status of it still holds.
   if (intent.status === 'succeeded') return applyIntents(session, [intent])
   return await retrieveSession(stripe, session.id, account)
@@ -40,7 +42,9 @@ async function retrieveSession(stripe: StripeApi, id: string, account: string | 
   // The customer may have been deleted since.
   if (listed.kind === 'rejected' && parsed.customer) listed = await stripe.list(account, INTENTS_PATH, range)
   const intents = stripe.parseAll(listed, parseIntent)
-  const own = intents?.filter(({ key, checkoutDigest }) => key === parsed.key && checkoutDigest !== '')
+  const own = intents?.filter(
+    ({ key, checkoutDigest }) => key === parsed.key && checkoutDigest === parsed.checkoutDigest,
+  )
   return own ? applyIntents(parsed, own) : 'unclear'
 }
 
@@ -49,16 +53,17 @@ async function findSession(
   stripe: StripeApi,
   intent: Intent,
   account: string | undefined,
-): Promise<Session | undefined> {
+): Promise<Session | 'none' | 'unclear'> {
   const isOwner = ({ key, checkoutDigest }: Session): boolean =>
     key === intent.key && checkoutDigest === intent.checkoutDigest
   const naming = await stripe.listAll(account, SESSIONS_PATH, { payment_intent: intent.id }, parseSession)
   const named = naming?.find(({ session }) => session.intentId === intent.id)
-  if (named || !naming) return named
+  if (named || !naming) return named ?? 'unclear'
   // A session is open for a day at most (https://docs.stripe.com/api/checkout/sessions/create).
   const query = createdBetween(intent.createdAtMs - DAY_MS - HOUR_MS, intent.createdAtMs + HOUR_MS)
   const owners = (await stripe.listAll(account, SESSIONS_PATH, query, parseSession))?.filter(isOwner)
-  return owners?.find(({ session }) => (session.intentId ?? intent.id) === intent.id) ?? owners?.[0]
+  if (!owners) return 'unclear'
+  return owners.find(({ session }) => (session.intentId ?? intent.id) === intent.id) ?? 'none'
 }
 
 async function getObject<T extends Intent>(

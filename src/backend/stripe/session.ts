@@ -16,9 +16,11 @@ const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
 /** A session that is no longer open counts as `processing` until `applyIntents` has been given its intents. */
 export function parseSession(json: JsonValue | undefined): Session | undefined {
   if (!isJsonObject(json) || json['object'] !== 'checkout.session') return undefined
-  const { id, status, amount_total: amount, created, expires_at: expiresAt, metadata, payment_intent: intent } = json
-  if (typeof id !== 'string' || typeof status !== 'string') return undefined
+  const { id, amount_total: amount, created, expires_at: expiresAt, metadata, payment_intent: intent } = json
+  if (typeof id !== 'string') return undefined
   if (typeof created !== 'number' || typeof expiresAt !== 'number') return undefined
+  // A list may include old sessions, whose status is null.
+  const status = getString(json, 'status')
   const paymentStatus = getString(json, 'payment_status')
   const isFree = status === 'complete' && (paymentStatus === 'no_payment_required' || amount === 0)
   const customer = getString(json, 'customer') || undefined
@@ -41,7 +43,7 @@ export function parseSession(json: JsonValue | undefined): Session | undefined {
     ...parseMetadata(metadata),
     session: {
       status,
-      isUnpaid: paymentStatus === 'unpaid',
+      isUnpaid: paymentStatus === 'unpaid' || (paymentStatus === 'no_payment_required' && !isFree),
       url: getString(json, 'url') || undefined,
       expiresAtMs: expiresAt * 1000,
       intentId: isFree ? FREE_PAYMENT_ID : typeof intent === 'string' ? intent : getString(intent, 'id') || undefined,

@@ -19,7 +19,7 @@ function describeDialect(dialect: Dialect, definition: AnyWriteDefinition): obje
     fields: { name, version, keyLimits, headers, longestRequestMs, windowMarginMs, lookUp },
     key: [dialect.keyRetentionMs(kind), dialect.takesKey(kind), dialect.keepsRejections(kind), dialect.keyHeader(key)],
     optional: [dialect.repeats?.(kind), dialect.acceptanceMs?.(kind, { fields: {}, atMs: 0 })],
-    request: dialect.encode(definition, { amount: 1 }, 'order-1' as never, { namedAtMs: 0 }),
+    request: dialect.encode(definition, { amount: 1 }, 'order-1', { namedAtMs: 0 }),
     verdicts: RESPONSES.map(([status, json]) =>
       dialect.classify(
         {

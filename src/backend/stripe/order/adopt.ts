@@ -72,7 +72,7 @@ function noteOtherAccount({ intent: listed, account }: FoundIntent, situation: S
   const isNoted = revisions.some(({ entry }) => entry.evidence.some(({ receiptId }) => receiptId === payment.id))
   const latest = revisions.at(-1)
   if (current.status !== 'succeeded' || isNoted || !latest) return undefined
-  const error = `${payment.id} names ${describeOperation(latest.entry)}, but was paid to ${account ?? 'the platform'}, which is not the order's account. It does not pay the order. Look at it in Stripe's Dashboard.`
+  const error = `${describeOperation(latest.entry)}: ${payment.id} names this order, but was paid to ${account ?? 'the platform'}, which is not the order's account. It does not pay the order. Look at it in Stripe's Dashboard.`
   return { kind: 'note-unexpected', payment, error }
 }
 
@@ -98,7 +98,9 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   const status = classify(current ?? listed)
   const ref = { intentId: listed.id, account }
   // The retrieve returns the intent's session, which then takes its place.
-  if (isOfSession) return { kind: 'retrieve', ref }
+  if (isOfSession && !current) return { kind: 'retrieve', ref }
+  // It has no session after all. It is not ours to confirm or cancel, so only a payment counts.
+  if (isOfSession && status !== 'paid') return undefined
 
   // The webhook of a create often overtakes its response, and a 500 can leave an intent behind that nobody will confirm.
   const isCreateEvent = request.kind === 'webhook' && !stripe.found && isIn(slot, 'draft')
@@ -147,7 +149,8 @@ function handleStray(
   const status = classify(stray)
   // A free session took no money, so it is no second payment.
   if (status === 'paid' && stray.amount === 0 && findPaid(revisions)) return 'skip'
-  if (status !== 'paid' && status !== 'requires-action') return undefined
+  if (status === 'canceled') return undefined
+  const isOpen = status === 'requires-action'
 
   const live = revisions
     .filter((revision) => isIn(revision, 'open'))
@@ -155,11 +158,11 @@ function handleStray(
   for (const other of live) {
     const { intentId } = other.state
     // The order's own page is expired before `onPaid` runs, and if it turns out to be paid, that payment comes first.
-    if (status === 'paid' && !stripe.cancels.has(intentId)) return { kind: 'cancel', ref: toRef(other) }
+    if (!isOpen && !stripe.cancels.has(intentId)) return { kind: 'cancel', ref: toRef(other) }
     if (!stripe.intents.has(intentId)) return { kind: 'retrieve', ref: toRef(other) }
     if (stripe.intents.get(intentId)?.status === 'succeeded') return 'skip'
   }
-  if (status === 'paid') return undefined
+  if (!isOpen) return undefined
 
   // An open session is kept only if it is the order's latest, as after a lost journal.
   const slot = revisions.find(({ entry }) => entry.revision === found.revisionNumber)

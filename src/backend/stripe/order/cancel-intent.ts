@@ -26,6 +26,6 @@ export function cancelIntent(revision: RevisionIn<'open'>, situation: Situation)
   }
   // The status may have changed between the cancel and the retrieve, so one rejection proves nothing.
   if (attempt.rejections < 2) return WAIT
-  const error = `Stripe does not cancel ${state.intentId} of ${describeOperation(entry)}. An intent of a Checkout Session ends only with its session.`
+  const error = `${describeOperation(entry)}: Stripe does not cancel ${state.intentId}. An intent of a Checkout Session ends only with its session.`
   return finish(situation, { status: 'refused', code: 'not-possible' }, error)
 }

@@ -71,9 +71,18 @@ export class OrderRun {
     const { kind } = this.#request
     const result =
       kind === 'pay' || kind === 'checkout' || kind === 'reject' || kind === 'cancel'
-        ? await repeatUntilClear(journal, (isTimeUp) => this.#pass(() => !isTimeUp()))
+        ? await repeatUntilClear(journal, (isTimeUp) => this.#pass((step) => !isTimeUp() || this.#mayRunLate(step)))
         : await this.#pass((step) => !journal.closing.aborted && maySend(step))
     return result.kind === 'done' ? result.value : { status: 'checking' }
+  }
+
+  /**
+   * In a busy account, the lists alone can use up a call's time, and the next call would read them again. So the steps
+   * that move no money go on, until an intent or a session is stored.
+   */
+  #mayRunLate({ kind }: StripeStep): boolean {
+    if (this.#context.journal.closing.aborted) return false
+    return this.#request.kind === 'checkout' || (kind === 'create' && this.#facts.found !== undefined)
   }
 
   /** Hands this run's unfinished tries to the background, which otherwise would wait until their leases expire. */
@@ -206,7 +215,7 @@ export class OrderRun {
         if (result.kind === 'failed') facts.failedCreates += 1
         if (result.kind === 'rejected')
           this.#report(
-            `Stripe rejects the ${session ? 'Checkout Session' : 'payment intent'} of ${describeOperation(entry)}: ${result.detail}. Nothing was charged.`,
+            `${describeOperation(entry)}: Stripe rejects the ${session ? 'Checkout Session' : 'payment intent'}: ${result.detail}. Nothing was charged.`,
           )
         return true
       }

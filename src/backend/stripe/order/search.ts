@@ -11,7 +11,7 @@ import type { Intent } from '../intent.ts'
 import { ExpiringCache } from './cache.ts'
 import { findRevisionNumber } from './new-revision.ts'
 import { findCreatedAtMs, findSearchStartMs, isFirstTry } from './recovery.ts'
-import { listSessions } from './session-search.ts'
+import { listSessions, needsAllOpenSessions } from './session-search.ts'
 import { getAskedAccount } from './situation.ts'
 import type { FoundIntent, Situation } from './situation.ts'
 import type { Revision } from './state.ts'
@@ -51,7 +51,11 @@ export class IntentSearch {
     const accounts = new Set(revisions.map(({ account }) => account))
     if (request.order || request.kind === 'checkout' || asked !== undefined || accounts.size === 0) accounts.add(asked)
     const isCacheable = !isExpected && isFirstTry(situation)
-    const cacheKey = JSON.stringify([name.operationId, ...accounts])
+    const cacheKey = JSON.stringify([
+      name.operationId,
+      situation.hasCheckout && needsAllOpenSessions(situation),
+      ...accounts,
+    ])
     const cached = isCacheable ? this.#results.get(cacheKey) : undefined
     if (cached) return cached
     const found = new Map<string, FoundIntent>()
@@ -90,12 +94,13 @@ export class IntentSearch {
   ): Promise<Intents> {
     if (!situation.hasCheckout && !situation.revisions.some(({ session }) => session))
       return await this.#findIntents(situation, account, this.#listRecent(account, isExpected), identify)
-    const sessions = await listSessions(this.#stripe, situation, account, isExpected)
-    if (!sessions) return undefined
+    const listed = await listSessions(this.#stripe, situation, account, isExpected)
+    if (!listed) return undefined
+    const { sessions, isWhole } = listed
     // A customer can give a lost session an intent at any time. So the intents are listed afterwards, and a cached list
-    // will only do for an order that has no session.
-    const hasSession = sessions.some((session) => identify(session) !== undefined)
-    const listing = this.#listRecent(account, isExpected, !hasSession)
+    // will only do for an order that certainly has no session.
+    const mayHaveSession = !isWhole || sessions.some((session) => identify(session) !== undefined)
+    const listing = this.#listRecent(account, isExpected, !mayHaveSession)
     const intents = await this.#findIntents(situation, account, listing, identify)
     return intents && [...sessions, ...intents]
   }

@@ -11,10 +11,19 @@ import type { Situation } from './situation.ts'
 /** A session is open for a day at most (https://docs.stripe.com/api/checkout/sessions/create). */
 const MAX_OPEN_MS = DAY_MS + HOUR_MS
 
+export interface SessionList {
+  readonly sessions: readonly Session[]
+  /** It has every session of the order's life. Otherwise the search for intents finds those that are paid or processing. */
+  readonly isWhole: boolean
+}
+
+/** Whether the run may charge, open or close something, which it must not do beside a session that is still open. */
+export function needsAllOpenSessions({ request: { kind }, revisions }: Situation): boolean {
+  if (kind === 'resume') return revisions.some(({ tries }) => tries.length > 0)
+  return kind !== 'find' && kind !== 'webhook'
+}
+
 /**
- * The result includes every session of the order that is still open. An older one that is paid or processing may be
- * missing, because the search for intents finds it.
- *
  * @param isExpected Stripe has shown that the journal has lost something of this order
  * @returns `undefined` if Stripe gave no complete list
  */
@@ -23,30 +32,32 @@ export async function listSessions(
   situation: Situation,
   account: string | undefined,
   isExpected: boolean,
-): Promise<readonly Session[] | undefined> {
+): Promise<SessionList | undefined> {
   const { request, revisions, nowMs, journalSinceMs } = situation
   const list = (query: Readonly<Record<string, string | undefined>>): Promise<readonly Session[] | undefined> =>
     stripe.listAll(account, SESSIONS_PATH, query, parseSession)
   const startMs = findSearchStartMs(situation)
   const firstPage = await stripe.list(account, SESSIONS_PATH, createdBetween(startMs), 1)
-  if (firstPage.kind === 'complete') return stripe.parseAll(firstPage, parseSession)
-  if (firstPage.kind !== 'cut-short') return undefined
+  const all = stripe.parseAll(firstPage, parseSession)
+  if (firstPage.kind !== 'cut-short') return all && { sessions: all, isWhole: true }
 
   // The account has too many sessions to read them all while a customer waits.
   const newest = firstPage.items.flatMap((item) => parseSession(item) ?? [])
   const asked = request.kind === 'checkout' ? request.checkout : request.order?.terms
-  const customer = asked?.account === account ? asked?.customer : undefined
-  const wasAlwaysCustomer = revisions.every(({ terms, session }) => (session ?? terms)?.customer === customer)
+  const stored = revisions
+    .filter((revision) => revision.account === account)
+    .map((revision) => revision.session ?? revision.terms)
+  const customers = [...(asked && asked.account === account ? [asked] : []), ...stored].map((terms) => terms?.customer)
+  const customer = customers.find(Boolean)
   const ofCustomer = customer === undefined ? undefined : await list({ customer })
-  const isOneCustomer = ofCustomer && wasAlwaysCustomer && !isExpected
+  const isOneCustomer = ofCustomer && customers.every((other) => other === customer)
+  const isOnlyYoung = isFirstTry(situation) && asked && findCreatedAtMs(situation) === undefined
   // A lost session may be a guest's, who has signed in since. If the journal has simply been replaced, that session is
   // older than the journal.
-  const isOnlyYoung = isFirstTry(situation) && !isExpected && asked && findCreatedAtMs(situation) === undefined
-  const [fromMs, toMs] = [
-    Math.max(startMs, nowMs - MAX_OPEN_MS),
-    isOneCustomer || isOnlyYoung ? journalSinceMs : Infinity,
-  ]
-  const byTime = toMs < fromMs ? [] : await list(createdBetween(fromMs, toMs + HOUR_MS))
+  const toMs = !isExpected && (isOneCustomer || isOnlyYoung) ? journalSinceMs : Infinity
+  const fromMs = Math.max(startMs, nowMs - MAX_OPEN_MS)
+  const isNeeded = fromMs <= toMs && (isExpected || needsAllOpenSessions(situation))
+  const open = isNeeded ? await list({ status: 'open', ...createdBetween(fromMs, toMs + HOUR_MS) }) : []
   // A later read has the newer status, so it comes first.
-  return byTime && [...byTime, ...(ofCustomer ?? []), ...newest]
+  return open && { sessions: [...open, ...(ofCustomer ?? []), ...newest], isWhole: false }
 }

@@ -2,8 +2,8 @@
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { settled, virtualTime } from '../../../support/world.ts'
-import { entryOf, openShop } from '../shop.ts'
-import { countRequests, DECLINED, ID, postCharge, runCron, runJob, saveCard, VISA } from './actions.ts'
+import { openShop } from '../shop.ts'
+import { countRequests, ID, postCharge, runCron, runJob, saveCard, VISA } from './actions.ts'
 
 virtualTime()
 

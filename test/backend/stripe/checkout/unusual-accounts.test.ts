@@ -1,0 +1,78 @@
+/** Accounts that are busy or slow, and objects that are rare at Stripe. */
+import { expect, test } from 'vitest'
+import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { DAY_MS, DEBIT, HOUR_MS, VISA } from '../guarantees/actions.ts'
+import { addTraffic, postToStripe } from '../simulation/traffic.ts'
+import { HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
+
+virtualTime()
+
+/** Makes the shop's process read Stripe's responses through `change`. */
+function intercept(shop: HostedShop, change: (body: string, url: string) => string | Promise<string>): void {
+  const fetch = (async (url: string, init?: RequestInit) => {
+    const response = await shop.stripe.fetch(url, init)
+    return new Response(await change(await response.text(), url), response)
+  }) as typeof globalThis.fetch
+  shop.shop.payments = shop.boot({ fetch })
+}
+
+test('a session with a total of 0 can be replaced while it is open', async () => {
+  const shop = new HostedShop()
+  intercept(shop, (body) => body.replaceAll(/"payment_status": ?"unpaid"/g, '"payment_status":"no_payment_required"'))
+  await shop.open()
+  expect(await shop.checkout({ stripe: TWO_PACKS })).toMatchObject({ status: 'requires-action' })
+  expect(shop.paid).toEqual([])
+})
+
+test('a guest gets a new session although the lists take longer than a call may', async () => {
+  const shop = new HostedShop()
+  shop.defaults = { stripe: PACK, createdAt: new Date() }
+  await shop.open()
+  await pass(DAY_MS + HOUR_MS)
+  await addTraffic(shop.stripe)
+  intercept(shop, async (body, url) => {
+    if (url.includes('?')) await new Promise((resolve) => setTimeout(resolve, 8000))
+    return body
+  })
+  expect(await shop.checkout()).toMatchObject({ status: 'requires-action' })
+})
+
+test("an expired session of a customer does not make a busy shop read the account's other sessions", async () => {
+  const shop = new HostedShop()
+  await shop.open()
+  await pass(DAY_MS + HOUR_MS)
+  await addTraffic(shop.stripe)
+  const before = shop.stripe.ledger.requests.length
+  expect(await shop.find()).toBe('declined')
+  // The first page of all sessions, and the customer's own.
+  expect(shop.stripe.ledger.requests.slice(before).filter(({ kind }) => kind === 'list-sessions')).toHaveLength(2)
+})
+
+test("a stray session with a running debit expires the order's own page", async () => {
+  const shop = new HostedShop()
+  const url = await shop.open()
+  const body = shop.stripe.ledger.requests.find(({ kind }) => kind === 'create-session')?.body ?? ''
+  await postToStripe(shop.stripe, 'checkout/sessions', body)
+  shop.stripe.paySession(shop.stripe.ledger.sessions.at(-1)?.id ?? '', DEBIT)
+  for (const event of shop.stripe.events.slice()) await settled(shop.payments.handle(await shop.stripe.webhook(event)))
+  expect(shop.stripe.session(url).status).toBe('expired')
+})
+
+test("an intent with a copy of a session's metadata does not block resume({ since }), and is reported", async () => {
+  const shop = new HostedShop()
+  const since = new Date()
+  const url = await shop.open()
+  shop.pay(url)
+  await shop.find()
+  await pass(3 * DAY_MS)
+  const metadata = Object.entries(shop.stripe.sessionIntent(url)?.metadata ?? {})
+  const fields = { amount: '900', currency: 'eur', confirm: 'true', payment_method: VISA, return_url: 'https://a.test' }
+  const body = new URLSearchParams([
+    ...Object.entries(fields),
+    ...metadata.map(([name, value]) => [`metadata[${name}]`, value]),
+  ])
+  await postToStripe(shop.stripe, 'payment_intents', body.toString())
+  await settled(shop.payments.resume({ since }))
+  expect(shop.paid).toHaveLength(1)
+  expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining('paid twice')])
+})
