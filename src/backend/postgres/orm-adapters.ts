@@ -16,7 +16,7 @@ export interface DrizzleSql {
  *
  * @param db the result of `drizzle()`
  * @param sql the `sql` export of `drizzle-orm`
- * @throws {InvalidInputError} an argument is not Drizzle's
+ * @throws {InvalidInputError} an argument is not Drizzle's, or `db` uses a single `pg` client instead of a pool
  * @example
  * const ormAdapter = drizzleAdapter(db, sql)
  * await db.transaction((tx) => enqueueIn(billing, ormAdapter.wrap(tx), 'charge', price, { operationId }))
@@ -27,6 +27,12 @@ export function drizzleAdapter<Tx extends { execute(query: never): PromiseLike<u
 ): OrmAdapter<Tx> {
   assertMethod(db, 'transaction', 'db', 'the result of drizzle()')
   assertMethod(sql, 'param', 'sql', "the sql export of 'drizzle-orm'")
+  // Of pg's objects, only a `Client` has this method.
+  mustBe(
+    !hasMethod(db.$client, 'escapeIdentifier'),
+    'db',
+    "Drizzle on a pg Pool. On a single Client, concurrent transactions commit and roll back each other's writes",
+  )
   // Drizzle adds no error listener to the connection of a transaction.
   ignoreCheckedOutErrors(db.$client)
   return {
@@ -139,5 +145,9 @@ export function postgresJsAdapter<Tx extends { unsafe(text: string, values: neve
 }
 
 function assertMethod(value: unknown, method: string, field: string, expected: string): void {
-  mustBe(typeof (value as Record<string, unknown> | null | undefined)?.[method] === 'function', field, expected)
+  mustBe(hasMethod(value, method), field, expected)
+}
+
+function hasMethod(value: unknown, method: string): boolean {
+  return typeof (value as Record<string, unknown> | null | undefined)?.[method] === 'function'
 }

@@ -153,6 +153,10 @@ test('names the adapters if a transaction or an option is not one that it knows'
   expect(() => drizzleAdapter(db, undefined as never)).toThrow(/sql export/)
 })
 
+test('rejects Drizzle on a single connection, where concurrent transactions would commit each other', () => {
+  expect(() => drizzleAdapter(drizzle(new pg.Client(server.url)), sql)).toThrow(/on a pg Pool/)
+})
+
 test('rejects a pool behind a wrapper that prepares every statement', async () => {
   const { pool, billing } = setUp()
   const prepared: PostgresClient = {
