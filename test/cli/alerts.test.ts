@@ -1,5 +1,6 @@
 /** The commands for monitoring and finance: `alerts`, `acknowledge`, `stats` with many scopes, and `export` after `prune`. */
 import { DatabaseSync } from 'node:sqlite'
+import { prune } from 'billonce/admin'
 import { createInbox } from 'billonce/inbox'
 import { postgresJournal } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
@@ -213,4 +214,14 @@ test('export warns if prune has removed usage of its period', async () => {
   expect((await run('export')).stderr).toContain('removed whole usage entries')
   expect((await run('export', '--from', '2100-01-01')).stderr).toBe('')
   expect((await run('export', '--kind', 'charge')).stderr).toBe('')
+})
+
+test('export warns if prune has removed charges', async () => {
+  const { billing, journal, run } = setUpFile()
+  await journal.countOpen()
+  await new Promise((resolve) => setTimeout(resolve, 5))
+  await billing.charge(coffee, { operationId: 'order-1' })
+  expect(await prune(billing, { namesMs: { charge: 0 } })).toMatchObject({ operations: 1 })
+  expect((await run('export')).stderr).toContain('removed whole charge entries')
+  expect((await run('export', '--kind', 'usage')).stderr).toBe('')
 })

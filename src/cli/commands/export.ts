@@ -145,10 +145,13 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
   let count = 0
   let withoutAmounts = 0
   let hasMangledNumbers = false
+  // A journal cannot list the kinds that were removed, so check the built-in ones and those that it still has.
+  const kinds = new Set(flags.kind === undefined ? ['usage', 'charge', 'credits', 'sdk'] : [flags.kind])
   async function* batches(): AsyncGenerator<readonly ExportRecord[]> {
     let batch: ExportRecord[] = []
     for await (const entry of filterEntries(store, toEntryFilter(flags), nowMs, reading)) {
       if (!sink && out.isClosed) return
+      kinds.add(entry.kind)
       if (!isInDateRange(entry, flags)) continue
       const line = toExportRecord(entry)
       hasMangledNumbers ||=
@@ -182,12 +185,13 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
     out.warn(
       `The sums are too low: an older version of billonce has pruned the amount or quantity of ${pluralize(withoutAmounts, 'entry')}.`,
     )
-  const kind = flags.kind ?? 'usage'
-  const removedUntilMs = await findLastRemovedMs(store, kind)
-  if (removedUntilMs !== undefined && fromMs <= removedUntilMs)
-    out.warn(
-      `The sums may be too low: prune has removed whole ${kind} entries, created up to ${formatIsoTime(removedUntilMs)}.`,
-    )
+  for (const kind of kinds) {
+    const removedUntilMs = await findLastRemovedMs(store, kind)
+    if (removedUntilMs !== undefined && fromMs <= removedUntilMs)
+      out.warn(
+        `The sums may be too low: prune has removed whole ${kind} entries, created up to ${formatIsoTime(removedUntilMs)}.`,
+      )
+  }
   if (hasMangledNumbers)
     out.note(
       'A spreadsheet would drop leading zeros or round long numbers in this CSV. To avoid that, use -o entries.xlsx',
