@@ -329,6 +329,17 @@ test('an acknowledgment does not hide a later problem of the same entry', async 
   expect(await summarize(world)).toEqual(['expired: send-before'])
 })
 
+test('an acknowledgment does not hide a repeated call that is stuck again', async () => {
+  const world = setUp()
+  await holdBack(world, 401)
+  await acknowledgeAlert(world.billing, (await listAlerts(world))[0]!, note)
+  await pass(2 * HOUR_MS)
+  await settled(world.billing.charge(coffee, order))
+  await world.billing.close()
+  await pass(DAY_MS)
+  expect(await summarize(world)).toEqual(['undelivered: unauthorized'])
+})
+
 test('an acknowledged entry is still delivered, and an outdated alert cannot be acknowledged', async () => {
   const world = setUp({ receiver: { faults: [status(401, { times: 2 })] } })
   await world.billing.charge(coffee, order)

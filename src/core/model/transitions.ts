@@ -337,6 +337,8 @@ function reopenEntry(entry: JournalEntry, wanted: EntryDraft, nowMs: number): Jo
     reason: 'not-yet-tried',
     nextAttemptAtMs: nowMs,
     notBeforeMs: 0,
+    // An acknowledgment of the earlier delivery must not hide an alert about this one.
+    notes: undefined,
   }
 }
 
