@@ -3,7 +3,7 @@ import { decodeRevision, findPaid, FREE_PAYMENT_ID, isOrderEntry } from '../back
 import { decodeRefund, isCallbackDue, isRefundEntry } from '../backend/stripe/refund/state.ts'
 import { JournalUnavailableError } from '../core/errors.ts'
 import { isDeliverable } from '../core/model/entry.ts'
-import type { JournalEntry } from '../core/model/entry.ts'
+import type { Contradiction, JournalEntry } from '../core/model/entry.ts'
 import { DAY_MS } from '../core/model/time.ts'
 
 /**
@@ -76,10 +76,7 @@ export function skipIfUnreadable(error: unknown): readonly JournalEntry[] {
 /** Lists the problems of an entry, however young they are, and whether or not they are acknowledged. */
 export function listProblems(entry: JournalEntry, revisions: readonly JournalEntry[]): readonly Problem[] {
   const { contradiction, namedAtMs } = entry
-  if (contradiction) {
-    const detail = contradiction.receipt?.id ?? contradiction.word
-    return [{ reason: isSecondPayment(entry) ? 'paid-twice' : 'contradicted', detail, sinceMs: contradiction.atMs }]
-  }
+  if (contradiction) return listContradictions(entry, contradiction)
   if (entry.state === 'unknown') return [{ reason: 'unknown', detail: entry.reason, sinceMs: namedAtMs }]
   if (entry.state === 'succeeded') return listSecondPayments(entry, revisions)
   if (isRefundEntry(entry)) return listRefundProblems(entry)
@@ -103,6 +100,21 @@ export function listProblems(entry: JournalEntry, revisions: readonly JournalEnt
       ? [{ reason: 'rejected', detail: entry.rejection.code ?? entry.rejection.kind, sinceMs }]
       : []
   return isExpired(entry) ? [{ reason: 'expired', detail: entry.by, sinceMs }] : []
+}
+
+/** An entry stores only its first contradiction. A further payment is in its evidence, and is a problem of its own. */
+function listContradictions(entry: JournalEntry, { atMs, receipt, word }: Contradiction): Problem[] {
+  const reason = isSecondPayment(entry) ? 'paid-twice' : 'contradicted'
+  const problems: Problem[] = [{ reason, detail: receipt?.id ?? word, sinceMs: atMs }]
+  // An order stores its latest contradiction instead.
+  if (isOrderEntry(entry)) return problems
+  const known = new Set([entry.key, receipt?.id, 'receipt' in entry ? entry.receipt?.id : undefined])
+  for (const { receiptId, atMs: sinceMs } of entry.evidence) {
+    if (receiptId === null || known.has(receiptId)) continue
+    known.add(receiptId)
+    if (sinceMs > atMs) problems.push({ reason, detail: receiptId, sinceMs })
+  }
+  return problems
 }
 
 function isUnseenRejection(entry: JournalEntry): boolean {

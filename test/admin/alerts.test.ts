@@ -340,6 +340,22 @@ test('an acknowledgment does not hide a repeated call that is stuck again', asyn
   expect(await summarize(world)).toEqual(['undelivered: unauthorized'])
 })
 
+test('an acknowledged contradiction does not hide another payment, and ignores repeated webhooks', async () => {
+  const world = setUp()
+  const report = async (id: string): Promise<void> => {
+    await pass(HOUR_MS)
+    await recordEvidence(world.billing, charge, { source: 'webhook', found: 'applied', receipt: { id } })
+  }
+  await world.billing.charge(coffee, order)
+  for (const id of ['ch_second', 'ch_third']) {
+    await report(id)
+    expect(await summarize(world)).toEqual([`contradicted: ${id}`])
+    await acknowledgeAlert(world.billing, (await listAlerts(world))[0]!, note)
+  }
+  for (const id of ['ch_second', 'ch_third', world.receiver.ledger.effects[0]!.id]) await report(id)
+  expect(await summarize(world)).toEqual([])
+})
+
 test('an acknowledged entry is still delivered, and an outdated alert cannot be acknowledged', async () => {
   const world = setUp({ receiver: { faults: [status(401, { times: 2 })] } })
   await world.billing.charge(coffee, order)
