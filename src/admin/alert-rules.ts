@@ -15,7 +15,7 @@ import { DAY_MS } from '../core/model/time.ts'
  * - `rejected`: it was rejected, and no caller received the rejection.
  * - `expired`: it was canceled, because it could not be sent in time.
  * - `refund-failed`: the customer did not get a refund.
- * - `undelivered`: a write, a payment try or a refund still has no result.
+ * - `undelivered`: a write, a payment try, a refund or an expired Checkout Session still has no result.
  * - `callback-due`: `onPaid`, `onFailed`, `onRefundFailed` or `onReversed` has not succeeded.
  * - `still-processing`: the provider accepted it three weeks ago, and no result was recorded.
  */
@@ -40,6 +40,11 @@ export interface Problem {
 
 /** The slowest bank debits take about 14 business days (https://docs.stripe.com/payments/sepa-debit). */
 const MAX_PROCESSING_MS = 21 * DAY_MS
+/**
+ * A Checkout Session expires within 24 hours (https://docs.stripe.com/api/checkout/sessions/create). The rest is time
+ * for the next poll, even that of a daily cron job.
+ */
+const MAX_SESSION_OPEN_MS = 3 * DAY_MS
 
 /**
  * Finds the first problem of an entry that is old enough and not acknowledged.
@@ -152,7 +157,7 @@ function findPaymentId(entry: JournalEntry): string | undefined {
 
 /** An order that is merely unpaid has no problem, because its customer is free to leave. */
 function listOrderProblems(entry: JournalEntry): Problem[] {
-  const { state, tries, failures, lastTryAtMs } = decodeRevision(entry)
+  const { state, session, tries, failures, lastTryAtMs } = decodeRevision(entry)
   const phase = 'phase' in state ? state.phase : undefined
   const problems: Problem[] = []
   const callback = state.kind === 'paid' ? 'onPaid' : failures.length > 0 ? 'onFailed' : undefined
@@ -160,6 +165,11 @@ function listOrderProblems(entry: JournalEntry): Problem[] {
   for (const { isSent, beganAtMs } of tries) {
     if (!isSent || phase !== 'awaiting-action')
       problems.push({ reason: 'undelivered', detail: 'payment-try', sinceMs: beganAtMs })
+  }
+  // No process has learned how the session ended, so it may be paid.
+  if (session && phase === 'awaiting-action') {
+    const sinceMs = Math.max(entry.namedAtMs, lastTryAtMs ?? 0) + MAX_SESSION_OPEN_MS
+    problems.push({ reason: 'undelivered', detail: 'checkout-session', sinceMs })
   }
   if (phase === 'processing')
     problems.push({ reason: 'still-processing', detail: phase, sinceMs: lastTryAtMs ?? entry.namedAtMs })

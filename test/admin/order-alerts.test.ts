@@ -301,9 +301,22 @@ test('stays quiet for a hosted Checkout page that was left open, and after it ha
   await hosted.open()
   await pass(5 * HOUR_MS)
   expect(await settled(findAlerts(hosted.journal))).toEqual([])
-  await pass(30 * DAY_MS)
+  await pass(2 * DAY_MS)
   expect(await settled(findAlerts(hosted.journal))).toEqual([])
   await hosted.runCron()
+  await pass(30 * DAY_MS)
+  expect(await settled(findAlerts(hosted.journal))).toEqual([])
+})
+
+test('alerts for a paid Checkout Session that no process has checked', async () => {
+  const hosted = new HostedShop()
+  hosted.pay(await hosted.open())
+  await pass(4 * DAY_MS)
+  expect(await settled(findAlerts(hosted.journal))).toMatchObject([
+    { reason: 'undelivered', detail: 'checkout-session' },
+  ])
+  await hosted.runCron()
+  hosted.expectPaidOnce(chairs.amount)
   expect(await settled(findAlerts(hosted.journal))).toEqual([])
 })
 
