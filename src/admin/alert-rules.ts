@@ -162,9 +162,9 @@ function listOrderProblems(entry: JournalEntry): Problem[] {
   const problems: Problem[] = []
   const callback = state.kind === 'paid' ? 'onPaid' : failures.length > 0 ? 'onFailed' : undefined
   if (callback) problems.push({ reason: 'callback-due', detail: callback, sinceMs: entry.highestWallMs })
-  for (const { isSent, beganAtMs } of tries) {
+  for (const { isSent, beganAtMs, firstBeganAtMs = beganAtMs } of tries) {
     if (!isSent || phase !== 'awaiting-action')
-      problems.push({ reason: 'undelivered', detail: 'payment-try', sinceMs: beganAtMs })
+      problems.push({ reason: 'undelivered', detail: 'payment-try', sinceMs: firstBeganAtMs })
   }
   // No process has learned how the session ended, so it may be paid.
   if (session && phase === 'awaiting-action') {

@@ -103,6 +103,18 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
     },
   ],
   [
+    'a job keeps repeating its charge while Stripe is down',
+    'undelivered: payment-try',
+    async (shop) => {
+      const card = saveCard(shop, VISA)
+      shop.stripe.faults.add(stripeError(503, {}))
+      for (let run = 0; run < 4; run += 1) {
+        await pass(15 * MINUTE_MS)
+        expect((await runJob(shop, card)).status).toBe('checking')
+      }
+    },
+  ],
+  [
     'a debit never gets its result',
     'still-processing: processing',
     async (shop) => {

@@ -123,7 +123,8 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
   const isStored = own && isLeasedToThisRun(own, situation) && own.lease.untilMs > nowMs + MIN_LEASE_MS
   if (!isStored || (willConfirm && !own.isSent)) {
     const savedCard = isUsable && isOffSession(card) && order.terms.amount > 0 ? card.token : undefined
-    const cardTry = { id, savedCard, beganAtMs: nowMs, lease, isReleased: false, isSent: willConfirm || !!own?.isSent }
+    const times = { beganAtMs: nowMs, firstBeganAtMs: own?.firstBeganAtMs ?? own?.beganAtMs }
+    const cardTry = { id, savedCard, ...times, lease, isReleased: false, isSent: willConfirm || !!own?.isSent }
     const otherLease = current.lease && current.lease.untilMs > nowMs ? current.lease : null
     return update({ ...withTry(current, cardTry), lease: otherLease, lastTryAtMs: nowMs })
   }

@@ -76,6 +76,8 @@ export interface Try {
   /** The saved card, if the background may finish this try. A page's token is never stored. */
   readonly savedCard?: string | undefined
   readonly beganAtMs: number
+  /** The original `beganAtMs`, once a repeated call has renewed it. Only alerts use it. */
+  readonly firstBeganAtMs?: number | undefined
   /** The call that works on the try. */
   readonly lease: Claim
   /** That call has returned `checking`. */
