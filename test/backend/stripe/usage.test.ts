@@ -252,6 +252,6 @@ describe('input validation', () => {
   test('throws for a key of more than 100 characters', async () => {
     const { billing } = setUp()
     const idempotencyKey = 'k'.repeat(101)
-    expect(await message(billing.recordUsage(used, { ...job, idempotencyKey }))).toMatch(/takes 1 to 100/)
+    expect(await message(billing.recordUsage(used, { ...job, idempotencyKey }))).toMatch(/expected 1 to 100/)
   })
 })

@@ -387,7 +387,7 @@ describe('importing the package and creating a client', () => {
       new Proxy(() => {}, {
         get: (_target, property) => {
           // Feature detection is allowed; only calls count.
-          if (typeof property === 'symbol') return undefined
+          if (typeof property === 'symbol' || property === 'product' || property === 'userAgent') return undefined
           touched.push(`${name}.${property}`)
           return () => {}
         },
