@@ -89,7 +89,7 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
     const errors = Object.keys(billonce).filter((name) => name.endsWith('Error'))
     expect(names[0]).toBe('createBillingClient')
     expect(new Set(names.slice(-errors.length))).toEqual(new Set(errors))
-    expect(page).toMatch(/`background\?` \|.*\| `false` \|/)
+    expect(page).toMatch(/`background\?` \|.*\| false \|/)
   })
 
   test.runIf(found)('the search lists the right guide first', async () => {

@@ -8,10 +8,10 @@ import { blocksOf, textOf } from './markdown.ts'
 
 test('the test kit’s fake server speaks the documented batch format', async () => {
   const [block] = blocksOf(textOf('docs/usage.md'), 'text')
-  const [request = '', body = '', , , reply = ''] = block?.code.split('\n') ?? []
+  const [request = '', body = '', , , ...responseLines] = block?.code.split('\n') ?? []
   const { fetch } = createReceiver()
   const response = await fetch(`https://api.test/${request.slice('POST '.length)}`, { method: 'POST', body })
-  expect(await response.json()).toMatchObject(JSON.parse(reply) as object)
+  expect(await response.json()).toMatchObject(JSON.parse(responseLines.join('')) as object)
 })
 
 describe('the example batch rules', async () => {
