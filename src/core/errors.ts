@@ -169,7 +169,7 @@ export type RevisionRefusal =
   | 'earlier-revision-open'
   /** A higher revision is in the journal. */
   | 'not-the-next'
-  /** The last rejection lacks `behindKey`, so another device's attempt may have succeeded. */
+  /** The server did not store the last rejection under the key, so another device's attempt may have succeeded. */
   | 'unrecorded-refusal'
   /** The server forgets rejected keys, and may still be processing an attempt whose response was lost. */
   | 'too-soon'

@@ -58,7 +58,7 @@ async function shown(store: JournalStore, options: Partial<ListOptions>): Promis
   return lines
 }
 
-describe.each(['SQLite', 'PostgreSQL'] as const)('%s', (name) => {
+describe.each(['SQLite', 'PostgreSQL'] as const)('%s', { tags: 'long' }, (name) => {
   test.each<Partial<ListOptions>>([
     {},
     { order: 'newest' },

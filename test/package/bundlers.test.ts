@@ -24,7 +24,7 @@ import { createReceiver, stall } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { build as esbuild } from 'esbuild'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { bundlerNames } from '../support/bundlers.ts'
+import { bundlersOfRun } from '../support/bundlers.ts'
 import type { Bundler, EsbuildForm, Target } from '../support/bundlers.ts'
 import { openSamples } from '../support/sample-builds.ts'
 import type { SampleBuilds } from '../support/sample-builds.ts'
@@ -48,7 +48,7 @@ const JOURNALS = {
 } as const satisfies Readonly<Record<Target, string>>
 const DEFAULTS = { indexeddb: 'default-browser', sqlite: 'default-node', none: 'default-none' } as const
 
-describe.each(bundlerNames)('%s', (bundler) => {
+describe.each(bundlersOfRun)('%s', (bundler) => {
   test.each(Object.entries(JOURNALS) as [Target, keyof typeof DEFAULTS][])(
     'for %s, bundles the journal %s and no module that the runtime lacks',
     async (target, journal) => {
@@ -106,7 +106,7 @@ describe('browser imports', () => {
 
 describe('a bundle for Node', () => {
   const forms: [string, () => Promise<string>][] = [
-    ...bundlerNames.map((bundler): [string, () => Promise<string>] => [
+    ...bundlersOfRun.map((bundler): [string, () => Promise<string>] => [
       bundler,
       async () => (await samples.build(bundler, 'node')).main,
     ]),
@@ -268,7 +268,7 @@ describe('without a bundler', () => {
 })
 
 describe('in an edge runtime', () => {
-  const edges: [Bundler, Target][] = bundlerNames.flatMap((bundler) =>
+  const edges: [Bundler, Target][] = bundlersOfRun.flatMap((bundler) =>
     (['edge-light', 'workerd', 'none'] as const).map((target): [Bundler, Target] => [bundler, target]),
   )
 

@@ -23,7 +23,7 @@ beforeAll(() => {
 })
 afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
-test.each(['jsdom', 'happy-dom'])('a user’s tests pass in %s', (environment) => {
+test.each(['jsdom', 'happy-dom'])('a user’s tests pass in %s', { tags: 'long' }, (environment) => {
   const args = [join(vitest, 'vitest.mjs'), 'run', '--environment', environment]
   const { status, stdout, stderr } = spawnSync(process.execPath, args, { cwd: folder, encoding: 'utf8' })
   expect(status, stdout + stderr).toBe(0)

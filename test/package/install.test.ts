@@ -7,6 +7,8 @@ import { afterAll, beforeAll, expect, test } from 'vitest'
 import { blocksOf, textOf } from '../docs/markdown.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 
+// `npm test` passes this repository's .npmrc on as variables, and a user's project does not have those settings.
+const { npm_config_strict_allow_scripts: _strict, npm_config_workspaces: _workspaces, ...env } = process.env
 const folder = mkdtempSync(join(tmpdir(), 'billonce-install-'))
 const clone = join(folder, 'clone')
 
@@ -59,7 +61,11 @@ test('npm installs from a git URL, and the README’s programs print the documen
 
 test('installing an unbuilt clone fails with instructions instead of giving an empty package', () => {
   const shop = newProject('unbuilt')
-  const { status, stderr } = spawnSync('npm', ['install', '--install-links', clone], { cwd: shop, encoding: 'utf8' })
+  const { status, stderr } = spawnSync('npm', ['install', '--install-links', clone], {
+    cwd: shop,
+    env,
+    encoding: 'utf8',
+  })
   expect(status).not.toBe(0)
   expect(stderr).toContain(`billonce is not built yet. Run \`npm ci\` in ${clone}`)
 })
@@ -72,7 +78,7 @@ function newProject(name: string): string {
 }
 
 function run(command: string, args: readonly string[], cwd: string): string {
-  const { status, stdout, stderr } = spawnSync(command, args, { cwd, encoding: 'utf8' })
+  const { status, stdout, stderr } = spawnSync(command, args, { cwd, env, encoding: 'utf8' })
   if (status !== 0) throw new Error(`${command} ${args.join(' ')}\n${stdout}${stderr}`)
   return stdout
 }

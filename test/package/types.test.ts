@@ -78,7 +78,7 @@ test.each([
 })
 
 // The native compiler no longer supports this resolution.
-test('CommonJS with node10 resolution resolves the types of every subpath without errors', () => {
+test('CommonJS with node10 resolution resolves the types of every subpath without errors', { tags: 'long' }, () => {
   const path = join(folder, 'app.ts')
   const old = { module: ts.ModuleKind.CommonJS, moduleResolution: ts.ModuleResolutionKind.Node10 }
   const options = { ...COMMON, ...old, ignoreDeprecations: '6.0' }
@@ -135,7 +135,7 @@ function linesOf(checker: ts.TypeChecker, exported: ts.Symbol): string {
   return [`${type.isClass() ? 'class' : 'interface'} ${exported.name}`, ...fields].join('\n')
 }
 
-test('editors show a method’s doc comment on hover', () => {
+test('editors show a method’s doc comment on hover', { tags: 'long' }, () => {
   const path = join(folder, 'app.mts')
   const options = { ...COMMON, module: ts.ModuleKind.NodeNext }
   const host = hostOf(path, PAY, options)

@@ -10,6 +10,7 @@ import { build as esbuild } from 'esbuild'
 import { rollup } from 'rollup'
 import { build as vite, defaultClientConditions, defaultServerConditions, type Rolldown } from 'vite'
 import webpack from 'webpack'
+import { isLong } from './length.ts'
 
 /**
  * `browser`: a page; `worker`: a standalone web or service worker, which adds that export condition; `edge-light` and
@@ -19,6 +20,7 @@ import webpack from 'webpack'
 export type Target = 'browser' | 'worker' | 'edge-light' | 'workerd' | 'node' | 'none'
 export const bundlerNames = ['vite', 'webpack', 'esbuild', 'rollup'] as const
 export type Bundler = (typeof bundlerNames)[number]
+export const bundlersOfRun: readonly Bundler[] = isLong ? bundlerNames : ['vite', 'esbuild']
 
 export interface BuildRequest {
   readonly target: Target

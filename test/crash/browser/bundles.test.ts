@@ -11,7 +11,7 @@ import type { Receiver } from 'billonce/testing'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import { enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
-import { bundlerNames } from '../../support/bundlers.ts'
+import { bundlersOfRun } from '../../support/bundlers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page, RealBrowser } from '../../support/real-browser.ts'
 import { openSamples } from '../../support/sample-builds.ts'
@@ -90,7 +90,7 @@ async function payInWorkerOf(_page: Page, path: string): Promise<Paid> {
 }
 
 describe.each(enginesOfRun)('%s', (engine) => {
-  test.each(bundlerNames)('a page and its worker share one journal when bundled by %s', async (bundler) => {
+  test.each(bundlersOfRun)('a page and its worker share one journal when bundled by %s', async (bundler) => {
     await samples.build(bundler, 'browser')
     const { browser, receiver } = await openApplication(engine)
     await using _closing = browser

@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { createReceiver } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
 import { connectDevTools, devToolsArgs } from '../../support/devtools.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
@@ -139,7 +139,7 @@ function expectOneEffect(receiver: Receiver): void {
   expect(new Set(receiver.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
 }
 
-describe.each(engines)('%s', (engine) => {
+describe.each(enginesOfRun)('%s', (engine) => {
   test('a page enters the back/forward cache and resumes delivery when restored', async () => {
     const { browser, receiver } = await server(engine)
     await using _ = browser

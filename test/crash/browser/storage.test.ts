@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { createReceiver } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { engines } from '../../support/browsers.ts'
+import { enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
 import { connectDevTools, devToolsArgs } from '../../support/devtools.ts'
 import { openRealBrowser, RealBrowser } from '../../support/real-browser.ts'
@@ -201,7 +201,7 @@ function prefer(firefox: RealBrowser, preference: string): void {
   appendFileSync(join(firefox.profile, 'user.js'), `${preference};\n`)
 }
 
-describe.each(engines)('%s', (engine) => {
+describe.each(enginesOfRun)('%s', (engine) => {
   test('returns the receipt and charges once when another tab deletes the database mid-charge', async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = createReceiver()
@@ -267,7 +267,7 @@ describe.each(engines)('%s', (engine) => {
 })
 
 // WebKitGTK has no setting that blocks site storage.
-describe.each(engines.filter((engine) => engine !== 'webkit'))('%s with site storage blocked', (engine) => {
+describe.each(enginesOfRun.filter((engine) => engine !== 'webkit'))('%s with site storage blocked', (engine) => {
   test('sends nothing unless the caller opts in to an in-memory journal', async () => {
     await using browser = new RealBrowser(engine)
     if (engine === 'firefox') {

@@ -41,7 +41,7 @@ async function run(name: string, env: Record<string, string> = {}, stopWhen?: Pr
   return { code, lines: text.trim().split('\n') }
 }
 
-test('first-charge: a lost reply is one charge, and the second run is answered from the journal', async () => {
+test('first-charge: a lost response is one charge, and the second run is answered from the journal', async () => {
   expect(await run('first-charge.ts')).toEqual({
     code: 0,
     lines: ['succeeded (receiver); requests: 2, charges made: 1'],
@@ -77,7 +77,7 @@ test('backend-worker: bills each event once, and nothing on a second run', async
   expect(second.lines.at(-1)).toBe('fake server: requests: 0, effects: 0, duplicates: 0')
 })
 
-test('backend-worker: prints each outcome, and resumes on the next run', async () => {
+test('backend-worker: prints each outcome, and resumes on the next run', { tags: 'long' }, async () => {
   const receiver = createReceiver({
     faults: [
       status(429, {
@@ -110,7 +110,7 @@ test('backend-worker: prints each outcome, and resumes on the next run', async (
   expect(receiver.ledger.duplicates()).toEqual([])
 })
 
-test('backend-worker: resumes a charge that SIGTERM interrupted', async () => {
+test('backend-worker: resumes a charge that SIGTERM interrupted', { tags: 'long' }, async () => {
   const receiver = createReceiver({ faults: [stall({ request: 1 })] })
   let arrived = (): void => {}
   const isOnTheWire = new Promise<void>((resolve) => (arrived = resolve))
