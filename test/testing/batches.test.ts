@@ -96,7 +96,7 @@ test('omits an item whose response is lost, and sends no body for a gateway erro
   expect(ledger.effects.map(({ key }) => key)).toEqual(['a', 'c'])
 })
 
-test('drops the whole batch on a crash at one item, and remembers the applied effects', async () => {
+test('drops the whole batch on a crash at one item, but does not reapply finished items', async () => {
   const { askFor, ledger } = setUp({ faults: [crashAt('effect-made', { key: 'b', attempt: 1 })] })
   await expect(askFor(item('a'), item('b'))).rejects.toThrow('fetch failed')
   expect(ledger.requests[0]).toMatchObject({ did: 'crashed' })

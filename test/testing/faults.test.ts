@@ -71,7 +71,7 @@ describe('connection faults', () => {
     )
   })
 
-  test.each([true, false])('stall sends nothing until the client aborts; afterEffect %s', async (afterEffect) => {
+  test.each([true, false])('stall() sends nothing until the client aborts (afterEffect: %s)', async (afterEffect) => {
     const { receiver, ledger } = setUp([stall({ attempt: 1, afterEffect })])
     const giving = new AbortController()
     const asked = post(receiver.fetch, { signal: giving.signal })
@@ -144,7 +144,7 @@ describe('replaced responses', () => {
 
 describe('server faults', () => {
   test.each([false, true])(
-    'savedFailure stores a failure and replays it with the replay header; afterEffect %s',
+    'savedFailure() caches an error response and replays it with the replay header (afterEffect: %s)',
     async (afterEffect) => {
       const { ask, fates, ledger } = setUp([savedFailure(503, { attempt: 1, afterEffect })])
       expect(await ask()).toEqual({ status: 503, code: 'internal_error', replayed: false })
@@ -154,7 +154,7 @@ describe('server faults', () => {
     },
   )
 
-  test('slowConflict applies the effect, responds with 409 for n attempts, then replays', async () => {
+  test('slowConflict() applies the request, responds with 409 for n attempts, then replays', async () => {
     const { receiver, ask, fates, ledger } = setUp([slowConflict({ attempts: 3, attempt: 1, retryAfterSeconds: 7 })])
     for (let at = 0; at < 3; at++) {
       const answer = await post(receiver.fetch)
@@ -200,7 +200,7 @@ describe('server faults', () => {
     expect(ledger.summary().chargedTwice).toEqual({ usd: 20_000 })
   })
 
-  test('wrongReceipt changes the receipt and its replay, but not the effect', async () => {
+  test('wrongReceipt() alters the response and its replay, but not the recorded charge', async () => {
     const { receiver, ledger } = setUp([wrongReceipt({ attempt: 1, fields: { amount: 1, currency: 'eur' } })])
     for (let at = 0; at < 2; at++) {
       expect(await (await post(receiver.fetch)).json()).toMatchObject({ id: 'ch_000001', amount: 1, currency: 'eur' })
@@ -212,16 +212,19 @@ describe('server faults', () => {
     ['started', { did: 'executed', replayed: false, effectsAtCrash: 0 }],
     ['effect-made', { did: 'resumed', replayed: false, effectsAtCrash: 1 }],
     ['finished', { did: 'replayed', replayed: true, effectsAtCrash: 1 }],
-  ] as const)('crashAt(%s) resumes from that recovery point', async (point, { did, replayed, effectsAtCrash }) => {
-    const { receiver, ask, fates, ledger } = setUp([crashAt(point, { attempt: 1 })])
-    await expect(ask()).rejects.toThrow(TypeError)
-    expect(ledger.effects).toHaveLength(effectsAtCrash)
-    expect(receiver.keyState('k1')).toMatchObject({ recoveryPoint: point, inProgress: false })
-    expect(await ask({ body: { ...charge, amount: 1 } })).toMatchObject({ status: 422 })
-    expect(await ask()).toEqual({ status: 200, id: 'ch_000001', replayed })
-    expect(fates()).toEqual(['crashed', 'mismatch', did])
-    expect(ledger.effects).toHaveLength(1)
-  })
+  ] as const)(
+    'a retry after crashAt(%s) resumes from that recovery point',
+    async (point, { did, replayed, effectsAtCrash }) => {
+      const { receiver, ask, fates, ledger } = setUp([crashAt(point, { attempt: 1 })])
+      await expect(ask()).rejects.toThrow(TypeError)
+      expect(ledger.effects).toHaveLength(effectsAtCrash)
+      expect(receiver.keyState('k1')).toMatchObject({ recoveryPoint: point, inProgress: false })
+      expect(await ask({ body: { ...charge, amount: 1 } })).toMatchObject({ status: 422 })
+      expect(await ask()).toEqual({ status: 200, id: 'ch_000001', replayed })
+      expect(fates()).toEqual(['crashed', 'mismatch', did])
+      expect(ledger.effects).toHaveLength(1)
+    },
+  )
 
   test('crashAt also drops other requests in flight', async () => {
     const { clock, ask, ledger } = setUp([crashAt('started', { key: 'k2' })], { latencyMs: 1000 })
@@ -268,7 +271,7 @@ describe('fault targets', () => {
     ['never', { probability: 0 }, [k1, k2], [false, false]],
     ['always', { probability: 1 }, [k1, k2], [true, true]],
     ['everything', {}, [k1, k2], [true, true]],
-  ])('matches %s', async (_, target, asked, expected) => {
+  ])('applies a fault to the requests selected by %s', async (_, target, asked, expected) => {
     expect(await hits(loseRequest(target), asked)).toEqual(expected)
   })
 
@@ -337,13 +340,13 @@ describe('random faults', () => {
   const inTurns = Array.from({ length: 5 }, () => keys).flat()
   const oneByOne = keys.flatMap((key) => Array.from({ length: 5 }, () => key))
 
-  test('depend only on seed, key and attempt, not on request order', async () => {
+  test('random faults depend only on seed, key and attempt, not on request order', async () => {
     const first = await run(chaos({ seed: 7 }), inTurns)
     expect(await run(chaos({ seed: 7 }), oneByOne)).toEqual(first)
     expect(await run(chaos({ seed: 8 }), inTurns)).not.toEqual(first)
   })
 
-  test('hit about the configured share of requests, independently for each kind of fault', async () => {
+  test('random faults hit about the configured share of requests, independently for each kind', async () => {
     const many = Array.from({ length: 2000 }, (_, at) => `key-${at}`)
     const share = async (fault: Fault) =>
       Object.values(await run(fault, many)).filter(([hit]) => hit !== '').length / 2000

@@ -19,7 +19,7 @@ describe('the ledger', () => {
     })
   })
 
-  test('groups by key when there is no business name', async () => {
+  test('groups duplicates by idempotency key when a request has no business identifier', async () => {
     const { fetch, ledger } = createReceiver({ faults: [forgetKeys({ attempt: 2 })] })
     const nameless = { body: { amount: 5, currency: 'usd' } }
     await post(fetch, nameless)

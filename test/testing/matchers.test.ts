@@ -10,7 +10,7 @@ declare module 'vitest' {
 }
 expect.extend(matchers)
 
-test('counts effects, not requests', async () => {
+test('counts applied writes, not requests', async () => {
   const receiver = createReceiver({ faults: [loseReply({ times: 1 })] })
   expect(receiver).toHaveNoEffect()
   await post(receiver.fetch).catch(() => undefined)
@@ -21,7 +21,7 @@ test('counts effects, not requests', async () => {
   expect(receiver).not.toHaveOneEffect()
 })
 
-test('matches an effect by its fields', async () => {
+test('matches an applied write by its fields', async () => {
   const receiver = createReceiver()
   await post(receiver.fetch)
   await post(receiver.fetch, { key: 'k2', body: { ...charge, amount: 700 } })
@@ -32,7 +32,7 @@ test('matches an effect by its fields', async () => {
   expect(receiver).toHaveNoEffect({ metadata: { operation: 'order-2' } })
 })
 
-test('counts the effects of the fake Stripe', async () => {
+test('counts the writes that the fake Stripe applied', async () => {
   const stand = createStripe()
   const stripe = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(stand.fetch) })
   const card = { payment_method: 'pm_card_visa', confirm: true, return_url: 'https://shop.example/done' }
@@ -41,7 +41,7 @@ test('counts the effects of the fake Stripe', async () => {
   expect(stand).toHaveNoEffect({ kind: 'usage' })
 })
 
-test('lists effects and keys in a failure message, but no secrets', async () => {
+test('lists applied writes and keys in a failure message, but no secrets', async () => {
   const receiver = createReceiver({ faults: [loseReply({ attempt: 1 })] })
   const body = { ...charge, payment_method: 'pm_secret' }
   await post(receiver.fetch, { body, token: 'sk_secret' }).catch(() => undefined)

@@ -88,7 +88,7 @@ describe('idempotency keys', () => {
     expect(receiver.ledger.effects).toHaveLength(1)
   })
 
-  test('applies one effect for fifty concurrent requests, with or without latency', async () => {
+  test('applies fifty concurrent duplicate requests once, with or without latency', async () => {
     for (const latencyMs of [0, 50]) {
       const { ask, clock, ledger } = setUp({ latencyMs })
       const asked = Array.from({ length: 50 }, () => ask())

@@ -67,7 +67,7 @@ describe('over HTTP', () => {
     expect(ledger.requests[0]?.body).toBe(JSON.stringify(charge))
   })
 
-  test('applies one effect for fifty concurrent requests with one key', async () => {
+  test('applies fifty concurrent requests with the same idempotency key once', async () => {
     const { ask, ledger } = await setUp([delay(50, { attempt: 1 })])
     const statuses = await Promise.all(Array.from({ length: 50 }, async () => (await ask()).status))
     expect(ledger.effects).toHaveLength(1)
@@ -209,7 +209,7 @@ describe('CORS', () => {
       },
     })
 
-  test('allows the key header, exposes response headers, and keeps preflights out of the ledger', async () => {
+  test('allows the Idempotency-Key header, exposes response headers, and does not record preflights', async () => {
     const { server, ask, ledger } = await setUp()
     const allowed = await preflight(server.url)
     expect(allowed.status).toBe(204)
@@ -220,7 +220,7 @@ describe('CORS', () => {
     expect(ledger.requests).toHaveLength(1)
   })
 
-  test('can disallow the key header, fix the origin, or be disabled', async () => {
+  test('can disallow the Idempotency-Key header, allow a fixed origin, or disable CORS', async () => {
     const forgetful = await setUp([], { cors: { origin: 'https://other.test', allowHeaders: ['Content-Type'] } })
     const answer = await preflight(forgetful.server.url)
     expect(answer.headers.get('access-control-allow-headers')).toBe('Content-Type')

@@ -10,7 +10,7 @@ async function payOrder(): Promise<Receiver> {
   return receiver
 }
 
-test('charges an order from an earlier test file again, even if that client is still open', async () => {
+test('the setup file isolates journals, so an order from an earlier test file is charged again', async () => {
   await payOrder()
   expect((await payOrder()).ledger.effects).toHaveLength(0)
   await import('billonce/testing/setup')

@@ -28,7 +28,7 @@ function run(...args: string[]): { status: number | null; output: string } {
   return { status, output: stdout + stderr }
 }
 
-test('vitest: each file has a journal of its own, and the matchers', () => {
+test('Vitest: gives each test file its own journal, and registers the matchers', () => {
   for (const _run of ['first', 'second']) {
     const { status, output } = run(
       'node_modules/vitest/vitest.mjs',
@@ -43,7 +43,7 @@ test('vitest: each file has a journal of its own, and the matchers', () => {
   expect(readdirSync(folder).filter((name) => name.startsWith('billonce-test-')).length).toBeLessThanOrEqual(2)
 })
 
-test('node:test: each file has a journal of its own, and no file is left', () => {
+test('node:test: gives each test file its own journal, and leaves no temporary files', () => {
   const { status, output } = run('--import', 'billonce/testing/setup', '--test', ...files)
   expect(status, output).toBe(0)
   expect(readdirSync(folder)).toEqual([])
@@ -55,7 +55,7 @@ test('registers the matchers on a global expect, as in Jest', () => {
   expect(run('-e', program).output).toContain('toHaveOneEffect,toHaveNoEffect')
 })
 
-test('without the setup, the second file finds the order in the journal', () => {
+test("without the setup file, a second test file sees the first file's order in the journal", () => {
   const { status, output } = run('--test', '--test-concurrency=1', ...files)
   expect(status).toBe(1)
   expect(output).toContain('0 !== 1')

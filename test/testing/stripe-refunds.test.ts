@@ -11,7 +11,7 @@ async function paid() {
   return { fake, stripe, payment_intent: id }
 }
 
-test('lists a refund by intent and puts its key in the event, only for its own account', async () => {
+test('lists refunds by PaymentIntent per account, and puts the idempotency key in the event', async () => {
   const { fake, stripe, payment_intent } = await paid()
   await stripe.refunds.create({ payment_intent, amount: 500 }, { idempotencyKey: 'return-7' })
   expect(fake.ledger.refunds).toMatchObject([{ amount: 500, status: 'succeeded' }])

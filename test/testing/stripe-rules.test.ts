@@ -41,7 +41,7 @@ describe('an amount', () => {
     ['isk', 10_050, undefined],
     ['ugx', 500_050, undefined],
     ['kwd', 5124, undefined],
-  ])('in %s of %i is rejected', async (currency, amount, code) => {
+  ])('rejects an amount in %s of %i', async (currency, amount, code) => {
     expect(await answerTo(setUp().create({ currency, amount }))).toEqual([400, code, 'amount'])
   })
 
@@ -51,11 +51,11 @@ describe('an amount', () => {
     ['inr', 999_999_999],
     ['isk', 10_000],
     ['kwd', 5120],
-  ])('in %s of %i is accepted', async (currency, amount) => {
+  ])('accepts an amount in %s of %i', async (currency, amount) => {
     expect(await answerTo(setUp().create({ currency, amount }))).toBe('requires_payment_method')
   })
 
-  test('is also validated on update and capture', async () => {
+  test('validates the amount on update and capture too', async () => {
     const { intents, create, pay } = setUp()
     const { id } = await create({})
     expect(await answerTo(intents.update(id, { amount: 49 }))).toEqual([400, 'amount_too_small', 'amount'])
@@ -110,13 +110,13 @@ describe('a parameter', () => {
       'parameter_missing',
       'payment_method_data[boleto][tax_id]',
     ],
-  ])('is rejected in %j', async (more, code, param) => {
+  ])('rejects the invalid parameters %j', async (more, code, param) => {
     const { fake, create } = setUp()
     expect(await answerTo(create(more))).toEqual([400, code, param])
     expect(fake.events).toEqual([])
   })
 
-  test('that is invalid does not use up the idempotency key', async () => {
+  test('an invalid parameter does not use up the idempotency key', async () => {
     const { create } = setUp()
     const key = { idempotencyKey: 'k1' }
     expect(await answerTo(create({ amount: 10 }, key))).toEqual([400, 'amount_too_small', 'amount'])
@@ -141,7 +141,7 @@ describe('a bank debit', () => {
     expect(ledger.charges).toEqual([])
   })
 
-  test('is still rejected after its mandate was revoked', async () => {
+  test('rejects a debit after its mandate was revoked', async () => {
     const { fake, pay } = setUp()
     const saved = fake.saveCard('pm_sepaDebit_mandateRevoked_de', 'cus_1')
     const rent = { customer: 'cus_1', off_session: true }
@@ -196,7 +196,7 @@ describe('a card', () => {
     expect(ledger.charges).toHaveLength(1)
   })
 
-  test('cannot be saved off session', async () => {
+  test('rejects saving a card during an off-session payment', async () => {
     const { create, intents, pay } = setUp()
     const refused = [400, undefined, 'off_session']
     const saving = { customer: 'cus_1', setup_future_usage: 'off_session' }
@@ -211,7 +211,7 @@ describe('a card', () => {
     expect(answer).toEqual([400, undefined, 'statement_descriptor'])
   })
 
-  test('that was declined too often is rejected, and the intent is unchanged', async () => {
+  test('rejects a card that was declined too often, and leaves the PaymentIntent unchanged', async () => {
     const { fake, pay } = setUp()
     const refusal = { code: 'card_decline_rate_limit_exceeded', message: 'Declined too often. Try again in 24 hours.' }
     const card = fake.saveCard({ refusal }, 'cus_1')
@@ -233,7 +233,7 @@ describe('payments that require customer action', () => {
     ['wechat_pay', 'usd', 'wechat_pay_display_qr_code', 'hosted_instructions_url'],
     ['alipay', 'usd', 'alipay_handle_redirect', 'url'],
     ['ideal', 'eur', 'redirect_to_url', 'url'],
-  ])('%s in %s has a URL in %s.%s where the customer pays', async (type, currency, action, field) => {
+  ])("%s in %s returns the customer's payment URL in %s.%s", async (type, currency, action, field) => {
     const { fake, create, ledger } = setUp()
     const data = { type, billing_details: who, boleto: { tax_id: '000.000.000-00' } }
     const paid = { currency, customer: 'cus_1', confirm: true, payment_method_data: data, ...back }
@@ -289,7 +289,7 @@ describe('payments that require customer action', () => {
   })
 })
 
-test('a Checkout intent cannot be confirmed or canceled through the API, but cancel() works', async () => {
+test("a Checkout PaymentIntent rejects API confirm and cancel, but the fake's cancel() works", async () => {
   const { fake, intents } = setUp()
   const { id } = fake.checkout(order)
   expect(await answerTo(intents.cancel(id))).toEqual([400, undefined, undefined])

@@ -27,6 +27,6 @@ test.each([
   ['metadata["name"]:"this or that" AND currency:"eur"', ['this or that']],
   ['metadata["name"]:"the "big" one"', 400],
   ['currency:"eur" AND currency:"eur" OR currency:"usd"', 400],
-])('%s gives %j', async (query, found) => {
+])('the search query %s finds %j', async (query, found) => {
   expect(await search(query)).toEqual(found)
 })

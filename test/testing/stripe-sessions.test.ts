@@ -32,7 +32,7 @@ function setUp(options: StripeOptions = {}) {
   return { fake, stripe, sessions, create, listEvents }
 }
 
-test('accepts every parameter of the official types, and responds with their fields', async () => {
+test("accepts every Checkout Session parameter in Stripe's types, and returns the typed fields", async () => {
   // An empty string unsets a parameter. The type makes the compiler list every name.
   const unset: Record<Exclude<keyof CreateParams, keyof typeof pack | 'discounts'>, ''> = {
     adaptive_pricing: '',
@@ -100,13 +100,13 @@ test.each<[string, object]>([
   ['discounts', { discounts: [{ coupon: 'OTHER' }] }],
   ['payment_intent_data[amount]', { payment_intent_data: { amount: 1 } }],
   ['amount', { amount: 5000 }],
-])('rejects a wrong %s', async (param, params) => {
+])('rejects a Checkout Session with an invalid %s', async (param, params) => {
   const { fake, create } = setUp()
   await expect(create(params)).rejects.toMatchObject({ statusCode: 400, param })
   expect(fake.ledger.sessions).toEqual([])
 })
 
-test('creates the intent at the first attempt, and takes one payment', async () => {
+test("creates a session's PaymentIntent on the first payment attempt, and charges only once", async () => {
   const { fake, sessions, create, listEvents } = setUp()
   const metadata = { owner: 'ada' }
   const { id, url, payment_intent } = await create({ metadata, payment_intent_data: { metadata: { order: '1' } } })
@@ -134,7 +134,7 @@ test("rejects confirm and cancel for a session's intent", async () => {
   expect(fake.intent(id).status).toBe('requires_payment_method')
 })
 
-test('lists by customer, time, status and intent, in pages, within one account', async () => {
+test('lists sessions by customer, time, status and PaymentIntent, with pagination, per account', async () => {
   const { fake, sessions, create } = setUp()
   const old = await create({ customer: 'cus_1' })
   fake.clock.advance(HOUR_MS)
@@ -156,7 +156,7 @@ test('lists by customer, time, status and intent, in pages, within one account',
   expect(fake.ledger.charges.at(-1)?.account).toBe('acct_1')
 })
 
-test('replays the open session for its key after it was paid', async () => {
+test('replays the original "open" response for an idempotency key after the session is paid', async () => {
   const { fake, create } = setUp({ faults: [loseReply({ kind: 'create-session', times: 1 })] })
   await expect(create({}, { idempotencyKey: 'k' })).rejects.toBeInstanceOf(Stripe.errors.StripeConnectionError)
   fake.paySession(fake.ledger.sessions[0]?.id ?? '')
@@ -189,25 +189,31 @@ test.each([
   ['reject', true, 'complete', 1],
   ['cancel-intent', true, 'complete', 1],
   ['let-finish', true, 'expired', 1],
-] as const)('expireDuringPayment: %s, slow charge: %s', async (expireDuringPayment, isSlow, status, charges) => {
-  const { fake, sessions, create } = setUp({ expireDuringPayment })
-  const { id } = await create()
-  const intent = fake.paySession(id, isSlow ? 'pm_card_visa' : THREE_D_SECURE, { isSlow }).intent?.id ?? ''
-  const [expired] = await Promise.allSettled([sessions.expire(id)])
-  expect(expired.status).toBe(status === 'expired' ? 'fulfilled' : 'rejected')
-  if (isSlow) fake.settle(intent)
-  else fake.answerCheck(intent, 'yes')
-  expect([fake.session(id).status, fake.ledger.charges.length]).toEqual([status, charges])
-})
+] as const)(
+  'expiring a session mid-payment follows expireDuringPayment: %s (slow charge: %s)',
+  async (expireDuringPayment, isSlow, status, charges) => {
+    const { fake, sessions, create } = setUp({ expireDuringPayment })
+    const { id } = await create()
+    const intent = fake.paySession(id, isSlow ? 'pm_card_visa' : THREE_D_SECURE, { isSlow }).intent?.id ?? ''
+    const [expired] = await Promise.allSettled([sessions.expire(id)])
+    expect(expired.status).toBe(status === 'expired' ? 'fulfilled' : 'rejected')
+    if (isSlow) fake.settle(intent)
+    else fake.answerCheck(intent, 'yes')
+    expect([fake.session(id).status, fake.ledger.charges.length]).toEqual([status, charges])
+  },
+)
 
-test.each([true, false])('linksIntentEarly: %s', async (linksIntentEarly) => {
-  const { fake, create } = setUp({ linksIntentEarly })
-  const { session, intent } = fake.paySession((await create()).id, THREE_D_SECURE)
-  expect(session.payment_intent).toBe(linksIntentEarly ? intent?.id : null)
-  expect(fake.sessionIntent(session.id)).toEqual(intent)
-  fake.answerCheck(intent?.id ?? '', 'yes')
-  expect(fake.session(session.id).payment_intent).toBe(intent?.id)
-})
+test.each([true, false])(
+  'sets session.payment_intent during 3-D Secure only with linksIntentEarly (%s)',
+  async (linksIntentEarly) => {
+    const { fake, create } = setUp({ linksIntentEarly })
+    const { session, intent } = fake.paySession((await create()).id, THREE_D_SECURE)
+    expect(session.payment_intent).toBe(linksIntentEarly ? intent?.id : null)
+    expect(fake.sessionIntent(session.id)).toEqual(intent)
+    fake.answerCheck(intent?.id ?? '', 'yes')
+    expect(fake.session(session.id).payment_intent).toBe(intent?.id)
+  },
+)
 
 describe.each([
   ['debit', DEBIT, 'eur'],
@@ -217,17 +223,20 @@ describe.each([
     ['succeeded', 'requires_payment_method', 'succeeded'],
     ['failed', 'requires_payment_method', 'requires_payment_method'],
     ['failed', 'canceled', 'canceled'],
-  ] as const)('and has %s later (%s)', async (result, statusAfterAsyncFailure, intentStatus) => {
-    const { fake, create, listEvents } = setUp({ statusAfterAsyncFailure })
-    const { status, session, intent } = fake.paySession((await create({ currency })).id, method)
-    expect([status, session.status, session.payment_status]).toEqual(['processing', 'complete', 'unpaid'])
-    fake.clock.advance(72 * HOUR_MS)
-    if (name === 'debit') fake.settle(intent?.id ?? '', result)
-    else fake.answerCheck(intent?.id ?? '', result === 'succeeded' ? 'yes' : 'no')
-    expect(fake.session(session.id).payment_status).toBe(result === 'succeeded' ? 'paid' : 'unpaid')
-    expect(fake.sessionIntent(session.id)?.status).toBe(intentStatus)
-    expect(listEvents()).toEqual(['completed', `async_payment_${result}`])
-  })
+  ] as const)(
+    'updates the session when the payment has %s days later (statusAfterAsyncFailure: %s)',
+    async (result, statusAfterAsyncFailure, intentStatus) => {
+      const { fake, create, listEvents } = setUp({ statusAfterAsyncFailure })
+      const { status, session, intent } = fake.paySession((await create({ currency })).id, method)
+      expect([status, session.status, session.payment_status]).toEqual(['processing', 'complete', 'unpaid'])
+      fake.clock.advance(72 * HOUR_MS)
+      if (name === 'debit') fake.settle(intent?.id ?? '', result)
+      else fake.answerCheck(intent?.id ?? '', result === 'succeeded' ? 'yes' : 'no')
+      expect(fake.session(session.id).payment_status).toBe(result === 'succeeded' ? 'paid' : 'unpaid')
+      expect(fake.sessionIntent(session.id)?.status).toBe(intentStatus)
+      expect(listEvents()).toEqual(['completed', `async_payment_${result}`])
+    },
+  )
 })
 
 test.each<[string, CreateParams, object, number, string]>([

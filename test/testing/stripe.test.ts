@@ -225,12 +225,16 @@ describe('a payment intent', () => {
 
   test.each([
     ['an unknown parameter', { colour: 'red' }, 'parameter_unknown'],
-    ['a parameter of the past', { payment_method_types: ['card'] }, 'payment_method_types_no_longer_supported'],
-    ['an amount that is no whole number', { amount: 12.5 }, 'parameter_invalid_integer'],
+    [
+      'a parameter that is no longer supported',
+      { payment_method_types: ['card'] },
+      'payment_method_types_no_longer_supported',
+    ],
+    ['a non-integer amount', { amount: 12.5 }, 'parameter_invalid_integer'],
     ['an amount of a few cents', { amount: 10 }, 'amount_too_small'],
     ['a missing currency', { currency: '' }, 'parameter_missing'],
     ['a missing return_url', { return_url: undefined }, undefined],
-  ])('is rejected with %s', async (_what, more, code) => {
+  ])('rejects a PaymentIntent with %s', async (_what, more, code) => {
     const { pay, ledger } = setUp()
     const error = await catchError(pay('pm_card_visa', more))
     expect(error).toBeInstanceOf(Stripe.errors.StripeInvalidRequestError)
@@ -275,7 +279,7 @@ describe('an idempotency key', () => {
     expect(ledger.charges).toHaveLength(2)
   })
 
-  test('replays a decline or a 500, even if the request had an effect', async () => {
+  test('replays a decline or a 500, even if the card was charged', async () => {
     const { pay, ledger } = setUp({ faults: [savedFailure(500, { key: 'k2', afterEffect: true })] })
     const ofDecline = async () => catchError(pay('pm_card_chargeDeclined', {}, key))
     expect((await ofDecline()).payment_intent?.id).toBe((await ofDecline()).payment_intent?.id)
@@ -322,7 +326,7 @@ describe('a meter event', () => {
   })
 
   test.each(['', '0x10', '1e3', '1234567890.123456'])(
-    'with the value %j is accepted, and not counted',
+    'accepts but does not count a meter event with the value %j',
     async (value) => {
       const { stripe, ledger } = setUp()
       await stripe.billing.meterEvents.create({ ...event, payload: { ...event.payload, value } })
@@ -418,7 +422,7 @@ describe('with faults', () => {
     expect(fake.ledger.charges).toHaveLength(1)
   })
 
-  test('charges again if the key expired early', async () => {
+  test('charges again if the idempotency key expires early', async () => {
     const { pay, ledger } = setUp({ faults: [forgetKeys({ attempt: 2 })] })
     for (let tries = 1; tries <= 2; tries++) await pay('pm_card_visa', {}, { idempotencyKey: 'k1' })
     expect(ledger.charges).toHaveLength(2)

@@ -52,7 +52,7 @@ test('returns client_secret to every caller without storing it, even after prune
   expect(charges).toHaveLength(1)
 })
 
-test('reports billonce-done if the response is neither stored nor fetchable', async () => {
+test('throws billonce-done for a repeated request whose response is neither stored nor fetchable', async () => {
   const { pay, charges } = setUp([status(404, { kind: 'retrieve' })])
   const { id } = await pay()
   await expect(pay()).rejects.toMatchObject({
@@ -100,7 +100,7 @@ test('stops sending after a webhook contradicts a rejection', async () => {
 })
 
 test.for(['update', 'confirm', 'capture', 'cancel'] as const)(
-  'returns the intent to a repeated %s without sending it again',
+  'returns the PaymentIntent for a repeated %s call without resending the request',
   async (action) => {
     const { stripe, plain, requests } = setUp()
     const params = { amount: 4800, currency: 'eur', payment_method: 'pm_card_visa', capture_method: 'manual' } as const
@@ -195,7 +195,7 @@ test('treats another Stripe-Account as a conflict, but not another API version o
   expect(charges).toHaveLength(1)
 })
 
-test('rejects a key from another scope, but allows it at another provider', async () => {
+test('rejects an idempotency key used in another scope, but allows it for another provider', async () => {
   const { pay, journal } = setUp()
   await pay()
   await expect(setUp([], { journal, scope: 'other' }).pay()).rejects.toThrow('scope differs')
@@ -224,7 +224,7 @@ test('sends nothing if the journal fails', async () => {
   expect(requests).toEqual([])
 })
 
-test('emits passed-through for each unprotected write, with IDs masked', async () => {
+test('emits a passed-through event for each unprotected write, with IDs masked', async () => {
   const { stripe, fetch, events, requests } = setUp()
   await stripe.paymentIntents.create({ amount: 100, currency: 'eur' }, { maxNetworkRetries: 1 })
   const file = { data: Buffer.from('%PDF'), name: 'a.pdf' }

@@ -74,13 +74,16 @@ describe('Square', () => {
     ['settles', 5 * MINUTE_MS, 200, 'rejected'],
     ['does not settle', 5 * MINUTE_MS, 400, 'unknown'],
     ['does not settle', 13 * HOUR_MS, 200, 'unknown'],
-  ] as const)('%s a lost payment when a cancel %i ms later returns %i', async ([, ms, status, outcome]) => {
-    const { post, find } = setUp(api, ['lost', Response.json({}, { status })])
-    await expect(post('v2/payments')).rejects.toMatchObject(unknown)
-    travel(ms)
-    expect((await post('v2/payments/cancel')).status).toBe(status)
-    expect(await find()).toMatchObject({ status: outcome })
-  })
+  ] as const)(
+    '%s a payment with a lost response when a cancel request %i ms later returns %i',
+    async ([, ms, status, outcome]) => {
+      const { post, find } = setUp(api, ['lost', Response.json({}, { status })])
+      await expect(post('v2/payments')).rejects.toMatchObject(unknown)
+      travel(ms)
+      expect((await post('v2/payments/cancel')).status).toBe(status)
+      expect(await find()).toMatchObject({ status: outcome })
+    },
+  )
 
   test('resends a canceled payment on a new call only while Square remembers the key', async () => {
     for (const [ms, count] of [
@@ -140,13 +143,16 @@ test.for([
   ['v3/vault/payment-tokens', 3, 1],
   ['v3/vault/setup-tokens', 3, 1],
   ['v2/checkout/orders', 4, 2],
-] as const)('PayPal: %s, resumed after %i hours, is sent %i times', async ([path, hours, count]) => {
-  const { post, billing, requests } = setUp(paypalApi({ baseUrl }), ['lost', Response.json({ id: 't_1' })])
-  await expect(post(path)).rejects.toMatchObject({ kind: 'unknown' })
-  travel(hours * HOUR_MS)
-  await billing.resume()
-  expect(requests).toHaveLength(count)
-})
+] as const)(
+  'PayPal: a request to %s that is resumed after %i hours is sent %i times in total',
+  async ([path, hours, count]) => {
+    const { post, billing, requests } = setUp(paypalApi({ baseUrl }), ['lost', Response.json({ id: 't_1' })])
+    await expect(post(path)).rejects.toMatchObject({ kind: 'unknown' })
+    travel(hours * HOUR_MS)
+    await billing.resume()
+    expect(requests).toHaveLength(count)
+  },
+)
 
 describe('Adyen', () => {
   const api = adyenApi({ baseUrl })
@@ -258,7 +264,7 @@ describe('a decline in a 2xx response', () => {
     expect(await find()).toMatchObject({ status: 'succeeded' })
   })
 
-  test('returns the decline to the SDK, but stays unknown while a lost attempt may arrive', async () => {
+  test('returns the decline to the SDK, but keeps the outcome unknown while an earlier attempt may arrive', async () => {
     const { post, find } = setUp(paypalApi({ baseUrl }), ['lost', Response.json(order('DECLINED'))], 2)
     expect(await (await post('pay')).json()).toEqual(order('DECLINED'))
     expect(await find()).toMatchObject({ status: 'unknown' })

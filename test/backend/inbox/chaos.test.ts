@@ -113,7 +113,7 @@ async function consumeAll(url: string, account: string, onAnswer: () => void): P
   }
 }
 
-test('applies each key once despite five crashes, a freeze and a faulty network', async () => {
+test('applies each request once despite five crashes, a frozen process and a faulty network', async () => {
   onTestFinished(() => ended.abort())
   let backend = await startBackend()
   const { server, faults } = createBadNetwork(() => backend.port)

@@ -132,7 +132,7 @@ test.each<[name: string, body: unknown, sent: Sent, status: number]>([
   ['another nested field', { amount: 10, to: { a: 1, b: 3 } }, {}, 422],
   ['another path', { amount: 10, to: { a: 1, b: 2 } }, { path: '/v1/usage' }, 422],
   ['another query', { amount: 10, to: { a: 1, b: 2 } }, { path: '/v1/credits/consume?for=bob' }, 422],
-])('does not apply a key again when it is reused with %s', async (_, body, sent, status) => {
+])('does not run the handler again when an idempotency key is reused with %s', async (_, body, sent, status) => {
   const first = await send({ amount: 10, to: { a: 1, b: 2 } })
   const second = await send(body, sent)
   expect(second.status).toBe(status)
@@ -171,7 +171,7 @@ test.each<[name: string, body: Buffer<ArrayBuffer>, charset: string, read: unkno
   )
 })
 
-test('deduplicates keys per account, even if its name contains SQL syntax', async () => {
+test('deduplicates keys per account, even if the account name contains SQL syntax', async () => {
   const odd = String.raw`o'neil\'; DROP TABLE debits; -- $1 ü`
   await pool.query('INSERT INTO balances VALUES ($1, 100)', [odd])
   for (const account of ['ada', 'bob', odd, odd]) expect((await send({ amount: 10 }, { account })).status).toBe(200)
@@ -238,7 +238,7 @@ test('rejects a key that contains "undefined", unless its response is already st
   expect(await effects()).toEqual({ debits: 1, credits: 90 })
 })
 
-test('applies a key with None in the middle, and warns onError once', async () => {
+test('accepts a key with "None" in the middle, and warns once through onError', async () => {
   for (const _ of [1, 2]) expect((await send({ amount: 10 }, { key: 'seat:None:2026-12' })).status).toBe(200)
   expect((await send({ amount: 10 }, { key: 'seat:None' })).status).toBe(400)
   expect(await effects()).toEqual({ debits: 1, credits: 90 })
@@ -395,14 +395,17 @@ test('inboxSql() creates the tables in a custom schema, and can run twice', asyn
   expect(await effects()).toEqual({ debits: 1, credits: 90 })
 })
 
-test.each([inboxSql, postgresJournalSql])('%o does not commit the surrounding migration', async (sqlOf) => {
-  const migration = await pool.connect()
-  onTestFinished(() => migration.release(true))
-  await migration.query('BEGIN')
-  await migration.query(sqlOf({ schema: 'undone' }))
-  await migration.query('ROLLBACK')
-  expect((await pool.query("SELECT FROM pg_namespace WHERE nspname = 'undone'")).rows).toEqual([])
-})
+test.each([inboxSql, postgresJournalSql])(
+  'the SQL from %o does not commit the surrounding migration',
+  async (sqlOf) => {
+    const migration = await pool.connect()
+    onTestFinished(() => migration.release(true))
+    await migration.query('BEGIN')
+    await migration.query(sqlOf({ schema: 'undone' }))
+    await migration.query('ROLLBACK')
+    expect((await pool.query("SELECT FROM pg_namespace WHERE nspname = 'undone'")).rows).toEqual([])
+  },
+)
 
 test('forces synchronous_commit on when the session has it off', async () => {
   const hasty = new pg.Pool({ connectionString: server.url, options: '-c synchronous_commit=off' })

@@ -352,7 +352,7 @@ test('start() keeps processing events while one handler hangs and another fails'
 })
 
 test.each(['before', 'after'])(
-  'applies a redelivered webhook once when the process is killed %s the effect',
+  "applies a redelivered webhook once when the process is killed %s the handler's write",
   async (moment) => {
     const inbox = newInbox()
     const endpoint = inbox.events(mail, countEvent)

@@ -139,7 +139,7 @@ test('infers the type of db from the adapter, and keeps it without one', async (
   inbox.events(source, (due) => expectTypeOf(due.db).toEqualTypeOf<Transaction>())
 })
 
-test('names the adapters if a transaction or an option is not one that it knows', async () => {
+test('lists the supported ORM adapters in the error for an unrecognized transaction or ormAdapter', async () => {
   const { pool, db, billing, ormAdapter } = setUp()
   const unwrapped = db.transaction((tx) => enqueueIn(billing, tx as never, 'charge', price, { operationId: 'a' }))
   const adapters = /drizzleAdapter, prismaAdapter, kyselyAdapter or postgresJsAdapter/
@@ -165,7 +165,7 @@ test('rejects a pool behind a wrapper that prepares every statement', async () =
   await expect(enqueueIn(billing, prepared, 'charge', price, { operationId: 'a' })).rejects.toThrow(/No transaction/)
 })
 
-test('drops an error message that quotes the statement and its values', async () => {
+test('does not leak a driver error message that quotes the SQL statement and its values', async () => {
   const { db, journal, billing, ormAdapter } = setUp()
   await journal.countOpen()
   const error = await db.transaction(async (tx) => {

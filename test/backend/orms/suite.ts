@@ -112,7 +112,7 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
   }
 
   describe('enqueueIn', () => {
-    test('commits the charge with the order, and a repeat finds it', async () => {
+    test('commits the charge together with the order, and deduplicates a repeated enqueue', async () => {
       const params = { ...price, description: `$1 ? "a" \\ {b,c} 'd'` }
       await inTransaction(async (tx) => {
         await orm.grant(tx, 'order-1')
@@ -205,7 +205,7 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
       return { stripe, payments, pay }
     }
 
-    test.each(faults)('grants once if onPaid %s', async (_, fault) => {
+    test.each(faults)('fulfills the order once if onPaid %s', async (_, fault) => {
       const grant = failOnce(fault)
       const { payments, pay } = setUp({ onPaid: (id, _payment, tx) => grant(tx, id) })
       expect(await pay('order-1')).toMatchObject({ status: 'paid' })
@@ -216,7 +216,7 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
       expect(await listGrants()).toEqual(['order-1'])
     })
 
-    test('grants concurrent orders once each, without their failed nested transactions', async () => {
+    test('fulfills concurrent orders once each, and rolls back their failed nested transactions', async () => {
       const { payments, pay } = setUp({
         async onPaid(id, _payment, tx) {
           await grantInFailedNested(tx, `nested-${id}`)
@@ -331,7 +331,7 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
       expect(await listGrants()).toEqual([])
     })
 
-    test('shares its keys with an inbox that has no adapter', async () => {
+    test('shares idempotency keys with an inbox that has no ORM adapter', async () => {
       const inbox = createOrmInbox()
       let during: Response | undefined
       await createInbox({ pool, schema }).once(post(), account, async () => {

@@ -138,7 +138,7 @@ describe.runIf(isOurServer).each(['terminate', 'cancel'])(
       }, 20_000)
 
     test.each(['replace', 'remove', 'hear', 'debit'] as const)(
-      '%s waits for the standby again before it succeeds',
+      'the %s write waits for the standby again before reporting success',
       async (way) => {
         const { journal, hear, debit } = setUp()
         await Promise.all([journal.insert(order(1), []), hear('first')])

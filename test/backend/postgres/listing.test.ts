@@ -136,7 +136,7 @@ test.each(Object.entries(READS))('reads few pages of the table for %s', async (_
   expect(pages).toBeLessThan(200)
 })
 
-test('tables of an older version give the same results, and the migration adds the indexes', async () => {
+test('returns the same results from an older schema, and the migration adds the indexes', async () => {
   const readAll = (): Promise<unknown[]> => Promise.all(Object.values(READS).map((read) => read(journal)))
   const listIndexes = async (): Promise<unknown[]> =>
     (await pool.query("SELECT indexdef FROM pg_indexes WHERE tablename = 'billonce_entries' ORDER BY 1")).rows
@@ -155,7 +155,7 @@ test('a repeated migration does not wait for an open transaction', async () => {
   transaction.release()
 })
 
-test('an acknowledged rejection leaves the index of flagged entries', async () => {
+test('acknowledging a rejection removes its entry from the list of flagged entries', async () => {
   const listFlagged = async (): Promise<unknown> =>
     (await journal.listNewest?.({ flagged: true, states: ['rejected'] }, 10))?.entries
   expect(await listFlagged()).toHaveLength(1)

@@ -607,7 +607,7 @@ describe('leasing entries', () => {
     expect(await store.isGone(`elsewhere${gone}`)).toBe(false)
   })
 
-  test('notifies watchers of an entry from another process until it is leased', async () => {
+  test('notifies watchers about an entry inserted by another process until the entry is leased', async () => {
     const store = journal({ pollMs: 20 })
     let calls = 0
     const stop = store.watchDeliverable?.(

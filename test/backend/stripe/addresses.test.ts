@@ -41,7 +41,7 @@ test.each(['.', '..', '-', 'INV/2026/17', 'a/../order-991', 'a//b/', 'a\\b', '50
 test.each([
   ['href', 'succeeded'],
   ['pathname', 'accepted'],
-] as const)('with an earlier "not paid" cached by %s, the page reports %s', async (part, status) => {
+] as const)('when a proxy caches an earlier "not paid" response by %s, the page reports %s', async (part, status) => {
   const shop = openShop()
   const cache = new Map<string, Response>()
   const page = pageBehind(shop, async (url) => {
@@ -58,13 +58,13 @@ test.each([
   [404, { error: { code: 'not_found' } }],
   [404, { error: { code: 'unknown-order' } }],
   [401, { error: 'Please sign in' }],
-])('keeps the order accepted when a status check returns %i %o', async (status, body) => {
+])('keeps the outcome "accepted" when a status check returns %i %o', async (status, body) => {
   const shop = openShop()
   const page = pageBehind(shop, () => Response.json(body, { status }))
   expect(await comeBack(shop, page, 'yes')).toBe('accepted')
 })
 
-test('keeps the order accepted when the session expires after 3-D Secure and the customer pays again', async () => {
+test('keeps the outcome "accepted" if the customer is signed out after 3-D Secure and pays again', async () => {
   const shop = openShop()
   const page = pageBehind(shop, () => new Response('', { status: 401 }))
   await comeBack(shop, page, 'yes')

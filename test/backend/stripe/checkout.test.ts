@@ -43,7 +43,7 @@ const losingReplies = (shop: ReturnType<typeof openShop>): typeof fetch =>
   }) as typeof fetch
 
 describe('charges once when a response is lost', () => {
-  test('between the page and the backend', async () => {
+  test('charges once when the backend’s response to the browser is lost', async () => {
     const shop = openShop()
     let requests = 0
     const fetch = (async (url: string, init: RequestInit) => {
@@ -58,16 +58,19 @@ describe('charges once when a response is lost', () => {
     expect(shop.told).toEqual(['order-991'])
   })
 
-  test.each(['create', 'confirm', 'retrieve'])('between the backend and Stripe, on %s', async (kind) => {
-    const shop = openShop({
-      stripe: { faults: [loseReply({ kind, times: 1 }), loseReply({ kind: 'confirm', times: 1 })] },
-    })
-    expect(await press(shop, shop.newPage())).toMatchObject(paid)
-    expect(shop.stripe.ledger.charges).toHaveLength(1)
-  })
+  test.each(['create', 'confirm', 'retrieve'])(
+    'charges once when Stripe’s response to the %s request is lost',
+    async (kind) => {
+      const shop = openShop({
+        stripe: { faults: [loseReply({ kind, times: 1 }), loseReply({ kind: 'confirm', times: 1 })] },
+      })
+      expect(await press(shop, shop.newPage())).toMatchObject(paid)
+      expect(shop.stripe.ledger.charges).toHaveLength(1)
+    },
+  )
 })
 
-test('another backend finishes the payment when the first is killed during the confirm', async () => {
+test('another backend finishes the payment when the first is killed during the confirm request', async () => {
   const shop = openShop({ stripe: { latencyMs: 2000 } })
   shop.orders.set('order-991', { ...chairs, createdAt: new Date() })
   const { stripe } = shop
@@ -114,7 +117,7 @@ describe('never reports "not paid" while Stripe is processing a card', () => {
   }
   const slowly = { stripe: { faults: [delay(5000, { kind: 'confirm', times: 1 })] } }
 
-  test('if the total changes meanwhile: charges the old total and reports success', async () => {
+  test('charges the old total and reports success if the total changes meanwhile', async () => {
     const shop = openShop(slowly)
     const { pressed } = await cutOff(shop)
     shop.orders.set('order-991', { ...chairs, amount: 6000 })
@@ -122,19 +125,22 @@ describe('never reports "not paid" while Stripe is processing a card', () => {
     expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 5000 }])
   })
 
-  test.each([false, true])('from find() or the status route (backend killed: %s)', async (isKilled) => {
-    const shop = openShop(slowly)
-    const { pressed } = await cutOff(shop)
-    const { payments } = shop
-    if (isKilled) shop.payments = shop.newBackend()
-    expect(await settled(shop.payments.find('order-991'))).toEqual({ status: 'checking' })
-    expect((await shop.ask('charges/order-991')).status).toBe(503)
-    expect(await settled(pressed)).toMatchObject(paid)
-    await settled(payments.close())
-    expect(await shop.payments.find('order-991')).toMatchObject({ status: 'paid' })
-  })
+  test.each([false, true])(
+    'find() returns "checking" and the status route responds with 503 (backend killed: %s)',
+    async (isKilled) => {
+      const shop = openShop(slowly)
+      const { pressed } = await cutOff(shop)
+      const { payments } = shop
+      if (isKilled) shop.payments = shop.newBackend()
+      expect(await settled(shop.payments.find('order-991'))).toEqual({ status: 'checking' })
+      expect((await shop.ask('charges/order-991')).status).toBe(503)
+      expect(await settled(pressed)).toMatchObject(paid)
+      await settled(payments.close())
+      expect(await shop.payments.find('order-991')).toMatchObject({ status: 'paid' })
+    },
+  )
 
-  test('if the backend’s returnUrl changes meanwhile', async () => {
+  test('does not report a failure if the backend’s returnUrl changes meanwhile', async () => {
     const shop = openShop(slowly)
     const { pressed } = await cutOff(shop)
     shop.payments = shop.newBackend({ returnUrl: 'https://shop.example/new-thanks' })
@@ -142,7 +148,7 @@ describe('never reports "not paid" while Stripe is processing a card', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('if the customer signs out meanwhile and pays again', async () => {
+  test('does not report a failure if the customer signs out meanwhile and pays again', async () => {
     const shop = openShop(slowly)
     const { page, pressed } = await cutOff(shop)
     shop.orders.clear()
@@ -154,7 +160,7 @@ describe('never reports "not paid" while Stripe is processing a card', () => {
     expect(await press(shop, page)).toMatchObject(paid)
   })
 
-  test('if a proxy responds to the confirm with its own HTML page', async () => {
+  test('does not report a failure if a proxy responds to the confirm request with HTML', async () => {
     const shop = openShop({ stripe: { faults: [interceptionPage({ kind: 'confirm', times: 1 })] } })
     expect(await press(shop, shop.newPage())).toMatchObject(paid)
     expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -238,7 +244,7 @@ test.each([false, true])(
 )
 
 describe('charges once when the payment is submitted twice', () => {
-  test('in one page, with two card tokens', async () => {
+  test('charges once when one page submits two card tokens', async () => {
     const shop = openShop({ stripe: { latencyMs: 300 } })
     const page = shop.newPage()
     const outcomes = await Promise.all([press(shop, page), press(shop, page)])
@@ -246,7 +252,7 @@ describe('charges once when the payment is submitted twice', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('by an effect that React runs twice', async () => {
+  test('charges once when React runs useEffect twice', async () => {
     const shop = openShop({ stripe: { latencyMs: 300 } })
     const page = shop.newPage()
     const params = { ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }
@@ -255,7 +261,7 @@ describe('charges once when the payment is submitted twice', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('in two tabs or on two devices at once, with different cards', async () => {
+  test('charges once when two tabs or devices submit different cards at the same time', async () => {
     const shop = openShop({ stripe: { latencyMs: 300 } })
     const outcomes = await Promise.all([
       press(shop, shop.newPage()),
@@ -311,7 +317,7 @@ describe('after a declined card', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('by a thief who tries a hundred: after ten intents the order takes none', async () => {
+  test('stops card testing after ten PaymentIntents, unless maxIntents is raised', async () => {
     const shop = openShop()
     const page = shop.newPage()
     for (let times = 0; times < 100; times += 1) await press(shop, page, 'pm_card_chargeDeclined')
@@ -323,7 +329,7 @@ describe('after a declined card', () => {
 })
 
 describe('does not charge again days later', () => {
-  test('from another device, after Stripe’s idempotency keys have expired', async () => {
+  test('does not charge again from another device after Stripe’s idempotency keys have expired', async () => {
     const shop = openShop()
     await press(shop, shop.newPage())
     await pass(DAY_MS + 1000)
@@ -332,7 +338,7 @@ describe('does not charge again days later', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('when the response was lost five days ago', async () => {
+  test('does not charge again five days after a lost response', async () => {
     const shop = openShop()
     const offline = losingReplies(shop)
     expect(await press(shop, shop.newPage({ fetch: offline }))).toMatchObject({ status: 'unknown' })
@@ -410,20 +416,26 @@ describe.each([false, true])(
   },
 )
 
-describe('charges once when Stripe replays a saved 500', () => {
-  test.each([true, false])('for the confirm (card charged: %s)', async (afterEffect) => {
-    const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'confirm', times: 1, afterEffect })] } })
-    const page = shop.newPage()
-    expect(await press(shop, page)).toMatchObject(paid)
-    expect(await press(shop, shop.newPage())).toMatchObject(paid)
-    expect(shop.stripe.ledger.charges).toHaveLength(1)
-  })
+describe('charges once when Stripe replays a cached 500', () => {
+  test.each([true, false])(
+    'charges once after a cached 500 for the confirm request (card charged: %s)',
+    async (afterEffect) => {
+      const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'confirm', times: 1, afterEffect })] } })
+      const page = shop.newPage()
+      expect(await press(shop, page)).toMatchObject(paid)
+      expect(await press(shop, shop.newPage())).toMatchObject(paid)
+      expect(shop.stripe.ledger.charges).toHaveLength(1)
+    },
+  )
 
-  test.each([true, false])('for the create (intent created: %s)', async (afterEffect) => {
-    const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'create', times: 1, afterEffect })] } })
-    expect(await press(shop, shop.newPage())).toMatchObject(paid)
-    expect(shop.stripe.ledger.charges).toHaveLength(1)
-  })
+  test.each([true, false])(
+    'charges once after a cached 500 for the create request (PaymentIntent created: %s)',
+    async (afterEffect) => {
+      const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'create', times: 1, afterEffect })] } })
+      expect(await press(shop, shop.newPage())).toMatchObject(paid)
+      expect(shop.stripe.ledger.charges).toHaveLength(1)
+    },
+  )
 })
 
 test.each([
@@ -451,7 +463,7 @@ test.each([
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test('does not charge a card later that the customer has replaced', async () => {
+test('never charges a card submitted offline after the customer has switched to another card', async () => {
   const shop = openShop()
   let isOffline = true
   const fetch = (async (url: string, init: RequestInit) => {
@@ -513,7 +525,7 @@ describe('an off-session charge of a saved card', () => {
     return await settled(shop.payments.charge('order-991', { ...chairs, customer: 'cus_1', paymentMethod }))
   }
 
-  test('happens once, however often the job runs', async () => {
+  test('charges once, however often the job runs', async () => {
     const shop = openShop({ stripe: { faults: [loseReply({ kind: 'confirm', times: 1 })] } })
     const job = rent(shop, shop.stripe.saveCard('pm_card_visa', 'cus_1'))
     expect(await job()).toMatchObject({ status: 'paid' })
@@ -545,7 +557,7 @@ describe('an off-session charge of a saved card', () => {
   }
 
   test.each(['create', 'confirm'] as const)(
-    'completes without rerunning the job after a worker dies during the %s',
+    'completes without rerunning the job after a worker dies during the %s request',
     async (kind) => {
       const shop = openShop()
       const next = await dieAt(shop, kind)
@@ -556,7 +568,7 @@ describe('an off-session charge of a saved card', () => {
     },
   )
 
-  test('runs onFailed and is not retried if it is declined after the worker died', async () => {
+  test('runs onFailed and does not retry if the card is declined after the worker died', async () => {
     const shop = openShop()
     await dieAt(shop, 'confirm', 'pm_card_chargeDeclined')
     await pass(10 * DAY_MS)
@@ -564,7 +576,7 @@ describe('an off-session charge of a saved card', () => {
     expect(shop.stripe.ledger.requests.filter(({ kind }) => kind === 'confirm')).toHaveLength(1)
   })
 
-  test('is not resumed after the order is canceled', async () => {
+  test('does not resume the charge after the order is canceled', async () => {
     const shop = openShop()
     const next = await dieAt(shop, 'confirm')
     expect(await settled(next.cancel('order-991'))).toBe('canceled')
@@ -578,7 +590,7 @@ describe('an off-session charge of a saved card', () => {
     expect(await rent(shop, 'pm_card_visa')()).toMatchObject({ status: 'paid' })
   })
 
-  test('can be paid in the page after a decline with authentication_required', async () => {
+  test('lets the customer pay in the browser after a decline with authentication_required', async () => {
     const shop = openShop()
     shop.orders.set('order-991', { ...chairs, customer: 'cus_1' })
     const job = rent(shop, shop.stripe.saveCard('pm_card_authenticationRequired', 'cus_1'))
@@ -619,14 +631,14 @@ test('polls Stripe at most once a second, however often pages poll', async () =>
 })
 
 describe('the price', () => {
-  test('that the page shows is not the order’s: nothing is charged', async () => {
+  test('charges nothing if the page shows a different price than the order', async () => {
     const shop = openShop()
     const outcome = await press(shop, shop.newPage(), 'pm_card_visa', { amount: 4000 })
     expect(outcome).toMatchObject({ status: 'rejected', rejection: { code: 'price-changed' } })
     expect(shop.stripe.ledger.charges).toHaveLength(0)
   })
 
-  test('changes between attempts: charges the new price once', async () => {
+  test('charges the new price once if the price changes between attempts', async () => {
     const shop = openShop()
     const page = shop.newPage()
     await press(shop, page, 'pm_card_chargeDeclined')
@@ -635,7 +647,7 @@ describe('the price', () => {
     expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 6000 }])
   })
 
-  test('changes after the payment: the order stays paid', async () => {
+  test('keeps the order paid if the price changes after the payment', async () => {
     const shop = openShop()
     await press(shop, shop.newPage())
     shop.orders.set('order-991', { ...chairs, amount: 6000 })
@@ -664,7 +676,7 @@ test('runs onPaid once when two backends on one journal see a payment at once', 
   await other.close()
 })
 
-test('reports paid while onPaid fails for a day, and retries it until it succeeds once', async () => {
+test('reports paid while onPaid fails for a day, and retries onPaid until it succeeds', async () => {
   let isBroken = true
   const done: string[] = []
   const shop = openShop({
@@ -726,14 +738,14 @@ describe('a webhook', () => {
     return { shop, send }
   }
 
-  test('that is delivered three times runs onPaid once', async () => {
+  test('runs onPaid once when a webhook is delivered three times', async () => {
     const { shop, send } = await answered()
     expect(await Promise.all([send(), send(), send()])).toEqual([200, 200, 200])
     expect(await send()).toBe(200)
     expect(shop.told).toEqual(['order-991'])
   })
 
-  test('that arrives before the confirm response runs onPaid once', async () => {
+  test('runs onPaid once when the webhook arrives before the confirm response', async () => {
     const answers: Promise<Response>[] = []
     const shop = openShop({
       stripe: {
@@ -749,7 +761,7 @@ describe('a webhook', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('about an earlier failure changes nothing after the payment', async () => {
+  test('ignores a late webhook about an earlier failure once the order is paid', async () => {
     const { shop, send } = await answered()
     await send()
     const first = shop.stripe.events[0]
@@ -760,14 +772,14 @@ describe('a webhook', () => {
     expect(shop.told).toEqual(['order-991'])
   })
 
-  test('that is forged, or ten minutes old, is refused', async () => {
+  test('rejects a forged or ten-minute-old webhook', async () => {
     const { shop, send } = await answered()
     expect(await send({ secret: 'whsec_other' })).toBe(400)
     expect(await send({ signedAtMs: Date.now() - 600_000 })).toBe(400)
     expect(shop.told).toEqual([])
   })
 
-  test('for a subscription or another shop is ignored with 200', async () => {
+  test('responds with 200 and ignores a webhook for a subscription or another shop', async () => {
     const { shop } = await answered()
     const asked = shop.stripe.ledger.requests.length
     const intent = { id: 'pi_9', object: 'payment_intent', status: 'succeeded', metadata: {} }
@@ -781,7 +793,7 @@ describe('a webhook', () => {
     expect(shop.told).toEqual([])
   })
 
-  test('that never arrives is not needed: start() polls for the 3-D Secure result', async () => {
+  test('start() polls for the 3-D Secure result if no webhook arrives', async () => {
     const { shop } = await answered()
     shop.payments.start()
     await pass(60_000)

@@ -10,36 +10,45 @@ const preflight = (origin: string): RequestInit => ({
 const listCorsHeaders = ({ headers }: Response): string[] =>
   [...headers.keys()].filter((name) => name.startsWith('access-control-'))
 
-test.each([PAGE, 'capacitor://localhost'])('answers the preflight of %s', async (origin) => {
-  const shop = openShop({ backend: { allowedOrigins: ['http://localhost:5173', origin] } })
-  const response = await shop.ask('charges', preflight(origin))
-  expect(response.status).toBe(204)
-  expect(Object.fromEntries(response.headers)).toMatchObject({
-    'access-control-allow-origin': origin,
-    'access-control-allow-credentials': 'true',
-    'access-control-allow-headers': 'authorization,content-type,idempotency-key',
-    vary: 'Origin',
-  })
-  expect(shop.errors).toEqual([])
-})
+test.each([PAGE, 'capacitor://localhost'])(
+  'responds to a CORS preflight from the allowed origin %s',
+  async (origin) => {
+    const shop = openShop({ backend: { allowedOrigins: ['http://localhost:5173', origin] } })
+    const response = await shop.ask('charges', preflight(origin))
+    expect(response.status).toBe(204)
+    expect(Object.fromEntries(response.headers)).toMatchObject({
+      'access-control-allow-origin': origin,
+      'access-control-allow-credentials': 'true',
+      'access-control-allow-headers': 'authorization,content-type,idempotency-key',
+      vary: 'Origin',
+    })
+    expect(shop.errors).toEqual([])
+  },
+)
 
-test.each([order.operationId, 'no-such-order'])('lets the page read the response about %s', async (id) => {
-  const shop = openShop({ backend: { allowedOrigins: [PAGE] } })
-  const { headers } = await shop.ask(`charges/${id}`, { headers: { origin: PAGE } })
-  expect(Object.fromEntries(headers)).toMatchObject({
-    'access-control-allow-origin': PAGE,
-    'access-control-allow-credentials': 'true',
-    'access-control-expose-headers': 'Retry-After',
-  })
-})
+test.each([order.operationId, 'no-such-order'])(
+  'sets CORS headers on the status response for the order %s',
+  async (id) => {
+    const shop = openShop({ backend: { allowedOrigins: [PAGE] } })
+    const { headers } = await shop.ask(`charges/${id}`, { headers: { origin: PAGE } })
+    expect(Object.fromEntries(headers)).toMatchObject({
+      'access-control-allow-origin': PAGE,
+      'access-control-allow-credentials': 'true',
+      'access-control-expose-headers': 'Retry-After',
+    })
+  },
+)
 
-test.each([[undefined], [['https://shop.example']]])('names allowedOrigins if it is %j', async (allowedOrigins) => {
-  const shop = openShop({ backend: { allowedOrigins } })
-  const response = await shop.ask('charges', preflight(PAGE))
-  expect([response.status, listCorsHeaders(response)]).toEqual([405, []])
-  expect(String(shop.errors[0])).toContain(`If "${PAGE}" is your page, add it to allowedOrigins`)
-  expect(listCorsHeaders(await shop.ask(`charges/${order.operationId}`, { headers: { origin: PAGE } }))).toEqual([])
-})
+test.each([[undefined], [['https://shop.example']]])(
+  'rejects an unlisted origin and points to allowedOrigins when that option is %j',
+  async (allowedOrigins) => {
+    const shop = openShop({ backend: { allowedOrigins } })
+    const response = await shop.ask('charges', preflight(PAGE))
+    expect([response.status, listCorsHeaders(response)]).toEqual([405, []])
+    expect(String(shop.errors[0])).toContain(`If "${PAGE}" is your page, add it to allowedOrigins`)
+    expect(listCorsHeaders(await shop.ask(`charges/${order.operationId}`, { headers: { origin: PAGE } }))).toEqual([])
+  },
+)
 
 test.each([
   [['*']],
@@ -49,6 +58,6 @@ test.each([
   [['shop.example']],
   [[undefined]],
   [PAGE],
-])('rejects allowedOrigins: %j', (allowedOrigins) => {
+])('throws for the invalid allowedOrigins value %j', (allowedOrigins) => {
   expect(() => openShop({ backend: { allowedOrigins: allowedOrigins as string[] } })).toThrow(InvalidInputError)
 })

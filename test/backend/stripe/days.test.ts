@@ -69,7 +69,7 @@ test('runs onFailed once when a failed debit is canceled before the next poll', 
   await shop.payments.close()
 })
 
-test('runs onFailed once when the customer tries another card while it runs', async () => {
+test('runs onFailed once when the customer tries another card while the callback is running', async () => {
   const failed: string[] = []
   const onFailed = async (id: string): Promise<void> => {
     failed.push(id)
@@ -117,7 +117,7 @@ test('runs onPaid only after a running onFailed has finished', async () => {
   expect(heard).toEqual(['failed', 'paid'])
 })
 
-test('cancels a pre-existing intent on the first attempt, so that an old page cannot pay it too', async () => {
+test('cancels a pre-existing PaymentIntent, so that an old page cannot pay the order twice', async () => {
   const shop = openShop()
   const { id: intent } = await byHand(shop, '', 'amount=4000&currency=eur')
   shop.orders.set('order-991', { ...chairs, intent })
@@ -127,7 +127,7 @@ test('cancels a pre-existing intent on the first attempt, so that an old page ca
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test('a paid pre-existing intent settles the order, on a charge or a status request', async () => {
+test('reports an order as paid if its pre-existing PaymentIntent has succeeded', async () => {
   for (const ask of ['page', 'state'] as const) {
     const shop = openShop()
     const { id: intent } = await byHand(shop, '', 'amount=4000&currency=eur')

@@ -13,7 +13,7 @@ virtualTime()
 const decision = { source: 'decision', by: 'Ada', why: 'incomplete in the dashboard' } as const
 
 test.each(['evidence', 'look-ups'])(
-  '"not applied" from %s does not end an order that is open at Stripe',
+  'a "not applied" result from %s does not close an order whose PaymentIntent is still open',
   async (by) => {
     const { journal, newPage, stripe } = openShop()
     const pay = async (card: string) =>

@@ -69,7 +69,7 @@ test.each([false, true])(
   },
 )
 
-test('a free order waits until its old intent is canceled, and reports the amount if that gets paid', async () => {
+test('completes a free order only after canceling its PaymentIntent, and reports a late payment', async () => {
   const shop = openShop()
   const sayYes = await openCheck(shop)
   shop.stripe.faults.add(loseRequest({ kind: 'cancel' }))

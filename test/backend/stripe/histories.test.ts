@@ -278,7 +278,7 @@ class History {
   }
 }
 
-test(`never charges an order twice in ${HISTORIES} random histories`, { timeout: 120_000 }, async () => {
+test(`never charges an order twice in ${HISTORIES} random scenarios`, { timeout: 120_000 }, async () => {
   const failed: string[] = []
   for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
     const history = new History(seed)

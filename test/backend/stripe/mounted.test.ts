@@ -114,7 +114,7 @@ describe('when the framework has already read the body', () => {
       return await payments.handle(request)
     },
   }
-  test.each(Object.entries(readers))('%s: logs which line to move', async (_, mount) => {
+  test.each(Object.entries(readers))('%s: logs how to fix the middleware order', async (_, mount) => {
     const shop = openShop()
     const answer = await (await mount(shop.payments))('https://shop.example/billing/charges', pay(shop))
     expect(answer.status).toBe(500)
@@ -133,7 +133,7 @@ describe('when the framework has already read the body', () => {
       express.json({ verify: (request, _, bytes) => void Object.assign(request, { rawBody: bytes }) }),
     ),
   }
-  test.each(Object.entries(keepers))('%s: uses the raw body that it kept', async (_, app) => {
+  test.each(Object.entries(keepers))('%s: uses the raw body that the framework kept', async (_, app) => {
     const shop = openShop()
     const mounted = await listen(app.use('/billing', shop.payments.handleNode))
     expect((await mounted('https://shop.example/billing/charges', pay(shop))).status).toBe(200)

@@ -15,7 +15,7 @@ test('does not charge an order again under an ID with an invisible character', a
   expect(shop.told).toEqual(['order-991'])
 })
 
-test('accepts None inside an order ID or a refund ID, but not at the end', async () => {
+test('accepts "None" inside an order ID or a refund ID, but not at the end', async () => {
   const shop = openShop({ backend: { order: () => chairs } })
   const operationId = 'seat:None:2026-12'
   expect(await settled(shop.newPage().charge(card, { operationId }))).toMatchObject({ status: 'succeeded' })

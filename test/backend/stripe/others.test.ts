@@ -56,10 +56,10 @@ async function say(shop: Shop, evidence: EvidenceInput): Promise<void> {
 describe('support marks an order as not paid during 3-D Secure', () => {
   const rejection = { kind: 'not-applied', status: 0, behindKey: true } as const
   const ways = {
-    'the present version': async (shop: Shop) => await say(shop, { ...decision, found: 'not-applied' }),
-    'the first version': async (shop: Shop) =>
+    'the current release': async (shop: Shop) => await say(shop, { ...decision, found: 'not-applied' }),
+    'the first release': async (shop: Shop) =>
       await endAsFirstVersion(shop, { ...decision, found: 'not-applied', rejection, atMs: Date.now() }),
-    'the first version, days ago': async (shop: Shop) => {
+    'the first release, days ago': async (shop: Shop) => {
       await endAsFirstVersion(shop, { ...decision, found: 'not-applied', rejection, atMs: Date.now() })
       await pass(2 * DAY_MS)
     },
@@ -88,9 +88,9 @@ describe('support marks an order as not paid during 3-D Secure', () => {
 
 describe('runs onPaid once when support records a payment before the backend sees it', () => {
   const ways = {
-    'the present version': async (shop: Shop) =>
+    'the current release': async (shop: Shop) =>
       await say(shop, { ...decision, found: 'applied', receipt: receiptOf(shop) }),
-    'the first version': async (shop: Shop) => {
+    'the first release': async (shop: Shop) => {
       const reply = receiptOf(shop)
       await endAsFirstVersion(shop, {
         source: 'look-up',
@@ -101,34 +101,40 @@ describe('runs onPaid once when support records a payment before the backend see
     },
   }
 
-  test.each(Object.entries(ways))('with %s, while start() is running', async (_name, sayYes) => {
-    const shop = openShop()
-    const answer = await opened(shop)
-    shop.payments.start()
-    await pass(1000)
-    answer('yes')
-    await sayYes(shop)
-    await pass(5 * 60_000)
-    expect(shop.told).toEqual(['order-991'])
-    expect(await settled(shop.payments.find('order-991'))).toMatchObject({ status: 'paid' })
-    await pass(DAY_MS)
-    expect(shop.told).toEqual(['order-991'])
-    await shop.payments.close()
-  })
+  test.each(Object.entries(ways))(
+    'runs onPaid once when support records the payment with %s while start() is running',
+    async (_name, sayYes) => {
+      const shop = openShop()
+      const answer = await opened(shop)
+      shop.payments.start()
+      await pass(1000)
+      answer('yes')
+      await sayYes(shop)
+      await pass(5 * 60_000)
+      expect(shop.told).toEqual(['order-991'])
+      expect(await settled(shop.payments.find('order-991'))).toMatchObject({ status: 'paid' })
+      await pass(DAY_MS)
+      expect(shop.told).toEqual(['order-991'])
+      await shop.payments.close()
+    },
+  )
 
-  test.each(Object.entries(ways))('with %s, before the webhook arrives', async (_name, sayYes) => {
-    const shop = openShop()
-    const answer = await opened(shop)
-    answer('yes')
-    await sayYes(shop)
-    const event = shop.stripe.events.at(-1) ?? expect.fail('Nothing happened.')
-    expect((await settled(shop.payments.handle(await shop.stripe.webhook(event)))).status).toBe(200)
-    expect(shop.told).toEqual(['order-991'])
-  })
+  test.each(Object.entries(ways))(
+    'runs onPaid once when support records the payment with %s before the webhook arrives',
+    async (_name, sayYes) => {
+      const shop = openShop()
+      const answer = await opened(shop)
+      answer('yes')
+      await sayYes(shop)
+      const event = shop.stripe.events.at(-1) ?? expect.fail('Nothing happened.')
+      expect((await settled(shop.payments.handle(await shop.stripe.webhook(event)))).status).toBe(200)
+      expect(shop.told).toEqual(['order-991'])
+    },
+  )
 })
 
 describe('a saved card that Stripe rejects with 400', () => {
-  test('is not retried after "declined" without a new call', async () => {
+  test('does not retry the card in the background after returning "declined"', async () => {
     const shop = openShop()
     let refuses = true
     const fetch = (async (url: string, init: RequestInit) => {
@@ -237,7 +243,7 @@ describe('after the journal is lost', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('skips the search if the journal is old or the order is new', async () => {
+  test('skips the Stripe search for an earlier payment if the journal is old or the order is new', async () => {
     const shop = openShop()
     await pass(31 * DAY_MS)
     await press(shop)
@@ -302,7 +308,7 @@ test('an order that support canceled before it reached Stripe can be paid later'
   expect(await press(shop)).toMatchObject({ status: 'succeeded' })
 })
 
-test('reports success when a retry after a decline reaches a backend with another returnUrl', async () => {
+test('reports success when a retry after a decline reaches a backend with a different returnUrl', async () => {
   const shop = openShop({ stripe: { latencyMs: 4000 } })
   expect(await press(shop, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
   let isFirst = true
@@ -319,7 +325,7 @@ test('reports success when a retry after a decline reaches a backend with anothe
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test('a new card replaces the unsent one when a closed page reopens within the hour', async () => {
+test('charges the new card, not the unsent one, when a closed page is reopened within an hour', async () => {
   const shop = openShop()
   const journal = forgetfulJournal()
   const token = shop.stripe.token('pm_card_visa')
@@ -456,7 +462,7 @@ test('omits setup_future_usage when it charges a saved card off-session', async 
   expect(shop.errors.map(String)).toEqual([expect.stringContaining('setup_future_usage was left out')])
 })
 
-test('fails fast on an expired secret key, and reports it once a minute', async () => {
+test('fails fast on an expired secret key, and reports the error once a minute', async () => {
   const shop = openShop()
   const fetch = (async () => await Promise.resolve(new Response('{}', { status: 401 }))) as typeof globalThis.fetch
   shop.payments = shop.newBackend({ fetch })
@@ -480,7 +486,7 @@ test('finds the status of an order whose ID a proxy has URL-decoded', async () =
     expect(await (await shop.ask(`charges/${path}`)).json()).toMatchObject({ status: 'succeeded' })
 })
 
-test('returns unknown at once if the secret key expires with an open intent, and reports it once', async () => {
+test('returns unknown at once and reports one error if the secret key expires mid-payment', async () => {
   const shop = openShop()
   await opened(shop)
   await pass(120_000)
@@ -493,7 +499,7 @@ test('returns unknown at once if the secret key expires with an open intent, and
   expect(shop.errors.map(String)).toEqual([expect.stringContaining('secretKey')])
 })
 
-test('without start(), a webhook gets 503 while onPaid fails, and resume() runs it again', async () => {
+test('without start(), a webhook gets 503 while onPaid fails, and resume() reruns onPaid', async () => {
   const shop = openShop()
   const mended = shop.payments
   shop.payments = shop.newBackend({ onPaid: () => Promise.reject(new Error('The mail server is down.')) })
@@ -511,7 +517,7 @@ test('without start(), a webhook gets 503 while onPaid fails, and resume() runs 
   expect(await hear()).toBe(200)
 })
 
-test('a payment takes two requests, two reads and four writes', async () => {
+test('a payment takes two Stripe requests, two journal reads and four journal writes', async () => {
   const shop = openShop()
   shop.orders.set('order-991', { ...chairs, createdAt: new Date() })
   // The first use of a scope records its callbacks.

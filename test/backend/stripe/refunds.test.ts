@@ -55,7 +55,7 @@ async function paidShop(stripe: StripeOptions = {}, order: Partial<Order> = {}) 
 test.each([
   ['a lost request', loseRequest({ kind: 'refund', times: 1 })],
   ['lost responses', loseReply({ kind: 'refund' })],
-  ['a saved 500 behind which it was made', savedFailure(500, { kind: 'refund', afterEffect: true })],
+  ['a cached 500 although the refund was created', savedFailure(500, { kind: 'refund', afterEffect: true })],
 ])('two processes create one refund after %s, and no second one two days later', async (_, fault) => {
   const shop = await paidShop({ faults: [fault], latencyMs: 50 })
   const both = [shop.payments, shop.newBackend()].map((one) => one.refund('order-991', back))
@@ -68,18 +68,21 @@ test.each([
   expect(shop.told).toEqual(['order-991'])
 })
 
-test.each([1, 2])('resume() leaves one refund two days after a worker dies at journal write %i', async (fatal) => {
-  const shop = await paidShop()
-  const replace = shop.journal.replace.bind(shop.journal)
-  let writes = 0
-  vi.spyOn(shop.journal, 'replace').mockImplementation((entry) => (++writes === fatal ? down() : replace(entry)))
-  await expect(shop.refund()).rejects.toMatchObject({ sentByThisCall: fatal === 2 })
-  expect(shop.made).toHaveLength(fatal - 1)
-  await pass(2 * DAY_MS)
-  await settled(shop.newBackend().resume())
-  expect(shop.made).toHaveLength(1)
-  expect(await shop.desk().find(ref)).toMatchObject({ status: 'succeeded' })
-})
+test.each([1, 2])(
+  'creates exactly one refund when resume() runs two days after a crash at journal write %i',
+  async (fatal) => {
+    const shop = await paidShop()
+    const replace = shop.journal.replace.bind(shop.journal)
+    let writes = 0
+    vi.spyOn(shop.journal, 'replace').mockImplementation((entry) => (++writes === fatal ? down() : replace(entry)))
+    await expect(shop.refund()).rejects.toMatchObject({ sentByThisCall: fatal === 2 })
+    expect(shop.made).toHaveLength(fatal - 1)
+    await pass(2 * DAY_MS)
+    await settled(shop.newBackend().resume())
+    expect(shop.made).toHaveLength(1)
+    expect(await shop.desk().find(ref)).toMatchObject({ status: 'succeeded' })
+  },
+)
 
 test.each([undefined, 'acct_2'])(
   'finds a refund among 100 newer ones after the journal is lost (account %s)',
@@ -99,7 +102,7 @@ test.each([undefined, 'acct_2'])(
   },
 )
 
-test('does not resend after a saved 500 without a refund, and waits for a manual decision', async () => {
+test('does not resend a refund after a cached 500, and waits for a manual decision', async () => {
   const shop = await paidShop({ faults: [savedFailure(500, { kind: 'refund', afterEffect: false })] })
   expect(await shop.refund()).toEqual({ status: 'checking' })
   expect(shop.errors).toHaveLength(1)
@@ -135,7 +138,7 @@ test('a worker that stalls for days between listing and creating does not refund
 })
 
 test.each([0, 1])(
-  'the desk never sends a refund, and nothing is sent after its "not applied" (%i created)',
+  'an admin client never sends a refund, nor is one sent after it records "not applied" (%i created)',
   async (made) => {
     const shop = await paidShop({
       faults: [(made ? loseReply : loseRequest)({ kind: 'refund' })],
@@ -182,7 +185,7 @@ test('refunds nothing for invalid input, too high an amount, or a free, unpaid o
   expect([shop.made, shop.heard]).toEqual([[], []])
 })
 
-test('runs onRefundFailed for a rejection that no caller is waiting for', async () => {
+test('runs onRefundFailed when Stripe rejects a refund during resume()', async () => {
   const shop = await paidShop({ faults: [loseRequest({ kind: 'refund' })] })
   await shop.refund()
   shop.stripe.faults.clear()
@@ -207,27 +210,30 @@ test.each(['pending', 'succeeded'] as const)(
   },
 )
 
-test.each(['kept', 'lost'])('retries callbacks until they succeed, once per status, with a %s journal', async (how) => {
-  const shop = await paidShop({}, { account: 'acct_2' })
-  await shop.refund()
-  await pass(21 * DAY_MS)
-  const journal = how === 'kept' ? shop.journal : forgetfulJournal()
-  const broken = shop.newBackend({ journal, onRefundFailed: down, onReversed: down })
-  shop.stripe.settleRefund(shop.made[0]!.id, 'failed', 'declined')
-  expect(await shop.hook(broken)).toBe(503)
-  shop.stripe.refund(shop.intent, 700)
-  expect(await shop.hook(broken)).toBe(503)
-  const dispute = shop.stripe.dispute(shop.intent)
-  expect(await shop.hook(broken)).toBe(503)
-  const next = shop.newBackend({ journal })
-  await settled(Promise.all([next.resume(), shop.newBackend({ journal }).resume()]))
-  expect(shop.heard.splice(0).toSorted()).toEqual([
-    'order-991 dispute 5000 needs_response',
-    'order-991 refund 700 succeeded',
-    'order-991 return-7 declined',
-  ])
-  shop.stripe.closeDispute(dispute.id, 'won')
-  for (const by of [next, shop.newBackend({ journal, scope: 'other' })])
-    for (const event of shop.stripe.events.toReversed()) expect(await shop.hook(by, event)).toBe(200)
-  expect(shop.heard).toEqual(['order-991 dispute 5000 won'])
-})
+test.each(['kept', 'lost'])(
+  'retries refund callbacks until they succeed, once per refund status (journal %s)',
+  async (how) => {
+    const shop = await paidShop({}, { account: 'acct_2' })
+    await shop.refund()
+    await pass(21 * DAY_MS)
+    const journal = how === 'kept' ? shop.journal : forgetfulJournal()
+    const broken = shop.newBackend({ journal, onRefundFailed: down, onReversed: down })
+    shop.stripe.settleRefund(shop.made[0]!.id, 'failed', 'declined')
+    expect(await shop.hook(broken)).toBe(503)
+    shop.stripe.refund(shop.intent, 700)
+    expect(await shop.hook(broken)).toBe(503)
+    const dispute = shop.stripe.dispute(shop.intent)
+    expect(await shop.hook(broken)).toBe(503)
+    const next = shop.newBackend({ journal })
+    await settled(Promise.all([next.resume(), shop.newBackend({ journal }).resume()]))
+    expect(shop.heard.splice(0).toSorted()).toEqual([
+      'order-991 dispute 5000 needs_response',
+      'order-991 refund 700 succeeded',
+      'order-991 return-7 declined',
+    ])
+    shop.stripe.closeDispute(dispute.id, 'won')
+    for (const by of [next, shop.newBackend({ journal, scope: 'other' })])
+      for (const event of shop.stripe.events.toReversed()) expect(await shop.hook(by, event)).toBe(200)
+    expect(shop.heard).toEqual(['order-991 dispute 5000 won'])
+  },
+)

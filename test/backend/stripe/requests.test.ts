@@ -120,7 +120,7 @@ test.each(['card_1', 'src_1'])('accepts %s as a saved card', async (paymentMetho
   expect(answer).toMatchObject({ status: 'paid' })
 })
 
-test('reports an invalid secret key to onError without the key, and hides it from the page', async () => {
+test('reports an invalid secret key to onError without leaking it to the error or the browser', async () => {
   const shop = openShop({ stripe: { faults: [status(401)] } })
   const response = await shop.ask('charges', { method: 'POST', headers: json, body: charge })
   expect(response.status).toBe(422)
@@ -148,7 +148,7 @@ test.each<[string, object]>([
   ['returnUrl', { returnUrl: '/thanks' }],
   ['order', { order: undefined }],
   ['price', { price: 5 }],
-])('names an invalid %s option in the error', (name, wrong) => {
+])('throws an error that mentions the invalid %s option', (name, wrong) => {
   const right = { scope: 's', secretKey: 'sk_test_1', returnUrl: 'https://shop.example/', order: () => chairs }
   expect(() => stripePayments({ ...right, ...wrong })).toThrow(name)
 })
@@ -246,7 +246,7 @@ test('trims a trailing line break from secrets, and rejects one in the middle', 
   expect(wrong).toThrow('webhookSecret has a line break or another control character within.')
 })
 
-test('reports an amount that is a string to onError', async () => {
+test("reports to onError when an order's amount is a string", async () => {
   const shop = openShop()
   shop.orders.set('order-991', { ...chairs, amount: '5000' as unknown as number })
   expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(422)
@@ -261,14 +261,14 @@ test('a paid order stays paid when its amount later becomes invalid', async () =
   expect(await again.json()).toMatchObject({ status: 'succeeded' })
 })
 
-test('points to handleNode when handle gets an Express request', async () => {
+test('suggests handleNode() when handle() is given an Express request', async () => {
   const shop = openShop()
   const answer = await shop.payments.handle({ method: 'POST', url: '/billing/charges' } as unknown as Request)
   expect(answer.status).toBe(500)
   expect(String(shop.errors[0])).toContain('payments.handleNode')
 })
 
-test('reports a secret key of another account, and creates no second intent', async () => {
+test('reports a secret key from a different Stripe account, and creates no second PaymentIntent', async () => {
   const shop = openShop()
   const declined = charge.replace('pm_card_visa', 'pm_card_chargeDeclined')
   await shop.ask('charges', { method: 'POST', headers: json, body: declined })

@@ -130,14 +130,14 @@ describe('age limits of a meter event', () => {
   })
 })
 
-test('reports unknown if the receipt has another value', async () => {
+test("reports unknown if Stripe's response has a different usage value", async () => {
   const { billing } = setUp([wrongReceipt({ fields: { payload: { stripe_customer_id: 'cus_1', value: '100' } } })])
   expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'unknown', reason: 'receipt-differs' })
 })
 
-describe('a 500 that Stripe stored under the header key', () => {
+describe('a 500 that Stripe cached under the Idempotency-Key', () => {
   test.each([false, true])(
-    'retries with a new header key and counts the event once (already counted: %s)',
+    'retries with a new Idempotency-Key and counts the event once (already counted: %s)',
     async (afterEffect) => {
       const { stripe, billing } = setUp([savedFailure(500, { afterEffect, times: 1 })])
       expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'succeeded' })
@@ -148,7 +148,7 @@ describe('a 500 that Stripe stored under the header key', () => {
     },
   )
 
-  test('does not extend the retry window when it changes the header key', async () => {
+  test('does not extend the retry window when the Idempotency-Key changes', async () => {
     const { stripe, billing } = setUp([savedFailure(500, { afterEffect: true, times: 1 }), savedFailure(500)])
     for (const hours of [20, 5]) {
       await settled(billing.recordUsage(used, job))
@@ -159,7 +159,7 @@ describe('a 500 that Stripe stored under the header key', () => {
     expect(stripe.ledger.usage).toHaveLength(1)
   })
 
-  test('keeps the outcome unknown if the retry with the new header key is rejected', async () => {
+  test('keeps the outcome unknown if the retry with the new Idempotency-Key is rejected', async () => {
     const statuses = [500, 400]
     const headers = { 'idempotent-replayed': 'true' }
     const fetch = (): Promise<Response> =>

@@ -10,7 +10,7 @@ import { HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
 
 virtualTime()
 
-test.each([0, 200])('two processes that call at once return one URL (latency %i ms)', async (latencyMs) => {
+test.each([0, 200])('two concurrent checkout() calls get the same Checkout URL (latency %i ms)', async (latencyMs) => {
   const shop = new HostedShop({ latencyMs })
   const answers = await shop.step(Promise.all([shop.startCheckout(), shop.startCheckout({}, shop.boot())]))
   const url = await shop.open()
@@ -20,7 +20,7 @@ test.each([0, 200])('two processes that call at once return one URL (latency %i 
   shop.expectPaidOnce(5000)
 })
 
-test('two processes that call at once with different parameters leave one payable URL', async () => {
+test('two concurrent checkout() calls with different parameters leave only one payable session', async () => {
   const shop = new HostedShop({ latencyMs: 200 })
   await shop.step(Promise.all([shop.startCheckout(), shop.startCheckout({ stripe: TWO_PACKS }, shop.boot())]))
   expect([...shop.urls].filter((url) => shop.pay(url) === 'paid')).toHaveLength(1)
@@ -28,14 +28,14 @@ test('two processes that call at once with different parameters leave one payabl
   expect(await shop.find()).toBe('paid')
 })
 
-test('reuses the session for equal parameters in another order, and does not store its URL', async () => {
+test('reuses the Checkout Session if only the parameter order differs, and does not store its URL', async () => {
   const shop = new HostedShop()
   const url = await shop.open()
   expect(await shop.open({ stripe: { metadata: PACK.metadata, line_items: PACK.line_items } })).toBe(url)
   expect(JSON.stringify(await shop.journal.list({}, 100))).not.toContain(url)
 })
 
-test('replaces a session that has less than ten minutes left', async () => {
+test('replaces a Checkout Session that expires in less than ten minutes', async () => {
   const shop = new HostedShop()
   const first = await shop.open()
   await pass(DAY_MS - 11 * MINUTE_MS)
@@ -56,7 +56,7 @@ describe.each([
   ['23.5 hours', 23.5 * HOUR_MS],
   ['25 hours', 25 * HOUR_MS],
 ])('%s later', (_, waitMs) => {
-  test('the order can be paid although every response of the create was lost', async () => {
+  test('the order can be paid although every response to the session create request was lost', async () => {
     const shop = new HostedShop({ faults: [loseReply({ kind: 'create-session' })] })
     expect(await shop.checkout()).toMatchObject({ status: 'checking' })
     shop.stripe.faults.clear()
@@ -66,7 +66,7 @@ describe.each([
     shop.expectPaidOnce(5000)
   })
 
-  test('the order can be paid wherever the first process died', async () => {
+  test('the order can be paid after a crash at any point in checkout()', async () => {
     for (let point = 0, hasDied = true; hasDied; point += 1) {
       const shop = new HostedShop()
       hasDied = await shop.crash(point, async (payments) => await shop.startCheckout({}, payments))
@@ -78,26 +78,29 @@ describe.each([
   })
 })
 
-test.each(['at once', 'later'])('never hands out a session that appears %s after a cached 500', async (when) => {
-  const fault = savedFailure(500, { kind: 'create-session', times: 1, afterEffect: when === 'at once' })
-  const shop = new HostedShop({ faults: [fault] })
-  await shop.checkout()
-  await pass(2 * MINUTE_MS)
-  const url = await shop.open()
-  if (when === 'later') {
-    const body = shop.stripe.ledger.requests.find(({ did }) => did === 'failed')?.body ?? ''
-    await postToStripe(shop.stripe, 'checkout/sessions', body)
-    expect(shop.stripe.ledger.sessions).toHaveLength(2)
-  }
-  expect(await shop.open({}, shop.boot())).toBe(url)
-  shop.pay(url)
-  await shop.runCron()
-  await shop.deliver()
-  shop.expectPaidOnce(5000)
-  expect([await shop.find(), shop.shop.failed]).toEqual(['paid', []])
-})
+test.each(['at once', 'later'])(
+  'never returns the URL of a session that Stripe creates %s despite a cached 500',
+  async (when) => {
+    const fault = savedFailure(500, { kind: 'create-session', times: 1, afterEffect: when === 'at once' })
+    const shop = new HostedShop({ faults: [fault] })
+    await shop.checkout()
+    await pass(2 * MINUTE_MS)
+    const url = await shop.open()
+    if (when === 'later') {
+      const body = shop.stripe.ledger.requests.find(({ did }) => did === 'failed')?.body ?? ''
+      await postToStripe(shop.stripe, 'checkout/sessions', body)
+      expect(shop.stripe.ledger.sessions).toHaveLength(2)
+    }
+    expect(await shop.open({}, shop.boot())).toBe(url)
+    shop.pay(url)
+    await shop.runCron()
+    await shop.deliver()
+    shop.expectPaidOnce(5000)
+    expect([await shop.find(), shop.shop.failed]).toEqual(['paid', []])
+  },
+)
 
-test('twelve sessions expire in twelve days, and the thirteenth pays', async () => {
+test('an order can still be paid after twelve Checkout Sessions expired in twelve days', async () => {
   const shop = new HostedShop()
   for (let day = 1; day <= 12; day += 1) {
     await shop.open()
@@ -109,7 +112,7 @@ test('twelve sessions expire in twelve days, and the thirteenth pays', async () 
   expect([shop.urls.size, shop.shop.failed]).toEqual([13, []])
 })
 
-test('allows ten sessions a day', async () => {
+test('limits an order to ten Checkout Sessions a day', async () => {
   const shop = new HostedShop()
   for (let change = 0; change < 10; change += 1) await shop.open({ stripe: { ...PACK, metadata: { change } } })
   expect(await shop.checkout()).toEqual({ status: 'refused', code: 'too-many-tries' })
@@ -117,7 +120,7 @@ test('allows ten sessions a day', async () => {
   await shop.open()
 })
 
-test('refuses an unknown price, and accepts the corrected call', async () => {
+test('rejects an unknown price ID, and accepts the corrected call', async () => {
   const shop = new HostedShop()
   const stripe = { line_items: [{ price: 'price_typo', quantity: 1 }] }
   expect(await shop.checkout({ stripe })).toEqual({ status: 'refused', code: 'not-possible' })
@@ -140,7 +143,7 @@ test.each<[string, CheckoutParams['stripe']]>([
   ['ui_mode', { ui_mode: 'form' }],
   ['mode', { mode: 'setup' }],
   ['mode', { mode: 'subscription' }],
-])('throws for stripe.%s before it sends anything (case %#)', async (name, stripe) => {
+])('throws for an invalid stripe.%s parameter before sending anything (case %#)', async (name, stripe) => {
   const shop = new HostedShop()
   const error = await shop.checkout({ stripe: { ...PACK, ...stripe } }).catch((thrown: unknown) => thrown)
   expect(error).toBeInstanceOf(InvalidInputError)
@@ -148,7 +151,7 @@ test.each<[string, CheckoutParams['stripe']]>([
   expect(shop.stripe.ledger.requests).toEqual([])
 })
 
-test('throws without the option checkout, because other processes would not look for sessions', async () => {
+test('checkout() throws unless the checkout option is enabled', async () => {
   const shop = new HostedShop({}, { checkout: false })
   await expect(shop.checkout()).rejects.toBeInstanceOf(InvalidInputError)
   expect(shop.stripe.ledger.requests).toEqual([])

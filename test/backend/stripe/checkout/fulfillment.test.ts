@@ -28,7 +28,7 @@ describe('without webhooks', () => {
     shop.expectPaidOnce(5000)
   })
 
-  test('a shop without order() is paid, and its routes for cards charge nothing', async () => {
+  test('Checkout works without the order() option, and the card routes then charge nothing', async () => {
     const shop = new HostedShop()
     const payments = stripePayments({
       scope: 'shop/test',
@@ -50,7 +50,7 @@ describe('without webhooks', () => {
   })
 })
 
-test('neither the query of the success page nor the body of an event makes an order paid', async () => {
+test("does not mark an order paid from the success URL's query string or a webhook payload alone", async () => {
   const shop = new HostedShop()
   expect(await shop.find()).toBeUndefined()
   const session = shop.stripe.session(await shop.open())
@@ -67,7 +67,7 @@ test('neither the query of the success page nor the body of an event makes an or
 test.each([
   ['a card', VISA],
   ['a debit', DEBIT],
-])('the events of %s come three times and in reverse, and onPaid fails once', async (_, card) => {
+])('fulfills once if webhooks for %s arrive three times, in reverse, and onPaid fails once', async (_, card) => {
   const shop = new HostedShop()
   await shop.open({ stripe: { ...PACK, locale: 'de' } })
   const url = await shop.open()
@@ -85,7 +85,7 @@ test.each([
   expect(shop.shop.failed).toEqual([])
 })
 
-test('another process runs onPaid after a crash inside it', async () => {
+test('another process reruns onPaid after a crash during the callback', async () => {
   const shop = new HostedShop()
   shop.pay(await shop.open())
   const never = new Promise<never>(() => {})
@@ -109,7 +109,7 @@ test('another process runs onPaid after a crash inside it', async () => {
 })
 
 test.each(['checkout.session.', 'payment_intent.'])(
-  '%s* events alone reach onPaid in a connected account',
+  '%s* webhooks alone trigger onPaid for a connected account',
   async (prefix) => {
     const shop = new HostedShop()
     shop.pay(await shop.open({ account: 'acct_1' }))
@@ -120,14 +120,14 @@ test.each(['checkout.session.', 'payment_intent.'])(
 )
 
 describe.each(['requires_payment_method', 'canceled'] as const)(
-  'a failed debit leaves its intent %s',
+  'when a failed bank debit leaves its PaymentIntent in status %s',
   (statusAfterAsyncFailure) => {
     test.each([
       ['polls', true, 'cron'],
       ['polls that never saw it processing', false, 'cron'],
       ['webhooks', false, 'webhooks'],
       ['the next checkout', false, 'checkout'],
-    ])('%s: one onFailed, then a new session', async (_, isSeen, source) => {
+    ])('runs onFailed once and allows a new session when the failure is detected by %s', async (_, isSeen, source) => {
       const shop = new HostedShop({ statusAfterAsyncFailure })
       const old = await shop.open()
       shop.pay(old, DEBIT)
@@ -148,7 +148,7 @@ describe.each(['requires_payment_method', 'canceled'] as const)(
   },
 )
 
-test('a failed debit reaches onFailed if a declined card is the first to see it', async () => {
+test('runs onFailed for a failed debit that is first detected during a declined card payment', async () => {
   const shop = new HostedShop()
   const url = await shop.open()
   shop.pay(url, DEBIT)
@@ -183,13 +183,13 @@ test.each<[string, CheckoutParams['stripe'], SessionInput, number, string]>([
   expect([shop.stripe.ledger.sessions.length, shop.shop.errors]).toEqual([1, []])
 })
 
-test('another customer is not told that the order is paid', async () => {
+test('returns other-payment instead of paid to a different customer', async () => {
   const shop = new HostedShop()
   shop.pay(await shop.open())
   expect(await shop.checkout({ customer: 'cus_2' })).toEqual({ status: 'refused', code: 'other-payment' })
 })
 
-test('a guest for whom Stripe creates a customer stays the payer', async () => {
+test('still reports paid to a guest after Checkout creates a Customer for them', async () => {
   const shop = new HostedShop()
   shop.defaults = { stripe: { ...PACK, customer_creation: 'always' } }
   const url = await shop.open()
@@ -200,7 +200,7 @@ test('a guest for whom Stripe creates a customer stays the payer', async () => {
   expect(shop.paid).toMatchObject([{ checkout: { customer } }])
 })
 
-test('refunds and a dispute reach the order', async () => {
+test('reports refunds and a dispute of a Checkout payment to onReversed', async () => {
   const reversals: [string, Reversal][] = []
   const shop = new HostedShop({}, { onReversed: (id, reversal) => void reversals.push([id, reversal]) })
   const url = await shop.open()

@@ -26,12 +26,12 @@ async function openAndLose(shop: HostedShop, loss: (typeof LOSSES)[number], cust
 }
 
 describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({ loss, customer }))))(
-  '$loss, customer: $customer',
+  'journal $loss, customer: $customer',
   ({ loss, customer }) => {
     test.each([
       ['the same parameters', {}, 5000],
       ['other parameters', { stripe: { ...TWO_PACKS, locale: 'de' } }, 10_000],
-    ])('an open session meets %s', async (_, params, amount) => {
+    ])('charges once when checkout() is called with %s while a session is open', async (_, params, amount) => {
       const shop = new HostedShop()
       const { lose } = await openAndLose(shop, loss, customer)
       await lose(1000)
@@ -41,21 +41,21 @@ describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({
       shop.expectPaidOnce(amount)
     })
 
-    test('a card closes the open session', async () => {
+    test('a card payment expires the open Checkout Session', async () => {
       const shop = new HostedShop()
       const { url, lose } = await openAndLose(shop, loss, customer)
       await lose(1000)
       expect([await shop.payByCard(VISA), shop.pay(url)]).toEqual(['succeeded', 'closed'])
     })
 
-    test('cancel closes the open session', async () => {
+    test('cancel() expires the open Checkout Session', async () => {
       const shop = new HostedShop()
       const { url, lose } = await openAndLose(shop, loss, customer)
       await lose(1000)
       expect([await shop.cancel(), shop.pay(url)]).toEqual(['canceled', 'closed'])
     })
 
-    test('a debit that is processing gets no second session', async () => {
+    test('creates no second session while a bank debit is processing', async () => {
       const shop = new HostedShop()
       const { url, lose } = await openAndLose(shop, loss, customer)
       shop.pay(url, DEBIT)
@@ -71,7 +71,7 @@ describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({
       ['free', 'FREE', 0],
     ])('a %s session', (_, promotionCode, amount) => {
       test.each(['checkout at once', 'checkout after days', 'webhooks', 'resume({ since })'])(
-        'is found by %s',
+        'recovers the completed session through %s',
         async (source) => {
           const shop = new HostedShop()
           const { url, since, lose } = await openAndLose(shop, loss, customer)
@@ -90,7 +90,7 @@ describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({
 )
 
 test.each(EXPIRE_SWITCHES)(
-  'a lost session in 3-D Secure is paid once ($expireDuringPayment, linksIntentEarly: $linksIntentEarly)',
+  'charges once if the journal is lost during 3-D Secure ($expireDuringPayment, linksIntentEarly: $linksIntentEarly)',
   async (switches) => {
     const shop = new HostedShop(switches)
     const { url, lose } = await openAndLose(shop, 'lost', 'cus_1')
@@ -105,7 +105,7 @@ test.each(EXPIRE_SWITCHES)(
   },
 )
 
-describe.each(LOSSES)('a busy account, journal %s', (loss) => {
+describe.each(LOSSES)('a Stripe account with many other sessions, journal %s', (loss) => {
   describe.each([
     ['a customer', 'cus_1', 'cus_1'],
     ['a guest', undefined, undefined],
@@ -115,7 +115,7 @@ describe.each(LOSSES)('a busy account, journal %s', (loss) => {
       ['open', 'requires-action', 1000],
       ['paid', 'paid', 1000],
       ['paid', 'paid', 2 * DAY_MS],
-    ])('checkout finds the %s session and says %s after %i ms', async (state, status, waitMs) => {
+    ])('checkout() finds the %s session and returns %s after %i ms', async (state, status, waitMs) => {
       const shop = new HostedShop()
       const { url, lose } = await openAndLose(shop, loss, before)
       if (state === 'paid') shop.pay(url)
@@ -128,7 +128,7 @@ describe.each(LOSSES)('a busy account, journal %s', (loss) => {
     })
   })
 
-  test('resume({ since }) reads past the first page', async () => {
+  test('resume({ since }) paginates through the list of Checkout Sessions', async () => {
     const shop = new HostedShop()
     const { url, since, lose } = await openAndLose(shop, loss, undefined)
     shop.pay(url, VISA, { promotionCode: 'FREE' })
@@ -139,7 +139,7 @@ describe.each(LOSSES)('a busy account, journal %s', (loss) => {
   })
 })
 
-describe("a stray session with the order's metadata", () => {
+describe("a duplicate Checkout Session with the order's metadata", () => {
   async function openWithStray(shop: HostedShop, account?: string): Promise<{ url: string; stray: string }> {
     const url = await shop.open()
     const body = shop.stripe.ledger.requests.find(({ kind }) => kind === 'create-session')?.body ?? ''
@@ -152,14 +152,14 @@ describe("a stray session with the order's metadata", () => {
     for (const event of stripe.events.slice()) await settled(payments.handle(await stripe.webhook(event)))
   }
 
-  test('is expired if it is open', async () => {
+  test('expires the duplicate session if it is still open', async () => {
     const shop = new HostedShop()
     const { url, stray } = await openWithStray(shop)
     await shop.step(shop.payments.resume({ since: Date.now() - DAY_MS }))
     expect([shop.pay(stray), shop.pay(url)]).toEqual(['closed', 'paid'])
   })
 
-  test("pays the order, and the order's own session is expired", async () => {
+  test('accepts a payment of the duplicate session, and expires the original session', async () => {
     const shop = new HostedShop()
     const { url, stray } = await openWithStray(shop)
     shop.stripe.paySession(stray)
@@ -171,7 +171,7 @@ describe("a stray session with the order's metadata", () => {
   test.each([
     ['is a second payment', undefined, 1],
     ['was paid in another account', 'acct_2', 0],
-  ])('is reported once and runs no onPaid if it %s', async (_, account, payments) => {
+  ])('reports the duplicate session once and skips onPaid if it %s', async (_, account, payments) => {
     const shop = new HostedShop()
     const { url, stray } = await openWithStray(shop, account)
     if (payments > 0) shop.pay(url)

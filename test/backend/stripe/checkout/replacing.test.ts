@@ -13,25 +13,28 @@ function payBeforeExpire(shop: HostedShop, url: string): void {
   shop.stripe.faults.add(loseRequest({ kind: 'expire-session', when }))
 }
 
-describe('a new price', () => {
-  test.each([0, 1, Infinity])('closes the old tab, with %d lost responses of expire', async (times) => {
-    const when = (): boolean => times-- > 0
-    const shop = new HostedShop({ faults: [loseReply({ kind: 'expire-session', when })] })
-    const old = await shop.open()
-    const url = await shop.open({ stripe: TWO_PACKS })
-    expect([shop.pay(old), shop.pay(url), await shop.find()]).toEqual(['closed', 'paid', 'paid'])
-    shop.expectPaidOnce(10_000)
-    expect(shop.shop.failed).toEqual([])
-  })
+describe('a price change while a Checkout Session is open', () => {
+  test.each([0, 1, Infinity])(
+    'expires the old session despite %d lost responses to the expire request',
+    async (times) => {
+      const when = (): boolean => times-- > 0
+      const shop = new HostedShop({ faults: [loseReply({ kind: 'expire-session', when })] })
+      const old = await shop.open()
+      const url = await shop.open({ stripe: TWO_PACKS })
+      expect([shop.pay(old), shop.pay(url), await shop.find()]).toEqual(['closed', 'paid', 'paid'])
+      shop.expectPaidOnce(10_000)
+      expect(shop.shop.failed).toEqual([])
+    },
+  )
 
-  test('gets no session while expire does not reach Stripe', async () => {
+  test('creates no new session while the request to expire the old one cannot reach Stripe', async () => {
     const shop = new HostedShop({ faults: [loseRequest({ kind: 'expire-session' })] })
     await shop.open()
     expect(await shop.checkout({ stripe: TWO_PACKS })).toMatchObject({ status: 'checking' })
     expect(shop.stripe.ledger.sessions).toHaveLength(1)
   })
 
-  test('leaves one payable session wherever the process dies', async () => {
+  test('leaves only one payable session after a crash at any point', async () => {
     for (let point = 0, hasDied = true; hasDied; point += 1) {
       const shop = new HostedShop()
       await shop.open()
@@ -44,7 +47,7 @@ describe('a new price', () => {
     }
   })
 
-  test('is too late if the customer pays just before expire, and onPaid gets the old values', async () => {
+  test('passes the old price to onPaid if the customer pays just before the session is expired', async () => {
     const shop = new HostedShop()
     const url = await shop.open()
     payBeforeExpire(shop, url)
@@ -55,65 +58,71 @@ describe('a new price', () => {
   })
 })
 
-describe.each(EXPIRE_SWITCHES)('$expireDuringPayment, linksIntentEarly: $linksIntentEarly', (switches) => {
-  const isCanceled = switches.expireDuringPayment === 'cancel-intent'
+describe.each(EXPIRE_SWITCHES)(
+  'expireDuringPayment: $expireDuringPayment, linksIntentEarly: $linksIntentEarly',
+  (switches) => {
+    const isCanceled = switches.expireDuringPayment === 'cancel-intent'
 
-  describe.each([
-    ['3-D Secure of a customer', false, 'cus_1'],
-    ['3-D Secure of a guest', false, undefined],
-    ['a running charge', true, 'cus_1'],
-  ])('a new price meets %s', (_, isSlow, customer) => {
-    test.each(['succeeded', 'failed'] as const)('that has %s in the end', async (result) => {
-      const shop = new HostedShop(switches)
-      shop.defaults = { stripe: PACK, customer }
-      const old = await shop.open()
-      shop.pay(old, isSlow ? VISA : THREE_D_SECURE, { isSlow })
-      const canFinish = isSlow || !isCanceled
-      const { status } = await shop.checkout({ stripe: TWO_PACKS })
-      expect(status).toBe(canFinish ? 'processing' : 'requires-action')
-      shop.finish(old, result)
-      const isOldPaid = canFinish && result === 'succeeded'
-      if (!isOldPaid) shop.pay(await shop.open({ stripe: TWO_PACKS }))
-      await shop.runCron()
-      shop.expectPaidOnce(isOldPaid ? 5000 : 10_000)
-      expect(shop.paid[0]?.checkout?.metadata).toEqual((isOldPaid ? PACK : TWO_PACKS).metadata)
+    describe.each([
+      ['3-D Secure of a customer', false, 'cus_1'],
+      ['3-D Secure of a guest', false, undefined],
+      ['a running charge', true, 'cus_1'],
+    ])('a price change during %s', (_, isSlow, customer) => {
+      test.each(['succeeded', 'failed'] as const)(
+        'charges once when the payment in progress has eventually %s',
+        async (result) => {
+          const shop = new HostedShop(switches)
+          shop.defaults = { stripe: PACK, customer }
+          const old = await shop.open()
+          shop.pay(old, isSlow ? VISA : THREE_D_SECURE, { isSlow })
+          const canFinish = isSlow || !isCanceled
+          const { status } = await shop.checkout({ stripe: TWO_PACKS })
+          expect(status).toBe(canFinish ? 'processing' : 'requires-action')
+          shop.finish(old, result)
+          const isOldPaid = canFinish && result === 'succeeded'
+          if (!isOldPaid) shop.pay(await shop.open({ stripe: TWO_PACKS }))
+          await shop.runCron()
+          shop.expectPaidOnce(isOldPaid ? 5000 : 10_000)
+          expect(shop.paid[0]?.checkout?.metadata).toEqual((isOldPaid ? PACK : TWO_PACKS).metadata)
+        },
+      )
     })
-  })
 
-  test('a saved card waits for the 3-D Secure of a session', async () => {
-    const shop = new HostedShop(switches)
-    const url = await shop.open()
-    shop.pay(url, THREE_D_SECURE)
-    const { status } = await shop.payBySavedCard(VISA)
-    expect(status === 'paid').toBe(isCanceled)
-    shop.finish(url, 'succeeded')
-    await shop.runCron()
-    shop.expectPaidOnce(5000)
-  })
+    test("does not charge a saved card while a session's 3-D Secure challenge can still succeed", async () => {
+      const shop = new HostedShop(switches)
+      const url = await shop.open()
+      shop.pay(url, THREE_D_SECURE)
+      const { status } = await shop.payBySavedCard(VISA)
+      expect(status === 'paid').toBe(isCanceled)
+      shop.finish(url, 'succeeded')
+      await shop.runCron()
+      shop.expectPaidOnce(5000)
+    })
 
-  test('cancel says canceled only if 3-D Secure cannot pay any more', async () => {
-    const shop = new HostedShop(switches)
-    const url = await shop.open()
-    shop.pay(url, THREE_D_SECURE)
-    expect(await shop.cancel()).toBe(isCanceled ? 'canceled' : 'processing')
-    shop.finish(url, 'succeeded')
-    await shop.runCron()
-    expect([shop.stripe.ledger.charges.length, shop.paid.length]).toEqual(isCanceled ? [0, 0] : [1, 1])
-  })
+    test('cancel() returns "canceled" only if the 3-D Secure challenge can no longer succeed', async () => {
+      const shop = new HostedShop(switches)
+      const url = await shop.open()
+      shop.pay(url, THREE_D_SECURE)
+      expect(await shop.cancel()).toBe(isCanceled ? 'canceled' : 'processing')
+      shop.finish(url, 'succeeded')
+      await shop.runCron()
+      expect([shop.stripe.ledger.charges.length, shop.paid.length]).toEqual(isCanceled ? [0, 0] : [1, 1])
+    })
 
-  test('a session with a declined card is replaced', async () => {
-    const shop = new HostedShop(switches)
-    const old = await shop.open()
-    shop.pay(old, 'pm_card_chargeDeclined')
-    await shop.deliver()
-    expect(await shop.open()).toBe(old)
-    expect(await shop.open({ stripe: TWO_PACKS })).not.toBe(old)
-    expect(shop.shop.failed).toEqual([])
-  })
-})
+    test('keeps the session after a declined card, and replaces it when the price changes', async () => {
+      const shop = new HostedShop(switches)
+      const old = await shop.open()
+      shop.pay(old, 'pm_card_chargeDeclined')
+      await shop.deliver()
+      expect(await shop.open()).toBe(old)
+      expect(await shop.open({ stripe: TWO_PACKS })).not.toBe(old)
+      expect(shop.shop.failed).toEqual([])
+    })
+  },
+)
 
-describe('cards beside sessions', () => {
-  test('a card, and then a saved card, each expire the open session', async () => {
+describe('card payments while a Checkout Session is open', () => {
+  test('paying with a new or saved card expires the open session', async () => {
     const shop = new HostedShop()
     const first = await shop.open()
     expect(await shop.payByCard('pm_card_chargeDeclined')).toBe('generic_decline')
@@ -125,7 +134,7 @@ describe('cards beside sessions', () => {
     expect(shop.paid[0]?.checkout).toBeUndefined()
   })
 
-  test('a card is not charged if the customer pays the session just before expire', async () => {
+  test('does not charge a card if the customer pays the session just before it is expired', async () => {
     const shop = new HostedShop()
     payBeforeExpire(shop, await shop.open())
     expect(await shop.payByCard(VISA)).toBe('succeeded')
@@ -133,7 +142,7 @@ describe('cards beside sessions', () => {
     expect(shop.paid[0]?.checkout).toBeDefined()
   })
 
-  test('checkout cancels an intent that waits for 3-D Secure', async () => {
+  test('checkout() cancels a PaymentIntent that is waiting for 3-D Secure', async () => {
     const shop = new HostedShop()
     expect(await shop.payByCard(THREE_D_SECURE)).toBe('requires_action')
     const intent = lastIntent(shop.shop)
@@ -145,22 +154,22 @@ describe('cards beside sessions', () => {
   })
 })
 
-describe('cancel', () => {
-  test('expires the session and closes the order', async () => {
+describe('cancel()', () => {
+  test('expires the Checkout Session and cancels the order', async () => {
     const shop = new HostedShop()
     const url = await shop.open()
     expect([await shop.cancel(), shop.pay(url)]).toEqual(['canceled', 'closed'])
     expect(await shop.checkout()).toEqual({ status: 'refused', code: 'canceled' })
   })
 
-  test('says paid if the customer pays just before expire', async () => {
+  test('returns "paid" if the customer pays just before the session is expired', async () => {
     const shop = new HostedShop()
     payBeforeExpire(shop, await shop.open())
     expect(await shop.cancel()).toBe('paid')
     shop.expectPaidOnce(5000)
   })
 
-  test('throws while expire does not reach Stripe', async () => {
+  test('throws if the request to expire the session cannot reach Stripe', async () => {
     const shop = new HostedShop({ faults: [loseRequest({ kind: 'expire-session' })] })
     shop.defaults = { stripe: PACK }
     const url = await shop.open()
@@ -168,7 +177,7 @@ describe('cancel', () => {
     expect([shop.pay(url), await shop.find()]).toEqual(['paid', 'paid'])
   })
 
-  test('says processing for an open voucher, which can still be paid', async () => {
+  test('returns "processing" while an OXXO voucher can still be paid', async () => {
     const shop = new HostedShop()
     const url = await shop.open({ stripe: { ...PACK, currency: 'mxn' } })
     shop.pay(url, { type: 'oxxo' })

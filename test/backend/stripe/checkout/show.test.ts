@@ -6,7 +6,7 @@ import { billonce, temporaryFolder } from '../../../cli/cli.ts'
 import { DEBIT, ID } from '../guarantees/actions.ts'
 import { chairs, openShop } from '../shop.ts'
 
-test('shows the stored and the live state of a session, and never its URL', async () => {
+test("billonce show prints a Checkout Session's stored and live state, but never its URL", async () => {
   const folder = temporaryFolder()
   const path = folder.file('journal.sqlite')
   const shop = openShop({

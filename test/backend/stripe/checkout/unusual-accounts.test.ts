@@ -24,7 +24,7 @@ test('a session with a total of 0 can be replaced while it is open', async () =>
   expect(shop.paid).toEqual([])
 })
 
-test('a guest gets a new session although the lists take longer than a call may', async () => {
+test("creates a new session for a guest even if listing sessions exceeds the call's timeout", async () => {
   const shop = new HostedShop()
   shop.defaults = { stripe: PACK, createdAt: new Date() }
   await shop.open()
@@ -37,7 +37,7 @@ test('a guest gets a new session although the lists take longer than a call may'
   expect(await shop.checkout()).toMatchObject({ status: 'requires-action' })
 })
 
-test("an expired session of a customer does not make a busy shop read the account's other sessions", async () => {
+test("does not page through all the account's sessions after a customer's session expires", async () => {
   const shop = new HostedShop()
   await shop.open()
   await pass(DAY_MS + HOUR_MS)
@@ -48,7 +48,7 @@ test("an expired session of a customer does not make a busy shop read the accoun
   expect(shop.stripe.ledger.requests.slice(before).filter(({ kind }) => kind === 'list-sessions')).toHaveLength(2)
 })
 
-test("a stray session with a running debit expires the order's own page", async () => {
+test("expires the order's session when a duplicate session has a bank debit processing", async () => {
   const shop = new HostedShop()
   const url = await shop.open()
   const body = shop.stripe.ledger.requests.find(({ kind }) => kind === 'create-session')?.body ?? ''
@@ -58,7 +58,7 @@ test("a stray session with a running debit expires the order's own page", async 
   expect(shop.stripe.session(url).status).toBe('expired')
 })
 
-test("an intent with a copy of a session's metadata does not block resume({ since }), and is reported", async () => {
+test('resume({ since }) reports a PaymentIntent with copied session metadata, and continues', async () => {
   const shop = new HostedShop()
   const since = new Date()
   const url = await shop.open()

@@ -31,8 +31,8 @@ const PAID = { charges: 1, onPaid: 1, onFailed: 0 }
 const FAILED = { charges: 0, onPaid: 0, onFailed: 1 }
 
 describe.each([
-  ['the first try', false],
-  ['a try after a decline', true],
+  ['the first payment attempt', false],
+  ['a payment attempt after a decline', true],
 ])('%s', (_, wasDeclined) => {
   async function open(): Promise<Shop> {
     const shop = openShop()
@@ -41,14 +41,14 @@ describe.each([
   }
   const crashPoints = CRASH_POINTS.filter((at) => !wasDeclined || at.endsWith('confirm'))
 
-  test.each(crashPoints)('ends in onPaid if its worker dies %s', async (at) => {
+  test.each(crashPoints)('runs onPaid if the worker dies %s', async (at) => {
     const shop = await open()
     await runDyingJob(shop, saveCard(shop, VISA), at)
     await runCron(shop)
     expect(countEnds(shop)).toEqual(PAID)
   })
 
-  test.each(crashPoints)('ends in onFailed if its worker dies %s and the card is declined', async (at) => {
+  test.each(crashPoints)('runs onFailed if the worker dies %s and the card is declined', async (at) => {
     const shop = await open()
     await runDyingJob(shop, saveCard(shop, 'pm_card_chargeDeclinedInsufficientFunds'), at)
     await runCron(shop)
@@ -61,7 +61,7 @@ describe.each([
     ['is declined', DECLINED, FAILED],
     ['needs 3-D Secure', THREE_D_SECURE, FAILED],
     ['was removed', REMOVED, FAILED],
-  ])('that got `checking` ends in one callback if the card %s', async (_name, card, end) => {
+  ])('runs one callback after charge() returned "checking", if the card %s', async (_name, card, end) => {
     for (const fault of [
       loseRequest(),
       loseReply(),
@@ -82,7 +82,7 @@ describe.each([
   })
 
   test.each([DECLINED, THREE_D_SECURE, REMOVED])(
-    'of %s that its caller saw declined runs no callback',
+    'runs no callback if charge() already returned "declined" for %s',
     async (card) => {
       const shop = await open()
       expect(await runJob(shop, card === REMOVED ? card : saveCard(shop, card))).toMatchObject({ status: 'declined' })
@@ -92,7 +92,7 @@ describe.each([
   )
 })
 
-test.each(['create', 'confirm'])('a try for which every %s got a 500 ends in one callback', async (kind) => {
+test.each(['create', 'confirm'])('runs exactly one callback after every %s request got a 500', async (kind) => {
   const shop = openShop({ stripe: { faults: [savedFailure(500, { kind })] } })
   expect(await runJob(shop, saveCard(shop, VISA))).toMatchObject({ status: 'checking' })
   shop.stripe.faults.clear()
@@ -100,7 +100,7 @@ test.each(['create', 'confirm'])('a try for which every %s got a 500 ends in one
   expect([PAID, FAILED]).toContainEqual(countEnds(shop))
 })
 
-test('a try is not dropped when the creates of resume() get a 500 too', async () => {
+test('does not drop a payment attempt when resume() also gets a 500 on create', async () => {
   const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'create' })] } })
   expect(await runJob(shop, saveCard(shop, VISA))).toMatchObject({ status: 'checking' })
   await runCron(shop)
@@ -109,7 +109,7 @@ test('a try is not dropped when the creates of resume() get a 500 too', async ()
   expect([PAID, FAILED]).toContainEqual(countEnds(shop))
 })
 
-test('a try whose intent is canceled in the Dashboard ends in a callback', async () => {
+test("runs a callback when an interrupted attempt's PaymentIntent is canceled in the Dashboard", async () => {
   const shop = openShop()
   await runDyingJob(shop, saveCard(shop, VISA), 'before confirm')
   shop.stripe.cancel(lastIntent(shop))
@@ -118,7 +118,7 @@ test('a try whose intent is canceled in the Dashboard ends in a callback', async
 })
 
 test.each([5000, 6000])(
-  "a dead worker's try ends in a callback when a page's card for %i is declined",
+  "runs a callback for a crashed worker's attempt after a browser payment of %i is declined",
   async (amount) => {
     const shop = openShop()
     await runDyingJob(shop, saveCard(shop, VISA), 'before confirm')
@@ -140,7 +140,7 @@ test('two processes that resume at once run onFailed once', async () => {
   expect(countEnds(shop)).toEqual(FAILED)
 })
 
-test("cancel ends a dead worker's try in onFailed", async () => {
+test("cancel() runs onFailed for a crashed worker's payment attempt", async () => {
   const shop = openShop()
   await runDyingJob(shop, saveCard(shop, VISA), 'before confirm')
   expect(await settled(shop.payments.cancel(ID))).toBe('canceled')
@@ -149,7 +149,7 @@ test("cancel ends a dead worker's try in onFailed", async () => {
 })
 
 test.each([true, false])(
-  'a debit whose intent a new price replaces ends in onFailed (it had failed: %s)',
+  "runs onFailed when a price change replaces a debit's PaymentIntent (debit had failed: %s)",
   async (hasFailed) => {
     const shop = openShop()
     expect(await runJob(shop, saveCard(shop, DEBIT))).toEqual({ status: 'processing' })

@@ -7,7 +7,7 @@ import { chairs, openShop } from '../shop.ts'
 test.each([
   ['list', '--json'],
   ['export', '--format', 'json'],
-])('billonce %s shows only the order', { timeout: 60_000 }, async (...command) => {
+])('billonce %s shows the order but not the internal record of callbacks', { timeout: 60_000 }, async (...command) => {
   const folder = temporaryFolder()
   const path = folder.file('journal.sqlite')
   const shop = openShop({ journal: sqliteJournal({ path }) })

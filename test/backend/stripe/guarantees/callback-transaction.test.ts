@@ -60,7 +60,7 @@ test.each([
   ['COMMIT after another statement', ["SELECT 'a;b'; /* done */ commit"]],
   ['COMMIT after a comment with a quote', ["-- that's it\nCOMMIT"]],
   ['COMMIT after a nested comment', ['/* a /* b */ c */ COMMIT']],
-])('onPaid runs again after it sent %s and failed', async (_, statements) => {
+])('reruns an onPaid callback that executed %s and then threw', async (_, statements) => {
   const callback = createCallback(statements)
   const shop = open({ onPaid: async (_id, _payment, db) => await callback(db) })
   expect(await shop.payments.charge('order-1', { ...chairs, paymentMethod: 'pm_card_visa' })).toMatchObject({
@@ -71,7 +71,7 @@ test.each([
   expect(shop.errors).toHaveLength(1)
 })
 
-test('onFailed runs again after it sent COMMIT and failed', async () => {
+test('reruns an onFailed callback that executed COMMIT and then threw', async () => {
   const callback = createCallback(['COMMIT'])
   const shop = open({ onFailed: async (_id, _code, db) => await callback(db) })
   const paymentMethod = shop.stripe.saveCard('pm_sepaDebit_successDelayed_de', 'cus_1')
@@ -82,7 +82,7 @@ test('onFailed runs again after it sent COMMIT and failed', async () => {
   expect(await listSteps()).toEqual(['paid', 'shipped'])
 })
 
-test('onRefundFailed runs again after it sent COMMIT and failed', async () => {
+test('reruns an onRefundFailed callback that executed COMMIT and then threw', async () => {
   const callback = createCallback(['COMMIT'])
   const shop = open({ onRefundFailed: async (_order, _id, _code, db) => await callback(db) })
   await shop.payments.charge('order-1', { ...chairs, paymentMethod: 'pm_card_visa' })
@@ -116,7 +116,7 @@ test.each([
   ['these words in strings', [`INSERT INTO steps SELECT 'paid' AS "; end" WHERE '; commit' <> E'\\'; rollback'`]],
   ['a DO block', ["DO $body$ BEGIN INSERT INTO steps VALUES ('paid'); END $body$"]],
   ['a CASE expression', ["INSERT INTO steps SELECT CASE WHEN true THEN 'paid'\nEND"]],
-])('onPaid may send %s', async (_, statements) => {
+])('commits the writes of an onPaid callback that executes %s', async (_, statements) => {
   const shop = open({
     async onPaid(_id, _payment, db) {
       for (const statement of statements) await db?.query(statement)

@@ -35,7 +35,7 @@ describe.each([
     stripeError(400, { code: 'testmode_charges_only' }, { kind: 'confirm' }),
   ],
 ])('when %s', (_, fault) => {
-  test('resume() does not charge a refused card after the repair, and a new call does', async () => {
+  test('after the error is fixed, only a new charge() call charges the card, not resume()', async () => {
     const shop = openCustomerShop()
     const card = saveCard(shop, VISA)
     shop.stripe.faults.add(fault)
@@ -47,19 +47,22 @@ describe.each([
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test.each(['job', 'page'])("a %s is not refused while a dead worker's card can still be charged", async (caller) => {
-    const shop = openCustomerShop()
-    const card = saveCard(shop, VISA)
-    await runDyingJob(shop, card, 'before create')
-    shop.stripe.faults.add(fault)
-    const answer = caller === 'job' ? (await runJob(shop, card)).status : await postCharge(shop, VISA)
-    shop.stripe.faults.clear()
-    await runCron(shop)
-    expect(answer === 'checking' || shop.stripe.ledger.charges.length === 0, `charged after "${answer}"`).toBe(true)
-  })
+  test.each(['job', 'page'])(
+    "does not report failure to a %s while a crashed worker's attempt can still charge the card",
+    async (caller) => {
+      const shop = openCustomerShop()
+      const card = saveCard(shop, VISA)
+      await runDyingJob(shop, card, 'before create')
+      shop.stripe.faults.add(fault)
+      const answer = caller === 'job' ? (await runJob(shop, card)).status : await postCharge(shop, VISA)
+      shop.stripe.faults.clear()
+      await runCron(shop)
+      expect(answer === 'checking' || shop.stripe.ledger.charges.length === 0, `charged after "${answer}"`).toBe(true)
+    },
+  )
 })
 
-test('resume() does not charge a card that was refused for a missing secret key', async () => {
+test('resume() does not charge a card after charge() failed for a missing secret key', async () => {
   const shop = openCustomerShop()
   expect(await runJob(shop, saveCard(shop, VISA), shop.newBackend({ secretKey: '' }))).toMatchObject({
     status: 'refused',
@@ -68,7 +71,7 @@ test('resume() does not charge a card that was refused for a missing secret key'
   expect(shop.stripe.ledger.charges).toEqual([])
 })
 
-test('find() with an expired key does not say "no" about a card that resume() charges later', async () => {
+test('find() returns "checking" for an unfinished charge while the secret key is expired', async () => {
   const shop = openCustomerShop()
   await runDyingJob(shop, saveCard(shop, VISA), 'before create')
   shop.stripe.faults.add(expiredKey())
@@ -79,7 +82,7 @@ test('find() with an expired key does not say "no" about a card that resume() ch
 })
 
 test.each(['before create', 'after create', 'before confirm'] as const)(
-  'resume() does not charge after cancel, if the worker died %s',
+  'resume() does not charge after cancel(), if the worker died %s',
   async (at) => {
     const shop = openCustomerShop()
     await runDyingJob(shop, saveCard(shop, VISA), at)
@@ -89,7 +92,7 @@ test.each(['before create', 'after create', 'before confirm'] as const)(
   },
 )
 
-describe('while a saved card is being tried', () => {
+describe('while a charge of a saved card is in progress', () => {
   /** The job's first confirms are lost, so it pays a few seconds from now. */
   async function startJob(shop: Shop): Promise<{ readonly done: Promise<unknown> }> {
     const paymentMethod = saveCard(shop, VISA)
@@ -102,18 +105,21 @@ describe('while a saved card is being tried', () => {
   test.each([
     ['a new order', false],
     ['an order that was declined before', true],
-  ])('the page of %s is not told "declined" before that card pays', async (_, wasDeclined) => {
-    const shop = openCustomerShop()
-    if (wasDeclined) await postCharge(shop, DECLINED)
-    const job = await startJob(shop)
-    const answer = await postCharge(shop, DECLINED)
-    await settled(job.done)
-    await runCron(shop)
-    const isNo = !['checking', 'succeeded'].includes(answer)
-    expect(isNo && shop.stripe.ledger.charges.length > 0, `charged after "${answer}"`).toBe(false)
-  })
+  ])(
+    'does not report "declined" to the browser for %s while the saved card may still succeed',
+    async (_, wasDeclined) => {
+      const shop = openCustomerShop()
+      if (wasDeclined) await postCharge(shop, DECLINED)
+      const job = await startJob(shop)
+      const answer = await postCharge(shop, DECLINED)
+      await settled(job.done)
+      await runCron(shop)
+      const isNo = !['checking', 'succeeded'].includes(answer)
+      expect(isNo && shop.stripe.ledger.charges.length > 0, `charged after "${answer}"`).toBe(false)
+    },
+  )
 
-  test("a poll says checking, also after another caller's card was declined", async () => {
+  test('a status poll returns "checking" even after another caller\'s card was declined', async () => {
     const shop = openCustomerShop()
     await postCharge(shop, DECLINED)
     const job = await startJob(shop)
@@ -123,7 +129,7 @@ describe('while a saved card is being tried', () => {
     await settled(Promise.all([job.done, page]))
   })
 
-  test('a poll says checking while Stripe works on the confirm', async () => {
+  test('a status poll returns "checking" while Stripe processes the confirm request', async () => {
     const shop = openCustomerShop()
     await postCharge(shop, DECLINED)
     shop.stripe.faults.add(delay(5000, { kind: 'confirm' }))

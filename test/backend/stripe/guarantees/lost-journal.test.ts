@@ -103,7 +103,7 @@ describe.each(Object.entries(LOSSES))('after %s', (_, lose) => {
     })
   })
 
-  test('a job does not charge a paid order', async () => {
+  test('a background job does not charge a paid order again', async () => {
     const shop = openOldShop()
     await lose(shop, VISA)
     expect(await runJob(shop, saveCard(shop, VISA))).toMatchObject({ status: 'paid' })
@@ -114,7 +114,7 @@ describe.each(Object.entries(LOSSES))('after %s', (_, lose) => {
     ['a rate limit', stripeError(429, { code: 'rate_limit' })],
     ['an expired secret key', expiredKey()],
     ['a 500 for each search', savedFailure(500, { kind: 'search' })],
-  ])('a first try that fails with %s does not let later tries skip the search', async (_name, fault) => {
+  ])('still searches Stripe for an earlier payment after the first attempt fails with %s', async (_name, fault) => {
     for (const [waitMs, amount] of [
       [2 * HOUR_MS, 5000],
       [0, 4500],
@@ -132,7 +132,7 @@ describe.each(Object.entries(LOSSES))('after %s', (_, lose) => {
     }
   })
 
-  test('find and the page say that the order is paid', async () => {
+  test('find() and the status route report the order as paid', async () => {
     for (const ask of [getState, async (shop: Shop) => (await settled(shop.payments.find(ID)))?.status]) {
       const shop = openOldShop()
       await lose(shop, VISA)
@@ -149,13 +149,13 @@ describe.each(Object.entries(LOSSES))('after %s', (_, lose) => {
     expect(shop.stripe.ledger.refunds).toHaveLength(1)
   })
 
-  test('cancel says that it is too late for a paid order', async () => {
+  test('cancel() returns "paid" for a paid order', async () => {
     const shop = openOldShop()
     await lose(shop, VISA)
     expect(await settled(shop.payments.cancel(ID))).toBe('paid')
   })
 
-  test('cancel says processing during a debit, whose payment then reaches onPaid', async () => {
+  test('cancel() returns "processing" during a bank debit, and onPaid runs when the debit succeeds', async () => {
     const shop = openOldShop()
     const journal = await lose(shop, DEBIT)
     expect(await settled(shop.payments.cancel(ID))).toBe('processing')
@@ -164,7 +164,7 @@ describe.each(Object.entries(LOSSES))('after %s', (_, lose) => {
     expect(shop.told).toEqual([ID])
   })
 
-  test('cancel ends an open 3-D Secure', async () => {
+  test('cancel() voids an open 3-D Secure challenge', async () => {
     const shop = openOldShop()
     await lose(shop, THREE_D_SECURE)
     expect(await settled(shop.payments.cancel(ID))).toBe('canceled')
@@ -172,7 +172,7 @@ describe.each(Object.entries(LOSSES))('after %s', (_, lose) => {
     expect(shop.stripe.ledger.charges).toEqual([])
   })
 
-  test('the webhook of a payment reaches onPaid', async () => {
+  test('a payment_intent.succeeded webhook triggers onPaid', async () => {
     const shop = openOldShop()
     await lose(shop, DEBIT)
     shop.stripe.settle(lastIntent(shop), 'succeeded')
@@ -181,7 +181,7 @@ describe.each(Object.entries(LOSSES))('after %s', (_, lose) => {
   })
 })
 
-test("a late webhook of the canceled first intent does not hide the second intent's payment", async () => {
+test('a late webhook for a canceled PaymentIntent does not hide the payment of its replacement', async () => {
   const shop = openOldShop()
   await LOSSES['a lost journal whose order had a second intent']?.(shop, VISA)
   await sendWebhook(shop, 'payment_intent.canceled')
@@ -189,7 +189,7 @@ test("a late webhook of the canceled first intent does not hide the second inten
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test('an order that its twelfth intent paid is not charged again', async () => {
+test('does not charge an order again that was paid by its twelfth PaymentIntent', async () => {
   const shop = openOldShop()
   shop.orders.set(ID, { ...chairs, createdAt: new Date(), maxIntents: 20 })
   for (let amount = 5011; amount > 5000; amount -= 1) {
@@ -203,7 +203,7 @@ test('an order that its twelfth intent paid is not charged again', async () => {
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test("resume() does not charge a backup's unfinished try of an order that was paid since", async () => {
+test('resume() does not charge again when a restored backup shows a paid order as unfinished', async () => {
   const shop = openOldShop()
   await runDyingJob(shop, saveCard(shop, VISA), 'before create')
   const backup = await backUp(shop.journal)
@@ -214,7 +214,7 @@ test("resume() does not charge a backup's unfinished try of an order that was pa
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test('every intent of a new order carries its scope and ID, also after a declined saved card', async () => {
+test("puts the scope and order ID in every PaymentIntent's metadata, even after a decline", async () => {
   const shop = openOldShop()
   await runJob(shop, saveCard(shop, DECLINED))
   setPrice(shop, 4500)
@@ -223,19 +223,22 @@ test('every intent of a new order carries its scope and ID, also after a decline
   expect(listIntents(shop).map((id) => shop.stripe.intent(id).metadata)).toEqual([named, named])
 })
 
-test.each(['the "big" one', 'C:\\orders\\7', 'this or that', "Ann's and Bob's"])('finds the order %s', async (id) => {
-  const shop = openOldShop()
-  shop.orders.set(id, chairs)
-  await postCharge(shop, VISA, id)
-  await pass(3 * DAY_MS)
-  deployOn(shop, forgetfulJournal())
-  expect(await settled(shop.payments.find(id))).toMatchObject({ status: 'paid' })
-  const searches = shop.stripe.ledger.requests.filter(({ kind }) => kind === 'search')
-  expect(new Set(searches.map(({ sent }) => sent?.status))).toEqual(new Set([200]))
-})
+test.each(['the "big" one', 'C:\\orders\\7', 'this or that', "Ann's and Bob's"])(
+  'finds the order ID %s with Stripe search after the journal is lost',
+  async (id) => {
+    const shop = openOldShop()
+    shop.orders.set(id, chairs)
+    await postCharge(shop, VISA, id)
+    await pass(3 * DAY_MS)
+    deployOn(shop, forgetfulJournal())
+    expect(await settled(shop.payments.find(id))).toMatchObject({ status: 'paid' })
+    const searches = shop.stripe.ledger.requests.filter(({ kind }) => kind === 'search')
+    expect(new Set(searches.map(({ sent }) => sent?.status))).toEqual(new Set([200]))
+  },
+)
 
 test.each(['find', 'cancel'] as const)(
-  '%s looks for a lost order at the connected account that it is given',
+  '%s() searches the given connected account for an order missing from the journal',
   async (method) => {
     const shop = openOldShop()
     shop.orders.set(ID, { ...chairs, account: 'acct_1', createdAt: new Date() })
@@ -245,7 +248,7 @@ test.each(['find', 'cancel'] as const)(
   },
 )
 
-test('an order that was paid twice runs onPaid once, and onError names the second payment', async () => {
+test('runs onPaid once for an order paid twice, and reports the second payment to onError', async () => {
   const shop = openOldShop()
   // Without `createdAt`, nothing shows that this old journal has lost the debit.
   shop.orders.set(ID, chairs)
@@ -259,7 +262,7 @@ test('an order that was paid twice runs onPaid once, and onError names the secon
   expect([shop.told, shop.errors.map(String)]).toEqual([[ID], [expect.stringContaining(debit)]])
 })
 
-describe('a search without a well-formed list', () => {
+describe('a malformed search response from Stripe', () => {
   const isListing = ({ kind }: { readonly kind?: string }): boolean => kind === 'search' || kind === 'list'
   const RESPONSES = [
     ['a 404 page', status(404, { when: isListing })],
@@ -278,7 +281,7 @@ describe('a search without a well-formed list', () => {
       'an empty page that has more',
       status(200, { when: isListing, body: { object: 'list', data: [], has_more: true } }),
     ],
-  ])('is not "nothing found" with a live key: %s', async (_, fault) => {
+  ])('does not treat the response as "no earlier payment" with a live key: %s', async (_, fault) => {
     for (const secretKey of ['sk_live_1', 'rk_live_1']) {
       const shop = openOldShop()
       await postCharge(shop, VISA)
@@ -291,8 +294,11 @@ describe('a search without a well-formed list', () => {
     }
   })
 
-  test.each(RESPONSES)("lets a user's own fake work with a test key: %s", async (_, fault) => {
-    const shop = openShop({ stripe: { faults: [fault] } })
-    expect(await postCharge(shop, VISA)).toBe('succeeded')
-  })
+  test.each(RESPONSES)(
+    'tolerates the response with a test key, so that custom Stripe mocks work: %s',
+    async (_, fault) => {
+      const shop = openShop({ stripe: { faults: [fault] } })
+      expect(await postCharge(shop, VISA)).toBe('succeeded')
+    },
+  )
 })

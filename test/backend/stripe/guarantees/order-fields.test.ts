@@ -20,7 +20,7 @@ import {
 
 virtualTime()
 
-describe("a database row's own createdAt", () => {
+describe("an order's createdAt from a database row", () => {
   function openWithRow(createdAt: unknown): Shop {
     const shop = openShop({ journal: createJournal(90 * DAY_MS) })
     for (const id of [ID, 'order-992']) shop.orders.set(id, { ...chairs, createdAt } as Order)
@@ -34,13 +34,13 @@ describe("a database row's own createdAt", () => {
     ['Unix seconds', (date) => Math.floor(date.getTime() / 1000)],
     ['Unix milliseconds', (date) => date.getTime()],
   ])('as %s', (_, format) => {
-    test("is read: today's order is paid without a search or a warning", async () => {
+    test('uses createdAt to charge a new order without a Stripe search or a warning', async () => {
       const shop = openWithRow(format(new Date(Date.now() - 5000)))
       expect(await postCharge(shop, VISA)).toBe('succeeded')
       expect([countRequests(shop, 'search'), shop.errors]).toEqual([0, []])
     })
 
-    test('is read: an old order is not charged again after a restore', async () => {
+    test('uses createdAt to avoid charging an old order again after a database restore', async () => {
       const shop = openWithRow(format(new Date()))
       expect(await postCharge(shop, VISA)).toBe('succeeded')
       await pass(3 * DAY_MS)
@@ -57,7 +57,7 @@ describe("a database row's own createdAt", () => {
     ['an invalid Date', new Date(Number.NaN)],
     ['an object', { seconds: 1_796_061_600 }],
     ['a small number', 7],
-  ])('as %s is ignored with one warning', async (_, createdAt) => {
+  ])('ignores createdAt with one warning if it is %s', async (_, createdAt) => {
     const shop = openWithRow(createdAt)
     expect(await postCharge(shop, VISA, 'order-992')).toBe('succeeded')
     expect(await runJob(shop, saveCard(shop, VISA))).toMatchObject({ status: 'paid' })
@@ -80,7 +80,7 @@ describe('metadata', () => {
     [47, ['billonce_key', 'billonce_order', 'billonce_scope']],
     [48, ['billonce_key']],
     [49, ['billonce_key']],
-  ])('with %i keys leaves room for %j in each intent', async (keys, own) => {
+  ])('with %i metadata keys of the shop, adds %j to each PaymentIntent', async (keys, own) => {
     const shop = openShop()
     shop.orders.set(ID, createOrder(keys, 6000))
     expect(await postCharge(shop, DECLINED)).toBe('generic_decline')
@@ -92,7 +92,7 @@ describe('metadata', () => {
     )
   })
 
-  test('with 49 keys does not let a lost journal charge twice', async () => {
+  test('does not charge twice after a lost journal when the order has 49 metadata keys', async () => {
     const shop = openShop()
     shop.orders.set(ID, createOrder(49))
     expect(await postCharge(shop, VISA)).toBe('succeeded')
@@ -102,14 +102,14 @@ describe('metadata', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('with 50 keys is refused, because billonce_key has no room', async () => {
+  test('rejects an order with 50 metadata keys, because billonce_key would not fit', async () => {
     const shop = openShop()
     shop.orders.set(ID, createOrder(50))
     expect(await postCharge(shop, VISA)).toBe('not-possible')
     expect([shop.stripe.ledger.charges, shop.errors.length]).toEqual([[], 1])
   })
 
-  test('stays without scope and order in later intents of an order that began without them', async () => {
+  test("omits billonce_scope and billonce_order if the order's first PaymentIntent had no room for them", async () => {
     const shop = openShop()
     shop.orders.set(ID, createOrder(48, 6000))
     await postCharge(shop, DECLINED)

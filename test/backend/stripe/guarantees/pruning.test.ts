@@ -51,7 +51,7 @@ test.each<[string, (shop: Shop) => Promise<unknown>, string]>([
     },
     'canceled',
   ],
-])('an order %s keeps its state', async (_, prepare, nextTry) => {
+])('prune() preserves the status of an order %s', async (_, prepare, nextTry) => {
   const shop = openShop()
   shop.orders.set(ID, { ...chairs, createdAt: new Date() })
   await prepare(shop)

@@ -9,7 +9,7 @@ virtualTime()
 
 const job = { ...chairs, paymentMethod: 'pm_card_visa' }
 
-test('does not charge again after a lost journal and the webhook of an intent that a 500 left behind', async () => {
+test('does not charge again when the journal is lost and a webhook names an orphaned PaymentIntent', async () => {
   const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'create', times: 1, afterEffect: true })] } })
   expect(await settled(shop.payments.charge('order-991', job))).toMatchObject({ status: 'paid' })
   await pass(600_000)
@@ -35,7 +35,7 @@ test('charges an order once its inaccessible connected account has been correcte
 test.each([
   ['sk_test_1', 'paid'],
   ['sk_live_1', 'checking'],
-])('with %s, a server that responds to every list with 400 gives %s', async (secretKey, status) => {
+])('with the key %s, a 400 for every list request makes charge() return %s', async (secretKey, status) => {
   const shop = openShop()
   const fetch = (async (url: string, init: RequestInit) =>
     url.includes('?')
@@ -57,7 +57,7 @@ test('does not report a replayed decline for an order that was paid after the ba
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test("does not charge a saved card that 0.1.0 declined days ago because of a page's later lease", async () => {
+test('does not charge a saved card that was declined under version 0.1.0 when a page leases the order', async () => {
   const shop = openShop()
   let decline: object | undefined = { code: 'card_declined', message: 'No.' }
   const card = {
@@ -80,7 +80,7 @@ test("does not charge a saved card that 0.1.0 declined days ago because of a pag
   expect(shop.stripe.ledger.charges).toEqual([])
 })
 
-test('does not repeat a list that took longer than a call may wait', async () => {
+test("does not restart a PaymentIntent listing that outlasted the call's timeout", async () => {
   const shop = openShop({ stripe: { hasSearch: false } })
   let pages = 0
   const fetch = (async (url: string, init: RequestInit) => {

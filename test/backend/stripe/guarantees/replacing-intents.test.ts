@@ -27,26 +27,32 @@ describe.each([
   ['a setup_future_usage of none', { payment_method_options: { card: { setup_future_usage: 'none' } } }],
   ['setup_future_usage in its description', { description: 'About setup_future_usage' }],
 ])('an order with %s', (_, stripe) => {
-  test.each([0, 1])('is paid by a saved card with one new intent after %i declines in the page', async (declines) => {
-    const shop = openShop()
-    shop.orders.set(ID, { ...chairs, customer: 'cus_1', stripe })
-    if (declines > 0) await postCharge(shop, DECLINED)
-    expect(await runJob(shop, saveCard(shop, VISA))).toMatchObject({ status: 'paid' })
-    expect(listIntents(shop).length).toBeLessThanOrEqual(declines + 1)
-  })
+  test.each([0, 1])(
+    'charges a saved card with at most one new PaymentIntent after %i declines in the browser',
+    async (declines) => {
+      const shop = openShop()
+      shop.orders.set(ID, { ...chairs, customer: 'cus_1', stripe })
+      if (declines > 0) await postCharge(shop, DECLINED)
+      expect(await runJob(shop, saveCard(shop, VISA))).toMatchObject({ status: 'paid' })
+      expect(listIntents(shop).length).toBeLessThanOrEqual(declines + 1)
+    },
+  )
 })
 
-test.each(['job', 'page'])('a %s whose confirms all get a 500 replaces one intent at most', async (caller) => {
-  const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'confirm' })] } })
-  const answer = caller === 'job' ? (await runJob(shop, saveCard(shop, VISA))).status : await postCharge(shop, VISA)
-  expect(answer).toBe('checking')
-  expect(listIntents(shop).length).toBeLessThanOrEqual(2)
-})
+test.each(['job', 'page'])(
+  'a %s replaces at most one PaymentIntent when every confirm request gets a 500',
+  async (caller) => {
+    const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'confirm' })] } })
+    const answer = caller === 'job' ? (await runJob(shop, saveCard(shop, VISA))).status : await postCharge(shop, VISA)
+    expect(answer).toBe('checking')
+    expect(listIntents(shop).length).toBeLessThanOrEqual(2)
+  },
+)
 
 describe.each([
   ['oxxo', 'mxn'],
   ['boleto', 'brl'],
-] as const)('while a voucher of %s is out', (type, currency) => {
+] as const)('while a voucher (%s) is awaiting payment', (type, currency) => {
   async function openWithVoucher(): Promise<Shop> {
     const shop = openShop()
     shop.orders.set(ID, { amount: 5000, currency })
@@ -54,7 +60,7 @@ describe.each([
     return shop
   }
 
-  test('cancel says processing after one request, and the payment reaches onPaid', async () => {
+  test('cancel() returns "processing" without retrying, and a later payment triggers onPaid', async () => {
     const shop = await openWithVoucher()
     expect(await settled(shop.payments.cancel(ID))).toBe('processing')
     expect(countRequests(shop, 'cancel')).toBeLessThanOrEqual(1)
@@ -63,14 +69,14 @@ describe.each([
     expect([shop.told, shop.errors]).toEqual([[ID], []])
   })
 
-  test('cancel works once it has expired', async () => {
+  test('cancel() succeeds once the voucher has expired', async () => {
     const shop = await openWithVoucher()
     expect(await settled(shop.payments.cancel(ID))).toBe('processing')
     shop.stripe.answerCheck(lastIntent(shop), 'no')
     expect(await settled(shop.payments.cancel(ID))).toBe('canceled')
   })
 
-  test.each([5000, 4500])('a card for %i is neither charged nor told "no"', async (amount) => {
+  test.each([5000, 4500])('a card payment of %i is neither charged nor reported as failed', async (amount) => {
     const shop = await openWithVoucher()
     shop.orders.set(ID, { amount, currency })
     expect(['processing', 'requires_action']).toContain(await postCharge(shop, VISA))

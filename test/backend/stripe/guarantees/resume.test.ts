@@ -62,16 +62,19 @@ const UNFINISHED: Record<string, (shop: Shop) => Promise<() => unknown>> = {
   },
 }
 
-test.each(Object.entries(UNFINISHED))('finishes an order that %s and is younger than a minute', async (_, begin) => {
-  const shop = openShop()
-  const finish = await begin(shop)
-  finish()
-  await resume(shop)
-  expect(shop.told).toEqual([ID])
-})
+test.each(Object.entries(UNFINISHED))(
+  'resume() finishes an order that %s and is less than a minute old',
+  async (_, begin) => {
+    const shop = openShop()
+    const finish = await begin(shop)
+    finish()
+    await resume(shop)
+    expect(shop.told).toEqual([ID])
+  },
+)
 
 test.each(Object.entries(UNFINISHED))(
-  'finishes an old order that %s in one run, among 120 declined ones',
+  'one resume() run finishes an old order that %s, among 120 declined orders',
   async (_, begin) => {
     const shop = openShop()
     await addOldDeclines(shop, 60)
@@ -85,7 +88,7 @@ test.each(Object.entries(UNFINISHED))(
   },
 )
 
-test('finishes a new 3-D Secure of an order that was declined weeks ago', async () => {
+test('resume() detects a new 3-D Secure payment of an order that was declined weeks ago', async () => {
   const shop = openShop()
   await postCharge(shop, DECLINED)
   const intent = lastIntent(shop)
@@ -96,7 +99,7 @@ test('finishes a new 3-D Secure of an order that was declined weeks ago', async 
   expect(shop.told).toEqual([ID])
 })
 
-test('shares 50 requests a run among old declined orders, and gets to each of them', async () => {
+test('resume() checks at most 50 old declined orders per run, and eventually checks them all', async () => {
   const shop = openShop()
   await addOldDeclines(shop, 120)
   const fetched = new Set<string>()
@@ -109,7 +112,7 @@ test('shares 50 requests a run among old declined orders, and gets to each of th
   expect(fetched.size).toBe(120)
 })
 
-test('start() sends 50 requests at most when it begins with old declined orders', async () => {
+test('start() sends at most 50 requests for old declined orders at startup', async () => {
   const shop = openShop()
   await addOldDeclines(shop, 120)
   const before = shop.stripe.ledger.requests.length
@@ -119,8 +122,12 @@ test('start() sends 50 requests at most when it begins with old declined orders'
   await shop.payments.close()
 })
 
-test('sends 50 requests at most for 10,000 old declined orders', { tags: ['long'], timeout: 600_000 }, async () => {
-  const shop = openShop()
-  await addOldDeclines(shop, 10_000)
-  expect((await resume(shop)).length).toBeLessThanOrEqual(50)
-})
+test(
+  'resume() sends at most 50 requests for 10,000 old declined orders',
+  { tags: ['long'], timeout: 600_000 },
+  async () => {
+    const shop = openShop()
+    await addOldDeclines(shop, 10_000)
+    expect((await resume(shop)).length).toBeLessThanOrEqual(50)
+  },
+)

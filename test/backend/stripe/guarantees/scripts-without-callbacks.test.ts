@@ -29,7 +29,7 @@ test.each<[string, (script: StripePayments, shop: Shop) => Promise<unknown>]>([
   ['refund', async (script) => await settled(script.refund(ID, { id: 'return-7', amount: 500 }))],
   ['charge', async (script, shop) => await runJob(shop, saveCard(shop, VISA), script)],
   ['a webhook', async (script, shop) => await sendWebhook(shop, 'payment_intent.succeeded', script)],
-])('onPaid runs once after a script learned of the payment through %s', async (_, run) => {
+])('runs onPaid once after a script without callbacks saw the payment through %s', async (_, run) => {
   const shop = openShop()
   await postCharge(shop, THREE_D_SECURE)
   await pass(2 * MINUTE_MS)
@@ -41,7 +41,7 @@ test.each<[string, (script: StripePayments, shop: Shop) => Promise<unknown>]>([
   expect(shop.told).toEqual([ID])
 })
 
-test('onPaid runs for an order that only a worker without callbacks has touched', async () => {
+test('runs onPaid for an order that was charged by a worker without callbacks', async () => {
   const shop = openShop()
   await settled(shop.payments.resume())
   expect(await runJob(shop, saveCard(shop, VISA), shop.newBackend(NO_CALLBACKS))).toMatchObject({ status: 'paid' })
@@ -61,7 +61,7 @@ test.each([
   expect(shop.failed).toHaveLength(1)
 })
 
-test('onRefundFailed runs once after a script saw the refund fail', async () => {
+test('runs onRefundFailed once after a script without callbacks saw the refund fail', async () => {
   const failed: string[] = []
   const shop = openShop({
     stripe: { refundStatus: 'pending' },
@@ -76,7 +76,7 @@ test('onRefundFailed runs once after a script saw the refund fail', async () => 
   expect(failed).toEqual(['return-7'])
 })
 
-test('a shop without callbacks finishes its orders, also beside a scope that has them', async () => {
+test('completes orders in a scope without callbacks, even if another scope has callbacks', async () => {
   const shop = openShop({ backend: NO_CALLBACKS })
   const other = shop.newBackend({ scope: 'other/test', onPaid: () => {} })
   await settled(other.charge('order-1', { ...chairs, paymentMethod: VISA }))

@@ -30,7 +30,7 @@ describe.each([
   ['lost requests', loseRequest({ kind: 'refund' })],
   ["a gateway's 502", status(502, { kind: 'refund' })],
   ['a 500', savedFailure(500, { kind: 'refund' })],
-])('a refund that got only %s', (_, fault) => {
+])('a refund whose attempts all ended with %s', (_, fault) => {
   async function openWithUnansweredRefund(): Promise<Shop> {
     const shop = await openPaidShop()
     shop.stripe.faults.add(fault)
@@ -40,7 +40,7 @@ describe.each([
   }
 
   test.each([23 * HOUR_MS + 1000, 2 * DAY_MS])(
-    'is not sent again after %i ms, and onError asks for a person',
+    'does not resend the refund after %i ms, and asks for manual review through onError',
     async (ms) => {
       const shop = await openWithUnansweredRefund()
       const sent = countRequests(shop, 'refund')
@@ -52,7 +52,7 @@ describe.each([
     },
   )
 
-  test("is not sent again beside support's refund of the same sum in the Dashboard", async () => {
+  test('does not resend the refund after support refunds the same amount in the Dashboard', async () => {
     const shop = await openWithUnansweredRefund()
     await pass(25 * HOUR_MS)
     shop.stripe.refund(lastIntent(shop), 500)
@@ -60,7 +60,7 @@ describe.each([
     expect(shop.stripe.ledger.refunds).toHaveLength(1)
   })
 
-  test('is found in the list when Stripe makes it two days later', async () => {
+  test("finds the refund in Stripe's list if Stripe creates it days later", async () => {
     const shop = await openWithUnansweredRefund()
     await pass(25 * HOUR_MS)
     await runCron(shop)
@@ -70,7 +70,7 @@ describe.each([
   })
 })
 
-test('the 23 hours count from the first attempt, not from the last', async () => {
+test("counts a refund's 23-hour retry window from the first attempt, not the last", async () => {
   const shop = await openPaidShop()
   shop.stripe.faults.add(loseRequest({ kind: 'refund' }))
   await refund(shop)
@@ -82,7 +82,7 @@ test('the 23 hours count from the first attempt, not from the last', async () =>
   expect(shop.stripe.ledger.refunds).toEqual([])
 })
 
-test('a lost refund is sent again within 23 hours', async () => {
+test('resends a lost refund request within 23 hours', async () => {
   const shop = await openPaidShop()
   shop.stripe.faults.add(loseRequest({ kind: 'refund' }))
   await refund(shop)
@@ -110,27 +110,30 @@ test.each([
   ['a 500', savedFailure(500, { kind: 'refund', times: 1 }), 3000],
   ["a gateway's 502", status(502, { kind: 'refund', times: 1 }), undefined],
   ['no response', loseRequest({ kind: 'refund', times: 1 }), undefined],
-])('a refund that got %s and appears between the list and the retry is not refused (%#)', async (_, fault, amount) => {
-  const shop = await openPaidShop()
-  shop.stripe.faults.add(fault)
-  let lists = 0
-  const fetch: typeof globalThis.fetch = async (input, init) => {
-    const request = new Request(input, init)
-    const response = await shop.stripe.fetch(request)
-    if (request.method === 'GET' && request.url.includes('/v1/refunds?') && ++lists === 2) {
-      await completeFirstRequest(shop)
-      // Without the key, Stripe rejects the retry because too little of the charge is left.
-      shop.stripe.forgetKeys()
+])(
+  'does not report failure for a refund that got %s and appears just before the retry (%#)',
+  async (_, fault, amount) => {
+    const shop = await openPaidShop()
+    shop.stripe.faults.add(fault)
+    let lists = 0
+    const fetch: typeof globalThis.fetch = async (input, init) => {
+      const request = new Request(input, init)
+      const response = await shop.stripe.fetch(request)
+      if (request.method === 'GET' && request.url.includes('/v1/refunds?') && ++lists === 2) {
+        await completeFirstRequest(shop)
+        // Without the key, Stripe rejects the retry because too little of the charge is left.
+        shop.stripe.forgetKeys()
+      }
+      return response
     }
-    return response
-  }
-  const payments = shop.newBackend({ fetch })
-  const first = await settled(payments.refund(ID, { id: 'return-7', amount }))
-  expect(shop.stripe.ledger.requests.findLast(({ kind }) => kind === 'refund')?.sent?.status).toBe(400)
-  expect(['refunded', 'checking']).toContain(first.status)
-  expect(await settled(payments.refund(ID, { id: 'return-7', amount }))).toMatchObject({ status: 'refunded' })
-  expect(shop.stripe.ledger.refunds).toHaveLength(1)
-})
+    const payments = shop.newBackend({ fetch })
+    const first = await settled(payments.refund(ID, { id: 'return-7', amount }))
+    expect(shop.stripe.ledger.requests.findLast(({ kind }) => kind === 'refund')?.sent?.status).toBe(400)
+    expect(['refunded', 'checking']).toContain(first.status)
+    expect(await settled(payments.refund(ID, { id: 'return-7', amount }))).toMatchObject({ status: 'refunded' })
+    expect(shop.stripe.ledger.refunds).toHaveLength(1)
+  },
+)
 
 test('a refund ID with a zero-width space is refunded once', async () => {
   const shop = await openPaidShop()

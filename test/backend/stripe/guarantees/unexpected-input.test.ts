@@ -8,7 +8,7 @@ import { countRequests, ID, postCharge, runCron, runJob, saveCard, VISA } from '
 virtualTime()
 
 test.each(['create', 'confirm'])(
-  "a proxy's 400 to a %s is not retried in the call, and is no decline",
+  'returns "checking" without retrying when a proxy responds to the %s request with 400',
   async (kind) => {
     const shop = openShop({ stripe: { faults: [status(400, { kind })] } })
     expect(await runJob(shop, saveCard(shop, VISA))).toMatchObject({ status: 'checking' })
@@ -19,14 +19,14 @@ test.each(['create', 'confirm'])(
   },
 )
 
-test("a proxy's 400 to a refund is not retried in the call, and is no refusal", async () => {
+test('returns "checking" without retrying when a proxy responds to a refund with 400', async () => {
   const shop = openShop({ stripe: { faults: [status(400, { kind: 'refund' })] } })
   await postCharge(shop, VISA)
   expect(await settled(shop.payments.refund(ID, { id: 'return-7' }))).toEqual({ status: 'checking' })
   expect(countRequests(shop, 'refund')).toBe(1)
 })
 
-test("a page's connection test, a HEAD on the base URL, is not reported to onError", async () => {
+test("does not report the browser's HEAD connectivity check to onError", async () => {
   const shop = openShop()
   expect((await shop.ask('', { method: 'HEAD' })).status).toBe(404)
   expect(shop.errors).toEqual([])

@@ -12,7 +12,7 @@ virtualTime()
 
 const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(1500))
 
-test(`the invariants of an order hold in ${HISTORIES} histories`, { timeout: 120_000 + HISTORIES * 500 }, async () => {
+test(`the order invariants hold in ${HISTORIES} random scenarios`, { timeout: 120_000 + HISTORIES * 500 }, async () => {
   const histories = Array.from({ length: HISTORIES }, (_, index) => createHistory(SEED + index))
   const report = await simulate(histories, { current: stripePayments })
   expect(report === '', report).toBe(true)

@@ -65,11 +65,11 @@ async function runInBackground(payments: StripePayments): Promise<void> {
   await payments.close()
 }
 
-describe.each(COMMITS)('%s', (commit) => {
+describe.each(COMMITS)('the earlier release %s, sharing a journal with the current version', (commit) => {
   test.each([
     ['an expired secret key', expiredKey()],
     ['a rejected account', stripeError(400, { code: 'testmode_charges_only' }, { kind: 'confirm' })],
-  ])('does not charge a card that the current version refused for %s', async (_, fault) => {
+  ])('the old release does not charge a card after the current version failed for %s', async (_, fault) => {
     const shop = openShop({ stripe: { faults: [fault] } })
     expect(await runJob(shop, saveCard(shop, VISA))).toMatchObject({ status: 'refused' })
     shop.stripe.faults.clear()
@@ -77,7 +77,7 @@ describe.each(COMMITS)('%s', (commit) => {
     expect(shop.stripe.ledger.charges).toEqual([])
   })
 
-  test('finds nothing to do after the current version has finished an order', async () => {
+  test('the old release sends nothing for an order that the current version has finished', async () => {
     const shop = openShop()
     await postCharge(shop, VISA)
     const sent = shop.stripe.ledger.requests.length
@@ -85,15 +85,18 @@ describe.each(COMMITS)('%s', (commit) => {
     expect([shop.stripe.ledger.requests.length, shop.told, shop.errors]).toEqual([sent, [ID], []])
   })
 
-  test.each(['create', 'confirm'])('leaves a try with a lost %s that the current version finishes', async (kind) => {
-    const shop = openShop({ stripe: { faults: [loseRequest({ kind })] } })
-    expect(await runJob(shop, saveCard(shop, VISA), openRelease(commit, shop))).toMatchObject({ status: 'checking' })
-    shop.stripe.faults.clear()
-    await runCron(shop)
-    expect([shop.stripe.ledger.charges.length, shop.told, shop.failed]).toEqual([1, [ID], []])
-  })
+  test.each(['create', 'confirm'])(
+    'the current version finishes a payment whose %s request the old release lost',
+    async (kind) => {
+      const shop = openShop({ stripe: { faults: [loseRequest({ kind })] } })
+      expect(await runJob(shop, saveCard(shop, VISA), openRelease(commit, shop))).toMatchObject({ status: 'checking' })
+      shop.stripe.faults.clear()
+      await runCron(shop)
+      expect([shop.stripe.ledger.charges.length, shop.told, shop.failed]).toEqual([1, [ID], []])
+    },
+  )
 
-  test('leaves a decline that the current version neither retries nor reports', async () => {
+  test('the current version neither retries nor reports a decline from the old release', async () => {
     const shop = openShop()
     expect(await runJob(shop, saveCard(shop, DECLINED), openRelease(commit, shop))).toMatchObject({
       status: 'declined',
@@ -134,7 +137,7 @@ describe.each(COMMITS)('%s', (commit) => {
       },
     ],
     ['that is paid', async (shop) => [shop.pay(await shop.open()), await shop.find()]],
-  ])('takes no second payment and loses no onPaid for a session %s', async (_, prepare) => {
+  ])('the old release neither charges twice nor loses onPaid for a Checkout Session %s', async (_, prepare) => {
     const shop = new HostedShop()
     await prepare(shop)
     const release = openRelease(commit, shop.shop)
@@ -151,7 +154,7 @@ describe.each(COMMITS)('%s', (commit) => {
     expect([shop.paid.length, shop.shop.told.length]).toEqual(isSessionPaid ? [1, 0] : [0, 1])
   })
 
-  test('does not close an order whose session is open', async () => {
+  test('the old release cannot cancel an order whose Checkout Session is open', async () => {
     const shop = new HostedShop()
     const url = await shop.open()
     await expect(settled(openRelease(commit, shop.shop).cancel(ID))).rejects.toBeInstanceOf(Error)
@@ -159,7 +162,7 @@ describe.each(COMMITS)('%s', (commit) => {
   })
 })
 
-test('an unanswered refund of 532e8e5 is not sent again after 23 hours', async () => {
+test('does not resend an unanswered refund from the earlier release 532e8e5 after 23 hours', async () => {
   const shop = openShop({ stripe: { faults: [loseRequest({ kind: 'refund' })] } })
   const refund = { id: 'return-7', amount: 500 }
   await postCharge(shop, VISA)
@@ -171,7 +174,7 @@ test('an unanswered refund of 532e8e5 is not sent again after 23 hours', async (
   expect(shop.stripe.ledger.refunds).toEqual([])
 })
 
-test('532e8e5 refunds an order that a session has paid', async () => {
+test('the earlier release 532e8e5 can refund an order paid through Checkout', async () => {
   const shop = new HostedShop()
   shop.pay(await shop.open())
   await shop.find()
@@ -183,7 +186,7 @@ test.for([
   ['cards', createHistory, HISTORIES],
   ['sessions and cards', createCheckoutHistory, Math.ceil(HISTORIES / 4)],
 ] as const)(
-  'an order is charged once and reaches onPaid in histories of a mixed fleet with %s',
+  'charges once and runs onPaid in random scenarios that mix old and new releases, with %s',
   { timeout: 120_000 + HISTORIES * 500 },
   async ([, create, length]) => {
     // The releases have known faults with these steps, and with the invariants that are left out below.

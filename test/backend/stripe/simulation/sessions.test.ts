@@ -10,7 +10,7 @@ virtualTime()
 const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(500))
 
 test(
-  `the invariants hold in ${HISTORIES} histories with sessions`,
+  `the order invariants hold in ${HISTORIES} random scenarios with Checkout Sessions`,
   { timeout: 120_000 + HISTORIES * 500 },
   async () => {
     const histories = Array.from({ length: HISTORIES }, (_, index) => createCheckoutHistory(SEED + index))
