@@ -164,21 +164,24 @@ const FAULTS: readonly (readonly [name: string, alert: unknown, cause: (world: W
   ],
 ]
 
-test.each(FAULTS)('alerts, also after prune, until it is acknowledged: %s', async (_name, expected, cause) => {
-  const world = setUp()
-  await cause(world)
-  expect(await summarize(world)).toEqual([expected])
-  await settled(prune(world.another(), { finalMs: 0, namesMs: { usage: 0, charge: 0 } }))
-  expect(await summarize(world)).toEqual([expected])
+test.each(FAULTS)(
+  'raises an alert that survives prune() until it is acknowledged: %s',
+  async (_name, expected, cause) => {
+    const world = setUp()
+    await cause(world)
+    expect(await summarize(world)).toEqual([expected])
+    await settled(prune(world.another(), { finalMs: 0, namesMs: { usage: 0, charge: 0 } }))
+    expect(await summarize(world)).toEqual([expected])
 
-  const [alert] = await listAlerts(world)
-  expect(await acknowledgeAlert(world.journal, alert!, note)).toBe(true)
-  expect(await summarize(world)).toEqual([])
-  const { notes } = (await world.journal.get(alert!.endpoint, alert!.key))!
-  expect(notes?.acknowledged).toMatchObject([{ ...note, reason: alert!.reason }])
-})
+    const [alert] = await listAlerts(world)
+    expect(await acknowledgeAlert(world.journal, alert!, note)).toBe(true)
+    expect(await summarize(world)).toEqual([])
+    const { notes } = (await world.journal.get(alert!.endpoint, alert!.key))!
+    expect(notes?.acknowledged).toMatchObject([{ ...note, reason: alert!.reason }])
+  },
+)
 
-describe('stays quiet', () => {
+describe('raises no alert', () => {
   test.each<readonly [string, (world: World) => Promise<unknown>]>([
     ['for a decline that its caller saw', ({ billing }) => billing.charge(declined, order)],
     [
@@ -258,7 +261,7 @@ describe('stays quiet', () => {
     expect(await summarize(world)).toEqual([])
   })
 
-  test('between the write of a decline and the write that marks it as seen', async () => {
+  test('for a decline that is stored but not yet marked as seen by the caller', async () => {
     const world = setUp()
     const { journal } = world
     let during: Promise<unknown> | undefined
@@ -277,7 +280,7 @@ describe('stays quiet', () => {
 test.each([
   ['fails', () => Promise.reject(new Error('The disk is full.'))],
   ['hangs', () => new Promise<never>(() => {})],
-])('a caller gets its decline at once if the write that marks it as seen %s', async (_name, fail) => {
+])('returns a decline at once even if marking it as seen %s', async (_name, fail) => {
   const world = setUp()
   const { journal } = world
   const replace: JournalStore['replace'] = (entry) => (entry.notes ? journal.replace(entry) : fail())
@@ -298,7 +301,7 @@ test('an alert names the operation and its amount, in any scope and endpoint', a
   expect(await findAlerts(world.billing, { endpoint: 'third' })).toEqual([])
 })
 
-test('a retry ends the alert only if it succeeds', async () => {
+test('a retry clears the alert only if it succeeds', async () => {
   const world = setUp()
   await rejectInBackground(world)
   await vouch(world.billing, job)
@@ -340,7 +343,7 @@ test('an acknowledgment does not hide a repeated call that is stuck again', asyn
   expect(await summarize(world)).toEqual(['undelivered: unauthorized'])
 })
 
-test('an acknowledged contradiction does not hide another payment, and ignores repeated webhooks', async () => {
+test('acknowledging a contradiction silences repeated webhooks, but not another payment', async () => {
   const world = setUp()
   const report = async (id: string): Promise<void> => {
     await pass(HOUR_MS)
@@ -386,7 +389,7 @@ test('prune removes an entry once its alert is acknowledged', async () => {
   expect(await prune(world.billing)).toEqual({ bodies: 0, operations: 1 })
 })
 
-test('lists have the amount and quantity of entries in any state, also after prune', async () => {
+test('listed entries include amount and quantity in any state, even after prune()', async () => {
   const world = setUp()
   await world.billing.charge(declined, order)
   await world.billing.recordUsage({ meter: 'tokens', quantity: '0.25' }, order)

@@ -16,7 +16,7 @@ type Of<T extends BillingEvent['type']> = Extract<BillingEvent, { type: T }>
 const ofType = <T extends BillingEvent['type']>(events: readonly BillingEvent[], type: T): Of<T>[] =>
   events.filter((event): event is Of<T> => event.type === type)
 
-describe('ageMs and headroomMs', () => {
+describe('ageMs and headroomMs (time until the key expires)', () => {
   test("reports the entry's age and the time until its key expires", async () => {
     const { billing, events } = setUp({ receiver: { faults: [loseReply()] }, client: { retry: { maxAttempts: 1 } } })
     await settled(billing.charge(coffee, order))
@@ -77,7 +77,7 @@ describe('calls that send no request', () => {
     expect(ofType(events, 'revision-refused')).toMatchObject([{ key, revision: 1, reason: 'earlier-revision-open' }])
   })
 
-  test('emits answered when the journal answers a call', async () => {
+  test('emits "answered" when a repeated call returns the stored result', async () => {
     const { billing, events, receiver } = setUp()
     await settled(billing.charge(coffee, order))
     expect(ofType(events, 'answered')).toEqual([])

@@ -97,7 +97,7 @@ async function stored({ journal }: World): Promise<string> {
 
 const evidenceOf = async ({ journal }: World) => (await journal.list({}, 10)).entries[0]?.evidence ?? []
 
-describe('recordEvidence() in each state', () => {
+describe('recordEvidence(), which reports an outcome learned elsewhere, in each state', () => {
   const table: readonly [EvidenceInput, Readonly<Record<EntryState, string>>][] = [
     [
       webhook,
@@ -182,7 +182,7 @@ describe('recordEvidence() in each state', () => {
     }),
   )
 
-  test.each(cases)('evidence "%s" for a %s entry results in %s', async (_said, state, result, evidence) => {
+  test.each(cases)('recording "%s" for a %s entry results in %s', async (_said, state, result, evidence) => {
     const world = await inStateOf(state)
     const { billing, receiver, another } = world
     const { length } = receiver.ledger.requests
@@ -281,7 +281,7 @@ describe('a receipt that does not match the request', () => {
     }
   })
 
-  test('lets a manual decision settle a receipt-differs entry either way', async () => {
+  test('lets a manual decision settle an entry with a mismatched receipt either way', async () => {
     for (const said of [{ ...applied, receipt: { id: 'ch_000001' } }, notApplied]) {
       const { billing } = await charged({ receiver: { faults: [wrongReceipt({ fields: { amount: 1 } })] } })
       expect(await billing.find(ref)).toMatchObject({ reason: 'receipt-differs' })
@@ -301,7 +301,7 @@ describe('a receipt that does not match the request', () => {
   })
 })
 
-describe('"not-applied" evidence while a request may still arrive', () => {
+describe('recording "not-applied" while a request may still reach the server', () => {
   const forms = [
     ['a decision', notApplied],
     ['a look-up', { source: 'look-up', found: 'not-applied' }],
@@ -360,14 +360,14 @@ describe('"not-applied" evidence while a request may still arrive', () => {
     expect((await refusalOf(recordEvidence(billing, ref, notApplied))).reason).toBe('too-soon')
   })
 
-  test('rejects the evidence for a pending entry, which can be canceled instead', async () => {
+  test('throws for a pending entry, which can be canceled instead', async () => {
     const { billing, events } = await inStateOf('pending')
     expect((await refusalOf(recordEvidence(billing, ref, notApplied))).reason).toBe('pending')
     expect(events.at(-1)).toMatchObject({ type: 'evidence-refused', reason: 'pending' })
     expect(await settled(billing.cancel(ref))).toMatchObject({ status: 'canceled' })
   })
 
-  test('stops sending once the evidence is accepted', async () => {
+  test('stops retrying once "not-applied" is recorded', async () => {
     const { billing, another, receiver } = await inStateOf('sending')
     const { length } = receiver.ledger.requests
     await settled(recordEvidence(billing, ref, notApplied))
@@ -381,7 +381,7 @@ describe('a lookup that finds nothing', () => {
   const dialect = standard({ lookUp: { path: ({ key }) => `v1/operations/${key}`, misses: 3, delayMs: HOUR_MS } })
   const made = { client: { ...oneAttempt, dialect }, receiver: { faults: [loseReply()] } }
 
-  test('rejects the entry on the third miss after the delay', async () => {
+  test('marks the entry rejected on the third empty lookup after the waiting period', async () => {
     const world = await charged(made, 2 * HOUR_MS)
     const { billing } = world
     expect(await settled(recordEvidence(billing, ref, nothing))).toMatchObject({ status: 'unknown' })
@@ -390,7 +390,7 @@ describe('a lookup that finds nothing', () => {
     expect((await evidenceOf(world)).map((record) => record.found)).toEqual(['nothing', 'nothing', 'nothing'])
   })
 
-  test('does not reject the entry before the delay, however many misses there are', async () => {
+  test('does not mark the entry rejected during the waiting period, however many lookups are empty', async () => {
     const { billing } = await charged(made, 0)
     for (let miss = 1; miss <= 5; miss += 1) {
       expect(await settled(recordEvidence(billing, ref, nothing))).toMatchObject({ status: 'unknown' })
@@ -400,7 +400,7 @@ describe('a lookup that finds nothing', () => {
     expect(await settled(recordEvidence(billing, ref, nothing))).toMatchObject({ status: 'rejected' })
   })
 
-  test('restarts the delay after a new attempt', async () => {
+  test('restarts the waiting period after a new attempt', async () => {
     const { billing, another } = await charged(made, HOUR_MS)
     for (let miss = 1; miss <= 2; miss += 1) await settled(recordEvidence(billing, ref, nothing))
     await settled(another().charge(coffee, order))
@@ -429,7 +429,7 @@ describe('a lookup that finds nothing', () => {
     expect((await billing.find(ref))?.status).toBe(before)
   })
 
-  test('rejects the entry immediately if the lookup is conclusive', async () => {
+  test('marks the entry rejected at once if the lookup is conclusive', async () => {
     const { billing } = await inStateOf('unknown')
     const said = { ...nothing, conclusive: true }
     expect(await settled(recordEvidence(billing, ref, said))).toMatchObject({ status: 'rejected' })
@@ -492,7 +492,7 @@ test('readEvidence() validates evidence without recording it', async () => {
   expect(await billing.find(ref)).toMatchObject({ status: 'unknown' })
 })
 
-describe('evidence for a custom write', () => {
+describe('recordEvidence() for a custom write', () => {
   const refund = defineWrite({
     kind: 'refund',
     path: 'v1/charges',
@@ -521,7 +521,7 @@ describe('evidence for a custom write', () => {
     expect(await settled(recordEvidence(billing, refundRef, right))).toMatchObject({ receipt: { id: 'rf_1' } })
   })
 
-  test("accepts evidence on a client that lacks the write's definition", async () => {
+  test("works on a client that lacks the write's definition", async () => {
     const { another } = await lost()
     const plain = another({ writes: [] })
     const wrong = { ...webhook, receipt: { id: 'rf_1', amount: 1 } }
@@ -559,7 +559,7 @@ test('recordEvidence(), reconcile() and prune() throw after close()', async () =
   }
 })
 
-describe('a late response after evidence', () => {
+describe('a response that arrives after recordEvidence()', () => {
   /** Holds back a call's response until the evidence has been recorded. */
   async function lateAfter(
     evidence: EvidenceInput,
@@ -607,7 +607,7 @@ describe('a late response after evidence', () => {
     expect(await world.billing.find(ref)).toMatchObject({ reason: 'contradicted' })
   })
 
-  test('records a contradiction if the response says the opposite of the evidence', async () => {
+  test('records a contradiction if the response disagrees with the recorded result', async () => {
     const declined = await lateAfter(webhook, { paymentMethods: { pm_card: { declined: 'card_declined' } } })
     expect(declined.outcome).toMatchObject({
       reason: 'contradicted',
@@ -688,7 +688,7 @@ describe('contradictions', () => {
     }
   })
 
-  test('ignores a redelivered webhook that a decision has already overruled', async () => {
+  test('ignores a redelivered webhook that a manual decision has overruled', async () => {
     const { billing } = await contradicted()
     await settled(recordEvidence(billing, ref, notApplied))
     expect(await settled(recordEvidence(billing, ref, webhook))).toMatchObject({ status: 'rejected' })
@@ -707,7 +707,7 @@ describe('contradictions', () => {
     })
   })
 
-  test('keeps a decision in the evidence log after 25 webhook redeliveries', async () => {
+  test('keeps a manual decision in the audit log after 25 webhook redeliveries', async () => {
     const world = await inStateOf('unknown')
     await settled(recordEvidence(world.billing, ref, applied))
     for (let time = 1; time <= 25; time += 1) await settled(recordEvidence(world.billing, ref, webhook))
@@ -715,8 +715,8 @@ describe('contradictions', () => {
   })
 })
 
-describe('evidence for an accepted charge', () => {
-  test('settles it as succeeded, or as rejected so that another card can be tried', async () => {
+describe('recordEvidence() for a charge that is still processing', () => {
+  test('marks the charge as succeeded, or as rejected so that another card can be tried', async () => {
     const one = await inStateOf('accepted')
     expect(await settled(recordEvidence(one.billing, ref, webhook))).toMatchObject({ status: 'succeeded' })
     const other = await inStateOf('accepted')
@@ -732,7 +732,7 @@ describe('evidence for an accepted charge', () => {
     expect(again).toMatchObject({ status: 'succeeded', revision: 2 })
   })
 
-  test('leaves it accepted if the receipt is not final', async () => {
+  test('leaves the charge "accepted" if the receipt is not final', async () => {
     for (const word of ['processing', 'requires_action']) {
       const { billing } = await inStateOf('accepted')
       const said = { ...webhook, receipt: { ...receipt, status: word } }
@@ -788,8 +788,8 @@ test('keeps evidence and contradictions across restarts', async () => {
   }
 })
 
-describe('concurrent evidence', () => {
-  test('returns the same outcome to clients that record the same evidence', async () => {
+describe('concurrent recordEvidence() calls', () => {
+  test('returns the same outcome to clients that record the same result', async () => {
     const { billing, another, journal } = await inStateOf('unknown')
     const outcomes = await settled(
       Promise.all([billing, another(), another()].map((client) => recordEvidence(client, ref, webhook))),
@@ -798,7 +798,7 @@ describe('concurrent evidence', () => {
     expect((await journal.list({}, 10)).entries).toMatchObject([{ state: 'succeeded', contradiction: null }])
   })
 
-  test('stores both of two opposite results as a contradiction', async () => {
+  test('stores two opposite results as a contradiction', async () => {
     const world = await inStateOf('unknown')
     await settled(
       Promise.all([recordEvidence(world.billing, ref, webhook), recordEvidence(world.another(), ref, notApplied)]),
@@ -1110,7 +1110,7 @@ describe("reconcile() with the dialect's lookup", () => {
     expect(started.receiver.ledger.requests).toHaveLength(length)
   })
 
-  test('counts a 404 as a miss, and rejects the entry after enough misses', async () => {
+  test('counts a 404 as "not found", and marks the entry rejected after enough of them', async () => {
     const { billing, asked } = await world({ faults: { faults: [savedFailure(500)] } })
     expect(await settled(reconcile(billing))).toMatchObject({ total: 1, misses: 1, rejected: 0 })
     expect(await settled(reconcile(billing))).toMatchObject({ total: 1, misses: 0, rejected: 1 })
@@ -1224,7 +1224,7 @@ describe('prune()', () => {
     expect(receiver.ledger.requests).toHaveLength(1)
   })
 
-  test('still detects conflicts and replays declines afterwards', async () => {
+  test('still detects conflicts and replays declines after pruning', async () => {
     const { billing, receiver } = setUp({ receiver: { paymentMethods: { pm_no: { declined: 'card_declined' } } } })
     await settled(billing.charge(coffee, order))
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_no' }, { operationId: 'order-2' }))
@@ -1259,7 +1259,7 @@ describe('prune()', () => {
   const usage = { meter: 'exports', quantity: 3 }
   const job = { operationId: 'export:job-7' }
 
-  test('deletes usage after 40 days, and does not resend a repeated old event', async () => {
+  test('deletes usage after 40 days, and does not resend a deleted event that is reported again', async () => {
     const { billing, another, receiver } = setUp()
     await pass(1000)
     const event = { ...job, eventAtMs: Date.now() - 500 }

@@ -196,7 +196,7 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
       await keepRunning(shop)
     },
   ],
-])('alerts, also after prune, until it is acknowledged: %s', async (_name, expected, cause) => {
+])('raises an alert that survives prune() until it is acknowledged: %s', async (_name, expected, cause) => {
   const shop = openShop({ journal: createJournal(90 * DAY_MS), stripe: { cancelsDebits: false } })
   await cause(shop)
   expect(await summarize(shop)).toEqual([expected])
@@ -244,7 +244,7 @@ test.each<readonly [string, (shop: Shop) => Promise<unknown>]>([
       await sendWebhook(shop, 'charge.dispute.created')
     },
   ],
-])('stays quiet for %s', async (_name, act) => {
+])('raises no alert for %s', async (_name, act) => {
   const shop = openShop()
   await act(shop)
   await pass(30 * DAY_MS)
@@ -262,7 +262,7 @@ test('onPaid still runs after its alert was acknowledged', async () => {
   expect(shop.told).toEqual([ID])
 })
 
-test('an acknowledgment keeps a try that an older version began', async () => {
+test('acknowledging an alert does not lose a payment attempt that release 0.2.0 began', async () => {
   const shop = openShop()
   await runDyingJob(shop, saveCard(shop, VISA), 'before confirm')
   // Version 0.2.0 stores no tries. It leaves the card in the body of the entry's second version.
@@ -286,7 +286,7 @@ test('acknowledging an unexpected payment clears the contradiction of its order'
   expect(await entryOf(shop)).toMatchObject({ state: 'succeeded', contradiction: null })
 })
 
-test('a pruned order keeps its amount for lists, and has no terms as before', async () => {
+test('a pruned order still lists its amount, drops its payment details, and is not charged again', async () => {
   const shop = openShop()
   shop.orders.set(ID, { ...chairs, customer: 'cus_1' })
   await postCharge(shop, VISA)
@@ -308,7 +308,7 @@ test('a second payment that an older version stored without a contradiction rais
   expect(await summarize(shop)).toEqual([`paid-twice: ${lastIntent(shop)}, pi_second`])
 })
 
-test('stays quiet for a hosted Checkout page that was left open, and after it has expired', async () => {
+test('raises no alert for an abandoned Checkout page, before or after it expires', async () => {
   const hosted = new HostedShop()
   await hosted.open()
   await pass(5 * HOUR_MS)

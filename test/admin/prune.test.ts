@@ -46,7 +46,7 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
     return { journal, seen }
   }
 
-  test('prunes due bodies and operations once, and reads only due entries if it can', async () => {
+  test('prunes expired bodies and operations once, and skips reading the others where possible', async () => {
     const { journal, seen } = made()
     const { billing, another } = setUp({ journal })
     for (let number = 0; number < 5; number += 1) {

@@ -29,7 +29,7 @@ test.each([0, 0.1])(
   },
 )
 
-test('keeps an operation with a later revision while its first key may still be sent', async () => {
+test('keeps a retried operation while the key of its first revision may still be sent', async () => {
   const refused = status(400, { request: 1, body: { error: { code: 'bad_deploy' } } })
   const dialect = standard({ keyRetentionMs: 90 * DAY_MS })
   const { billing, receiver } = setUp({

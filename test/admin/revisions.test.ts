@@ -94,7 +94,7 @@ describe('while revision 1 is unknown', () => {
     expect(error.message).toMatch(/revision 1 is unknown and may have worked.*settle it first/)
   })
 
-  test('allows revision 2 after "not-applied" evidence, and returns revision 1 after "applied"', async () => {
+  test('allows revision 2 if revision 1 is confirmed as failed, and returns revision 1 if it was charged', async () => {
     for (const found of ['applied', 'not-applied'] as const) {
       const { billing, receiver } = setUp({ receiver: { faults: [savedFailure(500, { times: 1 })] } })
       await settled(billing.charge(coffee, order))
@@ -231,7 +231,7 @@ describe('a late success for revision 1 while revision 2 is open', () => {
   })
 
   test.each(['a webhook', 'a late response'])(
-    'never resends revision 2 after %s and an "applied" decision',
+    'never resends revision 2 after %s, once support confirms that revision 1 was charged',
     async (how) => {
       const { world, late, release } = await underWay()
       const { billing, another, receiver } = world
@@ -258,7 +258,7 @@ describe('a late success for revision 1 while revision 2 is open', () => {
     },
   )
 
-  test('resumes revision 2 after a "not-applied" decision', async () => {
+  test('resumes revision 2 once support confirms that revision 1 was not charged', async () => {
     const { world, late, release } = await underWay()
     world.receiver.faults.add(status(429, withNewCard))
     await settled(world.billing.charge(otherCard, second))
@@ -319,7 +319,7 @@ describe('retryRejected()', () => {
     expect(receiver.ledger.requests).toHaveLength(2)
   })
 
-  test('requires evidence if the server did not cache the rejection', async () => {
+  test('throws until the rejection is confirmed, if the server did not cache it', async () => {
     const { billing, receiver } = await refused()
     expect((await refusalOf(retryRejected(billing, jobRef))).reason).toBe('unrecorded-refusal')
     expect(receiver.ledger.requests).toHaveLength(1)
@@ -337,7 +337,7 @@ describe('retryRejected()', () => {
     expect(receiver.ledger.effects).toHaveLength(2)
   })
 
-  test('requires no evidence after a cached decline', async () => {
+  test('needs no confirmation after a decline that the server cached', async () => {
     const { billing, receiver } = setUp({ receiver: { faults: [status(402, { times: 1, body: { error: 'no' } })] } })
     await settled(billing.charge(coffee, order))
     expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: 'succeeded', revision: 2 })
@@ -401,7 +401,7 @@ describe('retryRejected()', () => {
     expect(receiver.ledger.effects).toHaveLength(1)
   })
 
-  test('gives the new key a fresh window weeks later', async () => {
+  test('restarts key expiry for the new key, even weeks later', async () => {
     const { billing, receiver } = await refusedEverywhere()
     await pass(20 * DAY_MS)
     expect(await settled(retryRejected(billing, jobRef))).toMatchObject({ status: 'succeeded', revision: 2 })
@@ -440,7 +440,7 @@ describe('retryRejected()', () => {
   })
 
   // The event is old but the new revision's key is not, so repeating the call must not expire it.
-  test('keeps retrying the new revision when a job repeats the old event', async () => {
+  test('keeps retrying the new revision when a job reports the original usage again weeks later', async () => {
     const world = setUp({ receiver: { faults: [status(400, { request: 1, body: { error: 'no_such_meter' } })] } })
     const { billing, receiver } = world
     await pass(1000)

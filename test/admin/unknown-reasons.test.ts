@@ -430,7 +430,7 @@ describe('key expiry after a lost response', () => {
     expect(receiver.ledger.requests).toHaveLength(length)
   })
 
-  test('starts the key window of a usage record at occurredAt', async () => {
+  test('counts the key expiry of a usage record from occurredAt', async () => {
     const { billing, receiver } = setUp()
     await pass(2 * DAY_MS)
     const occurredAt = new Date(Date.now() - 23 * HOUR_MS)
@@ -441,7 +441,7 @@ describe('key expiry after a lost response', () => {
     expect(receiver.ledger.requests).toHaveLength(0)
   })
 
-  test('starts the key window at the earlier event time, and never in the future', async () => {
+  test('counts key expiry from the earlier of eventAtMs and occurredAt, and never from a future time', async () => {
     const { billing } = setUp()
     await pass(2 * DAY_MS)
     const nowMs = Date.now()

@@ -189,7 +189,7 @@ describe('operation state', () => {
     expect(await settled(running)).toMatchObject({ phase: 'known', outcome: { status: 'deferred', reason: 'offline' } })
   })
 
-  test('keeps a call error until the outcome changes', async () => {
+  test('keeps showing the error of a call until the outcome changes', async () => {
     const { billing, another } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
     await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { operation } = shown(billing)
@@ -206,7 +206,7 @@ describe('operation state', () => {
     expect(operation.state).toMatchObject({ phase: 'known', outcome: { status: 'succeeded' } })
   })
 
-  test('keeps a call error when a component mounts afterwards', async () => {
+  test('still shows the error of a call to a component that mounts later', async () => {
     const { billing, another } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
     await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const operation = getOperationStore(billing).getOperation(nameOf('order-1'))
@@ -251,7 +251,7 @@ describe('operation state', () => {
     }
   })
 
-  test('rejects a missing or unexpected subject without reading the journal', async () => {
+  test('rejects a missing or unexpected subject (meter name) without reading the journal', async () => {
     const { billing } = setUp()
     const find = vi.spyOn(billing, 'find')
     const names: OperationIdentity[] = [

@@ -121,5 +121,9 @@ async function runHistory(seed: number): Promise<void> {
 
 const listSeeds = (from: number, count: number): number[] => Array.from({ length: count }, (_, index) => from + index)
 
-test.for(listSeeds(1, 5))('shows only true states in history %i', runHistory)
-test.for(listSeeds(SEED + 100, 100))('shows only true states in history %i', { tags: ['long'] }, runHistory)
+test.for(listSeeds(1, 5))('never shows a payment state that disagrees with Stripe (random seed %i)', runHistory)
+test.for(listSeeds(SEED + 100, 100))(
+  'never shows a payment state that disagrees with Stripe (random seed %i)',
+  { tags: ['long'] },
+  runHistory,
+)

@@ -69,7 +69,7 @@ async function abandonTry(shop: Shop, orderId: string = order.operationId): Prom
 }
 
 describe('paying', () => {
-  test('asks the backend at a relative URL, and pays once', async () => {
+  test('calls the backend at a relative URL, and charges once', async () => {
     const shop = openShop()
     const tab = await load(shop)
     expect(await tab.pay(VISA)).toMatchObject({ status: 'paid', ...chairs, canPay: false })
@@ -78,7 +78,7 @@ describe('paying', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('opens the journal on load, and stores the key before it sends', async () => {
+  test('opens the journal on load, and stores the idempotency key before sending', async () => {
     const calls: string[] = []
     const journal = interceptJournal(memoryJournal(), (call, run) => (calls.push(call.method), run()))
     const tab = await load(openShop(), { journal })
@@ -109,7 +109,7 @@ describe('paying', () => {
   test.each([
     ['throws', () => Promise.reject(new Error('incomplete number'))],
     ['returns nothing', () => undefined],
-  ])('sends nothing if the token callback %s, and allows another try', async (_, paymentMethod) => {
+  ])('sends nothing if the token callback %s, and lets the customer pay again', async (_, paymentMethod) => {
     const tab = await load(openShop())
     const state = await settled(tab.store.pay({ ...chairs, paymentMethod }))
     expect(state).toMatchObject({ status: 'error', code: 'no-payment-method', canPay: true })
@@ -135,7 +135,7 @@ describe('paying', () => {
   test.each([
     ['a fractional amount', { amount: 12.5 }, /amount/],
     ['a token that the backend cannot read', { paymentMethod: 'not a token' }, /400/],
-  ])('logs %s, and allows another try', async (_, params, cause) => {
+  ])('logs %s, and lets the customer pay again', async (_, params, cause) => {
     const log = vi.spyOn(console, 'error').mockImplementation(() => {})
     const tab = await load(openShop())
     await settled(tab.store.pay({ ...chairs, paymentMethod: VISA, ...params }))
@@ -144,7 +144,7 @@ describe('paying', () => {
     expect(String(log.mock.calls[0]?.[0])).toMatch(cause)
   })
 
-  test('takes a good card after a decline', async () => {
+  test('accepts a valid card after a decline', async () => {
     const shop = openShop()
     const tab = await load(shop)
     const declined = { status: 'declined', code: 'insufficient-funds', declineCode: 'insufficient_funds', canPay: true }
@@ -154,7 +154,7 @@ describe('paying', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('keeps reporting a changed price, until the new one is paid', async () => {
+  test('keeps showing "price-changed" until the new price is paid', async () => {
     const shop = openShop()
     const tab = await load(shop)
     shop.orders.set(order.operationId, { ...chairs, amount: 6000 })
@@ -166,7 +166,7 @@ describe('paying', () => {
     expectTypeOf<PaymentRefusalCode>().toEqualTypeOf<RefusalCode>()
   })
 
-  test('says "checking" while responses are lost, and retries with the same key', async () => {
+  test('shows "checking" while responses are lost, and retries with the same key', async () => {
     const shop = openShop()
     const tab = await load(shop)
     tab.network = loseResponse
@@ -196,7 +196,7 @@ describe('paying', () => {
     expect([(await tab.pay(VISA)).status, Date.now() - clickedAtMs]).toEqual(['paid', 2000])
   })
 
-  test('sends a try that was made offline once the network is back', async () => {
+  test('sends a payment that was submitted offline once the network is back', async () => {
     const tab = await load(openShop())
     vi.stubGlobal('navigator', { onLine: false })
     tab.network = offline
@@ -209,7 +209,7 @@ describe('paying', () => {
     expect(tab.state.status).toBe('paid')
   })
 
-  test('continues a try after the last listener has left', async () => {
+  test('continues a payment after the last listener has unsubscribed', async () => {
     const shop = openShop({ stripe: { latencyMs: 300 } })
     const fetch = (async (url: string, init) =>
       await shop.payments.handle(new Request(url, init))) as typeof globalThis.fetch
@@ -221,7 +221,7 @@ describe('paying', () => {
   })
 })
 
-describe('changes elsewhere', () => {
+describe('changes made outside this tab', () => {
   test('shows an order that another browser has paid, even after a refund', async () => {
     const shop = openShop()
     const [payer, watcher] = [await load(shop), await load(shop)]
@@ -260,7 +260,7 @@ describe('changes elsewhere', () => {
   test.each([
     ['succeeded', 'paid'],
     ['failed', 'declined'],
-  ] as const)('follows a debit that has %s after three days', async (result, status) => {
+  ] as const)('shows that a bank debit has %s three days later', async (result, status) => {
     const shop = openShop()
     const tab = await load(shop)
     expect(await tab.pay(DEBIT)).toMatchObject({ status: 'processing', canPay: false })
@@ -272,7 +272,7 @@ describe('changes elsewhere', () => {
     expect(tab.state.status).toBe(status)
   })
 
-  test('stops at a canceled order', async () => {
+  test('stops polling once the order is canceled', async () => {
     const shop = openShop()
     await settled(shop.payments.cancel(order.operationId))
     const tab = await load(shop)
@@ -310,7 +310,7 @@ describe('polling', () => {
     expect([tab.requests.length, vi.getTimerCount()]).toEqual([2, 0])
   })
 
-  test('checks on focus without changing the state meanwhile', async () => {
+  test('refetches on focus without changing the state meanwhile', async () => {
     const shop = openShop()
     const tab = await load(shop)
     await openTab(shop).pay(VISA)
@@ -336,7 +336,7 @@ describe('polling', () => {
     expect(tab.requests).toHaveLength(1)
   })
 
-  test('keeps the link to the bank when a poll is lost, but not "unpaid"', async () => {
+  test('when a poll fails, keeps showing a 3-D Secure link but replaces "unpaid" with "unreachable"', async () => {
     const shop = openShop()
     const [unpaid, atBank] = [await load(shop), await load(shop)]
     unpaid.network = offline
@@ -347,8 +347,8 @@ describe('polling', () => {
   })
 })
 
-describe('responses that prove nothing', () => {
-  test('ignores an "unpaid" that was overtaken by a try', async () => {
+describe('stale or inconclusive responses', () => {
+  test('ignores a slow "unpaid" response that arrives after a payment was submitted', async () => {
     const shop = openShop()
     const tab = openTab(shop, { network: delayResponse(1500) })
     await quiet()
@@ -358,7 +358,7 @@ describe('responses that prove nothing', () => {
     expect(tab.codes).toEqual(['checking', 'preparing', 'paying', 'action-required'])
   })
 
-  test('asks again if a decline arrives after a poll has seen a later payment', async () => {
+  test('refetches instead of showing a late decline if a poll has seen a newer payment', async () => {
     const shop = openShop()
     const tab = await load(shop, { network: onPost(delayResponse(5000)) })
     const paying = tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS })
@@ -384,7 +384,7 @@ describe('responses that prove nothing', () => {
     ["a router's 404", respond({ message: 'Not found' }, { status: 404 }), 'unreachable'],
     ['an expired session', respond({}, { status: 401 }), 'signed-out'],
     ['an order of another customer', respond({ error: { code: 'unknown-order' } }, { status: 404 }), 'unknown-order'],
-  ])('says "checking" for %s', async (_, network, code) => {
+  ])('shows "checking" for %s', async (_, network, code) => {
     const tab = await load(openShop(), { network })
     expect(tab.state).toMatchObject({ status: 'checking', code })
     tab.network = online
@@ -393,7 +393,7 @@ describe('responses that prove nothing', () => {
     expect(tab.state.status).toBe('unpaid')
   })
 
-  test('does not report "unpaid" when the login expires after a lost response', async () => {
+  test('does not report "unpaid" when the session expires after a lost response', async () => {
     const shop = openShop()
     const tab = await load(shop)
     tab.network = async (request, forward) => {
@@ -423,7 +423,7 @@ describe('responses that prove nothing', () => {
 })
 
 describe('the journal', () => {
-  test("resumes this order's try that a closed tab left, and no other", async () => {
+  test('resumes the payment that a closed tab left for this order, but not for other orders', async () => {
     const shop = openShop()
     shop.orders.set('order-2', chairs)
     const closed = await abandonTry(shop)
@@ -437,7 +437,7 @@ describe('the journal', () => {
     expect(after?.headers.get('idempotency-key')).toBe(before?.headers.get('idempotency-key'))
   })
 
-  test('does not resume a try after an hour', async () => {
+  test('does not resume a stored payment after an hour', async () => {
     const shop = openShop()
     const { journal } = await abandonTry(shop)
     await pass(61 * MINUTE_MS)
@@ -445,7 +445,7 @@ describe('the journal', () => {
     expect([tab.state.status, tab.count('POST')]).toEqual(['unpaid', 0])
   })
 
-  test('says "checking" while the backend says "unpaid" and a try cannot get through', async () => {
+  test('shows "checking", not the backend\'s "unpaid", while a stored payment cannot be sent', async () => {
     const shop = openShop()
     const { journal } = await abandonTry(shop)
     const tab = await load(shop, { journal, network: onPost(offline) })
@@ -453,7 +453,7 @@ describe('the journal', () => {
     expect(tab.codes).toEqual(['checking', 'confirming'])
   })
 
-  test('withholds a decline while the lost request of an earlier card may still arrive', async () => {
+  test('does not show a decline while the lost request for an earlier card may still arrive', async () => {
     const shop = openShop()
     const tab = await load(shop, { network: onPost(offline) })
     await tab.pay(VISA)
@@ -465,7 +465,7 @@ describe('the journal', () => {
     expect(tab.state.code).toBe('insufficient-funds')
   })
 
-  test('does not report "unpaid" from a poll that ran before a slow journal had stored the try', async () => {
+  test('ignores "unpaid" from a poll that ran before a slow journal had stored the payment', async () => {
     const journal = interceptJournal(memoryJournal(), async ({ method }, run) => {
       if (method === 'insert') await sleep(2500)
       return await run()
@@ -478,7 +478,7 @@ describe('the journal', () => {
     expect(tab.state.status).toBe('paid')
   })
 
-  test('reports a changed price although an earlier try ends afterwards', async () => {
+  test('keeps showing "price-changed" when an earlier payment attempt ends afterwards', async () => {
     const shop = openShop()
     const tab = await load(shop, { network: onPost(offline) })
     await settled(tab.store.pay({ ...chairs, paymentMethod: VISA }))
@@ -489,7 +489,7 @@ describe('the journal', () => {
     expect(tab.state.code).toBe('price-changed')
   })
 
-  test('withholds a decline that arrives after another tab has started a debit', async () => {
+  test('does not show a late decline once another tab has started a bank debit', async () => {
     const shop = openShop()
     const tab = await load(shop, { network: onPost(delayResponse(1500)) })
     void tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS })
@@ -500,19 +500,22 @@ describe('the journal', () => {
     expect(tab.state.status).toBe('processing')
   })
 
-  test.each([THREE_D_SECURE, NO_FUNDS])('reports the result of %s after a click without a token', async (card) => {
-    const shop = openShop()
-    const tab = await load(shop, { network: card === NO_FUNDS ? onPost(offline) : online })
-    await tab.pay(card)
-    await tab.store.pay({ ...chairs, paymentMethod: () => undefined })
-    tab.network = online
-    await pass(15_000)
-    if (card === THREE_D_SECURE) answerBank(shop, tab, 'no')
-    await pass(15_000)
-    expect(tab.state.status).toBe('declined')
-  })
+  test.each([THREE_D_SECURE, NO_FUNDS])(
+    'still shows the decline of %s after a second click that yields no card token',
+    async (card) => {
+      const shop = openShop()
+      const tab = await load(shop, { network: card === NO_FUNDS ? onPost(offline) : online })
+      await tab.pay(card)
+      await tab.store.pay({ ...chairs, paymentMethod: () => undefined })
+      tab.network = online
+      await pass(15_000)
+      if (card === THREE_D_SECURE) answerBank(shop, tab, 'no')
+      await pass(15_000)
+      expect(tab.state.status).toBe('declined')
+    },
+  )
 
-  test('resumes a stored try, without "unpaid" first, once a journal that timed out responds again', async () => {
+  test('resumes a stored payment after a journal timeout, without showing "unpaid" first', async () => {
     const shop = openShop()
     const { journal } = await abandonTry(shop)
     const recoversAtMs = Date.now() + 5000
@@ -523,14 +526,14 @@ describe('the journal', () => {
     expect(tab.state.status).toBe('paid')
   })
 
-  test('pays from memory if the journal keeps timing out', async () => {
+  test('falls back to an in-memory journal if the journal keeps timing out', async () => {
     const tab = await load(openShop(), { journal: interceptJournal(memoryJournal(), () => failWith('timeout')) })
     expect(tab.state).toMatchObject({ code: 'checking', canPay: true })
     expect((await tab.pay(NO_FUNDS)).status).toBe('declined')
     expect((await tab.pay(VISA)).status).toBe('paid')
   })
 
-  test('withholds a decline while a full journal holds a try that a reload would resume', async () => {
+  test('does not show a decline while a full journal holds an earlier payment that a reload would resume', async () => {
     const shop = openShop()
     const { journal } = await abandonTry(shop)
     const full = interceptJournal(journal, ({ method }, run) =>
@@ -546,7 +549,7 @@ describe('the journal', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(0)
   })
 
-  test('does not report "unpaid" when a journal with an open try stops working', async () => {
+  test('does not report "unpaid" if the journal fails while it holds an unfinished payment', async () => {
     const shop = openShop()
     const { journal } = await abandonTry(shop)
     let isGone = false
@@ -557,7 +560,7 @@ describe('the journal', () => {
     expect(tab.codes).toEqual(['checking', 'confirming', 'checking'])
   })
 
-  test.each(['history', 'insert', 'replace'])('pays from memory if %s fails', async (method) => {
+  test.each(['history', 'insert', 'replace'])('falls back to an in-memory journal if %s fails', async (method) => {
     const shop = openShop()
     const journal = interceptJournal(memoryJournal(), (call, run) =>
       call.method === method ? Promise.reject(createJournalError()) : run(),
@@ -568,7 +571,7 @@ describe('the journal', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('believes the backend, not the journal, when an order ID is used again', async () => {
+  test('trusts the backend over the journal when an order ID is reused', async () => {
     const { journal } = await load(openShop()).then(async (tab) => (await tab.pay(VISA), tab))
     const newShop = openShop()
     const tab = await load(newShop, { journal })
@@ -578,8 +581,8 @@ describe('the journal', () => {
   })
 })
 
-describe('another origin', () => {
-  test('names allowedOrigins within seconds if CORS blocks the try, and says "checking"', async () => {
+describe('a backend on another origin', () => {
+  test('suggests allowedOrigins within seconds if CORS blocks the payment, and shows "checking"', async () => {
     const log = vi.spyOn(console, 'error').mockImplementation(() => {})
     const network: Network = (request, forward) => (request.method === 'GET' ? online : offline)(request, forward)
     const tab = await load(openShop(), { url: 'https://blocked.shop.example/billing', network })
@@ -597,7 +600,7 @@ describe('another origin', () => {
     expect(log).not.toHaveBeenCalled()
   })
 
-  test('names the cookies option if access is denied, and sends cookies with it', async () => {
+  test('suggests the cookies option if access is denied, and sends cookies once it is set', async () => {
     const log = vi.spyOn(console, 'error').mockImplementation(() => {})
     const network: Network = (request, forward) =>
       (request.credentials === 'include' ? online : respond({}, { status: 401 }))(request, forward)
@@ -610,7 +613,7 @@ describe('another origin', () => {
 })
 
 describe('the store', () => {
-  test('replaces messages by code, and keeps the identity of an unchanged state', async () => {
+  test('overrides messages by code, and returns the same object for an unchanged state', async () => {
     const tab = await load(openShop(), { messages: { unpaid: 'Noch nicht bezahlt.' } })
     const { state } = tab
     await pass(MINUTE_MS)

@@ -264,7 +264,7 @@ describe('after a reload', () => {
     expect(receiver.ledger.effects).toHaveLength(1)
   })
 
-  test('shows a paid charge, and answers a click from the journal', async () => {
+  test('shows a paid charge, and returns the stored result on another click', async () => {
     const { billing, reloaded, sent } = setUp()
     await billing.charge(coffee, { operationId: 'order-1' })
     await billing.close()

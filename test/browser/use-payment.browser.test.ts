@@ -39,7 +39,7 @@ const buttons = (): HTMLElement[] => screen.getAllByRole('button')
 const expectCodes = (...codes: string[]): Promise<void> =>
   waitFor(() => expect(buttons().map(({ textContent }) => textContent)).toEqual(codes), { timeout: 10_000 })
 
-test('two components share one check and one try, and keep their own messages', async () => {
+test('two components share one status request and one payment, but keep their own messages', async () => {
   const { options, methods, release } = setUp()
   render(inStrictMode(createElement(Pay, options), createElement(Pay, { ...options, messages: { paid: 'Danke!' } })))
   await expectCodes('unpaid', 'unpaid')
@@ -52,7 +52,7 @@ test('two components share one check and one try, and keep their own messages', 
   expect(buttons().map(({ title }) => title === 'Danke!')).toEqual([false, true])
 })
 
-test('never shows the state of the previous order, whose try continues', async () => {
+test("never shows the previous order's state, while its payment continues", async () => {
   const { options, otherOrder, paid, release } = setUp()
   const rendered: string[] = []
   const view = render(inStrictMode(createElement(Pay, options)))
@@ -67,7 +67,7 @@ test('never shows the state of the previous order, whose try continues', async (
   await expectCodes('paid')
 })
 
-test('shows a try in flight after a remount, and uses the latest fetch', async () => {
+test('shows a payment in flight after a remount, and uses the latest fetch option', async () => {
   const { options, release } = setUp()
   const latest = vi.fn(options.fetch)
   const view = render(inStrictMode(createElement(Pay, options)))

@@ -52,7 +52,7 @@ async function rejectUsage(
   }
 }
 
-test('alerts exits with 1 from an unseen rejection until it is acknowledged', async () => {
+test('`alerts` exits with 1 for a rejection that no caller saw, until it is acknowledged', async () => {
   const world = setUpFile()
   const { billing, run } = world
   await billing.charge(coffee, { operationId: 'paid' })
@@ -74,7 +74,7 @@ test('alerts exits with 1 from an unseen rejection until it is acknowledged', as
   expect((await run('acknowledge', 'job-1', ...NOTE)).code).toBe(5)
 })
 
-test('acknowledge --all ends only the alerts of that kind and scope', async () => {
+test('`acknowledge --all` clears only the alerts of the given kind and scope', async () => {
   const world = setUpFile()
   const { another, receiver, run } = world
   await rejectUsage(world, 'org_1', ['job-1', 'job-2'])
@@ -99,14 +99,14 @@ test.each([
   [['--all', 'unreadable', ...NOTE]],
   [['--all', 'rejected', '--subject', 'other', ...NOTE]],
   [['job-1', '--by', ' ', '--why', 'none']],
-])('acknowledge %j is a usage error', async (args) => {
+])('`acknowledge %j` fails with a usage error', async (args) => {
   const world = setUpFile()
   await rejectUsage(world, 'org_1', ['job-1'])
   expect((await world.run('acknowledge', ...args)).code).toBe(2)
   expect((await world.run('alerts')).code).toBe(1)
 })
 
-test('alerts reports a damaged entry', async () => {
+test('`alerts` reports a damaged entry', async () => {
   const { billing, path, run } = setUpFile()
   await billing.charge(coffee, { operationId: 'paid' })
   const db = new DatabaseSync(path)
@@ -115,7 +115,7 @@ test('alerts reports a damaged entry', async () => {
   expect(await run('alerts')).toMatchObject({ code: 1, stdout: expect.stringMatching(/unreadable +1 entry/) })
 })
 
-test("alerts includes the failing webhooks of the database's inbox, if it has one", async () => {
+test('`alerts` includes failing webhooks if the database has a webhook inbox', async () => {
   const server = await newDatabase()
   const pool = new pg.Pool({ connectionString: server.url })
   const journal = postgresJournal({ pool })
@@ -142,7 +142,7 @@ test("alerts includes the failing webhooks of the database's inbox, if it has on
   expect([code, stdout.match(/^webhook-failing +mail (evt_1|no-id)/gm)?.length]).toEqual([1, 2])
 })
 
-test('show explains a payment that did not pay its order', async () => {
+test('`show` explains a payment that did not pay its order', async () => {
   const { journal, run } = setUpFile()
   const shop = openShop({ journal })
   await shop.payments.charge('order-991', { ...chairs, paymentMethod: 'pm_card_visa' })
@@ -153,7 +153,7 @@ test('show explains a payment that did not pay its order', async () => {
   expect((await run('show', 'order-991')).stdout).toMatch(/Stripe has a payment, pi_other,[^]*billonce\sacknowledge/)
 })
 
-test('stats fits a screen with 2,000 scopes, and shows the most urgent one and the total', async () => {
+test('`stats` fits 2,000 scopes on one screen by showing the most urgent one and the total', async () => {
   const { billing, journal, receiver, run } = setUpFile()
   await billing.charge(coffee, { operationId: 'paid' })
   const [paid] = (await journal.list({}, 1)).entries
@@ -175,7 +175,7 @@ test('stats fits a screen with 2,000 scopes, and shows the most urgent one and t
   expect(jsonLines((await run('stats', '--json')).stdout)[0]?.['groups']).toHaveLength(2000)
 })
 
-test('export has the customer in its last column, and the same amounts after prune', async () => {
+test('`export` has the customer in its last column, and the same amounts after pruning', async () => {
   const { billing, journal, run } = setUpFile()
   await billing.charge(coffee, { operationId: 'order-1' })
   await billing.recordUsage({ meter: 'tokens', quantity: '0.25', customer: 'cus_2' }, { operationId: 'job-2' })
@@ -197,7 +197,7 @@ test('export has the customer in its last column, and the same amounts after pru
   expect(stderr).toBe('')
 })
 
-test('export warns of amounts that an older version has pruned', async () => {
+test('`export` warns about amounts that an older release has pruned', async () => {
   const { billing, journal, run } = setUpFile()
   await billing.charge(coffee, { operationId: 'order-1' })
   const [entry] = (await journal.list({}, 1)).entries
@@ -205,7 +205,7 @@ test('export warns of amounts that an older version has pruned', async () => {
   expect(await run('export')).toMatchObject({ code: 0, stderr: expect.stringMatching(/too low.* 1 entry/) })
 })
 
-test('export warns if prune has removed usage of its period', async () => {
+test('`export` warns if usage in the exported period was pruned', async () => {
   const { billing, journal, run } = setUpFile()
   await journal.countOpen()
   await new Promise((resolve) => setTimeout(resolve, 5))
@@ -216,7 +216,7 @@ test('export warns if prune has removed usage of its period', async () => {
   expect((await run('export', '--kind', 'charge')).stderr).toBe('')
 })
 
-test('export warns if prune has removed charges', async () => {
+test('`export` warns if charges were pruned', async () => {
   const { billing, journal, run } = setUpFile()
   await journal.countOpen()
   await new Promise((resolve) => setTimeout(resolve, 5))

@@ -71,7 +71,7 @@ describe('resume', () => {
     await expect.poll(quantities, { timeout: 20_000 }).toEqual([3, 4])
   })
 
-  test('reports each count once while a meter keeps counting', async () => {
+  test('bills each count once while a meter keeps counting', async () => {
     const calls = meter(client(), 'calls', { flushEveryMs: 3_600_000, flushAt: 20 })
     await calls.add()
     const seen = { counts: 1, isOver: false }
@@ -125,7 +125,7 @@ test('list --limit returns the first rows of the full list, in every sort order'
   }
 })
 
-test('resolves a reference without scanning the whole journal', async () => {
+test('finds an entry by its reference without scanning the whole journal', async () => {
   await leavePending(2)
   const list = vi.spyOn(journal, 'list')
   const { key } = await resolveRef(journal, 'job:1', {})

@@ -5,7 +5,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { chairs, openShop } from '../backend/stripe/shop.ts'
 import { billonce, temporaryFolder } from './cli.ts'
 
-test("show explains an order's stored status, its live status and the next step", async () => {
+test("`show` explains an order's stored status, its live status and the next step", async () => {
   const folder = temporaryFolder()
   const path = folder.file('journal.sqlite')
   const shop = openShop({ journal: sqliteJournal({ path }) })
@@ -44,7 +44,7 @@ test("show explains an order's stored status, its live status and the next step"
   expect(await show('order-992')).toContain('The shop has closed the order.')
 })
 
-test("show lists an order's refunds, and evidence and retry cannot change a completed one", async () => {
+test("`show` lists an order's refunds, and `evidence` and `retry` cannot change a completed one", async () => {
   const folder = temporaryFolder()
   const path = folder.file('journal.sqlite')
   const shop = openShop({ journal: sqliteJournal({ path }) })

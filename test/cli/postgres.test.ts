@@ -120,7 +120,7 @@ describe('a PostgreSQL journal with entries', () => {
     expect(without(ofDatabase)).toEqual(without(ofFile))
   })
 
-  test('list, show, stats and export read the journal', async () => {
+  test('`list`, `show`, `stats` and `export` read the journal', async () => {
     const listed = await run(['list', '--state', 'unknown,contradicted', '--exit-code'])
     expect(listed.code).toBe(1)
     expect(listed.stdout).toContain('order-recorded')
@@ -159,7 +159,7 @@ describe('a PostgreSQL journal with entries', () => {
     })
   })
 
-  test('evidence, cancel and prune update the database', async () => {
+  test('`evidence`, `cancel` and `prune` update the database', async () => {
     expect(await run(WRITING[1])).toMatchObject({
       code: 0,
       stdout: 'charge:order-recorded revision 1 is now succeeded, receipt ch_1.\n',
@@ -209,7 +209,7 @@ describe('sending from a PostgreSQL journal', () => {
   const env = { BILLING_AUTH: `authorization: Bearer ${TOKEN}` }
   const credentials = ['--header-env', 'BILLING_AUTH']
 
-  test('resume, reconcile and retry cause no duplicate effects', async () => {
+  test('`resume`, `reconcile` and `retry` bill nothing twice', async () => {
     const billing = createBillingClient({
       baseUrl: http.url,
       scope: 'org_42/live',
@@ -478,7 +478,7 @@ describe.runIf(isOurServer)('a server with fsync off', () => {
   })
 })
 
-test('webhooks lists failing events and creates no tables', async () => {
+test('`webhooks` lists failing events and creates no tables', async () => {
   const args = ['webhooks', '--journal', addressOf('viewer'), '--schema', schema, '--prefix', 'pay_']
   const missing = await runWithoutLeaks(args)
   expect([missing.code, missing.stderr]).toEqual([3, expect.stringContaining('There is no inbox in')])
@@ -498,7 +498,7 @@ test('webhooks lists failing events and creates no tables', async () => {
   expect([file.code, file.stderr]).toEqual([2, expect.stringContaining('Pass the database URL with --journal')])
 })
 
-test('webhooks rerun makes a finished event run again', async () => {
+test('`webhooks rerun` makes a finished event run again', async () => {
   const inbox = createInbox({ pool: owner, schema, prefix: 'again_' })
   const seen: string[] = []
   const endpoint = inbox.events({ name: 'mail', read: () => [{ id: 'evt_1', event: {} }] }, ({ id }) => seen.push(id))

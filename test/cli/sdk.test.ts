@@ -4,7 +4,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { expect, onTestFinished, test } from 'vitest'
 import { billonce, temporaryFolder } from './cli.ts'
 
-test('show, resume and retry explain that only the application sends SDK requests', async () => {
+test('`show`, `resume` and `retry` explain that only the application sends SDK requests', async () => {
   const folder = temporaryFolder()
   onTestFinished(() => folder.remove())
   const path = folder.file('journal.sqlite')
@@ -47,7 +47,7 @@ test.for([
   ['a decline', 'Refused', 'rejected', {}],
   ['a decline that an earlier version stored as succeeded', 'Refused', 'rejected', { readDecline: () => undefined }],
   ['a payment that waits for 3-D Secure', 'RedirectShopper', 'succeeded', {}],
-] as const)("show and export give Adyen's result for %s", async ([, resultCode, state, overrides]) => {
+] as const)("`show` and `export` print Adyen's result for %s", async ([, resultCode, state, overrides]) => {
   const folder = temporaryFolder()
   onTestFinished(() => folder.remove())
   const path = folder.file('journal.sqlite')

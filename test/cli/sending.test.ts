@@ -179,7 +179,7 @@ describe('resume', () => {
   })
 })
 
-test('does not resend a charge from a restored journal once evidence settles it', async () => {
+test('does not resend a charge from a restored journal once its result is recorded', async () => {
   const file = folder.file('journal.sqlite')
   await leavePending(['order-991'])
   copyFileSync(file, folder.file('backup'))
@@ -196,7 +196,7 @@ test('does not resend a charge from a restored journal once evidence settles it'
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-describe('credentials go to one endpoint', () => {
+describe('credentials are sent to only one endpoint', () => {
   let other: Receiver
   let otherServer: RunningServer
   const file = (content: object): string => {
@@ -374,7 +374,7 @@ describe('reconcile', () => {
 })
 
 describe('retry', () => {
-  test('sends a rejected entry as its next revision, once evidence shows that it had no effect', async () => {
+  test('resends a rejected entry under a new key once it is confirmed as not charged', async () => {
     receiver.faults.add(
       status(400, {
         times: 1,

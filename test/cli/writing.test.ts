@@ -20,8 +20,8 @@ afterEach(() => folder.remove())
 
 const decision = ['--by', 'ana', '--why', 'seen in the dashboard'] as const
 
-describe('evidence', () => {
-  test('a decision settles an unknown entry and stores who decided and why', async () => {
+describe('the `evidence` command', () => {
+  test('a manual decision settles an unknown entry and stores who decided and why', async () => {
     const receipt = '{"id":"ch_1","amount":450,"currency":"eur"}'
     const { code, stdout } = await run([
       'evidence',
@@ -43,7 +43,7 @@ describe('evidence', () => {
     })
   })
 
-  test('a decision resolves a contradiction', async () => {
+  test('a manual decision resolves a contradiction', async () => {
     const { code, stdout } = await run(
       ['evidence', 'charge:order-twice', '--applied', '--receipt-file', '-', ...decision, '--json'],
       '{"id":"ch_other"}',

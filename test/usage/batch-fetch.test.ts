@@ -197,7 +197,7 @@ describe('grouping requests into batches', () => {
     expect(typeof inBatches).toBe('function')
   })
 
-  test('sends a key alone while another batch contains it', async () => {
+  test('sends a request unbatched if its idempotency key is already in another batch', async () => {
     const answers: (() => void)[] = []
     const { wire, send, told } = setUp(
       batches(async (seen) => {
@@ -526,16 +526,19 @@ describe('splitting a batch response into item responses', () => {
     ['with a 409', () => json({ error: { code: 'bad' } }, 409)],
     ['for a key in use', () => json({ error: { code: 'idempotency_key_in_use' } }, 400)],
     ['for a key that was used', () => json({ error: { code: 'idempotency_key_reused' } }, 422)],
-  ])('treats a 4xx to a resent item as lost after an inconclusive batch rejection %s', async (_what, refusal) => {
-    const { send, told } = setUp((seen) => {
-      if (isBatch(seen)) return refusal()
-      if (seen.keys[0] === 'a') return takeAll(seen)
-      return json({ error: { code: 'bad' } }, seen.keys[0] === 'b' ? 400 : 503, { 'retry-after': '7' })
-    })
-    const replies = [send('a'), send('b'), send('c')]
-    expect(await told(...replies)).toEqual(['200 {"id":"us_a"}', 'lost', '503 {"error":{"code":"bad"}}'])
-    expect((await replies[2])?.headers.get('retry-after')).toBe('7')
-  })
+  ])(
+    'treats a 4xx to a resent item as a lost response after an inconclusive batch rejection %s',
+    async (_what, refusal) => {
+      const { send, told } = setUp((seen) => {
+        if (isBatch(seen)) return refusal()
+        if (seen.keys[0] === 'a') return takeAll(seen)
+        return json({ error: { code: 'bad' } }, seen.keys[0] === 'b' ? 400 : 503, { 'retry-after': '7' })
+      })
+      const replies = [send('a'), send('b'), send('c')]
+      expect(await told(...replies)).toEqual(['200 {"id":"us_a"}', 'lost', '503 {"error":{"code":"bad"}}'])
+      expect((await replies[2])?.headers.get('retry-after')).toBe('7')
+    },
+  )
 
   test('falls back to single requests if the batch URL returns a 404', async () => {
     const { send, told } = setUp((seen) =>
@@ -567,7 +570,7 @@ describe('splitting a batch response into item responses', () => {
     expect(isClosed).toBe(true)
   })
 
-  test('survives exceptions from read, textOf and refusesWhole', async () => {
+  test('survives exceptions from the read, textOf and refusesWhole callbacks', async () => {
     const thrown = (): never => {
       throw new Error('a bug')
     }
@@ -696,7 +699,7 @@ test.each([
   { before: 3, now: 5, options: {}, atOnce: 0 },
   { before: 3, now: 3, options: { maxWaitMs: 2 }, atOnce: 0 },
 ])(
-  'sends $atOnce requests without waiting for $now callers after a burst of $before, with $options',
+  'sends $atOnce requests immediately for $now callers after a burst of $before, with $options',
   async ({ before, now, options, atOnce }) => {
     const { send, wire } = setUp(takeAll, options)
     const together = (name: string, length: number) =>

@@ -225,7 +225,7 @@ test.each<[what: string, code: number, of: StatusOptions]>([
   ['a 409 for keys in progress', 409, { body: { error: { code: 'idempotency_key_in_progress' } } }],
   ['a 422 for keys that were used', 422, { body: { error: { code: 'idempotency_key_reused' } } }],
   ['a redirect', 308, { headers: { location: '/v1/usage/batch/' } }],
-])('does not trust the rejection of a single item after its batch got %s', async (_what, code, of) => {
+])('treats the rejection of a resent item as inconclusive after its batch got %s', async (_what, code, of) => {
   const faults = [
     status(code, { ...OF_BATCHES, ...of, times: 1, afterEffect: true }),
     // A gateway rejects the single request, although the server has applied the batch.
@@ -258,7 +258,7 @@ test('defers all items until Retry-After if the batch gets a 429', async () => {
   await billing.close()
 })
 
-test('reports a stored 500 only to the item that it belongs to', async () => {
+test('reports a cached 500 only to the item that it belongs to', async () => {
   const { billing, receiver } = setUpBatches({ faults: [savedFailure(500, { kind: 'usage', times: 1 })] })
   const outcomes = await settled(Promise.all([record(billing, 1), record(billing, 2)]))
   expect(outcomes).toMatchObject([
@@ -357,7 +357,7 @@ test('lets a client without batching resume items whose batch response was lost'
   expectOnce(receiver, 5)
 })
 
-test('deduplicates a batched key against its quoted form in a single request', async () => {
+test('counts once if a key is sent bare in a batch and quoted in a single request', async () => {
   const quoted = { dialect: standard({ keyFormat: 'quoted' }), retry: { maxAttempts: 1 } }
   const { billing, receiver, another } = setUpBatches({ faults: [loseReply()] }, quoted)
   await settled(Promise.all([record(billing, 1), record(billing, 2)]))

@@ -148,7 +148,7 @@ test.each([
   { which: 'first', earlier: 0 },
   { which: 'second', earlier: 1 },
 ])(
-  'bills two counts once if their shared commit, the $which of the batch, succeeds while its response and the next two writes fail',
+  'bills two counts once if their commit (the $which of the batch) succeeds but reports failure, and two more writes fail',
   async ({ earlier }) => {
     const inner = forgetfulJournal()
     const faults: Fault[] = []
@@ -215,7 +215,7 @@ test('bills a count once if the caller retries it immediately after a failure', 
 })
 
 test.each(FAULTS)(
-  'reports only the first count as "perhaps" during an outage (%s), and then recovers',
+  'throws counted: "perhaps" only for the first count of a journal outage (%s), and then recovers',
   async (fault) => {
     const inner = forgetfulJournal()
     let isAway = false

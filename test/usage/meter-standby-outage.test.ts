@@ -61,23 +61,20 @@ async function setStandby(is: 'away' | 'back'): Promise<void> {
   await expect.poll(isWaiting, { timeout: 10_000 }).toBe(is === 'away')
 }
 
-test.runIf(isOurServer)(
-  'reports a count as "perhaps" while its commit is blocked, and bills nothing twice',
-  async () => {
-    const exports = meter(billing, 'exports', { flushEveryMs: 60_000 })
-    await exports.add(1)
-    await setStandby('away')
-    await expect(exports.add(10)).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', counted: 'perhaps' })
-    await expect(exports.add(100)).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', counted: 'no' })
-    await setStandby('back')
-    await exports.add(100)
-    await exports.flush()
-    await expect.poll(() => receiver.ledger.effects.length).toBe(1)
-    expect([101, 111]).toContain(receiver.ledger.effects[0]?.params['quantity'])
-    await billing.close()
-    expect(receiver.ledger.effects).toHaveLength(1)
-  },
-)
+test.runIf(isOurServer)('throws counted: "perhaps" while the commit is blocked, and bills nothing twice', async () => {
+  const exports = meter(billing, 'exports', { flushEveryMs: 60_000 })
+  await exports.add(1)
+  await setStandby('away')
+  await expect(exports.add(10)).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', counted: 'perhaps' })
+  await expect(exports.add(100)).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', counted: 'no' })
+  await setStandby('back')
+  await exports.add(100)
+  await exports.flush()
+  await expect.poll(() => receiver.ledger.effects.length).toBe(1)
+  expect([101, 111]).toContain(receiver.ledger.effects[0]?.params['quantity'])
+  await billing.close()
+  expect(receiver.ledger.effects).toHaveLength(1)
+})
 
 test.runIf(isOurServer)('charges once if an order is placed again while its first commit is blocked', async () => {
   const begin = async (): Promise<pg.PoolClient> => {

@@ -87,7 +87,7 @@ describe('a meter', () => {
     expect(quantitiesOf(receiver)).toEqual(['9007199254740999'])
   })
 
-  test('sends the time of the first count as occurredAt if dated is set', async () => {
+  test('sends the time of the first count as occurredAt if the dated option is set', async () => {
     const { billing, receiver } = setUp()
     const exports = meterOf(billing, { dated: true, flushEveryMs: 60_000 })
     await pass(1000)

@@ -66,7 +66,7 @@ describe.each(Object.keys(dialects) as Provider[])('%s', (provider) => {
     expect(server.sum).toBe(9)
   })
 
-  test('delivers the rest of a batch with an invalid event, and rejects that one only with proof', async () => {
+  test('delivers the rest of a batch with an invalid event, and reports that event as rejected only if certain', async () => {
     const { server, report } = at(provider)
     const bad = provider === 'metronome' ? 'unknown' : 'rejected'
     expect(await report({}, { customer: 'nobody' }, {})).toEqual(['succeeded', bad, 'succeeded'])
@@ -185,7 +185,7 @@ test('applies valueField and customerField, and sends occurredAt', async () => {
   expect(JSON.parse(server.requests[0]?.body ?? '')).toMatchObject(named(event))
 })
 
-test('does not retry at an OpenMeter without deduplication', async () => {
+test('does not retry if OpenMeter runs without deduplication', async () => {
   const { server, report } = at('openMeter', { dialect: openMeter({ deduplicates: false }) })
   server.deduplicates = false
   server.faults = ['reply lost']
@@ -218,7 +218,7 @@ test('sends usage that is 14 hours old to Polar, and retries it weeks later', as
   expect(server.sum).toBe(3)
 })
 
-test('keeps the 12-hour window of a Polar entry that was stored with it', async () => {
+test('keeps the 12-hour retry limit of a Polar entry that was stored with that limit', async () => {
   const dialect = polar({ keyRetentionMs: 12 * 3_600_000 })
   const { server, report, another } = at('polar', { dialect, retry: { maxAttempts: 1 } })
   server.faults = ['reply lost']
@@ -229,7 +229,7 @@ test('keeps the 12-hour window of a Polar entry that was stored with it', async 
   expect(server.requests).toHaveLength(1)
 })
 
-test('does not retry at a Lago without deduplication', async () => {
+test('does not retry if Lago runs without deduplication', async () => {
   const { server, report } = at('lago', { dialect: lago({ keyRetentionMs: 0 }) })
   server.deduplicates = false
   server.faults = ['reply lost']
@@ -238,7 +238,7 @@ test('does not retry at a Lago without deduplication', async () => {
   expect(server.sum).toBe(3)
 })
 
-test('retries the whole batch if the totals from Polar miss an event', async () => {
+test("retries the whole batch if the totals in Polar's response do not cover every event", async () => {
   const { server, report } = at('polar')
   server.faults = [Response.json({ inserted: 1, duplicates: 0 })]
   await report({}, {})

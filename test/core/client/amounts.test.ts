@@ -221,7 +221,7 @@ describe('event times', () => {
     },
   )
 
-  test('reports unknown, not deferred, for a rate-limited event that predates the journal', async () => {
+  test('reports unknown, not deferred, for a rate-limited event that is older than the journal', async () => {
     const { billing, receiver } = setUp({ receiver: { faults: [status(429, { attempt: 1 })] } })
     const outcome = await settled(billing.recordUsage(usage, { ...order, eventAtMs: Date.now() - HOUR_MS }))
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'rate-limited' })
@@ -230,7 +230,7 @@ describe('event times', () => {
   })
 
   test.each(['eventAtMs', 'occurredAt'] as const)(
-    'does not send an event that predates the journal and the key window (%s)',
+    'does not send an event that is older than both the journal and the key retention (%s)',
     async (which) => {
       const { billing, another, receiver } = setUp()
       const atMs = Date.now() - 24 * HOUR_MS
@@ -260,7 +260,7 @@ describe('event times', () => {
     expect(receiver.ledger.requests).toHaveLength(0)
   })
 
-  test('sends an old event with names: "own"', async () => {
+  test('sends a ten-day-old event with names: "own"', async () => {
     const { billing, receiver } = setUp({ client: { names: 'own' } })
     const late = { ...order, eventAtMs: Date.now() - 240 * HOUR_MS }
     expect(await settled(billing.recordUsage(usage, late))).toMatchObject({ status: 'succeeded' })

@@ -27,7 +27,7 @@ async function payTwice(respond: () => Response, obstacle: 'down' | 'signed out'
 }
 
 test.each(['down', 'signed out'] as const)(
-  'cancel throws after a 502 to the first card, while the second is unsent (%s)',
+  'cancel() throws if the first card got a 502, even though the second is unsent (%s)',
   async (obstacle) => {
     const { billing, second } = await payTwice(badGateway, obstacle)
     expect(second.status).toBe('unknown')
@@ -47,14 +47,14 @@ test('cancel succeeds after the first card was declined', async () => {
   expect(await settled(billing.cancel(ref))).toMatchObject({ status: 'canceled' })
 })
 
-test('canceling only the second try leaves the order unknown', async () => {
+test("canceling only the second card's payment leaves the order unknown", async () => {
   const { billing } = await payTwice(badGateway, 'signed out')
   expect(await settled(billing.cancel({ ...ref, revision: 2 }))).toMatchObject({ status: 'canceled' })
   expect(await billing.find(ref)).toMatchObject({ status: 'unknown', revision: 1 })
   await expect(settled(billing.cancel(ref))).rejects.toBeInstanceOf(NotCancelableError)
 })
 
-test('a second try that expires unsent leaves the order unknown', async () => {
+test("the order stays unknown if the second card's payment expires unsent", async () => {
   const { billing } = await payTwice(badGateway, 'signed out')
   await pass(2 * 3_600_000)
   await settled(billing.resume())

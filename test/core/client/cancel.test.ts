@@ -221,7 +221,7 @@ describe('calling a canceled operation again', () => {
     expect(receiver.ledger.requests).toHaveLength(1)
   })
 
-  test('does not restart an expired key window', async () => {
+  test('does not restart the expiry of an expired idempotency key', async () => {
     const { billing, receiver } = setUp({ receiver: limited })
     await deferred(billing)
     await settled(billing.cancel(ref))

@@ -64,7 +64,7 @@ test('charges once if the journal is cleared after a lost response', async () =>
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test('background delivery sends new entries after a clear, without polling for the lost ones', async () => {
+test('background delivery sends new entries after the journal is cleared, without polling for the lost ones', async () => {
   const { billing, receiver, clear, countCalls } = openPage({ receiver: { faults: [loseReply({ attempt: 1 })] } })
   const stop = billing.start()
   await billing.charge(coffee, { ...order, background: true })
@@ -80,7 +80,7 @@ test('background delivery sends new entries after a clear, without polling for t
   expect(receiver.ledger.effects).toHaveLength(2)
 })
 
-test('does not resend an old order after a clear once its key has expired', async () => {
+test('does not resend an order with an expired key after the journal is cleared', async () => {
   const { billing, receiver, clear } = openPage()
   const eventAtMs = Date.now()
   await settled(billing.charge(coffee, { ...order, eventAtMs }))

@@ -22,7 +22,7 @@ test('find returns the outcome by operation ID or key, and undefined if there is
   expect(await billing.find({ key: 'other' })).toBeUndefined()
 })
 
-test('find throws and lists the subjects if a reference is ambiguous', async () => {
+test('find throws and lists the meters if an operation ID is ambiguous', async () => {
   const { billing } = setUp()
   for (const meter of ['exports', 'imports']) {
     await settled(billing.recordUsage({ meter, quantity: 1 }, { operationId: 'job-7' }))

@@ -73,7 +73,7 @@ test.each(['history', 'insert'] as const)(
 )
 
 test.each(['insert', 'replace'] as const)(
-  'undoes an attempt whose %s completes after the call timed out, so it can be canceled',
+  "a charge can still be canceled if the journal's %s completes after the call timed out",
   async (method) => {
     let isSlow = true
     const journal = interceptJournal(forgetfulJournal(), async (call, run) => {

@@ -133,7 +133,7 @@ describe('close()', () => {
     expect(vi.getTimerCount()).toBe(0)
   })
 
-  test('rejects a call made right after it', async () => {
+  test('rejects a call made right after close()', async () => {
     const { billing, receiver } = setUp()
     const closed = billing.close()
     await expect(billing.charge(coffee, order)).rejects.toBeInstanceOf(ClientClosedError)

@@ -331,7 +331,7 @@ test('sends the stored body when a call uses another Unicode form', async () => 
   expect(receiver.ledger.effects).toMatchObject([{ params: { metadata } }])
 })
 
-test('keeps the stored spelling in the next revision', async () => {
+test('keeps the stored spelling of an ID in the next revision', async () => {
   const { billing, receiver, journal } = setUp({ client: { names: 'own' }, receiver: { faults: [refusal] } })
   const usage = { quantity: 1, customer: 'cus_1' }
   await settled(billing.recordUsage({ ...usage, meter: typed }, { operationId: typed }))
@@ -342,7 +342,7 @@ test('keeps the stored spelling in the next revision', async () => {
   expect((await journal.list({}, 9)).entries).toMatchObject([stored, { ...stored, revision: 2 }])
 })
 
-test('bills once if one client gets both spellings concurrently', async () => {
+test('bills once if one client gets two Unicode spellings of an ID concurrently', async () => {
   const { billing, receiver } = setUp()
   const calls = [typed, listed, `${typed} `].map((operationId) => billing.charge(coffee, { operationId }))
   const keys = (await settled(Promise.all(calls))).map(({ key }) => key)
@@ -350,7 +350,7 @@ test('bills once if one client gets both spellings concurrently', async () => {
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test('keeps two spellings apart once both are stored', async () => {
+test('treats two Unicode spellings of an ID as separate operations once both are stored', async () => {
   const { billing, another, receiver } = setUp()
   // Two processes check at the same moment, so neither sees the other's entry.
   const both = [billing.charge(coffee, { operationId: typed }), another().charge(coffee, { operationId: listed })]
@@ -414,7 +414,7 @@ async function storedBefore({ journal }: World, operationId: string): Promise<st
   return entry.key
 }
 
-test('rejects a new ID that contains a missing value, which two orders could share', async () => {
+test('rejects a new ID like "order-undefined", which two orders could share', async () => {
   const { billing, receiver, journal } = setUp()
   const order: { number?: number } = {}
   for (const operationId of [`order-${order.number}`, 'None', 'invoice:null:3', '#N/A']) {
@@ -432,7 +432,7 @@ test('rejects a new ID that contains a missing value, which two orders could sha
   expect(quoted.status).toBe('succeeded')
 })
 
-test('still finds, continues, cancels and settles a stored operation with such an ID', async () => {
+test('still finds, continues, cancels and settles a stored operation with an ID like "order-undefined"', async () => {
   const operationId = 'order-undefined'
   const ref = { kind: 'charge', operationId }
   const continued = setUp()

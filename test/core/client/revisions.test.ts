@@ -148,12 +148,12 @@ test('accepts any revision number for an operation that is not in the journal', 
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-describe('a rejection without behindKey', () => {
+describe('a rejection that the server did not cache under the key', () => {
   const invalid = {
     faults: [status(400, { request: 1, body: { error: { code: 'no_such_customer', message: 'No.' } } })],
   }
 
-  test('blocks the next revision until evidence confirms it', async () => {
+  test('blocks the next revision until recordEvidence() confirms the rejection', async () => {
     const { billing, receiver } = setUp({ receiver: invalid })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
       status: 'rejected',

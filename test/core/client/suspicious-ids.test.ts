@@ -9,7 +9,7 @@ virtualTime()
 
 const findWarnings = ({ events }: World) => events.filter((event) => event.type === 'suspicious-id')
 
-describe('an ID with a word that may be a missing value', () => {
+describe('an ID that contains a word like "null" or "undefined"', () => {
   test.each([
     ['export:/dev/null', 'null'],
     ['seat:None:2026-12', 'None'],
@@ -32,7 +32,7 @@ describe('an ID with a word that may be a missing value', () => {
     expect(findWarnings(world)).toMatchObject([{ part: 'null' }, { part: 'null' }])
   })
 
-  test('emits the event for a given idempotency key, and none for ordinary IDs', async () => {
+  test('also warns about a custom idempotency key, but not about ordinary IDs', async () => {
     const world = setUp()
     await settled(world.billing.charge(coffee, { operationId: 'order-nullam' }))
     await settled(world.billing.charge(coffee, { operationId: 'order-2', idempotencyKey: 'seat:None:2026-12' }))

@@ -19,7 +19,7 @@ function createHost() {
   }
 }
 
-test('covers background writes that wait for a slot or a retry, and ends with them', async () => {
+test('waitUntil keeps the runtime alive until queued and retried background writes finish', async () => {
   const { waitUntil, drain } = createHost()
   const faults = [status(503, { request: 1 }), delay(100)]
   const { billing, journal, receiver } = setUp({ client: { waitUntil }, receiver: { faults } })
@@ -30,7 +30,7 @@ test('covers background writes that wait for a slot or a retry, and ends with th
   expect(Date.now() - startedAtMs).toBeLessThan(20_000)
 })
 
-test('stops covering retries after 25 s of an outage', async () => {
+test('waitUntil stops waiting for retries after 25 s of an outage', async () => {
   const { waitUntil, drain } = createHost()
   const { billing, receiver } = setUp({ client: { waitUntil }, receiver: { faults: [status(503)] } })
   const startedAtMs = Date.now()
@@ -40,7 +40,7 @@ test('stops covering retries after 25 s of an outage', async () => {
   await settled(billing.close())
 })
 
-test('covers a request that is still in flight at the deadline of its call', async () => {
+test('waitUntil waits for a request that is still in flight at the deadline of its call', async () => {
   const { waitUntil, drain } = createHost()
   const { billing, journal } = setUp({ client: { waitUntil }, receiver: { faults: [delay(5000)] } })
   expect((await settled(billing.charge(coffee, { operationId: 'a', deadlineMs: 1000 }))).status).toBe('unknown')
@@ -81,7 +81,7 @@ function setUpPayments(waitUntil?: (promise: Promise<unknown>) => void) {
   return { journal, payments, onPaid, onError, pay: () => settled(payments.charge('rent-1', order)) }
 }
 
-test('covers a slow onPaid, until it is marked as done', async () => {
+test('waitUntil waits until a slow onPaid is marked as done', async () => {
   const { waitUntil, drain } = createHost()
   const { journal, pay } = setUpPayments(waitUntil)
   expect((await pay()).status).toBe('paid')

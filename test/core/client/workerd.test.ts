@@ -58,7 +58,7 @@ async function setUp({ hasWaitUntil = false, isInObject = false } = {}) {
 }
 
 describe('without waitUntil', () => {
-  test('resume() delivers a write whose request has ended, without waiting for its lease', async () => {
+  test('resume() delivers a write whose Worker request has ended, without waiting for its lease', async () => {
     const { receiver, call, hold, abandon } = await setUp()
     const release = hold('/v1/charges')
     await abandon(['/charge/order-1'], () => receiver.ledger.effects.length)
@@ -71,7 +71,7 @@ describe('without waitUntil', () => {
     expect(((await call('/events')) as string[]).filter((state) => state === 'succeeded')).toHaveLength(3)
   })
 
-  test('callbacks of ended requests block neither their orders nor others, and live ones do not run twice', async () => {
+  test('callbacks cut off with their Worker request block no order, and running ones are not run twice', async () => {
     const { stripe, paid, card, call, hold, abandon } = await setUp()
     const ids = ['a', 'b', 'c', 'd']
     const release = hold('/paid/')
@@ -90,7 +90,7 @@ describe('without waitUntil', () => {
     expect(stripe.ledger.charges).toHaveLength(5)
   })
 
-  test('a repeated call and a second resume() take over from requests that have ended', LONG, async () => {
+  test('a repeated call and a second resume() take over from Worker requests that have ended', LONG, async () => {
     const { receiver, call, hold, abandon } = await setUp()
     const release = hold('/v1/charges')
     await abandon(['/charge/order-1'], () => receiver.ledger.requests.length)
@@ -112,7 +112,7 @@ describe('without waitUntil', () => {
     expect(receiver.ledger.requests).toHaveLength(1)
   })
 
-  test('resume() finishes a payment whose request ended during the confirm', LONG, async () => {
+  test('resume() finishes a payment whose Worker request ended while confirming it', LONG, async () => {
     const { stripe, paid, card, call, hold, abandon } = await setUp()
     const release = hold('/confirm')
     await abandon([`/rent/a/${card}`], () => stripe.ledger.charges.length)
@@ -121,7 +121,7 @@ describe('without waitUntil', () => {
     expect([paid, stripe.ledger.charges.length]).toEqual([['a'], 1])
   })
 
-  test('close() does not wait for a request that has ended, and later calls are rejected', LONG, async () => {
+  test('close() does not wait for a Worker request that has ended, and later calls are rejected', LONG, async () => {
     const { receiver, call, hold, abandon } = await setUp()
     hold('/v1/charges')
     await abandon(['/charge/order-1'], () => receiver.ledger.requests.length)
@@ -156,7 +156,7 @@ describe('with waitUntil', () => {
     expect(paid).toEqual(['a'])
   })
 
-  test('a callback continues after the 5 s that a customer waits for it', LONG, async () => {
+  test("a callback keeps running after the customer's 5 s wait is over", LONG, async () => {
     const { paid, card, call, hold } = await setUp({ hasWaitUntil: true })
     const finish = hold('/paid/')
     expect(await call(`/rent/a/${card}`)).toMatchObject({ status: 'paid' })
@@ -171,17 +171,21 @@ describe.each([
   ['on D1', false, []],
   ['in a Durable Object', true, ['long']],
 ])('%s', (_, isInObject, tags) => {
-  test('a charge and a payment take effect once if workerd is killed before their responses', { tags }, async () => {
-    const { worker, receiver, stripe, paid, card, call, hold } = await setUp({ hasWaitUntil: true, isInObject })
-    const releases = [hold('/v1/charges'), hold('/confirm')]
-    const paths = ['/charge/order-1', `/rent/a/${card}`]
-    const killed = Promise.allSettled(paths.map(call))
-    await expect.poll(() => [receiver.ledger.effects.length, stripe.ledger.charges.length], SOON).toEqual([1, 1])
-    await worker.restart()
-    expect((await killed).map((result) => result.status)).toEqual(['rejected', 'rejected'])
-    for (const release of releases) release()
-    expect(await call('/list')).toEqual(['sending'])
-    expect(await Promise.all(paths.map(call))).toMatchObject([{ status: 'succeeded' }, { status: 'paid' }])
-    expect([receiver.ledger.effects.length, stripe.ledger.charges.length, paid]).toEqual([1, 1, ['a']])
-  })
+  test(
+    'a charge and a payment are each billed once if workerd is killed before their responses',
+    { tags },
+    async () => {
+      const { worker, receiver, stripe, paid, card, call, hold } = await setUp({ hasWaitUntil: true, isInObject })
+      const releases = [hold('/v1/charges'), hold('/confirm')]
+      const paths = ['/charge/order-1', `/rent/a/${card}`]
+      const killed = Promise.allSettled(paths.map(call))
+      await expect.poll(() => [receiver.ledger.effects.length, stripe.ledger.charges.length], SOON).toEqual([1, 1])
+      await worker.restart()
+      expect((await killed).map((result) => result.status)).toEqual(['rejected', 'rejected'])
+      for (const release of releases) release()
+      expect(await call('/list')).toEqual(['sending'])
+      expect(await Promise.all(paths.map(call))).toMatchObject([{ status: 'succeeded' }, { status: 'paid' }])
+      expect([receiver.ledger.effects.length, stripe.ledger.charges.length, paid]).toEqual([1, 1, ['a']])
+    },
+  )
 })

@@ -144,7 +144,7 @@ test.each([0, 1, 5, 30])(
   },
 )
 
-test('a second call gets the single effect, whenever it follows the abort of the first', async () => {
+test('retrying an aborted call charges exactly once, regardless of timing', async () => {
   for (let abortAtMs = 0; abortAtMs <= 30; abortAtMs += 1) {
     for (const waitMs of [0, 1, 3, 7]) {
       const { billing, receiver } = setUp({ journal: slowJournal(forgetfulJournal(), 3) })

@@ -61,7 +61,7 @@ test.each(['call', 'start'] as const)(
 )
 
 test.each(['the same client', 'another process'])(
-  'a queued charge that %s cancels as its first attempt starts is canceled or charged, never both',
+  'canceling a queued charge from %s as it is being sent either cancels or charges, never both',
   async (who) => {
     const seen = new Set<string>()
     for (let delayMs = 0; delayMs <= 100; delayMs += 5) {

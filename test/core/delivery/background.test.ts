@@ -29,7 +29,7 @@ describe('idempotency key expiry', () => {
     ['24 h 1 min', 24 * HOUR_MS + 60_000, 'unknown'],
     ['24 h 10 min', 24 * HOUR_MS + 10 * 60_000, 'unknown'],
     ['9 days', 9 * 24 * HOUR_MS, 'unknown'],
-  ])('an entry aged %s is sent only within the key window', async (_age, ageMs, state) => {
+  ])('an entry aged %s is resent only if its idempotency key has not expired', async (_age, ageMs, state) => {
     const world = setUp()
     await leaveSending(world)
     await pass(ageMs)
@@ -56,7 +56,7 @@ describe('idempotency key expiry', () => {
     await expect(next).rejects.toMatchObject({ reason: 'earlier-revision-open' })
   })
 
-  test('starts the window at the event time if that is before the call', async () => {
+  test('counts key expiry from the event time if the event happened before the call', async () => {
     const { billing, receiver } = setUp({ receiver: { faults: [status(503)] } })
     const eventAtMs = Date.now()
     await pass(20 * HOUR_MS)
@@ -70,7 +70,7 @@ describe('idempotency key expiry', () => {
     expect(receiver.ledger.effects).toHaveLength(0)
   })
 
-  test('checks the window again just before sending, after slow credentials', async () => {
+  test('does not send if the key expires while credentials are loading', async () => {
     const world = setUp()
     await leaveSending(world)
     await pass(23 * HOUR_MS - 5000)
@@ -92,7 +92,7 @@ describe('idempotency key expiry', () => {
     expect(world.receiver.ledger.requests).toHaveLength(0)
   })
 
-  test('uses 12 hours minus the margin if the server documents no retention time', async () => {
+  test('assumes keys last 12 hours, minus the safety margin, if the server documents no retention', async () => {
     for (const [ageMs, state] of [
       [10.9 * HOUR_MS, 'succeeded'],
       [11.1 * HOUR_MS, 'unknown'],
@@ -104,7 +104,7 @@ describe('idempotency key expiry', () => {
     }
   })
 
-  test('with names: own, starts the window at the first attempt that may have taken effect', async () => {
+  test('with names: own, counts key expiry from the first attempt that may have been applied', async () => {
     const { billing, receiver, another } = setUp({
       client: { names: 'own', dialect: standard() },
       receiver: { faults: [status(429, { attempt: 1 })] },
@@ -120,7 +120,7 @@ describe('idempotency key expiry', () => {
   })
 })
 
-test('retries an outage with growing delays until the key expires, then waits for evidence', async () => {
+test('retries an outage with growing delays until the key expires, then leaves the outcome unknown', async () => {
   const { billing, receiver, events } = setUp({ receiver: { faults: [status(503)] } })
   const stop = billing.start()
   const queued = await settled(
@@ -145,7 +145,7 @@ test('retries an outage with growing delays until the key expires, then waits fo
   stop()
 }, 60_000)
 
-test('takes effect once if the outage ends before the key expires', async () => {
+test('charges once if the outage ends before the key expires', async () => {
   const { billing, receiver } = setUp({ receiver: { faults: [status(502, { afterEffect: true })] } })
   const stop = billing.start()
   await settled(billing.charge(coffee, { ...order, background: true }))
@@ -158,7 +158,7 @@ test('takes effect once if the outage ends before the key expires', async () => 
   stop()
 }, 60_000)
 
-test("start() retries a call's open entry when it is due, before the next regular poll", async () => {
+test('start() retries an unfinished call when its retry is due, before the next regular poll', async () => {
   const { billing, receiver } = setUp({
     receiver: { faults: [status(429, { attempt: 1, headers: { 'retry-after': '3' } })] },
   })
@@ -307,7 +307,7 @@ test('an entry that always fails does not block the others', async () => {
 })
 
 describe('a hidden page', () => {
-  test('retries a killed request when it becomes visible, and returns the result to the next caller', async () => {
+  test('retries an interrupted request once visible again, and returns the result to the next caller', async () => {
     await inPage(async (page) => {
       const { billing, receiver } = setUp({
         client: { retry: { ...once, baseDelayMs: 150_000 } },
@@ -332,7 +332,7 @@ describe('a hidden page', () => {
     })
   })
 
-  test('does not start a delivery when it becomes hidden', async () => {
+  test('does not start sending when the page is hidden', async () => {
     await inPage(async (page) => {
       const world = setUp({
         client: { retry: { baseDelayMs: 150_000 } },
@@ -352,7 +352,7 @@ describe('a hidden page', () => {
     })
   })
 
-  test('returns the result to a waiting caller when it becomes visible again', async () => {
+  test('returns the result to a waiting caller once the page is visible again', async () => {
     await inPage(async (page) => {
       const { billing, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
       const asked = billing.charge(coffee, order)
@@ -446,7 +446,7 @@ test('skips and reports an entry of an unknown kind, and sends it once the kind 
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test('an entry whose dialect is missing waits for evidence', async () => {
+test('leaves the outcome unknown if the dialect of a stored entry is no longer configured', async () => {
   const world = setUp()
   await leaveSending(world)
   const other = world.another({ dialect: { ...standard(), version: 2 } })
@@ -557,7 +557,7 @@ test('queues background calls during an outage instead of sending each at once',
   stop()
 })
 
-test('emits events for what a background scan did', async () => {
+test('emits events for the results of a background scan', async () => {
   const world = setUp({ receiver: { faults: [status(503, { attempt: 1 })] } })
   await leaveSending(world)
   const stop = world.billing.start()
@@ -569,7 +569,7 @@ test('emits events for what a background scan did', async () => {
   expect(world.events).toContainEqual(expect.objectContaining({ type: 'state', from: 'sending', to: 'succeeded' }))
 })
 
-test('stopping one of two start() calls twice does not stop the other', async () => {
+test('calling the stop function of one start() twice does not stop another start()', async () => {
   const world = setUp()
   const [stopOne, stopOther] = [world.billing.start(), world.billing.start()]
   stopOne()

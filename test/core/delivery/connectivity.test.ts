@@ -28,7 +28,7 @@ function setUpOffline(via: 'global' | 'option', client: Partial<BillingClientOpt
 }
 
 describe.each(['global', 'option'] as const)('with the %s fetch', (via) => {
-  test('charges on a working network, after a check without credentials', async () => {
+  test('charges if the network works, after a connectivity check without credentials', async () => {
     const { billing, checks, ledger } = setUpOffline(via)
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 1 })
     expect(ledger.effects).toHaveLength(1)
@@ -61,7 +61,7 @@ describe.each(['global', 'option'] as const)('with the %s fetch', (via) => {
   })
 })
 
-test('does not wait before checking with the global fetch, and concurrent calls share the check', async () => {
+test('checks connectivity at once with the global fetch, and concurrent calls share the check', async () => {
   const { billing, checks, ledger } = setUpOffline('global')
   const calls = ['a', 'b', 'c'].map((operationId) => billing.charge(coffee, { operationId }))
   await pass(100)
@@ -70,7 +70,7 @@ test('does not wait before checking with the global fetch, and concurrent calls 
   await Promise.all(calls)
 })
 
-test('sends no check through a fetch option during the first 10 s', async () => {
+test('sends no connectivity check through a custom fetch during the first 10 s', async () => {
   const { billing, checks } = setUpOffline('option')
   expect(await settled(billing.charge(coffee, { ...order, deadlineMs: 9000 }))).toMatchObject({ reason: 'offline' })
   expect(checks).toEqual([])
@@ -82,7 +82,7 @@ test('falls back to a CORS request if the server blocks no-cors requests', async
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
 })
 
-test('does not trust an old check once the network is really down', async () => {
+test('defers a charge if the network went down after the last connectivity check', async () => {
   const { billing, network } = setUpOffline('global')
   await settled(billing.charge(coffee, order))
   await pass(6000)
@@ -91,14 +91,14 @@ test('does not trust an old check once the network is really down', async () => 
   expect(outcome).toMatchObject({ status: 'deferred', reason: 'offline' })
 })
 
-test('charges even if the credentials take longer than a check stays valid', async () => {
+test('charges even if the connectivity check goes stale while credentials are loading', async () => {
   const { billing } = setUpOffline('global', {
     credentials: ({ scope }) => new Promise((resolve) => setTimeout(resolve, 7000, { scope, headers: {} })),
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
 })
 
-test('sends no check while there is nothing to deliver', async () => {
+test('sends no connectivity check while there is nothing to deliver', async () => {
   const { billing, checks } = setUpOffline('global')
   billing.start()
   await pass(120_000)
@@ -106,7 +106,7 @@ test('sends no check while there is nothing to deliver', async () => {
   await settled(billing.close())
 })
 
-test('a hanging check does not delay close()', async () => {
+test('a hanging connectivity check does not delay close()', async () => {
   const { billing, network } = setUpOffline('global')
   network.state = 'hanging'
   const call = billing.charge(coffee, order)
@@ -116,7 +116,7 @@ test('a hanging check does not delay close()', async () => {
   expect(Date.now() - closedAtMs).toBeLessThan(1000)
 })
 
-test('a hanging check does not delay a page that comes back online', async () => {
+test('a hanging connectivity check does not delay a page that comes back online', async () => {
   await inPage(async (page) => {
     const { billing, network, ledger } = setUpOffline('global')
     network.state = 'hanging'

@@ -100,7 +100,7 @@ describe('a process crash', () => {
     expect(world.receiver.ledger.requests).toHaveLength(1)
   })
 
-  test('before the entry is stored: sends nothing, and a repeated call takes effect once', async () => {
+  test('before the entry is stored: sends nothing, and a repeated call charges once', async () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'insert', call: 1, side: 'before' })
     billing.charge(coffee, order).catch(unheard)
@@ -112,7 +112,7 @@ describe('a process crash', () => {
     expect(world.receiver.ledger.requests).toHaveLength(1)
   })
 
-  test('followed by a repeated call instead of resume(): takes effect once', async () => {
+  test('followed by a repeated call instead of resume(): charges once', async () => {
     for (const death of deaths()) {
       const world = aWorld([loseReply({ attempt: 1 })])
       const { billing, kill } = startCrashableClient(world, {}, death)
@@ -132,7 +132,7 @@ describe('a process crash', () => {
     }
   })
 
-  test('at any step of three attempts: takes effect once', async () => {
+  test('at any step of three attempts: charges once', async () => {
     let died = 0
     for (const death of deaths()) {
       const world = aWorld([loseReply({ attempt: 1 }), status(503, { attempt: 2 })])
@@ -302,7 +302,7 @@ describe.each(scenarios)('a journal that fails once during %s', (_what, call, fa
   )
 
   test.each(table)(
-    'on journal call %i, %s it takes effect: gives a typed error or the receipt, and one effect',
+    'on journal call %i, %s it is applied: throws a typed error or returns the receipt, and charges once',
     async (number, side) => {
       const world = aWorld(faults)
       const failing = failingJournal(world.journal, (one) => one.number === number, side)

@@ -89,7 +89,7 @@ test('stores the entry as pending while slow credentials are loading', async () 
   ])
 })
 
-test('holds the entry and sends nothing if the credentials belong to another scope', async () => {
+test('sends nothing and keeps the entry waiting if the credentials belong to another scope', async () => {
   let scope = 'org_666/live'
   const { billing, receiver, events } = withCredentials(() => ({ scope, headers: { authorization: 'Bearer other' } }))
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
@@ -139,21 +139,18 @@ const broken: [string, CredentialsOption, string][] = [
   ],
 ]
 
-test.each(broken)(
-  'credentials that %s: sends nothing and defers the entry with the cause',
-  async (_, credentials, why) => {
-    const { billing, receiver, events } = withCredentials(credentials)
-    const began = performance.now()
-    const outcome = await settled(billing.charge(coffee, order))
-    const hint = expect.stringContaining(why) as string
-    expect(outcome).toMatchObject({ status: 'deferred', reason: 'no-credentials', attempts: 0, hint })
-    expect(events).toContainEqual(expect.objectContaining({ type: 'held', reason: 'no-credentials', hint }))
-    expect(() => unwrap(outcome)).toThrow(why)
-    expect(performance.now() - began).toBeLessThan(10_100)
-    expect(receiver.ledger.requests).toHaveLength(0)
-    expect(JSON.stringify([outcome, events, await viewsOf(billing)])).not.toContain('secret-token')
-  },
-)
+test.each(broken)('sends nothing and defers with the cause, given credentials that %s', async (_, credentials, why) => {
+  const { billing, receiver, events } = withCredentials(credentials)
+  const began = performance.now()
+  const outcome = await settled(billing.charge(coffee, order))
+  const hint = expect.stringContaining(why) as string
+  expect(outcome).toMatchObject({ status: 'deferred', reason: 'no-credentials', attempts: 0, hint })
+  expect(events).toContainEqual(expect.objectContaining({ type: 'held', reason: 'no-credentials', hint }))
+  expect(() => unwrap(outcome)).toThrow(why)
+  expect(performance.now() - began).toBeLessThan(10_100)
+  expect(receiver.ledger.requests).toHaveLength(0)
+  expect(JSON.stringify([outcome, events, await viewsOf(billing)])).not.toContain('secret-token')
+})
 
 test('reports unknown and keeps delivering if credentials fail after an ambiguous attempt', async () => {
   let isLoggedIn = true

@@ -103,7 +103,7 @@ test.each([408, 504])('sends nothing offline although a service worker responds 
 })
 
 test.each(Object.entries(DEAD_NETWORKS))(
-  'daily launches on a network that %s leave one write unknown',
+  'a week of daily launches on a network that %s leaves only the first write unknown',
   async (_name, network) => {
     const device = setUpDevice(network)
     for (let day = 0; day <= 7; day += 1) {
@@ -118,21 +118,25 @@ test.each(Object.entries(DEAD_NETWORKS))(
   },
 )
 
-test('an app that stays open for a week leaves one write unknown', { tags: ['long'], timeout: 120_000 }, async () => {
-  const device = setUpDevice(failing)
-  const billing = device.launch()
-  billing.start()
-  for (let day = 0; day < 7; day += 1) {
-    await record(billing, 1)
-    await pass(DAY_MS)
-  }
-  device.network = device.working
-  await pass(10 * MINUTE_MS)
-  expect(await device.countStates()).toEqual({ unknown: 1, succeeded: 6 })
-  await settled(billing.close())
-})
+test(
+  'a week of network failures in an open app leaves only the first write unknown',
+  { tags: ['long'], timeout: 120_000 },
+  async () => {
+    const device = setUpDevice(failing)
+    const billing = device.launch()
+    billing.start()
+    for (let day = 0; day < 7; day += 1) {
+      await record(billing, 1)
+      await pass(DAY_MS)
+    }
+    device.network = device.working
+    await pass(10 * MINUTE_MS)
+    expect(await device.countStates()).toEqual({ unknown: 1, succeeded: 6 })
+    await settled(billing.close())
+  },
+)
 
-test('an attempt that hung until the app was killed counts as a failure', async () => {
+test('an attempt that hung until the app was killed counts as a network failure', async () => {
   const device = setUpDevice(DEAD_NETWORKS['never responds']!)
   await record(device.launch(), 1)
   await pass(1000)
@@ -142,7 +146,7 @@ test('an attempt that hung until the app was killed counts as a failure', async 
   expect(await device.countStates()).toEqual({ unknown: 1, pending: 3 })
 })
 
-test('a tab that has had responses notices the failure of another tab', async () => {
+test('a tab holds back its writes after a network failure in another tab', async () => {
   const device = setUpDevice(failing)
   device.network = device.working
   const tab = device.launch()
@@ -156,7 +160,7 @@ test('a tab that has had responses notices the failure of another tab', async ()
   await settled(tab.close())
 })
 
-test('a held write is reported as not sent, and can be canceled', async () => {
+test('a write held back after a network failure is reported as not sent, and can be canceled', async () => {
   const device = setUpDevice(failing, { names: 'shared' })
   await device.use(2)
   const ref = { kind: 'usage', operationId: `trip-${trips}` }
@@ -214,7 +218,7 @@ test('no batch is sent after the first failure', async () => {
   expect(device.ledger.effects).toHaveLength(5)
 })
 
-test('sends no check on a network that has not failed', async () => {
+test('sends no connectivity check on a network that has not failed', async () => {
   const device = setUpDevice(failing)
   device.network = device.working
   await device.use(20)
@@ -222,7 +226,7 @@ test('sends no check on a network that has not failed', async () => {
   expect(device.requests.map(({ method }) => method)).toEqual(Array(40).fill('POST'))
 })
 
-describe('a server that blocks checks', () => {
+describe('a server that blocks connectivity checks', () => {
   async function setUpAfterOutage(outageMs: number, allowed: readonly string[]) {
     const device = setUpDevice(failing)
     await device.use(3)
@@ -231,13 +235,13 @@ describe('a server that blocks checks', () => {
     return device
   }
 
-  test('gets the writes if only HEAD is blocked', async () => {
+  test('still receives the writes if only HEAD is blocked', async () => {
     const device = await setUpAfterOutage(2 * DAY_MS, ['GET', 'POST'])
     await device.use(0)
     expect(device.ledger.effects).toHaveLength(2)
   })
 
-  test('gets the writes if a proxy responds to both checks with 503', async () => {
+  test('still receives the writes if a proxy responds to both checks with 503', async () => {
     const device = await setUpAfterOutage(2 * DAY_MS, [])
     device.network = async (input, init) =>
       init.method === 'POST' ? await device.working(input, init) : portalPage(503)
@@ -245,13 +249,13 @@ describe('a server that blocks checks', () => {
     expect(device.ledger.effects).toHaveLength(2)
   })
 
-  test('gets the writes once the uncertain one has a response', async () => {
+  test('receives the queued writes once the retry of the failed write gets a response', async () => {
     const device = await setUpAfterOutage(HOUR_MS, ['POST'])
     await device.use(0)
     expect(await device.countStates()).toEqual({ succeeded: 3 })
   })
 
-  test('gets a call at once, and then the queued writes', async () => {
+  test('receives a foreground charge at once, and then the queued writes', async () => {
     const device = await setUpAfterOutage(2 * DAY_MS, ['POST'])
     const billing = device.launch({
       credentials: ({ scope }) => new Promise((resolve) => setTimeout(resolve, 50, { scope, headers: {} })),
@@ -261,7 +265,7 @@ describe('a server that blocks checks', () => {
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 2 })
   })
 
-  test('gets the writes ten days after the failure at the latest', async () => {
+  test('receives the queued writes at most ten days after the network failure', async () => {
     const device = await setUpAfterOutage(10 * DAY_MS, ['POST'])
     await device.use(0)
     expect(device.ledger.effects).toHaveLength(2)
@@ -271,13 +275,13 @@ describe('a server that blocks checks', () => {
 describe('a backend worker', () => {
   beforeEach(() => void vi.unstubAllGlobals())
 
-  test('sends no check for writes whose keys age anyway', async () => {
+  test('sends no connectivity check with names: shared, where waiting does not postpone key expiry', async () => {
     const device = setUpDevice(failing, { names: 'shared' })
     await device.use(3)
     expect(new Set(device.requests.map(({ method }) => method))).toEqual(new Set(['POST']))
   })
 
-  test('holds writes after its own failure, but sends no check for that of an earlier process', async () => {
+  test('holds back writes after its own network failure, but not after that of an earlier process', async () => {
     const device = setUpDevice(failing)
     await device.use(3)
     await pass(2 * DAY_MS)
@@ -287,7 +291,7 @@ describe('a backend worker', () => {
     expect(device.requests.map(({ method }) => method)).toEqual(['POST', 'POST'])
   })
 
-  test('recovers from a short outage as fast with checks as without', async () => {
+  test('recovers from a short outage equally fast with and without connectivity checks', async () => {
     vi.spyOn(Math, 'random').mockReturnValue(0.5)
     const measureRecoveryMs = async (names: 'own' | 'shared'): Promise<number> => {
       const device = setUpDevice(failing, { names })
@@ -304,7 +308,7 @@ describe('a backend worker', () => {
   })
 })
 
-test('wakeClients() ends the wait of a call for the network', async () => {
+test('wakeClients() wakes a call that is waiting for the network', async () => {
   const device = setUpDevice(failing)
   vi.stubGlobal('navigator', { onLine: false })
   const call = device.launch().charge(coffee, { operationId: 'order-1' })

@@ -174,7 +174,7 @@ describe('in virtual time', () => {
     expect(handed[1]).toEqual(handed[0])
   })
 
-  test('passes the URL and headers of the built request to a fetch option, and leaves the cookie mode to it', async () => {
+  test('passes the final URL and headers to a custom fetch, and does not set its cookie mode', async () => {
     const receiver = createReceiver()
     const spy = vi.fn(receiver.fetch)
     const dialect = standard({ paths: { charge: 'v1/größe' }, headers: { 'API-Version': '1' } })
@@ -192,18 +192,21 @@ describe('in virtual time', () => {
     })
   })
 
-  test.each(['返金-1', 'refund-1 '])('journaledFetch sends the key %j, which only fits in a body', async (key) => {
-    const spy = vi.fn<typeof fetch>(() =>
-      Promise.resolve(Response.json({ refund: { id: 'r_1', status: 'COMPLETED' } })),
-    )
-    const api = squareApi({ baseUrl: 'https://square.test' })
-    const sdk = journaledFetch({ api, scope: 'shop', credentials: {}, journal: forgetfulJournal(), fetch: spy })
-    const body = JSON.stringify({ idempotency_key: key, payment_id: 'p_1' })
-    const init = { method: 'POST', headers: { 'content-type': 'application/json' }, body }
-    expect((await settled(sdk.fetch('https://square.test/v2/refunds', init))).status).toBe(200)
-    expect(spy.mock.calls.map(([, sent]) => sent?.body)).toEqual([body])
-    expect(await viewsOf(sdk.billing)).toMatchObject([{ state: 'succeeded' }])
-  })
+  test.each(['返金-1', 'refund-1 '])(
+    'journaledFetch sends the idempotency key %j in the body, although it is invalid in a header',
+    async (key) => {
+      const spy = vi.fn<typeof fetch>(() =>
+        Promise.resolve(Response.json({ refund: { id: 'r_1', status: 'COMPLETED' } })),
+      )
+      const api = squareApi({ baseUrl: 'https://square.test' })
+      const sdk = journaledFetch({ api, scope: 'shop', credentials: {}, journal: forgetfulJournal(), fetch: spy })
+      const body = JSON.stringify({ idempotency_key: key, payment_id: 'p_1' })
+      const init = { method: 'POST', headers: { 'content-type': 'application/json' }, body }
+      expect((await settled(sdk.fetch('https://square.test/v2/refunds', init))).status).toBe(200)
+      expect(spy.mock.calls.map(([, sent]) => sent?.body)).toEqual([body])
+      expect(await viewsOf(sdk.billing)).toMatchObject([{ state: 'succeeded' }])
+    },
+  )
 
   test('passes a cookie header to a fetch option even where Request drops it', async () => {
     class BrowserRequest extends Request {

@@ -25,7 +25,7 @@ function withLateFirst(lateMs: number) {
   return { receiver, lateFetch }
 }
 
-test('does not trust a rejection that frees the key while an earlier attempt is in flight', async () => {
+test('treats a rejection as inconclusive if the server does not cache it and an earlier attempt is in flight', async () => {
   const { receiver, lateFetch } = withLateFirst(90_000)
   const { billing } = setUp({ client: { fetch: lateFetch, dialect: standard({ keepsRejections: false }) } })
   const outcome = await settled(billing.charge(coffee, order))
@@ -42,7 +42,7 @@ test('does not trust a rejection that frees the key while an earlier attempt is 
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test('trusts a rejection that frees the key once no earlier attempt can still arrive', async () => {
+test('treats an uncached rejection as final once no earlier attempt can still arrive', async () => {
   const { receiver, lateFetch } = withLateFirst(1e9)
   const { billing } = setUp({ client: { fetch: lateFetch, dialect: standard({ keepsRejections: false }) } })
   await settled(billing.charge(coffee, order))

@@ -107,7 +107,7 @@ test.each(Object.entries(settings))('%s', async (_name, { journal, fault, meanwh
   })
 })
 
-test('an entry whose updates always lose the version check does not block the others', async () => {
+test('an entry whose updates always hit a version conflict does not block the others', async () => {
   await inPage(async (page) => {
     const world = setUp()
     await leaveCharges(world, page)

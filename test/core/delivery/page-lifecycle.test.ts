@@ -119,7 +119,7 @@ describe('a frozen tab that resumes with stale state', () => {
     expect(await viewsOf(tab)).toMatchObject([{ state: 'succeeded', attemptsBegun: 2 }])
   })
 
-  test("may repeat another tab's request after a short freeze, with the same key and one effect", async () => {
+  test("may repeat another tab's request after a short freeze, but with the same key and one charge", async () => {
     const world = setUp()
     const { tab } = frozenTab(world, async () => {
       await otherTab(world).resume()
@@ -247,7 +247,7 @@ describe('keepalive', () => {
     })
   })
 
-  test('is not set while requests in flight use up our half of the keepalive quota', async () => {
+  test("is not set while requests in flight use half of the browser's keepalive quota", async () => {
     await inPage(async () => {
       const { billing, outliving } = watched({ receiver: { latencyMs: 100 } })
       const many = Array.from({ length: 8 }, (_, index) =>

@@ -47,7 +47,7 @@ test('one slow request does not hold up the queue', async () => {
   expect(receiver.ledger.effects).toHaveLength(42)
 })
 
-test('a write that fails once while the loop sleeps is delayed by at most a second', async () => {
+test('a failed journal write delays background delivery by at most a second', async () => {
   const inner = forgetfulJournal()
   let faults = 1
   const replace: typeof inner.replace = async (entry) =>

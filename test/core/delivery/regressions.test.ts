@@ -15,7 +15,7 @@ const order = { operationId: 'order-1' }
 const ref = { kind: 'charge', ...order }
 const never = new Promise<never>(() => {})
 
-describe('the journal fails after the receipt of a second revision', () => {
+describe('the journal fails after the second revision of a charge has succeeded', () => {
   const failing: Readonly<Record<string, readonly [Method, () => Promise<never>, durable: boolean]>> = {
     'reading fails': ['history', () => Promise.reject(createJournalError()), true],
     'reading hangs': ['history', () => never, true],
@@ -120,7 +120,7 @@ test.each(['sent', 'canceled'] as const)(
   },
 )
 
-test('a shared operation older than the key window stays unknown, because another device may have sent it', async () => {
+test('an operation with a shared ID stays unknown once its key has expired, because another device may have sent it', async () => {
   const world = setUp({ client: { credentials: () => Promise.reject(new Error('offline')) } })
   await settled(world.billing.recordUsage({ meter: 'exports', quantity: 1 }, order))
   await pass(30 * HOUR_MS)
@@ -153,7 +153,7 @@ describe("a crashed worker's lease", () => {
     expectIdenticalRequests(receiver)
   })
 
-  test('is waited out for a write without a key, which is not sent twice', async () => {
+  test('is left to expire for a write without an idempotency key, so the write is not sent twice', async () => {
     const dialect = standard({ withoutKey: ['charge'] })
     const { another, receiver } = setUp({ receiver: { requiresKey: false, faults: [delay(20_000, { attempt: 1 })] } })
     const slow = another({ dialect }).charge(coffee, order)

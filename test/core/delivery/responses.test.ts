@@ -227,7 +227,7 @@ test('names the redirect as the reason if the base URL redirects', async () => {
 test.each([
   ['amount', { amount: 1 }],
   ['currency', { currency: 'usd' }],
-])('stops delivery on a receipt for another %s, and keeps the receipt', async (_what, fields) => {
+])('stops retrying if the receipt has another %s, and keeps the receipt', async (_what, fields) => {
   const { billing, another, receiver } = setUp({ receiver: { faults: [wrongReceipt({ fields })] } })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({
@@ -318,7 +318,7 @@ test('reports a 429 after an ambiguous attempt as unknown, not deferred', async 
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test('in a browser, which may send a request twice, a 429 or 401 does not prove "no effect"', async () => {
+test('in a browser, which may send a request twice, a 429 or 401 does not prove that nothing was charged', async () => {
   vi.stubGlobal('location', { origin: 'https://shop.test' })
   try {
     for (const [code, reason] of [
@@ -351,17 +351,20 @@ test.each([
   ['Deno/2.9.6', 'unknown'],
   ['', 'unknown'],
   [undefined, 'unknown'],
-])('assumes a single request only on runtimes known not to resend: %s', async (userAgent, expected) => {
-  vi.stubGlobal('navigator', { userAgent })
-  try {
-    const { billing } = setUp({ receiver: { faults: [status(429)] } })
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: expected, reason: 'rate-limited' })
-  } finally {
-    vi.unstubAllGlobals()
-  }
-})
+])(
+  'assumes one request per fetch only on runtimes that never resend by themselves: %s',
+  async (userAgent, expected) => {
+    vi.stubGlobal('navigator', { userAgent })
+    try {
+      const { billing } = setUp({ receiver: { faults: [status(429)] } })
+      expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: expected, reason: 'rate-limited' })
+    } finally {
+      vi.unstubAllGlobals()
+    }
+  },
+)
 
-test('in a browser, a new revision needs evidence if the rejection came before the key check', async () => {
+test('in a browser, blocks the next revision until a rejection that the server did not cache is confirmed', async () => {
   vi.stubGlobal('location', { origin: 'https://shop.test' })
   try {
     const { billing, receiver } = setUp({ client: { names: 'own' } })
@@ -427,7 +430,7 @@ test('gives no CORS hint for a same-origin server or outside a page', async () =
   }
 })
 
-test('does not trust a rejection from before the key check after an ambiguous attempt', async () => {
+test('stays unknown if an uncached rejection follows an attempt that may have charged', async () => {
   const body = { error: { code: 'parameter_invalid', message: 'no' } }
   const { billing, receiver } = setUp({
     receiver: { faults: [loseReply({ attempt: 1 }), status(400, { attempt: [2, 3], body })] },
@@ -439,7 +442,7 @@ test('does not trust a rejection from before the key check after an ambiguous at
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test('trusts a decline stored under the key, even after a lost response', async () => {
+test('treats a decline cached under the idempotency key as final, even after a lost response', async () => {
   const { billing, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
   const outcome = await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
   expect(outcome).toMatchObject({
@@ -457,12 +460,15 @@ test.each([404, 405, 415, 421, 426])('defers a %i without an API error body as a
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test.each([400, 402, 410, 422])("leaves a %i with a gateway's HTML page to later delivery", async (code) => {
-  const { billing, receiver } = setUp({ receiver: { faults: [status(code, { attempt: 1 })] } })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', attempts: 1 })
-  expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
-})
+test.each([400, 402, 410, 422])(
+  "reports a %i with a gateway's HTML page as unknown, and retries it on resume()",
+  async (code) => {
+    const { billing, receiver } = setUp({ receiver: { faults: [status(code, { attempt: 1 })] } })
+    expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', attempts: 1 })
+    expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
+    expect(receiver.ledger.effects).toHaveLength(1)
+  },
+)
 
 test('keeps the entry open if a definition or dialect throws on a response', async () => {
   const { another, receiver } = setUp()

@@ -30,7 +30,7 @@ function connect(dialect: Dialect, respond: (n: number) => Response, options: Pa
 }
 
 describe.each([standard(), backend(), buildbase(), stripeUsage(), orb(), lago()])('$name', (dialect) => {
-  test('a call retries no 4xx but 408 and 409, whatever the body', async () => {
+  test('a call retries no 4xx except 408 and 409, whatever the body', async () => {
     for (const status of [400, 401, 402, 404, 406, 408, 409, 410, 412, 413, 422, 423, 429, 431, 451, 499]) {
       for (const respond of [page, () => new Response(null, { status }), () => Response.json([], { status })]) {
         const { call, countRequests } = connect(dialect, () => respond(status))
@@ -58,14 +58,14 @@ test('a call retries a 400 that says the request is still running', async () => 
 /** "Größe" in Latin-1, which is not valid UTF-8. */
 const latin1Page = (): Response => new Response(new Uint8Array([71, 114, 246, 223, 101]), { status: 400 })
 
-test('a call does not retry a 400 in another encoding', async () => {
+test('a call does not retry a 400 whose body is not UTF-8', async () => {
   expect(await connect(standard(), latin1Page).call()).toMatchObject({ status: 'unknown', attempts: 1 })
 })
 
 test.each([
   ['in HTML', () => page(400)],
   ['in another encoding', latin1Page],
-])('journaledFetch does not retry a 400 %s, and says so if it lasts', async (_, respond) => {
+])('journaledFetch does not retry a 400 %s, and reports it if it persists', async (_, respond) => {
   let requests = 0
   const { fetch, billing } = journaledFetch({
     api: { ...stripeApi(), keyRetentionMs: 30 * DAY_MS, lookUp: undefined },
@@ -90,7 +90,7 @@ test.each([
   expect(await (await refund()).text()).toContain('kept failing')
 })
 
-describe.each([orb(), lago()])('$name keeps keys forever', (dialect) => {
+describe.each([orb(), lago()])('$name, with keys that never expire', (dialect) => {
   const invalid = (): Response => Response.json({ message: 'Unknown customer' }, { status: 422 })
   const ended = { status: 'unknown', delivery: 'ended', reason: 'keeps-failing' }
 
@@ -116,14 +116,14 @@ describe.each([orb(), lago()])('$name keeps keys forever', (dialect) => {
     expect(countRequests()).toBe(sent)
   })
 
-  test('a daily resume() also ends an entry that keeps being rejected', async () => {
+  test('stops retrying after a day of rejections, even if resume() runs only daily', async () => {
     const { billing, call } = connect(dialect, (n) => (n === 1 ? page(503) : invalid()))
     await call()
     await pass(DAY_MS)
     expect(await settled(billing.resume())).toMatchObject({ unknown: 1 })
   })
 
-  test('a short run of rejections does not end an old entry', async () => {
+  test('keeps retrying an old entry after only a few rejections', async () => {
     const { call } = connect(dialect, (n) => (n <= 3 ? page(503) : page(400)))
     await call()
     await pass(60 * DAY_MS)
@@ -139,7 +139,7 @@ describe.each([orb(), lago()])('$name keeps keys forever', (dialect) => {
     expect(await call()).toMatchObject(ended)
   })
 
-  test('an event that certainly had no effect stays deferred', async () => {
+  test('a usage event that only gets 401s stays deferred for 40 days', async () => {
     const { call } = connect(dialect, () => page(401))
     for (let day = 0; day < 40; day += 1) {
       expect(await call()).toMatchObject({ status: 'deferred' })

@@ -5,7 +5,7 @@ import { coffee, setUp, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
-test('a successful charge makes one request and one effect', async () => {
+test('a successful charge sends one request and charges once', async () => {
   const { billing, receiver } = setUp()
   const outcome = await settled(billing.charge(coffee, { operationId: 'order-1' }))
   expect(outcome).toMatchObject({ status: 'succeeded', revision: 1, attempts: 1, source: 'receiver', durable: false })

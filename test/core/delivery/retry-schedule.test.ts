@@ -90,7 +90,7 @@ describe('back-off', () => {
     }
   })
 
-  test("grows with the call's attempts in a call, and with the entry's failures in the background", () => {
+  test('grows per attempt within a call, and per stored failure in the background', () => {
     const verdict = unclear()
     const { byCall, byBackground } = step(verdict, { entry: entryAfter(verdict, 20), attemptsMade: 2 })
     expect(byCall).toEqual({ nextAttemptAtMs: NOW_MS + 1000, notBeforeMs: 0 })
@@ -114,7 +114,7 @@ describe('whether a call retries', () => {
     expect(step(verdicts[verdict]).mayGoOn).toBe(mayGoOn)
   })
 
-  test('does not retry a rejection that is not trusted as final', () => {
+  test('does not retry an inconclusive rejection within the call', () => {
     const entry = after(named(), began, replied(1, 'unclear'), began, replied(2, 'refused'))
     expect(entry.state).toBe('sending')
     expect(step(verdicts.refused, { entry, facts: { status: 422 } }).mayGoOn).toBe(false)
@@ -229,7 +229,7 @@ describe('time limits', () => {
     ['the published retention minus the margin', 24 * HOUR_MS, HOUR_MS, 23 * HOUR_MS],
     ['12 hours minus the margin if no retention is published', 'unpublished', HOUR_MS, 11 * HOUR_MS],
     ['nothing, where the margin is as long', HOUR_MS, HOUR_MS, 0],
-  ])('the window is %s', (_, keyRetentionMs, windowMarginMs, windowMs) => {
+  ])('the time limit for resending a key is %s', (_, keyRetentionMs, windowMarginMs, windowMs) => {
     expect(getKeyWindowMs(standard({ keyRetentionMs, windowMarginMs }), 'charge')).toBe(windowMs)
   })
 

@@ -42,7 +42,7 @@ test('idle clients that started at different times make one call per poll, and s
   expect(world.receiver.ledger.effects).toHaveLength(1)
 })
 
-test('start() does not rely on a count from before its entry was stored', async () => {
+test("start() finds an entry that was stored after another client's last poll", async () => {
   const world = setUp()
   world.billing.start()
   await pass(1)
@@ -52,7 +52,7 @@ test('start() does not rely on a count from before its entry was stored', async 
   expect(world.receiver.ledger.effects).toHaveLength(1)
 })
 
-test('emits left-alone as one total, and only when it changes', async () => {
+test('emits one "left-alone" event for all entries of other scopes, and again only if the count changes', async () => {
   const world = setUp()
   const counts = (): number[] => world.events.flatMap((event) => (event.type === 'left-alone' ? [event.count] : []))
   for (const scope of ['a', 'b']) await leaveCharge(world, scope)
@@ -67,7 +67,7 @@ test('emits left-alone as one total, and only when it changes', async () => {
   expect(counts()).toEqual([2, 3, 0])
 })
 
-test('a wake-up ends the delay of a long outage', async () => {
+test('a wake-up cuts short the back-off of a long outage', async () => {
   await inPage(async (page) => {
     const { billing, receiver } = setUp({ receiver: { faults: [status(503)] } })
     billing.start()

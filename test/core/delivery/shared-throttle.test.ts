@@ -64,7 +64,7 @@ async function passWithDisk(ms: number): Promise<void> {
   }
 }
 
-test('two or four clients send few more requests than one in an outage, and then deliver everything once', async () => {
+test('in an outage, two or four clients send barely more requests than one, then deliver everything once', async () => {
   const journal = (): (() => JournalStore) => {
     const one = forgetfulJournal()
     return () => one

@@ -11,7 +11,7 @@ const order = { operationId: 'order-1' }
 const headers = { authorization: 'Bearer sk_test' }
 const sleep = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms))
 
-test("does not trust a rejection that frees the key while another client's attempt is in flight", async () => {
+test("treats an uncached rejection as inconclusive while another client's attempt is in flight", async () => {
   const declined = status(402, { request: 1, body: { error: { code: 'card_declined' } } })
   const receiver = createReceiver({ keepsRejections: false, faults: [declined, loseReply({ request: 2 })] })
   const wire = (thereMs: number, backMs: number): typeof fetch =>
@@ -69,7 +69,7 @@ test('does not report "not sent" to a caller waiting for a token after another c
   expect(receiver.ledger.effects).toHaveLength(1)
 })
 
-test('a stale read does not turn "sent" into "not sent"', async () => {
+test('a stale journal read does not report a sent charge as not sent', async () => {
   const journal = interceptJournal(forgetfulJournal(), async ({ method }, run) => {
     const result = await run()
     if (method === 'get') await sleep(3000)
@@ -101,7 +101,7 @@ test('all clients honor a Retry-After that one of them received', async () => {
   expect(third - second).toBeGreaterThanOrEqual(60_000)
 })
 
-test('a caller gets its own attempt whenever it joins a delivery', async () => {
+test('a caller that joins a running call gets its own retry, regardless of timing', async () => {
   const left: number[] = []
   for (let ticks = 0; ticks < 100; ticks += 1) {
     const { billing } = setUp({

@@ -52,7 +52,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
     ['closed after the effect', loseReply({ attempt: 1 })],
     ['reset before it was looked at', resetBefore({ attempt: 1 })],
     ['closed before it was looked at', loseRequest({ attempt: 1 })],
-  ])('treats a connection that is %s as a lost response, with one effect', async (_what, fault) => {
+  ])('treats a connection that is %s as a lost response, and charges once', async (_what, fault) => {
     await using world = await over(fetchOfUser, [fault])
     for (const operationId of ['order-1', 'order-2']) {
       const outcome = await world.billing.charge(coffee, { operationId })
@@ -90,7 +90,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
     expect(await world.billing.charge(coffee, order)).toMatchObject({ status: 'unknown', delivery: 'continues' })
   })
 
-  test('200, a content length of 100, ten bytes of JSON and then nothing', async () => {
+  test('does not treat a 200 that is cut off after 10 of its 100 bytes as a success', async () => {
     const sockets = new Set<Socket>()
     let requests = 0
     const server = createServer((request, response) => {

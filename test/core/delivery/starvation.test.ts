@@ -8,7 +8,7 @@ import { pass, setUp, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
-test.each([500, 403])('a hundred operations that always get a %i do not starve untried ones', async (code) => {
+test.each([500, 403])('a hundred operations that always get a %i do not starve new ones', async (code) => {
   const { another, receiver } = setUp({
     receiver: { faults: [status(code, { when: ({ body }) => body.includes('broken') })] },
   })

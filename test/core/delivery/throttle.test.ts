@@ -86,7 +86,7 @@ test('detects an outage by the third failure, however long the server was health
 describe('after a start or a wake-up', () => {
   const firstWaitMs = (pace: Throttle, waiting: number): number => pace.wake(waiting, 0, () => LAST)
 
-  test('delays the first entry by up to two seconds, and sends the others serially', () => {
+  test('delays the first entry by up to two seconds, and sends the others one at a time', () => {
     const { pace, answers } = paceOf()
     expect(firstWaitMs(pace, 20)).toBe(2000)
     expect([pace.concurrency, longestWaitMs(pace)]).toEqual([1, 1000])
@@ -98,7 +98,7 @@ describe('after a start or a wake-up', () => {
     expect(pace.concurrency).toBe(8)
   })
 
-  test("uses shorter delays for a longer backlog, and none for a busy worker's", () => {
+  test('staggers a longer backlog with shorter delays, and a very large one not at all', () => {
     const pace = new Throttle(policy)
     firstWaitMs(pace, 200)
     expect(longestWaitMs(pace)).toBe(100)
@@ -112,7 +112,7 @@ describe('after a start or a wake-up', () => {
     expect(pace.isSlow).toBe(false)
   })
 
-  test('a slow server extends the spreading by only a few seconds', () => {
+  test('a slow server extends the staggered sending of the backlog by only a few seconds', () => {
     const pace = new Throttle(policy)
     firstWaitMs(pace, 200)
     pace.recordResult('answered', 11_999)
@@ -134,7 +134,7 @@ describe('after a start or a wake-up', () => {
 })
 
 describe('per-entry back-off', () => {
-  test('counts only failures that happen while other entries get through', () => {
+  test('counts a failure against an entry only while other entries succeed', () => {
     const pace = new Throttle(policy)
     pace.begin('a', undefined)
     expect(pace.countFailures('a')).toBe(1)
@@ -150,7 +150,7 @@ describe('per-entry back-off', () => {
     expect(pace.countFailures('another')).toBeUndefined()
   })
 
-  test('stops throttling the others for an entry that keeps failing on its own', () => {
+  test('does not throttle other entries because one entry keeps failing', () => {
     const { pace, fails, answers } = paceOf()
     for (let time = 0; time < 10; time += 1) {
       answers(30)
@@ -161,7 +161,7 @@ describe('per-entry back-off', () => {
   })
 })
 
-test('alternates entries in doubt with the others, and sends untried entries first', () => {
+test('alternates possibly applied entries with the others, of which never-sent ones go first', () => {
   const line = [
     { key: 'refused', isInDoubt: false, sinceMs: 3 },
     ...[1, 2, 4].map((sinceMs) => ({ key: `maybe ${sinceMs}`, isInDoubt: true, sinceMs })),

@@ -279,7 +279,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
     expect(heard).toHaveLength(1)
   })
 
-  test.runIf(isGuarded)('does not take stale data on an idle connection for the next response', async () => {
+  test.runIf(isGuarded)('does not mistake stale data on an idle connection for the next response', async () => {
     const strays = new Int32Array(new SharedArrayBuffer(4))
     const server = new Worker(STRAY_REPLIES, { eval: true, workerData: strays })
     const port = await new Promise<number>((resolve) => server.once('message', resolve))
@@ -299,7 +299,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
     }
   })
 
-  test('accepts an early response to a large body, and keeps it apart from the next charge', async () => {
+  test('accepts a response that arrives mid-upload, and does not mix it up with the next charge', async () => {
     const { billing } = await serve((request, response) => {
       if (Number(request.headers['content-length']) < 1_000_000) receipt(request, response)
       else response.writeHead(429, { 'retry-after': '7' }).end()
@@ -512,7 +512,7 @@ test.each([
   await dispatcher.close()
 })
 
-test('takes effect once if a dispatcher sends each request twice', async () => {
+test('charges once if an undici dispatcher sends each request twice', async () => {
   const receiver = createReceiver()
   await using server = await startServer(receiver)
   const { billing } = setUp({ client: { baseUrl: server.url, fetch: undefined, retry: { baseDelayMs: 5 } } })
@@ -579,7 +579,7 @@ test("reads a compressed response that lacks its format's header", async () => {
   expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
 })
 
-test('a runtime that splits the body gets the whole text in each half, and only reading counts as sending', async () => {
+test('a cloned request has the whole body in both copies, and counts as sent only once it is read', async () => {
   const halves: Request[] = []
   vi.stubGlobal('fetch', (input: string, ...[init]: [RequestInit]) => {
     const request = new Request(input, init)

@@ -116,7 +116,7 @@ describe('two clients that drain one journal of 50', () => {
 })
 
 describe('a hidden tab, whose timers run once a minute', () => {
-  test('keeps its lease during a slow request without a heartbeat, so another tab sends nothing', async () => {
+  test('keeps its lease during a slow request without renewing it, so another tab sends nothing', async () => {
     // The other tab gives up before the slow request ends. No timer of the first tab runs meanwhile.
     const { billing, another, receiver, journal } = setUp({ receiver: { faults: [delay(29_000, { attempt: 1 })] } })
     const writes: string[] = []
@@ -360,7 +360,7 @@ describe('two accounts on one journal', () => {
   })
 })
 
-test('two clients that start one operation at once create one entry, key and effect', async () => {
+test('two clients that start the same operation at once share one entry and key, and charge once', async () => {
   const { billing, another, receiver } = setUp({ receiver: { latencyMs: 50 } })
   const clients = [billing, ...Array.from({ length: 9 }, () => another())]
   const outcomes = await settled(Promise.all(clients.map((client) => client.charge(coffee, order))))
@@ -372,7 +372,7 @@ test('two clients that start one operation at once create one entry, key and eff
   expect(receiver.ledger.requests).toHaveLength(1)
 })
 
-test('a caller waiting for credentials learns at its deadline what another client did', async () => {
+test("a caller still waiting for credentials at its deadline gets another client's result", async () => {
   const { billing, another, receiver } = setUp({ receiver: { faults: [status(429, { attempt: 1 })] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred' })
   const held = another({ credentials: () => new Promise(() => {}) })

@@ -64,7 +64,7 @@ describe('does not report "not sent" if a request may have been sent by', () => 
     expect(receiver.ledger.effects).toHaveLength(1)
   })
 
-  test('an attempt followed by more refused connections than an entry stores', async () => {
+  test('an early attempt that later refused connections pushed out of the stored history', async () => {
     const { billing, outage } = duringOutage({ faults: [loseReply()], retry: { maxAttempts: 1 } })
     outage.isDown = false
     await settled(billing.charge(coffee, order))
@@ -102,35 +102,38 @@ describe('does not report "not sent" if a request may have been sent by', () => 
   })
 })
 
-describe.each(['shared', 'own'] as const)('refused connections do not shorten delivery (names: %s)', (names) => {
-  test('cancels a charge when its first key would expire, not after an hour', async () => {
-    const { billing, receiver, outage } = duringOutage({ names })
-    const untilMs = Date.now() + 23 * HOUR_MS
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({ ...notSent, sendBeforeAtMs: untilMs })
-    await runFor(billing, 22 * HOUR_MS)
-    expect(await settled(billing.find(ref))).toMatchObject({ ...notSent, sendBeforeAtMs: untilMs })
-    await settled(billing.charge(coffee, { operationId: 'order-2' }))
-    outage.isDown = false
-    await runFor(billing, 600_000)
-    expect(receiver.ledger.effects).toHaveLength(2)
+describe.each(['shared', 'own'] as const)(
+  'refused connections do not make a charge expire sooner (names: %s)',
+  (names) => {
+    test('keeps an unsent charge until its key would expire, instead of canceling it after an hour', async () => {
+      const { billing, receiver, outage } = duringOutage({ names })
+      const untilMs = Date.now() + 23 * HOUR_MS
+      expect(await settled(billing.charge(coffee, order))).toMatchObject({ ...notSent, sendBeforeAtMs: untilMs })
+      await runFor(billing, 22 * HOUR_MS)
+      expect(await settled(billing.find(ref))).toMatchObject({ ...notSent, sendBeforeAtMs: untilMs })
+      await settled(billing.charge(coffee, { operationId: 'order-2' }))
+      outage.isDown = false
+      await runFor(billing, 600_000)
+      expect(receiver.ledger.effects).toHaveLength(2)
 
-    outage.isDown = true
-    await settled(billing.charge(coffee, { operationId: 'order-3' }))
-    await runFor(billing, 23 * HOUR_MS + 600_000)
-    const late = await settled(billing.find({ ...ref, operationId: 'order-3' }))
-    expect(late).toMatchObject({ status: 'canceled', by: 'send-before' })
-  })
+      outage.isDown = true
+      await settled(billing.charge(coffee, { operationId: 'order-3' }))
+      await runFor(billing, 23 * HOUR_MS + 600_000)
+      const late = await settled(billing.find({ ...ref, operationId: 'order-3' }))
+      expect(late).toMatchObject({ status: 'canceled', by: 'send-before' })
+    })
 
-  test('does not cancel a charge earlier because the server once refused to accept it', async () => {
-    const { billing, receiver, outage } = duringOutage({ names, faults: [status(429, { attempt: 1 })] })
-    await settled(billing.charge(coffee, order))
-    outage.isDown = false
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'rate-limited' })
-    await pass(2 * HOUR_MS)
-    expect(await settled(billing.resume())).toMatchObject({ succeeded: 1, canceled: 0 })
-    expect(receiver.ledger.effects).toHaveLength(1)
-  })
-})
+    test('does not cancel a charge sooner because it once got a 429', async () => {
+      const { billing, receiver, outage } = duringOutage({ names, faults: [status(429, { attempt: 1 })] })
+      await settled(billing.charge(coffee, order))
+      outage.isDown = false
+      expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'rate-limited' })
+      await pass(2 * HOUR_MS)
+      expect(await settled(billing.resume())).toMatchObject({ succeeded: 1, canceled: 0 })
+      expect(receiver.ledger.effects).toHaveLength(1)
+    })
+  },
+)
 
 test('sends a write without a key once when the server is back', async () => {
   const { billing, receiver, outage } = duringOutage({ dialect: standard({ withoutKey: ['charge'] }) })

@@ -71,7 +71,7 @@ describe.each(Object.entries(drivers))('on %s', (_, createDriver) => {
 describe('when the database fails', () => {
   virtualTime()
 
-  test('a write whose response was lost reports its real result', async () => {
+  test('a write reports its real result even if the database response was lost', async () => {
     const journal = sqlJournal(loseEachResponseOnce(createNodeDriver()))
     const [first, second] = [sampleEntry(), sampleEntry({ version: 2, state: 'succeeded' })]
     expect(await settled(journal.insert(first, []))).toEqual({ inserted: true })
@@ -86,14 +86,14 @@ describe('when the database fails', () => {
     expect((await journal.list({}, 10)).entries).toEqual([])
   })
 
-  test('a charge is sent once although every write loses a response', async () => {
+  test('a charge is sent once although every database write loses a response', async () => {
     const { billing, receiver } = setUp({ journal: sqlJournal(loseEachResponseOnce(createNodeDriver())) })
     const outcome = await settled(billing.charge(coffee, { operationId: 'order-1' }))
     expect(outcome).toMatchObject({ status: 'succeeded', durable: true })
     expect(receiver.ledger.requests).toHaveLength(1)
   })
 
-  test('an order is paid and fulfilled once although every write loses a response', async () => {
+  test('an order is paid and fulfilled once although every database write loses a response', async () => {
     const stripe = createStripe()
     const onPaid = vi.fn<() => void>()
     const payments = stripePayments({
@@ -114,7 +114,7 @@ describe('when the database fails', () => {
     expect([stripe.ledger.charges.length, stripe.ledger.refunds.length, onPaid.mock.calls.length]).toEqual([1, 1, 1])
   })
 
-  test("a write that was locked out does not take another process's identical write for its own", async () => {
+  test('a write that hit "database is locked" does not mistake another process\'s identical write for its own', async () => {
     const node = createNodeDriver()
     await sqlJournal(node).insert(sampleEntry(), [])
     const run = vi.fn<SqlDriver['run']>((sql, values) => node.run(sql, values))
@@ -138,7 +138,7 @@ describe('when the database fails', () => {
 
   // Seven writes create the journal, one inserts the entry, and two remove it.
   test.each([1, 2, 3, 4, 5, 6, 7, 8, 9, 10])(
-    'a process that dies after write %i leaves a sound journal',
+    'a process that dies after write %i leaves a consistent journal',
     async (last) => {
       const node = createNodeDriver()
       const entry = sampleEntry({ state: 'succeeded', namedAtMs: Date.now() + 60_000 })
@@ -234,7 +234,7 @@ test('lists only the entries that may raise an alert, if asked to', async () => 
   expect(await journal.listNewest?.({ flagged: true }, 10)).toEqual({ entries: flagged.toReversed(), unreadable: 1 })
 })
 
-test('a charge costs two statements, and a new journal object one more', async () => {
+test('a charge runs two SQL statements, plus one on first use of the journal', async () => {
   const node = createNodeDriver()
   await sqlJournal(node).countOpen()
   const [all, run] = [vi.spyOn(node, 'all'), vi.spyOn(node, 'run')]

@@ -238,7 +238,7 @@ describe('attempts', () => {
     expect(isInDoubt(entry, 2)).toBe(true)
   })
 
-  test('stays in doubt after a 429 if the runtime may have sent the request twice', () => {
+  test('may still have been applied after a 429 if the runtime may have sent the request twice', () => {
     const first = after(named({ window: { ...named().window, names: 'own', startAtMs: null } }), began)
     const entry = advance(first, { ...replied(1, 'not-accepted'), mayBeOfTwo: true }, NAMED_AT_MS + 2500)
     expect(entry).toMatchObject({
@@ -262,7 +262,7 @@ describe('attempts', () => {
   })
 
   test.each(['busy', 'unclear'] as const)(
-    'assumes that the server may still be working after the verdict %s',
+    'assumes that the server may still be processing after a response classified as %s',
     (verdict) => {
       const entry = after(named(), began, replied(1, verdict))
       expect(getQuietAtMs(entry, 2)).toBe(NAMED_AT_MS + 1000 + entry.longestRequestMs)
@@ -321,7 +321,7 @@ describe('attempts', () => {
   test.each<[VerdictName, string]>([
     ['unclear', 'no-clear-reply'],
     ['busy', 'busy'],
-  ])('after the verdict %s, waits with the reason %s', (verdict, reason) => {
+  ])('after a response classified as %s, waits with the reason %s', (verdict, reason) => {
     expect(after(named(), began, replied(1, verdict))).toMatchObject({ state: 'sending', reason })
   })
 
@@ -337,7 +337,7 @@ describe('returning to pending', () => {
     unconnected,
     (attempt) => replied(attempt, 'not-accepted'),
   ]
-  test('returns to pending only if no attempt can have had an effect', () => {
+  test('returns to pending only if no attempt can have been applied', () => {
     fc.assert(
       fc.property(
         fc.array(fc.constantFrom('not-sent', 'unconnected', 'not-accepted', 'unclear', 'busy', 'nothing'), {
@@ -381,18 +381,21 @@ describe('rejections', () => {
   const refused = (entry: JournalEntry, attempt: number, behindKey: boolean): JournalEntry =>
     advance(entry, replied(attempt, { kind: 'refused', rejection: rejection({ behindKey }) }), NAMED_AT_MS + 60_000)
 
-  test.each([false, true])('accepts a rejection of the only attempt as final (behindKey: %s)', (behindKey) => {
-    expect(refused(after(named(), began), 1, behindKey)).toMatchObject({
-      state: 'rejected',
-      rejection: { behindKey },
-      settledAtMs: NAMED_AT_MS + 60_000,
-      attempts: [{ result: 'refused' }],
-      claim: null,
-    })
-  })
+  test.each([false, true])(
+    'accepts a rejection of the only attempt as final (cached by the server: %s)',
+    (behindKey) => {
+      expect(refused(after(named(), began), 1, behindKey)).toMatchObject({
+        state: 'rejected',
+        rejection: { behindKey },
+        settledAtMs: NAMED_AT_MS + 60_000,
+        attempts: [{ result: 'refused' }],
+        claim: null,
+      })
+    },
+  )
 
   test.each([false, true])(
-    'accepts a rejection as final if earlier attempts had no effect (behindKey: %s)',
+    'accepts a rejection as final if no earlier attempt was applied (cached by the server: %s)',
     (behindKey) => {
       const entry = after(named(), began, notSent(1), began, replied(2, 'not-accepted'), began)
       expect(refused(entry, 3, behindKey).state).toBe('rejected')
@@ -405,7 +408,7 @@ describe('rejections', () => {
     ['an attempt without a recorded response', after(named(), began, began), 2],
     ['a possible attempt of a lost journal', after(named({ mayPredateJournal: true }), began), 1],
     ['an attempt that was dropped from the history', dropOne(), 34],
-  ])('after %s, accepts a rejection as final only with behindKey', (_, entry, attempt) => {
+  ])('after %s, accepts a rejection as final only if the server cached it', (_, entry, attempt) => {
     const unproven = refused(entry, attempt, false)
     expect(unproven).toMatchObject({ state: 'sending', reason: 'refused-unproven' })
     expect(unproven.attempts.at(-1)).toMatchObject({ result: 'refused-unproven' })
@@ -413,7 +416,7 @@ describe('rejections', () => {
     expect(refused(entry, attempt, true)).toMatchObject({ state: 'rejected', rejection: { behindKey: true } })
   })
 
-  test('stays in doubt however often a rejection without behindKey repeats', () => {
+  test('stays unresolved however often an uncached rejection repeats', () => {
     let entry = after(named(), began, replied(1, 'unclear'))
     for (let attempt = 2; attempt < 40; attempt += 1) entry = refused(after(entry, began), attempt, false)
     expect(entry).toMatchObject({ state: 'sending', reason: 'refused-unproven' })
@@ -429,7 +432,7 @@ describe('rejections', () => {
     })
   })
 
-  test('settles an unknown entry with a late behindKey rejection', () => {
+  test('settles an unknown entry with a late rejection that the server cached', () => {
     const entry = after(named(), began, replied(1, 'unclear'), began, ended)
     expect(refused(entry, 2, false)).toMatchObject({ state: 'unknown', reason: 'window-over' })
     expect(refused(entry, 2, true).state).toBe('rejected')
@@ -454,7 +457,7 @@ describe('attempts dropped from the history', () => {
       named(),
     )
 
-  test('counts dropped ambiguous attempts, so the entry stays in doubt', () => {
+  test('counts dropped ambiguous attempts, so the entry stays unresolved', () => {
     let entry = many(40, (attempt) => replied(attempt, 'unclear'))
     expect(entry).toMatchObject({ attemptsBegun: 40, droppedInDoubt: 8 })
     expect(entry.attempts.map((attempt) => attempt.number)).toEqual(Array.from({ length: 32 }, (_, index) => index + 9))
@@ -473,7 +476,7 @@ describe('attempts dropped from the history', () => {
     })
   })
 
-  test('accepts a late success for a dropped attempt, but stays in doubt after a late 429', () => {
+  test('accepts a late success for a dropped attempt, but stays unresolved after a late 429', () => {
     const entry = dropOne()
     expect(after(entry, replied(1, 'succeeded')).state).toBe('succeeded')
     expect(after(entry, replied(1, 'not-accepted'))).toMatchObject({ state: 'sending', droppedInDoubt: 2 })
@@ -610,7 +613,7 @@ describe('contradictions', () => {
     })
   })
 
-  test('flags a rejection after a success only if it has behindKey', () => {
+  test('flags a rejection after a success only if the server cached it under the key', () => {
     expect(after(succeeded, replied(1, 'refused behind the key'))).toMatchObject({
       state: 'succeeded',
       receipt: { id: 'ch_1' },
@@ -624,7 +627,7 @@ describe('contradictions', () => {
     expect(byOther).toMatchObject({ state: 'succeeded', contradiction: null })
   })
 
-  test('does not flag a declined try and a successful try, in either order', () => {
+  test('does not flag one declined and one successful card, in either order', () => {
     const refusal = { kind: 'refused', rejection: rejection({ behindKey: true, ofOneTry: true }) } as const
     const tried = after(named(), began, began)
     for (const words of [
@@ -651,7 +654,7 @@ describe('contradictions', () => {
   })
 
   test.each<VerdictName>(['unclear', 'busy', 'not-accepted', 'recorded-failure', 'conflict'])(
-    'does not flag the verdict %s on a final entry',
+    'does not flag a response classified as %s on a final entry',
     (verdict) => {
       for (const entry of [rejected, succeeded, notTried])
         expect(after(entry, replied(1, verdict)).contradiction).toBeNull()
@@ -659,17 +662,17 @@ describe('contradictions', () => {
   )
 })
 
-describe('the key window', () => {
+describe('the key window (how long a key may be resent)', () => {
   const at = (entry: JournalEntry, ms: number): boolean => isWindowOver(entry, NAMED_AT_MS + ms)
 
-  test('with shared names, expires exactly one window length after creation', () => {
+  test('with names: shared, expires exactly one window length after creation', () => {
     const entry = named()
     expect(at(entry, 23 * HOUR_MS - 1)).toBe(false)
     expect(at(entry, 23 * HOUR_MS)).toBe(true)
     expect(getKeyExpiryMs(entry)).toBe(NAMED_AT_MS + 23 * HOUR_MS)
   })
 
-  test('with shared names, is not extended by attempts, canceling or reopening', () => {
+  test('with names: shared, is not extended by attempts, canceling or reopening', () => {
     const events = [
       began,
       notSent(1),
@@ -687,7 +690,7 @@ describe('the key window', () => {
     }, named())
   })
 
-  test('with own names, starts at the first attempt', () => {
+  test('with names: own, starts at the first attempt', () => {
     const waiting = named({ window: ownWindow })
     expect(getKeyExpiryMs(waiting)).toBeNull()
     expect(at(waiting, 1000 * HOUR_MS)).toBe(false)
@@ -703,7 +706,7 @@ describe('the key window', () => {
     expect(at(two, 123 * HOUR_MS)).toBe(true)
   })
 
-  test('with own names, resets only when the entry returns to pending', () => {
+  test('with names: own, resets only when the entry returns to pending', () => {
     const own = named({ window: ownWindow })
     for (const event of [notSent(1), replied(1, 'not-accepted')])
       expect(after(own, began, event)).toMatchObject({ state: 'pending', window: { startAtMs: null } })
@@ -748,7 +751,7 @@ describe('the key window', () => {
     expect(advance(lost, { kind: 'looked-at' }, lost.highestWallMs - 59_000)).toBe(lost)
   })
 
-  test('keeps a start that comes from the event time when the clock is set back', () => {
+  test('still starts at the event time after the clock is set back', () => {
     const eventAtMs = NAMED_AT_MS - 20 * HOUR_MS
     const entry = named({ eventAtMs, window: { ...draft().window, startAtMs: eventAtMs } })
     const next = advance(entry, { kind: 'looked-at' }, NAMED_AT_MS - 5 * HOUR_MS)
@@ -840,14 +843,14 @@ describe('a repeated call with an event time', () => {
       expect(advance(earlier, dated(later), NAMED_AT_MS)).toBe(earlier)
   })
 
-  test('puts a pending entry in doubt if the event predates the journal', () => {
+  test('treats a pending entry as possibly sent if the event predates the journal', () => {
     const entry = advance(after(named(), began, notSent(1)), dated(NAMED_AT_MS - HOUR_MS, true), NAMED_AT_MS)
     expect(entry).toMatchObject({ state: 'sending', mayPredateJournal: true })
     expect(advance(entry, canceled(), NAMED_AT_MS)).toBe(entry)
     expect(advance(entry, dated(NAMED_AT_MS, false), NAMED_AT_MS).mayPredateJournal).toBe(true)
   })
 
-  test('with own names, still starts the key window at the first attempt', () => {
+  test('with names: own, still starts the key window at the first attempt', () => {
     const own = named({ window: ownWindow })
     expect(advance(own, dated(NAMED_AT_MS - HOUR_MS), NAMED_AT_MS).window.startAtMs).toBeNull()
     // Unless a lost journal may have sent it: then the key is as old as the event.
@@ -888,7 +891,7 @@ describe('a server without idempotency keys', () => {
     ['conflict', 'unknown'],
     ['recorded-failure', 'unknown'],
     ['receipt-differs', 'unknown'],
-  ])('the verdict %s leads to the state %s', (verdict, state) => {
+  ])('a response classified as %s leads to the state %s', (verdict, state) => {
     expect(after(keyless, replied(1, verdict)).state).toBe(state)
   })
 
@@ -1048,7 +1051,7 @@ describe('invariants under random event sequences', () => {
     })
   })
 
-  test('an entry rejected without behindKey has no attempt that may have had an effect', () => {
+  test('an entry with an uncached rejection has no attempt that may have been applied', () => {
     always((before, next) => {
       if (before.state === 'rejected' || next.state !== 'rejected' || next.rejection.behindKey) return
       expect(isInDoubt(next)).toBe(false)
@@ -1100,7 +1103,7 @@ describe('invariants under random event sequences', () => {
     })
   })
 
-  test('the key window never starts later, and runs while an attempt is in doubt', () => {
+  test('key expiry is never postponed, and counts down while an attempt may have been applied', () => {
     always((before, next) => {
       const { names, startAtMs } = next.window
       if (names === 'own' && next.state === 'pending') expect(startAtMs).toBeNull()
@@ -1158,7 +1161,7 @@ test('two revisions of an operation share no attempts', () => {
   expect(two.attempts).toEqual([])
 })
 
-describe('evidence', () => {
+describe('results from webhooks, lookups and manual decisions', () => {
   const said = (of: object): EntryEvent => {
     const evidence = { source: 'webhook', atMs: NAMED_AT_MS, ...of } as Evidence
     return { kind: 'evidence', evidence, take: evidence.found === 'applied' ? 'applied' : 'not-applied' }
@@ -1190,7 +1193,7 @@ describe('evidence', () => {
     expect(contradiction).not.toBeNull()
   })
 
-  test('a later successful try overrides an earlier decline', () => {
+  test('a later successful card overrides an earlier decline', () => {
     const refusal = { kind: 'refused', rejection: rejection({ behindKey: true, ofOneTry: true }) } as const
     const refused = after(named(), began, replied(1, refusal))
     expect(after(refused, applied())).toMatchObject({ state: 'succeeded', contradiction: null })

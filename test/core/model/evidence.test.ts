@@ -52,7 +52,7 @@ const ENTRIES = {
   canceled: after(sending, notSent(1), canceled()),
 } as const satisfies Record<EntryState, JournalEntry>
 
-describe('applying evidence', () => {
+describe('applying evidence (a webhook, lookup or manual decision)', () => {
   // `!` marks a contradiction: the entry keeps its state and records the conflicting result.
   test.each<[EntryState, string, string, string, string]>([
     //  state       webhook: applied  another id       not applied      decision: not applied
@@ -94,7 +94,7 @@ describe('applying evidence', () => {
     })
   })
 
-  test('keeps the result of evidence when a late response arrives', () => {
+  test('keeps the recorded result when a late response arrives', () => {
     const settled = advance(ENTRIES.unknown, event(applied()), LATER_MS)
     expect(advance(settled, replied(1, 'succeeded'), LATER_MS)).toMatchObject({
       state: 'succeeded',
@@ -127,7 +127,7 @@ describe('applying evidence', () => {
   })
 })
 
-describe('judging evidence', () => {
+describe('validating evidence (a webhook, lookup or manual decision)', () => {
   const judged = (entry: JournalEntry, finding: Finding, nowMs = LATER_MS): Judgement =>
     judgeEvidence(entry, { ...evidenceOf(finding), atMs: nowMs }, rules, nowMs)
 
@@ -183,7 +183,7 @@ describe('judging evidence', () => {
     expect(judgeEvidence({ ...lost, misses: 2 }, early, rules, early.atMs + 60_000)).toEqual({ take: 'miss' })
   })
 
-  test('treats "not found" as "not applied" only after enough misses and the delay, or if conclusive', () => {
+  test('treats "not found" as "not applied" only after enough lookups and the waiting period, or if conclusive', () => {
     const quietMs = (lost.lastAmbiguousAtMs ?? 0) + rules.delayMs
     expect(judged(lost, nothing(), quietMs)).toEqual({ take: 'miss' })
     const missed = { ...lost, misses: 2 }

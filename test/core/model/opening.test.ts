@@ -208,7 +208,7 @@ describe('the next revision', () => {
   })
 })
 
-describe('a rejection without behindKey', () => {
+describe('a rejection that the server did not cache under the key', () => {
   const want = wanted({ revision: 2 })
 
   test('blocks the next revision, because another device’s attempt may have succeeded', () => {

@@ -479,7 +479,7 @@ describe('receipts', () => {
       expect(definition.readReceipt(reply)).toEqual({ id: 'x', reply })
   })
 
-  test('includes standing for usage and balance for credits', () => {
+  test('includes the standing field for usage and the balance field for credits', () => {
     const standing = { meter: 'exports', used: '90071992547409930' }
     expect(usageWrite.readReceipt({ id: 'us_1', standing })).toMatchObject({ standing })
     for (const balance of [0, 7, -3, 0.5, '90071992547409930'])

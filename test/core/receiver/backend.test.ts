@@ -24,7 +24,7 @@ describe('a rejection by the backend', () => {
     [422, true],
     // A 400 may come from middleware that has not checked the order.
     [400, false],
-  ])('with status %i applies to one try, and has behindKey: %s', (status, behindKey) => {
+  ])('with status %i applies only to that card (cached under the key: %s)', (status, behindKey) => {
     expect(dialect.classify(reply(status, { error: { code: 'card_declined' } }), asked)).toMatchObject({
       kind: 'refused',
       rejection: { code: 'card_declined', status, behindKey, ofOneTry: true },

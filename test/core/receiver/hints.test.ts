@@ -42,7 +42,7 @@ test.each<[string, () => Response]>([
   expect(outcome).toMatchObject({ status: 'unknown', hint: expect.stringContaining(cause) })
 })
 
-test('names the mismatching field when it rejects evidence', async () => {
+test('names the mismatching field when recordEvidence() rejects a receipt', async () => {
   const { billing } = setUp({ receiver: { faults: [loseReply()] } })
   const { key } = await settled(billing.charge(coffee, order))
   const evidence = { source: 'webhook', found: 'applied', receipt: { id: 'ch_1', currency: 'usd' } } as const

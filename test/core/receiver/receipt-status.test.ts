@@ -73,7 +73,7 @@ describe('an unrecognized receipt status', () => {
   })
 })
 
-describe('a receipt as evidence', () => {
+describe('a receipt passed to recordEvidence()', () => {
   const lost = async (options?: Parameters<typeof standard>[0]): Promise<World> => {
     const client = { retry: { maxAttempts: 1 }, dialect: standard(options) }
     const world = setUp({ receiver: { faults: [loseReply()] }, client })

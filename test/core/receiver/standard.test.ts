@@ -217,7 +217,7 @@ const TABLE: readonly Row[] = [
 ]
 
 describe('classifying responses', () => {
-  test.each(TABLE)('returns the expected verdict for $what', ({ reply: of, verdict }) => {
+  test.each(TABLE)('classifies $what', ({ reply: of, verdict }) => {
     expect(classify(of)).toMatchObject(verdict)
   })
 
@@ -463,13 +463,16 @@ describe('rejections', () => {
     ['credits, 422, by option', creditsWrite, 422, { recordedRefusals: { credits: [402, 422] } }, true],
     ['a charge, 402, by an option for another kind', charge, 402, { recordedRefusals: { credits: [402] } }, true],
     ['a charge, 402, by an option that takes it out', charge, 402, { recordedRefusals: { charge: [] } }, false],
-  ])('sets behindKey from recordedRefusals or the replay header: %s', (_, definition, status, options, behindKey) => {
-    const ask = { definition, key: 'key_1', expected: {} }
-    expect(rejectionOf(reply(status, { body: error('no') }), options, ask)).toMatchObject({ behindKey })
-    expect(rejectionOf(reply(status, { body: error('no'), headers: replayed }), options, ask)).toMatchObject({
-      behindKey: true,
-    })
-  })
+  ])(
+    'marks a rejection as cached based on recordedRefusals or the replay header: %s',
+    (_, definition, status, options, behindKey) => {
+      const ask = { definition, key: 'key_1', expected: {} }
+      expect(rejectionOf(reply(status, { body: error('no') }), options, ask)).toMatchObject({ behindKey })
+      expect(rejectionOf(reply(status, { body: error('no'), headers: replayed }), options, ask)).toMatchObject({
+        behindKey: true,
+      })
+    },
+  )
 
   test('supports a write kind that is named "constructor"', () => {
     const definition = defineWrite({

@@ -53,8 +53,8 @@ describe('options', () => {
   })
 })
 
-describe('a client of a scope', () => {
-  test('has the keys of an ordinary client, and sends with its own credentials', async () => {
+describe("a tenant's client", () => {
+  test('derives the same keys as an ordinary client, and sends with its own credentials', async () => {
     const { tenants, receiver, options } = setUp()
     const first = await settled(tenants.client('a').recordUsage(usage('a'), job))
     await settled(tenants.client('b').recordUsage(usage('b'), job))
@@ -77,7 +77,7 @@ describe('a client of a scope', () => {
     expect(await settled(billing.charge(coffee, job))).toMatchObject({ status: 'succeeded' })
   })
 
-  test('emits only its own events, and the tenants emit all with their scope', async () => {
+  test('emits only its own events, while the tenants object emits all events with their scope', async () => {
     const { tenants, events } = setUp()
     const own: BillingEvent[] = []
     tenants.client('a').subscribe((event) => own.push(event))
@@ -196,7 +196,7 @@ describe('start()', () => {
     expect(receiver.ledger.requests).toHaveLength(40)
   })
 
-  test('does not queue more scopes in front of a call while the journal is slow', async () => {
+  test('limits concurrent journal calls so that a slow journal does not hold up a foreground call', async () => {
     let isSlow = false
     let pending = 0
     let mostPending = 0
@@ -268,7 +268,7 @@ describe('start()', () => {
   })
 })
 
-describe.each(['start', 'resume'] as const)('%s() holds up no tenant', (method) => {
+describe.each(['start', 'resume'] as const)('%s() does not delay a tenant', (method) => {
   const isBad = (scope: string | undefined): boolean => scope?.startsWith('bad') === true
   const failFor = (fail: () => Promise<Credentials>) => (request: CredentialsRequest) =>
     isBad(request.scope) ? fail() : getCredentials(request)
@@ -282,7 +282,7 @@ describe.each(['start', 'resume'] as const)('%s() holds up no tenant', (method) 
     'a server that fails': [{}, { faults: [status(503, { when: ({ body }) => body.includes('bad') })] }],
   }
 
-  test.each(Object.entries(cases))('behind others with %s', async (_name, [options, server]) => {
+  test.each(Object.entries(cases))('behind other tenants with %s', async (_name, [options, server]) => {
     const { tenants, receiver, leave } = setUp(options, server)
     await leave(listScopes(20, 'bad'), 2)
     await leave(['good'], 5)
@@ -291,7 +291,7 @@ describe.each(['start', 'resume'] as const)('%s() holds up no tenant', (method) 
     expect(listBilled(receiver)).toEqual(Array.from({ length: 5 }, () => 'good'))
   })
 
-  test("behind another's backlog", async () => {
+  test("behind another tenant's backlog", async () => {
     const { tenants, receiver, leave } = setUp({}, { latencyMs: 500 })
     await leave(['big'], 100)
     await leave(['small'])

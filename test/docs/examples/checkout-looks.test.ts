@@ -25,7 +25,7 @@ async function expectAccessible(page: Page, name: string): Promise<void> {
   expect(broken, name).toEqual([])
 }
 
-describe.runIf(hasChromium)('the page', { tags: 'long' }, () => {
+describe.runIf(hasChromium)('the checkout page', { tags: 'long' }, () => {
   setUpShop()
 
   test.each([
@@ -54,7 +54,7 @@ describe.runIf(hasChromium)('the page', { tags: 'long' }, () => {
     await expectAccessible(page, `${name}-paid`)
   })
 
-  test('it can be used by keyboard alone, and the focus is never lost', async () => {
+  test('works with the keyboard alone, and never loses focus', async () => {
     const page = await visit()
     const focused = (): Promise<string> => page.evaluate(() => document.activeElement?.textContent ?? '')
     await page.getByRole('radio', { name: 'A good card' }).focus()

@@ -64,7 +64,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(confirmKey).not.toBe(lostKey)
   })
 
-  test('two tabs press Pay on the hosted page', async () => {
+  test('when two tabs press Pay on the hosted Checkout page', async () => {
     const page = await visit()
     const other = await page.context().newPage()
     await other.goto(page.url())
@@ -76,7 +76,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
-  test('a card pays while the hosted page is open in another tab', { tags: 'long' }, async () => {
+  test('when a card payment succeeds while hosted Checkout is open in another tab', { tags: 'long' }, async () => {
     const page = await visit()
     const other = await page.context().newPage()
     await other.goto(page.url())
@@ -88,7 +88,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
-  test('declined, then another card', { tags: 'long' }, async () => {
+  test('when a declined card is followed by a valid one', { tags: 'long' }, async () => {
     const page = await visit()
     await pay(page, 'A card that is declined')
     await waitForMessage(page, 'Please try another payment method.')
@@ -98,7 +98,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
-  test('3-D Secure fails, and then succeeds', async () => {
+  test('when 3-D Secure fails and then succeeds', async () => {
     const page = await visit()
     await pay(page, 'A card that needs 3-D Secure')
     await page.getByRole('link', { name: 'Continue to your bank' }).click()
@@ -111,7 +111,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
-  test('another card pays while 3-D Secure is pending', { tags: 'long' }, async () => {
+  test('when another card is used while 3-D Secure is pending', { tags: 'long' }, async () => {
     const page = await visit()
     await pay(page, 'A card that needs 3-D Secure')
     await waitForMessage(page, 'One more step')
@@ -123,7 +123,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     })
   })
 
-  test('a double click, in two tabs at once', async () => {
+  test('when Pay is double-clicked in two tabs at once', async () => {
     const page = await visit()
     shop.fakeStripe.webhooks = 3
     const other = await page.context().newPage()
@@ -135,7 +135,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
-  test('the next visit shows it as paid after the tab was closed mid-charge', async () => {
+  test('when the tab is closed mid-charge, and the next visit shows it as paid', async () => {
     const page = await visit()
     await pay(page, 'A good card')
     await expect.poll(() => summarizeOrder(page).requests).toBeGreaterThan(0)
@@ -147,7 +147,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(summarizeOrder(next).charges).toEqual([PRICE])
   })
 
-  test('a bank debit is paid days later', { tags: 'long' }, async () => {
+  test('when a bank debit succeeds days later', { tags: 'long' }, async () => {
     const page = await visit()
     await pay(page, 'A bank debit that takes days')
     await waitForMessage(page, 'Your payment is being processed.')

@@ -102,7 +102,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     }
   })
 
-  test('a visit is recorded with its minutes, its customer and the time it ended', { tags: 'long' }, async () => {
+  test('records a visit with its duration, customer and end time', { tags: 'long' }, async () => {
     await signIn()
     await record('Linden Court', 75)
     await page.locator('#done-title', { hasText: /^Recorded$/ }).waitFor()
@@ -115,14 +115,14 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(Math.abs(Date.now() - Date.parse(String(params['occurredAt'])))).toBeLessThan(60_000)
   })
 
-  test('pressed twice, Record makes one visit', async () => {
+  test('records one visit if Record is pressed twice', async () => {
     await signIn()
     await button(/^Record /).dblclick()
     await eventually(labels).toEqual(['Recorded'])
     expect(effects()).toHaveLength(1)
   })
 
-  test('offline nothing is sent, the app opens all the same, and online again each visit is recorded once', async () => {
+  test('opens offline, and sends each queued visit once when back online', async () => {
     await signIn()
     await context.setOffline(true)
     for (const [index, site] of ['Harbour Mill', 'Linden Court', 'Quay Baths'].entries()) await record(site, 10 + index)
@@ -144,27 +144,23 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects()).toHaveLength(3)
   })
 
-  test(
-    'with its server gone altogether the app opens from the cache, icons and manifest too',
-    { tags: 'long' },
-    async () => {
-      await signIn()
-      await record('Harbour Mill', 20)
-      await eventually(labels).toEqual(['Recorded'])
-      const away = await startApp()
-      const other = await context.newPage()
-      await other.goto(away.url)
-      await other.waitForFunction(() => navigator.serviceWorker.controller !== null)
-      await away.close()
-      await other.reload()
-      await other.getByRole('button', { name: /Maren/ }).waitFor()
-      const statuses = await other.evaluate(async () => {
-        const names = ['./', 'manifest.webmanifest', 'icon.svg', 'icon-192.png', 'icon-512.png']
-        return Promise.all(names.map(async (name) => (await fetch(name)).status))
-      })
-      expect(new Set(statuses)).toEqual(new Set([200]))
-    },
-  )
+  test('loads from the cache, including icons and manifest, when its server is down', { tags: 'long' }, async () => {
+    await signIn()
+    await record('Harbour Mill', 20)
+    await eventually(labels).toEqual(['Recorded'])
+    const away = await startApp()
+    const other = await context.newPage()
+    await other.goto(away.url)
+    await other.waitForFunction(() => navigator.serviceWorker.controller !== null)
+    await away.close()
+    await other.reload()
+    await other.getByRole('button', { name: /Maren/ }).waitFor()
+    const statuses = await other.evaluate(async () => {
+      const names = ['./', 'manifest.webmanifest', 'icon.svg', 'icon-192.png', 'icon-512.png']
+      return Promise.all(names.map(async (name) => (await fetch(name)).status))
+    })
+    expect(new Set(statuses)).toEqual(new Set([200]))
+  })
 
   test('retries a lost response with the same key', { tags: 'long' }, async () => {
     await signIn()
@@ -205,7 +201,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects()).toHaveLength(1)
   })
 
-  test('what waits can be withdrawn, and is never sent', { tags: 'long' }, async () => {
+  test('never sends a queued visit that the user has withdrawn', { tags: 'long' }, async () => {
     await signIn()
     await context.setOffline(true)
     await record('Harbour Mill', 45)
@@ -217,24 +213,20 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects().map(({ params }) => params['customer'])).toEqual(['linden-court'])
   })
 
-  test(
-    'after the second visit offline the card is about that one, and withdraws that one',
-    { tags: 'long' },
-    async () => {
-      await signIn()
-      await context.setOffline(true)
-      await record('Harbour Mill', 45)
-      await record('Linden Court', 20)
-      expect(await page.locator('#done-what').textContent()).toBe('Linden Court, 20 min')
-      await page.locator('#done-withdraw').click()
-      await eventually(labels).toEqual(['Withdrawn', 'Saved on this phone'])
-      await context.setOffline(false)
-      await eventually(labels).toEqual(['Withdrawn', 'Recorded'])
-      expect(effects().map(({ params }) => params['customer'])).toEqual(['harbour-mill'])
-    },
-  )
+  test('shows and withdraws the latest of two visits recorded offline', { tags: 'long' }, async () => {
+    await signIn()
+    await context.setOffline(true)
+    await record('Harbour Mill', 45)
+    await record('Linden Court', 20)
+    expect(await page.locator('#done-what').textContent()).toBe('Linden Court, 20 min')
+    await page.locator('#done-withdraw').click()
+    await eventually(labels).toEqual(['Withdrawn', 'Saved on this phone'])
+    await context.setOffline(false)
+    await eventually(labels).toEqual(['Withdrawn', 'Recorded'])
+    expect(effects().map(({ params }) => params['customer'])).toEqual(['harbour-mill'])
+  })
 
-  test('two accounts on one phone: what one recorded is not sent with the login of the other', async () => {
+  test("does not send one account's visits with the credentials of another on the same phone", async () => {
     await signIn('Maren')
     await context.setOffline(true)
     await record('Harbour Mill', 45)
@@ -266,7 +258,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects().map(({ account }) => account)).toEqual(['jonas', 'jonas', 'maren'])
   })
 
-  test('with the app closed, the browser wakes the worker and it delivers', { tags: 'long' }, async () => {
+  test('delivers from the service worker while the app is closed', { tags: 'long' }, async () => {
     await signIn()
     await context.setOffline(true)
     await record('Harbour Mill', 45)
@@ -294,7 +286,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects()).toHaveLength(1)
   })
 
-  test('an unreachable API gets one visit as a probe, and the others stay unsent across a reload', async () => {
+  test('sends only one visit while the API is unreachable, and keeps the others unsent across a reload', async () => {
     await signIn()
     app.api.setFault({ name: 'unreachable', on: true })
     await record('Harbour Mill', 45)
@@ -331,7 +323,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects()).toHaveLength(1)
   })
 
-  test('it can be installed', { tags: 'long' }, async () => {
+  test('is installable as a PWA', { tags: 'long' }, async () => {
     const tools = await devTools()
     const { errors, data } = await tools.send('Page.getAppManifest')
     expect(errors).toEqual([])
@@ -354,27 +346,23 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await button('Install').waitFor()
   })
 
-  test(
-    'once there is something to lose it asks for storage that lasts, and shows the answer',
-    { tags: 'long' },
-    async () => {
-      await signIn()
-      expect(await page.locator('#storage').isVisible()).toBe(false)
-      await page.evaluate(() => {
-        const asked = window as { asked?: number }
-        asked.asked = 0
-        const storage = navigator.storage
-        storage.persist = () => Promise.resolve(((asked.asked = (asked.asked ?? 0) + 1), true))
-        storage.persisted = () => Promise.resolve((asked.asked ?? 0) > 0)
-      })
-      await record('Harbour Mill', 45)
-      await page.getByText('The browser keeps your visits until they are sent.').first().waitFor()
-      await record('Linden Court', 45)
-      expect(await page.evaluate(() => (window as { asked?: number }).asked)).toBe(1)
-    },
-  )
+  test('requests persistent storage after the first visit, and shows the result', { tags: 'long' }, async () => {
+    await signIn()
+    expect(await page.locator('#storage').isVisible()).toBe(false)
+    await page.evaluate(() => {
+      const asked = window as { asked?: number }
+      asked.asked = 0
+      const storage = navigator.storage
+      storage.persist = () => Promise.resolve(((asked.asked = (asked.asked ?? 0) + 1), true))
+      storage.persisted = () => Promise.resolve((asked.asked ?? 0) > 0)
+    })
+    await record('Harbour Mill', 45)
+    await page.getByText('The browser keeps your visits until they are sent.').first().waitFor()
+    await record('Linden Court', 45)
+    expect(await page.evaluate(() => (window as { asked?: number }).asked)).toBe(1)
+  })
 
-  test('by keyboard alone: signs in, chooses, steps, records, and finds the visit', { tags: 'long' }, async () => {
+  test('supports signing in, recording and finding a visit with the keyboard alone', { tags: 'long' }, async () => {
     const tabTo = async (name: RegExp): Promise<void> => {
       for (let tabs = 0; tabs < 30; tabs += 1) {
         await page.keyboard.press('Tab')
@@ -428,7 +416,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await eventually(focus).toBe('main')
   })
 
-  test('minutes that are none are not recorded, and the page says what is wrong', { tags: 'long' }, async () => {
+  test('rejects an invalid number of minutes with an error message', { tags: 'long' }, async () => {
     await signIn()
     for (const wrong of ['', '0', '1441', '2.5', 'ten']) {
       await page.getByLabel('minutes', { exact: true }).fill(wrong)
@@ -438,7 +426,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(await labels()).toEqual([])
   })
 
-  test('the developer panel shows the API’s ledger', { tags: 'long' }, async () => {
+  test('the developer panel shows what the API has billed', { tags: 'long' }, async () => {
     await signIn()
     await button('Developer panel').click()
     await page.getByRole('switch', { name: /Lose the next response/ }).click()
@@ -473,55 +461,59 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
       await page.screenshot({ path: join(pictures, `${name}-${scheme}.png`) })
     }
 
-    test('every screen passes axe, fits from 320 px on, and is kept as a picture', { tags: 'long' }, async () => {
-      await page.emulateMedia({ colorScheme: scheme, reducedMotion: 'reduce' })
-      const look = async (name: string): Promise<void> => {
-        await picture(name)
-        expect(await violations(), name).toEqual([])
-      }
-      await button(/Maren/).waitFor()
-      await look('1-sign-in')
-      await signIn()
-      await button(/^Record /).waitFor()
-      await look('2-no-visits')
-      await record('Harbour Mill', 45)
-      await page.locator('#done-title', { hasText: /^Recorded$/ }).waitFor()
-      await look('3-recorded')
-      app.api.setFault({ name: 'reject', on: true })
-      await record('Quay Baths', 25)
-      await eventually(labels).toEqual(['Not accepted', 'Recorded'])
-      app.api.setFault({ name: 'unreachable', on: true })
-      await record('Linden Court', 75)
-      await eventually(labels).toContain('Being checked')
-      await look('4-no-response')
-      await context.setOffline(true)
-      await record('St Anne', 20)
-      await button('Next visit').click()
-      await page.locator('.day summary').first().click()
-      await eventually(bar).toMatch(/offline$/)
-      await look('5-offline')
-      await button(/account of/).click()
-      await look('6-account')
-      await page.keyboard.press('Escape')
-      await context.setOffline(false)
-      await button('Developer panel').click()
-      await eventually(() => page.locator('#dev-panel-count-effects').textContent()).toBe('1')
-      await look('7-dev-panel')
-      await page.keyboard.press('Escape')
-      for (const width of [320, 360, 430, 1280]) {
-        await page.setViewportSize({ width, height: width === 320 ? 568 : 900 })
-        expect(await page.evaluate(() => document.documentElement.scrollWidth), `${width} px`).toBeLessThanOrEqual(
-          width,
-        )
-        const small = await page.evaluate(() =>
-          [...document.querySelectorAll('button, summary, .tile')]
-            .map((node) => ({ text: node.textContent, box: node.getBoundingClientRect() }))
-            .filter(({ box }) => box.width > 0 && (box.width < 44 || box.height < 44))
-            .map(({ text, box }) => `${text} ${box.width}x${box.height}`),
-        )
-        expect(small, `${width} px`).toEqual([])
-        if (width === 320 || width === 1280) await look(`8-at-${width}`)
-      }
-    })
+    test(
+      'every screen passes axe, fits a width of 320 px, and is saved as a screenshot',
+      { tags: 'long' },
+      async () => {
+        await page.emulateMedia({ colorScheme: scheme, reducedMotion: 'reduce' })
+        const look = async (name: string): Promise<void> => {
+          await picture(name)
+          expect(await violations(), name).toEqual([])
+        }
+        await button(/Maren/).waitFor()
+        await look('1-sign-in')
+        await signIn()
+        await button(/^Record /).waitFor()
+        await look('2-no-visits')
+        await record('Harbour Mill', 45)
+        await page.locator('#done-title', { hasText: /^Recorded$/ }).waitFor()
+        await look('3-recorded')
+        app.api.setFault({ name: 'reject', on: true })
+        await record('Quay Baths', 25)
+        await eventually(labels).toEqual(['Not accepted', 'Recorded'])
+        app.api.setFault({ name: 'unreachable', on: true })
+        await record('Linden Court', 75)
+        await eventually(labels).toContain('Being checked')
+        await look('4-no-response')
+        await context.setOffline(true)
+        await record('St Anne', 20)
+        await button('Next visit').click()
+        await page.locator('.day summary').first().click()
+        await eventually(bar).toMatch(/offline$/)
+        await look('5-offline')
+        await button(/account of/).click()
+        await look('6-account')
+        await page.keyboard.press('Escape')
+        await context.setOffline(false)
+        await button('Developer panel').click()
+        await eventually(() => page.locator('#dev-panel-count-effects').textContent()).toBe('1')
+        await look('7-dev-panel')
+        await page.keyboard.press('Escape')
+        for (const width of [320, 360, 430, 1280]) {
+          await page.setViewportSize({ width, height: width === 320 ? 568 : 900 })
+          expect(await page.evaluate(() => document.documentElement.scrollWidth), `${width} px`).toBeLessThanOrEqual(
+            width,
+          )
+          const small = await page.evaluate(() =>
+            [...document.querySelectorAll('button, summary, .tile')]
+              .map((node) => ({ text: node.textContent, box: node.getBoundingClientRect() }))
+              .filter(({ box }) => box.width > 0 && (box.width < 44 || box.height < 44))
+              .map(({ text, box }) => `${text} ${box.width}x${box.height}`),
+          )
+          expect(small, `${width} px`).toEqual([])
+          if (width === 320 || width === 1280) await look(`8-at-${width}`)
+        }
+      },
+    )
   })
 })
