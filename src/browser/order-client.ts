@@ -1,4 +1,4 @@
-/** The requests and journal reads for one order of a checkout page. payment-store.ts decides when to make them. */
+/** The requests and journal reads for one order of a checkout page. payment-tracker.ts decides when to make them. */
 import type { BillingClient } from '../core/client/api.ts'
 import { createBillingClient } from '../core/client/client.ts'
 import { buildOutcome, getInternals } from '../core/client/internals.ts'
@@ -22,14 +22,17 @@ export interface OrderClientOptions {
   readonly order: string
   readonly fetch: typeof fetch
   readonly journal: JournalStore | undefined
-  /** Replaces `journal` if that fails. This is safe only because the backend deduplicates by order. */
+  /** The journal to use if `journal` fails. Switching is safe only because the backend deduplicates by order. */
   readonly fallback: JournalStore
   readonly onEvent: Listener
-  /** Called as soon as a try's response says "paid". That needs no journal, so the customer does not wait for the disk. */
+  /**
+   * Called as soon as the response to a payment attempt says "paid". This happens before the journal is written, so the
+   * customer does not wait for the disk.
+   */
   readonly onPaid: (report: Report) => void
 }
 
-/** When a report was requested, and the key of the try if the report is the response to one. */
+/** When a report was requested. If the report is the response to a payment attempt, `key` is that attempt's key. */
 export interface ReportSource {
   readonly atMs: number
   readonly key?: string
@@ -41,7 +44,7 @@ export class OrderClient {
   readonly #fallback: BillingClient
   #client: BillingClient
   #isResuming = false
-  /** Whether `journal` has ever been read, or is no longer read. */
+  /** `opened`: `journal` has been read at least once. `abandoned`: it has failed, and we no longer read it. */
   #storage: 'untried' | 'opened' | 'abandoned' = 'untried'
 
   constructor({ baseUrl, order, fetch, journal, fallback, onEvent, onPaid }: OrderClientOptions) {
@@ -77,13 +80,13 @@ export class OrderClient {
   }
 
   /**
-   * Stores a new try, then sends it and retries it for up to a minute.
+   * Stores a new payment attempt, then sends it and retries it for up to a minute.
    *
    * @throws {InvalidInputError} a parameter is invalid; nothing was sent
    */
   async charge(params: ChargeParams): Promise<Outcome> {
-    // Each try gets its own key and body. Otherwise a second try with a saved card would get the result of the first,
-    // from the journal or from Stripe.
+    // Each payment attempt gets its own key and body. Otherwise a second attempt with the same saved card would get the
+    // result of the first, from the journal or from Stripe.
     const idempotencyKey = createNonce()
     const send = (): Promise<Outcome> =>
       this.#client.charge(
@@ -92,7 +95,8 @@ export class OrderClient {
       )
     try {
       const outcome = await send()
-      // A stored success may belong to an earlier order with this ID, so let the backend decide.
+      // A success from the local journal may belong to an earlier order with this ID. In that case, send through the
+      // fallback journal, so that the backend decides.
       if (outcome.status !== 'succeeded' || outcome.source === 'receiver') return outcome
     } catch (error) {
       if (error instanceof InvalidInputError) throw error
@@ -102,9 +106,9 @@ export class OrderClient {
   }
 
   /**
-   * Makes one more attempt for each try that has no result, unless it is more than an hour old. Never rejects.
+   * Sends one more request for each payment attempt that has no result, unless it is over an hour old. Never rejects.
    *
-   * @returns the outcome of the latest such try, if it has ended
+   * @returns the outcome of the latest such attempt, if it has ended
    */
   async resume(): Promise<Outcome | undefined> {
     if (this.#isResuming) return undefined
@@ -121,25 +125,27 @@ export class OrderClient {
           : buildOutcome(internals, entry, heardReceiver ? 'receiver' : 'journal')
       }
     } catch {
-      // The journal failed. The try stays open, and the next poll resumes it again.
+      // The journal failed. The payment attempt stays pending, and the next poll resumes it again.
     }
     this.#isResuming = false
     return outcome
   }
 
-  /** Finds a try of any tab that a report cannot account for. Never rejects. */
+  /** Finds a payment attempt from any tab whose result the given report may not reflect. Never rejects. */
   async findOpenTry({ atMs: askedAtMs, key }: ReportSource): Promise<Knowledge['openTry']> {
     const tries = (await this.#listTries().catch(() => undefined))?.map(({ entry }) => entry)
     if (!tries) return 'checking'
-    // The response to a try says nothing about a later one.
+    // The report is the response to an earlier attempt, so it says nothing about the latest attempt.
     if (key && key !== tries.at(-1)?.key) return 'confirming'
     const open = tries.findLast(
       (entry) =>
-        // A full journal cannot record that a try has expired.
+        // The attempt can still be sent. Check its window too, because a full journal cannot record that it has
+        // expired.
         (isDeliverable(entry) && !isWindowOver(entry, askedAtMs)) ||
-        // It is no longer sent, but a lost request may still arrive.
+        // The attempt is no longer sent, but an earlier request may still reach the backend.
         ((entry.state === 'unknown' || entry.state === 'sending') && askedAtMs < getQuietAtMs(entry, 0)) ||
-        // It ended after the request. A time in the future only means that the clock was set back.
+        // The attempt ended after the report was requested. Ignore a future time, which means that the clock was set
+        // back.
         (entry.highestWallMs > askedAtMs && entry.highestWallMs <= Date.now()),
     )
     return open && (open.state === 'pending' && open.reason === 'offline' ? 'offline' : 'confirming')
@@ -151,10 +157,11 @@ export class OrderClient {
   }
 
   /**
-   * Lists the tries of both journals, oldest first. A stored try counts even after the switch to memory, because a reload
-   * would resume it. The first call also creates the database, so that `charge` does not have to wait for that.
+   * Lists the payment attempts of both journals, oldest first. A stored attempt counts even after the switch to memory,
+   * because a reload would resume it. The first call also creates the database, so that `charge` does not have to wait
+   * for that.
    *
-   * @throws {JournalUnavailableError} the journal may hold a try, and may be readable at the next poll
+   * @throws {JournalUnavailableError} the journal may hold an attempt, and may be readable at the next poll
    */
   async #listTries(): Promise<readonly Try[]> {
     const read = async (client: BillingClient): Promise<Try[]> => {
@@ -164,15 +171,16 @@ export class OrderClient {
     const inMemory = await read(this.#fallback)
     if (this.#storage === 'abandoned') return inMemory
     try {
-      // A try whose result could not be stored has continued in memory, under the same key.
+      // Prefer the copy in memory: an attempt whose result could not be stored has continued there under the same key.
       const stored = (await read(this.#durable)).filter((a) => !inMemory.some((b) => a.entry.key === b.entry.key))
       this.#storage = 'opened'
       return [...stored, ...inMemory]
     } catch (error) {
       this.#client = this.#fallback
-      // Forbidden storage holds no try, but any other journal may.
+      // A journal that timed out, is blocked, or has worked before may hold an attempt. Forbidden storage holds none.
       const isStuck = error instanceof JournalUnavailableError && ['timeout', 'blocked'].includes(error.fault)
-      // Once the customer has tried to pay from memory, stop waiting. Otherwise the page would never show a decline.
+      // Throw, so that the page keeps showing `checking`, but only until the customer makes an attempt with the
+      // in-memory journal. Otherwise the page could never show that this attempt was declined.
       if ((isStuck || this.#storage === 'opened') && inMemory.length === 0) throw error
       this.#storage = 'abandoned'
       return inMemory
@@ -180,7 +188,7 @@ export class OrderClient {
   }
 }
 
-/** A try, and the client whose journal holds it. */
+/** A payment attempt, and the client whose journal holds it. */
 interface Try {
   readonly client: BillingClient
   readonly entry: JournalEntry
@@ -189,9 +197,9 @@ interface Try {
 let isWarm = false
 
 /**
- * Runs one charge against a journal in memory and a fixed response, while the customer types. It stores and sends
- * nothing. Engines compile a function when it is first called, which otherwise delays the real charge by about 60 ms on
- * a slow phone.
+ * Warms up the code of a charge while the customer types, by running it against a journal in memory and a fixed
+ * response. Nothing is stored or sent. JavaScript engines compile a function when it is first called, which otherwise
+ * delays the real charge by about 60 ms on a slow phone.
  */
 export function warmUp(baseUrl: string): void {
   if (isWarm) return
@@ -203,7 +211,7 @@ export function warmUp(baseUrl: string): void {
     .catch(() => {})
 }
 
-/** `crypto.randomUUID` is unavailable without HTTPS. */
+/** Creates a random ID without `crypto.randomUUID`, which is unavailable without HTTPS. */
 function createNonce(): string {
   return crypto.getRandomValues(new Uint32Array(4)).join('-')
 }

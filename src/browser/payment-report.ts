@@ -33,7 +33,8 @@ const UNCLEAR: Report = { kind: 'unclear' }
 /**
  * Parses the response to `GET …/charges/{order}`.
  *
- * @param nonce the `try` of the query. The backend repeats it unless the order is paid, which exposes a cached copy
+ * @param nonce the request's `try` parameter. The backend echoes it unless the order is paid, so another value reveals
+ * a cached response
  */
 export function parseStatusResponse(reply: Reply | 'not-sent', order: string, nonce: string): Report {
   if (reply === 'not-sent' || reply.kind === 'lost') return { kind: 'lost' }
@@ -44,12 +45,12 @@ export function parseStatusResponse(reply: Reply | 'not-sent', order: string, no
   return reply.status === 200 && body && isFresh ? parseOrder(body, order) : UNCLEAR
 }
 
-/** What the response to a try says about the order. `undefined` if it says nothing, or if there was none. */
+/** What the response to a payment attempt says about the order. `undefined` if it says nothing, or if none arrived. */
 export function parseOutcome(outcome: Outcome, order: string): Report | undefined {
-  // The journal only knows what was true at some earlier time.
+  // Ignore an outcome from the local journal, which may be out of date.
   if (outcome.source !== 'receiver') return undefined
   if (outcome.status === 'succeeded' || outcome.status === 'accepted') return parseOrder(outcome.receipt.reply, order)
-  // Any other rejection was made without checking the order.
+  // Only a rejection with `behindKey` describes the order. The backend sends other rejections without checking it.
   if (outcome.status !== 'rejected' || !outcome.rejection.behindKey) return undefined
   const { kind, code = '' } = outcome.rejection
   if (kind === 'declined') return { kind, declineCode: code }

@@ -3,14 +3,14 @@ import type { PaymentRefusalCode, Report, Unpaid } from './payment-report.ts'
 
 type Status =
   /**
-   * It is not known whether the order is paid. `confirming` and `offline` mean that a try of this browser is open.
-   * `unknown-order` is also what the backend says if the customer may not see the order.
+   * It is not known whether the order is paid. `confirming` and `offline` mean that a payment attempt from this browser
+   * has no result yet. The backend also responds with `unknown-order` if the customer may not see the order.
    */
   | {
       readonly status: 'checking'
       readonly code: 'checking' | 'confirming' | 'offline' | 'unreachable' | 'signed-out' | 'unknown-order'
     }
-  /** The backend has just said that the order is not paid, and no try of this browser is open. */
+  /** The backend has just reported the order as not paid, and no payment attempt from this browser is pending. */
   | { readonly status: 'unpaid'; readonly code: 'unpaid' }
   /** The `paymentMethod` callback is running (`preparing`), or the first request is in flight. */
   | { readonly status: 'paying'; readonly code: 'preparing' | 'paying' }
@@ -30,25 +30,30 @@ type Status =
       readonly amount: number | undefined
       readonly currency: string | undefined
     }
-  /** Like `unpaid`, and the last try failed. `declineCode` is Stripe's own code, which is not meant for customers. */
+  /**
+   * Like `unpaid`, but the last payment attempt failed. `declineCode` is Stripe's code, and is not meant for customers.
+   */
   | { readonly status: 'declined'; readonly code: PaymentDeclineCode; readonly declineCode: string }
   /** The backend does not take the payment, and another card would not help. */
   | { readonly status: 'refused'; readonly code: PaymentRefusalCode }
   /**
-   * The last `pay()` failed, which says nothing about the order. With `no-payment-method`, the callback returned nothing
-   * or threw `error`. With `error`, the cause is a bug in the page, and is logged to the console.
+   * The last `pay()` failed, which says nothing about the order. With `no-payment-method`, the callback returned
+   * nothing or threw `error`. With `error`, the cause is a bug in the page, and is logged to the console.
    */
   | { readonly status: 'error'; readonly code: 'no-payment-method' | 'error'; readonly error: unknown }
 
 /** The state of an order's payment, as a union tagged by `status`. */
 export type PaymentState = Status & {
-  /** Whether `pay()` would start a try. That is safe even while `checking`, because the backend charges an order once. */
+  /**
+   * Whether `pay()` would start a payment attempt. Paying is safe even while `checking`, because the backend charges an
+   * order only once.
+   */
   readonly canPay: boolean
   /** What to tell the customer: the message for `code`. */
   readonly message: string
 }
 
-/** Why a try failed. `declined` stands for every reason that has no code of its own. */
+/** Why a payment attempt failed. `declined` stands for every reason that has no code of its own. */
 export type PaymentDeclineCode =
   | 'declined'
   | 'authentication-failed'
@@ -100,15 +105,15 @@ export interface Knowledge {
   /** The backend's latest response. `undefined` if there is none, or if it may be out of date. */
   readonly report?: Report | undefined
   /**
-   * Set if a try of this browser may still pay the order, or may have paid it since `report` was requested. `checking`
-   * means that the journal could not be read.
+   * Set if a payment attempt from this browser may still pay the order, or may have paid it since `report` was
+   * requested. `checking` means that the journal could not be read.
    */
   readonly openTry?: 'checking' | 'confirming' | 'offline' | undefined
   /** The progress of this page's `pay()`. */
   readonly call?: 'preparing' | 'paying' | 'retrying' | undefined
-  /** Why this page's last try failed. Later reports only describe the order, and omit reasons such as a changed price. */
+  /** Why this page's last payment attempt failed. Kept because later reports omit reasons such as a changed price. */
   readonly rejection?: Unpaid | undefined
-  /** Why this page's last `pay()` did not become a try. */
+  /** Why this page's last `pay()` failed before it became a payment attempt. */
   readonly failure?: { readonly code: 'no-payment-method' | 'error'; readonly error: unknown } | undefined
 }
 
@@ -123,7 +128,7 @@ const DECLINE_CODES: ReadonlyMap<string, PaymentDeclineCode> = /* @__PURE__ */ n
   ['new-card-needed', 'new-card-needed'],
 ])
 
-/** No new try can succeed in these states. */
+/** No new payment attempt can succeed in these states. */
 const UNPAYABLE_CODES: readonly PaymentCode[] = ['paid', 'processing', 'canceled', 'too-many-tries', 'other-payment']
 
 /** The state on a server and before hydration, when a click would do nothing. */

@@ -13,8 +13,8 @@ export interface PaymentOptions {
   /** The ID of the order, as your backend's `order()` gets it. */
   readonly order: string
   /**
-   * Sends cookies to a backend on another origin, which has to list this page in `allowedOrigins`. The page's own origin
-   * always gets them.
+   * Sends cookies to a backend on another origin, which has to list this page in `allowedOrigins`. Requests to the
+   * page's own origin always include cookies.
    * @default false
    */
   readonly cookies?: boolean | undefined
@@ -26,7 +26,7 @@ export interface PaymentOptions {
   /** Replaces the global `fetch`, for example to add an `Authorization` header. It must not retry by itself. */
   readonly fetch?: typeof fetch | undefined
   /**
-   * Where a try is stored before it is sent. If this journal fails, tries are kept in memory.
+   * Where a payment attempt is stored before it is sent. If this journal fails, attempts are kept in memory.
    * @default IndexedDB
    */
   readonly journal?: JournalStore | undefined
@@ -34,7 +34,7 @@ export interface PaymentOptions {
 
 /** The parameters of `pay`. */
 export interface PayParams {
-  /** The price that the customer sees, in minor units. If the backend has another, nothing is charged. */
+  /** The price that the customer sees, in minor units. If the backend has a different price, nothing is charged. */
   readonly amount: number
   /** An ISO 4217 code, such as `eur`. */
   readonly currency: string
@@ -48,8 +48,8 @@ export interface PayParams {
 /** What a page can do with a payment. */
 export interface PaymentActions {
   /**
-   * Tries to pay the order. It does nothing while `canPay` is `false`, so a double click is one try. The try is stored
-   * before it is sent, and continues after an unmount or a reload.
+   * Tries to pay the order. It does nothing while `canPay` is `false`, so a double click makes one payment attempt. The
+   * attempt is stored before it is sent, and continues after an unmount or a reload.
    *
    * @returns the state after the backend's response, or after a minute without one. It never rejects.
    */
@@ -64,9 +64,9 @@ export interface PaymentStore extends Store<PaymentState>, PaymentActions {}
 /**
  * Creates the store for a checkout page whose backend runs `stripePayments`.
  *
- * While it has a listener, it asks the backend for the state of the order: at once, when the page regains focus, and
- * with a back-off while the page is visible and the order is open. It also resumes a try that a closed tab has left,
- * for up to an hour.
+ * While the store has a listener, it asks the backend for the state of the order: at once, when the page regains focus,
+ * and with a back-off while the page is visible and the order is open. It also resumes a payment attempt that a closed
+ * tab has left unfinished, for up to an hour.
  *
  * @throws {InvalidInputError} an option is invalid
  * @example

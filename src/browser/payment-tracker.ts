@@ -1,6 +1,6 @@
 /**
- * Keeps the state of an order's payment up to date: it asks the backend, resumes open tries and runs `pay()`.
- * payment-state.ts turns what it learns into the state.
+ * Keeps the state of an order's payment up to date: polls the backend, resumes unfinished payment attempts and runs
+ * `pay()`. payment-state.ts derives the displayed state from the results.
  */
 import { exponentialMs } from '../core/backoff.ts'
 import { assertKnownOptions } from '../core/client/option-readers.ts'
@@ -37,18 +37,20 @@ export class PaymentTracker {
   readonly #fallbackJournal = memoryJournal()
   readonly #listeners = new Set<() => void>()
   #knowledge: Knowledge = {}
-  /** Exists while there is a listener or a call, until the order is paid. */
+  /** Exists while there is a listener or a running `pay()`, until the order is paid. */
   #session: Session | undefined
-  /** Belongs to the next or running check. Aborting it discards the response, which may then be out of date. */
+  /** Aborts the next or running status check. An aborted check discards its response, which may be out of date. */
   #check = new AbortController()
   #isChecking = false
   #polls = 0
   #tries = 0
-  /** Ends the wait of a running `pay()`, whose request may still be in flight when a poll finds the order paid. */
+  /**
+   * Resolves a running `pay()` early, when a poll finds the order paid while the payment request is still in flight.
+   */
   #endCall: (() => void) | undefined
 
   /**
-   * @param onIdle called when the tracker has stopped, and knows nothing that a new one would not find out
+   * @param onIdle called when the tracker has stopped and can be discarded without losing any state
    * @throws {InvalidInputError} an option is invalid
    */
   constructor(options: PaymentOptions, onIdle?: () => void) {
@@ -67,7 +69,8 @@ export class PaymentTracker {
     this.#listeners.add(listener)
     return () => {
       this.#listeners.delete(listener)
-      // Deferred, because React unsubscribes and subscribes again in StrictMode, or when one component replaces another.
+      // Stop in a microtask, because React unsubscribes and subscribes again in StrictMode, or when one component
+      // replaces another.
       queueMicrotask(() => this.#stopIfUnused())
     }
   }
@@ -76,7 +79,7 @@ export class PaymentTracker {
     if (!toPaymentState(this.#knowledge).canPay) return this.state
     this.#update({ call: 'preparing', failure: undefined })
     const token = await createToken(paymentMethod)
-    // Another device may have paid while the token was being created.
+    // Check the status again, because another device may have paid while the token was being created.
     if (this.state.status !== 'paid') {
       if (token.id || price.amount === 0) {
         const paid = new Promise<void>((resolve) => (this.#endCall = resolve))
@@ -89,7 +92,7 @@ export class PaymentTracker {
     return state
   }
 
-  /** Checks now, and starts the back-off again. */
+  /** Fetches the order's status now, and resets the polling back-off. */
   refresh(): void {
     this.#polls = 0
     this.#scheduleCheck(0)
@@ -103,12 +106,13 @@ export class PaymentTracker {
       this.#update({ call: 'paying', openTry: 'confirming', report: undefined, rejection: undefined })
       this.#schedulePoll()
       const outcome = await session.client.charge(params)
-      // The check that follows explains `unknown-order`. Other such rejections mean that the request is malformed.
+      // A rejection without `behindKey` means that our request is malformed, so throw. The exception is
+      // `unknown-order`, which the next status check shows to the customer.
       if (outcome.status === 'rejected' && !outcome.rejection.behindKey && outcome.rejection.code !== 'unknown-order')
         throw new Error(`billonce: the backend responded with ${outcome.rejection.status}. Its onError says why.`)
       await this.#applyOutcome(session, outcome)
     } catch (error) {
-      // Once the order is paid, the client is closed, and may throw for that reason.
+      // Do not log the error if the order is paid: we close the client then, which may be why it threw.
       if (this.state.status !== 'paid') console.error(error)
       this.#update({ failure: { code: 'error', error } })
       this.refresh()
@@ -119,11 +123,13 @@ export class PaymentTracker {
     const report = parseOutcome(outcome, this.options.order)
     if (session !== this.#session) return
     const rejection = report && isUnpaid(report) ? report : undefined
-    // A poll during the call may have run before the try was stored, and so have found none open.
+    // Set `openTry` again. A poll during the call may have cleared it, if the poll ran before the attempt was stored.
     this.#update({ openTry: this.#knowledge.openTry ?? 'confirming' })
-    // An earlier try that ends without a response must not erase why the latest one failed.
+    // Update only if there is a response, so that an earlier attempt without one does not erase why the latest one
+    // failed.
     if (report) this.#update({ rejection, failure: undefined })
-    // A check that overlapped with the try may be the newer response, so ask again if they disagree.
+    // Ask again if the outcome says nothing, or if it says "not paid" while a poll saw a payment in progress. The poll
+    // may have overlapped with the attempt and be the newer of the two.
     if (!report || (rejection && isInProgress(this.#knowledge.report))) return this.refresh()
     this.#polls = 0
     await this.#applyReport(session, report, { atMs: Date.now(), key: outcome.key }, this.#replaceCheck())
@@ -134,13 +140,13 @@ export class PaymentTracker {
     if (!this.#knowledge.call) void this.#resume(session)
     const asked = { atMs: Date.now() }
     const { report, retryAfterMs } = await session.client.fetchReport()
-    // "Paid" is final, so it counts however late it arrives.
+    // Accept "paid" even from an aborted check, because that status is final.
     if (report.kind === 'paid' && session === this.#session) return this.#finish(report)
     if (signal.aborted) return
     if (report.kind === 'lost') void hintIfBlocked(session.baseUrl, this.#fetch)
     if (report.kind === 'denied' && !this.options.cookies) hintAtCookies(session.baseUrl)
     const last = this.#knowledge.report
-    // One lost poll must not take away the link to the bank.
+    // If the poll got no response, keep showing a payment in progress, so that the customer keeps the 3-D Secure link.
     const shown = report.kind === 'lost' && last && isInProgress(last) ? last : report
     await this.#applyReport(session, shown, asked, signal, retryAfterMs)
     if (this.state.canPay) warmUp(session.baseUrl)
@@ -165,7 +171,7 @@ export class PaymentTracker {
       if (signal.aborted) return
       this.#update({ report, openTry })
     }
-    // A listener may have started a try, which has its own schedule.
+    // If a listener has called `pay()` during the update, the signal is aborted and that call schedules the next poll.
     if (!signal.aborted) this.#schedulePoll(retryAfterMs)
   }
 
@@ -195,18 +201,19 @@ export class PaymentTracker {
   #start(): Session {
     const { url, order, journal } = this.options
     const baseUrl = new URL(url, globalThis.document?.baseURI).href.replace(/\/?$/, '/')
-    // After the page was hidden, or after another tab has tried to pay, the last report may be out of date.
+    // Drop the last report and ask again after the page was hidden or another tab tried to pay: it may be out of date.
     const invalidate = (): void => {
       this.#update({ report: undefined })
       this.refresh()
     }
-    // The report stays on display here. A click from Stripe's iframe on the pay button also focuses the window.
+    // On focus, ask again but keep showing the last report. Clicking the pay button after typing in Stripe's iframe
+    // also focuses the window.
     const onFocus = (): void => {
       this.#polls = 0
       if (!this.#isChecking) this.refresh()
     }
     const notifyOtherTabs = (): void => {
-      // A closed channel would throw.
+      // Post only while this session is active, because posting to a closed channel throws.
       if (session === this.#session) otherTabs?.postMessage(null)
     }
     const onPaid = (report: Report): void => {
@@ -248,7 +255,8 @@ export class PaymentTracker {
     if (this.#listeners.size > 0 || this.#knowledge.call) return
     this.#stop()
     this.#update({ report: undefined, rejection: undefined, failure: undefined })
-    // An open try may exist only in the fallback journal.
+    // Do not report the tracker as idle while an attempt is pending: it may exist only in our in-memory fallback
+    // journal.
     if (!this.#knowledge.openTry) this.#onIdle?.()
   }
 
@@ -259,7 +267,7 @@ export class PaymentTracker {
   }
 
   #update(change: Knowledge): void {
-    // "Paid" is never taken back.
+    // "Paid" is final, so ignore all later changes.
     if (this.state.status === 'paid') return
     this.#knowledge = { ...this.#knowledge, ...change }
     const state = toPaymentState(this.#knowledge)
@@ -281,7 +289,7 @@ interface Session {
   readonly close: () => void
 }
 
-/** Runs the callback before its first `await`, because a wallet such as Apple Pay opens only during the click. */
+/** Calls `source` before the first `await`, because a wallet such as Apple Pay opens only during the click. */
 async function createToken(source: PayParams['paymentMethod']): Promise<{ id?: string | undefined; error?: unknown }> {
   try {
     return { id: (await (typeof source === 'function' ? source() : source)) || undefined }
@@ -294,7 +302,7 @@ function openChannel(name: string): BroadcastChannel | undefined {
   try {
     return new BroadcastChannel(name)
   } catch {
-    // Firefox throws where storage is forbidden. Other tabs then notice a try at their next poll.
+    // Firefox throws where storage is forbidden. Other tabs then notice a payment attempt at their next poll.
     return undefined
   }
 }

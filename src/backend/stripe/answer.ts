@@ -45,11 +45,14 @@ export type Answer =
   | { readonly status: 'requires-action'; readonly url: string | undefined }
   /** The bank is processing the payment, which can take days. It ends in `onPaid` or `onFailed`. */
   | { readonly status: 'processing' }
-  /** This card did not pay. Another try is possible at once. */
+  /** This card was not charged. The customer can make another payment attempt at once. */
   | { readonly status: 'declined'; readonly code: string }
   /** Not paid, and another card would not help. */
   | { readonly status: 'refused'; readonly code: RefusalCode }
-  /** Not known yet, so ask again. `retryAfterMs` is set if a person has to fix something first, such as the secret key. */
+  /**
+   * The result is not known yet, so ask again. `retryAfterMs` is set if you have to fix something first, such as the
+   * secret key.
+   */
   | { readonly status: 'checking'; readonly retryAfterMs?: number }
 
 /** The result of `payments.checkout`. For `requires-action`, redirect the customer to `url`. */

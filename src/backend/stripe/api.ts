@@ -16,7 +16,7 @@ import type { Card } from './order/card.ts'
 
 /** A list with more pages of 100 than this counts as incomplete. */
 const MAX_PAGES = 300
-/** The UUID namespace of the idempotency keys of confirms. It must never change. */
+/** The UUID namespace for the idempotency keys of confirm requests. It must never change. */
 const CONFIRM_NAMESPACE: Uint8Array = /* @__PURE__ */ Uint8Array.from([
   0x5b, 0x1e, 0x0f, 0x6c, 0x7a, 0x2d, 0x5c, 0x4e, 0x9a, 0x31, 0xd4, 0x08, 0x62, 0xbb, 0x17, 0xe9,
 ])
@@ -78,10 +78,11 @@ export class StripeApi {
     this.#events = events
   }
 
-  /** Pays an intent with a card. The same card in the same try always gets the same idempotency key. */
+  /** Confirms a PaymentIntent with a card. Repeats of one payment attempt always get the same idempotency key. */
   async confirm(ref: IntentRef, { token, tryKey, returnUrl }: Card): Promise<ConfirmResult> {
     const cardParam = token.startsWith('ctoken_') ? 'confirmation_token' : 'payment_method'
-    // With use_stripe_sdk=false, 3-D Secure comes as a URL. Otherwise only Stripe.js could open it.
+    // With `use_stripe_sdk=false`, Stripe returns a redirect URL for 3-D Secure. Otherwise only Stripe.js could open
+    // it.
     const presence = returnUrl === undefined ? { off_session: true } : { use_stripe_sdk: false }
     // Stripe requires a return URL even for cards that do not need one.
     const fields = { [cardParam]: token, return_url: returnUrl ?? this.#returnUrl, ...presence }
@@ -91,16 +92,17 @@ export class StripeApi {
     }
     const first = await send()
     if (first.kind !== 'key-conflict') return first
-    // Another backend has sent this try with a different return URL, and Stripe may still be working on it. Stripe runs
-    // the two requests one after the other. If it rejects the token as used, the first request has tried it.
+    // Another backend has sent this attempt with a different return URL, and Stripe may still be working on it. Send
+    // ours under a key that includes our return URL; Stripe runs the two requests one after the other. If Stripe
+    // rejects the token as used, the other request has tried the card, and the PaymentIntent's status has the result.
     const second = await send(fields.return_url)
     const isTokenUsed = second.kind === 'declined' && second.code === NEW_CARD_NEEDED
     return isTokenUsed ? { kind: 'accepted', intent: undefined } : second
   }
 
   /**
-   * Asks Stripe to cancel an intent. Canceling twice does no harm, so each request gets a new key. With one key, a
-   * cached 500 would block the cancel for a day.
+   * Asks Stripe to cancel a PaymentIntent. Canceling twice does no harm, so each request gets a new idempotency key.
+   * With a fixed key, a cached 500 would block canceling for a day.
    */
   async cancel(ref: IntentRef): Promise<{ kind: 'canceled'; intent: Intent } | { kind: 'rejected' } | Unclear> {
     const reply = await this.#post(ref, 'cancel', '', crypto.randomUUID())
@@ -111,7 +113,7 @@ export class StripeApi {
     return reply.status === 400 && getField(json, 'error') ? { kind: 'rejected' } : toUnclear(reply)
   }
 
-  /** Asks Stripe to expire a session. Only a retrieve can tell what that means for its payment. */
+  /** Asks Stripe to expire a Checkout Session. The session may still be paid, so retrieve it afterwards to find out. */
   async expire(ref: IntentRef): Promise<{ kind: 'expired' } | { kind: 'rejected' } | Unclear> {
     const reply = await this.#post(ref, 'expire', '', crypto.randomUUID())
     if (reply.kind === 'lost') return toUnclear(reply)
@@ -130,7 +132,11 @@ export class StripeApi {
     return this.parseAll(await this.list(account, path, query), parse)
   }
 
-  /** With real money, one unreadable item makes a list worthless as a proof. A user's fake may return partial objects. */
+  /**
+   * Parses a complete list, or returns `undefined`. In live mode, one unreadable item fails the whole list, because it
+   * may be the payment that we are looking for. Test mode skips such items, because a user's fake may return partial
+   * objects.
+   */
   parseAll<T>(result: ListResult, parse: Parser<T>): T[] | undefined {
     if (result.kind !== 'complete') return undefined
     const items = result.items.flatMap((item) => parse(item) ?? [])
@@ -182,7 +188,7 @@ export class StripeApi {
 
   /**
    * @param mayLeave checked just before the first byte is sent; `false` stops the request
-   * @throws {SecretKeyError} this request had no effect
+   * @throws {SecretKeyError} the secret key is missing or was rejected; this request had no effect
    */
   async send(request: StripeRequest, mayLeave?: () => boolean): Promise<Reply> {
     if (this.#secretKey === '') throw new SecretKeyError('The secretKey is missing. Nothing was charged.')

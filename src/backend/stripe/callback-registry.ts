@@ -1,6 +1,6 @@
 /**
- * Records which callbacks a scope has. Without the record, a support script that has no `onPaid` would mark a payment
- * as done, and the shop's `onPaid` would never run for it.
+ * Records which callbacks the processes of a scope have. Without the record, a support script that has no `onPaid`
+ * would mark a payment as done, and the merchant's `onPaid` would never run for that payment.
  */
 import { Journal } from '../../core/journal/journal.ts'
 import { getEntryBase } from '../../core/model/entry.ts'
@@ -11,7 +11,7 @@ import { createEntry, REGISTRY_ENDPOINT } from './entry.ts'
 export class CallbackRegistry {
   readonly #journal: Journal
   readonly #own: readonly string[]
-  /** The record only grows, so what was read once stays true. */
+  /** The callback names that we last read or wrote. Names are never removed from the record, so caching is safe. */
   #recorded: readonly string[] = []
 
   /** @param own the names of this process's callbacks */
@@ -21,14 +21,15 @@ export class CallbackRegistry {
     this.#own = own
   }
 
-  /** Adds this process's callbacks to the record. It reads and writes nothing once they are in it. */
+  /** Adds this process's callbacks to the record. Once they are recorded, this does not touch the journal. */
   async register(): Promise<void> {
     const isRecorded = (): boolean => this.#own.every((name) => this.#recorded.includes(name))
     while (!isRecorded()) {
       const entry = await this.#read()
       if (isRecorded()) return
       const callbacks = [...new Set([...this.#recorded, ...this.#own])]
-      // As a canceled entry without a body, no version sends it, counts it as money, or prunes it.
+      // Store the record as a canceled entry without a body, so that no version sends it, counts it as money, or prunes
+      // it.
       const final = { state: 'canceled', by: 'caller', settledAtMs: entry.namedAtMs } as const
       const next = { ...getEntryBase(entry), ...final, version: entry.version + 1, expected: { callbacks } }
       const isWritten =

@@ -1,6 +1,6 @@
 /**
- * Runs the shop's callbacks until they succeed. Whether one is due follows from the entry of the order or the refund,
- * so any process that has the callback can run it.
+ * Runs the merchant's callbacks until they succeed. The journal entry of the order or refund shows whether a callback
+ * is due, so any process that has the callback can run it.
  */
 import type { WaitUntil } from '../../core/client/options.ts'
 import type { Journal } from '../../core/journal/journal.ts'
@@ -31,7 +31,7 @@ export type ReportError = (error: unknown, operationId: string | undefined) => v
 
 interface DueCallback {
   readonly name: keyof Callbacks
-  /** Tells this call from a later one that becomes due on the same entry. */
+  /** Distinguishes this call from a later call that becomes due on the same entry. */
   readonly id: string
   readonly run: (callbacks: Callbacks, db: Db) => unknown
   /** The next version of the entry, with the callback marked as done and without a lease. */
@@ -42,11 +42,11 @@ type CallbackAttempt =
   | { readonly kind: 'done'; readonly isComplete: boolean }
   | { readonly kind: 'failed'; readonly error: unknown }
 
-/** Each running callback may hold a connection of the shop's pool, and customers need the others. */
+/** Each running callback may hold a connection of the merchant's pool, so leave connections for customers' requests. */
 const MAX_CONCURRENT = 4
-/** After this time a callback's transaction ends, and it is called again later. */
+/** After this time, we end the callback's transaction and call the callback again later. */
 const MAX_RUN_MS = 60_000
-/** A customer waits this long for a callback. It continues after that. */
+/** How long a response waits for a callback. A slower callback continues in the background. */
 const MAX_WAIT_MS = 5000
 /** After a deadlock or a serialization failure, a quick retry usually succeeds. */
 const CONFLICT_DELAYS_MS = [250, 1000, 4000]
@@ -59,7 +59,7 @@ export class CallbackRunner {
   readonly #keepAlive: WaitUntil
   readonly #ormAdapter: OrmAdapter<Db> | undefined
   readonly #registry: CallbackRegistry
-  /** The last queued call for each order or refund. Its callbacks never overlap. */
+  /** The last queued call for each order or refund, so that the callbacks of one order or refund never overlap. */
   readonly #queues = new Map<string, { readonly id: string; readonly done: Promise<boolean> }>()
   readonly #running = new Set<Promise<unknown>>()
 
@@ -81,12 +81,18 @@ export class CallbackRunner {
     this.#registry = new CallbackRegistry(journal, names)
   }
 
-  /** Records that the scope has this process's callbacks. From then on, a process without them leaves them due. */
+  /**
+   * Records this process's callbacks for the scope. From then on, a process that lacks one of them leaves its calls
+   * due.
+   */
   async register(): Promise<void> {
     await this.#registry.register()
   }
 
-  /** The lease to store together with a payment, which saves a write. A journal with transactions needs none. */
+  /**
+   * The lease for running `onPaid`. Storing it together with the payment saves a write. A journal with transactions
+   * needs no lease.
+   */
   leaseForOnPaid(): Claim | null {
     return this.#journal.store.transaction || !this.#callbacks.onPaid ? null : this.#journal.createClaim()
   }
@@ -107,7 +113,7 @@ export class CallbackRunner {
     return results?.every(Boolean) ?? false
   }
 
-  /** Waits for the running and queued callbacks, at most for as long as one may run. */
+  /** Waits for the running and queued callbacks, for at most `MAX_RUN_MS`. */
   async waitUntilIdle(): Promise<void> {
     const { clock, closing } = this.#journal
     const queued = [...this.#queues.values()].map(({ done }) => done)
@@ -136,7 +142,8 @@ export class CallbackRunner {
     const { clock, closing } = this.#journal
     const attempt = async (): Promise<CallbackAttempt> => {
       try {
-        // A transaction begins with the "done" mark, which fails if the entry is out of date.
+        // With transactions, there is no need to reread: the first write is the "done" mark, which fails on a stale
+        // entry.
         const current = this.#journal.store.transaction ? entry : await this.#journal.reread(entry)
         return { kind: 'done', isComplete: await this.#runAll(current) }
       } catch (error) {
@@ -154,12 +161,13 @@ export class CallbackRunner {
     return false
   }
 
-  /** Several calls of `onFailed` can be due on one entry. */
+  /** Runs the entry's due callbacks in order. Several calls of `onFailed` can be due on one entry. */
   async #runAll(first: JournalEntry): Promise<boolean> {
     const journal = this.#journal
     for (let entry = first, due = findDueCallback(entry); due; due = findDueCallback(entry)) {
       if (!this.#callbacks[due.name]) {
-        // Only a process with `onReversed` creates the entry of a reversal, so that callback needs no record.
+        // Leave the call due if another process has this callback. For `onReversed` that is certain without the
+        // registry, because only a process with `onReversed` creates the entry of a reversal.
         if (due.name === 'onReversed' || (await this.#registry.has(due.name))) return true
       }
       const { version } = entry
@@ -167,14 +175,17 @@ export class CallbackRunner {
       if (hasCallback && journal.store.transaction) entry = await this.#runInTransaction(entry, due)
       else if (!journal.store.transaction && (await journal.isHeldByOther(entry))) return false
       else if (hasCallback) entry = await this.#runWithLease(entry, due)
-      // There is nothing to run, so neither a transaction nor a lease is needed.
+      // No process has this callback, so mark it as done without a transaction or a lease.
       else entry = await journal.tryChange(entry, due.markDone(journal.clock.nowMs()))
       if (entry.version === version) return false
     }
     return true
   }
 
-  /** The process that writes the "done" mark first runs the callback. If the callback fails, the mark is rolled back. */
+  /**
+   * Writes the "done" mark and runs the callback in one transaction. Only the process whose write wins runs the
+   * callback, and a failing callback rolls the mark back.
+   */
   async #runInTransaction(entry: JournalEntry, due: DueCallback): Promise<JournalEntry> {
     const done = due.markDone(this.#journal.clock.nowMs())
     const { store } = this.#journal
@@ -182,7 +193,7 @@ export class CallbackRunner {
       ? await runOrmTransaction(this.#ormAdapter, async (db, client) => {
           const within = await store.within?.(client)
           if (!(await within?.replace(done))) return false
-          // Not through `#call`: only `runOrmTransaction` can stop a late callback from writing.
+          // Skip the timeout in `#call`: only `runOrmTransaction` can stop a callback that has timed out from writing.
           return await this.#invoke(entry, due, db)
         })
       : await store.transaction?.(async (db, within) => {
@@ -195,7 +206,9 @@ export class CallbackRunner {
     return done
   }
 
-  /** Without transactions, a lease keeps other processes from running the same callback, unless this one crashes. */
+  /**
+   * Without transactions, a lease keeps other processes from running the same callback, unless this process crashes.
+   */
   async #runWithLease(entry: JournalEntry, due: DueCallback): Promise<JournalEntry> {
     const journal = this.#journal
     const lease = { owner: journal.owner, untilMs: journal.clock.nowMs() + MAX_RUN_MS }
@@ -211,7 +224,8 @@ export class CallbackRunner {
       await journal.change(leased, release)
       throw error
     }
-    // The entry may have moved on meanwhile, for example because another card has paid.
+    // Mark the call as done only if it is still due. The entry may have changed, for example because another card has
+    // paid.
     return await journal.change(leased, (now, nowMs) => {
       const stillDue = findDueCallback(now)
       return stillDue?.id === due.id ? stillDue.markDone(nowMs) : release(now)

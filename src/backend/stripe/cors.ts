@@ -15,15 +15,15 @@ export function readAllowedOrigins(given: readonly string[] | undefined = []): r
 }
 
 /**
- * Answers the preflight of an allowed origin, and adds CORS headers to the responses of `handle`. The origin is
- * repeated instead of `*`, because cookies are allowed: any site that may send them can pay in the customer's name.
+ * Answers the preflight of an allowed origin, and adds CORS headers to the responses of `handle`. The response names
+ * the origin instead of `*`, because cookies are allowed: any site that may send them can pay in the customer's name.
  */
 export async function handleWithCors(
   request: Request,
   allowedOrigins: readonly string[],
   handle: () => Promise<Response>,
 ): Promise<Response> {
-  // `handle` reports an argument that is not a request.
+  // Pass an argument that is not a `Request` straight to `handle`, which reports the mistake.
   if (allowedOrigins.length === 0 || !(request instanceof Request)) return await handle()
   const origin = request.headers.get('origin') ?? ''
   const isAllowed = allowedOrigins.includes(origin)
@@ -47,7 +47,10 @@ function answerPreflight(request: Request): Response {
   return new Response(null, { status: 204, headers })
 }
 
-/** Apps in a web view have origins with other schemes, such as `capacitor://localhost`, for which `URL` has no `origin`. */
+/**
+ * Whether the value is an origin. It does not use `URL.origin`, which is missing for the custom schemes of apps in a
+ * web view, such as `capacitor://localhost`.
+ */
 function isOrigin(value: unknown): boolean {
   if (typeof value !== 'string' || value.includes('*') || !URL.canParse(value)) return false
   const { protocol, host } = new URL(value)

@@ -12,9 +12,12 @@ export const SESSIONS_PATH = 'v1/checkout/sessions'
 export const MAX_METADATA_KEYS = 50
 /** The kind of an order's entries. `isOwnedByModule` matches it, so that only Stripe's responses change an order. */
 export const ORDER_KIND = 'stripe-payment'
-/** Refunds and disputes have their own endpoint, because 0.1.0 reads every entry of the orders' endpoint as an order. */
+/**
+ * Refunds and disputes have their own endpoint, because version 0.1.0 reads every entry of the orders' endpoint as an
+ * order.
+ */
 export const REFUNDS_ENDPOINT = 'stripe-refunds'
-/** The endpoint and kind of the entry that records a scope's callbacks. It stands for no request. */
+/** The endpoint and kind of the entry that records a scope's callbacks. That entry is never sent as a request. */
 export const REGISTRY_ENDPOINT = 'stripe-callbacks'
 
 export function isSessionId(id: string): boolean {
@@ -67,7 +70,8 @@ export function createEntry(params: EntryParams, nowMs: number): JournalEntry {
     namedAtMs: nowMs,
     eventAtMs: null,
     mayPredateJournal: false,
-    // `stripePayments` tracks Stripe's key window itself. With `own` names, pruning never removes the entry.
+    // `stripePayments` tracks the lifetime of Stripe's idempotency keys itself, so this window never ends. With `names:
+    // 'own'`, pruning never removes the entry.
     window: { names: 'own', startAtMs: null, lengthMs: Number.MAX_SAFE_INTEGER, marginMs: 0 },
     sendBeforeAtMs: null,
     acceptUntilAtMs: null,

@@ -7,7 +7,7 @@ import type { BillingEvent } from '../../core/events.ts'
 
 /** A step that has ended. */
 interface Timed {
-  /** The Unix time of its end, in milliseconds. */
+  /** When the step ended, in Unix milliseconds. */
   readonly atMs: number
   readonly durationMs: number
 }
@@ -50,7 +50,7 @@ type Step =
 /** The events that only `stripePayments` emits. */
 export type PaymentStepEvent = Step & Timed
 
-/** Every event of `stripePayments`, told apart by `type`. A client's events report changes and faults of the journal. */
+/** Every event of `stripePayments`, tagged by `type`. The `BillingEvent`s report changes and faults of the journal. */
 export type PaymentEvent = BillingEvent | PaymentStepEvent
 
 export class PaymentEvents {

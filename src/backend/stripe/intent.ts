@@ -1,6 +1,6 @@
 /**
- * Parses payment intents and Stripe's responses about them. The intent's current status is the truth about an order.
- * The response to a confirm only says whether Stripe has tried this particular card.
+ * Parses PaymentIntents and Stripe's responses about them. The PaymentIntent's current status decides the state of an
+ * order. The response to a confirm request only says whether Stripe has tried this particular card.
  */
 import { toCanonicalJson } from '../../core/model/canonical-json.ts'
 import { parseReceived } from '../../core/model/parse-json.ts'
@@ -13,8 +13,9 @@ import { getField, getString, toUnclear } from './response.ts'
 import type { Unclear } from './response.ts'
 
 /**
- * Our metadata on an intent or a session. A webhook finds its entry by the key, and restores a lost entry from all of
- * them. `checkout` holds the digest of a session's parameters, and marks the intent that belongs to a session.
+ * Our metadata on a PaymentIntent or Checkout Session. A webhook finds the journal entry by `key`, and uses all the
+ * fields to restore a lost entry. `checkout` holds the digest of a session's parameters; on a PaymentIntent, it shows
+ * that the PaymentIntent belongs to a session.
  */
 export const INTENT_METADATA = {
   key: 'billonce_key',
@@ -54,12 +55,12 @@ export interface Intent {
 export interface SessionDetails {
   /** `open`, `complete` or `expired`. */
   readonly status: string
-  /** The session does not say that it is paid. One with a total of 0 is unpaid until it is complete. */
+  /** Whether `payment_status` shows no payment. A session with a total of 0 counts as unpaid until it is complete. */
   readonly isUnpaid: boolean
   /** The hosted page, while the session is open. */
   readonly url: string | undefined
   readonly expiresAtMs: number
-  /** The intent that Stripe created when the customer confirmed, or `free`. */
+  /** The PaymentIntent that Stripe created when the customer confirmed, or `free`. */
   readonly intentId: string | undefined
   readonly checkout: PaidSession
 }
@@ -92,7 +93,7 @@ export function parseMetadata(json: JsonValue | undefined): Pick<Intent, 'key' |
   }
 }
 
-/** The payment of an intent or a session that has succeeded. */
+/** The payment of a PaymentIntent or Checkout Session that has succeeded. */
 export function toPayment({ id, amount, currency, session }: Intent): NewPayment {
   return session
     ? { id: session.intentId ?? id, amount, currency, checkout: session.checkout }
@@ -100,8 +101,8 @@ export function toPayment({ id, amount, currency, session }: Intent): NewPayment
 }
 
 /**
- * The URL is in the object that `type` names: `url` for a redirect, and `hosted_voucher_url`, `hosted_instructions_url`
- * or similar for vouchers, transfers and wallets
+ * Finds the URL at which the customer continues. It is in the object that `next_action.type` names: `url` for a
+ * redirect, and `hosted_voucher_url`, `hosted_instructions_url` or similar for vouchers, transfers and wallets
  * (https://docs.stripe.com/api/payment_intents/object#payment_intent_object-next_action).
  */
 function findActionUrl(action: JsonObject): string | undefined {
@@ -118,12 +119,18 @@ function parseDeclineCode(error: JsonObject): string {
   return typeof code === 'string' ? code : 'card_declined'
 }
 
-/** Whether the customer holds a voucher, payment instructions or a hosted page, which outlast 3-D Secure by far. */
+/**
+ * Whether the customer has a voucher, payment instructions or a hosted page. These stay payable for much longer than
+ * 3-D Secure does.
+ */
 export function hasVoucherOut({ status, actionType }: Intent): boolean {
   return status === 'requires_action' && actionType !== 'redirect_to_url' && actionType !== 'use_stripe_sdk'
 }
 
-/** The state of an order according to its intent. Stripe may add statuses, and an unknown one is never a "no". */
+/**
+ * The state of an order according to its PaymentIntent. Stripe may add statuses, so an unknown status counts as
+ * `processing`, never as a failure.
+ */
 export function toAnswer(intent: Intent): Answer {
   switch (intent.status) {
     case 'succeeded':
@@ -145,13 +152,15 @@ export type CreateResult =
   | { readonly kind: 'card-rejected' }
   /** Stripe rejects a parameter or the account. */
   | { readonly kind: 'rejected'; readonly detail: string }
-  /** Stripe knows the key with other parameters: the journal was lost, or two databases share a scope. */
+  /**
+   * Stripe has seen the idempotency key with other parameters: the journal was lost, or two databases share a scope.
+   */
   | { readonly kind: 'key-conflict' }
   /** A 500, which Stripe replays for a day. The next request needs a new key. */
   | { readonly kind: 'failed' }
   | Unclear
 
-/** @param parse reads the intent or the session that was asked for */
+/** @param parse parses the PaymentIntent or Checkout Session that the request was to create */
 export function parseCreateResponse(
   reply: Reply,
   parse: (json: JsonValue | undefined) => Intent | undefined,
@@ -169,16 +178,16 @@ export function parseCreateResponse(
 }
 
 export type ConfirmResult =
-  /** Stripe took the card. `intent` is missing for a replayed response, whose status is out of date. */
+  /** Stripe accepted the confirm request. `intent` is omitted for a replayed response, whose status may be stale. */
   | { readonly kind: 'accepted'; readonly intent: Intent | undefined }
   | { readonly kind: 'declined'; readonly code: string }
   /** Stripe rejects a parameter or the account, so another card would not help. */
   | { readonly kind: 'rejected'; readonly detail: string }
-  /** This intent cannot take the card, because of its status or its settings. */
+  /** Stripe did not try the card, because the PaymentIntent's status or settings do not allow it. */
   | { readonly kind: 'not-tried' }
   /** A replayed 500. Stripe may still complete the request later, and the same key only gets the 500 again. */
   | { readonly kind: 'failed' }
-  /** Stripe knows the key with other parameters. */
+  /** Stripe has seen the idempotency key with other parameters. */
   | { readonly kind: 'key-conflict' }
   | Unclear
 
@@ -199,9 +208,9 @@ export function parseConfirmResponse(reply: Reply): ConfirmResult {
   if (!isJsonObject(error) || ![400, 402, 404].includes(reply.status)) return toUnclear(reply)
   if (error['type'] === 'idempotency_error') return { kind: 'key-conflict' }
   const [param, code] = [getString(error, 'param'), getString(error, 'code')]
-  // Stripe does not know the intent. Retrieving it reports that with the likely cause.
+  // Stripe does not know the PaymentIntent. Return `unclear`: the retrieve that follows throws with the likely cause.
   if (param === 'intent') return toUnclear(reply)
-  // An intent with `setup_future_usage` cannot be confirmed off-session.
+  // Stripe rejects `off_session` if the PaymentIntent has `setup_future_usage`. The card was not tried.
   if (code === 'payment_intent_unexpected_state' || param === 'off_session') return { kind: 'not-tried' }
   if (reply.status === 402) return { kind: 'declined', code: parseDeclineCode(error) }
   const isAboutCard = param === '' ? !ACCOUNT_CODES.test(code) : CARD_PARAMS.test(param)
@@ -214,13 +223,13 @@ export type ConfirmOutcome =
   | { readonly kind: 'answer'; readonly answer: Answer }
   /** Wait, then ask Stripe again. */
   | { readonly kind: 'retry' }
-  /** This intent cannot settle the try. Cancel it, and let the card pay a new one. */
+  /** This PaymentIntent cannot give the attempt a final result. Cancel it, and confirm a new one with the same card. */
   | { readonly kind: 'replace' }
 
 /**
- * Combines the response to a confirm with the intent's current status.
+ * Decides how a payment attempt continues, from the confirm response and the PaymentIntent's current status.
  *
- * @param intent `undefined` if another process has canceled it since
+ * @param intent `undefined` if another process has canceled the PaymentIntent since the confirm request
  */
 export function judgeConfirm(result: ConfirmResult, intent: Intent | undefined): ConfirmOutcome {
   const current = intent && toAnswer(intent)
@@ -236,7 +245,7 @@ export function judgeConfirm(result: ConfirmResult, intent: Intent | undefined):
       return current?.status === 'requires-action' ? { kind: 'answer', answer: current } : { kind: 'replace' }
     case 'accepted':
       if (current?.status === 'requires-action') return { kind: 'answer', answer: current }
-      // Without a decline code, Stripe may still be working on the card.
+      // If there is no decline code yet, Stripe may still be working on the card, so ask again.
       if (intent && intent.status !== 'canceled' && intent.declineCode === undefined) return { kind: 'retry' }
       return { kind: 'answer', answer: { status: 'declined', code: intent?.declineCode ?? NEW_CARD_NEEDED } }
     default:

@@ -13,22 +13,22 @@ type Db<Tx> = TransactionOr<Tx, PostgresClient | undefined>
 /** `Tx` is your ORM's transaction, and is inferred from `ormAdapter`. */
 export interface StripePaymentsOptions<Tx = unknown> {
   /**
-   * The shop and its mode, such as `shop-eu/live`. Never use a user or a session: a guest who signs in still has the same
-   * order. Two databases that share a Stripe account need two scopes.
+   * The shop and its mode, such as `shop-eu/live`. Never use a user or a session: a guest who signs in still has the
+   * same order. Two databases that share a Stripe account need two scopes.
    */
   readonly scope: string
   /** `sk_…` or `rk_…`. It is neither stored nor logged. */
   readonly secretKey: string
   /**
-   * `whsec_…`, the signing secret of your webhook endpoint at Stripe. Pass a list if several endpoints lead here, such as
-   * one for connected accounts. No payment is lost without webhooks, because `start()` and `resume()` poll Stripe.
+   * `whsec_…`, the signing secret of your webhook endpoint at Stripe. Pass a list if several endpoints lead here, such
+   * as one for connected accounts. No payment is lost without webhooks, because `start()` and `resume()` poll Stripe.
    */
   readonly webhookSecret?: string | readonly string[] | undefined
   /** The URL to which the bank sends the customer after 3-D Secure. */
   readonly returnUrl: string
   /**
-   * The origins of your pages, such as `https://shop.example`, if they differ from the backend's. Their requests get CORS
-   * headers that allow cookies, so list only sites that you trust. Route `OPTIONS` requests to the handler too.
+   * The origins of your pages, such as `https://shop.example`, if they differ from the backend's. Their requests get
+   * CORS headers that allow cookies, so list only sites that you trust. Route `OPTIONS` requests to the handler too.
    *
    * @default []
    */
@@ -40,25 +40,25 @@ export interface StripePaymentsOptions<Tx = unknown> {
    */
   readonly journal?: JournalStore | undefined
   /**
-   * Makes `db` in the callbacks a transaction of your ORM, such as with `prismaAdapter(prisma)` from `billonce/postgres`.
-   * Needs a `postgresJournal` in the ORM's database.
+   * Makes `db` in the callbacks a transaction of your ORM, such as with `prismaAdapter(prisma)` from
+   * `billonce/postgres`. Needs a `postgresJournal` in the ORM's database.
    *
    * @default `db` is a `pg` client
    */
   readonly ormAdapter?: OrmAdapter<Tx> | undefined
   /**
-   * Allows `payments.checkout`. Set it in every process of the scope: it tells them that an order may have a Checkout
-   * Session, which they have to look for after a lost journal. A restricted key then needs access to Checkout Sessions.
+   * Allows `payments.checkout`. Set it in every process of the scope, so that each process also looks for an order's
+   * Checkout Sessions after the journal was lost. A restricted key then needs access to Checkout Sessions.
    *
    * @default false
    */
   readonly checkout?: boolean | undefined
   /**
-   * Returns what is to be paid, from your own data. Return `undefined` if there is no such order, or if the sender of the
-   * request may not pay it. It is called for every request from a page, even one that only reads the state.
+   * Returns the order to be paid, from your own data. Return `undefined` if there is no such order, or if the sender of
+   * the request may not pay it. It is called for every request from the browser, even one that only reads the state.
    *
-   * `from` is your framework's request, which may hold the signed-in user: the one passed to `handleNode`, or the second
-   * argument of `handle`.
+   * `from` is your framework's request, which may hold the signed-in user. It is the request passed to `handleNode`, or
+   * the second argument of `handle`.
    */
   // oxlint-disable-next-line typescript/no-explicit-any -- you know your framework: `(id, request, { user }: express.Request) => …`
   readonly order: (operationId: string, request: Request, from: any) => Promise<Order | undefined> | Order | undefined
@@ -68,28 +68,29 @@ export interface StripePaymentsOptions<Tx = unknown> {
    * `billonce list` shows the order as `accepted`. Four callbacks run at a time, each for a minute at most.
    *
    * With `postgresJournal`, `db` is a client of your pool, inside the transaction that marks the order as done. So your
-   * writes through it commit exactly once, and a transaction of your own becomes a savepoint. With `ormAdapter`, `db` is
-   * your ORM's transaction. With other journals `db` is `undefined`, and `onPaid` may be called twice after a crash.
+   * writes through it commit exactly once, and a transaction of your own becomes a savepoint. With `ormAdapter`, `db`
+   * is your ORM's transaction. With other journals `db` is `undefined`, and `onPaid` may be called twice after a crash.
    *
    * Once any process of the scope has had this callback, a process without it leaves the call to the others. The same
    * holds for `onFailed` and `onRefundFailed`. To retire a callback, pass an empty function.
    */
   readonly onPaid?: ((operationId: string, payment: NewPayment, db: Db<Tx>) => unknown) | undefined
   /**
-   * Called once for each failed try whose caller was not given the result, and again until it succeeds: a debit that the
-   * bank rejects after days, or a try whose caller died or got `checking`. The order can be paid again, unless `code` is
-   * `canceled`. `db` is the same as for `onPaid`.
+   * Called once for each failed payment attempt whose caller was not given the result: a debit that the bank rejects
+   * after days, or an attempt whose caller died or got `checking`. It is retried until it succeeds. The order can be
+   * paid again, unless `code` is `canceled`. `db` is the same as for `onPaid`.
    */
   readonly onFailed?: ((operationId: string, code: string, db: Db<Tx>) => unknown) | undefined
   /**
-   * Called when a refund of `refund()` fails, which can be weeks after `refunded`, or when Stripe rejects one that
-   * `start()` has sent; and again until it succeeds. `id` is your ID of the refund. `db` is the same as for `onPaid`.
+   * Called when a refund made by `refund()` fails, which can be weeks after `refunded`, or when Stripe rejects a refund
+   * that `start()` has sent. It is retried until it succeeds. `id` is your ID of the refund. `db` is the same as for
+   * `onPaid`.
    */
   readonly onRefundFailed?: ((operationId: string, id: string, code: string, db: Db<Tx>) => unknown) | undefined
   /**
-   * Called for a dispute, and for a refund that `refund()` did not make, such as one in the Dashboard: once for each new
-   * `status`, and again until it succeeds. Needs the webhooks `refund.*` and `charge.dispute.*`. `db` is the same as for
-   * `onPaid`.
+   * Called for a dispute, and for a refund that `refund()` did not make, such as one in the Dashboard. It is called
+   * once for each new `status`, and retried until it succeeds. Needs the webhooks `refund.*` and `charge.dispute.*`.
+   * `db` is the same as for `onPaid`.
    */
   readonly onReversed?: ((operationId: string, reversal: Reversal, db: Db<Tx>) => unknown) | undefined
   /**
@@ -111,7 +112,9 @@ export interface StripePaymentsOptions<Tx = unknown> {
   readonly waitUntil?: WaitUntil | undefined
 }
 
-/** The options of a shop that is paid only on Stripe's hosted page. It needs no `order`, and every payment has a session. */
+/**
+ * The options for taking payments only through Stripe Checkout. `order` is not needed, and every payment has a session.
+ */
 export interface CheckoutOnlyOptions<Tx = unknown> extends Omit<
   StripePaymentsOptions<Tx>,
   'checkout' | 'order' | 'onPaid'

@@ -1,10 +1,13 @@
-/** How long a call keeps asking Stripe, and how often the background does. */
+/** How long a call keeps retrying requests to Stripe, and how often open entries are polled in the background. */
 import { exponentialMs } from '../../core/backoff.ts'
 import type { Journal } from '../../core/journal/journal.ts'
 import { HOUR_MS, MINUTE_MS } from '../../core/model/time.ts'
 import { retryUntilDone } from '../../core/retry.ts'
 
-/** Stripe keeps an idempotency key for at least 24 hours (https://docs.stripe.com/api/idempotent_requests). */
+/**
+ * How long we rely on an idempotency key. Stripe keeps a key for at least 24 hours
+ * (https://docs.stripe.com/api/idempotent_requests).
+ */
 export const KEY_WINDOW_MS: number = 23 * HOUR_MS
 /** How many open entries `resume` checks at the same time. */
 export const RESUME_CONCURRENCY = 8

@@ -13,10 +13,12 @@ export function getString(object: JsonValue | undefined, name: string): string {
   return typeof value === 'string' ? value : ''
 }
 
-/** A response that settles nothing. It is safe to send the same request again. */
+/** A response that does not show whether the request took effect. It is safe to send the same request again. */
 export interface Unclear {
   readonly kind: 'unclear'
-  /** `false` for a 4xx that Stripe does not explain, such as a proxy's error page. Another request would get the same. */
+  /**
+   * `false` for a 4xx that Stripe does not explain, such as a proxy's error page. A retry would get the same response.
+   */
   readonly mayRetry: boolean
 }
 

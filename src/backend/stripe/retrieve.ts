@@ -1,4 +1,4 @@
-/** Fetches the current state of an intent or a Checkout Session. For a session, that can take several requests. */
+/** Fetches the current state of a PaymentIntent or a Checkout Session. A session can take several requests. */
 import { DAY_MS, HOUR_MS } from '../../core/model/time.ts'
 import { parseReceived } from '../../core/model/parse-json.ts'
 import type { JsonValue } from '../../core/model/json.ts'
@@ -12,16 +12,20 @@ import type { Session } from './session.ts'
 
 export type Retrieved = Intent | 'missing' | 'unclear'
 
-/** For the intent of one of our sessions, this returns the session, because only a session may be expired or recorded. */
+/**
+ * Retrieves a PaymentIntent or a Checkout Session. If the PaymentIntent belongs to one of our sessions, this returns
+ * the session, because the session is what we store and expire.
+ */
 export async function retrieve(stripe: StripeApi, { intentId: id, account }: IntentRef): Promise<Retrieved> {
   if (isSessionId(id)) return await retrieveSession(stripe, id, account)
   const intent = await getObject(stripe, account, INTENTS_PATH, id, parseIntent)
   if (typeof intent === 'string' || intent.checkoutDigest === '') return intent
   const session = await findSession(stripe, intent, account)
   if (session === 'unclear') return session
-  // The shop's own code has copied the metadata to an intent of its own.
+  // No Checkout Session: the merchant created this PaymentIntent and copied our metadata to it.
   if (session === 'none') return intent
-  // The intent was read before the session, so only a final status of it still holds.
+  // Reuse the PaymentIntent only if it has succeeded, which is final. We read it before the session, so any other
+  // status may be stale.
   if (intent.status === 'succeeded') return applyIntents(session, [intent])
   return await retrieveSession(stripe, session.id, account)
 }
@@ -35,11 +39,11 @@ async function retrieveSession(stripe: StripeApi, id: string, account: string | 
     return typeof intent === 'string' ? 'unclear' : applyIntents(parsed, [intent])
   }
   if (status === 'open') return parsed
-  // Stripe does not document whether a session names an intent that is in 3-D Secure. Only the list can prove that there
-  // is none, because the search lags behind.
+  // List PaymentIntents to see whether this session has one: Stripe does not document whether `payment_intent` is set
+  // during 3-D Secure. A search could not prove that there is none, because the search index lags behind.
   const range = createdBetween(parsed.createdAtMs, expiresAtMs + HOUR_MS)
   let listed = await stripe.list(account, INTENTS_PATH, { ...range, customer: parsed.customer })
-  // The customer may have been deleted since.
+  // If Stripe rejects the customer filter, list without it. The customer may have been deleted since.
   if (listed.kind === 'rejected' && parsed.customer) listed = await stripe.list(account, INTENTS_PATH, range)
   const intents = stripe.parseAll(listed, parseIntent)
   const own = intents?.filter(
@@ -48,7 +52,10 @@ async function retrieveSession(stripe: StripeApi, id: string, account: string | 
   return own ? applyIntents(parsed, own) : 'unclear'
 }
 
-/** The session that created an intent. It may not name the intent, so the second list finds it by its key. */
+/**
+ * Finds the Checkout Session that created a PaymentIntent. The session's `payment_intent` may be unset, so the fallback
+ * lists sessions by time and compares our metadata.
+ */
 async function findSession(
   stripe: StripeApi,
   intent: Intent,

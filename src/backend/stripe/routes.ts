@@ -1,4 +1,4 @@
-/** The HTTP routes of `stripePayments`: requests from the page, and Stripe's webhooks. */
+/** The HTTP routes of `stripePayments`: requests from the browser, and Stripe's webhooks. */
 import { JournalUnavailableError, UnreachableError } from '../../core/errors.ts'
 import { readOperationId } from '../../core/model/key.ts'
 import { readText } from '../../core/model/decode-text.ts'
@@ -37,7 +37,7 @@ Stripe signs the exact bytes of the body. Mount the payments above the line that
   app.use(express.json())
 In a route of Next.js or Hono, call payments.handle(request) without request.json() or request.text() before it.`
 
-/** Handles one request. Never rejects: errors go to `onError`, and the page asks again. */
+/** Handles one request. Never rejects: errors go to `onError`, and the browser gets an error response and retries. */
 export async function handleRequest(request: Request, context: RouteContext): Promise<Response> {
   const pathname = URL.canParse(request.url) ? new URL(request.url).pathname : request.url
   try {
@@ -50,10 +50,11 @@ export async function handleRequest(request: Request, context: RouteContext): Pr
     // Some proxies decode the path, so an order ID may contain slashes here.
     const [, id] = /\/charges\/(.+?)\/?$/.exec(pathname) ?? []
     if (route === undefined && id === undefined) {
-      // A shop that only uses Checkout has a single route, and may give it any path.
+      // Accept a signed webhook on any path. A merchant who only uses Checkout has this one route, and may mount it
+      // anywhere.
       if (request.method === 'POST' && request.headers.has('stripe-signature'))
         return await handleWebhook(request, context)
-      // A page tests its connection and the CORS settings with a HEAD request.
+      // The browser tests its connection and the CORS settings with a HEAD request, so do not report that as an error.
       if (request.method === 'HEAD') return new Response(null, { status: 404 })
       throw new HttpError(404, 'unknown-path', 'This URL does not exist. Use …/charges, …/charges/{id} or …/webhook.')
     }
@@ -73,13 +74,13 @@ export async function handleRequest(request: Request, context: RouteContext): Pr
     const title = `${request.method} ${pathname.replace(/(?<=\/charges\/).*/, '…')} was answered with ${status} (${code})`
     // Any visitor can ask for an order that does not exist, so that is not worth reporting.
     if (code !== 'unknown-order') context.onError(new Error(`${title}: ${message}`))
-    // The page gets only the first line. The other lines are for the shop's developers.
+    // Send only the first line of the message to the browser. The other lines are for the merchant's developers.
     return errorResponse(status, code, message.replace(/\n.*/s, ''))
   }
 }
 
 async function handleCharge(request: Request, context: RouteContext): Promise<Response> {
-  // A form on another site cannot send these two headers without a CORS preflight.
+  // Require these two headers against CSRF: a form on another site cannot send them without a CORS preflight.
   if (!/^application\/json\b/i.test(request.headers.get('content-type') ?? ''))
     throw new HttpError(415, 'not-json', 'The content type must be application/json.')
   const tryKey = request.headers.get('idempotency-key') ?? ''
@@ -104,13 +105,14 @@ async function handleCharge(request: Request, context: RouteContext): Promise<Re
   return toResponse(id, await context.orders.ask(id, { ...action, order, card }))
 }
 
-/** The state of an order, for a page that comes back from the bank or has lost a response. */
+/** Responds with the state of an order, for a browser that returns from 3-D Secure or has lost a response. */
 async function handleState(inPath: string, query: URLSearchParams, context: RouteContext): Promise<Response> {
-  // A path cannot carry every ID, such as `..`.
+  // A URL path cannot carry every ID, such as `..`, so the browser may send `/charges/-?id=…` instead.
   const id = inPath === '-' && query.has('id') ? parseOrderId(query.get('id')) : parseOrderId(inPath, decodePathId)
   const order = tryCheckOrder(await loadOrder(id, context), Date.now())
   const { answer } = await context.orders.run(id, { kind: 'find', order: 'error' in order ? undefined : order })
-  // A later try may pay the order. The response repeats the `try` of the query, so that the page can detect a cached copy.
+  // An unpaid order may be paid later, so a cached response would be wrong. Echo the query's `try` parameter, so that
+  // the browser can detect a cached copy.
   const echo = query.get('try')
   return !answer || 'code' in answer
     ? ok({ id, status: 'failed', code: answer?.code ?? 'not-paid', try: echo })
@@ -142,7 +144,8 @@ async function handleWebhook(request: Request, context: RouteContext): Promise<R
   const order = intent && (await orders.refresh(intent, account))
   if (order?.answer?.status === 'checking') result = 'unclear'
   else if (order?.isCallbackDue) result = 'callback-due'
-  // After a 503 Stripe sends the event again, which retries the callback where `start()` does not.
+  // If a callback has failed and `start()` is not running to retry it, respond with 503, so that Stripe resends the
+  // event.
   if (result === 'done' || (result === 'callback-due' && context.isStarted)) return ok({ received: true })
   const message = `The state of the ${reversal?.kind ?? 'intent'} is not known yet, or its callback has failed. Send this again.`
   throw new HttpError(503, 'checking', message)
@@ -154,7 +157,7 @@ async function loadOrder(id: string, context: RouteContext): Promise<Order> {
   return order
 }
 
-/** @param echo repeated as `try` while the order is open */
+/** @param echo the request's `try` parameter, which the response repeats while the order is open */
 function toResponse(id: string, answer: Answer, echo?: string): Response {
   switch (answer.status) {
     case 'paid': {
@@ -188,7 +191,7 @@ async function readUtf8(request: Request): Promise<string> {
   throw new HttpError(415, 'not-utf-8', `The body must be in UTF-8. It looks like ${read.looksLike}.`)
 }
 
-/** Some proxies have decoded the ID already, which can leave a bare `%` in it. */
+/** Decodes the order ID in a path. Some proxies have decoded it already, so a bare `%` is kept as it is. */
 function decodePathId(text: string): string {
   return decodeURIComponent(text.replaceAll(/%(?![\da-f]{2})/gi, '%25'))
 }

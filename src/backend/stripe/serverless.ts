@@ -1,4 +1,7 @@
-/** Adapts `stripePayments` to hosts whose requests end. core/client/request-isolator.ts explains what workerd needs. */
+/**
+ * Adapts `stripePayments` to serverless hosts, which stop work after the response. core/client/request-isolator.ts
+ * explains what workerd needs.
+ */
 import type { WaitUntil } from '../../core/client/options.ts'
 import { createWaitUntilError, isWorkerd, RequestIsolator } from '../../core/client/request-isolator.ts'
 import { mustBe } from '../../core/errors.ts'
@@ -9,14 +12,14 @@ import type { StripePayments } from './stripe.ts'
 
 type Method = (...args: unknown[]) => Promise<unknown>
 
-/** Creates the payments. In workerd, each call runs on an instance of its own, except for `start()`. */
+/** Creates the `StripePayments` object. In workerd, each call except `start()` runs on its own instance. */
 export function createForHost(
   { journal, waitUntil }: Pick<StripePaymentsOptions, 'journal' | 'waitUntil'>,
   onError: ReportError,
   create: (journal: JournalStore | undefined, keepAlive: WaitUntil) => StripePayments,
 ): StripePayments {
   mustBe(waitUntil === undefined || typeof waitUntil === 'function', 'waitUntil', 'a function')
-  // A payment does not depend on `waitUntil`, because `resume()` finishes whatever the host stops.
+  // If `waitUntil` throws, only report the error: `resume()` finishes any work that the host stops.
   const keepAlive: WaitUntil = (work) => {
     try {
       waitUntil?.(work)

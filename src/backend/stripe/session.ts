@@ -13,7 +13,10 @@ export type Session = Intent & { readonly session: SessionDetails }
 
 const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
 
-/** A session that is no longer open counts as `processing` until `applyIntents` has been given its intents. */
+/**
+ * Parses a Checkout Session. A session that is no longer open counts as `processing` until `applyIntents` has derived
+ * its status from its PaymentIntents.
+ */
 export function parseSession(json: JsonValue | undefined): Session | undefined {
   if (!isJsonObject(json) || json['object'] !== 'checkout.session') return undefined
   const { id, amount_total: amount, created, expires_at: expiresAt, metadata, payment_intent: intent } = json
@@ -30,14 +33,14 @@ export function parseSession(json: JsonValue | undefined): Session | undefined {
   return {
     id,
     status: isFree ? 'succeeded' : status === 'open' ? 'requires_action' : 'processing',
-    // The sessions of other modes, which a list includes, may have no amount.
+    // Default to 0: a list also includes sessions of other modes than `payment`, which may have no amount.
     amount: typeof amount === 'number' ? amount : 0,
     currency: getString(json, 'currency'),
     actionType: 'checkout',
-    // Only `checkout` hands out the session's URL, because it has compared the parameters.
+    // Withhold the URL here. Only `payments.checkout` may hand it out, after checking that the parameters still match.
     actionUrl: undefined,
     declineCode: undefined,
-    // A customer that Stripe created for a guest does not say whose order this is.
+    // Ignore a customer that Stripe created for a guest, because that ID does not identify the merchant's customer.
     customer: getString(json, 'customer_creation') === '' ? customer : undefined,
     createdAtMs: created * 1000,
     ...parseMetadata(metadata),
@@ -53,16 +56,17 @@ export function parseSession(json: JsonValue | undefined): Session | undefined {
 }
 
 /**
- * The session's real status. `complete` does not mean paid, because a debit may still fail, and `expired` does not mean
- * unpaid, because 3-D Secure may still finish.
+ * Derives a session's real status from its PaymentIntents. `complete` does not mean paid, because a debit may still
+ * fail, and `expired` does not mean unpaid, because 3-D Secure may still finish.
  *
- * @param intents the intent that the session names, or else every intent that carries its key
+ * @param intents the session's `payment_intent`, or else every PaymentIntent that carries the session's key
  */
 export function applyIntents(parsed: Session, intents: readonly Intent[]): Session {
   const { session } = parsed
   const paid = intents.find(({ status }) => status === 'succeeded')
   if (paid) {
-    // A session that does not name its intent may not show what the customer chose, such as a promotion code.
+    // Use the session's total only if the session is complete and refers to this PaymentIntent. Otherwise the total may
+    // not reflect what the customer chose, such as a promotion code.
     const { amount, currency } = paid.id === session.intentId && session.status === 'complete' ? parsed : paid
     return { ...parsed, status: 'succeeded', amount, currency, session: { ...session, intentId: paid.id } }
   }

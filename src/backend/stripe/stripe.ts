@@ -70,8 +70,8 @@ export interface StripePayments {
   /**
    * The same for Express, NestJS and `node:http`. For Fastify, use `fastifyPlugin`.
    *
-   * If the body has already been read, `request.rawBody` is used, or `request.body` after `express.raw()`. Without those
-   * bytes the response is 500 `body-already-read`, and `onError` shows which line to move.
+   * If the body has already been read, `request.rawBody` is used, or `request.body` after `express.raw()`. Without
+   * those bytes the response is 500 `body-already-read`, and `onError` shows which line to move.
    *
    * @example
    * app.use('/billing', payments.handleNode) // before app.use(express.json())
@@ -79,12 +79,13 @@ export interface StripePayments {
   readonly handleNode: (request: NodeRequest, response: NodeResponse) => void
   /**
    * Charges a saved card off-session, for example for a monthly rent. If the job runs again within a day, it gets the
-   * same answer. After that, a declined card is tried again. `declined` with `authentication_required` means that the bank
-   * wants 3-D Secure, and the customer can pay the same order in your page.
+   * same answer. After that, a declined card is tried again. `declined` with `authentication_required` means that the
+   * bank wants 3-D Secure, and the customer can pay the same order in your page.
    *
-   * @param order with the `customer` that the card belongs to, and the card's ID, `pm_…`. An `amount` of 0 needs no card
+   * @param order with the `customer` that the card belongs to, and the card's ID, `pm_…`. An `amount` of 0 needs no
+   * card
    * @returns `checking` if Stripe gave no clear response in time. Let the job run again, or leave it to `start()` or
-   *   `resume()`, which end the try in `onPaid` or `onFailed`
+   * `resume()`, which report the result through `onPaid` or `onFailed`
    * @throws {InvalidInputError} a parameter is invalid; nothing was sent
    */
   charge(
@@ -93,9 +94,11 @@ export interface StripePayments {
   ): Promise<Answer>
   /**
    * Returns the URL of Stripe's hosted page for an order. Every call with the same parameters gets the same Checkout
-   * Session; other parameters expire it first. So only one page of the order can be paid. Needs `checkout: true`.
+   * Session. A call with other parameters first expires the old session, so only one session of the order can be paid.
+   * Needs `checkout: true`.
    *
-   * @returns `requires-action` with the URL; or the order's state, if it cannot be paid now. After `checking`, call again
+   * @returns `requires-action` with the URL, or the order's state if it cannot be paid now. After `checking`, call
+   * again
    * @throws {InvalidInputError} a parameter is invalid or not covered; nothing was sent
    * @example
    * const answer = await payments.checkout('order-991', { stripe: { line_items: [{ price: 'price_1', quantity: 1 }] } })
@@ -104,16 +107,17 @@ export interface StripePayments {
   /**
    * The current state of an order. Unless the journal has it as paid or closed, this asks Stripe.
    *
-   * @returns `undefined` if nobody has tried to pay it
+   * @returns `undefined` if the order has no payment attempt yet
    */
   find(operationId: string): Promise<Answer | undefined>
   /** @param options.account the order's connected account. Needed only if the journal was lost */
   find(operationId: string, options: { readonly account?: string | undefined }): Promise<Answer | undefined>
   /**
-   * Closes an unpaid order, so that nobody can pay it any more, even with 3-D Secure still open. Call it before you take
-   * the money in another way, and when an order expires.
+   * Closes an unpaid order, so that it can no longer be paid, even by a customer who is in 3-D Secure. Call it before
+   * you take the money in another way, and when an order expires.
    *
-   * @returns `canceled`; or `paid` or `processing` if it was too late. A voucher that Stripe cannot cancel is `processing`
+   * @returns `canceled`, or `paid` or `processing` if it was too late. A voucher that Stripe cannot cancel is
+   * `processing`
    * @throws {Error} Stripe gave no clear response: call it again
    */
   cancel(operationId: string): Promise<'canceled' | 'paid' | 'processing'>
@@ -123,32 +127,34 @@ export interface StripePayments {
     options: { readonly account?: string | undefined },
   ): Promise<'canceled' | 'paid' | 'processing'>
   /**
-   * Refunds a paid order, once for each `id`: from two processes, after a crash, or a month later. Repeating the call
-   * returns the current state of the refund.
+   * Refunds a paid order. Each `id` is refunded only once, even if the call comes from two processes, after a crash, or
+   * a month later. Repeating the call returns the current state of the refund.
    *
    * @returns `checking` if Stripe gave no clear response in time: call it again
    * @throws {InvalidInputError} a parameter is invalid; nothing was refunded
-   * @throws {OperationConflictError} the order has a refund with this `id` and another amount; this call refunded nothing
+   * @throws {OperationConflictError} the order has a refund with this `id` and another amount; this call refunded
+   * nothing
    * @throws {JournalUnavailableError} the refund may have been made: call it again
    * @example
    * await payments.refund('order-991', { id: 'return-7', amount: 500 })
    */
   refund(operationId: string, params: RefundParams): Promise<RefundAnswer>
   /**
-   * Runs `resume()` now, and then works in the background. Every minute it finishes abandoned tries and retries due
-   * callbacks. Other open orders and refunds are polled with a back-off, from a minute up to a quarter of their age. It
-   * keeps no process alive, and ends with `close()`.
+   * Runs `resume()` now, and then works in the background. Every minute it finishes abandoned payment attempts and
+   * retries due callbacks. Other open orders and refunds are polled with a back-off, from a minute up to a quarter of
+   * their age. It keeps no process alive, and ends with `close()`.
    */
   start(): void
   /**
-   * Checks the open orders and refunds at Stripe, finishes tries and refunds whose caller has died, and runs the callbacks
-   * that are due, waiting up to a minute for them. Call it from a cron job where no process keeps running. Declined orders whose last try is more than a
-   * week old take turns, and share 50 requests a run.
+   * Checks the open orders and refunds at Stripe, finishes payment attempts and refunds whose caller has died, and runs
+   * the callbacks that are due, waiting up to a minute for them. Call it from a cron job where no process keeps
+   * running. Declined orders whose last attempt is more than a week old are checked in rotation, with 50 requests per
+   * run in total.
    */
   resume(): Promise<void>
   /**
-   * After a lost or restored journal, first reads Stripe's sessions and payments since a date, and restores their orders.
-   * `onPaid` runs again for each paid order that the journal had lost.
+   * Use this after the journal was lost or restored from a backup. It first reads Stripe's sessions and payments since
+   * a date, and restores their orders. `onPaid` runs again for each paid order that the journal had lost.
    *
    * @param options.account a connected account to read instead of your own
    * @throws {Error} Stripe gave no clear response: call it again
@@ -166,16 +172,16 @@ export interface StripePayments {
 }
 
 /**
- * For a shop that is paid only on Stripe's hosted page. If you also charge saved cards, pass `order: () => undefined`, so
- * that `onPaid` is typed for payments without a session.
+ * For a shop that is paid only on Stripe's hosted page. If you also charge saved cards, pass `order: () => undefined`,
+ * so that `onPaid` is typed for payments without a session.
  */
 export function stripePayments<Tx = unknown>(options: CheckoutOnlyOptions<Tx>): StripePayments
 /**
  * Creates the backend's half of a payment. It does nothing before the first request.
  *
- * An order is paid by one payment intent, whose ID is stored before a card may pay it. Another intent is created only
- * after Stripe reports the old one as canceled. So an order is charged once: from two devices, after a crash, or the next
- * day.
+ * An order is paid through one PaymentIntent, whose ID is stored before it is confirmed. Another PaymentIntent is
+ * created only after Stripe reports the old one as canceled. So an order is charged only once, even if it is paid from
+ * two devices, after a crash, or the next day.
  *
  * @throws {InvalidInputError} naming the invalid option
  * @example
@@ -226,17 +232,17 @@ function createPayments<Tx>(
     journal: store,
     names: 'own',
     fetch: options.fetch,
-    // Shorter than a page waits. If Stripe is still working by then, it is asked again under the same key.
+    // Time out before the browser does. If Stripe is still working by then, we retry with the same idempotency key.
     retry: { attemptTimeoutMs: 10_000 },
   })
   const { journal, receiver } = getInternals(client)
   const { clock, closing } = journal
-  // Without a listener, the journal builds no events.
+  // Subscribe to the client only once we have a listener, because the journal builds no events without subscribers.
   let isForwarding = !events.isIdle
   if (isForwarding) client.subscribe(events.emit)
   const report: ReportError = options.onError ?? logError
   let nextKeyReportAtMs = 0
-  // With a wrong key, every page, webhook and open order fails in the same way. One report a minute is enough.
+  // Report a wrong secret key at most once a minute, because every request, webhook and open order fails the same way.
   const onError: ReportError = (error, operationId) => {
     if (error instanceof SecretKeyError) {
       if (clock.monotonicMs() < nextKeyReportAtMs) return
@@ -296,7 +302,8 @@ function createPayments<Tx>(
           order: isFree ? order : withSavedCard(order, paymentMethod),
           card,
         })
-      // Every other mistake throws. A small invoice is not a bug, and must not stop a job that has more to charge.
+      // Throw for every mistake except an amount below Stripe's minimum. A small invoice is not a bug, and must not
+      // stop a job that has more orders to charge.
       checkOrder({ ...given, leastAmount: 1 }, Date.now())
       onError(new Error(`Nothing was charged: ${order.error}`), operationId)
       return await orders.ask(operationId, { kind: 'reject', code: 'not-possible', card })
@@ -304,7 +311,7 @@ function createPayments<Tx>(
     async checkout(operationId, params) {
       if (!hasCheckout) throwInvalid('checkout', 'must be true in the options of stripePayments, in every process')
       const checkout = checkCheckout(params, returnUrl, clock.nowMs())
-      // This request never tries a card, and its `requires-action` always has the session's URL.
+      // The cast is safe: a checkout is never `declined`, and its `requires-action` always has the session's URL.
       return (await orders.ask(operationId, { kind: 'checkout', checkout })) as CheckoutAnswer
     },
     async find(operationId, more?: { readonly account?: string | undefined }) {
@@ -322,7 +329,7 @@ function createPayments<Tx>(
       isStarted = true
     },
     async resume(more?: { readonly since?: unknown; readonly account?: string | undefined }) {
-      // A scheduler may pass arguments of its own.
+      // Check for `since` itself, because a scheduler may call `resume` with arguments of its own.
       if (more?.since !== undefined && !isBuilding) {
         const nowMs = clock.nowMs()
         const { since } = more
@@ -337,7 +344,8 @@ function createPayments<Tx>(
         })
       }
       await resume(Infinity)
-      // A cron job ends when this resolves. It would cut a slow callback short in every run.
+      // Wait for slow callbacks. A cron job ends when `resume` resolves, and would otherwise interrupt them in every
+      // run.
       await runner.waitUntilIdle()
     },
     subscribe(listener) {

@@ -1,4 +1,4 @@
-/** Ends the tries whose caller has died or got `checking`: each one leads to `onPaid` or `onFailed`. */
+/** Finishes payment attempts whose caller has died or got `checking`. Each attempt leads to `onPaid` or `onFailed`. */
 import { hasVoucherOut, judgeConfirm } from '../intent.ts'
 import type { Intent } from '../intent.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
@@ -10,10 +10,10 @@ import { isIn } from './state.ts'
 import type { Revision, RevisionIn, Try } from './state.ts'
 import { failTry, isAbandoned, isLeasedToThisRun, listOtherTries, withoutTry, withTry } from './tries.ts'
 
-/** The next step for any abandoned try, or `undefined` if there is nothing to do about them now. */
+/** The next step for any abandoned payment attempt, or `undefined` if none needs a step now. */
 export function settleAbandonedTries(situation: Situation): Step | undefined {
   const abandoned = listOtherTries(situation).filter(({ cardTry }) => isAbandoned(cardTry, situation))
-  // Saved cards come first, because failing a page's try may end the intent that they would have paid.
+  // Handle saved-card attempts first. Failing an attempt from the browser may cancel the PaymentIntent that they need.
   abandoned.sort((a, b) => Number(a.cardTry.savedCard === undefined) - Number(b.cardTry.savedCard === undefined))
   for (const { revision, cardTry } of abandoned) {
     const step = settleTry(revision, cardTry, situation)
@@ -28,7 +28,8 @@ function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step
   const fail = (): Step => update(failTry(revision, cardTry, code))
   if (isIn(revision, 'ended') || cardTry.declineCode !== undefined) return fail()
 
-  // Only the background charges a saved card. A new try supersedes it, and a reader leaves it alone.
+  // Only `resume` charges the saved card of an abandoned attempt. A new `pay` call supersedes the attempt, and all
+  // other calls leave it pending.
   if (cardTry.savedCard !== undefined && request.kind !== 'resume' && request.kind !== 'pay') return undefined
   const isOnlyPayable = revisions.every((other) => other === revision || isIn(other, 'ended'))
   const savedCard = request.kind === 'resume' && isOnlyPayable ? cardTry.savedCard : undefined
@@ -42,16 +43,18 @@ function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step
   const intent = stripe.intents.get(revision.state.intentId)
   if (!intent) return { kind: 'retrieve', ref: toRef(revision) }
   if (revision.state.phase === 'processing') return update(withoutTry(revision, cardTry))
-  // Within the key window, another confirm only replays the first one. After it, a card that Stripe has tried would be
-  // charged anew, perhaps after its caller was told "declined" by a journal that has since been lost.
+  // Confirm again only if that cannot cause a new charge. While Stripe remembers the idempotency key, it replays the
+  // first confirm. Later it would charge an already tried card again, although the caller may have been told "declined"
+  // before the journal was lost.
   const isRecent = nowMs - cardTry.beganAtMs < KEY_WINDOW_MS
   const mayConfirm = isRecent || intent.status === 'requires_confirmation' || stripe.confirmed?.tryId === cardTry.id
   if (savedCard !== undefined && mayConfirm) return confirmSavedCard(revision, cardTry, savedCard, intent, situation)
   if (!cardTry.isSent) return fail()
   const mayCustomerFinish = intent.status === 'requires_action' && (isRecent || hasVoucherOut(intent))
   if (mayCustomerFinish && request.kind !== 'pay') return undefined
-  // Nobody saw the response to its confirm. It may be delayed, or Stripe may complete it later after a 500
-  // (https://docs.stripe.com/error-low-level#server-errors). Only canceling the intent makes the failure final.
+  // We never saw the response to this attempt's confirm request. The request may be delayed, or Stripe may complete it
+  // after a 500 (https://docs.stripe.com/error-low-level#server-errors). Cancel the PaymentIntent to make the failure
+  // final.
   return cancelIntent(revision, situation)
 }
 
@@ -71,7 +74,8 @@ function confirmSavedCard(
   if (outcome.kind === 'retry') return WAIT
   if (outcome.kind === 'answer')
     return 'code' in outcome.answer ? update(failTry(revision, cardTry, outcome.answer.code)) : undefined
-  // `not-tried` is certain, and canceling could interrupt a customer's 3-D Secure.
+  // `not-tried` proves that this attempt charged nothing. Do not cancel the PaymentIntent: the customer may be
+  // completing 3-D Secure for another attempt.
   if (confirmed.result.kind === 'not-tried') return update(failTry(revision, cardTry, 'not-paid'))
   return cancelIntent(revision, situation)
 }

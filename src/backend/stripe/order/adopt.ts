@@ -1,4 +1,7 @@
-/** Stores the intents and sessions that Stripe has for an order and the journal has not, and ends those that are too many. */
+/**
+ * Stores the PaymentIntents and Checkout Sessions of an order that exist at Stripe but are missing from the journal,
+ * and cancels those that must not stay payable.
+ */
 import { describeOperation } from '../../../core/errors.ts'
 import { toCanonicalJson } from '../../../core/model/canonical-json.ts'
 import { INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
@@ -11,16 +14,16 @@ import { findPaid, isIn, isInAccount } from './state.ts'
 import type { Revision, Terms } from './state.ts'
 import { endRevision } from './tries.ts'
 
-/** From the least to the most important. `idle`: it can be paid, but only by a confirm of ours. */
+/** Ordered from least to most important. `idle`: payable, but only if we send a confirm request. */
 const STATUSES = ['canceled', 'idle', 'requires-action', 'processing', 'paid'] as const
 type Status = (typeof STATUSES)[number]
 
-/** The next step for what a webhook or a search has shown, if one is needed. */
+/** The next step for the PaymentIntents and Checkout Sessions that a webhook or a search has found, if any. */
 export function adoptFound(situation: Situation): Step | undefined {
   const { revisions, request, stripe } = situation
   const candidates = [...(request.kind === 'webhook' ? [request.found] : []), ...(stripe.found ?? [])]
-  // The most important one is stored first, so that a crash cannot leave only a lesser one on record. Of two open
-  // sessions, the later one is the one that the customer may have.
+  // Store the most important status first, so that a crash cannot leave only a less important one in the journal. Of
+  // two open Checkout Sessions, prefer the later one, because the customer may have its URL.
   const rank = ({ intent }: FoundIntent): number => STATUSES.indexOf(classify(intent))
   const order = ({ intent, revisionNumber }: FoundIntent): number =>
     intent.session?.status === 'open' ? -revisionNumber : revisionNumber
@@ -38,12 +41,13 @@ export function adoptFound(situation: Situation): Step | undefined {
   return undefined
 }
 
-/** What is known about a session, or about the intent of one, without another request. */
+/** Updates a found Checkout Session, or the PaymentIntent of a session, with what we know without another request. */
 function resolve(candidate: FoundIntent, candidates: readonly FoundIntent[], situation: Situation): FoundIntent {
   const { intent, revisionNumber } = candidate
   const current = situation.stripe.intents.get(intent.id)
   if (current?.session) return { ...candidate, intent: current }
-  // A revision ends, or gets a successor, only after its session was found to be dead.
+  // Treat an expired session as canceled if its revision has ended or has a successor. Both happen only after we have
+  // verified that the session can never be paid.
   const slot = situation.revisions.find(({ entry }) => entry.revision === revisionNumber)
   const hasEnded = isIn(slot, 'ended') && slot.state.reason === 'canceled'
   const isDead =
@@ -58,7 +62,10 @@ function classify(intent: Intent): Status {
   return status === 'paid' || status === 'processing' || status === 'requires-action' ? status : 'idle'
 }
 
-/** A connected account can put any metadata on its own payments, so its webhook counts only for its own orders. */
+/**
+ * Whether a webhook comes from an account that the order never used. A connected account can put any metadata on its
+ * own payments, so its webhooks count only for its own orders.
+ */
 function isInOtherAccount({ account }: FoundIntent, { request, revisions }: Situation): boolean {
   const tried = revisions.filter((revision) => !isIn(revision, 'closed'))
   return request.kind === 'webhook' && tried.length > 0 && !tried.some((revision) => isInAccount(revision, account))
@@ -76,7 +83,7 @@ function noteOtherAccount({ intent: listed, account }: FoundIntent, situation: S
   return { kind: 'note-unexpected', payment, error }
 }
 
-/** Whether a revision has this intent or session as its open one or as its payment. */
+/** Whether the ID belongs to an open revision's PaymentIntent or Checkout Session, or to a stored payment. */
 export function isOnRecord(id: string, revisions: readonly Revision[]): boolean {
   return revisions.some(({ state }) =>
     state.kind === 'open'
@@ -85,60 +92,65 @@ export function isOnRecord(id: string, revisions: readonly Revision[]): boolean 
   )
 }
 
-/** Stores an intent or a session that the journal does not know, under the revision whose key it carries. */
+/** Stores a PaymentIntent or Checkout Session that the journal lacks, under the revision whose key it carries. */
 function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situation: Situation): Step | undefined {
   const { revisions, request, stripe } = situation
   const slot = revisions.find(({ entry }) => entry.revision === revisionNumber)
   const latest = revisions.at(-1)
   const isSettled = isIn(latest, 'closed') || findPaid(revisions) !== undefined
   const isOfSession = listed.checkoutDigest !== '' && !listed.session
-  // The session of a canceled intent is listed by itself if it can still be paid.
+  // Skip the canceled PaymentIntent of a Checkout Session. If the session is still payable, it is listed separately.
   if (isOfSession && listed.status === 'canceled') return undefined
   const current = stripe.intents.get(listed.id) ?? (listed.status === 'canceled' ? listed : undefined)
   const status = classify(current ?? listed)
   const ref = { intentId: listed.id, account }
-  // The retrieve returns the intent's session, which then takes its place.
+  // Retrieving a PaymentIntent of a Checkout Session returns the session, which we then adopt instead.
   if (isOfSession && !current) return { kind: 'retrieve', ref }
-  // It has no session after all. It is not ours to confirm or cancel, so only a payment counts.
+  // The retrieve found no Checkout Session, so we must not confirm or cancel this PaymentIntent. Adopt it only if paid.
   if (isOfSession && status !== 'paid') return undefined
 
-  // The webhook of a create often overtakes its response, and a 500 can leave an intent behind that nobody will confirm.
+  // Ignore an idle PaymentIntent that the order does not need. The webhook for a create request often arrives before
+  // the response, and a 500 can leave behind a PaymentIntent that we will never confirm.
   const isCreateEvent = request.kind === 'webhook' && !stripe.found && isIn(slot, 'draft')
   if (status === 'idle' && (isSettled || isCreateEvent || (slot && !isIn(slot, 'draft', 'overruled')))) return undefined
-  // Once stored, an open intent is trusted to be the latest. But one that a 500 left behind may have a paid successor.
+  // Search before storing an idle PaymentIntent, because a stored open PaymentIntent is trusted to be the latest. If a
+  // 500 left this one behind, the order may have a later PaymentIntent that is paid.
   if (status === 'idle' && !stripe.found) return SEARCH
   if (!current) return { kind: 'retrieve', ref }
   const strayStep = current.session && handleStray(current, { account, revisionNumber, isSettled }, situation)
   if (strayStep) return strayStep === 'skip' ? undefined : strayStep
-  // An order that is paid or closed only takes note of a payment. Anything else must not stay payable.
+  // For a paid or closed order, store only payments. Cancel whatever the customer could still complete.
   if (isSettled && status !== 'paid')
     return status === 'requires-action' && !stripe.cancels.has(listed.id) ? { kind: 'cancel', ref } : undefined
 
   const isSlotFree = isIn(slot, 'draft', 'overruled') || (status !== 'canceled' && isIn(slot, 'ended'))
   const isAfterLatest = revisionNumber >= getNextNumber(situation)
   if (status === 'canceled') {
-    // It is recorded so that its key is never used again: Stripe may have forgotten the key, but not its successor's.
+    // Record a canceled PaymentIntent so that its idempotency key is never reused. Stripe may have forgotten that key
+    // while it still remembers the key of the next revision.
     if (!isSlotFree && !isAfterLatest) return undefined
     if (!stripe.found) return SEARCH
   }
-  // A draft has to end first. Otherwise another process could create and confirm its intent beside the adopted one.
+  // End the current draft first. Otherwise another process could create and confirm the draft's PaymentIntent in
+  // addition to the adopted one.
   if (isIn(latest, 'draft') && latest !== slot) return update(endRevision(latest, 'not-created'))
 
-  // Two intents can carry one key if Stripe forgot the key in between. The second one is appended.
+  // If the revision is taken, append a new one. Two PaymentIntents can carry the same key if Stripe forgot the key
+  // between the two create requests.
   const number = slot ? getNextNumber(situation) : revisionNumber
   const target = isSlotFree ? slot : createRevision(situation, number, { kind: 'draft' })
   const adopted = withIntent(target, current, account)
-  // If the order's last payment is a debit that has failed, the shop may never have learned of it. It is stored as open,
-  // and the next step makes `onFailed` due.
+  // If the order's last payment is a failed bank debit, the merchant may never have been notified. Store the revision
+  // as open, so that the next step records the failure and makes `onFailed` due.
   const isLastFailure =
     current.session?.status === 'complete' && !stripe.found?.some((other) => other.revisionNumber > revisionNumber)
   return update(status === 'canceled' && !isLastFailure ? endRevision(adopted, 'canceled') : adopted)
 }
 
 /**
- * What has to happen before a session that no revision names is stored.
+ * Decides what has to happen before we store a Checkout Session that no revision refers to.
  *
- * @returns `skip`: not now. `undefined`: it can be stored
+ * @returns a step to take first, `skip` if the session must not be stored now, or `undefined` if it can be stored
  */
 function handleStray(
   stray: Intent,
@@ -147,7 +159,7 @@ function handleStray(
 ): Step | 'skip' | undefined {
   const { revisions, stripe } = situation
   const status = classify(stray)
-  // A free session took no money, so it is no second payment.
+  // Skip a free session if the order is already paid. It took no money, so it is not a second payment.
   if (status === 'paid' && stray.amount === 0 && findPaid(revisions)) return 'skip'
   if (status === 'canceled') return undefined
   const isOpen = status === 'requires-action'
@@ -157,14 +169,15 @@ function handleStray(
     .filter(({ state }) => stripe.intents.get(state.intentId)?.status !== 'canceled')
   for (const other of live) {
     const { intentId } = other.state
-    // The order's own page is expired before `onPaid` runs, and if it turns out to be paid, that payment comes first.
+    // The stray session is paid or processing, so cancel the order's own session or PaymentIntent before `onPaid` runs.
+    // If the order's own turns out to be paid too, that payment is recorded first.
     if (!isOpen && !stripe.cancels.has(intentId)) return { kind: 'cancel', ref: toRef(other) }
     if (!stripe.intents.has(intentId)) return { kind: 'retrieve', ref: toRef(other) }
     if (stripe.intents.get(intentId)?.status === 'succeeded') return 'skip'
   }
   if (!isOpen) return undefined
 
-  // An open session is kept only if it is the order's latest, as after a lost journal.
+  // Keep an open stray session only if it is the order's latest, as after the journal was lost. Otherwise expire it.
   const slot = revisions.find(({ entry }) => entry.revision === found.revisionNumber)
   const isLatest = found.revisionNumber >= getNextNumber(situation) || isIn(slot, 'draft', 'overruled')
   if (isLatest && live.length === 0 && !found.isSettled) return stripe.found ? undefined : SEARCH
@@ -172,16 +185,17 @@ function handleStray(
   return isExpiring ? WAIT : { kind: 'cancel', ref: { intentId: stray.id, account: found.account } }
 }
 
-/** The revision, open with this intent or session, whatever it was created for. */
+/** Returns the revision as open with this PaymentIntent or Checkout Session, replacing the terms that it had. */
 export function withIntent(revision: Revision, intent: Intent, account: string | undefined): Revision {
   const { entry } = revision
   const terms = intent.session ? undefined : toTerms(intent, account)
   const session = intent.session && { digest: intent.checkoutDigest, customer: intent.customer }
   const path = session ? SESSIONS_PATH : INTENTS_PATH
   const request = path === entry.request.path ? entry.request : { ...entry.request, path, body: null }
-  // The limit of sessions a day goes by this time. It cannot change once the entry is stored.
+  // Date a new entry by the session's creation, because the daily limit of sessions uses `namedAtMs`. The time cannot
+  // change once the entry is stored.
   const namedAtMs = session && entry.version === 0 ? Math.min(entry.namedAtMs, intent.createdAtMs) : entry.namedAtMs
-  // The background may charge a saved card only at the price that its caller asked for.
+  // Drop the saved cards if the terms differ: `resume` may charge a card only at the price that its caller asked for.
   const isSame = terms !== undefined && hasTerms(revision, terms)
   return {
     ...revision,

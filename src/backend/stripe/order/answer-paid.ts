@@ -11,14 +11,17 @@ import { finish } from './tries.ts'
 const OTHER_PAYMENT: Answer = { status: 'refused', code: 'other-payment' }
 const REUSED_ID_ADVICE = 'Was this order number used before? Nothing was charged again. Give the new order another ID.'
 
-/** Order numbers repeat after a move to a new database, so a payment counts only if it can be meant for this order. */
+/**
+ * Answers `paid` only if the payment can be meant for this order, and `other-payment` otherwise. Order numbers may
+ * repeat after the merchant moves to a new database.
+ */
 export function answerPaid(situation: Situation, revision: Revision, { id, amount, currency }: Payment): Step {
   const { request } = situation
-  // Only `onPaid` gets the session's details, because they are not kept after it has run.
+  // Leave out the Checkout Session's details. Only `onPaid` gets them, because they are not kept after it has run.
   const payment = { id, amount, currency }
   const asked = request.order?.terms
   if (request.kind === 'checkout' || revision.session) {
-    // Amounts say nothing here: a session's total is unknown in advance, and a large discount is no other order.
+    // Compare only the customers. A session's total is unknown in advance, and a low amount may just be a discount.
     const askedCustomer = request.kind === 'checkout' ? request.checkout.customer : asked?.customer
     const { customer } = revision.session ?? revision.terms ?? {}
     const paidDigest = customer === undefined ? revision.entry.fingerprint['customer'] : digest(customer)
@@ -35,7 +38,7 @@ export function answerPaid(situation: Situation, revision: Revision, { id, amoun
     if (!intent) return { kind: 'retrieve', ref: { intentId: payment.id, account: asked.account } }
     paid = toTerms(intent, undefined)
   }
-  // A guest who has signed in since is not another customer.
+  // Compare customers only if both are known, because a guest may have signed in after paying.
   const isOtherCustomer = paid.customer && asked.customer && paid.customer !== asked.customer
   const isComparable = paid.currency === asked.currency || paid.amount === 0
   if (!isOtherCustomer && !(isComparable && Number(paid.amount) * 2 < asked.amount))

@@ -1,17 +1,20 @@
-/** The card of one try, and where a saved card stands in the stored request. */
+/** The card of a payment attempt, and helpers for the saved card in a stored request body. */
 import { toCanonicalJson } from '../../../core/model/canonical-json.ts'
 import { createFingerprint } from '../../../core/model/fingerprint.ts'
 
 export interface Card {
   /** `ctoken_…` or `pm_…`: a token or a saved card, never a card number. */
   readonly token: string
-  /** The page's idempotency key. The same card under another key is a new try. */
+  /** The idempotency key from the browser. The same card under another key is a new payment attempt. */
   readonly tryKey: string
   /** Where the bank sends the customer after 3-D Secure; `undefined` for an off-session charge. */
   readonly returnUrl: string | undefined
 }
 
-/** A saved card that is charged off-session. All tries share one key, so a repeat within a day gets the same result. */
+/**
+ * A saved card that is charged off-session. All attempts with the card share one idempotency key, so a repeat within a
+ * day gets the same result.
+ */
 export function offSessionCard(token: string): Card {
   return { token, tryKey: 'off-session', returnUrl: undefined }
 }
@@ -20,7 +23,7 @@ export function isOffSession(card: Card): boolean {
   return card.returnUrl === undefined
 }
 
-/** Identifies a try without storing the page's token. */
+/** Derives the ID of a payment attempt. The ID is a hash, so the browser's token is never stored. */
 export function deriveTryId({ token, tryKey }: Card): string {
   return createFingerprint({ id: toCanonicalJson([token, tryKey]) }, ['id'])['id'] ?? ''
 }
@@ -36,7 +39,7 @@ export function replaceSavedCard(body: string | null, token: string | undefined)
   return [...pairs, ...(token === undefined ? [] : [`payment_method=${token}`])].join('&') || null
 }
 
-/** Whether the request asks Stripe to save the card. Such an intent cannot be confirmed off-session. */
+/** Whether the request asks Stripe to save the card. Such a PaymentIntent cannot be confirmed off-session. */
 export function isSavingCard(body: string | null): boolean {
   return /(?:^|&)(?:setup_future_usage|payment_method_options\[\w+\]\[setup_future_usage\])=o/.test(body ?? '')
 }

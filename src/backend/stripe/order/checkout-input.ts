@@ -33,7 +33,7 @@ export interface CheckoutParams {
 export interface CheckedCheckout {
   /** The parameters for creating the session, without our metadata. */
   readonly params: FormFields
-  /** Equal for equal parameters, in any order. */
+  /** A hash of the parameters that does not depend on their order. */
   readonly digest: string
   readonly customer: string | undefined
   readonly account: string | undefined
@@ -82,7 +82,7 @@ export function checkCheckout(given: CheckoutParams, defaultReturnUrl: string, n
   const createdAtMs = parseCreatedAt(given.createdAt, nowMs)
   const isReadable = createdAtMs !== undefined || (given.createdAt ?? undefined) === undefined
   mustBe(isReadable, 'createdAt', 'a Date, or a timestamp with a time zone')
-  // The hosted page is the default, and its name depends on the API version.
+  // Omit `ui_mode`: the hosted page is the default, and the value that selects it depends on the API version.
   const params = { ...stripe, ui_mode: undefined, mode: 'payment', customer, success_url: returnUrl }
   const pairs = encodeForm({ ...params, account }).split('&')
   return { params, digest: digest(pairs.sort().join('&')), customer, account, createdAtMs }
@@ -93,7 +93,7 @@ export function toFields(value: FormValue | undefined): FormFields {
 }
 
 function assertRoom(metadata: FormValue | undefined, path: string): void {
-  // An empty value unsets a key, so it takes no room.
+  // Stripe treats an empty metadata value as unset, so such a key does not count towards the limit.
   const names = Object.entries(toFields(metadata)).flatMap(([name, value]) => ((value ?? '') === '' ? [] : [name]))
   const rule = `at most ${MAX_METADATA_KEYS - OWN_METADATA.length} keys, because billonce adds ${OWN_METADATA.length}`
   mustBe(new Set([...names, ...OWN_METADATA]).size <= MAX_METADATA_KEYS, path, rule)

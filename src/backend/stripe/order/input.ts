@@ -33,22 +33,24 @@ export interface Order {
    */
   readonly returnUrl?: string | undefined
   /**
-   * How many payment intents the order may have, one after the other. Stripe cancels an intent after about ten declined
-   * cards, so this limit stops card testing. Raise it for a customer you know.
+   * How many PaymentIntents the order may have, one after the other. Stripe cancels a PaymentIntent after about ten
+   * declined cards, so this limit stops card testing. Raise it for a customer you know.
    *
    * @default 10
    */
   readonly maxIntents?: number | undefined
   /**
-   * A payment intent, `pi_…`, that your own code created for this order before you used `stripePayments`. The first try
-   * cancels it, so that it cannot be paid beside the new one. If it is already paid, the order is paid.
+   * A PaymentIntent, `pi_…`, that your own code created for this order before you used `stripePayments`. The first
+   * payment attempt cancels it, so that the customer cannot pay both it and the new one. If it is already paid, the
+   * order is paid.
    */
   readonly intent?: string | undefined
   /**
    * When the order was created: a `Date`, an RFC 3339 or SQL timestamp with a time zone, or Unix seconds or
-   * milliseconds. Before an order that is older than the journal, or than 23 hours, gets a new intent, Stripe is searched
-   * for an earlier payment. That way a lost or restored journal charges nobody twice. Any other value is ignored, with
-   * one warning to `onError`.
+   * milliseconds. Any other value is ignored, with one warning to `onError`.
+   *
+   * If the order is older than the journal, or than 23 hours, billonce searches Stripe for an earlier payment before it
+   * creates a PaymentIntent. That way a lost or restored journal does not charge a customer twice.
    */
   readonly createdAt?: Date | string | number | undefined
   /** More parameters for creating the payment intent, under Stripe's names, such as `{ description: '2 chairs' }`. */
@@ -60,14 +62,14 @@ export interface CheckedOrder {
   /** Further parameters for creating the intent. */
   readonly params: FormFields
   readonly maxIntents: number | undefined
-  /** An intent that the shop's own code created. */
+  /** A PaymentIntent that the merchant's own code created. */
   readonly ownIntentId: string | undefined
   readonly createdAtMs: number | undefined
   /** Problems that do not stop the payment. */
   readonly warnings: readonly string[]
 }
 
-/** Parameters that would move money at creation, or that only the confirm may set. */
+/** Parameters that would move money when the PaymentIntent is created, or that only the confirm request may set. */
 const RESERVED_PARAMS = [
   'amount',
   'confirm',
@@ -130,7 +132,7 @@ export function tryCheckOrder(order: Order, nowMs: number): CheckedOrder | { rea
   }
 }
 
-/** The order as an off-session charge creates it: with the saved card, and without any request to save a card. */
+/** Prepares the order for an off-session charge: adds the saved card and removes every `setup_future_usage`. */
 export function withSavedCard(order: CheckedOrder, token: string): CheckedOrder {
   const { setup_future_usage: usage, ...params } = order.params
   const saving = listMethodOptions(params).filter(([, fields]) => (fields['setup_future_usage'] ?? 'none') !== 'none')
@@ -150,12 +152,12 @@ export function listMethodOptions({ payment_method_options: options }: FormField
 }
 
 /**
- * `order()` often returns a whole database row, whose own `createdAt` was never meant for us. So a value is read only
- * if it is unambiguous, and it never makes the order invalid.
+ * Parses `createdAt` if it is unambiguous, and returns `undefined` instead of throwing otherwise. `order()` often
+ * returns a whole database row, whose `createdAt` column was never meant for billonce.
  */
 export function parseCreatedAt(value: unknown, nowMs: number): number | undefined {
   if (typeof value === 'number' || typeof value === 'bigint' || (typeof value === 'string' && /^\d+$/.test(value))) {
-    // Between the year 2000 and tomorrow, Unix seconds and milliseconds cannot be confused.
+    // Try the number as Unix milliseconds and as seconds. At most one of them falls between the year 2000 and tomorrow.
     const isPlausible = (atMs: number): boolean => atMs >= Date.UTC(2000, 0) && atMs <= nowMs + DAY_MS
     return [Number(value), Number(value) * 1000].map(Math.floor).find(isPlausible)
   }

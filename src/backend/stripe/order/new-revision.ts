@@ -13,14 +13,14 @@ import type { Revision, RevisionState, Terms } from './state.ts'
 
 /** The endpoint of all entries of orders. */
 export const ORDERS_ENDPOINT = 'stripe'
-/** Each 500 on a create uses up a revision, so a long outage can lead to high numbers. */
+/** The highest revision number to try. Each 500 on a create uses up a revision, so an outage leads to high numbers. */
 const MAX_SEARCHED_REVISION = 5000
 
 export function createOrderName(scope: string, operationId: string): OperationName {
   return { scope, kind: ORDER_KIND, subject: null, operationId: readOperationId(operationId) }
 }
 
-/** The revision of this order that has the key, if there is one. */
+/** The number of the order's revision that has this idempotency key, if there is one. */
 export function findRevisionNumber(name: OperationName, key: string): number | undefined {
   for (let number = 1; number <= MAX_SEARCHED_REVISION; number += 1) if (deriveKey(name, number) === key) return number
   return undefined
@@ -31,7 +31,7 @@ export function getNextNumber({ revisions }: Situation): number {
   return (revisions.at(-1)?.entry.revision ?? 0) + 1
 }
 
-/** A revision without a request, for an intent that exists already or for closing the order. */
+/** A revision without a request body, for a PaymentIntent that already exists or for closing the order. */
 export function createRevision(situation: Situation, number: number, state: RevisionState): Revision {
   const { name, revisions, request, nowMs } = situation
   const entry = createEntry({ name, revision: number, endpoint: ORDERS_ENDPOINT, path: INTENTS_PATH }, nowMs)
@@ -42,8 +42,8 @@ export function createRevision(situation: Situation, number: number, state: Revi
     session: undefined,
     isSecondPayment: false,
     account: request.kind === 'checkout' ? request.checkout.account : request.order?.terms.account,
-    // The intents of 0.1.0 carry only the key. Such an order goes on that way, because after a lost journal every version
-    // has to send the same bytes under a revision's key.
+    // Version 0.1.0 put only the key into the metadata, without the scope and the order ID. Keep that format for orders
+    // that it began: after the journal is lost, every version has to send the same bytes under a revision's key.
     isNamed: revisions.length === 0 || revisions.some(({ isNamed }) => isNamed),
     tries: [],
     failures: [],
@@ -52,13 +52,15 @@ export function createRevision(situation: Situation, number: number, state: Revi
   }
 }
 
-/** The next revision, with the request that creates its intent. That request never confirms, so it moves no money. */
+/**
+ * The next revision, with the request that creates its PaymentIntent. The request does not confirm, so no money moves.
+ */
 export function createDraft(situation: Situation, terms: Terms, params: FormFields): Revision {
   const revision = createRevision(situation, getNextNumber(situation), { kind: 'draft' })
   const { entry } = revision
   const withKey = { ...toFields(params['metadata']), [INTENT_METADATA.key]: entry.key }
   const withName = { ...withKey, [INTENT_METADATA.scope]: entry.scope, [INTENT_METADATA.order]: entry.operationId }
-  // An empty value unsets a key, so it takes no room.
+  // Stripe treats an empty metadata value as unset, so such a key does not count towards the limit.
   const hasRoom = Object.values(withName).filter((value) => (value ?? '') !== '').length <= MAX_METADATA_KEYS
   const isNamed = revision.isNamed && hasRoom
   const { account: _account, ...price } = terms
@@ -66,7 +68,10 @@ export function createDraft(situation: Situation, terms: Terms, params: FormFiel
   return { ...revision, entry: { ...entry, request: { ...entry.request, body } }, terms, isNamed }
 }
 
-/** The next revision, with the request that creates its session. Nobody can pay it before we hand out its URL. */
+/**
+ * The next revision, with the request that creates its Checkout Session. The customer cannot pay the session until we
+ * hand out its URL.
+ */
 export function createSessionDraft(situation: Situation, { params, digest, customer }: CheckedCheckout): Revision {
   const revision = createRevision(situation, getNextNumber(situation), { kind: 'draft' })
   const { entry } = revision
@@ -80,7 +85,8 @@ export function createSessionDraft(situation: Situation, { params, digest, custo
       [INTENT_METADATA.checkout]: digest,
     },
   })
-  // The intent does not inherit the session's metadata (https://docs.stripe.com/metadata#copy-metadata).
+  // Add our metadata to the PaymentIntent too, because it does not inherit the session's metadata
+  // (https://docs.stripe.com/metadata#copy-metadata).
   const intentData = addMetadata(toFields(params['payment_intent_data']))
   const body = encodeForm({ ...addMetadata(params), payment_intent_data: intentData })
   const request = { ...entry.request, path: SESSIONS_PATH, body }

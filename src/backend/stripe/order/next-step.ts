@@ -1,10 +1,10 @@
 /**
- * The state machine of an order: one pure function chooses the next step from the revisions, the request and what
- * Stripe has said. Three rules make an order charge once:
+ * The state machine of an order: one pure function chooses the next step from the revisions, the request and Stripe's
+ * responses. Three rules ensure that an order is charged only once:
  *
- * 1. The ID of an intent or session is stored before a card may pay it, or before its URL is handed out.
- * 2. A new intent or session follows only after Stripe has reported that the old one can never be paid.
- * 3. "Not paid" is reported only when no try can move money any more.
+ * 1. The ID is stored before we confirm a PaymentIntent or hand out the URL of a Checkout Session.
+ * 2. A new PaymentIntent or session is created only after Stripe has reported that the old one can never be paid.
+ * 3. "Not paid" is reported only when no payment attempt can move money any more.
  */
 import { UnreachableError } from '../../../core/errors.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
@@ -37,17 +37,17 @@ import {
 } from './tries.ts'
 
 const DEFAULT_MAX_INTENTS = 10
-/** Sessions expire by themselves, so they are limited by the day, and do not count as intents. */
+/** Checkout Sessions expire by themselves, so they have a daily limit and do not count towards `maxIntents`. */
 const MAX_SESSIONS_A_DAY = 10
-/** A session with less time left is replaced, so that it does not expire while the customer types. */
+/** A Checkout Session with less time left is replaced, so that it does not expire while the customer types. */
 const MIN_SESSION_MS = 10 * MINUTE_MS
-/** How long a call waits for another call's create. */
+/** How long a call waits for a concurrent call to finish creating its Checkout Session. */
 const MAX_CREATE_MS = 3000
-/** Each 500 on a create uses up a revision. After this many in one call, the caller gets `checking`. */
+/** Each 500 on a create request uses up a revision. After this many in one call, we respond with `checking`. */
 const MAX_FAILED_CREATES = 5
-/** A lease with less time left is renewed before a confirm. */
+/** A lease with less time left is renewed before we send a confirm request. */
 const MIN_LEASE_MS = 30_000
-/** A draft that nobody is trying is given up after this time. The order can still be paid. */
+/** A draft without a payment attempt is ended as `abandoned` after this time. The order can still be paid. */
 export const MAX_DRAFT_AGE_MS: number = HOUR_MS
 
 const CHECKING: Answer = { status: 'checking' }
@@ -71,7 +71,8 @@ function tidyUp({ revisions }: Situation): Step | undefined {
       return update(endRevision(revision, 'not-created'))
     if (isPaid && revision.tries.length + revision.failures.length > 0)
       return update({ ...revision, tries: [], failures: [] })
-    // A try is first stored on its new revision and only then removed from the old one, so a crash cannot lose it.
+    // Remove payment attempts that have moved to a later revision. An attempt is stored on the new revision first and
+    // removed from the old revision afterwards, so that a crash cannot lose it.
     const tries = revision.tries.filter(({ id }) => !laterTryIds.has(id))
     if (isIn(revision, 'ended') && tries.length < revision.tries.length) return update({ ...revision, tries })
     for (const { id } of tries) laterTryIds.add(id)
@@ -85,7 +86,8 @@ function serve(situation: Situation): Step {
   if (request.kind === 'webhook' || request.kind === 'resume') return checkInBackground(situation, paid !== undefined)
   if (paid) return answerPaid(situation, paid.revision, paid.payment)
   const intentId = request.order?.ownIntentId
-  // This revision has no terms, so it fits no try, and the first try replaces it.
+  // Record the PaymentIntent that the merchant created as revision 1. That revision has no terms, so the first payment
+  // attempt cancels and replaces it.
   if (intentId !== undefined && revisions.length === 0)
     return update(createRevision(situation, 1, { kind: 'open', intentId, phase: 'unpaid' }))
   if (request.kind === 'cancel' || isIn(revisions.at(-1), 'closed')) return close(situation)
@@ -114,7 +116,8 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
     return update(createDraft(situation, order.terms, order.params))
   }
 
-  // Store the try before any request. From then on it ends in a callback if this call dies or returns `checking`.
+  // Store the payment attempt before sending any request. If this call then dies or returns `checking`, the result
+  // still reaches `onPaid` or `onFailed`.
   const isUsable = current === latest && fits(current, order.terms, card)
   const outdated = listOpen(situation).find((revision) => revision !== current || !isUsable)
   const willConfirm = !outdated && isIn(current, 'open')
@@ -131,7 +134,8 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
 
   if (outdated) return replaceIntent(outdated, situation)
   if (isIn(current, 'open')) {
-    // A debit may have failed since the last check. That has to be recorded before another card hides it.
+    // Retrieve a processing PaymentIntent before confirming it. Its bank debit may have failed since the last check,
+    // and confirming with another card would overwrite that failure before we record it.
     const mustCheck = current.state.phase === 'processing' && !stripe.intents.has(current.state.intentId)
     return mustCheck ? { kind: 'retrieve', ref: toRef(current) } : { kind: 'confirm', ref: toRef(current), card }
   }
@@ -156,7 +160,7 @@ function checkout(situation: Situation, asked: CheckedCheckout): Step {
   const outdated = listOpen(situation).find((revision) => revision !== current || !isUsable)
   if (outdated) return replaceIntent(outdated, situation)
   if (isIn(current, 'open')) {
-    // Even a new session is retrieved, because the response to a create may be a replay of an old `open`.
+    // Retrieve the session even if we have just created it: the create response may be a replay with a stale `open`.
     const session = stripe.intents.get(current.state.intentId)?.session
     if (!session) return { kind: 'retrieve', ref: toRef(current) }
     if (session.status !== 'open') return finish(situation, { status: 'processing' })
@@ -164,7 +168,8 @@ function checkout(situation: Situation, asked: CheckedCheckout): Step {
     return finish(situation, session.url === undefined ? CHECKING : { status: 'requires-action', url: session.url })
   }
   if (!isUsable) {
-    // Let another call finish its create. Otherwise two calls could end each other's drafts, and neither would get a URL.
+    // A recent draft with other parameters may belong to a concurrent call, so wait for that call to create its
+    // session. Otherwise two calls could end each other's drafts, and neither would get a URL.
     const isBeingCreated = Math.abs(nowMs - current.entry.namedAtMs) < MAX_CREATE_MS
     return isBeingCreated ? WAIT : update(endRevision(current, 'not-created'))
   }
@@ -177,7 +182,7 @@ function create(draft: Revision, situation: Situation): Step {
   return created?.result.kind === 'failed' ? WAIT : { kind: 'create', draft }
 }
 
-/** Whether the revision's intent can take this card for these terms. */
+/** Whether the revision's PaymentIntent has these terms and can be confirmed with this card. */
 function fits(revision: Revision, terms: Terms, card: Card): boolean {
   return (
     hasTerms(revision, terms) && !(terms.amount > 0 && isOffSession(card) && isSavingCard(revision.entry.request.body))
@@ -194,14 +199,17 @@ function hasUsedAllIntents(situation: Situation): boolean {
   return canceled.length >= (order?.maxIntents ?? DEFAULT_MAX_INTENTS) && order?.terms.amount !== 0
 }
 
-/** A call replaces at most one intent. Otherwise a fault that every new intent shares would use up all of them. */
+/**
+ * Cancels the PaymentIntent so that a new one can follow, at most once per call. Otherwise a fault that affects every
+ * new PaymentIntent would use up the order's `maxIntents` in a single call.
+ */
 function replaceIntent(revision: RevisionIn<'open'>, situation: Situation): Step {
   const { cancels } = situation.stripe
   const isSecond = [...cancels.values()].some(({ hasReplaced }) => hasReplaced) && !cancels.has(revision.state.intentId)
   return isSecond ? finish(situation, CHECKING) : cancelIntent(revision, situation)
 }
 
-/** The step that follows Stripe's response to this call's create or confirm, unless the try just goes on. */
+/** Handles Stripe's response to this call's create or confirm request. `undefined`: the payment attempt continues. */
 function answerOwnTry(situation: Situation, card: Card): Step | undefined {
   const { created, confirmed, intents } = situation.stripe
   if (created?.result.kind === 'rejected') return answerNo(situation, NOT_POSSIBLE)
@@ -217,10 +225,10 @@ function answerOwnTry(situation: Situation, card: Card): Step | undefined {
   return 'code' in outcome.answer ? answerNo(situation, outcome.answer) : finish(situation, outcome.answer)
 }
 
-/** The page shows another price, or the shop's order is invalid. */
+/** Rejects a payment because the browser shows a different price, or because the merchant's order is invalid. */
 function reject(situation: Situation, code: 'price-changed' | 'not-possible'): Step {
   const terms = situation.request.order?.terms
-  // Once the page has been told that the price changed, nobody may pay the old one.
+  // End any revision at the old price first. That price must not be payable after we respond with `price-changed`.
   const outdated = situation.revisions.find(
     (revision) => terms && isIn(revision, 'draft', 'open') && !hasTerms(revision, terms),
   )
@@ -241,7 +249,10 @@ function close(situation: Situation): Step {
   return update(createRevision(situation, getNextNumber(situation), { kind: 'closed' }))
 }
 
-/** Every "no" passes through here, except that of a closed order. It is given only when it is final. */
+/**
+ * Gives a "not paid" answer, but only once no payment attempt can still succeed. Every such answer passes through here,
+ * except the answer for a closed order.
+ */
 function answerNo(situation: Situation, answer: Answer | undefined): Step {
   const retrieve = retrieveOpenIntents(situation)
   if (retrieve) return retrieve
@@ -253,7 +264,7 @@ function answerNo(situation: Situation, answer: Answer | undefined): Step {
     if (step) return step
     if (!hasUnresolvedTry(situation)) return finish(situation, answer)
   }
-  // Record that our own try has failed, so that two declined calls do not wait for each other.
+  // Record that our own attempt has failed before waiting, so that two declined calls do not wait for each other.
   const declineCode = situation.request.kind === 'pay' && answer && 'code' in answer ? answer.code : undefined
   for (const revision of declineCode === undefined ? [] : situation.revisions) {
     const own = revision.tries.find(
@@ -275,7 +286,10 @@ function findAction(situation: Situation): Step | undefined {
   return action && finish(situation, action)
 }
 
-/** Stripe rejects the secret key. That is a "no" only if neither an earlier try nor a lost journal can have paid. */
+/**
+ * The answer when Stripe rejects the secret key. It is `not-possible` only if no earlier attempt can have paid the
+ * order, including attempts that the journal may have lost. Otherwise it is `checking`.
+ */
 function answerWithoutStripe(situation: Situation): Step {
   const { revisions, request, stripe } = situation
   const isUnpaid =
@@ -285,7 +299,7 @@ function answerWithoutStripe(situation: Situation): Step {
   return finish(situation, isFinal ? NOT_POSSIBLE : { status: 'checking', retryAfterMs: 2 * MINUTE_MS })
 }
 
-/** A webhook only refreshes the order. `resume` also finishes what callers have left behind. */
+/** A webhook only refreshes the order. `resume` also finishes abandoned payment attempts and ends stale drafts. */
 function checkInBackground(situation: Situation, isPaid: boolean): Step {
   const { revisions, request, stripe, nowMs } = situation
   const done = finish(situation, undefined)

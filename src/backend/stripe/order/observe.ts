@@ -1,4 +1,4 @@
-/** Applies what Stripe has said to the revisions. Nothing else may change whether an order is paid. */
+/** Applies Stripe's responses to the revisions. Nothing else may change whether an order is paid. */
 import { describeOperation } from '../../../core/errors.ts'
 import type { NewPayment } from '../answer.ts'
 import { hasVoucherOut, NEW_CARD_NEEDED, toAnswer, toPayment } from '../intent.ts'
@@ -16,7 +16,7 @@ export function recordCreate({ revisions, stripe: { created } }: Situation): Ste
   const { result } = created
   const endWith = (change: (cardTry: Try) => Try): Step =>
     update(endRevision({ ...draft, tries: draft.tries.map(change) }, 'not-created'))
-  // Stripe replays an error for a day, so after any error the next try needs a new revision with a new key.
+  // End the revision after any error. Stripe replays the error for a day, so the next create request needs a new key.
   switch (result.kind) {
     case 'created': {
       const phase = draft.session ? 'awaiting-action' : 'unpaid'
@@ -54,12 +54,14 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   const inPhase = (phase: Phase, changes?: Partial<Revision>): Step | undefined =>
     phase === state.phase ? undefined : update({ ...revision, ...changes, state: { ...state, phase } })
 
-  // After a lost journal, an older version may have stored the intent of a session instead of the session.
+  // If the retrieve returned a Checkout Session, store the session. After the journal was lost, an older version may
+  // have stored the session's PaymentIntent instead.
   if (intent.id !== state.intentId) return update(withIntent(revision, intent, revision.account))
   if (status === 'paid') return recordPayment(revision, toPayment(intent), situation)
   if (intent.status === 'canceled') {
-    // The caller of a debit was only told `processing`. So `onFailed` is due, unless the shop itself is canceling the order.
-    // A debit on the hosted page can begin and fail between two polls, and then only the session's status shows it.
+    // A processing payment has failed, and its caller was only told `processing`. So `onFailed` is due, unless the
+    // merchant is canceling the order. A bank debit in Checkout can begin and fail between two polls; then only the
+    // session's status `complete` shows that there was a payment.
     const hasFailed =
       (state.phase === 'processing' && situation.request.kind !== 'cancel') || intent.session?.status === 'complete'
     const withCode = (cardTry: Try): Try =>
@@ -69,12 +71,13 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
     const next = { ...revision, tries: tries.map(withCode), failures: hasFailed ? withFailure : failures }
     return update(endRevision(next, 'canceled'))
   }
-  // A payment that is processing ends in `onPaid` or `onFailed`, and so stands in for every open try.
+  // Drop the pending attempts: the processing payment ends in `onPaid` or `onFailed`, which covers all of them.
   if (status === 'processing') return inPhase('processing', { tries: [] })
   if (status === 'requires-action')
     return state.phase === 'processing' && hasVoucherOut(intent) ? undefined : inPhase('awaiting-action')
   if (state.phase !== 'processing') return inPhase('unpaid')
-  // Older versions mark a saved card as processing before they confirm it.
+  // Do not record a failure while an older version holds the lease. Older versions mark a saved-card attempt as
+  // processing before they confirm it.
   if (hasLegacyTry(revision, situation.nowMs)) return undefined
   return inPhase('unpaid', {
     failures: withFailure,
@@ -82,12 +85,12 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   })
 }
 
-/** A payment ends every open try, and makes a due `onFailed` pointless. */
+/** Records a payment. Pending attempts and due `onFailed` calls are dropped, because the order is now paid. */
 export function recordPayment(revision: Revision, payment: NewPayment, situation: Situation): Step {
   const settled = { ...revision, tries: [], failures: [] }
   const earlier = findPaid(situation.revisions.filter((other) => other !== revision))
   if (!earlier) return update({ ...settled, state: { kind: 'paid', payment }, lease: situation.callbackLease })
-  // Running `onPaid` again would ship twice, so a person has to decide.
+  // This is a second payment. Running `onPaid` again would ship the order twice, so report an error for support.
   const error = `${describeOperation(revision.entry)} was paid twice, by ${earlier.payment.id} and ${payment.id}. onPaid runs only for the first. Refund one of them in Stripe's Dashboard.`
   return {
     kind: 'update',

@@ -14,10 +14,10 @@ import type { Revision } from './state.ts'
 const POLL_CACHE_MS = 1000
 
 export interface OrderResult {
-  /** `undefined` if nobody has tried to pay the order, and for webhooks and `resume`. */
+  /** `undefined` if the order has no payment attempt yet, and for webhooks and `resume`. */
   readonly answer: Answer | undefined
   readonly revisions: readonly Revision[]
-  /** Whether a callback was run and is still due. */
+  /** Whether a callback is still due after this call tried to run the due callbacks. */
   readonly isCallbackDue: boolean
 }
 
@@ -71,7 +71,8 @@ export class Orders {
     this.#journalSinceMs ??= await journal.step('read', (store) => store.knowsSinceMs(ORDER_KIND))
     const run = new OrderRun({ ...this.#context, journalSinceMs: this.#journalSinceMs }, operationId, request)
     const runCallbacks = async (): Promise<boolean> => {
-      // A page that only polls does not run a failing callback again, and a callback may call `find` on its own order.
+      // Run callbacks only after a write or in the background. Otherwise every poll from the browser would rerun a
+      // failing callback, and a callback that calls `find` on its own order would trigger itself.
       const mayRun = run.order.hasWritten || request.kind === 'webhook' || request.kind === 'resume'
       return mayRun && !(await callbacks.runDue(run.order.revisions.map(({ entry }) => entry)))
     }
@@ -80,7 +81,7 @@ export class Orders {
     try {
       answer = await run.run(maySend)
     } finally {
-      // If this write fails, the leases expire by themselves.
+      // Ignore a failure to release the leases, because they expire by themselves.
       await run.releaseTries().catch(() => {})
       isCallbackDue = await runCallbacks()
     }
@@ -88,7 +89,8 @@ export class Orders {
   }
 
   /**
-   * Refreshes the order that an intent or a session belongs to, and restores it if the journal has lost it.
+   * Refreshes the order that a PaymentIntent or Checkout Session belongs to, and restores the order if the journal has
+   * lost it.
    *
    * @returns `undefined` if the intent belongs to no order of this scope
    */

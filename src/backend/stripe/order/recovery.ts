@@ -1,6 +1,6 @@
 /**
- * Decides when Stripe may know more about an order than the journal does, and brings the journal in line.
- * The journal may have been lost, restored from a backup, or edited by a person with version 0.1.0.
+ * Decides when Stripe may know more about an order than the journal does, and updates the journal to match. The journal
+ * may have been lost, restored from a backup, or edited by support with version 0.1.0.
  */
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
@@ -10,7 +10,7 @@ import type { Situation, Step } from './situation.ts'
 import { findPaid, isIn } from './state.ts'
 import { endRevision } from './tries.ts'
 
-/** A journal younger than this may have replaced a lost one. It matters for orders without `createdAt`. */
+/** For orders without `createdAt`, we assume that a journal younger than this may have replaced a lost journal. */
 const YOUNG_JOURNAL_MS: number = 30 * DAY_MS
 
 /** The order's `createdAt`, from the caller or from the journal. */
@@ -18,7 +18,7 @@ export function findCreatedAtMs({ request, revisions }: Situation): number | und
   return getAskedCreatedAtMs(request) ?? revisions.find(({ entry }) => entry.eventAtMs)?.entry.eventAtMs ?? undefined
 }
 
-/** How far back a list has to go to cover the order's life. Without `createdAt`, that is a guess of 30 days. */
+/** The time from which a Stripe list covers the order's whole life. Without `createdAt`, assume an age of 30 days. */
 export function findSearchStartMs(situation: Situation): number {
   const firstTryAtMs = situation.revisions[0]?.entry.namedAtMs ?? situation.nowMs
   return Math.min(findCreatedAtMs(situation) ?? firstTryAtMs - YOUNG_JOURNAL_MS, firstTryAtMs) - HOUR_MS
@@ -29,7 +29,10 @@ export function isFirstTry({ revisions }: Situation): boolean {
   return revisions.every(({ entry, state }) => entry.revision === 1 && state.kind === 'draft')
 }
 
-/** Whether the order is younger than the journal, and than Stripe's memory of its keys. */
+/**
+ * Whether the journal can be trusted to know every payment attempt of the order. The order must be younger than the
+ * journal, and young enough that Stripe still remembers its idempotency keys.
+ */
 export function canJournalVouch(situation: Situation): boolean {
   const { revisions, nowMs, journalSinceMs } = situation
   const firstTryAtMs = revisions[0]?.entry.namedAtMs ?? nowMs
@@ -39,17 +42,19 @@ export function canJournalVouch(situation: Situation): boolean {
 }
 
 /**
- * Whether Stripe has to be searched before we create an intent, complete a free order, close the order, or report it as
- * not paid. This is the only place that decides it. On the usual path of a new order, it is `false`.
+ * Whether we have to search Stripe before we create a PaymentIntent, complete a free order, close the order, or report
+ * it as not paid. This is the only place that decides it. For a typical new order, the result is `false`.
  */
 export function needsSearch(situation: Situation, before: 'create' | 'no'): boolean {
   const { revisions, request, stripe, nowMs } = situation
-  // While an intent is open, no later one can exist.
+  // One search per run is enough. An order with an open PaymentIntent needs none, because no later one can exist.
   if (stripe.found || revisions.some((revision) => isIn(revision, 'open'))) return false
   if (stripe.hasSeenLatest) return before === 'create' && !canJournalVouch(situation)
-  // A restored backup may end with a revision that had successors. And without the shop's order, its age is unknown.
+  // Search if the order has earlier revisions, because a journal restored from a backup may lack the later ones. Also
+  // search if the caller passed no order, because the order's age is then unknown.
   if (!isFirstTry(situation) || !(request.order || request.kind === 'checkout')) return true
-  // A create would reveal an earlier intent through its key, but a free order sends none.
+  // A free order needs its own check. A create request would reveal an earlier PaymentIntent through the idempotency
+  // key, but a free order sends no create request.
   const isFree = before === 'create' && request.order?.terms.amount === 0
   return !canJournalVouch(situation) || (isFree && nowMs - (findCreatedAtMs(situation) ?? nowMs) > MINUTE_MS)
 }
@@ -63,7 +68,8 @@ export function recover(situation: Situation): Step | undefined {
       state.kind === 'draft' && entry.key === stripe.created?.key && stripe.created.result.kind === 'key-conflict',
   )
 
-  // A person's receipt may name the intent. So does the order, for an intent of the shop's own code, which has no key.
+  // Look for the PaymentIntent's ID in the receipt that support entered, or else in `order.intent`. A PaymentIntent
+  // that the merchant created has no key of ours, so a search would not find it.
   const namedId = overruled?.state.payment?.id ?? (overruled?.entry.revision === 1 && request.order?.ownIntentId)
   if (overruled && namedId && namedId.startsWith('pi_') && !stripe.missing.has(namedId)) {
     const intent = stripe.intents.get(namedId)
@@ -77,8 +83,8 @@ export function recover(situation: Situation): Step | undefined {
   if (conflicted) return update(endRevision(conflicted, 'not-created'))
   if (overruled && !overruled.state.payment) return update(endRevision(overruled, 'not-created'))
 
-  // An intent that was canceled without this run seeing it alive may have a successor that the journal has lost. Search
-  // before recording the cancel, because the background never comes back to a revision that has ended.
+  // If the PaymentIntent was already canceled when this run first saw it, the journal may have lost a later one. Search
+  // before recording the cancellation, because `resume` never revisits a revision that has ended.
   const latest = revisions.at(-1)
   const isCanceled = isIn(latest, 'open') && stripe.intents.get(latest.state.intentId)?.status === 'canceled'
   return isCanceled && !stripe.hasSeenLatest && !stripe.found && !findPaid(revisions) ? SEARCH : undefined

@@ -9,7 +9,7 @@ import { RESUME_CONCURRENCY } from '../polling.ts'
 import { parseSession } from '../session.ts'
 import type { Orders } from './orders.ts'
 
-/** One page of a list. */
+/** One page of a Stripe list. After a period with fewer results, the next period that we read is twice as long. */
 const QUIET_COUNT = 100
 
 export interface RestoreRange {
@@ -19,7 +19,10 @@ export interface RestoreRange {
   readonly hasSessions: boolean
 }
 
-/** Reads a day at a time, newest first, so that memory does not grow with the range. Quiet periods are read faster. */
+/**
+ * Reads Stripe's lists one day at a time, newest first, so that memory does not grow with the range. Periods with few
+ * payments are read in larger steps.
+ */
 export async function restoreOrders(stripe: StripeApi, orders: Orders, range: RestoreRange): Promise<void> {
   const { sinceMs, nowMs, account, hasSessions } = range
   let unclear = 0
@@ -38,7 +41,8 @@ export async function restoreOrders(stripe: StripeApi, orders: Orders, range: Re
     }
     toMs = fromMs
     spanMs = sessions.length + intents.length < QUIET_COUNT ? spanMs * 2 : DAY_MS
-    // What cannot be paid any more needs no entry. An expired session that can is found through its intent.
+    // Skip canceled and unpaid PaymentIntents and expired Checkout Sessions, which need no entry. An expired session
+    // that can still be paid is found through its PaymentIntent.
     const live = [
       ...sessions.filter(({ session }) => session.status !== 'expired'),
       ...intents.filter(({ status }) => status !== 'canceled' && status !== 'requires_payment_method'),

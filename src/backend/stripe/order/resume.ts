@@ -12,7 +12,9 @@ import type { StripeStep } from './situation.ts'
 import { decodeRevision, isIn, isOrderEntry } from './state.ts'
 import type { Revision } from './state.ts'
 
-/** A declined order without a try for this long is dormant. Only a payment outside billonce could change it. */
+/**
+ * A declined order is dormant after this long without a payment attempt. Only a payment outside billonce can change it.
+ */
 const DORMANT_AFTER_MS = 7 * DAY_MS
 /** All dormant orders share this many requests in one run. */
 const MAX_DORMANT_REQUESTS = 50
@@ -52,7 +54,8 @@ export class OrderResumer {
       if (priority === 'dormant') dormant.push(entry)
     })
 
-    // With version 0.1.0, a person's evidence may have ended an order that Stripe says is paid.
+    // Recheck entries that were open in the last run and that support has since ended by hand with version 0.1.0.
+    // Stripe may report such an order as paid.
     for (const key of this.#wasOpen) {
       const entry = isOpen.has(key) || journal.closing.aborted ? undefined : await journal.get(key)
       if (entry && isIn(decodeRevision(entry), 'overruled')) await check(entry)
@@ -60,7 +63,7 @@ export class OrderResumer {
     this.#wasOpen = isOpen
 
     let budget = MAX_DORMANT_REQUESTS
-    // A search is followed by a list of the newest intents.
+    // A search counts as two requests, because it also lists the newest PaymentIntents.
     const spend = ({ kind }: StripeStep): boolean => (budget -= kind === 'search' ? 2 : 1) >= 0
     const mustRotate = dormant.length > MAX_DORMANT_REQUESTS
     const oldest = dormant.sort((a, b) => a.highestWallMs - b.highestWallMs).slice(0, MAX_DORMANT_REQUESTS)
@@ -79,7 +82,8 @@ function prioritize(revision: Revision, nowMs: number, sinceMs: number): 'now' |
   const { entry, state, tries, failures, lastTryAtMs } = revision
   if (state.kind === 'draft') return tries.length > 0 || nowMs - entry.namedAtMs > MAX_DRAFT_AGE_MS ? 'now' : 'later'
   if (state.kind !== 'open' || failures.length > 0) return 'now'
-  // A try that waits for the customer can take days, so it follows the back-off below.
+  // Check pending attempts at once, unless they are waiting for the customer. That can take days, so those attempts
+  // follow the back-off below.
   if (tries.some(({ isSent }) => !isSent || state.phase !== 'awaiting-action')) return 'now'
   const evidenceAtMs = entry.evidence.at(-1)?.atMs ?? 0
   // Support has recorded evidence since the last run, so ask Stripe now.

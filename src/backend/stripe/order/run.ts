@@ -1,4 +1,6 @@
-/** The loop that carries out the steps of `nextStep`, for `pay`, `checkout`, `find`, `cancel`, webhooks and `resume` alike. */
+/**
+ * The loop that carries out the steps of `nextStep`, for `pay`, `checkout`, `find`, `cancel`, webhooks and `resume`.
+ */
 import { describeOperation, UnreachableError } from '../../../core/errors.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
 import type { Answer } from '../answer.ts'
@@ -28,13 +30,13 @@ export interface RunContext {
   readonly search: IntentSearch
   readonly callbacks: CallbackRunner
   readonly onError: ReportError
-  /** Retrieves of the last second. Pages may poll as often as they like, and Stripe is asked once a second. */
+  /** The retrieve requests of the last second. However often browsers poll an order, we ask Stripe once a second. */
   readonly polls: ExpiringCache<Promise<Retrieved>>
   readonly hasCheckout: boolean
   readonly journalSinceMs: number
 }
 
-/** Far more than any history needs. It only stops two processes from undoing each other's writes forever. */
+/** Far more steps than any order needs. The limit only stops two processes from undoing each other's writes forever. */
 const MAX_STEPS = 500
 
 let runs = 0
@@ -77,17 +79,19 @@ export class OrderRun {
   }
 
   /**
-   * In a busy account, the lists alone can use up a call's time, and the next call would read them again. So the steps
-   * that move no money go on, until an intent or a session is stored.
+   * Whether the step may be sent after the call's time is up. In a busy account, reading Stripe's lists can use up that
+   * time, and the next call would have to read them again. So steps that move no money continue until a PaymentIntent
+   * or Checkout Session is stored.
    */
   #mayRunLate({ kind }: StripeStep): boolean {
     if (this.#context.journal.closing.aborted) return false
     return this.#request.kind === 'checkout' || (kind === 'create' && this.#facts.found !== undefined)
   }
 
-  /** Hands this run's unfinished tries to the background, which otherwise would wait until their leases expire. */
+  /** Releases this run's unfinished payment attempts, so that `resume` need not wait for their leases to expire. */
   async releaseTries(): Promise<void> {
-    // A try whose first write has failed must not be stored now: its caller is told that nothing was sent.
+    // Drop any unwritten update. If storing the attempt has failed, the caller is told that nothing was sent, so the
+    // attempt must not be stored now.
     this.order.discard()
     for (const revision of this.order.revisions) {
       if (!revision.tries.some(({ lease }) => lease.owner === this.#owner)) continue
@@ -101,7 +105,7 @@ export class OrderRun {
   async #pass(maySend: (step: StripeStep) => boolean): Promise<Pass<Answer | undefined>> {
     const { order } = this
     let written: WriteResult = 'stale'
-    /** Whether time has passed at Stripe since the journal was read. */
+    /** Whether we have waited for a response from Stripe since we last read the journal. */
     let hasWaited = false
     /** Errors to report once the update that they belong to is stored. */
     const errors: string[] = []
@@ -125,7 +129,8 @@ export class OrderRun {
       }
       written = 'current'
       if (step.kind === 'finish') {
-        // A "no" must not rest on an old read: another process may have begun a try while we waited for Stripe.
+        // Reread the journal before answering "not paid": another process may have begun a payment attempt while we
+        // waited for Stripe.
         const isNo = step.answer ? 'code' in step.answer : this.#request.kind === 'find'
         if (isNo && hasWaited) written = await order.verify()
         for (const revision of step.updates) if (written === 'current') written = await order.stage(revision)
@@ -148,7 +153,7 @@ export class OrderRun {
   async #load(): Promise<void> {
     const { journal } = this.#context
     await this.order.load()
-    // What was retrieved before another process wrote may be older than that write. Only a final status still holds.
+    // Forget retrieved statuses unless they are final. Another process may have written a newer status to the journal.
     for (const [id, { status }] of this.#facts.intents)
       if (status !== 'succeeded' && status !== 'canceled') this.#facts.intents.delete(id)
     for (const { entry, tries } of this.order.revisions) {
@@ -210,7 +215,8 @@ export class OrderRun {
         }
         facts.created = { key: entry.key, savedCard: findSavedCard(entry.request.body), result }
         if (result.kind === 'key-conflict') facts.found = undefined
-        // A create may be a replay, so only its failure shows that no later intent can have been lost.
+        // Only a failed create request shows that the journal has lost no later PaymentIntent. A successful response
+        // may be a replay of an old request.
         else if (result.kind !== 'created') facts.hasSeenLatest = true
         if (result.kind === 'failed') facts.failedCreates += 1
         if (result.kind === 'rejected')
@@ -245,7 +251,8 @@ export class OrderRun {
         if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
         if (result.kind === 'expired' && isOwn) facts.hasSeenLatest = true
         if (result.kind !== 'canceled') return true
-        // A canceled intent may no longer show why its last card was declined.
+        // Keep the earlier decline code, because a canceled PaymentIntent may no longer show why its last card was
+        // declined.
         facts.intents.set(intentId, { ...result.intent, declineCode: result.intent.declineCode ?? declineCode })
         facts.hasSeenLatest = true
         return true
@@ -275,7 +282,7 @@ export class OrderRun {
   async #retrieve(ref: IntentRef): Promise<Retrieved> {
     const { stripe, polls } = this.#context
     if (this.#request.kind !== 'find' || this.#facts.cancels.size > 0) return await retrieve(stripe, ref)
-    // Any write to the order makes an earlier poll out of date.
+    // Include the entry versions in the cache key, so that any write to the order invalidates the cached response.
     const cacheKey = [ref.intentId, ...this.order.revisions.map(({ entry }) => entry.version)].join()
     return await (polls.get(cacheKey) ?? polls.set(cacheKey, retrieve(stripe, ref)))
   }

@@ -1,4 +1,4 @@
-/** Searches Stripe for the intents and sessions of an order that the journal may not know. */
+/** Searches Stripe for the PaymentIntents and Checkout Sessions of an order that the journal may have lost. */
 import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import type { Clock } from '../../../core/runtime.ts'
 import { deriveKey } from '../../../core/model/key.ts'
@@ -16,25 +16,28 @@ import { getAskedAccount } from './situation.ts'
 import type { FoundIntent, Situation } from './situation.ts'
 import type { Revision } from './state.ts'
 
-/** The search lags by under a minute, and by up to an hour in an outage (https://docs.stripe.com/search). */
+/** Stripe's search index lags by under a minute, and by up to an hour in an outage (https://docs.stripe.com/search). */
 const SEARCH_LAG_MS = 2 * MINUTE_MS
 const MAX_SEARCH_LAG_MS = HOUR_MS
 const SLOW_SEARCH_MS = 10_000
-/** A query has at most ten clauses. */
+/** Stripe allows at most ten clauses in a search query. */
 const MAX_CLAUSES = 10
-/** Intents without the order's ID are found by key, up to this many revisions past the last one that is known. */
+/**
+ * PaymentIntents without the order ID in their metadata are searched by key, up to this many revisions past the last
+ * known one.
+ */
 const REVISIONS_AHEAD = 5
 
-/** `undefined`: Stripe gave no complete list, so nothing is proven. */
+/** `undefined`: Stripe returned no complete list, so we cannot conclude that a PaymentIntent does not exist. */
 type Intents = readonly Intent[] | undefined
 
 export class IntentSearch {
   readonly #stripe: StripeApi
   readonly #clock: Clock
-  // Both caches are safe: an intent that is created while they hold is in the journal, so no search has to find it.
+  // Both caches are safe: a PaymentIntent created after a result was cached is in the journal, so no search needs it.
   /** Searches that found nothing payable, by order. */
   readonly #results: ExpiringCache<readonly FoundIntent[]>
-  /** The newest intents by account. A job that charges many orders shares this list. */
+  /** The newest PaymentIntents by account. A job that charges many orders shares this list. */
   readonly #recent: ExpiringCache<Promise<Intents>>
 
   constructor(stripe: StripeApi, clock: Clock) {
@@ -62,7 +65,8 @@ export class IntentSearch {
     const identify = createIdentifier(name)
     for (const account of accounts) {
       const intents = await this.#findInAccount(situation, account, isExpected, identify).catch((error: unknown) => {
-        // An earlier try named an account that we cannot access, so it created nothing there. That must not block the order.
+        // Skip an account that we cannot access if only an earlier attempt used it and created nothing there. That
+        // attempt must not block the order.
         const hadIntent = ({ state }: Revision): boolean =>
           state.kind !== 'draft' && !(state.kind === 'ended' && state.reason !== 'canceled')
         const isUnused =
@@ -78,8 +82,8 @@ export class IntentSearch {
         if (revisionNumber !== undefined) found.set(intent.id, { intent, account, revisionNumber })
       }
     }
-    // Pages ask about an unpaid order again and again, and Stripe allows only 20 searches a second.
-    // A slow list may have used up its caller's time, so the next call must not have to repeat it.
+    // Cache an empty result in two cases. Browsers poll an unpaid order repeatedly, and Stripe allows only 20 searches
+    // a second. And a slow search may have used up its caller's time, so the next call must not have to repeat it.
     const isSlow = this.#clock.nowMs() - situation.nowMs > SLOW_SEARCH_MS
     if (isCacheable && found.size === 0 && (isSlow || (request.kind === 'find' && request.order)))
       this.#results.set(cacheKey, [])
@@ -97,15 +101,15 @@ export class IntentSearch {
     const listed = await listSessions(this.#stripe, situation, account, isExpected)
     if (!listed) return undefined
     const { sessions, isWhole } = listed
-    // A customer can give a lost session an intent at any time. So the intents are listed afterwards, and a cached list
-    // will only do for an order that certainly has no session.
+    // A customer can create the PaymentIntent of a lost Checkout Session at any time by paying. So list PaymentIntents
+    // after the sessions, and use the cached list only if the order certainly has no session.
     const mayHaveSession = !isWhole || sessions.some((session) => identify(session) !== undefined)
     const listing = this.#listRecent(account, isExpected, !mayHaveSession)
     const intents = await this.#findIntents(situation, account, listing, identify)
     return intents && [...sessions, ...intents]
   }
 
-  /** @param listing the newest intents. It runs beside the search, because a customer is waiting */
+  /** @param listing the request for the newest PaymentIntents. It runs in parallel with the search to save time */
   async #findIntents(
     situation: Situation,
     account: string | undefined,
@@ -123,8 +127,9 @@ export class IntentSearch {
       const result = await this.#stripe.list(account, `${INTENTS_PATH}/search`, { query: clauses.join(' OR ') })
       const intents = this.#stripe.parseAll(result, parseIntent)
       if (!intents) {
-        // India has no search (https://docs.stripe.com/search). Without `createdAt`, the list covers only 30 days, so
-        // with real money it does not stand in for a search that has merely failed.
+        // The search failed, so fall back to a list: accounts in India have no search (https://docs.stripe.com/search).
+        // Without `createdAt`, the list covers only 30 days. In live mode, accept that only if Stripe rejected the
+        // search, and not if the search failed temporarily.
         const isGuess = findCreatedAtMs(situation) === undefined
         if (this.#stripe.isLive && isGuess && result.kind !== 'rejected') return undefined
         return await this.#listSince(account, findSearchStartMs(situation))
@@ -136,7 +141,7 @@ export class IntentSearch {
     return recent && [...hits, ...recent]
   }
 
-  /** The list is consistent at once, so it shows the intents that the search does not know yet. */
+  /** Lists the newest PaymentIntents. Unlike the search index, a list is up to date at once, so it covers the lag. */
   async #listRecent(account: string | undefined, isExpected: boolean, mayCache = true): Promise<Intents> {
     const list = (lagMs: number): Promise<Intents> => this.#listSince(account, this.#clock.nowMs() - lagMs)
     if (isExpected) return await list(MAX_SEARCH_LAG_MS)
@@ -154,7 +159,7 @@ export class IntentSearch {
 
   async #listSince(account: string | undefined, sinceMs: number): Promise<Intents> {
     const result = await this.#stripe.list(account, INTENTS_PATH, createdBetween(sinceMs))
-    // A user's fake may lack this route, so under a test key that counts as "none".
+    // In test mode, treat a missing list endpoint as an empty list, because a user's fake Stripe may not implement it.
     const isMissing = result.kind === 'no-list' || result.kind === 'rejected'
     return isMissing && !this.#stripe.isLive ? [] : this.#stripe.parseAll(result, parseIntent)
   }
@@ -165,7 +170,7 @@ function toClause(field: string, value: string): string {
   return `metadata["${field}"]:"${value.replaceAll(/["\\]/g, '\\$&')}"`
 }
 
-/** Returns a function that gives the revision number of an intent of this order, and `undefined` for any other. */
+/** Returns a function that maps a PaymentIntent of this order to its revision number, and any other to `undefined`. */
 function createIdentifier(name: OperationName): (intent: Intent) => number | undefined {
   const MAX_UNNAMED_REVISION = 200
   let numbers: Map<string, number> | undefined

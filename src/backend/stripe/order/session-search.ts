@@ -13,18 +13,24 @@ const MAX_OPEN_MS = DAY_MS + HOUR_MS
 
 export interface SessionList {
   readonly sessions: readonly Session[]
-  /** It has every session of the order's life. Otherwise the search for intents finds those that are paid or processing. */
+  /**
+   * Whether the list has every session created during the order's life. If not, the search for PaymentIntents finds the
+   * sessions that are paid or processing.
+   */
   readonly isWhole: boolean
 }
 
-/** Whether the run may charge, open or close something, which it must not do beside a session that is still open. */
+/**
+ * Whether the run has to find every open Checkout Session of the order. It does if it may charge a card, create a
+ * session or close the order, because none of these is safe while another session is payable.
+ */
 export function needsAllOpenSessions({ request: { kind }, revisions }: Situation): boolean {
   if (kind === 'resume') return revisions.some(({ tries }) => tries.length > 0)
   return kind !== 'find' && kind !== 'webhook'
 }
 
 /**
- * @param isExpected Stripe has shown that the journal has lost something of this order
+ * @param isExpected Stripe has shown that the journal has lost a PaymentIntent or a session of this order
  * @returns `undefined` if Stripe gave no complete list
  */
 export async function listSessions(
@@ -52,12 +58,12 @@ export async function listSessions(
   const ofCustomer = customer === undefined ? undefined : await list({ customer })
   const isOneCustomer = ofCustomer && customers.every((other) => other === customer)
   const isOnlyYoung = isFirstTry(situation) && asked && findCreatedAtMs(situation) === undefined
-  // A lost session may be a guest's, who has signed in since. If the journal has simply been replaced, that session is
-  // older than the journal.
+  // List open sessions of all customers too, because a lost session may belong to a guest who has signed in since. If
+  // the journal was merely replaced by a new one, a lost session is older than the journal, so the range can end there.
   const toMs = !isExpected && (isOneCustomer || isOnlyYoung) ? journalSinceMs : Infinity
   const fromMs = Math.max(startMs, nowMs - MAX_OPEN_MS)
   const isNeeded = fromMs <= toMs && (isExpected || needsAllOpenSessions(situation))
   const open = isNeeded ? await list({ status: 'open', ...createdBetween(fromMs, toMs + HOUR_MS) }) : []
-  // A later read has the newer status, so it comes first.
+  // Put the results of later requests first: their statuses are newer, and the caller keeps the first of each ID.
   return open && { sessions: [...open, ...(ofCustomer ?? []), ...newest], isWhole: false }
 }

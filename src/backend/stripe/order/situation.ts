@@ -10,13 +10,13 @@ import type { CheckedOrder } from './input.ts'
 import type { Revision, RevisionIn } from './state.ts'
 
 export type OrderRequest = {
-  /** The shop's current order, if the caller has it. */
+  /** The merchant's current order, if the caller passed it. */
   readonly order?: CheckedOrder | undefined
-  /** The connected account, if the caller names it without an order. */
+  /** The connected account, if the caller passed an account without an order. */
   readonly account?: string | undefined
 } & (
   | { readonly kind: 'pay'; readonly order: CheckedOrder; readonly card: Card }
-  /** The card must not be charged, but an earlier try may have paid the order. */
+  /** Reject the payment without charging the card, unless an earlier attempt has already paid the order. */
   | { readonly kind: 'reject'; readonly code: 'price-changed' | 'not-possible'; readonly card: Card }
   | { readonly kind: 'checkout'; readonly checkout: CheckedCheckout }
   | { readonly kind: 'find' }
@@ -25,7 +25,10 @@ export type OrderRequest = {
   | { readonly kind: 'resume' }
 )
 
-/** An intent or a session that carries the key of one of the order's revisions. Its status may be out of date. */
+/**
+ * A PaymentIntent or Checkout Session whose metadata has the key of one of the order's revisions. Its status may be out
+ * of date.
+ */
 export interface FoundIntent {
   readonly intent: Intent
   readonly account: string | undefined
@@ -34,30 +37,37 @@ export interface FoundIntent {
 
 export interface CancelAttempt {
   readonly rejections: number
-  /** `false` after a wait. */
+  /** `false` once the run has waited since this cancel request. The request may then be sent again. */
   readonly isCurrent: boolean
-  /** It may have ended a live revision of the order, unlike the cancel of a stray or of one that was dead already. */
+  /**
+   * Whether the request may have ended a live revision of the order. `false` if the PaymentIntent or Checkout Session
+   * was not in the journal, or had already ended.
+   */
   readonly hasReplaced: boolean
 }
 
-/** What Stripe has said during this run. The loop in run.ts fills it in. */
+/** What Stripe has returned during this run. The loop in run.ts fills it in. */
 export interface StripeFacts {
-  /** Current intents and sessions by ID. One that can still change is dropped after a wait, or when another process writes. */
+  /**
+   * The current PaymentIntents and Checkout Sessions by ID. Those whose status can still change are dropped after a
+   * wait, or when another process writes the order.
+   */
   readonly intents: Map<string, Intent>
   /** IDs that Stripe does not know. */
   readonly missing: Set<string>
-  /** The last create, with the key of its draft and the saved card in its request. */
+  /** The result of the last create request, with its draft's key and the saved card that the request contained. */
   created?: { readonly key: string; readonly savedCard: string | undefined; readonly result: CreateResult } | undefined
   failedCreates: number
-  /** The last confirm. */
+  /** The result of the last confirm request. */
   confirmed?: { readonly intentId: string; readonly tryId: string; readonly result: ConfirmResult } | undefined
-  /** The intents and sessions that this run has asked to cancel. */
+  /** The PaymentIntents and Checkout Sessions that this run has asked Stripe to cancel, by ID. */
   readonly cancels: Map<string, CancelAttempt>
   /** The result of a complete search. */
   found?: readonly FoundIntent[] | undefined
   /**
-   * This run has seen the order's intent alive, or its create fail. A new intent only ever follows a canceled one, so
-   * Stripe has no later intent that the journal could have lost.
+   * Whether this run has seen the order's PaymentIntent before it was canceled, or has seen the create request fail. A
+   * PaymentIntent is replaced only after it is canceled, so Stripe then has no later one that the journal could have
+   * lost.
    */
   hasSeenLatest: boolean
   isSecretKeyRejected: boolean
@@ -70,7 +80,7 @@ export interface Situation {
   readonly request: OrderRequest
   readonly stripe: Readonly<StripeFacts>
   readonly nowMs: number
-  /** The lease that this run would take on a try now. No other run has the same owner. */
+  /** The lease that this run would take on a payment attempt now. Its owner is unique to this run. */
   readonly lease: Claim
   /** The lease for running `onPaid`, if this process needs one. It is stored in the same write as the payment. */
   readonly callbackLease: Claim | null
@@ -86,22 +96,25 @@ export interface Situation {
 export type StripeStep =
   | { readonly kind: 'create'; readonly draft: Revision }
   | { readonly kind: 'confirm'; readonly ref: IntentRef; readonly card: Card }
-  /** Cancels an intent, or expires a session. */
+  /** Cancels a PaymentIntent, or expires a Checkout Session. */
   | { readonly kind: 'cancel'; readonly ref: IntentRef }
-  /** `mayBeMissing`: a person typed the ID, so a 404 is not an error. */
+  /** `mayBeMissing`: the ID was entered by hand, so a 404 is not an error. */
   | { readonly kind: 'retrieve'; readonly ref: IntentRef; readonly mayBeMissing?: boolean }
-  /** `isExpected`: there is reason to believe that the intent exists, so no cached result will do. */
+  /** `isExpected`: there is reason to believe that a PaymentIntent exists, so the search must bypass its caches. */
   | { readonly kind: 'search'; readonly isExpected: boolean }
 
 export type Step =
   | StripeStep
-  /** Change or add a revision. It is durable before the next request to Stripe, and before the answer. */
+  /** Change or add a revision. The change is stored before the next request to Stripe, and before the answer. */
   | { readonly kind: 'update'; readonly revision: Revision; readonly error?: string | undefined }
-  /** Store and report a payment that must not pay the order. */
+  /** Store and report a payment that must not count as paying the order. */
   | { readonly kind: 'note-unexpected'; readonly payment: Payment; readonly error: string }
-  /** Nothing can be said yet. A caller waits and goes on; the background leaves it to its next run. */
+  /** The result is not known yet. A waiting caller retries after a delay; background work continues in its next run. */
   | { readonly kind: 'wait' }
-  /** Store `updates`, then end the run. `answer` is `undefined` if nobody has tried the order, or nobody asked. */
+  /**
+   * Store `updates`, then end the run. `answer` is `undefined` if the order has no payment attempt yet, or if no caller
+   * is waiting.
+   */
   | {
       readonly kind: 'finish'
       readonly answer: Answer | undefined
@@ -112,7 +125,7 @@ export type Step =
 export const WAIT: Step = { kind: 'wait' }
 export const SEARCH: Step = { kind: 'search', isExpected: false }
 
-/** The connected account that the caller has named. */
+/** The connected account that the caller passed, if any. */
 export function getAskedAccount(request: OrderRequest): string | undefined {
   return request.kind === 'checkout' ? request.checkout.account : (request.order?.terms.account ?? request.account)
 }

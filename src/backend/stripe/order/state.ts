@@ -1,6 +1,6 @@
 /**
  * The state of an order, and its stored form. An order is a list of revisions. Each revision is one journal entry, and
- * stands for one payment intent or one Checkout Session. CONTRIBUTING.md has the state diagram.
+ * stands for one PaymentIntent or one Checkout Session. CONTRIBUTING.md has the state diagram.
  *
  * Only `decodeRevision` and `encodeRevision` know how a state is stored. Versions 0.1.0 and 0.2.0 may work on the same
  * journal during a deploy, so every state is stored in a form that they handle safely.
@@ -23,7 +23,7 @@ import { deriveTryId, findSavedCard, offSessionCard, replaceSavedCard } from './
 
 export { FREE_PAYMENT_ID }
 
-/** What an intent charges. A change of any of these needs a new intent. */
+/** What a PaymentIntent charges. Changing any of these fields requires a new PaymentIntent. */
 export type Terms = {
   readonly amount: number
   readonly currency: string
@@ -39,25 +39,28 @@ export interface SessionTerms {
 }
 
 /**
- * What Stripe last reported about an open intent or session. `unpaid`: no card was tried yet, or the last one was
- * declined. A session is `awaiting-action` while its hosted page is open.
+ * What Stripe last reported about an open PaymentIntent or Checkout Session. `unpaid`: no card was tried yet, or the
+ * last card was declined. A session is `awaiting-action` while its hosted page is open.
  */
 export type Phase = 'unpaid' | 'awaiting-action' | 'processing'
 
 export type EndReason =
-  /** Stripe has canceled the intent, or the session can never be paid. */
+  /** Stripe has canceled the PaymentIntent, or the Checkout Session can never be paid. */
   | 'canceled'
-  /** No intent was stored, and nobody can pay an intent whose ID they do not know. */
+  /** No PaymentIntent ID was stored. If Stripe did create a PaymentIntent, it cannot be paid without its ID. */
   | 'not-created'
-  /** Like `not-created`, but nobody came back. The next try with the same terms sends the stored request again. */
+  /**
+   * Like `not-created`, but the caller never retried. The next payment attempt with the same terms sends the stored
+   * create request again.
+   */
   | 'abandoned'
   /** Support canceled the draft at the command line. The order can still be paid. */
   | 'withdrawn'
 
 export type RevisionState =
-  /** The request that creates the intent is stored, but no intent ID yet. */
+  /** The request that creates the PaymentIntent is stored, but the PaymentIntent's ID is not stored yet. */
   | { readonly kind: 'draft' }
-  /** The ID of the intent or session is stored, so a card may pay it, or its URL may be handed out. */
+  /** The ID is stored, so we may confirm the PaymentIntent or hand out the URL of the Checkout Session. */
   | { readonly kind: 'open'; readonly intentId: string; readonly phase: Phase }
   /** Paid, and `onPaid` is due. */
   | { readonly kind: 'paid'; readonly payment: NewPayment }
@@ -67,24 +70,27 @@ export type RevisionState =
   | { readonly kind: 'ended'; readonly reason: EndReason }
   /** `payments.cancel` has closed the order. */
   | { readonly kind: 'closed' }
-  /** In 0.1.0, a person's evidence could end an entry, as paid or not. Stripe has yet to confirm that. */
+  /** In 0.1.0, support could mark an entry as paid or unpaid by hand. That has not been verified at Stripe yet. */
   | { readonly kind: 'overruled'; readonly payment: Payment | undefined }
 
-/** A try whose caller has not been given its result yet. It ends in an answer, in `onPaid` or in `onFailed`. */
+/**
+ * A payment attempt whose caller has not received the result yet. The result is delivered once: as the caller's answer,
+ * through `onPaid`, or through `onFailed`.
+ */
 export interface Try {
   readonly id: string
-  /** The saved card, if the background may finish this try. A page's token is never stored. */
+  /** The saved card, if `resume` may finish this attempt with it. A token from the browser is never stored. */
   readonly savedCard?: string | undefined
   readonly beganAtMs: number
-  /** The original `beganAtMs`, once a repeated call has renewed it. Only alerts use it. */
+  /** The original `beganAtMs`, kept when a repeated call overwrites that field. Only alerts use it. */
   readonly firstBeganAtMs?: number | undefined
-  /** The call that works on the try. */
+  /** The lease of the call that is working on this attempt. */
   readonly lease: Claim
-  /** That call has returned `checking`. */
+  /** Whether the call that held the lease has returned `checking` and stopped working on this attempt. */
   readonly isReleased: boolean
-  /** A confirm may have reached Stripe. */
+  /** Whether a confirm request for this attempt may have reached Stripe. */
   readonly isSent: boolean
-  /** Set once the try has certainly failed. */
+  /** Set once the attempt has certainly failed. */
   readonly declineCode?: string | undefined
 }
 
@@ -92,19 +98,19 @@ export interface Revision {
   /** The entry as it is stored. Version 0 means that it has not been stored yet. */
   readonly entry: JournalEntry
   readonly state: RevisionState
-  /** `undefined` for a session, for an intent that the shop's own code created, and after pruning. */
+  /** `undefined` for a Checkout Session, for a PaymentIntent that the merchant created, and after pruning. */
   readonly terms: Terms | undefined
   /** Set if the revision is a Checkout Session. */
   readonly session: SessionTerms | undefined
   /** The order was already paid when this revision was paid too. */
   readonly isSecondPayment: boolean
   readonly account: string | undefined
-  /** Whether the order's intents carry its scope and ID in their metadata. */
+  /** Whether the order's PaymentIntents carry the scope and the order ID in their metadata. */
   readonly isNamed: boolean
   readonly tries: readonly Try[]
   /** One code for each `onFailed` call that is due, oldest first. */
   readonly failures: readonly string[]
-  /** The lease of a running callback, or of a try by 0.1.0 or 0.2.0, which store no `tries`. */
+  /** The lease of a running callback, or of a payment attempt by version 0.1.0 or 0.2.0, which store no `tries`. */
   readonly lease: Claim | null
   readonly lastTryAtMs: number | null
 }
@@ -125,7 +131,7 @@ export function isOrderEntry({ kind }: JournalEntry): boolean {
   return kind === ORDER_KIND
 }
 
-/** Whether the entry only records which callbacks a scope has. It is no operation, so lists leave it out. */
+/** Whether the entry only records which callbacks a scope has. Such an entry is not an operation, so lists omit it. */
 export function isCallbackRecord({ endpoint, kind }: JournalEntry): boolean {
   return endpoint === REGISTRY_ENDPOINT && kind === REGISTRY_ENDPOINT
 }
@@ -138,7 +144,7 @@ export function findPaid(revisions: readonly Revision[]): { revision: Revision; 
   return revision && payment && { revision, payment }
 }
 
-/** The digest of a value, as the entry's fingerprint has it. Fingerprints survive pruning. */
+/** Hashes a value the way an entry's fingerprint does. Fingerprints survive pruning, so they can still be compared. */
 export function digest(value: string): string {
   return createFingerprint({ value }, ['value'])['value'] ?? ''
 }
@@ -149,7 +155,10 @@ export function isInAccount(revision: Revision, account: string | undefined): bo
   return stored === (account === undefined ? undefined : digest(account))
 }
 
-/** The next version of an entry, with a payment that did not pay the order. It stays listed until a person decides. */
+/**
+ * Returns the next version of the entry, with a record of a payment that does not count as paying the order. The entry
+ * stays listed until support resolves it.
+ */
 export function addUnexpectedPayment(entry: JournalEntry, payment: Payment, nowMs: number): JournalEntry {
   const record = toEvidenceRecord({ source: 'look-up', found: 'applied', atMs: nowMs, receipt: encodePayment(payment) })
   const evidence = [...entry.evidence, record].slice(-MAX_EVIDENCE_RECORDS)
@@ -163,7 +172,7 @@ export function isChangedByPruning(entry: JournalEntry): boolean {
   return state.kind === 'overruled' || (state.kind === 'ended' && state.reason === 'withdrawn')
 }
 
-/** A try is stored as an attempt, because older versions keep that list when they write the entry. */
+/** A payment attempt is stored inside `entry.attempts`, because older versions preserve that list when they write. */
 type StoredTry = Attempt & { readonly try?: Try }
 
 /** The `receipt.status` of each phase. */
@@ -173,13 +182,13 @@ const PHASE_STATUSES = {
   processing: 'processing',
 } as const satisfies Record<Phase, string>
 /**
- * While a session's entry is open, its receipt has the session's ID and a status with this prefix. Older versions fail to
- * retrieve that ID as an intent, so they charge nothing, write nothing, and run no callback.
+ * While the entry of a Checkout Session is open, its receipt has the session's ID and a status with this prefix. Older
+ * versions fail to retrieve that ID as a PaymentIntent, so they charge nothing, write nothing, and run no callback.
  */
 const SESSION_STATUS_PREFIX = 'checkout-'
 const UNEXPECTED_STATUS = 'unexpected'
 const END_REASONS: readonly EndReason[] = ['canceled', 'not-created', 'abandoned', 'withdrawn']
-/** The lease of a try in 0.1.0 and 0.2.0. */
+/** How long versions 0.1.0 and 0.2.0 lease an entry for a payment attempt. */
 const LEGACY_LEASE_MS = 70_000
 const MAX_EVIDENCE_RECORDS = 20
 
@@ -211,21 +220,22 @@ function decodeState(entry: JournalEntry): RevisionState {
     case 'accepted': {
       const { id, status, reply } = entry.receipt
       if (isSessionId(id)) return decodeSessionState(entry.receipt)
-      // Only pruning removes the amount, and it leaves open entries alone.
+      // The cast is safe: only pruning removes the amount, and open entries are never pruned.
       if (status === 'succeeded') return { kind: 'paid', payment: decodePayment(entry.receipt) as NewPayment }
       const stored = status === 'failed' ? reply['status'] : status
       const phase = stored === 'processing' ? stored : stored === 'requires_action' ? 'awaiting-action' : 'unpaid'
       return { kind: 'open', intentId: id, phase }
     }
     case 'succeeded':
-      // Only a receipt that came from a person repeats its ID.
+      // An `id` inside `reply` marks a receipt that support entered by hand. Receipts that we write have none there.
       return { kind: 'id' in entry.receipt.reply ? 'overruled' : 'fulfilled', payment: decodePayment(entry.receipt) }
     case 'rejected': {
       const reason = END_REASONS.find((known) => known === entry.rejection.code)
       return reason ? { kind: 'ended', reason } : { kind: 'overruled', payment: undefined }
     }
     case 'canceled':
-      // A closing revision never had a price. Pruning empties `expected`, but keeps the fingerprint.
+      // A canceled entry with a price or a Checkout Session is a withdrawn draft: the revision that closes an order has
+      // neither. Check the fingerprint, because pruning empties `expected`.
       return 'amount' in entry.fingerprint || 'checkout' in entry.fingerprint
         ? { kind: 'ended', reason: 'withdrawn' }
         : { kind: 'closed' }
@@ -288,18 +298,21 @@ function decodeFailures(entry: JournalEntry): readonly string[] {
 function decodeTries(entry: JournalEntry, state: RevisionState): readonly Try[] {
   const { attempts, claim, request } = entry
   const stored = attempts.flatMap((attempt: StoredTry) => attempt.try ?? [])
-  // Version 0.2.0 removes the body once it has reported a saved card as declined. That "no" is final here too.
+  // Version 0.2.0 removes the request body after it has reported a saved card as declined. Treat that decline as final,
+  // and drop the pending saved-card attempts.
   if (state.kind === 'open' && request.body === null) return stored.filter((cardTry) => !isSavedCardDue(cardTry))
   const savedCard = findSavedCard(request.body)
   if (savedCard === undefined || stored.some((cardTry) => cardTry.savedCard === savedCard)) return stored
-  // An older version began this try, and left only the card in the body. Once the intent is stored (version 2 of the
-  // entry), it holds a lease until its caller has an answer.
+  // An older version began a saved-card attempt and stored only the card, in the request body. Rebuild the attempt
+  // unless its caller already has an answer. After storing the PaymentIntent (`entry.version` 2), the older version
+  // holds a lease until it answers.
   const isUnanswered = claim !== null || entry.version - entry.evidence.length <= 2
   const isUntried = entry.state === 'accepted' && entry.receipt.status?.startsWith('requires_') === true
   if (state.kind !== 'draft' && !(isUntried && isUnanswered)) return stored
   const lease = claim ?? { owner: 'unknown#0', untilMs: entry.namedAtMs + LEGACY_LEASE_MS }
   const id = deriveTryId(offSessionCard(savedCard))
-  // The lease may belong to a later try from a page, so it does not date the saved card.
+  // Use the entry's creation time as the start of the saved-card attempt. The lease may belong to a later attempt from
+  // the browser.
   const beganAtMs = entry.namedAtMs
   return [...stored, { id, savedCard, beganAtMs, lease, isReleased: false, isSent: claim !== null }]
 }
@@ -308,7 +321,7 @@ function isSavedCardDue({ savedCard, declineCode }: Try): boolean {
   return savedCard !== undefined && declineCode === undefined
 }
 
-/** The next version of the revision's entry. */
+/** Encodes the revision as the next version of its journal entry. */
 export function encodeRevision(revision: Revision, nowMs: number): JournalEntry {
   const { entry, state, terms, tries, failures } = revision
   const base = encodeBase(revision, nowMs)
@@ -353,8 +366,8 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
       return { ...settled, state: 'succeeded', receipt, contradiction }
     }
     case 'ended': {
-      // The entry stays open while it owes a result. These fields make it differ from every order, so an older version
-      // moves on to the next revision instead of sending this one.
+      // Keep the entry open until the results of its payment attempts are delivered. The extra fields in `expected`
+      // match no order, so an older version moves on to the next revision instead of sending this revision's request.
       if (tries.length > 0 || failures.length > 0)
         return { ...base, ...pending, expected: { ...base.expected, ended: state.reason, failures } }
       const rejection = { kind: 'not-applied', code: state.reason, status: 0, behindKey: true } as const
@@ -370,7 +383,7 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
   }
 }
 
-/** `undefined` unless the revision is a session whose entry has to stay open. */
+/** The receipt that keeps the entry of a Checkout Session open. `undefined` if there is no such entry to keep open. */
 function encodeSessionReceipt({ entry, state, tries, failures }: Revision): Receipt | undefined {
   const receipt = (id: string, status: string, reply: JsonObject): Receipt | undefined =>
     isSessionId(id) ? { id, status: SESSION_STATUS_PREFIX + status, reply } : undefined
@@ -385,7 +398,10 @@ function encodeSessionReceipt({ entry, state, tries, failures }: Revision): Rece
   return owesResult && entry.state === 'accepted' ? receipt(entry.receipt.id, 'ended', { failures }) : undefined
 }
 
-/** A session's `expected` has its digest, so it equals no card order. Its amount is known only once it is paid. */
+/**
+ * For a Checkout Session, `expected` includes the digest of its parameters, so it never matches an order that is paid
+ * by card. The session's amount is known only after payment.
+ */
 function encodeExpected({ state, terms, session, account }: Revision): JsonObject {
   if (!session) return terms ?? {}
   const { amount, currency } = ('payment' in state && state.payment) || {}
@@ -396,16 +412,18 @@ function encodeExpected({ state, terms, session, account }: Revision): JsonObjec
 function encodeBase(revision: Revision, nowMs: number): EntryBase {
   const { entry, state, account, tries } = revision
   const expected = encodeExpected(revision)
-  // Older versions charge a saved card that they find in the body, so it stands there only while its try is open.
+  // Older versions charge any saved card that they find in the request body. So keep the card in the body only while
+  // its payment attempt is pending.
   const dueCard = state.kind === 'open' ? tries.find(isSavedCardDue)?.savedCard : undefined
   const body = state.kind === 'draft' ? entry.request.body : replaceSavedCard(entry.request.body, dueCard)
-  // The fingerprint survives pruning, so it also remembers the account and that the order's intents carry its ID.
+  // Put the account and the flags into the fingerprint as well, because the fingerprint survives pruning.
   const flags = {
     [INTENT_METADATA.order]: revision.isNamed || undefined,
     isSecondPayment: revision.isSecondPayment || undefined,
   }
   const remembered = { ...expected, account, ...flags } as JsonObject
-  // Older versions report no "no" while a lease lasts.
+  // Store the lease of an unresolved attempt as the entry's lease. Older versions do not report "not paid" while an
+  // entry is leased.
   const tryLease = tries.findLast((cardTry) => cardTry.declineCode === undefined && cardTry.isSent)?.lease
   return {
     ...getEntryBase(entry),
@@ -424,7 +442,8 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
     claim: revision.lease ?? tryLease ?? null,
     lastAmbiguousAtMs: revision.lastTryAtMs,
     highestWallMs: Math.max(entry.highestWallMs, nowMs),
-    // Stripe's response settles what a person's evidence has contradicted, but not a payment too many.
+    // Clear a contradiction that evidence from support caused, because Stripe's response settles it. Keep a
+    // contradiction that records an unexpected payment.
     contradiction: entry.contradiction?.receipt?.status === UNEXPECTED_STATUS ? entry.contradiction : null,
   }
 }

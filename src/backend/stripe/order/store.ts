@@ -82,14 +82,15 @@ export class StoredOrder {
     this.hasWritten = true
     this.#entries = insertInOrder(this.#entries, next, (entry) => entry)
     this.#put(decodeRevision(next))
-    // A later revision can be inserted without changing one that has ended. So after reviving one, reload the order.
+    // Reload the order after reopening a revision that had ended. Another process may have inserted a later revision,
+    // which the version check on this entry cannot detect.
     const isRevived =
       before.version > 0 && isIn(revision, 'draft', 'open') && !isIn(decodeRevision(before), 'draft', 'open')
     return isRevived ? 'stale' : 'current'
   }
 
   /**
-   * Notes a payment that did not pay the order, on its latest revision. The order has to be loaded again afterwards.
+   * Records a payment that does not count as paying the order, on the latest revision. Reload the order afterwards.
    *
    * @returns `false` if another process wrote first
    */

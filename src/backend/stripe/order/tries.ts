@@ -1,6 +1,7 @@
 /**
- * Tracks the tries of an order. A try is stored before the first request to Stripe, and removed in the write that
- * precedes its caller's answer. So a try that stays behind belongs to a caller that died or got `checking`.
+ * Tracks the payment attempts (`Try`) of an order. An attempt is stored before the first request to Stripe, and removed
+ * in the last write before its caller gets the answer. So an attempt that stays in the journal belongs to a caller that
+ * died or got `checking`.
  */
 import type { Answer } from '../answer.ts'
 import { deriveTryId, findSavedCard } from './card.ts'
@@ -8,7 +9,7 @@ import type { Situation, Step } from './situation.ts'
 import { isIn } from './state.ts'
 import type { EndReason, Revision, Try } from './state.ts'
 
-/** The ID of the try that this run's caller is waiting for. */
+/** The ID of the payment attempt that this run's caller is waiting for. */
 export function getOwnTryId({ request }: Situation): string | undefined {
   return 'card' in request ? deriveTryId(request.card) : undefined
 }
@@ -17,20 +18,23 @@ export function isLeasedToThisRun(cardTry: Try, { lease }: Situation): boolean {
   return cardTry.lease.owner === lease.owner
 }
 
-/** Whether another call is working on the try right now. */
+/** Whether another call is working on the payment attempt right now. */
 function isAttended(cardTry: Try, situation: Situation): boolean {
   const { lease, isReleased } = cardTry
   const isValid = !isReleased && lease.untilMs > situation.nowMs && !situation.deadOwners.has(lease.owner)
   return isValid && !isLeasedToThisRun(cardTry, situation)
 }
 
-/** Whether no caller will come for the result. A page repeats its request by itself, so it gets the whole lease. */
+/**
+ * Whether no caller will come back for the attempt's result. The browser retries its request by itself, so its attempts
+ * count as abandoned only when their lease has expired, even if they were released earlier.
+ */
 export function isAbandoned(cardTry: Try, situation: Situation): boolean {
   if (isLeasedToThisRun(cardTry, situation)) return situation.request.kind === 'resume'
   return cardTry.savedCard === undefined ? cardTry.lease.untilMs <= situation.nowMs : !isAttended(cardTry, situation)
 }
 
-/** The stored tries, without the one that this run is paying with. */
+/** The stored payment attempts, except the attempt that this run is making. */
 export function listOtherTries(situation: Situation): { readonly revision: Revision; readonly cardTry: Try }[] {
   const ownId = situation.request.kind === 'pay' ? getOwnTryId(situation) : undefined
   return situation.revisions.flatMap((revision) =>
@@ -38,12 +42,15 @@ export function listOtherTries(situation: Situation): { readonly revision: Revis
   )
 }
 
-/** Whether an older version is trying a card. While a callback is due, the lease belongs to the callback instead. */
+/**
+ * Whether version 0.1.0 or 0.2.0 is making a payment attempt, which shows only as a lease on the entry. While
+ * `onFailed` is due, the lease belongs to that callback instead.
+ */
 export function hasLegacyTry({ state, lease, failures }: Revision, nowMs: number): boolean {
   return state.kind === 'open' && failures.length === 0 && lease !== null && lease.untilMs > nowMs
 }
 
-/** Whether another call is in the middle of a try. */
+/** Whether another call is in the middle of a payment attempt. */
 export function hasRunningTry(situation: Situation): boolean {
   return (
     situation.revisions.some((revision) => hasLegacyTry(revision, situation.nowMs)) ||
@@ -51,7 +58,10 @@ export function hasRunningTry(situation: Situation): boolean {
   )
 }
 
-/** Whether another try could still move money without a new call: its confirm is unresolved, or its saved card is due. */
+/**
+ * Whether another payment attempt could still move money without a new call: its confirm request has no known result,
+ * or `resume` may still charge its saved card.
+ */
 export function hasUnresolvedTry(situation: Situation): boolean {
   return listOtherTries(situation).some(
     ({ revision, cardTry }) =>
@@ -61,19 +71,20 @@ export function hasUnresolvedTry(situation: Situation): boolean {
   )
 }
 
-/** Adds the try, or replaces the one with the same ID. */
+/** Adds the payment attempt, or replaces the attempt with the same ID. */
 export function withTry(revision: Revision, cardTry: Try): Revision {
   return { ...revision, tries: [...revision.tries.filter(({ id }) => id !== cardTry.id), cardTry] }
 }
 
 export function withoutTry(revision: Revision, { id, savedCard }: Try): Revision {
   const next = { ...revision, tries: revision.tries.filter((cardTry) => cardTry.id !== id) }
-  // A draft's request cannot change under its key, and an older version would charge the card in it. So the draft ends.
+  // End a draft whose request contains this attempt's saved card, because an older version would still charge the card.
+  // We cannot remove the card instead: a request must not change under its idempotency key.
   const isInDraft = isIn(revision, 'draft') && savedCard && savedCard === findSavedCard(revision.entry.request.body)
   return isInDraft ? endRevision(next, 'not-created') : next
 }
 
-/** Turns an abandoned try into a due `onFailed`. */
+/** Removes an abandoned payment attempt and makes `onFailed` due for it. */
 export function failTry(revision: Revision, cardTry: Try, code: string): Revision {
   const next = { ...withoutTry(revision, cardTry), failures: [...revision.failures, code] }
   return isIn(next, 'draft') ? endRevision(next, 'not-created') : next
@@ -83,7 +94,7 @@ export function endRevision(revision: Revision, reason: EndReason): Revision {
   return { ...revision, state: { kind: 'ended', reason } }
 }
 
-/** Ends the run. Every answer except `checking` also ends the caller's try. */
+/** Ends the run. Every answer except `checking` also removes the caller's payment attempt. */
 export function finish(situation: Situation, answer: Answer | undefined, error?: string): Step {
   const ownId = answer?.status === 'checking' ? undefined : getOwnTryId(situation)
   const updates = situation.revisions.flatMap((revision) => {

@@ -4,7 +4,7 @@
 export interface Refund {
   /** Stripe's ID, `re_…`. */
   readonly id: string
-  /** In minor units; `undefined` if only a person's decision says that the refund was made. */
+  /** In minor units; `undefined` if support marked the refund as made and Stripe has not reported it. */
   readonly amount: number | undefined
   /** In lower case, such as `eur`; `undefined` when `amount` is. */
   readonly currency: string | undefined
@@ -12,13 +12,16 @@ export interface Refund {
 
 /** The state of a refund. */
 export type RefundAnswer =
-  /** Stripe has created it. `pending`: it is waiting, for example for your balance. `requires-action`: for the customer. */
+  /**
+   * Stripe has created the refund. `pending`: it is waiting, for example for your balance. `requires-action`: it is
+   * waiting for the customer.
+   */
   | { readonly status: 'refunded' | 'pending' | 'requires-action'; readonly refund: Refund }
-  /** The customer did not get the money. Another try needs a new `id`. */
+  /** The customer did not get the money. Another attempt needs a new `id`. */
   | { readonly status: 'failed'; readonly refund: Refund; readonly code: string }
   /**
-   * No refund was made. `not-paid` and `nothing-charged` are about the order, and leave the `id` unused. After any other
-   * code, such as Stripe's `charge_disputed`, another try needs a new `id`.
+   * No refund was made. `not-paid` and `nothing-charged` are about the order, and leave the `id` unused. After any
+   * other code, such as Stripe's `charge_disputed`, another attempt needs a new `id`.
    */
   | { readonly status: 'refused'; readonly code: string }
   /** Not known yet. Call again with the same `id`, and do not refund in another way. */
@@ -33,6 +36,9 @@ export interface Reversal {
   readonly amount: number
   /** In lower case, such as `eur`. */
   readonly currency: string
-  /** Stripe's status, such as `pending`, `succeeded` or `failed` for a refund, and `needs_response`, `won` or `lost` for a dispute. */
+  /**
+   * Stripe's status, such as `pending`, `succeeded` or `failed` for a refund, and `needs_response`, `won` or `lost` for
+   * a dispute.
+   */
   readonly status: string
 }

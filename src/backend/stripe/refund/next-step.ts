@@ -1,7 +1,7 @@
 /**
- * The state machine of a refund. A refund has one key forever, which is also in its metadata, and the payment's refunds
- * are listed before each request. So the key prevents a second refund on the first day, and the list prevents it after
- * that, even if the journal was lost.
+ * The state machine of a refund. A refund keeps one idempotency key forever, and the key is also in its metadata. We
+ * list the payment's refunds before each request. The key prevents a second refund on the first day, and the list
+ * prevents it after that, even if the journal was lost.
  */
 import { describeOperation } from '../../../core/errors.ts'
 import { isFinal } from '../../../core/model/entry.ts'
@@ -10,13 +10,13 @@ import type { RefundResult, StripeReversal } from './parse.ts'
 import { encodeRefund, toRefundAnswer } from './state.ts'
 import type { StoredRefund } from './state.ts'
 
-/** What Stripe has said in this pass. */
+/** What Stripe has returned during this pass. */
 export interface RefundFacts {
-  /** The ID that a webhook or a replayed response gave. */
+  /** Stripe's ID of the refund, from a webhook or a replayed response. */
   readonly knownId?: string | undefined
-  /** The current refund, from a list, a retrieve or a first response. */
+  /** The current refund, from a list, a retrieve, or a response that is not a replay. */
   readonly current?: StripeReversal | undefined
-  /** When a complete list without this refund was requested. It is cleared by each request. */
+  /** When we requested a complete list that did not contain this refund. Cleared whenever we send the refund. */
   readonly notListedAtMs?: number | undefined
   readonly result?: RefundResult | undefined
 }
@@ -29,7 +29,7 @@ export type RefundStep =
   /** Store `refund` if there is one, report `error`, and end the pass. */
   | { readonly kind: 'done' | 'wait'; readonly refund?: StoredRefund; readonly error?: string | undefined }
 
-/** @param hasCaller whether a caller is waiting, who gets a rejection in its answer instead of in `onRefundFailed` */
+/** @param hasCaller whether a caller is waiting. If so, a rejection goes to the caller instead of `onRefundFailed` */
 export function nextRefundStep(
   refund: StoredRefund,
   facts: RefundFacts,
@@ -48,7 +48,8 @@ export function nextRefundStep(
     if (result.kind === 'no-effect') return { kind: 'wait', refund: withoutLastAttempt(refund) }
     if (result.kind === 'server-error')
       return { kind: 'wait', refund: { ...refund, state: { ...state, hadServerError: true } } }
-    // An earlier attempt may have made the refund after our list, and that may be why Stripe rejects this one.
+    // Trust a rejection at once only if this was the only attempt. Otherwise list again: an earlier attempt may have
+    // made the refund after our last list, and that may be why Stripe rejects this attempt.
     const isCertain = result.kind === 'rejected' && uncertain?.count === 1
     if (!isCertain && notListedAtMs === undefined) return { kind: 'list' }
     if (result.kind !== 'rejected' || state.hadServerError) return giveUp(refund)
@@ -58,8 +59,9 @@ export function nextRefundStep(
 
   if (notListedAtMs === undefined) return { kind: 'list' }
   if (state.kind !== 'sending') return { kind: 'done' }
-  // An empty list proves nothing: Stripe may still complete a request that failed with a 500 which nobody saw, and
-  // support may have refunded in the Dashboard since. Once the key may have expired, nothing guards a second request.
+  // Stop sending once the idempotency key may have expired, because nothing then prevents a second refund. An empty
+  // list is no proof: Stripe may still complete a request whose 500 we never received, and support may have refunded in
+  // the Dashboard since.
   if (uncertain && nowMs - uncertain.sinceMs >= KEY_WINDOW_MS) return giveUp(refund)
   const counted = {
     ...refund,
@@ -69,7 +71,7 @@ export function nextRefundStep(
   return { kind: 'send', refund: counted, body: state.body, listedAtMs: notListedAtMs }
 }
 
-/** Takes back an attempt that certainly had no effect, so that it does not start the key window. */
+/** Stops counting an attempt that certainly had no effect, so that it does not start the idempotency key's lifetime. */
 export function withoutLastAttempt(refund: StoredRefund): StoredRefund {
   const { uncertain } = refund
   return {
@@ -78,14 +80,14 @@ export function withoutLastAttempt(refund: StoredRefund): StoredRefund {
   }
 }
 
-/** Nothing more is sent. The list is still read until it shows the refund or a person decides. */
+/** Stops sending the refund. We keep listing the payment's refunds until it appears or support resolves the entry. */
 function giveUp(refund: StoredRefund): RefundStep {
   const { entry } = refund
   const error = `${describeOperation(entry)}: Stripe has given no result, and may still make this refund. Nothing more is sent. See billonce show ${entry.key}`
   return { kind: 'done', refund: { ...refund, state: { kind: 'stuck' } }, error }
 }
 
-/** Stripe's status overrides whatever a person has said. */
+/** Stores the status that Stripe reports, which overrides any decision by support. */
 function record(refund: StoredRefund, current: StripeReversal, nowMs: number): RefundStep {
   const { entry, state } = refund
   const { id, status, failureCode: code, amount, currency } = current

@@ -8,7 +8,7 @@ import { getField, getString, toUnclear } from '../response.ts'
 import type { Unclear } from '../response.ts'
 import type { Reversal } from './answer.ts'
 
-/** Our metadata on a refund. A refund is found by the key, and a lost entry is restored from all three. */
+/** Our metadata on a refund. We find a refund by `key`, and use all three fields to restore a lost entry. */
 export const REFUND_METADATA = { key: 'billonce_key', id: 'billonce_refund', asked: 'billonce_amount' } as const
 
 /** A refund or a dispute as Stripe sends it. A missing string is `''`. */
@@ -42,10 +42,10 @@ export function parseReversal(json: JsonValue | undefined): StripeReversal | und
 }
 
 export type RefundResult =
-  /** A replayed response shows an old status. */
+  /** Stripe has made the refund. If `isReplay` is set, the status in the response may be stale. */
   | { readonly kind: 'made'; readonly refund: StripeReversal; readonly isReplay: boolean }
   | { readonly kind: 'rejected'; readonly code: string }
-  /** The key only leads to a cached 500, or Stripe knows it with other parameters. */
+  /** Stripe replays a cached 500 for this idempotency key, or has seen the key with other parameters. */
   | { readonly kind: 'key-unusable' }
   /** Stripe may still complete the refund later (https://docs.stripe.com/error-low-level#server-errors). */
   | { readonly kind: 'server-error' }

@@ -30,11 +30,13 @@ import type { RefundContext } from './run.ts'
 import { decodeRefund, encodeRefund, REFUND_KINDS, toRefundAnswer } from './state.ts'
 import type { StoredRefund } from './state.ts'
 
-/** A person's "not made" is believed only this long after the last request. */
+/** A request may still take effect for this long, so support can mark a refund as "not made" only afterwards. */
 const MAX_REQUEST_MS = 10 * MINUTE_MS
 const FAILURE_CHECK_INTERVAL_MS = HOUR_MS
 
-/** `unclear`: Stripe gave no clear response. `callback-due`: the state is stored, but its callback has not succeeded. */
+/**
+ * `unclear`: Stripe gave no clear response. `callback-due`: the state is stored, but its callback has not succeeded.
+ */
 export type WebhookResult = 'done' | 'unclear' | 'callback-due'
 
 export class Refunds {
@@ -44,7 +46,7 @@ export class Refunds {
   readonly #callbacks: Callbacks
   #failuresCheckedAtMs = -Infinity
 
-  /** @param journal that of the orders */
+  /** @param journal the journal of the orders */
   constructor(
     journal: Journal,
     stripe: StripeApi,
@@ -91,7 +93,7 @@ export class Refunds {
       onError(error, operationId)
     }
     const after = decodeRefund(await journal.reread(stored, { entry: stored, sentByThisCall: true }))
-    // Stripe may have shown a refund with this ID from a lost journal.
+    // Check the amount again: Stripe may have returned an earlier refund with this `id` that the journal had lost.
     assertSameAmount(after, asked)
     await this.#runner.runDue([after.entry])
     return toRefundAnswer(after)
@@ -128,7 +130,10 @@ export class Refunds {
     await this.#findLateFailures().catch((error: unknown) => onError(error, undefined))
   }
 
-  /** A refund can fail after it has succeeded. This finds it without a webhook (https://docs.stripe.com/api/refunds). */
+  /**
+   * Finds refunds that failed after they had succeeded, without relying on a webhook
+   * (https://docs.stripe.com/api/refunds).
+   */
   async #findLateFailures(): Promise<void> {
     const { journal, stripe } = this.#context
     const events = await stripe.list(undefined, 'v1/events', { type: 'refund.failed' })
@@ -151,7 +156,7 @@ export class Refunds {
     if (intentId === '' || (reversal.ownId === '' && !this.#callbacks.onReversed)) return 'not-ours'
     const intent = await retrieve(stripe, { intentId, account })
     if (typeof intent === 'string') return intent === 'missing' ? 'not-ours' : 'unclear'
-    // The payment comes first, because the journal may not know of it yet.
+    // Refresh the order first, because the journal may not have recorded its payment yet.
     const order = await this.#orders.refresh(intent, account)
     if (order?.answer?.status === 'checking') return 'unclear'
     const paid = order?.revisions.find((revision) => findPaid([revision])?.payment.id === intentId)
@@ -185,12 +190,15 @@ export class Refunds {
   }
 }
 
-/** IDs that look the same are the same refund. */
+/** Trims and normalizes the ID, so that IDs that look the same identify the same refund. */
 function createRefundName({ scope, operationId }: OperationName, kind: string, id: string): OperationName {
   return { scope, kind, subject: id.trim().normalize(), operationId }
 }
 
-/** The connected account of a paid order. After pruning, only its digest is left to check the given one against. */
+/**
+ * The connected account of a paid order. Pruning keeps only a digest of the account, so the caller then has to pass the
+ * account, and we check it against the digest.
+ */
 function resolveAccount(paid: Revision, given: string | undefined): string | undefined {
   const account = given ?? paid.account
   const digest = account === undefined ? undefined : createFingerprint({ account }, ['account'])['account']

@@ -14,9 +14,11 @@ import { parseRefundResponse, parseReversal, REFUND_METADATA } from './parse.ts'
 import { decodeRefund, encodeRefund } from './state.ts'
 import type { StoredRefund } from './state.ts'
 
-/** A request is sent only this long after its list was requested, even if the machine sleeps in between. */
+/**
+ * We send a refund only within this time after requesting the list of refunds, even if the machine sleeps in between.
+ */
 const MAX_LIST_AGE_MS = 60_000
-/** A pass needs four steps, and starts over when another process writes. */
+/** A pass normally needs four steps. The limit leaves room to start over when another process writes the entry. */
 const MAX_STEPS = 40
 
 export interface RefundContext {
@@ -36,7 +38,7 @@ export async function runRefundPass(
   const account = getAccount(stored)
   let refund = decodeRefund(await journal.reread(stored, { entry: stored, sentByThisCall: stored.attemptsBegun > 0 }))
   let facts: RefundFacts = { knownId }
-  /** @returns `false` if another process was faster; then `refund` is that process's version */
+  /** @returns `false` if another process wrote first; `refund` then holds that process's version */
   const store = async (next: StoredRefund): Promise<boolean> => {
     const { entry } = refund
     const encoded = encodeRefund(next, clock.nowMs())
@@ -45,7 +47,8 @@ export async function runRefundPass(
       sentByThisCall: entry.attemptsBegun > 0,
     })
     refund = decodeRefund(written)
-    // The response to our request still holds. A status may be older than what the other process has stored.
+    // Another process wrote first. Keep the refund's ID and the result of our request, but drop the status that we
+    // read, which may be older than the stored one.
     if (written !== encoded) facts = { knownId: facts.current?.id ?? facts.knownId, result: facts.result }
     return written === encoded
   }

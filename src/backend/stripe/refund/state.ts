@@ -19,15 +19,18 @@ export const REFUND_KINDS = { own: 'stripe-refund', refund: 'stripe-other-refund
 export type RefundState =
   /** Stripe has shown no refund yet, and the request may be sent. */
   | { readonly kind: 'sending'; readonly body: string; readonly hadServerError: boolean }
-  /** A webhook has announced it, and its current status has not been retrieved yet. */
+  /** A webhook has announced the refund or dispute, and its current status has not been retrieved yet. */
   | { readonly kind: 'announced' }
-  /** It may have been made, and sending it again could refund twice. Only Stripe's list or a person can settle it. */
+  /**
+   * The refund may have been made, and sending it again could refund twice. It stays stuck until it appears in Stripe's
+   * list or support resolves it.
+   */
   | { readonly kind: 'stuck' }
-  /** A person has decided. `refundId` is `undefined` if they said that no refund was made. */
+  /** Support has resolved the entry by hand. `refundId` is `undefined` if they decided that no refund was made. */
   | { readonly kind: 'decided'; readonly refundId: string | undefined }
   /** Stripe has rejected the request. */
   | { readonly kind: 'refused'; readonly status: 'refused'; readonly code: string }
-  /** It exists at Stripe, with Stripe's `status` and failure `code`. */
+  /** The refund or dispute exists at Stripe, with Stripe's `status` and failure `code`. */
   | {
       readonly kind: 'made'
       readonly id: string
@@ -40,12 +43,12 @@ export type RefundState =
 export interface StoredRefund {
   readonly entry: JournalEntry
   readonly state: RefundState
-  /** Whether `payments.refund` asked for it. */
+  /** Whether the refund was requested through `payments.refund`. */
   readonly isOwn: boolean
   readonly intentId: string
-  /** The amount of the call, or `all`. */
+  /** The amount that was passed to `payments.refund`, or `all`. */
   readonly asked: string
-  /** The last status that the shop has been given, by a callback or in an answer. */
+  /** The last status that the merchant has been given, through a callback or in an answer. */
   readonly reportedStatus: string | undefined
   /** How many requests may have reached Stripe, and when the first of them was sent. */
   readonly uncertain: { readonly count: number; readonly sinceMs: number } | undefined
@@ -64,7 +67,10 @@ type StoredFacts = {
   readonly told?: string
 }
 
-/** Statuses in which the customer did not get the money, and in which they did (stripe 23.1.0, Refunds.d.ts, Disputes.d.ts). */
+/**
+ * Stripe's statuses in which the money did not go back to the customer. `RETURNED` has those in which it did (stripe
+ * 23.1.0, Refunds.d.ts, Disputes.d.ts).
+ */
 const NOT_RETURNED = ['refused', 'failed', 'canceled', 'won', 'warning_closed', 'prevented']
 const RETURNED = ['succeeded', 'lost']
 
@@ -72,14 +78,16 @@ export function isRefundEntry({ endpoint, kind }: JournalEntry): boolean {
   return endpoint === REFUNDS_ENDPOINT && Object.values<string>(REFUND_KINDS).includes(kind)
 }
 
-/** The stored fields of a refund, or `undefined` for any other entry. They have a `code` once Stripe has given a result. */
+/**
+ * The stored fields of a refund, or `undefined` for any other entry. They have a `code` once Stripe has given a result.
+ */
 export function getRefundFacts({ endpoint, expected: { facts } }: JournalEntry): JsonObject | undefined {
   return endpoint === REFUNDS_ENDPOINT && isJsonObject(facts) ? facts : undefined
 }
 
 export function decodeRefund(entry: JournalEntry): StoredRefund {
   const facts = entry.expected['facts'] as StoredFacts
-  // Version 0.2.0 stores no time for the first request, which cannot have been earlier than the entry itself.
+  // Version 0.2.0 does not store when the first request was sent. Use the entry's creation time, the earliest possible.
   const sinceMs = entry.window.startAtMs ?? entry.namedAtMs
   return {
     entry,
@@ -98,7 +106,7 @@ function decodeState(entry: JournalEntry, { id, status, code = '', form }: Store
     const [amount, currency] = [Number(entry.expected['amount']), getString(entry.expected, 'currency')]
     return { kind: 'made', id, status, code, amount, currency }
   }
-  // Only a person can end an entry about which Stripe has said nothing.
+  // The entry is final although Stripe has reported no result, so support must have resolved it by hand.
   if (isFinal(entry)) return { kind: 'decided', refundId: entry.state === 'succeeded' ? entry.receipt.id : undefined }
   if (status === 'stuck') return { kind: 'stuck' }
   return form === '' ? { kind: 'announced' } : { kind: 'sending', body: form, hadServerError: status === 'troubled' }
@@ -133,8 +141,9 @@ export function encodeRefund(refund: StoredRefund, nowMs: number): JournalEntry 
     return { ...base, claim: entry.claim, state: 'accepted', receipt, progress: 'processing', nextAction: null }
   if (RETURNED.includes(status)) return { ...base, state: 'succeeded', receipt, settledAtMs: nowMs }
   const rejection = { kind: 'not-applied', code: facts.code || status, status: 0, behindKey: true } as const
-  // The customer is still owed the money, so this raises an alert even after `onRefundFailed`. Only a rejection that
-  // goes straight to the caller does not: it was never stored with its callback due.
+  // Mark our own failed refund as `unseen`, which raises an alert even after `onRefundFailed`: the customer is still
+  // owed the money. The exception is a rejection returned straight to the caller, which was never stored as `refused`
+  // before.
   const isSeenByCaller = state.kind === 'refused' && getRefundFacts(entry)?.['status'] !== 'refused'
   const notes = refund.isOwn && !isSeenByCaller ? { notes: { ...entry.notes, unseen: true } as const } : {}
   return { ...base, ...notes, state: 'rejected', rejection, settledAtMs: nowMs }
@@ -146,7 +155,10 @@ function encodeStatus(state: RefundState): string {
   return state.kind === 'announced' ? 'checking' : state.kind === 'stuck' ? 'stuck' : state.status
 }
 
-/** `onRefundFailed` is due for an own refund that failed, and `onReversed` for each new status of any other. */
+/**
+ * `onRefundFailed` is due when a refund by `payments.refund` has failed. `onReversed` is due for each new status of any
+ * other refund or dispute.
+ */
 export function isCallbackDue({ state, isOwn, reportedStatus }: StoredRefund): boolean {
   if (!('status' in state) || state.status === reportedStatus) return false
   return isOwn ? NOT_RETURNED.includes(state.status) : state.kind === 'made'
