@@ -2,8 +2,8 @@
 import type { Clock } from './runtime.ts'
 
 /**
- * The reason for aborts that only end a wait. Without a reason, the runtime would create an error with a stack trace
- * each time.
+ * The `reason` to pass to `abort()` when it only ends a wait. Without a reason, the runtime would create an error each
+ * time, and capturing its stack trace is slow.
  */
 export const WAIT_ENDED = 'done'
 

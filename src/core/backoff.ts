@@ -5,8 +5,9 @@ export function exponentialMs(baseMs: number, exponent: number, capMs: number = 
 }
 
 /**
- * A random whole number from 0 to `maxMs`. Cap the back-off first and add jitter afterwards, so that clients at the cap
- * stay apart (Brooker, "Exponential Backoff And Jitter", AWS Architecture Blog, 2015).
+ * A random whole number from 0 to `maxMs`. Cap the back-off first and add jitter afterwards, so that clients that have
+ * reached the cap do not retry at the same moment (Brooker, "Exponential Backoff And Jitter", AWS Architecture Blog,
+ * 2015).
  */
 export function fullJitterMs(maxMs: number, random: () => number): number {
   return Math.floor(random() * (maxMs + 1))

@@ -25,7 +25,8 @@ export interface BillingErrorDetails {
 }
 
 /**
- * @internal Names an operation in messages, by its key. An `operationId` may be an e-mail address.
+ * @internal Identifies an operation in error messages. It uses the key, because the `operationId` may contain personal
+ * data such as an e-mail address.
  */
 export function describeOperation(operation: { readonly kind: string; readonly key: string }): string {
   return `The operation (${operation.kind}, key ${operation.key})`
@@ -51,8 +52,8 @@ export abstract class BillingError extends Error {
 
   /**
    * @internal Bundlers can load this package twice (Next.js: https://github.com/vercel/next.js/issues/65350), and each
-   * copy has its own classes. So an error also matches by the fields that every version sets. Each of our subclasses
-   * declares a static `code` for this; a user's subclass has none of its own and matches by prototype only.
+   * copy has its own classes. So `instanceof` also accepts an error that has `sentByThisCall` and whose `code` equals
+   * the static `code` of the class. A user's subclass declares no static `code`, so it matches only by prototype.
    */
   static override [Symbol.hasInstance](value: unknown): boolean {
     if (super[Symbol.hasInstance](value)) return true
@@ -91,7 +92,7 @@ export function throwInvalid(field: string, problem: string): never {
 }
 
 /**
- * @internal Refuses an input that is not right.
+ * @internal Asserts that an input is valid. The error message is "`field` must be `expected`".
  * @throws {InvalidInputError} unless `isValid`
  */
 export function mustBe(isValid: unknown, field: string, expected: string): asserts isValid {
@@ -175,7 +176,7 @@ export type RevisionRefusal =
   | 'too-soon'
   /** An earlier revision was canceled. */
   | 'earlier-revision-canceled'
-  /** There is no rejected revision to retry, or it is contradicted, or its body was pruned. */
+  /** There is no rejected revision to retry, or the rejected one has conflicting results or its body was pruned. */
   | 'nothing-to-retry'
 
 export interface RevisionRefusedDetails extends BillingErrorDetails {
@@ -200,7 +201,10 @@ export class RevisionRefusedError extends BillingError {
   }
 }
 
-/** The entry cannot be canceled. Only a pending entry can, because it has had no effect. Nothing was changed. */
+/**
+ * The entry cannot be canceled. Only a `pending` entry can be canceled, because it is certain to have had no effect.
+ * Nothing was changed.
+ */
 export class NotCancelableError extends BillingError {
   /** @internal */
   static readonly code: string = 'ERR_NOT_CANCELABLE'
@@ -284,8 +288,8 @@ export class ClientClosedError extends BillingError {
 }
 
 /**
- * The caller's `signal` was aborted. That stops the waiting, not the operation: `start()`, `resume()` or a repeated
- * call still delivers it. `cause` is the signal's reason.
+ * The caller's `signal` was aborted. The call stops waiting, but the operation is not canceled: `start()`, `resume()`
+ * or a repeated call still delivers it. `cause` is the signal's reason.
  */
 export class DeliveryAbortedError extends BillingError {
   /** @internal */

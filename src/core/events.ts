@@ -64,11 +64,14 @@ export type BillingEvent =
    * differ (for a custom write, as its `readParams` names them). The other fields describe the stored entry.
    */
   | (AboutEntry & { readonly type: 'conflict'; readonly fields: readonly string[] })
-  /** The ID of a new entry has invisible characters, such as `U+200B`. A later call without them is another operation. */
+  /**
+   * The ID of a new entry has invisible characters, such as `U+200B`. A later call with the same ID minus these
+   * characters counts as a different operation.
+   */
   | (AboutEntry & { readonly type: 'hidden-characters'; readonly characters: readonly string[] })
   /**
    * The operation ID, subject or key of a new entry has a `part` that may stand for a missing value, such as `None` in
-   * `seat:None:2026-12`. It may be real, so the operation goes ahead.
+   * `seat:None:2026-12`. The ID may also be intended, so this is only a warning and the operation is still sent.
    */
   | (AboutEntry & { readonly type: 'suspicious-id'; readonly part: string })
   /** A call threw because its revision cannot be opened now. The other fields describe the entry that blocks it. */
@@ -145,8 +148,8 @@ export type BillingEvent =
       readonly atMs: number
     })
   /**
-   * The number of unsent entries that this client skips for the reason `why` has changed. `count` is the new total, and 0
-   * once they are gone.
+   * This client skips unsent entries that it cannot deliver, for example those of another scope. Emitted when their
+   * number changes for one reason (`why`). `count` is the new total, or 0 once none are left.
    */
   | {
       readonly type: 'left-alone'
@@ -172,7 +175,7 @@ export class Events {
   readonly #listeners = new Set<Listener>()
 
   subscribe(listener: Listener): () => void {
-    // Wrapped, so that a listener that subscribes twice is called twice.
+    // Wrap the listener, so that the set does not deduplicate it: subscribing twice means being called twice.
     const own: Listener = (event) => listener(event)
     this.#listeners.add(own)
     return () => this.#listeners.delete(own)

@@ -1,4 +1,7 @@
-/** What only React Native needs. Browser bundles get react-native-browser.ts instead (`#react-native` in package.json). */
+/**
+ * Code that only React Native needs. Browser bundles get react-native-browser.ts instead (`#react-native` in
+ * package.json).
+ */
 
 /** Packages for the globals that React Native may lack. */
 export const POLYFILLS: Readonly<Record<string, string>> = {

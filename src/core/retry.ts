@@ -12,11 +12,14 @@ export interface RetryHooks<T> {
   readonly retries?: number
   /** Runs after each unfinished attempt, including the last one. Attempts are numbered from 1. */
   readonly wait: (result: Unfinished<T>, attemptNumber: number) => Promise<void> | undefined
-  /** Runs after the wait, and decides whether another attempt follows. Without it, one does. */
+  /** Runs after the wait, and decides whether another attempt follows. If omitted, the loop always retries. */
   readonly shouldRetry?: (result: Unfinished<T>) => Promise<boolean> | boolean
 }
 
-/** p-retry retries only on an error. One instance serves all attempts, because capturing a stack trace is slow. */
+/**
+ * Thrown to make p-retry try again, since it retries only on errors. All attempts reuse this one instance, because
+ * capturing a stack trace is slow.
+ */
 const UNFINISHED = /* @__PURE__ */ new Error('The attempt did not finish.')
 
 /**
@@ -38,7 +41,8 @@ export async function retryUntilDone<T extends { readonly kind: string }>(
       },
       {
         retries,
-        // The hook does the waiting. p-retry's own timer ignores our clock, and aborting it would end the whole loop.
+        // Disable p-retry's back-off, and sleep in the `wait` hook instead. p-retry's timer ignores our injected clock,
+        // and cannot be cut short without ending the whole loop.
         minTimeout: 0,
         // If the attempt threw, `await last` throws the original value again, which ends the loop. p-retry itself would
         // replace a value that is not an `Error` with a `TypeError`.

@@ -17,8 +17,8 @@ export interface Runtime {
    */
   sleep(ms: number, signal: AbortSignal, idle?: 'idle'): Promise<void>
   /**
-   * Runs `wake` once after `ms`, and returns a function that cancels it. Cheaper than `sleep`, and every attempt needs
-   * one.
+   * Runs `wake` once after `ms`, and returns a function that cancels it. It is cheaper than `sleep`, which matters
+   * because every attempt starts a timer.
    */
   timer(ms: number, wake: () => void): () => void
   readonly transport: Transport
@@ -32,9 +32,9 @@ export interface Runtime {
   /** Whether this is a page whose `fetch` supports `keepalive`, so that requests can outlive the page. */
   isPage(): boolean
   /**
-   * Whether one `fetch` may become two requests. If a reused connection breaks before the response, some runtimes silently
-   * send the request again, even a POST (seen in Chromium 156, Firefox 153 and Deno 2.9, although RFC 9110, 9.2.2, asks
-   * not to). `false` only for runtimes that were tested.
+   * Whether one `fetch` may become two requests. If a reused connection breaks before the response, some runtimes
+   * silently send the request again, even a POST (seen in Chromium 156, Firefox 153 and Deno 2.9, although RFC 9110,
+   * 9.2.2, asks not to). Returns `false` only for runtimes in which tests showed that this does not happen.
    */
   maySendTwice(): boolean
   /** The origin of the page; `undefined` outside a page. */
@@ -59,7 +59,8 @@ export function isDevice(): boolean {
 }
 
 /**
- * Called before anything is written. Otherwise a charge could be sent whose response cannot be read.
+ * Checks that the required globals exist. It runs before anything is stored, so that billonce never sends a charge
+ * whose response it could not read.
  *
  * @throws {InvalidInputError} a global is missing; the error names it
  */
@@ -126,7 +127,7 @@ function onWake(listener: (isRestored: boolean) => void): () => void {
   const wake = (): void => listener(false)
   wakeListeners.add(wake)
   const stops: (() => unknown)[] = [() => wakeListeners.delete(wake)]
-  // Not with a `signal`: under Jest, the window of jsdom rejects the signals of Node.
+  // Remove listeners by hand instead of with the `signal` option: under Jest, jsdom rejects Node's `AbortSignal`.
   const on = (target: EventTarget, type: string, handler: (event: Event) => void): void => {
     target.addEventListener(type, handler)
     stops.push(() => target.removeEventListener(type, handler))

@@ -1,6 +1,6 @@
-/** The wake-up for runtimes without page events. */
+/** Lets an app trigger delivery in runtimes that have no `online` or `visibilitychange` event, such as React Native. */
 
-/** Shared by all clients, because the network and the app's state are the device's. */
+/** Shared by all clients, because going online or returning to the foreground affects all of them. */
 export const wakeListeners: Set<() => void> = /* @__PURE__ */ new Set()
 
 /**
@@ -14,6 +14,6 @@ export const wakeListeners: Set<() => void> = /* @__PURE__ */ new Set()
  * })
  */
 export function wakeClients(): void {
-  // A copy, because a listener may subscribe again.
+  // Iterate over a copy, because a listener may subscribe again during the loop.
   for (const wake of Array.from(wakeListeners)) wake()
 }

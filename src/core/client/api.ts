@@ -20,8 +20,8 @@ import type { Outcome, Queued } from '../model/outcome.ts'
 import type { Receipt } from '../model/verdict.ts'
 
 /**
- * The options of one call. They are never mutated or carried over to another call. `V` is the fields that may be
- * volatile.
+ * The options of one call. They are never mutated or carried over to another call. `V` is the field names that
+ * `volatileFields` accepts.
  */
 export interface WriteOptions<V extends string = string> {
   /**
@@ -30,17 +30,20 @@ export interface WriteOptions<V extends string = string> {
    */
   readonly operationId: string
   /**
-   * Starts a new try with a new key after a rejection: 1, 2, … Store the number with the order.
+   * The revision number: 1, 2, … After a rejection, pass the next number to try again with a new idempotency key. Store
+   * the number with the order.
    *
-   * If the previous revision is not in this device's journal, pass the next one only after a rejection with `behindKey:
-   * true`. After any other rejection, another device's attempt may have succeeded.
+   * If the previous revision is not in this device's journal, billonce cannot check that a new key is safe. In that
+   * case, pass the next number only if the rejection had `behindKey: true`, which means that it applies to every
+   * attempt with the old key. After any other rejection, another device's attempt may have succeeded.
    * @default the latest revision in the journal, or else 1
    */
   readonly revision?: number | undefined
   /** When the event happened, as a Unix time in milliseconds. The age of the idempotency key counts from it. */
   readonly eventAtMs?: number | undefined
   /**
-   * Fields that may differ when the call is repeated, such as a card token after a reload. The stored value is sent.
+   * Fields that may differ when the call is repeated, such as a card token after a reload. billonce sends the value
+   * from the first call.
    * @default []
    */
   readonly volatileFields?: readonly V[] | undefined
@@ -49,7 +52,7 @@ export interface WriteOptions<V extends string = string> {
    * @default false
    */
   readonly background?: boolean | undefined
-  /** Aborts the waiting, not the operation: a stored entry can still be delivered later. */
+  /** Stops waiting for the outcome. It does not cancel the operation: a stored entry can still be delivered later. */
   readonly signal?: AbortSignal | undefined
   /**
    * The time limit for this call with all its attempts and waits, in milliseconds.
@@ -174,9 +177,9 @@ export interface BillingClient {
    * Sends a custom write, made by `defineWrite`, once, however often it is called with the same `operationId`. It
    * has the same journal, keys and retries as {@link charge}.
    *
-   * @param definition add it to the client's `writes` too, so that `start()` and `resume()` can deliver what a crash
-   *   left open
-   * @param params as `readParams` of the definition takes them
+   * @param definition add it to the client's `writes` too, so that `start()` and `resume()` can deliver its entries
+   *   after a crash
+   * @param params the parameters, which are passed to the definition's `readParams`
    * @param options `operationId` is the business event; 1 to 255 characters
    * @returns the outcome; with `background: true` as soon as the entry is stored, usually as `queued`
    * @throws the errors of {@link charge}
@@ -221,7 +224,7 @@ export interface BillingClient {
    * Cancels a pending operation, and resolves once that is stored. To send it later after all, pass `reopen: true`.
    *
    * @throws {NotCancelableError} if the entry is not pending (it may have been sent) or not in the journal. With
-   *   `backend()` also if an earlier try may have succeeded, unless `ref` specifies a revision.
+   *   `backend()`, it is also thrown if an earlier revision may have succeeded and `ref` does not specify a revision.
    */
   cancel(ref: OperationRef): Promise<Outcome>
   /**

@@ -99,8 +99,8 @@ export function registerDefinition(
   const known = receiver.definitions.get(definition.kind)
   if (known === definition) return
   if (known && settings.writes.some((write) => write.kind === definition.kind)) {
-    // A second bundle has its own copy of the user's definition, and Vue wraps it in a proxy. Functions cannot be compared,
-    // so the other fields decide.
+    // The same definition can arrive as a different object, from a second bundle or through a Vue proxy. Accept it if
+    // its JSON is equal, which ignores the functions because they cannot be compared.
     if (JSON.stringify(known) === JSON.stringify(definition)) return
     throwInvalid('kind', `${definition.kind} is taken; choose another`)
   }

@@ -46,7 +46,7 @@ export function createBillingClient(options: BillingClientOptions): BillingClien
   return createForRuntime(options, (own) => createClient(own, createRuntime(own?.fetch)))
 }
 
-/** @internal The same with a runtime of the caller's; for tests. */
+/** @internal Like `createBillingClient`, but with an injected runtime, for tests. */
 export function createClient(options: BillingClientOptions, platform: Runtime): BillingClient {
   const settings = readOptions(options)
   const closing = new AbortController()
@@ -56,7 +56,7 @@ export function createClient(options: BillingClientOptions, platform: Runtime): 
 /**
  * @internal Builds a client around its journal and receiver.
  *
- * @param closing `close()` aborts it. The journal and the receiver must have its signal
+ * @param closing the controller that `close()` aborts. The journal and the receiver must be created with its signal.
  */
 export function assembleClient(
   settings: Settings,
@@ -122,7 +122,7 @@ export function assembleClient(
     async cancel(ref) {
       calls.assertOpen()
       const named = readRef(ref)
-      // An aborted call may still be creating the entry, so wait for that first.
+      // An aborted call may still be creating the entry, so wait until it is stored before canceling it.
       const canceling = deliveries.waitUntilOpened().then(() => cancelEntry(context, named))
       return await waitForJournal(journal, canceling, calls.createBudget())
     },
@@ -135,7 +135,7 @@ export function assembleClient(
 }
 
 function createJournalAndReceiver(settings: Settings, platform: Runtime, closing: AbortSignal): WriteContext {
-  /** Browsers delay the timers of a hidden tab by up to a minute, and such a tab must not lose its lease. */
+  /** Added to each lease, so that a hidden tab keeps its lease although browsers delay its timers by up to a minute. */
   const LEASE_SLACK_MS = 60_000
   const { endpoint, policy, scope, store } = settings
   // Machines that share a journal compare its timestamps, so they all use the store's clock.

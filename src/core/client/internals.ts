@@ -24,12 +24,15 @@ export interface ClientInternals extends WriteContext {
   readonly background: BackgroundDelivery
 }
 
-/** The version in package.json. Internals change between versions, so only the same version may use them. */
+/**
+ * Must equal the version in package.json. Internals change between versions, so `getInternals` rejects a client that
+ * another version created.
+ */
 export const VERSION = '0.2.0'
 
 /**
- * A registered symbol, so that a second copy of this package finds it too. Every later version has to keep the symbol
- * and the `version` field.
+ * The property that holds a client's internals. It uses `Symbol.for`, so that a second copy of this package finds it
+ * too. Future versions must keep this symbol and the `version` field, so that a version mismatch can be reported.
  */
 const INTERNALS = /* @__PURE__ */ Symbol.for('billonce.client')
 
@@ -52,7 +55,7 @@ export function attachLazyInternals(client: object, getParts: () => ClientIntern
 export function getInternals(billing: object): ClientInternals {
   const internals = (billing as WithInternals | undefined)?.[INTERNALS]?.()
   if (internals?.version === VERSION) return internals.parts
-  // Clients of 0.1.0 and 0.2.0 do not have the symbol.
+  // Clients from billonce 0.2.0 and earlier lack the symbol, so recognize them by their `consumeCredits` method.
   mustBe(internals || 'consumeCredits' in Object(billing), 'billing', 'a client that createBillingClient made')
   const creator = internals ? `billonce ${internals.version}` : 'an older billonce (or is a wrapper around a client)'
   return throwInvalid(

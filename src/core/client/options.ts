@@ -37,8 +37,8 @@ export interface RetryOptions {
   readonly deadlineMs?: number | undefined
   /**
    * The first back-off is random between 0 and this many milliseconds. The upper bound doubles with each attempt, up to
-   * 30 s. Background delivery starts with up to four times as much, grows to 5 minutes in a long outage, and backs off
-   * even if this is 0.
+   * 30 s. In background delivery, the first back-off is up to four times as long, and it grows to 5 minutes in a long
+   * outage. Background delivery backs off even if this option is 0.
    * @default 500
    */
   readonly baseDelayMs?: number | undefined
@@ -90,10 +90,11 @@ export interface BillingClientOptions {
   /** Timeouts, attempts and back-off. */
   readonly retry?: RetryOptions | undefined
   /**
-   * Who else may use the same operation IDs. With `shared`, other devices or journals may, so a key's age counts from
-   * the event time or the first call. With `own`, only this journal does, so it counts from the first attempt, and a write
-   * can wait offline for any time. Use `own` only for IDs that this device alone creates: if another device has sent
-   * the same ID, a late attempt bills it twice. A browser or app that queues writes without this option gets a warning.
+   * Whether other devices or journals may use the same operation IDs. With `shared` they may, so the age of an
+   * idempotency key counts from the event time or the first call. With `own` they may not, so the age counts from the
+   * first attempt, and a write can wait offline indefinitely. Use `own` only for IDs that this device alone creates: if
+   * another device has sent the same ID, a late attempt bills it twice. In a browser or app, billonce logs a warning if
+   * writes are queued and this option is not set.
    * @default `'shared'`, or `'own'` with `backend()`
    */
   readonly names?: 'shared' | 'own' | undefined
@@ -122,7 +123,8 @@ export interface BillingClientOptions {
   /**
    * The `waitUntil` of a serverless host, from `cloudflare:workers` or `@vercel/functions`, or
    * `(promise) => ctx.waitUntil(promise)`. With it, requests in flight finish after the response, and a
-   * `background: true` write is retried for 25 s. Call `resume()` from a cron job for the rest.
+   * `background: true` write is retried for 25 s. Call `resume()` from a cron job to deliver the writes that are still
+   * waiting after that.
    * @default none; such a host then stops the work at the response
    */
   readonly waitUntil?: WaitUntil | undefined
@@ -195,7 +197,8 @@ export function readOptions(options: BillingClientOptions): Settings {
   const twin = writes.map(({ kind }) => kind).find((kind, index, kinds) => kinds.indexOf(kind) !== index)
   if (twin) throwInvalid('writes', `define ${twin} twice`)
   for (const { kind } of writes) assertRetriesFitKeyWindow(kind, dialect, policy)
-  // A server that deduplicates by operation ID remembers it forever, so another device's attempts do not age it.
+  // A server that deduplicates by operation ID remembers the ID forever, so it does not matter when another device
+  // first sent it. That makes `own` a safe default.
   const { names = dialect.takesByName ? 'own' : 'shared' } = options
   mustBe(names === 'shared' || names === 'own', 'names', "'shared' or 'own'")
   const scope = readName(options.scope, 'scope')
@@ -237,7 +240,7 @@ export function assertRetriesFitKeyWindow(kind: string, dialect: Dialect, policy
   const windowMs = getKeyWindowMs(dialect, kind)
   if (windowMs <= 0) {
     const marginMs = getWindowMarginMs(dialect)
-    // Released versions report this under the field `retry`.
+    // The field is `retry` for compatibility with billonce 0.2.0 and earlier.
     throw new InvalidInputError(
       'retry',
       `keyRetentionMs of ${kind} (${windowMs + marginMs} ms) must be longer than the margin (${marginMs} ms). Lower windowMarginMs or longestRequestMs, whichever is larger.`,
@@ -286,7 +289,7 @@ function readBaseUrl(value: unknown): string {
   try {
     url = new URL(text)
   } catch {
-    // Reported below without the cause, which quotes the URL and may contain a password.
+    // `mustBe` below reports the invalid URL. Drop this error, because it quotes the URL, which may contain a password.
   }
   mustBe(
     url && /^https?:$/.test(url.protocol) && url.username === '' && url.password === '' && !/[?#]/.test(text),
@@ -309,7 +312,7 @@ function readPolicy(retry: RetryOptions, isByName: boolean): RetryPolicy {
     attemptTimeoutMs: readMs(retry.attemptTimeoutMs, 'retry.attemptTimeoutMs', 30_000, 1),
     deadlineMs: readMs(retry.deadlineMs, 'retry.deadlineMs', 60_000, 1),
     baseDelayMs: readMs(retry.baseDelayMs, 'retry.baseDelayMs', 500, 0),
-    // With `backend()` a customer is waiting, and the backend may be up again in a few seconds.
+    // Cap the back-off at 3 s with `backend()`: a customer is waiting, and the backend may be up again in seconds.
     maxDelayMs: isByName ? 3000 : 30_000,
     alsoStatuses,
   }

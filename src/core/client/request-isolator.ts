@@ -1,8 +1,8 @@
 /**
  * Keeps the requests of a Cloudflare Worker apart. When a request ends, workerd drops its timers and its I/O, so its
- * promises never settle (https://developers.cloudflare.com/workers/runtime-apis/context/#waituntil). A later request that
- * joined its delivery, or queued behind its callback, would wait forever. So each call runs on an instance of its own,
- * and calls coordinate through the journal, as separate processes do.
+ * promises never settle (https://developers.cloudflare.com/workers/runtime-apis/context/#waituntil). A later request
+ * that awaited one of those promises, such as a shared delivery or a callback queue, would hang forever. So each call
+ * runs on its own client instance, and calls coordinate through the journal, as separate processes do.
  */
 import { InvalidInputError } from '../errors.ts'
 import type { JournalStore } from '../journal/store.ts'
@@ -11,9 +11,9 @@ import type { CloseOptions } from './api.ts'
 import type { WaitUntil } from './options.ts'
 
 const HEARTBEAT_MS = 100
-/** A call has ended with its request if its timer does not fire once while the observer's fires this often. */
+/** A call's request is considered ended after the call has missed this many heartbeats in a row. */
 const MAX_MISSED_BEATS = 10
-/** After this time without a heartbeat a call is forgotten. Its leases expire by themselves. */
+/** A call is removed from `busyCalls` after this long without a heartbeat. Its leases expire by themselves. */
 const FORGET_AFTER_MS = 2 * MINUTE_MS
 
 interface Closable {
@@ -29,7 +29,10 @@ interface BusyCall {
   isGone: boolean
 }
 
-/** By lease owner, oldest first. It covers all clients of the isolate, because they may share a database. */
+/**
+ * Calls with unfinished work, keyed by lease owner ID, oldest first. All clients in the isolate share this map, because
+ * they may share a database.
+ */
 const busyCalls = new Map<string, BusyCall>()
 
 export function isWorkerd(): boolean {
@@ -86,7 +89,8 @@ export class RequestIsolator<T extends Closable> {
       if (--pending === 0) stopHeartbeat()
     }
     const keepAlive: WaitUntil = (work) => {
-      // `close()` reaches only busy calls. This one may be new, or may have slept between two retries.
+      // Close this instance now if `close()` missed it. That happens if the call had no work in progress at the time,
+      // because it had not started or was waiting between retries.
       if (this.#isClosed) void instance.close()
       if (pending++ === 0) stopHeartbeat = startHeartbeat(owner, this, instance)
       const ended = work.then(release, release)
@@ -116,7 +120,10 @@ export class RequestIsolator<T extends Closable> {
   }
 }
 
-/** The same journal under another lease owner ID. A proxy, because a user's journal may have private fields. */
+/**
+ * Wraps the journal so that it uses another lease owner ID. This is a proxy and not a copy, because a custom journal
+ * may have private fields.
+ */
 function withOwner(store: JournalStore, owner: string): JournalStore {
   const own: Pick<JournalStore, 'owner' | 'isGone'> = {
     owner,
@@ -133,7 +140,7 @@ function withOwner(store: JournalStore, owner: string): JournalStore {
   })
 }
 
-/** @returns a function that stops it */
+/** @returns a function that stops the heartbeat */
 function startHeartbeat(owner: string, isolator: object, instance: Closable): () => void {
   for (const [oldOwner, { lastBeatAtMs }] of busyCalls) {
     if (Date.now() < lastBeatAtMs + FORGET_AFTER_MS) break
@@ -152,7 +159,10 @@ function startHeartbeat(owner: string, isolator: object, instance: Closable): ()
   }
 }
 
-/** Counts timers instead of comparing times, because a busy isolate delays the timers of all its requests alike. */
+/**
+ * Whether the call's heartbeat has stopped, which means that its request has ended. Counts our own timer ticks instead
+ * of measuring elapsed time, because a busy isolate delays all timers and a live call would look dead.
+ */
 async function hasRequestEnded(owner: string, call: BusyCall): Promise<boolean> {
   const { beats } = call
   for (let missed = 0; missed < MAX_MISSED_BEATS && !call.isGone; missed++) {

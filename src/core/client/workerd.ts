@@ -1,4 +1,4 @@
-/** Makes a client safe to keep at module level in a Cloudflare Worker. request-isolator.ts explains why it needs help. */
+/** Makes a client safe to keep at module level in a Cloudflare Worker. request-isolator.ts explains the problem. */
 import type { AnyWriteDefinition } from '../model/operation.ts'
 import type { BillingClient } from './api.ts'
 import { registerDefinition } from './call-options.ts'
@@ -6,7 +6,7 @@ import { getInternals } from './internals.ts'
 import type { BillingClientOptions } from './options.ts'
 import { isWorkerd, RequestIsolator } from './request-isolator.ts'
 
-/** Creates a client. In workerd, each of its calls runs on another client, with the same writes and listeners. */
+/** Creates a client. In workerd, each call runs on a new client instance, which has the same writes and listeners. */
 export function createForRuntime(
   options: BillingClientOptions,
   create: (options: BillingClientOptions) => BillingClient,
@@ -31,7 +31,7 @@ export function createForRuntime(
   const write = isolate('write')
   const close: BillingClient['close'] = async (closeOptions) => {
     const closingRoot = root.close(closeOptions)
-    // Invalid options close nothing.
+    // If the options are invalid, `root.close()` does not abort `closing`, and the other instances stay open too.
     await Promise.all([closingRoot, closing.aborted && isolator.close(closeOptions)])
   }
   return {

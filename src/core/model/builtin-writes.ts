@@ -72,7 +72,7 @@ export interface UsageParams {
 export type UsageVolatile = 'metadata'
 
 export interface UsageReceipt extends Receipt {
-  /** The running total, as the server reports it. */
+  /** The usage total so far, as the server reports it. */
   readonly standing?: JsonValue
 }
 
@@ -89,7 +89,7 @@ export const usageWrite: WriteDefinition<UsageParams, UsageReceipt, UsageVolatil
       meter: readName,
       quantity: readQuantity,
       customer: readOptionalString,
-      // There is no clock here. `readOperation` checks whether the time was given in seconds.
+      // The current time is not available here, so `readOperation` does the check for a time given in seconds.
       occurredAt: (value, field) =>
         value === undefined ? undefined : new Date(readTimeMs(value, field, 0)).toISOString(),
       metadata: readMetadata,
@@ -131,8 +131,8 @@ export const creditsWrite: WriteDefinition<CreditsParams, CreditsReceipt, Credit
   })
 
 /**
- * Validates each parameter with its reader. Rejects one without a reader, because a misspelled parameter would be
- * dropped silently.
+ * Validates each parameter with its function in `readers`. Throws for a parameter that is not listed there, because a
+ * misspelled one would otherwise be dropped silently.
  */
 function readEach<P extends object>(
   params: P,
@@ -157,7 +157,7 @@ function readMetadata(value: unknown, field: string): JsonObject | undefined {
   return value === undefined ? undefined : readJsonObject(value, field)
 }
 
-/** `parseReceived` turns numbers that JavaScript would round into strings. */
+/** Strings are allowed too, because `parseReceived` turns numbers that JavaScript would round into strings. */
 function isNumberOrString(value: JsonValue | undefined): value is number | string {
   return typeof value === 'number' || typeof value === 'string'
 }

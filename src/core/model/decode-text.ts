@@ -1,6 +1,6 @@
 /**
  * Decodes request bodies and files, including those saved by Windows tools and spreadsheets. Invalid bytes are never
- * replaced, because that would change IDs.
+ * decoded as the replacement character U+FFFD, because that would change the IDs in the text.
  */
 
 /**

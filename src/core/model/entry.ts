@@ -43,7 +43,10 @@ export type AttemptResult =
   | 'refused'
   /** The server rejected this request, but an earlier attempt may have succeeded. */
   | 'refused-unproven'
-  /** Like `not-accepted`, but the runtime may have sent the request twice, and the other copy may have succeeded. */
+  /**
+   * The server did not process this request, but the runtime may have silently sent it twice, and the first copy may
+   * have succeeded.
+   */
   | 'not-accepted-unproven'
   /** No response was recorded: the process crashed, or is still waiting for it. */
   | 'unrecorded'
@@ -56,7 +59,7 @@ export type AttemptResult =
   | 'conflict'
   | 'recorded-failure'
 
-/** One try to send an entry's request. */
+/** One HTTP attempt to send an entry's request. */
 export interface Attempt extends ReplyFacts {
   /** Starts at 1. */
   readonly number: number
@@ -68,17 +71,21 @@ export interface Attempt extends ReplyFacts {
   readonly why?: string
 }
 
-/** A client's lease on an entry. It only saves traffic: a second sender would use the same key and body. */
+/**
+ * A client's lease on an entry. It only avoids duplicate requests. Safety does not depend on it, because a second
+ * client would send the same key and body.
+ */
 export interface Claim {
   readonly owner: string
   readonly untilMs: number
 }
 
 /**
- * Who else may use the same operation ID, which decides when the key window starts.
+ * Who else may use the same operation ID, which decides when the key window (the period in which a retry is safe)
+ * starts.
  *
- * - `shared`: other devices may, so it starts at the event time or when the entry is created.
- * - `own`: only this journal does, so it starts at the first attempt.
+ * - `shared`: other devices may use the ID, so the window starts at the event time or when the entry is created.
+ * - `own`: only this journal uses the ID, so the window starts at the first attempt.
  * - `unique`: like `own`, and this journal uses the ID only once.
  */
 export type Names = 'shared' | 'own' | 'unique'
@@ -86,9 +93,12 @@ export type Names = 'shared' | 'own' | 'unique'
 /** The period in which the server remembers the idempotency key, so that a retry is safe. */
 export interface KeyWindow {
   readonly names: Names
-  /** `null` while no request can have reached the server. Never `null` for `shared` names. */
+  /**
+   * When the period starts. `null` as long as no request can have reached the server. Never `null` if `names` is
+   * `shared`, because another device may already have sent the key.
+   */
   readonly startAtMs: number | null
-  /** The server's key retention minus `marginMs`. */
+  /** How long the server retains a key, minus `marginMs`, a safety margin for late requests and clock skew. */
   readonly lengthMs: number
   readonly marginMs: number
 }
@@ -104,7 +114,7 @@ export interface Contradiction {
   readonly word: 'succeeded' | 'accepted' | 'receipt-differs' | 'refused'
   /** Set if the conflicting result says that the write took effect. */
   readonly receipt: Receipt | null
-  /** Set if the conflicting result says that it did not. */
+  /** Set if the conflicting result says that the write had no effect. */
   readonly rejection: Rejection | null
 }
 
@@ -137,16 +147,21 @@ export type UnknownReason =
   | 'receipt-differs'
   /** The client lacks the dialect that this entry was created with. */
   | 'dialect-missing'
-  /** A deleted journal may have sent it, and its key has expired. */
+  /**
+   * The event is older than this journal, so it may have been billed from an earlier journal that was since deleted.
+   * The key has expired, so the server would not detect a duplicate.
+   */
   | 'may-predate-journal'
   /** The server has no idempotency key for this write, so a retry is not safe. */
   | 'takes-no-key'
-  /** Another revision succeeded or replaced this one, which may also have taken effect and is no longer sent. */
+  /**
+   * Another revision succeeded or replaced this one. This revision is no longer sent, but it may have taken effect too.
+   */
   | 'superseded'
   /** The key is still valid, but the server has rejected the request for a day, or attempts have failed for 35 days. */
   | 'keeps-failing'
 
-/** A person has dealt with the alert that has this `reason` and `sinceMs`. */
+/** Records that a person has acknowledged an alert. `reason` and `sinceMs` identify the alert. */
 export interface Acknowledgment {
   readonly reason: string
   readonly sinceMs: number
@@ -156,11 +171,11 @@ export interface Acknowledgment {
 }
 
 /**
- * The fields that 0.1.0 and 0.2.0 do not know, and drop when they rewrite the entry. So only alerts depend on them, and
- * no rule about sending.
+ * Fields that billonce 0.2.0 and earlier drop when they rewrite an entry. Because they can get lost, they are used only
+ * for alerts, never to decide whether to send a request.
  */
 export interface EntryNotes {
-  /** No caller has received the entry's rejection. */
+  /** The entry was rejected, but no caller has received that outcome, so it raises an alert. */
   readonly unseen?: true | undefined
   readonly acknowledged?: readonly Acknowledgment[] | undefined
 }
@@ -171,7 +186,7 @@ export interface EntryBase extends OperationName {
   readonly version: number
   readonly key: IdempotencyKey
   readonly endpoint: string
-  /** Whether `endpoint` is an explicit ID. Otherwise it is the base URL. */
+  /** `true` if `endpoint` is an ID from the client's `endpoint` option, `false` if it is the base URL. */
   readonly endpointNamed: boolean
   readonly revision: number
   readonly request: StoredRequest
@@ -187,7 +202,10 @@ export interface EntryBase extends OperationName {
   /** When the operation was first called. */
   readonly namedAtMs: number
   readonly eventAtMs: number | null
-  /** The event is older than the journal, so a deleted journal may already have sent it. */
+  /**
+   * The event is older than this journal, so it may already have been billed from an earlier journal that was since
+   * deleted.
+   */
   readonly mayPredateJournal: boolean
   readonly window: KeyWindow
   /** A pending entry is canceled, not sent, after this time. */
@@ -197,12 +215,12 @@ export interface EntryBase extends OperationName {
   readonly attemptsBegun: number
   /** The latest attempts, oldest first. */
   readonly attempts: readonly Attempt[]
-  /** How many attempts that were dropped from `attempts` may have had an effect. */
+  /** `attempts` keeps only the latest attempts. This counts the older, dropped ones that may have had an effect. */
   readonly droppedInDoubt: number
   /** The start of the last attempt that may have had an effect, or `null` if there is none. */
   readonly lastAmbiguousAtMs: number | null
   readonly claim: Claim | null
-  /** The latest wall-clock time at which the entry changed. Reveals a clock that was set back. */
+  /** The latest wall-clock time at which the entry changed. Used to detect that the system clock was set back. */
   readonly highestWallMs: number
   readonly contradiction: Contradiction | null
   /** Webhooks, lookups and manual decisions about the entry, oldest first. */
@@ -212,7 +230,7 @@ export interface EntryBase extends OperationName {
   readonly notes?: EntryNotes | undefined
 }
 
-/** When a deliverable entry may be tried again. */
+/** When a `pending` or `sending` entry may be tried again. */
 export interface Timing {
   /** The end of our own back-off. Background delivery waits for it; a call or `resume()` does not. */
   readonly nextAttemptAtMs: number
@@ -288,8 +306,9 @@ export function isOpen(
 }
 
 /**
- * Whether another module owns the entry's state. The core only records evidence about such an entry, and never looks it
- * up. Entries of 0.1.0 and 0.2.0 have no field for this, so the stored kind decides.
+ * Whether the entry is a payment that `billonce/stripe` manages. The core stores evidence about such an entry, but
+ * never changes its state or looks it up at the server. The check uses `kind`, because entries from billonce 0.2.0 and
+ * earlier have no field that names the owning module.
  */
 export function isOwnedByModule(entry: JournalEntry): boolean {
   return entry.kind === 'stripe-payment'
@@ -312,15 +331,18 @@ export function isCertainlyNotDone(attempt: Attempt): boolean {
   return attempt.result === 'not-sent' || attempt.result === 'not-accepted' || attempt.result === 'refused'
 }
 
-/** Whether any attempt may have had an effect, including attempts of a deleted journal. */
+/**
+ * Whether any attempt may have had an effect. Also `true` if the event is older than this journal, because it may have
+ * been sent from an earlier journal that was since deleted.
+ */
 export function isInDoubt(entry: JournalEntry, exceptAttempt?: number): boolean {
   if (entry.mayPredateJournal || entry.droppedInDoubt > 0) return true
   return entry.attempts.some((attempt) => attempt.number !== exceptAttempt && !isCertainlyNotDone(attempt))
 }
 
 /**
- * The time after which the server can no longer be working on any other attempt: the start of the last one without a
- * clear response, plus `longestRequestMs`. 0 if there is no such attempt.
+ * The time by which the server must have finished all attempts other than `exceptAttempt`. That is the start of the
+ * last attempt without a clear response, plus `longestRequestMs`. Returns 0 if every one got a clear response.
  */
 export function getQuietAtMs(entry: JournalEntry, exceptAttempt: number): number {
   const mayBeUnderWay = ['not-accepted-unproven', 'busy', 'unclear', 'unrecorded', undefined]
@@ -331,14 +353,14 @@ export function getQuietAtMs(entry: JournalEntry, exceptAttempt: number): number
 }
 
 /**
- * The number of the last attempt whose failure the server stored under the header's key, so that retries need a new
- * one.
+ * Finds the last attempt whose failure the server cached under the idempotency key, and returns its number. The server
+ * would replay that failure, so later attempts need a new key in the header.
  */
 export function findKeySpendingAttempt(entry: JournalEntry): number | undefined {
   return entry.attempts.findLast((attempt) => attempt.why === 'header-key-spent')?.number
 }
 
-/** When the entry next needs attention: for another attempt, or because its send deadline passes. */
+/** When to check the entry next: when its next attempt is due, or when its send deadline passes, if that is earlier. */
 export function getNextCheckAtMs(entry: DeliverableEntry): number {
   const { sendBeforeAtMs, nextAttemptAtMs } = entry
   return entry.state === 'pending' && sendBeforeAtMs !== null
@@ -352,8 +374,9 @@ export function isClaimedByOther(entry: JournalEntry, owner: string, nowMs: numb
 }
 
 /**
- * Whether the server may have forgotten the key, so that a retry could charge twice. If the clock was set back by more
- * than the margin, the age of a key that may have been sent is unknown, and it counts as expired.
+ * Whether the server may have forgotten the key, so that a retry could charge twice. A key that may have been sent also
+ * counts as expired if the clock was set back by more than the safety margin (`marginMs`), because its age is then
+ * unknown.
  */
 export function isWindowOver(entry: JournalEntry, nowMs: number): boolean {
   if (getClockSetBackMs(entry, nowMs) > entry.window.marginMs && isInDoubt(entry)) return true
@@ -362,7 +385,7 @@ export function isWindowOver(entry: JournalEntry, nowMs: number): boolean {
 
 /** How far the clock was set back since the entry last changed, or 0. */
 export function getClockSetBackMs(entry: JournalEntry, nowMs: number): number {
-  /** Clock corrections of a few seconds are common, and are not worth a write. */
+  /** Ignore corrections of up to a minute. Small ones are common, and are not worth a write to the journal. */
   const CLOCK_JITTER_MS = 60_000
   const ms = entry.highestWallMs - nowMs
   return ms > CLOCK_JITTER_MS ? ms : 0
@@ -378,7 +401,7 @@ export function isTooLate(entry: JournalEntry, nowMs: number): boolean {
   return entry.state === 'pending' && entry.acceptUntilAtMs !== null && nowMs >= entry.acceptUntilAtMs
 }
 
-/** The end of the key window; `null` if it has not started. */
+/** The time after which the key is no longer safe to resend, or `null` if the key window has not started. */
 export function getKeyExpiryMs(entry: JournalEntry): number | null {
   return entry.window.startAtMs === null ? null : entry.window.startAtMs + entry.window.lengthMs
 }
@@ -400,8 +423,8 @@ export type EntryDraft = Omit<
 >
 
 /**
- * Creates an entry without attempts. If its event is older than the journal, a deleted journal may have sent it, so it
- * starts as `sending` and can never be reported as "not done".
+ * Creates an entry without attempts. If the event is older than this journal, it may have been billed from an earlier
+ * journal that was since deleted. The entry then starts as `sending`, because `pending` promises "no effect".
  */
 export function initEntry(draft: EntryDraft, nowMs: number): JournalEntry {
   return {
@@ -426,7 +449,7 @@ export function initEntry(draft: EntryDraft, nowMs: number): JournalEntry {
 /** Copies an entry without its state-specific fields and without its lease. */
 export function getEntryBase(entry: JournalEntry): EntryBase {
   const base: Record<string, unknown> = {}
-  // A rest pattern with this many names is several times slower than a loop, and every call runs this.
+  // This runs on every call, and destructuring this many fields with `...rest` is several times slower than a loop.
   for (const name in entry) if (!STATE_FIELDS.has(name)) base[name] = entry[name as keyof JournalEntry]
   base['claim'] = null
   return base as unknown as EntryBase

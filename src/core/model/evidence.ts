@@ -1,6 +1,6 @@
 /**
- * Evidence settles an entry when no response did: a verified webhook, a lookup, or a manual decision. judgement.ts
- * decides whether to accept it, and transitions.ts applies it.
+ * Evidence is a verified webhook, a lookup at the server, or a manual decision. It determines an entry's result when no
+ * response did. judgement.ts decides whether to accept it, and transitions.ts applies it.
  */
 import type { Receipt, Rejection } from './verdict.ts'
 
@@ -15,9 +15,9 @@ export type EvidenceSource =
 
 /** Whether the operation took effect, as far as the source knows. */
 export type Finding =
-  /** It took effect. */
+  /** The operation took effect. */
   | { readonly found: 'applied'; readonly receipt: Receipt }
-  /** It has had no effect and never will. */
+  /** The operation has had no effect and never will. */
   | { readonly found: 'not-applied'; readonly rejection: Rejection }
   /**
    * Nothing was found. That counts as "not applied" only after the number of lookups and the delay that the dialect

@@ -5,9 +5,6 @@ import { listLookAlikes } from './identifiers.ts'
 import { hashToUuid } from './key.ts'
 import type { JsonObject, JsonValue } from './json.ts'
 
-// The same content gives the same text, whatever the order of its properties (RFC 8785, JSON Canonicalization Scheme).
-// Bodies, fingerprints and keys are made from it.
-
 /** A digest of each parameter that the caller passed, by field name. */
 export type Fingerprint = Readonly<Record<string, string>>
 
@@ -35,9 +32,11 @@ export function createFingerprint(fields: JsonObject, asked: readonly string[]):
 }
 
 /**
- * The sorted names of the fields in which a call differs from a stored fingerprint, except volatile ones.
+ * The sorted names of the fields in which a call differs from a stored fingerprint. Ignores `volatileFields`, which are
+ * allowed to differ.
  *
- * @param asked the values behind `other`, so that equivalent spellings such as `eur` and `EUR` compare as equal
+ * @param asked the values from which `other` was computed, so that equivalent values such as `eur` and `EUR` compare as
+ *   equal
  */
 export function findDifferingFields(
   stored: Fingerprint,

@@ -1,7 +1,7 @@
 /** Validates the extra HTTP headers of a caller or a dialect. */
 import { mustBe, throwInvalid } from '../errors.ts'
 
-/** Headers that would change the key or the meaning of the stored body. */
+/** Headers that callers may not set, because they would change the idempotency key or how the stored body is read. */
 const RESERVED_HEADERS = [
   'content-type',
   'content-length',
@@ -11,7 +11,10 @@ const RESERVED_HEADERS = [
   'idempotency-key',
 ]
 
-/** RFC 9110, 5.6.2 and 5.5: a token; visible characters, spaces and tabs, without spaces at the ends. */
+/**
+ * A header name is a token (RFC 9110, 5.6.2). A value has visible characters, with spaces and tabs only between them
+ * (5.5).
+ */
 const HEADER_NAME = /^[!#$%&'*+.^_`|~0-9a-z-]+$/
 export const HEADER_VALUE: RegExp = /^([!-~\x80-\xff]([\t -~\x80-\xff]*[!-~\x80-\xff])?)?$/
 
@@ -36,7 +39,7 @@ export function readHeaders(
     if (lower === keyHeaderName.toLowerCase() || RESERVED_HEADERS.includes(lower)) {
       throwInvalid(`${field}.${lower}`, 'belongs to the stored request and cannot be set')
     }
-    // A token that was read from a file often ends in a line break.
+    // Trim the value, because an auth token that was read from a file often ends in a line break.
     const text = typeof value === 'string' ? value.trim() : '\n'
     if (!HEADER_NAME.test(lower) || !HEADER_VALUE.test(text))
       throwInvalid(`${field}.${lower}`, 'has a line break or is not a valid header value')

@@ -7,12 +7,13 @@ const INVALID_CHARACTER = /[\p{Control}\p{Surrogate}]/u
 /** Invisible characters: spaces of any width, joiners, fillers, the empty Braille pattern. */
 const INVISIBLE = /[\p{White_Space}\p{Default_Ignorable_Code_Point}\u2800]/gu
 /**
- * Characters without a glyph. The group keeps joiners, variation selectors and tags after a character that is not Latin:
- * in emoji, Persian or Hindi they change what is shown (https://www.unicode.org/reports/tr31/#Joining_Controls).
+ * Matches characters without a glyph, which `cleanName` removes. The capture group preserves joiners, variation
+ * selectors and tags after a non-Latin character, because in emoji, Persian or Hindi they change what is shown
+ * (https://www.unicode.org/reports/tr31/#Joining_Controls).
  */
 const IGNORABLE =
   /([^\p{ASCII}\p{Script=Latin}\p{Default_Ignorable_Code_Point}\s][\p{Join_Control}\p{Variation_Selector}\u{e0020}-\u{e007f}]+)|[\p{Default_Ignorable_Code_Point}\u2800]/gu
-/** What `String()` returns for a missing value. No version has accepted these as IDs. */
+/** What `String()` returns for a missing value. No version of billonce has accepted these as IDs. */
 const MISSING_VALUES: readonly string[] = ['undefined', 'null', 'NaN', '[object Object]']
 /**
  * What languages and spreadsheets print for a missing value, as a whole word within an ID. Matches `order-undefined`,
@@ -42,13 +43,14 @@ export function assertValueAndLength(value: string, field: string, { minLength, 
 }
 
 /**
- * The part of an ID that almost certainly stands for a missing value. Two orders would share the ID, and the second would
- * count as paid. Real IDs have some of these words too: `export:/dev/null`, `seat:None:2026-12`, or `_nil-` by chance.
+ * Finds a stringified missing value in an ID, such as `undefined` in `order-undefined`. Two orders could share such an
+ * ID, and the second would count as paid. Skips matches that may be part of a real ID, as in `export:/dev/null`,
+ * `seat:None:2026-12`, or a random ID that contains `_nil-`.
  */
 export function findMissingValue(id: string): string | undefined {
   for (const { 0: match, 1: before, 2: part = '', index } of id.matchAll(MISSING_PART)) {
     const after = id.slice(index + match.length)
-    // Go prints `<nil>`.
+    // After `<`, the word is never part of a real ID: Go prints a missing value as `<nil>`.
     const mayBeReal =
       part === 'null' ? before === '/' : /^(None|NULL|nil)$/.test(part) && before !== '<' && /[\p{L}\d]/u.test(after)
     if (!mayBeReal) return part

@@ -73,8 +73,8 @@ export function applyToJson(value: object): unknown {
 }
 
 /**
- * Throws for a Map or any other class instance. Checks the length of the prototype chain, so that objects from another
- * realm and reactive proxies pass.
+ * Throws for a Map or any other class instance. It checks the length of the prototype chain instead of comparing with
+ * `Object.prototype`, so that plain objects from another realm (such as an iframe) and reactive proxies pass.
  */
 export function assertPlainObject(value: object, path: string): void {
   const prototype = Object.getPrototypeOf(value) as object | null

@@ -8,7 +8,7 @@ import type { JournalEntry } from './entry.ts'
 import type { Evidence } from './evidence.ts'
 import { matchesRequest } from './receipt.ts'
 
-/** When lookups that find nothing count as "not applied": after this many misses, and after this delay. */
+/** An operation counts as "not applied" once `misses` lookups have found nothing and `delayMs` has passed. */
 export interface LookUpRules {
   readonly misses: number
   /** Counted from the last attempt that may have had an effect. */
@@ -27,13 +27,14 @@ export type EvidenceRefusal =
   | 'pending'
 
 export type Judgement =
-  /** A `miss` is recorded but settles nothing. `nothing` is not even recorded. */
+  /** With `miss`, the evidence is stored but the entry's state does not change. With `nothing`, it is ignored. */
   | { readonly take: 'applied' | 'not-applied' | 'miss' | 'nothing' }
   | { readonly refuse: EvidenceRefusal; readonly retryAfterMs?: number }
 
 /**
- * Evidence that conflicts with a final state is accepted too, and becomes a contradiction. "Not applied" and "nothing
- * found" are judged as of `evidence.atMs`, because a request that arrived later may have succeeded.
+ * Decides whether to accept evidence. Evidence that conflicts with a final state is accepted, and stored as a
+ * contradiction. "Not applied" and "nothing found" count only if no request was in flight at `evidence.atMs`, because
+ * such a request may have succeeded afterwards.
  */
 export function judgeEvidence(entry: JournalEntry, evidence: Evidence, rules: LookUpRules, nowMs: number): Judgement {
   const { atMs } = evidence
@@ -47,7 +48,8 @@ export function judgeEvidence(entry: JournalEntry, evidence: Evidence, rules: Lo
       // Finding nothing does not contradict a final entry.
       if (isFinal(entry)) return { take: 'nothing' }
       if (evidence.conclusive) return findObstacle(entry, atMs, nowMs) ?? { take: 'not-applied' }
-      // No number of misses outweighs a receipt. And a lookup by key cannot find a write that was sent without one.
+      // Empty lookups never prove "not applied" if the server has already returned a receipt. Nor do they if the write
+      // has no idempotency key, because a lookup by key cannot find it.
       if (!entry.keyed || ('receipt' in entry && entry.receipt !== null)) return { take: 'miss' }
       const isEnough =
         entry.misses + 1 >= rules.misses && atMs >= (entry.lastAmbiguousAtMs ?? entry.namedAtMs) + rules.delayMs
@@ -58,7 +60,10 @@ export function judgeEvidence(entry: JournalEntry, evidence: Evidence, rules: Lo
   }
 }
 
-/** Why "not applied" cannot be accepted, if a request may still have been in flight at `saidAtMs`. */
+/**
+ * Returns the reason to reject "not applied" evidence from the time `saidAtMs`, such as a request that may still have
+ * been in flight. Returns `undefined` if the evidence can be accepted.
+ */
 function findObstacle(entry: JournalEntry, saidAtMs: number, nowMs: number): Judgement | undefined {
   /** Attempts are numbered from 1. */
   const NO_ATTEMPT = 0
@@ -68,7 +73,8 @@ function findObstacle(entry: JournalEntry, saidAtMs: number, nowMs: number): Jud
     return { refuse: 'being-sent', retryAfterMs: entry.claim.untilMs - nowMs }
   }
   const longestMs = entry.lastAmbiguousAtMs === null ? 0 : entry.lastAmbiguousAtMs + entry.longestRequestMs
-  // The accepted attempt got its response, so only lost attempts can still be in flight.
+  // In an `accepted` entry, the attempt that got the receipt has finished. So wait only for attempts without a clear
+  // response, provided that `attempts` still lists all of them.
   const isListed = entry.state === 'accepted' && entry.droppedInDoubt === 0
   const quietUntilMs = isListed ? getQuietAtMs(entry, NO_ATTEMPT) : longestMs
   return saidAtMs < quietUntilMs ? { refuse: 'too-soon', retryAfterMs: Math.max(0, quietUntilMs - nowMs) } : undefined

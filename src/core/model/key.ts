@@ -22,9 +22,9 @@ export interface OperationName {
   readonly operationId: OperationId
 }
 
-/** UUID namespace of derived keys. It never changes. */
+/** The UUID namespace of derived keys. It must never change, or every operation would get a new key. */
 const KEY_NAMESPACE: Uint8Array = /* @__PURE__ */ parse('8f0c55a4-27cd-5a0b-8e5b-6a4d4d2a9f10')
-/** Part of the hashed string, so it never changes either. */
+/** Part of the string that is hashed into every key, so it must never change. */
 const KEY_VERSION = 'billonce-key-1'
 
 /**

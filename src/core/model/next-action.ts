@@ -15,17 +15,19 @@ export interface Situation {
   readonly nowMs: number
   /** This client's ID in leases. */
   readonly owner: string
-  /** The lease can be taken over: its holder is gone, or a caller has waited long enough. */
+  /**
+   * Another client's lease may be taken over, because that client is gone or a caller has waited long enough for it.
+   */
   readonly isClaimVoid: boolean
   /** Whether this client has the entry's write definition and dialect, which it needs to read responses. */
   readonly knows: { readonly kind: boolean; readonly dialect: boolean }
   /** The server deduplicates by operation ID, so a later revision with another card replaces this one. */
   readonly takesByName: boolean
-  /** The other revisions of the operation. Left empty for a first revision, unless `takesByName`. */
+  /** The other revisions of the operation. For revision 1, they are loaded only if `takesByName` is set. */
   readonly others: readonly JournalEntry[]
   /** How long until the next attempt is due. */
   readonly waitMs: number
-  /** Whether a caller allows another attempt after `waitMs`. */
+  /** Whether a waiting caller's retry limit and deadline allow another attempt after `waitMs`. */
   readonly isWanted: boolean
   readonly isOnline: boolean
   /** Whether credentials are available. `undefined` if they have not been requested yet. */
@@ -47,10 +49,11 @@ const REST: NextAction = { kind: 'rest' }
 export function decideNextAction(entry: JournalEntry, situation: Situation): NextAction {
   const { nowMs } = situation
   if (!isDeliverable(entry)) return REST
-  // Correct the entry's times first, because all rules below compare them with the clock.
+  // If the clock was set back, correct the entry's timestamps first, because the rules below compare them with it.
   if (getClockSetBackMs(entry, nowMs) > 0) return toChangeAction({ kind: 'looked-at' })
   if (isClaimedByOther(entry, situation.owner, nowMs) && !situation.isClaimVoid) return { kind: 'wait', until: 'free' }
-  // A contradicted revision may have been paid. Sending this one could charge twice, so wait for a manual decision.
+  // Another revision with conflicting results may have been paid. Sending this revision could charge twice, so wait for
+  // a manual decision.
   if (situation.others.some((other) => other.contradiction !== null)) return REST
   const end = findEndEvent(entry, situation)
   if (end) return toChangeAction(end)

@@ -17,7 +17,7 @@ export interface Wanted extends OperationName {
   /** A custom key that replaces the derived one. */
   readonly idempotencyKey: IdempotencyKey | undefined
   readonly fingerprint: Fingerprint
-  /** The values behind the fingerprint. */
+  /** The parameter values from which the fingerprint was computed. */
   readonly asked?: JsonObject | undefined
   readonly volatileFields: readonly string[]
   /** With `shared`, other devices may have made attempts that this journal does not know about. */
@@ -54,8 +54,8 @@ export function decideOpening(found: readonly JournalEntry[], wanted: Wanted, no
   if (contradicted) return { kind: 'answer', entry: contradicted }
   const revision = wanted.revision ?? latest.revision
   const existing = revisions.find((entry) => entry.revision === revision)
-  // Once a revision has succeeded, no other may be sent. Only a call for a specific other revision that already has
-  // a result gets that result instead.
+  // Once a revision has succeeded, no other may be sent, so return that success. The exception is a call that
+  // explicitly asks for a revision that is already `accepted`, `rejected` or `unknown`: it gets that outcome.
   const succeeded = revisions.find((entry) => entry.state === 'succeeded')
   const isAnsweredBy =
     wanted.revision === undefined || !existing || isDeliverable(existing) || existing.state === 'canceled'
@@ -160,7 +160,7 @@ function assertNoOtherOwner(found: readonly JournalEntry[], named: readonly Jour
 
 function createConflictError(entry: JournalEntry, fields: readonly string[]): OperationConflictError {
   const advice = fields.includes('endpoint')
-    ? // Another operationId might take effect twice.
+    ? // Do not suggest a new operationId here: if it is the same server, the write would take effect twice.
       `If it is the same server, pass endpoint: '${entry.endpoint}'.`
     : entry.state === 'rejected'
       ? 'To try again, pass the next revision.'

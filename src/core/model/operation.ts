@@ -1,6 +1,6 @@
 /**
- * Write definitions, and how one turns a call's parameters into an operation. The built-in writes (builtin-writes.ts)
- * use the same `defineWrite` as custom ones.
+ * Write definitions, and the code that uses a definition to turn a call's parameters into an operation. The built-in
+ * writes (builtin-writes.ts) use the same `defineWrite` as custom ones.
  */
 import { mustBe, throwInvalid } from '../errors.ts'
 import { toCanonicalJson } from './canonical-json.ts'
@@ -22,7 +22,7 @@ export interface EncodedBody {
 
 /**
  * Describes a type of billing request. `P` is its parameters, `R` its receipt, and `V` the names of the parameters that
- * a call may declare volatile.
+ * may be allowed to differ when a call is repeated (see `volatile`).
  */
 export interface WriteDefinition<P extends object = object, R extends Receipt = Receipt, V extends string = string> {
   /**
@@ -36,8 +36,8 @@ export interface WriteDefinition<P extends object = object, R extends Receipt = 
   /** The parameter that distinguishes operations with the same `operationId`, such as the meter of a usage event. */
   readonly subject?: string | undefined
   /**
-   * Validates the parameters, applies defaults, and returns the fields of the body as plain data. Fields that it adds
-   * are not compared when the call is repeated.
+   * Validates the parameters, applies defaults, and returns the fields of the body as plain data. Fields that it adds,
+   * such as defaults, may differ when the call is repeated without causing a conflict.
    *
    * @throws {InvalidInputError} if a parameter is invalid. Nothing has been stored or sent by then.
    */
@@ -71,7 +71,7 @@ export interface WriteDefinition<P extends object = object, R extends Receipt = 
   readonly sendBeforeMs?: number | undefined
 }
 
-/** Any definition, where its types do not matter. */
+/** A write definition with any parameter and receipt types. */
 // oxlint-disable-next-line typescript/no-explicit-any -- parameters are contravariant: only `any` takes every definition
 export type AnyWriteDefinition = WriteDefinition<any, Receipt, string>
 
@@ -150,7 +150,8 @@ export function readOperation<P extends object>(
   for (const [name, value] of Object.entries(definition.readParams(params))) {
     if (value !== undefined) fields[name] = readJson(value, name)
   }
-  // Fingerprint what the caller passed: no defaults, but including parameters that `readParams` renames.
+  // The fingerprint covers only what the caller passed. It leaves out defaults, and includes parameters that
+  // `readParams` renames.
   const record = params as Readonly<Record<string, unknown>>
   const asked = Object.create(null) as Record<string, JsonValue>
   // Inherited fields count too, such as the getters of a class: `readParams` sees them as well.

@@ -26,7 +26,7 @@ export interface OutcomeBase {
   readonly markedReplay?: true
   /**
    * `false` if this outcome may be lost when the process exits: the journal is not durable, or it failed to store the
-   * receipt. After such a failure, the next start resends the request with the same key.
+   * receipt. If storing failed, billonce resends the request with the same key after a restart.
    */
   readonly durable: boolean
 }
@@ -46,7 +46,8 @@ export interface Accepted<R extends Receipt = Receipt> extends OutcomeBase {
   readonly progress: Progress
   /**
    * With `requires_action`: the customer's next step, as the server sent it. Only the call that received the response
-   * gets secrets such as a `client_secret`. The rest, such as a redirect URL, survives a reload. `getActionUrl` returns that URL.
+   * gets secrets such as a `client_secret`. The other fields, such as a redirect URL, are stored and survive a reload.
+   * `getActionUrl` returns that URL.
    */
   readonly nextAction?: JsonValue
   /** For the developer: the status in the receipt that led to this outcome. */
@@ -62,7 +63,7 @@ export interface Rejected extends OutcomeBase {
 /** No attempt from this journal has had an effect yet. `start()`, `resume()` or the next call sends the operation. */
 export interface Deferred extends OutcomeBase {
   readonly status: 'deferred'
-  /** Why it waits. `not-sent` means that no connection to the server could be opened. */
+  /** Why the operation is still waiting. `not-sent` means that no connection to the server could be opened. */
   readonly reason: PendingReason
   /** Milliseconds until it will be tried. */
   readonly retryAfterMs?: number
@@ -246,7 +247,7 @@ export function getActionUrl(outcome: Outcome | Queued): string | undefined {
   return outcome.status === 'accepted' ? readActionUrl(outcome.nextAction) : undefined
 }
 
-/** A page puts the URL into a link, where another scheme, such as `javascript:`, could run code. */
+/** Returns only an http(s) URL. Pages put it into a link, where a scheme such as `javascript:` could run code. */
 export function readActionUrl(nextAction: JsonValue | undefined): string | undefined {
   const url = isJsonObject(nextAction) && nextAction['url']
   return typeof url === 'string' && /^https?:\/\//i.test(url) ? url : undefined

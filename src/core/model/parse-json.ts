@@ -5,15 +5,15 @@ import type { JsonValue } from './json.ts'
  * Parses external JSON. A number that JavaScript would round, or that is above 2^53 - 1, becomes a string with all its
  * digits. A byte order mark is ignored.
  *
- * @returns `undefined` for invalid JSON, or for more than 1,000 levels of nesting. Without that limit, the stack size
- *   would decide whether a value can be stored.
+ * @returns `undefined` for invalid JSON, or for more than 1,000 levels of nesting. Deeper nesting could overflow the
+ *   stack when the value is stored.
  */
 export function parseReceived(source: string): JsonValue | undefined {
   try {
     // `trim` also removes a byte order mark.
     const text = source.trim()
     const value = JSON.parse(text) as JsonValue
-    // Fast path: too short to be nested that deeply, and without a long number.
+    // Fast path: the string is too short to exceed the nesting limit, and has no number that could be rounded.
     if (text.length < 2000 && !/\de|[\d.]{16}/i.test(text)) return value
     let isInString = false
     let depth = 0

@@ -16,7 +16,7 @@ const NEEDS_CUSTOMER = /(^requiresaction|actionrequired|shopper)$/
 const IN_PROGRESS = /^(processing|inprocess|error|(pending|requires).*)$/
 const SUCCEEDED =
   /^((succeed|complet|captur|confirm|(partially)?refund)ed|success|complete|ok|paid(out)?|chargedback)?$/
-/** For a charge these mean "not paid yet", at least at some providers. For other writes they may mean "done". */
+/** For a charge, these statuses mean "not paid yet" at some providers. For other writes they may mean "done". */
 const NOT_PAID_YET = /^(open|(creat|sav|approv|submitt|receiv|(partially)?authori[sz])ed)$/
 
 /**

@@ -5,7 +5,7 @@ import { isJsonObject } from './json.ts'
 import type { JsonObject, JsonValue } from './json.ts'
 import type { Receipt } from './verdict.ts'
 
-/** Fields that mean the same in every write. */
+/** The fields that a receipt is checked against by default, because they mean the same in every kind of write. */
 const MONEY_FIELDS: readonly string[] = ['amount', 'currency', 'quantity']
 
 /** Picks the request fields that a receipt must match, if it includes them. */
@@ -14,8 +14,8 @@ export function pickExpectedFields(fields: JsonObject, repeated: readonly string
 }
 
 /**
- * Whether a receipt matches the request in the fields that it includes. Numbers are compared exactly but in any
- * notation, currencies case-insensitively, and IDs exactly.
+ * Whether a receipt matches the request in the fields that it includes. Numbers are compared by exact value (`0.50`
+ * equals `0.5`), currencies case-insensitively, and IDs exactly.
  */
 export function matchesRequest(expected: JsonObject, receipt: Receipt): boolean {
   return Object.entries(expected).every(([name, asked]) => {

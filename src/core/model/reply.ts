@@ -39,11 +39,13 @@ export interface ReplyFacts {
   readonly markedReplay?: true
   /** The server's request ID, to quote to its support. */
   readonly requestId?: string
-  /** With `not-a-receipt`: what is wrong with the body. Only for diagnostics; 0.2.0 and earlier do not record it. */
+  /**
+   * Why the body of a 2xx response is not a receipt. Only for diagnostics; billonce 0.2.0 and earlier do not record it.
+   */
   readonly bodyFault?: BodyFault
 }
 
-/** Whether the server turned the request down: a 4xx, except 408 (timeout) and 409 (still running). */
+/** Whether the server rejected the request: a 4xx, except 408 (timeout) and 409 (still running). */
 export function isClientError({ status = 0 }: ReplyFacts): boolean {
   return status >= 400 && status < 500 && status !== 408 && status !== 409
 }

@@ -2,11 +2,11 @@
 import { mustBe, throwInvalid } from '../errors.ts'
 
 /**
- * Validates a Unix time in milliseconds, and detects the wrong unit. Read as milliseconds, any time in seconds up to
- * the year 5000 falls before March 1973, and any recent time in microseconds falls after the year 5000.
+ * Validates a Unix time in milliseconds, and throws if it seems to be in another unit. A value before March 1973 is
+ * taken to be in seconds, and a value after the year 5000 in microseconds.
  *
- * @param nowMs the caller's clock. An early time counts as seconds only if it is about ten years or more in the past,
- *   so that a fake clock may start in 1970. Without a clock, it always does.
+ * @param nowMs the current time. If it is given, a value before March 1973 is rejected only if it is also about ten
+ *   years or more in the past. This lets tests use a fake clock that starts in 1970.
  * @throws {InvalidInputError} if it is not a number, or is in another unit
  */
 export function readAtMs(value: unknown, field: string, nowMs: number = Infinity): number {
@@ -27,7 +27,7 @@ export function readAtMs(value: unknown, field: string, nowMs: number = Infinity
  *
  * @param nowMs see {@link readAtMs}
  * @returns Unix time in milliseconds
- * @throws {InvalidInputError} it is none of these, or was made from a time in another unit
+ * @throws {InvalidInputError} if it is not a valid `Date` or RFC 3339 string, or was made from a time in another unit
  */
 export function readTimeMs(value: unknown, field: string, nowMs?: number): number {
   const [text, day = '', time, seconds = '00', decimals = '', zone, zoneMinutes = '00'] =

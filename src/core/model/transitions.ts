@@ -35,7 +35,10 @@ import { isClientError } from './reply.ts'
 import type { ReplyFacts } from './reply.ts'
 import type { Receipt, Rejection, Verdict } from './verdict.ts'
 
-/** A rejection is stored as unseen, because its caller may die or time out during the write. The caller removes the mark. */
+/**
+ * A rejection is first stored with the `unseen` flag, because the caller may crash or time out before receiving it. The
+ * call that returns the rejection clears the flag. Otherwise the flag raises an alert.
+ */
 const UNSEEN = { unseen: true } as const
 
 /**
@@ -75,7 +78,9 @@ export function setNextAttempt(
 
 /** An event that may change an entry. */
 export type EntryEvent =
-  /** Only corrects the entry's times if the clock was set back, which every other event does too. */
+  /**
+   * Changes nothing, except that the entry's timestamps are corrected if the clock was set back (as on every event).
+   */
   | { readonly kind: 'looked-at' }
   /** The client releases its lease. */
   | { readonly kind: 'released' }
@@ -96,7 +101,9 @@ export type EntryEvent =
       readonly kind: 'replied'
       readonly attempt: number
       readonly verdict: Verdict
-      /** The runtime proves that nothing was sent. The verdict is `unclear` then. */
+      /**
+       * The runtime never read the request body, so nothing was sent. This overrides the verdict, which is `unclear`.
+       */
       readonly isUnsent?: boolean | undefined
       /** The runtime may have sent the request twice, and this is the response to the second copy. */
       readonly mayBeOfTwo: boolean
@@ -117,8 +124,8 @@ export type EntryEvent =
   | { readonly kind: 'reopened'; readonly wanted: EntryDraft }
 
 /**
- * Applies an event to an entry: the only way from one state to the next. An event that does not fit the state changes
- * only the record of attempts and evidence.
+ * Applies an event to an entry: the only way from one state to the next. An event that is not valid in the current
+ * state leaves the state unchanged, but may still update `attempts` and `evidence`.
  *
  * @returns the next version, or the entry itself if nothing changed
  */
@@ -168,8 +175,8 @@ function applyEvent(entry: JournalEntry, event: EntryEvent, nowMs: number): Jour
 }
 
 /**
- * Shifts an entry's times after the clock was set back, so that every wait and window keeps its remaining length. The
- * event time does not come from this clock, so it stays.
+ * Shifts an entry's times after the clock was set back, so that every wait and window keeps its remaining length.
+ * `eventAtMs` is not shifted, because it comes from the caller and not from this clock.
  */
 function shiftTimesBack(entry: JournalEntry, byMs: number): JournalEntry {
   const earlier = <T extends number | null>(atMs: T): T => (atMs === null || atMs === 0 ? atMs : atMs - byMs) as T
@@ -202,7 +209,10 @@ function trimEvidence(records: readonly EvidenceRecord[]): readonly EvidenceReco
   return records.filter(({ source }) => source === 'decision' || surplus-- <= 0)
 }
 
-/** Evidence settles an open entry. It can only contradict a final one, and only a manual decision resolves that. */
+/**
+ * Applies evidence. An open entry becomes `succeeded` or `rejected`. If the evidence conflicts with a final entry, it
+ * is stored as a contradiction, which only a manual decision can resolve.
+ */
 function applyEvidenceEvent(
   entry: JournalEntry,
   evidence: Evidence,
@@ -231,7 +241,8 @@ function applyEvidenceEvent(
   if (isSettled) return addContradiction(noted, null, reported, nowMs)
   if (isFinal(entry) && !isPaidLater && !entry.contradiction) return confirmRejection(noted, reported)
   const base = { ...getEntryBase(noted), contradiction: null }
-  // A lookup may run in the background, whereas webhooks and decisions come from the application.
+  // Flag a rejection from a lookup as unseen, because lookups may run in the background with no caller waiting. The
+  // application already knows about webhooks and manual decisions, since it passes them in.
   const notes = evidence.source === 'look-up' ? UNSEEN : undefined
   const next: JournalEntry = reported.receipt
     ? { ...base, state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }
@@ -246,7 +257,10 @@ function applyEvidenceEvent(
   return isAnother ? addContradiction(next, null, { word: 'accepted', receipt: stored, rejection: null }, nowMs) : next
 }
 
-/** Once evidence confirms a rejection that only this device received, it holds for the attempts of all devices. */
+/**
+ * A stored rejection may cover only this device's attempts. If evidence confirms it for the idempotency key, set
+ * `behindKey`, which means that it covers the attempts of all devices.
+ */
 function confirmRejection(entry: JournalEntry, { rejection }: ReportedResult): JournalEntry {
   return entry.state === 'rejected' && rejection?.behindKey
     ? { ...entry, rejection: { ...entry.rejection, behindKey: true } }
@@ -259,7 +273,8 @@ type ReportedResult =
 
 function toReportedResult(evidence: Evidence): ReportedResult {
   if (evidence.found === 'applied') return { word: 'succeeded', receipt: evidence.receipt, rejection: null }
-  // If the server has not seen the key, another device's request with it could still succeed.
+  // Finding nothing does not rule out that another device's request with this key still succeeds. So the rejection is
+  // not marked as covering all attempts (`behindKey`).
   const rejection = evidence.found === 'nothing' ? { status: 0, behindKey: false } : evidence.rejection
   return { word: 'refused', receipt: null, rejection: { ...rejection, kind: 'not-applied' } }
 }
@@ -270,12 +285,17 @@ function isSameResult(entry: JournalEntry, reported: ReportedResult): boolean {
   return reported.receipt === null
 }
 
-/** Whether two receipts stand for two effects. A receipt whose ID is just the key matches any effect under that key. */
+/**
+ * Whether two receipts describe different effects, such as two charges. If the server returned no ID, a receipt has the
+ * idempotency key as its ID, and it then matches any other receipt.
+ */
 function isDifferentEffect({ key }: JournalEntry, a: Receipt, b: Receipt): boolean {
   return a.id !== b.id && a.id !== key && b.id !== key
 }
 
-/** Whether the rejection concerns only one payment try, so that a later success is no contradiction. */
+/**
+ * Whether the entry's rejection applies to only one payment attempt, so that a later success does not contradict it.
+ */
 function mayBePaidLater(entry: JournalEntry): boolean {
   return entry.state === 'rejected' && entry.rejection.ofOneTry === true && !entry.contradiction
 }
@@ -288,7 +308,7 @@ function getStoredReceipt(entry: JournalEntry): Receipt | null {
  * Removes the bodies and attempts from a final entry. Keeps its IDs, state and receipt ID, so that a repeated call is
  * still deduplicated. Returns an open or contradicted entry unchanged.
  *
- * @param expected replaces the entry's own
+ * @param expected the request fields to keep for checking later receipts; replaces `entry.expected`
  */
 export function pruneEntry(entry: JournalEntry, expected: JournalEntry['expected'] = {}): JournalEntry {
   if (!isFinal(entry) || entry.contradiction) return entry
@@ -307,10 +327,12 @@ export function pruneEntry(entry: JournalEntry, expected: JournalEntry['expected
 
 /** Moves the start of the key window back to an earlier event time. It never moves forward. */
 function applyEventTime(entry: JournalEntry, eventAtMs: number, mayPredateJournal: boolean): JournalEntry {
-  // The stored event time is already accounted for. The window of a later revision may start after it on purpose.
+  // Act only on a time that is earlier than the stored event time. Applying the stored time again would move back the
+  // key window of a later revision, which may deliberately start after the event.
   if (!isDeliverable(entry) || (entry.eventAtMs !== null && eventAtMs >= entry.eventAtMs)) return entry
   const predates = entry.mayPredateJournal || mayPredateJournal
-  // If a deleted journal may have sent the key, it is as old as the event, even with `own` names.
+  // If the event is older than this journal, the key may have been sent from an earlier journal that was since deleted.
+  // So count the key's age from the event time, even with `names: 'own'`.
   const isFromEvent = entry.window.names === 'shared' || predates
   const startAtMs = isFromEvent ? getEarliest(entry.window.startAtMs, eventAtMs) : entry.window.startAtMs
   if (startAtMs === entry.window.startAtMs && predates === entry.mayPredateJournal) return entry
@@ -320,7 +342,7 @@ function applyEventTime(entry: JournalEntry, eventAtMs: number, mayPredateJourna
     mayPredateJournal: predates,
     window: { ...entry.window, startAtMs },
   }
-  // It can no longer be `pending`, which promises that it has had no effect.
+  // An event older than the journal may already be billed, so the entry must leave `pending`, which means "no effect".
   return predates && next.state === 'pending' ? { ...next, state: 'sending', reason: 'not-yet-tried' } : next
 }
 
@@ -337,7 +359,7 @@ function reopenEntry(entry: JournalEntry, wanted: EntryDraft, nowMs: number): Jo
     reason: 'not-yet-tried',
     nextAttemptAtMs: nowMs,
     notBeforeMs: 0,
-    // An acknowledgment of the earlier delivery must not hide an alert about this one.
+    // Clear the notes, so that an alert acknowledged before the entry was reopened does not hide a new alert.
     notes: undefined,
   }
 }
@@ -411,15 +433,17 @@ function applyVerdict(entry: JournalEntry, event: EntryEvent & { kind: 'replied'
 }
 
 /**
- * Whether to stop retrying although the key is still valid. Some servers keep keys forever, so the key window alone
- * would never stop. Checked only after a failed attempt, so an entry that just waited in a stopped process is still
- * sent.
+ * Whether to stop retrying although the key is still valid. Some servers keep keys forever, so retries would otherwise
+ * never end. This is checked only after a failed attempt, so an entry that is old only because no process was running
+ * is still sent.
  */
 function hasFailedTooLong(entry: JournalEntry, nowMs: number): boolean {
   const MAX_REJECTED_MS = 86_400_000
-  /** Longer than every finite key window of the built-in usage dialects, so that none of them is cut short. */
+  /**
+   * 35 days: longer than any finite key retention of the built-in usage dialects, so their retries do not end early.
+   */
   const MAX_FAILING_MS = 35 * MAX_REJECTED_MS
-  /** A few failures of an old entry may be a short outage. */
+  /** Age alone is not enough to give up: an old entry with only a few failed attempts may have hit a short outage. */
   const MIN_FAILURES = 20
   const last = entry.attempts.at(-1)
   if (entry.state !== 'sending' || !last?.result) return false
@@ -434,14 +458,15 @@ function hasFailedTooLong(entry: JournalEntry, nowMs: number): boolean {
       attempt.status !== 425 &&
       attempt.status !== 429,
   )
-  // Only the latest attempts are listed, so many rejections may reach further back than the list shows.
+  // `attempts` keeps only the latest attempts. If many of them were rejected, the first rejection may have been dropped
+  // from the list, so assume that the rejections began at `sinceMs`.
   const firstAtMs = rejected.length >= MIN_FAILURES ? sinceMs : (rejected[0]?.beganAtMs ?? nowMs)
   return rejected.includes(last) && nowMs - firstAtMs >= MAX_REJECTED_MS
 }
 
 /**
- * Extends a short send deadline to the end of the key window when no connection could be opened. An unreachable server
- * is then retried for as long as one whose responses are lost.
+ * Called when no connection could be opened. Extends a shorter send deadline to the time at which the key expires, so
+ * that an unreachable server is retried for as long as a server whose responses get lost.
  */
 function extendSendBefore(entry: PendingEntry, during: JournalEntry): PendingEntry {
   const isShort = (entry.sendBeforeAtMs ?? Infinity) < entry.namedAtMs + entry.window.lengthMs
@@ -458,9 +483,9 @@ function applyReceipt(
   const { kind: word, receipt } = verdict
   const noted = endAttempt(entry, event, { result: word }, nowMs)
   const before = getStoredReceipt(noted)
-  // A receipt whose ID is just the key ("already exists") adds nothing to the stored receipt.
+  // Keep the stored receipt if the new one has only the idempotency key as its ID, as after "already exists".
   if (before && before.id !== receipt.id && receipt.id === entry.key) return noted
-  // A delayed `accepted` from before the decline is out of date.
+  // Ignore an `accepted` response that arrives after the payment was declined, because it is out of date.
   if (word === 'accepted' && mayBePaidLater(noted)) return noted
   if (isFinal(noted) && !mayBePaidLater(noted)) {
     const isSame = noted.state === 'succeeded' && !isDifferentEffect(entry, noted.receipt, receipt)
@@ -480,8 +505,8 @@ function applyReceipt(
 }
 
 /**
- * Applies a rejection. It is final only if no other attempt can have succeeded, or if it came from behind the server's
- * idempotency check (`behindKey`) and so covers all attempts with the key.
+ * Applies a rejection. It is final only if no other attempt can have succeeded, or if it is the server's result for the
+ * idempotency key (`behindKey`) and so applies to all attempts with that key.
  */
 function applyRejection(
   entry: JournalEntry,
@@ -489,8 +514,8 @@ function applyRejection(
   reported: Rejection,
   nowMs: number,
 ): JournalEntry {
-  // If the server forgets a rejected key, an earlier attempt that is still in flight may succeed. A rejection also
-  // says nothing about attempts that had another key in the header.
+  // In two cases the rejection applies only to this attempt. The server does not store rejections under the key, and an
+  // earlier attempt that is still in flight could succeed. Or earlier attempts had a different key in the header.
   const isOfOne = (event.freesKey && nowMs < getQuietAtMs(entry, event.attempt)) || findKeySpendingAttempt(entry)
   const rejection = isOfOne ? { ...reported, behindKey: false } : reported
   const isBelieved = rejection.behindKey || !isInDoubt(entry, event.attempt)
@@ -499,7 +524,7 @@ function applyRejection(
   if (noted.state === 'succeeded' && rejection.behindKey && !rejection.ofOneTry) {
     return addContradiction(noted, event, { word: 'refused', receipt: null, rejection }, nowMs)
   }
-  // Even a mismatched receipt proves that the server did something, and a rejection does not undo that.
+  // An entry that has a receipt does not become `rejected`: even a mismatched receipt proves that there was an effect.
   return isDeliverable(noted) || (noted.state === 'unknown' && !noted.receipt)
     ? { ...getEntryBase(noted), state: 'rejected', rejection, settledAtMs: nowMs, notes: UNSEEN }
     : noted

@@ -32,13 +32,14 @@ export interface Rejection {
   readonly message?: string
   readonly status: number
   /**
-   * Whether the rejection came from behind the server's idempotency check, and so covers every attempt with this key. A
-   * validator or gateway in front of that check may reject a retry although an earlier attempt succeeded.
+   * Whether the rejection is the server's result for the idempotency key, so that it applies to every attempt with that
+   * key. `false` if it may come from a gateway or validator that runs before the idempotency check. Those can reject a
+   * retry although an earlier attempt succeeded.
    */
   readonly behindKey: boolean
   /**
-   * The server deduplicates by operation ID, and rejected only this payment try. Another try may succeed before or
-   * after it, and that is no contradiction.
+   * The server deduplicates by operation ID, and rejected only this payment attempt, such as one card. An earlier or
+   * later attempt to pay may still succeed, which does not count as a contradiction.
    */
   readonly ofOneTry?: true
   /** The whole response body. */
@@ -77,8 +78,9 @@ export type Verdict =
   | { readonly kind: 'refused'; readonly rejection: Rejection }
 
 /**
- * Why a response is unclear. `header-key-spent` means that the server stored a failure under the key in the header. It
- * also deduplicates by the key in the body (`withKey`), so the retry can safely use a new header key.
+ * Why a response is unclear. `header-key-spent` means that the server stored a failure under the key in the header.
+ * That server also deduplicates by a key in the body (see `Dialect.withKey`), so the retry can safely use a new header
+ * key.
  */
 export type Unclear =
   | LostReply['why']
