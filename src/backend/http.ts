@@ -51,7 +51,8 @@ export async function readBody(request: Request, advice: string): Promise<Bytes>
     throw new HttpError(500, 'body-already-read', `The body of this request was already read.${advice}`)
   const length = Number(request.headers.get('content-length') ?? Number.NaN)
   const read = async (): Promise<Bytes> =>
-    // The server enforces the declared length, and reading without a stream takes half the time.
+    // If `Content-Length` is within the limit, read the body in one call, which takes half the time of a stream. The
+    // HTTP server enforces the declared length.
     length <= MAX_BODY_BYTES
       ? new Uint8Array(await request.arrayBuffer())
       : await readLimitedBody(new Response(request.body))

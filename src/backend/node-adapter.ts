@@ -56,7 +56,7 @@ export interface FastifyApp {
 
 /**
  * Returns a Fastify 5 plugin that serves the routes of `stripePayments`. Your hooks run as for any route, and `order`
- * gets Fastify's request as its third argument. Bodies stay unparsed under the plugin's prefix only.
+ * gets Fastify's request as its third argument. Body parsing is disabled only for routes under the plugin's prefix.
  *
  * @example
  * app.register(fastifyPlugin(payments), { prefix: '/billing' })
@@ -65,7 +65,7 @@ export function fastifyPlugin(payments: {
   readonly handle: (request: Request, from?: unknown) => Promise<Response>
 }): (app: FastifyApp) => Promise<void> {
   return async (app) => {
-    // Stripe signs the exact bytes. Parsers are scoped to the plugin:
+    // Keep the body unparsed, because Stripe signs the exact bytes. This affects only the plugin's own routes:
     // https://fastify.dev/docs/latest/Reference/ContentTypeParser/
     app.removeAllContentTypeParsers()
     app.addContentTypeParser('*', { parseAs: 'buffer' }, (_, body, done) => done(null, body))
@@ -77,7 +77,7 @@ export function fastifyPlugin(payments: {
   }
 }
 
-/** The `Request` constructor throws for some methods, such as TRACE. Those are treated like an unknown route. */
+/** A fallback request that matches no route. Used when the `Request` constructor throws, as it does for TRACE. */
 function createUnroutableRequest(): Request {
   return new Request('http://localhost/')
 }

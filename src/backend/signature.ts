@@ -12,7 +12,7 @@ export function readSigningSecrets(value: unknown, field: string): readonly stri
     .map((candidate) => readSecret(candidate, field, /^whsec_./, "the endpoint's signing secret from Stripe, whsec_…"))
 }
 
-/** Senders sign every delivery again, so an older signature indicates a replay attack. */
+/** Senders sign every redelivery anew, so a signature that is older than this indicates a replay attack. */
 const MAX_SIGNATURE_AGE_MS = 300_000
 
 /**

@@ -2,8 +2,9 @@
  * `billonce/opentelemetry`: spans and metrics for a client. They are built only from its events, so they contain no
  * bodies or credentials. Your own OpenTelemetry SDK exports them.
  *
- * A span covers one delivery of an entry by this process. An operation that outlives its process has spans in several
- * traces, connected by a link that is derived from the key ({@link operationContextOf}).
+ * A span covers one delivery: one process's attempts to send a journal entry. An operation that outlives its process
+ * has spans in several traces, connected by a span link that is derived from its idempotency key
+ * ({@link operationContextOf}).
  */
 import { context, metrics, SpanKind, SpanStatusCode, trace, TraceFlags } from '@opentelemetry/api'
 import type { Attributes, Meter, Span, SpanContext, Tracer } from '@opentelemetry/api'
@@ -66,7 +67,8 @@ export interface InstrumentOptions {
  * | `billonce.stripe.request.duration` | `http.request.method`, `url.template`, `http.response.status_code` |
  * | `billonce.callback.duration` | `billonce.callback`, `billonce.result` |
  *
- * An unknown entry that is settled later is counted in both states. Keys appear only in spans, never in metrics.
+ * An entry that first becomes `unknown` and is settled later is counted once for each of the two states. Idempotency
+ * keys appear only in spans, never in metrics.
  * Nothing is kept in memory after a delivery ends.
  *
  * @param billing a client, the tenants, or the result of `stripePayments`; only its `subscribe` is used
@@ -103,8 +105,9 @@ export function instrument(
 const TRACE_NAMESPACE = 'b5a0f9d2-6b1e-5c43-9d0a-4c1a7e2f8b36'
 
 /**
- * Returns the span context that represents an operation. No span has this context, but every `deliver` span links to
- * it, in every process. To find all deliveries of a key, search your tracing backend for links with this trace ID.
+ * Returns a synthetic span context that represents an operation. It belongs to no real span, but every `deliver` span
+ * of the operation links to it, in every process. To find all deliveries of a key, search your tracing backend for
+ * links with this trace ID.
  *
  * The trace ID is the key's 32 hex digits. For a key that is not a UUID, it is the key's UUID v5 in the namespace
  * `b5a0f9d2-6b1e-5c43-9d0a-4c1a7e2f8b36`. The span ID is the first half of the trace ID.
@@ -140,8 +143,8 @@ class DeliveryTracer {
     if (event.type === 'attempt-began') this.#beginAttempt(event)
     else if (event.type === 'attempt-ended') this.#endAttempt(event)
     else if (event.type === 'state' && !isDeliverableState(event.to) && !this.#deliveries.has(event.key)) {
-      // The entry was settled without an attempt: by evidence, by a cancel, or because it expired. During a delivery,
-      // `delivery-ended` reports the state after the last attempt.
+      // The entry was settled without an attempt (by evidence, a cancel or expiry), so record a zero-length span. If a
+      // delivery is running, its `delivery-ended` event records the final state instead.
       endDeliverySpan(this.#beginDelivery(event).span, event, event.to)
     } else this.#addSpanEvent(event)
     return undefined
@@ -207,7 +210,7 @@ class DeliveryTracer {
     const span = key === undefined ? undefined : this.#deliveries.get(key)?.span
     if (!span) return
     span.addEvent(event.type, toEventAttributes(event))
-    // A contradiction changes the outcome, so the span is an error.
+    // A contradiction (two results that disagree) changes the operation's outcome, so mark the span as an error.
     if (event.type === 'contradiction') markSpanFailed(span, 'contradicted')
   }
 }
@@ -233,8 +236,8 @@ function isDeliverableState(state: string): boolean {
 }
 
 /**
- * A rejection or a request to retry later is a valid response, not a failure. An unsent attempt is a failure only if
- * the connection could not be opened.
+ * Whether an attempt's span is marked as an error. A rejection or a request to retry later is a valid response, so it
+ * is no error. An attempt that was not sent is an error only if the connection could not be opened.
  */
 function isFailedAttempt({ result, why }: { readonly result: string; readonly why?: string }): boolean {
   if (result === 'not-sent') return why === 'network' || why === 'timeout'
@@ -253,7 +256,7 @@ function toStatusAttribute(status: number | undefined): Attributes {
   return status === undefined ? {} : { 'http.response.status_code': status }
 }
 
-/** An allowlist, so that new event fields do not leak into traces. */
+/** Copies only selected fields of an event to span attributes, so that fields added later do not leak into traces. */
 function toEventAttributes(event: BillingEvent): Attributes {
   switch (event.type) {
     case 'state':
@@ -278,11 +281,11 @@ function toEventAttributes(event: BillingEvent): Attributes {
   }
 }
 
-/** In seconds, from a fast response to the longest attempt. */
+/** Histogram boundaries in seconds, from a fast response to the longest attempt. */
 const ATTEMPT_BUCKETS = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 120]
-/** In seconds, from a fast response to a day. */
+/** Histogram boundaries in seconds, from a fast response to a day. */
 const OPERATION_BUCKETS = [0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 1800, 3600, 21_600, 86_400]
-/** In seconds, up to the usual key retention periods of a day and a month. */
+/** Histogram boundaries for the time until a key expires, in seconds. Keys usually last a day or a month. */
 const HEADROOM_BUCKETS = [0, 60, 300, 900, 3600, 7200, 14_400, 28_800, 57_600, 86_400, 604_800, 2_592_000]
 
 function createMetricsRecorder(meter: Meter): (event: BillingEvent, deliveryMs: number | undefined) => void {

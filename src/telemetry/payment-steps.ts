@@ -3,7 +3,7 @@ import { SpanKind, SpanStatusCode } from '@opentelemetry/api'
 import type { Attributes, Histogram, Meter, Tracer } from '@opentelemetry/api'
 import type { PaymentEvent, PaymentStepEvent } from '../backend/stripe/events.ts'
 
-/** In seconds, up to the minute that a callback may take. */
+/** Histogram boundaries in seconds, up to the 60 seconds that a callback may take. */
 const BUCKETS = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 20, 60]
 
 const METRICS = {
@@ -25,7 +25,7 @@ export function createStepRecorder(tracer: Tracer, meter: Meter): (event: Paymen
     const histogram = (histograms[event.type] ??= meter.createHistogram(metric, options))
     histogram.record(event.durationMs / 1000, attributes)
 
-    // The event comes when the step has ended, so the span is dated back.
+    // The event is emitted after the step has ended, so backdate the span's start by the step's duration.
     const span = tracer.startSpan(name, {
       kind: event.type === 'stripe-request' ? SpanKind.CLIENT : SpanKind.INTERNAL,
       startTime: event.atMs - event.durationMs,
@@ -44,7 +44,7 @@ function describeStep(event: PaymentStepEvent): {
   if (event.type === 'stripe-request') {
     const { method, path, status } = event
     const attributes = { 'http.request.method': method, 'url.template': path, 'http.response.status_code': status }
-    // A decline, or a cancel that comes too late, is a valid response.
+    // Do not mark the span as an error for expected 4xx responses, such as a decline or a cancel that comes too late.
     const isValid = status !== undefined && (status < 400 || [400, 402, 404].includes(status))
     return { name: `${method} ${path}`, attributes, errorType: isValid ? undefined : String(status ?? 'no-response') }
   }

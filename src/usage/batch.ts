@@ -17,8 +17,9 @@ export type { BatchItem, BatchReply, BatchRules, ItemReply }
 /** Batch rules for a server that may reject only some items of a batch. */
 export interface PartialBatchRules extends BatchRules {
   /**
-   * Returns the keys of the items that a 4xx response proves were not applied. If such an item is then rejected when
-   * sent alone, that rejection is trusted. If this throws, all items count as lost.
+   * Returns the keys of the items that a 4xx response to the batch proves were not applied. Each item is then resent
+   * alone, and a rejection of that request is trusted for these keys. If this method throws, every item is treated as
+   * if its response was lost.
    */
   refusedKeys?(reply: BatchReply, items: readonly BatchItem[]): readonly string[]
 }
@@ -28,7 +29,7 @@ export interface BatchOptions {
   readonly fetch?: typeof fetch | undefined
   /**
    * How long the first item waits for others, in milliseconds: 0 to 1,000.
-   * @default 2, or less if the batch already has as many items as were in flight together last time
+   * @default 2. With the default, a batch is sent earlier once it has as many items as the previous burst of calls had
    */
   readonly maxWaitMs?: number | undefined
   /** A batch is sent as soon as it has this many items: 2 to `rules.maxItems`. @default `rules.maxItems` */
@@ -44,10 +45,10 @@ export interface BatchOptions {
  * Their URL, method and all headers except the key must be equal, so no event is sent with another's credentials. The
  * batch contains each item's body byte for byte, with its own key.
  *
- * Other requests are sent immediately and unchanged: other paths, `keepalive` requests (most requests in a browser),
- * and a key that is already in a batch. An item with no companions is sent alone after the wait. An item that has
- * waited for more than ten seconds, because the process was frozen or the clock was changed, is not sent and counts as
- * a lost response.
+ * Other requests are sent immediately and unchanged: those to other paths, `keepalive` requests (most requests in a
+ * browser), and those whose key is already in a batch. If no other item joins during the wait, the item is sent alone.
+ * An item is not sent if it has waited for more than ten seconds, because the process was frozen or the clock was
+ * changed. The client treats that like a lost response.
  *
  * | response to the batch | response to each item |
  * | --- | --- |
@@ -58,10 +59,11 @@ export interface BatchOptions {
  * | 401, 403, 407, 425, 429 | the same if the rules take it as proof that nothing was applied; otherwise lost |
  * | any other 4xx, a redirect | the item is sent alone and gets that response |
  *
- * A response in the last row may be about the batch, its URL or a single item, so it must not reject the others. Each
- * item is resent alone, once, within the same attempt. That is safe: the batch request has ended by then, and if it was
- * applied after all, the server knows the keys. A 4xx to the single request is trusted only if the rules prove that the
- * batch did not apply this item. After a crash in between, the next process retries with the same keys.
+ * A response in the last row may be about the batch, its URL or a single item, so it is not passed on to every item.
+ * Instead, each item is resent alone, once, within the same attempt. That is safe: the batch request has ended by then,
+ * and if it was applied after all, the server deduplicates by key. A 4xx to the single request is trusted only if the
+ * rules prove that the batch did not apply this item. After a crash in between, the next process retries with the same
+ * keys.
  *
  * One bad item can still delay the others: if the batch times out, is cut off, gets a 5xx, or is rejected after more
  * than ten seconds, all items are retried later.
@@ -85,7 +87,9 @@ class Batcher {
   readonly #pending = new Map<string, Batch>()
   /** The keys of all items in pending or in-flight batches. */
   readonly #activeKeys = new Set<string>()
-  /** The number of unanswered items: now, at the peak of this burst, and at the peak of the previous burst. */
+  /**
+   * How many items await a response: now, at the peak of this burst of calls, and at the peak of the previous burst.
+   */
   #concurrency = { now: 0, most: 0, mostBefore: 0 }
 
   constructor(settings: BatchSettings, transport: Transport) {
@@ -107,7 +111,10 @@ class Batcher {
     }
   }
 
-  /** Checks the age just before the first byte is sent, because waiting for a connection takes time too. */
+  /**
+   * Sends a request, unless more than `MAX_ITEM_AGE_MS` has passed since `decided`. The check runs just before the
+   * first byte is sent, because waiting for a connection takes time too.
+   */
   #send(input: string | URL | Request, init?: RequestInit, decided: Timestamp = readClocks()): Promise<Response> {
     return this.#transport(input, init, () => isFresh(decided))
   }
@@ -136,7 +143,8 @@ class Batcher {
       item.fail(signal?.reason)
       batch.items.delete(item)
       batch.bytes -= item.bytes
-      // A batch that was already sent still contains the key, so a retry of this item goes alone until the batch ends.
+      // Release the key only if the batch has not been sent. A batch in flight still contains the aborted item, so a
+      // retry of that item is sent alone until the batch request ends.
       if (!batch.hasLeft) this.#activeKeys.delete(item.key)
       if (batch.items.size > 0) return
       this.#releaseKeys(batch)
@@ -156,7 +164,8 @@ class Batcher {
   }
 
   /**
-   * A client's concurrency is limited. If the batch holds as many items as the last burst had, no more are expected.
+   * Whether the batch can be sent without waiting for more items. A client's concurrency is limited, so no more are
+   * expected once the batch holds as many items as the previous burst of calls had.
    */
   #hasAllCallers({ items }: Batch): boolean {
     const { most, mostBefore } = this.#concurrency
@@ -177,7 +186,10 @@ class Batcher {
     return batch
   }
 
-  /** Sends a batch. Synchronous, so that no time passes between the age check and the send. */
+  /**
+   * Sends a batch, without the items that have waited too long. Synchronous, so that no time passes between that check
+   * and the send.
+   */
   #flush(batch: Batch): void {
     this.#unschedule(batch)
     const { items } = batch
@@ -209,7 +221,10 @@ class Batcher {
     if (this.#pending.get(batch.group) === batch) this.#pending.delete(batch.group)
   }
 
-  /** Releases a batch's keys. Empties the list, because a second release could free the same keys of a later batch. */
+  /**
+   * Removes a batch's keys from `#activeKeys`. Also empties `batch.taken`, so that a second call cannot remove keys
+   * that a later batch is using by then.
+   */
   #releaseKeys(batch: Batch): void {
     this.#unschedule(batch)
     for (const key of batch.taken.splice(0)) this.#activeKeys.delete(key)
@@ -259,7 +274,8 @@ class Batcher {
         else item.fail(new TypeError('The reply to its batch does not name it exactly once.'))
       }
     }
-    // A redirect proves nothing, because it may come after the batch was applied. In a browser its status is 0.
+    // Only a 4xx or 5xx can prove that nothing was applied. A redirect (status 0 in a browser) may come after the
+    // server applied the batch.
     const isProof = status >= 400 && isWholeBatchRejected(rules, reply)
     if (status === 408 || status >= 500 || (isProof && SENDER_STATUSES.has(status)))
       return (item) => item.settle(copyBatchResponse(response, bytes))
@@ -275,26 +291,29 @@ class Batcher {
   async #sendAlone(item: Item, isProof: boolean): Promise<Response> {
     const response = await this.#send(item.url, item.init, item)
     if (isProof || response.status < 400 || response.status >= 500) return response
-    // The batch may have applied this item. Reporting a rejection would allow a new key, and so double billing.
+    // The batch may have applied this item, so treat this 4xx as a lost response. Reporting a rejection would let the
+    // caller retry with a new key and bill twice.
     await response.body?.cancel()
     throw new TypeError('Its batch may have been applied in part.')
   }
 }
 
 /**
- * Older items are not sent. The client checked the key window just before it called `fetch`, and must check it again.
+ * An item that has waited longer than this is not sent. The client checked that the idempotency key had not expired
+ * just before it called `fetch`, and after such a delay it must check again.
  */
 const MAX_ITEM_AGE_MS = 10_000
 
-/** Statuses that concern the sender and not an item, so resending the items alone would not help. */
+/** Statuses about the client, such as its credentials or rate limit. Resending the items one by one would not help. */
 const SENDER_STATUSES: ReadonlySet<number> = new Set([401, 403, 407, 425, 429])
 
 /** Headers of the batch response that also apply to each item. */
 const SHARED_HEADERS = ['date', 'request-id', 'x-request-id']
 
 /**
- * Headers of the batch response that must not reach an item: the transfer encoding, and the marks of a stored response.
- * A batch has no key, and an item that got such a mark would never be retried.
+ * Headers of the batch response that are not copied to an item's response. The first three describe the encoded body.
+ * The last two mark a response as cached under an idempotency key. A batch has no key, and an item that got one of
+ * these two would never be retried.
  */
 const BATCH_ONLY_HEADERS = [
   'content-encoding',
@@ -320,7 +339,7 @@ interface Batch {
 
 /** A request that may share a batch. */
 interface BatchableRequest extends BatchItem {
-  /** Only requests of one group share a batch. */
+  /** Derived from the method, URL, headers and options. Only requests with the same value share a batch. */
   readonly group: string
   readonly url: string
   readonly init: RequestInit

@@ -19,7 +19,8 @@ const PATHS = new Map([
   ['credits', 'credits/consume'],
 ])
 /**
- * The key is copied into this `metadata` field, because BuildBase's transaction list does not show idempotency keys.
+ * The idempotency key is copied into this `metadata` field, so that a lookup can find it. BuildBase's transaction list
+ * does not show idempotency keys.
  */
 const KEY_IN_METADATA = 'billonce_key'
 /** BuildBase's limit on items per batch. */
@@ -29,8 +30,8 @@ const MAX_ITEMS = 100
  * The dialect for usage and credits at BuildBase. `customer` (for usage) and `account` (for credits) are the workspace
  * ID, or `me` for the signed-in user. `meter` is the quota's slug.
  *
- * BuildBase silently ignores a different quantity under a used key. So never reuse an operation ID for another
- * quantity: only the journal can detect that.
+ * If a key is reused with a different quantity, BuildBase silently ignores the new quantity. Only the journal can
+ * detect that mistake, so never reuse an operation ID for another quantity.
  *
  * @example
  * const billing = createBillingClient({
@@ -43,10 +44,10 @@ const MAX_ITEMS = 100
  */
 export function buildbase(): Dialect {
   const spoken = standard({
-    // Not documented.
+    // BuildBase does not document how long it remembers a key.
     keyRetentionMs: 'unpublished',
-    // BuildBase does not document whether it checks the key or the balance first. So a 402 does not prove that an
-    // earlier attempt failed.
+    // BuildBase does not document whether it checks the idempotency key or the balance first. So a 402 on a retry does
+    // not prove that an earlier attempt failed, and no status is listed as such proof.
     recordedRefusals: { credits: [] },
     keepsRejections: false,
   })
@@ -92,7 +93,8 @@ export function buildbaseBatches(): BatchRules {
       if (!Array.isArray(results) || results.length !== items.length) return undefined
       return items.flatMap((item, index) => toItemReply(item, results[index]))
     },
-    // BuildBase processes each item separately, so any other 4xx may come after some were counted.
+    // Only statuses such as 401 and 429 prove that no item was counted. BuildBase processes each item separately, so
+    // any other 4xx may come after some were counted.
     refusesWhole: ({ status }) => NOT_ACCEPTED_REASONS[status] !== undefined,
   }
 }
@@ -125,16 +127,18 @@ function toStandardReply(reply: HttpReply, kind: string, key: string): HttpReply
     const receipt = toReceiptFields(isJsonObject(data) ? data : json, kind)
     return { ...reply, body: JSON.stringify(receipt ? { ...receipt, id: key } : json) }
   }
-  // Without a code, this may be a router's response to a wrong URL.
+  // Without an error code, this may be a router's response to a wrong URL. Drop the body, so that the response is not
+  // taken for a rejection by BuildBase.
   if (MISROUTED_STATUSES.includes(reply.status) && code === null) return { ...reply, body: '' }
-  // An "insufficient credits" error may have only `available` and `requested`.
+  // Leave the response unchanged if nothing marks it as a BuildBase error. `requested` is checked because an
+  // "insufficient credits" error may have only `available` and `requested`.
   if (success !== false && code === null && (message ?? requested) === undefined) return reply
   return { ...reply, status: isOk ? 402 : reply.status, body: JSON.stringify({ ...json, error: { code, message } }) }
 }
 
 /**
- * Maps a receipt's fields to the request's names. BuildBase reports 0 for a duplicate, which must not count as a
- * mismatch.
+ * Renames the fields of BuildBase's response to those of our request. For a duplicate, BuildBase reports a quantity of
+ * 0. That becomes `null`, so that it is not taken for a mismatch with the requested quantity.
  */
 function toReceiptFields(data: JsonObject, kind: string): JsonObject | undefined {
   const counted = kind === 'usage' ? (data['used'] ?? data['quantity']) : data['consumed']
@@ -146,8 +150,8 @@ function toReceiptFields(data: JsonObject, kind: string): JsonObject | undefined
 }
 
 /**
- * Returns no response, so that the item is retried, if the result has no `success` flag or names another quota. In the
- * latter case the order of the results cannot be trusted.
+ * Converts one result of a batch to the response for its item. Returns an empty list, so that the item is retried, if
+ * the result has no `success` flag or is for another quota. Another quota means that the results may be out of order.
  */
 function toItemReply({ key, body }: BatchItem, result: JsonValue | undefined): ItemReply[] {
   const asked = parseReceived(body) as JsonObject
@@ -158,8 +162,8 @@ function toItemReply({ key, body }: BatchItem, result: JsonValue | undefined): I
 }
 
 /**
- * Searches the newest transactions for a debit. The list is paginated, so a miss proves nothing. Usage cannot be looked
- * up, because its list has no metadata. Both can still be retried with the same key.
+ * Searches the newest transactions for a credit debit. The list is paginated, so a miss proves nothing. Usage cannot be
+ * looked up, because BuildBase's usage list has no metadata. Debits and usage can still be retried with the same key.
  */
 const LOOK_UP: DialectLookUp = {
   misses: 1,

@@ -1,10 +1,10 @@
 /**
  * `billonce/meter`: sums up events that are too frequent to report one by one.
  *
- * The counts of a few seconds form a batch, which is reported as one usage operation. Its entry is stored with the
- * first count, as pending and not yet due. Each count writes the next version of the entry, and so does the first
- * attempt to send it. If that attempt wins the race, the count's write fails the version check and goes into the next
- * batch. So a body never changes once it may have been sent.
+ * The counts of a few seconds form a batch, which is reported as one usage operation. The first count creates the
+ * batch's journal entry, as pending and not yet due. Each later count updates the entry with an optimistic version
+ * check, and so does the first attempt to send it. If that attempt wins a race with a count, the count fails the
+ * version check and goes into the next batch. So a request body never changes once it may have been sent.
  */
 import type { BillingClient } from '../core/client/api.ts'
 import { buildEntryDraft, getInternals } from '../core/client/internals.ts'
@@ -111,8 +111,8 @@ export function meter(billing: BillingClient, name: string, options: MeterOption
 }
 
 /**
- * The journal failed during `Meter.add()`. The meter may leave a canceled batch in the journal, which blocks a late
- * commit of the failed write.
+ * The journal failed during `Meter.add()`. You may find a canceled batch in the journal afterwards. The meter stores it
+ * so that the failed write cannot still commit later.
  */
 export class CountFailedError extends JournalUnavailableError {
   /**
@@ -130,7 +130,10 @@ export class CountFailedError extends JournalUnavailableError {
     this.counted = counted
   }
 
-  /** @internal Matches errors from another copy of the package too. The `code` is the base class's, so it is not enough. */
+  /**
+   * @internal Also matches errors from another copy of the package. Checks for `counted`, because `code` is the same as
+   * in the base class.
+   */
   static override [Symbol.hasInstance](value: unknown): boolean {
     if (this !== CountFailedError) return super[Symbol.hasInstance](value)
     return value instanceof JournalUnavailableError && 'counted' in value
@@ -173,16 +176,16 @@ interface BatchVersion {
 /**
  * Writes counts into the open batch, one commit at a time. Counts that arrive during a commit share the next one.
  *
- * A journal may report a write as failed and still commit it later. So before a caller is told that nothing was
- * counted, the previous content is rewritten under the failed write's version number. The late commit then fails the
- * version check, and a caller that retries is not billed twice.
+ * A journal may report a write as failed and still commit it later. So before `add()` reports that nothing was counted,
+ * the counter stores the batch's previous content under the version number that the failed write would take. A late
+ * commit of that write then fails the version check, and a caller that retries is not billed twice.
  */
 class Counter {
   readonly #callers: Caller[] = []
   #isWriting = false
   /** The open batch as stored in the journal. */
   #stored: BatchVersion | undefined
-  /** The next version, while it is unknown whether the journal has committed it. */
+  /** The version of the batch that is being written, for as long as it is unknown whether the journal committed it. */
   #inDoubt: BatchVersion | undefined
   /** Stops the timer of the open batch. */
   #timer = new AbortController()
@@ -234,11 +237,12 @@ class Counter {
 
   async #commitGroup(callers: readonly Caller[]): Promise<void> {
     const { clock, settings } = this.#journal
-    // Half, because a caller may have to wait for the running commit and then for its own.
+    // Allow half of the client's deadline, because a caller may have to wait for the running commit and then for its
+    // own.
     this.#deadlineAtMs = clock.monotonicMs() + settings.deadlineMs / 2
     let failure = await this.#writeCounts(callers).catch((error: unknown) => error)
-    // The dialect rejected the sum, for example because it has too many digits. Try each count alone, and then in a new
-    // batch.
+    // An `InvalidInputError` means that the dialect rejected the sum, for example because it has too many digits. Add
+    // the counts one at a time. If a single count still fails, close the batch and add the count to a new one.
     if (failure instanceof InvalidInputError && callers.length > 1) {
       for (const caller of callers) await this.#commitGroup([caller])
       return
@@ -266,7 +270,8 @@ class Counter {
       try {
         if (await this.#write(next.entry)) return
       } catch (error) {
-        // Try twice, so that even two journal failures in a row give the caller a definite result.
+        // Find out whether the failed write was committed. Try that twice, so that the caller gets a definite result
+        // even after two journal failures in a row.
         const isIn = await this.#resolveDoubt()
           .catch(() => this.#resolveDoubt())
           .catch(() => undefined)
@@ -294,8 +299,9 @@ class Counter {
   }
 
   /**
-   * Finds out whether the journal committed the version in doubt, and blocks it if not. It does so by rewriting the
-   * previous version, or by storing the batch as canceled if there is none.
+   * Finds out whether the journal committed the `#inDoubt` version, and if not, prevents it from committing later. Both
+   * are done by one write that competes for the same version number. That write stores the batch's previous content, or
+   * a canceled entry if the batch is new.
    *
    * @returns whether it was committed; `undefined` if the entry is unreadable, in which case the batch is abandoned
    * @throws {JournalUnavailableError} the version is still in doubt
@@ -319,8 +325,8 @@ class Counter {
   /**
    * Writes a version of the batch, unless the journal already has one with that number.
    *
-   * @returns whether the journal now contains the counts that were in doubt
-   * @throws {JournalUnavailableError} the counts are still in doubt
+   * @returns whether the journal now contains the counts of the `#inDoubt` version
+   * @throws {JournalUnavailableError} it is still unknown whether the journal contains those counts
    */
   async #write(entry: JournalEntry): Promise<boolean> {
     const { store } = this.#journal
@@ -344,8 +350,8 @@ class Counter {
   #adopt(version: BatchVersion | undefined, stored: JournalEntry | undefined): void {
     if (!this.#stored && stored) this.#journal.emitChange(undefined, stored)
     const isUnsent = stored?.state === 'pending' && stored.attemptsBegun === 0
-    // `notBeforeMs` is 0 if `billonce resume` made the batch due. Close it then, or new counts would keep winning the
-    // race against its first attempt.
+    // Also close the batch if the `billonce resume` command made it due, which sets `notBeforeMs` to 0. Otherwise new
+    // counts would keep updating the entry, and the first attempt to send it would keep failing the version check.
     const isLast = version?.isLast || (isUnsent && stored.notBeforeMs === 0)
     if (isUnsent && isLast) this.#client.queue(stored)
     this.#stored = isUnsent && version && !isLast ? { ...version, entry: stored } : undefined
@@ -369,7 +375,8 @@ class Counter {
   }
 
   /**
-   * Times out after half of the remaining time, which leaves time to find out whether a hanging write was committed.
+   * Runs `work` with a timeout of half the time left until the commit's deadline. The other half is kept for finding
+   * out whether a write that hangs was committed.
    */
   async #withTimeout<T>(work: () => Promise<T>): Promise<T> {
     const { clock } = this.#journal

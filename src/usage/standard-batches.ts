@@ -57,7 +57,8 @@ export function standardBatches(options: StandardBatchesOptions = {}): BatchRule
     refusesWhole(reply) {
       if (NOT_ACCEPTED_REASONS[reply.status] !== undefined) return true
       const error = readError(reply)
-      // If a key is in use or was used, part of the batch may have been applied.
+      // An error that says a key is in progress or was already used is no proof: part of the batch may have been
+      // applied.
       return error ? reply.status !== 409 && error.about === undefined : MISROUTED_STATUSES.includes(reply.status)
     },
   }
@@ -69,7 +70,7 @@ function parseItemReply(item: JsonObject): ItemReply | [] {
   const headers = isJsonObject(item['headers']) ? item['headers'] : {}
   return {
     key,
-    // `Response` throws for status 0, so the item counts as lost.
+    // Use 0 for a missing status. The `Response` constructor throws for it, so the item's response counts as lost.
     status: typeof status === 'number' ? status : 0,
     headers: Object.fromEntries(
       Object.entries(headers).flatMap(([name, value]) => (typeof value === 'string' ? [[name, value]] : [])),

@@ -34,7 +34,9 @@ export interface Usage {
   readonly metadata: JsonObject
 }
 
-/** A 2xx or 4xx response to a single request or a batch, together with the event to check it for. */
+/**
+ * A 2xx or 4xx response to a single request or a batch, and the event that `isCounted` or `isRefused` is asked about.
+ */
 export interface UsageReply {
   readonly status: number
   /** The raw response body. */
@@ -79,8 +81,9 @@ export interface UsageReceiver extends UsageRequest {
   /** Whether the response proves that the server has this event, from this request or an earlier one. */
   isCounted(reply: UsageReply): boolean
   /**
-   * Whether the response proves that this request did not count this event. Needed to detect rejections in a batch, a
-   * 2xx or a 404. For a single request, a 400 or 422 with a JSON body is a rejection anyway.
+   * Whether the response proves that this request did not count this event. Implement it to detect a rejection that
+   * comes in a batch response, with a 2xx status, or with a 404. For a single request, a 400 or 422 with a JSON body
+   * always counts as a rejection.
    */
   isRefused?(reply: UsageReply): boolean
   /**
@@ -97,13 +100,16 @@ export interface BatchDialect extends Dialect {
 }
 
 /**
- * `fetchInBatches` reads the key from this header. We avoid `Idempotency-Key`, because a server may store a 500 under
- * it and replay that to every retry.
+ * The header that carries the idempotency key, for `fetchInBatches` to read. It is not `Idempotency-Key`, because a
+ * server may cache a 500 under that header's value and replay it to every retry.
  */
 const KEY_HEADER = 'billonce-key'
-/** An internal content type, with which the batch rules tell the dialect that an item was counted. It is never sent. */
+/**
+ * The batch rules set this content type on an item's response, to tell the dialect that the event was counted. It is
+ * never sent over the network.
+ */
 const COUNTED_TYPE = 'application/x.billonce-counted'
-/** The internal content type for a rejected item. */
+/** Like `COUNTED_TYPE`, but tells the dialect that the event was rejected. */
 const REJECTED_TYPE = 'application/x.billonce-refused+json'
 
 /**
@@ -194,8 +200,8 @@ function toUsage(fields: JsonObject, namedAtMs: number | undefined): Usage {
 }
 
 /**
- * `isCounted` decides on success. Any other response is rewritten to the standard format and classified by the standard
- * dialect.
+ * Classifies a response. It is a success only if the API's `isCounted` says so. Any other response is rewritten to the
+ * standard format and classified by the standard dialect.
  */
 function classify(receiver: UsageReceiver, spoken: Dialect, reply: HttpReply, asked: Asked): Verdict {
   const { status, headers } = reply
@@ -208,7 +214,7 @@ function classify(receiver: UsageReceiver, spoken: Dialect, reply: HttpReply, as
     return { kind: 'succeeded', receipt: { id: asked.key, reply: json } }
   const isNamed = type === REJECTED_TYPE || receiver.isRefused?.(result)
   if (!isNamed && (status < 400 || MISROUTED_STATUSES.includes(status) || !readJsonBody(reply))) return withoutBody
-  // Many APIs reject without an `error` field.
+  // Many APIs have no `error` object, so fall back to the top-level `code`, `message` and `detail`.
   const { code = json['code'], message = json['message'] ?? json['detail'] } = readError(reply) ?? {}
   const body = JSON.stringify({ error: { code, message } })
   const rewritten = {
@@ -218,8 +224,8 @@ function classify(receiver: UsageReceiver, spoken: Dialect, reply: HttpReply, as
   }
   const verdict = spoken.classify({ ...reply, ...rewritten }, asked)
   if (verdict.kind !== 'refused') return verdict
-  // The server may validate an event before it checks the key, so a rejection does not prove that an earlier attempt
-  // failed.
+  // The server may validate an event before it checks the idempotency key, so this rejection does not prove that an
+  // earlier attempt failed. `behindKey: false` records that.
   return { kind: 'refused', rejection: { ...verdict.rejection, status, reply: json, behindKey: false } }
 }
 

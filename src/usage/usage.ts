@@ -51,8 +51,9 @@ const ARRAY_WRAPPER = ['[', ']'] as const
  * The dialect for OpenMeter (`https://openmeter.cloud`, or your own). `meter` is the event's `type`, and `customer` its
  * `subject`. How long OpenMeter remembers an event depends on its setup; the default here is 12 hours.
  *
- * If you host it, enable `sink.dedupe`, not the top-level `dedupe`. That one records an ID before the event reaches Kafka,
- * so after a 500 it drops the retry (https://github.com/openmeterio/openmeter/blob/main/openmeter/ingest/dedupe.go).
+ * If you host OpenMeter yourself, enable `sink.dedupe`, not the top-level `dedupe`. The top-level one records an ID
+ * before the event reaches Kafka, so after a 500 it drops the retry as a duplicate
+ * (https://github.com/openmeterio/openmeter/blob/main/openmeter/ingest/dedupe.go).
  *
  * @throws {InvalidInputError} an option is missing or invalid
  * @example
@@ -94,8 +95,9 @@ export function openMeter(options: OpenMeterOptions): BatchDialect {
  * `customer` the external id of the **subscription**. Lago deduplicates events forever.
  *
  * Lago on ClickHouse deduplicates only if the organization has `clickhouse_deduplication_enabled`
- * (https://github.com/getlago/lago-api, `aggregations/base_service.rb`). Without it, pass `keyRetentionMs: 0`, so that
- * nothing is retried. With it, an event is identified by key and time: give `occurredAt` if two journals may report it.
+ * (https://github.com/getlago/lago-api, `aggregations/base_service.rb`). If that setting is off, pass
+ * `keyRetentionMs: 0`, so that nothing is retried. If it is on, Lago identifies an event by its key and timestamp
+ * together. So pass `occurredAt` if clients with separate journals may report the same event.
  *
  * @throws {InvalidInputError} an option is invalid
  * @example
@@ -113,7 +115,8 @@ export function lago(options: UsageOptions = {}): BatchDialect {
     event: ({ meter, customer, quantity, occurredAt, metadata }) => ({
       code: meter,
       external_subscription_id: customer,
-      // ClickHouse deduplicates by key and time, so without a timestamp each retry would be a new event.
+      // Always send a timestamp. Lago on ClickHouse deduplicates by key and timestamp together, so without one each
+      // retry would be a new event.
       timestamp: (Date.parse(occurredAt) / 1000).toFixed(3),
       properties: { ...metadata, [valueField]: quantity },
     }),
@@ -182,7 +185,7 @@ export function metronome(options: UsageOptions = {}): BatchDialect {
       // A string keeps every digit: https://docs.metronome.com/guides/events/send-usage-events
       properties: { ...metadata, [valueField]: quantityText },
     }),
-    // Metronome sends no content. A 200 with a body comes from something else, such as a proxy.
+    // Metronome's 200 has no content. A 200 with any other body comes from something else, such as a proxy.
     isCounted: ({ status, body }) => status === 200 && ['', 'null', '{}'].includes(body.trim()),
     // No `isRefused`, because we could not verify that a rejected batch is never partly counted.
     batch: { maxItems: MAX_ITEMS },
@@ -204,18 +207,19 @@ export function polar(options: CustomerUsageOptions = {}): BatchDialect {
     name: 'polar',
     path: 'v1/events/ingest',
     wrap: EVENTS_WRAPPER,
-    // A unique index without a time limit (https://github.com/polarsource/polar/blob/main/server/polar/models/event.py).
+    // Polar has a unique index on `external_id`, so it deduplicates without a time limit
+    // (https://github.com/polarsource/polar/blob/main/server/polar/models/event.py).
     keyField: 'external_id',
     keyRetentionMs,
     event: ({ meter, customer, quantity, occurredAt, isDated, metadata }) => ({
       name: meter,
       [customerField]: customer,
-      // Polar rejects future timestamps. If we sent the time of the call, a clock that runs fast would lose every
-      // event.
+      // Send a timestamp only if the caller gave one. Polar rejects future timestamps, so if we sent the time of the
+      // call, a clock that runs fast would lose every event.
       timestamp: isDated ? occurredAt : undefined,
       metadata: { ...metadata, [valueField]: readNumericQuantity(quantity) },
     }),
-    // The response has only totals, so they must account for every event in the request.
+    // The response has only totals. So an event is counted only if they add up to the number of events in the request.
     isCounted: ({ status, json: { inserted, duplicates = 0 }, count }) =>
       status === 200 && Number(inserted) + Number(duplicates) === count,
     isRefused: ({ status, json: { detail }, index }) =>
@@ -241,7 +245,7 @@ function pluckValues(objects: JsonValue | undefined, field: string): JsonValue[]
   return [objects].flat().flatMap((object) => (isJsonObject(object) ? (object[field] ?? []) : []))
 }
 
-/** Orb and Polar accept a quantity as a string, but sum only numbers. */
+/** Throws for a quantity that is a string. Orb and Polar would accept it, but they sum only numbers. */
 function readNumericQuantity(quantity: number | string): number {
   mustBe(
     typeof quantity === 'number',

@@ -9,8 +9,8 @@ import { parseReceived } from '../../core/model/parse-json.ts'
 import { isJsonObject } from '../../core/model/json.ts'
 
 /**
- * Stops retrying the write with this key, then sends the cancel request. In the other order, a crash in between would let
- * `resume()` make the payment that was just canceled.
+ * Stops retrying the write with this key, and only then sends the cancel request. If the cancel request went first, a
+ * crash between the two steps would let `resume()` make the payment that was just canceled.
  *
  * @param writePath the path of the writes that the request can cancel
  * @param send sends the SDK's request unchanged
@@ -33,14 +33,16 @@ export async function sendCancel(
   const atMs = journal.clock.nowMs()
   const response = await send()
 
-  // The provider also reports success for a key that it has forgotten, which proves nothing.
+  // The provider also reports a successful cancel for a key that it has forgotten. So record the write as canceled only
+  // if its key had not expired yet.
   const isStopped = entry.state === 'unknown' && entry.reason === 'superseded' && !isWindowOver(entry, atMs)
   if (!isStopped || !response.ok || !isJsonObject(parseReceived(await response.clone().text()))) return response
   const rejection = { kind: 'not-applied', code: 'canceled', status: response.status, behindKey: true } as const
   try {
     await applyEvidence(parts, entry, { source: 'look-up', found: 'not-applied', rejection, atMs })
   } catch (error) {
-    // An attempt may still arrive after the cancel, or the journal is down. The entry stays `unknown`.
+    // Recording the cancel failed: an attempt may still reach the provider after it, or the journal is down. Leave the
+    // entry `unknown`.
     if (!(error instanceof BillingError)) throw error
   }
   return response

@@ -1,6 +1,7 @@
 /**
- * Finds or creates the journal entry for an SDK write, and delivers it. Unlike in a client call, the request is already
- * encoded, the key serves as the operation ID, and a rejected key may be reused.
+ * Finds or creates the journal entry for an SDK write, and delivers it. This differs from a call such as
+ * `billing.charge()` in three ways: the request is already encoded, the idempotency key serves as the operation ID, and
+ * the key of a rejected request may be reused.
  */
 import { applyEvidence, waitForJournal } from '../../core/client/internals.ts'
 import type { ClientInternals } from '../../core/client/internals.ts'
@@ -47,7 +48,8 @@ export async function deliverSdkWrite(
   if (entry.state === 'pending')
     entry = await journal.change(entry, (now, nowMs) => advance(now, { kind: 'canceled', by: 'caller' }, nowMs))
   if (isDeliverable(entry)) parts.background.requestScan()
-  // While this call waited, another process may have been rejected and reused the key with corrected parameters.
+  // Compare again: while this call waited, the provider may have rejected the request, and another process may have
+  // reused the key with corrected parameters.
   assertSameSdkRequest(parts, entry, write)
   if (entry.state === 'unknown' && receiver.findDialect(entry)?.lookUp)
     entry =
@@ -62,7 +64,8 @@ async function openSdkEntry(parts: ClientInternals, write: SdkWrite): Promise<Jo
   if (clock) await journal.step('read', () => clock.look())
   const fresh = initEntry(createSdkDraft(parts, write), journal.clock.nowMs())
   let entry = await journal.get(write.key)
-  // The same key may be in use at another provider, under another endpoint.
+  // Insert the entry unless it exists. An entry with the same key but another endpoint belongs to another provider, so
+  // it does not count.
   for (let seen: readonly JournalEntry[] = []; !entry;) {
     const result = await journal.insert(fresh, seen)
     if (result.inserted) return fresh
@@ -103,9 +106,13 @@ function createSdkDraft({ journal, receiver, settings: { dialect } }: ClientInte
 }
 
 /**
- * Reopens an entry for a new call. If it certainly had no effect, it restarts with the new request and a new key
- * window. If a cancel request stopped it, it continues in its old window, where the provider still deduplicates it. Any
- * other entry is returned unchanged.
+ * Reopens an entry when the SDK uses its idempotency key again.
+ *
+ * - If the earlier write certainly had no effect, the entry restarts with the new request, and the key's retention
+ *   period starts again.
+ * - If a cancel request stopped the write, retries continue within the original retention period, during which the
+ *   provider still deduplicates it.
+ * - Any other entry is returned unchanged.
  */
 function reopenSdkEntry(before: JournalEntry, fresh: JournalEntry): JournalEntry {
   if (before.contradiction || before.scope !== fresh.scope) return before
@@ -121,7 +128,8 @@ function reopenSdkEntry(before: JournalEntry, fresh: JournalEntry): JournalEntry
     }
   }
   if (before.state !== 'rejected' && before.state !== 'canceled') return before
-  // The provider has cached this 2xx decline under the key, so a repeated call gets our stored copy.
+  // The provider reported this decline with a 2xx status and cached it under the key. Do not reopen the entry: a
+  // repeated call gets our stored copy of the decline.
   const rejection = before.state === 'rejected' ? before.rejection : undefined
   if (rejection?.kind === 'declined' && rejection.status < 300 && rejection.reply) return before
   const { subject, namedAtMs, attemptsBegun, evidence } = before
@@ -132,7 +140,8 @@ function reopenSdkEntry(before: JournalEntry, fresh: JournalEntry): JournalEntry
     attemptsBegun,
     evidence,
     version: before.version + 1,
-    // The rejection settled the ambiguous attempts. Keeping them would make the new request look ambiguous too.
+    // Drop the attempts whose result was unknown. The rejection showed that they had no effect, and keeping them would
+    // make it look as if the new request may already have been processed.
     attempts: before.attempts.filter(isCertainlyNotDone),
     expected: before.state === 'rejected' ? { [WAS_REJECTED]: true } : before.expected,
   }
@@ -148,7 +157,7 @@ function assertSameSdkRequest({ journal }: ClientInternals, entry: JournalEntry,
   throw new OperationConflictError(message, { fields, entry: toEntryGlimpse(entry) })
 }
 
-/** Asks the provider about an unknown write. Never rejects: if the lookup fails, the entry stays unknown. */
+/** Asks the provider about a write whose outcome is unknown. If the lookup fails, returns the entry unchanged. */
 async function lookUpSdkWrite(parts: ClientInternals, entry: JournalEntry): Promise<JournalEntry> {
   try {
     const answer = await parts.receiver.lookUp(entry)

@@ -78,7 +78,7 @@ export function createSdkDialect(api: SdkApi): Dialect {
     checkedOn: '2026-12-24',
     keyHeader: (value) => ({ name: api.keyHeader?.toLowerCase() ?? 'idempotency-key', value }),
     encode: rejectDirectWrite,
-    // A new revision would get a new key while the SDK keeps using the old one, so both could take effect.
+    // Throws, because a retry under a new key is unsafe: the SDK keeps using the old key, so both could take effect.
     withKey: rejectDirectWrite,
     lookUp: api.lookUp && createSdkLookUp(api, api.lookUp),
     classify: (reply, asked) => classify(api, reply, asked),
@@ -107,7 +107,8 @@ function classify(api: SdkApi, reply: HttpReply, { key, expected }: Asked): Verd
     return { kind: 'recorded-failure' }
   if (status >= 500 || status === 408) return { kind: 'unclear', why: 'server-error', ...wait }
 
-  // The first request is still running, whatever the body says (https://apidocs.chargebee.com/docs/api/idempotency).
+  // A 409 with `Retry-After` means that an earlier request with this key is still running, whatever the body says
+  // (https://apidocs.chargebee.com/docs/api/idempotency).
   if (status === 409 && retryAfterMs !== undefined && !isReplay) return { kind: 'busy', ...wait }
 
   const reason =
@@ -117,13 +118,14 @@ function classify(api: SdkApi, reply: HttpReply, { key, expected }: Asked): Verd
   if (!isJsonObject(json)) return { kind: 'unclear', why: 'unreadable-refusal', ...wait }
   // Some providers put the error code at the top level instead of under `error`.
   const { about, code } = readError(reply) ?? readError({ ...reply, body: `{"error":${reply.body}}` }) ?? {}
-  // Orb also returns 409 for changed parameters, so after a rejection a 409 does not mean "busy". This is safe, because
-  // no rejection is final while another attempt may be running.
+  // A 409 usually means "still in progress", but Orb also returns it for changed parameters. So if an earlier request
+  // with this key was rejected, do not treat a 409 as "busy". This is safe, because billonce treats no rejection as
+  // final while another attempt may be running.
   const isBusy = about === 'in-progress' || (status === 409 && !isReplay && !expected[WAS_REJECTED])
   const meaning = api.meaningOf?.(json) ?? (isBusy ? 'busy' : about === 'mismatch' ? 'conflict' : undefined)
   if (meaning === 'busy') return { kind: 'busy', ...wait }
-  // After a rejection, a mismatch refers to our own rejected request. Otherwise a request that is not in the journal
-  // may have succeeded with this key.
+  // The provider has seen this key with other parameters. If it rejected our earlier request with this key, that
+  // explains the mismatch. If not, a request that is not in the journal may have succeeded, so report a conflict.
   if (meaning === 'conflict' && !expected[WAS_REJECTED]) return { kind: 'conflict' }
   const isDeclined = meaning === 'declined' || status === 402
   const kind = isDeclined ? 'declined' : 'invalid'
@@ -132,8 +134,8 @@ function classify(api: SdkApi, reply: HttpReply, { key, expected }: Asked): Verd
 }
 
 /**
- * Builds the receipt for a 2xx response with a JSON or empty body. It holds the exact body, unless that contains a
- * secret.
+ * Builds the receipt for a 2xx response with a JSON or empty body. The receipt holds the exact body, unless the body
+ * contains a secret.
  *
  * @returns `undefined` for any other response, such as a proxy's HTML page
  */
@@ -166,7 +168,7 @@ function createSdkLookUp(api: SdkApi, lookUp: SdkLookUp): DialectLookUp {
     path(about) {
       // The parameter's type is narrower, but the core passes the whole entry.
       const entry = about as LookedUp & JournalEntry
-      // The object under this key was made by another request.
+      // A different request used this key at the provider, so a lookup would find that request's object. Skip it.
       if (entry.state === 'unknown' && entry.reason === 'key-conflict') return undefined
       const { key, path, request, window, namedAtMs, lastAmbiguousAtMs } = entry
       const firstAtMs = window.startAtMs ?? namedAtMs

@@ -33,14 +33,14 @@ export interface JournaledFetchOptions {
   /** The provider, such as `stripeApi()`. */
   readonly api: SdkApi
   /**
-   * The provider account and its mode, such as `shop/live`. Scopes that share a journal and a provider cannot use the
-   * same key.
+   * The provider account and its mode, such as `shop/live`. Two scopes that share a journal and a provider cannot use
+   * the same idempotency key.
    */
   readonly scope: string
   /**
-   * The authentication headers for stored writes, which are also needed to resend them after a crash. They are never
-   * stored. With fixed headers, an SDK request that has different credentials is rejected. For tokens that expire, pass
-   * a function; it must authenticate as the same account as the SDK.
+   * The authentication headers that billonce sends with journaled writes, also when it resends them after a crash. The
+   * headers are never stored. If you pass fixed headers, an SDK request with different credentials is rejected. For
+   * tokens that expire, pass a function; it must authenticate as the same account as the SDK.
    */
   readonly credentials: CredentialsOption
   /** Where writes are stored. All processes that make these calls must share it. @default an SQLite file */
@@ -50,8 +50,9 @@ export interface JournaledFetchOptions {
    */
   readonly retry?: RetryOptions | undefined
   /**
-   * Set this if you persist random UUID v4 keys, so that a retried job uses the same key. Otherwise writes with such a
-   * key pass through unprotected. Chargebee's SDK generates such keys itself when its retries are enabled.
+   * Set this if your idempotency keys are random v4 UUIDs that you persist, so that a retried job uses the same key. By
+   * default, a write with a v4 UUID key bypasses the journal, because the key may be new on every call. Chargebee's SDK
+   * generates such keys itself when its retries are enabled.
    * @default `false`
    */
   readonly storedKeys?: boolean | undefined
@@ -69,7 +70,10 @@ export interface JournaledFetch {
   readonly billing: BillingClient
 }
 
-/** A `passed-through` event has no entry, but existing listeners may read these fields from any event. */
+/**
+ * Placeholders for a `passed-through` event. It has no journal entry, but listeners may read these fields from any
+ * event.
+ */
 const EMPTY_ENTRY_FIELDS = { key: '', kind: 'sdk', revision: 0, ageMs: 0, headroomMs: null }
 
 /**
@@ -128,7 +132,7 @@ export function journaledFetch(options: JournaledFetchOptions): JournaledFetch {
         return await sendCancel(parts, call.write.key, cancelByKey.writePath, passThrough)
       return await buildSdkResponse(parts, api, call, await deliverSdkWrite(parts, call.write))
     } catch (error) {
-      // SDKs recognize their own timeout by the abort reason.
+      // Throw the abort reason unchanged, because SDKs use it to recognize their own timeout.
       if (write.signal?.aborted) throw write.signal.reason
       if (!(error instanceof BillingError)) throw error
       return buildSdkErrorResponse(api, toSdkCallError(error))
@@ -166,7 +170,7 @@ function toSdkCallError(cause: BillingError): SdkCallError {
   if (cause instanceof OperationConflictError) return new SdkCallError('conflict', message, details)
   if (cause instanceof InvalidInputError)
     return new SdkCallError('invalid', `${message} Nothing was written or sent.`, details)
-  // The journal is unavailable, so an earlier call with this key may have succeeded.
+  // The journal is unavailable, so we cannot tell whether an earlier call with this key succeeded. Report `unknown`.
   const advice = 'The outcome is not known yet. Retry with the same key.'
   return new SdkCallError('unknown', `${message} ${advice}`, details)
 }

@@ -19,32 +19,37 @@ export type SdkErrorKind = 'unknown' | 'done' | 'not-done' | 'conflict' | 'inval
 export interface SdkApi {
   /** Identifies the provider. Never change it, because entries are stored under the endpoint `sdk:<name>`. */
   readonly name: string
-  /** The base URL that the SDK calls. Requests to other URLs pass through. */
+  /** The base URL that the SDK calls. Requests to other URLs bypass the journal. */
   readonly baseUrl: string
   /** The request header that carries the idempotency key. Set either this or `keyField`. */
   readonly keyHeader?: string | undefined
   /** The top-level body field that carries the idempotency key. */
   readonly keyField?: string | undefined
-  /** Matches the keys that the SDK generates itself. Writes with such a key pass through. */
+  /** Matches the idempotency keys that the SDK generates itself. Writes with such a key bypass the journal. */
   readonly madeUp?: RegExp | undefined
   /**
-   * Request headers that are part of the write, such as the API version or a connected account. They are stored, so do
-   * not list credentials. The SDK's other headers are not sent. A repeated call must have the same values, except in
-   * headers with `version` or `authenticate` in their name, so that an SDK update or a new authentication step does not
-   * cause a conflict.
+   * The names of the request headers that are stored and resent with a write, such as the API version or a connected
+   * account. Do not list credentials. The SDK's other headers are not sent.
+   *
+   * A repeated call must have the same values in these headers. Headers with `version` or `authenticate` in their name
+   * are not compared, so that an SDK update or a new authentication step does not cause a conflict.
    */
   readonly frozen: readonly string[]
   /** How long the provider remembers a key, in milliseconds. `unpublished` counts as 12 hours. */
   readonly keyRetentionMs: number | 'unpublished'
-  /** A shorter retention for writes to this path, in milliseconds; `undefined` if `keyRetentionMs` applies. */
+  /**
+   * How long the provider remembers a key for this path, in milliseconds, if that is less than `keyRetentionMs`.
+   * Otherwise returns `undefined`.
+   */
   shorterRetentionMs?(path: string): number | undefined
   /** Sending stops this many milliseconds before the provider may forget the key. @default 1 hour */
   readonly windowMarginMs?: number | undefined
   /** The longest key, in characters: 1 to 255. */
   readonly maxKeyLength: number
   /**
-   * Whether the provider caches a rejection under the key. If it does not, a rejection after a lost response is final
-   * only once the earlier request can no longer arrive.
+   * Whether the provider caches a rejection under the idempotency key. If it does not, an earlier attempt whose
+   * response was lost could still succeed. billonce then treats a rejection as final only once that attempt can no
+   * longer arrive.
    * @default `false`
    */
   readonly keepsRefusals?: boolean | undefined
@@ -56,7 +61,8 @@ export interface SdkApi {
    */
   readonly stopHeader?: string | undefined
   /**
-   * Builds an error body in the provider's format, so that the SDK throws its own error. Without it, `fetch` rejects.
+   * Builds an error body in the provider's format, so that the SDK throws its own error type. If this method is
+   * omitted, `fetch` rejects with an `SdkCallError` instead.
    */
   errorBody?(kind: SdkErrorKind, message: string): object
   /** The HTTP status for a key that is reused with different parameters. @default 400 */
@@ -79,14 +85,15 @@ export interface SdkApi {
   /** Top-level response fields that hold the object's ID if there is no `id`. The first one present is used. */
   readonly idFields?: readonly string[] | undefined
   /**
-   * Whether to store a response that contains secrets without those fields, and replay that copy to a repeated call.
-   * Use it if no `GET` returns the same fields. Otherwise such a response is not stored, and `readPath` is used.
+   * What to do with a response that contains secrets. With `true`, billonce stores it without the secret fields, and
+   * replays that copy to a repeated call. With `false`, the body is not stored, and a repeated call fetches the object
+   * from `readPath`. Use `true` if no `GET` returns the same fields.
    * @default `false`
    */
   readonly replaysRedacted?: boolean | undefined
   /**
-   * The endpoint at `path` cancels an earlier write to `writePath`, and its key identifies that write. Such a request is
-   * always sent, and billonce stops retrying the write.
+   * Describes an endpoint (`path`) that cancels an earlier write to `writePath`, identified by its idempotency key.
+   * billonce always sends such a cancel request, and stops retrying the earlier write.
    */
   readonly cancelByKey?: { readonly path: string; readonly writePath: string } | undefined
   /**
@@ -97,7 +104,8 @@ export interface SdkApi {
    */
   readPath?(path: string, id: string, body: string): string | undefined
   /**
-   * Looks up an unknown write after retries have stopped. Finding nothing never counts as proof that it had no effect.
+   * Looks up a write whose outcome is still unknown after retries have stopped. Finding nothing never counts as proof
+   * that the write had no effect.
    */
   readonly lookUp?: SdkLookUp | undefined
 }
@@ -128,8 +136,8 @@ export interface ApiOptions {
 }
 
 /**
- * The event that Stripe emits for a `POST` to each path. It contains the request's key (stripe 23, `Events.d.ts`,
- * `request.idempotency_key`).
+ * The type of event that Stripe emits for a `POST` to each path. The event contains the request's idempotency key, so
+ * it proves that the write succeeded (stripe 23, `Events.d.ts`, `request.idempotency_key`).
  */
 const STRIPE_EVENTS: Readonly<Record<string, string>> = {
   'v1/refunds': 'refund.created',
@@ -160,8 +168,8 @@ export function stripeApi({ baseUrl = 'https://api.stripe.com' }: ApiOptions = {
     errorBody: (kind, message) => ({ error: { type: types[kind] ?? 'api_error', code: `billonce-${kind}`, message } }),
     readPath(path, id, body) {
       if (!/^v1\/[^?]+$/.test(path)) return undefined
-      // An update or an action such as `capture` returns the object that its path names. Any other write creates one
-      // below its path (https://github.com/stripe/openapi).
+      // An update, or an action such as `capture`, returns the object whose ID is already in the path. Any other write
+      // creates an object, which is at `{path}/{id}` (https://github.com/stripe/openapi).
       const segments = path.split('/')
       const parent = segments.includes(id) ? segments.slice(0, segments.indexOf(id)) : segments
       const expand = new URLSearchParams([...new URLSearchParams(body)].filter(([name]) => name.startsWith('expand[')))
@@ -205,8 +213,8 @@ export function squareApi({ baseUrl = 'https://connect.squareup.com' }: ApiOptio
     meaningOf({ errors }) {
       const all = filterObjects(errors)
       if (all.some(({ code }) => code === 'IDEMPOTENCY_KEY_REUSED')) return 'conflict'
-      // An internal error at Square, whatever its category. It is safe to retry with the same key
-      // (https://github.com/square/connect-api-specification, `ErrorCode`).
+      // `TEMPORARY_ERROR` is an internal error at Square, whatever its `category` says. It is safe to retry with the
+      // same key (https://github.com/square/connect-api-specification, `ErrorCode`).
       if (all.some(({ code }) => code === 'TEMPORARY_ERROR')) return 'busy'
       return all[0]?.['category'] === 'PAYMENT_METHOD_ERROR' ? 'declined' : undefined
     },
@@ -250,9 +258,11 @@ export function dodoApi({ baseUrl = 'https://live.dodopayments.com' }: ApiOption
     errorBody: (kind, message) => ({ code: `billonce-${kind}`, message }),
     meaningOf: (error) => classifyErrorCode(error, 'code'),
     readDecline: (response) => (response['refund_id'] ? findFailedStatus([response], ['failed']) : undefined),
-    // An object also names its parents, so the most specific ID comes first (dodopayments 2.52, `resources/`).
+    // A response also contains the IDs of parent objects, such as a refund's `payment_id`. So list the most specific ID
+    // first (dodopayments 2.52, `resources/`).
     idFields: ['refund_id', 'session_id', 'subscription_id', 'payment_id', 'customer_id', 'product_id'],
-    // A new payment, subscription or checkout has a `client_secret`, and only a payment's link can be fetched again.
+    // The response for a new payment, subscription or checkout has a `client_secret`, so it cannot be stored as is.
+    // Store a redacted copy, because only a payment's link can be fetched again.
     replaysRedacted: true,
     readPath: (path, id) => (path === 'payments' ? `payments/${id}` : undefined),
   }
@@ -268,7 +278,8 @@ export function adyenApi(options: { readonly baseUrl: string }): SdkApi {
     name: 'adyen',
     baseUrl: options?.baseUrl,
     keyHeader: 'idempotency-key',
-    // Strong customer authentication of a transfer (https://docs.adyen.com/business-accounts/sca-for-funds-transfers).
+    // This header carries the strong customer authentication of a transfer
+    // (https://docs.adyen.com/business-accounts/sca-for-funds-transfers).
     frozen: ['www-authenticate'],
     keyRetentionMs: 7 * 24 * HOUR_MS,
     maxKeyLength: 64,
@@ -277,7 +288,8 @@ export function adyenApi(options: { readonly baseUrl: string }): SdkApi {
     meaningOf: ({ errorCode }) => (errorCode === '704' ? 'busy' : undefined),
     // These results are final, and come with status 200 (@adyen/api-library 32, `PaymentResponse.resultCode`).
     readDecline: ({ resultCode }) => ['Refused', 'Cancelled', 'Error'].find((code) => code === resultCode),
-    // A 3-D Secure action has an `authorisationToken` and may have no `pspReference`. No `GET` returns a payment.
+    // A response with a 3-D Secure action contains a secret (`authorisationToken`) and may have no `pspReference`.
+    // Store a redacted copy, because Adyen has no `GET` that returns a payment.
     replaysRedacted: true,
   }
 }
@@ -353,9 +365,9 @@ export function chargebeeApi({ site, baseUrl }: ApiOptions & { readonly site?: s
 }
 
 /**
- * Treats an error that has a code and does not mention idempotency as a rejection, even with status 409. The providers
- * do not confirm this. If such an error really means "busy", an earlier attempt is still unanswered, so the rejection
- * is not treated as final.
+ * Treats an error as a rejection if it has a code and does not mention idempotency, even with status 409. The providers
+ * do not confirm this rule, but a wrong guess is safe. If the error really means "still in progress", an earlier
+ * attempt has no response yet, and billonce does not treat a rejection as final in that case.
  */
 function classifyErrorCode(error: JsonObject, field: string): 'refused' | undefined {
   return error[field] && !/idempoten|in.?(progress|flight|use)/i.test(JSON.stringify(error)) ? 'refused' : undefined

@@ -1,4 +1,4 @@
-/** Decides whether an SDK request is a write to store or passes through. Does not consume the request body. */
+/** Decides whether an SDK request is a write to store or bypasses the journal. Does not consume the request body. */
 import type { BillingEvent } from '../../core/events.ts'
 import { createFingerprint } from '../../core/model/fingerprint.ts'
 import type { Fingerprint } from '../../core/model/fingerprint.ts'
@@ -16,7 +16,7 @@ export interface SdkWrite {
   readonly contentType: string
   readonly body: string
   readonly frozen: Readonly<Record<string, string>>
-  /** Set if the provider keeps this key for less than its usual retention. */
+  /** The key retention for this write, if it is shorter than the provider's usual one. */
   readonly retentionMs: number | undefined
   readonly fingerprint: Fingerprint
   /** All headers, with the credentials; never stored. */
@@ -60,7 +60,8 @@ export async function readSdkRequest(
   const fields = parseTopLevelFields(body, isForm)
   const key = api.keyHeader ? headers.get(api.keyHeader) : parseId(fields[api.keyField ?? ''])
   if (!key) return passed('no-key')
-  // A retried job would use a new random key. If `start()` also finished this write, it would take effect twice.
+  // Bypass the journal if the key was generated for this call. A retried job would get a new key, so the write would
+  // take effect twice if `start()` also resent the first one.
   const isMadeUp = (api.madeUp && key.search(api.madeUp) >= 0) || (!storedKeys && RANDOM_UUID.test(key))
   if (isMadeUp) return passed('made-up-key')
 

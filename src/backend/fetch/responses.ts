@@ -50,7 +50,7 @@ export function captureResponses(
     const sent = { ...(init?.headers as Record<string, string>) }
     const key = sent[keyHeader]
     if (key === undefined) return await send(url, init, mayLeave)
-    // The core always sets a key header and a content type, but the SDK's request may have had neither.
+    // The client always sets an idempotency key header and a content type. Remove them if the SDK's request had none.
     if (!api.keyHeader) delete sent[keyHeader]
     if (sent['content-type'] === NO_CONTENT_TYPE) delete sent['content-type']
     const notifyCalls = (reply?: ReplyText): void => {
@@ -58,12 +58,12 @@ export function captureResponses(
     }
     notifyCalls()
     const response = await send(url, { ...init, headers: sent, body: init?.body || null }, mayLeave)
-    // Decode a 4xx leniently. A decoding error would look like a network error and cause a retry.
+    // Tolerate invalid UTF-8 in a 4xx body. A decoding error would look like a network error and cause a retry.
     const body = new TextDecoder('utf-8', { fatal: !isClientError(response) }).decode(await readLimitedBody(response))
     const headers = Object.fromEntries([...response.headers].filter(([name]) => !ENCODING_HEADERS.includes(name)))
     const reply = { status: response.status, headers, body }
     notifyCalls(reply)
-    // The core reads these two headers under Stripe's names.
+    // The client knows these two headers only by Stripe's names, so copy the provider's values to those names.
     const stripeHeaders = {
       'idempotent-replayed': response.headers.get(api.replayHeader ?? 'idempotent-replayed') ?? '',
       'stripe-should-retry': (api.stopHeader && response.headers.get(api.stopHeader)) ?? '',
@@ -88,15 +88,17 @@ export async function buildSdkResponse(
   const unknownOutcome = (why: string): SdkCallError =>
     failure('unknown', `The outcome is unknown, and ${why}. It is not retried. Look it up at the provider.`)
   if (entry.contradiction) throw unknownOutcome('two results contradict each other')
-  // Pass on any valid 2xx, even a decline that cannot settle the entry yet.
+  // Give the SDK any valid 2xx response, even one that reports a decline that the journal cannot treat as final yet.
   if (reply && parseSdkReceipt(api, reply, entry.key)) return toFetchResponse(reply)
-  // Use our captured response only if it matches the last attempt, which another process may have made.
+  // Another process may have made a later attempt. So use the response that we captured only if its status matches the
+  // entry's last attempt.
   const last = reply && reply.status === entry.attempts.at(-1)?.status ? toFetchResponse(reply) : undefined
   switch (entry.state) {
     case 'succeeded': {
       const { httpStatus, redactedBody, httpBody = redactedBody } = entry.receipt.reply
       const storedBody = typeof httpBody === 'string' ? httpBody : undefined
-      // An object from a lookup may be in the format of another API version, so prefer to fetch it again.
+      // If a lookup found the stored object, it may be in the format of another API version. Fetch it again in that
+      // case, and fall back to the stored copy.
       const isExact = storedBody !== undefined && entry.attempts.some(({ result }) => result === 'succeeded')
       const body = isExact ? storedBody : ((await refetchObject(parts, api, entry, write)) ?? storedBody)
       if (body === undefined)

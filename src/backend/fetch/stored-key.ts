@@ -1,4 +1,7 @@
-/** Matches keys that differ only invisibly, such as `order-991` with and without U+200B, so that they are one write. */
+/**
+ * Treats idempotency keys that look the same as one key. They may differ in white space, Unicode normalization or
+ * invisible characters, such as `order-991` with and without a zero-width space (U+200B).
+ */
 import type { ClientInternals } from '../../core/client/internals.ts'
 import { createFingerprint } from '../../core/model/fingerprint.ts'
 import { listLookAlikes } from '../../core/model/identifiers.ts'
@@ -8,7 +11,10 @@ import type { SdkApi } from './providers.ts'
 import { SDK_KIND } from './dialect.ts'
 import type { SdkWrite } from './request.ts'
 
-/** Returns the write with its key spelled as in the journal, or unchanged if the journal has no other spelling. */
+/**
+ * If the journal has a key that differs from this write's key only in white space, Unicode normalization or invisible
+ * characters, returns the write with the stored key. Otherwise returns the write unchanged.
+ */
 export async function withStoredKey(
   { deliveries, journal }: ClientInternals,
   { keyField }: SdkApi,
@@ -23,7 +29,7 @@ export async function withStoredKey(
   const { key } = stored
   if (!keyField) return { ...write, key }
   const fingerprint = { ...write.fingerprint, ...createFingerprint({ [keyField]: key }, [keyField]) }
-  // Update the body too, because it is sent if the stored write was rejected.
+  // Replace the key in the body too: if the stored request was rejected, this body is sent in its place.
   return { ...write, key, fingerprint, body: replaceKey(write, keyField, key) }
 }
 
@@ -33,7 +39,7 @@ function replaceKey({ body, key: sdkKey }: SdkWrite, field: string, key: string)
     form.set(field, key)
     return form.toString()
   }
-  // Parsing and serializing the whole body would change large numbers.
+  // Replace the key with a regular expression, because parsing and serializing the body would round large numbers.
   return body.replaceAll(
     /("(?:[^"\\]|\\.)*")(?:\s*:\s*("(?:[^"\\]|\\.)*"))?/g,
     (member, name: string, value?: string) =>

@@ -21,9 +21,9 @@ export interface Transaction extends PostgresClient {
   ): Promise<{ readonly rows: Row[]; readonly rowCount?: number | null }>
 }
 
-/** A transaction after its first statements. */
+/** A transaction that has begun and has run its opening statements. */
 interface OpenTransaction {
-  /** The rows of those statements. */
+  /** The rows that the opening statements returned. */
   readonly rows: readonly ResultRow[]
   /** What a handler gets: the ORM's transaction, or a {@link Transaction}. */
   readonly db: unknown
@@ -38,16 +38,21 @@ export interface TransactionEnd<T> {
 
 type TransactionWork<T> = (open: OpenTransaction) => TransactionEnd<T> | Promise<TransactionEnd<T>>
 
-/** What the first connection found out about the database. */
+/** Facts about the database, read once on the first connection. */
 interface DatabaseSetup {
   readonly name: string
   /** The statements that follow every `BEGIN`. */
   readonly settings: readonly string[]
-  /** Tables from an older version lack this index until the user runs {@link inboxSql}. */
+  /**
+   * Whether the `events_by_source` index exists. Tables that were created before billonce 0.2.0 may lack it until the
+   * user runs {@link inboxSql}.
+   */
   readonly hasIndexBySource: boolean
 }
 
-/** A column for {@link Database.buildStandbyWait}. */
+/**
+ * A `SELECT` column that says whether a synchronous standby is configured. {@link Database.buildStandbyWait} reads it.
+ */
 export const HAS_STANDBY = `current_setting('synchronous_standby_names') <> '' AS has_standby`
 
 export class Database {
@@ -99,8 +104,8 @@ export class Database {
   }
 
   /**
-   * Like {@link Database.transaction}, for work that calls a handler. With an adapter, the ORM opens the transaction.
-   * The statements are then sent one by one, because ORMs do not return the rows of several.
+   * Like {@link Database.transaction}, for work that calls a user's handler. With an ORM adapter, the ORM opens the
+   * transaction. Statements are then sent one by one, because ORMs do not return the rows of a multi-statement query.
    */
   async handlerTransaction<T>(opening: readonly string[], work: TransactionWork<T>): Promise<T> {
     if (!this.#ormAdapter) return await this.transaction(opening, work)
@@ -120,10 +125,11 @@ export class Database {
   }
 
   /**
-   * Builds the last statements for a duplicate. The original may not be replicated yet, if its process died while waiting
-   * for the synchronous standby, so this commit must wait for the standby too. PostgreSQL waits only if the transaction
-   * wrote to the WAL (xact.c), so we insert a dummy row and roll it back. Locking the stored event instead would block
-   * until its handler finishes.
+   * Builds statements that make the commit for a duplicate request or event wait for the synchronous standby. The
+   * original's row may not be replicated yet, if its process died while waiting for the standby.
+   *
+   * PostgreSQL waits only if the transaction wrote to the WAL (xact.c), so we insert a dummy row and roll it back.
+   * Locking the stored event instead would block until its handler finishes.
    *
    * @param rows must include the column {@link HAS_STANDBY}
    */
@@ -152,8 +158,9 @@ async function setUpDatabase(client: PostgresClient, names: TableNames): Promise
 }
 
 /**
- * Builds the settings of every transaction. They force a durable commit, and set an idle timeout so that a frozen
- * process cannot hold its locks forever. `remote_apply` and a timeout set by the user are kept.
+ * Builds the `SET LOCAL` statements for every transaction. They force a durable commit, and set an idle timeout so that
+ * a frozen process cannot hold its locks forever. If the user has configured `remote_apply` or an idle timeout, that
+ * setting is kept.
  */
 function buildSettings(session: ResultRow | undefined): string[] {
   const commit = `SET LOCAL synchronous_commit = ${session?.['commit'] === 'remote_apply' ? 'remote_apply' : 'on'}`

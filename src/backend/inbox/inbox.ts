@@ -45,7 +45,8 @@ export interface InboxOptions<Tx = unknown> extends PostgresJournalPlace {
    */
   readonly ormAdapter?: OrmAdapter<Tx> | undefined
   /**
-   * Called with handler errors, database errors and warnings, such as for a key that seems to contain a missing value.
+   * Called with handler errors, database errors and warnings. One such warning is for an idempotency key that looks as
+   * if it was built from a missing value.
    *
    * @default console.error
    */
@@ -117,8 +118,9 @@ export interface Inbox<Db = Transaction> {
   resume(): Promise<void>
 
   /**
-   * Queues a stored event again for {@link Inbox.start} or {@link Inbox.resume}: either a finished one, after you have
-   * fixed its handler, or one from {@link Inbox.listFailing}. The writes of an earlier run are not undone.
+   * Queues a stored event again, so that {@link Inbox.start} or {@link Inbox.resume} runs its handler. Use it for a
+   * finished event after you have fixed its handler, or for an event from {@link Inbox.listFailing}. The writes of an
+   * earlier run are not undone.
    *
    * @returns `false` if there is no such event
    * @throws {InvalidInputError} `source`, `account` or `id` is missing
@@ -185,6 +187,6 @@ export function createInbox<Tx = unknown>(options: InboxOptions<Tx>): Inbox<Tran
       return rows.reduce((sum, row) => sum + Number(row['count'] ?? 0), 0)
     },
   }
-  // The adapter decides what `db` is.
+  // The cast is needed because the type of `db` depends on the ORM adapter.
   return inbox as Inbox<TransactionOr<Tx, Transaction>>
 }

@@ -78,7 +78,7 @@ export function createTooDeepError(): HttpError {
 }
 
 /**
- * Reads the `Idempotency-Key` header, with or without the quotes of a structured field.
+ * Reads the `Idempotency-Key` header. The value may be bare, or in double quotes as in an HTTP structured field.
  *
  * @throws {HttpError} the key is missing or invalid
  */

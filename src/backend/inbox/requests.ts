@@ -60,14 +60,16 @@ export class Declined {
     this.code = code
     this.message = message
     Object.defineProperty(this, DECLINED, { value: true })
-    // Enumerable, so that it survives a spread.
+    // Make `toJSON` an own enumerable property, so that `{ ...declined }` copies it too.
     Object.assign(this, { toJSON: serializeDeclined })
   }
 }
 
 /**
- * An older inbox does not recognize a `Declined` from another copy. It spreads the fields into a 200 response, and would
- * commit the declined work. Throwing while it serializes that response makes it roll back instead.
+ * The `toJSON` of a `Declined`. It throws if it is called on a copy made with `{ ...declined }`.
+ *
+ * An inbox from billonce 0.2.0 and earlier does not recognize a `Declined` from another installed copy of the package.
+ * It spreads the fields into a 200 response, and would commit the handler's writes. The throw makes it roll back.
  */
 function serializeDeclined(this: Declined): object {
   if (DECLINED in this) return { code: this.code, message: this.message }
@@ -78,7 +80,7 @@ function serializeDeclined(this: Declined): object {
 
 function isDeclinedResult(result: object | undefined): result is Declined {
   if (typeof result !== 'object' || result === null) return false
-  // Older releases do not set the symbol, so only the class name identifies theirs.
+  // A `Declined` from billonce 0.2.0 and earlier lacks the symbol, so recognize it by its class name and fields.
   return (
     DECLINED in result || (result.constructor?.name === 'Declined' && Object.keys(result).join() === 'code,message')
   )
@@ -86,7 +88,7 @@ function isDeclinedResult(result: object | undefined): result is Declined {
 
 /**
  * Return this from a handler to decline the request. The handler's writes are rolled back. The decline is stored and
- * returned with status 402, also to retries, so a new attempt needs a new key.
+ * returned with status 402. Retries with the same key get the same 402, so a new attempt needs a new key.
  *
  * @param code a machine-readable code, such as `insufficient_credits`
  * @param message a human-readable explanation
@@ -117,7 +119,8 @@ export async function applyOnce(
   const fromStored = `FROM ${database.requests} WHERE account = ${quoteLiteral(parsed.account)} AND key = ${quoteLiteral(parsed.key)}`
   const lock = quoteLiteral([database.requests, parsed.account, parsed.key].join('\n'))
   // Take the lock first: under READ COMMITTED, the next statement then sees what the previous lock holder stored. For
-  // speed, a new request gets no rows or columns back. Only a duplicate needs a second query.
+  // speed, both SELECTs have no columns, and return a row only if the lock is taken or the key is already stored. So
+  // only a duplicate needs a second query.
   const opening = [
     `SELECT WHERE NOT pg_try_advisory_xact_lock(hashtextextended(${lock}, 0))`,
     `SELECT ${fromStored}`,
@@ -209,7 +212,7 @@ function buildCommit(
     result: jsonResponse(status, text),
     statements: [
       ...(isDeclined ? ['ROLLBACK TO SAVEPOINT billonce_work'] : []),
-      // RELEASE fails if the handler has ended the transaction itself.
+      // Detects a handler that committed or rolled back the transaction itself: RELEASE then fails.
       'RELEASE SAVEPOINT billonce_work',
       `INSERT INTO ${requests} (account, key, path, fields, status, answer) VALUES (${values.map(quoteLiteral).join(', ')})`,
     ],

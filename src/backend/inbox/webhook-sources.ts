@@ -57,8 +57,8 @@ export function standardWebhooks<E = JsonObject>(options: {
   const words = 'whsec_ and a text in base64'
   const secret = readSecret(options.secret, 'secret', /./, words)
   const keys = [decodeBase64(secret.replace(/^whsec_/, ''))].filter((key) => key.length > 0)
-  // Polar's secrets from before 8 September 2026 sign with the whole string, and can look like standard ones
-  // (https://github.com/polarsource/polar/pull/14102).
+  // With a secret from before 8 September 2026, Polar uses the whole string as the HMAC key, without decoding it. Such
+  // a secret can look like a standard one, so try both keys (https://github.com/polarsource/polar/pull/14102).
   if (/^(whsec|polar_whs)_[\w-]{16,}$/.test(secret)) keys.push(new TextEncoder().encode(secret))
   mustBe(keys.length > 0, 'secret', words)
   return {
@@ -159,7 +159,7 @@ export function microsoftGraph<E = JsonObject>(options: {
         )
       const { validationTokens } = body
       return right.map((notification) => {
-        // Graph may omit the ID. A random one means that duplicates are not detected, but no notification is lost.
+        // Graph may omit the ID. Use a random one then: duplicates are not detected, but no notification is lost.
         const id = parseId(notification['id']) ?? crypto.randomUUID()
         return { id, event: { id, ...notification, ...(validationTokens ? { validationTokens } : {}) } as E }
       })

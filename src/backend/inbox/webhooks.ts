@@ -83,11 +83,11 @@ export interface FailingEvent extends EventName {
 /** Kept low, so that the handlers leave pool connections free for incoming requests. */
 const MAX_WORKERS = 4
 const POLL_INTERVAL_MS = 1000
-/** A due date that no worker will reach. `infinity` cannot be converted to a `Date`. */
+/** The due date of an event that must not run. PostgreSQL's `infinity` cannot be converted to a `Date`. */
 const NEVER = "'9999-06-01T00:00:00Z'"
 /**
- * Equivalent to `done_at IS NULL`, but keeps the planner from using the partial indexes. With statistics from before a
- * burst, it assumes that they are empty and may scan a whole index to find one row.
+ * Equivalent to `done_at IS NULL`, but keeps the planner from using the partial indexes. If its statistics predate a
+ * burst of events, the planner assumes that those indexes are empty, and may scan a whole one to find a single row.
  */
 const IS_OPEN = 'num_nulls(done_at) = 1'
 
@@ -138,7 +138,7 @@ export class WebhookQueue {
     if (read instanceof Response) return read
     if (!read) {
       const refusal = new HttpError(400, 'signature-wrong', why)
-      // Report it, because the cause may be a misconfigured secret.
+      // Also pass the rejection to `onError`, because the cause may be a misconfigured secret.
       this.#onError(refusal)
       throw refusal
     }
@@ -183,14 +183,18 @@ export class WebhookQueue {
           statements: found[0]?.['isNew'] === true ? [] : database.buildStandbyWait(found),
         }))
       } catch (error) {
-        // 23505 is a unique violation. `ON CONFLICT` covers the primary key, so the sequence for `nr` must be behind.
+        // 23505 is a unique violation. `ON CONFLICT` covers the primary key, so the duplicate must be in `nr`, whose
+        // sequence is behind the stored rows. Advance the sequence and try again.
         if ((error as ResultRow | undefined)?.['code'] !== '23505' || tries === 3) throw error
         await repairSequence((sql) => database.run(sql), database.events, 'nr')
       }
     }
   }
 
-  /** Also reports an undecodable body to `onError`, because the error response alone would go unnoticed. */
+  /**
+   * Calls the source's `read`. An undecodable body is also reported to `onError`, because only the sender sees the
+   * error response.
+   */
   async #read<E>(source: EventSource<E>, delivery: Delivery): Promise<Received<E>> {
     try {
       return await source.read(delivery)
@@ -220,8 +224,8 @@ export class WebhookQueue {
     mustBe(typeof name === 'object' && (name as unknown) !== null, 'event', 'an object with source, account and id')
     const { events } = this.#database
     const values = (['source', 'account', 'id'] as const).map((field) => quoteLiteral(readName(name[field], field)))
-    // If the handler is running, the update waits for it. If it succeeds, `done_at` has changed, so the event stays
-    // done.
+    // If the event's handler is running, the UPDATE waits for it. If the handler then succeeds, `done_at` no longer
+    // matches the value in `seen`, so the event stays done and does not run again.
     const rows = await this.#database.run(
       `WITH seen AS MATERIALIZED (SELECT nr, done_at FROM ${events} WHERE (source, account, id) = (${values.join(', ')})),
         due AS (UPDATE ${events} e SET done_at = NULL, error = NULL, attempts = 0, next_at = now()
@@ -283,8 +287,8 @@ export class WebhookQueue {
     const next = hasIndexBySource
       ? `coalesce(${sources.map((name) => selectFirst(name, 'source, next_at')).join(', ')})`
       : selectFirst(sources.join(', '), 'next_at')
-    // With stale statistics after a burst, PostgreSQL expects few rows and sorts them all. Disabling sorts forces it to
-    // use the index.
+    // With stale statistics after a burst of events, PostgreSQL expects few due rows and sorts them all. Disabling
+    // sorts forces it to use the index.
     const [row] = await this.#database.run(
       `SET LOCAL enable_sort = off;
       UPDATE ${events} SET attempts = attempts + 1, next_at = now() + least(3600, 2 ^ least(attempts, 12)) * interval '1 second'
@@ -298,8 +302,8 @@ export class WebhookQueue {
     const [nr, source, account, id] = ['nr', 'source', 'account', 'id'].map((name) =>
       String(claimed[name]),
     ) as EventColumns
-    // The advisory lock is held while the handler runs, so a second worker skips the event. The row lock is waited for,
-    // because other workers' claims hold it briefly.
+    // The advisory lock is held while the handler runs, so a second worker skips the event. `FOR UPDATE` has no
+    // `SKIP LOCKED`, because another worker's `#claim` may hold the row lock briefly, and we must wait for that.
     const isOurs = `pg_try_advisory_xact_lock(hashtextextended(${quoteLiteral(`${events}\n${nr}`)}, 0))`
     const opening = [
       `SELECT event FROM ${events} WHERE nr = ${nr} AND ${IS_OPEN} AND ${isOurs} FOR UPDATE`,
@@ -311,7 +315,7 @@ export class WebhookQueue {
         const event: unknown = JSON.parse(String(row['event']))
         await this.#handlers.get(source)?.({ id, account, event, db })
         const done = `UPDATE ${events} SET done_at = now(), error = NULL WHERE nr = ${nr}`
-        // RELEASE fails if the handler has ended the transaction itself.
+        // Detects a handler that committed or rolled back the transaction itself: RELEASE then fails.
         return { result: undefined, statements: ['RELEASE SAVEPOINT billonce_work', done] }
       })
     } catch (error) {
