@@ -63,7 +63,7 @@ export interface EntriesFilter {
   /** Also matches the ID in another Unicode form, or without leading and trailing whitespace. */
   readonly operationId?: string | undefined
   readonly states?: readonly EntryState[] | undefined
-  /** `true`: only contradicted entries, whatever their state. */
+  /** If `true`, lists only entries with two conflicting results, whatever their state. */
   readonly contradicted?: boolean | undefined
 }
 
@@ -81,7 +81,7 @@ export interface EntryView extends Amounts {
   readonly attemptsBegun: number
   /** When the next background attempt is due, or `null` if there will be none. */
   readonly nextAttemptAtMs: number | null
-  /** The time after which the key is no longer sent, or `null` if its window has not started. */
+  /** When billonce stops resending, because the server may forget the key. `null` if that period has not started. */
   readonly windowEndsAtMs: number | null
   /** Evidence from webhooks, lookups and manual decisions, oldest first. */
   readonly evidence: readonly EvidenceRecord[]
@@ -97,15 +97,18 @@ export interface EntryView extends Amounts {
 export type EvidenceInput = EvidenceSource & {
   /**
    * When the billing API reported this, as a Unix time in milliseconds: the time of your lookup, or the webhook's
-   * timestamp. Pass it if the message may have been delayed, because a request sent after a "not applied" may have
-   * succeeded.
+   * timestamp. Pass it if the evidence may have been delayed. A "not applied" only covers requests sent before this
+   * time, and a later request may have succeeded.
    * @default now
    */
   readonly atMs?: number | undefined
 } & (
     | { readonly found: 'applied'; readonly receipt: object | string }
     | { readonly found: 'not-applied'; readonly code?: string | undefined; readonly message?: string | undefined }
-    /** Not proof by itself; see {@link LookUpRules}. Set `conclusive` if the billing API documents that it is. */
+    /**
+     * The lookup found no record. That alone does not prove that the operation had no effect; see {@link LookUpRules}.
+     * Set `conclusive` if the billing API documents that it does.
+     */
     | { readonly found: 'nothing'; readonly conclusive?: boolean | undefined }
   )
 
@@ -136,8 +139,8 @@ export interface PruneOptions {
   readonly finalMs?: number | undefined
   /**
    * How long the deduplication record (key, fingerprint, final state, receipt ID) is kept after an operation became
-   * final, per kind, in milliseconds. Other kinds are kept forever, so that a backfill a year later is not billed
-   * again. With `names: 'own'`, all kinds are kept forever.
+   * final, per kind, in milliseconds. Kinds that are not listed are kept forever, so that a backfill a year later is
+   * not billed again. If the client has the option `names: 'own'`, all kinds are kept forever.
    * @default `{ usage: 40 days }`
    */
   readonly namesMs?: Readonly<Record<string, number>> | undefined
@@ -246,8 +249,10 @@ export async function reconcile(
  * deploy has rejected background writes. The new revision has the same time limit for its first attempt as a new write.
  *
  * To retry many operations, collect the results of `listEntries` first, because a revision that is rejected again would
- * be listed too. The new key's window starts now, so if another device may have sent the same revision long ago, look
- * it up first.
+ * be listed too.
+ *
+ * billonce assumes that the server has never seen the new key. If another device may have sent the same revision so
+ * long ago that the server has forgotten its key, look the operation up first.
  *
  * @throws {NotFoundError} the operation is not in the journal
  * @throws {RevisionRefusedError} the operation is not rejected, no revision may be opened now, or its body was pruned;
@@ -272,8 +277,8 @@ export async function retryRejected(
 }
 
 /**
- * Removes old data: first bodies and receipts, and later whole usage operations. Amount, currency and quantity
- * outlast the body. Unfinished entries are kept, and so are those for which {@link findAlerts} has an alert.
+ * Removes old data: first bodies and receipts, and later whole usage operations. Amount, currency and quantity are kept
+ * when the body is removed. Unfinished entries are kept, and so are those for which {@link findAlerts} has an alert.
  *
  * @example
  * await prune(billing, { finalMs: 90 * 86_400_000 })
@@ -324,7 +329,7 @@ function toEntryView(context: WriteContext, entry: JournalEntry): EntryView {
 
 async function runUserLookUp(billing: BillingClient, entry: JournalEntry, lookUp: LookUp): Promise<LookUpFinding> {
   const result = await lookUp(toEntryView(getInternals(billing), entry))
-  // A receipt that is not final settles nothing.
+  // If the receipt shows a payment that is still in progress, report `unclear`, which leaves the entry unchanged.
   const meaning =
     result.found === 'applied'
       ? classifyReceiptStatus(getInternals(billing).receiver, entry, parseReceiptJson(result.receipt))
@@ -334,8 +339,8 @@ async function runUserLookUp(billing: BillingClient, entry: JournalEntry, lookUp
 }
 
 /**
- * Validates evidence like {@link recordEvidence}, without recording it. The receipt is parsed by the write's
- * definition, like a response.
+ * Validates evidence like {@link recordEvidence}, without recording it. The receipt is parsed in the same way as a
+ * response to that kind of write.
  *
  * @param entry the entry, or an object with its `kind`
  * @throws {InvalidInputError} a field of the evidence is invalid
@@ -375,7 +380,7 @@ export function readEvidence(billing: BillingClient, entry: Pick<EntryView, 'kin
 /**
  * Parses a receipt in the same way as a response body.
  *
- * @param rounded collects the numbers that had already lost precision
+ * @param rounded receives each number above 2^53 in `given`, because such a number may have lost precision
  */
 function parseReceiptJson(given: unknown, rounded: Set<string> = new Set()): JsonObject {
   let reply: unknown

@@ -1,4 +1,4 @@
-/** Decides whether money in an entry is waiting for a person. alerts.ts applies these rules to a whole journal. */
+/** Decides whether an entry needs manual action. alerts.ts applies these rules to a whole journal. */
 import { decodeRevision, findPaid, FREE_PAYMENT_ID, isOrderEntry } from '../backend/stripe/order/state.ts'
 import { decodeRefund, isCallbackDue, isRefundEntry } from '../backend/stripe/refund/state.ts'
 import { JournalUnavailableError } from '../core/errors.ts'
@@ -15,7 +15,7 @@ import { DAY_MS } from '../core/model/time.ts'
  * - `rejected`: it was rejected, and no caller received the rejection.
  * - `expired`: it was canceled, because it could not be sent in time.
  * - `refund-failed`: the customer did not get a refund.
- * - `undelivered`: a write, a payment try, a refund or an expired Checkout Session still has no result.
+ * - `undelivered`: a write, a payment attempt, a refund or an expired Checkout Session still has no result.
  * - `callback-due`: `onPaid`, `onFailed`, `onRefundFailed` or `onReversed` has not succeeded.
  * - `still-processing`: the provider accepted it three weeks ago, and no result was recorded.
  */
@@ -38,11 +38,15 @@ export interface Problem {
   readonly sinceMs: number
 }
 
-/** The slowest bank debits take about 14 business days (https://docs.stripe.com/payments/sepa-debit). */
+/**
+ * How long a payment may stay `processing` before it raises an alert. The slowest bank debits take about 14 business
+ * days (https://docs.stripe.com/payments/sepa-debit), which is three weeks.
+ */
 const MAX_PROCESSING_MS = 21 * DAY_MS
 /**
- * A Checkout Session expires within 24 hours (https://docs.stripe.com/api/checkout/sessions/create). The rest is time
- * for the next poll, even that of a daily cron job.
+ * How long a Checkout Session may stay open before it raises an alert. It expires within 24 hours
+ * (https://docs.stripe.com/api/checkout/sessions/create). The other two days leave time for the next poll to notice
+ * that, even if only a daily cron job polls.
  */
 const MAX_SESSION_OPEN_MS = 3 * DAY_MS
 
@@ -50,7 +54,7 @@ const MAX_SESSION_OPEN_MS = 3 * DAY_MS
  * Finds the first problem of an entry that is old enough and not acknowledged.
  *
  * @param revisions all revisions of the operation. Only needed if {@link dependsOnRevisions}
- * @param olderThanMs how long open work counts as healthy
+ * @param olderThanMs how long a delivery or a callback may be unfinished before it counts as a problem
  */
 export function findProblem(
   entry: JournalEntry,
@@ -66,12 +70,12 @@ export function findProblem(
   })
 }
 
-/** Whether another revision can raise or end an alert for this entry. */
+/** Whether the operation's other revisions are needed to decide if this entry has an alert. */
 export function dependsOnRevisions(entry: JournalEntry): boolean {
   return entry.state === 'succeeded' ? entry.revision > 1 : isUnseenRejection(entry) || isExpired(entry)
 }
 
-/** Handles the error of reading an entry's revisions. One unreadable revision must not stop a scan of the journal. */
+/** Treats unreadable revisions as an empty list, so that they do not stop a journal scan. Rethrows other errors. */
 export function skipIfUnreadable(error: unknown): readonly JournalEntry[] {
   if (error instanceof JournalUnavailableError && (error.fault === 'damaged' || error.fault === 'newer-format'))
     return []
@@ -87,17 +91,18 @@ export function listProblems(entry: JournalEntry, revisions: readonly JournalEnt
   if (isRefundEntry(entry)) return listRefundProblems(entry)
   if (isOrderEntry(entry)) return listOrderProblems(entry)
   if (isDeliverable(entry)) {
-    // Before the first attempt, `notBeforeMs` is the time until which a meter collects its batch.
+    // A usage batch is not late while it is still collecting events. Before its first attempt, `notBeforeMs` is when
+    // the collecting ends.
     const sinceMs = Math.max(namedAtMs, entry.attemptsBegun === 0 ? entry.notBeforeMs : 0)
     return [{ reason: 'undelivered', detail: entry.reason, sinceMs }]
   }
-  // With `requires_action`, the next step is the customer's, who is free to leave.
+  // `requires_action` raises no alert, because the customer may simply have abandoned the payment.
   if (entry.state === 'accepted')
     return entry.progress === 'processing'
       ? [{ reason: 'still-processing', detail: 'processing', sinceMs: namedAtMs }]
       : []
 
-  // A later revision raises its own alert if it fails too.
+  // No alert if any revision has succeeded, or if there is a later revision, which raises its own alert if it fails.
   if (revisions.some((other) => other.revision > entry.revision || other.state === 'succeeded')) return []
   const sinceMs = entry.settledAtMs
   if (entry.state === 'rejected')
@@ -107,11 +112,14 @@ export function listProblems(entry: JournalEntry, revisions: readonly JournalEnt
   return isExpired(entry) ? [{ reason: 'expired', detail: entry.by, sinceMs }] : []
 }
 
-/** An entry stores only its first contradiction. A further payment is in its evidence, and is a problem of its own. */
+/**
+ * Lists the entry's contradiction, plus one problem for each further payment. An entry stores only its first
+ * contradiction, so later payments are read from its evidence.
+ */
 function listContradictions(entry: JournalEntry, { atMs, receipt, word }: Contradiction): Problem[] {
   const reason = isSecondPayment(entry) ? 'paid-twice' : 'contradicted'
   const problems: Problem[] = [{ reason, detail: receipt?.id ?? word, sinceMs: atMs }]
-  // An order stores its latest contradiction instead.
+  // An order stores its latest contradiction, not its first, so its evidence has no later payment to add.
   if (isOrderEntry(entry)) return problems
   const known = new Set([entry.key, receipt?.id, 'receipt' in entry ? entry.receipt?.id : undefined])
   for (const { receiptId, atMs: sinceMs } of entry.evidence) {
@@ -126,18 +134,22 @@ function isUnseenRejection(entry: JournalEntry): boolean {
   return entry.state === 'rejected' && entry.notes?.unseen === true
 }
 
-/** An entry is only pruned once its alert has ended, or by a version without alerts. */
+/**
+ * Whether the entry was canceled because it could not be sent in time. A pruned entry (no body) does not count: either
+ * its alert had already ended, or it was pruned by a billonce version that had no alerts.
+ */
 function isExpired(entry: JournalEntry): boolean {
   const isLate = entry.state === 'canceled' && (entry.by === 'send-before' || entry.by === 'too-late')
   return isLate && entry.request.body !== null
 }
 
-/** The later revision raises the alert, whichever was paid first. */
+/** Reports an operation with two paid revisions. The alert is on the higher revision, whichever was paid first. */
 function listSecondPayments(
   entry: JournalEntry & { state: 'succeeded' },
   revisions: readonly JournalEntry[],
 ): Problem[] {
-  // Such a revision raises the alert itself. Older versions do not mark it, and may clear its contradiction.
+  // A revision that is flagged as a second payment raises its own alert, so do not add another. The comparison below
+  // covers older billonce versions, which do not set that flag and may clear the revision's contradiction.
   if (revisions.some((other) => isSecondPayment(other) && (other.contradiction ?? other.notes?.acknowledged))) return []
   const earlier = revisions.filter(({ revision }) => revision < entry.revision).map(findPaymentId)
   const id = earlier.length > 0 ? findPaymentId(entry) : undefined
@@ -155,7 +167,7 @@ function findPaymentId(entry: JournalEntry): string | undefined {
   return id === FREE_PAYMENT_ID ? undefined : id
 }
 
-/** An order that is merely unpaid has no problem, because its customer is free to leave. */
+/** Lists the problems of an order. Being unpaid is not one, because a customer may abandon a checkout. */
 function listOrderProblems(entry: JournalEntry): Problem[] {
   const { state, session, tries, failures, lastTryAtMs } = decodeRevision(entry)
   const phase = 'phase' in state ? state.phase : undefined
@@ -166,7 +178,7 @@ function listOrderProblems(entry: JournalEntry): Problem[] {
     if (!isSent || phase !== 'awaiting-action')
       problems.push({ reason: 'undelivered', detail: 'payment-try', sinceMs: firstBeganAtMs })
   }
-  // No process has learned how the session ended, so it may be paid.
+  // Alert if the Checkout Session's result is still not recorded long after it expired: the customer may have paid.
   if (session && phase === 'awaiting-action') {
     const sinceMs = Math.max(entry.namedAtMs, lastTryAtMs ?? 0) + MAX_SESSION_OPEN_MS
     problems.push({ reason: 'undelivered', detail: 'checkout-session', sinceMs })
@@ -185,6 +197,6 @@ function listRefundProblems(entry: JournalEntry): Problem[] {
   if (isCallbackDue(refund))
     return [{ reason: 'callback-due', detail: isOwn ? 'onRefundFailed' : 'onReversed', sinceMs: entry.highestWallMs }]
   if (state.kind !== 'made') return [{ reason: 'undelivered', detail: 'checking', sinceMs: entry.namedAtMs }]
-  // A dispute stays open for months, and `onReversed` has reported it.
+  // A dispute raises no `still-processing` alert: it stays open for months, and `onReversed` has already reported it.
   return isOwn ? [{ reason: 'still-processing', detail: state.status, sinceMs: entry.namedAtMs }] : []
 }

@@ -1,4 +1,4 @@
-/** Finds the money in a journal that is waiting for a person, and records that a person has dealt with it. */
+/** Finds the entries and webhooks that need manual action, and records that a person has dealt with an alert. */
 import { decodeRevision, encodeRevision, isOrderEntry } from '../backend/stripe/order/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import { getInternals } from '../core/client/internals.ts'
@@ -42,7 +42,7 @@ export interface UnreadableAlert {
   readonly count: number
 }
 
-/** Switch on `reason`. */
+/** Something that needs manual action, as a union tagged by `reason`. */
 export type Alert = EntryAlert | WebhookAlert | UnreadableAlert
 
 interface FailingWebhook extends Pick<WebhookAlert, 'source' | 'account' | 'id'> {
@@ -50,7 +50,10 @@ interface FailingWebhook extends Pick<WebhookAlert, 'source' | 'account' | 'id'>
 }
 
 export interface AlertOptions {
-  /** How long a delivery, a callback or a webhook may take before it counts, in milliseconds. @default 30 minutes */
+  /**
+   * How long a delivery, callback or webhook may take before it raises an alert, in milliseconds.
+   * @default 30 minutes
+   */
   readonly olderThanMs?: number | undefined
   /** Only entries of this scope. @default all scopes */
   readonly scope?: string | undefined
@@ -62,12 +65,15 @@ export interface AlertOptions {
 
 const DEFAULT_OLDER_THAN_MS = 30 * MINUTE_MS
 const PAGE_SIZE = 256
-/** A rejection is stored first, and marked as seen by its caller in a second write. This is the time for that write. */
+/**
+ * How long to wait before alerting on a fresh rejection. A rejection is stored first, and a second write records that
+ * the caller has received it. Without the wait, a scan between the two writes would raise a false alert.
+ */
 const SEEN_WITHIN_MS = 1000
 
 /**
- * Answers "does any money need a person?" for all scopes and endpoints of a journal. An alert stays until its cause is
- * gone or you call {@link acknowledgeAlert}. It changes and sends nothing.
+ * Lists everything that needs manual action, in all scopes and endpoints of a journal. An alert stays until its cause
+ * is gone or you call {@link acknowledgeAlert}. This function changes and sends nothing.
  *
  * @param source a journal, or any client that uses it
  * @returns the alerts, oldest first; empty if all is well
@@ -81,14 +87,14 @@ export async function findAlerts(source: BillingClient | JournalStore, options: 
   const store = getStore(source)
   assertKnownOptions(options, ['endpoint', 'inbox', 'olderThanMs', 'scope'], '')
   const { endpoint, scope, inbox } = options
-  // Any other value would match no entry, and so report that all is well.
+  // Throw for an empty or non-string filter. It would match no entry, and so wrongly report that all is well.
   for (const [name, value] of Object.entries({ endpoint, scope }))
     mustBe(value === undefined || (typeof value === 'string' && value !== ''), name, 'a non-empty string')
   mustBe(inbox === undefined || typeof inbox?.listFailing === 'function', 'inbox', 'an inbox from createInbox')
   const olderThanMs = readMs(options.olderThanMs, 'olderThanMs', DEFAULT_OLDER_THAN_MS, 0, Number.MAX_SAFE_INTEGER)
   const nowMs = await readClock(store)
 
-  // A map, because an entry that is settled during the scan is listed twice.
+  // Deduplicate alerts by entry, because an entry that becomes final during the scan is listed twice.
   const found = new Map<string, EntryAlert>()
   let unreadable = 0
   const check = async (entry: JournalEntry): Promise<void> => {
@@ -99,7 +105,7 @@ export async function findAlerts(source: BillingClient | JournalStore, options: 
     else found.delete(id)
   }
   const justRejected: JournalEntry[] = []
-  // Open entries come first, so that an entry that is settled meanwhile is not missed.
+  // Scan open entries before final ones, so that an entry that becomes final during the scan is not missed.
   for (const filter of [{ states: OPEN_STATES }, { states: FINAL_STATES, flagged: true }] as const) {
     for await (const { entries, unreadable: count } of listPages(store, { endpoint, scope, ...filter })) {
       unreadable += count
@@ -193,19 +199,23 @@ function isJustRejected(entry: JournalEntry, nowMs: number): boolean {
   return entry.state === 'rejected' && entry.notes?.unseen === true && nowMs - entry.settledAtMs < SEEN_WITHIN_MS
 }
 
-/** The next version of the entry. */
+/** Returns a copy of the entry with the acknowledgment added and its version incremented. */
 function addAcknowledgment(entry: JournalEntry, record: Acknowledgment): JournalEntry {
   const isAboutRejection = record.reason === 'rejected' || record.reason === 'refund-failed'
   const acknowledged = [...(entry.notes?.acknowledged ?? []), record]
   return {
     ...toNextVersion(entry),
-    // Evidence cannot decide about an order, so the acknowledgment ends its contradiction, which is an unexpected payment.
+    // For an order, a contradiction is an unexpected payment. `recordEvidence` cannot resolve it, so acknowledging the
+    // alert clears it.
     contradiction: isOrderEntry(entry) ? null : entry.contradiction,
     notes: { ...entry.notes, ...(isAboutRejection && { unseen: undefined }), acknowledged },
   }
 }
 
-/** A try that 0.1.0 or 0.2.0 began is recognized by the entry's version, so it is stored before that changes. */
+/**
+ * Increments the entry's version. A payment attempt begun by billonce 0.1.0 or 0.2.0 is not stored, but inferred from
+ * `entry.version`. So an open order is re-encoded, which stores that attempt before the version changes.
+ */
 function toNextVersion(entry: JournalEntry): JournalEntry {
   const revision = isOrderEntry(entry) ? decodeRevision(entry) : undefined
   if (revision?.state.kind !== 'open' || revision.tries.length === 0) return { ...entry, version: entry.version + 1 }

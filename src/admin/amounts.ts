@@ -15,8 +15,9 @@ export interface Amounts {
 }
 
 /**
- * The field of `expected` in which a pruned entry keeps its amounts. They are nested, because every version takes
- * top-level fields for the complete terms of an order, and would find that the customer differs.
+ * The property of `entry.expected` under which a pruned entry keeps its amounts. They are nested, because all billonce
+ * versions read the top-level properties as the complete terms of an order. With amounts there but no customer, a
+ * repeated call would seem to be for a different customer.
  */
 const PRUNED = 'billoncePruned'
 
@@ -34,13 +35,16 @@ export function readAmounts(entry: JournalEntry): Amounts {
   }
 }
 
-/** Reads the JSON body, or else the fields that are expected in the receipt. Adds no Stripe code to a browser bundle. */
+/**
+ * Reads the amounts from the request body, or else from the values that the receipt is expected to have. Unlike
+ * `readAmounts`, it pulls no Stripe code into a browser bundle.
+ */
 export function readRequestedAmounts(entry: JournalEntry): Amounts {
   const read = createFieldReader(entry)
   return { amount: read('amount'), currency: read('currency')?.toString() ?? null, quantity: read('quantity') }
 }
 
-/** @internal For the command line. Pruning removes the customer. */
+/** @internal For the command line. Reads the entry's customer, which is `null` once the entry has been pruned. */
 export function readCustomer(entry: JournalEntry): string | null {
   return createFieldReader(entry)('customer')?.toString() ?? null
 }
@@ -52,16 +56,16 @@ function createFieldReader({ expected, request }: JournalEntry): (name: string) 
     null
 }
 
-/** @internal For the command line. Whether the entry was pruned by a version that kept no amounts. */
+/** @internal For the command line. Whether the entry was pruned by an older billonce that did not keep amounts. */
 export function hasLostAmounts(entry: JournalEntry): boolean {
   if (entry.request.body !== null || !('amount' in entry.fingerprint || 'quantity' in entry.fingerprint)) return false
   const { amount, quantity } = readAmounts(entry)
   return amount === null && quantity === null
 }
 
-/** The `expected` of an entry after pruning. */
+/** Builds the value of `entry.expected` for a pruned entry, which keeps only amount, currency and quantity. */
 export function keepAmounts(entry: JournalEntry): JsonObject {
   const kept = Object.entries(readAmounts(entry)).filter(([, value]) => value !== null)
-  // Version 0.2.0 recognizes a closed order by its empty `expected`.
+  // With no amounts to keep, return `{}`, because billonce 0.2.0 recognizes a closed order by its empty `expected`.
   return kept.length === 0 ? {} : { [PRUNED]: Object.fromEntries(kept) }
 }

@@ -18,7 +18,7 @@ export type JournalHealth = {
         readonly status: 'readable'
         /** Open entries of this scope and endpoint. */
         readonly open: OpenCounts
-        /** When the oldest of them was created, as a Unix time in milliseconds, or `null` if there is none. */
+        /** When the oldest open entry was created, as a Unix time in milliseconds, or `null` if there is none. */
         readonly oldestOpenAtMs: number | null
         /** Open entries of other scopes and endpoints in the same journal, which this client does not send. */
         readonly openElsewhere: number
@@ -30,7 +30,7 @@ export async function checkJournalHealth(journal: Journal): Promise<JournalHealt
   const { store } = journal
   const { endpoint, scope } = journal.place
   const [storage, read] = await Promise.all([
-    // Call it inside `then`, so that a synchronous throw is caught too.
+    // Call `store.storage` inside `then`, so that a synchronous throw is caught too.
     Promise.resolve()
       .then(() => store.storage?.())
       .catch(() => undefined),

@@ -78,7 +78,8 @@ export async function openNextRevision(
 }
 
 /**
- * Copies the write under the next revision's key. That key is new, so its window starts now, however old the event is.
+ * Copies the write under the next revision's idempotency key. The server has not seen that key, so its retention period
+ * counts from now, however old the event is.
  */
 function createNextRevisionDraft(
   latest: JournalEntry,
@@ -88,7 +89,8 @@ function createNextRevisionDraft(
   maxMs = Infinity,
 ): EntryDraft {
   const key = deriveKey(latest, revision)
-  // Cap the time limit, because a reopened entry keeps its original `namedAtMs` but has a later `sendBeforeAtMs`.
+  // Give the new revision as much time for its first attempt as the old one had, but at most `maxMs`. A reopened entry
+  // would otherwise get too much, because reopening moves its deadline and keeps its creation time.
   const sendBeforeMs = Math.min(maxMs, (latest.sendBeforeAtMs ?? 0) - latest.namedAtMs)
   const { notes: _notes, ...base } = getEntryBase(latest)
   return {

@@ -12,7 +12,7 @@ import { dependsOnRevisions, findProblem, skipIfUnreadable } from './alert-rules
 import { keepAmounts } from './amounts.ts'
 
 export interface PruneSummary {
-  /** The number of entries whose body and receipt were removed. They still deduplicate. */
+  /** The number of entries whose body and receipt were removed. These entries still prevent duplicates. */
   readonly bodies: number
   /** The number of operations that were deleted entirely. */
   readonly operations: number
@@ -21,7 +21,7 @@ export interface PruneSummary {
 /** How long entries are kept after they became final, in milliseconds. */
 export interface Retention {
   readonly finalMs: number
-  /** Per kind. Operations of other kinds are kept forever. */
+  /** How long an operation is kept before it is deleted entirely, per kind. Unlisted kinds are kept forever. */
   readonly namesMs: Readonly<Record<string, number>>
 }
 
@@ -72,23 +72,25 @@ type PruneStep = { readonly lean: JournalEntry } | { readonly revisions: readonl
 async function planPruneStep(journal: Journal, entry: JournalEntry, due: Prunable): Promise<PruneStep | undefined> {
   const nowMs = journal.clock.nowMs()
   const namesAtMs = due.namesAtMs[entry.kind] ?? -Infinity
-  // With `names: 'own'`, operations are never deleted, because a reused operation ID would look new and be billed
-  // again.
+  // Never delete an operation that was written with the client option `names: 'own'`. Its key's age counts from the
+  // first attempt, so a repeated call with the same operation ID would look new and be billed again.
   const isOld = (revision: JournalEntry): boolean =>
     revision.window.names !== 'own' && isFinal(revision) && !revision.contradiction && revision.settledAtMs <= namesAtMs
   let revisions: readonly JournalEntry[] = []
   if (isOld(entry)) revisions = await journal.findRevisions(entry)
   else if (dependsOnRevisions(entry)) revisions = await journal.findRevisions(entry).catch(skipIfUnreadable)
-  // The person who handles an alert needs the entry, and `retryRejected` needs its body.
+  // Do not prune an entry that has an alert: the person who handles it needs the entry, and `retryRejected` needs its
+  // body.
   const hasAlert = (revision: JournalEntry): boolean => findProblem(revision, revisions, nowMs, 0) !== undefined
   if (hasAlert(entry)) return undefined
   if (isOld(entry) && !revisions.some(hasAlert)) {
-    // A repeated call would start again at revision 1. A later revision may have succeeded under another key, so wait
-    // until the first key is too old to be sent.
+    // Delete an operation with several revisions only once their keys are too old to be sent. Otherwise a repeated call
+    // would start again at revision 1, and could bill again although a later revision has succeeded.
     const isRemoved = revisions.every(
       (revision) => isOld(revision) && (revisions.length === 1 || isWindowOver(revision, nowMs)),
     )
-    // Delete all revisions when we visit the first. Pruning a later one separately would make that delete fail.
+    // Delete all revisions together when the scan reaches the first one, and skip the others. Pruning a later revision
+    // separately would change its version and make that delete fail.
     if (isRemoved) return entry.revision === revisions[0]?.revision ? { revisions } : undefined
   }
   if (!isFinal(entry) || entry.request.body === null || entry.settledAtMs > due.bodiesAtMs) return undefined

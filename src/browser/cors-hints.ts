@@ -1,10 +1,10 @@
-/** Names a missing setting in the console when the backend is on another origin. */
+/** Logs a console hint when a backend on another origin seems to lack a CORS or cookie setting. */
 
 const loggedHints = /* @__PURE__ */ new Set<string>()
 
 /**
- * A page cannot tell a request that CORS has blocked from a lost one. So after a failure, this sends a request that has
- * no effect but needs the same preflight as a payment.
+ * Logs a hint if CORS seems to block the backend. A page cannot tell a blocked request from a network error. So after a
+ * failure, this sends a harmless request that needs the same preflight as a payment, and logs if that fails too.
  */
 export async function hintIfBlocked(baseUrl: string, send: typeof fetch): Promise<void> {
   if (!isCrossOrigin(baseUrl) || globalThis.navigator?.onLine === false) return

@@ -1,6 +1,6 @@
 /**
- * Caches the state of a client's operations for stores and hooks. The cache outlives components, so a remounted
- * component finds the call that its predecessor started.
+ * Caches the state of a client's operations for stores and hooks. The cache outlives components, so a component that
+ * remounts still sees a call that it started before.
  *
  * The journal is the source of truth. It is read on mount, on client events, and when the page regains focus. It is
  * also polled while an unfinished operation is displayed, because other tabs and processes emit no events here. The
@@ -127,7 +127,9 @@ export class OperationQuery extends JournalQuery<AnyOperationState> {
   #finishedCalls = 0
   #callError: OperationError | undefined
   #readError: OperationError | undefined
-  /** `false` right after a call threw, so that the refresh that follows does not clear the error. */
+  /**
+   * `false` right after a call threw. The journal is read again at that point, and the read must not clear the error.
+   */
   #canClearCallError = true
 
   constructor(cache: OperationCache, name: OperationIdentity) {
@@ -159,7 +161,7 @@ export class OperationQuery extends JournalQuery<AnyOperationState> {
   isAffectedBy(event: ChangeEvent): boolean {
     if (event.kind !== this.#name.kind) return false
     if (!this.#outcome || event.key === this.#outcome.key || event.type === 'contradiction') return true
-    // A new entry may be the next revision of this operation.
+    // An event about a newly created entry counts too, because that entry may be this operation's next revision.
     return event.type === 'state' && event.from === undefined
   }
 
@@ -184,8 +186,8 @@ export class OperationQuery extends JournalQuery<AnyOperationState> {
     this.#runningCalls -= 1
     this.#finishedCalls += 1
     this.#publish()
-    // The journal may have newer data: the state after an error, the progress of an unfinished operation, or a later
-    // revision from another tab after a rejection.
+    // Read the journal again if it may know more than the call returned: after an error, while the operation is
+    // unfinished, or after a rejection, when another tab may have started the next revision.
     if (result.phase === 'error' || this.isOpen || result.outcome.status === 'rejected') this.refresh()
     this.#cache.update()
     return result
@@ -312,13 +314,13 @@ export class OperationCache {
 
   /** Subscribes a component to a query, and returns a function that unsubscribes it. */
   mount(query: OperationQuery | ListQuery, onChange: () => void): () => void {
-    // Wrap it, because the same `onChange` may be subscribed twice.
+    // Wrap `onChange`, because the same function may be subscribed twice and a `Set` would keep only one.
     const listener = (): void => onChange()
     const isFirst = query.listeners.size === 0
     query.listeners.add(listener)
     this.#mounted.add(query)
     this.#stopListening ??= this.#listen()
-    // A query that already has a subscriber is up to date.
+    // Read the journal only for the first subscriber or after an error. Otherwise the query is already up to date.
     if (isFirst || query.state.phase === 'error') query.refresh()
     return () => {
       if (!query.listeners.delete(listener)) return
@@ -372,7 +374,7 @@ export class OperationCache {
     })
     page?.addEventListener('visibilitychange', refreshAll)
     view?.addEventListener('pageshow', refreshAll)
-    // Another window may have changed the journal.
+    // Refresh on focus, because another window may have changed the journal.
     view?.addEventListener('focus', refreshAll)
     return () => {
       stop()
@@ -423,7 +425,10 @@ function omitTransientFields(outcome: Outcome | Queued): object {
   return { ...outcome, source: undefined, retryAfterMs: undefined, hint: undefined }
 }
 
-/** Whether the journal lags behind a receipt that we already have, which happens if storing the receipt failed. */
+/**
+ * Whether the outcome read from the journal is older than a receipt that a call has returned. That happens if storing
+ * the receipt failed.
+ */
 function isStaleRead(read: Outcome, known: Outcome | Queued): boolean {
   if (read.key !== known.key || (known.status !== 'succeeded' && known.status !== 'accepted')) return false
   return read.status === 'deferred' || (read.status === 'unknown' && read.reason !== 'contradicted')

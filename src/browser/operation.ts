@@ -49,7 +49,7 @@ export type SettledState<R extends Receipt = Receipt> =
    */
   | { readonly phase: 'error'; readonly error: OperationError; readonly outcome: Outcome<R> | Queued | undefined }
 
-/** The options of a write, without `operationId`, which comes from the operation's name. */
+/** The options of a write, without `operationId`, which was given when the store or hook was created. */
 export type StartOptions<V extends string = string> = Omit<WriteOptions<V>, 'operationId'>
 
 export interface Operation<P extends object, R extends Receipt, V extends string> {
@@ -58,8 +58,8 @@ export interface Operation<P extends object, R extends Receipt, V extends string
    * Starts the operation, or joins it if it is already running. Call it from an event handler, never during render.
    * Repeated calls take effect once. Unmounting does not stop the operation, and only `options.signal` aborts the wait.
    *
-   * To try again after a rejection, pass `{ revision: outcome.revision + 1 }`. The `backend()` dialect does not need
-   * that.
+   * To try again after a rejection, pass `{ revision: outcome.revision + 1 }`. With the `backend()` dialect, just call
+   * `start` again.
    *
    * @returns the result of the call. It never rejects, so you do not have to await it.
    */
@@ -120,7 +120,7 @@ type BuiltInKind = 'charge' | 'usage' | 'credits'
 type AnyOperationStore = OperationStore<any, any, string>
 
 interface BoundOperation extends Omit<AnyOperationStore, 'subscribe'> {
-  /** Like `subscribe`, but reports only changes. */
+  /** Like `subscribe`, but calls the listener only on changes, and not at once. */
   readonly watch: (onChange: () => void) => () => void
 }
 
@@ -160,7 +160,7 @@ async function callClient(
 ): Promise<Outcome | Queued> {
   validateSubject(name)
   const { operationId, subject, subjectField } = name
-  // Missing `params` are reported by the client.
+  // Tolerate missing `params` here, because the client validates them and throws a clear error.
   const given = (params as Readonly<Record<string, unknown>> | undefined) ?? {}
   if (subjectField !== undefined && given[subjectField] !== subject) {
     throw new InvalidInputError(subjectField, `${subjectField} must be the subject in the operation's name.`)

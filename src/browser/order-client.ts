@@ -32,7 +32,7 @@ export interface OrderClientOptions {
   readonly onPaid: (report: Report) => void
 }
 
-/** When a report was requested. If the report is the response to a payment attempt, `key` is that attempt's key. */
+/** When an order status was requested. If it came in the response to a payment attempt, `key` is that attempt's key. */
 export interface ReportSource {
   readonly atMs: number
   readonly key?: string
@@ -44,7 +44,10 @@ export class OrderClient {
   readonly #fallback: BillingClient
   #client: BillingClient
   #isResuming = false
-  /** `opened`: `journal` has been read at least once. `abandoned`: it has failed, and we no longer read it. */
+  /**
+   * The state of the durable journal. `opened`: it was read at least once. `abandoned`: it failed and is not read
+   * again.
+   */
   #storage: 'untried' | 'opened' | 'abandoned' = 'untried'
 
   constructor({ baseUrl, order, fetch, journal, fallback, onEvent, onPaid }: OrderClientOptions) {
@@ -125,27 +128,30 @@ export class OrderClient {
           : buildOutcome(internals, entry, heardReceiver ? 'receiver' : 'journal')
       }
     } catch {
-      // The journal failed. The payment attempt stays pending, and the next poll resumes it again.
+      // Ignore a journal error. The payment attempt stays pending, and the next poll resumes it again.
     }
     this.#isResuming = false
     return outcome
   }
 
-  /** Finds a payment attempt from any tab whose result the given report may not reflect. Never rejects. */
+  /**
+   * Checks whether any tab has a payment attempt whose result may be missing from the order status requested at `atMs`.
+   * Returns the status code to display in that case. Never rejects.
+   */
   async findOpenTry({ atMs: askedAtMs, key }: ReportSource): Promise<Knowledge['openTry']> {
     const tries = (await this.#listTries().catch(() => undefined))?.map(({ entry }) => entry)
     if (!tries) return 'checking'
-    // The report is the response to an earlier attempt, so it says nothing about the latest attempt.
+    // The order status came in the response to an earlier attempt, so the latest attempt is still unconfirmed.
     if (key && key !== tries.at(-1)?.key) return 'confirming'
     const open = tries.findLast(
       (entry) =>
-        // The attempt can still be sent. Check its window too, because a full journal cannot record that it has
-        // expired.
+        // The attempt can still be sent. Check its age as well as its state, because a journal that is out of space
+        // cannot record that the attempt has expired.
         (isDeliverable(entry) && !isWindowOver(entry, askedAtMs)) ||
         // The attempt is no longer sent, but an earlier request may still reach the backend.
         ((entry.state === 'unknown' || entry.state === 'sending') && askedAtMs < getQuietAtMs(entry, 0)) ||
-        // The attempt ended after the report was requested. Ignore a future time, which means that the clock was set
-        // back.
+        // The attempt ended after the order status was requested. Ignore an end time in the future, which means that
+        // the clock was set back.
         (entry.highestWallMs > askedAtMs && entry.highestWallMs <= Date.now()),
     )
     return open && (open.state === 'pending' && open.reason === 'offline' ? 'offline' : 'confirming')
@@ -157,9 +163,9 @@ export class OrderClient {
   }
 
   /**
-   * Lists the payment attempts of both journals, oldest first. A stored attempt counts even after the switch to memory,
-   * because a reload would resume it. The first call also creates the database, so that `charge` does not have to wait
-   * for that.
+   * Lists the payment attempts of the durable and the in-memory journal, oldest first. A durable attempt counts even
+   * after the switch to the in-memory journal, because a reload would resume it. The first call also creates the
+   * database, so that `charge` does not have to wait for that.
    *
    * @throws {JournalUnavailableError} the journal may hold an attempt, and may be readable at the next poll
    */
@@ -171,16 +177,18 @@ export class OrderClient {
     const inMemory = await read(this.#fallback)
     if (this.#storage === 'abandoned') return inMemory
     try {
-      // Prefer the copy in memory: an attempt whose result could not be stored has continued there under the same key.
+      // If both journals have an attempt, use the in-memory one. When a result cannot be stored, the attempt continues
+      // in memory under the same key, so that copy is newer.
       const stored = (await read(this.#durable)).filter((a) => !inMemory.some((b) => a.entry.key === b.entry.key))
       this.#storage = 'opened'
       return [...stored, ...inMemory]
     } catch (error) {
       this.#client = this.#fallback
-      // A journal that timed out, is blocked, or has worked before may hold an attempt. Forbidden storage holds none.
+      // A journal that timed out, is blocked, or was readable before may contain a payment attempt. If the browser
+      // denies access to storage, no attempt can have been stored.
       const isStuck = error instanceof JournalUnavailableError && ['timeout', 'blocked'].includes(error.fault)
-      // Throw, so that the page keeps showing `checking`, but only until the customer makes an attempt with the
-      // in-memory journal. Otherwise the page could never show that this attempt was declined.
+      // If an attempt may be stored, throw, so that the page keeps showing `checking`. Stop throwing once the customer
+      // has made a new attempt with the in-memory journal, or the page could never show that it was declined.
       if ((isStuck || this.#storage === 'opened') && inMemory.length === 0) throw error
       this.#storage = 'abandoned'
       return inMemory

@@ -17,7 +17,7 @@ export type Unpaid =
   | { readonly kind: 'declined'; readonly declineCode: string }
   | { readonly kind: 'refused'; readonly code: PaymentRefusalCode }
 
-/** What one response says about the order. The last three kinds say nothing about its payment. */
+/** What one response says about the order. `denied`, `unclear` and `lost` do not say whether it is paid. */
 export type Report =
   | Unpaid
   | { readonly kind: 'paid'; readonly amount: number | undefined; readonly currency: string | undefined }
@@ -33,8 +33,8 @@ const UNCLEAR: Report = { kind: 'unclear' }
 /**
  * Parses the response to `GET …/charges/{order}`.
  *
- * @param nonce the request's `try` parameter. The backend echoes it unless the order is paid, so another value reveals
- * a cached response
+ * @param nonce the request's `try` query parameter. The backend echoes it unless the order is paid, so a different
+ *   value means that the response came from a cache
  */
 export function parseStatusResponse(reply: Reply | 'not-sent', order: string, nonce: string): Report {
   if (reply === 'not-sent' || reply.kind === 'lost') return { kind: 'lost' }
@@ -45,12 +45,15 @@ export function parseStatusResponse(reply: Reply | 'not-sent', order: string, no
   return reply.status === 200 && body && isFresh ? parseOrder(body, order) : UNCLEAR
 }
 
-/** What the response to a payment attempt says about the order. `undefined` if it says nothing, or if none arrived. */
+/**
+ * Reads the order's status from the response to a payment attempt. `undefined` if there is no response or no status.
+ */
 export function parseOutcome(outcome: Outcome, order: string): Report | undefined {
   // Ignore an outcome from the local journal, which may be out of date.
   if (outcome.source !== 'receiver') return undefined
   if (outcome.status === 'succeeded' || outcome.status === 'accepted') return parseOrder(outcome.receipt.reply, order)
-  // Only a rejection with `behindKey` describes the order. The backend sends other rejections without checking it.
+  // `behindKey` is set if the backend checked the order before it rejected the payment. Any other rejection, such as a
+  // validation error, says nothing about whether the order is paid.
   if (outcome.status !== 'rejected' || !outcome.rejection.behindKey) return undefined
   const { kind, code = '' } = outcome.rejection
   if (kind === 'declined') return { kind, declineCode: code }

@@ -105,15 +105,15 @@ export interface Knowledge {
   /** The backend's latest response. `undefined` if there is none, or if it may be out of date. */
   readonly report?: Report | undefined
   /**
-   * Set if a payment attempt from this browser may still pay the order, or may have paid it since `report` was
-   * requested. `checking` means that the journal could not be read.
+   * Set if a payment attempt from this browser may still pay the order, or may have paid it since the order's status
+   * was last requested. `checking` means that the journal could not be read.
    */
   readonly openTry?: 'checking' | 'confirming' | 'offline' | undefined
   /** The progress of this page's `pay()`. */
   readonly call?: 'preparing' | 'paying' | 'retrying' | undefined
-  /** Why this page's last payment attempt failed. Kept because later reports omit reasons such as a changed price. */
+  /** Why this page's last payment attempt failed. Kept because later polls omit reasons such as a changed price. */
   readonly rejection?: Unpaid | undefined
-  /** Why this page's last `pay()` failed before it became a payment attempt. */
+  /** Why this page's last `pay()` failed without a result from the backend: no payment method, or an exception. */
   readonly failure?: { readonly code: 'no-payment-method' | 'error'; readonly error: unknown } | undefined
 }
 
@@ -149,7 +149,7 @@ export function withMessage(state: PaymentState, messages: Partial<PaymentMessag
   return { ...state, message: messages?.[state.code] ?? state.message }
 }
 
-/** The first rule that matches wins. */
+/** Decides which status the page displays. The checks are in order of priority. */
 function decideStatus({ report, openTry, call, rejection, failure }: Knowledge): Status {
   if (report?.kind === 'paid') return { status: 'paid', code: 'paid', amount: report.amount, currency: report.currency }
   if (call === 'preparing' || call === 'paying') return { status: 'paying', code: call }

@@ -1,4 +1,4 @@
-/** The store behind a checkout page. payment-tracker.ts does the work. */
+/** The public store for a checkout page. payment-tracker.ts does the polling and paying. */
 import { callListener } from '../core/events.ts'
 import type { JournalStore } from '../core/journal/store.ts'
 import { withMessage } from './payment-state.ts'
@@ -10,7 +10,7 @@ import type { Store } from './store.ts'
 export interface PaymentOptions {
   /** Where your backend serves `stripePayments`, such as `/billing` or `https://api.shop.example/billing`. */
   readonly url: string
-  /** The ID of the order, as your backend's `order()` gets it. */
+  /** The ID of the order, which is passed to your backend's `order()` callback. */
   readonly order: string
   /**
    * Sends cookies to a backend on another origin, which has to list this page in `allowedOrigins`. Requests to the

@@ -23,13 +23,13 @@ import type { PaymentOptions, PayParams } from './payment-store.ts'
 import { isPageHidden, isServer } from './store.ts'
 
 const FIRST_POLL_MS = 2000
-/** The longest interval during the first `FAST_POLLS` polls, about ten minutes, in which a customer may be waiting. */
+/** The longest poll interval while a customer may be waiting: the first `FAST_POLLS` polls, or about ten minutes. */
 const MAX_FAST_POLL_MS = 10_000
 const FAST_POLLS = 60
 const MAX_POLL_MS = 60_000
 
 export class PaymentTracker {
-  /** A React component replaces these on every render. `url` and `order` stay the same. */
+  /** `usePayment` replaces the options on every render, but `url` and `order` never change. */
   options: PaymentOptions
   state: PaymentState = INITIAL_PAYMENT_STATE
   readonly #onIdle: (() => void) | undefined
@@ -63,7 +63,7 @@ export class PaymentTracker {
 
   subscribe(onChange: () => void): () => void {
     if (isServer()) return () => {}
-    // Wrapped, because the same function may be subscribed twice.
+    // Wrap `onChange`, because the same function may be subscribed twice and a `Set` would keep only one.
     const listener = (): void => onChange()
     if (!this.#session && this.state.status !== 'paid') this.#start()
     this.#listeners.add(listener)
@@ -106,13 +106,14 @@ export class PaymentTracker {
       this.#update({ call: 'paying', openTry: 'confirming', report: undefined, rejection: undefined })
       this.#schedulePoll()
       const outcome = await session.client.charge(params)
-      // A rejection without `behindKey` means that our request is malformed, so throw. The exception is
-      // `unknown-order`, which the next status check shows to the customer.
+      // If the backend rejected the request without checking the order (`behindKey` is false), the request is
+      // malformed, so throw. Do not throw for `unknown-order`, which the next status check shows to the customer.
       if (outcome.status === 'rejected' && !outcome.rejection.behindKey && outcome.rejection.code !== 'unknown-order')
         throw new Error(`billonce: the backend responded with ${outcome.rejection.status}. Its onError says why.`)
       await this.#applyOutcome(session, outcome)
     } catch (error) {
-      // Do not log the error if the order is paid: we close the client then, which may be why it threw.
+      // Do not log the error if the order is paid. The client is closed at that point, which may itself cause the
+      // error.
       if (this.state.status !== 'paid') console.error(error)
       this.#update({ failure: { code: 'error', error } })
       this.refresh()
@@ -123,13 +124,13 @@ export class PaymentTracker {
     const report = parseOutcome(outcome, this.options.order)
     if (session !== this.#session) return
     const rejection = report && isUnpaid(report) ? report : undefined
-    // Set `openTry` again. A poll during the call may have cleared it, if the poll ran before the attempt was stored.
+    // Mark the attempt as unconfirmed again. A poll that ran before the attempt was stored may have cleared `openTry`.
     this.#update({ openTry: this.#knowledge.openTry ?? 'confirming' })
-    // Update only if there is a response, so that an earlier attempt without one does not erase why the latest one
-    // failed.
+    // Update the failure reason only if the backend responded. Otherwise an earlier attempt that ends without a
+    // response would erase the reason why the latest attempt failed.
     if (report) this.#update({ rejection, failure: undefined })
-    // Ask again if the outcome says nothing, or if it says "not paid" while a poll saw a payment in progress. The poll
-    // may have overlapped with the attempt and be the newer of the two.
+    // Fetch the order's status again if the outcome has none. Also do so if the outcome says "not paid" but a poll saw
+    // a payment in progress, because the two requests may have overlapped and the poll may be newer.
     if (!report || (rejection && isInProgress(this.#knowledge.report))) return this.refresh()
     this.#polls = 0
     await this.#applyReport(session, report, { atMs: Date.now(), key: outcome.key }, this.#replaceCheck())
@@ -171,7 +172,7 @@ export class PaymentTracker {
       if (signal.aborted) return
       this.#update({ report, openTry })
     }
-    // If a listener has called `pay()` during the update, the signal is aborted and that call schedules the next poll.
+    // Skip this if a listener called `pay()` during the update: `pay()` aborts the signal and schedules its own poll.
     if (!signal.aborted) this.#schedulePoll(retryAfterMs)
   }
 
@@ -201,13 +202,13 @@ export class PaymentTracker {
   #start(): Session {
     const { url, order, journal } = this.options
     const baseUrl = new URL(url, globalThis.document?.baseURI).href.replace(/\/?$/, '/')
-    // Drop the last report and ask again after the page was hidden or another tab tried to pay: it may be out of date.
+    // After the page was hidden or another tab tried to pay, the last status may be out of date. Drop it and refetch.
     const invalidate = (): void => {
       this.#update({ report: undefined })
       this.refresh()
     }
-    // On focus, ask again but keep showing the last report. Clicking the pay button after typing in Stripe's iframe
-    // also focuses the window.
+    // On focus, refetch but keep showing the last status. Clicking the pay button after typing in Stripe's iframe also
+    // focuses the window, and the display should not reset then.
     const onFocus = (): void => {
       this.#polls = 0
       if (!this.#isChecking) this.refresh()

@@ -1,4 +1,7 @@
-/** `billonce/react`: hooks for the stores of `billonce/browser`. Rendering sends nothing, and unmounting stops no call. */
+/**
+ * `billonce/react`: hooks for the stores of `billonce/browser`. Rendering sends no request, and unmounting does not
+ * cancel a running call.
+ */
 import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from 'react'
 import type { BillingClient } from '../core/client/api.ts'
 import { OPEN_STATES } from '../core/model/entry.ts'
@@ -34,7 +37,7 @@ export type { PaymentActions, PaymentOptions, PayParams } from './payment-store.
 /** The state of a payment, and the functions that change it. */
 export type UsePaymentResult = PaymentState & PaymentActions
 
-/** The payments that are on display or being paid, by URL and order. */
+/** One tracker for each order that a component displays or is paying, keyed by URL and order ID. */
 const trackers = /* @__PURE__ */ new Map<string, PaymentTracker>()
 
 /**
@@ -48,7 +51,7 @@ const trackers = /* @__PURE__ */ new Map<string, PaymentTracker>()
 export function usePayment(options: PaymentOptions): UsePaymentResult {
   const key = JSON.stringify([options.url, options.order])
   const { subscribe, getState, pay, refresh } = useMemo(() => {
-    // Never called during render, so a server keeps no tracker.
+    // Creates the tracker on first use. It is never called during render, so server rendering leaves no tracker behind.
     const getTracker = (): PaymentTracker => {
       const tracker: PaymentTracker =
         trackers.get(key) ?? new PaymentTracker(options, () => trackers.get(key) === tracker && trackers.delete(key))
@@ -66,7 +69,7 @@ export function usePayment(options: PaymentOptions): UsePaymentResult {
   const messages = useRef(options.messages)
   useEffect(() => {
     messages.current = options.messages
-    // A `fetch` may hold a token that has changed since the last render.
+    // Pass the latest options to the tracker, because the `fetch` option may close over an auth token that has changed.
     const tracker = trackers.get(key)
     if (tracker) tracker.options = { ...tracker.options, ...options }
   })
@@ -114,7 +117,7 @@ export function useOperation<P extends object, R extends Receipt, V extends stri
 export function useOperation(client: BillingClient, write: AnyWrite, name: OperationName): AnyOperation {
   const { operationId, subject } = name
   const bind = () => bindOperation(client, write, { operationId, subject })
-  // A definition may be a new object on every render. That changes `start`, but must not renew the subscription.
+  // `write` may be a new object on every render. Key the subscription on its `kind`, so that only `start` changes.
   const kind = typeof write === 'string' ? write : write.kind
   const { watch, getState } = useMemo(bind, [client, kind, operationId, subject])
   const { start } = useMemo(bind, [client, write, operationId, subject])
@@ -126,7 +129,7 @@ export interface OpenOperationsFilter {
   readonly kind?: string | undefined
   readonly operationId?: string | undefined
   /**
-   * Add `rejected` to keep operations in the list that the server has turned down.
+   * The states to list. Add `rejected` to also list operations that the server has rejected.
    * @default `['pending', 'sending', 'accepted', 'unknown']`
    */
   readonly states?: readonly EntryState[] | undefined

@@ -20,7 +20,8 @@ export interface ResumeOnSyncOptions extends SyncOptions {
 }
 
 /**
- * Creates the client for one run. It is closed afterwards, because the browser may then stop the worker at any time.
+ * Creates the client for one run of `resume()`. The client is closed after the run, because the browser may then stop
+ * the worker at any time.
  */
 export type MakeClient = () => BillingClient | undefined | Promise<BillingClient | undefined>
 
@@ -44,7 +45,7 @@ const DEFAULT_DEADLINE_MS = 60_000
  * Each event runs `resume()` once, on the same journal as the pages. If entries remain to be sent, the event fails, so
  * that the browser fires it again a few minutes later (Chromium tries three times in total). A page and the worker may
  * run concurrently: leases prevent duplicate requests, and any duplicate has the same key. If the worker is killed
- * during a request, the next run in either of them continues.
+ * during a request, the next run in the worker or in a page resends it.
  *
  * A worker cannot read `localStorage` or the page's session. Its client must get the credentials and scope elsewhere,
  * such as from IndexedDB or from the server that set the cookie. Nothing is sent without credentials.
@@ -85,7 +86,8 @@ export function resumeOnSync(makeClient: MakeClient, options: ResumeOnSyncOption
   globalThis.addEventListener('message', (event: Event) => {
     const message = event as WorkerEvent
     if (message.data?.type !== TAG || message.data.tag !== tag) return
-    // The browser never retries a message, so failing it would not help. The page or the next event continues.
+    // Ignore a failure, because the browser never retries a `message` event. A page or the next event sends what is
+    // left.
     message.waitUntil(run().catch(() => {}))
   })
 }
@@ -132,7 +134,7 @@ async function resumeOnce(makeClient: MakeClient, deadlineMs: number): Promise<v
   const timer = setTimeout(() => void billing.close(), deadlineMs)
   try {
     const { waiting, failed } = await billing.resume({ deadlineMs })
-    // A failed event is the only way to make the browser fire it again.
+    // Throw if entries are left, because the browser fires a sync event again only if it fails.
     if (waiting + failed > 0) throw new Error(`${waiting + failed} entries are left to deliver.`)
   } finally {
     clearTimeout(timer)

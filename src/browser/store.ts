@@ -11,7 +11,7 @@ export interface Store<State> {
   readonly subscribe: (listener: (state: State) => void) => () => void
 }
 
-/** Svelte also subscribes to stores while it renders on a server. */
+/** Detects server rendering. `subscribe` has to check this, because Svelte also subscribes to stores on a server. */
 export function isServer(): boolean {
   return typeof document === 'undefined'
 }

@@ -23,7 +23,10 @@ export async function withClient<T>(client: BillingClient, work: (client: Billin
 /** A reserved host that never resolves (RFC 6761), for clients that do not send. */
 const UNREACHABLE_URL = 'https://billonce.invalid/'
 
-/** Creates the client for a group. Without `sending`, it gets no credentials and is only for journal access. */
+/**
+ * Creates the client for one endpoint and scope. Without `sending`, it has no credentials and only accesses the
+ * journal.
+ */
 export function createGroupClient(
   group: Group,
   store: JournalStore,

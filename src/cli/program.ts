@@ -23,7 +23,7 @@ import { parseDurationArg } from './input/flag-values.ts'
 import { printError } from './output/output.ts'
 import type { SetExitCode } from './session.ts'
 
-/** In the order of the help. */
+/** The commands, in the order in which `--help` lists them. */
 const COMMANDS = [
   addAlertsCommand,
   addListCommand,

@@ -41,7 +41,8 @@ export function inSession<Flags>(
     const out = createOutput(flags.json === true)
     const config = await loadConfig(flags.config)
     const { journal: path, schema, prefix, wait: waitMs } = flags
-    // An unconfirmed backup must not send: its open entries may have taken effect since it was made.
+    // Commands that send may not open a backup until `confirm-backup` has run on it. Entries that are open in the
+    // backup may have taken effect since it was made.
     const opensBackup = access !== 'sends'
     const journal = await openJournal(
       { path, schema, prefix, configJournal: config.options.journal, waitMs, access, opensBackup },

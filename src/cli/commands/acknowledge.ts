@@ -23,7 +23,7 @@ interface AcknowledgeFlags extends Pick<AlertFlags, 'olderThan'>, RefOptions {
   readonly why: string
 }
 
-/** This many acknowledgments share a commit. */
+/** How many acknowledgments are written concurrently, so that the journal can batch them into one commit. */
 const BATCH_SIZE = 100
 
 export function addAcknowledgeCommand(program: Command, setExitCode: SetExitCode): void {
@@ -83,7 +83,10 @@ async function findEntryAlerts(store: JournalStore, options: AlertOptions): Prom
   return (await findAlerts(store, options)).filter((alert) => 'key' in alert)
 }
 
-/** An operation ID stands for its latest revision, but an earlier one may have the alert. */
+/**
+ * Finds the alerts for a `<ref>` argument. It searches all revisions of the operation, because an operation ID resolves
+ * to the latest revision while the alert may be on an earlier one.
+ */
 async function findAlertsByRef(store: JournalStore, ref: string, flags: AcknowledgeFlags): Promise<EntryAlert[]> {
   const { key, scope, endpoint, kind, subject, operationId } = await resolveRef(store, ref, flags)
   const alerts = (await findEntryAlerts(store, { scope, endpoint, olderThanMs: flags.olderThan ?? 0 })).filter(

@@ -1,4 +1,4 @@
-/** `alerts`: lists the money that needs a person, in all scopes of the journal and in the inbox beside it. */
+/** `alerts`: lists what needs manual action, in all scopes of the journal and in the webhook inbox of its database. */
 import { findAlerts } from 'billonce/admin'
 import type { Alert } from 'billonce/admin'
 import type { FailingEvent } from 'billonce/inbox'
@@ -16,7 +16,7 @@ import { formatNumber, wrapText } from '../output/format.ts'
 import { inSession } from '../session.ts'
 import type { GlobalFlags, Session, SetExitCode } from '../session.ts'
 
-/** Applies to the table only. */
+/** The default number of rows in the table. It does not limit `--json`. */
 const DEFAULT_LIMIT = 50
 
 export function addAlertsCommand(program: Command, setExitCode: SetExitCode): void {

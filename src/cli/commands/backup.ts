@@ -1,4 +1,4 @@
-/** `backup`: copies an SQLite journal. The copy sends nothing until `confirm-backup` has run on it. */
+/** `backup`: copies an SQLite journal. billonce sends no entry from the copy until `confirm-backup` has run on it. */
 import { resolve } from 'node:path'
 import type { JournalStore } from 'billonce/extend'
 import type { Backups } from 'billonce/stores/sqlite'

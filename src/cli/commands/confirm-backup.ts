@@ -1,4 +1,4 @@
-/** `confirm-backup`: allows a restored backup to send, once the user has checked its open entries. */
+/** `confirm-backup`: lets billonce send entries from a restored backup, once the user has checked the open ones. */
 import type { Command } from 'commander'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'

@@ -145,7 +145,8 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
   let count = 0
   let withoutAmounts = 0
   let hasMangledNumbers = false
-  // A journal cannot list the kinds that were removed, so check the built-in ones and those that it still has.
+  // The kinds to check for pruned entries. A journal cannot list the kinds that pruning has deleted, so check the
+  // built-in kinds and those that it still contains.
   const kinds = new Set(flags.kind === undefined ? ['usage', 'charge', 'credits', 'sdk'] : [flags.kind])
   async function* batches(): AsyncGenerator<readonly ExportRecord[]> {
     let batch: ExportRecord[] = []
@@ -200,9 +201,10 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
   return EXIT.ok
 }
 
-/** When the newest entry of a kind that pruning has removed was created, if there is one. */
+/** Returns the creation time of the newest entry of this kind that pruning has deleted, or `undefined` if none was. */
 async function findLastRemovedMs(store: JournalStore, kind: string): Promise<number | undefined> {
-  // Orders are never removed, so their time is that of the journal's creation.
+  // `knowsSinceMs` is the journal's creation time until pruning deletes an entry of that kind. Orders are never
+  // deleted, so asking for `stripe-payment` always gives the creation time.
   const [sinceMs, createdAtMs] = await Promise.all([store.knowsSinceMs(kind), store.knowsSinceMs('stripe-payment')])
   return sinceMs > createdAtMs ? sinceMs : undefined
 }

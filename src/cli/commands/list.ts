@@ -117,7 +117,8 @@ async function readFirstEntries(
   if (limit === 0 || order === 'oldest' || operation !== undefined || !store.listNewest || !store.countByState)
     return undefined
   const storedStates = states.filter((state) => state !== 'contradicted')
-  // An entry in any stored state can be contradicted, so that filter cannot be passed to the journal.
+  // `contradicted` is not a stored state, and an entry in any state can be contradicted. So if it is requested, query
+  // all states.
   const filter = { endpoint, scope, kind, states: states.includes('contradicted') ? undefined : storedStates }
   const counts = await store.countByState(filter)
   if (Object.values(counts).reduce((sum, count) => sum + count, 0) <= Math.max(limit, PAGE_SIZE)) return undefined
@@ -135,7 +136,7 @@ async function readFirstEntries(
       after = page?.next
     } while (after !== undefined)
   }
-  // A map, because several queries may return the same entry.
+  // Deduplicate by key, because several queries may return the same entry.
   const found = new Map<string, JournalEntry>()
   const keep = (entry: JournalEntry): void => {
     const isOld = olderThanMs === undefined || entry.namedAtMs <= nowMs - olderThanMs
@@ -150,7 +151,7 @@ async function readFirstEntries(
   if (isByState || options.states) {
     for await (const entry of newest({ contradicted: true })) {
       if (!entry.contradiction) continue
-      // The journal counted this entry under its stored state, so correct the total.
+      // The total counted this entry under its stored state, but it is shown as `contradicted`. Correct the total.
       total += Number(states.includes('contradicted')) - Number(storedStates.includes(entry.state))
       if (isByState && found.size <= limit) keep(entry)
     }

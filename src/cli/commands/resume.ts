@@ -1,4 +1,4 @@
-/** `resume`: sends the pending and sending entries, with their stored keys and bodies. */
+/** `resume`: sends the entries in state `pending` or `sending`, with their stored keys and bodies. */
 import type { ResumeSummary } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import type { Command } from 'commander'

@@ -33,7 +33,7 @@ interface ShowFlags extends RefOptions {
 /** What `show` prints in addition to the entry's own fields. */
 interface Details extends Explanation {
   readonly revisions: readonly JournalEntry[]
-  /** Only for an order. */
+  /** The order's refunds and disputes. `undefined` if the entry is not an order. */
   readonly refunds: readonly JournalEntry[] | undefined
   readonly withBody: boolean
 }

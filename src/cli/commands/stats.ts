@@ -33,7 +33,7 @@ interface StatsFlags extends FilterFlags {
   readonly limit?: number
 }
 
-/** With the head, the total and the notes, this many rows fit a screen of 24 lines. */
+/** The default number of rows. With the header, the total and the notes, the output then fits a 24-line terminal. */
 const DEFAULT_LIMIT = 15
 
 export function addStatsCommand(program: Command, setExitCode: SetExitCode): void {
@@ -106,7 +106,7 @@ function sumGroups(groups: readonly GroupStats[]): GroupStats {
   return sum
 }
 
-/** Sorts by the counts, in the order of `SHOWN_STATES`: most contradictions first, and most successes last. */
+/** Sorts the most urgent group first. Compares the counts state by state, from `contradicted` down `SHOWN_STATES`. */
 function compareUrgency(a: GroupStats, b: GroupStats): number {
   return SHOWN_STATES.map((state) => b.states[state] - a.states[state]).find((difference) => difference !== 0) ?? 0
 }
@@ -123,7 +123,7 @@ const SHORT_STATES: Readonly<Record<ShownState, string>> = {
   succeeded: 'SUCC',
 }
 
-/** @param groups all groups, which decide the columns */
+/** @param groups all groups, including those beyond the row limit. They determine which columns are shown */
 function formatStatsTable(
   groups: readonly GroupStats[],
   rows: readonly GroupStats[],

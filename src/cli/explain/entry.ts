@@ -28,7 +28,7 @@ export function explainState(entry: JournalEntry): string {
   return isOrderEntry(entry) && !entry.contradiction ? explainOrder(entry).meaning : MEANINGS[getShownState(entry)]
 }
 
-/** The ID of a payment that carries this order's name, but did not pay it. */
+/** Returns the ID of a Stripe payment that refers to this order, but does not count as the order's payment. */
 function findUnexpectedPayment(entry: JournalEntry): string | undefined {
   const receipt = entry.contradiction?.receipt
   return isOrderEntry(entry) && receipt?.status === 'unexpected' ? receipt.id : undefined
@@ -148,7 +148,8 @@ export function explainContradiction(entry: JournalEntry): string | undefined {
 export function suggestNextStep(entry: JournalEntry, nowMs: number): string {
   if (isRefundEntry(entry) && !entry.contradiction) return explainRefund(entry).nextStep
   if (isOrderEntry(entry) && !entry.contradiction) return explainOrder(entry).nextStep
-  // A repeated call with the same key would only replay the stored decline.
+  // Some providers report a decline with a 2xx status. Repeating the call with the same key would only replay that
+  // stored response, so advise a new key.
   const isSavedDecline =
     entry.state === 'rejected' && entry.rejection.kind === 'declined' && entry.rejection.status < 300
   if (isSdkWrite(entry) && !entry.contradiction && (isSavedDecline || readSdkDecline(entry)))

@@ -34,7 +34,7 @@ const BY_INTENT_STATUS: ReadonlyMap<string, readonly [string, string]> = new Map
   ['requires_confirmation', ['the saved card was not charged', `Run the job again. ${CANCEL}`]],
   ['requires_payment_method', ['it is not paid', UNPAID]],
   ['canceled', ['this payment intent is canceled, and charged nothing', UNPAID]],
-  // The statuses of a Checkout Session that names no intent.
+  // These are Checkout Session statuses. They are used when the session has no payment intent.
   ['open', ['its Checkout Session is open and not paid', `The customer can still pay on Stripe's page. ${CANCEL}`]],
   ['expired', ['this Checkout Session has ended without a payment', UNPAID]],
 ])

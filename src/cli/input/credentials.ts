@@ -19,7 +19,7 @@ export interface SendSettings {
   readonly baseUrl: string | undefined
   /** Credentials from the flags, which override those of the config module. */
   readonly credentials: CredentialsOption | undefined
-  /** Who the credentials belong to. `undefined` if neither the flags nor the config module have any. */
+  /** The endpoint and scope that the credentials are for. `undefined` if neither flags nor config module have any. */
   readonly owner: CredentialsOwner | undefined
 }
 
@@ -55,7 +55,10 @@ export async function readSendSettings(flags: SendFlags, config: Config): Promis
   return { baseUrl, credentials: undefined, owner: findConfigOwner(config) }
 }
 
-/** A custom `fetch` counts as credentials too, because it may add its own headers. */
+/**
+ * Finds the endpoint and scope that the config module's credentials are for. A custom `fetch` counts as credentials
+ * too, because it may add its own headers.
+ */
 function findConfigOwner({ options }: Config): CredentialsOwner | undefined {
   if (!options.credentials && !options.fetch) return undefined
   const { endpoint, baseUrl } = options
@@ -65,7 +68,7 @@ function findConfigOwner({ options }: Config): CredentialsOwner | undefined {
   }
 }
 
-/** RFC 9110, 5.6.2 and 5.5. */
+/** Characters that HTTP forbids in header names and values (RFC 9110, sections 5.6.2 and 5.5). */
 const NOT_IN_HEADER_NAME = /[^!#$%&'*+.^_`|~\w-]/u
 const NOT_IN_HEADER_VALUE = /[^\t -~\x80-\xff]/u
 
@@ -86,9 +89,9 @@ function readHeaderLine(line: string, where: string, headers: Record<string, str
   headers[name.trim()] = readHeaderValue(value, where)
 }
 
-/** Rejects an empty value or a bare scheme, because the request would be sent without credentials. */
+/** Throws for an empty value, or `Bearer` or `Basic` with no secret, because the request would have no credentials. */
 function readHeaderValue(value: string, where: string): string {
-  // A value copied from a web page may contain a no-break space, which HTTP does not treat as whitespace.
+  // Replace no-break spaces, which a value copied from a web page may contain. HTTP does not treat them as whitespace.
   const text = unquoted(value).replaceAll('\u00a0', ' ')
   if (/^(?:basic|bearer)?$/i.test(text)) {
     throw usageError(`${where} has a header without its secret. Write the whole value, such as 'Bearer …'.`)

@@ -1,4 +1,4 @@
-/** Describes a syntax error in a file with secrets. The message of `JSON.parse` would quote the content. */
+/** Describes a JSON syntax error without quoting the file, which has secrets. `JSON.parse`'s own message quotes it. */
 
 /** Locates the error, such as `it has the character U+201C at line 1, column 2`. */
 export function describeJsonError(text: string, error: unknown): string {

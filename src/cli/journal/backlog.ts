@@ -11,7 +11,7 @@ import { PAGE_SIZE } from './scan.ts'
 export interface Backlog {
   readonly group: Group
   readonly keys: readonly string[]
-  /** The number of open meter batches that are not due yet. */
+  /** The number of usage batches that are still collecting events, and so are not due yet. */
   readonly collecting: number
 }
 
@@ -20,8 +20,9 @@ type Tally = Record<'total' | 'succeeded' | 'accepted' | 'rejected' | 'canceled'
 const IN_FLIGHT_WAIT_MS = 5000
 
 /**
- * Collects the keys of a group's pending and sending entries. A meter batch that is due within the deadline is made due
- * now, because its process may have crashed. A meter that is still running just starts a new batch.
+ * Collects the keys of a group's `pending` and `sending` entries. A usage batch that would become due before the
+ * deadline is made due now, because the process that was filling it may have crashed. If that process is still running,
+ * it just starts a new batch.
  */
 export async function prepareBacklog(store: JournalStore, group: Group, deadlineMs: number): Promise<Backlog> {
   const keys: string[] = []
@@ -31,7 +32,8 @@ export async function prepareBacklog(store: JournalStore, group: Group, deadline
     const page = await store.listDeliverable(group, PAGE_SIZE, after)
     for (const entry of page.entries) {
       const nowMs = readJournalClock(store)
-      // A version conflict means that the meter has just added to the batch, so it is alive and will send it.
+      // If `replace` fails with a version conflict, the meter has just added to this batch. Its process is then still
+      // running and will send the batch, so skip it.
       const isDue =
         !isCollecting(entry, nowMs) ||
         (entry.state === 'pending' &&
@@ -45,7 +47,9 @@ export async function prepareBacklog(store: JournalStore, group: Group, deadline
   return { group, keys, collecting }
 }
 
-/** Wraps the journal so that `resume()` does not see open meter batches, and so does not wait for them. */
+/**
+ * Wraps the journal to hide usage batches that are still collecting events, so that `resume()` does not wait for them.
+ */
 export function hideOpenBatches(store: JournalStore): JournalStore {
   const listDeliverable: JournalStore['listDeliverable'] = async (...args) => {
     const page = await store.listDeliverable(...args)
@@ -60,7 +64,10 @@ export function hideOpenBatches(store: JournalStore): JournalStore {
   })
 }
 
-/** Whether the entry is an open meter batch. Before the first attempt, only a meter sets `notBeforeMs`. */
+/**
+ * Whether the entry is a usage batch that is still collecting events. No other entry has a `notBeforeMs` before its
+ * first attempt.
+ */
 function isCollecting(entry: JournalEntry, nowMs: number): boolean {
   return entry.state === 'pending' && entry.attemptsBegun === 0 && entry.notBeforeMs > nowMs
 }

@@ -22,7 +22,7 @@ export interface OpenJournalOptions {
   readonly configJournal: JournalStore | undefined
   readonly waitMs: number
   readonly access: Access
-  /** Whether the command may open a backup that is not confirmed. */
+  /** Whether the command may open a restored backup on which `confirm-backup` has not run yet. */
   readonly opensBackup: boolean
 }
 
@@ -35,7 +35,7 @@ export async function openJournal(flags: OpenJournalOptions, out: Output): Promi
   const isInDatabase = schema !== undefined || prefix !== undefined
   if (named === undefined && configJournal) {
     if (isInDatabase) throw usageError(NEEDS_DATABASE)
-    // The config module created the journal but has no chance to close it.
+    // Close the config module's journal here, because the module itself has no chance to do so.
     return { store: configJournal, close: () => configJournal.close() }
   }
   const { path, address, isNamed, warning } = readJournalPlace(named)
@@ -48,7 +48,8 @@ export async function openJournal(flags: OpenJournalOptions, out: Output): Promi
   try {
     return await openPostgres(address, { schema, prefix, waitMs, access, sourceHint })
   } catch (error) {
-    // Version 0.1.0 treats a database URL as a file path. Use that file until the database has a journal.
+    // billonce 0.1.0 mistakes a database URL for a file path, and creates an SQLite journal there. Fall back to that
+    // file as long as the database has no journal.
     const isMissing = error instanceof CliError && error.details['isMissing'] === true
     if (path === undefined || !isMissing) throw error
     return await openSqliteFile(path, isNamed, sourceHint, flags)
@@ -87,7 +88,8 @@ async function openSqliteFile(
     }
     throw journalError(`The journal ${path} cannot be read (${code}).${sourceHint}`)
   }
-  // Do not pass the default path explicitly: `sqliteJournal` opens another user's file only if given an explicit path.
+  // Pass `path` only if the user gave one. With an explicit path, `sqliteJournal` also opens a file that belongs to
+  // another OS user, which must not happen for the default path.
   const store = sqliteJournal({ path: isNamed ? path : undefined, busyTimeoutMs: waitMs, opensBackup })
   return { store, close: () => store.close() }
 }

@@ -60,7 +60,7 @@ export async function openPostgres(
 ): Promise<{ readonly store: ReturnType<typeof postgresJournal>; readonly close: () => Promise<void> }> {
   const { pool, label, isSafe, timeoutMs, end } = await openPool(url, waitMs, sourceHint)
   try {
-    // A read-only command may use a server with fsync off, because it has no commits to lose.
+    // Allow a server with `fsync` off only for read-only commands, because they have no commits to lose.
     const store = postgresJournal({
       pool,
       schema,
@@ -70,7 +70,7 @@ export async function openPostgres(
       allowFsyncOff: access === 'reads',
     })
     try {
-      // No entry has this key, but the query opens the journal and so runs all its checks.
+      // A dummy query, which makes the journal connect and run its startup checks. No entry has an empty key.
       await store.getByKey('')
     } catch (error) {
       throw await explainOpenError(error, pool, { schema, prefix, label, isSafe, sourceHint })
@@ -129,7 +129,8 @@ function parseDatabaseUrl(url: string, parse: (text: string) => ParsedConnection
   try {
     // `new URL` rejects a user without a host, but pg accepts that form for Unix sockets.
     const { pathname, search, hash } = new URL(url.replace('@/', '@localhost/'))
-    // If a password contains an unescaped #, / or ?, its first part is parsed as the port and would be printed.
+    // Reject a URL whose password seems to contain an unescaped #, / or ?. The start of such a password is parsed as
+    // the port, and would be printed in messages.
     if (!url.includes('://') || hash !== '' || `${pathname}${search}`.includes('@')) throw formatError
     database = decodeURIComponent(pathname.slice(1)) || process.env['PGDATABASE']
     parsed = parse(url)

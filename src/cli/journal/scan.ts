@@ -50,7 +50,10 @@ export async function* scanPages(
   } while (after !== undefined)
 }
 
-/** The ID itself, followed by its look-alikes. An ID copied from a table may include bidi isolate characters. */
+/**
+ * Returns the ID, followed by variants that look the same: in other Unicode forms, or with a leading or trailing space.
+ * The variants omit bidi isolate characters, which an ID copied from a table may contain.
+ */
 export function listSpellings(name: string): readonly string[] {
   const bare = name.replaceAll(/[\u2068\u2069]/g, '').trim()
   const forms = [bare, cleanName(bare)].flatMap((form) => [form, form.normalize(), form.normalize('NFD')])
@@ -71,7 +74,8 @@ export async function* filterEntries(
   nowMs: number,
   stats: ScanStats,
 ): AsyncGenerator<JournalEntry> {
-  // An entry in any stored state can be contradicted, so that filter is applied here instead of in the journal.
+  // `contradicted` is not a stored state, and an entry in any state can be contradicted. So if it is requested, read
+  // all states and filter below.
   const storedStates = states?.includes('contradicted')
     ? undefined
     : states?.filter((state): state is EntryState => state !== 'contradicted')

@@ -36,7 +36,7 @@ function describeSubject(alert: Alert): string {
   return alert.reason === 'webhook-failing' ? `${alert.source} ${alert.id}` : `${alert.kind}:${alert.operationId}`
 }
 
-/** A cell that is empty for an alert about anything but an entry. */
+/** Wraps a cell formatter, so that the cell is empty for alerts about webhooks or unreadable entries. */
 function forEntry(format: (alert: EntryAlert) => string): (alert: Alert) => string {
   return (alert) => ('key' in alert ? format(alert) : '')
 }

@@ -6,7 +6,7 @@ import type { EntryRow, ShownState } from './row.ts'
 import { formatTable } from './table.ts'
 import type { Column } from './table.ts'
 
-/** A narrow terminal gets fewer columns. */
+/** Formats entries as a table. Some columns are dropped in a narrow terminal. */
 export function formatEntryTable(rows: readonly EntryRow[], out: Output, nowMs: number, wide: boolean): string {
   const varies = (value: (row: EntryRow) => string): boolean => new Set(rows.map(value)).size > 1
   const includeIf = <T>(is: boolean, column: T): readonly T[] => (is ? [column] : [])

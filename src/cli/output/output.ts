@@ -24,7 +24,7 @@ export interface Output {
   write(text: string): Promise<void>
   /** Writes a line to stderr. Does nothing with `--json`, where stderr carries only JSON. */
   note(text: string): void
-  /** Writes a warning to stderr, as JSON with `--json`. */
+  /** Writes a warning to stderr. With `--json`, the warning is a line of JSON. */
   warn(text: string): void
   /** Adds colour, if stdout is a terminal and neither NO_COLOR nor `--no-color` is set. */
   paint(style: Style, text: string): string
@@ -102,7 +102,7 @@ export function printError(
 
 /**
  * Redacts a database URL, which commander quotes with its password in errors such as "unknown option". The rest of the
- * line goes too, because a password may contain spaces.
+ * line is removed too, because a password may contain spaces.
  */
 function redactDatabaseUrl(text: string): string {
   return text.replace(/postgres(?:ql)?:\/[^\n]*/gi, 'postgresql://…')

@@ -28,7 +28,7 @@ function startProgressBar(label: string): Progress {
           barsize: 24,
           barCompleteChar: '█',
           barIncompleteChar: '░',
-          // If the process is killed, a hidden cursor would stay hidden.
+          // Keep the cursor visible, because it would stay hidden if the process were killed.
           hideCursor: false,
           linewrap: true,
           clearOnComplete: true,

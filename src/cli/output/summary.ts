@@ -8,7 +8,7 @@ export function sumCounts<Name extends string>(
   results: readonly Readonly<Record<Name, number>>[],
   names: readonly Name[],
 ): Record<Name, number> {
-  // `Object.fromEntries` loses the key type.
+  // The cast is needed because `Object.fromEntries` loses the key type.
   return Object.fromEntries(
     names.map((name) => [name, results.reduce((sum, result) => sum + result[name], 0)]),
   ) as Record<Name, number>

@@ -40,7 +40,7 @@ function renderCell(value: Cell): string {
   // Spreadsheets keep 15 significant digits, so larger numbers are written as strings.
   if (typeof value === 'number' && Math.abs(value) < 1e15) return `<c><v>${value}</v></c>`
   const text = escapeControls(String(value))
-    // `_x0041_` would be read as A (ECMA-376, part 1, 22.9.2.19).
+    // Escape the underscore in text like `_x0041_`, which Excel would decode as "A" (ECMA-376, part 1, 22.9.2.19).
     .replaceAll(/_(?=x[\da-f]{4}_)/gi, '_x005F_')
     .replaceAll(/[&<\ufffe\uffff]/g, (character) => ({ '&': '&amp;', '<': '&lt;' })[character] ?? '\ufffd')
   return `<c t="inlineStr"><is><t xml:space="preserve">${text}</t></is></c>`

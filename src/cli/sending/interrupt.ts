@@ -2,7 +2,9 @@
 import { EXIT } from '../errors.ts'
 import type { Output } from '../output/output.ts'
 
-/** The first Ctrl-C aborts the signal, so that running requests can finish. The second one exits at once. */
+/**
+ * The first Ctrl-C aborts the signal, which stops new requests but lets running ones finish. The second exits at once.
+ */
 export async function runInterruptibly<T>(out: Output, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
   const controller = new AbortController()
   const onInterrupt = (): void => {
