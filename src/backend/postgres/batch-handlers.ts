@@ -18,7 +18,10 @@ export interface BatchHandlers {
   readonly history: BatchHandler<string, readonly ResultRow[]>
 }
 
-/** The procedure is missing, or the role may not call it (PostgreSQL manual, Appendix A). Nothing was written. */
+/**
+ * SQLSTATE codes for a missing stored procedure and for a role that may not call it (PostgreSQL manual, Appendix A). In
+ * both cases nothing was written.
+ */
 const NOT_CALLABLE: readonly unknown[] = ['42883', '42501']
 
 export function createBatchHandlers(sql: Statements, database: Pick<Database, 'calls' | 'clock'>): BatchHandlers {
@@ -40,8 +43,8 @@ export function createBatchHandlers(sql: Statements, database: Pick<Database, 'c
     database.clock.adjust(row['now_ms'], sentAtMs)
     return row
   }
-  // If a backend is terminated while it waits for the synchronous standby, its rows become visible although a failover
-  // would lose them. So after a lost response, wait for the standby again before reporting success.
+  // If a PostgreSQL backend is terminated while its commit waits for the synchronous standby, the rows become visible,
+  // but a failover would lose them. So after a lost response, wait for the standby again before reporting success.
   const confirmed = <Ask, Answer>(handler: BatchHandler<Ask, Answer>): BatchHandler<Ask, Answer> => ({
     ...handler,
     async run(query, asks, lockMs) {
@@ -125,7 +128,8 @@ function createRemoveHandler(sql: Statements, write: Write): BatchHandlers['remo
       const answers: boolean[] = []
       for (const [task, { ask, isInDoubt }] of asks.entries()) {
         const isDone = done.has(String(task))
-        // If none of the entries is left, either the first try or an identical call has removed them.
+        // After a lost response, report success if all the entries are gone: either our first try or an identical call
+        // removed them.
         answers.push(
           isDone || (isInDoubt && (await selectRowsById(query, sql.get, ask.entries.map(toKeyId))).size === 0),
         )

@@ -1,6 +1,6 @@
 /**
- * Estimates the database server's clock. Leases, key windows and retry times are compared across machines, whose own
- * clocks differ.
+ * Estimates the database server's clock. The expiry times of leases and idempotency keys, and the retry times, are
+ * compared across machines, whose own clocks differ.
  */
 import type { JournalClock } from '../../core/journal/store.ts'
 import { NOW_MS } from './statements.ts'
@@ -9,8 +9,9 @@ import type { Query } from './pool.ts'
 const RESYNC_MS = 30_000
 
 /**
- * Each server timestamp gives a range for the clock offset, as wide as the round trip. The offset is only adjusted if
- * it lies outside that range, so slow responses do not disturb it and synchronized clocks keep an offset of 0.
+ * Tracks the offset between our clock and the server's. The server reads its clock at some point during a query's round
+ * trip, so each timestamp only gives a range of possible offsets. The offset is changed only if it is outside that
+ * range. That way slow responses do not disturb it, and synchronized clocks keep an offset of 0.
  */
 export class ServerClock implements JournalClock {
   readonly #requestSync: (clock: ServerClock) => Promise<void>

@@ -33,7 +33,7 @@ export class Database {
   #transactionStatements: Statements | undefined
   /** When the journal was created. Set by `open`. */
   bornAtMs: number | undefined
-  /** Maps a statement to the procedure call that replaces it. Set by `open`. */
+  /** Maps an SQL statement to the `CALL` of a stored procedure that does the same work faster. Set by `open`. */
   calls: Map<string, string> = new Map()
 
   constructor(settings: DatabaseSettings) {
@@ -42,7 +42,7 @@ export class Database {
     this.#connections = new Connections(settings.pool, () => this.#prepare())
   }
 
-  /** The statements for a transaction that someone else commits. */
+  /** The statements to use inside an already open transaction, such as the one passed to `enqueueIn`. */
   get transactionStatements(): Statements {
     return (this.#transactionStatements ??= buildStatements(this.names, false))
   }
@@ -82,7 +82,7 @@ export class Database {
     return await this.#connections.transaction(async (client) => {
       await client.query('BEGIN')
       const result = await work(client)
-      // In an aborted transaction, COMMIT silently rolls back. SELECT 1 throws instead, and COMMIT is skipped.
+      // In an aborted transaction, COMMIT rolls back without an error. Run SELECT 1 first, because it does throw.
       await client.query('SELECT 1; COMMIT')
       return result
     })

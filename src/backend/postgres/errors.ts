@@ -1,4 +1,4 @@
-/** Maps driver and PostgreSQL errors to journal faults. */
+/** Maps driver and PostgreSQL errors to the `fault` codes of `JournalUnavailableError`. */
 import { JournalUnavailableError } from '../../core/errors.ts'
 import type { JournalFault } from '../../core/errors.ts'
 
@@ -11,7 +11,7 @@ export interface Failure {
    */
   readonly kind: 'broken' | 'busy' | 'known' | 'other'
   readonly isConnectionOver: boolean
-  /** The kind is `broken`, but the server has confirmed that the statement did not run. */
+  /** `true` if `kind` is `broken`, but the server's error code proves that the statement did not run. */
   readonly isRefusal: boolean
   readonly fault: JournalFault
   readonly message: string
@@ -42,7 +42,10 @@ const FAULT_BY_SQLSTATE: Readonly<Record<string, readonly [JournalFault, string]
   XX001: ['damaged', 'The database reports damaged data.'],
   XX002: ['damaged', 'The database reports a damaged index.'],
 }
-/** The connection is lost or goes to the wrong server, so a new connection may work. */
+/**
+ * SQLSTATE codes and classes after which a new connection may work: the current one is lost, or goes to the wrong
+ * server, such as a read-only standby.
+ */
 const CONNECTION_LOST_CODES = [
   '08',
   '57P01',

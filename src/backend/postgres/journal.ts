@@ -32,18 +32,19 @@ export interface PostgresJournalOptions extends PostgresJournalPlace {
    * @default `true`
    */
   readonly migrate?: boolean | undefined
-  /** The maximum number of pool connections to use at once. Further calls are batched on them. @default 4 */
+  /** The maximum number of pool connections to use at once. Extra calls are queued and batched. @default 4 */
   readonly connections?: number | undefined
   /**
-   * The timeout of a call in milliseconds, including the wait for a connection. It then fails with fault `timeout`.
+   * The timeout of a call in milliseconds, including the wait for a connection. A call that takes longer fails with
+   * fault `timeout`.
    * @default 30,000
    */
   readonly timeoutMs?: number | undefined
   /** How often background delivery polls for entries from other processes, in milliseconds. @default 1,000 */
   readonly pollMs?: number | undefined
   /**
-   * Allows a server with `fsync` off, for tests. Outcomes then have `durable: false`. Without it, such a server is
-   * rejected, unless it is Neon.
+   * Allows a server with `fsync` off, for tests. Outcomes then have `durable: false`. Without this option, the journal
+   * rejects a server with `fsync` off, except Neon, which keeps commits in its own storage.
    * @default `false`
    */
   readonly allowFsyncOff?: boolean | undefined
@@ -54,7 +55,8 @@ export interface PostgresJournalOptions extends PostgresJournalPlace {
  *
  * A write resolves once it is committed and flushed to the server's disk, even if the session has a lower
  * `synchronous_commit`. Concurrent calls are batched into one statement. The journal keeps no session state, so it
- * works behind PgBouncer in transaction mode. Leases and key windows use the server's clock.
+ * works behind PgBouncer in transaction mode. The expiry of leases and idempotency keys is measured with the database
+ * server's clock.
  *
  * If the database is unreachable, a call rejects with `JournalUnavailableError` and nothing is sent. If only the
  * response to a commit was lost, the journal checks whether the commit happened.
@@ -63,13 +65,14 @@ export interface PostgresJournalOptions extends PostgresJournalPlace {
  * `cause.code`, but not the server's message, which may contain values. While open, the journal listens for `error`
  * events on the pool and its new connections, because an unhandled one would crash the process.
  *
- * Each entry is leased to one worker for the attempt timeout plus a minute. If that worker dies, others take over when
- * the lease expires, or immediately on the same Linux machine. A waiting caller resends after three seconds, with the
- * same key. Workers skip kinds that they do not know, so you can roll out a new `defineWrite` gradually.
+ * Each entry is leased to one worker for the attempt timeout plus a minute. If that worker dies, another takes over
+ * when the lease expires, or immediately if both run on the same Linux machine. A caller that is waiting for a leased
+ * entry resends it after three seconds, with the same idempotency key. Workers skip kinds that they do not know, so you
+ * can roll out a new `defineWrite` gradually.
  *
- * Pruned bodies stay in the table's files until PostgreSQL reuses the space, and in archived WAL and backups. Running
- * `VACUUM FULL billonce_entries` removes them from the files, but blocks the journal meanwhile. On PostgreSQL 13 and
- * newer, `log_parameter_max_length = 0` keeps bodies out of statement logs.
+ * Pruned request bodies stay in the table's files until PostgreSQL reuses the space, and in archived WAL and backups.
+ * Running `VACUUM FULL billonce_entries` removes them from the files, but blocks the journal meanwhile. On PostgreSQL
+ * 13 and newer, `log_parameter_max_length = 0` keeps bodies out of statement logs.
  *
  * @throws {InvalidInputError} an option is invalid
  * @example

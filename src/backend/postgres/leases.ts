@@ -1,4 +1,4 @@
-/** Leases each deliverable entry to one worker process. */
+/** Leases each entry that is waiting to be sent (`pending` or `sending`) to one worker process. */
 import { getProcessOwner, isProcessGone, loadBuiltin } from '../../core/journal/process-owner.ts'
 import type { Page, Taking } from '../../core/journal/store.ts'
 import { decodeRowPage, readCursor } from './rows.ts'
@@ -23,7 +23,10 @@ export class Leases {
     this.#sql = sql
   }
 
-  /** Leases entries that are due and not leased by another worker. The last page also summarizes the remaining ones. */
+  /**
+   * Leases entries that are due and not leased by another worker. The last page also has `left`, a summary of the
+   * entries that this call did not lease.
+   */
   async take(place: EndpointScope, limit: number, after: string | undefined, taking: Taking): Promise<Page> {
     const { owner, holdMs, kinds, due, most, sinceMs } = taking
     const size = Math.min(limit, most)
@@ -74,7 +77,10 @@ export function getLeaseOwner(): string {
   return `${boot}/${getProcessOwner()}`
 }
 
-/** Only processes on this machine can be checked. For others, workers wait until the lease expires. */
+/**
+ * Whether the process that owns a lease has exited. A process on another machine cannot be checked, so the result is
+ * `false` and workers wait until its lease expires.
+ */
 export function isLeaseOwnerGone(owner: string): boolean {
   boot ??= readBootId()
   return boot !== '' && owner.startsWith(`${boot}/`) && isProcessGone(owner.slice(boot.length + 1))

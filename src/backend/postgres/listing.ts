@@ -1,4 +1,4 @@
-/** Lists and counts entries by a filter. Uses an index if one fits, and otherwise scans the table in slices. */
+/** Lists and counts entries by a filter. Uses an index if one fits, and otherwise scans the table in chunks. */
 import { ENTRY_STATES, isOpenState } from '../../core/model/entry.ts'
 import type { ListFilter, NewestFilter, Page, StateCounts } from '../../core/journal/store.ts'
 import type { ResultRow } from './pool.ts'
@@ -59,8 +59,8 @@ export async function listFiltered(
     order = `place_id ${way}, id ${way}`
     values.push(toPlaceId({ endpoint, scope }))
   } else if (ranges.length > 0 && from !== '0') {
-    // Without an endpoint and scope, every page has to sort the index. If it is large, use it only for the first page
-    // of an oldest-first listing.
+    // Without an endpoint and scope, the index is not in ID order, so every page would sort all its rows. If it has
+    // many rows, scan the table instead. The first page of an oldest-first listing always uses the index.
     const many = ranges.map(
       (range) => `(SELECT 1 FROM ${entries} WHERE ${range} ORDER BY place_id, id OFFSET ${SLICE_ROWS} LIMIT 1)`,
     )
@@ -88,7 +88,7 @@ export async function listFiltered(
   }
 }
 
-/** Counts with the partial indexes if they fit the filter, and otherwise scans the table in slices. */
+/** Counts with the partial indexes if they fit the filter, and otherwise scans the table in chunks. */
 export async function countByState(ask: RunStatement, names: TableNames, filter: ListFilter): Promise<StateCounts> {
   const { entries } = names
   const { endpoint, scope } = filter
@@ -133,9 +133,10 @@ function buildFilter(filter: NewestFilter, first: number): { readonly wanted: st
 }
 
 /**
- * Returns the ranges of the optional indexes that cover a filter, or none.
+ * Returns SQL conditions that let a query with this filter use one of the optional `LISTING_INDEXES` (schema.ts).
+ * `ranges` is empty if no index fits.
  *
- * @param parameter the placeholder of the returned value
+ * @param parameter the SQL placeholder, such as `$4`, to which the caller binds the item in `values`
  */
 function chooseListingIndex(filter: NewestFilter, parameter: string): { ranges: string[]; values: string[] } {
   const { operationId, keyPrefix, contradicted, flagged, states } = filter
@@ -152,7 +153,8 @@ function chooseListingIndex(filter: NewestFilter, parameter: string): { ranges: 
     }
   }
   if (contradicted || flagged) return { ranges: [IS_FLAGGED], values: [] }
-  // With another condition, one statement might read all entries of a state.
+  // Use the index of final states only if the filter has nothing but final states. With a further condition, one
+  // statement might read every entry in a state to find a few matches.
   if (!hasOnlyStates(filter) || !states || states.some(isOpenState)) return { ranges: [], values: [] }
   return {
     ranges: ENTRY_STATES.filter((state) => states.includes(state)).map((state) => `state = '${state}'`),
@@ -168,7 +170,10 @@ async function hasListingIndexes(ask: RunStatement, names: TableNames): Promise<
   return (await ask(`SELECT 1 WHERE ${buildIndexCheck(names)}`, [])).length > 0
 }
 
-/** Returns the conditions of the partial indexes that cover a filter, or none if it includes final states. */
+/**
+ * Returns the `WHERE` conditions of the partial indexes that contain the filter's states. Those indexes have only open
+ * entries, so the result is empty if the filter can match a final state.
+ */
 function listOpenIndexConditions({ states }: ListFilter): string[] {
   if (!states?.every(isOpenState)) return []
   if (states.length === 0) return ['false']

@@ -1,4 +1,4 @@
-/** Adapters for ORMs. They import no ORM: each describes the few public methods that it calls. */
+/** Adapters for ORMs. They import no ORM: each declares the types of the few public methods that it calls. */
 import { mustBe } from '../../core/errors.ts'
 import { MAX_TRANSACTION_MS } from './orm-transaction.ts'
 import type { OrmAdapter } from './orm-transaction.ts'
@@ -27,13 +27,13 @@ export function drizzleAdapter<Tx extends { execute(query: never): PromiseLike<u
 ): OrmAdapter<Tx> {
   assertMethod(db, 'transaction', 'db', 'the result of drizzle()')
   assertMethod(sql, 'param', 'sql', "the sql export of 'drizzle-orm'")
-  // Of pg's objects, only a `Client` has this method.
+  // Detect a single `pg` `Client` by its `escapeIdentifier` method, which a `Pool` does not have.
   mustBe(
     !hasMethod(db.$client, 'escapeIdentifier'),
     'db',
     "Drizzle on a pg Pool. On a single Client, concurrent transactions commit and roll back each other's writes",
   )
-  // Drizzle adds no error listener to the connection of a transaction.
+  // Drizzle adds no `error` listener to a transaction's connection, so a broken one would crash the process.
   ignoreCheckedOutErrors(db.$client)
   return {
     transaction: (work) => db.transaction(work),
@@ -54,7 +54,8 @@ export function drizzleAdapter<Tx extends { execute(query: never): PromiseLike<u
 }
 
 /**
- * Connects billonce to Prisma. The transactions that it opens for callbacks may take 60 seconds instead of Prisma's 5.
+ * Connects billonce to Prisma. The transactions that billonce opens for your callbacks time out after 60 seconds,
+ * instead of Prisma's default of 5.
  *
  * @param prisma your `PrismaClient`, with or without extensions
  * @throws {InvalidInputError} it is not a `PrismaClient`
@@ -73,7 +74,8 @@ export function prismaAdapter<
   assertMethod(prisma, '$transaction', 'prisma', 'a PrismaClient')
   return {
     rejectsLateQueries: true,
-    // The defaults are 2 and 5 seconds (https://www.prisma.io/docs/orm/prisma-client/queries/transactions).
+    // Raise both limits, because Prisma's defaults are only 2 seconds for `maxWait` and 5 for `timeout`
+    // (https://www.prisma.io/docs/orm/prisma-client/queries/transactions).
     transaction: (work) => prisma.$transaction(work, { maxWait: MAX_TRANSACTION_MS, timeout: MAX_TRANSACTION_MS }),
     wrap(transaction) {
       assertMethod(transaction, '$queryRawUnsafe', 'transaction', 'a transaction of Prisma')
@@ -109,7 +111,7 @@ export function kyselyAdapter<
     transaction: (work) => db.transaction().execute(work),
     wrap(transaction) {
       assertMethod(transaction, 'withoutPlugins', 'transaction', 'a transaction of Kysely')
-      // `ParseJSONResultsPlugin` would parse the stored entries.
+      // Bypass the user's plugins: `ParseJSONResultsPlugin` would parse stored entries, which we need as strings.
       const plain = transaction.withoutPlugins()
       return { query: (text, values) => plain.executeQuery(compiledQuery.raw(text, values) as never) }
     },

@@ -15,8 +15,9 @@ export interface OrmAdapter<Tx> {
   /** Turns a transaction into a client for `enqueueIn`. Its `query` gets one statement, with parameters `$1` to `$n`. */
   readonly wrap: (transaction: Tx) => PostgresClient
   /**
-   * Whether the ORM rejects queries on a transaction that has ended. If not, billonce ends the connection of a callback
-   * that runs out of time, because its later writes would commit by themselves, and the retry would repeat them.
+   * Whether the ORM rejects queries on a transaction that has ended. If `false`, billonce closes the database
+   * connection when a callback times out. Otherwise the callback's later writes would autocommit outside the
+   * transaction, and the retry of the callback would repeat them.
    *
    * @default false
    */
@@ -24,8 +25,9 @@ export interface OrmAdapter<Tx> {
 }
 
 /**
- * The adapter's transaction, or `Default` if there is no adapter to infer `Tx` from. A default for `Tx` itself would not
- * do, because `Parameters<typeof stripePayments>` and `ReturnType<typeof createInbox>` ignore it.
+ * The ORM adapter's transaction type `Tx`, or `Default` if no adapter was passed. A default type argument
+ * (`Tx = Default`) would not work, because `Parameters<typeof stripePayments>` and `ReturnType<typeof createInbox>`
+ * ignore such defaults.
  */
 export type TransactionOr<Tx, Default> = 0 extends 1 & Tx ? NoInfer<Tx> : unknown extends Tx ? Default : NoInfer<Tx>
 
@@ -66,7 +68,8 @@ export async function runOrmTransaction<T>(
       if (!adapter.rejectsLateQueries && !(await endConnection(query))) await running
       throw createTimeoutError()
     }
-    // If the callback has swallowed an SQL error, COMMIT silently rolls back. SELECT 1 throws instead.
+    // If the callback has swallowed an SQL error, COMMIT rolls back without an error. Run SELECT 1 first, because it
+    // does throw.
     await query('SELECT 1 AS ok')
     finished = inTime
   }
@@ -79,7 +82,7 @@ export async function runOrmTransaction<T>(
     onLate?.()
     throw createTimeoutError()
   }
-  // Knex resolves after `trx.rollback()`.
+  // If the callback calls `trx.rollback()`, Knex resolves instead of rejecting. Do not report that as a commit.
   if (!finished) throw new Error('The ORM ended the transaction before its callback had finished.')
   return finished.result
 }
@@ -93,7 +96,8 @@ function createTimeoutError(): JournalUnavailableError {
 /**
  * Ends the connection of a callback that is still running.
  *
- * @returns `false` if the server rejected that, so the transaction has to stay open until the callback ends
+ * @returns `false` if the server refused to end the connection. The transaction must then stay open until the callback
+ *   ends
  */
 async function endConnection(query: Query): Promise<boolean> {
   try {

@@ -51,12 +51,13 @@ export interface OwnWrites {
 /**
  * Stores a billing write in your own transaction (the transactional outbox pattern), so that an order and its charge
  * are committed together or not at all. This call sends nothing. After the commit, `start()` or `resume()` on this
- * journal delivers the entry. An existing operation is handled as in any other call. The transaction stays usable after
- * any error except `JournalUnavailableError`.
+ * journal delivers the entry. If the operation is already in the journal, the same deduplication rules apply as in any
+ * other call. The transaction stays usable after any error except `JournalUnavailableError`.
  *
  * A second transaction for the same operation waits for the first, so keep transactions short. Creating the tables
- * needs a second connection, so migrate beforehand if transactions can exhaust your pool or PgBouncer's. On first use,
- * a transaction in the wrong database is only detected if the pool has a free connection within half a second.
+ * needs a second connection, so migrate beforehand if transactions can exhaust your pool or PgBouncer's. The first call
+ * also needs a pool connection to check that your transaction is in the journal's database. If none is free within half
+ * a second, that check is skipped.
  *
  * @param billing a client whose journal is a `postgresJournal` in the same database
  * @param transaction the `pg` client on which you ran `BEGIN`, not the pool; or `ormAdapter.wrap(transaction)`
@@ -104,8 +105,8 @@ export async function enqueueIn(
   for (const name of ['background', 'deadlineMs', 'signal'])
     if (name in options) throwInvalid(name, 'cannot be used with enqueueIn: it does not wait')
   if (!store.within) throwInvalid('billing', 'must be a client with a postgresJournal')
-  // The backlog limit is not applied, so that it cannot fail the caller's order. Forward only failures and warnings as
-  // events, because nothing is committed yet.
+  // The limit on unsent entries is not checked here, so that a full backlog cannot fail the caller's transaction. Emit
+  // only failure and warning events, because the entry is not committed yet and may be rolled back.
   const events = new Events()
   events.subscribe((event) => {
     if (['conflict', 'hidden-characters', 'revision-refused', 'storage-fault', 'suspicious-id'].includes(event.type))

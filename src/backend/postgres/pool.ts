@@ -1,6 +1,6 @@
 /**
- * Connection handling for the journal and the inbox on the user's pool: error listeners, one-time setup, transactions,
- * timeouts, and discarding broken connections.
+ * Connection handling for the journal and the webhook inbox on the user's pool: error listeners, one-time setup,
+ * transactions, timeouts, and discarding broken connections.
  */
 import type { EventEmitter } from 'node:events'
 import { raceTimeout } from '../../core/async.ts'
@@ -32,7 +32,7 @@ export interface PostgresPool {
 export type ResultRow = Readonly<Record<string, unknown>>
 export type Query = (text: string, values?: unknown[]) => Promise<readonly ResultRow[]>
 
-/** The number of journals and inboxes on each pool. They share one pair of listeners. */
+/** How many journals and webhook inboxes use each pool. They share one `error` and one `connect` listener. */
 const poolUserCounts = new WeakMap<PostgresPool, number>()
 
 /** One journal's or inbox's handle on a pool. */
@@ -76,8 +76,8 @@ export class Connections<Prepared> {
    * Runs a transaction, and rolls it back if `run` throws.
    *
    * @param run must send BEGIN and COMMIT itself
-   * @param limitMs the timeout, including the wait for a connection. Without it, every error closes the connection,
-   *   because the caller may have its own timeout and abandon work that still uses the connection
+   * @param limitMs the timeout, including the wait for a connection. If omitted, the connection is closed after any
+   *   error. The error may come from the caller's own timeout, with a query still running on the connection
    */
   async transaction<T>(run: (client: PostgresPoolClient) => Promise<T>, limitMs: number = Infinity): Promise<T> {
     let isUsable = false
@@ -85,8 +85,8 @@ export class Connections<Prepared> {
       try {
         return await run(client)
       } catch (error) {
-        // The user's callback may swallow or wrap the database error, so test the connection itself. After a failover,
-        // it may go to a read-only server.
+        // The user's callback may swallow or wrap the database error, so run a query to see whether the connection can
+        // be reused. It must also be writable: after a failover, it may point to a read-only server.
         if (limitMs < Infinity) {
           const [row] = await runAll(client, 'ROLLBACK; SHOW transaction_read_only').catch(() => [])
           isUsable = row?.['transaction_read_only'] === 'off'
@@ -166,7 +166,8 @@ type Listen = (event: 'error' | 'notice', listener: (detail: object) => void) =>
 /** Watches a checked-out connection for errors and replication warnings. */
 class CheckedOutClient {
   /**
-   * If the wait for the synchronous standby is canceled, COMMIT succeeds with only a warning (PostgreSQL, syncrep.c).
+   * `true` if a commit may not have reached the synchronous standby. When the wait for the standby is canceled, COMMIT
+   * still succeeds, with only a warning (PostgreSQL, syncrep.c).
    */
   isStandbySkipped = false
   readonly #client: Pick<PostgresPoolClient, 'release'> & { readonly on?: Listen; readonly off?: Listen }

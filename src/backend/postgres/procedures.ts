@@ -13,7 +13,10 @@ interface Procedure {
   readonly statement: string
   /** Quoted and schema-qualified. */
   readonly name: string
-  /** All `text`. PostgreSQL prefers that type, so it never picks another overload (manual, "Type Conversion"). */
+  /**
+   * The parameter types, which are all `text`. PostgreSQL prefers that type when it resolves a call, so it never picks
+   * another overload (manual, "Type Conversion").
+   */
   readonly types: readonly string[]
   /** On one line, so that migration tools do not alter its whitespace. */
   readonly body: string
@@ -42,7 +45,8 @@ export function buildJournalDdl(names: TableNames): string {
 
 /**
  * Finds the procedures that are safe to call. A procedure runs with the caller's privileges, so it must belong to the
- * table's owner. Its body must match ours exactly, because after a schema rename it refers to another table.
+ * table's owner. Its body must also be exactly the one that we would create: after a schema rename, the stored body
+ * still names a table in the old schema.
  *
  * @returns a map from each statement to the call that replaces it
  */

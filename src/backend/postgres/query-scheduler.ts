@@ -1,6 +1,7 @@
 /**
  * Schedules statements on a limited number of connections, and batches queued calls of the same kind. A statement is
- * retried after a connection error, which is safe because writes compare versions.
+ * retried after a connection error, which is safe because a write only applies if the row still has the expected
+ * version.
  */
 import { exponentialMs } from '../../core/backoff.ts'
 import { classifyDriverError, failureToError } from './errors.ts'
@@ -9,7 +10,10 @@ import type { PostgresPool, Query } from './pool.ts'
 
 /** How long a statement waits for another transaction's lock. A batch waits less, because it holds up other calls. */
 const LOCK_TIMEOUT_MS = { inGroup: 200, alone: 1000 }
-/** The server's lock timeout ends this much before ours, so that it does not get the lock after the caller gave up. */
+/**
+ * PostgreSQL's `lock_timeout` expires at least this long before the call's own deadline, so that a statement cannot get
+ * its lock and write after the caller has given up.
+ */
 const RESPONSE_MARGIN_MS = 250
 /** The maximum number of tries after connection errors. */
 const MAX_TRIES = 4
@@ -20,7 +24,7 @@ const MAX_BATCH_CHARS = 1_000_000
 /** Runs calls of one kind as a batch. */
 export interface BatchHandler<Ask, Answer> {
   readonly kind: string
-  /** `true` for reads, where a lost response leaves nothing in doubt. */
+  /** `true` for reads. They change nothing, so a retry need not check whether an earlier try was committed. */
   readonly isRead: boolean
   /** Returns IDs for the rows that a call touches. Calls that touch the same row are never batched together. */
   marksOf(ask: Ask): readonly string[]

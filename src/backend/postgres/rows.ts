@@ -27,14 +27,14 @@ export function decodeRowPage(rows: readonly ResultRow[], limit: number = Infini
   return rows.length > limit ? { ...page, next: String(rows[limit - 1]?.['at']) } : page
 }
 
-/** IDs are 64-bit integers, so they are kept as strings. */
+/** Validates a cursor, which is a row ID. It stays a string, because a 64-bit ID may not fit in a number. */
 export function readCursor(after: string | undefined): string {
   if (after !== undefined && !/^\d{1,19}$/.test(after))
     throw new InvalidInputError('after', 'after must be a cursor from this journal.')
   return after ?? '0'
 }
 
-/** The last row of the previous page: its index range, and its position in that range. */
+/** The sort key of the previous page's last row. `isLean` means that its request body was already pruned. */
 type PruneCursor = readonly [kind: string, isLean: boolean, fromMs: number, id: string]
 const FIRST_PRUNABLE: PruneCursor = ['', false, -Number.MAX_VALUE, '0']
 
@@ -45,7 +45,7 @@ export function readPruneCursor(after: string | undefined): PruneCursor {
     if (typeof kind === 'string' && typeof isLean === 'boolean' && typeof fromMs === 'number')
       return [kind, isLean, fromMs, readCursor(id)]
   } catch {
-    // Rejected below.
+    // A malformed cursor gets the error below.
   }
   throw new InvalidInputError('after', 'after must be a cursor from this journal.')
 }

@@ -18,7 +18,7 @@ export interface TableNames {
   readonly prefix: string
 }
 
-/** The format version of the tables. A newer one is rejected. */
+/** The format version of the tables. Tables with a higher version are rejected. */
 const TABLE_FORMAT = 1
 /** PostgreSQL 12, because the statements use `MATERIALIZED`. */
 const MIN_SERVER_VERSION = 120_000
@@ -41,20 +41,23 @@ function assertIdentifier(value: unknown, field: string, most: number): void {
   }
 }
 
-/** The conditions of the partial indexes. A query must repeat one to use its index. */
+/** The conditions of the partial indexes. To use an index, a query must include its condition. */
 export const IS_DELIVERABLE = "state IN ('pending', 'sending')"
 export const IS_WAITING = "state IN ('accepted', 'unknown')"
 export const IS_PRUNABLE = 'prunable_from_ms IS NOT NULL'
 export const IS_SETTLED = "state IN ('succeeded', 'rejected', 'canceled')"
-/** An entry with a contradiction is never prunable, and its encoded form has a `word` field (codec.ts). */
+/**
+ * Matches entries with a contradiction (a result that conflicts with their stored outcome). It has no column, but such
+ * entries are never prunable, and their JSON contains the field `contradiction.word` (codec.ts).
+ */
 export const IS_CONTRADICTED = `prunable_from_ms IS NULL AND strpos(entry, '"word":') > 0`
 /**
- * The entries of `NewestFilter.flagged`, and those that are visibly damaged or of a newer format. It reads the encoded
- * entry, because older versions would not maintain a new column. In it, the revision stands between the operation ID
- * and the request.
+ * Matches entries that may raise an alert (see `NewestFilter.flagged`), and entries whose JSON looks damaged or has a
+ * newer format. It searches the JSON, because billonce 0.2.0 and earlier would not keep a new column up to date. In the
+ * JSON, `",1,["` means revision 1: the revision comes between the operation ID and the request.
  *
- * The planner has no statistics for these conditions. It would expect most rows to match them, and scan the table. Of
- * an equality it expects one row in 200.
+ * The conditions are wrapped in `CASE … END = 1` so that the planner uses the index. It has no statistics for them, so
+ * it would expect most rows to match and scan the table. For an equality, it expects only one row in 200.
  */
 export const IS_FLAGGED: string = `(CASE WHEN ${[
   IS_CONTRADICTED,
@@ -64,13 +67,14 @@ export const IS_FLAGGED: string = `(CASE WHEN ${[
   `entry NOT LIKE '[1,"%]'`,
 ].join(' OR ')} THEN 1 END = 1)`
 
-/** Only the start of a value is indexed, because a B-tree limits its length. */
+/** How many leading characters of an operation ID or key are indexed. A B-tree limits the length of its values. */
 export const INDEXED_OPERATION_LENGTH = 100
 export const INDEXED_KEY_LENGTH = 16
 
 /**
- * The indexes for lists and alerts, by name. Tables of 0.1.0 and 0.2.0 lack them until they are migrated. A query that
- * sorts by `id + 0` can use them but not the primary key, whatever the planner's statistics say.
+ * The indexes for lists and alerts, by name. Tables created by billonce 0.1.0 or 0.2.0 lack them until they are
+ * migrated. Queries sort by `id + 0` instead of `id`, so that the planner can use these indexes but never the primary
+ * key, whatever its statistics say.
  */
 const LISTING_INDEXES = {
   entries_by_operation: `(left(operation_id, ${INDEXED_OPERATION_LENGTH}))`,
@@ -78,7 +82,10 @@ const LISTING_INDEXES = {
   entries_settled: `(state, (id + 0)) WHERE ${IS_SETTLED}`,
   entries_flagged: `((id + 0)) WHERE ${IS_FLAGGED}`,
 }
-/** Building an index blocks writes. For a larger table, that could outlast the timeout of the journal's calls. */
+/**
+ * The migration skips the optional indexes if the table has more rows than this. Building an index blocks writes, and
+ * on such a table the journal's calls could time out.
+ */
 const MAX_ROWS_TO_INDEX = 2_000_000
 
 /**
@@ -88,8 +95,8 @@ const MAX_ROWS_TO_INDEX = 2_000_000
  * - IDs increase in insertion order, which pagination relies on.
  * - Lookups use digests (statements.ts), because a B-tree index limits the length of its values. The text columns are
  *   for human readers. The hash index accepts keys of any length.
- * - `nth` numbers the entries of an operation. Two inserts that saw the same entries use the same number, so the unique
- *   index rejects one of them.
+ * - `nth` numbers the entries of an operation. Two concurrent inserts that read the same existing entries pick the same
+ *   `nth`, so the unique index rejects one of them.
  * - The collation is "C", because an index with a locale's collation breaks when an OS update changes the sort order.
  * - `fillfactor` leaves room in each page, so that a lease update can stay on the same page (a HOT update).
  * - Autovacuum runs early, because the dead rows of settled entries would slow down the search for due ones.
@@ -160,7 +167,7 @@ function buildListingIndexDdl(names: TableNames): string {
     $billonce$;`
 }
 
-/** An SQL condition: whether the indexes for lists and alerts exist and are complete. */
+/** Builds an SQL condition that is true if all `LISTING_INDEXES` exist and are valid. */
 export function buildIndexCheck({ schema, prefix }: TableNames): string {
   const indexes = Object.keys(LISTING_INDEXES).map((name) => `to_regclass('"${schema}"."${prefix}${name}"')`)
   return `(SELECT count(*) FROM pg_catalog.pg_index WHERE indisvalid AND indexrelid IN (${indexes.join(', ')})) = ${indexes.length}`

@@ -1,7 +1,7 @@
 /**
  * The journal's SQL statements, and the conversion of entries to rows. Each write handles many entries in a single
- * statement, which is its own transaction, so a pooler can send it to any connection. query-scheduler.ts decides when a statement
- * runs.
+ * statement, which is its own transaction, so a pooler can send it to any connection. query-scheduler.ts decides when a
+ * statement runs.
  */
 import { NIL, parse } from 'uuid'
 import { getNextCheckAtMs, isDeliverable } from '../../core/model/entry.ts'
@@ -13,14 +13,14 @@ import type { TableNames } from './schema.ts'
 import { getPrunableFromMs } from '../../core/journal/store.ts'
 import type { Seen } from '../../core/journal/store.ts'
 
-/** The UUID namespace of the digests. They are stored in the tables, so it must never change. */
+/** The UUID v5 namespace for the hashed lookup columns. The hashes are stored, so it must never change. */
 const NAMESPACE = parse('0a4c0c0e-5f0b-5d5c-9a43-4a1c1b7f6a52')
 
 /** Caches digests: the same scope and subject recur in every insert, and a key recurs when its receipt is stored. */
 const digestCache = new Map<string, string>()
 const MAX_CACHED_DIGESTS = 1000
 
-/** A UUID v5, so a collision is as unlikely as for the idempotency keys. */
+/** Hashes strings to a UUID v5. A collision is as unlikely as one between two of our idempotency keys. */
 function digestParts(parts: readonly string[]): string {
   const text = JSON.stringify(parts)
   const digest = digestCache.get(text) ?? hashToUuid(text, NAMESPACE)
@@ -49,7 +49,10 @@ export function toKindId(kind: string): string {
   return digestParts(['kind', kind])
 }
 
-/** Formats the entries that the caller of `insert` has read, in the way that the SQL aggregates the stored ones. */
+/**
+ * Formats the entries that the caller of `insert` has read as a sorted list of `keyId:version`. The insert statement
+ * builds the same string from the stored rows, and only inserts if the two match.
+ */
 export function formatSeen(seen: readonly Seen[]): string {
   return seen
     .map((entry) => `${toKeyId(entry)}:${entry.version}`)
@@ -176,7 +179,10 @@ const SETUP_CTE = `setup AS MATERIALIZED (SELECT ${WAIT_FOR_DISK} AS synchronous
 const SETUP_CONDITION = `${WAIT_FOR_DISK} IN ${DURABLE_MODES} AND ${LIMIT_LOCKS} IS NOT NULL`
 const IS_SET_UP = `EXISTS (SELECT FROM setup WHERE synchronous IN ${DURABLE_MODES})`
 
-/** In the caller's own transaction, the caller's settings apply. */
+/**
+ * Returns the SQL fragments that set `synchronous_commit` and `lock_timeout`. Inside a caller's transaction (`isOwn` is
+ * `false`) they set nothing, so that the caller's settings apply.
+ */
 const buildSetup = (isOwn: boolean): { setup: string; isSetUp: string; first: number; synchronous: string } =>
   isOwn
     ? { setup: `${SETUP_CTE},`, isSetUp: IS_SET_UP, first: 2, synchronous: '(SELECT synchronous FROM setup)' }
@@ -203,8 +209,9 @@ export interface Statements {
 }
 
 /**
- * Builds the statements. A write returns one row with `synchronous`, the server's time in `now_ms`, and the written key
- * IDs in `keys` (for `remove`, the numbers of the completed tasks in `done`).
+ * Builds the statements. A batch write returns one row: the `synchronous_commit` setting in `synchronous`, the server's
+ * time in `now_ms`, and the key IDs of the written entries in `keys`. Instead of `keys`, `remove` returns `done`, the
+ * batch positions of the calls that succeeded.
  *
  * @param isOwn `true` if each statement is its own transaction, `false` if they run in the caller's transaction
  */
@@ -224,8 +231,9 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
     `CASE ${due} WHEN 'any' THEN true WHEN 'planned' THEN planned_at_ms <= ${now} ELSE not_before_ms <= ${now} END`
 
   return {
-    // Locks the entries of the same operation or key, so that they cannot change before the insert. Missing rows cannot
-    // be locked, but two calls that both saw none use the same `nth` or key, so one of them hits a unique index.
+    // Locks the entries of the same operation or key, so that they cannot change before the insert. Rows that do not
+    // exist yet cannot be locked. But two concurrent first inserts have the same `nth` or key, so a unique index stops
+    // one of them.
     insert: `WITH ${setup}
       input AS MATERIALIZED (SELECT * FROM ${unnest(first, ALL_COLUMNS, ['seen'])} WHERE ${isSetUp}),
       ids AS MATERIALIZED (
@@ -257,8 +265,8 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
       ${answer("(SELECT string_agg(key_id::text, ',') FROM done) AS keys")}`,
 
     // Fast paths for a single entry, because planning the two statements above takes longer than writing a row.
-    // `insertOne` only applies if the caller saw no entries. If they write nothing,
-    // they return no row, and the caller falls back to the batch statement.
+    // `insertOne` is only for an operation that has no entries yet. If a fast path writes nothing, it returns no row,
+    // and the caller falls back to the batch statement.
     insertOne: `INSERT INTO ${entries} (nth, ${joinColumns(ALL_COLUMNS)}) SELECT 1, ${ALL_COLUMNS.map((column) => toPlaceholder(column, ALL_COLUMNS)).join(', ')}
       WHERE ${setupCondition}
         AND NOT EXISTS (SELECT FROM ${entries} WHERE name_id = ${toPlaceholder('name_id', ALL_COLUMNS)} AND subject_id = ${toPlaceholder('subject_id', ALL_COLUMNS)})
@@ -269,7 +277,8 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
       WHERE key_id = ${toPlaceholder('key_id', MUTABLE_COLUMNS)} AND version = ${toPlaceholder('version', MUTABLE_COLUMNS)} - 1 AND ${setupCondition}
       RETURNING ${NOW_MS} AS now_ms`,
 
-    // Takes four arrays: the task number, and each entry's key ID, version and kind ID.
+    // Takes four arrays with one item per entry: the batch position of its `remove` call (`task`), its key ID, its
+    // version and its kind ID.
     remove: `WITH ${setup}
       input AS MATERIALIZED (
         SELECT * FROM unnest($${first}::int4[], $${first + 1}::uuid[], $${first + 2}::int8[], $${first + 3}::text[])
@@ -287,8 +296,8 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
         ON CONFLICT (name) DO UPDATE SET value = greatest(${meta}.value::float8, excluded.value::float8)::text)
       ${answer("(SELECT string_agg(task::text, ',') FROM whole) AS done")}`,
 
-    // Waits until the synchronous standby has all earlier commits. A commit only waits for it if the transaction wrote
-    // WAL (PostgreSQL, xact.c), which taking a row lock does.
+    // Waits until the synchronous standby has all earlier commits. A commit only waits for the standby if its
+    // transaction wrote WAL (PostgreSQL, xact.c), so this statement takes a row lock, which writes WAL.
     confirm: `WITH ${setup}
       held AS MATERIALIZED (SELECT FROM ${meta} WHERE name = 'format' AND ${isSetUp} FOR KEY SHARE)
       ${answer('(SELECT count(*) FROM held) AS held')}`,
@@ -310,7 +319,8 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
     count: `${half(IS_DELIVERABLE)} UNION ALL ${half(IS_WAITING)}`,
     knowsSince: `SELECT greatest(max(value::float8))::text AS value FROM ${meta} WHERE name = 'born_at_ms' OR name = 'forgotten ' || $1::text`,
 
-    // Reads one index range per kind and `is_lean` (body pruned or not), each ordered by settlement time.
+    // Finds the entries that are due for pruning. For each kind it reads two index ranges, ordered by settlement time:
+    // entries that still have their request body, and entries that do not (`is_lean`).
     prunable: `WITH RECURSIVE kinds AS (
         (SELECT kind FROM ${entries} WHERE place_id = $1 AND ${IS_PRUNABLE} ORDER BY kind LIMIT 1)
         UNION ALL
@@ -348,8 +358,9 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
         min(greatest(planned_at_ms, held_until_ms)) FILTER (WHERE kind = ANY($2::text[]))::text AS next_at_ms,
         array_agg(DISTINCT held_by) FILTER (WHERE held_until_ms > ${NOW_MS} AND held_by <> $3) AS holders
       FROM ${entries} WHERE ${IS_DELIVERABLE} AND ${buildAfterCondition('$1', '0')}`,
-    // Jumps from one place to the next in the index, and reads each only up to its first due entry. So a long backlog costs
-    // no more than a short one (https://wiki.postgresql.org/wiki/Loose_indexscan).
+    // Finds the scopes that have a due entry. It jumps through the index from one endpoint and scope (`place_id`) to
+    // the next, and reads each only up to its first due entry. So a long backlog costs no more than a short one
+    // (https://wiki.postgresql.org/wiki/Loose_indexscan).
     dueScopes: `WITH RECURSIVE places AS (
         (SELECT place_id AS place FROM ${entries} WHERE ${IS_DELIVERABLE} ORDER BY place_id, id LIMIT 1)
         UNION ALL
@@ -363,14 +374,15 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
 }
 
 /**
- * Matches the rows of one endpoint and scope after an ID. With this form and `ORDER BY place_id, id`, only the partial
- * indexes on open entries fit. Otherwise a planner with stale statistics may scan the whole table by primary key.
+ * Builds a condition that means `place_id = placeId AND id > id`. It is written as a row comparison so that, with
+ * `ORDER BY place_id, id`, only the partial indexes on open entries fit. With the plain form, a planner with stale
+ * statistics may scan the whole table by primary key.
  */
 export function buildAfterCondition(placeId: string, id: string): string {
   return `(place_id, id) > (${placeId}::uuid, ${id}::int8) AND place_id <= ${placeId}::uuid`
 }
 
-/** Returns a column's parameter placeholder. They start at `$2`, because `$1` is the lock timeout. */
+/** Joins column names with commas, and prefixes each with `alias`, such as `e.`. */
 function joinColumns(columns: readonly Column[], alias = ''): string {
   return columns.map((column) => `${alias}${column}`).join(', ')
 }

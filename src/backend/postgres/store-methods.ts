@@ -56,8 +56,9 @@ export function createStoreMethods(names: TableNames, sql: Statements, access: E
         if (!found) return { inserted: true }
         const isRepeat = formatSeen(found) !== ask.seen || found.some((other) => toKeyId(other) === ask.row.key_id)
         if (isRepeat || tries === 4) return { inserted: false, found }
-        // Neither the operation nor the key exists, so the conflict was on `id`: the sequence is behind. Retry once
-        // before repairing it, because another process may just have pruned the conflicting entries.
+        // No stored entry explains the conflict, so the generated `id` was probably taken: its sequence is behind the
+        // table. Another process may also just have pruned the conflicting entry, so retry once before repairing the
+        // sequence.
         if (tries > 1) await access.ask((query) => repairSequence(query, names.entries, 'id'))
       }
     },

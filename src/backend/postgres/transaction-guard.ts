@@ -1,6 +1,6 @@
 /**
- * Keeps the user's code from ending a transaction of ours. An early COMMIT would store our "done" mark, or the user's
- * writes without the idempotency key, although the rest of the work may still throw.
+ * Keeps the user's callback from ending a transaction that billonce opened. The callback may still throw after an early
+ * COMMIT. It would then already be recorded as done, or its writes would be stored without their idempotency key.
  */
 import type { PostgresClient } from './pool.ts'
 
@@ -8,18 +8,19 @@ const TRANSACTION_WORDS = /\b(?:begin|start|commit|end|abort|prepare|rollback)\b
 /** A quoted string or identifier, a comment, or a semicolon (https://www.postgresql.org/docs/current/sql-syntax-lexical.html). */
 const TOKENS = /\bE'(?:[^'\\]|\\.)*'|'[^']*'|"[^"]*"|(?<![\w$])(\$(?:[a-z_]\w*)?\$).*?\1|--[^\n]*|\/\*.*?\*\/|;/gis
 /**
- * A statement that begins or ends a transaction. `ROLLBACK TO SAVEPOINT` does neither. Comments nest, so the end of an
- * outer one may precede the keyword.
+ * Matches a statement that begins or ends a transaction, but not `ROLLBACK TO SAVEPOINT`. SQL block comments can nest
+ * and `TOKENS` stops at the inner one's end, so the rest of an outer comment is allowed before the keyword.
  */
 const TRANSACTION_STATEMENT =
   /^(?:[^'"$]*\*\/)?\s*(begin|start\s+transaction|commit|end|abort|prepare\s+transaction|rollback(?!\s+(?:(?:work|transaction)\s+)?to\b))\b(?:\s+(?:work|transaction)\b)?(.*)/is
 const SAVEPOINT = 'SAVEPOINT billonce_nested'
 
 /**
- * The client for the user's work inside our transaction.
+ * Wraps the client that the user's callback gets, so that the callback cannot end our transaction.
  *
- * @param nested what becomes of the user's own BEGIN … COMMIT, which an ORM's `transaction()` sends. As a savepoint it
- *   can be rolled back by itself, and is committed together with our transaction.
+ * @param nested how to handle a BEGIN … COMMIT from the callback, such as an ORM's `transaction()` sends. `savepoint`
+ *   turns it into a savepoint, which can be rolled back alone and commits with our transaction. `reject` fails the
+ *   query.
  */
 export function guardTransaction(client: PostgresClient, nested: 'savepoint' | 'reject'): PostgresClient {
   let depth = 0
@@ -71,7 +72,7 @@ export function guardTransaction(client: PostgresClient, nested: 'savepoint' | '
 
 /** The statements of an SQL string, without its comments. */
 function splitStatements(sql: string): string[] {
-  // PostgreSQL does not allow a NUL character in a query, so it can stand for the semicolons that end a statement.
+  // PostgreSQL does not allow a NUL character in a query, so it is a safe marker for the end of a statement.
   const marked = sql.replaceAll(TOKENS, (token) => (token === ';' ? '\0' : /^(?:--|\/\*)/.test(token) ? ' ' : token))
   return marked.split('\0')
 }

@@ -12,9 +12,12 @@ import { NOW_MS, toChangeArrays, toColumnArrays } from './statements.ts'
 import type { Query, ResultRow } from './pool.ts'
 import { createTransactionQuery } from './transaction-query.ts'
 
-/** How long to wait for the first check of the tables. The caller may be holding the pool's last connection. */
+/**
+ * How long to wait for the first check of the tables, which needs a pool connection. The wait is short, because the
+ * caller's transaction may hold the pool's last connection.
+ */
 const OPEN_TIMEOUT_MS = 500
-/** A column that is the same in all statements of one transaction. */
+/** Selects the transaction's start time. Two statements return the same value if they share a transaction. */
 const BEGAN_AT = 'transaction_timestamp()::text AS began_at'
 
 /**
@@ -28,7 +31,10 @@ export async function createTransactionJournal(transaction: object, database: Da
   return bindJournal(query, database)
 }
 
-/** Binds the journal to a transaction without any check, because the journal has opened it on its own pool. */
+/**
+ * Binds the journal to a transaction without validating it. The transaction must be open and in the journal's database,
+ * as one that the journal began on its own pool always is.
+ */
 export function bindJournal(query: Query, database: Database): JournalStore {
   const { names, clock } = database
   return {
@@ -47,7 +53,8 @@ export function bindJournal(query: Query, database: Database): JournalStore {
 async function assertUsable(query: Query, database: Database): Promise<void> {
   const { names, clock } = database
   const sentAtMs = Date.now()
-  // In a simple query, the two timestamps are equal unless an earlier BEGIN has started the transaction.
+  // Check that the caller ran BEGIN. Without it, a statement sent with the simple query protocol is its own
+  // transaction, so the two timestamps are equal.
   const [row] = await query(
     `SELECT transaction_timestamp() = statement_timestamp() AS alone, ${BEGAN_AT},
       to_regclass('${names.meta}') IS NOT NULL AS there, ${NOW_MS}::text AS now_ms`,
@@ -64,7 +71,8 @@ async function assertUsable(query: Query, database: Database): Promise<void> {
       'unavailable',
     )
   }
-  // An ORM may prepare every statement, and then the first check passes without a transaction.
+  // If an ORM prepares every statement, the timestamp check above passes even without BEGIN. So also check that both
+  // queries ran in the same transaction.
   if (meta[0]?.['began_at'] !== row?.['began_at']) throw createNoTransactionError()
   const bornAtMs = readFormat(meta, names)
   if (bornAtMs !== (database.bornAtMs ?? bornAtMs))

@@ -1,4 +1,4 @@
-/** Runs our statements in a transaction of the user's driver or ORM, each of which has its own results and errors. */
+/** Runs our statements in the user's transaction, and normalizes the results and errors of each driver or ORM. */
 import { InvalidInputError } from '../../core/errors.ts'
 import { classifyDriverError, failureToError } from './errors.ts'
 import type { PostgresClient, Query, ResultRow } from './pool.ts'
@@ -13,7 +13,7 @@ interface QueryError {
 }
 
 const MAX_ERROR_DEPTH = 5
-/** No SQLSTATE class is `P1` to `P9`. Those are Prisma's own codes. */
+/** Matches an SQLSTATE. Codes that start with `P1` to `P9` are excluded: they are Prisma's, not PostgreSQL's. */
 const SQLSTATE = /^(?!P[1-9])(?=.*\d)[0-9A-Z]{5}$/
 
 /**
@@ -44,7 +44,10 @@ function createUnknownTransactionError(): InvalidInputError {
   )
 }
 
-/** Undoes plugins that rename `operation_id` to `operationId`, `OperationId` or `operation-id`. */
+/**
+ * Restores snake_case column names. An ORM plugin may have renamed `operation_id` to `operationId`, `OperationId` or
+ * `operation-id`.
+ */
 function restoreColumnNames(row: ResultRow): ResultRow {
   const restored = { ...row }
   for (const [name, value] of Object.entries(row))

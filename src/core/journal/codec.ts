@@ -18,7 +18,8 @@ const FORMAT = 1
 export type Columns = Readonly<Record<string, unknown>>
 
 /**
- * Encodes an entry for storage. Secrets in responses are removed: only the call that received them gets them.
+ * Encodes an entry for storage. Secrets in a server's response are never stored; only the call that received the
+ * response returns them.
  *
  * @throws {Error} a field is invalid, so the stored entry could not be decoded. Failing one write is better than losing
  *   the whole entry
@@ -30,7 +31,7 @@ export function encodeEntry(entry: JournalEntry): string {
     if (!check(value)) throw new Error(`Not written: its ${name} is wrong.`)
     list.push(pack && value ? pack(value as never, entry) : value)
   }
-  // Fields that came after format 1 share one trailing object, which older versions ignore.
+  // Fields added since format 1 go into one object at the end, which billonce 0.2.0 and earlier ignore.
   if (entry.notes) list.push({ notes: entry.notes })
   return JSON.stringify(list)
 }
@@ -58,7 +59,8 @@ export function decodeEntry(text: string, columns: Columns = {}): JournalEntry {
     if (!check(entry[name])) throw unreadableError(columns, `its ${name} is wrong`)
   }
   for (const name in columns) {
-    // After a mismatch, an update would hit another row or none, and would be retried forever.
+    // Reject an entry that disagrees with its row's columns. An update of it would hit another row or none, and would
+    // be retried forever.
     if (columns[name] !== entry[name]) throw unreadableError(columns, `its ${name} differs from its column`)
   }
   // Every field was validated above.
@@ -150,7 +152,7 @@ const COMMON_FIELDS: readonly Field[] = [
         isKeyHeader(keyHeader),
     ),
     ({ method, path, contentType, body, headers, keyHeader }: StoredRequest, { key }) => {
-      // The header value is usually the key itself, which is already stored.
+      // The idempotency header's value usually equals `entry.key`. Store `null` then, to avoid storing it twice.
       const value = keyHeader.value === key ? null : keyHeader.value
       return [method, path, contentType, body, headers, keyHeader.name, value]
     },

@@ -5,7 +5,7 @@
 import { JournalUnavailableError } from '../errors.ts'
 import type { JournalStore } from './store.ts'
 
-/** Creates a journal that rejects every call with an error that names a journal for this runtime. */
+/** Creates a journal that rejects every call with an error that suggests a journal for this runtime. */
 export function defaultJournal(): JournalStore {
   const reject = (): Promise<never> => {
     const message = `This runtime has no default journal, and requests are stored before they are sent. Set the journal option to ${suggestJournal()}. For tests there is memoryJournal().`

@@ -23,7 +23,7 @@ export interface JournalSettings {
   readonly closing: AbortSignal
   /** The timeout of one store call. */
   readonly deadlineMs: number
-  /** The duration of a lease: one attempt plus a margin. */
+  /** The duration of a lease: the timeout of one attempt plus a safety margin. */
   readonly leaseMs: number
   /** Returns the receipt statuses that the dialect knows. Any other status emits `unknown-status`. */
   readonly statusesOf: (entry: JournalEntry) => Statuses | undefined
@@ -39,9 +39,9 @@ export interface StepDetails {
 type EntryEventFields<E = BillingEvent> = E extends AboutEntry ? Omit<E, keyof AboutEntry> : never
 
 /**
- * Numbers the clients of this process or page, so that each has its own lease owner ID. The counter is global, because
- * two copies of this package share one store owner. The prefix avoids collisions with older releases, which count from
- * 1 in each copy.
+ * Numbers the clients of this process or page, so that each has its own lease owner ID. The counter is on `globalThis`,
+ * because two copies of this package in one process have the same `store.owner`. The `c` prefix avoids collisions with
+ * older billonce releases, which number their clients from 1 in each copy.
  */
 function nextClientId(): string {
   const counter = Symbol.for('billonce.clients')
@@ -124,8 +124,9 @@ export class Journal {
   }
 
   /**
-   * Returns the revisions of an operation, oldest first. If there are none, tries the other spellings of its ID and
-   * subject (Unicode forms, invisible characters) and returns the first match.
+   * Returns the revisions of an operation, oldest first. If there are none, tries look-alike variants of its ID and
+   * subject (trimmed, without invisible characters, or in another Unicode normalization form) and returns the first
+   * match.
    *
    * @param target a `subject` of `undefined` matches any subject
    */
@@ -134,7 +135,7 @@ export class Journal {
     details?: StepDetails,
   ): Promise<readonly JournalEntry[]> {
     const { endpoint, scope } = this.place
-    // A stored entry already has the right spelling, so try no others.
+    // If `target` is a stored entry, its ID and subject are exactly as stored, so skip the look-alike variants.
     const spellings = 'version' in target ? (name: string) => [name] : listLookAlikes
     for (const operationId of spellings(target.operationId)) {
       const all = await this.step('read', (store) => store.history({ scope, kind: target.kind, operationId }), details)
@@ -172,7 +173,8 @@ export class Journal {
   /**
    * Counts the open entries of all endpoints and scopes.
    *
-   * @param isShared accept a count that any client of this store has just started, unless `forgetCount` ran since
+   * @param isShared reuse the result of a count that any client of this store started within `SHARED_COUNT_MS`, unless
+   *   `forgetCount` has cleared it
    */
   countOpen(isShared?: boolean): Promise<readonly OpenCount[]> {
     return this.step('list', (store) => {
@@ -184,7 +186,7 @@ export class Journal {
     })
   }
 
-  /** Call this when there may be an entry that the shared count lacks. */
+  /** Clears the cached result of `countOpen`. Call it when an entry may have been added since that count. */
   forgetCount(): void {
     sharedCounts.delete(this.store)
   }
@@ -217,7 +219,7 @@ export class Journal {
   /**
    * Writes the next version of an entry, unless another client has changed it first.
    *
-   * @returns the stored entry, which is the object `next` if this write won
+   * @returns `next` itself if it was written, and otherwise the version that the other client stored
    * @throws {JournalUnavailableError} the write failed, or the entry is missing or damaged
    */
   async tryChange(
@@ -251,9 +253,9 @@ export class Journal {
   }
 
   /**
-   * Runs a write that may record the start of an attempt. If the write completes only after its timeout, the request is
-   * never sent, so the attempt is marked as not sent. Otherwise the operation would look as if it might have taken
-   * effect.
+   * Runs a write that may record the start of an attempt. If the write times out, billonce does not send the request,
+   * but the write may still complete later. In that case, mark the attempt as not sent, so that the operation does not
+   * look as if it might have taken effect.
    */
   async #begin<T extends InsertResult | boolean>(
     entry: JournalEntry,

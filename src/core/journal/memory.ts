@@ -16,7 +16,8 @@ interface Row {
 
 /**
  * Creates an in-memory journal for tests. Do not use it for real money: after a crash or a reload, a call with the same
- * `operationId` sends the request again. The key is the same, but the server may have forgotten it by then.
+ * `operationId` sends the request again. The idempotency key is the same, but it may have expired on the server by
+ * then.
  */
 export function memoryJournal(): JournalStore {
   // Subtract 1, so that an event in the current millisecond does not count as older than the journal.
@@ -25,7 +26,7 @@ export function memoryJournal(): JournalStore {
   const families = new Map<string, Row[]>()
   /** An index of the open entries, so that listing them does not scan the final ones. */
   const open = new Map<string, Row>()
-  /** The latest `namedAtMs` that was removed, by kind. */
+  /** For each kind, the creation time (`namedAtMs`) of the newest entry that was removed. */
   const removed = new Map<string, number>()
   let lastNumber = 0
   let isClosed = false
@@ -51,7 +52,7 @@ export function memoryJournal(): JournalStore {
   ): Page => {
     const entries: JournalEntry[] = []
     let last = after
-    // A reopened entry moves to the end of the map, so sort by insertion order.
+    // Sort by row number, because an entry that was final and is reopened moves to the end of the `open` map.
     for (const row of [...candidates].sort((a, b) => a.number - b.number)) {
       if (after !== undefined && row.number <= Number(after)) continue
       const entry = decodeEntry(row.text)
@@ -73,7 +74,7 @@ export function memoryJournal(): JournalStore {
         const existing = rows.get(id)
         const found = decodeRows(family).filter((b) => isSameOperation(b, entry) && toEntryId(b) !== id)
         if (existing) found.push(decodeEntry(existing.text))
-        // Never overwrite an entry with the same endpoint and key, even if the caller has seen it.
+        // Never overwrite an entry with the same endpoint and key, even if it is listed in `seen`.
         if (existing || !isUnchangedSinceRead(found, seen)) return { inserted: false, found } as const
         lastNumber += 1
         const row: Row = { number: lastNumber, version: 0, text: '' }

@@ -4,7 +4,10 @@
 const OWNER = Symbol.for('billonce.owner')
 
 interface ProcessIdentity {
-  /** The host name and PID namespace. Two containers can have the same host name and share one journal file. */
+  /**
+   * The host name and PID namespace. The host name alone is not enough: two containers that share a journal file can
+   * have the same one.
+   */
   readonly place: string
   readonly pid: number
   readonly threadId: number
@@ -39,8 +42,9 @@ function readPidNamespace(): string {
 }
 
 /**
- * Whether an owner's process has certainly exited. If its PID was reused, it looks alive until its lease expires, which
- * is slow but safe. A running process never looks gone. Owners on other machines or in other threads cannot be checked.
+ * Returns `true` only if the process that owns a lease has certainly exited. Returns `false` if its PID was reused, or
+ * if the owner is on another machine or in another thread. Other workers then wait for the lease to expire, which is
+ * slow but safe.
  */
 export function isProcessGone(owner: string): boolean {
   const thisOwner = getProcessOwner()
@@ -48,7 +52,7 @@ export function isProcessGone(owner: string): boolean {
   const [, pid = '', threadId = '', place = ''] = /^(\d+)\/(\d+)\/[\d-]+\/(.*)$/s.exec(owner) ?? []
   const self = identifyProcess()
   if (pid === '' || place !== self.place) return false
-  // Our PID and thread ID with another random part means an earlier process that had our PID.
+  // The owner ID is not ours. If it still has our PID and thread ID, it is from an exited process whose PID we got.
   if (Number(pid) === self.pid) return Number(threadId) === self.threadId
   try {
     globalThis.process.kill(Number(pid), 0)

@@ -1,4 +1,4 @@
-/** What the journals that store entries in SQL tables have in common. */
+/** Row and cursor helpers shared by the journals that store entries in SQL tables. */
 import { InvalidInputError, JournalUnavailableError } from '../errors.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import type { Cursor, Page } from './store.ts'

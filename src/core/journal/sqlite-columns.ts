@@ -1,6 +1,6 @@
 /**
- * The SQL that the journals in sqlite/ and sql/ share. It is outside sqlite/, because the build inlines the worker's
- * modules there and then removes them.
+ * The SQL that the journals in sqlite/ and sql/ share. It is outside sqlite/, because the build bundles the worker
+ * thread's modules in that folder into one string and deletes their files.
  */
 import { OPEN_STATES } from '../model/entry.ts'
 
@@ -19,7 +19,7 @@ export const STORED_COLUMNS: readonly string[] = [
 export const COLUMNS: string = STORED_COLUMNS.join(', ')
 
 /**
- * The condition of the partial index on open entries. A query must repeat it for SQLite to use the index. It avoids IN,
- * for which SQLite would fill a temporary table on every write.
+ * The condition of the partial index on open entries. SQLite only uses the index if a query includes this condition. It
+ * avoids IN, for which SQLite would fill a temporary table on every write.
  */
 export const IS_OPEN: string = `(${OPEN_STATES.map((state) => `state = '${state}'`).join(' OR ')})`

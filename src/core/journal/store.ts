@@ -3,11 +3,13 @@
  * versions, and resolves once a write is durable. `storeSuite` in `billonce/testing` checks these guarantees, for the
  * built-in journals and for yours.
  *
- * An entry is unreadable if it is damaged or has a newer format. A lookup by key or operation ID then rejects with that
- * fault. Such an entry never counts as missing, and `insert` never overwrites it. Listings count it and continue.
+ * An entry is unreadable if it is damaged or has a newer format. A lookup by key or operation ID then rejects with
+ * fault `damaged` or `newer-format`. Such an entry never counts as missing, and `insert` never overwrites it. Listings
+ * count it and continue.
  *
  * Every method rejects with `JournalUnavailableError` on failure. Either nothing was changed, or the response to a
- * commit was lost and the result is unknown. Retrying is safe, because writes compare versions.
+ * commit was lost and the result is unknown. Retrying is safe, because a write only applies if the stored entry still
+ * has the expected version.
  */
 import { isFinal } from '../model/entry.ts'
 import type { EntryState, JournalEntry, OpenState } from '../model/entry.ts'
@@ -25,11 +27,15 @@ export interface ListFilter {
 
 /** Selects the entries that `listNewest` returns. */
 export interface NewestFilter extends ListFilter {
-  /** Only entries with a contradiction. This is an optimization hint: a journal may also return other entries. */
+  /**
+   * Only entries with a contradiction: a result that conflicts with their stored outcome. This is an optimization hint:
+   * a journal may also return other entries.
+   */
   readonly contradicted?: true | undefined
   /**
-   * Only final entries that may raise an alert: those with a contradiction or `notes.unseen`, those canceled by
-   * `send-before` or `too-late`, and later revisions that succeeded. This is an optimization hint too.
+   * Only final entries that may raise an alert: entries with a contradiction, rejections that no caller has received
+   * (`notes.unseen`), entries canceled by `send-before` or `too-late`, and succeeded entries with a revision above 1.
+   * This is an optimization hint: a journal may also return other entries.
    */
   readonly flagged?: true | undefined
 }
@@ -82,7 +88,7 @@ export interface Taking {
    * `planned`: those whose next attempt is scheduled for now or earlier.
    */
   readonly due: 'any' | 'not-before' | 'planned'
-  /** Entries whose `namedAtMs` is before this time are left to other workers. */
+  /** Entries created before this time (by `namedAtMs`) are left to other workers. */
   readonly sinceMs: number
 }
 
@@ -96,7 +102,10 @@ export interface Page {
   readonly next?: Cursor | undefined
   /** The number of rows that this version cannot read, such as entries of a newer format. They are left unchanged. */
   readonly unreadable: number
-  /** A summary of the entries that were not leased. Only set on the last page, by a journal that supports `Taking`. */
+  /**
+   * A summary of the entries that were not leased. Only set on the last page, and only by a journal that implements the
+   * `taking` parameter of `listDeliverable`.
+   */
   readonly left?:
     | {
         /** The number of deliverable entries of kinds that the worker did not request. */
@@ -125,8 +134,8 @@ export interface JournalClock {
 /** The additional members of a journal that several machines share. */
 export interface SharedJournal {
   /**
-   * The common clock of all processes that share the journal. Leases, key windows and retry times are compared across
-   * machines, whose own clocks differ.
+   * The common clock of all processes that share the journal. The expiry times of leases and idempotency keys, and the
+   * retry times, are compared across machines, whose own clocks differ.
    */
   readonly clock: JournalClock
   /**
@@ -166,9 +175,9 @@ export interface JournalStore extends Partial<SharedJournal> {
    */
   readonly owner: string
   /**
-   * Atomically inserts an entry, provided that the stored entries of its operation and key are exactly those in `seen`,
-   * with the same versions. Otherwise changes nothing and returns the stored entries. Resolves only once the write is
-   * durable.
+   * Inserts an entry with an atomic compare-and-set. `seen` lists the entries that the caller has read for this
+   * operation and key. If the stored entries or their versions differ from `seen`, changes nothing and returns the
+   * stored entries. Resolves only once the write is durable.
    */
   insert(entry: JournalEntry, seen: readonly Seen[]): Promise<InsertResult>
   /**
@@ -211,7 +220,10 @@ export interface JournalStore extends Partial<SharedJournal> {
    * states.
    */
   list(filter: ListFilter, limit: number, after?: Cursor): Promise<Page>
-  /** Like `list`, but newest first. Without this method and `countByState`, `billonce list` reads all entries. */
+  /**
+   * Like `list`, but newest first. Unless a journal has both this method and `countByState`, the `billonce list`
+   * command reads all entries.
+   */
   listNewest?(filter: NewestFilter, limit: number, after?: Cursor): Promise<Page>
   /** Counts the matching entries, including unreadable ones, without decoding them. Need not use a single snapshot. */
   countByState?(filter: Omit<ListFilter, 'keyPrefix'>): Promise<StateCounts>
@@ -227,16 +239,16 @@ export interface JournalStore extends Partial<SharedJournal> {
     after?: Cursor,
   ): Promise<Page>
   /**
-   * Atomically removes the entries of whole operations, or none if any of them is missing or has another version.
-   * Records the latest removed `namedAtMs` of each kind, for `knowsSinceMs`.
+   * Atomically removes the entries of whole operations, or none if any of them is missing or has another version. For
+   * each kind, records the creation time (`namedAtMs`) of the newest removed entry, which `knowsSinceMs` needs.
    *
    * @returns whether the entries were removed
    */
   remove(entries: readonly JournalEntry[]): Promise<boolean>
   /**
-   * Returns the time since which the journal has every operation of a kind: its creation time or the latest `namedAtMs`
-   * that `remove` deleted, whichever is later. An older usage event may have been sent already, even if it has no
-   * entry.
+   * Returns the time from which the journal's history of a kind is complete. That is the later of the journal's
+   * creation time and the `namedAtMs` of the newest entry that `remove` deleted. A usage event from before that time
+   * may have been sent already, even if it has no entry.
    */
   knowsSinceMs(kind: string): Promise<number>
   /**
@@ -258,8 +270,8 @@ export interface JournalStore extends Partial<SharedJournal> {
 }
 
 /**
- * Returns the time from which an entry's age counts for pruning. Returns `null` if it must not be pruned: it is open,
- * has a contradiction, or has lost its body already and is otherwise kept forever.
+ * Returns the time from which an entry's age counts for pruning. Returns `null` if there is nothing to prune: the entry
+ * is still open, or it has a contradiction, or its request body is already pruned and the rest of it is kept forever.
  */
 export function getPrunableFromMs(entry: JournalEntry): number | null {
   if (!isFinal(entry) || entry.contradiction) return null

@@ -6,9 +6,9 @@ import { JournalUnavailableError } from '../../errors.ts'
 import type { JournalFault } from '../../errors.ts'
 
 /**
- * The schema version is the IndexedDB version modulo {@link VERSION_STEP}. If another script has created an empty
- * database with our name, we can then upgrade it to the next step and keep the schema version. Entries have their own
- * format version (codec.ts).
+ * The schema version is the IndexedDB version modulo {@link VERSION_STEP}, so 1 and 1001 both mean schema 1. Another
+ * script may have created an empty database with our name. Adding our object store to it needs a higher IndexedDB
+ * version, so we upgrade it from 1 to 1001. Entries have their own format version (codec.ts).
  */
 const SCHEMA_VERSION = 1
 const VERSION_STEP = 1000
@@ -19,9 +19,12 @@ export const META_KEY = 'meta'
 export interface Meta {
   readonly bornAtMs: number
 }
-/** Followed by a kind, the key of the record that holds the latest `namedAtMs` removed for that kind. */
+/**
+ * The record with the key `PRUNED_PREFIX + kind` holds the creation time (`namedAtMs`) of the newest pruned entry of
+ * that kind.
+ */
 export const PRUNED_PREFIX = 'forgotten:'
-/** Has none of the indexed fields, so it appears in no index. */
+/** The record stored under `PRUNED_PREFIX + kind`. It has none of the indexed fields, so it is in no index. */
 export interface PrunedRecord {
   readonly latestMs: number
 }
@@ -100,7 +103,7 @@ export function createConnection(name: string, openTimeoutMs: number): Connectio
       } catch (error) {
         const fault = toUnavailableError(error)
         // The browser has probably closed the connection. A retry is safe even if the first transaction committed,
-        // because writes compare versions.
+        // because a write only applies if the entry still has the expected version.
         if (error === fault || fault.fault !== 'unavailable') throw fault
         return transact(...work).catch((again: unknown) => {
           throw toUnavailableError(again)
@@ -139,7 +142,7 @@ function connect(name: string, timeoutMs: number, onGone: () => void): Promise<I
       request.onsuccess = () => {
         const database = request.result
         const { objectStoreNames: stores, version: found } = database
-        // The caller has timed out, and an unused connection would block another tab's upgrade forever.
+        // The caller has timed out. Close the unused connection, or it would block another tab's upgrade forever.
         if (isLate) return database.close()
         // Another tab wants to upgrade or delete the database. It waits until all connections are closed.
         database.onversionchange = onGone
@@ -161,8 +164,8 @@ function connect(name: string, timeoutMs: number, onGone: () => void): Promise<I
 }
 
 /**
- * Rejects after `ms`, using two timers of half that time. When a frozen page resumes, an expired timer and the awaited
- * result arrive together; the second timer lets the result win.
+ * Rejects after `ms`, using two timers of half that time. When the browser resumes a frozen page, a single timer could
+ * fire just before the result that is already waiting. The second timer gives that result time to arrive.
  */
 export function withFreezeSafeTimeout<T>(
   work: Promise<T>,

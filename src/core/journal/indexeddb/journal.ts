@@ -130,7 +130,7 @@ function prepareInsert(entry: JournalEntry, seen: readonly Seen[]): WriteRequest
       if (isRetry && ownRow?.text === row.text) return [{ inserted: true }, claim]
       const rows = family.filter((other) => toRowId(other) !== toRowId(row))
       const found = rows.map(decodeIndexedRow).filter((other) => isSameOperation(other, name))
-      // Never overwrite an entry with the same endpoint and key, even if the caller has seen it.
+      // Never overwrite an entry with the same endpoint and key, even if it is listed in `seen`.
       const existing = ownRow && decodeIndexedRow(ownRow)
       if (existing) found.push(existing)
       if (existing || !isUnchangedSinceRead(found, seen)) return [{ inserted: false, found }, existing?.claim ?? null]
@@ -172,7 +172,8 @@ function prepareRemove(entries: readonly JournalEntry[]): WriteRequest<boolean> 
       const isThere = (row: Row | undefined, index: number): boolean =>
         row !== undefined && decodeIndexedRow(row).version === removals[index]?.version
       if (!stored.every(isThere)) return [false, null]
-      // Record the removal before deleting. If a put throws, nothing is deleted, and a cutoff that is too late is safe.
+      // Advance the `knowsSinceMs` cutoff before deleting, so that nothing is deleted if a `put` throws. A cutoff that
+      // has advanced without the deletion is safe: the journal only claims a shorter history than it has.
       for (const [kind, latestMs] of latest) {
         const before: PrunedRecord | undefined = await promisifyRequest(store.get(PRUNED_PREFIX + kind))
         const record: PrunedRecord = { latestMs: Math.max(before?.latestMs ?? 0, latestMs) }

@@ -20,7 +20,8 @@ export async function listPage(
   const prefix = endpoint === undefined ? [] : scope === undefined ? [endpoint] : [endpoint, scope]
   // If the filter has only open states, skip the final entries, of which there may be many.
   const isOpenOnly = prefix.length === 2 && states?.every(isOpenState)
-  // No index orders these two states by age. Such entries are rare, so read them all and merge them in.
+  // No index has just the `accepted` and `unknown` entries in creation order. They are rare, so read them all and merge
+  // them into the page.
   const settling = isOpenOnly ? (states ?? []).filter((state) => state === 'accepted' || state === 'unknown') : []
   return await database.use('readonly', async (store) => {
     const entries: JournalEntry[] = []

@@ -24,7 +24,7 @@ function getWebLocks(): LockManager | undefined {
 export interface OwnerLock {
   /** Registers a lease. Resolves when the lock is held or unavailable. Has no timeout, so the caller must add one. */
   readonly hold: (id: string) => Promise<void>
-  /** Unregisters a lease. The last one releases the lock. */
+  /** Unregisters a lease, and releases the lock if no lease is left. */
   readonly letGo: (id: string) => void
   readonly release: () => void
 }
@@ -96,7 +96,10 @@ export function createOwnerLock(): OwnerLock {
   }
 }
 
-/** An owner is gone if its lock is not held. Without Web Locks that cannot be checked, so the result is `false`. */
+/**
+ * Whether the tab or worker that owns a lease is gone, which shows in its Web Lock no longer being held. Returns
+ * `false` if the browser has no Web Locks.
+ */
 export async function isOwnerGone(owner: string): Promise<boolean> {
   const locks = getWebLocks()
   if (!locks || owner === getRealmOwner() || !owner.startsWith(PREFIX)) return false
@@ -110,7 +113,7 @@ export async function isOwnerGone(owner: string): Promise<boolean> {
  * answer; other browsers decide by how much the site is used.
  *
  * @returns `not-granted` if the browser may still evict entries. Ask again later, for example after the first purchase.
- *   An operation keeps its key even if its entry is evicted
+ *   An operation keeps its idempotency key even if its entry is evicted
  */
 export function requestPersistence(): Promise<Persistence> {
   return queryPersistence('persist')

@@ -27,7 +27,10 @@ export function isAfterKey(row: Row, place: IDBValidKey[]): boolean {
   return indexedDB.cmp(toSortKey(row), place) > 0
 }
 
-/** The row's ID and its operation's ID. They are arrays of different lengths, so they cannot collide. */
+/**
+ * Returns one ID for the row and one for its operation, which the write queue uses to detect overlapping writes. They
+ * are JSON arrays of different lengths, so they cannot collide.
+ */
 export function listTouchedIds(row: Pick<Row, 'endpoint' | 'key' | 'scope' | 'kind' | 'operationId'>): string[] {
   return [toRowId(row), JSON.stringify([row.scope, row.kind, row.operationId])]
 }

@@ -23,7 +23,8 @@ export interface WriteRequest<T> {
 interface QueuedWrite {
   readonly touches: readonly string[]
   /**
-   * Never rejects. Returns a function that settles the caller's promise; call it once the transaction has committed.
+   * Runs the write, and never rejects. Returns a function that settles the caller's promise; call that function once
+   * the transaction has committed.
    */
   readonly run: (store: IDBObjectStore, isRetry: boolean) => Promise<() => void>
   readonly reject: (error: unknown) => void
@@ -105,7 +106,10 @@ export class WriteQueue {
     this.#isFlushing = false
   }
 
-  /** Takes writes that touch different rows, so that all can read before any writes. The rest keep their order. */
+  /**
+   * Dequeues a batch of writes that touch different rows. They run concurrently, so none may depend on another's
+   * result. The writes that stay in the queue keep their order.
+   */
   #takeBatch(): QueuedWrite[] {
     if (this.#unbatchedCount > 0) {
       this.#unbatchedCount -= 1

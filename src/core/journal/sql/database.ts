@@ -9,7 +9,10 @@ export type Row = Readonly<Record<string, unknown>>
 
 export interface WriteResult {
   readonly changes: number
-  /** An earlier try failed without a response, so it may have made the change that this one found made. */
+  /**
+   * `true` if an earlier try got no response. That try may have committed, so `changes` can be 0 although the write
+   * succeeded.
+   */
   readonly isInDoubt: boolean
 }
 
@@ -62,7 +65,7 @@ export class Database {
     return Array.isArray(result) ? (result as Row[]) : throwBadResult('all() must return an array of rows')
   }
 
-  /** The statement must be safe to repeat. */
+  /** Runs a write. The statement must be idempotent, because it is retried after a lost response. */
   async write(sql: string, values: SqlValue[] = []): Promise<WriteResult> {
     const { result: changes, isInDoubt } = await retry(() => this.#driver.run(sql, values), values)
     return Number.isInteger(changes) && changes >= 0
@@ -98,9 +101,12 @@ async function retry<T>(execute: () => Promise<T>, values: SqlValue[]): Promise<
   throw new JournalUnavailableError(last.message, { fault: last.fault, cause: last.cause })
 }
 
-/** Copies the messages of an error and its cause. Some drivers quote the bound values, which hold request bodies. */
+/**
+ * Copies the messages of an error and its cause, with the statement's bound values replaced by `?`. Some drivers quote
+ * those values, and they contain request bodies.
+ */
 function redactError(error: unknown, values: readonly SqlValue[]): Error {
-  /** Shorter values would match parts of ordinary words. */
+  /** Shorter values are not redacted, because they would also match parts of ordinary words. */
   const MIN_LENGTH = 6
   const texts = values.map(String).filter(({ length }) => length >= MIN_LENGTH)
   let message = (error instanceof Error && error.cause ? [error, error.cause] : [error]).map(String).join(': ')

@@ -45,7 +45,7 @@ export function durableObjectDriver(storage: {
   sync(): Promise<void>
 }): SqlDriver {
   mustBe(typeof storage?.sync === 'function', 'storage', 'the ctx.storage of a Durable Object')
-  // Reads wait too, because they see writes that are not durable yet:
+  // Reads also wait for `sync()`, because they can see writes that are not durable yet:
   // https://developers.cloudflare.com/durable-objects/api/sqlite-storage-api/#sync
   const all: SqlDriver['all'] = async (sql, values) => {
     const rows = storage.sql.exec(sql, ...values).toArray()
@@ -55,7 +55,7 @@ export function durableObjectDriver(storage: {
   return {
     all,
     async run(sql, values) {
-      // The cursor's `rowsWritten` is a billing metric that also counts index entries.
+      // Count with `changes()`. The cursor's `rowsWritten` is a billing metric that also counts index entries.
       storage.sql.exec(sql, ...values).toArray()
       const [row] = await all('SELECT changes() AS changes', [])
       return (row as { changes: number }).changes
@@ -72,7 +72,7 @@ export function libsqlDriver(client: {
   mustBe(typeof client?.execute === 'function', 'client', 'a client of @libsql/client')
   let mayBeReplica = client.protocol === 'file'
   const execute = async (sql: string, args: SqlValue[]) => {
-    // The client does not expose its `syncUrl`, but only a replica supports `sync()`.
+    // Detect an embedded replica by calling `sync()`, which only replicas support. The client hides its `syncUrl`.
     mayBeReplica &&= await client.sync().then(
       () => true,
       (error: unknown) => !/sync.*not.?supported|CLIENT_CLOSED/i.test(String(error)),
@@ -119,7 +119,8 @@ export function capacitorDriver(connection: {
   if (Capacitor?.getPlatform() === 'web')
     throwInvalid('connection', 'is not durable on the web. Omit the journal option there, to use IndexedDB')
   return {
-    // The journal rejects a missing result, instead of reading it as "no rows" or "no changes".
+    // Pass a missing result on as `undefined`, so that the journal throws instead of assuming "no rows" or "no
+    // changes".
     all: async (sql, values) => (await connection.query(sql, values)).values as unknown[],
     run: async (sql, values) => (await connection.run(sql, values)).changes?.changes as number,
   }

@@ -11,12 +11,15 @@ import { insertEntry, removeEntries, replaceEntry } from './writes.ts'
 export { capacitorDriver, d1Driver, durableObjectDriver, expoDriver, libsqlDriver } from './drivers.ts'
 export type { SqlDriver, SqlValue } from './drivers.ts'
 
-/** Created on first use, because Cloudflare Workers allow no random numbers while a module loads. */
+/**
+ * This process's random lease owner ID. It is created on first use, because Cloudflare Workers allow no random numbers
+ * while a module loads.
+ */
 let processOwner: string | undefined
 
 /**
  * Creates a journal in an SQLite database. The first call creates three tables whose names start with `billonce_`. Any
- * number of processes can share them. A write is durable when the driver says so.
+ * number of processes can share them. A write counts as durable once the driver's `run` resolves.
  *
  * A statement that fails without a response is retried for a few seconds, and takes effect once. `close()` leaves the
  * database open.
@@ -36,7 +39,8 @@ export function sqlJournal(driver: SqlDriver): JournalStore {
 
   const use = async <T>(action: (bornAtMs: number) => Promise<T>): Promise<T> => {
     if (isClosed) throw new JournalUnavailableError('The journal was closed.', { fault: 'closed' })
-    // Calls share the result of opening, but not its promise, which never settles if its serverless request has ended.
+    // Cache the result of `openTables`, not its promise. If the serverless request that started the promise ends first,
+    // the promise never settles, and later calls would hang on it.
     const call = (async () => await action((bornAtMs ??= await openTables(database))))()
     running.add(call)
     return await call.finally(() => running.delete(call))
@@ -79,7 +83,8 @@ export function sqlJournal(driver: SqlDriver): JournalStore {
         const [row] = await database.read('SELECT named_at_ms FROM billonce_forgotten WHERE kind = ?', [kind])
         return Math.max(sinceMs, Number(row?.['named_at_ms'] ?? 0))
       }),
-    // Serverless instances can have the same host name and process ID, so neither proves that an owner has ended.
+    // Serverless instances can have the same host name and process ID, so we cannot tell whether a lease owner has
+    // exited.
     isGone: () => use(() => Promise.resolve(false)),
     async close() {
       isClosed = true

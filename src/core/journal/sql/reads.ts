@@ -1,4 +1,7 @@
-/** The queries of `sqlJournal`. D1 bills every row that a query scans, so open and flagged entries have indexes. */
+/**
+ * The queries of `sqlJournal`. D1 bills every row that a query scans, so there are indexes for open entries and for
+ * entries that may raise an alert.
+ */
 import { isOpenState } from '../../model/entry.ts'
 import type { JournalEntry } from '../../model/entry.ts'
 import { decodeEntry } from '../codec.ts'

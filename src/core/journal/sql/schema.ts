@@ -6,7 +6,10 @@ import type { Database, Row } from './database.ts'
 /** The format of the tables. It is stored in a row, because D1 and Turso do not let us set `user_version`. */
 const FORMAT = 1
 
-/** The entries of `NewestFilter.flagged`, and those that are visibly damaged or of a newer format (codec.ts). */
+/**
+ * Matches entries that may raise an alert (see `NewestFilter.flagged`), and entries whose JSON looks damaged or has a
+ * newer format (codec.ts).
+ */
 export const IS_FLAGGED = `(is_flagged = 1 OR entry NOT LIKE '[1,"%]')`
 
 /**
@@ -27,8 +30,8 @@ const TABLES = [
 ]
 
 /**
- * Checks the format, and creates the tables if the database has no journal. A journal that has lost its entries is not
- * repaired, because it would then vouch for operations that it has forgotten.
+ * Checks the format, and creates the tables if the database has no journal. If an existing journal has lost its entries
+ * table, the table is not recreated: with an empty one, operations that were already sent would look new.
  *
  * @returns when the journal was created
  */

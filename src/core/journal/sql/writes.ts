@@ -47,7 +47,7 @@ export async function insertEntry(
     if (isInDoubt && rows.some((row) => row['entry'] === text)) return { inserted: true }
     const found = rows.map(decodeRow)
     const isKeyTaken = found.some((other) => other.key === entry.key && other.endpoint === entry.endpoint)
-    // Otherwise the conflicting entry was pruned between the two statements.
+    // If no stored entry conflicts, the one that blocked the INSERT was pruned before the SELECT, so try again.
     const isConflict = isKeyTaken || !isUnchangedSinceRead(found, seen)
     if (isConflict || tries === MAX_INSERT_TRIES) return { inserted: false, found }
   }
@@ -61,7 +61,10 @@ export async function replaceEntry(database: Database, entry: JournalEntry): Pro
   return changes > 0 || (isInDoubt && (await selectRows(database, SAME_KEY, key))[0]?.['entry'] === text)
 }
 
-/** Raises `knowsSinceMs` before it deletes. After a crash in between, the journal vouches for less, never for more. */
+/**
+ * Advances the `knowsSinceMs` cutoff, and then deletes the entries. A crash between the two steps is safe in this
+ * order: the journal only claims a shorter history than it has.
+ */
 export async function removeEntries(database: Database, entries: readonly JournalEntry[]): Promise<boolean> {
   if (entries.length === 0) return true
   const versions = encodeVersions(entries)
@@ -80,7 +83,7 @@ function listChangingValues(entry: JournalEntry, text: string): SqlValue[] {
   return [entry.version, entry.state, getPrunableFromMs(entry), Number(isLean), Number(isFlagged(entry)), text]
 }
 
-/** See `NewestFilter.flagged`. */
+/** Whether the entry may raise an alert. See `NewestFilter.flagged`. */
 function isFlagged(entry: JournalEntry): boolean {
   if (entry.contradiction || entry.notes?.unseen) return true
   if (entry.state === 'canceled') return entry.by === 'send-before' || entry.by === 'too-late'

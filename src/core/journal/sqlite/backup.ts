@@ -1,5 +1,6 @@
 /**
- * Creates and confirms backups. A backup is marked by its format version, and file.ts rejects it until it is confirmed.
+ * Creates and confirms backups. A backup has a special format version, and file.ts refuses to open it until the user
+ * runs `billonce confirm-backup`.
  */
 import { closeSync, existsSync, openSync, rmSync } from 'node:fs'
 import { dirname } from 'node:path'
@@ -10,16 +11,16 @@ import type { JournalFile } from './file.ts'
 import { BACKUP_FORMAT, FILE_FORMAT } from './schema.ts'
 
 /**
- * Copies the journal while other processes keep writing. The copy only appears at `target` once it is marked and
- * durable.
+ * Copies the journal while other processes keep writing. The copy only appears at `target` once it is marked as a
+ * backup and synced to disk.
  *
  * @param target an absolute path
  * @returns the number of entries in the copy
  */
 export function backUp(file: JournalFile, target: string): number {
-  // A copy of a backup is only as recent as that backup, so it keeps its time.
+  // If the source is itself a backup, keep its backup time, because the copy has no newer data.
   const atMs = file.format === BACKUP_FORMAT ? file.bornAtMs : file.applicationNowMs
-  // SQLite would apply a leftover WAL or rollback journal to the copy.
+  // Also refuse a leftover WAL or rollback journal at the target, because SQLite would apply it to the copy.
   const existing = ['', '-wal', '-journal'].map((end) => target + end).find((candidate) => existsSync(candidate))
   if (existing !== undefined)
     throw threadError('unavailable', `${existing} exists and is never overwritten. Pass a new path.`)
@@ -36,7 +37,7 @@ export function backUp(file: JournalFile, target: string): number {
   } catch (error) {
     const { errcode, code, message } = error as ThreadError
     const fault = toFault(errcode, code)
-    // These errors concern the journal, not the target.
+    // Rethrow these errors unchanged: they are about the source journal, not the backup file.
     if (fault === 'damaged' || isBusy(error)) throw error
     const next =
       fault === 'full'

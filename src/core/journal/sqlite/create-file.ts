@@ -118,7 +118,10 @@ export function syncFolder(folder: string): void {
   if (process.platform !== 'win32') syncFile(folder, 'r')
 }
 
-/** Runs fsync on a file. Closing the descriptor releases this process's SQLite locks on that file. */
+/**
+ * Runs fsync on a file. Do not use it on an open database: closing the descriptor releases this process's SQLite locks
+ * on that file.
+ */
 export function syncFile(path: string, flags = 'r+'): void {
   const handle = openSync(path, flags)
   try {

@@ -1,4 +1,4 @@
-/** Maps SQLite and system errors to journal faults and their messages. */
+/** Maps SQLite and system errors to the `fault` codes and messages of `JournalUnavailableError`. */
 import type { JournalFault } from '../../errors.ts'
 import { FILE_FORMAT } from './schema.ts'
 import type { TaskResult, ThreadSettings } from './protocol.ts'
@@ -73,9 +73,9 @@ export function toErrorResponse(id: number, error: unknown, { path, busyTimeoutM
 /** Maps a system error code or an SQLite extended result code, whose low byte is the primary code, to a fault. */
 export function toFault(errcode: number | undefined, code: string | undefined): JournalFault {
   if (errcode === undefined) return code === 'ENOSPC' || code === 'EDQUOT' ? 'full' : 'unavailable'
-  // CORRUPT, NOTADB; IOERR_SHORT_READ, IOERR_CORRUPTFS
+  // 11 is SQLITE_CORRUPT, 26 is SQLITE_NOTADB, 522 is SQLITE_IOERR_SHORT_READ and 8458 is SQLITE_IOERR_CORRUPTFS.
   if ([11, 26].includes(errcode & 0xff) || [522, 8458].includes(errcode)) return 'damaged'
-  // FULL; IOERR_SHMSIZE, which means that there is no space for the -shm file
+  // 13 is SQLITE_FULL. 4874 is SQLITE_IOERR_SHMSIZE, which means that there is no space for the -shm file.
   if ((errcode & 0xff) === 13 || errcode === 4874) return 'full'
   return [SQLITE_BUSY, SQLITE_PROTOCOL].includes(errcode & 0xff) ? 'timeout' : 'unavailable'
 }

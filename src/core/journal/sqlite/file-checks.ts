@@ -19,7 +19,7 @@ const FRAME_HEADER_BYTES = 24
  */
 export function identifyFile(path: string): string {
   const quick = statSync(path, { throwIfNoEntry: false })
-  // This runs on most commits and BigInt stats are slow, so use them only if the numbers are too large.
+  // This runs on most commits and BigInt stats are slow, so use them only if the device or inode is not a safe integer.
   const isExact = !quick || Math.max(quick.dev, quick.ino) <= Number.MAX_SAFE_INTEGER
   const stat = isExact ? quick : statSync(path, { bigint: true, throwIfNoEntry: false })
   return stat === undefined ? '' : `${stat.dev}:${stat.ino}`
@@ -57,8 +57,8 @@ export function assertSafePermissions({ path, isNamed }: ThreadSettings, file: s
     for (const stat of [lstatSync(target, { throwIfNoEntry: false }), statSync(target, { throwIfNoEntry: false })]) {
       if (stat === undefined) continue
       assertNotWritableByAll(path, target, stat)
-      // Allow root except on the file itself: root owns mount points, and briefly owns the -wal and -shm files when it
-      // opens the journal.
+      // Root may own any of these paths except the database file itself. Root owns mount points, and briefly owns the
+      // -wal and -shm files when a root process opens the journal.
       if (isNamed || stat.uid === user || (stat.uid === 0 && target !== file)) continue
       throw threadError(
         'foreign',
@@ -91,7 +91,7 @@ export function isWalUsable(file: string): boolean {
     // Stat the descriptor, because the path may refer to another file by now.
     if (fstatSync(wal).size <= WAL_HEADER_BYTES) return true
     const head = Buffer.alloc(4)
-    // SQLite file format, 4.1: the last bit is the byte order of the checksums.
+    // Ignore the magic number's last bit, which gives the byte order of the checksums (SQLite file format, 4.1).
     return readSync(wal, head, 0, 4, 0) === 4 && head.readUInt32BE(0) >>> 1 === 0x377f0682 >>> 1
   } finally {
     closeSync(wal)

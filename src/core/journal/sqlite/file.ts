@@ -100,7 +100,7 @@ export class JournalFile {
    */
   assertInPlace(): void {
     const { path } = this.#settings
-    // Open first, because that creates the file if it is missing.
+    // Open the file before checking its inode, because the first open creates it.
     const { identity } = this.#open()
     if (identifyFile(path) === identity) return
     this.#fatalError = threadError(
@@ -110,7 +110,7 @@ export class JournalFile {
     throw this.#fatalError
   }
 
-  /** Throws if a newer version has migrated the file since we opened it, because our writes could corrupt it. */
+  /** Throws if a newer billonce has migrated the file since we opened it, because our writes could corrupt it. */
   assertFormat(): void {
     const { format } = this
     const { path, opensBackup } = this.#settings
@@ -136,8 +136,8 @@ export class JournalFile {
    * Checkpoints the WAL while holding the write lock. SQLite before 3.51.3 loses commits if one connection restarts the
    * WAL while another begins a checkpoint (the "WAL-reset bug",
    * https://github.com/spiculedata/hairspring/wiki/Example-SQLite-WAL-reset). Only a writer restarts the WAL, so the
-   * lock prevents that. The FULL and TRUNCATE modes do not, because they continue without the lock if it is taken
-   * (SQLite manual, "Checkpoint a database").
+   * lock prevents that. The FULL and TRUNCATE checkpoint modes are not enough: they continue without the lock if
+   * another connection holds it (SQLite manual, "Checkpoint a database").
    *
    * @returns whether the whole WAL was checkpointed, which a reader can prevent
    * @throws if another process holds the write lock
@@ -154,7 +154,8 @@ export class JournalFile {
 
   /**
    * Truncates the WAL so that no entry data remains in it. The first commit after a checkpoint restarts the WAL, and
-   * truncates it if a size limit is set. This commit only writes the header page.
+   * truncates it if a size limit is set. So this method checkpoints, sets a limit of 0, and makes a commit that only
+   * rewrites the database's header page.
    *
    * @returns `false` if another process was reading or writing
    * @throws if another process holds the write lock
@@ -244,7 +245,8 @@ function validateFile(db: DatabaseSync, { path, opensBackup }: ThreadSettings, f
       `${path} is a database, but not a billonce journal. It was left unchanged. Use another path.`,
     )
   const format = Number(readPragma(db, 'user_version'))
-  // Reject reads too: a stored PaymentIntent could be confirmed at Stripe without any write to the journal.
+  // Do not open an unconfirmed backup even for reading. After only a read, billonce could confirm a stored
+  // PaymentIntent at Stripe.
   if (format === BACKUP_FORMAT && !opensBackup) throw unconfirmedBackupError(path)
   if (format > FILE_FORMAT && format !== BACKUP_FORMAT) throw newerFormatError(path, format)
   const missing = SCHEMA_OBJECTS.filter((part) => !parts.some((row) => row['name'] === part))

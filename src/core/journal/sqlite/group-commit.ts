@@ -12,13 +12,16 @@ import { runWrite } from './writes.ts'
 /** Limits a transaction's size, so that the first write of a large burst does not wait for the last. */
 const MAX_GROUP_SIZE = 512
 /**
- * Checkpoint once both `writes` and `commits` are reached, or after `mostWrites`. A checkpoint costs three fsyncs, so
- * counting writes alone would make large groups pay for one on every other commit.
+ * Checkpoint the WAL after 128 writes if they took at least 16 commits, and after 1,024 writes in any case. A
+ * checkpoint costs three fsyncs. Without the minimum of commits, large batches would trigger one on every other commit.
  */
 const CHECKPOINT = { writes: 128, commits: 16, mostWrites: 1024 }
-/** Short-lived processes never reach those counts, so a process's first commit checkpoints a WAL of this size. */
+/**
+ * A process also checkpoints after its first commit if the WAL is at least this large, because short-lived processes
+ * never reach the counts in `CHECKPOINT`.
+ */
 const LARGE_WAL_BYTES = 4 * 2 ** 20
-/** How long a lazily committed receipt waits for another commit to sync it. */
+/** With `settle: 'lazy'`, a receipt is synced to disk after this delay, unless another commit syncs it first. */
 const FLUSH_DELAY_MS = 50
 /** The delay between pruning and truncating the WAL. */
 const CLEAR_DELAY_MS = 1000
@@ -88,15 +91,15 @@ export class GroupCommit {
   close(): void {
     this.#isClosing = true
     if (this.#flushTimer !== undefined) this.#flush()
-    // The last process that closes the file removes the WAL, but another process may still have it open.
+    // Truncate the WAL now. Closing only removes it if no other process has the file open.
     if (this.#clearTimer !== undefined) this.#clear()
   }
 
   /** @returns whether a transaction is open now */
   #begin(first: readonly QueuedWrite[], isFlushed: boolean): boolean {
     try {
-      // Most writes allow a request to be sent, so they must reach the real file. Nothing is sent after a final state,
-      // so those writes can skip the check.
+      // Check that the file was not removed or replaced, because a request may be sent once a write is stored. Skip the
+      // check if every write stores a final state, since no request follows those.
       const isSettling = first.every(({ task }) => task.task === 'replace' && !isOpenState(task.row[3]))
       if (!isSettling) this.#file.assertInPlace()
       this.#file.begin(isFlushed)
@@ -136,9 +139,9 @@ export class GroupCommit {
     } catch (error) {
       this.#file.rollBack()
       // If COMMIT failed, reject every write that changed a row: it may not be on disk, so its request must not be
-      // sent. Keep the connection open, because a new one would treat this transaction's WAL frames as committed
-      // although the kernel may have dropped them. Retry the other writes one by one: those that changed nothing, or
-      // all of them if a statement failed before COMMIT.
+      // sent. Retry the writes that changed nothing, one by one. If a statement failed before COMMIT, retry all writes
+      // one by one. Keep the connection open: a new one would treat this transaction's WAL frames as committed,
+      // although the kernel may have dropped them.
       const again = group.filter((_, index) => group.length > 1 && !(isWritten && hasChangedRows(answers[index])))
       const lost = group.filter((waiting) => !again.includes(waiting))
       for (const waiting of again) waiting.isAlone = true
@@ -162,7 +165,7 @@ export class GroupCommit {
     }
   }
 
-  /** Syncs lazily committed receipts that no other commit has synced in time. */
+  /** Runs fsync for receipts that were committed without it (`settle: 'lazy'`), if no later commit has done so. */
   #flush(): void {
     this.#stopFlushTimer()
     try {

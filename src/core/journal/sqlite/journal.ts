@@ -29,10 +29,10 @@ export interface SqliteJournalOptions {
    */
   readonly path?: string | undefined
   /**
-   * When a receipt is synced to disk. `flushed`: before the call returns. `lazy`: with the next attempt of any process,
-   * or within 50 ms, which halves the fsyncs of a single call. With `lazy`, a killed process loses nothing. After a
-   * power failure within that time, the entry is still `sending`, and the next start resends it with the same key. All
-   * other writes are always synced before they resolve.
+   * When a receipt is synced to disk. `flushed`: before the call returns. `lazy`: when any process next records an
+   * attempt, and within 50 ms at the latest. That halves the fsyncs of a single call. With `lazy`, a killed process
+   * loses nothing. After a power failure within that time, the entry is still `sending`, and the next start resends it
+   * with the same key. All other writes are always synced before they resolve.
    * @default `flushed`
    */
   readonly settle?: 'flushed' | 'lazy' | undefined
@@ -76,7 +76,7 @@ export interface Backups {
  * To share a file between two users, give the folder their group and mode 2770, and the file mode 660. If a release
  * changes the file format, update all processes together, because the older ones stop writing.
  *
- * Close the journal when you are done. A client only closes its default journal.
+ * Close the journal when you are done. Closing a client does not close a journal that you passed to it.
  *
  * @throws {InvalidInputError} an option is invalid
  * @example
@@ -205,8 +205,8 @@ function toChangeTuple(entry: JournalEntry): Change {
 
 /**
  * Whether a write only adds a receipt, and so may be synced lazily: if a power failure loses it, a retry with the same
- * key returns the same receipt. Other results cannot be recovered that way. The server may not store a rejection, and a
- * manual decision or a cancellation is not repeated.
+ * key returns the same receipt. Other results cannot be recovered that way: the server may not store a rejection under
+ * the key, and nothing would repeat a lost manual decision or cancellation.
  */
 function isReplayableReceipt(entry: JournalEntry): boolean {
   const isMade = entry.state === 'succeeded' || entry.state === 'accepted'

@@ -11,8 +11,8 @@ export type JournalPlace = {
   /** Whether the location was given explicitly, as opposed to the default. */
   readonly isNamed: boolean
   /**
-   * Set if version 0.1.0 has left a journal at the literal value, having treated quotes, `~` and URLs as folder names.
-   * `path` is that file, unless there is also a journal at the intended location.
+   * Set if billonce 0.1.0 created a journal in the wrong place. That version took quotes, `~` and URLs literally, as
+   * folder names. `path` then points to the misplaced file, unless there is also a journal at the intended location.
    */
   readonly warning?: string
 } & (

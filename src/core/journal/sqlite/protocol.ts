@@ -13,7 +13,7 @@ export type Change = readonly [
   state: string,
   /** When the entry was settled; `null` if pruning never touches it. */
   prunableFromMs: number | null,
-  /** 1 once the body was pruned. */
+  /** 1 if the request body was pruned. */
   isLean: 0 | 1,
   text: string,
 ]

@@ -86,7 +86,8 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
   const index = reading.from === 0 ? chooseIndex(conditions) : undefined
   const isOpen = index?.name === 'entries_open'
   const isOfPlace = isOpen && conditions.endpoint !== null && conditions.scope !== null
-  // Without an endpoint and scope, every page has to sort the index. If it is large, use it for the first page only.
+  // Without an endpoint and scope, the index is not in ID order, so every page would sort all its rows. If it has many
+  // rows, use it for the first page only, and scan the table for the later pages.
   const hasMany = `SELECT 1 FROM entries INDEXED BY entries_open WHERE ${IS_OPEN} LIMIT 1 OFFSET ${SLICE_ROWS}`
   const isCostly = isOpen && !isOfPlace && after > 0 && file.all(hasMany).length > 0
   if (index !== undefined && !isCostly) {
@@ -162,17 +163,18 @@ function buildConditions(conditions: Conditions): { sql: string; values: SQLInpu
     wanted.push(`AND state IN (${states.map(() => '?').join(', ')})`)
     values.push(...states)
   }
-  // An entry with a contradiction is never prunable, and its encoded form has a `word` field (codec.ts).
+  // No column marks a contradiction (a result that conflicts with the stored outcome). But such an entry is never
+  // prunable, and its JSON contains the field `contradiction.word` (codec.ts).
   if (conditions.contradicted) wanted.push(`AND prunable_from_ms IS NULL AND entry GLOB '*word":*'`)
   return { sql: wanted.join(' '), values }
 }
 
-/** The last row of the previous page: its index range, and its position in that range. */
+/** The sort key of the previous page's last row. `isLean` is 1 if its request body was already pruned. */
 type PruneCursor = readonly [isLean: number, kind: string, fromMs: number, id: number]
 
 /**
- * Reads one index range per kind, ordered by settlement time: first entries that still have a body, then entries whose
- * body was already pruned.
+ * Reads one page of the entries that are due for pruning: first those that still have their request body, then those
+ * that do not. Within each group, it reads one index range per kind, ordered by settlement time.
  */
 function selectPrunable(file: JournalFile, task: PrunableTask): RawPage {
   const { endpoint, scope, bodiesAtMs, names, limit, after } = task

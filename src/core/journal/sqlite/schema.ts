@@ -5,14 +5,17 @@ import { IS_OPEN } from '../sqlite-columns.ts'
 export const APPLICATION_ID = 0x62696c6c
 /** The file format version. A file with a newer one is rejected. */
 export const FILE_FORMAT = 1
-/** Marks an unconfirmed backup. It is a format version, so that older releases reject the file too. */
+/**
+ * Marks an unconfirmed backup. It is stored as the format version, so that billonce releases without backup support
+ * reject the file too.
+ */
 export const BACKUP_FORMAT = 1001
 
 /**
  * IDs increase in insertion order, which pagination relies on. `entries_by_name` starts with the operation ID, the most
  * selective column. `entries_open` is partial, so it does not grow with the final entries. `entries_prunable` serves
- * pruning. `forgotten` holds the latest removed `namedAtMs` of each kind. Times are REAL, because clocks may return
- * fractions.
+ * pruning. `forgotten` holds, for each kind, the creation time of the newest pruned entry. Times are REAL, because
+ * clocks may return fractions.
  */
 export const SCHEMA: string = `
   CREATE TABLE journal (born_at_ms INTEGER NOT NULL) STRICT;

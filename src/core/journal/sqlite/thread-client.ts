@@ -11,7 +11,10 @@ import type { Batch, Task, TaskResult, Tasks, ThreadData, ThreadSettings } from 
 
 /** Yield to the event loop after settling this many calls, so that a large commit does not delay timers and I/O. */
 const MAX_SETTLED_PER_TURN = 32
-/** Settled callers often write again at once. Hold back up to this many tasks, so that they share an fsync. */
+/**
+ * A caller often writes again as soon as its call resolves. While results are still being delivered, buffer up to this
+ * many new tasks, so that they share one fsync.
+ */
 const MAX_DEFERRED_TASKS = 128
 
 interface PendingCall {
@@ -21,7 +24,7 @@ interface PendingCall {
 }
 
 class Thread {
-  /** The journals that use this thread. The last one closes it. */
+  /** The journals that use this thread. The last journal to close stops the thread. */
   readonly members = new Set<object>()
   readonly #path: string
   readonly #worker: Worker
@@ -74,7 +77,8 @@ class Thread {
       this.#pending.set(this.#lastId, { resolve, reject, onSettled })
       this.#outbox.push({ id: this.#lastId, task, ...input } as Task)
       if (this.#outbox.length > 1) return
-      // Batch the tasks of one event loop turn. A caller that was also alone last time skips that wait.
+      // Wait one event loop turn, to send its tasks as one batch. If this is the only pending call, and the previous
+      // call also was, there is probably nothing to batch, so send it in a microtask.
       if (this.#wasAlone && this.#pending.size === 1) void Promise.resolve().then(() => this.#flush())
       else runNextTurn(() => this.#flush())
     })

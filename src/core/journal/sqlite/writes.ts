@@ -38,7 +38,7 @@ function insert(file: JournalFile, { row, seen }: Tasks['insert']['ask']): reado
         candidate['key'] === expected[1] &&
         candidate['version'] === expected[2],
     )
-  // Never overwrite an existing entry, even if the caller has seen it.
+  // Never overwrite an existing entry, even if it is listed in `seen`.
   return found.length === seen.length && found.every(isSeen) && insertRow(file, row) ? null : found.map(toStored)
 }
 
