@@ -11,7 +11,7 @@ interface BatchedWrite {
   readonly body: string
 }
 
-/** @returns `undefined` if the text is not a batch, or a key could not be sent in a header */
+/** @returns the writes of a batch; `undefined` if `text` is not a batch, or a key is not valid as a header value */
 export function readBatch(text: string): readonly BatchedWrite[] | undefined {
   if (!isJson(text)) return undefined
   const items = splitParts(splitFields(text).get('items') ?? '', '[').map((item) => {
@@ -28,7 +28,8 @@ export function itemReply(key: string, delivery: Delivery): string {
   if (delivery.how !== 'reply') return ''
   const { status, headers, body } = delivery
   const itemHeaders = Object.fromEntries(
-    // Omit defaults: the batch response has the date, and the content type is `application/json` unless stated.
+    // Omit headers that the client can infer. The batch response has its own `Date`, and an item's content type
+    // defaults to `application/json`.
     Object.entries(headers).filter(([name, value]) => name !== 'date' && value !== 'application/json'),
   )
   return `{"key":${JSON.stringify(key)},"status":${status},"headers":${JSON.stringify(itemHeaders)}${isJson(body) ? `,"body":${body}` : ''}}`

@@ -18,7 +18,7 @@ export interface ReceiverClock {
   advance(ms: number): void
 }
 
-/** A longer timer overflows 32 bits and fires at once. Long sleeps are therefore split. */
+/** `setTimeout` overflows above this delay and fires at once, so a longer sleep is split into several timers. */
 const MAX_TIMER_MS = 2 ** 31 - 1
 
 interface Sleeper {

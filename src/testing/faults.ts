@@ -6,7 +6,10 @@ import type { OpenRequest } from './ledger.ts'
 
 /** Selects the requests that a fault hits. All given fields must match. Without fields, it hits every request. */
 export interface FaultTarget {
-  /** The attempt number for the account and key, starting at 1 and counting lost requests. An array matches any. */
+  /**
+   * The attempt number for the account and key, starting at 1 and counting lost requests. An array matches any of its
+   * numbers.
+   */
   readonly attempt?: number | readonly number[]
   /** The request's sequence number at this server, starting at 1. An array matches any of its numbers. */
   readonly request?: number | readonly number[]
@@ -19,7 +22,11 @@ export interface FaultTarget {
   readonly times?: number
   /** The maximum number of requests to hit per key, a positive integer. @default no limit */
   readonly timesPerKey?: number
-  /** The share of requests that the fault hits, 0 to 1. `seed`, key and attempt alone decide which ones. @default 1 */
+  /**
+   * The share of requests that the fault hits, 0 to 1. The choice is repeatable: it depends only on `seed`, the
+   * idempotency key and the attempt number.
+   * @default 1
+   */
   readonly probability?: number
   /** Seed for `probability`, a whole number. @default 1 */
   readonly seed?: number
@@ -64,10 +71,10 @@ export type FaultKind =
   | { readonly name: 'crash'; readonly at: RecoveryPoint }
   | { readonly name: 'chaos'; readonly faults: readonly Fault[] }
 
-/** How far the server got with a key. This is durable: it survives a crash. */
+/** How far the server has processed the request with an idempotency key. This progress survives a server crash. */
 export type RecoveryPoint = 'started' | 'effect-made' | 'finished'
 
-/** The request never arrives. The connection closes, and the receiver does not know of the request. */
+/** The request never arrives. The connection closes, and the server never sees the request. */
 export function loseRequest(target: FaultTarget = {}): Fault {
   return { name: 'lose-request', target: validateTarget(target) }
 }
@@ -105,8 +112,8 @@ export function cutBody(
  * The connection stays open, but no response arrives until the client times out.
  *
  * @param options.after `nothing` (default): no byte is sent. `headers`: status and headers are sent, but not the body
- * @param options.afterEffect whether the server processes the request anyway; default true, because that case costs
- *   money
+ * @param options.afterEffect whether the server processes the request anyway; default true, because that is the case in
+ *   which a retry could charge twice
  */
 export function stall(
   options: FaultTarget & { readonly after?: 'nothing' | 'headers'; readonly afterEffect?: boolean } = {},
@@ -188,9 +195,9 @@ export function savedFailure(
 }
 
 /**
- * The server applies the effect but keeps the key locked. This request and later ones with the key get 409 "in
- * progress", until `attempts` of them have been rejected or `ms` have passed on the server's clock. Then the response
- * is replayed.
+ * The server applies the effect but keeps the idempotency key locked. This request and later ones with the key get 409
+ * "in progress". The lock ends after `attempts` such responses, or after `ms` on the server's clock. From then on, the
+ * server replays the stored response.
  *
  * @param options.attempts the number of 409 responses, a whole number from 1
  * @param options.ms the duration in milliseconds; if `attempts` is given too, the first limit that is reached counts
@@ -212,7 +219,7 @@ export function forgetKeys(options: FaultTarget & { readonly all?: boolean } = {
 }
 
 /**
- * The receipt and the stored response do not match the request. The effect itself is as requested.
+ * The server applies the effect as requested, but sends and stores a receipt that does not match the request.
  *
  * @param options.fields fields that replace those of the receipt: `{ amount: 1 }`, `{ currency: 'eur' }`
  */
@@ -230,8 +237,8 @@ export function crashAt(at: RecoveryPoint, target: FaultTarget = {}): Fault {
 }
 
 /**
- * A random mix of faults. The same seed gives the same mix, regardless of concurrent requests. The per-key limit lets
- * every call finish.
+ * A random mix of faults. The same seed gives the same mix, regardless of concurrent requests. Only `timesPerKey`
+ * requests with the same idempotency key are hit, so a client that retries gets through in the end.
  *
  * @param options.probability the share of requests that are hit, 0 to 1; default 0.3
  * @param options.seed a whole number; default 1
@@ -261,7 +268,7 @@ const DEFAULT_MIX: readonly Fault[] = [
   slowConflict({ attempts: 1 }),
 ]
 
-/** The faults of one receiver. They may change while it runs. */
+/** The faults of one fake server. A test can add and remove faults while the server runs. */
 export interface Faults {
   /** The active faults, in order. If two faults conflict on a request, the earlier one wins. */
   readonly list: readonly Fault[]
@@ -275,7 +282,7 @@ export interface Faults {
 /** A fault that is not `chaos`. */
 export type ConcreteFault = Exclude<Fault, { name: 'chaos' }>
 
-/** Finds a fault of a request by its name. The result has the type of that fault. */
+/** Looks up one of the faults that hit a request by its name, and narrows the result to that fault's type. */
 export type FindFault = <Name extends ConcreteFault['name']>(
   name: Name,
 ) => Extract<ConcreteFault, { name: Name }> | undefined
@@ -296,7 +303,10 @@ export interface FaultBook extends Faults {
   planFor(request: FaultRequest): FaultPlan
 }
 
-/** The stage of a request at which a fault applies. */
+/**
+ * When a fault applies: before the server reads the request (`front`), during processing (`inside`), or to the response
+ * (`back`).
+ */
 export function getFaultStage(fault: ConcreteFault): 'front' | 'inside' | 'back' {
   switch (fault.name) {
     case 'lose-request':
@@ -339,8 +349,8 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
     )
   }
   /**
-   * Returns the fault to apply: this one, or the one that `chaos` picked. `path` also lists the enclosing `chaos`
-   * faults, because each of them counts the hit.
+   * Returns the fault to apply to the request: `fault` itself or, for `chaos`, one of its faults at random. `path`
+   * lists the chosen fault and the `chaos` faults around it, because the hit counts towards the limits of each.
    */
   const resolve = (fault: Fault, request: FaultRequest): { fault: ConcreteFault; path: Fault[] } | undefined => {
     if (!isHit(fault, request)) return undefined
@@ -369,7 +379,8 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
           getFaultStage(fault) === 'inside' && found.findIndex((other) => other.fault.name === fault.name) === index,
       )
       const back = found.find(({ fault }) => getFaultStage(fault) === 'back')
-      // A request that never reaches the server uses up no other faults. They remain for the next request.
+      // If a `front` fault keeps the request from reaching the server, count only that fault as a hit. The other faults
+      // keep their `times` for the next request.
       const applied = front ? [front] : back ? [...inside, back] : inside
       for (const hit of applied.flatMap(({ path }) => path)) {
         const counted = getHits(hit)
@@ -401,7 +412,10 @@ export function hash32(text: string, start = 0x811c9dc5): number {
   return hash >>> 0
 }
 
-/** The first number of Tommy Ettinger's mulberry32. It corrects the weak low bits of the hash. */
+/**
+ * Returns the first output of Tommy Ettinger's mulberry32 generator. It scrambles `seed`, an FNV-1a hash whose low bits
+ * are poorly distributed.
+ */
 function mulberry32(seed: number): number {
   let state = (seed + 0x6d2b79f5) | 0
   state = Math.imul(state ^ (state >>> 15), state | 1)

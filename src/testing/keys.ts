@@ -19,7 +19,10 @@ export interface KeyState {
   readonly reply?: Reply
 }
 
-/** The stored record of a key. Fields that are not marked volatile would be in a database, and survive a crash. */
+/**
+ * The record of an idempotency key. A real server would keep it in a database, so it survives a simulated crash, except
+ * for the fields marked "in memory only".
+ */
 interface KeyRecord {
   readonly key: string | undefined
   readonly account: string
@@ -31,9 +34,9 @@ interface KeyRecord {
   readonly firstSeenAtMs: number
   recoveryPoint: RecoveryPoint
   reply?: Reply
-  /** Volatile: a request with this key is running. */
+  /** In memory only: a request with this key is running. */
   held?: true
-  /** Volatile: the effect was applied, but requests still get "in progress"; see `slowConflict`. */
+  /** In memory only: the effect was applied, but requests still get "in progress"; see `slowConflict`. */
   slow?: { attemptsLeft: number; untilAtMs: number; retryAfterSeconds: number | undefined }
 }
 
@@ -162,7 +165,7 @@ export class Keys {
     }
     record.recoveryPoint = 'finished'
     if (crashes('finished')) return 'crashed'
-    // Set by `execute`, either in this request or before the crash that it resumes from.
+    // `#execute` has set `record.reply`, either in this request or in an earlier one that a crash interrupted.
     return record.reply as Reply
   }
 
@@ -235,7 +238,10 @@ export class Keys {
   }
 }
 
-/** Whether the work is done but still reported as in progress. Ends when one of the two limits is reached. */
+/**
+ * Whether a `slowConflict` fault still makes the server report a finished write as in progress. That ends when the
+ * fault's `attempts` or `ms` limit is reached.
+ */
 function isSlow(record: KeyRecord | undefined, nowMs: number): boolean {
   if (!record?.slow) return false
   if (record.slow.attemptsLeft > 0 && nowMs < record.slow.untilAtMs) return true

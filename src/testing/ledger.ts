@@ -99,13 +99,13 @@ export interface LedgerFilter {
   readonly key?: string | undefined
   readonly account?: string | undefined
   /**
-   * The business name, as {@link businessNameOf} reads it from the parameters. For requests, it works only with a JSON
-   * body.
+   * The business name, which identifies the operation: `metadata.operation`, or else the idempotency key (see {@link
+   * businessNameOf}). For requests, it works only with a JSON body.
    */
   readonly name?: string | undefined
 }
 
-/** Several effects with the same business name. */
+/** Several effects of one operation, such as a double charge. They share a business name (see `businessNameOf`). */
 export interface Duplicate {
   readonly name: string
   readonly kind: string
@@ -127,33 +127,41 @@ export interface LedgerSummary {
    * units.
    */
   readonly notConcluded: Readonly<Record<string, number>>
-  /** The part of `charged` and `notConcluded` that exceeds the first charge of each business name, in minor units. */
+  /**
+   * The amount charged in excess, by currency, in minor units: the part of `charged` and `notConcluded` that comes from
+   * an operation's second and later charges.
+   */
   readonly chargedTwice: Readonly<Record<string, number>>
-  /** The number of business names with more than one effect. */
+  /** The number of operations, identified by `businessNameOf` by default, that had more than one effect. */
   readonly duplicates: number
   /** The number of keys that were used with more than one body, path or method. A correct client has none. */
   readonly keysWithOtherBytes: number
 }
 
-/** Reads the business name of an effect; `undefined` if it has none. */
+/**
+ * Returns an effect's business name, which identifies its operation, such as an order ID; `undefined` if it has none.
+ */
 export type NameOf = (effect: LedgerEffect) => string | undefined
 
-/** The record of one receiver. The lists grow until `clear` empties them. */
+/** The log of one fake server's requests and effects. The lists grow until `clear` empties them. */
 export interface Ledger {
   readonly requests: readonly LedgerRequest[]
   readonly effects: readonly LedgerEffect[]
   requestsOf(filter: LedgerFilter): LedgerRequest[]
   effectsOf(filter: LedgerFilter): LedgerEffect[]
   /**
-   * Finds effects that share a business name, and returns them in groups. Keys are ignored, so this catches a client
-   * that charges twice because it generates a new key for each retry.
+   * Finds operations that had more than one effect, and returns the effects of each. Effects are grouped by `nameOf`,
+   * so this also catches a client that charges twice because it generates a new key for each retry.
    *
    * @param nameOf default {@link businessNameOf}
    */
   duplicates(nameOf?: NameOf): Duplicate[]
   /** @throws {RangeError} a sum of money is greater than 2^53 - 1, so it would be wrong */
   summary(nameOf?: NameOf): LedgerSummary
-  /** Forgets requests and effects, and counts from 1 again. Keys are kept: see `Receiver.reset`. */
+  /**
+   * Forgets requests and effects, and counts from 1 again. The server still remembers its idempotency keys;
+   * `Receiver.reset` clears those too.
+   */
   clear(): void
 }
 
@@ -167,8 +175,8 @@ export interface LedgerBook extends Ledger {
 export type OpenRequest = { -readonly [Name in keyof LedgerRequest]: LedgerRequest[Name] } & { faults: string[] }
 
 /**
- * The default business name of an effect: `metadata.operation`, else the key. So it also finds a write that was
- * executed again because the receiver forgot its key.
+ * Returns an effect's default business name, which identifies its operation: `metadata.operation`, or else the
+ * idempotency key. The fallback lets `duplicates` detect a write that ran twice because the server forgot its key.
  */
 export function businessNameOf(effect: Pick<LedgerEffect, 'params' | 'key'>): string | undefined {
   const metadata = effect.params['metadata']

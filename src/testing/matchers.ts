@@ -39,8 +39,8 @@ export interface MatcherResult {
 export type EffectMatcher = (received: unknown, fields?: EffectFields) => MatcherResult
 
 /**
- * The matchers `toHaveOneEffect` and `toHaveNoEffect`. `billonce/testing/setup` registers them. Without it, register
- * them yourself.
+ * The matchers `toHaveOneEffect` and `toHaveNoEffect`. `billonce/testing/setup` registers them. If you do not load that
+ * module, register them yourself.
  *
  * @example
  * expect.extend(matchers)
@@ -93,7 +93,7 @@ function listEffects(ledger: Ledger | StripeLedger): EffectFields[] {
 
 function hasFields(actual: unknown, wanted: unknown): boolean {
   if (typeof wanted !== 'object' || wanted === null) return Object.is(actual, wanted)
-  // Such as expect.any(Number).
+  // Support asymmetric matchers, such as `expect.any(Number)`.
   if ('asymmetricMatch' in wanted)
     return (wanted as { asymmetricMatch(value: unknown): boolean }).asymmetricMatch(actual)
   if (typeof actual !== 'object' || actual === null || Array.isArray(actual) !== Array.isArray(wanted)) return false

@@ -36,7 +36,7 @@ export function handlers(receiver: Handled, options: HandlersOptions = {}): Http
     http.all(`${base}/${path}`, async ({ request }) => {
       const { method, url, headers } = request
       const delivery = await receiver.handle({ method, url, headers, body: await request.text() })
-      // msw would treat a rejection as a bug in the handler and respond with 500.
+      // Turn a connection failure into a network error. If the handler rejected, msw would respond with 500 instead.
       return toResponse(delivery, request.signal).catch(() => HttpResponse.error())
     }),
   )

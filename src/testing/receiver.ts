@@ -18,7 +18,7 @@ export interface ReceiverOptions {
   /** The faults at the start. Add more with `receiver.faults.add`. @default none */
   readonly faults?: readonly Fault[]
   /**
-   * `manualClock()` stands still until a test advances it.
+   * The server's clock. Pass `manualClock()` for one that stands still until a test advances it.
    * @default {@link systemClock}, which works with fake timers
    */
   readonly clock?: ReceiverClock
@@ -38,7 +38,7 @@ export interface ReceiverOptions {
   /** Whether a request without a key is rejected with 400. If false, it is executed every time. @default `true` */
   readonly requiresKey?: boolean
   /**
-   * Reads the key of a single write. In a batch, the key is beside each body.
+   * Reads the key of a single write. It is not used for a batch, whose items each have a `key` field.
    * @default the header `Idempotency-Key`, with or without quotes
    */
   readonly keyOf?: (request: IncomingRequest) => string | undefined
@@ -46,9 +46,10 @@ export interface ReceiverOptions {
   readonly maxKeyLength?: number
   /**
    * Finds the account of a request. Each account has its own keys, balances and meters. With a map from bearer token to
-   * account, any other token is rejected with 401 before the key is read. A function may return `undefined` for the
-   * same effect.
-   * @default each token is an account, named by a digest, and requests without a token use the account `anonymous`
+   * account, any other token is rejected with 401 before the key is read. A function can return `undefined` to reject a
+   * request in the same way.
+   * @default each bearer token is its own account, named by a hash of the token, and requests without a token use the
+   *   account `anonymous`
    */
   readonly accounts?: Readonly<Record<string, string>> | ((request: IncomingRequest) => string | undefined)
   /** Results by payment method, in addition to `TEST_PAYMENT_METHODS`. */
@@ -77,8 +78,8 @@ export interface Receiver {
    */
   readonly fetch: (input: Request | URL | string, init?: RequestInit) => Promise<Response>
   /**
-   * Like `fetch`, for adapters: returns what to deliver to the client. Rejects only if `keyOf`, `accounts`, `check` or
-   * a fault's `when` throws.
+   * Handles a request for an adapter, such as msw or `startServer`. Returns the response or connection failure that the
+   * adapter should deliver. Rejects only if `keyOf`, `accounts`, `check` or a fault's `when` throws.
    */
   handle(request: IncomingRequest): Promise<Delivery>
   readonly ledger: Ledger
@@ -170,7 +171,7 @@ class RequestHandler {
     this.routes = { ...standardRoutes(options.paymentMethods, options.credits), ...options.routes }
   }
 
-  /** @param item for an item of a batch: the number of the batch's request, and the key beside the body */
+  /** @param item for an item of a batch: the number of the batch's request, and the item's idempotency key */
   async handle(incoming: IncomingRequest, item?: { batch: number; key: string }): Promise<Delivery> {
     const { keyOf } = this.#checks
     const path = new URL(incoming.url, 'http://receiver').pathname
@@ -228,7 +229,7 @@ class RequestHandler {
       return itemReply(key, await this.handle(single, { batch: entry.number, key }))
     })
     const replies = await Promise.all(served)
-    // An item that crashed the process also broke the connection.
+    // If an item crashed the server, the connection is lost, so the whole batch gets no response.
     if (this.keys.life !== bornIn) return 'crashed'
     return this.#replies.json(200, `{"items":[${replies.filter((text) => text !== '').join(',')}]}`)
   }
@@ -277,7 +278,7 @@ export function describeSent(delivery: Delivery): Sent {
   }
 }
 
-/** Applies a `front` or `back` fault to a response. */
+/** Returns what the client gets when a connection or gateway fault hits: the response, another one, or a failure. */
 export function applyFault(fault: ConcreteFault | undefined, answer: Reply): Delivery {
   switch (fault?.name) {
     case 'lose-request':
@@ -303,7 +304,7 @@ export function applyFault(fault: ConcreteFault | undefined, answer: Reply): Del
   }
 }
 
-/** Returns a function that finds a request's `inside` faults by name. */
+/** Returns a function that looks up, by name, the faults that affect how the server processes a request. */
 export function faultsIn(inside: readonly ConcreteFault[]): FindFault {
   return <Name extends ConcreteFault['name']>(name: Name) =>
     inside.find((fault): fault is Extract<ConcreteFault, { name: Name }> => fault.name === name)
@@ -345,14 +346,14 @@ export async function fetchFrom(
   })
 }
 
-/** The route for a request's path. The path may have a base path before that of the route. The longest match counts. */
+/** Finds the route whose path matches the end of `path`, so that any base path is accepted. The longest match wins. */
 function findRoute(routes: Readonly<Record<string, Route>>, path: string): Route | undefined {
   const fitting = Object.keys(routes).filter((known) => path.endsWith(`/${known}`))
   fitting.sort((a, b) => b.length - a.length)
   return fitting[0] === undefined ? undefined : routes[fitting[0]]
 }
 
-/** For the path of a batch: the path of its items as single requests. */
+/** Maps a batch endpoint's path to the path of the matching single-write endpoint; `undefined` for any other path. */
 function findBatchedPath(routes: Readonly<Record<string, Route>>, path: string): string | undefined {
   for (const [single, { batchPath }] of Object.entries(routes))
     if (batchPath !== undefined && path.endsWith(`/${batchPath}`)) return path.slice(0, -batchPath.length) + single
@@ -360,8 +361,8 @@ function findBatchedPath(routes: Readonly<Record<string, Route>>, path: string):
 }
 
 /**
- * Reads the key from the header, with or without quotes (structured-field string, RFC 8941, 3.3.3). Parameters after it
- * are ignored. `"abc"` and `abc` are the same key.
+ * Reads the key from the header, with or without quotes (structured-field string, RFC 8941, 3.3.3). Structured-field
+ * parameters after the key are ignored. `"abc"` and `abc` are the same key.
  */
 function readKeyHeader({ headers }: IncomingRequest): string | undefined {
   const value = headers.get('idempotency-key')?.trim()
@@ -376,7 +377,7 @@ function findAccount(accounts: ReceiverOptions['accounts'], request: IncomingReq
   const token = request.headers.get('authorization')?.replace(/^bearer\s+/i, '')
   if (accounts) return token !== undefined && Object.hasOwn(accounts, token) ? accounts[token] : undefined
   if (token === undefined) return 'anonymous'
-  // Hash the token to keep it out of the ledger. Two hashes are enough to tell a test's accounts apart.
+  // Hash the token to keep it out of the ledger. Two 32-bit hashes are enough to tell a test's accounts apart.
   const hashes = [hash32(token), hash32(token, 0x01000193)]
   return `account-${hashes.map((hash) => hash.toString(16).padStart(8, '0')).join('')}`
 }

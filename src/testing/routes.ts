@@ -1,6 +1,6 @@
 /**
- * The fake server's routes: their paths, validation and effects. The three writes of the standard dialect are ordinary
- * routes, like custom ones. keys.ts handles idempotency keys and retries.
+ * The fake server's routes: their paths, validation and effects. The built-in routes (charges, usage and credits) use
+ * the same `Route` interface as custom ones. keys.ts handles idempotency keys and retries.
  */
 
 /** The parameters of a write, as they arrived. */
@@ -61,7 +61,7 @@ export const TEST_PAYMENT_METHODS: Readonly<Record<string, ChargeBehavior>> = {
   },
 }
 
-/** The three writes of the standard dialect, with the balances and meters that they change. */
+/** Creates the built-in routes (charges, usage and credits), with the balances and meters that they update. */
 export function standardRoutes(ownMethods?: typeof TEST_PAYMENT_METHODS, credits = 1_000_000): Record<string, Route> {
   const methods = { ...TEST_PAYMENT_METHODS, ...ownMethods }
   const balances = new Map<string, number>()
@@ -121,7 +121,7 @@ export function standardRoutes(ownMethods?: typeof TEST_PAYMENT_METHODS, credits
   }
 }
 
-/** The default for a route without `respond`. */
+/** The default `respond` of a route: succeeds, and returns the parameters as the receipt. */
 export function echo(params: Params): RouteResult {
   return { receipt: { ...params, status: 'succeeded' } }
 }
@@ -129,7 +129,7 @@ export function echo(params: Params): RouteResult {
 /**
  * Reads a body as JSON, or as a form if its content type says so (nested names in brackets; every value is a string).
  *
- * @returns `undefined` if it is not an object
+ * @returns the parameters; `undefined` if the body is not an object
  */
 export function readParams(body: string, contentType: string): Params | undefined {
   if (contentType.startsWith('application/x-www-form-urlencoded')) return readForm(body)

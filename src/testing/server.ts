@@ -12,8 +12,8 @@ export interface CorsOptions {
   /** `Access-Control-Allow-Origin`. @default the origin of the request */
   readonly origin?: string
   /**
-   * Request headers that the preflight allows. Leave `Idempotency-Key` out to test how a browser treats a server that
-   * forgot it.
+   * Request headers that the preflight allows. Leave `Idempotency-Key` out to test how a browser treats a server whose
+   * CORS settings do not allow that header.
    * @default `Authorization`, `Content-Type`, `Idempotency-Key` and trace headers
    */
   readonly allowHeaders?: readonly string[]
@@ -60,8 +60,8 @@ const DEFAULT_EXPOSE_HEADERS: readonly string[] = ['Retry-After', 'Idempotent-Re
 const MAX_BODY_BYTES = 1024 * 1024
 
 /**
- * Serves a receiver over HTTP. Several servers may share one receiver, and it outlives them: close one and start
- * another on the same port, and the keys are still known.
+ * Serves a receiver over HTTP. Several servers may share one receiver. The receiver holds the idempotency keys, so they
+ * are still known if you close a server and start another on the same port.
  *
  * @throws the error of `listen`, such as `EADDRINUSE`
  * @example

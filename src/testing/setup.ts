@@ -13,24 +13,26 @@ import { matchers } from './matchers.ts'
 
 type FileSystem = typeof import('node:fs')
 
-// Not imported, because browsers load this module too.
+// Node's modules are looked up at run time instead of imported, because browsers load this module too.
 const node = 'process' in globalThis ? globalThis.process : undefined
 const fs = node?.getBuiltinModule?.('node:fs')
 const os = node?.getBuiltinModule?.('node:os')
 
 if (node && fs && os) nameNewFile(node, fs, os.tmpdir())
-// The next open waits until the deletion has finished. Journals that are still open close their connections.
+// There is no need to await the deletion: IndexedDB delays the next `open` until it has finished. Journals that are
+// still open close their connections, so they do not block it.
 else if ('indexedDB' in globalThis) indexedDB.deleteDatabase('billonce:journal')
 
-// The runner is not imported, because it may not be installed. Without `globals: true`, vitest has its `expect` under the
-// symbol that @vitest/expect exports as GLOBAL_EXPECT.
+// Find `expect` on `globalThis` instead of importing a test runner, which may not be installed. Without `globals:
+// true`, vitest stores `expect` under the symbol that @vitest/expect exports as GLOBAL_EXPECT.
 const globals = globalThis as unknown as Record<PropertyKey, { extend?(added: typeof matchers): void } | undefined>
 const expect = globals[Symbol.for('expect-global')] ?? globals['expect']
 expect?.extend?.(matchers)
 
 function nameNewFile(process: NodeJS.Process, files: FileSystem, parent: string): void {
   const prefix = `billonce-test-${pidSpace(files)}-`
-  // Vitest and Jest kill their workers or skip `exit` handlers, so each test file cleans up after dead processes.
+  // Delete the journal folders of processes that have ended. A process cannot reliably delete its own, because vitest
+  // and Jest kill their workers or skip `exit` handlers.
   for (const name of files.readdirSync(parent)) {
     if (name.startsWith(prefix) && hasEnded(process, Number.parseInt(name.slice(prefix.length)))) {
       removeFolder(files, `${parent}/${name}`)
@@ -64,6 +66,6 @@ function removeFolder(files: FileSystem, folder: string): void {
   try {
     files.rmSync(folder, { recursive: true, force: true })
   } catch {
-    // Another process is removing it too, or still has a file open. The next test file tries again.
+    // Ignore the error: another process is removing the folder too, or has a file open. The next test file retries.
   }
 }

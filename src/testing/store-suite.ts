@@ -22,8 +22,8 @@ export interface StorePlace {
   /** Whether entries persist after all stores at this location are closed. */
   readonly keeps: boolean
   /**
-   * Changes the stored text of an entry directly, as a person or another version might do. For journals that store
-   * entries in our format. Without it, the cases about unreadable entries are skipped.
+   * Edits the serialized entry directly in storage, as a person or another version of billonce might. Implement it if
+   * the journal stores entries in billonce's own format. Without it, the cases about unreadable entries are skipped.
    */
   editText?(entry: JournalEntry, edit: (text: string) => string): Promise<void>
   /** Deletes the location. The suite closes all its stores first. */

@@ -48,7 +48,7 @@ const NULL_BODY_STATUSES: ReadonlySet<number> = new Set([204, 205, 304])
  * aborts, and then rejects with its reason. (In Chromium, `text()` and `json()` then reject with a `TypeError`,
  * whatever the reason.)
  *
- * @param signal of the request; without one, a stalled delivery never ends
+ * @param signal the request's abort signal; without one, a stalled delivery never ends
  */
 export async function toResponse(delivery: Delivery, signal?: AbortSignal | null): Promise<Response> {
   switch (delivery.how) {
@@ -61,7 +61,7 @@ export async function toResponse(delivery: Delivery, signal?: AbortSignal | null
     }
     case 'closed':
     case 'reset':
-      // The message of undici. Chromium says "Failed to fetch", and WebKit "Load failed".
+      // Use the error message of Node's `fetch` (undici). Chromium says "Failed to fetch", and WebKit "Load failed".
       throw new TypeError('fetch failed')
     case 'cut': {
       const { status, body, keepBytes } = delivery
@@ -115,7 +115,7 @@ function createTruncatedBody(body: string, keepBytes: number): ReadableStream<Ui
         }
       },
     },
-    // No reading ahead: an early error would discard the part that was not read yet.
+    // Disable read-ahead. Otherwise the stream would fail early, and discard the bytes that the client has not read.
     { highWaterMark: 0 },
   )
 }

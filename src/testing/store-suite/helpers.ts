@@ -7,7 +7,7 @@ export async function insert(store: JournalStore, entry: JournalEntry): Promise<
   assertEqual(await store.insert(entry, []), { inserted: true }, `insert of ${entry.operationId}`)
 }
 
-/** Entries that have changed over time: pruned, looked up, contradicted. */
+/** Builds three entries with later changes: one pruned, one with look-up evidence, and one with a contradiction. */
 export function buildChangedEntries(): readonly JournalEntry[] {
   const [pruned, found, contradicted] = ['pruned', 'found', 'contradicted'].map((operationId) =>
     sampleEntry({ operationId, state: 'succeeded' }),

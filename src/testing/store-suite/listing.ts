@@ -67,7 +67,8 @@ export const LISTING_CASES: Cases = {
       )
     const first = await store.listDeliverable(sample, 10)
     assertEqual(first.entries, entries.slice(0, 10), 'first page')
-    // Settles the whole first page, as a delivery run does, and two entries of later pages.
+    // Between two page reads, settle the whole first page, as background delivery does, and two entries of the next
+    // page.
     for (const entry of [...entries.slice(0, 10), ...entries.slice(12, 14)]) await settle(entry)
     assert(typeof first.next === 'string', 'a cursor is text')
     const second = await other.listDeliverable(sample, 10, first.next)

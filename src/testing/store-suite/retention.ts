@@ -62,7 +62,7 @@ export const RETENTION_CASES: Cases = {
       const cutoffs = { bodiesAtMs: atMs, namesAtMs: { usage: atMs, charge: atMs } }
       assertSameItems(await found(cutoffs, limit), [...charges, ...meters, lean], `both, ${limit} at a time`)
     }
-    // Entries that were pruned or removed are not due again.
+    // An entry that was pruned or removed must no longer be listed as prunable.
     const [first, second] = charges
     if (!first || !second) throw new Error('There are seven.')
     assertEqual(await store.remove([first]), true, 'remove')
@@ -201,7 +201,7 @@ export const RETENTION_CASES: Cases = {
     const store = pick(stores, 0)
     const bornAtMs = await store.knowsSinceMs('charge')
     const entries = times(20, (index) =>
-      // The latest is neither first nor last.
+      // Rotate the times, so that the entry with the latest `namedAtMs` is neither the first nor the last removed.
       sampleEntry({
         operationId: `order-${index}`,
         state: 'rejected',
@@ -227,7 +227,7 @@ export const RETENTION_CASES: Cases = {
       await insert(pick(stores, 0), entry)
       await insert(pick(stores, 0), neighbour)
       const next = { ...entry, version: 2 }
-      // Both orders, in both stores.
+      // Race `replace` against `remove`. Each round varies which call comes first, and which store gets it.
       const calls = times(8, (index) => {
         const store = pick(stores, index + round)
         return (index + (round % 3)) % 3 === 0 ? store.replace(next) : store.remove([neighbour, entry])

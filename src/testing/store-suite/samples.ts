@@ -3,7 +3,7 @@ import type { IdempotencyKey, OperationId } from 'billonce'
 import type { EntryState } from 'billonce/desk'
 import type { JournalEntry } from 'billonce/extend'
 
-/** The fields that a sample can set. The fields of its state are added. */
+/** The fields that a test can set on a sample entry. `sampleEntry` adds the fields that the chosen `state` requires. */
 export interface Sample {
   readonly scope?: string
   readonly kind?: string
@@ -108,7 +108,7 @@ export function sampleEntry(sample: Sample = {}): JournalEntry {
   }
 }
 
-/** All states of a sample. */
+/** Every state that `sampleEntry` can build. */
 export const SAMPLE_STATES: readonly EntryState[] = [
   'pending',
   'sending',

@@ -84,7 +84,8 @@ export const UNREADABLE_CASES: Cases = {
     const entry = sampleEntry({ version: 41 })
     await insert(store, entry)
     await place.editText(entry, (text) => text.replace('41', '42'))
-    // A journal that stores the version only inside the serialized entry cannot have a version mismatch.
+    // The edit changed the version inside the serialized entry. A journal that keeps a second copy of the version may
+    // report the mismatch as `damaged`. Any other journal must accept a `replace` of the entry that it returned.
     const loaded = await store.get(entry.endpoint, entry.key).catch(() => undefined)
     if (loaded)
       assertEqual(await store.replace({ ...loaded, version: loaded.version + 1 }), true, 'replace of what was given')

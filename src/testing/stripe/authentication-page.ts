@@ -3,7 +3,7 @@ import type { Delivery } from '../wire.ts'
 import { formatMoney, html, redirect, renderPage } from './html.ts'
 import type { Intent } from './intents.ts'
 
-/** The part of `Payments` that this page needs. */
+/** The methods of `Payments` that the 3-D Secure page calls. */
 export interface Authenticator {
   find(id: string): Intent
   answerCheck(check: string, says: 'yes' | 'no'): Intent

@@ -42,7 +42,7 @@ const debit = (type: MethodType, code?: string): Card => ({
 
 /** Countries with SEPA test accounts. */
 const SEPA_COUNTRIES = 'at be hr ee fi fr de gi ie li lt lu mt nl no pl pt ro si sk es se ch gb'
-/** Outcomes of SEPA test accounts. Stripe documents no code for `failed`. */
+/** The outcome of each SEPA test account; `undefined` means success. Stripe documents no error code for `failed`. */
 const SEPA_OUTCOMES = {
   success: undefined,
   successDelayed: undefined,

@@ -6,7 +6,7 @@ import { calculateTotals, type Cart } from './pricing.ts'
 import type { CheckoutSession } from './session-params.ts'
 import type { Sessions } from './sessions.ts'
 
-/** The page's payment methods. A debit is offered only in its currency. */
+/** The payment methods that the page offers. One with a `currency` is offered only for sessions in that currency. */
 const CHOICES: readonly { readonly id: string; readonly label: string; readonly currency?: string }[] = [
   { id: 'pm_card_visa', label: 'A card that pays' },
   { id: 'pm_card_threeDSecure2Required', label: 'A card that needs 3-D Secure' },
@@ -108,6 +108,6 @@ function renderCart(cart: Cart): Html {
 }
 
 function renderBackLink({ cancel_url: url }: CheckoutSession): Html | false {
-  // A `javascript:` URL would run in the page.
+  // Link only to HTTP(S) URLs, because a `javascript:` URL would run in the page.
   return url !== null && /^https?:/i.test(url) && html`<a class="button" href="${url}">Back to the shop</a>`
 }

@@ -82,7 +82,7 @@ const RULES: readonly Rule[] = [
   },
 ]
 
-/** @throws {ApiError} 400 with the unchanged intent */
+/** @throws {ApiError} 400 if the confirm request breaks a rule. The error body contains the unchanged intent */
 export function checkConfirm(confirm: Confirm, payment_intent: Intent): void {
   const rule = RULES.find(({ applies }) => applies(confirm))
   if (rule) {

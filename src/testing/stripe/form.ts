@@ -17,7 +17,7 @@ export function parseForm(text: string): Params {
       if (typeof place[step] !== 'object') place[step] = Object.create(null)
       place = place[step] as Record<string, unknown>
     }
-    // `expand[]=a&expand[]=b` is also a list.
+    // Empty brackets append to a list: `expand[]=a&expand[]=b` equals `expand[0]=a&expand[1]=b`.
     place[last === '' ? String(Object.keys(place).length) : last] = value
   }
   return params as Params

@@ -6,7 +6,10 @@ export interface Html {
   readonly markup: string
 }
 
-/** Strings are escaped, because product names and error messages come from users. `false` renders nothing. */
+/**
+ * A template tag for HTML. Strings are escaped, because product names and error messages come from users. `false`
+ * renders nothing.
+ */
 export function html(parts: TemplateStringsArray, ...values: (string | Html | readonly Html[] | false)[]): Html {
   const rendered = values.map((value) => {
     if (typeof value === 'string') return value.replaceAll(/[&<>"']/g, (character) => `&#${character.charCodeAt(0)};`)

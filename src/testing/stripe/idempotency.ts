@@ -7,7 +7,9 @@ export interface KeyRecord {
   readonly parameters: string
   readonly sinceMs: number
   reply?: Reply
-  /** The response is ready, but requests are still rejected with `error`. */
+  /**
+   * Set by a `slowConflict` fault: the response is saved, but requests with the key are still rejected with `error`.
+   */
   busy?: { attemptsLeft: number; readonly untilAtMs: number; readonly error: ApiError }
 }
 

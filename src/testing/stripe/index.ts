@@ -32,7 +32,8 @@ export { TEST_CARDS }
 /** Options for the fake Stripe. All have a default. */
 export interface StripeOptions extends SessionOptions {
   /**
-   * Default {@link systemClock}, which works with fake timers. `manualClock()` stands still until a test advances it.
+   * The fake's clock. Default {@link systemClock}, which works with fake timers. `manualClock()` stands still until a
+   * test advances it.
    */
   readonly clock?: ReceiverClock
   /**
@@ -54,7 +55,7 @@ export interface StripeOptions extends SessionOptions {
    * allows it only for a limited time, so test with both.
    */
   readonly cancelsDebits?: boolean
-  /** Prices by ID, for the `line_items` of Checkout Sessions. `price_data` needs none. */
+  /** Prices by ID, for the `line_items` of Checkout Sessions. A line item with `price_data` needs no entry here. */
   readonly prices?: Readonly<Record<string, Price>>
   /** Coupons by ID. The ID is also the promotion code that a customer can enter. */
   readonly coupons?: Readonly<Record<string, Coupon>>
@@ -92,7 +93,7 @@ export interface StripeLedger {
 export interface Stripe {
   /** A drop-in replacement for the global `fetch`. */
   readonly fetch: (input: Request | URL | string, init?: RequestInit) => Promise<Response>
-  /** Like `fetch`, for `startServer` from `billonce/testing/server`, which serves the fake over HTTP. */
+  /** Handles one request. `startServer` from `billonce/testing/server` calls it to serve the fake over HTTP. */
   handle(request: IncomingRequest): Promise<Delivery>
   readonly ledger: StripeLedger
   readonly faults: Faults
@@ -103,13 +104,16 @@ export interface Stripe {
   intent(id: string): Intent
   /** Returns the current state of a Checkout Session, given its ID or URL. */
   session(idOrUrl: string): CheckoutSession
-  /** Returns the intent of a Checkout Session, even if the session does not name it. `undefined` before any attempt. */
+  /**
+   * Returns the intent of a Checkout Session, even if the session's `payment_intent` is still `null`. `undefined` if
+   * the customer has not tried to pay yet.
+   */
   sessionIntent(idOrUrl: string): Intent | undefined
   /**
    * Presses "Pay" on the hosted page of a Checkout Session, as the customer. A person can open the same URL if
    * `startServer` serves the fake.
    *
-   * @param card the ID of a test card, or the result of charging it. Default `pm_card_visa`
+   * @param card the ID of a test card, or a `Card` that describes how the charge ends. Default `pm_card_visa`
    * @throws {Error} for a promotion code, currency or payment method that the page does not offer
    */
   paySession(idOrUrl: string, card?: string | Card, input?: SessionInput): SessionResult
@@ -117,7 +121,7 @@ export interface Stripe {
    * Creates a confirmation token, as Stripe.js does in the browser. It is single-use, and includes a mandate for a
    * debit.
    *
-   * @param card the id of a test card, such as `pm_card_visa`, or the result of charging it
+   * @param card the id of a test card, such as `pm_card_visa`, or a `Card` that describes how the charge ends
    */
   token(card: string | Card): string
   /**
@@ -135,7 +139,7 @@ export interface Stripe {
    * Completes `next_action` as the customer: passes 3-D Secure, pays a voucher, or sends the bank transfer. With `no`,
    * the customer refuses, or the voucher expires. Has no effect if the action is no longer pending.
    *
-   * @param check the URL in `next_action`, or the intent's id for its pending action
+   * @param check the URL in `next_action`, or an intent's id to complete whichever action is pending
    */
   answerCheck(check: string, says: 'yes' | 'no'): Intent
   /**

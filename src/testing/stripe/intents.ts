@@ -156,7 +156,8 @@ function buildNextAction(
 const PAYMENT_TERMS = ['amount', 'capture_method', 'currency', 'payment_method', 'setup_future_usage'] as const
 
 /**
- * Updates an intent. Changing the payment's terms cancels a pending 3-D Secure check, which covered the old terms.
+ * Updates an intent. Changing a field in `PAYMENT_TERMS`, such as the amount, cancels a pending 3-D Secure check,
+ * because the check was for the old values.
  *
  * @throws {ApiError} 400 `payment_intent_unexpected_state` if the payment is processing or done
  */
@@ -182,7 +183,8 @@ export function completeAction(payment: Payment, says: 'yes' | 'no', atS: number
   if (intent.status !== 'requires_action') return { payment, events: [] }
   const answered = withIntent(payment, { next_action: null })
   if (says === 'yes' && intent.confirmation_method === 'manual') {
-    // Nothing is charged before the server confirms again: https://docs.stripe.com/api/payment_intents/confirm
+    // Nothing is charged until the merchant's backend confirms the intent again:
+    // https://docs.stripe.com/api/payment_intents/confirm
     const checked = { ...answered, checked: intent.payment_method }
     return { payment: withIntent(checked, { status: 'requires_confirmation' }), events: [] }
   }

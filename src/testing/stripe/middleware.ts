@@ -206,7 +206,8 @@ export class Middleware {
   ): Reply {
     const { key, headers } = entry
     const requestId = formatRequestId(entry)
-    // Successful responses carry `Stripe-Should-Retry` too. Without it, a client decides from the status code.
+    // Stripe sends `Stripe-Should-Retry` on successful responses too. Where the header is absent, a client decides from
+    // the status code whether to retry.
     const isFinal = status < 500 && status !== 409 && status !== 429
     return {
       status,

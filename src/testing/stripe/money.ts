@@ -27,12 +27,15 @@ const ABOUT_HALF_A_DOLLAR =
   'sos 28500 srd 1900 std 1050000 szl 850 tjs 460 tnd 1460 top 120 try 2140 ttd 340 twd 1580 tzs 123000 uah 2100 ' +
   'ugx 180000 uyu 1950 uzs 600000 vnd 13000 vuv 60 wst 140 xaf 280 xcd 135 xcg 90 xof 280 xpf 51 yer 12000 zar 840 zmw 1150'
 
-/** The maximum digits in an amount; eight for other currencies. The lbp, cop, huf and jpy limits apply to cards. */
+/**
+ * The maximum number of digits in an amount, by currency. Currencies that are not listed allow eight. The lbp, cop, huf
+ * and jpy limits apply to cards.
+ */
 const MAX_DIGITS = 'idr 12 lbp 12 cop 10 huf 10 jpy 10 inr 9'
 
 /**
- * Amounts must be multiples of these. The króna and the Ugandan shilling have no cents but are written with two
- * decimals. Amounts in three-decimal currencies must end in 0.
+ * In these currencies, an amount must be a multiple of the given number. The króna and the Ugandan shilling have no
+ * cents but are written with two decimals. Amounts in three-decimal currencies must end in 0.
  */
 const MULTIPLES = 'isk 100 ugx 100 bhd 10 jod 10 kwd 10 omr 10 tnd 10'
 
@@ -63,7 +66,7 @@ export function checkAmount(amount: number, currency: string): number {
   return checkMultiple(amount, currency, param)
 }
 
-/** @throws {ApiError} 400 for a fraction that the currency does not have. Stripe documents no code for it. */
+/** @throws {ApiError} 400 if the amount is not a multiple of the currency's step. Stripe documents no error code. */
 export function checkMultiple(amount: number, currency: string, param: string): number {
   const step = steps.get(currency) ?? 1
   if (amount % step === 0) return amount

@@ -84,7 +84,7 @@ export interface PaymentsOptions {
   readonly onEvent: (event: StripeEvent) => void
 }
 
-/** A payment method or confirmation token that was created here. */
+/** A payment method or confirmation token that the fake has issued. */
 interface StoredMethod {
   readonly card: Card
   readonly customer?: string
@@ -147,7 +147,7 @@ export class Payments {
     const confirmOptions = readConfirmOptions(params)
     const intent = this.withCard(this.newIntent(params), params)
     this.insert(intent, caller.account, caller)
-    // The intent already has the card and the settings.
+    // `intent` already has this request's card and settings, so the confirm step does not apply them again.
     return confirms
       ? this.runConfirm(
           intent.id,
@@ -231,7 +231,7 @@ export class Payments {
     const { intent } = record.payment
     const amount = readInteger(params, 'amount_to_confirm') ?? intent.amount
     if (amount !== intent.amount) {
-      // Stripe does not document what a different amount does.
+      // Stripe does not document what happens if `amount_to_confirm` differs from the amount, so the fake rejects it.
       throw malformed('The fake Stripe confirms the whole amount only.', { param: 'amount_to_confirm' })
     }
     return this.runConfirm(id, readConfirmOptions(params), withSettings(intent, params), params, caller)
@@ -290,12 +290,12 @@ export class Payments {
     return this.apply(id, cancel(record.payment, reason, this.nowS(), this.options.cancelsDebits), caller)
   }
 
-  /** @param check the URL in `next_action`, or the intent's id for its pending action */
+  /** @param check the URL in `next_action`, or an intent's id to complete whichever action is pending */
   answerCheck(check: string, says: 'yes' | 'no'): Intent {
     const [, id, number] = /(pi_\w+)(?:\/(\d+))?(?:\?|$)/.exec(check) ?? []
     if (id === undefined) throw new RangeError(`check must be a 3-D Secure URL or the ID of an intent, not ${check}`)
     const { payment } = this.getRecord(id)
-    // A later attempt has superseded the one that this URL belongs to.
+    // Ignore the 3-D Secure URL of an earlier payment attempt, because a later attempt has replaced it.
     if (number !== undefined && Number(number) !== payment.tries) return payment.intent
     return this.apply(id, completeAction(payment, says, this.nowS()))
   }
@@ -313,7 +313,10 @@ export class Payments {
     return this.storeMethod('ctoken', { card: this.resolveCard(card), hasMandate: true })
   }
 
-  /** Creates a token for the API's test helper endpoint. Stripe documents no mandate for it, so it has none. */
+  /**
+   * Creates a confirmation token for Stripe's test helper endpoint. The token has no debit mandate, because Stripe
+   * documents none.
+   */
   makeTestToken(params: Params): string {
     const card = isSet(params, 'payment_method_data') ? readNewMethod(params) : requireString(params, 'payment_method')
     return this.storeMethod('ctoken', { card: this.resolveCard(card), returnUrl: readString(params, 'return_url') })
@@ -426,7 +429,8 @@ export class Payments {
     }
     for (const type of events) this.emit(`payment_intent.${type}`, id, caller)
     record.onChange?.(payment.intent)
-    // Without a caller, this is an asynchronous failure of an earlier payment, so there is no request to fail.
+    // Throw only during an API request. Without a `caller`, an earlier payment has failed asynchronously, and no
+    // request is waiting for the error.
     if (error && caller) throw error
     return payment.intent
   }
@@ -539,7 +543,10 @@ function checkNotFromCheckout({ isFromCheckout }: PaymentRecord): void {
   )
 }
 
-/** Stripe documents the rule but not the error, so the code is the one for other intents that cannot be canceled. */
+/**
+ * Rejects canceling an intent whose voucher can still be paid. Stripe documents this rule but not its error code, so
+ * the fake uses the code for other intents that cannot be canceled.
+ */
 function checkNoOpenVoucher({ card, intent }: Payment): void {
   if (intent.status !== 'requires_action' || !getMethod(card.type).blocksCancel) return
   throw unexpectedState(`You cannot cancel this PaymentIntent before its ${card.type} voucher has expired.`, intent)

@@ -34,7 +34,7 @@ export interface Dispute extends ChargeChild {
 const REASONS = ['duplicate', 'fraudulent', 'requested_by_customer']
 
 export class Refunds {
-  /** Oldest first, each in its current state. */
+  /** All refunds, oldest first, each in its current state. */
   readonly refunds: Refund[] = []
   readonly disputes: Dispute[] = []
   private readonly payments: Payments

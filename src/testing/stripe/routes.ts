@@ -7,7 +7,7 @@ import type { Sessions } from './sessions.ts'
 import type { Usage } from './usage.ts'
 
 export interface Route {
-  /** The name that a fault's `kind` matches. */
+  /** The route's name, such as `confirm`. A fault selects the route by giving this name as its `kind`. */
   readonly kind: string
   readonly method: 'GET' | 'POST'
   /** The first capture group is the object's id. */

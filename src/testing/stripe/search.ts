@@ -8,7 +8,9 @@ const STRING = String.raw`"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'`
 const CLAUSE = new RegExp(String.raw`^\s*(metadata|customer|currency)(?:\[(${STRING})\])?:(${STRING})\s*$`, 's')
 
 /**
- * @param all newest first
+ * Returns one page of a list, filtered by the `created` parameter.
+ *
+ * @param all every object of the list, newest first
  * @see https://docs.stripe.com/api/payment_intents/list
  */
 export function paginate(

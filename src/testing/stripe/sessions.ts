@@ -25,7 +25,8 @@ export interface SessionOptions {
    */
   readonly expireDuringPayment?: 'reject' | 'cancel-intent' | 'let-finish'
   /**
-   * Whether `payment_intent` is set from the customer's first attempt on. If not, only a `complete` session has it.
+   * Whether the session's `payment_intent` is set as soon as the customer first tries to pay. If false, it is set only
+   * when the session is `complete`.
    * @default true
    */
   readonly linksIntentEarly?: boolean
@@ -42,15 +43,16 @@ export interface SessionInput {
   readonly promotionCode?: string | undefined
   /** The customer's local currency. Every price needs it in its `currencyOptions`. */
   readonly currency?: string | undefined
-  /** Leaves a card's charge running: the session stays open, and its intent is `processing` until you `settle` it. */
+  /** Simulates a slow card charge: the session stays open, and its intent is `processing` until you call `settle`. */
   readonly isSlow?: boolean | undefined
 }
 
 /** The result of pressing "Pay" on the hosted page. */
 export interface SessionResult {
   /**
-   * `requires-action` is 3-D Secure or a redirect: go on with `answerCheck(intent.id, …)`. `processing` is a debit or a
-   * slow charge (`settle`), or a voucher (`answerCheck`). `closed` means that the page takes no payment now.
+   * `requires-action`: 3-D Secure or a redirect is pending, so continue with `answerCheck(intent.id, …)`. `processing`:
+   * continue with `settle` for a bank debit or a slow charge, and with `answerCheck` for a voucher. `closed`: the page
+   * does not accept a payment now.
    */
   readonly status: 'paid' | 'processing' | 'requires-action' | 'declined' | 'closed'
   readonly session: CheckoutSession
@@ -135,7 +137,8 @@ export class Sessions {
     for (const record of this.records.values()) {
       const { status, expires_at } = record.session
       if (status !== 'open' || expires_at > this.payments.nowS() || this.mustWaitForCharge(record)) continue
-      // An `onEvent` callback can get here after a slow charge has succeeded and before the session is complete.
+      // Do not expire a session whose intent has succeeded. An `onEvent` callback can trigger this method after a slow
+      // charge has succeeded, but before the session is marked complete.
       if (this.getIntent(record)?.status !== 'succeeded') this.markExpired(record)
     }
   }
@@ -147,7 +150,7 @@ export class Sessions {
       .map(({ session }) => session)
   }
 
-  /** Returns a session with what only its page shows, such as an intent that the session does not name. */
+  /** Returns a session with the data that the API does not expose: its cart, and its intent even if not yet linked. */
   inspect(id: string): { session: CheckoutSession; cart: Cart; intent: Intent | undefined } {
     const record = this.getRecord(id)
     return { session: record.session, cart: record.cart, intent: this.getIntent(record) }
@@ -229,7 +232,7 @@ export class Sessions {
   }
 
   private markExpired(record: SessionRecord, caller?: Caller): void {
-    // First, so that `follow` ignores the cancellation below.
+    // Mark the session as expired first, so that `follow` ignores the cancellation of its intent below.
     record.session = { ...record.session, status: 'expired', url: null }
     if (this.options.expireDuringPayment !== 'let-finish') this.cancelIntent(record)
     this.update(record, {}, 'expired', caller)

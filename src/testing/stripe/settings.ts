@@ -1,6 +1,6 @@
 /**
- * Applies a request's parameters to an intent. Each is validated by itself here; confirm-rules.ts validates their
- * combinations.
+ * Applies a request's parameters to an intent. This file validates each parameter on its own; confirm-rules.ts
+ * validates their combinations.
  */
 import {
   checkNames,
