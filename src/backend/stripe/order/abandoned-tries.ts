@@ -1,4 +1,7 @@
-/** Finishes payment attempts whose caller has died or got `checking`. Each attempt leads to `onPaid` or `onFailed`. */
+/**
+ * Finishes abandoned payment attempts: those whose caller crashed, or got the status `checking` instead of a result.
+ * Each such attempt ends in a call of `onPaid` or `onFailed`.
+ */
 import { hasVoucherOut, judgeConfirm } from '../intent.ts'
 import type { Intent } from '../intent.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
@@ -44,8 +47,8 @@ function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step
   if (!intent) return { kind: 'retrieve', ref: toRef(revision) }
   if (revision.state.phase === 'processing') return update(withoutTry(revision, cardTry))
   // Confirm again only if that cannot cause a new charge. While Stripe remembers the idempotency key, it replays the
-  // first confirm. Later it would charge an already tried card again, although the caller may have been told "declined"
-  // before the journal was lost.
+  // first response. Once the key has expired, Stripe would charge the card anew. That is unsafe if the card was already
+  // tried: its caller may have been told "declined", in a record that was lost with the journal.
   const isRecent = nowMs - cardTry.beganAtMs < KEY_WINDOW_MS
   const mayConfirm = isRecent || intent.status === 'requires_confirmation' || stripe.confirmed?.tryId === cardTry.id
   if (savedCard !== undefined && mayConfirm) return confirmSavedCard(revision, cardTry, savedCard, intent, situation)

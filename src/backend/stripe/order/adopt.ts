@@ -14,7 +14,10 @@ import { findPaid, isIn, isInAccount } from './state.ts'
 import type { Revision, Terms } from './state.ts'
 import { endRevision } from './tries.ts'
 
-/** Ordered from least to most important. `idle`: payable, but only if we send a confirm request. */
+/**
+ * Statuses of a PaymentIntent, from least to most important to store. `idle` means that it can be paid, but only if we
+ * send a confirm request.
+ */
 const STATUSES = ['canceled', 'idle', 'requires-action', 'processing', 'paid'] as const
 type Status = (typeof STATUSES)[number]
 
@@ -41,7 +44,10 @@ export function adoptFound(situation: Situation): Step | undefined {
   return undefined
 }
 
-/** Updates a found Checkout Session, or the PaymentIntent of a session, with what we know without another request. */
+/**
+ * Brings a found Checkout Session, or its PaymentIntent, up to date without another request to Stripe. It uses this
+ * run's earlier responses and the journal.
+ */
 function resolve(candidate: FoundIntent, candidates: readonly FoundIntent[], situation: Situation): FoundIntent {
   const { intent, revisionNumber } = candidate
   const current = situation.stripe.intents.get(intent.id)
@@ -106,15 +112,17 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   const ref = { intentId: listed.id, account }
   // Retrieving a PaymentIntent of a Checkout Session returns the session, which we then adopt instead.
   if (isOfSession && !current) return { kind: 'retrieve', ref }
-  // The retrieve found no Checkout Session, so we must not confirm or cancel this PaymentIntent. Adopt it only if paid.
+  // This PaymentIntent belongs to a Checkout Session that the retrieve did not find. We must not confirm or cancel such
+  // a PaymentIntent, so store it only if it is paid.
   if (isOfSession && status !== 'paid') return undefined
 
-  // Ignore an idle PaymentIntent that the order does not need. The webhook for a create request often arrives before
-  // the response, and a 500 can leave behind a PaymentIntent that we will never confirm.
+  // Ignore an `idle` (unconfirmed or declined) PaymentIntent that the order does not need. These are normal: the
+  // webhook for a create request often arrives before the response, and a 500 can leave behind a PaymentIntent that we
+  // will never confirm.
   const isCreateEvent = request.kind === 'webhook' && !stripe.found && isIn(slot, 'draft')
   if (status === 'idle' && (isSettled || isCreateEvent || (slot && !isIn(slot, 'draft', 'overruled')))) return undefined
-  // Search before storing an idle PaymentIntent, because a stored open PaymentIntent is trusted to be the latest. If a
-  // 500 left this one behind, the order may have a later PaymentIntent that is paid.
+  // Search Stripe before storing an `idle` PaymentIntent, because later runs assume that a stored open PaymentIntent is
+  // the order's latest. This one may be left over from a 500 response, and a later one may already be paid.
   if (status === 'idle' && !stripe.found) return SEARCH
   if (!current) return { kind: 'retrieve', ref }
   const strayStep = current.session && handleStray(current, { account, revisionNumber, isSettled }, situation)
@@ -135,8 +143,8 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   // addition to the adopted one.
   if (isIn(latest, 'draft') && latest !== slot) return update(endRevision(latest, 'not-created'))
 
-  // If the revision is taken, append a new one. Two PaymentIntents can carry the same key if Stripe forgot the key
-  // between the two create requests.
+  // If the revision with this key is already in use, store the PaymentIntent in a new revision. Two PaymentIntents can
+  // carry the same key if Stripe forgot the key between the two create requests.
   const number = slot ? getNextNumber(situation) : revisionNumber
   const target = isSlotFree ? slot : createRevision(situation, number, { kind: 'draft' })
   const adopted = withIntent(target, current, account)
@@ -169,15 +177,16 @@ function handleStray(
     .filter(({ state }) => stripe.intents.get(state.intentId)?.status !== 'canceled')
   for (const other of live) {
     const { intentId } = other.state
-    // The stray session is paid or processing, so cancel the order's own session or PaymentIntent before `onPaid` runs.
-    // If the order's own turns out to be paid too, that payment is recorded first.
+    // A session that the journal did not know is paid or processing. Cancel the session or PaymentIntent that the
+    // journal does know before `onPaid` runs. If that one turns out to be paid too, its payment is recorded first.
     if (!isOpen && !stripe.cancels.has(intentId)) return { kind: 'cancel', ref: toRef(other) }
     if (!stripe.intents.has(intentId)) return { kind: 'retrieve', ref: toRef(other) }
     if (stripe.intents.get(intentId)?.status === 'succeeded') return 'skip'
   }
   if (!isOpen) return undefined
 
-  // Keep an open stray session only if it is the order's latest, as after the journal was lost. Otherwise expire it.
+  // Keep an open session that the journal did not know only if it is the order's latest, which happens after the
+  // journal was lost. Otherwise expire the session.
   const slot = revisions.find(({ entry }) => entry.revision === found.revisionNumber)
   const isLatest = found.revisionNumber >= getNextNumber(situation) || isIn(slot, 'draft', 'overruled')
   if (isLatest && live.length === 0 && !found.isSettled) return stripe.found ? undefined : SEARCH
@@ -185,15 +194,18 @@ function handleStray(
   return isExpiring ? WAIT : { kind: 'cancel', ref: { intentId: stray.id, account: found.account } }
 }
 
-/** Returns the revision as open with this PaymentIntent or Checkout Session, replacing the terms that it had. */
+/**
+ * Returns the revision in the state `open`, linked to this PaymentIntent or Checkout Session. The revision's terms
+ * (amount, currency, customer and account) are replaced by those of `intent`.
+ */
 export function withIntent(revision: Revision, intent: Intent, account: string | undefined): Revision {
   const { entry } = revision
   const terms = intent.session ? undefined : toTerms(intent, account)
   const session = intent.session && { digest: intent.checkoutDigest, customer: intent.customer }
   const path = session ? SESSIONS_PATH : INTENTS_PATH
   const request = path === entry.request.path ? entry.request : { ...entry.request, path, body: null }
-  // Date a new entry by the session's creation, because the daily limit of sessions uses `namedAtMs`. The time cannot
-  // change once the entry is stored.
+  // Set a new entry's `namedAtMs` to the session's creation time, because the daily limit of sessions counts by that
+  // field. The field cannot change once the entry is stored.
   const namedAtMs = session && entry.version === 0 ? Math.min(entry.namedAtMs, intent.createdAtMs) : entry.namedAtMs
   // Drop the saved cards if the terms differ: `resume` may charge a card only at the price that its caller asked for.
   const isSame = terms !== undefined && hasTerms(revision, terms)

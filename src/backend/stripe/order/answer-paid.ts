@@ -1,4 +1,7 @@
-/** The answer for an order that is paid: `paid`, unless the payment was made for an earlier order with the same ID. */
+/**
+ * Decides what a caller gets for an order that is already paid. The status is `paid`, unless the payment was made for
+ * an earlier order with the same ID.
+ */
 import { describeOperation } from '../../../core/errors.ts'
 import { toCanonicalJson } from '../../../core/model/canonical-json.ts'
 import type { Answer, Payment } from '../answer.ts'
@@ -12,8 +15,8 @@ const OTHER_PAYMENT: Answer = { status: 'refused', code: 'other-payment' }
 const REUSED_ID_ADVICE = 'Was this order number used before? Nothing was charged again. Give the new order another ID.'
 
 /**
- * Answers `paid` only if the payment can be meant for this order, and `other-payment` otherwise. Order numbers may
- * repeat after the merchant moves to a new database.
+ * Returns `paid` if the stored payment plausibly belongs to this order, and `other-payment` if it came from another
+ * customer or covers less than half the price. Order IDs may be reused after the merchant moves to a new database.
  */
 export function answerPaid(situation: Situation, revision: Revision, { id, amount, currency }: Payment): Step {
   const { request } = situation
@@ -33,7 +36,7 @@ export function answerPaid(situation: Situation, revision: Revision, { id, amoun
   if (!asked || isIn(revision, 'overruled')) return finish(situation, { status: 'paid', payment })
   let paid = { ...revision.terms, amount: payment.amount, currency: payment.currency }
   if (payment.amount === undefined && payment.id.startsWith('pi_')) {
-    // The entry was pruned, but Stripe still knows the payment.
+    // Pruning has removed the amount from the entry, so fetch the payment from Stripe.
     const intent = situation.stripe.intents.get(payment.id)
     if (!intent) return { kind: 'retrieve', ref: { intentId: payment.id, account: asked.account } }
     paid = toTerms(intent, undefined)

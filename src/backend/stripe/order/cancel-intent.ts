@@ -1,6 +1,6 @@
 /**
- * Cancels an open PaymentIntent, or expires a Checkout Session. Until Stripe reports that it can never be paid, we must
- * not replace it or report any of its payment attempts as failed.
+ * Cancels an open PaymentIntent, or expires a Checkout Session. Until Stripe reports that the PaymentIntent or session
+ * can never be paid, we must not create a replacement, or report a payment attempt as failed.
  */
 import { describeOperation } from '../../../core/errors.ts'
 import { hasVoucherOut, toAnswer } from '../intent.ts'

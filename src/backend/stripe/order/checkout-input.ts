@@ -16,7 +16,10 @@ export interface CheckoutParams {
    * (https://docs.stripe.com/api/checkout/sessions/create). The mode is `payment`.
    */
   readonly stripe: FormFields
-  /** Stripe's customer ID, `cus_…`. Pass it if you have one, because it keeps the lists that billonce reads short. */
+  /**
+   * Stripe's customer ID, `cus_…`. Pass it if you have one: billonce can then look for the order's earlier sessions
+   * among this customer's, which is faster.
+   */
   readonly customer?: string | null | undefined
   /** The connected account that receives the money, `acct_…`. */
   readonly account?: string | null | undefined
@@ -26,7 +29,10 @@ export interface CheckoutParams {
    * @default the `returnUrl` of the options
    */
   readonly returnUrl?: string | undefined
-  /** When the order was created. With it, a lost or restored journal cannot offer a paid order again. */
+  /**
+   * When the order was created. billonce uses it to find an earlier payment at Stripe if the journal was lost or
+   * restored from a backup, so that the customer is not asked to pay again.
+   */
   readonly createdAt?: Date | string | number | null | undefined
 }
 

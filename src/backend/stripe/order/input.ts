@@ -49,8 +49,9 @@ export interface Order {
    * When the order was created: a `Date`, an RFC 3339 or SQL timestamp with a time zone, or Unix seconds or
    * milliseconds. Any other value is ignored, with one warning to `onError`.
    *
-   * If the order is older than the journal, or than 23 hours, billonce searches Stripe for an earlier payment before it
-   * creates a PaymentIntent. That way a lost or restored journal does not charge a customer twice.
+   * If the order was created before the journal, or more than 23 hours ago, billonce searches Stripe for an earlier
+   * payment before it creates a PaymentIntent. That way the customer is not charged twice if the journal was lost or
+   * restored from a backup.
    */
   readonly createdAt?: Date | string | number | undefined
   /** More parameters for creating the payment intent, under Stripe's names, such as `{ description: '2 chairs' }`. */
@@ -103,7 +104,7 @@ export function checkOrder(order: Order, nowMs: number): CheckedOrder {
   mustBe(typeof intent !== 'string' || /^pi_\w+$/.test(intent), 'order.intent', 'the id of a payment intent, pi_…')
   const lowerCaseCurrency = readCurrency(currency, 'order.currency', false).toLowerCase()
   const createdAtMs = parseCreatedAt(createdAt, nowMs)
-  // Optional fields may be null, because orders come from a database.
+  // Treat `null` like a missing field, because orders often come straight from a database.
   const isIgnored = createdAtMs === undefined && (createdAt ?? undefined) !== undefined
   return {
     terms: {

@@ -1,4 +1,7 @@
-/** Builds revisions that have not been stored yet. */
+/**
+ * Builds the next revision of an order in memory. A revision is the journal entry for one PaymentIntent or Checkout
+ * Session.
+ */
 import { deriveKey, readOperationId } from '../../../core/model/key.ts'
 import type { OperationName } from '../../../core/model/key.ts'
 import { createEntry, INTENTS_PATH, MAX_METADATA_KEYS, ORDER_KIND, SESSIONS_PATH } from '../entry.ts'
@@ -11,9 +14,12 @@ import { getAskedCreatedAtMs } from './situation.ts'
 import type { Situation } from './situation.ts'
 import type { Revision, RevisionState, Terms } from './state.ts'
 
-/** The endpoint of all entries of orders. */
+/** The value of `endpoint` in every journal entry that belongs to an order. */
 export const ORDERS_ENDPOINT = 'stripe'
-/** The highest revision number to try. Each 500 on a create uses up a revision, so an outage leads to high numbers. */
+/**
+ * The highest revision number that `findRevisionNumber` checks. It is this high because each 500 response to a create
+ * request uses up a revision, and a Stripe outage can cause many.
+ */
 const MAX_SEARCHED_REVISION = 5000
 
 export function createOrderName(scope: string, operationId: string): OperationName {
@@ -42,8 +48,9 @@ export function createRevision(situation: Situation, number: number, state: Revi
     session: undefined,
     isSecondPayment: false,
     account: request.kind === 'checkout' ? request.checkout.account : request.order?.terms.account,
-    // Version 0.1.0 put only the key into the metadata, without the scope and the order ID. Keep that format for orders
-    // that it began: after the journal is lost, every version has to send the same bytes under a revision's key.
+    // billonce 0.1.0 put only the idempotency key into the metadata, without the scope and the order ID. Keep that
+    // format for orders that 0.1.0 began. If the journal is lost, any version may resend a revision's create request,
+    // and the body under its key must not change.
     isNamed: revisions.length === 0 || revisions.some(({ isNamed }) => isNamed),
     tries: [],
     failures: [],

@@ -47,7 +47,10 @@ const MAX_CREATE_MS = 3000
 const MAX_FAILED_CREATES = 5
 /** A lease with less time left is renewed before we send a confirm request. */
 const MIN_LEASE_MS = 30_000
-/** A draft without a payment attempt is ended as `abandoned` after this time. The order can still be paid. */
+/**
+ * A draft (a revision with no PaymentIntent ID yet) without a payment attempt is ended as `abandoned` after this time.
+ * The order can still be paid.
+ */
 export const MAX_DRAFT_AGE_MS: number = HOUR_MS
 
 const CHECKING: Answer = { status: 'checking' }
@@ -62,7 +65,10 @@ export function nextStep(situation: Situation): Step {
   return needsStripe && situation.stripe.isSecretKeyRejected ? answerWithoutStripe(situation) : step
 }
 
-/** Clears what an earlier revision no longer needs, because the order is paid or has moved on. */
+/**
+ * Returns the next cleanup step, if any. It ends a draft that is no longer needed, or removes payment attempts and due
+ * `onFailed` calls that a payment or a later revision has made obsolete.
+ */
 function tidyUp({ revisions }: Situation): Step | undefined {
   const isPaid = findPaid(revisions) !== undefined
   const laterTryIds = new Set<string>()
@@ -86,8 +92,8 @@ function serve(situation: Situation): Step {
   if (request.kind === 'webhook' || request.kind === 'resume') return checkInBackground(situation, paid !== undefined)
   if (paid) return answerPaid(situation, paid.revision, paid.payment)
   const intentId = request.order?.ownIntentId
-  // Record the PaymentIntent that the merchant created as revision 1. That revision has no terms, so the first payment
-  // attempt cancels and replaces it.
+  // Record the PaymentIntent that the merchant created as revision 1. That revision stores no price, so it matches no
+  // order, and the first payment attempt cancels and replaces it.
   if (intentId !== undefined && revisions.length === 0)
     return update(createRevision(situation, 1, { kind: 'open', intentId, phase: 'unpaid' }))
   if (request.kind === 'cancel' || isIn(revisions.at(-1), 'closed')) return close(situation)
@@ -209,7 +215,10 @@ function replaceIntent(revision: RevisionIn<'open'>, situation: Situation): Step
   return isSecond ? finish(situation, CHECKING) : cancelIntent(revision, situation)
 }
 
-/** Handles Stripe's response to this call's create or confirm request. `undefined`: the payment attempt continues. */
+/**
+ * Handles Stripe's response to this call's create or confirm request. Returns `undefined` if the payment attempt
+ * continues.
+ */
 function answerOwnTry(situation: Situation, card: Card): Step | undefined {
   const { created, confirmed, intents } = situation.stripe
   if (created?.result.kind === 'rejected') return answerNo(situation, NOT_POSSIBLE)
@@ -238,7 +247,7 @@ function reject(situation: Situation, code: 'price-changed' | 'not-possible'): S
   return retrieveOpenIntents(situation) ?? action ?? answerNo(situation, { status: 'refused', code })
 }
 
-/** Closes the order, or answers for one that is closed already. */
+/** Returns the next step towards closing the order, or the caller's result if the order is already closed. */
 function close(situation: Situation): Step {
   const latest = situation.revisions.at(-1)
   const [open] = listOpen(situation)
@@ -250,8 +259,8 @@ function close(situation: Situation): Step {
 }
 
 /**
- * Gives a "not paid" answer, but only once no payment attempt can still succeed. Every such answer passes through here,
- * except the answer for a closed order.
+ * Tells the caller that the order is not paid, but only once no payment attempt can still succeed. Every "not paid"
+ * result goes through this function, except the result for a closed order.
  */
 function answerNo(situation: Situation, answer: Answer | undefined): Step {
   const retrieve = retrieveOpenIntents(situation)

@@ -1,4 +1,7 @@
-/** Applies Stripe's responses to the revisions. Nothing else may change whether an order is paid. */
+/**
+ * Updates an order's revisions from Stripe's responses. Only a response from Stripe may change whether an order is
+ * paid.
+ */
 import { describeOperation } from '../../../core/errors.ts'
 import type { NewPayment } from '../answer.ts'
 import { hasVoucherOut, NEW_CARD_NEEDED, toAnswer, toPayment } from '../intent.ts'
@@ -54,14 +57,14 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   const inPhase = (phase: Phase, changes?: Partial<Revision>): Step | undefined =>
     phase === state.phase ? undefined : update({ ...revision, ...changes, state: { ...state, phase } })
 
-  // If the retrieve returned a Checkout Session, store the session. After the journal was lost, an older version may
-  // have stored the session's PaymentIntent instead.
+  // If the retrieve returned a Checkout Session, store the session. The revision may hold the ID of the session's
+  // PaymentIntent instead, if billonce 0.2.0 or earlier restored it after the journal was lost.
   if (intent.id !== state.intentId) return update(withIntent(revision, intent, revision.account))
   if (status === 'paid') return recordPayment(revision, toPayment(intent), situation)
   if (intent.status === 'canceled') {
-    // A processing payment has failed, and its caller was only told `processing`. So `onFailed` is due, unless the
-    // merchant is canceling the order. A bank debit in Checkout can begin and fail between two polls; then only the
-    // session's status `complete` shows that there was a payment.
+    // If the payment was processing, its caller has not been told of the failure. So `onFailed` is due, unless the
+    // merchant is canceling the order. A bank debit in Checkout can also begin and fail between two polls. Then only
+    // the session's status `complete` shows that a payment was made and has failed.
     const hasFailed =
       (state.phase === 'processing' && situation.request.kind !== 'cancel') || intent.session?.status === 'complete'
     const withCode = (cardTry: Try): Try =>
@@ -76,8 +79,8 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   if (status === 'requires-action')
     return state.phase === 'processing' && hasVoucherOut(intent) ? undefined : inPhase('awaiting-action')
   if (state.phase !== 'processing') return inPhase('unpaid')
-  // Do not record a failure while an older version holds the lease. Older versions mark a saved-card attempt as
-  // processing before they confirm it.
+  // Do not record a failure while billonce 0.2.0 or earlier holds the lease. Those versions mark a saved-card attempt
+  // as processing before they confirm it.
   if (hasLegacyTry(revision, situation.nowMs)) return undefined
   return inPhase('unpaid', {
     failures: withFailure,

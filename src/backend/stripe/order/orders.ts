@@ -1,4 +1,7 @@
-/** The entry points for orders. Each starts a run, and afterwards runs the callbacks that have become due. */
+/**
+ * The entry points for orders. Each one runs the order's state machine (run.ts), and then calls `onPaid` or `onFailed`
+ * if they have become due.
+ */
 import type { Answer } from '../answer.ts'
 import { ORDER_KIND } from '../entry.ts'
 import type { PaymentEvents } from '../events.ts'
@@ -14,10 +17,10 @@ import type { Revision } from './state.ts'
 const POLL_CACHE_MS = 1000
 
 export interface OrderResult {
-  /** `undefined` if the order has no payment attempt yet, and for webhooks and `resume`. */
+  /** The result for the caller. `undefined` if the order has no payment attempt yet, and for webhooks and `resume`. */
   readonly answer: Answer | undefined
   readonly revisions: readonly Revision[]
-  /** Whether a callback is still due after this call tried to run the due callbacks. */
+  /** Whether this call tried to run `onPaid` or `onFailed`, and one of them still has to run. */
   readonly isCallbackDue: boolean
 }
 
@@ -92,7 +95,7 @@ export class Orders {
    * Refreshes the order that a PaymentIntent or Checkout Session belongs to, and restores the order if the journal has
    * lost it.
    *
-   * @returns `undefined` if the intent belongs to no order of this scope
+   * @returns the refreshed order; `undefined` if `intent` belongs to no order of this scope
    */
   async refresh(intent: Intent, account: string | undefined): Promise<OrderResult | undefined> {
     const { journal } = this.#context

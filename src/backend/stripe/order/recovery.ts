@@ -1,6 +1,6 @@
 /**
  * Decides when Stripe may know more about an order than the journal does, and updates the journal to match. The journal
- * may have been lost, restored from a backup, or edited by support with version 0.1.0.
+ * may have been lost, restored from a backup, or edited by hand with the support tools of billonce 0.1.0.
  */
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
@@ -18,7 +18,10 @@ export function findCreatedAtMs({ request, revisions }: Situation): number | und
   return getAskedCreatedAtMs(request) ?? revisions.find(({ entry }) => entry.eventAtMs)?.entry.eventAtMs ?? undefined
 }
 
-/** The time from which a Stripe list covers the order's whole life. Without `createdAt`, assume an age of 30 days. */
+/**
+ * The time from which we must list Stripe's objects to find every payment of the order. Without `createdAt`, assume an
+ * age of 30 days.
+ */
 export function findSearchStartMs(situation: Situation): number {
   const firstTryAtMs = situation.revisions[0]?.entry.namedAtMs ?? situation.nowMs
   return Math.min(findCreatedAtMs(situation) ?? firstTryAtMs - YOUNG_JOURNAL_MS, firstTryAtMs) - HOUR_MS
@@ -47,14 +50,15 @@ export function canJournalVouch(situation: Situation): boolean {
  */
 export function needsSearch(situation: Situation, before: 'create' | 'no'): boolean {
   const { revisions, request, stripe, nowMs } = situation
-  // One search per run is enough. An order with an open PaymentIntent needs none, because no later one can exist.
+  // One search per run is enough. An order with an open PaymentIntent needs no search, because a later PaymentIntent is
+  // created only after the open one is canceled.
   if (stripe.found || revisions.some((revision) => isIn(revision, 'open'))) return false
   if (stripe.hasSeenLatest) return before === 'create' && !canJournalVouch(situation)
   // Search if the order has earlier revisions, because a journal restored from a backup may lack the later ones. Also
   // search if the caller passed no order, because the order's age is then unknown.
   if (!isFirstTry(situation) || !(request.order || request.kind === 'checkout')) return true
-  // A free order needs its own check. A create request would reveal an earlier PaymentIntent through the idempotency
-  // key, but a free order sends no create request.
+  // Also search for a free order that is more than a minute old. For other orders, Stripe would reveal an earlier
+  // PaymentIntent by replaying the create request, but a free order sends no create request.
   const isFree = before === 'create' && request.order?.terms.amount === 0
   return !canJournalVouch(situation) || (isFree && nowMs - (findCreatedAtMs(situation) ?? nowMs) > MINUTE_MS)
 }

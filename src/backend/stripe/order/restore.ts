@@ -1,4 +1,7 @@
-/** Restores the orders of a lost journal from Stripe's lists, because Stripe does not send a delivered event again. */
+/**
+ * Rebuilds the orders of a lost journal by listing PaymentIntents and Checkout Sessions at Stripe. Webhooks cannot do
+ * that, because Stripe does not resend an event that was delivered.
+ */
 import { forEachConcurrent } from '../../../core/async.ts'
 import { DAY_MS } from '../../../core/model/time.ts'
 import { createdBetween } from '../api.ts'
@@ -9,7 +12,9 @@ import { RESUME_CONCURRENCY } from '../polling.ts'
 import { parseSession } from '../session.ts'
 import type { Orders } from './orders.ts'
 
-/** One page of a Stripe list. After a period with fewer results, the next period that we read is twice as long. */
+/**
+ * If a period has fewer results than this (one page of a Stripe list), the next period that we list is twice as long.
+ */
 const QUIET_COUNT = 100
 
 export interface RestoreRange {

@@ -13,10 +13,11 @@ import { decodeRevision, isIn, isOrderEntry } from './state.ts'
 import type { Revision } from './state.ts'
 
 /**
- * A declined order is dormant after this long without a payment attempt. Only a payment outside billonce can change it.
+ * An unpaid order counts as dormant after this long without a payment attempt. Dormant orders are checked at Stripe
+ * with low priority, because only a payment made outside billonce can change them.
  */
 const DORMANT_AFTER_MS = 7 * DAY_MS
-/** All dormant orders share this many requests in one run. */
+/** The maximum number of Stripe requests that one background run spends on all dormant orders together. */
 const MAX_DORMANT_REQUESTS = 50
 
 export class OrderResumer {
@@ -32,7 +33,10 @@ export class OrderResumer {
     this.#onError = onError
   }
 
-  /** @param sinceMs the time since the last run of `start()`, for the polling back-off; `Infinity` for no back-off */
+  /**
+   * @param sinceMs milliseconds since the previous background run of `start()`, used to poll idle orders less often.
+   *   `Infinity` turns that back-off off
+   */
   async resume(sinceMs: number): Promise<void> {
     const journal = this.#journal
     const isOpen = new Set<string>()
@@ -69,7 +73,8 @@ export class OrderResumer {
     const oldest = dormant.sort((a, b) => a.highestWallMs - b.highestWallMs).slice(0, MAX_DORMANT_REQUESTS)
     await forEachConcurrent(oldest, RESUME_CONCURRENCY, async (entry) => {
       if (budget <= 0 || journal.closing.aborted) return
-      // The time of the last check is stored, so that the next run continues with other orders, even in a new process.
+      // Store the time of this check in `highestWallMs`, by which the orders are sorted above. The next run then
+      // continues with other dormant orders, even in a new process.
       const highestWallMs = Math.max(journal.clock.nowMs(), entry.highestWallMs + 1)
       const touched = mustRotate ? { ...entry, version: entry.version + 1, highestWallMs } : entry
       await journal.tryChange(entry, touched).catch((error: unknown) => this.#onError(error, entry.operationId))

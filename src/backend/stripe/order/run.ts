@@ -1,5 +1,6 @@
 /**
- * The loop that carries out the steps of `nextStep`, for `pay`, `checkout`, `find`, `cancel`, webhooks and `resume`.
+ * Runs an order's state machine: asks `nextStep` what to do, writes to the journal or calls Stripe, and repeats. One
+ * run serves one `pay`, `checkout`, `find`, `cancel`, webhook or `resume` call.
  */
 import { describeOperation, UnreachableError } from '../../../core/errors.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
@@ -65,8 +66,9 @@ export class OrderRun {
   }
 
   /**
-   * @param maySend asked before each request to Stripe; `false` ends the run
-   * @returns `checking` if Stripe gave no clear response in time
+   * @param maySend called before each request to Stripe; if it returns `false`, the run ends without sending
+   * @returns the result for the caller, if there is one. Its status is `checking` if Stripe's responses did not show
+   *   the outcome before the call's time limit
    */
   async run(maySend: (step: StripeStep) => boolean = () => true): Promise<Answer | undefined> {
     const { journal } = this.#context
@@ -178,7 +180,7 @@ export class OrderRun {
     }
   }
 
-  /** Makes the next pass repeat the requests that had no clear result. */
+  /** Discards Stripe responses that did not show an outcome, so that the next pass sends those requests again. */
   #forgetUnclear(): void {
     const facts = this.#facts
     const confirmed = facts.confirmed?.result.kind
@@ -187,7 +189,7 @@ export class OrderRun {
     for (const [id, attempt] of facts.cancels) facts.cancels.set(id, { ...attempt, isCurrent: false })
   }
 
-  /** @returns `false` if Stripe gave no clear response */
+  /** @returns `false` if the request's outcome is unknown, as after a timeout, so that the run has to wait and retry */
   async #send(step: StripeStep, situation: Situation): Promise<boolean> {
     try {
       return await this.#ask(step, situation)
@@ -201,7 +203,7 @@ export class OrderRun {
     }
   }
 
-  /** Sends one request, and adds its result to the facts. */
+  /** Sends one request to Stripe, and records the result in `#facts`, from which `nextStep` decides. */
   async #ask(step: StripeStep, situation: Situation): Promise<boolean> {
     const { stripe, search } = this.#context
     const facts = this.#facts
@@ -215,8 +217,8 @@ export class OrderRun {
         }
         facts.created = { key: entry.key, savedCard: findSavedCard(entry.request.body), result }
         if (result.kind === 'key-conflict') facts.found = undefined
-        // Only a failed create request shows that the journal has lost no later PaymentIntent. A successful response
-        // may be a replay of an old request.
+        // A failed create request shows that Stripe has no later PaymentIntent that the journal could have lost. A
+        // successful response does not show that, because it may be a replay of an old request.
         else if (result.kind !== 'created') facts.hasSeenLatest = true
         if (result.kind === 'failed') facts.failedCreates += 1
         if (result.kind === 'rejected')

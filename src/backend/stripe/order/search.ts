@@ -28,13 +28,17 @@ const MAX_CLAUSES = 10
  */
 const REVISIONS_AHEAD = 5
 
-/** `undefined`: Stripe returned no complete list, so we cannot conclude that a PaymentIntent does not exist. */
+/**
+ * A list of PaymentIntents. It is `undefined` if Stripe returned no complete list, in which case we cannot conclude
+ * that a PaymentIntent does not exist.
+ */
 type Intents = readonly Intent[] | undefined
 
 export class IntentSearch {
   readonly #stripe: StripeApi
   readonly #clock: Clock
-  // Both caches are safe: a PaymentIntent created after a result was cached is in the journal, so no search needs it.
+  // The two caches below may be stale without harm. A PaymentIntent that was created after a result was cached is in
+  // the journal, so no search has to find it.
   /** Searches that found nothing payable, by order. */
   readonly #results: ExpiringCache<readonly FoundIntent[]>
   /** The newest PaymentIntents by account. A job that charges many orders shares this list. */
@@ -47,7 +51,10 @@ export class IntentSearch {
     this.#recent = new ExpiringCache(clock, MINUTE_MS)
   }
 
-  /** @returns all intents and sessions of the order; `undefined` if that is not certain */
+  /**
+   * @returns all PaymentIntents and Checkout Sessions of the order; `undefined` if a search or list request failed, so
+   *   that some could be missing
+   */
   async find(situation: Situation, isExpected: boolean): Promise<readonly FoundIntent[] | undefined> {
     const { name, request, revisions } = situation
     const asked = request.kind === 'webhook' ? request.found.account : getAskedAccount(request)
@@ -82,8 +89,9 @@ export class IntentSearch {
         if (revisionNumber !== undefined) found.set(intent.id, { intent, account, revisionNumber })
       }
     }
-    // Cache an empty result in two cases. Browsers poll an unpaid order repeatedly, and Stripe allows only 20 searches
-    // a second. And a slow search may have used up its caller's time, so the next call must not have to repeat it.
+    // Cache an empty result in two cases. The first is `find`: browsers poll an unpaid order repeatedly, and Stripe
+    // allows only 20 searches a second. The second is a slow search: it may have used up its caller's time limit, and
+    // the next call would time out too if it had to search again.
     const isSlow = this.#clock.nowMs() - situation.nowMs > SLOW_SEARCH_MS
     if (isCacheable && found.size === 0 && (isSlow || (request.kind === 'find' && request.order)))
       this.#results.set(cacheKey, [])
@@ -128,8 +136,8 @@ export class IntentSearch {
       const intents = this.#stripe.parseAll(result, parseIntent)
       if (!intents) {
         // The search failed, so fall back to a list: accounts in India have no search (https://docs.stripe.com/search).
-        // Without `createdAt`, the list covers only 30 days. In live mode, accept that only if Stripe rejected the
-        // search, and not if the search failed temporarily.
+        // Without `createdAt`, the list covers only 30 days. In live mode, use such a partial list only if Stripe
+        // rejected the search, and not if the search failed temporarily.
         const isGuess = findCreatedAtMs(situation) === undefined
         if (this.#stripe.isLive && isGuess && result.kind !== 'rejected') return undefined
         return await this.#listSince(account, findSearchStartMs(situation))

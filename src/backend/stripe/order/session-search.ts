@@ -8,7 +8,10 @@ import type { Session } from '../session.ts'
 import { findCreatedAtMs, findSearchStartMs, isFirstTry } from './recovery.ts'
 import type { Situation } from './situation.ts'
 
-/** A session is open for a day at most (https://docs.stripe.com/api/checkout/sessions/create). */
+/**
+ * The longest that a session can be open: one day (https://docs.stripe.com/api/checkout/sessions/create), plus an hour
+ * as a safety margin.
+ */
 const MAX_OPEN_MS = DAY_MS + HOUR_MS
 
 export interface SessionList {
@@ -30,8 +33,8 @@ export function needsAllOpenSessions({ request: { kind }, revisions }: Situation
 }
 
 /**
- * @param isExpected Stripe has shown that the journal has lost a PaymentIntent or a session of this order
- * @returns `undefined` if Stripe gave no complete list
+ * @param isExpected whether Stripe has shown that the journal has lost a PaymentIntent or a session of this order
+ * @returns the sessions that may belong to the order; `undefined` if a required list could not be read in full
  */
 export async function listSessions(
   stripe: StripeApi,
@@ -47,7 +50,8 @@ export async function listSessions(
   const all = stripe.parseAll(firstPage, parseSession)
   if (firstPage.kind !== 'cut-short') return all && { sessions: all, isWhole: true }
 
-  // The account has too many sessions to read them all while a customer waits.
+  // The account has too many sessions to read them all while a customer waits. Keep the first page, and list only this
+  // customer's sessions and the open ones.
   const newest = firstPage.items.flatMap((item) => parseSession(item) ?? [])
   const asked = request.kind === 'checkout' ? request.checkout : request.order?.terms
   const stored = revisions
@@ -59,7 +63,8 @@ export async function listSessions(
   const isOneCustomer = ofCustomer && customers.every((other) => other === customer)
   const isOnlyYoung = isFirstTry(situation) && asked && findCreatedAtMs(situation) === undefined
   // List open sessions of all customers too, because a lost session may belong to a guest who has signed in since. If
-  // the journal was merely replaced by a new one, a lost session is older than the journal, so the range can end there.
+  // we only suspect that a new journal has replaced a lost one, list only up to the new journal's creation, because any
+  // lost session is older than that.
   const toMs = !isExpected && (isOneCustomer || isOnlyYoung) ? journalSinceMs : Infinity
   const fromMs = Math.max(startMs, nowMs - MAX_OPEN_MS)
   const isNeeded = fromMs <= toMs && (isExpected || needsAllOpenSessions(situation))

@@ -1,4 +1,4 @@
-/** The input and the output of `nextStep`. */
+/** The types of the order state machine: `Situation` is the input of `nextStep`, and `Step` is its output. */
 import type { Claim } from '../../../core/model/entry.ts'
 import type { OperationName } from '../../../core/model/key.ts'
 import type { Answer, Payment } from '../answer.ts'
@@ -37,7 +37,7 @@ export interface FoundIntent {
 
 export interface CancelAttempt {
   readonly rejections: number
-  /** `false` once the run has waited since this cancel request. The request may then be sent again. */
+  /** Whether this cancel request was sent after the run's last retry delay. If not, the request may be sent again. */
   readonly isCurrent: boolean
   /**
    * Whether the request may have ended a live revision of the order. `false` if the PaymentIntent or Checkout Session
@@ -65,9 +65,9 @@ export interface StripeFacts {
   /** The result of a complete search. */
   found?: readonly FoundIntent[] | undefined
   /**
-   * Whether this run has seen the order's PaymentIntent before it was canceled, or has seen the create request fail. A
-   * PaymentIntent is replaced only after it is canceled, so Stripe then has no later one that the journal could have
-   * lost.
+   * Whether this run knows that Stripe has no later PaymentIntent that the journal could have lost. It knows once it
+   * has seen the order's PaymentIntent in a status other than `canceled`, or has seen the create request fail. The
+   * reason is that a PaymentIntent is replaced only after it is canceled.
    */
   hasSeenLatest: boolean
   isSecretKeyRejected: boolean

@@ -31,7 +31,7 @@ export type Terms = {
   readonly account?: string
 }
 
-/** What a Checkout Session was created with. Other parameters need a new session. */
+/** The parameters that a Checkout Session was created with. Changing any of them requires a new session. */
 export interface SessionTerms {
   /** The digest of all parameters; `''` after pruning. */
   readonly digest: string
@@ -165,14 +165,20 @@ export function addUnexpectedPayment(entry: JournalEntry, payment: Payment, nowM
   return { ...entry, version: entry.version + 1, evidence, contradiction: toContradiction(payment, nowMs) }
 }
 
-/** Whether pruning this entry would change the state of an order, for this version or for an older one. */
+/**
+ * Whether pruning this entry would change the state of an order, as read by this version or by billonce 0.2.0 and
+ * earlier.
+ */
 export function isChangedByPruning(entry: JournalEntry): boolean {
   if (!isOrderEntry(entry)) return false
   const state = decodeState(entry)
   return state.kind === 'overruled' || (state.kind === 'ended' && state.reason === 'withdrawn')
 }
 
-/** A payment attempt is stored inside `entry.attempts`, because older versions preserve that list when they write. */
+/**
+ * A payment attempt is stored inside `entry.attempts`, because billonce 0.2.0 and earlier preserve that list when they
+ * write.
+ */
 type StoredTry = Attempt & { readonly try?: Try }
 
 /** The `receipt.status` of each phase. */
@@ -182,8 +188,9 @@ const PHASE_STATUSES = {
   processing: 'processing',
 } as const satisfies Record<Phase, string>
 /**
- * While the entry of a Checkout Session is open, its receipt has the session's ID and a status with this prefix. Older
- * versions fail to retrieve that ID as a PaymentIntent, so they charge nothing, write nothing, and run no callback.
+ * While the entry of a Checkout Session is open, its receipt has the session's ID and a status with this prefix.
+ * billonce 0.2.0 and earlier fail to retrieve that ID as a PaymentIntent, so they charge nothing, write nothing, and
+ * run no callback.
  */
 const SESSION_STATUS_PREFIX = 'checkout-'
 const UNEXPECTED_STATUS = 'unexpected'
@@ -227,15 +234,15 @@ function decodeState(entry: JournalEntry): RevisionState {
       return { kind: 'open', intentId: id, phase }
     }
     case 'succeeded':
-      // An `id` inside `reply` marks a receipt that support entered by hand. Receipts that we write have none there.
+      // A receipt that support entered by hand has an `id` inside `reply`. Receipts that billonce writes do not.
       return { kind: 'id' in entry.receipt.reply ? 'overruled' : 'fulfilled', payment: decodePayment(entry.receipt) }
     case 'rejected': {
       const reason = END_REASONS.find((known) => known === entry.rejection.code)
       return reason ? { kind: 'ended', reason } : { kind: 'overruled', payment: undefined }
     }
     case 'canceled':
-      // A canceled entry with a price or a Checkout Session is a withdrawn draft: the revision that closes an order has
-      // neither. Check the fingerprint, because pruning empties `expected`.
+      // A canceled entry is either a draft that support canceled (`withdrawn`), or the revision that closes the order.
+      // Only the draft has a price or a Checkout Session. Check the fingerprint, because pruning empties `expected`.
       return 'amount' in entry.fingerprint || 'checkout' in entry.fingerprint
         ? { kind: 'ended', reason: 'withdrawn' }
         : { kind: 'closed' }
@@ -303,9 +310,9 @@ function decodeTries(entry: JournalEntry, state: RevisionState): readonly Try[] 
   if (state.kind === 'open' && request.body === null) return stored.filter((cardTry) => !isSavedCardDue(cardTry))
   const savedCard = findSavedCard(request.body)
   if (savedCard === undefined || stored.some((cardTry) => cardTry.savedCard === savedCard)) return stored
-  // An older version began a saved-card attempt and stored only the card, in the request body. Rebuild the attempt
-  // unless its caller already has an answer. After storing the PaymentIntent (`entry.version` 2), the older version
-  // holds a lease until it answers.
+  // billonce 0.2.0 or earlier began a saved-card attempt and stored only the card, in the request body. Rebuild the
+  // attempt unless its caller already has a result. The caller is still waiting if the entry is leased, or if nothing
+  // but evidence was written after the PaymentIntent's ID was stored (`entry.version` 2).
   const isUnanswered = claim !== null || entry.version - entry.evidence.length <= 2
   const isUntried = entry.state === 'accepted' && entry.receipt.status?.startsWith('requires_') === true
   if (state.kind !== 'draft' && !(isUntried && isUnanswered)) return stored
@@ -367,7 +374,8 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
     }
     case 'ended': {
       // Keep the entry open until the results of its payment attempts are delivered. The extra fields in `expected`
-      // match no order, so an older version moves on to the next revision instead of sending this revision's request.
+      // match no order, so billonce 0.2.0 or earlier moves on to the next revision instead of sending this revision's
+      // request.
       if (tries.length > 0 || failures.length > 0)
         return { ...base, ...pending, expected: { ...base.expected, ended: state.reason, failures } }
       const rejection = { kind: 'not-applied', code: state.reason, status: 0, behindKey: true } as const
@@ -383,7 +391,10 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
   }
 }
 
-/** The receipt that keeps the entry of a Checkout Session open. `undefined` if there is no such entry to keep open. */
+/**
+ * Builds the receipt for a Checkout Session whose entry has to stay open. Returns `undefined` if the revision is not a
+ * session, or its entry need not stay open.
+ */
 function encodeSessionReceipt({ entry, state, tries, failures }: Revision): Receipt | undefined {
   const receipt = (id: string, status: string, reply: JsonObject): Receipt | undefined =>
     isSessionId(id) ? { id, status: SESSION_STATUS_PREFIX + status, reply } : undefined
@@ -412,8 +423,8 @@ function encodeExpected({ state, terms, session, account }: Revision): JsonObjec
 function encodeBase(revision: Revision, nowMs: number): EntryBase {
   const { entry, state, account, tries } = revision
   const expected = encodeExpected(revision)
-  // Older versions charge any saved card that they find in the request body. So keep the card in the body only while
-  // its payment attempt is pending.
+  // billonce 0.2.0 and earlier charge any saved card that they find in the request body. So keep the card in the body
+  // only while its payment attempt is pending.
   const dueCard = state.kind === 'open' ? tries.find(isSavedCardDue)?.savedCard : undefined
   const body = state.kind === 'draft' ? entry.request.body : replaceSavedCard(entry.request.body, dueCard)
   // Put the account and the flags into the fingerprint as well, because the fingerprint survives pruning.
@@ -422,8 +433,8 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
     isSecondPayment: revision.isSecondPayment || undefined,
   }
   const remembered = { ...expected, account, ...flags } as JsonObject
-  // Store the lease of an unresolved attempt as the entry's lease. Older versions do not report "not paid" while an
-  // entry is leased.
+  // Store the lease of an unresolved attempt as the entry's lease. billonce 0.2.0 and earlier do not report "not paid"
+  // while an entry is leased.
   const tryLease = tries.findLast((cardTry) => cardTry.declineCode === undefined && cardTry.isSent)?.lease
   return {
     ...getEntryBase(entry),

@@ -1,6 +1,7 @@
 /**
- * One order in the journal, as one run sees it. Consecutive updates of a revision are stored in a single write. Every
- * write compares versions, so a run never acts on a state that another process has changed.
+ * Reads and writes the journal entries of one order, for one run of the state machine. Consecutive updates of a
+ * revision are stored in a single write. Every write compares versions, so a run never acts on a state that another
+ * process has changed.
  */
 import { throwInvalid } from '../../../core/errors.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
@@ -29,7 +30,7 @@ export class StoredOrder {
     this.#operationId = operationId
   }
 
-  /** The ID as it is stored, which may be another Unicode form of the given one. */
+  /** The order ID as stored. It may differ from the caller's ID in Unicode normalization. */
   get operationId(): string {
     return this.#entries[0]?.operationId ?? this.#operationId
   }
@@ -92,7 +93,7 @@ export class StoredOrder {
   /**
    * Records a payment that does not count as paying the order, on the latest revision. Reload the order afterwards.
    *
-   * @returns `false` if another process wrote first
+   * @returns whether the payment was recorded; `false` if another process changed the order first
    */
   async noteUnexpected(payment: Payment): Promise<boolean> {
     const entry = (await this.flush()) === 'current' ? this.#entries.at(-1) : undefined

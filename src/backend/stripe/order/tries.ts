@@ -1,7 +1,7 @@
 /**
  * Tracks the payment attempts (`Try`) of an order. An attempt is stored before the first request to Stripe, and removed
  * in the last write before its caller gets the answer. So an attempt that stays in the journal belongs to a caller that
- * died or got `checking`.
+ * crashed, or got the status `checking` instead of a result.
  */
 import type { Answer } from '../answer.ts'
 import { deriveTryId, findSavedCard } from './card.ts'
@@ -78,8 +78,8 @@ export function withTry(revision: Revision, cardTry: Try): Revision {
 
 export function withoutTry(revision: Revision, { id, savedCard }: Try): Revision {
   const next = { ...revision, tries: revision.tries.filter((cardTry) => cardTry.id !== id) }
-  // End a draft whose request contains this attempt's saved card, because an older version would still charge the card.
-  // We cannot remove the card instead: a request must not change under its idempotency key.
+  // End a draft whose request contains this attempt's saved card, because billonce 0.2.0 or earlier would still charge
+  // the card. We cannot remove the card instead: a request must not change under its idempotency key.
   const isInDraft = isIn(revision, 'draft') && savedCard && savedCard === findSavedCard(revision.entry.request.body)
   return isInDraft ? endRevision(next, 'not-created') : next
 }
