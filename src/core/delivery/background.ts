@@ -2,7 +2,8 @@
  * Background delivery: sends open entries on `start()`, when the page wakes up or comes online, and when an entry is
  * due. Failures are emitted as events and retried later.
  *
- * The queue is in the journal, not in memory. throttle.ts sets the concurrency and the delays, and send-queue.ts sets the order.
+ * The queue is in the journal, not in memory. throttle.ts sets the concurrency and the delays, and send-queue.ts sets
+ * the order.
  */
 import { raceDeadline } from '../async.ts'
 import type { Taking } from '../journal/store.ts'
@@ -21,7 +22,10 @@ import { LeftAloneReporter } from './left-alone.ts'
 export const POLL_INTERVAL_MS = 30_000
 /** The minimum time between two scans, unless the throttle sets the delay. */
 const MIN_POLL_INTERVAL_MS = 250
-/** How long a serverless host is asked to keep retrying a new entry. Cloudflare stops a Worker 30 s after its response. */
+/**
+ * How long a serverless host is asked (with `waitUntil`) to keep running, so that a new entry can be retried. This
+ * stays below the 30 s after which Cloudflare stops a Worker that has sent its response.
+ */
 const KEEP_ALIVE_MS = 25_000
 
 /** Background delivery makes one attempt at a time per entry, without a deadline. */
@@ -38,7 +42,7 @@ export class BackgroundDelivery {
   #nextScanAtMs: number | undefined
   /** The main loop, while it runs. */
   #running: Promise<void> | undefined
-  /** Set by `start()` or a page wake-up, until the next scan. */
+  /** Set by `start()`, or when the page wakes up or comes online. Cleared before the next scan. */
   #isWoken = false
   /** A round of look-ups is running. */
   #isLookingUp = false
@@ -80,8 +84,8 @@ export class BackgroundDelivery {
   }
 
   /**
-   * Without `start()`, delivers the entries that were created since this wall time, until none is left. `Infinity` stops
-   * that.
+   * Delivers the entries that were created since the wall time `sinceMs` until none is left, even if `start()` was not
+   * called. Pass `Infinity` to stop this delivery.
    *
    * @returns a promise that resolves when the main loop ends
    */
@@ -98,8 +102,8 @@ export class BackgroundDelivery {
   }
 
   /**
-   * Accepts an entry from a background call, and sends it at once if the throttle allows. Without `start()`, entries
-   * older than the first such entry are not delivered.
+   * Accepts an entry from a background call, and sends it at once if the throttle allows. If `start()` was not called,
+   * background delivery covers only the first entry passed to this method and newer ones.
    */
   enqueue(entry: DeliverableEntry): void {
     const { journal, keepAlive, pace } = this.#context
@@ -112,7 +116,8 @@ export class BackgroundDelivery {
       this.#queue.add(entry)
       this.#scheduleScan(0)
     } else attempt = this.#attempt(entry, 0)
-    // If the first attempt fails, it has started the main loop by the time it ends.
+    // Keep a serverless host running for the first attempt and for any retries. A failed attempt starts the main loop
+    // before it resolves, so `#running` is read only after the attempt.
     keepAlive?.(
       raceDeadline(
         clock,
@@ -127,7 +132,7 @@ export class BackgroundDelivery {
     const { pace, receiver } = this.#context
     const { runtime } = receiver
     let isEager = false
-    // Yield once, so that clients that start in the same tick share one count.
+    // Yield once, so that clients that start in the same tick share one query that counts the open entries.
     await Promise.resolve()
     while (this.#isActive) {
       await this.#pause()
@@ -148,7 +153,7 @@ export class BackgroundDelivery {
       // This timer keeps the process alive, so that a short script does not exit before its queue is sent.
       await runtime.sleep(MIN_POLL_INTERVAL_MS, this.#halt.signal)
       this.#wake = new AbortController()
-      // Idle clients all poll at the same moment, so that they share one count.
+      // Idle clients align their polls to the same moment, so that they share one query that counts the open entries.
       const untilDueMs =
         this.#nextScanAtMs === undefined
           ? POLL_INTERVAL_MS - (runtime.monotonicMs() % POLL_INTERVAL_MS)
@@ -162,14 +167,15 @@ export class BackgroundDelivery {
   }
 
   /**
-   * Waits between attempts, and after a start or wake-up. A new entry does not shorten the wait. A wake-up does, because
-   * the failures may have been the device's.
+   * Applies the throttle's delay between attempts, and its random delay after a start or wake-up. A new entry does not
+   * shorten the delay between attempts. A page wake-up does, because the attempts may have failed only because the
+   * device was asleep or offline.
    */
   async #pause(): Promise<void> {
     const { journal, pace, receiver } = this.#context
     const { runtime } = receiver
-    // During an outage this timer does not keep the process alive. Otherwise it does, so that a short script sends its
-    // queue before it exits.
+    // While the server is healthy, this timer keeps the process alive, so that a short script sends its queue before it
+    // exits. During an outage it lets the process exit.
     const sleep = (ms: number, signal: AbortSignal): Promise<void> =>
       runtime.sleep(ms, signal, pace.exponent > 0 ? 'idle' : undefined)
     const { isPauseDue } = this.#queue
@@ -243,7 +249,7 @@ export class BackgroundDelivery {
     return pace.isSpreading && !(delivered && isHoldReason(entry.reason))
   }
 
-  /** Looks up the entries that are accepted or unknown. Never rejects. */
+  /** Asks the server for the status of the `accepted` and `unknown` entries. Never rejects. */
   async #runLookUps(): Promise<void> {
     /** The maximum random delay between two look-ups, so that clients that start together do not flood the server. */
     const MAX_LOOK_UP_GAP_MS = 6000

@@ -32,7 +32,8 @@ export class BacklogLimit {
     const [before, limit] = [this.#count, this.#limit]
     if (limit < Infinity && clock.monotonicMs() - this.#countedAtMs > (before < limit ? HOLDS_MS : PAUSE_MS)) {
       const countAgain = async (): Promise<void> => {
-        // The count may or may not include entries added meanwhile. Add them, to be safe.
+        // The query may miss the entries that were reserved while it ran. Add them, even if some are then counted
+        // twice.
         this.#count = (await this.#journal.countWaiting()) + (this.#count - before)
         this.#countedAtMs = clock.monotonicMs()
       }

@@ -62,7 +62,7 @@ export class CallRunner {
         if (!signal?.aborted && clock.monotonicMs() < deadlineAtMs) this.#background.enqueue(opened.entry)
         return { opened }
       }
-      // Join before the next call for this operation is opened, so that it finds this delivery.
+      // Start or join the delivery inside `serialize`, so that the next call for this operation finds it and shares it.
       const joined = this.#deliveries.getOrStart(opened.entry, opened.prepared).join(budget)
       // Prevent an unhandled rejection if the caller has already left.
       joined.catch(() => {})
@@ -88,8 +88,8 @@ export class CallRunner {
   }
 
   /**
-   * Records that a caller gets the entry's rejection, so that it raises no alert. Never rejects: if the write fails,
-   * there is one alert too many.
+   * Marks the entry's rejection as seen by a caller, so that no alert is raised for it. Never rejects: if the journal
+   * write fails, the only harm is an unnecessary alert.
    */
   async markSeen(entry: JournalEntry): Promise<void> {
     const { journal } = this.#context
@@ -107,9 +107,9 @@ export class CallRunner {
     const { journal, receiver } = this.#context
     const { clock } = journal
     if (isDeliverable(entry)) this.#background.requestScan()
-    // Another revision may decide the outcome, because it has been paid or contradicted meanwhile. If the journal is
-    // too slow to tell, use the state known here. A receipt stays valid, so it can wait until the deadline; any other
-    // state would go stale.
+    // Another revision may have been paid or contradicted meanwhile, and then the caller must get its outcome. If the
+    // journal is too slow to tell, use the entry that we have. A receipt stays valid, so with a receipt we wait for the
+    // journal until the caller's deadline. Any other state would go stale, so then we wait only briefly.
     const isReceipt = entry.state === 'succeeded' || entry.state === 'accepted'
     const soonMs = clock.monotonicMs() + FINAL_READ_TIMEOUT_MS
     const untilMs = isReceipt ? Math.max(deadlineAtMs, soonMs) : soonMs
@@ -120,7 +120,8 @@ export class CallRunner {
       )
       const looked = await raceDeadline(clock, looking, untilMs)
       if (looked) return buildOutcome(this.#context, looked)
-      // Another process may have started to send the entry, so we cannot report "not sent".
+      // The journal read timed out. Another process may have started to send the entry, so throw instead of reporting
+      // "not sent".
       if (looked === undefined && entry.state === 'pending') throw createJournalTimeoutError(entry, hasSent)
     }
     const outcome = buildOutcome(

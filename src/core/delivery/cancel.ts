@@ -16,8 +16,9 @@ export async function cancelEntry(ends: WriteContext, ref: OperationRef): Promis
   for (;;) {
     const entry = await findEntry(ends.journal, ref)
     if (!entry) throw new NotCancelableError('The journal holds no such operation.')
-    // With `backend()`, a payment with a second card does not wait for the first. Report `canceled` only if neither can
-    // have been charged, unless the caller asks about one revision.
+    // With `backend()`, a payment with a second card can be sent while the first is still open. So check all revisions,
+    // and report `canceled` only if none can have been charged. If the caller asks about one revision, check only that
+    // one.
     const isOfAll = !isRevisionRef(ref) && ends.receiver.findDialect(entry)?.takesByName
     const others = isOfAll ? await journal.findRevisions(entry) : []
     const obstacle = [entry, ...others.filter(({ state }) => state !== 'rejected')].find(

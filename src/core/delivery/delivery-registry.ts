@@ -21,8 +21,8 @@ export class DeliveryRegistry {
   }
 
   /**
-   * Runs `open` for one call per operation at a time, so that concurrent calls get the same entry and delivery. The
-   * wait is limited, in case the journal hangs.
+   * Runs the `open` callbacks for one operation one after another, so that concurrent calls get the same entry and
+   * delivery. A call waits at most `TAKEOVER_MS` for its turn, in case the journal hangs.
    */
   serialize<T>(name: Name, open: () => Promise<T>): Promise<T> {
     const { clock } = this.#context.journal
@@ -37,8 +37,8 @@ export class DeliveryRegistry {
   }
 
   /**
-   * Waits until the calls for one operation, or for all, have opened their entries. This lets a call start its delivery
-   * before a background scan does.
+   * Waits until the calls in progress have found or inserted their entries: the calls for the operation `name`, or all
+   * calls if it is omitted. This lets a call start its delivery before a background scan does.
    */
   async waitUntilOpened(name?: Name): Promise<void> {
     await (name
@@ -74,7 +74,10 @@ export class DeliveryRegistry {
   }
 }
 
-/** Normalizes the name, so that all spellings of one operation share a key. */
+/**
+ * Builds the map key of an operation. The subject and operation ID are normalized, so that IDs that look the same (for
+ * example in different Unicode forms) share a map key.
+ */
 function toRegistryKey({ kind, subject, operationId }: Name): string {
   return `${kind}\n${cleanName(subject ?? '')}\n${cleanName(operationId)}`.normalize()
 }

@@ -50,7 +50,10 @@ export interface Prepared {
 
 /** How long a caller waits for another client's lease before it sends the entry itself, with the same key. */
 export const TAKEOVER_MS = 3000
-/** A request must be sent within this time after its attempt was stored. Otherwise the attempt is undone. */
+/**
+ * A request must be sent within this time after its attempt was stored in the journal. Otherwise it is dropped, and the
+ * attempt is recorded as not sent.
+ */
 const MAX_SEND_DELAY_MS = 30_000
 /** How long a caller waits for a last journal read, even if its deadline has passed. */
 export const FINAL_READ_TIMEOUT_MS = 250
@@ -122,13 +125,16 @@ export class Delivery implements StepDetails {
   readonly #receiver: Receiver
   readonly #waiters: Waiters
   #prepared: Prepared
-  /** Includes failed network checks, which take the place of an attempt in the back-off and in the throttle. */
+  /**
+   * The number of attempts that this delivery has made. A failed network check counts as one, so that the back-off and
+   * the throttle apply to it too.
+   */
   #attemptsMade = 0
   /** The number of `attempt-began` events, including attempts whose request was never sent. */
   #attemptsEmitted = 0
   /** The number of responses whose verdict was not `unclear`. */
   #clearResponses = 0
-  /** The entry with its new receipt. Set only while the journal has not stored it. */
+  /** A copy of the entry with the receipt that has just arrived. Set only until the journal has stored that receipt. */
   #withReceipt: JournalEntry | undefined
   /** When the next attempt is due, in monotonic time. If `undefined`, only a stored `Retry-After` delays it. */
   #dueAtMonotonicMs: number | undefined
@@ -219,10 +225,11 @@ export class Delivery implements StepDetails {
           // The browser may be wrong about being offline.
           if (action.until === 'online' && (await this.#receiver.connectivity.check())) break
           if (action.until !== 'due' && !this.#waiters.hasForeground) return NOT_SENT
-          // Take the signal now. The wait starts a few ticks later, and must not miss a `close()` in between.
+          // Get the interrupt signal now. The wait starts a few ticks later, and must not miss a `close()` in between.
           return { kind: 'blocked', until: action.until, waitMs: at.waitMs, interrupt: this.#waiters.changed }
         case 'ask-for-credentials':
-          // A call always sends: its caller is waiting, and must not depend on a ping that the server may block.
+          // After a network failure, background delivery and `resume()` first check that the server is reachable. A
+          // direct call skips this check: its caller is waiting, and the server may block the test request.
           if (!isNetworkChecked && !this.#waiters.hasCall && this.#receiver.network.needsCheck(this.entry)) {
             isNetworkChecked = await this.#receiver.network.check(this.entry, (sinceMs) =>
               findNetworkFailure(this.#journal, sinceMs),
@@ -256,7 +263,7 @@ export class Delivery implements StepDetails {
     return isDeliverable(entry) ? { kind: 'failed', entry, waitMs } : NOT_SENT
   }
 
-  /** Decides whether the delivery continues. If it does not, closes it in the same tick. */
+  /** Decides whether the delivery continues. If not, closes it in the same tick, so that no further caller joins it. */
   async #shouldRetry(result: Blocked | Failed | NotSent): Promise<boolean> {
     // After a wait, `decideNextAction` decides again.
     if (result.kind === 'blocked') return true
@@ -285,8 +292,9 @@ export class Delivery implements StepDetails {
   async #readSituation(login: CredentialsResult | undefined): Promise<Situation> {
     const { clock } = this.#journal
     const { entry } = this
-    // The lease holder may have crashed, and a second request with the same key is harmless, so a caller waits only
-    // briefly. A write without a key could take effect twice, so its lease has to expire first.
+    // If another client holds the lease, a caller waits only `TAKEOVER_MS` and then sends the entry itself. That client
+    // may have crashed, and a second request with the same key is harmless. A write without an idempotency key could
+    // take effect twice, so for such a write the caller waits until the lease expires.
     const hasWaited = this.#leaseWait && clock.monotonicMs() >= this.#leaseWait.sinceMonotonicMs + TAKEOVER_MS
     const isTakenOver = hasWaited && entry.keyed && this.#waiters.hasCall
     const isFree = isTakenOver || !(await this.#journal.isHeldByOther(entry, this))
@@ -309,7 +317,7 @@ export class Delivery implements StepDetails {
 
   /** Sleeps until the next check is due, a caller joins or leaves, or the page wakes up. */
   async #wait({ until, waitMs, interrupt }: Blocked): Promise<void> {
-    /** The poll interval while another client holds the lease. It doubles up to the maximum. */
+    /** The first poll interval while another client holds the lease. It doubles with each poll, up to `MAX_POLL_MS`. */
     const FIRST_POLL_MS = 25
     const MAX_POLL_MS = 500
     /** An offline page checks the network this often, because some browsers send no `online` event. */
@@ -384,8 +392,8 @@ export class Delivery implements StepDetails {
     const bodyFault = lacksReceipt && reply.status < 300 && findBodyFault(reply)
     const facts = { ...getReplyFacts(reply), ...(bodyFault && { bodyFault }) }
     const freesKey = receiver.findDialect(begun)?.keepsRejections(begun.kind) === false
-    // Only a first revision can be proven unsent. An earlier revision was sent, and may have taken effect on a server
-    // that deduplicates by operation ID.
+    // Mark the attempt as provably unsent only for revision 1. A later revision follows one that was sent, which may
+    // have taken effect on a server that deduplicates by operation ID.
     const isUnsent = reply.kind === 'lost' && begun.revision === 1 && reply.isUnsent
     const response = { attempt, verdict, facts, freesKey, isUnsent, mayBeOfTwo: receiver.runtime.maySendTwice() }
     if (verdict.kind !== 'unclear') this.#clearResponses += 1
@@ -396,8 +404,8 @@ export class Delivery implements StepDetails {
       const entry = advance(before, { kind: 'replied', ...response, timing, claim: null }, nowMs)
       if (verdict.kind === 'succeeded' || verdict.kind === 'accepted') this.#withReceipt = entry
       if (!isDeliverable(entry)) return entry
-      // If the server forgets a rejected key, an earlier attempt that is still in flight may succeed. Wait until none
-      // can still arrive.
+      // Some servers do not store a rejection under its idempotency key, so an earlier attempt that is still in flight
+      // could succeed. Delay the next attempt until no earlier one can still arrive.
       const quietMs = verdict.kind === 'refused' && freesKey ? getQuietAtMs(before, attempt) : 0
       const after = { entry, verdict, facts, attemptsMade: this.#attemptsMade, nowMs, quietAtMs: quietMs }
       const { mayGoOn, byCall, byBackground } = scheduleRetry(after, policy, receiver.runtime.random)
@@ -410,8 +418,8 @@ export class Delivery implements StepDetails {
       this.entry = await journal.change(this.entry, decide, this)
       this.#withReceipt = undefined
     } catch (fault) {
-      // A receipt is valid even if the journal fails, so the caller gets it, and `resume()` later resends with the same
-      // key. That resend could overturn any other verdict, so in those cases the caller gets the journal's error.
+      // The journal could not store the result. If it is a receipt, the caller gets it anyway, and `resume()` later
+      // resends with the same key. Any other result could be overturned by that resend, so throw the journal's error.
       if (!this.#withReceipt) throw fault
     } finally {
       this.#emitAttemptEnded(attempt, facts, durationMs)
@@ -462,7 +470,7 @@ export class Delivery implements StepDetails {
   async #releaseLease(): Promise<void> {
     try {
       await this.#done
-      // Otherwise other clients would have to wait until our lease expires.
+      // Release our lease now, so that other clients need not wait until it expires.
       const isOurs = isDeliverable(this.entry) && this.entry.claim?.owner === this.#journal.owner
       if (isOurs) await this.#commit({ kind: 'released' })
     } catch {
@@ -479,7 +487,8 @@ export class Delivery implements StepDetails {
   }
 
   /**
-   * Applies an event and stores the result. Returns `false` if another client wrote first; we then adopt its version.
+   * Applies an event to the entry and stores the result. If another client wrote first, loads that client's version
+   * into `this.entry` and returns `false`.
    */
   async #commit(event: EntryEvent): Promise<boolean> {
     const next = advance(this.entry, event, this.#journal.clock.nowMs())

@@ -158,7 +158,8 @@ async function reconcileEntry(
   lookUp: (entry: JournalEntry) => Promise<LookUpFinding>,
 ): Promise<'succeeded' | 'rejected' | 'misses' | 'unsettled' | 'contradicted' | 'failed'> {
   const { journal } = context
-  // Date the evidence to the start of the look-up. "Not found" says nothing about a request that arrives after that.
+  // Timestamp the evidence with the start of the look-up, because "not found" says nothing about a request that reaches
+  // the server later.
   const askedAtMs = journal.clock.moment()
   try {
     const finding = await lookUp(entry)
@@ -184,8 +185,8 @@ export async function settleByLookUp(context: WriteContext, entry: JournalEntry)
 }
 
 /**
- * Looks up an accepted entry again if the server deduplicates by operation ID. The customer may have completed 3-D
- * Secure since, on this device or another.
+ * Fetches the current status of an `accepted` entry, if the server deduplicates by operation ID. The customer may have
+ * completed 3-D Secure meanwhile, on this device or another.
  */
 export async function refreshIfAccepted(context: WriteContext, entry: JournalEntry): Promise<JournalEntry> {
   const { receiver } = context

@@ -60,8 +60,10 @@ export function buildOutcome(
  * reported as failed. In order of precedence:
  *
  * 1. A contradicted revision.
- * 2. A succeeded revision, if this one is still deliverable, canceled, superseded, or rejected for one try only.
- * 3. A revision that may have taken effect, if this one was never sent or its rejection does not cover earlier tries.
+ * 2. A succeeded revision, if this one is still deliverable, canceled, superseded, or has a rejection that
+ *    applies to one payment attempt and not to the whole order (`ofOneTry`).
+ * 3. A revision that may have taken effect, if this one was never sent or if its `ofOneTry` rejection does not
+ *    prove that earlier payment attempts failed.
  */
 export async function findDecidingRevision(journal: Journal, entry: JournalEntry): Promise<JournalEntry | undefined> {
   const revisions = await journal.findRevisions(entry)

@@ -10,7 +10,10 @@ export class JournalScan {
   /** The number of deliverable entries read so far, whether due or not. */
   found = 0
   unreadable = 0
-  /** The journal divides entries among workers, and omits those that are not due or are reserved by others. */
+  /**
+   * Whether the journal divides the entries among workers. If so, the scan does not see entries that are not due or
+   * that another worker has reserved.
+   */
   isPartitioned = false
   /** The earliest wall time at which a skipped entry becomes due. */
   nextAtMs: number = Infinity

@@ -30,7 +30,9 @@ export class LeftAloneReporter {
     this.report('unreadable', scan.unreadable)
   }
 
-  /** Emits the event if the count has changed. That includes a change to 0, which resets a gauge. */
+  /**
+   * Emits `left-alone` if the count has changed. A change to 0 is emitted too, so that a metrics gauge can be reset.
+   */
   report(why: LeftAloneReason, count: number): void {
     const { clock, events } = this.#journal
     if (count !== (this.#reported[why] ?? 0)) events.emit({ type: 'left-alone', why, count, atMs: clock.nowMs() })

@@ -27,7 +27,10 @@ export interface Call {
   readonly definition: AnyWriteDefinition
   readonly operation: Operation
   readonly operationId: OperationId
-  /** When the user made the call. The machine may sleep for days before the journal responds. */
+  /**
+   * Returns the wall time of the call. The current time is no substitute, because the machine may sleep for days before
+   * the journal responds.
+   */
   readonly calledAtMs: () => number
   readonly names: Names
   readonly revision: number | undefined
@@ -63,7 +66,8 @@ export async function openEntry(context: WriteContext, given: Call, backlog?: Ba
   const call = await useStoredSpelling(journal, given)
   const wanted = toWanted(context, call)
   const { eventAtMs } = call
-  // If the event is older than this journal, an earlier journal that was since deleted may already have billed it.
+  // If the billed event happened before this journal was created, it may already have been billed, and the record of
+  // that lost with an earlier journal.
   const mayPredateJournal =
     eventAtMs !== undefined &&
     call.names === 'shared' &&
@@ -116,8 +120,9 @@ export async function openEntry(context: WriteContext, given: Call, backlog?: Ba
 }
 
 /**
- * Rewrites the call to use the spelling of the operation ID and subject that is already stored. Another spelling would
- * give another key, and could bill twice.
+ * If the journal has this operation under an operation ID or subject that looks the same (for example in another
+ * Unicode form), rewrites the call to use the stored strings. Different strings would give a different idempotency key,
+ * and could bill twice.
  *
  * @throws {InvalidInputError} the operation ID is new and contains a missing value, such as `undefined`
  */
@@ -162,8 +167,8 @@ function toWanted({ journal, receiver }: WriteContext, call: Call): Wanted {
 }
 
 /**
- * Returns `shared` if another device, or the runtime itself, may have sent a request that this journal has no record
- * of.
+ * Returns `shared` if the server may have received a request for this operation that this journal has no record of.
+ * Another device may use the same operation ID, or the runtime's `fetch` may resend a request by itself.
  */
 export function resolveNames({ runtime }: Receiver, names: Names): Wanted['names'] {
   return names === 'shared' || runtime.maySendTwice() ? 'shared' : 'own'

@@ -11,7 +11,10 @@ import type { ReconcileSummary } from './evidence.ts'
 import { JournalScan } from './journal-scan.ts'
 import type { LeftAloneReporter } from './left-alone.ts'
 
-/** The result of `resume()`. The counts up to `failed` cover the entries that were deliverable when it started. */
+/**
+ * The result of `resume()`. The fields from `total` to `failed` count the entries that were waiting to be sent or
+ * retried when it started.
+ */
 export interface ResumeSummary {
   readonly total: number
   readonly succeeded: number
@@ -26,7 +29,10 @@ export interface ResumeSummary {
   readonly failed: number
   /** Rows that this version cannot read; they are unchanged. */
   readonly unreadable: number
-  /** Open entries of this scope and endpoint that are no longer sent, counted before the look-ups. */
+  /**
+   * The `accepted` and `unknown` entries of this scope and endpoint, which are not resent and need evidence to be
+   * settled. Counted before the look-ups ran.
+   */
   readonly needEvidence: { readonly accepted: number; readonly unknown: number }
   /** The results of looking up the entries in `needEvidence`. Absent if the dialect has no look-up. */
   readonly lookUps?: ReconcileSummary
@@ -104,7 +110,8 @@ export class ResumeRunner {
     const untilMs = clock.monotonicMs() + deadlineMs
     const lookUps = await reconcileWithDialects(this.#context, { most, isOver: () => clock.monotonicMs() >= untilMs })
     const before = (...states: OpenCount['state'][]): number => journal.sumCounts(open, states)
-    // Entries that a shared journal withheld from this worker also count as waiting.
+    // A shared journal does not return entries that are not due or that another worker has reserved. Count them as
+    // waiting too.
     const withheld = scan.isPartitioned ? Math.max(0, before('pending', 'sending') - scan.found) : 0
     return {
       total: scan.found + withheld,

@@ -29,7 +29,10 @@ export const MAX_BACKGROUND_DELAY_MS = 300_000
 
 /** The first back-off of background delivery is random between 0 and this. */
 export function backgroundBaseMs({ baseDelayMs }: RetryPolicy): number {
-  /** A call may retry without a delay, because its attempts are limited. Background delivery would spin. */
+  /**
+   * `baseDelayMs` may be 0, which is harmless for a call because its attempts are limited. Background delivery has no
+   * such limit, so it needs this minimum to avoid a busy loop.
+   */
   const MIN_BACKGROUND_BASE_MS = 100
   return Math.max(baseDelayMs, MIN_BACKGROUND_BASE_MS)
 }
@@ -95,8 +98,8 @@ export function scheduleRetry(after: AttemptReport, policy: RetryPolicy, random:
 }
 
 /**
- * The server is still processing this key, and retrying before it finishes wastes an attempt. So wait longer than
- * usual.
+ * The delay after the server reported that it is still processing a request with this key. It is longer than the usual
+ * back-off, because a retry before the server has finished wastes an attempt.
  */
 function busyDelayMs(attemptsMade: number, policy: RetryPolicy, random: () => number): number {
   const maxMs = exponentialMs(policy.baseDelayMs, attemptsMade + 2, policy.maxDelayMs)
@@ -104,8 +107,8 @@ function busyDelayMs(attemptsMade: number, policy: RetryPolicy, random: () => nu
 }
 
 /**
- * The longest `Retry-After` that we honor: a quarter of the operation's remaining time, so that several attempts still
- * fit. Never less than the maximum background back-off.
+ * The longest `Retry-After` that we honor. It is a quarter of the time left until the entry's key or send deadline
+ * expires, so that several attempts still fit, but at least `MAX_BACKGROUND_DELAY_MS`.
  */
 function maxRetryAfterMs(entry: JournalEntry, nowMs: number): number {
   const ends = [
@@ -125,7 +128,10 @@ export function backoffMs(attempt: number, baseMs: number, capMs: number, random
   return fullJitterMs(exponentialMs(baseMs, attempt - 1, capMs), random)
 }
 
-/** The worst-case duration of a call. The client rejects a key window that is shorter than this. */
+/**
+ * The worst-case duration of a call. The client throws if the dialect allows an idempotency key to be resent for less
+ * than this time.
+ */
 export function maxCallDurationMs(policy: RetryPolicy): number {
   let sumMs = policy.maxAttempts * policy.attemptTimeoutMs
   for (let wait = 0; wait < policy.maxAttempts - 1; wait++)

@@ -47,7 +47,7 @@ export class SendQueue {
     }
     this.clear()
     const open = await this.#journal.countOpen(true)
-    // Idle clients share the count, so they make no query of their own.
+    // Scan only if the count shows entries to send. Clients share that count, so an idle one makes no query of its own.
     if (this.#journal.sumCounts(open, ['pending', 'sending']) > 0)
       for await (const page of scan.pages(true)) for (const entry of page) if (scan.accept(entry)) yield entry
     this.#leftAlone.reportScan(scan, open)
@@ -57,7 +57,10 @@ export class SendQueue {
     this.#items = []
   }
 
-  /** Adds a new entry. If the queue is empty, this is left to the next scan, which also finds older entries. */
+  /**
+   * Adds a new entry to the queue, unless the queue is empty. In that case the next scan finds the entry, together with
+   * any older ones.
+   */
   add(entry: DeliverableEntry): void {
     if (this.#items.length > 0) this.#items = orderQueue([...this.#items, toQueueItem(entry)], MAX_QUEUE_LENGTH)
   }
@@ -79,7 +82,8 @@ export class SendQueue {
       }
       this.#items = orderQueue(this.#items, MAX_QUEUE_LENGTH)
     }
-    // New attempts by other clients count as a failure, except while a startup backlog is being spread.
+    // If another client has made an attempt since we last checked, treat it as a failure and skip our turn. This does
+    // not apply while the throttle is pacing the backlog found at startup.
     if (!this.#throttle.isSpreading && knownAtMs > -Infinity && this.#lastAttemptAtMs > knownAtMs)
       this.#skipTurn('failed')
   }

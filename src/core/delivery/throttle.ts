@@ -26,30 +26,33 @@ export interface ThrottlePolicy {
 /** A background attempt in flight. */
 export interface TrackedAttempt {
   readonly number: number
-  /** The exponent was zero when the attempt began. */
+  /** Whether the server was considered healthy (back-off exponent 0) when the attempt began. */
   readonly wasOpen: boolean
   /** When the previous attempt of this entry began, in wall time. */
   readonly previousAtMs: number | undefined
 }
 
 /**
- * Consecutive clear responses needed before concurrency rises above one, for each step that the exponent rose (up to
- * three). Clients with a short backlog finish before that. Concurrent requests would overload a server that is still
- * working on timed-out ones; in the benchmark, a total of 16 was too few.
+ * After an outage, requests are sent one at a time until enough clear responses have arrived in a row: this many for
+ * each step that the back-off exponent rose, so 8, 16 or at most 24. Clients with a short backlog finish before that.
+ * Concurrent requests would overload a server that is still working on timed-out ones. In the benchmark, a maximum of
+ * 16 was too low.
  */
 const SERIAL_RESPONSES_PER_STEP = 8
 
 /**
- * Each clear response earns one credit, and a failure costs this many. Credit for two failures can be saved. So a
- * healthy server can fail about one request in fifty without triggering the back-off, and an outage is detected by its
- * third failure.
+ * The error budget: each clear response earns one credit, a failure costs this many, and a client can save up enough
+ * for two failures. The back-off starts only when the credit does not cover a failure. So a healthy server can fail
+ * about one request in fifty without triggering it, and an outage is detected by its third failure.
  */
 const FAILURE_COST = 10
 
-/** An entry that fails more often than this while others get through no longer throttles the others. */
+/**
+ * If one entry fails more often than this while others get through, its further failures do not slow the others down.
+ */
 const MAX_SHARED_FAILURES = 2
 
-/** Beyond `capMs`, the delay doubles only once per this many failures. */
+/** Once the delay has reached `capMs`, it takes this many failures to double it again. */
 const FAILURES_PER_SLOW_DOUBLING = 12
 
 /** The maximum number of entries whose failures are counted individually. */
@@ -61,19 +64,26 @@ const MAX_START_DELAY_MS = 2000
 /** The maximum random delay between two entries of a startup backlog. */
 const MAX_GAP_MS = 1000
 
-/** A startup backlog is spread over about this time at most. More entries mean shorter delays. */
+/** The entries found at startup are sent within roughly this time. The more there are, the shorter the gaps. */
 const SPREAD_MS = 10_000
 
-/** A longer backlog indicates a busy worker, so only its first entry is delayed. */
+/**
+ * A startup backlog with more entries than this indicates a busy worker. It is not spread out; only its first entry is
+ * delayed.
+ */
 const MAX_SPREAD_ENTRIES = 250
 
 export class Throttle {
-  /** Zero while the server is healthy. Beyond the cap it grows in fractions. */
+  /**
+   * The back-off exponent: zero while the server is healthy. Each failure adds 1, or only a fraction once the delay has
+   * reached `capMs`.
+   */
   exponent = 0
   readonly maxConcurrency: number
   #begun = 0
   /**
-   * Attempts up to this number were in flight together with one that failed, so their results are not counted again.
+   * The results of attempts up to this sequence number are ignored. They were already in flight when another attempt
+   * failed, and one outage should count only once.
    */
   #ignoreUpTo = 0
   #streak = 0
@@ -88,7 +98,7 @@ export class Throttle {
   #gapMs = 0
   #spreadUntilMs = 0
   readonly #policy: ThrottlePolicy
-  /** `capMs` and `longestMs` as exponents. */
+  /** The back-off exponents at which the delay reaches `capMs` and `longestMs`. */
   readonly #capExponent: number
   readonly #maxExponent: number
   /** For each key, how often that entry failed while others got through. */
@@ -241,9 +251,10 @@ export interface QueueItem {
 }
 
 /**
- * Returns the first `most` entries in send order. Entries in doubt go first, because their keys expire. They alternate
- * with the other entries, which would otherwise starve behind entries that always fail. Within each group, the least
- * recently tried entry goes first.
+ * Returns the first `most` entries in send order. Entries that may already have taken effect (`isInDoubt`) have
+ * priority, because they must be retried before their idempotency keys expire. They alternate with the other entries,
+ * which would otherwise starve behind entries that always fail. Within each group, the least recently tried entry goes
+ * first.
  */
 export function orderQueue(items: readonly QueueItem[], most: number): QueueItem[] {
   const sorted = [...items].sort((a, b) => Number(b.isInDoubt) - Number(a.isInDoubt) || a.sinceMs - b.sinceMs)

@@ -37,7 +37,7 @@ export interface DeliveryResult {
 export class Waiters {
   /** Set when a caller joins. The delivery clears it at the start of each attempt. */
   hasNew = false
-  /** One per caller. Here `attempts` counts from the start of the delivery. */
+  /** One budget per waiting caller. Its `attempts` includes the attempts that were made before the caller joined. */
   readonly #budgets = new Set<WaitBudget>()
   readonly #clock: Clock
   readonly #closing: AbortSignal
@@ -103,7 +103,7 @@ export class Waiters {
     }
   }
 
-  /** Ignores callers that have aborted or are past their deadline. */
+  /** Whether any waiting caller passes the test. Callers that have aborted or are past their deadline are ignored. */
   #some(isWanted: (caller: WaitBudget) => boolean): boolean {
     const nowMs = this.#clock.monotonicMs()
     return (

@@ -10,7 +10,10 @@ const BODY_FAULTS: Readonly<Record<BodyFault, string>> = {
   'no-id': 'has no id',
 }
 
-/** What the body of a 2xx lacks to be a receipt; `undefined` if the cause is not one of the usual ones. */
+/**
+ * Finds out why the body of a 2xx response is not a valid receipt. Returns `undefined` if none of the common causes
+ * applies.
+ */
 export function findBodyFault(reply: HttpReply): BodyFault | undefined {
   if (reply.body === '') return 'empty'
   if (!hasJsonContentType(reply)) return 'content-type'

@@ -5,13 +5,17 @@ import { readJsonBody } from './json-body.ts'
 import { classify, createLookUp, DEFAULT_DIALECT } from './standard.ts'
 
 /**
- * The backend never forgets an operation ID. This value only limits how long the browser retries a payment
- * automatically: one hour, after the safety margin is subtracted. After that it only fetches the status, so that a
- * customer is not charged on the next visit for a button pressed last week.
+ * The backend never forgets an operation ID, so this value only limits how long the browser retries a payment
+ * automatically. billonce subtracts a one-hour safety margin from these two hours, so retries stop after one hour.
+ * After that the browser only fetches the status, so that a customer is not charged on the next visit for a button
+ * pressed last week.
  */
 const KEY_RETENTION_MS = 2 * 3_600_000
 
-/** Browsers and proxies rewrite such IDs in a path, even if they are percent-encoded. They leave a query alone. */
+/**
+ * Matches operation IDs that browsers and proxies would rewrite in a URL path even if percent-encoded, such as `..`.
+ * These IDs are sent in the query string instead.
+ */
 const UNSAFE_IN_PATH = /(?:^|\/)\.{0,2}(?:\/|$)|[\\%?#]/
 const QUERY_PATH = 'charges/-?id='
 
@@ -38,8 +42,9 @@ export function backend(): Dialect {
         const { key, operationId } = asked
         if (reply.status !== 200 || operationId === undefined) return lookUp.read(reply, asked)
         const { id, payment, try: echoedTry } = readJsonBody(reply) ?? {}
-        // `stripePayments` sends `payment` for a paid order, and `try` for an unpaid one. Other backends use their own
-        // IDs.
+        // Check that the response is about our request. `stripePayments` returns `payment` and the order's `id` for a
+        // paid order, and echoes our key in `try` for an unpaid one. Other backends send neither `payment` nor `try`,
+        // and use their own IDs, so their responses are not checked.
         const isOurs = echoedTry === undefined ? !payment || id === operationId : echoedTry === key
         if (isOurs) return lookUp.read(reply, asked)
         // The response is about another order, or it is a stale "not paid" from a cache. Retry with a URL that is
@@ -51,7 +56,10 @@ export function backend(): Dialect {
   }
 }
 
-/** `backend()` without its look-up. The payment store asks the backend itself, and need not bundle that code. */
+/**
+ * The `backend()` dialect without `lookUp`. The payment store fetches the order's status itself, so this keeps the
+ * look-up code out of its bundle.
+ */
 export function createBackendDialect(): Dialect {
   return {
     ...DEFAULT_DIALECT,
@@ -63,7 +71,8 @@ export function createBackendDialect(): Dialect {
     // Do not compare the receipt with the request: the backend sets the price, and a paid order stays paid.
     repeats: () => [],
     classify(reply, asked) {
-      // The backend checks the order before it responds with 402 or 422, so that covers every earlier attempt.
+      // The backend responds with 402 or 422 only after it has checked that the order is unpaid. So these rejections
+      // also prove that no earlier attempt succeeded.
       const verdict = classify(reply, asked, [402, 422], false, asked.statuses ?? {})
       return verdict.kind === 'refused'
         ? { kind: 'refused', rejection: { ...verdict.rejection, ofOneTry: true } }

@@ -11,7 +11,8 @@ export interface CredentialsRequest {
   /** The number of the upcoming attempt, starting at 1. */
   readonly attempt: number
   /**
-   * Status of the previous response, such as 401 when a token expired; absent at the first attempt and after a lost response.
+   * The HTTP status of the previous response, such as 401 when a token expired. Absent at the first attempt and after a
+   * lost response.
    */
   readonly previousStatus?: number
 }
@@ -37,7 +38,8 @@ export interface CredentialsSettings {
 const CREDENTIALS_TIMEOUT_MS = 10_000
 
 /**
- * Gets the headers for an entry's next request. Their scope must be the entry's, or one account would pay another's bill.
+ * Gets the headers for an entry's next request. The credentials must belong to the entry's scope, or one account would
+ * pay another's bill.
  *
  * @throws if the user's function throws, times out, or returns something unusable
  */
@@ -65,7 +67,10 @@ export async function requestCredentials(
   return inTime ?? throwInvalid('credentials', 'timed out after 10 s')
 }
 
-/** Describes why a user's callback failed. A foreign error's message may contain a secret, so only its name is kept. */
+/**
+ * Describes why a user's callback failed. The message of an error from the user's code may contain a secret, so only
+ * the error's name is kept.
+ */
 export function describeCallbackError(name: string, error: unknown): string {
   return error instanceof InvalidInputError ? error.message : `${name} threw: ${Object(error).name}.`
 }

@@ -17,7 +17,10 @@ export interface Asked {
   readonly operationId?: string | undefined
   /** The request fields that a receipt must match, with the values that were sent. */
   readonly expected: JsonObject
-  /** The `statuses` of the client's dialect, which may wrap the one that reads the response. */
+  /**
+   * The `statuses` of the dialect that the client was given. They are passed in so that an override such as
+   * `{ ...standard(), statuses }` reaches the methods of `standard()`.
+   */
   readonly statuses?: Statuses | undefined
 }
 
@@ -97,9 +100,9 @@ export interface Dialect {
    */
   withKey?(body: string, key: string): string
   /**
-   * Whether the server deduplicates by operation ID instead of by key. If so, another card is a new try and not a
-   * conflict, and trying again after a rejection needs no `revision`. Such a server knows the price, so the amount of a
-   * charge may be 0.
+   * Whether the server deduplicates by operation ID instead of by idempotency key. If so, a call with the same ID and
+   * another card is a new payment attempt instead of a conflict, and a call after a rejection needs no `revision`. Such
+   * a server sets the price itself, so the amount of a charge may be 0.
    * @default `false`
    */
   readonly takesByName?: boolean | undefined
@@ -111,8 +114,9 @@ export interface Dialect {
   /** The maximum age of an event that the server accepts, in milliseconds, or `undefined` for no limit. */
   acceptanceMs?(kind: string, event?: { readonly fields: JsonObject; readonly atMs: number }): number | undefined
   /**
-   * Meanings of receipt statuses, which add to the built-in ones or override them. They apply to evidence and to the
-   * responses that `standard()` classifies, also in `{ ...standard(), statuses }`.
+   * Maps the `status` values in the server's receipts to their meanings, adding to the built-in ones or overriding
+   * them. It applies to evidence and to the responses that `standard()` classifies, even if you set it by spreading:
+   * `{ ...standard(), statuses }`.
    */
   readonly statuses?: Statuses | undefined
   /** Omit it if the server has no endpoint for looking up a write. */
@@ -159,8 +163,8 @@ export interface BatchRules {
   /**
    * The path of a single write under `baseUrl`, such as `v1/usage`. Other requests are sent unchanged.
    *
-   * A `fetch` does not know the `baseUrl`, so every URL that ends in `/` and this path matches. For example, requests to
-   * `internal/v1/usage` are batched too, and their batch goes under `internal/`.
+   * `fetchInBatches` does not know the `baseUrl`, so it batches every URL that ends in `/` followed by this path. For
+   * example, requests to `internal/v1/usage` are batched too, and their batch is posted under `internal/`.
    */
   readonly path: string
   /** Path to which batches are posted, under the same `baseUrl`, such as `v1/usage/batch`. */
@@ -188,9 +192,9 @@ export interface BatchRules {
    */
   read(reply: BatchReply, items: readonly BatchItem[]): readonly ItemReply[] | undefined
   /**
-   * Whether a 4xx response proves that no item of the batch was applied. Return `false` if it may come from a gateway,
-   * or if the server can apply part of a batch. Then no item is reported as rejected in this attempt, and a 401 or 429
-   * leaves every item `unknown`, with its `Retry-After` ignored. Throwing counts as `false`.
+   * Whether a 4xx response proves that no item of the batch was applied. Return `false` if the response may come from a
+   * gateway, or if the server can apply part of a batch. With `false`, no item is reported as rejected in this attempt;
+   * even a 401 or 429 leaves every item `unknown`, and its `Retry-After` is ignored. Throwing counts as `false`.
    */
   refusesWhole(reply: BatchReply): boolean
 }

@@ -36,8 +36,8 @@ export function readError(reply: ReplyText): ReceivedError | undefined {
 }
 
 /**
- * Reads any other JSON object as an error, but only for 400, 402, 409 and 422. A 404, for example, may come from the
- * router.
+ * Reads a JSON body that `readError` does not recognize, such as a web framework's default error. Only 400, 402, 409
+ * and 422 are read, because other statuses may not come from the billing API: a 404 may come from the router.
  */
 export function readFrameworkError(reply: ReplyText): ReceivedError | undefined {
   const { status } = reply
@@ -48,8 +48,8 @@ export function readFrameworkError(reply: ReplyText): ReceivedError | undefined 
   const error = toReceivedError(status, json, codes, messages[0])
   // A 409 is retried, which is safe whatever its message says.
   if (status === 409) return error
-  // Many of these bodies have no code, so check the messages too. Treat an error about the key as strictly as for a
-  // 422: if another request has used the key, that request may have succeeded.
+  // Many framework errors have no code, so check the messages too. Whatever the status, classify an error about the
+  // idempotency key as if it were a 422, the strictest case: another request that used the key may have succeeded.
   const phrases = [...codes, ...messages].map(normalizePhrase)
   const about =
     phrases.map((phrase) => classifyKeyError(phrase, 422)).find(Boolean) ??
@@ -69,8 +69,8 @@ function toReceivedError(
   return {
     ...(code === undefined ? {} : { code }),
     ...(typeof message === 'string' ? { message } : {}),
-    // The code is more specific than the type, so it wins. The message is the fallback, because Stripe may report a
-    // duplicate event without a code.
+    // Check the error's `code` before its `type`, because it is more specific. Fall back to the message, because Stripe
+    // may report a duplicate event without a code.
     about:
       words.map((word) => classifyKeyError(word, status)).find((about) => about !== undefined) ??
       ([...words.map(normalizeLastSegment), normalizePhrase(String(message))].some(isAlreadyExistsError)
@@ -91,11 +91,12 @@ function classifyKeyError(code: string, status: number): 'mismatch' | 'in-progre
   if (words.includes('idempoten')) {
     if (/reuse|mismatch|different|already_?used|used_?with|idempotency_error/.test(words)) return 'mismatch'
     if (/in_?use|in_?progress|in_?flight|concurrent|processing|outstanding/.test(words)) return 'in-progress'
-    // With a 409, "conflict" may mean either, and retrying with the same key is safe.
+    // In a 409, "conflict" may mean "other parameters" or "still in progress". Do not report a mismatch then, because
+    // retrying with the same key is safe in both cases.
     if (status !== 409 && words.includes('conflict')) return 'mismatch'
   }
-  // The draft uses 422 only for a key that was reused with other parameters. An error about a missing or malformed key
-  // is an ordinary rejection.
+  // The IETF Idempotency-Key draft uses 422 only for a key that was reused with other parameters, so a 422 that
+  // mentions the key counts as a mismatch. The exception is a missing or malformed key, which is an ordinary rejection.
   const isOfKey =
     normalizePhrase(stripOrigin(code)).includes('idempoten') &&
     !/missing|required|invalid|malformed|too_?long|length/.test(words)

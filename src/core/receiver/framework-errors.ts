@@ -8,7 +8,7 @@
 import { isJsonObject } from '../model/json.ts'
 import type { JsonObject, JsonValue } from '../model/json.ts'
 
-/** The fields that hold a message, or further errors. The first has priority. */
+/** The fields that hold an error message or nested errors, in order of priority. */
 const MESSAGE_FIELDS = ['message', 'msg', 'detail', 'errors']
 
 /** The error codes of a body, the outermost first. */
@@ -20,8 +20,8 @@ export function findCodes(body: JsonObject): string[] {
 }
 
 /**
- * The messages of a body, the most general first. A message about one field starts with that field's name. Without it,
- * "already exists" about a customer would read as if the write existed.
+ * Collects the error messages of a body, the most general first. A message about one field is prefixed with that
+ * field's name. Otherwise "already exists" on a `customer` field would be mistaken for "this write already exists".
  */
 export function findMessages(value: JsonValue | undefined, field = '', isByField = false): string[] {
   if (typeof value === 'string') return value ? [field ? `${field}: ${value}` : value] : []

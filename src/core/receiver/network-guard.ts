@@ -1,7 +1,8 @@
 /**
- * Keeps unsent writes off a network that is up but leads nowhere, such as dead Wi-Fi or a captive portal. An attempt
- * there turns an unsent write into a "maybe", which ends `unknown` once its key expires. So after a network failure,
- * background delivery and `resume()` send no unsent write until the server has responded to a ping or to another write.
+ * Avoids sending new writes over a network that is connected but does not reach the server, such as dead Wi-Fi or a
+ * captive portal. After a failed attempt we can no longer prove that the write had no effect, and it ends `unknown`
+ * once its idempotency key expires. So after a network failure, background delivery and `resume()` hold back writes
+ * that were never sent, until the server has responded to a test request or to another write.
  */
 import type { Attempt, JournalEntry } from '../model/entry.ts'
 import { DAY_MS } from '../model/time.ts'
@@ -10,7 +11,10 @@ import { OFFLINE_STATUSES, OPAQUE_PING, RESULT_TTL_MS } from '../transport/conne
 import type { Ping } from '../transport/connectivity.ts'
 import type { Receiver } from './receiver.ts'
 
-/** An older failure is ignored, so that a server that blocks every ping cannot stop delivery forever. */
+/**
+ * Network failures older than this are ignored, so that a server that blocks our test requests cannot stop delivery
+ * forever.
+ */
 const MAX_FAILURE_AGE_MS = 10 * DAY_MS
 
 /** Returns the latest network failure since this wall time. */
@@ -21,7 +25,10 @@ export class NetworkGuard {
   /** The wall time of the server's last response, or 0 if a network failure came after it. */
   #respondedAtMs = 0
   #checking: Promise<boolean> | undefined
-  /** A server rarely restarts on a dead network, so it starts checking only after a failure of its own. */
+  /**
+   * Whether network checks are enabled. On a user's device they always are. A backend process rarely starts on a dead
+   * network, so there they are enabled only after one of its own attempts has had a network failure.
+   */
   #isWatching = isDevice()
 
   constructor(receiver: Receiver) {
@@ -36,8 +43,8 @@ export class NetworkGuard {
   }
 
   /**
-   * Whether the network has to be checked before this entry is sent. A backend skips that for a key that ages whether
-   * or not it is sent.
+   * Whether the network has to be checked before this entry is sent. A backend process skips the check if the entry's
+   * idempotency key is already counting down to its expiry, because holding the entry back would not extend that time.
    */
   needsCheck(entry: JournalEntry): boolean {
     const { runtime } = this.#receiver
@@ -63,16 +70,19 @@ export class NetworkGuard {
     const failure = await findFailure(Math.max(this.#respondedAtMs, runtime.nowMs() - MAX_FAILURE_AGE_MS))
     if (!failure) return true
     const credentials = await receiver.getCredentials(entry)
-    // A server that allows only its API's routes, or only signed-in users, still responds to this request.
+    // The test request is an authenticated GET to the write's own path. Even a server that blocks unknown routes or
+    // anonymous users responds to that.
     const read: Ping = {
       method: 'GET',
       path: entry.request.path,
       headers: 'headers' in credentials ? credentials.headers : {},
       redirect: 'manual',
-      // A captive portal, a login page or a service worker's offline page responds to every GET.
+      // A captive portal, a login page or a service worker's offline page responds to every GET, so check that the
+      // response looks like the API's.
       accept: isApiResponse,
     }
-    // If such a page took the failed write, it would respond to the HEAD request too.
+    // If a captive portal or similar page may have responded to the failed write, skip the HEAD request
+    // (`OPAQUE_PING`). The page would respond to that too, and we could not tell it from the server.
     const isPortal = failure.status !== undefined && mayBePortalStatus(failure.status)
     const isReachable = await (isPortal ? connectivity.ping(read) : connectivity.ping(OPAQUE_PING, read))
     if (isReachable) this.#respondedAtMs = runtime.nowMs()
@@ -91,7 +101,10 @@ function isApiResponse({ headers, status }: Response): boolean {
   return !mayBePortalStatus(status) || (status === 200 && /json/.test(`${headers.get('content-type')}`))
 }
 
-/** A page, a redirect, or 511 Network Authentication Required (RFC 6585, 6). */
+/**
+ * Whether a captive portal may have sent this status: a 2xx page, a redirect, or 511 Network Authentication Required
+ * (RFC 6585, 6).
+ */
 function mayBePortalStatus(status: number): boolean {
   return status < 400 || status === 511
 }

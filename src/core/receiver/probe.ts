@@ -157,7 +157,10 @@ function readHttpUrl(value: string, name: string): URL {
   return throwInvalid(name, 'must be an absolute http(s) address')
 }
 
-/** A browser only reveals whether a request passed, so send several variants and compare the results. */
+/**
+ * A browser reveals only whether a request passed CORS, not why it failed. So send requests with different headers and
+ * compare the results.
+ */
 async function probeFromBrowser(question: Probe): Promise<Findings> {
   const plain = await tryFetch(question, {})
   // A `no-cors` request needs no permission. Its response is opaque, but shows that the server is reachable.
@@ -176,7 +179,8 @@ async function probeFromBrowser(question: Probe): Promise<Findings> {
     all || (await tryFetch(question, carrying([name]))) ? 'yes' : 'no',
   ]
   const reply = all ?? plain
-  // Every response has a `Date` (RFC 9110, 6.6.1), so a missing one is not exposed. The other headers are optional.
+  // Every response has a `Date` header (RFC 9110, 6.6.1), so if we cannot read it, CORS does not expose it. The other
+  // headers are optional, so their absence proves nothing.
   const exposed = RESPONSE_HEADERS.map((name) => [
     name,
     reply?.headers.has(name) ? 'yes' : name === 'Date' ? 'no' : 'unknown',

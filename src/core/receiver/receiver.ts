@@ -73,7 +73,9 @@ export class Receiver {
     this.connectivity = new Connectivity(this.#context, settings.fetch !== undefined)
   }
 
-  /** The facts to store in a new entry. Cached, because a dialect is pure. */
+  /**
+   * How the server treats this kind of write, for storing in a new entry. Cached, because a dialect's methods are pure.
+   */
   getFacts(kind: string): WriteFacts {
     const { dialect, policy } = this.settings
     const facts = this.#facts.get(kind) ?? {
@@ -102,7 +104,10 @@ export class Receiver {
     }
   }
 
-  /** Warns once, on a device, that a queued write with a shared operation ID does not survive a long time offline. */
+  /**
+   * Warns once, on a user's device, that a queued write is never sent if its idempotency key expires while the device
+   * is offline. That applies to operation IDs that other devices may use too (`names: 'shared'`).
+   */
   warnAboutSharedNames(): void {
     if (this.#hasWarned || this.settings.hasChosenNames || !isDevice()) return
     this.#hasWarned = true
@@ -122,10 +127,12 @@ export class Receiver {
     freshHeaders: Exchange['freshHeaders'],
     mayLeave: () => boolean,
   ): Promise<Reply | 'not-sent'> {
-    // Browsers limit the bytes of `keepalive` requests, and other scripts share the limit. A request beyond it fails like a
-    // lost connection. So after a lost connection, the next attempt does without `keepalive`.
+    // Browsers limit the total size of `keepalive` requests, and other scripts on the page share that quota. A request
+    // that exceeds it fails like a lost connection. So after a lost connection, send the next attempt without
+    // `keepalive`.
     const mayOutlive = entry.attempts.at(-2)?.why !== 'network'
-    // The server replays a saved failure under the old header key. The key in the body still prevents a second effect.
+    // If the server has cached a failure under the idempotency key header, a retry would only replay it, so send a new
+    // header value. The unchanged key in the body still prevents a duplicate.
     const spent = findKeySpendingAttempt(entry)
     const keyHeader = (spent && this.findDialect(entry)?.keyHeader(`${entry.key}.${spent}`)) || entry.request.keyHeader
     const request = { ...entry.request, keyHeader: entry.keyed ? keyHeader : null }

@@ -89,17 +89,21 @@ export interface StandardLookUp {
   readonly path: (about: LookedUp) => string
   /** The write counts as not applied after this many look-ups have found nothing. @default 3 */
   readonly misses?: number | undefined
-  /** The minimum time between the last attempt and the final miss, in milliseconds. @default 1 hour */
+  /**
+   * The minimum time after the last attempt before a "not found" can make the write count as not applied, in
+   * milliseconds. @default 1 hour
+   */
   readonly delayMs?: number | undefined
 }
 
 const KEY_HEADER = 'idempotency-key'
-/** The draft sets no limit. Most providers document this one. */
+/** The IETF Idempotency-Key draft sets no maximum length. Most providers document 255. */
 const MAX_KEY_LENGTH = 255
 const LONGEST_REQUEST_MS = 120_000
 
 /**
- * What `standard()` is without options. A client that uses it bundles neither the options nor the look-up.
+ * The dialect that `standard()` returns without options. It is a separate constant so that a client that uses it does
+ * not bundle the code for the options and for look-ups.
  *
  * @internal
  */
@@ -176,9 +180,9 @@ export function checkStatuses(statuses: Statuses): void {
 }
 
 /**
- * Merges the statuses of a wrapping dialect, such as `{ ...standard(), statuses }`, with those of the options. The
- * wrapper's are spread twice, so that they win both for equal keys and for other spellings, where the first match
- * counts.
+ * Merges the `statuses` option with the statuses of a wrapping dialect, such as `{ ...standard(), statuses }`. The
+ * wrapper's must win, so they are spread twice. Spreading them last overrides identical keys. Spreading them first wins
+ * for keys that differ only in case or separators, where the first match counts.
  */
 function mergeStatuses(own: Statuses, { statuses }: Asked): Statuses {
   return { ...statuses, ...own, ...statuses }
@@ -194,8 +198,8 @@ function checkPositiveMs(ms: number, field: string): void {
 }
 
 /**
- * Only a receipt with a final status, or a 404 from the look-up endpoint itself, is evidence. Anything else is
- * `unclear`.
+ * Builds a dialect's `lookUp`. Only two responses count as evidence: a receipt with a final status, and a 404 from the
+ * look-up endpoint itself. Anything else is `unclear`.
  *
  * @internal
  */
@@ -215,7 +219,7 @@ export function createLookUp(
       const standing = receipt && interpretStatus(receipt, asked.definition.kind, mergeStatuses(statuses, asked))
       if (!receipt || isProgress(standing)) return { found: 'unclear' }
       if (standing !== 'not-applied') return { found: 'applied', receipt }
-      // This failed receipt belongs to a different payment.
+      // A failed receipt that does not match our request belongs to a different payment, so it proves nothing.
       if (!matchesRequest(asked.expected, receipt)) return { found: 'unclear' }
       const { code } = receipt.reply
       const rejection: Rejection = {
@@ -231,9 +235,9 @@ export function createLookUp(
 }
 
 /**
- * Whether a 404 comes from the look-up endpoint. Mistaking a router's 404 for "not applied" would allow a second
- * charge. Frameworks send JSON too, and echo the path, which contains the key. So a field must equal the key or the
- * operation ID exactly.
+ * Whether a 404 comes from the look-up endpoint itself. Mistaking a router's 404 for "not applied" would allow a second
+ * charge. A framework's 404 may also be JSON and contain the key, as part of the echoed path. So the body must have the
+ * code `not_found`, or a field that equals the key or the operation ID exactly.
  */
 function isLookUpMiss(reply: HttpReply, { key, operationId = key }: Asked): boolean {
   const fields = JSON.stringify(readJsonBody(reply)) ?? ''
@@ -260,7 +264,8 @@ export function classify(
   const { status } = reply
   const isOk = status >= 200 && status < 300 && !reply.isRedirect
   const receipt = isOk && tryReadReceipt(reply, asked)
-  // A 202, or "processing" without an ID, gives us nothing to look up later, so it is retried below.
+  // A 202, or a "processing" response without an ID, gives us nothing to look up later. Both are classified as
+  // `unclear` below, and therefore retried.
   if (receipt && status !== 202) {
     const standing = interpretStatus(receipt, asked.definition.kind, statuses)
     // A 2xx whose receipt mismatches or says "failed" is neither a success nor a rejection. It needs manual review.
@@ -299,8 +304,9 @@ export function classify(
   if (!error) return { kind: 'unclear', why: 'unreadable-refusal', ...wait }
   // What remains is a 4xx with a readable error.
   const { about: _about, ...said } = error
-  // A framework's default body comes from a validator or a gateway. Those run before the key is checked, so an earlier
-  // attempt may still have succeeded.
+  // `behindKey` means that the server stored this rejection under the idempotency key, so no earlier attempt succeeded.
+  // That never holds for a framework's default error body (`flat`), which comes from a validator or a gateway that runs
+  // before the key is checked.
   const behindKey = !flat && (isMarkedReplay(reply) || recorded.includes(status))
   return { kind: 'refused', rejection: { kind: status === 402 ? 'declined' : 'invalid', ...said, status, behindKey } }
 }

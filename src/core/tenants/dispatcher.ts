@@ -16,7 +16,7 @@ export class Dispatcher {
   readonly #clients: ScopeClients
   readonly #stagger: Stagger
   readonly #halt = new AbortController()
-  /** Scopes that wait for a slot. */
+  /** Scopes that are waiting for `Stagger` to start their delivery. */
   readonly #queued = new Set<string>()
   /** The running deliveries, by scope. */
   readonly #active = new Map<string, { background: BackgroundDelivery; running: Promise<void> | undefined }>()
@@ -48,7 +48,7 @@ export class Dispatcher {
     })
   }
 
-  /** Requests in flight still finish. */
+  /** Stops background delivery for all scopes. Requests in flight still finish. */
   stop(): void {
     this.#halt.abort()
     this.#stopWatching?.()
@@ -64,7 +64,10 @@ export class Dispatcher {
     if (this.#active.get(scope)?.running === running) this.#active.delete(scope)
   }
 
-  /** Finds what the journal's watcher cannot: entries that are not due yet, or are leased by a process that has died. */
+  /**
+   * Polls for entries that `watchScopes` does not report: those that are not due yet, or are leased by a process that
+   * has died.
+   */
   async #poll(countOpen: () => Promise<readonly OpenCount[]>): Promise<void> {
     const { clock, place } = this.#root.journal
     const { signal } = this.#halt
@@ -82,7 +85,7 @@ export class Dispatcher {
     }
   }
 
-  /** Looks up the entries that are accepted or unknown. Deliveries do not wait for this. */
+  /** Asks the server for the status of the `accepted` and `unknown` entries. Deliveries do not wait for this. */
   #runLookUps(scopes: Iterable<string>): void {
     const stagger = new Stagger(this.#root.journal.clock, this.#clients)
     const isOver = (): boolean => this.#halt.signal.aborted

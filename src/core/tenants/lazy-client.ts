@@ -35,5 +35,5 @@ export function createLazyClient(scope: string, clients: ScopeClients, subscript
   return client
 }
 
-/** Other jobs share the scope's client, so only `tenants.close()` closes it. */
+/** The `close()` of a lazy client. Other jobs share the scope's real client, so only `tenants.close()` closes that. */
 async function doNothing(): Promise<void> {}

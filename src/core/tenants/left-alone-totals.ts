@@ -1,4 +1,7 @@
-/** Turns the `left-alone` counts of all scopes into one total for each reason, because a gauge keeps only one value. */
+/**
+ * Adds up the `left-alone` counts (entries that a client does not send) of all scopes into one total per reason. With
+ * one event per scope, each count would overwrite the previous one in a metrics gauge.
+ */
 import type { LeftAloneReason, LeftAloneReporter } from '../delivery/left-alone.ts'
 import { sumDeliverable } from '../delivery/resume.ts'
 import type { OpenCount } from '../journal/store.ts'

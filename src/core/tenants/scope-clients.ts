@@ -15,7 +15,10 @@ import type { AnyWriteDefinition } from '../model/operation.ts'
 import { Receiver } from '../receiver/receiver.ts'
 
 export class ScopeClients {
-  /** All work of a client refers to its journal, so the journal is collected only after that work has ended. */
+  /**
+   * Each scope's journal, held weakly. All running work of a client references its journal, so the journal is garbage
+   * collected only after that work has ended.
+   */
   readonly #journals = new Map<string, WeakRef<ScopeJournal>>()
   readonly #clients = new WeakMap<Journal, BillingClient>()
   readonly #cleanUp = new FinalizationRegistry<string>((scope) => {
@@ -35,7 +38,7 @@ export class ScopeClients {
     return this.#find(scope) ?? this.#create(scope)
   }
 
-  /** Whether the scope is waiting for one of its first journal calls. */
+  /** Whether one of the first `STARTUP_STEPS` journal queries of the scope's client is still running. */
   isStartingUp(scope: string): boolean {
     return this.#journals.get(scope)?.deref()?.isStartingUp === true
   }
@@ -74,7 +77,7 @@ export class ScopeClients {
   }
 }
 
-/** Enough journal calls to find and send an entry. */
+/** A new client counts as starting up during this many journal queries, which is enough to find and send one entry. */
 const STARTUP_STEPS = 10
 
 class ScopeJournal extends Journal {

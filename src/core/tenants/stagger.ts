@@ -5,14 +5,15 @@ import type { ScopeClients } from './scope-clients.ts'
 
 const SLOTS = 8
 /**
- * Work that takes longer continues without a slot, so that a slow tenant cannot hold up the others. If it is the journal
- * that is slow, the slot is kept, because more scopes would only lengthen its queue.
+ * After this time, a scope gives its concurrency slot to the next scope and continues without one, so that a slow
+ * tenant cannot hold up the others. A scope that is still waiting for its first journal queries keeps its slot, because
+ * starting more scopes would only slow the journal further.
  */
 const MAX_SLOT_MS = 100
 
 /**
- * Without it, a restart with thousands of backlogs would flood the server, and fill the journal's queue in front of a
- * customer's call.
+ * Limits how many scopes start their work at once. Otherwise a restart with thousands of backlogs would flood the
+ * server, and a customer's call would wait behind all their journal queries.
  */
 export class Stagger {
   readonly #clock: Clock

@@ -90,8 +90,8 @@ export function createTenants(options: TenantsOptions): Tenants {
     'credentials',
     "a function that returns { scope, headers }, because fixed headers would bill every tenant's entries to one account",
   )
-  // This client is never started and makes no writes, so its scope is not used. It validates the options, polls the
-  // journal, and closes the default one.
+  // The root client only validates the options, polls the journal, and closes it if it is the default journal. It is
+  // never started and makes no writes, so its scope is a placeholder.
   const rootClient = createBillingClient({ ...options, scope: 'all' })
   const root = getInternals(rootClient)
   const leftAlone = new LeftAloneTotals(root.background.leftAlone, root.settings.endpoint)
@@ -130,7 +130,7 @@ export function createTenants(options: TenantsOptions): Tenants {
     isClosed = true
     stop()
     await clients.close(closeOptions)
-    // Last, because the other clients need the journal to store their responses.
+    // Close the root client last: it may close the journal, which the other clients need to store their responses.
     await rootClient.close(closeOptions)
   }
 

@@ -1,12 +1,13 @@
 /**
- * Checks the network with requests that have no effect. `navigator.onLine` can stay `false` on a working network
- * (https://github.com/TanStack/query/issues/4772), and a client that believed it would never send a payment. Simply sending
- * does not work either: in a browser a failed write is `unknown`, whereas an offline page should get `deferred`.
+ * Checks the network with requests that have no side effects. `navigator.onLine` can stay `false` on a working network
+ * (https://github.com/TanStack/query/issues/4772), and a client that believed it would never send a payment. Sending
+ * the write anyway is no solution: in a browser a failed write is `unknown`, whereas an offline page should get
+ * `deferred`.
  */
 import { raceDeadline } from '../async.ts'
 import type { ExchangeContext } from './exchange.ts'
 
-/** A request without effect. Its path is relative to `baseUrl`. */
+/** A test request without side effects, to see whether the server is reachable. Its path is relative to `baseUrl`. */
 export interface Ping extends RequestInit {
   readonly path?: string | undefined
   /** A further test of whether the response came from the server. */
@@ -20,22 +21,23 @@ export interface Ping extends RequestInit {
  */
 export const OFFLINE_STATUSES: readonly number[] = [408, 504]
 
-/** Gets a response whatever the server's CORS headers are. */
+/** A `no-cors` test request, which gets an opaque response whatever the server's CORS headers are. */
 export const OPAQUE_PING: Ping = { method: 'HEAD', mode: 'no-cors', credentials: 'omit' }
 
 /** How long a response counts as proof that the network works. */
 export const RESULT_TTL_MS = 5000
 const CHECK_TIMEOUT_MS = 10_000
 /**
- * A `fetch` option gets its first check only after this long offline. Programs written for 0.1.0 combine
- * `navigator.onLine = false` with a `fetch` that works, and expect a short call to report `offline`.
+ * With a custom `fetch`, the first network check runs only after the platform has reported offline for this long.
+ * Programs written for billonce 0.1.0 combine `navigator.onLine = false` with a `fetch` that works, and expect a call
+ * with a short deadline to report `offline`.
  */
 const USER_FETCH_DELAY_MS = 10_000
 
 export class Connectivity {
   readonly #context: ExchangeContext
   readonly #delayMs: number
-  /** The times are monotonic. */
+  /** When the next check is due. This and `#reachableUntilMs` are in monotonic time. */
   #nextCheckAtMs: number | undefined
   #reachableUntilMs = -Infinity
   #checking: Promise<void> | undefined
@@ -45,7 +47,7 @@ export class Connectivity {
     this.#delayMs = hasUserFetch ? USER_FETCH_DELAY_MS : 0
   }
 
-  /** Whether the platform says so, or a recent check has reached the server. */
+  /** Whether the platform reports that it is online, or a recent check has reached the server. */
   isOnline(): boolean {
     const { runtime } = this.#context
     if (!runtime.isOnline()) return runtime.monotonicMs() < this.#reachableUntilMs
@@ -58,8 +60,9 @@ export class Connectivity {
     const { runtime } = this.#context
     this.#nextCheckAtMs ??= runtime.monotonicMs() + this.#delayMs
     if (runtime.monotonicMs() >= this.#nextCheckAtMs) {
-      // A `Cross-Origin-Resource-Policy` header (Helmet's default) fails `no-cors` requests from other origins, but not
-      // CORS requests: https://fetch.spec.whatwg.org/#cross-origin-resource-policy-header
+      // If the `no-cors` request fails, try a CORS request. A `Cross-Origin-Resource-Policy` header (Helmet's default)
+      // blocks only `no-cors` requests from other origins:
+      // https://fetch.spec.whatwg.org/#cross-origin-resource-policy-header
       this.#checking ??= this.ping(OPAQUE_PING, { ...OPAQUE_PING, mode: 'cors' }).then((isReachable) => {
         this.#nextCheckAtMs = runtime.monotonicMs() + RESULT_TTL_MS
         if (isReachable) this.#reachableUntilMs = this.#nextCheckAtMs

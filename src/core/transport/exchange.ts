@@ -22,8 +22,8 @@ export interface Exchange {
    */
   readonly mayOutlive?: boolean
   /**
-   * Called just before the first byte is sent (see `Transport`); `false` stops the request. By default, requests are sent
-   * until the client is closed.
+   * Called just before the first byte is sent (see `Transport`). Return `false` to stop the request. If omitted, the
+   * request is stopped only if the client has been closed.
    */
   readonly mayLeave?: () => boolean
 }
@@ -34,7 +34,7 @@ export interface ExchangeContext {
   readonly timeoutMs: number
   readonly runtime: Runtime
   readonly closing: AbortSignal
-  /** One function for each request in flight, which aborts it. `close()` calls them when its time is up. */
+  /** An abort function for each request in flight. `close()` calls them when its grace period ends. */
   readonly inFlight: Set<() => void>
 }
 
@@ -48,8 +48,9 @@ const RESTORED_TIMEOUT_MS = 3000
 const READ_RETRIES = 2
 
 /**
- * Values that `Headers` neither rejects nor trims. Any other key bypasses ky's `Request`: where the provider takes the key
- * in the body, it can be any string, and the transport of `journaledFetch` removes the header.
+ * Matches values that `Headers` neither rejects nor trims. An idempotency key that does not match is added to the
+ * headers only after ky has built its `Request`. Such keys occur with providers that take the key in the body, where it
+ * can be any string; the transport of `journaledFetch` then removes the header.
  */
 const HEADER_SAFE = /^[!-~](?:[ -~]*[!-~])?$/
 
@@ -84,7 +85,8 @@ export function send(context: ExchangeContext, exchange: Exchange): Promise<Repl
     inFlight.add(abort)
     cleanups.push(() => void inFlight.delete(abort))
     failAfter(context.timeoutMs, 'timeout')
-    // In WebKit (2.50), a page from the back/forward cache never gets the response to an earlier keepalive request.
+    // In WebKit (2.50), a page restored from the back/forward cache never gets the response to an earlier keepalive
+    // request. So after a restore, give up on the response early.
     const onWake = (isRestored: boolean): void => {
       if (isRestored) failAfter(RESTORED_TIMEOUT_MS, 'network')
     }
@@ -111,16 +113,18 @@ async function sendRequest(
     proof.isUnsent &&= isStopped
     return !isStopped
   }
-  // The `Request` is unpacked, not passed on: it would hold the body as a stream, Firefox (153) ignores its `keepalive`,
-  // and a user's `fetch` expects `(url, init)`. The cookie mode is left out, so that such a wrapper can choose it.
+  // Pass a URL and an init object instead of ky's `Request`: a `Request` holds the body as a stream, Firefox (153)
+  // ignores its `keepalive`, and a user's `fetch` expects `(url, init)`. `init.credentials` is left unset, so that the
+  // user's `fetch` can decide whether to send cookies.
   const sendBuiltRequest = ({ url, method, headers: built }: Request): Promise<Response> => {
     const headers: Record<string, string> = {}
     // Polyfills of `Headers` may keep the case of names.
     for (const [name, value] of built) headers[name.toLowerCase()] = value
-    // In a web view, `Request` drops forbidden headers such as `cookie`, which a native `fetch` option can send.
+    // Restore forbidden headers such as `cookie`. In a web view `Request` drops them, but a native HTTP client passed
+    // as the `fetch` option can send them.
     for (const name in freshHeaders) headers[name.toLowerCase()] ??= freshHeaders[name] ?? ''
     const { body, keyHeader } = stored
-    // See `HEADER_SAFE`.
+    // Add the idempotency key if `setHeaders` skipped it; see `HEADER_SAFE`.
     if (keyHeader) headers[keyHeader.name.toLowerCase()] ??= keyHeader.value
     // A redirect could take the write and its credentials anywhere, so it is never followed.
     const init: RequestInit = { method, headers, body, keepalive, signal, redirect: 'manual', cache: 'no-store' }
@@ -129,10 +133,12 @@ async function sendRequest(
   try {
     const response = await ky(baseUrl + stored.path, {
       method: stored.method,
-      // A hook, because the `headers` option makes ky build three more `Headers` objects for each request.
+      // Set the headers in a hook, because the `headers` option makes ky build three more `Headers` objects per
+      // request.
       hooks: { beforeRequest: [({ headers }) => setHeaders(headers, exchange)] },
       fetch: sendBuiltRequest as typeof fetch,
-      // The signal ends ky's waits between retries. A write has none, so it skips the two signals that ky would derive.
+      // ky needs the signal only to end its waits between retries. ky never retries a write, so omit the signal there,
+      // which saves ky from creating two derived signals.
       ...(isWrite ? {} : { signal }),
       timeout: false,
       // ky must not retry a write: the journal has to record each attempt, and the key may have expired meanwhile.

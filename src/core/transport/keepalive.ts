@@ -7,7 +7,7 @@
  */
 const MAX_KEEPALIVE_BYTES = 32 * 1024
 
-/** Summed over all clients of this copy of the package. */
+/** The bytes of all keepalive bodies in flight, shared by all clients that use this module instance. */
 let inFlightBytes = 0
 
 /** @returns a function that releases the reservation, or `undefined` if the body does not fit */

@@ -1,16 +1,17 @@
 /**
- * Wraps lazy-body.ts in Node, and releases all responses of one turn of the event loop together. Each later step then runs
- * for many calls in a row, which takes less CPU than running all steps between two socket reads.
+ * The Node wrapper of lazy-body.ts. It holds back responses until the end of the current event loop turn, and then
+ * resolves them together. Processing responses in batches takes less CPU than processing each one fully between two
+ * socket reads.
  */
 import { fetchWithLazyBody as send } from './lazy-body.ts'
 
 export const fetchWithLazyBody: typeof send = (runtimeName, input, init, beforeSend) => {
   const response = send(runtimeName, input, init, beforeSend)
-  // Tests may fake `setImmediate`. In Node, that does not stop `scheduler.yield()`; in Bun it can.
+  // Batch only in Node. A test that fakes `setImmediate` can make `scheduler.yield()` hang in Bun, but not in Node.
   return runtimeName.startsWith('Node') ? response?.then(waitForEndOfTurn) : response
 }
 
-/** The end of this turn of the event loop, if a response waits for it. */
+/** Resolves at the end of the current event loop turn. Set only while a response is waiting for that. */
 let turn: Promise<void> | undefined
 
 async function waitForEndOfTurn(response: Response): Promise<Response> {

@@ -1,12 +1,12 @@
 /**
- * Sends a request body as a lazy stream, which proves whether anything was sent. Only Node and Bun can do this, so browsers
- * get lazy-body-browser.ts instead (`#late-body` in package.json).
+ * Sends a request body as a lazy stream: if `fetch` never read the stream, the body was provably not sent. Only Node
+ * and Bun can do this, so browsers get lazy-body-browser.ts instead (`#late-body` in package.json).
  */
 import type { Bytes } from './response.ts'
 
 /**
- * Runtimes whose `fetch` reads a streamed body only once the connection is open. Tested: Node 22 to 26, Bun
- * 1.3 to 1.5. (Bun 1.2 would send a stream in chunks; so would Deno.)
+ * Runtimes whose `fetch` reads a streamed body only once the connection is open. Tested: Node 22 to 26, Bun 1.3 to 1.5.
+ * Bun 1.2 and Deno are excluded, because they would send a stream with chunked encoding.
  */
 const READS_BODY_LAZILY = /^(Node\.js|Bun\/(?!1\.[0-2]\.))/
 
@@ -18,8 +18,9 @@ const fetchAtStart: unknown = globalThis.fetch
  * `beforeSend` can check the clock after a wait in which the machine may have slept, and a body that was never read was
  * never sent. Node also reads a stream only once, whereas it resends a string by itself after a 421.
  *
- * Over HTTP/2, and in Bun, the headers are sent a moment earlier. Without the body that they announce, the request is
- * malformed (RFC 9113, 8.1.1). That does not hold for an empty body, which therefore gets no such proof.
+ * Over HTTP/2, and in Bun, the headers are sent just before the body is read. That is harmless, because a request that
+ * lacks the body announced by `Content-Length` is malformed (RFC 9113, 8.1.1). With an empty body the headers alone are
+ * a complete request, so this function does not handle empty bodies.
  *
  * @param beforeSend throws if it is too late to send
  * @returns `undefined` if the global `fetch` cannot do this, or the body is empty. `beforeSend` was not called then
@@ -43,14 +44,16 @@ export function fetchWithLazyBody(
   const length = String(bytes.length)
   const given = init?.headers ?? {}
   let headers: HeadersInit
-  // `fetch` copies the headers anyway, so a `Headers` is built only if a length may have to be replaced.
+  // `fetch` copies the headers anyway, so avoid building a `Headers` object unless the given headers may already
+  // contain a `Content-Length` that has to be replaced.
   if (Symbol.iterator in given || Object.keys(given).some((name) => /^content-length$/i.test(name))) {
     headers = new Headers(given)
     headers.set('content-length', length)
   } else headers = { 'content-length': length, ...given }
   const body = createLazyStream(() => bytes, beforeSend)
-  // `fetch` tees the body, in case it has to send it again (Fetch standard, "HTTP-network-or-cache fetch"). The usual
-  // `tee` builds two more streams and copies between them, which is a seventh of the CPU of a request.
+  // `fetch` tees the body, in case it has to send it again (Fetch standard, "HTTP-network-or-cache fetch"). Replace
+  // `tee` with a cheaper version: the built-in one creates two more streams and copies between them, which takes a
+  // seventh of a request's CPU time.
   body.tee = () => [createLazyStream(() => new TextEncoder().encode(text), beforeSend), body]
   // Node 24.14 and 24.15 turn a 401 to a streamed body into a network error, unless `credentials` is `omit`
   // (https://github.com/nodejs/undici/issues/5018). Servers have no cookie jar, and explicit headers are still sent.
@@ -60,7 +63,10 @@ export function fetchWithLazyBody(
 
 let encoder: TextEncoder | undefined
 
-/** A stream that calls `beforeSend` when it is first read. Enqueuing detaches the buffer of the bytes. */
+/**
+ * Creates a stream that calls `beforeSend` when it is first read. Enqueuing detaches the `ArrayBuffer` that `getBytes`
+ * returns, so two streams cannot share it.
+ */
 function createLazyStream(getBytes: () => Bytes, beforeSend: () => void): ReadableStream<Bytes> {
   return new ReadableStream({
     type: 'bytes',
@@ -73,9 +79,9 @@ function createLazyStream(getBytes: () => Bytes, beforeSend: () => void): Readab
 }
 
 /**
- * Whether this is the runtime's own `fetch`. Any other one gets the body as a string, because a polyfill would send "[object
- * ReadableStream]". If `fetch` was replaced before this module was loaded, the number of parameters mostly shows it: the
- * standard `fetch` has one required parameter.
+ * Whether this is the runtime's own `fetch`. Any other `fetch` must get the body as a string, because a polyfill would
+ * send "[object ReadableStream]". The `length` check catches most replacements made before this module was loaded: the
+ * standard `fetch` has exactly one required parameter.
  */
 function isNativeFetch(current: typeof fetch): boolean {
   return current === fetchAtStart && current.length === 1

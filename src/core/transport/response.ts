@@ -31,7 +31,8 @@ export async function readReply(response: Response, clock: Pick<Runtime, 'nowMs'
     decoder ??= new TextDecoder('utf-8', { fatal: true })
     body = decoder.decode(bytes)
   } catch {
-    // An error page in another encoding is still a 4xx, which a call must not retry.
+    // A response that is not UTF-8 counts as lost, except for a 4xx. That keeps its status, with an empty body, because
+    // a call must not retry it.
     if (status < 400 || status >= 500) return { kind: 'lost', why: 'undecodable' }
   }
   const headers: Record<string, string> = {}

@@ -31,12 +31,12 @@ export function createTransport(userFetch: (typeof fetch & { readonly transport?
 /** Runtimes whose `fetch` sends a request once. Tested: Node 22 to 26, Bun 1.3 to 1.5 (1.2 repeats requests), workerd. */
 const SENDS_ONCE = /^(Node\.js|Bun\/(?!1\.[0-2]\.)|Cloudflare-Workers$)/
 
-/** See `Runtime.maySendTwice`. */
+/** Whether this runtime's `fetch` may resend a request by itself. See `Runtime.maySendTwice`. */
 export function maySendTwice(): boolean {
   return !SENDS_ONCE.test(getRuntimeName())
 }
 
-/** Such as `Node.js/24`. Empty in a browser, and under a DOM emulation such as jsdom. */
+/** The runtime's user agent, such as `Node.js/24`. Empty in a browser, and under a DOM emulation such as jsdom. */
 function getRuntimeName(): string {
   return typeof location === 'undefined' && typeof navigator !== 'undefined' ? String(navigator.userAgent) : ''
 }

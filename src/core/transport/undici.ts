@@ -17,7 +17,7 @@ export interface UndiciOptions {
   readonly dispatcher?: Dispatcher | undefined
 }
 
-/** Otherwise a compressed response with an empty body would be an error. */
+/** zlib options that accept an empty body. By default, decompressing an empty body is an error. */
 const MAY_BE_EMPTY = { finishFlush: constants.Z_SYNC_FLUSH }
 
 /** We send no `Accept-Encoding`, but a server may compress its response anyway. */
@@ -92,12 +92,15 @@ async function toPlainRequest(input: string | URL | Request, init: RequestInit =
     method: full.method,
     headers: Object.fromEntries(full.headers),
     bytes,
-    // Not `full.signal`, which stops following its source once `full` is garbage collected.
+    // Use the caller's signal, because `full.signal` no longer receives its abort once `full` is garbage collected.
     signal: signal ?? (input instanceof Request ? input.signal : null),
   }
 }
 
-/** undici reads the body once the connection is open, and a generator can be read only once. */
+/**
+ * Calls `beforeSend` when undici reads the body, which it does only after the connection has opened. A generator cannot
+ * be read twice, so undici cannot resend the body.
+ */
 async function* yieldLazily(bytes: Uint8Array, beforeSend: () => void): AsyncGenerator<Uint8Array> {
   beforeSend()
   yield bytes
