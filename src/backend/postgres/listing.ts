@@ -117,7 +117,7 @@ export async function countByState(ask: RunStatement, names: TableNames, filter:
   return counts
 }
 
-/** @param first the number of the first parameter */
+/** @param first the `n` of the first `$n` placeholder that the filter may use */
 function buildFilter(filter: NewestFilter, first: number): { readonly wanted: string; readonly values: unknown[] } {
   const { endpoint, scope, kind, operationId, states, keyPrefix, contradicted, flagged } = filter
   const values: unknown[] = []

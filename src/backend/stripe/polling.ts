@@ -41,7 +41,7 @@ export async function repeatUntilClear<T>(
 
 /**
  * Whether an open entry of this age became due for a poll within the last `sinceMs`. The first poll is due after a
- * minute, and another one each time the entry has become a quarter older.
+ * minute, and another one each time the entry's age has grown by 25 %.
  */
 export function isPollDue(ageMs: number, sinceMs: number): boolean {
   const countPolls = (ms: number): number =>

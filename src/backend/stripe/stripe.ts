@@ -147,9 +147,9 @@ export interface StripePayments {
   start(): void
   /**
    * Checks the open orders and refunds at Stripe, finishes payment attempts and refunds whose caller has died, and runs
-   * the callbacks that are due, waiting up to a minute for them. Call it from a cron job where no process keeps
-   * running. Declined orders whose last attempt is more than a week old are checked in rotation, with 50 requests per
-   * run in total.
+   * the callbacks that are due, waiting up to a minute for them. If you have no long-running process, call it from
+   * a cron job. Declined orders whose last attempt is more than a week old are checked in rotation, and share 50
+   * requests per run.
    */
   resume(): Promise<void>
   /**

@@ -29,7 +29,7 @@ export class JournalScan {
   /**
    * Yields the deliverable entries page by page.
    *
-   * @param isTaking the caller sends the entries at once, so a shared journal may reserve them for it
+   * @param isTaking whether the caller will send the entries immediately, so that a shared journal may lease them to it
    * @throws {JournalUnavailableError} the journal could not be listed
    */
   async *pages(isTaking: boolean): AsyncGenerator<readonly DeliverableEntry[]> {

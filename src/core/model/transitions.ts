@@ -210,8 +210,8 @@ function trimEvidence(records: readonly EvidenceRecord[]): readonly EvidenceReco
 }
 
 /**
- * Applies evidence. An open entry becomes `succeeded` or `rejected`. If the evidence conflicts with a final entry, it
- * is stored as a contradiction, which only a manual decision can resolve.
+ * Applies what a webhook, a lookup or a person says about the operation's result. An open entry becomes `succeeded` or
+ * `rejected`. A result that conflicts with a final entry is stored as a contradiction, which only a person can resolve.
  */
 function applyEvidenceEvent(
   entry: JournalEntry,
