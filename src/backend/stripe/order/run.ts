@@ -283,7 +283,9 @@ export class OrderRun {
 
   async #retrieve(ref: IntentRef): Promise<Retrieved> {
     const { stripe, polls } = this.#context
-    if (this.#request.kind !== 'find' || this.#facts.cancels.size > 0) return await retrieve(stripe, ref)
+    // The success page of a Checkout Session calls `find` only once, so it must not get a status from before the payment.
+    const isPoll = this.#request.kind === 'find' && (this.#request.order !== undefined || !isSessionId(ref.intentId))
+    if (!isPoll || this.#facts.cancels.size > 0) return await retrieve(stripe, ref)
     // Include the entry versions in the cache key, so that any write to the order invalidates the cached response.
     const cacheKey = [ref.intentId, ...this.order.revisions.map(({ entry }) => entry.version)].join()
     return await (polls.get(cacheKey) ?? polls.set(cacheKey, retrieve(stripe, ref)))

@@ -1,7 +1,7 @@
 /** Accounts that are busy or slow, and objects that are rare at Stripe. */
 import { expect, test } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
-import { DAY_MS, DEBIT, HOUR_MS, VISA } from '../guarantees/actions.ts'
+import { DAY_MS, DEBIT, HOUR_MS, ID, VISA } from '../guarantees/actions.ts'
 import { addTraffic, postToStripe } from '../simulation/traffic.ts'
 import { HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
 
@@ -75,4 +75,12 @@ test('resume({ since }) reports a PaymentIntent with copied session metadata, an
   await settled(shop.payments.resume({ since }))
   expect(shop.paid).toHaveLength(1)
   expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining('paid twice')])
+})
+
+test('find() shows a payment at once, even if it was called a moment before the customer paid', async () => {
+  const shop = new HostedShop()
+  const url = await shop.open()
+  expect(await shop.payments.find(ID)).toMatchObject({ status: 'requires-action' })
+  shop.pay(url)
+  expect(await shop.find()).toBe('paid')
 })
