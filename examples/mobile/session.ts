@@ -75,7 +75,12 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
       journalHealth(billing),
       listVisits(billing, account.sites).catch(() => []),
     ])
-    show({ account, health, visits, isReachable })
+    // The service worker sends too, and its attempts emit no event in this page.
+    const hasLostResponse = visits.some(({ entry: { state, attempts } }) => {
+      const last = attempts.findLast(({ endedAtMs }) => endedAtMs !== undefined)
+      return state === 'sending' && last !== undefined && last.status === undefined
+    })
+    show({ account, health, visits, isReachable: isReachable && !hasLostResponse })
   })
 
   onBroadcast(() => void refresh())
