@@ -112,7 +112,10 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
     transaction: (work) =>
       database.transaction(
         async (client) =>
-          await work(guardTransaction(client, 'savepoint'), bindJournal(createTransactionQuery(client), database)),
+          await work(
+            guardTransaction(client, 'savepoint'),
+            bindJournal(createTransactionQuery(client), database, 'ours'),
+          ),
       ),
     // oxlint-disable-next-line typescript/require-await -- async turns a throw into a rejection
     async isGone(owner) {

@@ -28,17 +28,17 @@ const BEGAN_AT = 'transaction_timestamp()::text AS began_at'
 export async function createTransactionJournal(transaction: object, database: Database): Promise<JournalStore> {
   const query = createTransactionQuery(transaction)
   await assertUsable(query, database)
-  return bindJournal(query, database)
+  return bindJournal(query, database, 'theirs')
 }
 
 /**
  * Binds the journal to a transaction without validating it. The transaction must be open and in the journal's database,
  * as one that the journal began on its own pool always is.
  */
-export function bindJournal(query: Query, database: Database): JournalStore {
+export function bindJournal(query: Query, database: Database, client: 'ours' | 'theirs'): JournalStore {
   const { names, clock } = database
   return {
-    ...createStoreMethods(names, database.transactionStatements, createTransactionExecutor(query, database)),
+    ...createStoreMethods(names, database.transactionStatements, createTransactionExecutor(query, database, client)),
     durable: true,
     clock: { atMs: (localMs) => clock.atMs(localMs), look: async () => {} },
     // oxlint-disable-next-line typescript/require-await -- the contract's promise
@@ -89,7 +89,11 @@ function createNoTransactionError(): InvalidInputError {
   )
 }
 
-function createTransactionExecutor(query: Query, { transactionStatements: sql }: Database): Executor {
+function createTransactionExecutor(
+  query: Query,
+  { transactionStatements: sql }: Database,
+  client: 'ours' | 'theirs',
+): Executor {
   const selectRows = async (text: string, id: string): Promise<readonly ResultRow[]> =>
     (await selectRowsById(query, text, [id])).get(id) ?? []
   return {
@@ -99,7 +103,10 @@ function createTransactionExecutor(query: Query, { transactionStatements: sql }:
       return (await selectConflicts(query, sql, [row])).get(row.key_id) ?? []
     },
     async replace(row) {
-      return (await query(sql.replaceOne, toChangeArrays([row]).flat())).length > 0
+      if (client === 'ours') return (await query(sql.replaceOne, toChangeArrays([row]).flat())).length > 0
+      // A wrapper for Knex turns each `$n` into `?`, so it needs a statement that uses each parameter once, in order.
+      const [written] = await query(sql.replace, toChangeArrays([row]))
+      return written?.['keys'] === row.key_id
     },
     remove: () =>
       Promise.reject(
