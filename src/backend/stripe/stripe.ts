@@ -53,6 +53,7 @@ export type { RefundParams } from './refund/params.ts'
 export { stripeUsage } from './usage.ts'
 export type { StripeUsageOptions } from './usage.ts'
 
+// Of two overloads, the one without options comes last, because `Parameters<…>` in existing programs reads the last.
 export interface StripePayments {
   /**
    * Handles requests from a page (`POST …/charges`, `GET …/charges/{operationId}`) and from Stripe (`POST …/webhook`).
@@ -104,6 +105,8 @@ export interface StripePayments {
    * const answer = await payments.checkout('order-991', { stripe: { line_items: [{ price: 'price_1', quantity: 1 }] } })
    */
   checkout(operationId: string, params: CheckoutParams): Promise<CheckoutAnswer>
+  /** @param options.account the order's connected account. Needed only if the journal was lost */
+  find(operationId: string, options: { readonly account?: string | undefined }): Promise<Answer | undefined>
   /**
    * The current state of an order. Unless the journal has it as paid or closed, this asks Stripe.
    *
@@ -111,7 +114,10 @@ export interface StripePayments {
    */
   find(operationId: string): Promise<Answer | undefined>
   /** @param options.account the order's connected account. Needed only if the journal was lost */
-  find(operationId: string, options: { readonly account?: string | undefined }): Promise<Answer | undefined>
+  cancel(
+    operationId: string,
+    options: { readonly account?: string | undefined },
+  ): Promise<'canceled' | 'paid' | 'processing'>
   /**
    * Closes an unpaid order, so that it can no longer be paid, even by a customer who is in 3-D Secure. Call it before
    * you take the money in another way, and when an order expires.
@@ -121,11 +127,6 @@ export interface StripePayments {
    * @throws {Error} Stripe gave no clear response: call it again
    */
   cancel(operationId: string): Promise<'canceled' | 'paid' | 'processing'>
-  /** @param options.account the order's connected account. Needed only if the journal was lost */
-  cancel(
-    operationId: string,
-    options: { readonly account?: string | undefined },
-  ): Promise<'canceled' | 'paid' | 'processing'>
   /**
    * Refunds a paid order. Each `id` is refunded only once, even if the call comes from two processes, after a crash, or
    * a month later. Repeating the call returns the current state of the refund.
@@ -146,13 +147,6 @@ export interface StripePayments {
    */
   start(): void
   /**
-   * Checks the open orders and refunds at Stripe, finishes payment attempts and refunds whose caller has died, and runs
-   * the callbacks that are due, waiting up to a minute for them. If you have no long-running process, call it from
-   * a cron job. Declined orders whose last attempt is more than a week old are checked in rotation, and share 50
-   * requests per run.
-   */
-  resume(): Promise<void>
-  /**
    * Use this after the journal was lost or restored from a backup. It first reads Stripe's sessions and payments since
    * a date, and restores their orders. `onPaid` runs again for each paid order that the journal had lost.
    *
@@ -160,6 +154,13 @@ export interface StripePayments {
    * @throws {Error} Stripe gave no clear response: call it again
    */
   resume(options: { readonly since: Date | string | number; readonly account?: string | undefined }): Promise<void>
+  /**
+   * Checks the open orders and refunds at Stripe, finishes payment attempts and refunds whose caller has died, and runs
+   * the callbacks that are due, waiting up to a minute for them. If you have no long-running process, call it from
+   * a cron job. Declined orders whose last attempt is more than a week old are checked in rotation, and share 50
+   * requests per run.
+   */
+  resume(): Promise<void>
   /**
    * Calls the listener for each call, request to Stripe, callback and change in the journal. Its errors are ignored.
    * `instrument(payments)` from `billonce/opentelemetry` turns the events into spans and metrics.
