@@ -25,11 +25,11 @@ const MISSING_PART =
 /**
  * Validates an ID that the caller chose. It is never truncated, because two IDs could then share a key.
  *
- * @throws {InvalidInputError} unless it is a non-blank string of 1 to 255 UTF-16 code units, without control characters
+ * @throws {InvalidInputError} unless it has 1 to 255 UTF-16 code units, is not only spaces, and has no control characters
  *   or lone surrogates
  */
 export function readName(value: unknown, field: string): string {
-  mustBe(typeof value === 'string' && value.replace(INVISIBLE, ''), field, 'a string that is not blank')
+  mustBe(typeof value === 'string' && value.replace(INVISIBLE, ''), field, 'a non-empty string')
   assertValueAndLength(value, field, NAME_LIMITS)
   if (INVALID_CHARACTER.test(value)) throwInvalid(field, 'has a control character or a lone surrogate')
   return value

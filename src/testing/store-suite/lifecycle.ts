@@ -69,7 +69,7 @@ export const LIFECYCLE_CASES: Cases = {
     assert(typeof first.owner === 'string' && first.owner !== '', 'owner is a text')
     assertEqual(other.owner, first.owner, 'owner of the other')
     assertEqual(await first.isGone(first.owner), false, 'whether it is gone itself')
-    for (const stranger of ['', 'somebody', '1', 'x'.repeat(1000)])
+    for (const stranger of ['', 'other-owner', '1', 'x'.repeat(1000)])
       assertEqual(await first.isGone(stranger), false, 'whether a stranger is gone')
   },
 }

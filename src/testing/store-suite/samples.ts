@@ -84,7 +84,7 @@ export function sampleEntry(sample: Sample = {}): JournalEntry {
         attemptsBegun: 1,
         attempts: [{ number: 1, beganAtMs: namedAtMs }],
         lastAmbiguousAtMs: namedAtMs,
-        claim: { owner: 'somebody', untilMs: namedAtMs + 40_000 },
+        claim: { owner: 'other-owner', untilMs: namedAtMs + 40_000 },
         state,
         reason: 'in-flight',
         nextAttemptAtMs: namedAtMs,

@@ -27,7 +27,7 @@ test('the default journal in an unknown runtime rejects every call and lists the
     journal.list({}, 1),
     journal.remove([entry]),
     journal.knowsSinceMs('charge'),
-    journal.isGone('somebody'),
+    journal.isGone('other-owner'),
   ]
   for (const call of calls) {
     await expect(call).rejects.toMatchObject({
