@@ -4,7 +4,6 @@ import { createBillingClient } from '../core/client/client.ts'
 import { buildOutcome, getInternals } from '../core/client/internals.ts'
 import { InvalidInputError, JournalUnavailableError } from '../core/errors.ts'
 import type { Listener } from '../core/events.ts'
-import { memoryJournal } from '../core/journal/memory.ts'
 import type { JournalStore } from '../core/journal/store.ts'
 import type { ChargeParams } from '../core/model/builtin-writes.ts'
 import { getQuietAtMs, isDeliverable, isWindowOver } from '../core/model/entry.ts'
@@ -200,23 +199,6 @@ export class OrderClient {
 interface Try {
   readonly client: BillingClient
   readonly entry: JournalEntry
-}
-
-let isWarm = false
-
-/**
- * Warms up the code of a charge while the customer types, by running it against a journal in memory and a fixed
- * response. Nothing is stored or sent. JavaScript engines compile a function when it is first called, which otherwise
- * delays the real charge by about 60 ms on a slow phone.
- */
-export function warmUp(baseUrl: string): void {
-  if (isWarm) return
-  isWarm = true
-  const fetch = (): Promise<Response> =>
-    Promise.resolve(new Response('{"id":"warm-up"}', { headers: { 'content-type': 'application/json' } }))
-  createBillingClient({ baseUrl, scope: 'guest', dialect: createBackendDialect(), journal: memoryJournal(), fetch })
-    .charge({ amount: 1, currency: 'usd' }, { operationId: 'warm-up', deadlineMs: 1000 })
-    .catch(() => {})
 }
 
 /** Creates a random ID without `crypto.randomUUID`, which is unavailable without HTTPS. */

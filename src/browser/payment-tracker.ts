@@ -2,6 +2,7 @@
  * Keeps the state of an order's payment up to date: polls the backend, resumes unfinished payment attempts and runs
  * `pay()`. payment-state.ts derives the displayed state from the results.
  */
+import { WAIT_ENDED } from '../core/async.ts'
 import { exponentialMs } from '../core/backoff.ts'
 import { assertKnownOptions } from '../core/client/option-readers.ts'
 import { mustBe } from '../core/errors.ts'
@@ -13,7 +14,7 @@ import { readName } from '../core/model/identifiers.ts'
 import type { Outcome } from '../core/model/outcome.ts'
 import { createRuntime } from '../core/runtime.ts'
 import { hintAtCookies, hintIfBlocked } from './cors-hints.ts'
-import { OrderClient, warmUp } from './order-client.ts'
+import { OrderClient } from './order-client.ts'
 import type { ReportSource } from './order-client.ts'
 import { isInProgress, isUnpaid, parseOutcome } from './payment-report.ts'
 import type { Report } from './payment-report.ts'
@@ -27,6 +28,8 @@ const FIRST_POLL_MS = 2000
 const MAX_FAST_POLL_MS = 10_000
 const FAST_POLLS = 60
 const MAX_POLL_MS = 60_000
+
+let isWarm = false
 
 export class PaymentTracker {
   /** `usePayment` replaces the options on every render, but `url` and `order` never change. */
@@ -150,7 +153,22 @@ export class PaymentTracker {
     // If the poll got no response, keep showing a payment in progress, so that the customer keeps the 3-D Secure link.
     const shown = report.kind === 'lost' && last && isInProgress(last) ? last : report
     await this.#applyReport(session, shown, asked, signal, retryAfterMs)
-    if (this.state.canPay) warmUp(session.baseUrl)
+    if (this.state.canPay && !isWarm) this.#warmUp()
+  }
+
+  /**
+   * Pays a dummy order while the customer types, with a journal in memory and a fixed response. Nothing is stored or
+   * sent. JavaScript engines compile a function when it is first called, which would delay the real payment on a slow
+   * phone.
+   */
+  #warmUp(): void {
+    isWarm = true
+    const headers = { 'content-type': 'application/json' }
+    const fetch = (): Promise<Response> =>
+      Promise.resolve(new Response('{"id":"warm-up","status":"succeeded"}', { headers }))
+    const dummy = new PaymentTracker({ url: this.options.url, order: 'warm-up', fetch, journal: memoryJournal() })
+    dummy.#update({ report: { kind: 'unpaid' } })
+    void dummy.pay({ amount: 1, currency: 'usd', paymentMethod: 'none' })
   }
 
   async #resume(session: Session): Promise<void> {
@@ -193,7 +211,7 @@ export class PaymentTracker {
   }
 
   #replaceCheck(): AbortSignal {
-    this.#check.abort()
+    this.#check.abort(WAIT_ENDED)
     this.#check = new AbortController()
     this.#isChecking = false
     return this.#check.signal

@@ -74,6 +74,8 @@ describe('paying', () => {
     const tab = await load(shop)
     expect(await tab.pay(VISA)).toMatchObject({ status: 'paid', ...chairs, canPay: false })
     expect(tab.codes).toEqual(['checking', 'unpaid', 'preparing', 'paying', 'paid'])
+    // The first store of a page also warms up, which must not reach the network.
+    expect(tab.requests.map(({ method }) => method)).toEqual(['GET', 'POST'])
     expect(tab.requests[1]?.url).toBe('https://shop.example/billing/charges')
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })

@@ -1,6 +1,6 @@
 /** `createBillingClient` wires up the journal, the connection to the server, and the delivery between them. */
 import { createForRuntime } from '#workerd'
-import { raceDeadline } from '../async.ts'
+import { raceDeadline, WAIT_ENDED } from '../async.ts'
 import { BackgroundDelivery } from '../delivery/background.ts'
 import { CallRunner, waitForJournal } from '../delivery/call-runner.ts'
 import { cancelEntry } from '../delivery/cancel.ts'
@@ -90,7 +90,7 @@ export function assembleClient(
     assertKnownOptions(closeOptions, ['withinMs'], '')
     // By default, wait for one attempt's timeout. If the journal hangs, the next start picks up its entries.
     const withinMs = readMs(closeOptions.withinMs, 'withinMs', policy.attemptTimeoutMs + CLOSE_SLACK_MS, 0)
-    closing.abort()
+    closing.abort(WAIT_ENDED)
     closed ??= deliveries.drain().then(async () => {
       // Calls that were still creating their entries may have started new deliveries meanwhile.
       await deliveries.drain()
