@@ -1,6 +1,7 @@
 /**
  * Compares a payment through `stripePayments` with the Stripe SDK and a fixed key. Both use an in-process fake that
- * responds at once, so the difference is the cost of the journal.
+ * responds at once, so the difference is the cost of the journal. A bare loop adds six plain statements to the SDK's
+ * requests, which shows how much of that cost is the database's.
  */
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -65,8 +66,25 @@ async function withFixedKey(id: string): Promise<unknown> {
   return await paymentIntents.confirm(intent.id, card, { idempotencyKey: `${id}/confirm` })
 }
 
+await pool.query('CREATE TABLE bare (id text PRIMARY KEY, entry text NOT NULL)')
+/** About as long as an order's entry. */
+const entry = 'x'.repeat(900)
+async function withBareLoop(id: string): Promise<void> {
+  const query = async (kind: keyof typeof trips, text: string, ...values: string[]): Promise<void> => {
+    trips[kind] += 1
+    await pool.query(text, [id, ...values])
+  }
+  await query('reads', 'SELECT entry FROM bare WHERE id = $1')
+  await query('writes', 'INSERT INTO bare VALUES ($1, $2)', entry)
+  await withFixedKey(id)
+  await query('reads', 'SELECT entry FROM bare WHERE id = $1')
+  for (const state of ['open', 'paid', 'done'])
+    await query('writes', 'UPDATE bare SET entry = $2 WHERE id = $1', entry + state)
+}
+
 const subjects = [
   { name: 'stripe, fixed key', pay: withFixedKey },
+  { name: 'stripe and a bare loop, PostgreSQL', pay: withBareLoop },
   { name: 'billonce, SQLite', pay: withJournal(sqlite) },
   { name: 'billonce, PostgreSQL', pay: withJournal(postgres) },
   { name: 'the same, onPaid in a transaction', pay: withJournal(postgres, () => {}) },
