@@ -1,5 +1,7 @@
 /** Runs the checkout pages of the README and docs/react.md against `stripePayments` and the fake Stripe. */
+import { execFileSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import { paymentMessages } from 'billonce/browser'
 import type { PaymentCode, PaymentState, PayParams } from 'billonce/browser'
@@ -10,6 +12,7 @@ import { builtinEnvironments } from 'vitest/runtime'
 import type { Ref } from 'vue'
 import { openShop } from '../backend/stripe/shop.ts'
 import type { Shop } from '../backend/stripe/shop.ts'
+import { installApp } from '../support/install-app.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
 // Not the file's environment, in which `import.meta.url` would not be a file. React DOM and Vue need it when they load.
@@ -116,4 +119,35 @@ test('the Vue composable pays, and follows a change of the order', async () => {
   shop.orders.set('order-992', { amount: 5000, currency: 'eur' })
   order.value = 'order-992'
   await expectMessage('unpaid')
+})
+
+test('the Svelte page pays after a decline', { tags: ['long'], timeout: 300_000 }, async () => {
+  const app = installApp('svelte')
+  onTestFinished(() => rmSync(app, { recursive: true }))
+  type Compiler = { compile: (source: string, options: object) => { js: { code: string } } }
+  const { compile } = createRequire(join(app, 'package.json'))('svelte/compiler') as Compiler
+  writeFileSync(join(app, 'Pay.js'), compile(blocksOf(textOf('docs/react.md'), 'svelte')[0]?.code ?? '', {}).js.code)
+  const outfile = join(folder, 'svelte.js')
+  const contents = "export { mount, unmount } from 'svelte'; export { default as Pay } from './Pay.js'"
+  // Run the binary, because esbuild's JavaScript API writes no file under jsdom's globals.
+  const flags = ['--bundle', '--format=esm', '--log-level=error', `--outfile=${outfile}`]
+  execFileSync(join(process.cwd(), 'node_modules/.bin/esbuild'), flags, { cwd: app, input: contents })
+  type Page = { Pay: object; mount: (page: object, options: object) => object; unmount: (page: object) => void }
+  const { Pay, mount, unmount } = (await import(/* @vite-ignore */ outfile)) as Page
+
+  shop.orders.set('order-994', { amount: 4800, currency: 'eur' })
+  const page = mount(Pay, {
+    target: find('main'),
+    props: { order: 'order-994', amount: 4800, createToken: () => card },
+  })
+  onTestFinished(() => unmount(page))
+  await expectMessage('unpaid')
+  card = 'pm_card_chargeDeclined'
+  find('button').click()
+  await expectMessage('declined')
+  card = 'pm_card_visa'
+  find('button').click()
+  await expectMessage('paid')
+  expect(find('button').disabled).toBe(true)
+  expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 4800 }])
 })

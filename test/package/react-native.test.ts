@@ -10,7 +10,9 @@ import type { SQLInputValue } from 'node:sqlite'
 import { createContext, runInContext } from 'node:vm'
 import { createReceiver } from 'billonce/testing'
 import { build } from 'esbuild'
+import type { Plugin } from 'esbuild'
 import { expect, onTestFinished, test } from 'vitest'
+import { blocksOf, textOf } from '../docs/markdown.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { installApp } from '../support/install-app.ts'
 
@@ -50,6 +52,7 @@ function setUpPhone() {
       performance: { now: () => performance.now() },
       navigator: { product: 'ReactNative' },
       TextEncoder,
+      database,
       // What react-native-get-random-values installs.
       crypto: { getRandomValues: (bytes: Uint8Array<ArrayBuffer>) => crypto.getRandomValues(bytes) },
       ...globals,
@@ -100,12 +103,20 @@ function createWebApis(send: typeof fetch): object {
   }
 }
 
-async function bundleSources(): Promise<string> {
-  const { outputFiles } = await build({
-    stdin: {
-      contents: readFileSync(join(repositoryRoot, 'test/apps/react-native/app.js')),
-      resolveDir: repositoryRoot,
+const APP = readFileSync(join(repositoryRoot, 'test/apps/react-native/app.js'), 'utf8')
+
+/** @param natives the source code that replaces each of these modules */
+async function bundleSources(contents = APP, natives: Record<string, string> = {}): Promise<string> {
+  const replaceNatives: Plugin = {
+    name: 'natives',
+    setup({ onResolve, onLoad }) {
+      onResolve({ filter: /./ }, ({ path }) => (path in natives ? { path, namespace: 'native' } : undefined))
+      onLoad({ filter: /./, namespace: 'native' }, ({ path }) => ({ contents: natives[path] ?? '' }))
     },
+  }
+  const { outputFiles } = await build({
+    stdin: { contents, resolveDir: repositoryRoot },
+    plugins: [replaceNatives],
     platform: 'neutral',
     conditions: ['billonce-source', 'react-native'],
     mainFields: ['react-native', 'browser', 'main'],
@@ -119,6 +130,34 @@ async function bundleSources(): Promise<string> {
 test('bills each write once without the features that React Native lacks', async () => {
   const { send, run, expectBilledOnce } = setUpPhone()
   expectBilledOnce(await run(await bundleSources(), createWebApis(send)))
+})
+
+test("the manual's setup delivers a write that was queued offline", async () => {
+  const { send, run, ledger } = setUpPhone()
+  const setup = blocksOf(textOf('docs/browser.md'), 'js').find(({ code }) => code.includes('AppState'))?.code
+  const app = `${setup}
+    globalThis.runApp = async (network) => {
+      const next = (isWanted) => new Promise((resolve) => billing.subscribe((event) => isWanted(event) && resolve()))
+      network.fail('all')
+      const failed = next(({ type }) => type === 'delivery-ended')
+      await billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: 'trip-1', background: true })
+      await failed
+      network.fail('none')
+      const delivered = next(({ to }) => to === 'succeeded')
+      listeners.AppState('active')
+      listeners.NetInfo({ isConnected: true })
+      await delivered
+      await billing.close()
+    }`
+  const bundle = await bundleSources(app, {
+    'react-native-get-random-values': '',
+    '@bacons/text-decoder/install': '',
+    '@react-native-community/netinfo': 'export default { addEventListener: (run) => (listeners.NetInfo = run) }',
+    'expo-sqlite': 'export const openDatabaseSync = () => database',
+    'react-native': 'export const AppState = { addEventListener: (_, run) => (listeners.AppState = run) }',
+  })
+  await run(bundle, { ...createWebApis(send), listeners: {} })
+  expect(ledger.effects).toHaveLength(1)
 })
 
 test.each([

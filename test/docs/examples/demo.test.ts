@@ -9,10 +9,12 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { nodeArguments } from '../../support/node-program.ts'
+import { blocksOf, textOf } from '../markdown.ts'
 
 const DEMO = fileURLToPath(new URL('../../../examples/demo/demo.ts', import.meta.url))
 /** The demo starts about thirty processes, which is slow on a busy machine. */
 const SLOW = { timeout: 90_000 }
+const TIMES = ['never', 'once', 'twice']
 
 let folder: string
 /** The demo's temporary directory. */
@@ -34,7 +36,7 @@ afterEach(() => {
   rmSync(folder, { recursive: true, force: true, maxRetries: 3 })
 })
 
-test('counts the charges of each program, and cleans up', SLOW, async () => {
+test('counts the charges that the README shows, and cleans up', SLOW, async () => {
   const { code, stdout, stderr } = await runDemo(['--json'])
   expect(code, stderr).toBe(0)
   const results = JSON.parse(stdout) as { situation: string; program: string; charges: number; says: string }[]
@@ -51,6 +53,15 @@ test('counts the charges of each program, and cleans up', SLOW, async () => {
     'refund, again the next day': ['2 paid', '2 paid', '1 paid'],
     'Checkout, paid in two tabs': ['2 paid', '1 paid', '1 paid'],
   })
+  const rows = blocksOf(textOf('README.md'), 'text')[0]?.code.split('\n').slice(1) ?? []
+  const inReadme = rows.map((row) => {
+    const [situation, ...cells] = row.split(/ +[✓✗] /)
+    return [
+      situation,
+      cells.map((cell) => cell.replace(/\w+(?=,)/, (word) => String(TIMES.indexOf(word))).replace(',', '')),
+    ]
+  })
+  expect(Object.fromEntries(inReadme)).toStrictEqual(table)
   expectNothingLeft()
 })
 
