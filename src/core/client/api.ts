@@ -61,6 +61,8 @@ export interface WriteOptions<V extends string = string> {
   readonly deadlineMs?: number | undefined
   /**
    * If the entry is still pending this many milliseconds after the first call, it is canceled instead of sent.
+   * After an attempt that certainly opened no connection, a shorter limit, even your own, extends to the end of the key
+   * window (23 hours by default). So an unreachable server is retried as long as one whose responses get lost.
    * @default 1 hour for charges, otherwise no limit
    */
   readonly sendBeforeMs?: number | undefined
