@@ -76,7 +76,7 @@ export class OrderClient {
     const statusPath = toStatusPath(this.#order)
     const path = `${statusPath}${statusPath.includes('?') ? '&' : '?'}try=${nonce}`
     const request = { method: 'GET', path, body: null, contentType: null, keyHeader: null, headers: {} }
-    const reply = await getInternals(this.#client).receiver.send({ request, freshHeaders: {} })
+    const reply = await getInternals(this.#client).receiver.send({ request, freshHeaders: {}, expectedStatus: 503 })
     const retryAfterMs = reply !== 'not-sent' && reply.kind === 'http' ? parseRetryAfterMs(reply) : undefined
     return { report: parseStatusResponse(reply, this.#order, nonce), retryAfterMs }
   }

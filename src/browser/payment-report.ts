@@ -39,7 +39,10 @@ const UNCLEAR: Report = { kind: 'unclear' }
 export function parseStatusResponse(reply: Reply | 'not-sent', order: string, nonce: string): Report {
   if (reply === 'not-sent' || reply.kind === 'lost') return { kind: 'lost' }
   if (reply.status === 401 || reply.status === 403) return { kind: 'denied', code: 'signed-out' }
-  if (readError(reply)?.code === 'unknown-order') return { kind: 'denied', code: 'unknown-order' }
+  const code = readError(reply)?.code
+  if (code === 'unknown-order') return { kind: 'denied', code }
+  // The backend's `checking` means that the last status may no longer hold. A 503 from a proxy says nothing.
+  if (reply.status === 503 && code !== 'checking') return { kind: 'lost' }
   const body = readJsonBody(reply)
   const isFresh = body?.['try'] === undefined || body['try'] === nonce
   return reply.status === 200 && body && isFresh ? parseOrder(body, order) : UNCLEAR

@@ -166,9 +166,20 @@ function decideStatus({ report, openTry, call, rejection, failure }: Knowledge):
   if (failure) return { status: 'error', ...failure }
   if (!report) return { status: 'checking', code: 'checking' }
   if (report.kind === 'lost' || report.kind === 'unclear') return { status: 'checking', code: 'unreachable' }
-  const reason = rejection ?? report
+  const reason = rejection && !isSuperseded(rejection, report) ? rejection : report
   if (reason.kind === 'refused') return { status: 'refused', code: reason.code }
   if (reason.kind === 'unpaid') return { status: 'unpaid', code: 'unpaid' }
   const { declineCode } = reason
   return { status: 'declined', code: DECLINE_CODES.get(declineCode) ?? 'declined', declineCode }
+}
+
+/**
+ * Whether the latest status replaces the reason why this page's attempt failed. Another tab may have tried another card,
+ * or the shop may have allowed more tries. But only the response to an attempt reports a changed price or an unusable
+ * token, so those reasons stay.
+ */
+function isSuperseded(rejection: Unpaid, report: Unpaid): boolean {
+  return rejection.kind === 'declined'
+    ? report.kind === 'declined' && rejection.declineCode !== 'new-card-needed'
+    : rejection.kind === 'refused' && UNPAYABLE_CODES.includes(rejection.code)
 }

@@ -153,7 +153,7 @@ export class PaymentTracker {
     // If the poll got no response, keep showing a payment in progress, so that the customer keeps the 3-D Secure link.
     const shown = report.kind === 'lost' && last && isInProgress(last) ? last : report
     await this.#applyReport(session, shown, asked, signal, retryAfterMs)
-    if (this.state.canPay && !isWarm) this.#warmUp()
+    if (!isWarm && this.state.canPay && session === this.#session) this.#warmUp()
   }
 
   /**

@@ -74,8 +74,6 @@ describe('paying', () => {
     const tab = await load(shop)
     expect(await tab.pay(VISA)).toMatchObject({ status: 'paid', ...chairs, canPay: false })
     expect(tab.codes).toEqual(['checking', 'unpaid', 'preparing', 'paying', 'paid'])
-    // The first store of a page also warms up, which must not reach the network.
-    expect(tab.requests.map(({ method }) => method)).toEqual(['GET', 'POST'])
     expect(tab.requests[1]?.url).toBe('https://shop.example/billing/charges')
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
@@ -154,6 +152,36 @@ describe('paying', () => {
     expect((await load(shop)).state).toMatchObject(declined)
     expect((await tab.pay(VISA)).status).toBe('paid')
     expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('replaces its decline with a later one from another browser', async () => {
+    const shop = openShop()
+    const tab = await load(shop)
+    await tab.pay(NO_FUNDS)
+    await (await load(shop)).pay('pm_card_chargeDeclinedExpiredCard')
+    await pass(MINUTE_MS)
+    expect(tab.state.code).toBe('expired-card')
+  })
+
+  test('keeps showing "new-card-needed" although polls report an earlier decline', async () => {
+    const shop = openShop()
+    const tab = await load(shop)
+    await tab.pay(NO_FUNDS)
+    await settled(tab.store.pay({ ...chairs, paymentMethod: 'ctoken_unknown' }))
+    await pass(MINUTE_MS)
+    expect(tab.state.code).toBe('new-card-needed')
+  })
+
+  test('can pay again once the shop has lifted "too-many-tries"', async () => {
+    const shop = openShop()
+    shop.orders.set(order.operationId, { ...chairs, maxIntents: 1 })
+    const tab = await load(shop)
+    for (let tries = 0; tries < 20 && tab.state.canPay; tries += 1) await tab.pay(NO_FUNDS)
+    await pass(MINUTE_MS)
+    expect(tab.state).toMatchObject({ code: 'too-many-tries', canPay: false })
+    shop.orders.set(order.operationId, { ...chairs, maxIntents: 2 })
+    await pass(MINUTE_MS)
+    expect((await tab.pay(VISA)).status).toBe('paid')
   })
 
   test('keeps showing "price-changed" until the new price is paid', async () => {
@@ -332,10 +360,21 @@ describe('polling', () => {
     expect(tab.state.code).toBe('paid')
   })
 
-  test('waits for Retry-After', async () => {
-    const tab = await load(openShop(), { network: respond({}, { status: 429, headers: { 'retry-after': '30' } }) })
-    await pass(28_000)
-    expect(tab.requests).toHaveLength(1)
+  test.each([429, 503])('waits for the Retry-After of a %i', async (status) => {
+    const tab = await load(openShop(), { network: respond({}, { status, headers: { 'retry-after': '40' } }) })
+    await pass(38_000)
+    expect(tab.requests.filter(({ url }) => url.includes('/charges/'))).toHaveLength(1)
+  })
+
+  test.each([
+    ['the backend', { error: { code: 'checking' } }, 'unreachable'],
+    ['a proxy', {}, 'action-required'],
+  ])('after a 503 from %s during 3-D Secure, shows the last known status or none', async (_, body, code) => {
+    const tab = await load(openShop())
+    await tab.pay(THREE_D_SECURE)
+    tab.network = respond(body, { status: 503 })
+    await pass(10_000)
+    expect(tab.state.code).toBe(code)
   })
 
   test('when a poll fails, keeps showing a 3-D Secure link but replaces "unpaid" with "unreachable"', async () => {

@@ -26,6 +26,8 @@ export interface Exchange {
    * request is stopped only if the client has been closed.
    */
   readonly mayLeave?: () => boolean
+  /** A 5xx status that a read returns at once. After any other, it is retried and then counts as lost. */
+  readonly expectedStatus?: number
 }
 
 /** What all exchanges of one client share. */
@@ -143,7 +145,7 @@ async function sendRequest(
       timeout: false,
       // ky must not retry a write: the journal has to record each attempt, and the key may have expired meanwhile.
       retry: isWrite ? 0 : READ_RETRIES,
-      throwHttpErrors: (status) => !isWrite && status >= 500,
+      throwHttpErrors: (status) => !isWrite && status >= 500 && status !== exchange.expectedStatus,
     })
     proof.isUnsent = false
     return await readReply(response, runtime)
