@@ -13,6 +13,8 @@ import { DAY_MS } from '../core/model/time.ts'
  * - `paid-twice`: two revisions of one operation took effect.
  * - `unknown`: it may have taken effect, and nothing more is sent.
  * - `rejected`: it was rejected, and no caller received the rejection.
+ * - `action-required`: it waits for the customer, but no caller received the link for 3-D Secure.
+ * - `payment-failed`: a Stripe order's payment failed after its caller had left, and no process has `onFailed`.
  * - `expired`: it was canceled, because it could not be sent in time.
  * - `refund-failed`: the customer did not get a refund.
  * - `undelivered`: a write, a payment attempt, a refund or an expired Checkout Session still has no result.
@@ -24,6 +26,8 @@ export type EntryAlertReason =
   | 'paid-twice'
   | 'unknown'
   | 'rejected'
+  | 'action-required'
+  | 'payment-failed'
   | 'expired'
   | 'refund-failed'
   | 'undelivered'
@@ -65,14 +69,14 @@ export function findProblem(
   const acknowledged = entry.notes?.acknowledged ?? []
   return listProblems(entry, revisions).find(({ reason, sinceMs }) => {
     if (acknowledged.some((one) => one.reason === reason && one.sinceMs === sinceMs)) return false
-    if (reason === 'undelivered' || reason === 'callback-due') return nowMs - sinceMs >= olderThanMs
+    if (['undelivered', 'callback-due', 'action-required'].includes(reason)) return nowMs - sinceMs >= olderThanMs
     return reason !== 'still-processing' || nowMs - sinceMs >= MAX_PROCESSING_MS
   })
 }
 
 /** Whether the operation's other revisions are needed to decide if this entry has an alert. */
 export function dependsOnRevisions(entry: JournalEntry): boolean {
-  return entry.state === 'succeeded' ? entry.revision > 1 : isUnseenRejection(entry) || isExpired(entry)
+  return entry.state === 'succeeded' ? entry.revision > 1 : entry.notes?.unseen === true || isExpired(entry)
 }
 
 /** Treats unreadable revisions as an empty list, so that they do not stop a journal scan. Rethrows other errors. */
@@ -89,27 +93,26 @@ export function listProblems(entry: JournalEntry, revisions: readonly JournalEnt
   if (entry.state === 'unknown') return [{ reason: 'unknown', detail: entry.reason, sinceMs: namedAtMs }]
   if (entry.state === 'succeeded') return listSecondPayments(entry, revisions)
   if (isRefundEntry(entry)) return listRefundProblems(entry)
-  if (isOrderEntry(entry)) return listOrderProblems(entry)
+  // A failure raises no alert if any revision has succeeded, or if there is a later revision, which raises its own.
+  const isReplaced = revisions.some((other) => other.revision > entry.revision || other.state === 'succeeded')
+  const isUnseen = entry.notes?.unseen === true && !isReplaced
+  if (isOrderEntry(entry)) return listOrderProblems(entry, isUnseen)
   if (isDeliverable(entry)) {
     // A usage batch is not late while it is still collecting events. Before its first attempt, `notBeforeMs` is when
     // the collecting ends.
     const sinceMs = Math.max(namedAtMs, entry.attemptsBegun === 0 ? entry.notBeforeMs : 0)
     return [{ reason: 'undelivered', detail: entry.reason, sinceMs }]
   }
-  // `requires_action` raises no alert, because the customer may simply have abandoned the payment.
-  if (entry.state === 'accepted')
-    return entry.progress === 'processing'
-      ? [{ reason: 'still-processing', detail: 'processing', sinceMs: namedAtMs }]
-      : []
-
-  // No alert if any revision has succeeded, or if there is a later revision, which raises its own alert if it fails.
-  if (revisions.some((other) => other.revision > entry.revision || other.state === 'succeeded')) return []
+  if (entry.state === 'accepted') {
+    const { progress: detail } = entry
+    if (detail === 'processing') return [{ reason: 'still-processing', detail, sinceMs: namedAtMs }]
+    // Once a caller has received the link, the customer may simply have abandoned the payment.
+    return isUnseen ? [{ reason: 'action-required', detail, sinceMs: namedAtMs }] : []
+  }
   const sinceMs = entry.settledAtMs
   if (entry.state === 'rejected')
-    return isUnseenRejection(entry)
-      ? [{ reason: 'rejected', detail: entry.rejection.code ?? entry.rejection.kind, sinceMs }]
-      : []
-  return isExpired(entry) ? [{ reason: 'expired', detail: entry.by, sinceMs }] : []
+    return isUnseen ? [{ reason: 'rejected', detail: entry.rejection.code ?? entry.rejection.kind, sinceMs }] : []
+  return isExpired(entry) && !isReplaced ? [{ reason: 'expired', detail: entry.by, sinceMs }] : []
 }
 
 /**
@@ -128,10 +131,6 @@ function listContradictions(entry: JournalEntry, { atMs, receipt, word }: Contra
     if (sinceMs > atMs) problems.push({ reason, detail: receiptId, sinceMs })
   }
   return problems
-}
-
-function isUnseenRejection(entry: JournalEntry): boolean {
-  return entry.state === 'rejected' && entry.notes?.unseen === true
 }
 
 /**
@@ -168,12 +167,13 @@ function findPaymentId(entry: JournalEntry): string | undefined {
 }
 
 /** Lists the problems of an order. Being unpaid is not one, because a customer may abandon a checkout. */
-function listOrderProblems(entry: JournalEntry): Problem[] {
+function listOrderProblems(entry: JournalEntry, hasUnseenFailure: boolean): Problem[] {
   const { state, session, tries, failures, lastTryAtMs } = decodeRevision(entry)
   const phase = 'phase' in state ? state.phase : undefined
   const problems: Problem[] = []
   const callback = state.kind === 'paid' ? 'onPaid' : failures.length > 0 ? 'onFailed' : undefined
   if (callback) problems.push({ reason: 'callback-due', detail: callback, sinceMs: entry.highestWallMs })
+  if (hasUnseenFailure) problems.push({ reason: 'payment-failed', detail: 'onFailed', sinceMs: entry.highestWallMs })
   for (const { isSent, beganAtMs, firstBeganAtMs = beganAtMs } of tries) {
     if (!isSent || phase !== 'awaiting-action')
       problems.push({ reason: 'undelivered', detail: 'payment-try', sinceMs: firstBeganAtMs })
@@ -191,7 +191,7 @@ function listOrderProblems(entry: JournalEntry): Problem[] {
 function listRefundProblems(entry: JournalEntry): Problem[] {
   const refund = decodeRefund(entry)
   const { state, isOwn } = refund
-  if (entry.state === 'rejected' && isUnseenRejection(entry))
+  if (entry.state === 'rejected' && entry.notes?.unseen)
     return [{ reason: 'refund-failed', detail: entry.rejection.code ?? 'failed', sinceMs: entry.settledAtMs }]
   if (entry.state !== 'accepted') return []
   if (isCallbackDue(refund))

@@ -201,7 +201,7 @@ function isJustRejected(entry: JournalEntry, nowMs: number): boolean {
 
 /** Returns a copy of the entry with the acknowledgment added and its version incremented. */
 function addAcknowledgment(entry: JournalEntry, record: Acknowledgment): JournalEntry {
-  const isAboutRejection = record.reason === 'rejected' || record.reason === 'refund-failed'
+  const isAboutRejection = ['rejected', 'payment-failed', 'refund-failed'].includes(record.reason)
   const acknowledged = [...(entry.notes?.acknowledged ?? []), record]
   return {
     ...toNextVersion(entry),

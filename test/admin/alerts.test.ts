@@ -21,6 +21,7 @@ const charge = { kind: 'charge', ...order }
 const job = { kind: 'usage', operationId: 'job-1' }
 const tokens = { meter: 'tokens', quantity: 900 }
 const declined = { ...coffee, paymentMethod: 'pm_declined' }
+const needsAction = { ...coffee, paymentMethod: 'pm_requires_action' }
 const note = { by: 'Ada', why: 'billed by invoice' }
 const unknownMeter = (times = 1) => status(400, { times, body: { error: { code: 'unknown_meter' } } })
 
@@ -136,6 +137,16 @@ const FAULTS: readonly (readonly [name: string, alert: unknown, cause: (world: W
     },
   ],
   [
+    'a background charge needs 3-D Secure',
+    'action-required: requires_action',
+    async (world) => {
+      await world.billing.charge(needsAction, { ...order, background: true })
+      await settled(world.billing.resume())
+      expect(await summarize(world)).toEqual([])
+      await pass(HOUR_MS)
+    },
+  ],
+  [
     'a debit never gets its result',
     'still-processing: processing',
     async ({ billing }) => {
@@ -190,6 +201,17 @@ describe('raises no alert', () => {
         await billing.charge(declined, { ...order, background: true })
         await billing.resume()
         await billing.charge(declined, order)
+      },
+    ],
+    ['for 3-D Secure that its caller saw', ({ billing }) => billing.charge(needsAction, order)],
+    [
+      'for a background charge that was paid after 3-D Secure',
+      async ({ billing }) => {
+        await billing.charge(needsAction, { ...order, background: true })
+        await billing.resume()
+        const waiting = await billing.find(charge)
+        const receipt = { id: waiting?.status === 'accepted' ? waiting.receipt.id : expect.fail() }
+        await recordEvidence(billing, charge, { source: 'webhook', found: 'applied', receipt })
       },
     ],
     [

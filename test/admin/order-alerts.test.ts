@@ -32,6 +32,7 @@ import { pass, settled, viewsOf, virtualTime } from '../support/world.ts'
 virtualTime()
 
 const note = { by: 'Ada', why: 'settled by hand' }
+const withoutOnFailed = { backend: { onFailed: undefined } }
 const fail = (): never => {
   throw new Error('A bug.')
 }
@@ -64,6 +65,11 @@ async function keepRunning(shop: Shop): Promise<void> {
   }
 }
 
+async function declineUnseen(shop: Shop): Promise<void> {
+  await runDyingJob(shop, saveCard(shop, DECLINED), 'after confirm')
+  await keepRunning(shop)
+}
+
 test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise<unknown>]>([
   [
     'onPaid keeps throwing',
@@ -80,6 +86,16 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
     'callback-due: onFailed',
     async (shop) => {
       shop.payments = shop.newBackend({ onFailed: fail })
+      await postCharge(shop, DEBIT)
+      shop.stripe.settle(lastIntent(shop), 'failed')
+      await keepRunning(shop)
+    },
+  ],
+  ['a job dies, its card is declined, and no process has onFailed', 'payment-failed: onFailed', declineUnseen],
+  [
+    'a debit fails, and no process has onFailed',
+    'payment-failed: onFailed',
+    async (shop) => {
       await postCharge(shop, DEBIT)
       shop.stripe.settle(lastIntent(shop), 'failed')
       await keepRunning(shop)
@@ -197,7 +213,7 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
     },
   ],
 ])('raises an alert that survives prune() until it is acknowledged: %s', async (_name, expected, cause) => {
-  const shop = openShop({ journal: createJournal(90 * DAY_MS), stripe: { cancelsDebits: false } })
+  const shop = openShop({ ...withoutOnFailed, journal: createJournal(90 * DAY_MS), stripe: { cancelsDebits: false } })
   await cause(shop)
   expect(await summarize(shop)).toEqual([expected])
   await settled(prune(openAdminClient(shop), { finalMs: 0 }))
@@ -245,12 +261,30 @@ test.each<readonly [string, (shop: Shop) => Promise<unknown>]>([
     },
   ],
 ])('raises no alert for %s', async (_name, act) => {
-  const shop = openShop()
+  const shop = openShop(withoutOnFailed)
   await act(shop)
   await pass(30 * DAY_MS)
   expect(await summarize(shop)).toEqual([])
   await keepRunning(shop)
   expect(await summarize(shop)).toEqual([])
+})
+
+test.each<readonly [string, (shop: Shop) => Promise<unknown>]>([
+  ['the customer pays', (shop) => postCharge(shop, VISA)],
+  ['a new job sees a decline', (shop) => runJob(shop, saveCard(shop, DECLINED))],
+  ['the shop cancels the order', (shop) => settled(shop.payments.cancel(ID))],
+])('the alert of a failure that no caller saw ends when %s', async (_name, act) => {
+  const shop = openShop(withoutOnFailed)
+  await declineUnseen(shop)
+  expect(await summarize(shop)).toHaveLength(1)
+  await act(shop)
+  expect(await summarize(shop)).toEqual([])
+})
+
+test('raises no alert for a failure that onFailed has reported', async () => {
+  const shop = openShop()
+  await declineUnseen(shop)
+  expect([shop.failed.length, await summarize(shop)]).toEqual([1, []])
 })
 
 test('onPaid still runs after its alert was acknowledged', async () => {

@@ -2,7 +2,7 @@
 import { DatabaseSync } from 'node:sqlite'
 import { prune } from 'billonce/admin'
 import { createInbox } from 'billonce/inbox'
-import { postgresJournal } from 'billonce/postgres'
+import { migratePostgresJournal, postgresJournal } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { savedFailure, status } from 'billonce/testing'
 import pg from 'pg'
@@ -140,6 +140,10 @@ test('`alerts` includes failing webhooks if the database has a webhook inbox', a
   await pool.query("UPDATE billonce_events SET received_at = now() - interval '1 hour'")
   const { code, stdout } = await alerts()
   expect([code, stdout.match(/^webhook-failing +mail (evt_1|no-id)/gm)?.length]).toEqual([1, 2])
+
+  // A journal in its own schema still finds the inbox in the default one.
+  await migratePostgresJournal(pool, { schema: 'billing' })
+  expect((await billonce(['alerts', '--journal', server.url, '--schema', 'billing'])).code).toBe(1)
 })
 
 test('`show` explains a payment that did not pay its order', async () => {

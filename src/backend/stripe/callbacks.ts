@@ -175,8 +175,13 @@ export class CallbackRunner {
       if (hasCallback && journal.store.transaction) entry = await this.#runInTransaction(entry, due)
       else if (!journal.store.transaction && (await journal.isHeldByOther(entry))) return false
       else if (hasCallback) entry = await this.#runWithLease(entry, due)
-      // No process has this callback, so mark it as done without a transaction or a lease.
-      else entry = await journal.tryChange(entry, due.markDone(journal.clock.nowMs()))
+      else {
+        // No process has this callback, so mark it as done without a transaction or a lease. Nothing else would report
+        // a failed payment, so flag it for an alert.
+        const done = due.markDone(journal.clock.nowMs())
+        const notes = { ...done.notes, unseen: true } as const
+        entry = await journal.tryChange(entry, due.name === 'onFailed' ? { ...done, notes } : done)
+      }
       if (entry.version === version) return false
     }
     return true

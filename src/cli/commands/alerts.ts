@@ -61,12 +61,16 @@ async function listAlerts(
 async function listFailingWebhooks(flags: GlobalFlags): Promise<readonly FailingEvent[]> {
   const { address } = readJournalPlace(flags.journal)
   if (address === undefined) return []
-  try {
-    return await withInbox(address, flags, 'read', (inbox) => inbox.listFailing())
-  } catch (error) {
-    if (error instanceof CliError && error.details['isMissing'] === true) return []
-    throw error
+  // The inbox may be in its default place although the journal has its own schema or prefix.
+  const isDefault = flags.schema === undefined && flags.prefix === undefined
+  for (const place of isDefault ? [flags] : [flags, { ...flags, schema: 'public', prefix: 'billonce_' }]) {
+    try {
+      return await withInbox(address, place, 'read', (inbox) => inbox.listFailing())
+    } catch (error) {
+      if (!(error instanceof CliError) || error.details['isMissing'] !== true) throw error
+    }
   }
+  return []
 }
 
 function formatNextSteps(alerts: readonly Alert[], width: number): string {

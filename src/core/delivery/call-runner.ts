@@ -88,7 +88,7 @@ export class CallRunner {
   }
 
   /**
-   * Marks the entry's rejection as seen by a caller, so that no alert is raised for it. Never rejects: if the journal
+   * Marks the entry's outcome as seen by a caller, so that no alert is raised for it. Never rejects: if the journal
    * write fails, the only harm is an unnecessary alert.
    */
   async markSeen(entry: JournalEntry): Promise<void> {

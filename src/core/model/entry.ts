@@ -175,7 +175,7 @@ export interface Acknowledgment {
  * for alerts, never to decide whether to send a request.
  */
 export interface EntryNotes {
-  /** The entry was rejected, but no caller has received that outcome, so it raises an alert. */
+  /** The payment has failed or waits for the customer, but no caller has received that outcome. It raises an alert. */
   readonly unseen?: true | undefined
   readonly acknowledged?: readonly Acknowledgment[] | undefined
 }

@@ -36,8 +36,8 @@ import type { ReplyFacts } from './reply.ts'
 import type { Receipt, Rejection, Verdict } from './verdict.ts'
 
 /**
- * A rejection is first stored with the `unseen` flag, because the caller may crash or time out before receiving it. The
- * call that returns the rejection clears the flag. Otherwise the flag raises an alert.
+ * A rejection, or a payment that waits for the customer, is first stored with the `unseen` flag, because the caller may
+ * crash or time out before receiving it. The call that returns it clears the flag. Otherwise the flag raises an alert.
  */
 const UNSEEN = { unseen: true } as const
 
@@ -491,7 +491,8 @@ function applyReceipt(
     const isSame = noted.state === 'succeeded' && !isDifferentEffect(entry, noted.receipt, receipt)
     return isSame ? noted : addContradiction(noted, event, { word, receipt, rejection: null }, nowMs)
   }
-  const base = getEntryBase(noted)
+  const needsAction = verdict.kind === 'accepted' && verdict.progress === 'requires_action'
+  const base = { ...getEntryBase(noted), ...(needsAction && { notes: UNSEEN }) }
   const settled: JournalEntry =
     verdict.kind === 'succeeded'
       ? { ...base, state: 'succeeded', receipt, settledAtMs: nowMs }

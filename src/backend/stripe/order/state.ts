@@ -436,8 +436,11 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
   // Store the lease of an unresolved attempt as the entry's lease. billonce 0.2.0 and earlier do not report "not paid"
   // while an entry is leased.
   const tryLease = tries.findLast((cardTry) => cardTry.declineCode === undefined && cardTry.isSent)?.lease
+  // A new payment attempt or a payment ends the alert about an earlier failure.
+  const isRetried = entry.notes?.unseen && (tries.length > 0 || 'payment' in state)
   return {
     ...getEntryBase(entry),
+    ...(isRetried && { notes: { ...entry.notes, unseen: undefined } }),
     version: entry.version + 1,
     request: { ...entry.request, headers: accountHeaders(account), body },
     fingerprint: createFingerprint(remembered, Object.keys(remembered)),
