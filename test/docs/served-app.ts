@@ -33,7 +33,10 @@ export async function startApp(
   return { [Symbol.asyncDispose]: stop }
 }
 
-/** Sends a charge twice, a state request, and a webhook with and without a valid signature. The order costs 48 euros. */
+/**
+ * Sends a charge twice, a state request, a webhook with and without a valid signature, and a CORS preflight. The order
+ * costs 48 euros.
+ */
 export async function expectBillingRoutes(url: string, stripe: Stripe): Promise<void> {
   const operationId = 'order-1'
   const cookie = 'user=anna'
@@ -58,4 +61,8 @@ export async function expectBillingRoutes(url: string, stripe: Stripe): Promise<
   // This is the same JSON in other bytes, so a framework that parses and serializes the body would pass it.
   const changed = await fetch(webhook.url, { method: 'POST', headers: webhook.headers, body: `${body} ` })
   expect(changed.status).toBe(400)
+
+  // The preflight has to reach billonce, which rejects this origin. A framework's own response would have no such code.
+  const preflight = await fetch(`${url}/billing/charges`, { method: 'OPTIONS', headers: { origin: 'https://a.test' } })
+  expect(await preflight.json()).toMatchObject({ error: { code: 'wrong-method' } })
 }
