@@ -11,6 +11,7 @@ import { playwright } from '@vitest/browser-playwright'
 import { msw } from 'msw/vite'
 import { defineConfig } from 'vitest/config'
 import { chromiumArgs, type Engine, explainUnavailable, findBrowser } from './test/support/browsers.ts'
+import { isLong } from './test/support/length.ts'
 import { lacksPostgres, missingMessage } from './test/support/postgres.ts'
 import { spawned } from './test/support/spawn-provider.ts'
 import { threadAsText } from './test/support/thread-as-text.ts'
@@ -118,8 +119,9 @@ export default defineConfig({
           exclude: ['**/*.browser.test.ts', 'test/crash/browser/**', 'test/apps/**', ...withoutPostgres, ...exclude],
           globalSetup: 'test/support/one-postgres.ts',
           execArgv,
-          // Timing tests use virtual time. This allows for real processes and disks on a busy machine.
-          testTimeout: 60_000,
+          // Timing tests use virtual time. This allows for real processes and disks on a busy machine. The long run has
+          // five times as many random cases.
+          testTimeout: isLong ? 300_000 : 60_000,
           // The longest files mostly wait for a browser or a child process, so a second worker halves the run.
           maxWorkers: 2,
           sequence: { groupOrder: 0 },

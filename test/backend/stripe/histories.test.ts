@@ -278,24 +278,28 @@ class History {
   }
 }
 
-test(`never charges an order twice in ${HISTORIES} random scenarios`, { timeout: 120_000 }, async () => {
-  const failed: string[] = []
-  for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
-    const history = new History(seed)
-    try {
-      if (seed % 4 === 0) await history.makeIntent()
-      for (let step = 0; step < 14; step += 1) await history.step()
-      await history.end()
-    } catch (error) {
-      failed.push(`${seed}: ${history.steps.join(', ')}\n${String((error as Error).message).slice(0, 300)}`)
+test(
+  `never charges an order twice in ${HISTORIES} random scenarios`,
+  { timeout: 120_000 + HISTORIES * 500 },
+  async () => {
+    const failed: string[] = []
+    for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
+      const history = new History(seed)
+      try {
+        if (seed % 4 === 0) await history.makeIntent()
+        for (let step = 0; step < 14; step += 1) await history.step()
+        await history.end()
+      } catch (error) {
+        failed.push(`${seed}: ${history.steps.join(', ')}\n${String((error as Error).message).slice(0, 300)}`)
+      }
+      await settled(
+        Promise.all([
+          history.other.close(),
+          history.shop.payments.close(),
+          ...history.pages.map(async (page) => await page.close()),
+        ]),
+      )
     }
-    await settled(
-      Promise.all([
-        history.other.close(),
-        history.shop.payments.close(),
-        ...history.pages.map(async (page) => await page.close()),
-      ]),
-    )
-  }
-  expect(failed.slice(0, 5).join('\n\n')).toBe('')
-})
+    expect(failed.slice(0, 5).join('\n\n')).toBe('')
+  },
+)
