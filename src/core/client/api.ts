@@ -111,7 +111,7 @@ export interface BillingClient {
    *
    * The request is stored in the journal before it is sent. After a crash, the next call, `resume()` or `start()`
    * continues. A decline does not throw: check the outcome's `status`. A charge that could not be sent for an hour is
-   * canceled.
+   * canceled; see `sendBeforeMs`.
    *
    * @example
    * const outcome = await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-991' })
