@@ -68,7 +68,10 @@ export async function listSessions(
   const toMs = !isExpected && (isOneCustomer || isOnlyYoung) ? journalSinceMs : Infinity
   const fromMs = Math.max(startMs, nowMs - MAX_OPEN_MS)
   const isNeeded = fromMs <= toMs && (isExpected || needsAllOpenSessions(situation))
-  const open = isNeeded ? await list({ status: 'open', ...createdBetween(fromMs, toMs + HOUR_MS) }) : []
+  // If a session is known to be missing, list every status. It may have completed for free, and then it has no
+  // PaymentIntent that a search could find.
+  const status = isExpected ? undefined : 'open'
+  const open = isNeeded ? await list({ status, ...createdBetween(fromMs, toMs + HOUR_MS) }) : []
   // Put the results of later requests first: their statuses are newer, and the caller keeps the first of each ID.
   return open && { sessions: [...open, ...(ofCustomer ?? []), ...newest], isWhole: false }
 }

@@ -1,7 +1,7 @@
 /** The journal is lost, or restored from a backup, while Stripe has a session of the order. */
 import { describe, expect, test } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
-import { DAY_MS, DEBIT, ID, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
+import { DAY_MS, DEBIT, ID, MINUTE_MS, postCharge, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
 import { addTraffic, postToStripe } from '../simulation/traffic.ts'
 import { EXPIRE_SWITCHES, HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
@@ -126,6 +126,17 @@ describe.each(LOSSES)('a Stripe account with many other sessions, journal %s', (
       await shop.find()
       shop.expectPaidOnce(5000)
     })
+  })
+
+  test('charges no card on the day on which a session completed for free', async () => {
+    const shop = new HostedShop()
+    const { url, lose } = await openAndLose(shop, loss, undefined)
+    shop.pay(url, VISA, { promotionCode: 'FREE' })
+    await addTraffic(shop.stripe)
+    await lose(1000)
+    await postCharge(shop.shop, VISA)
+    expect(shop.stripe.ledger.charges).toEqual([])
+    expect(shop.paid).toMatchObject([{ id: 'free' }])
   })
 
   test('resume({ since }) paginates through the list of Checkout Sessions', async () => {
