@@ -88,7 +88,8 @@ function checkObservation(world: World, told: Observation, done: readonly Effect
     broken.push(
       `Late end: ${step} ${operation} by ${by.name} took ${tookMs} ms, with a deadline of ${told.deadlineMs}.`,
     )
-  const first = requests.slice(began.requests).find((sent) => sent.from === by && sent.operation === operation)
+  // Any process may send first: after its response, this call may rightly have to wait.
+  const first = requests.slice(began.requests).find((sent) => sent.operation === operation)
   const waitedMs = Math.min(first?.atMs ?? Infinity, end.atMs) - began.atMs
   if (told.isFree && by.touchedAtMs < began.atMs && waitedMs > DEAD_MS)
     broken.push(`Waits for the dead: ${step} ${operation} by ${by.name} waited ${waitedMs} ms for nobody.`)

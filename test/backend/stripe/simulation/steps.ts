@@ -261,6 +261,21 @@ async function replaceJournal(world: World, backup: World['backup']): Promise<vo
   const tick = world.trace.note(backup ? 'the backup is restored' : 'the journal is lost')
   world.trace.losses.push({ fromTick: backup?.tick ?? 0, tick })
   await pass(world.pick([1000, 90_000, 90_000, 1.05 * DAY_MS]))
+  const needsResumeSince = backup !== undefined && (await hasSkippedKey(world))
   world.journal = backup ? await restore(backup) : createJournal()
   await deploy(world)
+  if (!needsResumeSince) return
+  resume(world, world.boot('server', 'current'), new Date(world.startMs))
+  await settled(Promise.all(world.running))
+}
+
+/**
+ * Whether the order has moved past a revision whose key Stripe never stored. Limit: a restored journal would create an
+ * intent under that key without noticing the later ones. Only `resume({ since })` prevents that, as the manual says.
+ */
+async function hasSkippedKey({ journal, stripe }: World): Promise<boolean> {
+  const revisions = await journal.history({ scope: SCOPE, kind: 'stripe-payment', operationId: ORDER_ID })
+  const isStored = (key: string): boolean =>
+    stripe.ledger.requests.some((request) => request.key === key && ['executed', 'failed'].includes(request.did))
+  return revisions.some(({ key, revision }) => revision < revisions.length && !isStored(key))
 }
