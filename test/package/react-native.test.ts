@@ -109,9 +109,9 @@ const APP = readFileSync(join(repositoryRoot, 'test/apps/react-native/app.js'), 
 async function bundleSources(contents = APP, natives: Record<string, string> = {}): Promise<string> {
   const replaceNatives: Plugin = {
     name: 'natives',
-    setup({ onResolve, onLoad }) {
-      onResolve({ filter: /./ }, ({ path }) => (path in natives ? { path, namespace: 'native' } : undefined))
-      onLoad({ filter: /./, namespace: 'native' }, ({ path }) => ({ contents: natives[path] ?? '' }))
+    setup(bundler) {
+      bundler.onResolve({ filter: /./ }, ({ path }) => (path in natives ? { path, namespace: 'native' } : undefined))
+      bundler.onLoad({ filter: /./, namespace: 'native' }, ({ path }) => ({ contents: natives[path] ?? '' }))
     },
   }
   const { outputFiles } = await build({
