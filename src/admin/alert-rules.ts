@@ -173,7 +173,9 @@ function listOrderProblems(entry: JournalEntry, hasUnseenFailure: boolean): Prob
   const problems: Problem[] = []
   const callback = state.kind === 'paid' ? 'onPaid' : failures.length > 0 ? 'onFailed' : undefined
   if (callback) problems.push({ reason: 'callback-due', detail: callback, sinceMs: entry.highestWallMs })
-  if (hasUnseenFailure) problems.push({ reason: 'payment-failed', detail: 'onFailed', sinceMs: entry.highestWallMs })
+  // Do not report a failure while a later payment is under way, or the customer may be asked to pay twice.
+  if (hasUnseenFailure && (phase === undefined || phase === 'unpaid'))
+    problems.push({ reason: 'payment-failed', detail: 'onFailed', sinceMs: lastTryAtMs ?? entry.namedAtMs })
   for (const { isSent, beganAtMs, firstBeganAtMs = beganAtMs } of tries) {
     if (!isSent || phase !== 'awaiting-action')
       problems.push({ reason: 'undelivered', detail: 'payment-try', sinceMs: firstBeganAtMs })

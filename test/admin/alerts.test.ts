@@ -381,6 +381,39 @@ test('acknowledging a contradiction silences repeated webhooks, but not another 
   expect(await summarize(world)).toEqual([])
 })
 
+test('a 3-D Secure response that could not be stored does not overwrite a success from a webhook', async () => {
+  const world = setUp()
+  let isFirst = true
+  const replace: JournalStore['replace'] = async (entry) => {
+    if (!isFirst) return await world.journal.replace(entry)
+    isFirst = false
+    await recordEvidence(world.billing, charge, { source: 'webhook', found: 'applied', receipt: { id: 'ch_1' } })
+    throw new Error('The disk is gone.')
+  }
+  await settled(world.another({ journal: { ...world.journal, replace } }).charge(needsAction, order))
+  expect(await viewsOf(world.billing)).toMatchObject([{ state: 'succeeded' }])
+})
+
+test.each<readonly [string, (world: World, id: string) => Promise<unknown>]>([
+  ['a call returns the link', ({ billing }) => billing.charge(needsAction, order)],
+  [
+    'the charge succeeds',
+    ({ billing }, id) => recordEvidence(billing, charge, { source: 'webhook', found: 'applied', receipt: { id } }),
+  ],
+])('keeps an acknowledgment, but not the flag for alerts, when %s', async (_name, act) => {
+  const world = setUp()
+  const { key } = await world.billing.charge(needsAction, { ...order, background: true })
+  await settled(world.billing.resume())
+  await pass(HOUR_MS)
+  const [alert] = await listAlerts(world)
+  await acknowledgeAlert(world.journal, alert!, note)
+  const waiting = await world.billing.find(charge)
+  await act(world, waiting?.status === 'accepted' ? waiting.receipt.id : expect.fail())
+  expect((await world.journal.get(alert!.endpoint, key))?.notes).toEqual({
+    acknowledged: [expect.objectContaining(note)],
+  })
+})
+
 test('an acknowledged entry is still delivered, and an outdated alert cannot be acknowledged', async () => {
   const world = setUp({ receiver: { faults: [status(401, { times: 2 })] } })
   await world.billing.charge(coffee, order)

@@ -281,6 +281,15 @@ test.each<readonly [string, (shop: Shop) => Promise<unknown>]>([
   expect(await summarize(shop)).toEqual([])
 })
 
+test('raises no alert for a failed debit while the next one is processing', async () => {
+  const shop = openShop(withoutOnFailed)
+  await postCharge(shop, DEBIT)
+  shop.stripe.settle(lastIntent(shop), 'failed')
+  expect(await postCharge(shop, DEBIT)).toBe('processing')
+  await keepRunning(shop)
+  expect(await summarize(shop)).toEqual([])
+})
+
 test('raises no alert for a failure that onFailed has reported', async () => {
   const shop = openShop()
   await declineUnseen(shop)

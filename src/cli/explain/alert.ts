@@ -8,7 +8,7 @@ export const ALERT_NEXT_STEPS: Readonly<Record<Alert['reason'], string>> = {
   unknown: 'It may have taken effect. Look it up, and record the result with billonce evidence.',
   rejected: 'No caller saw the rejection, and nothing was billed. Fix the cause, then run billonce retry <key>.',
   'payment-failed': 'No caller saw the payment fail, and no process has onFailed. Ask the customer to pay again.',
-  'action-required': 'No caller received the link for 3-D Secure. Repeat the call, and send the link to the customer.',
+  'action-required': 'No caller got the 3-D Secure link. Repeat the call without background: true, and pass it on.',
   expired: 'It was not sent in time, and nothing was billed. Fix the cause, then repeat the call.',
   'refund-failed': 'The customer did not get the money. Return it in another way.',
   undelivered: 'It has no result yet. Check the credentials and the URL, and that a process runs start() or resume().',

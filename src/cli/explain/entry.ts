@@ -6,6 +6,7 @@ import { isRefundEntry } from '../../backend/stripe/refund/state.ts'
 import { escapeControls, formatIsoTime, formatRelativeTime, quoteForShell } from '../output/format.ts'
 import { getShownState } from '../output/row.ts'
 import type { ShownState } from '../output/row.ts'
+import { ALERT_NEXT_STEPS } from './alert.ts'
 import { explainOrder } from './order.ts'
 import { explainRefund } from './refund.ts'
 import { readSdkDecline, readSdkProgress } from './sdk-response.ts'
@@ -179,6 +180,7 @@ export function suggestNextStep(entry: JournalEntry, nowMs: number): string {
       return `Do not charge in another way. A running start(), or billonce resume, retries it with the same key. If there is no clear response before the key window ends${expiry}, it becomes unknown.`
     }
     case 'accepted':
+      if (entry.notes?.unseen) return `${ALERT_NEXT_STEPS['action-required']} Or, to leave it unbilled: ${acknowledge}.`
       return entry.progress === 'requires_action'
         ? `Let the customer finish the required step. A webhook or billonce reconcile then settles it.`
         : `Wait for the server to finish. A webhook or billonce reconcile settles it.`

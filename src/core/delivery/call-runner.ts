@@ -8,6 +8,7 @@ import { isDeliverable } from '../model/entry.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import { toQueuedOutcome } from '../model/outcome.ts'
 import type { Outcome, Queued } from '../model/outcome.ts'
+import { withoutUnseen } from '../model/transitions.ts'
 import { raceDeadline } from '../async.ts'
 import { assertRequiredGlobals } from '../runtime.ts'
 import type { BackgroundDelivery } from './background.ts'
@@ -95,7 +96,7 @@ export class CallRunner {
     const { journal } = this.#context
     const { clock } = journal
     if (!entry.notes?.unseen) return
-    const writing = journal.tryChange(entry, { ...entry, version: entry.version + 1, notes: undefined })
+    const writing = journal.tryChange(entry, { ...withoutUnseen(entry), version: entry.version + 1 })
     await raceDeadline(clock, writing, clock.monotonicMs() + FINAL_READ_TIMEOUT_MS).catch(() => {})
   }
 

@@ -402,7 +402,9 @@ export class Delivery implements StepDetails {
       this.entry = before
       const timing = { nextAttemptAtMs: nowMs, notBeforeMs: 0 }
       const entry = advance(before, { kind: 'replied', ...response, timing, claim: null }, nowMs)
-      if (verdict.kind === 'succeeded' || verdict.kind === 'accepted') this.#withReceipt = entry
+      // Leave out the notes. This copy may never be stored, so `markSeen` must not write the next version on top of it.
+      if (verdict.kind === 'succeeded' || verdict.kind === 'accepted')
+        this.#withReceipt = { ...entry, notes: undefined }
       if (!isDeliverable(entry)) return entry
       // Some servers do not store a rejection under its idempotency key, so an earlier attempt that is still in flight
       // could succeed. Delay the next attempt until no earlier one can still arrive.

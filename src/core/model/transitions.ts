@@ -19,6 +19,7 @@ import type {
   Claim,
   Contradiction,
   DeliverableEntry,
+  EntryBase,
   EntryDraft,
   HoldReason,
   JournalEntry,
@@ -40,6 +41,12 @@ import type { Receipt, Rejection, Verdict } from './verdict.ts'
  * crash or time out before receiving it. The call that returns it clears the flag. Otherwise the flag raises an alert.
  */
 const UNSEEN = { unseen: true } as const
+
+/** Returns the entry without its `unseen` flag. Its version stays the same. */
+export function withoutUnseen<Entry extends EntryBase>(entry: Entry): Entry {
+  const { unseen, acknowledged } = entry.notes ?? {}
+  return unseen ? { ...entry, notes: acknowledged && { acknowledged } } : entry
+}
 
 /**
  * Replaces the body of a batch that has not been attempted yet, and optionally its due time. If another client has
@@ -245,7 +252,7 @@ function applyEvidenceEvent(
   // application already knows about webhooks and manual decisions, since it passes them in.
   const notes = evidence.source === 'look-up' ? UNSEEN : undefined
   const next: JournalEntry = reported.receipt
-    ? { ...base, state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }
+    ? { ...withoutUnseen(base), state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }
     : { ...base, state: 'rejected', rejection: reported.rejection, settledAtMs: nowMs, notes }
   // Two different receipts may mean a double charge, which needs a manual decision.
   const stored = getStoredReceipt(entry)
@@ -495,7 +502,7 @@ function applyReceipt(
   const base = { ...getEntryBase(noted), ...(needsAction && { notes: UNSEEN }) }
   const settled: JournalEntry =
     verdict.kind === 'succeeded'
-      ? { ...base, state: 'succeeded', receipt, settledAtMs: nowMs }
+      ? { ...withoutUnseen(base), state: 'succeeded', receipt, settledAtMs: nowMs }
       : noted.state === 'accepted'
         ? noted
         : { ...base, state: 'accepted', receipt, progress: verdict.progress, nextAction: verdict.nextAction ?? null }

@@ -8,6 +8,7 @@
 import { UnreachableError } from '../../../core/errors.ts'
 import { getEntryBase } from '../../../core/model/entry.ts'
 import type { Attempt, Claim, Contradiction, EntryBase, JournalEntry } from '../../../core/model/entry.ts'
+import { withoutUnseen } from '../../../core/model/transitions.ts'
 import { toEvidenceRecord } from '../../../core/model/evidence.ts'
 import type { Evidence } from '../../../core/model/evidence.ts'
 import { createFingerprint } from '../../../core/model/fingerprint.ts'
@@ -437,10 +438,9 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
   // while an entry is leased.
   const tryLease = tries.findLast((cardTry) => cardTry.declineCode === undefined && cardTry.isSent)?.lease
   // A new payment attempt or a payment ends the alert about an earlier failure.
-  const isRetried = entry.notes?.unseen && (tries.length > 0 || 'payment' in state)
+  const isRetried = tries.length > 0 || 'payment' in state
   return {
-    ...getEntryBase(entry),
-    ...(isRetried && { notes: { ...entry.notes, unseen: undefined } }),
+    ...getEntryBase(isRetried ? withoutUnseen(entry) : entry),
     version: entry.version + 1,
     request: { ...entry.request, headers: accountHeaders(account), body },
     fingerprint: createFingerprint(remembered, Object.keys(remembered)),
