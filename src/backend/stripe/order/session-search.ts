@@ -13,6 +13,8 @@ import type { Situation } from './situation.ts'
  * as a safety margin.
  */
 const MAX_OPEN_MS = DAY_MS + HOUR_MS
+/** How many pages of sessions of any status we read while a customer waits. Above that, we read only the open ones. */
+const MAX_FULL_PAGES = 10
 
 export interface SessionList {
   readonly sessions: readonly Session[]
@@ -68,10 +70,15 @@ export async function listSessions(
   const toMs = !isExpected && (isOneCustomer || isOnlyYoung) ? journalSinceMs : Infinity
   const fromMs = Math.max(startMs, nowMs - MAX_OPEN_MS)
   const isNeeded = fromMs <= toMs && (isExpected || needsAllOpenSessions(situation))
-  // If a session is known to be missing, list every status. It may have completed for free, and then it has no
+  const range = createdBetween(fromMs, toMs + HOUR_MS)
+  // If a session is known to be missing, try to list every status. It may have completed for free, and then it has no
   // PaymentIntent that a search could find.
-  const status = isExpected ? undefined : 'open'
-  const open = isNeeded ? await list({ status, ...createdBetween(fromMs, toMs + HOUR_MS) }) : []
+  const ofAnyStatus = isExpected ? await stripe.list(account, SESSIONS_PATH, range, MAX_FULL_PAGES) : undefined
+  if (ofAnyStatus && ofAnyStatus.kind !== 'cut-short') {
+    const sessions = stripe.parseAll(ofAnyStatus, parseSession)
+    return sessions && { sessions: [...sessions, ...(ofCustomer ?? []), ...newest], isWhole: false }
+  }
+  const open = isNeeded ? await list({ status: 'open', ...range }) : []
   // Put the results of later requests first: their statuses are newer, and the caller keeps the first of each ID.
   return open && { sessions: [...open, ...(ofCustomer ?? []), ...newest], isWhole: false }
 }
