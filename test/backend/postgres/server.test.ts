@@ -852,7 +852,7 @@ async function listOf(
   return last
 }
 
-test('every statement uses an index on a table with 200,000 final entries', async () => {
+test('every statement uses an index on a table with 200,000 final entries', { tags: 'long' }, async () => {
   const store = journal()
   await store.insert(order(0), [])
   await store.insert(order(1, { state: 'unknown' }), [])

@@ -4,6 +4,7 @@ import type { BillingClient } from 'billonce'
 import { createReceiver } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
+import { isLong } from '../../support/length.ts'
 import { BASE_URL, coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 import { inPage } from './fake-page.ts'
@@ -51,7 +52,7 @@ function perSecond({ ledger }: Receiver, sinceMs: number): number[] {
 }
 
 test.each([
-  [200, 'start', 100],
+  [isLong ? 200 : 100, 'start', 100],
   [50, 'come online', 0],
 ])(
   '%i clients with 20 records each that %s together send only a tenth in the first second (server latency %i ms)',

@@ -9,7 +9,7 @@ import { createReceiver } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { OPEN_STATES } from '../../../src/core/model/entry.ts'
 import type { JournalEntry } from '../../../src/core/model/entry.ts'
-import type { JournalStore } from '../../../src/core/journal/store.ts'
+import type { JournalStore, Page } from '../../../src/core/journal/store.ts'
 import { sampleEntry, type Sample } from '../../../src/testing/store-suite.ts'
 import {
   createHangingRequest,
@@ -585,45 +585,29 @@ describe('listing', () => {
     expect(read.rows).toBe(3 * 12)
   }, 30_000)
 
-  test.each([1, 7, 199, 200, 201, 450, 451, 1000])(
-    'lists pending and unknown entries once each, in order, in pages of %d',
-    async (limit) => {
-      const journal = openJournal()
-      const entries = many(450).map((entry, index) =>
-        index % 9 === 0 ? { ...sampleEntry({ ...entry, state: 'unknown' }), namedAtMs: entry.namedAtMs } : entry,
+  test('lists pending and unknown entries once each, in order, with any page size', async () => {
+    const journal = openJournal()
+    const entries = many(450).map((entry, index) =>
+      index % 9 === 0 ? { ...sampleEntry({ ...entry, state: 'unknown' }), namedAtMs: entry.namedAtMs } : entry,
+    )
+    await insertAll(journal, entries)
+    const filter = { ...scopeOf(first), states: ['pending', 'unknown'] } as const
+    for (const limit of [1, 7, 199, 200, 201, 450, 451, 1000])
+      expect(await readPages(limit, (after) => journal.list(filter, limit, after)), `pages of ${limit}`).toEqual(
+        entries,
       )
-      await insertAll(journal, entries)
-      const listed: JournalEntry[] = []
-      let after: string | undefined
-      do {
-        const page = await journal.list({ ...scopeOf(first), states: ['pending', 'unknown'] }, limit, after)
-        expect(page.entries.length).toBeLessThanOrEqual(limit)
-        listed.push(...page.entries)
-        after = page.next
-      } while (after !== undefined)
-      expect(listed).toEqual(entries)
-    },
-    30_000,
-  )
+  }, 120_000)
 
-  test.each([1, 150, 199, 200, 201, 400, 450, 451])(
-    'lists 450 deliverable entries once each, in order, in pages of %d',
-    async (limit) => {
-      const journal = openJournal()
-      const entries = many(450)
-      await insertAll(journal, entries)
-      const listed: JournalEntry[] = []
-      let after: string | undefined
-      do {
-        const page = await journal.listDeliverable(first, limit, after)
-        expect(page.entries.length).toBeLessThanOrEqual(limit)
-        listed.push(...page.entries)
-        after = page.next
-      } while (after !== undefined)
-      expect(listed).toEqual(entries)
-    },
-    30_000,
-  )
+  test('lists 450 deliverable entries once each, in order, with any page size', async () => {
+    const journal = openJournal()
+    const entries = many(450)
+    await insertAll(journal, entries)
+    for (const limit of [1, 150, 199, 200, 201, 400, 450, 451])
+      expect(
+        await readPages(limit, (after) => journal.listDeliverable(first, limit, after)),
+        `pages of ${limit}`,
+      ).toEqual(entries)
+  }, 120_000)
 })
 
 describe('leases and Web Locks', () => {
@@ -903,4 +887,16 @@ function countRows(): { readonly rows: number } {
     })
   }
   return seen
+}
+
+async function readPages(limit: number, read: (after: string | undefined) => Promise<Page>): Promise<JournalEntry[]> {
+  const listed: JournalEntry[] = []
+  let after: string | undefined
+  do {
+    const page = await read(after)
+    expect(page.entries.length).toBeLessThanOrEqual(limit)
+    listed.push(...page.entries)
+    after = page.next
+  } while (after !== undefined)
+  return listed
 }
