@@ -157,6 +157,21 @@ test('`show` explains a payment that did not pay its order', async () => {
   expect((await run('show', 'order-991')).stdout).toMatch(/Stripe has a payment, pi_other,[^]*billonce\sacknowledge/)
 })
 
+test('`show` explains a failure and a 3-D Secure link that no caller saw', async () => {
+  const { billing, journal, run } = setUpFile()
+  const shop = openShop({ journal, backend: { onFailed: undefined } })
+  const paymentMethod = shop.stripe.saveCard('pm_sepaDebit_successDelayed_de', 'cus_1')
+  const answer = await shop.payments.charge('order-991', { ...chairs, customer: 'cus_1', paymentMethod })
+  expect(answer.status).toBe('processing')
+  shop.stripe.settle(String(shop.stripe.events[0]?.data.object['id']), 'failed')
+  await shop.payments.resume()
+  expect((await run('show', 'order-991')).stdout).toMatch(/no\sprocess\shas\sonFailed/)
+
+  await billing.charge({ ...coffee, paymentMethod: 'pm_requires_action' }, { operationId: 'tea', background: true })
+  await billing.resume()
+  expect((await run('show', 'tea')).stdout).toMatch(/Repeat\sthe\scall\swithout\sbackground/)
+})
+
 test('`stats` fits 2,000 scopes on one screen by showing the most urgent one and the total', async () => {
   const { billing, journal, receiver, run } = setUpFile()
   await billing.charge(coffee, { operationId: 'paid' })

@@ -3,6 +3,7 @@ import type { JournalEntry } from 'billonce/extend'
 import { decodeRevision, FREE_PAYMENT_ID, isOrderEntry } from '../../backend/stripe/order/state.ts'
 import { CliError, EXIT, usageError } from '../errors.ts'
 import { escapeControls } from '../output/format.ts'
+import { ALERT_NEXT_STEPS } from './alert.ts'
 
 /** A payment intent's status, as just fetched from Stripe. */
 export interface LiveIntent {
@@ -70,6 +71,8 @@ export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanatio
   }
   if (failures.length > 0)
     return { meaning: 'The payment has failed.', nextStep: `The next ${BACKEND} calls onFailed. ${UNPAID}` }
+  if (entry.notes?.unseen)
+    return { meaning: 'The payment has failed.', nextStep: `${ALERT_NEXT_STEPS['payment-failed']} ${CANCEL}` }
   if (state.kind === 'open') {
     return {
       meaning: 'Stripe has reported no payment so far: a card was declined, or the customer has not finished.',
