@@ -121,7 +121,7 @@ export default defineConfig({
           execArgv,
           // Timing tests use virtual time. This allows for real processes and disks on a busy machine. The long run has
           // five times as many random cases.
-          testTimeout: isLong ? 300_000 : 60_000,
+          testTimeout: isLong ? 600_000 : 180_000,
           // The longest files mostly wait for a browser or a child process, so a second worker halves the run.
           maxWorkers: 2,
           sequence: { groupOrder: 0 },

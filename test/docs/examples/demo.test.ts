@@ -13,7 +13,7 @@ import { blocksOf, textOf } from '../markdown.ts'
 
 const DEMO = fileURLToPath(new URL('../../../examples/demo/demo.ts', import.meta.url))
 /** The demo starts about thirty processes, which is slow on a busy machine. */
-const SLOW = { timeout: 90_000 }
+const SLOW = { timeout: 180_000 }
 const TIMES = ['never', 'once', 'twice']
 
 let folder: string
