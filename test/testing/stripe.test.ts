@@ -205,7 +205,11 @@ describe('a payment intent', () => {
     const { pay, ledger } = setUp()
     const idOf = ({ payment_method }: Stripe.PaymentIntent) => payment_method as string
     const first = await pay('pm_card_visa', { customer: 'cus_1' })
-    expect(await catchError(pay(idOf(first), { customer: 'cus_1' }))).toMatchObject({ param: 'payment_method' })
+    expect(await catchError(pay(idOf(first), { customer: 'cus_1' }))).toMatchObject({
+      statusCode: 400,
+      code: undefined,
+      param: undefined,
+    })
     const kept = await pay('pm_card_visa', { customer: 'cus_1', setup_future_usage: 'off_session' })
     await pay(idOf(kept), { customer: 'cus_1', off_session: true })
     expect(ledger.charges).toHaveLength(3)

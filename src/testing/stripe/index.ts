@@ -8,12 +8,13 @@ import { createFaults, type Fault, type Faults } from '../faults.ts'
 import type { LedgerRequest } from '../ledger.ts'
 import { fetchFrom } from '../receiver.ts'
 import type { Delivery, IncomingRequest } from '../wire.ts'
+import { Access, type AccessOptions } from './access.ts'
 import { TEST_CARDS, type Card } from './cards.ts'
 import { serveAuthenticationPage } from './authentication-page.ts'
 import { Middleware, parseUrl } from './middleware.ts'
 import { serveCheckoutPage } from './checkout-page.ts'
 import type { Intent } from './intents.ts'
-import { Payments, type Charge, type StripeEvent } from './payments.ts'
+import { DEFAULT_ACCOUNT, Payments, type Charge, type StripeEvent } from './payments.ts'
 import type { Coupon, Price } from './pricing.ts'
 import { Refunds, type Dispute, type Refund } from './refunds.ts'
 import { createRoutes } from './routes.ts'
@@ -22,7 +23,7 @@ import { Sessions, type SessionInput, type SessionOptions, type SessionResult } 
 import { type MeterEvent, Usage } from './usage.ts'
 import { signWebhook, type WebhookOptions } from './webhook.ts'
 
-export type { Card, Charge, Dispute, Intent, MeterEvent, Refund, StripeEvent, WebhookOptions }
+export type { AccessOptions, Card, Charge, Dispute, Intent, MeterEvent, Refund, StripeEvent, WebhookOptions }
 export type { CheckoutSession, Coupon, Price, SessionInput, SessionOptions, SessionResult }
 export type { Decline } from './cards.ts'
 export type { IntentStatus, MethodOptions } from './intents.ts'
@@ -30,7 +31,7 @@ export type { MethodType } from './methods.ts'
 export { TEST_CARDS }
 
 /** Options for the fake Stripe. All have a default. */
-export interface StripeOptions extends SessionOptions {
+export interface StripeOptions extends AccessOptions, SessionOptions {
   /**
    * The fake's clock. Default {@link systemClock}, which works with fake timers. `manualClock()` stands still until a
    * test advances it.
@@ -67,6 +68,13 @@ export interface StripeOptions extends SessionOptions {
   readonly hasSearch?: boolean
   /** How long each request takes, in milliseconds. A POST locks its key and its intent until it ends. Default 0. */
   readonly latencyMs?: number
+  /** Whether a GET also gets a 429 `lock_timeout` while a POST has locked its object. Default false. */
+  readonly locksReads?: boolean
+  /**
+   * Whether the idempotency key of a create request is stored if its card, price or coupon is rejected. Default false.
+   * Stripe does not document which rejections it stores, so test with both.
+   */
+  readonly storesRefusedCreates?: boolean
   /** How long keys are remembered, in milliseconds. Default 24 hours. */
   readonly keyRetentionMs?: number
   /** The secret that signs webhooks. Default `whsec_test`. */
@@ -129,6 +137,15 @@ export interface Stripe {
    * payment method uses the customer's first saved card.
    */
   saveCard(card: string | Card, customer: string): string
+  /** Removes a saved card from its customer. From then on, a request with it gets a 400 that has only a `message`. */
+  detachCard(id: string): void
+  /** Archives one of the fake's `prices`, so that no new Checkout Session can use it. */
+  archivePrice(id: string): void
+  /**
+   * Makes the account busy: creates Checkout Sessions of other guests now, without a request. The paid ones appear in
+   * `ledger.charges`. Sessions, intents and charges have the metadata `traffic`.
+   */
+  addTraffic(traffic: { readonly open?: number; readonly paid?: number; readonly account?: string | undefined }): void
   /**
    * Creates an intent as Stripe Checkout does, without a session. The API cannot confirm or cancel it.
    *
@@ -178,6 +195,14 @@ export interface Stripe {
   webhook(event: StripeEvent, options?: WebhookOptions): Promise<Request>
 }
 
+/** The Checkout Session of another customer. */
+const TRAFFIC = {
+  mode: 'payment',
+  line_items: { 0: { price_data: { currency: 'eur', product: 'prod_traffic', unit_amount: '900' }, quantity: '1' } },
+  metadata: { traffic: 'true' },
+  payment_intent_data: { metadata: { traffic: 'true' } },
+}
+
 /**
  * Creates an in-memory fake of Stripe. It opens no socket and starts nothing in the background.
  *
@@ -206,6 +231,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     changesCardInAction: options.changesCardInAction ?? false,
     cancelsDebits: options.cancelsDebits ?? true,
     hasSearch: options.hasSearch ?? true,
+    storesRefusedCreates: options.storesRefusedCreates ?? false,
     nowMs,
     onCharge: (charge) => void charges.push(charge),
     onEvent: (event) => {
@@ -215,6 +241,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
   })
   const catalog = {
     prices: new Map(Object.entries(options.prices ?? {})),
+    archivedPrices: new Set<string>(),
     coupons: new Map(Object.entries(options.coupons ?? {})),
     taxPercent: options.taxPercent ?? 20,
   }
@@ -225,7 +252,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
   }
   const refunds = new Refunds(payments, charges, options.refundStatus ?? 'succeeded')
   const routes = createRoutes(payments, sessions, refunds, new Usage((event) => void usage.push(event)), events, nowMs)
-  const middleware = new Middleware(routes, clock, faults, options)
+  const middleware = new Middleware(routes, clock, faults, new Access(charges, options), options)
   const handle = async (request: IncomingRequest): Promise<Delivery> => {
     const url = parseUrl(request)
     sessions.expireOverdue()
@@ -259,6 +286,14 @@ export function createStripe(options: StripeOptions = {}): Stripe {
       afterExpiry(() => sessions.pay(parseSessionId(idOrUrl), card, input)),
     token: (card) => payments.makeToken(card),
     saveCard: (card, customer) => payments.saveCard(card, customer),
+    detachCard: (id) => payments.detachCard(id),
+    archivePrice: (id) => void catalog.archivedPrices.add(id),
+    addTraffic({ open = 0, paid = 0, account = DEFAULT_ACCOUNT }) {
+      for (let index = 0; index < open + paid; index += 1) {
+        const { id } = sessions.create(TRAFFIC, { account, origin: 'https://checkout.stripe.com' })
+        if (index < paid) sessions.pay(id, {})
+      }
+    },
     checkout: ({ amount, ...more }) => payments.createForCheckout({ ...more, amount: String(amount) }),
     answerCheck: (check, says) => afterExpiry(() => payments.answerCheck(check, says)),
     settle: (id, result) => payments.settle(id, result),
@@ -270,8 +305,8 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     forgetKeys: () => middleware.idempotency.forget(),
     webhook: (
       event,
-      { url = 'https://shop.example/webhook', secret = webhookSecret, signedAtMs = clock.nowMs() } = {},
-    ) => signWebhook(event, { url, secret, signedAtMs }),
+      { url = 'https://shop.example/webhook', secret = webhookSecret, signedAtMs = clock.nowMs(), thin = false } = {},
+    ) => signWebhook(event, { url, secret, signedAtMs, thin }),
   }
 }
 

@@ -7,6 +7,7 @@ import type { ConcreteFault, FaultBook } from '../faults.ts'
 import { createLedger, type LedgerBook, type OpenRequest } from '../ledger.ts'
 import { applyFault, faultsIn, describeSent, withoutSecrets } from '../receiver.ts'
 import type { Delivery, IncomingRequest, Reply } from '../wire.ts'
+import type { Access } from './access.ts'
 import { checkNames, parseForm, type Params } from './form.ts'
 import { DEFAULT_ACCOUNT, type Caller } from './payments.ts'
 import { ApiError, invalid } from './errors.ts'
@@ -30,18 +31,23 @@ export class Middleware {
   private readonly routes: readonly Route[]
   private readonly clock: ReceiverClock
   private readonly faults: FaultBook
+  private readonly access: Access
   private readonly latencyMs: number
+  private readonly locksReads: boolean
   private readonly locks = new Set<string>()
 
   constructor(
     routes: readonly Route[],
     clock: ReceiverClock,
     faults: FaultBook,
-    options: { readonly latencyMs?: number; readonly keyRetentionMs?: number },
+    access: Access,
+    options: { readonly latencyMs?: number; readonly locksReads?: boolean; readonly keyRetentionMs?: number },
   ) {
     this.routes = routes
     this.clock = clock
     this.faults = faults
+    this.access = access
+    this.locksReads = options.locksReads ?? false
     this.latencyMs = options.latencyMs ?? 0
     this.idempotency = new IdempotencyKeys(options.keyRetentionMs ?? DAY_MS)
   }
@@ -79,7 +85,7 @@ export class Middleware {
   ): Promise<Reply | 'crashed'> {
     try {
       entry.did = 'invalid'
-      checkCredentials(headers)
+      this.access.checkKey(headers, found?.[0])
       if ((entry.key ?? '').length > 255) throw invalid('Idempotency keys can have up to 255 characters.')
       if (!found) {
         const message = `Unrecognized request URL (${entry.method}: ${entry.path}).`
@@ -89,6 +95,10 @@ export class Middleware {
       const params = parseForm(entry.method === 'GET' ? url.search : entry.body)
       checkNames(params, route.names)
       const { account = DEFAULT_ACCOUNT, key } = entry
+      entry.did = 'busy'
+      this.access.checkLimits(route, account, this.clock.nowMs())
+      if (this.locksReads && route.method === 'GET' && this.locks.has(JSON.stringify([account, id])))
+        throw lockTimeout()
       const call = {
         route,
         params,
@@ -232,15 +242,6 @@ export function parseUrl({ url, headers }: IncomingRequest): URL {
 
 function formatRequestId({ number }: OpenRequest): string {
   return `req_${String(number).padStart(6, '0')}`
-}
-
-/** Accepts Bearer or Basic authentication with any secret or restricted key. */
-function checkCredentials(headers: Headers): void {
-  const [scheme = '', value = ''] = (headers.get('authorization') ?? '').split(' ')
-  const key = scheme.toLowerCase() === 'basic' ? atob(value) : value
-  if (/^[sr]k_/.test(key)) return
-  const message = key === '' ? 'You did not provide an API key.' : 'Invalid API Key provided.'
-  throw new ApiError(401, { type: 'invalid_request_error', message })
 }
 
 function lockTimeout(): ApiError {

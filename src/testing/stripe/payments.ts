@@ -79,6 +79,7 @@ export interface PaymentsOptions {
   readonly changesCardInAction: boolean
   readonly cancelsDebits: boolean
   readonly hasSearch: boolean
+  readonly storesRefusedCreates: boolean
   readonly nowMs: () => number
   readonly onCharge: (charge: Charge) => void
   readonly onEvent: (event: StripeEvent) => void
@@ -91,6 +92,7 @@ interface StoredMethod {
   readonly returnUrl?: string | undefined
   /** The customer has authorized debits. */
   hasMandate?: boolean
+  /** It was used without a customer, or detached from its customer. Either way it can never pay again. */
   used?: true
 }
 
@@ -145,7 +147,7 @@ export class Payments {
       }
     }
     const confirmOptions = readConfirmOptions(params)
-    const intent = this.withCard(this.newIntent(params), params)
+    const intent = this.validateCreate(() => this.withCard(this.newIntent(params), params))
     this.insert(intent, caller.account, caller)
     // `intent` already has this request's card and settings, so the confirm step does not apply them again.
     return confirms
@@ -157,6 +159,16 @@ export class Payments {
           caller,
         )
       : intent
+  }
+
+  /** Runs the checks of a create request. By default, Stripe stores no idempotency key if one of them fails. */
+  validateCreate<T>(check: () => T): T {
+    try {
+      return check()
+    } catch (error) {
+      if (error instanceof ApiError && !this.options.storesRefusedCreates) error.isValidationError = true
+      throw error
+    }
   }
 
   /** Creates an intent as Stripe Checkout does for its hosted page. */
@@ -328,6 +340,14 @@ export class Payments {
     return id
   }
 
+  /** @throws {ApiError} 400 unless the payment method is saved for a customer */
+  detachCard(id: string): void {
+    const { card, customer } = this.methods.get(id) ?? {}
+    if (!card || customer === undefined) throw invalid(`The payment method ${id} is not attached to a customer.`)
+    this.methods.set(id, { card, used: true })
+    if (this.defaults.get(customer) === id) this.defaults.delete(customer)
+  }
+
   private insert(intent: Intent, account: string, caller?: Caller): void {
     const payment: Payment = { intent, card: {}, tries: 0, declines: 0 }
     this.payments.set(intent.id, { account, isFromCheckout: !caller, changedAtMs: this.options.nowMs(), payment })
@@ -404,13 +424,17 @@ export class Payments {
     if (!method || id.startsWith('ctoken') !== (token !== undefined)) {
       throw invalid(`No such ${param}: '${id}'`, { code: 'resource_missing', param })
     }
+    if (method.used && this.payments.get(intent.id)?.payment.checked !== id) {
+      if (token !== undefined) throw invalid(`The provided ${param} was previously used.`, { param })
+      // Stripe sends neither `code` nor `param` here, as recordings in https://github.com/antiwork/gumroad show.
+      throw invalid(
+        'This PaymentMethod was previously used without a Customer, or was detached. It may not be used again.',
+      )
+    }
     if (method.customer !== undefined && method.customer !== intent.customer) {
       throw invalid('The PaymentMethod belongs to a Customer. Include that Customer in the `customer` parameter.', {
         param,
       })
-    }
-    if (method.used && this.payments.get(intent.id)?.payment.checked !== id) {
-      throw invalid(`The provided ${param} was previously used. It may not be used again.`, { param })
     }
     return { id: token === undefined ? id : this.newId('pm'), method, isToken: token !== undefined }
   }

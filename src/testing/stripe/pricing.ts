@@ -19,6 +19,7 @@ export type Coupon = { readonly percentOff: number } | { readonly amountOff: num
 
 export interface Catalog {
   readonly prices: ReadonlyMap<string, Price>
+  readonly archivedPrices: ReadonlySet<string>
   readonly coupons: ReadonlyMap<string, Coupon>
   readonly taxPercent: number
 }
@@ -85,12 +86,17 @@ export function calculateTotals({ items, currency, coupon, shipping, taxPercent 
   return { lines, subtotal, discount, shipping, tax, total: subtotal - discount + shipping + tax }
 }
 
-function readItem(item: Params, index: string, { prices }: Catalog): Cart['items'][number] {
+function readItem(item: Params, index: string, { prices, archivedPrices }: Catalog): Cart['items'][number] {
   const param = `line_items[${index}]`
   const quantity = readInteger(item, 'quantity') ?? 0
   if (quantity < 1) throw malformed('Quantity is required, and must be at least 1.', { param: `${param}[quantity]` })
   const id = readString(item, 'price')
   if (id !== undefined) {
+    if (archivedPrices.has(id)) {
+      throw invalid('The price specified is inactive. This field only accepts active prices.', {
+        param: `${param}[price]`,
+      })
+    }
     const price = prices.get(id)
     if (price) return { name: id, ...price, quantity }
     const message = `No such price: '${id}'. Add it to the fake Stripe's \`prices\`.`

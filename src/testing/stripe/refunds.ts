@@ -99,13 +99,14 @@ export class Refunds {
     throw new ApiError(404, { type: 'invalid_request_error', code: 'resource_missing', message, param: 'id' })
   }
 
-  list(params: Params, { account }: Caller): object {
+  list(kind: 'refunds' | 'disputes', params: Params, { account }: Caller): object {
     const isForOneCharge = 'charge' in params || 'payment_intent' in params
     const charges = isForOneCharge
       ? [this.findCharge(params, account)]
       : this.charges.filter((item) => item.account === account)
-    const matching = this.refunds.filter((item) => charges.some(({ id }) => id === item.charge))
-    return paginate('/v1/refunds', matching.toReversed(), params)
+    const ids = new Set(charges.map(({ id }) => id))
+    const matching = this[kind].filter((item) => ids.has(item.charge))
+    return paginate(`/v1/${kind}`, matching.toReversed(), params)
   }
 
   private findCharge(params: Params, account?: string): Charge {

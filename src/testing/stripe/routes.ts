@@ -12,6 +12,8 @@ export interface Route {
   readonly method: 'GET' | 'POST'
   /** The first capture group is the object's id. */
   readonly path: RegExp
+  /** The resource that a restricted key needs to read, for a GET, or else to write. */
+  readonly resource: string
   /** The allowed top-level parameters. Others are rejected. */
   readonly names: readonly string[]
   /** Returns the id of the object to lock, so that only one request works on it at a time. */
@@ -59,6 +61,7 @@ export function createRoutes(
   return [
     {
       kind: 'create',
+      resource: 'payment_intent',
       method: 'POST',
       path: /^\/v1\/payment_intents$/,
       names: splitNames(
@@ -71,6 +74,7 @@ export function createRoutes(
     },
     {
       kind: 'list',
+      resource: 'payment_intent',
       method: 'GET',
       path: /^\/v1\/payment_intents$/,
       names: splitNames(PAGING, 'customer customer_account'),
@@ -78,6 +82,7 @@ export function createRoutes(
     },
     {
       kind: 'search',
+      resource: 'payment_intent',
       method: 'GET',
       path: /^\/v1\/payment_intents\/search$/,
       names: splitNames('expand limit page query'),
@@ -85,6 +90,7 @@ export function createRoutes(
     },
     {
       kind: 'retrieve',
+      resource: 'payment_intent',
       method: 'GET',
       path: /^\/v1\/payment_intents\/(\w+)$/,
       names: splitNames('expand client_secret'),
@@ -92,6 +98,7 @@ export function createRoutes(
     },
     {
       kind: 'update',
+      resource: 'payment_intent',
       method: 'POST',
       path: /^\/v1\/payment_intents\/(\w+)$/,
       names: splitNames(SHARED, DESCRIBING, 'capture_method'),
@@ -100,6 +107,7 @@ export function createRoutes(
     },
     {
       kind: 'confirm',
+      resource: 'payment_intent',
       method: 'POST',
       path: /^\/v1\/payment_intents\/(\w+)\/confirm$/,
       names: splitNames(SHARED, CONFIRMING, 'amount_to_confirm capture_method client_secret'),
@@ -108,6 +116,7 @@ export function createRoutes(
     },
     {
       kind: 'cancel',
+      resource: 'payment_intent',
       method: 'POST',
       path: /^\/v1\/payment_intents\/(\w+)\/cancel$/,
       names: splitNames('cancellation_reason expand'),
@@ -117,6 +126,7 @@ export function createRoutes(
     },
     {
       kind: 'capture',
+      resource: 'payment_intent',
       method: 'POST',
       path: /^\/v1\/payment_intents\/(\w+)\/capture$/,
       names: splitNames('amount_to_capture application_fee_amount expand final_capture metadata statement_descriptor'),
@@ -125,6 +135,7 @@ export function createRoutes(
     },
     {
       kind: 'create-session',
+      resource: 'checkout_session',
       method: 'POST',
       path: /^\/v1\/checkout\/sessions$/,
       names: splitNames(SESSION),
@@ -132,6 +143,7 @@ export function createRoutes(
     },
     {
       kind: 'list-sessions',
+      resource: 'checkout_session',
       method: 'GET',
       path: /^\/v1\/checkout\/sessions$/,
       names: splitNames(PAGING, 'customer payment_intent status'),
@@ -139,6 +151,7 @@ export function createRoutes(
     },
     {
       kind: 'retrieve-session',
+      resource: 'checkout_session',
       method: 'GET',
       path: /^\/v1\/checkout\/sessions\/(\w+)$/,
       names: splitNames('expand'),
@@ -146,6 +159,7 @@ export function createRoutes(
     },
     {
       kind: 'expire-session',
+      resource: 'checkout_session',
       method: 'POST',
       path: /^\/v1\/checkout\/sessions\/(\w+)\/expire$/,
       names: splitNames('expand'),
@@ -154,6 +168,7 @@ export function createRoutes(
     },
     {
       kind: 'refund',
+      resource: 'charge',
       method: 'POST',
       path: /^\/v1\/refunds$/,
       names: splitNames(
@@ -164,20 +179,31 @@ export function createRoutes(
     },
     {
       kind: 'list-refunds',
+      resource: 'charge',
       method: 'GET',
       path: /^\/v1\/refunds$/,
       names: splitNames(PAGING, 'charge payment_intent'),
-      run: (params, caller) => refunds.list(params, caller),
+      run: (params, caller) => refunds.list('refunds', params, caller),
     },
     {
       kind: 'retrieve-refund',
+      resource: 'charge',
       method: 'GET',
       path: /^\/v1\/refunds\/(\w+)$/,
       names: splitNames('expand'),
       run: (_params, { account }, id) => refunds.find(refunds.refunds, id, account),
     },
     {
+      kind: 'list-disputes',
+      resource: 'dispute',
+      method: 'GET',
+      path: /^\/v1\/disputes$/,
+      names: splitNames(PAGING, 'charge payment_intent'),
+      run: (params, caller) => refunds.list('disputes', params, caller),
+    },
+    {
       kind: 'retrieve-dispute',
+      resource: 'dispute',
       method: 'GET',
       path: /^\/v1\/disputes\/(\w+)$/,
       names: splitNames('expand'),
@@ -185,6 +211,7 @@ export function createRoutes(
     },
     {
       kind: 'events',
+      resource: 'event',
       method: 'GET',
       path: /^\/v1\/events$/,
       names: splitNames(PAGING, 'type types'),
@@ -201,6 +228,7 @@ export function createRoutes(
     },
     {
       kind: 'token',
+      resource: 'confirmation_token',
       method: 'POST',
       path: /^\/v1\/test_helpers\/confirmation_tokens$/,
       names: splitNames(
@@ -214,6 +242,7 @@ export function createRoutes(
     },
     {
       kind: 'usage',
+      resource: 'billing_meter_event',
       method: 'POST',
       path: /^\/v1\/billing\/meter_events$/,
       names: splitNames('event_name expand identifier payload timestamp'),

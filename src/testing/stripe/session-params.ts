@@ -20,7 +20,8 @@ export interface CheckoutSession {
   readonly created: number
   readonly currency: string
   readonly customer: string | null
-  readonly customer_creation: 'always' | 'if_required'
+  /** `null` if the session was created for an existing `customer`. */
+  readonly customer_creation: 'always' | 'if_required' | null
   readonly customer_email: string | null
   /** Unix seconds. */
   readonly expires_at: number
@@ -94,7 +95,10 @@ export function buildSession(
     client_reference_id: reference,
     created,
     customer,
-    customer_creation: readChoice(params, 'customer_creation', ['always', 'if_required']) ?? 'if_required',
+    customer_creation:
+      customer === null
+        ? (readChoice(params, 'customer_creation', ['always', 'if_required'] as const) ?? 'if_required')
+        : null,
     customer_email: readString(params, 'customer_email') ?? null,
     expires_at: expiresAt,
     livemode: false,

@@ -79,6 +79,8 @@ export class Sessions {
   private readonly payments: Payments
   private readonly catalog: Catalog
   private readonly options: SessionOptions
+  /** No open session expires before this time, so that a busy account is not scanned for every request. */
+  private nextExpiryS = Infinity
 
   constructor(payments: Payments, catalog: Catalog, options: SessionOptions) {
     this.payments = payments
@@ -86,13 +88,14 @@ export class Sessions {
     this.options = options
   }
 
-  create(params: Params, { account, origin }: Caller): object {
-    const cart = readCart(params, this.catalog)
+  create(params: Params, { account, origin }: Pick<Caller, 'account' | 'origin'>): CheckoutSession {
+    const cart = this.payments.validateCreate(() => readCart(params, this.catalog))
     const intentParams = readIntentParams(params)
     const id = this.payments.newId('cs_test')
     const pageUrl = `${origin}/c/pay/${id}`
     const session = buildSession(params, cart, { id, created: this.payments.nowS(), url: pageUrl })
     this.records.set(id, { account, pageUrl, intentParams, session, cart })
+    this.nextExpiryS = Math.min(this.nextExpiryS, session.expires_at)
     return session
   }
 
@@ -134,9 +137,14 @@ export class Sessions {
 
   /** Expires the sessions whose time is up. The fake has no timers, so this runs whenever it is used. */
   expireOverdue(): void {
+    const nowS = this.payments.nowS()
+    if (nowS < this.nextExpiryS) return
+    this.nextExpiryS = Infinity
     for (const record of this.records.values()) {
       const { status, expires_at } = record.session
-      if (status !== 'open' || expires_at > this.payments.nowS() || this.mustWaitForCharge(record)) continue
+      if (status !== 'open') continue
+      this.nextExpiryS = Math.min(this.nextExpiryS, expires_at)
+      if (expires_at > nowS || this.mustWaitForCharge(record)) continue
       // Do not expire a session whose intent has succeeded. An `onEvent` callback can trigger this method after a slow
       // charge has succeeded, but before the session is marked complete.
       if (this.getIntent(record)?.status !== 'succeeded') this.markExpired(record)
