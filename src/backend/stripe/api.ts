@@ -3,6 +3,7 @@ import { toCanonicalJson } from '../../core/model/canonical-json.ts'
 import { hashToUuid } from '../../core/model/key.ts'
 import { parseReceived } from '../../core/model/parse-json.ts'
 import type { JsonValue } from '../../core/model/json.ts'
+import { getReplyFacts } from '../../core/model/reply.ts'
 import type { Reply } from '../../core/model/reply.ts'
 import type { Receiver } from '../../core/receiver/receiver.ts'
 import { accountHeaders, INTENTS_PATH, isSessionId, SESSIONS_PATH } from './entry.ts'
@@ -16,6 +17,9 @@ import type { Card } from './order/card.ts'
 
 /** A list with more pages of 100 than this counts as incomplete. */
 const MAX_PAGES = 300
+/** API keys, also partly masked ones, signing secrets and client secrets. Stripe quotes them in some messages. */
+const SECRETS = /\b(?:(?:[prs]k|rkcs|whsec)_|(?:pi|seti|cs)_\w+?_secret_)[\w*%+/=-]+/g
+const MAX_MESSAGE_LENGTH = 1000
 /** The UUID namespace for the idempotency keys of confirm requests. It must never change. */
 const CONFIRM_NAMESPACE: Uint8Array = /* @__PURE__ */ Uint8Array.from([
   0x5b, 0x1e, 0x0f, 0x6c, 0x7a, 0x2d, 0x5c, 0x4e, 0x9a, 0x31, 0xd4, 0x08, 0x62, 0xbb, 0x17, 0xe9,
@@ -40,19 +44,48 @@ export type ListResult =
   /** A 404, or a 200 without a list, as a proxy or an incomplete test double would send. */
   | { readonly kind: 'no-list' }
   /** A 400, as for a search in a country that has none. */
-  | { readonly kind: 'rejected' }
+  | Rejected
   | { readonly kind: 'unclear' }
+
+/** A 400 from Stripe. `detail` is from {@link describeRejection}, so it may go only to `onError`. */
+export interface Rejected {
+  readonly kind: 'rejected'
+  readonly detail: string
+}
 
 /** Stripe does not accept the secret key, so no request works until the key is fixed. */
 export class SecretKeyError extends Error {
   override readonly name = 'SecretKeyError'
   /** A 403: the key is valid, but has no access to this resource or connected account. */
   readonly isForbidden: boolean
+  readonly #summary: string
 
-  constructor(message: string, isForbidden = false) {
-    super(message)
+  /** @param detail from {@link describeRejection} */
+  constructor(summary: string, isForbidden = false, detail?: string) {
+    super(detail === undefined ? summary : `${summary} ${detail}`)
     this.isForbidden = isForbidden
+    this.#summary = summary
   }
+
+  /** The error to throw to a caller, who may pass it on to a page. Only `onError` gets Stripe's message. */
+  withoutStripeMessage(): SecretKeyError {
+    return new SecretKeyError(this.#summary, this.isForbidden)
+  }
+}
+
+/**
+ * Describes an error response with its endpoint, its request ID and Stripe's message, which is often the only place
+ * that has the reason. Keys are masked, but the message may quote a parameter, so pass the result only to `onError`.
+ */
+export function describeRejection({ method, path }: { method: string; path: string }, reply: Reply): string {
+  const endpoint = `${method} /${path.replace(/\?.*/s, '')}`
+  if (reply.kind === 'lost') return `Stripe did not respond to ${endpoint}.`
+  const error = getField(parseReceived(reply.body), 'error')
+  const facts = [getReplyFacts(reply).requestId, getString(error, 'code'), getString(error, 'param')].filter(Boolean)
+  const status = facts.length === 0 ? reply.status : `${reply.status} (${facts.join(', ')})`
+  const message = getString(error, 'message').replaceAll(/\s+/g, ' ').trim()
+  const sentence = `Stripe rejected ${endpoint} with ${status}${message && `: ${message}`}`
+  return sentence.replaceAll(SECRETS, '[redacted]').slice(0, MAX_MESSAGE_LENGTH).replace(/\.?$/, '.')
 }
 
 /** The filter of a list for a range of creation times, with both ends included. */
@@ -64,6 +97,8 @@ export function createdBetween(fromMs: number, toMs: number = Infinity): Query {
 export class StripeApi {
   /** Whether the secret key moves real money. */
   readonly isLive: boolean
+  /** How many requests of this process got a 429. Background runs slow down when it rises. */
+  rateLimitedCount = 0
   readonly #receiver: Receiver
   readonly #secretKey: string
   readonly #returnUrl: string
@@ -88,7 +123,10 @@ export class StripeApi {
     const fields = { [cardParam]: token, return_url: returnUrl ?? this.#returnUrl, ...presence }
     const send = async (...keyParts: readonly string[]): Promise<ConfirmResult> => {
       const key = hashToUuid(toCanonicalJson([ref.intentId, token, tryKey, ...keyParts]), CONFIRM_NAMESPACE)
-      return parseConfirmResponse(await this.#post(ref, 'confirm', encodeForm(fields), key))
+      const request = buildAction(ref, 'confirm', encodeForm(fields), key)
+      const reply = await this.send(request)
+      const result = parseConfirmResponse(reply)
+      return result.kind === 'rejected' ? toRejected(request, reply) : result
     }
     const first = await send()
     if (first.kind !== 'key-conflict') return first
@@ -104,22 +142,24 @@ export class StripeApi {
    * Asks Stripe to cancel a PaymentIntent. Canceling twice does no harm, so each request gets a new idempotency key.
    * With a fixed key, a cached 500 would block canceling for a day.
    */
-  async cancel(ref: IntentRef): Promise<{ kind: 'canceled'; intent: Intent } | { kind: 'rejected' } | Unclear> {
-    const reply = await this.#post(ref, 'cancel', '', crypto.randomUUID())
+  async cancel(ref: IntentRef): Promise<{ kind: 'canceled'; intent: Intent } | Rejected | Unclear> {
+    const request = buildAction(ref, 'cancel', '', crypto.randomUUID())
+    const reply = await this.send(request)
     if (reply.kind === 'lost') return toUnclear(reply)
     const json = parseReceived(reply.body)
     const intent = reply.status === 200 ? parseIntent(json) : undefined
     if (intent?.id === ref.intentId && intent.status === 'canceled') return { kind: 'canceled', intent }
-    return reply.status === 400 && getField(json, 'error') ? { kind: 'rejected' } : toUnclear(reply)
+    return reply.status === 400 && getField(json, 'error') ? toRejected(request, reply) : toUnclear(reply)
   }
 
   /** Asks Stripe to expire a Checkout Session. The session may still be paid, so retrieve it afterwards to find out. */
-  async expire(ref: IntentRef): Promise<{ kind: 'expired' } | { kind: 'rejected' } | Unclear> {
-    const reply = await this.#post(ref, 'expire', '', crypto.randomUUID())
+  async expire(ref: IntentRef): Promise<{ kind: 'expired' } | Rejected | Unclear> {
+    const request = buildAction(ref, 'expire', '', crypto.randomUUID())
+    const reply = await this.send(request)
     if (reply.kind === 'lost') return toUnclear(reply)
     const json = parseReceived(reply.body)
     if (reply.status === 200 && getString(json, 'id') === ref.intentId) return { kind: 'expired' }
-    return reply.status === 400 && getField(json, 'error') ? { kind: 'rejected' } : toUnclear(reply)
+    return reply.status === 400 && getField(json, 'error') ? toRejected(request, reply) : toUnclear(reply)
   }
 
   /** @returns `undefined` unless the list is complete */
@@ -162,7 +202,7 @@ export class StripeApi {
         throw new SecretKeyError('Stripe does not know the payment. Check the account and mode of the secretKey.')
       const [data, hasMore] = [getField(json, 'data'), getField(json, 'has_more')]
       if (reply.status !== 200 || !Array.isArray(data) || (this.isLive && typeof hasMore !== 'boolean')) {
-        if (page === 0 && reply.status === 400) return { kind: 'rejected' }
+        if (page === 0 && reply.status === 400) return toRejected({ method: 'GET', path }, reply)
         return { kind: page === 0 && (reply.status === 200 || reply.status === 404) ? 'no-list' : 'unclear' }
       }
       items.push(...(data as JsonValue[]))
@@ -177,13 +217,6 @@ export class StripeApi {
   async get(account: string | undefined, path: string): Promise<Reply> {
     const headers = accountHeaders(account)
     return await this.send({ method: 'GET', path, keyHeader: null, contentType: null, headers, body: null })
-  }
-
-  async #post({ intentId, account }: IntentRef, action: string, body: string, key: string): Promise<Reply> {
-    const path = `${isSessionId(intentId) ? SESSIONS_PATH : INTENTS_PATH}/${intentId}/${action}`
-    const keyHeader = { name: 'idempotency-key', value: key }
-    const headers = accountHeaders(account)
-    return await this.send({ method: 'POST', path, keyHeader, contentType: FORM_CONTENT_TYPE, headers, body })
   }
 
   /**
@@ -205,13 +238,25 @@ export class StripeApi {
       }),
     )
     if (reply === 'not-sent') return { kind: 'lost', why: 'network', isUnsent: true }
+    if (reply.kind === 'http' && reply.status === 429) this.rateLimitedCount += 1
     if (reply.kind === 'http' && (reply.status === 401 || reply.status === 403)) {
-      const why = reply.status === 401 ? 'does not know the secretKey' : 'does not allow this to the secretKey'
-      throw new SecretKeyError(
-        `Stripe ${why} (${reply.status}). Nothing was charged by this request.`,
-        reply.status === 403,
-      )
+      const isForbidden = reply.status === 403
+      const why = isForbidden
+        ? 'The secretKey lacks a permission, or access to the connected account (403).'
+        : 'Stripe does not know the secretKey (401).'
+      const summary = `${why} Nothing was charged by this request.`
+      throw new SecretKeyError(summary, isForbidden, describeRejection(request, reply))
     }
     return reply
   }
+}
+
+function buildAction({ intentId, account }: IntentRef, action: string, body: string, key: string): StripeRequest {
+  const path = `${isSessionId(intentId) ? SESSIONS_PATH : INTENTS_PATH}/${intentId}/${action}`
+  const keyHeader = { name: 'idempotency-key', value: key }
+  return { method: 'POST', path, keyHeader, contentType: FORM_CONTENT_TYPE, headers: accountHeaders(account), body }
+}
+
+function toRejected(request: { method: string; path: string }, reply: Reply): Rejected {
+  return { kind: 'rejected', detail: describeRejection(request, reply) }
 }

@@ -4,10 +4,14 @@ import { readOperationId } from '../../core/model/key.ts'
 import { readText } from '../../core/model/decode-text.ts'
 import { parseReceived } from '../../core/model/parse-json.ts'
 import { isJsonObject } from '../../core/model/json.ts'
+import type { JsonValue } from '../../core/model/json.ts'
 import { errorResponse, HttpError, jsonResponse, readBody } from '../http.ts'
 import { checkStripeSignature } from '../signature.ts'
 import type { Answer } from './answer.ts'
-import { parseIntent } from './intent.ts'
+import { describeRejection } from './api.ts'
+import type { StripeApi } from './api.ts'
+import { INTENTS_PATH, SESSIONS_PATH } from './entry.ts'
+import { parseIntent, parseMetadata } from './intent.ts'
 import { getField, getString } from './response.ts'
 import { tryCheckOrder } from './order/input.ts'
 import type { Order } from './order/input.ts'
@@ -19,6 +23,7 @@ import { parseSession } from './session.ts'
 export interface RouteContext {
   readonly orders: Orders
   readonly refunds: Refunds
+  readonly stripe: StripeApi
   readonly returnUrl: string
   readonly webhookSecrets: readonly string[]
   /** Returns the order, if the sender of the request may pay it. */
@@ -27,6 +32,15 @@ export interface RouteContext {
   /** Whether `start()` runs in this process, and so retries a callback that has failed. */
   readonly isStarted: boolean
 }
+
+/** The events that we handle, by the start of their type, and the path of their objects. */
+const EVENT_PATHS: readonly (readonly [prefix: string, path: string])[] = [
+  ['payment_intent.', INTENTS_PATH],
+  ['checkout.session.', SESSIONS_PATH],
+  ['refund.', 'v1/refunds'],
+  ['charge.refund.', 'v1/refunds'],
+  ['charge.dispute.', 'v1/disputes'],
+]
 
 const NOT_A_REQUEST = `The handler got something other than a Request.
 In Express and node:http, use payments.handleNode.`
@@ -136,8 +150,9 @@ async function handleWebhook(request: Request, context: RouteContext): Promise<R
     )
   }
   const event = parseReceived(body)
-  const object = getField(getField(event, 'data'), 'object')
-  const account = getString(event, 'account') || undefined
+  // A thin event has its connected account in `context`, last in a path of accounts (https://docs.stripe.com/context).
+  const account = getString(event, 'account') || getString(event, 'context').split('/').at(-1) || undefined
+  const object = await loadEventObject(event, account, context.stripe)
   // An event only says which object to retrieve, because events arrive late, twice and out of order.
   const [intent, reversal] = [parseIntent(object) ?? parseSession(object), parseReversal(object)]
   let result: WebhookResult = reversal ? await refunds.refresh(reversal, account) : 'done'
@@ -147,8 +162,53 @@ async function handleWebhook(request: Request, context: RouteContext): Promise<R
   // If a callback has failed and `start()` is not running to retry it, respond with 503, so that Stripe resends the
   // event.
   if (result === 'done' || (result === 'callback-due' && context.isStarted)) return ok({ received: true })
-  const message = `The state of the ${reversal?.kind ?? 'intent'} is not known yet, or its callback has failed. Send this again.`
+  const cause = result === 'unclear' ? 'Stripe gave no clear response about' : 'A callback has failed for'
+  const message = `${cause} this ${reversal?.kind ?? 'payment'}. Send the event again.`
   throw new HttpError(503, 'checking', message)
+}
+
+/**
+ * Returns the object that an event is about. It is retrieved if the event has only its ID, as a thin event does
+ * (https://docs.stripe.com/event-destinations#thin-events), or has it in an API version that we cannot parse.
+ *
+ * @returns `undefined` for an event that does not concern us
+ * @throws {HttpError} the object cannot be read. Stripe sends the event again, whereas a 200 could lose a dispute
+ */
+async function loadEventObject(
+  event: JsonValue | undefined,
+  account: string | undefined,
+  stripe: StripeApi,
+): Promise<JsonValue | undefined> {
+  const snapshot = getField(getField(event, 'data'), 'object')
+  // Old API versions leave `payment_intent` out of refunds and disputes, and we find the order by it.
+  const isWholeReversal = parseReversal(snapshot) && getField(snapshot, 'payment_intent') !== undefined
+  if (isWholeReversal || parseIntent(snapshot) || parseSession(snapshot)) return snapshot
+  const type = getString(event, 'type').replace(/^v1\./, '')
+  const [, collection] = EVENT_PATHS.find(([prefix]) => type.startsWith(prefix)) ?? []
+  if (collection === undefined || isForeign(snapshot)) return undefined
+  // Build the path from the ID. The secret key is never sent to a URL that an event names.
+  const id = getString(getField(event, 'related_object'), 'id') || getString(snapshot, 'id')
+  if (!/^\w+$/.test(id)) throw new HttpError(400, 'unreadable-event', 'The event does not have the ID of its object.')
+  const path = `${collection}/${id}`
+  const reply = await stripe.get(account, path)
+  const object = reply.kind === 'http' && reply.status === 200 ? parseReceived(reply.body) : undefined
+  if ((parseIntent(object) ?? parseSession(object) ?? parseReversal(object))?.id === id) return object
+  const status = reply.kind === 'http' ? reply.status : undefined
+  // A live Connect endpoint also gets test events, whose objects a live key cannot see
+  // (https://docs.stripe.com/connect/webhooks).
+  if (status === 404 && stripe.isLive && getField(event, 'livemode') === false) return undefined
+  const why =
+    status === 200
+      ? `The response to GET /${path} is not that object.`
+      : describeRejection({ method: 'GET', path }, reply)
+  throw new HttpError(503, 'checking', `The object of this event could not be retrieved. Send the event again.\n${why}`)
+}
+
+/** Whether an incomplete snapshot has enough fields to show that its object belongs to none of our orders. */
+function isForeign(snapshot: JsonValue | undefined): boolean {
+  const [kind, metadata] = [getString(snapshot, 'object'), getField(snapshot, 'metadata')]
+  if (kind !== 'payment_intent' && kind !== 'checkout.session') return !['', 'refund', 'dispute'].includes(kind)
+  return isJsonObject(metadata) && !/^[\da-f-]{36}$/.test(parseMetadata(metadata).key)
 }
 
 async function loadOrder(id: string, context: RouteContext): Promise<Order> {

@@ -215,7 +215,7 @@ function createPayments<Tx>(
   const isMissing = isBuilding || ((options.secretKey as string | undefined) ?? '') === ''
   const secretKey = isMissing
     ? ''
-    : readSecret(options.secretKey, 'secretKey', /^[rs]k_\w+$/, "Stripe's secret key, sk_… or rk_…")
+    : readSecret(options.secretKey, 'secretKey', /^(?:[rs]k|rkcs)_\w+$/, "Stripe's secret key, sk_… or rk_…")
   const webhookSecrets = isBuilding ? [] : readSigningSecrets(options.webhookSecret ?? [], 'webhookSecret')
   mustBe(URL.canParse(returnUrl), 'returnUrl', 'an absolute URL')
   const { checkout: hasCheckout = false } = options
@@ -277,6 +277,7 @@ function createPayments<Tx>(
       handleRequest(request, {
         orders,
         refunds,
+        stripe,
         returnUrl,
         webhookSecrets,
         order: (id) => options.order?.(id, request, from),
