@@ -118,6 +118,8 @@ export default defineConfig({
           include: ['test/**/*.test.ts'],
           exclude: ['**/*.browser.test.ts', 'test/crash/browser/**', 'test/apps/**', ...withoutPostgres, ...exclude],
           globalSetup: 'test/support/one-postgres.ts',
+          isolate: false,
+          setupFiles: 'test/support/clean-slate.ts',
           execArgv,
           // Timing tests use virtual time. This allows for real processes and disks on a busy machine. The long run has
           // five times as many random cases.

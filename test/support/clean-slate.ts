@@ -1,0 +1,37 @@
+/**
+ * Runs before each Node test file. The files share worker processes, because a new process for each file would cost
+ * minutes. So each file gets its own copy of our modules, and whatever it has left in the process is undone.
+ */
+import { getCallSites } from 'node:util'
+import { afterAll, vi } from 'vitest'
+
+vi.resetModules()
+
+const env = { ...process.env }
+const cwd = process.cwd()
+const { fetch, setTimeout, setInterval, clearTimeout } = globalThis
+const timers = new Set<NodeJS.Timeout>()
+
+/** Remembers the library's real timers. A client that was never closed would otherwise go on working in later files. */
+const track = <Start extends typeof setTimeout | typeof setInterval>(start: Start): Start =>
+  new Proxy(start, {
+    apply(target, self, args) {
+      const timer = Reflect.apply(target, self, args) as NodeJS.Timeout
+      const caller = getCallSites(2)[1]?.scriptName ?? ''
+      if (caller.includes('/src/') && !caller.includes('/node_modules/')) timers.add(timer)
+      return timer
+    },
+  })
+Object.assign(globalThis, { setTimeout: track(setTimeout), setInterval: track(setInterval) })
+
+afterAll(() => {
+  vi.useRealTimers()
+  vi.restoreAllMocks()
+  vi.unstubAllGlobals()
+  vi.unstubAllEnvs()
+  for (const timer of timers) clearTimeout(timer)
+  Object.assign(globalThis, { fetch, setTimeout, setInterval })
+  for (const name of Object.keys(process.env)) if (!(name in env)) delete process.env[name]
+  Object.assign(process.env, env)
+  process.chdir(cwd)
+})
