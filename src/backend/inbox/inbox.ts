@@ -147,6 +147,15 @@ export interface Inbox<Db = Transaction> {
 
 const MIN_PRUNE_AGE_MS = 40 * DAY_MS
 
+// Against overloads, TypeScript ignores type parameters. So a wrapper that is not generic is a `typeof createInbox`.
+/**
+ * Creates an inbox whose handlers get a transaction of your ORM.
+ *
+ * @throws {InvalidInputError} an option is invalid
+ */
+export function createInbox<Tx = unknown>(
+  options: InboxOptions<Tx> & { readonly ormAdapter: OrmAdapter<Tx> },
+): Inbox<TransactionOr<Tx, Transaction>>
 /**
  * Creates an inbox. The first request creates its tables if they do not exist.
  *
@@ -154,7 +163,8 @@ const MIN_PRUNE_AGE_MS = 40 * DAY_MS
  * @example
  * const inbox = createInbox({ pool: new Pool({ connectionString: process.env['DATABASE_URL'] }) })
  */
-export function createInbox<Tx = unknown>(options: InboxOptions<Tx>): Inbox<TransactionOr<Tx, Transaction>> {
+export function createInbox<Tx = unknown>(options: InboxOptions<Tx>): Inbox<TransactionOr<Tx, Transaction>>
+export function createInbox<Tx>(options: InboxOptions<Tx>): Inbox<TransactionOr<Tx, Transaction>> {
   mustBe(typeof options === 'object' && (options as unknown) !== null, 'options', 'an object with a pool')
   const { pool, onError = (error) => console.error('billonce/inbox:', error) } = options
   const database = new Database(pool, options, readOrmAdapter(options.ormAdapter))
