@@ -173,24 +173,28 @@ export interface StripePayments {
 }
 
 /**
- * For a shop that is paid only on Stripe's hosted page. If you also charge saved cards, pass `order: () => undefined`,
- * so that `onPaid` is typed for payments without a session.
- */
-export function stripePayments<Tx = unknown>(options: CheckoutOnlyOptions<Tx>): StripePayments
-/**
  * Creates the backend's half of a payment. It does nothing before the first request.
  *
  * An order is paid through one PaymentIntent, whose ID is stored before it is confirmed. Another PaymentIntent is
  * created only after Stripe reports the old one as canceled. So an order is charged only once, even if it is paid from
  * two devices, after a crash, or the next day.
  *
+ * A shop that is paid only on Stripe's hosted page passes {@link CheckoutOnlyOptions}. If it also charges saved cards,
+ * it passes `order: () => undefined`, so that `onPaid` is typed for payments without a session.
+ *
+ * @function
  * @throws {InvalidInputError} naming the invalid option
  * @example
  * const payments = stripePayments({ scope: 'shop-eu/live', secretKey, webhookSecret, returnUrl, order: findOrder, onPaid: markAsPaid })
  * app.all('/billing/*', (context) => payments.handle(context.req.raw))
  */
-export function stripePayments<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
-export function stripePayments<Tx>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments {
+export const stripePayments: {
+  // TypeScript compares the parameters of methods in both directions, so a wrapper that takes only the full options is
+  // a `typeof stripePayments`. They come first for inference, and last for `Parameters<…>`.
+  create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
+  create<Tx = unknown>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments
+  create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
+}['create'] = <Tx>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>) => {
   assertObject(options, 'options')
   assertKnownOptions(options, OPTION_NAMES, '')
   const events = new PaymentEvents()
