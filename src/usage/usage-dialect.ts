@@ -13,7 +13,7 @@ import type { JsonObject } from '../core/model/json.ts'
 import type { HttpReply } from '../core/model/reply.ts'
 import type { Verdict } from '../core/model/verdict.ts'
 import type { Asked, BatchReply, Dialect } from '../core/receiver/dialect.ts'
-import { readError } from '../core/receiver/error-body.ts'
+import { readError, readFrameworkError } from '../core/receiver/error-body.ts'
 import { readJsonBody } from '../core/receiver/json-body.ts'
 import { MISROUTED_STATUSES, NOT_ACCEPTED_REASONS, standard } from '../core/receiver/standard.ts'
 import type { PartialBatchRules } from './batch.ts'
@@ -224,6 +224,8 @@ function classify(receiver: UsageReceiver, spoken: Dialect, reply: HttpReply, as
   }
   const verdict = spoken.classify({ ...reply, ...rewritten }, asked)
   if (verdict.kind !== 'refused') return verdict
+  // The rewritten body lacks a framework's messages about single fields, one of which may report this event.
+  if (!isNamed && readFrameworkError(reply)?.about?.endsWith('existing')) return { kind: 'already-exists' }
   // The server may validate an event before it checks the idempotency key, so this rejection does not prove that an
   // earlier attempt failed. `behindKey: false` records that.
   return { kind: 'refused', rejection: { ...verdict.rejection, status, reply: json, behindKey: false } }

@@ -10,9 +10,10 @@ export interface ReceivedError {
   readonly message?: string
   /**
    * Set if the error concerns an earlier request: the key was used with other parameters (`mismatch`), a request with
-   * this key is still running (`in-progress`), or the server already has the write (`existing`).
+   * this key is still running (`in-progress`), or the server already has the write (`existing`). With `maybe-existing`,
+   * the error says that something already exists, which may or may not be this write.
    */
-  readonly about: 'mismatch' | 'in-progress' | 'existing' | undefined
+  readonly about: 'mismatch' | 'in-progress' | 'existing' | 'maybe-existing' | undefined
   readonly reply: JsonObject
 }
 
@@ -46,16 +47,42 @@ export function readFrameworkError(reply: ReplyText): ReceivedError | undefined 
   const codes = findCodes(json)
   const messages = findMessages(json)
   const error = toReceivedError(status, json, codes, messages[0])
-  // A 409 is retried, which is safe whatever its message says.
-  if (status === 409) return error
-  // Many framework errors have no code, so check the messages too. Whatever the status, classify an error about the
-  // idempotency key as if it were a 422, the strictest case: another request that used the key may have succeeded.
   const phrases = [...codes, ...messages].map(normalizePhrase)
-  const about =
-    phrases.map((phrase) => classifyKeyError(phrase, 422)).find(Boolean) ??
-    (phrases.some((phrase) => /request\w{0,40}_in_?progress/.test(phrase)) ? 'in-progress' : undefined) ??
-    (phrases.some(isAlreadyExistsError) ? 'existing' : undefined)
-  return { ...error, about }
+  const duplicates = phrases.filter((phrase) => mentionsDuplicate(phrase, status))
+  // A 409 is retried, which is safe whatever its message says. Many other framework errors have no code, so check their
+  // messages too. Classify an error about the idempotency key as if it were a 422, the strictest case: another request
+  // that used the key may have succeeded.
+  const aboutKey =
+    status === 409
+      ? codes.map((code) => classifyKeyError(code, status)).find(Boolean)
+      : (phrases.map((phrase) => classifyKeyError(phrase, duplicates.includes(phrase) ? 400 : 422)).find(Boolean) ??
+        (phrases.some((phrase) => /request\w{0,40}_in_?progress/.test(phrase)) ? 'in-progress' : undefined))
+  if (aboutKey || duplicates.length === 0) return { ...error, about: aboutKey }
+  // A validator says "already exists" about any unique field. So trust only a top-level code, and only if the body
+  // blames no field and no other object.
+  const isProven =
+    !/"(errors|field|loc|param)":/.test(reply.body) &&
+    findCodes({ ...json, detail: null }).some((code) => !/\s/.test(code) && WRITE_EXISTS.test(normalizePhrase(code))) &&
+    duplicates.every((phrase) => WRITE_EXISTS.test(phrase))
+  return { ...error, about: isProven ? 'existing' : 'maybe-existing' }
+}
+
+/**
+ * Whether one of the error's messages says that the write with this key exists, and nothing else: "Event <key> already
+ * exists", or "An event already exists with identifier <key>." A key elsewhere in the text may be a mere echo, as in
+ * "Cannot add <key>: payment already received".
+ */
+export function confirmsWrite({ message = '', reply }: ReceivedError, key: string): boolean {
+  return [message, ...findMessages(reply)].some((text) => {
+    // Drop the label of a field. `KEY` cannot come from the server, because the rest is in lower case.
+    const parts = text.replace(/^[\w.]+: /, '').split(key)
+    const words: string[] =
+      parts
+        .map((part) => part.toLowerCase())
+        .join('KEY')
+        .match(/[\w-]+/g) ?? []
+    return words.includes('KEY') && WRITE_EXISTS.test(words.join('_'))
+  })
 }
 
 function toReceivedError(
@@ -66,6 +93,7 @@ function toReceivedError(
 ): ReceivedError {
   const words = codes.filter((code): code is string => typeof code === 'string' && code !== '')
   const [code] = words
+  const phrase = normalizePhrase([message, reply['error']].find((text) => typeof text === 'string') ?? '')
   return {
     ...(code === undefined ? {} : { code }),
     ...(typeof message === 'string' ? { message } : {}),
@@ -75,7 +103,9 @@ function toReceivedError(
       words.map((word) => classifyKeyError(word, status)).find((about) => about !== undefined) ??
       ([...words.map(normalizeLastSegment), normalizePhrase(String(message))].some(isAlreadyExistsError)
         ? 'existing'
-        : undefined),
+        : mentionsDuplicate(phrase, status) && MENTIONS_WRITE.test(phrase)
+          ? 'maybe-existing'
+          : undefined),
     reply,
   }
 }
@@ -110,6 +140,29 @@ const ALREADY_EXISTS = new RegExp(
   `(^|${WRITE_NOUNS}(_?id)?(_with_[a-z_]{1,60}|_was)?_?)already_?(exists?|ingested|processed|received|recorded)` +
     `|^duplicated?(_?(meter_?|usage_?)?${WRITE_NOUNS}(_?id)?_?)?$`,
 )
+
+const MENTIONS_WRITE = new RegExp(`${WRITE_NOUNS}|key|_id_`)
+
+const DUPLICATE_VERB = 'already_?(been_)?(exists?|ingested|processed|received|recorded)'
+const MENTIONS_DUPLICATE = new RegExp(DUPLICATE_VERB)
+const KEY_CLAUSE = '(_(with|for|under))?(_(the|this|same|event|transaction|idempotency|id|identifier|key))*_KEY'
+/**
+ * A whole phrase whose subject is the write. Only the key makes a payment that subject: to a usage event, "payment
+ * already received" is about the invoice.
+ */
+const WRITE_EXISTS = new RegExp(
+  `^((an?|the|this|duplicate)_)?(meter_?|usage_?)?(${WRITE_NOUNS}(?<!charge|payment)|${WRITE_NOUNS}(?=\\w*_KEY_.*already)|^)` +
+    `(${KEY_CLAUSE})?_?(has_|was_|is_)?(${DUPLICATE_VERB}|duplicated?(_?(meter_|usage_)?${WRITE_NOUNS})?)` +
+    `(${KEY_CLAUSE})?(_?(error|exception))?_?$`,
+)
+
+/** Whether a phrase says that anything already exists. In a 409, a request or key that exists is still in progress. */
+function mentionsDuplicate(phrase: string, status: number): boolean {
+  return (
+    (MENTIONS_DUPLICATE.test(phrase) || ALREADY_EXISTS.test(phrase)) &&
+    !(status === 409 && /idempoten|request|progress|processing|flight|running|retry|again/.test(phrase))
+  )
+}
 
 /**
  * Whether a code or a message says that the write exists: `resource_already_exists`, `ALREADY_EXISTS`,

@@ -13,7 +13,7 @@ import type { Statuses, StatusMeaning } from '../model/receipt-status.ts'
 import type { HttpReply } from '../model/reply.ts'
 import type { NotAccepted, Progress, Receipt, Rejection, Verdict } from '../model/verdict.ts'
 import type { Asked, Dialect, DialectLookUp, LookedUp } from './dialect.ts'
-import { readError, readFrameworkError } from './error-body.ts'
+import { confirmsWrite, readError, readFrameworkError } from './error-body.ts'
 import { readJsonBody } from './json-body.ts'
 
 export interface StandardOptions {
@@ -67,7 +67,8 @@ export interface StandardOptions {
   readonly repeats?: Readonly<Record<string, readonly string[]>> | undefined
   /**
    * The kinds for which an "already exists" error (400, 409 or 422) counts as a success. Other kinds are looked up,
-   * because that error confirms neither the amount nor the result.
+   * because that error confirms neither the amount nor the result. In a web framework's default error body, a message
+   * counts only if it says that this write exists and contains its whole key; other such text ends as `unknown`.
    * @default `['usage']`
    */
   readonly doneIfExists?: readonly string[] | undefined
@@ -287,13 +288,17 @@ export function classify(
   const nested = readError(reply)
   const flat = nested ? undefined : readFrameworkError(reply)
   const error = nested ?? flat
-  const about = flat || [400, 409, 422].includes(status) ? error?.about : undefined
+  const readable = flat || [400, 409, 422].includes(status) ? error : undefined
+  const about = readable?.about
   if (about === 'mismatch') return { kind: 'conflict' }
-  if (error && about === 'existing') {
+  if (readable && about !== 'in-progress' && (about === 'existing' || confirmsWrite(readable, asked.key))) {
     return isDoneIfExists
-      ? { kind: 'succeeded', receipt: { id: asked.key, reply: error.reply } }
+      ? { kind: 'succeeded', receipt: { id: asked.key, reply: readable.reply } }
       : { kind: 'already-exists' }
   }
+  // Not a success, which could leave the write unbilled. Not a rejection either, which would invite a resend under a
+  // new key, unless the server stores this status under the key.
+  if (about === 'maybe-existing' && (flat || !recorded.includes(status))) return { kind: 'already-exists' }
   // 409: a request with the same key is still running (Idempotency-Key draft 07, 2.7). Waiting is safe; a new key could
   // charge twice.
   if (about === 'in-progress' || status === 409) return { kind: 'busy', ...wait }

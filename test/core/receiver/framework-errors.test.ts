@@ -1,7 +1,9 @@
 /** The default error bodies of web frameworks, which have neither `error` nor problem details. */
 import { standard } from 'billonce'
 import type { Outcome } from 'billonce'
+import type { Dialect } from 'billonce/extend'
 import { loseReply, status } from 'billonce/testing'
+import { openMeter } from 'billonce/usage'
 import { describe, expect, test } from 'vitest'
 import { coffee, setUp, settled, virtualTime } from '../../support/world.ts'
 
@@ -89,17 +91,82 @@ test.each<[number, Body, string]>([
   expect(await charge(code, body)).toMatchObject({ status: 'unknown', reason })
 })
 
-test('treats "Event already exists" as success for usage', async () => {
-  expect(await recordUsage(422, { message: 'Event already exists' })).toMatchObject({ status: 'succeeded' })
+describe('"already exists" about a usage event', () => {
+  /** Sends one event to a server that responds with `body`, in which `KEY` stands for the event's key. */
+  async function send(code: number, body: Body, dialect: Dialect = standard()): Promise<Outcome> {
+    const fetch = async (_url: unknown, init?: RequestInit): Promise<Response> => {
+      const key = new Headers(init?.headers).get(dialect.keyHeader('').name) ?? ''
+      const text = JSON.stringify(body).replaceAll('KEY', key).replaceAll('PREFIX', key.slice(0, 8))
+      return new Response(text, { status: code, headers: { 'content-type': 'application/json' } })
+    }
+    const { billing } = setUp({ client: { fetch, dialect } })
+    return await settled(billing.recordUsage({ meter: 'exports', quantity: 1, customer: 'cus_1' }, order))
+  }
+
+  test.each<Body>([
+    { message: 'Event KEY already exists' },
+    { detail: "Usage record 'KEY' has already been recorded." },
+    { detail: 'An event already exists with identifier KEY.' },
+    { detail: 'Error: event with idempotency key KEY was already received' },
+    { detail: 'Usage already recorded for key KEY' },
+    { detail: 'Payment KEY already processed' },
+    { message: 'Invalid data', errors: { id: ['A usage event with id KEY already exists.'] } },
+    { error: { message: 'Usage event KEY already exists' } },
+    { code: 'resource_already_exists' },
+    { code: 'duplicate_event', message: 'Event already exists' },
+  ])('counts %j as a success', async (body) => {
+    for (const code of [400, 409, 422]) expect(await send(code, body)).toMatchObject({ status: 'succeeded' })
+  })
+
+  const UNPROVEN: Body[] = [
+    { message: 'Event already exists' },
+    { occurredAt: ['usage record with this occurred at already exists.'] },
+    { __all__: ['Usage record with this Customer and Day already exists.'] },
+    { detail: 'Cannot add usage to this invoice: payment already received' },
+    { message: 'Too small. (and 1 more error)', errors: { quantity: ['Too small.'], customer: ['Already exists.'] } },
+    { detail: [{ loc: ['body', 'customer'], msg: 'already exists', input: 'KEY' }] },
+    { detail: 'Cannot add usage KEY: payment already received' },
+    { detail: 'Payment already received for KEY' },
+    { detail: 'Invoice for event KEY already exists' },
+    { detail: 'Event KEY already exists with another quantity' },
+    { detail: 'Event PREFIX already exists' },
+    { detail: 'Event KEY-2 already exists' },
+    { detail: 'Event 2-KEY already exists' },
+    { detail: 'Usage record already exists', key: 'KEY' },
+    { errors: [{ field: 'customer', code: 'already_exists' }] },
+    { code: 'already_exists', message: 'Customer already exists' },
+    { code: 'payment_already_received' },
+    { reason: 'record already exists' },
+  ]
+
+  test.each(UNPROVEN)('leaves %j unknown', async (body) => {
+    for (const code of [400, 409, 422])
+      expect(await send(code, body)).toMatchObject({ status: 'unknown', reason: 'already-exists' })
+  })
+
+  test.each(UNPROVEN)('leaves %j unknown in the dialect of a usage API', async (body) => {
+    const dialect = openMeter({ deduplicates: true })
+    expect(await send(400, body, dialect)).toMatchObject({ status: 'unknown', reason: 'already-exists' })
+  })
+
+  test.each<Body>([
+    { error: { message: 'Usage event job-7 already exists' } },
+    { idempotency_key: ['usage record with this idempotency key already exists.'] },
+  ])('does not reject the event for %j', async (body) => {
+    expect(await send(400, body)).toMatchObject({ status: 'unknown', reason: 'already-exists' })
+  })
+
+  test.each([
+    'Request KEY already received',
+    'Idempotency key KEY already exists',
+    'Already received, still processing',
+  ])('retries a 409 that says "%s"', async (detail) =>
+    expect(await send(409, { detail })).toMatchObject({ status: 'unknown', reason: 'busy' }),
+  )
 })
 
-test.each<Body>([
-  { customer: ['already exists'] },
-  { errors: { customer: 'already exists' } },
-  { errors: [{ field: 'customer', message: 'already exists' }] },
-  { detail: [{ loc: ['body', 'customer'], msg: 'already exists' }] },
-  { message: 'The Idempotency-Key header is required' },
-])('treats %j as an ordinary rejection', async (body) => {
+test('treats a missing key as an ordinary rejection', async () => {
+  const body = { message: 'The Idempotency-Key header is required' }
   expect(await recordUsage(422, body)).toMatchObject({ status: 'rejected' })
 })
 
