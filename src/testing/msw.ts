@@ -20,6 +20,9 @@ export type Handled = Pick<Receiver, 'handle'> & Partial<Pick<Receiver, 'paths'>
  * wrong one gets the server's 405. Other paths go to your other handlers, and then to msw's rule for unhandled requests
  * (`onUnhandledRequest` in msw 2, `onUnhandledFrame` in msw 3).
  *
+ * One more handler responds to the client's network probe, a `HEAD` request to `baseUrl`. The probe is not in the
+ * ledger, and no fault hits it.
+ *
  * The result of `createStripe()` gets one handler for all paths under `baseUrl`.
  *
  * Connection faults become `HttpResponse.error()`, for which `fetch` rejects with a `TypeError`. A stalled request ends
@@ -32,7 +35,7 @@ export type Handled = Pick<Receiver, 'handle'> & Partial<Pick<Receiver, 'paths'>
  */
 export function handlers(receiver: Handled, options: HandlersOptions = {}): HttpHandler[] {
   const base = options.baseUrl?.replace(/\/+$/, '') ?? '*'
-  return (receiver.paths ?? ['*']).map((path) =>
+  const routes = (receiver.paths ?? ['*']).map((path) =>
     http.all(`${base}/${path}`, async ({ request }) => {
       const { method, url, headers } = request
       const delivery = await receiver.handle({ method, url, headers, body: await request.text() })
@@ -40,4 +43,6 @@ export function handlers(receiver: Handled, options: HandlersOptions = {}): Http
       return toResponse(delivery, request.signal).catch(() => HttpResponse.error())
     }),
   )
+  const probe = http.head(base === '*' ? /\/$/ : `${base}/`, () => new HttpResponse(null, { status: 204 }))
+  return [...routes, probe]
 }

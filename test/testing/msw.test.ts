@@ -6,6 +6,7 @@ import { createReceiver, cutBody, loseReply, resetBefore, stall, status } from '
 import { handlers } from 'billonce/testing/msw'
 import { createStripe } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
+import { OPAQUE_PING } from '../../src/core/transport/connectivity.ts'
 import { post, shortOf } from './post.ts'
 
 const receiver = createReceiver()
@@ -35,6 +36,13 @@ test('handles only requests under baseUrl', async () => {
 test('matches any host without a baseUrl', async () => {
   server.use(...handlers(receiver))
   expect((await post(fetch, { base: 'https://elsewhere.test' })).status).toBe(200)
+})
+
+test.each([{ baseUrl: base }, {}])('responds to the network probe, outside the ledger, with %j', async (options) => {
+  server.resetHandlers(...handlers(receiver, options))
+  receiver.faults.add(resetBefore())
+  expect((await fetch(`${base}/`, { ...OPAQUE_PING, cache: 'no-store' })).status).toBe(204)
+  expect(receiver.ledger.requests).toEqual([])
 })
 
 test('surfaces faults as real network failures', async () => {
