@@ -1,5 +1,5 @@
 /** The fake billing API of `billonce/testing` on a real socket, with faults that the developer panel switches on. */
-import { createReceiver, cutBody, delay, status } from 'billonce/testing'
+import { createFakeApi, cutBody, delay, status } from 'billonce/testing'
 import type { Fault, LedgerRequest, Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { accounts } from './accounts.ts'
@@ -34,7 +34,7 @@ export const accountsByToken: Readonly<Record<string, string>> = Object.fromEntr
 )
 
 export async function startFakeApi(): Promise<FakeApi> {
-  const receiver = createReceiver({ accounts: accountsByToken })
+  const receiver = createFakeApi({ accounts: accountsByToken })
   const server = await startServer(receiver)
   const armed = new Map<FaultName, { readonly fault: Fault | undefined; readonly afterRequest: number }>()
 

@@ -85,9 +85,12 @@ export function resetBefore(target: FaultTarget = {}): Fault {
 }
 
 /** The server processes the request, but the response is lost: the connection closes before any byte is sent. */
-export function loseReply(target: FaultTarget = {}): Fault {
+export function loseResponse(target: FaultTarget = {}): Fault {
   return { name: 'lose-reply', target: validateTarget(target) }
 }
+
+/** @deprecated Use {@link loseResponse}. */
+export const loseReply: typeof loseResponse = loseResponse
 
 /** The server processes the request, then the connection is reset. */
 export function resetAfter(target: FaultTarget = {}): Fault {
@@ -257,7 +260,7 @@ export function chaos(options: FaultTarget & { readonly faults?: readonly Fault[
 const DEFAULT_MIX: readonly Fault[] = [
   loseRequest(),
   resetBefore(),
-  loseReply(),
+  loseResponse(),
   resetAfter(),
   cutBody(),
   cutBody({ framing: 'chunked' }),
@@ -355,8 +358,8 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
   const resolve = (fault: Fault, request: FaultRequest): { fault: ConcreteFault; path: Fault[] } | undefined => {
     if (!isHit(fault, request)) return undefined
     if (fault.name !== 'chaos') return { fault, path: [fault] }
-    const fitting = fault.faults.filter((candidate) => isHit(candidate, request))
-    const chosen = fitting[Math.floor(draw(fault.target.seed ?? 1, 'choice', request) * fitting.length)]
+    const matching = fault.faults.filter((candidate) => isHit(candidate, request))
+    const chosen = matching[Math.floor(draw(fault.target.seed ?? 1, 'choice', request) * matching.length)]
     const resolved = chosen && resolve(chosen, request)
     return resolved && { fault: resolved.fault, path: [fault, ...resolved.path] }
   }

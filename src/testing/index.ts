@@ -3,7 +3,7 @@
  * effects. `billonce/testing/setup` gives each test file a journal of its own. For msw use `billonce/testing/msw`, and
  * for a real HTTP server `billonce/testing/server`.
  */
-export { createReceiver } from './receiver.ts'
+export { createFakeApi, createReceiver } from './receiver.ts'
 export type { KeyState } from './keys.ts'
 export type { Receiver, ReceiverOptions } from './receiver.ts'
 export { TEST_PAYMENT_METHODS } from './routes.ts'
@@ -32,6 +32,7 @@ export {
   interceptionPage,
   loseReply,
   loseRequest,
+  loseResponse,
   redirect,
   resetAfter,
   resetBefore,

@@ -67,7 +67,7 @@ export class Keys {
   readonly #sleepers = new Set<() => void>()
   #idsGiven = 0
   /** The generation of the simulated process. Each crash increments it. */
-  life = 1
+  generation = 1
 
   constructor(rules: KeyRules, ledger: LedgerBook, replies: Replies) {
     this.#rules = rules
@@ -118,7 +118,7 @@ export class Keys {
   async #work(write: Write, record: KeyRecord, slot: string, fault: FindFault): Promise<Reply | 'crashed'> {
     const { clock, latencyMs, keepsRejections } = this.#rules
     const { entry, key } = write
-    const bornIn = this.life
+    const generation = this.generation
     record.held = true
     const crashes = (point: RecoveryPoint): boolean => {
       const crash = fault('crash')
@@ -139,7 +139,7 @@ export class Keys {
       await Promise.race([clock.sleep(workMs), crashed])
       this.#sleepers.delete(wake)
     }
-    if (this.life !== bornIn) return 'crashed'
+    if (this.generation !== generation) return 'crashed'
 
     entry.did = 'resumed'
     if (record.recoveryPoint === 'started') {
@@ -219,7 +219,7 @@ export class Keys {
   }
 
   crash(): void {
-    this.life += 1
+    this.generation += 1
     for (const record of this.#records.values()) {
       delete record.held
       delete record.slow

@@ -35,7 +35,7 @@ export interface MatcherResult {
   readonly message: () => string
 }
 
-/** @param received the result of `createReceiver()` or `createStripe()` */
+/** @param received the result of `createFakeApi()` or `createStripe()` */
 export type EffectMatcher = (received: unknown, fields?: EffectFields) => MatcherResult
 
 /**
@@ -80,7 +80,7 @@ const NOTHING_ARRIVED =
 function readLedger(received: unknown): Ledger | StripeLedger {
   const { ledger } = (received ?? {}) as { ledger?: Ledger | StripeLedger }
   if (Array.isArray(ledger?.requests)) return ledger
-  throw new TypeError('Pass the result of createReceiver() or createStripe() to expect().')
+  throw new TypeError('Pass the result of createFakeApi() or createStripe() to expect().')
 }
 
 function listEffects(ledger: Ledger | StripeLedger): EffectFields[] {

@@ -13,7 +13,7 @@ import { Replies } from './replies.ts'
 import { readParams, standardRoutes, type ChargeBehavior, type Route } from './routes.ts'
 import { toResponse, type Delivery, type IncomingRequest, type Reply, unlessAborted } from './wire.ts'
 
-/** Options of a receiver. All have a default. */
+/** Options of {@link createFakeApi}. All have a default. */
 export interface ReceiverOptions {
   /** The faults at the start. Add more with `receiver.faults.add`. @default none */
   readonly faults?: readonly Fault[]
@@ -120,13 +120,13 @@ const DAY_MS = 24 * 60 * 60 * 1000
  * | a batch (`v1/usage/batch`) | 200 with a response for each item; an item whose response is lost to a fault is missing |
  *
  * @example
- * const receiver = createReceiver({ faults: [loseReply({ attempt: 1 })] })
+ * const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
  * const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'org_1/test', fetch: receiver.fetch })
  * await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-991' })
  * expect(receiver.ledger.effects).toHaveLength(1)
  * @see draft-ietf-httpapi-idempotency-key-header-07
  */
-export function createReceiver(options: ReceiverOptions = {}): Receiver {
+export function createFakeApi(options: ReceiverOptions = {}): Receiver {
   const handler = new RequestHandler(options)
   const { ledger, faults, clock, keys, routes } = handler
   // No member uses `this`, so users may destructure them.
@@ -146,6 +146,9 @@ export function createReceiver(options: ReceiverOptions = {}): Receiver {
     reset: () => handler.reset(),
   }
 }
+
+/** @deprecated Use {@link createFakeApi}. */
+export const createReceiver: typeof createFakeApi = createFakeApi
 
 /** The HTTP layer of the fake server: everything that happens before and after the key is handled. */
 class RequestHandler {
@@ -192,22 +195,22 @@ class RequestHandler {
     })
 
     const { front, inside, back } = this.faults.planFor(entry)
-    let answer: Reply | 'crashed'
+    let reply: Reply | 'crashed'
     if (front) {
       entry.did = front.name === 'lose-request' ? 'lost' : 'turned-away'
-      answer = this.#replies.dated(200, '')
+      reply = this.#replies.dated(200, '')
     } else if (singlePath !== undefined) {
-      answer = await this.#split(entry, incoming, singlePath)
+      reply = await this.#split(entry, incoming, singlePath)
     } else {
       const write = this.#readWrite(entry, incoming)
       if ('status' in write) entry.did = 'invalid'
-      answer = 'status' in write ? write : await this.keys.serve(write, faultsIn(inside))
+      reply = 'status' in write ? write : await this.keys.serve(write, faultsIn(inside))
     }
 
     const fault = front ?? back
-    if (answer === 'crashed') entry.did = 'crashed'
+    if (reply === 'crashed') entry.did = 'crashed'
     else if (fault) entry.faults.push(fault.name)
-    const delivery: Delivery = answer === 'crashed' ? { how: 'reset' } : applyFault(fault, answer)
+    const delivery: Delivery = reply === 'crashed' ? { how: 'reset' } : applyFault(fault, reply)
     entry.sent = describeSent(delivery)
     return delivery
   }
@@ -223,14 +226,14 @@ class RequestHandler {
     if (new Set(items.map(({ key }) => key)).size < items.length)
       return problem(400, 'batch_key_repeated', 'A batch must not contain a key twice.')
     entry.did = 'split'
-    const bornIn = this.keys.life
+    const generation = this.keys.generation
     const served = items.map(async ({ key, body }) => {
       const single = { method: entry.method, url: singlePath, headers: incoming.headers, body }
       return itemReply(key, await this.handle(single, { batch: entry.number, key }))
     })
     const replies = await Promise.all(served)
     // If an item crashed the server, the connection is lost, so the whole batch gets no response.
-    if (this.keys.life !== bornIn) return 'crashed'
+    if (this.keys.generation !== generation) return 'crashed'
     return this.#replies.json(200, `{"items":[${replies.filter((text) => text !== '').join(',')}]}`)
   }
 
@@ -279,7 +282,7 @@ export function describeSent(delivery: Delivery): Sent {
 }
 
 /** Returns what the client gets when a connection or gateway fault hits: the response, another one, or a failure. */
-export function applyFault(fault: ConcreteFault | undefined, answer: Reply): Delivery {
+export function applyFault(fault: ConcreteFault | undefined, reply: Reply): Delivery {
   switch (fault?.name) {
     case 'lose-request':
     case 'lose-reply':
@@ -289,18 +292,18 @@ export function applyFault(fault: ConcreteFault | undefined, answer: Reply): Del
       return { how: 'reset' }
     case 'cut-body': {
       const { framing } = fault
-      const keepBytes = fault.keepBytes ?? (framing === 'length' ? 10 : new TextEncoder().encode(answer.body).length)
-      return { how: 'cut', ...answer, framing, keepBytes }
+      const keepBytes = fault.keepBytes ?? (framing === 'length' ? 10 : new TextEncoder().encode(reply.body).length)
+      return { how: 'cut', ...reply, framing, keepBytes }
     }
     case 'stall':
-      return { how: 'stalled', ...answer, after: fault.after }
+      return { how: 'stalled', ...reply, after: fault.after }
     case 'status': {
-      const { date } = answer.headers
+      const { date } = reply.headers
       const headers = { ...(date !== undefined && { date }), ...fault.headers }
       return { how: 'reply', status: fault.status, headers, body: fault.body }
     }
     default:
-      return { how: 'reply', ...answer }
+      return { how: 'reply', ...reply }
   }
 }
 
@@ -348,9 +351,9 @@ export async function fetchFrom(
 
 /** Finds the route whose path matches the end of `path`, so that any base path is accepted. The longest match wins. */
 function findRoute(routes: Readonly<Record<string, Route>>, path: string): Route | undefined {
-  const fitting = Object.keys(routes).filter((known) => path.endsWith(`/${known}`))
-  fitting.sort((a, b) => b.length - a.length)
-  return fitting[0] === undefined ? undefined : routes[fitting[0]]
+  const matching = Object.keys(routes).filter((known) => path.endsWith(`/${known}`))
+  matching.sort((a, b) => b.length - a.length)
+  return matching[0] === undefined ? undefined : routes[matching[0]]
 }
 
 /** Maps a batch endpoint's path to the path of the matching single-write endpoint; `undefined` for any other path. */

@@ -65,7 +65,7 @@ const MAX_BODY_BYTES = 1024 * 1024
  *
  * @throws the error of `listen`, such as `EADDRINUSE`
  * @example
- * await using server = await startServer(createReceiver({ faults: [resetAfter({ attempt: 1 })] }))
+ * await using server = await startServer(createFakeApi({ faults: [resetAfter({ attempt: 1 })] }))
  * const billing = createBillingClient({ baseUrl: server.url, scope: 'org_1/test' })
  */
 export async function startServer(
@@ -78,7 +78,7 @@ export async function startServer(
   const server = createServer((request, response) => {
     // A client that disconnects must not crash the server. Its request is still processed.
     response.on('error', () => {})
-    answer(request, response).catch((error: unknown) => response.destroy(error instanceof Error ? error : undefined))
+    respond(request, response).catch((error: unknown) => response.destroy(error instanceof Error ? error : undefined))
   })
   server.on('connection', (socket) => {
     sockets.add(socket)
@@ -86,7 +86,7 @@ export async function startServer(
     socket.on('close', () => sockets.delete(socket))
   })
 
-  const answer = async (request: IncomingMessage, response: ServerResponse): Promise<void> => {
+  const respond = async (request: IncomingMessage, response: ServerResponse): Promise<void> => {
     if (corsOptions) allowOrigin(response, request.headers.origin, corsOptions)
     if (request.method === 'OPTIONS' && request.headers['access-control-request-method'] !== undefined) {
       if (corsOptions) allowPreflight(response, corsOptions)

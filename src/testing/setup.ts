@@ -18,7 +18,7 @@ const node = 'process' in globalThis ? globalThis.process : undefined
 const fs = node?.getBuiltinModule?.('node:fs')
 const os = node?.getBuiltinModule?.('node:os')
 
-if (node && fs && os) nameNewFile(node, fs, os.tmpdir())
+if (node && fs && os) useNewJournalFile(node, fs, os.tmpdir())
 // There is no need to await the deletion: IndexedDB delays the next `open` until it has finished. Journals that are
 // still open close their connections, so they do not block it.
 else if ('indexedDB' in globalThis) indexedDB.deleteDatabase('billonce:journal')
@@ -29,8 +29,8 @@ const globals = globalThis as unknown as Record<PropertyKey, { extend?(added: ty
 const expect = globals[Symbol.for('expect-global')] ?? globals['expect']
 expect?.extend?.(matchers)
 
-function nameNewFile(process: NodeJS.Process, files: FileSystem, parent: string): void {
-  const prefix = `billonce-test-${pidSpace(files)}-`
+function useNewJournalFile(process: NodeJS.Process, files: FileSystem, parent: string): void {
+  const prefix = `billonce-test-${getPidNamespace(files)}-`
   // Delete the journal folders of processes that have ended. A process cannot reliably delete its own, because vitest
   // and Jest kill their workers or skip `exit` handlers.
   for (const name of files.readdirSync(parent)) {
@@ -44,7 +44,7 @@ function nameNewFile(process: NodeJS.Process, files: FileSystem, parent: string)
 }
 
 /** Identifies the PID namespace, because two containers may share the temp folder and have the same PIDs. */
-function pidSpace(files: FileSystem): string {
+function getPidNamespace(files: FileSystem): string {
   try {
     return files.readlinkSync('/proc/self/ns/pid').replaceAll(/\D/g, '')
   } catch {

@@ -90,7 +90,7 @@ class Batcher {
   /**
    * How many items await a response: now, at the peak of this burst of calls, and at the peak of the previous burst.
    */
-  #concurrency = { now: 0, most: 0, mostBefore: 0 }
+  #concurrency = { now: 0, peak: 0, lastPeak: 0 }
 
   constructor(settings: BatchSettings, transport: Transport) {
     this.#settings = settings
@@ -100,14 +100,14 @@ class Batcher {
   async fetch(input: string | URL | Request, init?: RequestInit): Promise<Response> {
     const found = typeof input === 'string' && init ? toBatchable(this.#settings, input, init) : undefined
     if (!found || this.#activeKeys.has(found.key)) return await this.#send(input, init)
-    const underWay = this.#concurrency
-    underWay.now += 1
-    underWay.most = Math.max(underWay.most, underWay.now)
+    const concurrency = this.#concurrency
+    concurrency.now += 1
+    concurrency.peak = Math.max(concurrency.peak, concurrency.now)
     try {
       return await new Promise<Response>((resolve, reject) => this.#enqueue(found, resolve, reject))
     } finally {
-      underWay.now -= 1
-      if (underWay.now === 0) this.#concurrency = { now: 0, most: 0, mostBefore: underWay.most }
+      concurrency.now -= 1
+      if (concurrency.now === 0) this.#concurrency = { now: 0, peak: 0, lastPeak: concurrency.peak }
     }
   }
 
@@ -168,8 +168,8 @@ class Batcher {
    * expected once the batch holds as many items as the previous burst of calls had.
    */
   #hasAllCallers({ items }: Batch): boolean {
-    const { most, mostBefore } = this.#concurrency
-    return this.#settings.mayLeaveEarly && items.size === most && most === mostBefore
+    const { peak, lastPeak } = this.#concurrency
+    return this.#settings.mayLeaveEarly && items.size === peak && peak === lastPeak
   }
 
   #createBatch(group: string): Batch {
@@ -196,7 +196,7 @@ class Batcher {
     for (const item of items) {
       if (isFresh(item)) continue
       this.#removeItem(batch, item)
-      item.fail(new TypeError('It waited too long.'))
+      item.fail(new TypeError('The request waited too long for its batch, and was not sent.'))
     }
     const [first, second] = items
     if (first && second) {
@@ -271,7 +271,7 @@ class Batcher {
       return (item) => {
         const itemReply = repliesByKey.get(item.key)
         if (itemReply) item.settle(createItemResponse(itemReply, response.headers))
-        else item.fail(new TypeError('The reply to its batch does not name it exactly once.'))
+        else item.fail(new TypeError('The batch response has no result, or several, for this request.'))
       }
     }
     // Only a 4xx or 5xx can prove that nothing was applied. A redirect (status 0 in a browser) may come after the
@@ -280,11 +280,12 @@ class Batcher {
     if (status === 408 || status >= 500 || (isProof && SENDER_STATUSES.has(status)))
       return (item) => item.settle(copyBatchResponse(response, bytes))
     if (SENDER_STATUSES.has(status))
-      return (item) => item.fail(new TypeError('Its batch may have been applied in part.'))
+      return (item) =>
+        item.fail(new TypeError('The batch failed, but the server may have applied some of its requests.'))
     const refused = new Set(status >= 400 ? rules.refusedKeys?.(reply, sent) : [])
     return (item) => {
       if (isFresh(item)) item.settle(this.#sendAlone(item, isProof || refused.has(item.key)))
-      else item.fail(new TypeError('The reply to its batch came too late.'))
+      else item.fail(new TypeError('The batch response arrived too late for this request.'))
     }
   }
 
@@ -294,7 +295,7 @@ class Batcher {
     // The batch may have applied this item, so treat this 4xx as a lost response. Reporting a rejection would let the
     // caller retry with a new key and bill twice.
     await response.body?.cancel()
-    throw new TypeError('Its batch may have been applied in part.')
+    throw new TypeError('The batch failed, but the server may have applied some of its requests.')
   }
 }
 
@@ -459,27 +460,27 @@ function readBatchSettings(rules: BatchRules, options: BatchOptions): BatchSetti
   assertKnownOptions(options, ['fetch', 'maxBytes', 'maxItems', 'maxWaitMs'], '')
   readPath(rules.path, 'rules.path')
   readPath(rules.batchPath, 'rules.batchPath')
-  for (const name of ['before', 'after'] as const) mustBe(typeof rules[name] === 'string', `rules.${name}`, 'a text')
+  for (const name of ['before', 'after'] as const) mustBe(typeof rules[name] === 'string', `rules.${name}`, 'a string')
   for (const name of ['textOf', 'read', 'refusesWhole'] as const)
     mustBe(typeof rules[name] === 'function', `rules.${name}`, 'a function')
   const { keyHeader = 'idempotency-key', contentType = 'application/json' } = rules
   const isToken = typeof keyHeader === 'string' && /^[!#$%&'*+.^_`|~0-9A-Za-z-]+$/.test(keyHeader)
-  mustBe(isToken, 'rules.keyHeader', 'the name of a header')
+  mustBe(isToken, 'rules.keyHeader', 'a header name')
   mustBe(
     typeof contentType === 'string' && /^[\x21-\x7e][\x20-\x7e]*$/.test(contentType),
     'rules.contentType',
     'a content type',
   )
   mustBe(options.fetch === undefined || typeof options.fetch === 'function', 'fetch', 'a function')
-  const mostItems = readInteger(rules.maxItems, 'rules.maxItems', 0, 2, 10_000)
-  mustBe(mostItems > 0, 'rules.maxItems', 'given')
-  const mostBytes = readInteger(rules.maxBytes, 'rules.maxBytes', DEFAULT_MAX_BYTES, 1000, 100_000_000)
+  const maxItems = readInteger(rules.maxItems, 'rules.maxItems', 0, 2, 10_000)
+  mustBe(maxItems > 0, 'rules.maxItems', 'set')
+  const maxBytes = readInteger(rules.maxBytes, 'rules.maxBytes', DEFAULT_MAX_BYTES, 1000, 100_000_000)
   return {
     rules,
     keyHeader: keyHeader.toLowerCase(),
     contentType,
-    maxItems: readInteger(options.maxItems, 'maxItems', mostItems, 2, mostItems),
-    maxBytes: readInteger(options.maxBytes, 'maxBytes', mostBytes, 1000, mostBytes),
+    maxItems: readInteger(options.maxItems, 'maxItems', maxItems, 2, maxItems),
+    maxBytes: readInteger(options.maxBytes, 'maxBytes', maxBytes, 1000, maxBytes),
     maxWaitMs: readMs(options.maxWaitMs, 'maxWaitMs', 2, 0, 1000),
     mayLeaveEarly: options.maxWaitMs === undefined,
     frameBytes: new TextEncoder().encode(rules.before + rules.after).length,

@@ -43,7 +43,7 @@ const MAX_ITEMS = 100
  * await billing.consumeCredits({ amount: 5, account: workspaceId }, { operationId: 'image:job-7' })
  */
 export function buildbase(): Dialect {
-  const spoken = standard({
+  const base = standard({
     // BuildBase does not document how long it remembers a key.
     keyRetentionMs: 'unpublished',
     // BuildBase does not document whether it checks the idempotency key or the balance first. So a 402 on a retry does
@@ -52,7 +52,7 @@ export function buildbase(): Dialect {
     keepsRejections: false,
   })
   return {
-    ...spoken,
+    ...base,
     name: 'buildbase',
     checkedOn: '2026-12-19',
     encode: ({ kind }, fields) => ({
@@ -66,7 +66,7 @@ export function buildbase(): Dialect {
     },
     lookUp: LOOK_UP,
     classify(reply, asked) {
-      const verdict = spoken.classify(toStandardReply(reply, asked.definition.kind, asked.key), asked)
+      const verdict = base.classify(toStandardReply(reply, asked.definition.kind, asked.key), asked)
       return verdict.kind === 'refused'
         ? { kind: 'refused', rejection: { ...verdict.rejection, status: reply.status } }
         : verdict
@@ -100,7 +100,7 @@ export function buildbaseBatches(): BatchRules {
 }
 
 function getSubjectPath(kind: string, fields: JsonObject): string {
-  mustBe(PATHS.has(kind), 'dialect', `another one for ${kind}: buildbase() takes usage and credits only`)
+  mustBe(PATHS.has(kind), 'dialect', `one that supports ${kind}; buildbase() supports only usage and credits`)
   const field = kind === 'usage' ? 'customer' : 'account'
   const subject = fields[field]
   mustBe(typeof subject === 'string', field, "the ID of a BuildBase workspace, or 'me'")

@@ -383,7 +383,7 @@ class Counter {
     const nowMs = clock.monotonicMs()
     const answered = work().then((value) => ({ value }))
     const answer = await raceDeadline(clock, answered, nowMs + (this.#deadlineAtMs - nowMs) / 2)
-    if (!answer) throw new JournalUnavailableError('The journal did not answer in time.', { fault: 'timeout' })
+    if (!answer) throw new JournalUnavailableError('The journal did not respond in time.', { fault: 'timeout' })
     return answer.value
   }
 }

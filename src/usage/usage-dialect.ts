@@ -135,7 +135,7 @@ export function usageDialect(receiver: UsageReceiver): Dialect {
   const { name, path, keyField, keyRetentionMs, acceptanceMs, contentType = 'application/json', batch } = receiver
   const [before, after] = receiver.wrap ?? ['', '']
   const eventIn = (body: string): string => body.slice(before.length, body.length - after.length)
-  const spoken = standard({
+  const base = standard({
     ...(keyRetentionMs === 0 ? { withoutKey: ['usage'] } : { keyRetentionMs }),
     acceptanceMs: acceptanceMs === undefined ? {} : { usage: acceptanceMs },
     keepsRejections: false,
@@ -143,19 +143,23 @@ export function usageDialect(receiver: UsageReceiver): Dialect {
     doneIfExists: [],
   })
   return {
-    ...spoken,
+    ...base,
     name,
     checkedOn: '2026-12-25',
     keyHeader: (key) => ({ name: KEY_HEADER, value: key }),
     encode({ kind }, fields, _operationId, about) {
-      mustBe(kind === 'usage', 'dialect', `another one for ${kind}: ${name} takes usage only`)
+      mustBe(kind === 'usage', 'dialect', `one that supports ${kind}; ${name} supports only usage`)
       const event = receiver.event(toUsage(fields, about?.namedAtMs))
-      mustBe(isJsonObject(event) && !(event instanceof Promise), 'event', 'a function that returns an object at once')
+      mustBe(
+        isJsonObject(event) && !(event instanceof Promise),
+        'event',
+        'a synchronous function that returns an object',
+      )
       return { path, contentType, body: before + JSON.stringify(event) + after }
     },
     withKey: (body, key) =>
       before + toCanonicalJson({ ...(JSON.parse(eventIn(body)) as JsonObject), [keyField]: key }) + after,
-    classify: (reply, asked) => classify(receiver, spoken, reply, asked),
+    classify: (reply, asked) => classify(receiver, base, reply, asked),
     ...(batch && { batches: createBatchRules(receiver, batch, eventIn) }),
   }
 }
@@ -186,7 +190,7 @@ function toUsage(fields: JsonObject, namedAtMs: number | undefined): Usage {
   const { meter, customer, quantity, occurredAt, metadata = {} } = fields as Partial<Usage> & Pick<Usage, 'meter'>
   const time = occurredAt ?? namedAtMs
   mustBe(customer, 'customer', 'set, so that the provider knows whom to bill')
-  mustBe(time !== undefined, 'occurredAt', 'given')
+  mustBe(time !== undefined, 'occurredAt', 'set')
   const quantityText = String(quantity)
   return {
     meter,
@@ -203,9 +207,9 @@ function toUsage(fields: JsonObject, namedAtMs: number | undefined): Usage {
  * Classifies a response. It is a success only if the API's `isCounted` says so. Any other response is rewritten to the
  * standard format and classified by the standard dialect.
  */
-function classify(receiver: UsageReceiver, spoken: Dialect, reply: HttpReply, asked: Asked): Verdict {
+function classify(receiver: UsageReceiver, base: Dialect, reply: HttpReply, asked: Asked): Verdict {
   const { status, headers } = reply
-  const withoutBody = spoken.classify({ ...reply, body: '' }, asked)
+  const withoutBody = base.classify({ ...reply, body: '' }, asked)
   if (reply.isRedirect || status >= 500 || status === 408 || NOT_ACCEPTED_REASONS[status]) return withoutBody
   const result = { ...readContent(reply), key: asked.key, index: 0, count: 1 }
   const { json } = result
@@ -222,7 +226,7 @@ function classify(receiver: UsageReceiver, spoken: Dialect, reply: HttpReply, as
     headers: { ...headers, 'content-type': 'application/json' },
     body,
   }
-  const verdict = spoken.classify({ ...reply, ...rewritten }, asked)
+  const verdict = base.classify({ ...reply, ...rewritten }, asked)
   if (verdict.kind !== 'refused') return verdict
   // The rewritten body lacks a framework's messages about single fields, one of which may report this event.
   if (!isNamed && readFrameworkError(reply)?.about?.endsWith('existing')) return { kind: 'already-exists' }

@@ -1,5 +1,5 @@
 /** A journal on a simulated disk that outlives its processes. Any journal call can be made to fail, hang or crash. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import type { Process } from './process.ts'
 
@@ -20,7 +20,7 @@ const LATE_MS = 3000
 
 /** Storage shared by several processes. */
 export class Disk {
-  readonly store: JournalStore = forgetfulJournal()
+  readonly store: JournalStore = memoryJournal()
   readonly bornAtMs: number
   readonly number: number
 

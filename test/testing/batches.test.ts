@@ -1,5 +1,5 @@
 /** Batches on the fake server: each item is handled, and recorded in the ledger, like a single request. */
-import { crashAt, createReceiver, loseReply, manualClock, status } from 'billonce/testing'
+import { crashAt, createFakeApi, loseResponse, manualClock, status } from 'billonce/testing'
 import type { ReceiverOptions } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { post, type PostOptions } from './post.ts'
@@ -8,7 +8,7 @@ const usage = (of: string) => ({ meter: 'exports', quantity: 1, metadata: { oper
 const item = (key: string, body: unknown = usage(key)) => ({ key, body })
 
 function setUp(options: ReceiverOptions = {}) {
-  const receiver = createReceiver({ clock: manualClock(), ...options })
+  const receiver = createFakeApi({ clock: manualClock(), ...options })
   const ask = (asked: PostOptions) => post(receiver.fetch, { path: 'v1/usage/batch', key: null, ...asked })
   const askFor = async (...items: unknown[]) => {
     const response = await ask({ body: { items } })
@@ -84,7 +84,7 @@ test.each<[what: string, asked: PostOptions, status: number, code: string]>([
 })
 
 test('omits an item whose response is lost, and sends no body for a gateway error', async () => {
-  const faults = [loseReply({ key: 'a' }), status(503, { key: 'b', headers: { 'retry-after': '7' } })]
+  const faults = [loseResponse({ key: 'a' }), status(503, { key: 'b', headers: { 'retry-after': '7' } })]
   const { askFor, ledger } = setUp({ faults })
   expect(await askFor(item('a'), item('b'), item('c'))).toEqual({
     status: 200,

@@ -3,12 +3,12 @@ import { describe, expect, test } from 'vitest'
 import {
   chaos,
   crashAt,
-  createReceiver,
+  createFakeApi,
   cutBody,
   delay,
   forgetKeys,
   interceptionPage,
-  loseReply,
+  loseResponse,
   loseRequest,
   manualClock,
   redirect,
@@ -26,7 +26,7 @@ import { charge, post, shortOf, type PostOptions } from './post.ts'
 
 function setUp(faults: Fault[], options: ReceiverOptions = {}) {
   const clock = manualClock()
-  const receiver = createReceiver({ faults, clock, ...options })
+  const receiver = createFakeApi({ faults, clock, ...options })
   const ask = async (asked?: PostOptions) => shortOf(await post(receiver.fetch, asked))
   const fates = () => receiver.ledger.requests.map(({ did }) => did)
   return { receiver, clock, ask, fates, ledger: receiver.ledger }
@@ -38,7 +38,7 @@ describe('connection faults', () => {
   test.each([
     ['loseRequest', loseRequest, 'lost', 'closed', 0],
     ['resetBefore', resetBefore, 'turned-away', 'reset', 0],
-    ['loseReply', loseReply, 'executed', 'closed', 1],
+    ['loseResponse', loseResponse, 'executed', 'closed', 1],
     ['resetAfter', resetAfter, 'executed', 'reset', 1],
   ] as const)('%s rejects like a network error, and the next request succeeds', async (_, fault, did, how, effects) => {
     const { ask, ledger } = setUp([fault({ attempt: 1 })])
@@ -66,7 +66,7 @@ describe('connection faults', () => {
     const reader = answer.body?.getReader()
     expect(JSON.parse(new TextDecoder().decode((await reader?.read())?.value))).toMatchObject({ id: 'ch_000001' })
     await expect(reader?.read()).rejects.toThrow(TypeError)
-    await expect((await post(createReceiver({ faults: [cutBody({ keepBytes: 0 })] }).fetch)).text()).rejects.toThrow(
+    await expect((await post(createFakeApi({ faults: [cutBody({ keepBytes: 0 })] }).fetch)).text()).rejects.toThrow(
       TypeError,
     )
   })
@@ -276,10 +276,10 @@ describe('fault targets', () => {
   })
 
   test('throws for a target that can never match', () => {
-    expect(() => loseReply({ attempt: 0 })).toThrow(RangeError)
-    expect(() => loseReply({ request: [1, 1.5] })).toThrow(RangeError)
-    expect(() => loseReply({ times: -1 })).toThrow(RangeError)
-    expect(() => loseReply({ probability: 30 })).toThrow(RangeError)
+    expect(() => loseResponse({ attempt: 0 })).toThrow(RangeError)
+    expect(() => loseResponse({ request: [1, 1.5] })).toThrow(RangeError)
+    expect(() => loseResponse({ times: -1 })).toThrow(RangeError)
+    expect(() => loseResponse({ probability: 30 })).toThrow(RangeError)
     expect(() => chaos({ probability: Number.NaN })).toThrow(RangeError)
     expect(() => status(101)).toThrow(RangeError)
     expect(() => savedFailure(402)).toThrow(RangeError)
@@ -288,7 +288,7 @@ describe('fault targets', () => {
   })
 
   test('counts only the requests that the fault was applied to', async () => {
-    const { receiver, ask } = setUp([loseRequest({ attempt: 1 }), loseReply({ times: 1 })])
+    const { receiver, ask } = setUp([loseRequest({ attempt: 1 }), loseResponse({ times: 1 })])
     await expect(ask()).rejects.toThrow(TypeError)
     await expect(ask()).rejects.toThrow(TypeError)
     expect(receiver.ledger.requests.map(({ faults }) => faults)).toEqual([['lose-request'], ['lose-reply']])
@@ -297,7 +297,7 @@ describe('fault targets', () => {
   test('applies a server fault and a response fault to the same request', async () => {
     const { receiver, ask } = setUp([
       savedFailure(500, { attempt: 1 }),
-      loseReply({ attempt: 1 }),
+      loseResponse({ attempt: 1 }),
       resetAfter({ attempt: 1 }),
     ])
     await expect(ask()).rejects.toThrow(TypeError)
@@ -306,7 +306,7 @@ describe('fault targets', () => {
   })
 
   test('allows adding and removing faults at runtime, and sharing one between servers', async () => {
-    const lost = loseReply({ times: 1 })
+    const lost = loseResponse({ times: 1 })
     for (let at = 0; at < 2; at++) {
       const { receiver, ask } = setUp([lost])
       await expect(ask()).rejects.toThrow(TypeError)
@@ -376,7 +376,7 @@ describe('random faults', () => {
       chaos({
         probability: 1,
         timesPerKey: 9,
-        faults: [loseRequest({ attempt: 1 }), loseReply({ attempt: [2, 3], times: 1 })],
+        faults: [loseRequest({ attempt: 1 }), loseResponse({ attempt: [2, 3], times: 1 })],
       }),
       ['a', 'a', 'a'],
     )

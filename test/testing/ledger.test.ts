@@ -1,11 +1,11 @@
 /** Ledger queries. */
 import { describe, expect, test } from 'vitest'
-import { businessNameOf, createReceiver, forgetKeys, loseReply, loseRequest, manualClock } from 'billonce/testing'
+import { businessNameOf, createFakeApi, forgetKeys, loseResponse, loseRequest, manualClock } from 'billonce/testing'
 import { charge, post } from './post.ts'
 
 describe('the ledger', () => {
   test('detects a double charge by a client that uses a new key for each retry', async () => {
-    const { fetch, ledger } = createReceiver({ faults: [loseReply({ request: 1 })] })
+    const { fetch, ledger } = createFakeApi({ faults: [loseResponse({ request: 1 })] })
     await post(fetch, { key: 'first' }).catch(() => post(fetch, { key: 'second' }))
     await post(fetch, { key: 'other', body: { ...charge, metadata: { operation: 'order-2' } } })
     expect(ledger.duplicates()).toMatchObject([
@@ -20,7 +20,7 @@ describe('the ledger', () => {
   })
 
   test('groups duplicates by idempotency key when a request has no business identifier', async () => {
-    const { fetch, ledger } = createReceiver({ faults: [forgetKeys({ attempt: 2 })] })
+    const { fetch, ledger } = createFakeApi({ faults: [forgetKeys({ attempt: 2 })] })
     const nameless = { body: { amount: 5, currency: 'usd' } }
     await post(fetch, nameless)
     await post(fetch, nameless)
@@ -31,7 +31,7 @@ describe('the ledger', () => {
   })
 
   test('accepts a custom name function, and keeps kinds and accounts apart', async () => {
-    const { fetch, ledger } = createReceiver({ accounts: { a: 'A', b: 'B' } })
+    const { fetch, ledger } = createFakeApi({ accounts: { a: 'A', b: 'B' } })
     await post(fetch, { token: 'a', key: '1' })
     await post(fetch, { token: 'b', key: '2' })
     await post(fetch, { token: 'a', key: '3', path: 'v1/credits/consume' })
@@ -44,7 +44,7 @@ describe('the ledger', () => {
   })
 
   test('finds requests and effects by kind, key, account and name', async () => {
-    const { fetch, ledger } = createReceiver({ faults: [loseRequest({ attempt: 1, key: 'k1' })] })
+    const { fetch, ledger } = createFakeApi({ faults: [loseRequest({ attempt: 1, key: 'k1' })] })
     await post(fetch).catch(() => post(fetch))
     await post(fetch, { key: 'u', path: 'v1/usage', body: { meter: 'm', quantity: 1 } })
     await post(fetch, { key: 'bad', body: '[' })
@@ -58,7 +58,7 @@ describe('the ledger', () => {
 
   test('records the raw body, the time and the response', async () => {
     const clock = manualClock(1000)
-    const { fetch, ledger } = createReceiver({ clock })
+    const { fetch, ledger } = createFakeApi({ clock })
     const body = '{ "amount": 5.0e1,\n"currency":"usd" }'
     const answer = await post(fetch, { body, headers: { 'x-api-key': 's3cret', traceparent: '00-1' } })
     expect(ledger.requests).toMatchObject([
@@ -74,7 +74,7 @@ describe('the ledger', () => {
   })
 
   test('throws if a sum exceeds 2^53 - 1', async () => {
-    const { fetch, ledger } = createReceiver()
+    const { fetch, ledger } = createFakeApi()
     await post(fetch, { key: 'a', body: { ...charge, amount: Number.MAX_SAFE_INTEGER } })
     expect(ledger.summary().charged).toEqual({ usd: Number.MAX_SAFE_INTEGER })
     await post(fetch, { key: 'b', body: { ...charge, amount: 1 } })
@@ -82,7 +82,7 @@ describe('the ledger', () => {
   })
 
   test('restarts its numbering after clear(), and keeps the keys', async () => {
-    const { fetch, ledger } = createReceiver()
+    const { fetch, ledger } = createFakeApi()
     await post(fetch)
     ledger.clear()
     await post(fetch)

@@ -1,5 +1,5 @@
 /** The matchers: when they pass, and what their failure messages say. */
-import { createReceiver, type EffectMatchers, loseReply, matchers } from 'billonce/testing'
+import { createFakeApi, type EffectMatchers, loseResponse, matchers } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
 import { expect, test } from 'vitest'
@@ -11,7 +11,7 @@ declare module 'vitest' {
 expect.extend(matchers)
 
 test('counts applied writes, not requests', async () => {
-  const receiver = createReceiver({ faults: [loseReply({ times: 1 })] })
+  const receiver = createFakeApi({ faults: [loseResponse({ times: 1 })] })
   expect(receiver).toHaveNoEffect()
   await post(receiver.fetch).catch(() => undefined)
   await post(receiver.fetch)
@@ -22,7 +22,7 @@ test('counts applied writes, not requests', async () => {
 })
 
 test('matches an applied write by its fields', async () => {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   await post(receiver.fetch)
   await post(receiver.fetch, { key: 'k2', body: { ...charge, amount: 700 } })
   expect(receiver).toHaveOneEffect({ amount: 5000 })
@@ -42,7 +42,7 @@ test('counts the writes that the fake Stripe applied', async () => {
 })
 
 test('lists applied writes and keys in a failure message, but no secrets', async () => {
-  const receiver = createReceiver({ faults: [loseReply({ attempt: 1 })] })
+  const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
   const body = { ...charge, payment_method: 'pm_secret' }
   await post(receiver.fetch, { body, token: 'sk_secret' }).catch(() => undefined)
   await post(receiver.fetch, { body, token: 'sk_secret', key: 'k2' }).catch(() => undefined)
@@ -61,10 +61,10 @@ test('lists applied writes and keys in a failure message, but no secrets', async
 })
 
 test('suggests a likely cause if no request arrived', () => {
-  expect(() => expect(createReceiver()).toHaveOneEffect()).toThrow('billonce/testing/setup')
+  expect(() => expect(createFakeApi()).toHaveOneEffect()).toThrow('billonce/testing/setup')
 })
 
 test('throws for a value that is not a fake server', () => {
-  expect(() => expect(undefined).toHaveOneEffect()).toThrow('createReceiver()')
-  expect(() => expect(createReceiver().ledger).toHaveNoEffect()).toThrow('createReceiver()')
+  expect(() => expect(undefined).toHaveOneEffect()).toThrow('createFakeApi()')
+  expect(() => expect(createFakeApi().ledger).toHaveNoEffect()).toThrow('createFakeApi()')
 })

@@ -1,6 +1,6 @@
 /** The client in a real browser, in front of the fake server behind msw's service worker. */
 import { createBillingClient, memoryJournal } from 'billonce'
-import { createReceiver, loseReply } from 'billonce/testing'
+import { createFakeApi, loseResponse } from 'billonce/testing'
 import type { ReceiverOptions } from 'billonce/testing'
 import { handlers } from 'billonce/testing/msw'
 import { setupWorker } from 'msw/browser'
@@ -22,7 +22,7 @@ beforeAll(() => worker.start({ quiet: true, onUnhandledFrame: 'bypass' }))
 afterAll(() => worker.stop())
 
 function setUp(options?: ReceiverOptions) {
-  const receiver = createReceiver(options)
+  const receiver = createFakeApi(options)
   worker.resetHandlers(...handlers(receiver, { baseUrl }))
   const billing = createBillingClient({ baseUrl, scope: 'shop', journal: memoryJournal(), retry: { baseDelayMs: 1 } })
   onTestFinished(() => billing.close())
@@ -30,7 +30,7 @@ function setUp(options?: ReceiverOptions) {
 }
 
 test('retries a lost response with the same key and body', async () => {
-  const { billing, ledger } = setUp({ faults: [loseReply({ attempt: 1 })] })
+  const { billing, ledger } = setUp({ faults: [loseResponse({ attempt: 1 })] })
   const { status, key } = await billing.charge(coffee, order)
   expect(status).toBe('succeeded')
   const request = { headers: { 'idempotency-key': key }, body: JSON.stringify(coffee) }

@@ -2,14 +2,14 @@
 import { http, HttpResponse } from 'msw'
 import { setupServer } from 'msw/node'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
-import { createReceiver, cutBody, loseReply, resetBefore, stall, status } from 'billonce/testing'
+import { createFakeApi, cutBody, loseResponse, resetBefore, stall, status } from 'billonce/testing'
 import { handlers } from 'billonce/testing/msw'
 import { createStripe } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
 import { OPAQUE_PING } from '../../src/core/transport/connectivity.ts'
 import { post, shortOf } from './post.ts'
 
-const receiver = createReceiver()
+const receiver = createFakeApi()
 const server = setupServer(
   ...handlers(receiver, { baseUrl: 'https://api.test/base/' }),
   http.get('https://api.test/base/v1/other', () => HttpResponse.text('yours')),
@@ -48,7 +48,7 @@ test.each([{ baseUrl: base }, {}])('responds to the network probe, outside the l
 test('surfaces faults as real network failures', async () => {
   const complaints = vi.spyOn(console, 'error')
   receiver.faults.add(
-    loseReply({ attempt: 1 }),
+    loseResponse({ attempt: 1 }),
     resetBefore({ attempt: 2 }),
     cutBody({ attempt: 3 }),
     cutBody({ attempt: 4, framing: 'chunked' }),

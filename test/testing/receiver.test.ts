@@ -1,11 +1,11 @@
 /** The fake server: its response to each kind of request, and that each effect is applied once. */
 import { afterEach, describe, expect, test, vi } from 'vitest'
-import { createReceiver, manualClock, type ReceiverOptions } from 'billonce/testing'
+import { createFakeApi, manualClock, type ReceiverOptions } from 'billonce/testing'
 import { charge, post, shortOf, type PostOptions } from './post.ts'
 
 function setUp(options: ReceiverOptions = {}) {
   const clock = manualClock()
-  const receiver = createReceiver({ clock, ...options })
+  const receiver = createFakeApi({ clock, ...options })
   const ask = async (asked?: PostOptions) => shortOf(await post(receiver.fetch, asked))
   return { receiver, clock, ask, ledger: receiver.ledger }
 }
@@ -430,7 +430,7 @@ describe('reset', () => {
 describe('the clock', () => {
   test('defaults to the system clock, which works with fake timers and advance()', async () => {
     vi.useFakeTimers({ now: 1_000_000 })
-    const { clock, fetch, ledger } = createReceiver({ latencyMs: 60_000 })
+    const { clock, fetch, ledger } = createFakeApi({ latencyMs: 60_000 })
     const first = post(fetch)
     await vi.advanceTimersByTimeAsync(59_999)
     expect(ledger.effects).toHaveLength(0)
@@ -448,7 +448,7 @@ describe('the clock', () => {
 
   test('sleeps longer than the maximum timer delay', async () => {
     vi.useFakeTimers()
-    const { clock } = createReceiver()
+    const { clock } = createFakeApi()
     const woke = vi.fn()
     const timers = vi.spyOn(globalThis, 'setTimeout')
     void clock.sleep(2 ** 31 + 1000).then(woke)

@@ -4,10 +4,10 @@ import { Agent, request } from 'node:http'
 import { connect } from 'node:net'
 import { afterEach, describe, expect, test } from 'vitest'
 import {
-  createReceiver,
+  createFakeApi,
   cutBody,
   delay,
-  loseReply,
+  loseResponse,
   loseRequest,
   resetAfter,
   resetBefore,
@@ -24,7 +24,7 @@ afterEach(async () => {
 })
 
 async function setUp(faults: Fault[] = [], options: ServerOptions = {}) {
-  const receiver = createReceiver({ faults })
+  const receiver = createFakeApi({ faults })
   const server = await startServer(receiver, options)
   running.push(server)
   const ask = (asked: PostOptions = {}) => post(fetch, { base: server.url, ...asked })
@@ -96,7 +96,7 @@ describe('over HTTP', () => {
 describe('on a socket', () => {
   test.each([
     ['loseRequest closes it', loseRequest, 'FIN', 'UND_ERR_SOCKET', 0],
-    ['loseReply closes it', loseReply, 'FIN', 'UND_ERR_SOCKET', 1],
+    ['loseResponse closes it', loseResponse, 'FIN', 'UND_ERR_SOCKET', 1],
     ['resetBefore resets it', resetBefore, 'ECONNRESET', 'ECONNRESET', 0],
     ['resetAfter resets it', resetAfter, 'ECONNRESET', 'ECONNRESET', 1],
   ] as const)('%s before any response byte', async (_, fault, end, code, effects) => {

@@ -262,7 +262,7 @@ test('throws for invalid usage or options, and sends nothing', async () => {
   const { server, billing, report } = at('orb')
   await expect(report({ customer: undefined })).rejects.toThrow('customer must be')
   await expect(report({ quantity: '9007199254740993' })).rejects.toThrow('quantity must be exact')
-  await expect(billing.consumeCredits({ amount: 1 }, { operationId: 'a' })).rejects.toThrow('usage only')
+  await expect(billing.consumeCredits({ amount: 1 }, { operationId: 'a' })).rejects.toThrow('only usage')
   expect(server.requests).toEqual([])
   expect(() => openMeter(undefined as never)).toThrow('deduplicates')
   expect(() => lago({ customerField: 'customer_id' } as never)).toThrow('not an option')

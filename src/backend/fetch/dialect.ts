@@ -69,8 +69,12 @@ export function createSdkDialect(api: SdkApi): Dialect {
   mustBe(!api.keyHeader !== !api.keyField, 'api.keyHeader', 'set, unless api.keyField is')
   mustBe(keyRetentionMs, 'api.keyRetentionMs', "a number of milliseconds, or 'unpublished'")
   mustBe(api.maxKeyLength >= 1, 'api.maxKeyLength', 'a number of characters')
-  const isFit = (name: unknown): boolean => typeof name === 'string' && !/authorization|api-?key/i.test(name)
-  mustBe(Array.isArray(api.frozen) && api.frozen.every(isFit), 'api.frozen', 'a list of headers without credentials')
+  const isStorable = (name: unknown): boolean => typeof name === 'string' && !/authorization|api-?key/i.test(name)
+  mustBe(
+    Array.isArray(api.frozen) && api.frozen.every(isStorable),
+    'api.frozen',
+    'a list of headers without credentials',
+  )
   return {
     ...standard({ keyRetentionMs, windowMarginMs, keepsRejections: keepsRefusals }),
     name: `sdk:${readName(api.name, 'api.name')}`,

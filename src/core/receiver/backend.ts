@@ -79,7 +79,11 @@ export function createBackendDialect(): Dialect {
         : verdict
     },
     encode({ kind }, fields, operationId) {
-      mustBe(kind === 'charge', 'kind', `charge: backend() takes no ${kind}. Use another client for it`)
+      mustBe(
+        kind === 'charge',
+        'kind',
+        `charge, because backend() supports nothing else. Use another client for ${kind}`,
+      )
       return { ...encodeJson({ ...fields, operationId }), path: 'charges' }
     },
   }

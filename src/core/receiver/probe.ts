@@ -70,7 +70,7 @@ const MAX_TIMER_MS = 2 ** 31 - 1
 const RESPONSE_HEADERS = ['Date', 'Retry-After', 'Idempotent-Replayed'] as const
 
 /**
- * Checks whether a server's CORS setup lets a browser send billonce's requests and read the responses. It has no side
+ * Checks whether a server's CORS setup allowsOrigin a browser send billonce's requests and read the responses. It has no side
  * effects (RFC 9110, 9.2.1): it sends only GET and, outside a browser, OPTIONS, without a body, a key or your
  * credentials. Each header under test gets the value `probe`.
  *
@@ -80,24 +80,27 @@ const RESPONSE_HEADERS = ['Date', 'Retry-After', 'Idempotent-Replayed'] as const
  * @throws {InvalidInputError} an option is invalid; nothing was sent
  * @see https://fetch.spec.whatwg.org/#http-cors-protocol
  * @example
- * const report = await probeReceiver({ baseUrl: 'https://api.example.com', origin: 'https://shop.example' })
+ * const report = await probeServer({ baseUrl: 'https://api.example.com', origin: 'https://shop.example' })
  * if (!report.ok) throw new Error(report.advice.join('\n'))
  */
-export async function probeReceiver(options: ProbeOptions): Promise<ProbeReport> {
-  const { question, isPage } = readProbeOptions(options)
-  const crossOrigin = question.origin !== '' && new URL(question.url).origin !== question.origin
+export async function probeServer(options: ProbeOptions): Promise<ProbeReport> {
+  const { probe, isPage } = readProbeOptions(options)
+  const crossOrigin = probe.origin !== '' && new URL(probe.url).origin !== probe.origin
   const { isRedirected = false, ...findings } = await (isPage
-    ? probeFromBrowser(question)
-    : probeFromServer(question, crossOrigin))
-  const advice = isMixedContent(question)
-    ? [`Pages of ${question.origin} cannot send to an address without https: use https in baseUrl.`]
+    ? probeFromBrowser(probe)
+    : probeFromServer(probe, crossOrigin))
+  const advice = isMixedContent(probe)
+    ? [`Pages of ${probe.origin} cannot send requests to an http URL. Use https in baseUrl.`]
     : !findings.reachable
-      ? [`Nothing answered at this address: check baseUrl and network${isPage ? CSP_ADVICE : ''}.`]
+      ? [`The server did not respond. Check baseUrl and the network${isPage ? CSP_ADVICE : ''}.`]
       : crossOrigin
-        ? buildAdvice(question, findings, isRedirected)
+        ? buildAdvice(probe, findings, isRedirected)
         : []
   return { ok: advice.length === 0, crossOrigin, ...findings, advice }
 }
+
+/** @deprecated Use {@link probeServer}. */
+export const probeReceiver: typeof probeServer = probeServer
 
 /** In a browser, a request that the CSP blocks looks like an unreachable server. */
 const CSP_ADVICE = ', and whether the Content-Security-Policy of this page allows it (connect-src)'
@@ -111,7 +114,7 @@ const OPTION_NAMES = [
   'timeoutMs',
 ] as const satisfies readonly (keyof ProbeOptions)[]
 
-function readProbeOptions(options: ProbeOptions): { question: Probe; isPage: boolean } {
+function readProbeOptions(options: ProbeOptions): { probe: Probe; isPage: boolean } {
   mustBe(typeof options === 'object' && options !== null, 'options', 'an object with a baseUrl')
   const stray = Object.keys(options).find((name) => !(OPTION_NAMES as readonly string[]).includes(name))
   // A misspelled option would silently fall back to the default.
@@ -127,15 +130,15 @@ function readProbeOptions(options: ProbeOptions): { question: Probe; isPage: boo
   if (origin !== undefined)
     mustBe(readHttpUrl(origin, 'origin').origin === origin, 'origin', 'an origin, such as https://shop.example')
   const isName = (name: unknown): boolean => typeof name === 'string' && /^[!#$%&'*+.^_`|~0-9A-Za-z-]+$/.test(name)
-  mustBe(Array.isArray(headers) && headers.every(isName), 'headers', 'an array of names of headers')
+  mustBe(Array.isArray(headers) && headers.every(isName), 'headers', 'an array of header names')
   mustBe(options.fetch === undefined || typeof options.fetch === 'function', 'fetch', 'a function')
   // `AbortSignal.timeout` throws for any other value, which would be reported as an unreachable server.
   const isDelay = Number.isInteger(timeoutMs) && timeoutMs >= 1 && timeoutMs <= MAX_TIMER_MS
   mustBe(isDelay, 'timeoutMs', `a whole number of milliseconds from 1 to ${MAX_TIMER_MS}`)
-  const fetching = options.fetch ?? ((...args: Parameters<typeof fetch>) => globalThis.fetch(...args))
+  const send = options.fetch ?? ((...args: Parameters<typeof fetch>) => globalThis.fetch(...args))
   mustBe(typeof path === 'string' && isOnSameOrigin(path, base), 'path', 'a path under baseUrl')
   const url = new URL(path, base.href.endsWith('/') ? base : `${base.href}/`).href
-  return { question: { url, origin: origin ?? '', headers, timeoutMs, fetch: fetching }, isPage }
+  return { probe: { url, origin: origin ?? '', headers, timeoutMs, fetch: send }, isPage }
 }
 
 /** Whether `path` resolves to the origin of `base`. Otherwise the probe would contact another server. */
@@ -154,29 +157,29 @@ function readHttpUrl(value: string, name: string): URL {
   } catch {
     // Reported below.
   }
-  return throwInvalid(name, 'must be an absolute http(s) address')
+  return throwInvalid(name, 'must be an absolute http(s) URL')
 }
 
 /**
  * A browser reveals only whether a request passed CORS, not why it failed. So send requests with different headers and
  * compare the results.
  */
-async function probeFromBrowser(question: Probe): Promise<Findings> {
-  const plain = await tryFetch(question, {})
+async function probeFromBrowser(probe: Probe): Promise<Findings> {
+  const plain = await tryFetch(probe, {})
   // A `no-cors` request needs no permission. Its response is opaque, but shows that the server is reachable.
-  if (!plain && !(await tryFetch(question, { mode: 'no-cors', redirect: 'follow' })))
-    return createUnknownFindings(question, false)
-  const carrying = (names: readonly string[]): RequestInit => ({
+  if (!plain && !(await tryFetch(probe, { mode: 'no-cors', redirect: 'follow' })))
+    return createUnknownFindings(probe, false)
+  const withHeaders = (names: readonly string[]): RequestInit => ({
     headers: Object.fromEntries(names.map((name) => [name, 'probe'])),
   })
-  const all = await tryFetch(question, carrying(question.headers))
+  const all = await tryFetch(probe, withHeaders(probe.headers))
   if (!plain && !all) {
     // Even a request without custom headers failed, so the origin is not allowed, at least for GET.
-    return { ...createUnknownFindings(question, true), originAllowed: 'no' }
+    return { ...createUnknownFindings(probe, true), originAllowed: 'no' }
   }
   const allowed = async (name: string): Promise<[string, ProbeAnswer]> => [
     name,
-    all || (await tryFetch(question, carrying([name]))) ? 'yes' : 'no',
+    all || (await tryFetch(probe, withHeaders([name]))) ? 'yes' : 'no',
   ]
   const reply = all ?? plain
   // Every response has a `Date` header (RFC 9110, 6.6.1), so if we cannot read it, CORS does not expose it. The other
@@ -189,37 +192,37 @@ async function probeFromBrowser(question: Probe): Promise<Findings> {
     reachable: true,
     isRedirected: !all && isRedirect(plain),
     originAllowed: 'yes',
-    headersAllowed: Object.fromEntries(await Promise.all(question.headers.map(allowed))),
+    headersAllowed: Object.fromEntries(await Promise.all(probe.headers.map(allowed))),
     headersExposed: Object.fromEntries(exposed) as Findings['headersExposed'],
   }
 }
 
 /** Sends the preflight that a browser would send, and reads the CORS headers directly. */
-async function probeFromServer(question: Probe, crossOrigin: boolean): Promise<Findings> {
-  const { headers, origin } = question
-  const reply = await tryFetch(question, crossOrigin ? { headers: { origin } } : {})
-  if (!reply) return createUnknownFindings(question, false)
-  if (!crossOrigin) return createUnknownFindings(question, true)
+async function probeFromServer(probe: Probe, crossOrigin: boolean): Promise<Findings> {
+  const { headers, origin } = probe
+  const reply = await tryFetch(probe, crossOrigin ? { headers: { origin } } : {})
+  if (!reply) return createUnknownFindings(probe, false)
+  if (!crossOrigin) return createUnknownFindings(probe, true)
   const names = headers.map((name) => name.toLowerCase()).sort()
-  const preflight = await tryFetch(question, {
+  const preflight = await tryFetch(probe, {
     method: 'OPTIONS',
     headers: { origin, 'access-control-request-method': 'POST', 'access-control-request-headers': names.join(',') },
   })
-  const lets = (from: Response | undefined): boolean => {
+  const allowsOrigin = (from: Response | undefined): boolean => {
     const allowed = from?.headers.get('access-control-allow-origin')
     return allowed === '*' || allowed === origin
   }
   const isAllowed = createListMatcher(preflight, 'access-control-allow-headers')
   const isExposed = createListMatcher(reply, 'access-control-expose-headers')
   // A preflight without a 2xx status allows nothing, whatever its headers say.
-  const passes = preflight !== undefined && preflight.ok && lets(preflight)
+  const passes = preflight !== undefined && preflight.ok && allowsOrigin(preflight)
   return {
     reachable: true,
     isRedirected: isRedirect(preflight),
-    originAllowed: passes && lets(reply) ? 'yes' : 'no',
+    originAllowed: passes && allowsOrigin(reply) ? 'yes' : 'no',
     headersAllowed: Object.fromEntries(headers.map((name) => [name, passes && isAllowed(name) ? 'yes' : 'no'])),
     headersExposed: Object.fromEntries(
-      RESPONSE_HEADERS.map((name) => [name, lets(reply) && isExposed(name) ? 'yes' : 'no']),
+      RESPONSE_HEADERS.map((name) => [name, allowsOrigin(reply) && isExposed(name) ? 'yes' : 'no']),
     ) as Findings['headersExposed'],
   }
 }
@@ -231,10 +234,10 @@ function createListMatcher(response: Response | undefined, header: string): (nam
 }
 
 /** Returns `undefined` if `fetch` throws. The error is dropped, because browsers do not put the cause in it. */
-async function tryFetch({ fetch: fetching, timeoutMs, url }: Probe, init: RequestInit): Promise<Response | undefined> {
+async function tryFetch({ fetch: send, timeoutMs, url }: Probe, init: RequestInit): Promise<Response | undefined> {
   try {
     const signal = AbortSignal.timeout(timeoutMs)
-    const response = await fetching(url, {
+    const response = await send(url, {
       credentials: 'omit',
       cache: 'no-store',
       redirect: 'manual',
@@ -271,28 +274,28 @@ function createUnknownFindings({ headers }: Probe, reachable: boolean): Findings
 
 function buildAdvice({ headers, origin }: Probe, findings: Findings, isRedirected: boolean): string[] {
   const { originAllowed, headersAllowed, headersExposed } = findings
-  const no = (answers: Readonly<Record<string, ProbeAnswer>>): string =>
+  const listMissing = (answers: Readonly<Record<string, ProbeAnswer>>): string =>
     Object.keys(answers)
       .filter((name) => answers[name] === 'no')
       .join(', ')
   if (isRedirected)
-    return [
-      'The preflight is answered with a redirect, which no browser follows: use the address it leads to in baseUrl.',
-    ]
+    return ['The preflight gets a redirect, which browsers do not follow. Set baseUrl to the redirect target.']
   if (originAllowed === 'no')
     return [
-      `Pages of ${origin} may not send, or not read the reply: answer preflights (OPTIONS, with a 2xx) and all requests, even with a 404 or 405, with Access-Control-Allow-Origin: ${origin}`,
+      `The server does not allow this origin. Respond to OPTIONS with a 2xx, and add this header to every response, even a 404 or 405: Access-Control-Allow-Origin: ${origin}`,
     ]
   const advice: string[] = []
   // If every header is blocked, the preflight itself probably fails. A browser does not show the difference.
   const isNoneAllowed = headers.length > 1 && headers.every((name) => headersAllowed[name] === 'no')
-  if (no(headersAllowed))
+  if (listMissing(headersAllowed))
     advice.push(
       isNoneAllowed
-        ? `No preflight passes: answer OPTIONS with a 2xx, Access-Control-Allow-Origin: ${origin} and Access-Control-Allow-Headers: ${no(headersAllowed)}`
-        : `The preflight refuses headers: add to Access-Control-Allow-Headers: ${no(headersAllowed)}`,
+        ? `Every preflight fails. Respond to OPTIONS with a 2xx, Access-Control-Allow-Origin: ${origin} and Access-Control-Allow-Headers: ${listMissing(headersAllowed)}`
+        : `The preflight blocks request headers. Add to Access-Control-Allow-Headers: ${listMissing(headersAllowed)}`,
     )
-  if (no(headersExposed))
-    advice.push(`Pages cannot read headers of replies: add to Access-Control-Expose-Headers: ${no(headersExposed)}`)
+  if (listMissing(headersExposed))
+    advice.push(
+      `Pages cannot read some response headers. Add to Access-Control-Expose-Headers: ${listMissing(headersExposed)}`,
+    )
   return advice
 }

@@ -217,9 +217,9 @@ export function createLookUp(
     read(reply, asked) {
       if (reply.status === 404 && isLookUpMiss(reply, asked)) return { found: 'nothing', conclusive: false }
       const receipt = reply.status === 200 ? tryReadReceipt(reply, asked) : undefined
-      const standing = receipt && interpretStatus(receipt, asked.definition.kind, mergeStatuses(statuses, asked))
-      if (!receipt || isProgress(standing)) return { found: 'unclear' }
-      if (standing !== 'not-applied') return { found: 'applied', receipt }
+      const meaning = receipt && interpretStatus(receipt, asked.definition.kind, mergeStatuses(statuses, asked))
+      if (!receipt || isProgress(meaning)) return { found: 'unclear' }
+      if (meaning !== 'not-applied') return { found: 'applied', receipt }
       // A failed receipt that does not match our request belongs to a different payment, so it proves nothing.
       if (!matchesRequest(asked.expected, receipt)) return { found: 'unclear' }
       const { code } = receipt.reply
@@ -268,13 +268,13 @@ export function classify(
   // A 202, or a "processing" response without an ID, gives us nothing to look up later. Both are classified as
   // `unclear` below, and therefore retried.
   if (receipt && status !== 202) {
-    const standing = interpretStatus(receipt, asked.definition.kind, statuses)
+    const meaning = interpretStatus(receipt, asked.definition.kind, statuses)
     // A 2xx whose receipt mismatches or says "failed" is neither a success nor a rejection. It needs manual review.
-    if (!matchesRequest(asked.expected, receipt) || standing === 'not-applied')
+    if (!matchesRequest(asked.expected, receipt) || meaning === 'not-applied')
       return { kind: 'receipt-differs', receipt }
-    if (!isProgress(standing)) return { kind: 'succeeded', receipt }
+    if (!isProgress(meaning)) return { kind: 'succeeded', receipt }
     const nextAction = readJsonBody(reply)?.['nextAction']
-    return { kind: 'accepted', receipt, progress: standing, ...(nextAction === undefined ? {} : { nextAction }) }
+    return { kind: 'accepted', receipt, progress: meaning, ...(nextAction === undefined ? {} : { nextAction }) }
   }
 
   const retryAfterMs = parseRetryAfterMs(reply)
@@ -308,12 +308,15 @@ export function classify(
   if (reason) return { kind: 'not-accepted', reason, ...wait }
   if (!error) return { kind: 'unclear', why: 'unreadable-refusal', ...wait }
   // What remains is a 4xx with a readable error.
-  const { about: _about, ...said } = error
+  const { about: _about, ...details } = error
   // `behindKey` means that the server stored this rejection under the idempotency key, so no earlier attempt succeeded.
   // That never holds for a framework's default error body (`flat`), which comes from a validator or a gateway that runs
   // before the key is checked.
   const behindKey = !flat && (isMarkedReplay(reply) || recorded.includes(status))
-  return { kind: 'refused', rejection: { kind: status === 402 ? 'declined' : 'invalid', ...said, status, behindKey } }
+  return {
+    kind: 'refused',
+    rejection: { kind: status === 402 ? 'declined' : 'invalid', ...details, status, behindKey },
+  }
 }
 
 /** @internal Statuses that mean the request was stopped before it was processed, for example by a rate limiter. */
@@ -328,8 +331,8 @@ export const NOT_ACCEPTED_REASONS: Readonly<Record<number, NotAccepted>> = {
 /** @internal Statuses that indicate a wrong URL, unless the body has an error from the billing API itself. */
 export const MISROUTED_STATUSES: readonly number[] = [404, 405, 415, 421, 426]
 
-function isProgress(standing: StatusMeaning | undefined): standing is Progress {
-  return standing === 'processing' || standing === 'requires_action'
+function isProgress(meaning: StatusMeaning | undefined): meaning is Progress {
+  return meaning === 'processing' || meaning === 'requires_action'
 }
 
 /** A user's own definition may throw on an unexpected body. Then the body is not a receipt. */

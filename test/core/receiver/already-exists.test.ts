@@ -1,7 +1,7 @@
 /** The first response is lost, and the server answers the retry with "already exists". */
 import { standard } from 'billonce'
 import { recordEvidence } from 'billonce/desk'
-import { loseReply, status } from 'billonce/testing'
+import { loseResponse, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { BASE_URL, coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
@@ -13,7 +13,7 @@ const usage = { meter: 'exports', quantity: 3 }
 const HOUR_MS = 3_600_000
 
 const existsAfterLost = (code: number): readonly Fault[] => [
-  loseReply({ attempt: 1 }),
+  loseResponse({ attempt: 1 }),
   status(code, { attempt: 2, body: { error: { type: 'invalid_request_error', message: 'An event already exists.' } } }),
 ]
 

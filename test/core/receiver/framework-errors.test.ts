@@ -2,7 +2,7 @@
 import { standard } from 'billonce'
 import type { Outcome } from 'billonce'
 import type { Dialect } from 'billonce/extend'
-import { loseReply, status } from 'billonce/testing'
+import { loseResponse, status } from 'billonce/testing'
 import { openMeter } from 'billonce/usage'
 import { describe, expect, test } from 'vitest'
 import { coffee, setUp, settled, virtualTime } from '../../support/world.ts'
@@ -57,7 +57,7 @@ test.each([400, 402, 422])(
   async (code) => {
     const rejection = status(code, { attempt: 2, body: { message: 'No' }, headers: { 'idempotent-replayed': 'true' } })
     const { billing, receiver } = setUp({
-      receiver: { faults: [loseReply({ attempt: 1 }), rejection] },
+      receiver: { faults: [loseResponse({ attempt: 1 }), rejection] },
       client: { dialect: standard({ recordedRefusals: { charge: [400, 402, 422] } }) },
     })
     const outcome = await settled(billing.charge(coffee, order))

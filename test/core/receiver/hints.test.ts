@@ -2,7 +2,7 @@
 import { standard, unwrap } from 'billonce'
 import type { Outcome } from 'billonce'
 import { recordEvidence } from 'billonce/desk'
-import { loseReply, wrongReceipt } from 'billonce/testing'
+import { loseResponse, wrongReceipt } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { explainReason } from '../../../src/cli/explain/entry.ts'
 import { coffee, settled, setUp, virtualTime } from '../../support/world.ts'
@@ -43,7 +43,7 @@ test.each<[string, () => Response]>([
 })
 
 test('names the mismatching field when recordEvidence() rejects a receipt', async () => {
-  const { billing } = setUp({ receiver: { faults: [loseReply()] } })
+  const { billing } = setUp({ receiver: { faults: [loseResponse()] } })
   const { key } = await settled(billing.charge(coffee, order))
   const evidence = { source: 'webhook', found: 'applied', receipt: { id: 'ch_1', currency: 'usd' } } as const
   await expect(settled(recordEvidence(billing, { key }, evidence))).rejects.toThrow(/ in currency\.$/)

@@ -4,7 +4,7 @@
  */
 import { backend, standard } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
-import { loseReply } from 'billonce/testing'
+import { loseResponse } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
@@ -22,7 +22,7 @@ async function chargedAfter(
   { operationId = 'order-1', ...client }: Partial<BillingClientOptions> & { operationId?: string } = {},
 ): Promise<World> {
   const world = setUp({
-    receiver: { faults: [loseReply({ attempt: 1 })], routes: { charges: { kind: 'charge', idPrefix: 'ch_' } } },
+    receiver: { faults: [loseResponse({ attempt: 1 })], routes: { charges: { kind: 'charge', idPrefix: 'ch_' } } },
     client: {
       names: 'own',
       retry: { maxAttempts: 1 },

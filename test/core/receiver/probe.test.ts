@@ -4,7 +4,7 @@ import type { RequestListener } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { InvalidInputError, probeReceiver } from 'billonce'
 import type { ProbeOptions } from 'billonce'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import type { ServerOptions } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
@@ -14,7 +14,7 @@ const all = { Authorization: 'yes', 'Content-Type': 'yes', 'Idempotency-Key': 'y
 const readable = { Date: 'yes', 'Retry-After': 'yes', 'Idempotent-Replayed': 'yes' }
 
 async function probing(cors: Exclude<ServerOptions['cors'], undefined>, options: Partial<ProbeOptions> = {}) {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   await using server = await startServer(receiver, { cors })
   const report = await probeReceiver({ baseUrl: server.url, origin, ...options })
   expect(receiver.ledger.effects).toEqual([])
@@ -48,14 +48,16 @@ test('reports ok for a server that allows and exposes all headers', async () => 
 test('advises adding Idempotency-Key if the preflight does not allow it', async () => {
   const report = await probing({ allowHeaders: ['content-type', 'Authorization'] })
   expect(report).toMatchObject({ ok: false, originAllowed: 'yes', headersAllowed: { ...all, 'Idempotency-Key': 'no' } })
-  expect(report.advice).toEqual(['The preflight refuses headers: add to Access-Control-Allow-Headers: Idempotency-Key'])
+  expect(report.advice).toEqual([
+    'The preflight blocks request headers. Add to Access-Control-Allow-Headers: Idempotency-Key',
+  ])
 })
 
 test('lists the response headers that are not exposed', async () => {
   const report = await probing({ exposeHeaders: ['retry-after'] })
   expect(report).toMatchObject({ ok: false, headersExposed: { ...readable, Date: 'no', 'Idempotent-Replayed': 'no' } })
   expect(report.advice).toEqual([
-    'Pages cannot read headers of replies: add to Access-Control-Expose-Headers: Date, Idempotent-Replayed',
+    'Pages cannot read some response headers. Add to Access-Control-Expose-Headers: Date, Idempotent-Replayed',
   ])
 })
 
@@ -94,7 +96,7 @@ test('reports error responses that lack CORS headers', async () => {
     return response.end()
   })
   expect(report).toMatchObject({ ok: false, originAllowed: 'no', headersAllowed: all })
-  expect(report.advice).toEqual([expect.stringMatching(`even with a .*405.*Access-Control-Allow-Origin: ${origin}$`)])
+  expect(report.advice).toEqual([expect.stringMatching(`even a .*405.*Access-Control-Allow-Origin: ${origin}$`)])
 })
 
 test('reports a redirected preflight, whatever its headers allow', async () => {
@@ -115,12 +117,12 @@ test('reports an http baseUrl for an https page as mixed content, except for loo
     probeReceiver({ baseUrl, origin: of, fetch: () => Promise.resolve(new Response()) })
   expect(await asking('http://api.example')).toMatchObject({
     ok: false,
-    advice: [expect.stringContaining('without https')],
+    advice: [expect.stringContaining('to an http URL')],
   })
   for (const loopback of ['http://127.0.0.1:8080', 'http://[::1]', 'http://localhost', 'http://api.localhost']) {
-    expect((await asking(loopback)).advice.join(' ')).not.toContain('without https')
+    expect((await asking(loopback)).advice.join(' ')).not.toContain('to an http URL')
   }
-  expect((await asking('http://api.example', 'http://shop.example')).advice.join(' ')).not.toContain('without https')
+  expect((await asking('http://api.example', 'http://shop.example')).advice.join(' ')).not.toContain('to an http URL')
 })
 
 test('sends only a GET and a browser-style preflight', async () => {

@@ -5,7 +5,7 @@
 import { standard } from 'billonce'
 import type { BillingEvent } from 'billonce'
 import { reconcile, recordEvidence } from 'billonce/desk'
-import { loseReply, wrongReceipt } from 'billonce/testing'
+import { loseResponse, wrongReceipt } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
@@ -76,7 +76,7 @@ describe('an unrecognized receipt status', () => {
 describe('a receipt passed to recordEvidence()', () => {
   const lost = async (options?: Parameters<typeof standard>[0]): Promise<World> => {
     const client = { retry: { maxAttempts: 1 }, dialect: standard(options) }
-    const world = setUp({ receiver: { faults: [loseReply()] }, client })
+    const world = setUp({ receiver: { faults: [loseResponse()] }, client })
     await settled(world.billing.charge(coffee, order))
     await pass(HOUR_MS)
     return world
