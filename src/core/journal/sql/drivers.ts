@@ -1,5 +1,6 @@
 /** The interface between `sqlJournal` and a database, and its adapters. They import no driver, not even its types. */
-import { JournalUnavailableError, mustBe, throwInvalid } from '../../errors.ts'
+import { mustBe, throwInvalid } from '../../errors.ts'
+import { createLibsqlFileDriver } from './libsql-file.ts'
 
 /** A value for a `?` in a statement. */
 export type SqlValue = string | number | null
@@ -63,45 +64,47 @@ export function durableObjectDriver(storage: {
   }
 }
 
-/** Adapts a client of `@libsql/client`, for Turso or a local file. With an embedded replica, every call rejects. */
+/**
+ * Adapts a client of `@libsql/client`, for Turso or a local file. With an embedded replica, every call rejects.
+ *
+ * On a `file:`, it raises the `busy_timeout` of the client's connections, because libSQL loses writes after
+ * `SQLITE_BUSY`. If that error occurs anyway, it calls `reconnect()`, which fails the client's open transactions.
+ *
+ * @throws {InvalidInputError} it is not a client
+ */
 export function libsqlDriver(client: {
   readonly protocol: string
   execute(statement: { sql: string; args: SqlValue[] }): Promise<{ rows: unknown[]; rowsAffected: number }>
   sync(): Promise<unknown>
 }): SqlDriver {
   mustBe(typeof client?.execute === 'function', 'client', 'a client of @libsql/client')
-  let mayBeReplica = client.protocol === 'file'
-  const execute = async (sql: string, args: SqlValue[]) => {
-    // Detect an embedded replica by calling `sync()`, which only replicas support. The client hides its `syncUrl`.
-    mayBeReplica &&= await client.sync().then(
-      () => true,
-      (error: unknown) => !/sync.*not.?supported|CLIENT_CLOSED/i.test(String(error)),
-    )
-    if (!mayBeReplica) return await client.execute({ sql, args })
-    throw new JournalUnavailableError(
-      "An embedded replica sees other processes' writes late, so it could report a paid order as unpaid. Give the journal a client without syncUrl.",
-      { fault: 'unavailable' },
-    )
-  }
+  if (client.protocol === 'file') return serialize(client, createLibsqlFileDriver(client))
   return {
-    all: async (sql, values) => (await execute(sql, values)).rows,
-    run: async (sql, values) => (await execute(sql, values)).rowsAffected,
+    all: async (sql, args) => (await client.execute({ sql, args })).rows,
+    run: async (sql, args) => (await client.execute({ sql, args })).rowsAffected,
   }
 }
 
 /**
  * Adapts a database of `expo-sqlite`. Give the journal its own file: `withTransactionAsync` captures every statement on
  * its connection, so your rollback would undo journal writes. This adapter has never run on a device.
+ *
+ * @throws {InvalidInputError} it is not an open database
  */
 export function expoDriver(database: {
   getAllAsync(sql: string, values: SqlValue[]): Promise<unknown[]>
   runAsync(sql: string, values: SqlValue[]): Promise<{ changes: number }>
 }): SqlDriver {
   mustBe(typeof database?.runAsync === 'function', 'database', 'an open database of expo-sqlite')
-  return {
+  return serialize(database, {
     all: (sql, values) => database.getAllAsync(sql, values),
-    run: async (sql, values) => (await database.runAsync(sql, values)).changes,
-  }
+    // expo-sqlite runs statements on several threads, and `changes` is the count of the connection's latest write,
+    // which may be another one (https://sqlite.org/c3ref/changes.html). The rows of RETURNING belong to our statement.
+    run: async (sql, values) =>
+      /^\s*(INSERT|UPDATE|DELETE)\b/i.test(sql)
+        ? (await database.getAllAsync(`${sql.replace(/;\s*$/, '')} RETURNING 1`, values)).length
+        : (await database.runAsync(sql, values)).changes,
+  })
 }
 
 /**
@@ -118,10 +121,32 @@ export function capacitorDriver(connection: {
   const { Capacitor } = globalThis as { Capacitor?: { getPlatform(): string } }
   if (Capacitor?.getPlatform() === 'web')
     throwInvalid('connection', 'is not durable on the web. Omit the journal option there, to use IndexedDB')
-  return {
+  return serialize(connection, {
     // Pass a missing result on as `undefined`, so that the journal throws instead of assuming "no rows" or "no
     // changes".
     all: async (sql, values) => (await connection.query(sql, values)).values as unknown[],
     run: async (sql, values) => (await connection.run(sql, values)).changes?.changes as number,
+  })
+}
+
+/** The last queued statement of each connection. Journals that share a connection share its queue. */
+const queues = new WeakMap<object, Promise<unknown>>()
+
+/**
+ * Runs one statement at a time. On one connection, a statement sees the uncommitted rows of those that overlap it, and
+ * is not committed until all of them have finished (https://sqlite.org/lang_transaction.html).
+ */
+function serialize(connection: object, driver: SqlDriver): SqlDriver {
+  const enqueue = <T>(execute: () => Promise<T>): Promise<T> => {
+    const result = (queues.get(connection) ?? Promise.resolve()).then(execute)
+    queues.set(
+      connection,
+      result.catch(() => {}),
+    )
+    return result
+  }
+  return {
+    all: (sql, values) => enqueue(() => driver.all(sql, values)),
+    run: (sql, values) => enqueue(() => driver.run(sql, values)),
   }
 }
