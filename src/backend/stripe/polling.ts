@@ -1,7 +1,7 @@
-/** How long a call keeps retrying requests to Stripe, and how often open entries are polled in the background. */
+/** How long a call keeps retrying requests to Stripe. */
 import { exponentialMs } from '../../core/backoff.ts'
 import type { Journal } from '../../core/journal/journal.ts'
-import { HOUR_MS, MINUTE_MS } from '../../core/model/time.ts'
+import { HOUR_MS } from '../../core/model/time.ts'
 import { retryUntilDone } from '../../core/retry.ts'
 
 /**
@@ -9,8 +9,6 @@ import { retryUntilDone } from '../../core/retry.ts'
  * (https://docs.stripe.com/api/idempotent_requests).
  */
 export const KEY_WINDOW_MS: number = 23 * HOUR_MS
-/** How many open entries `resume` checks at the same time. */
-export const RESUME_CONCURRENCY = 8
 
 const MAX_PASSES = 16
 const MAX_CALL_MS = 20_000
@@ -37,14 +35,4 @@ export async function repeatUntilClear<T>(
     wait: (_, passes) => clock.sleep(exponentialMs(FIRST_DELAY_MS, passes - 1, MAX_DELAY_MS), closing),
     shouldRetry: () => !isTimeUp(),
   })
-}
-
-/**
- * Whether an open entry of this age became due for a poll within the last `sinceMs`. The first poll is due after a
- * minute, and another one each time the entry's age has grown by 25 %.
- */
-export function isPollDue(ageMs: number, sinceMs: number): boolean {
-  const countPolls = (ms: number): number =>
-    ms < MINUTE_MS ? 0 : Math.floor(Math.log(ms / MINUTE_MS) / Math.log(1.25)) + 1
-  return sinceMs === Infinity || countPolls(ageMs) > countPolls(ageMs - sinceMs)
 }

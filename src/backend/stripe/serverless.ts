@@ -8,7 +8,7 @@ import { mustBe } from '../../core/errors.ts'
 import type { JournalStore } from '../../core/journal/store.ts'
 import type { ReportError } from './callbacks.ts'
 import type { StripePaymentsOptions } from './options.ts'
-import type { StripePayments } from './stripe.ts'
+import type { StripePayments } from './payments.ts'
 
 type Method = (...args: unknown[]) => Promise<unknown>
 

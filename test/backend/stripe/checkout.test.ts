@@ -691,9 +691,9 @@ test('reports paid while onPaid fails for a day, and retries onPaid until it suc
   expect(await press(shop, shop.newPage())).toMatchObject(paid)
   await pass(DAY_MS)
   expect(await press(shop, shop.newPage())).toMatchObject(paid)
-  expect(shop.errors.length).toBeGreaterThan(100)
+  expect(shop.errors.length).toBeGreaterThan(24)
   isBroken = false
-  await pass(10 * 60_000)
+  await pass(61 * 60_000)
   expect(done).toEqual(['order-991'])
   expect(shop.stripe.ledger.charges).toHaveLength(1)
   await shop.payments.close()

@@ -32,6 +32,11 @@ export interface Reversal {
   readonly kind: 'refund' | 'dispute'
   /** Stripe's ID of the refund or the dispute. */
   readonly id: string
+  /**
+   * The payment whose money goes back, `pi_…`. If an order was paid twice, it stays paid after the extra payment is
+   * refunded, so compare this with the `payment.id` that `onPaid` got.
+   */
+  readonly paymentId: string
   /** In minor units. */
   readonly amount: number
   /** In lower case, such as `eur`. */

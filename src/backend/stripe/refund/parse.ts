@@ -13,7 +13,6 @@ export const REFUND_METADATA = { key: 'billonce_key', id: 'billonce_refund', ask
 
 /** A refund or a dispute as Stripe sends it. A missing string is `''`. */
 export interface StripeReversal extends Reversal {
-  readonly intentId: string
   readonly failureCode: string
   /** The fields of `REFUND_METADATA`. */
   readonly key: string
@@ -33,12 +32,17 @@ export function parseReversal(json: JsonValue | undefined): StripeReversal | und
     amount,
     currency,
     status,
-    intentId: getString(json, 'payment_intent'),
+    paymentId: getString(json, 'payment_intent'),
     failureCode: getString(json, 'failure_reason'),
     key: getString(metadata, REFUND_METADATA.key),
     ownId: getString(metadata, REFUND_METADATA.id),
     asked: getString(metadata, REFUND_METADATA.asked),
   }
+}
+
+/** The refund in an item of Stripe's list of events. */
+export function parseRefundEvent(event: JsonValue): StripeReversal | undefined {
+  return parseReversal(getField(getField(event, 'data'), 'object'))
 }
 
 export type RefundResult =

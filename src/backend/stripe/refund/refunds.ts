@@ -1,4 +1,4 @@
-/** The entry points for refunds and disputes: `payments.refund`, webhooks and `resume`. */
+/** The entry points for refunds and disputes: `payments.refund` and webhooks. */
 import { describeOperation, mustBe, OperationConflictError } from '../../../core/errors.ts'
 import { Journal } from '../../../core/journal/journal.ts'
 import { toEntryGlimpse } from '../../../core/model/entry.ts'
@@ -6,24 +6,22 @@ import type { JournalEntry } from '../../../core/model/entry.ts'
 import { createFingerprint } from '../../../core/model/fingerprint.ts'
 import { deriveKey, readOperationId } from '../../../core/model/key.ts'
 import type { OperationName } from '../../../core/model/key.ts'
-import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import { MINUTE_MS } from '../../../core/model/time.ts'
 import { isJsonObject } from '../../../core/model/json.ts'
-import { forEachConcurrent } from '../../../core/async.ts'
 import { SecretKeyError } from '../api.ts'
 import type { StripeApi } from '../api.ts'
 import type { CallbackRunner, Callbacks, ReportError } from '../callbacks.ts'
 import { createEntry, REFUNDS_ENDPOINT } from '../entry.ts'
 import { encodeForm } from '../form.ts'
-import { getField } from '../response.ts'
 import { retrieve } from '../retrieve.ts'
 import type { Orders } from '../order/orders.ts'
 import { findPaid } from '../order/state.ts'
 import type { Revision } from '../order/state.ts'
-import { isPollDue, repeatUntilClear, RESUME_CONCURRENCY } from '../polling.ts'
+import { repeatUntilClear } from '../polling.ts'
 import type { RefundAnswer } from './answer.ts'
 import { checkRefundParams } from './params.ts'
 import type { RefundParams } from './params.ts'
-import { parseReversal, REFUND_METADATA } from './parse.ts'
+import { REFUND_METADATA } from './parse.ts'
 import type { StripeReversal } from './parse.ts'
 import { runRefundPass } from './run.ts'
 import type { RefundContext } from './run.ts'
@@ -32,7 +30,6 @@ import type { StoredRefund } from './state.ts'
 
 /** A request may still take effect for this long, so support can mark a refund as "not made" only afterwards. */
 const MAX_REQUEST_MS = 10 * MINUTE_MS
-const FAILURE_CHECK_INTERVAL_MS = HOUR_MS
 
 /**
  * `unclear`: Stripe gave no clear response. `callback-due`: the state is stored, but its callback has not succeeded.
@@ -40,11 +37,10 @@ const FAILURE_CHECK_INTERVAL_MS = HOUR_MS
 export type WebhookResult = 'done' | 'unclear' | 'callback-due'
 
 export class Refunds {
-  readonly #context: RefundContext
+  readonly context: RefundContext
   readonly #orders: Orders
   readonly #runner: CallbackRunner
   readonly #callbacks: Callbacks
-  #failuresCheckedAtMs = -Infinity
 
   /** @param journal the journal of the orders */
   constructor(
@@ -56,14 +52,14 @@ export class Refunds {
   ) {
     const place = { ...journal.place, endpoint: REFUNDS_ENDPOINT }
     const own = new Journal(journal.store, journal.events, { ...journal.settings, place })
-    this.#context = { journal: own, stripe, onError: callbacks.onError }
+    this.context = { journal: own, stripe, onError: callbacks.onError }
     this.#orders = orders
     this.#runner = runner
     this.#callbacks = callbacks
   }
 
   async refund(operationId: string, given: RefundParams): Promise<RefundAnswer> {
-    const { journal, onError } = this.#context
+    const { journal, onError } = this.context
     const params = checkRefundParams(given)
     const order = await this.#orders.run(readOperationId(operationId), { kind: 'find', account: params.account })
     if (order.answer?.status === 'checking') return { status: 'checking' }
@@ -87,7 +83,7 @@ export class Refunds {
     const stored = entry
     assertSameAmount(decodeRefund(stored), asked)
     try {
-      await repeatUntilClear(journal, () => runRefundPass(this.#context, stored, { hasCaller: true }))
+      await repeatUntilClear(journal, () => runRefundPass(this.context, stored, { hasCaller: true }))
     } catch (error) {
       if (!(error instanceof SecretKeyError)) throw error
       onError(error, operationId)
@@ -101,54 +97,22 @@ export class Refunds {
 
   /** Retrieves the refund or dispute of a webhook, if it belongs to an order of this scope. */
   async refresh(reversal: StripeReversal, account: string | undefined): Promise<WebhookResult> {
-    const { journal } = this.#context
+    const { journal } = this.context
     await this.#runner.register()
     const entry = await this.#findOrInsert(reversal, account)
     if (entry === 'not-ours') return 'done'
     if (entry === 'unclear') return entry
-    const pass = await repeatUntilClear(journal, () => runRefundPass(this.#context, entry, { knownId: reversal.id }))
+    const pass = await repeatUntilClear(journal, () => runRefundPass(this.context, entry, { knownId: reversal.id }))
     if (pass.kind === 'unclear') return 'unclear'
     return (await this.#runner.runDue([await journal.reread(entry)])) ? 'done' : 'callback-due'
-  }
-
-  /**
-   * Finishes refunds whose worker has died, polls the open ones, and runs the callbacks that are due.
-   *
-   * @param sinceMs the time since the last run
-   */
-  async resume(sinceMs: number): Promise<void> {
-    const { journal, onError } = this.#context
-    const { clock } = journal
-    await forEachConcurrent(journal.listEntries(['accepted', 'unknown']), RESUME_CONCURRENCY, async (entry) => {
-      const report = (error: unknown): void => onError(error, entry.operationId)
-      if (isPollDue(clock.nowMs() - entry.namedAtMs, sinceMs)) await runRefundPass(this.#context, entry).catch(report)
-      await journal.reread(entry).then((now) => this.#runner.runDue([now]), report)
-    })
-    const isDue = sinceMs === Infinity || clock.nowMs() >= this.#failuresCheckedAtMs + FAILURE_CHECK_INTERVAL_MS
-    if (!this.#callbacks.onRefundFailed || !isDue) return
-    this.#failuresCheckedAtMs = clock.nowMs()
-    await this.#findLateFailures().catch((error: unknown) => onError(error, undefined))
-  }
-
-  /**
-   * Finds refunds that failed after they had succeeded, without relying on a webhook
-   * (https://docs.stripe.com/api/refunds).
-   */
-  async #findLateFailures(): Promise<void> {
-    const { journal, stripe } = this.#context
-    const events = await stripe.list(undefined, 'v1/events', { type: 'refund.failed' })
-    for (const event of events.kind === 'complete' ? events.items : []) {
-      const refund = parseReversal(getField(getField(event, 'data'), 'object'))
-      if (refund?.key && (await journal.get(refund.key))?.state === 'succeeded') await this.refresh(refund, undefined)
-    }
   }
 
   async #findOrInsert(
     reversal: StripeReversal,
     account: string | undefined,
   ): Promise<JournalEntry | 'not-ours' | 'unclear'> {
-    const { journal, stripe } = this.#context
-    const { intentId, asked } = reversal
+    const { journal, stripe } = this.context
+    const { paymentId: intentId, asked } = reversal
     const entry = reversal.key === '' ? undefined : await journal.get(reversal.key)
     const known = entry && decodeRefund(entry)
     const isSame = known?.intentId === intentId && (known.state.kind !== 'made' || known.state.id === reversal.id)
@@ -173,7 +137,7 @@ export class Refunds {
     account: string | undefined,
     fields: Pick<StoredRefund, 'state' | 'intentId' | 'asked'>,
   ): Promise<JournalEntry> {
-    const { journal } = this.#context
+    const { journal } = this.context
     const nowMs = journal.clock.nowMs()
     const path = name.kind === REFUND_KINDS.dispute ? 'v1/disputes' : 'v1/refunds'
     const empty = {

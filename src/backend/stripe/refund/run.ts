@@ -2,7 +2,7 @@
 import type { Journal } from '../../../core/journal/journal.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
 import { parseReceived } from '../../../core/model/parse-json.ts'
-import { SecretKeyError } from '../api.ts'
+import { describeRejection, SecretKeyError } from '../api.ts'
 import type { StripeApi } from '../api.ts'
 import type { ReportError } from '../callbacks.ts'
 import { getAccount } from '../entry.ts'
@@ -28,11 +28,20 @@ export interface RefundContext {
   readonly onError: ReportError
 }
 
+interface RefundPassOptions {
+  /** Whether a caller is waiting for the result. */
+  readonly hasCaller?: boolean
+  /** Stripe's ID of the refund, from a webhook. */
+  readonly knownId?: string
+  /** Called before each request to Stripe; if it returns `false`, the pass ends without sending. */
+  readonly maySend?: () => boolean
+}
+
 /** Sends the refund at most once, and records what Stripe says about it. */
 export async function runRefundPass(
   { journal, stripe, onError }: RefundContext,
   stored: JournalEntry,
-  { hasCaller = false, knownId }: { readonly hasCaller?: boolean; readonly knownId?: string } = {},
+  { hasCaller = false, knownId, maySend = () => true }: RefundPassOptions,
 ): Promise<Pass<undefined>> {
   const { clock, closing } = journal
   const account = getAccount(stored)
@@ -55,6 +64,7 @@ export async function runRefundPass(
 
   for (let steps = 0; steps < MAX_STEPS; steps += 1) {
     const step = nextRefundStep(refund, facts, hasCaller, clock.nowMs())
+    if (step.kind !== 'done' && step.kind !== 'wait' && !maySend()) break
     if (step.kind === 'retrieve') {
       const reply = await stripe.get(account, `${stored.request.path}/${encodeURIComponent(step.id)}`)
       const current = reply.kind === 'http' && reply.status === 200 && parseReversal(parseReceived(reply.body))
@@ -78,6 +88,7 @@ export async function runRefundPass(
           throw error
         })
       const result = parseRefundResponse(reply)
+      if (result.kind === 'rejected') onError(new Error(describeRejection(stored.request, reply)), stored.operationId)
       if (result.kind !== 'made') facts = { result }
       else facts = result.isReplay ? { knownId: result.refund.id } : { current: result.refund }
     } else {

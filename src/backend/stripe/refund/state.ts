@@ -180,5 +180,6 @@ export function toRefundAnswer({ entry, state }: StoredRefund): RefundAnswer {
 
 export function toReversal(entry: JournalEntry, state: RefundState & { kind: 'made' }): Reversal {
   const { id, amount, currency, status } = state
-  return { kind: entry.kind === REFUND_KINDS.dispute ? 'dispute' : 'refund', id, amount, currency, status }
+  const kind = entry.kind === REFUND_KINDS.dispute ? 'dispute' : 'refund'
+  return { kind, id, paymentId: decodeRefund(entry).intentId, amount, currency, status }
 }

@@ -17,8 +17,8 @@ export type Release = keyof typeof RELEASES
 type Codec = Pick<typeof currentCodec, 'decodeEntry' | 'encodeEntry'>
 
 /** The methods that a7c8308 lacks. They do nothing, as in a shop that cannot call them. */
-const MISSING: Pick<StripePayments, 'refund' | 'resume'> = {
-  refund: async () => await Promise.resolve({ status: 'checking' }),
+const MISSING = {
+  refund: async () => await Promise.resolve({ status: 'checking' } as const),
   resume: async () => {},
 }
 

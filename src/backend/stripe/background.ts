@@ -1,0 +1,118 @@
+/** The entry points for work that no customer waits for: `payments.start`, `payments.resume` and `payments.restore`. */
+import { assertKnownOptions, readMs } from '../../core/client/option-readers.ts'
+import { mustBe } from '../../core/errors.ts'
+import { MINUTE_MS } from '../../core/model/time.ts'
+import type { Callbacks } from './callbacks.ts'
+import { parseCreatedAt } from './order/input.ts'
+import { OrderChecker } from './order/resume.ts'
+import type { PaymentsResumeSummary, RestoreOptions } from './payments.ts'
+import { checkAccount } from './refund/params.ts'
+import { LateFailureChecker, RefundChecker } from './refund/resume.ts'
+import { restoreJournal } from './restore.ts'
+import type { RestoreContext, RestoreSettings } from './restore.ts'
+import { ResumeRun } from './resume.ts'
+import type { ResumeContext, ResumeSettings } from './resume.ts'
+
+/** An error names this many parts of an incomplete restore. A platform may have thousands of accounts. */
+const MAX_LISTED_GAPS = 5
+
+type Context = RestoreContext & ResumeContext
+
+interface Settings extends Pick<Callbacks, 'onRefundFailed' | 'onReversed'> {
+  readonly hasCheckout: boolean
+  /** Next.js runs the routes while it builds. No work is done then. */
+  readonly isBuilding: boolean
+}
+
+export class Background {
+  isStarted = false
+  readonly #context: Context
+  readonly #settings: Settings
+
+  constructor(context: Omit<Context, 'checkers'>, settings: Settings) {
+    const { journal, orders, refunds, callbacks } = context
+    const checkers = [
+      new OrderChecker(journal, orders),
+      new RefundChecker(refunds.context, callbacks),
+      ...(settings.onRefundFailed ? [new LateFailureChecker(refunds)] : []),
+    ]
+    this.#context = { ...context, checkers }
+    this.#settings = settings
+  }
+
+  start(): void {
+    if (!this.isStarted && !this.#settings.isBuilding) void this.#repeat()
+    this.isStarted = true
+  }
+
+  /** @param given not checked for unknown fields, because a scheduler may call `resume` with arguments of its own */
+  async resume(given: unknown): Promise<PaymentsResumeSummary | undefined> {
+    const options = (typeof given === 'object' && given !== null ? given : {}) as Record<string, unknown>
+    const { since, account, dueOnly, timeLimitMs, signal } = options
+    if (since !== undefined) {
+      // This is the old name of `restore`. Programs call it once for each account, and their fakes of Stripe may have
+      // no list of refunds.
+      const { onRefundFailed, onReversed } = this.#settings
+      const accounts = readAccounts(account)
+      const hasRefunds = (onRefundFailed ?? onReversed) !== undefined
+      await this.#restore(since, { accounts, hasKnownAccounts: accounts.length === 0, hasRefunds })
+      return undefined
+    }
+    const isSignal = signal instanceof AbortSignal
+    mustBe(dueOnly === undefined || typeof dueOnly === 'boolean', 'dueOnly', 'true or false')
+    // A scheduler's own argument may have a `signal` of another type.
+    mustBe(signal === undefined || isSignal || (dueOnly ?? timeLimitMs) === undefined, 'signal', 'an AbortSignal')
+    const summary = await this.#run({
+      checks: dueOnly === true ? 'due' : 'recent',
+      timeLimitMs: readMs(timeLimitMs, 'timeLimitMs', undefined, 0),
+      signal: isSignal ? signal : undefined,
+    })
+    return ['dueOnly', 'timeLimitMs', 'signal'].some((name) => name in options) ? summary : undefined
+  }
+
+  async restore(options: RestoreOptions): Promise<void> {
+    assertKnownOptions(options, ['account', 'since'], '')
+    await this.#restore(options.since, {
+      accounts: readAccounts(options.account),
+      hasKnownAccounts: true,
+      hasRefunds: true,
+    })
+  }
+
+  async #restore(
+    since: unknown,
+    scope: Pick<RestoreSettings, 'accounts' | 'hasKnownAccounts' | 'hasRefunds'>,
+  ): Promise<void> {
+    const { hasCheckout, onReversed, isBuilding } = this.#settings
+    if (isBuilding) return
+    const nowMs = this.#context.journal.clock.nowMs()
+    const sinceMs = since instanceof Date ? since.getTime() : since === 0 ? 0 : (parseCreatedAt(since, nowMs) ?? NaN)
+    mustBe(Number.isFinite(sinceMs), 'since', 'a Date, or a timestamp with a time zone')
+    const settings = { ...scope, sinceMs, hasSessions: hasCheckout, hasDisputes: onReversed !== undefined }
+    const gaps = await restoreJournal(this.#context, settings)
+    // An order that the backup has as open may have been paid since, although its PaymentIntent is older than `since`.
+    const { isComplete } = await this.#run({ checks: 'all' })
+    if (!isComplete) gaps.push('Some open orders were not checked.')
+    if (gaps.length === 0) return
+    const more = gaps.length > MAX_LISTED_GAPS ? [`${gaps.length - MAX_LISTED_GAPS} more lists are incomplete.`] : []
+    const listed = [...gaps.slice(0, MAX_LISTED_GAPS), ...more].join(' ')
+    throw new Error(`The restore is incomplete. ${listed} Everything else is restored. Call restore({ since }) again.`)
+  }
+
+  async #repeat(): Promise<void> {
+    const { journal, onError } = this.#context
+    for (let checks: ResumeSettings['checks'] = 'recent'; !journal.closing.aborted; checks = 'due') {
+      await this.#run({ checks }).catch((error: unknown) => onError(error, undefined))
+      await journal.clock.sleep(MINUTE_MS, journal.closing, 'idle')
+    }
+  }
+
+  async #run(settings: ResumeSettings): Promise<PaymentsResumeSummary> {
+    if (this.#settings.isBuilding) return { checked: 0, failed: 0, remaining: 0, isComplete: true }
+    return await new ResumeRun(this.#context, settings).run()
+  }
+}
+
+function readAccounts(given: unknown): string[] {
+  return [given].flat().flatMap((account) => checkAccount(account as string | undefined) ?? [])
+}

@@ -1,0 +1,204 @@
+/** The object that `stripePayments` returns, and the types of its background work. */
+import type { NodeRequest, NodeResponse } from '../node-adapter.ts'
+import type { Answer, CheckoutAnswer } from './answer.ts'
+import type { PaymentEvent } from './events.ts'
+import type { CheckoutParams } from './order/checkout-input.ts'
+import type { Order } from './order/input.ts'
+import type { RefundAnswer } from './refund/answer.ts'
+import type { RefundParams } from './refund/params.ts'
+
+/** The options of `payments.resume`. Pass at least one. */
+export type PaymentsResumeOptions = {
+  /**
+   * Skips the orders and refunds that are not due. An open order is then checked after a minute, and each later wait is
+   * half of the time since its last payment attempt or URL. A declined order is left to webhooks and `find` after 30
+   * days.
+   *
+   * @default false
+   */
+  readonly dueOnly?: boolean | undefined
+  /**
+   * The time limit for the whole run, in milliseconds. Keep it below your host's limit.
+   *
+   * @default none
+   */
+  readonly timeLimitMs?: number | undefined
+  /**
+   * Ends the run as the time limit does.
+   *
+   * @default none
+   */
+  readonly signal?: AbortSignal | undefined
+} & ({ readonly dueOnly: unknown } | { readonly timeLimitMs: unknown } | { readonly signal: unknown })
+
+/** What one run of `payments.resume` did. It counts orders and refunds, and the hourly search for failed refunds. */
+export interface PaymentsResumeSummary {
+  /** Checked at Stripe, with no work left for this process. */
+  readonly checked: number
+  /** Stripe gave no clear response, a callback failed, or a payment attempt is not finished. A later run tries again. */
+  readonly failed: number
+  /** Not reached, because of the time limit, the signal, repeated 429s, or the limit of 50 old declined orders. */
+  readonly remaining: number
+  /** Whether the run reached everything. It is also `false` if the run ended before it had counted all work. */
+  readonly isComplete: boolean
+}
+
+/** The options of `payments.restore`. */
+export interface RestoreOptions {
+  /**
+   * The time of the backup, or of your first payment if the journal is lost: a `Date`, Unix milliseconds, or a timestamp
+   * with a time zone. An earlier time only costs requests.
+   */
+  readonly since: Date | string | number
+  /**
+   * Connected accounts, `acct_…`, that the journal may not name: sellers who joined after the backup, or whose orders
+   * are all pruned.
+   *
+   * @default []
+   */
+  readonly account?: string | readonly string[] | undefined
+}
+
+// Of several overloads, the one without options comes last, because `Parameters<…>` in existing programs reads the last.
+/** Takes payments and makes refunds, each exactly once. Create it with `stripePayments`. */
+export interface StripePayments {
+  /**
+   * Handles requests from a page (`POST …/charges`, `GET …/charges/{operationId}`) and from Stripe (`POST …/webhook`).
+   * Never rejects. The body must not have been read.
+   *
+   * A charge needs the content type `application/json` and the header `Idempotency-Key`, so a page of another site
+   * cannot send one unless it is in `allowedOrigins`.
+   *
+   * @param from passed to `order`, such as Hono's context
+   * @example
+   * app.all('/billing/*', (context) => payments.handle(context.req.raw, context)) // Hono
+   * export const GET = payments.handle, POST = payments.handle // Next.js, app/billing/[...path]/route.ts
+   */
+  readonly handle: (request: Request, from?: unknown) => Promise<Response>
+  /**
+   * The same for Express, NestJS and `node:http`. For Fastify, use `fastifyPlugin`.
+   *
+   * If the body has already been read, `request.rawBody` is used, or `request.body` after `express.raw()`. Without
+   * those bytes the response is 500 `body-already-read`, and `onError` shows which line to move.
+   *
+   * @example
+   * app.use('/billing', payments.handleNode) // before app.use(express.json())
+   */
+  readonly handleNode: (request: NodeRequest, response: NodeResponse) => void
+  /**
+   * Charges a saved card off-session, for example for a monthly rent. If the job runs again within a day, it gets the
+   * same answer. After that, a declined card is tried again. `declined` with `authentication_required` means that the
+   * bank wants 3-D Secure, and the customer can pay the same order in your page.
+   *
+   * @param order with the `customer` that the card belongs to, and the card's ID, `pm_…`. An `amount` of 0 needs no
+   * card
+   * @returns `checking` if Stripe gave no clear response in time. Let the job run again, or leave it to `start()` or
+   * `resume()`, which report the result through `onPaid` or `onFailed`
+   * @throws {InvalidInputError} a parameter is invalid; nothing was sent
+   */
+  charge(
+    operationId: string,
+    order: Order & ({ readonly paymentMethod: string } | { readonly amount: 0; readonly paymentMethod?: undefined }),
+  ): Promise<Answer>
+  /**
+   * Returns the URL of Stripe's hosted page for an order. Every call with the same parameters gets the same Checkout
+   * Session. A call with other parameters first expires the old session, so only one session of the order can be paid.
+   * Needs `checkout: true`.
+   *
+   * @returns `requires-action` with the URL, or the order's state if it cannot be paid now. After `checking`, call
+   * again
+   * @throws {InvalidInputError} a parameter is invalid or not covered; nothing was sent
+   * @example
+   * const answer = await payments.checkout('order-991', { stripe: { line_items: [{ price: 'price_1', quantity: 1 }] } })
+   */
+  checkout(operationId: string, params: CheckoutParams): Promise<CheckoutAnswer>
+  /** @param options.account the order's connected account. Needed only if the journal was lost */
+  find(operationId: string, options: { readonly account?: string | undefined }): Promise<Answer | undefined>
+  /**
+   * The current state of an order. Unless the journal has it as paid or closed, this asks Stripe.
+   *
+   * @returns `undefined` if the order has no payment attempt yet
+   */
+  find(operationId: string): Promise<Answer | undefined>
+  /** @param options.account the order's connected account. Needed only if the journal was lost */
+  cancel(
+    operationId: string,
+    options: { readonly account?: string | undefined },
+  ): Promise<'canceled' | 'paid' | 'processing'>
+  /**
+   * Closes an unpaid order, so that it can no longer be paid, even by a customer who is in 3-D Secure. Call it before
+   * you take the money in another way, and when an order expires.
+   *
+   * @returns `canceled`, or `paid` or `processing` if it was too late. A voucher that Stripe cannot cancel is
+   * `processing`
+   * @throws {Error} Stripe gave no clear response: call it again
+   */
+  cancel(operationId: string): Promise<'canceled' | 'paid' | 'processing'>
+  /**
+   * Refunds a paid order. Each `id` is refunded only once, even if the call comes from two processes, after a crash, or
+   * a month later. Repeating the call returns the current state of the refund.
+   *
+   * @returns `checking` if Stripe gave no clear response in time: call it again
+   * @throws {InvalidInputError} a parameter is invalid; nothing was refunded
+   * @throws {OperationConflictError} the order has a refund with this `id` and another amount; this call refunded
+   * nothing
+   * @throws {JournalUnavailableError} the refund may have been made: call it again
+   * @example
+   * await payments.refund('order-991', { id: 'return-7', amount: 500 })
+   */
+  refund(operationId: string, params: RefundParams): Promise<RefundAnswer>
+  /**
+   * Runs `resume()` now, and then `resume({ dueOnly: true })` every minute. It keeps no process alive, and ends with
+   * `close()`.
+   */
+  start(): void
+  /**
+   * Call it after the journal was lost or restored from a backup, before you take payments, in a process that has your
+   * callbacks. It reads Stripe's sessions, payments, refunds and disputes since a date, handles each as its webhook
+   * would, and then checks every open order. Callbacks run again for what the journal had lost.
+   *
+   * It reads your own account, and every connected account that the journal or `options.account` names. If the secret
+   * key has no access to an account that only the journal names, or to refunds, disputes or events, `onError` is told
+   * and the rest is restored.
+   *
+   * @throws {InvalidInputError} an option is invalid; nothing was sent
+   * @throws {Error} Stripe gave no clear response about a part. The rest is restored: call it again
+   * @example
+   * await payments.restore({ since: new Date('2026-03-01T00:00:00Z') })
+   */
+  restore(options: RestoreOptions): Promise<void>
+  /**
+   * @deprecated Use {@link StripePayments.restore}.
+   * @param options.account a connected account to read instead of all others
+   */
+  resume(options: { readonly since: Date | string | number; readonly account?: string | undefined }): Promise<void>
+  /**
+   * Like `resume()`, for a cron job. It resolves at once when the time is up or the signal fires, and the next call
+   * continues, also in another process.
+   *
+   * @throws {InvalidInputError} an option is invalid; nothing was sent
+   * @throws {JournalUnavailableError} the journal could not be listed
+   * @example
+   * const { remaining } = await payments.resume({ dueOnly: true, timeLimitMs: 20_000 })
+   */
+  resume(options: PaymentsResumeOptions): Promise<PaymentsResumeSummary>
+  /**
+   * Finishes payment attempts and refunds whose caller has died, and runs the callbacks that are due, waiting up to a
+   * minute for them. Then it checks all open orders and refunds at Stripe, starting with those that have waited longest.
+   * Of the orders that were declined more than a week ago, it checks 50 in rotation. Errors go to `onError`.
+   *
+   * Each check is a read that counts against your account's limit, so pass `dueOnly` in a cron job.
+   *
+   * @throws {JournalUnavailableError} the journal could not be listed
+   */
+  resume(): Promise<void>
+  /**
+   * Calls the listener for each call, request to Stripe, callback and change in the journal. Its errors are ignored.
+   * `instrument(payments)` from `billonce/opentelemetry` turns the events into spans and metrics.
+   *
+   * @returns a function that unsubscribes
+   */
+  subscribe(listener: (event: PaymentEvent) => void): () => void
+  /** Closes the client and the default journal. A journal that you passed stays open. */
+  close(): Promise<void>
+}

@@ -1,0 +1,241 @@
+/**
+ * One background run, for `payments.resume()` and `start()`. It stores its progress in each entry, before and after the
+ * check, so it may be cut off anywhere: the next run, in any process, goes on with what has waited longest.
+ */
+import { WAIT_ENDED } from '../../core/async.ts'
+import type { WaitUntil } from '../../core/client/options.ts'
+import type { Journal } from '../../core/journal/journal.ts'
+import type { JournalEntry } from '../../core/model/entry.ts'
+import { MINUTE_MS } from '../../core/model/time.ts'
+import type { StripeApi } from './api.ts'
+import type { CallbackRunner, ReportError } from './callbacks.ts'
+import { isCallbackRecord } from './order/state.ts'
+import { Pacer } from './pacer.ts'
+import type { PaymentsResumeSummary } from './payments.ts'
+import { getRetryDelayMs, getTurn, readSchedule, withSchedule } from './schedule.ts'
+import type { Schedule, Turn, Waiting } from './schedule.ts'
+
+/** How many orders that were declined long ago one run checks. */
+const MAX_DORMANT_CHECKS = 50
+
+/** One kind of background work, such as the orders of a scope. */
+export interface Checker {
+  readonly journal: Journal
+  /** Yields the entries that a run may check. */
+  list(): AsyncIterable<JournalEntry>
+  /** @returns `undefined` if the entry needs no more checks */
+  describe(entry: JournalEntry, nowMs: number): Waiting | undefined
+  /** Whether a schedule may be written to the entry. Without one, the entry is due in every run. */
+  canSchedule?(entry: JournalEntry): boolean
+  /**
+   * Asks Stripe, finishes what is owed, and runs the callbacks that are due.
+   *
+   * @param maySend returns `false` once the run has to end
+   * @param knownUntilMs the start of the last check, if it succeeded and may be relied on; otherwise 0
+   */
+  check(entry: JournalEntry, maySend: () => boolean, knownUntilMs: number): Promise<CheckResult>
+}
+
+export interface CheckResult {
+  /** `false` if Stripe gave no clear response. */
+  readonly isClear: boolean
+  /** Whether a callback of this process has failed, or is still running. */
+  readonly isCallbackDue: boolean
+  /** The version of the entry that Stripe's response was compared with. */
+  readonly version: number | undefined
+}
+
+export interface ResumeContext {
+  readonly journal: Journal
+  readonly stripe: StripeApi
+  readonly checkers: readonly Checker[]
+  readonly callbacks: CallbackRunner
+  readonly onError: ReportError
+  readonly keepAlive: WaitUntil
+}
+
+export interface ResumeSettings {
+  /** `due`: only what is due. `recent`: also everything else, but dormant orders in rotation. `all`: no exceptions. */
+  readonly checks: 'due' | 'recent' | 'all'
+  readonly timeLimitMs?: number | undefined
+  readonly signal?: AbortSignal | undefined
+}
+
+interface Job extends Turn {
+  readonly checker: Checker
+  readonly isDormant: boolean
+  /** The latest version that this run has seen. */
+  entry: JournalEntry
+  /** `rate-limited`: it has failed while Stripe responded with 429, and gets a second turn after all other jobs. */
+  outcome: 'waiting' | 'checked' | 'failed' | 'rate-limited' | 'taken'
+}
+
+interface CheckTimes {
+  /** When the check began. */
+  readonly nowMs: number
+  readonly checkedAtMs: number
+  /** The value to store if the check fails. */
+  readonly failingSinceMs: number
+}
+
+const UNCLEAR: CheckResult = { isClear: false, isCallbackDue: false, version: undefined }
+
+export class ResumeRun {
+  readonly #context: ResumeContext
+  readonly #settings: ResumeSettings
+  readonly #ending = new AbortController()
+  readonly #jobs: Job[] = []
+  /** Results that are stored only once a callback has ended. */
+  readonly #recordings: Promise<void>[] = []
+  #isListed = false
+
+  constructor(context: ResumeContext, settings: ResumeSettings) {
+    this.#context = context
+    this.#settings = settings
+  }
+
+  /** Resolves when all work is done, or at once when the time is up or a signal fires. */
+  async run(): Promise<PaymentsResumeSummary> {
+    const { journal, keepAlive } = this.#context
+    const { timeLimitMs, signal } = this.#settings
+    const end = (): void => this.#ending.abort(WAIT_ENDED)
+    const ended = new Promise((resolve) => this.#ending.signal.addEventListener('abort', resolve))
+    const signals = signal ? [signal, journal.closing] : [journal.closing]
+    for (const one of signals) one.addEventListener('abort', end)
+    if (timeLimitMs === 0 || signals.some(({ aborted }) => aborted)) end()
+    const stopTimer = timeLimitMs === undefined ? undefined : journal.clock.timer(timeLimitMs, end)
+    const work = this.#work()
+    try {
+      await Promise.race([work, ended])
+    } finally {
+      stopTimer?.()
+      for (const one of signals) one.removeEventListener('abort', end)
+    }
+    // Let requests in flight store their responses. No new request is sent.
+    if (this.#ending.signal.aborted && !journal.closing.aborted) keepAlive(work.catch(() => {}))
+    const count = (...outcomes: Job['outcome'][]): number =>
+      this.#jobs.filter(({ outcome }) => outcomes.includes(outcome)).length
+    const remaining = count('waiting')
+    const isComplete = this.#isListed && remaining === 0
+    return { checked: count('checked'), failed: count('failed', 'rate-limited'), remaining, isComplete }
+  }
+
+  async #work(): Promise<void> {
+    const { journal, stripe, callbacks } = this.#context
+    const { signal } = this.#ending
+    if (signal.aborted) return
+    await callbacks.register()
+    await this.#list()
+    let dormantLeft = this.#settings.checks === 'all' ? Infinity : MAX_DORMANT_CHECKS
+    const queue = this.#jobs
+      .toSorted((a, b) => a.rank - b.rank || a.waitingSinceMs - b.waitingSinceMs)
+      .filter(({ isDormant }) => !isDormant || dormantLeft-- > 0)
+    const pacer = new Pacer(stripe, journal.clock, signal)
+    await pacer.forEach(queue, (job) => this.#runJob(job))
+    const rateLimited = queue.filter(({ outcome }) => outcome === 'rate-limited')
+    await pacer.forEach(rateLimited, (job) => this.#runJob(job))
+    // Wait for slow callbacks. A cron job ends when `resume` resolves, and would otherwise interrupt them in every run.
+    await Promise.all([callbacks.waitUntilIdle(), ...this.#recordings])
+  }
+
+  async #list(): Promise<void> {
+    for (const checker of this.#context.checkers) {
+      for await (const entry of checker.list()) {
+        if (this.#ending.signal.aborted) return
+        const nowMs = checker.journal.clock.nowMs()
+        const waiting = checker.describe(entry, nowMs)
+        if (!waiting) continue
+        const turn = getTurn(readSchedule(entry, nowMs), waiting, nowMs)
+        const isDormant = waiting.kind === 'poll' && waiting.isDormant
+        if (turn.isDue || this.#settings.checks !== 'due')
+          this.#jobs.push({ ...turn, checker, isDormant, entry, outcome: 'waiting' })
+      }
+    }
+    this.#isListed = !this.#ending.signal.aborted
+  }
+
+  async #runJob(job: Job): Promise<void> {
+    const { stripe, callbacks } = this.#context
+    const { checker } = job
+    const { clock, closing } = checker.journal
+    const { signal } = this.#ending
+    const nowMs = clock.nowMs()
+    const before = readSchedule(job.entry, nowMs)
+    // Keep the times distinct, so that runs in the same millisecond take turns too.
+    const checkedAtMs = Math.max(nowMs, before.checkedAtMs + 1)
+    const times = { nowMs, checkedAtMs, failingSinceMs: before.failingSinceMs ?? nowMs }
+
+    // Store the check as failed before it begins. If it kills the process or outlasts the run, the others go first in
+    // the next run. Ignore a failure of this write: a callback may be locking the entry.
+    const isWritten = await storeFailure(job, times, 0).catch(() => true)
+    const isDueOnly = this.#settings.checks === 'due'
+    const isBegunElsewhere = !isWritten && readSchedule(job.entry, clock.nowMs()).checkedAtMs > before.checkedAtMs
+    // Leave only a poll to another run. That run's process may lack the callback that is due.
+    if (isDueOnly && isBegunElsewhere && checker.describe(job.entry, nowMs)?.kind === 'poll') {
+      job.outcome = 'taken'
+      return
+    }
+
+    const rateLimits = stripe.rateLimitedCount
+    const knownUntilMs = isDueOnly && before.failingSinceMs === undefined ? before.checkedAtMs : 0
+    const result = await checker
+      .check(job.entry, () => !signal.aborted, knownUntilMs)
+      .catch((error: unknown) => {
+        this.#report(error, job)
+        return UNCLEAR
+      })
+    if (closing.aborted || (signal.aborted && !result.isClear)) return
+    job.outcome = !result.isClear && stripe.rateLimitedCount > rateLimits ? 'rate-limited' : 'failed'
+    const record = async (): Promise<void> => {
+      try {
+        // A callback that is still running locks the entry, and changes it when it ends.
+        if (result.isCallbackDue) await callbacks.waitUntilIdle()
+        if (!closing.aborted && (await storeResult(job, times, result))) job.outcome = 'checked'
+      } catch (error) {
+        this.#report(error, job)
+      }
+    }
+    if (result.isCallbackDue) this.#recordings.push(record())
+    else await record()
+  }
+
+  #report(error: unknown, { entry }: Job): void {
+    const { journal, onError } = this.#context
+    if (!journal.closing.aborted) onError(error, isCallbackRecord(entry) ? undefined : entry.operationId)
+  }
+}
+
+/** @returns whether the check has succeeded, and left no work that this process owes */
+async function storeResult(job: Job, times: CheckTimes, result: CheckResult): Promise<boolean> {
+  const { nowMs, checkedAtMs } = times
+  job.entry = await job.checker.journal.reread(job.entry)
+  const waiting = job.checker.describe(job.entry, nowMs)
+  if (!waiting) return result.isClear
+  if (result.isClear && waiting.kind === 'poll') {
+    // If the entry was written after Stripe's response, leave it due.
+    if (job.entry.version === result.version) await store(job, { checkedAtMs, dueAtMs: waiting.nextAtMs })
+    return true
+  }
+  if (result.isClear && waiting.kind === 'callback' && !result.isCallbackDue) {
+    // Only another process has this callback. Do not make that process wait.
+    await store(job, { checkedAtMs, dueAtMs: nowMs })
+    return true
+  }
+  await storeFailure(job, times, MINUTE_MS)
+  return false
+}
+
+async function storeFailure(job: Job, { nowMs, ...times }: CheckTimes, minDelayMs: number): Promise<boolean> {
+  const waiting = job.checker.describe(job.entry, nowMs)
+  if (!waiting) return true
+  const delayMs = Math.max(minDelayMs, getRetryDelayMs(waiting, nowMs - times.failingSinceMs, nowMs))
+  return await store(job, { ...times, dueAtMs: nowMs + Math.round(delayMs) })
+}
+
+/** @returns `false` if another process wrote first; `job.entry` then holds that process's version */
+async function store(job: Job, schedule: Omit<Schedule, 'version'>): Promise<boolean> {
+  if (job.checker.canSchedule?.(job.entry) === false) return true
+  const next = withSchedule(job.entry, schedule)
+  job.entry = await job.checker.journal.tryChange(job.entry, next)
+  return job.entry === next
+}

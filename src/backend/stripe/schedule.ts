@@ -1,0 +1,97 @@
+/** When an open order or refund is next checked in the background, and in which order. All functions here are pure. */
+import type { EntryNotes, JournalEntry } from '../../core/model/entry.ts'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../core/model/time.ts'
+
+/** Owed work that has failed for longer loses its priority, so that it cannot starve the polls. */
+const MAX_PRIORITY_MS = 15 * MINUTE_MS
+/** Owed work gets its priority back when its idempotency key has less time left. */
+const KEY_END_PRIORITY_MS = 3 * HOUR_MS
+const MAX_OWED_DELAY_MS = HOUR_MS
+const MAX_FAILED_POLL_DELAY_MS = DAY_MS
+
+/** What an open entry is waiting for. */
+export type Waiting =
+  /** A callback has to run. */
+  | { readonly kind: 'callback' }
+  /** We have to finish a payment attempt or a refund. After `keyEndsAtMs`, its request may no longer be sent. */
+  | { readonly kind: 'request'; readonly keyEndsAtMs: number }
+  /**
+   * The customer or a bank has to act. `nextAtMs` is the time of the poll that follows one made now, or `Infinity`.
+   * `isDormant`: the order was declined long ago, and only a payment outside billonce could change it.
+   */
+  | { readonly kind: 'poll'; readonly nextAtMs: number; readonly isDormant: boolean }
+
+/**
+ * The content of `notes.schedule`. No rule about money depends on it: an entry without a valid schedule is due now.
+ */
+export interface Schedule {
+  /**
+   * The version of the entry that this schedule was stored in. Any other write makes the entry due, also one by a
+   * release that knows no schedule.
+   */
+  readonly version: number
+  /** When the last check began. */
+  readonly checkedAtMs: number
+  /** `null`: the entry is left to webhooks and `find`. */
+  readonly dueAtMs: number | null
+  /** When the first check began that has failed or was cut off, unless a later one has succeeded. */
+  readonly failingSinceMs?: number | undefined
+}
+
+type Notes = EntryNotes & { readonly schedule?: Schedule }
+
+/** The entry's place in a background run. */
+export interface Turn {
+  readonly isDue: boolean
+  /** Lower ranks go first: work that we owe, then what is due, then the rest. */
+  readonly rank: 0 | 1 | 2
+  /** Within a rank, the earliest goes first. */
+  readonly waitingSinceMs: number
+}
+
+/** The entry's schedule. If the entry was written since, the result says that it is due since that write. */
+export function readSchedule(entry: JournalEntry, nowMs: number): Schedule {
+  const { version, highestWallMs } = entry
+  const { schedule: stored }: Notes = entry.notes ?? {}
+  // Ignore a schedule from the future, which a wrong clock has left behind.
+  const schedule = stored && stored.checkedAtMs <= nowMs + MINUTE_MS ? stored : undefined
+  if (schedule?.version === version) return schedule
+  const checkedAtMs = schedule?.checkedAtMs ?? 0
+  // A callback's lease changes the version but not `highestWallMs`. The callback is then still failing.
+  const failingSinceMs = checkedAtMs >= highestWallMs ? schedule?.failingSinceMs : undefined
+  return { version, checkedAtMs, dueAtMs: Math.min(nowMs, Math.max(highestWallMs, checkedAtMs)), failingSinceMs }
+}
+
+/** The next version of the entry, in which only the schedule differs. */
+export function withSchedule(entry: JournalEntry, times: Omit<Schedule, 'version'>): JournalEntry {
+  const version = entry.version + 1
+  const dueAtMs = times.dueAtMs === Infinity ? null : times.dueAtMs
+  const notes: Notes = { ...entry.notes, schedule: { ...times, dueAtMs, version } }
+  return { ...entry, version, notes }
+}
+
+export function getTurn(schedule: Schedule, waiting: Waiting, nowMs: number): Turn {
+  const { checkedAtMs, failingSinceMs = nowMs } = schedule
+  const dueAtMs = schedule.dueAtMs ?? Infinity
+  const isDue = dueAtMs <= nowMs
+  const keyLeftMs = waiting.kind === 'request' ? waiting.keyEndsAtMs - nowMs : Infinity
+  const hasPriority = nowMs - failingSinceMs < MAX_PRIORITY_MS || (keyLeftMs > 0 && keyLeftMs < KEY_END_PRIORITY_MS)
+  if (waiting.kind !== 'poll' && hasPriority) return { isDue, rank: 0, waitingSinceMs: checkedAtMs }
+  return isDue ? { isDue, rank: 1, waitingSinceMs: dueAtMs } : { isDue, rank: 2, waitingSinceMs: checkedAtMs }
+}
+
+/** How long to wait before trying again, after checks have failed for `failingMs`. Returns 0 at the first failure. */
+export function getRetryDelayMs(waiting: Waiting, failingMs: number, nowMs: number): number {
+  if (waiting.kind === 'poll') return Math.min(failingMs, MAX_FAILED_POLL_DELAY_MS, waiting.nextAtMs - nowMs)
+  // Try ever more often towards the end of the key's window, so that no back-off outlasts it.
+  const keyLeftMs = waiting.kind === 'request' && waiting.keyEndsAtMs > nowMs ? waiting.keyEndsAtMs - nowMs : Infinity
+  return Math.min(failingMs / 4, MAX_OWED_DELAY_MS, keyLeftMs / 4)
+}
+
+/**
+ * The time of the poll that follows one made now. The wait is a share of the time since `idleSinceMs`: a quarter while
+ * a bank is moving money, and half while a person has to act. Half makes 27 polls in 30 days, and 39 in ten years.
+ */
+export function getNextPollAtMs(idleSinceMs: number, nowMs: number, waitsFor: 'bank' | 'person'): number {
+  return nowMs + Math.max(MINUTE_MS, Math.round((nowMs - idleSinceMs) / (waitsFor === 'bank' ? 4 : 2)))
+}
