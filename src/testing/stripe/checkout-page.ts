@@ -1,9 +1,12 @@
-/** The hosted page of a Checkout Session, for manual testing in a browser. Automated tests call `paySession` instead. */
+/**
+ * The page of a Checkout Session, for manual testing in a browser. Automated tests call `paySession` instead. For
+ * embedded Checkout, put `/c/pay/{client secret}` in an iframe.
+ */
 import type { Delivery, IncomingRequest } from '../wire.ts'
 import { ApiError } from './errors.ts'
 import { formatMoney, html, redirect, renderPage, type Html } from './html.ts'
-import { calculateTotals, type Cart } from './pricing.ts'
-import type { CheckoutSession } from './session-params.ts'
+import { calculateTotals, toRenewal, type Cart } from './pricing.ts'
+import type { CheckoutSession, SubscriptionTerms } from './session-params.ts'
 import type { Sessions } from './sessions.ts'
 
 /** The payment methods that the page offers. One with a `currency` is offered only for sessions in that currency. */
@@ -17,7 +20,7 @@ const CHOICES: readonly { readonly id: string; readonly label: string; readonly 
 
 /** Serves the page and handles its form. `undefined` for any other URL. */
 export function serveCheckoutPage(sessions: Sessions, request: IncomingRequest, url: URL): Delivery | undefined {
-  const id = /^\/c\/pay\/(\w+)$/.exec(url.pathname)?.[1]
+  const id = /^\/c\/pay\/(\w+?)(?:_secret_\w+)?$/.exec(url.pathname)?.[1]
   if (id === undefined) return undefined
   try {
     if (request.method === 'POST') return submit(sessions, id, new URLSearchParams(request.body))
@@ -34,21 +37,24 @@ function submit(sessions: Sessions, id: string, form: URLSearchParams): Delivery
   const promotionCode = form.get('code')?.trim() || undefined
   const { status, intent } = sessions.pay(id, form.get('method') ?? '', { promotionCode })
   if (status === 'closed') return showSession(sessions, id)
+  // A subscription with nothing to pay has no intent that could show the decline.
+  if (status === 'declined' && !intent) return showSession(sessions, id, 'Your card was declined.')
   const action = intent?.next_action?.['redirect_to_url'] as { url: string } | undefined
   return action ? redirect(new URL(action.url)) : showResult(sessions, id)
 }
 
 function showResult(sessions: Sessions, id: string): Delivery {
   const { session, intent } = sessions.inspect(id)
-  if (session.status === 'complete' && session.success_url !== null) {
+  const url = session.success_url ?? session.return_url
+  if (session.status === 'complete' && url !== undefined) {
     // https://docs.stripe.com/payments/checkout/custom-success-page
-    return redirect(new URL(session.success_url.replaceAll('{CHECKOUT_SESSION_ID}', id)))
+    return redirect(new URL(url.replaceAll('{CHECKOUT_SESSION_ID}', id)))
   }
   return showSession(sessions, id, intent?.last_payment_error?.['message'] as string | undefined)
 }
 
 function showSession(sessions: Sessions, id: string, error?: string): Delivery {
-  const { session, cart } = sessions.inspect(id)
+  const { session, cart, terms } = sessions.inspect(id)
   const backLink = renderBackLink(session)
   if (session.status === 'expired') {
     return renderPage(
@@ -69,8 +75,9 @@ function showSession(sessions: Sessions, id: string, error?: string): Delivery {
   const options = CHOICES.filter(({ currency = cart.currency }) => currency === cart.currency).map(
     (choice) => html`<option value="${choice.id}">${choice.label}</option>`,
   )
-  const content = html`${renderCart(cart)} ${error !== undefined && html`<p role="alert">${error}</p>`}
-    <form method="post" action="/c/pay/${id}">
+  const content = html`${renderCart(cart)} ${terms !== undefined && renderRenewal(cart, terms)}
+    ${error !== undefined && html`<p role="alert">${error}</p>`}
+    <form method="post" action="/c/pay/${id}" target="_top">
       <label
         >Payment method
         <select name="method">
@@ -78,7 +85,7 @@ function showSession(sessions: Sessions, id: string, error?: string): Delivery {
         </select></label
       >
       ${session.allow_promotion_codes === true && html`<label>Promotion code <input name="code" /></label>`}
-      <button class="primary">Pay</button>
+      <button class="primary">${terms ? 'Subscribe' : 'Pay'}</button>
     </form>
     ${backLink}`
   return renderPage(200, 'Checkout', content)
@@ -105,6 +112,13 @@ function renderCart(cart: Cart): Html {
       ${renderRow('Total', total)}
     </tfoot>
   </table>`
+}
+
+function renderRenewal(cart: Cart, { trialDays, trialEndS }: SubscriptionTerms): Html {
+  const { total } = calculateTotals(toRenewal(cart))
+  const interval = cart.items.find((item) => item.interval !== undefined)?.interval ?? ''
+  const start = (trialDays ?? trialEndS) === undefined ? 'Then' : 'After the free trial,'
+  return html`<p>${start} ${formatMoney(total, cart.currency)} every ${interval}, until you cancel.</p>`
 }
 
 function renderBackLink({ cancel_url: url }: CheckoutSession): Html | false {

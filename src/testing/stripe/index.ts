@@ -1,7 +1,7 @@
 /**
- * `billonce/testing/stripe`: an in-memory fake of Stripe, with payment intents, Checkout Sessions, refunds, usage
- * and webhooks. It responds to the official `stripe` package like the real API, stores idempotency keys,
- * and records every charge. It shares no code with the billing client.
+ * `billonce/testing/stripe`: an in-memory fake of Stripe, with payment intents, Checkout Sessions, subscriptions,
+ * refunds, usage and webhooks. It responds to the official `stripe` package like the real API, stores idempotency
+ * keys, and records every charge. It shares no code with the billing client.
  */
 import { systemClock, type ReceiverClock } from '../clock.ts'
 import { createFaults, type Fault, type Faults } from '../faults.ts'
@@ -20,18 +20,20 @@ import { Refunds, type Dispute, type Refund } from './refunds.ts'
 import { createRoutes } from './routes.ts'
 import type { CheckoutSession } from './session-params.ts'
 import { Sessions, type SessionInput, type SessionOptions, type SessionResult } from './sessions.ts'
+import { Subscriptions, type Invoice, type Subscription, type SubscriptionOptions } from './subscriptions.ts'
 import { type MeterEvent, Usage } from './usage.ts'
 import { signWebhook, type WebhookOptions } from './webhook.ts'
 
 export type { AccessOptions, Card, Charge, Dispute, Intent, MeterEvent, Refund, StripeEvent, WebhookOptions }
 export type { CheckoutSession, Coupon, Price, SessionInput, SessionOptions, SessionResult }
+export type { Invoice, Subscription, SubscriptionOptions }
 export type { Decline } from './cards.ts'
 export type { IntentStatus, MethodOptions } from './intents.ts'
 export type { MethodType } from './methods.ts'
 export { TEST_CARDS }
 
 /** Options for the fake Stripe. All have a default. */
-export interface StripeOptions extends AccessOptions, SessionOptions {
+export interface StripeOptions extends AccessOptions, SessionOptions, SubscriptionOptions {
   /**
    * The fake's clock. Default {@link systemClock}, which works with fake timers. `manualClock()` stands still until a
    * test advances it.
@@ -40,8 +42,10 @@ export interface StripeOptions extends AccessOptions, SessionOptions {
   /**
    * Faults to inject, created with the same functions as for `createReceiver`. The `kind` of a target is `create`,
    * `retrieve`, `list`, `search`, `update`, `confirm`, `cancel`, `capture`, `token`, `usage`, `refund`,
-   * `retrieve-refund`, `list-refunds`, `retrieve-dispute`, `events`, `create-session`, `retrieve-session`,
-   * `list-sessions` or `expire-session`.
+   * `retrieve-refund`, `list-refunds`, `retrieve-dispute`, `list-disputes`, `events`, `create-session`,
+   * `retrieve-session`, `list-sessions`, `expire-session`, `retrieve-subscription`, `list-subscriptions`,
+   * `search-subscriptions`, `cancel-subscription`, `retrieve-invoice`, `list-invoices`, `list-invoice-payments`,
+   * `create-customer`, `attach` or `detach`.
    */
   readonly faults?: readonly Fault[]
   /** Your own cards by id, in addition to {@link TEST_CARDS}. */
@@ -64,7 +68,7 @@ export interface StripeOptions extends AccessOptions, SessionOptions {
   readonly taxPercent?: number
   /** The status of a new refund. Default `succeeded`; Stripe returns `pending` if your balance is too low. */
   readonly refundStatus?: Refund['status']
-  /** Whether intents can be searched. Default true. Stripe has no search for businesses in India. */
+  /** Whether searches work. Default true. Stripe has no search for businesses in India. */
   readonly hasSearch?: boolean
   /** How long each request takes, in milliseconds. A POST locks its key and its intent until it ends. Default 0. */
   readonly latencyMs?: number
@@ -91,6 +95,10 @@ export interface StripeLedger {
   readonly charges: readonly Charge[]
   /** All Checkout Sessions, oldest first, each in its current state. */
   readonly sessions: readonly CheckoutSession[]
+  /** All subscriptions, also canceled ones, oldest first, each in its current state. */
+  readonly subscriptions: readonly Subscription[]
+  /** All invoices, oldest first, each in its current state. */
+  readonly invoices: readonly Invoice[]
   /** All refunds, oldest first, each in its current state. */
   readonly refunds: readonly Refund[]
   /** Usage that was counted, oldest first. */
@@ -110,7 +118,7 @@ export interface Stripe {
   readonly events: readonly StripeEvent[]
   /** Returns the current state of an intent. */
   intent(id: string): Intent
-  /** Returns the current state of a Checkout Session, given its ID or URL. */
+  /** Returns the current state of a Checkout Session, given its ID, URL or client secret. */
   session(idOrUrl: string): CheckoutSession
   /**
    * Returns the intent of a Checkout Session, even if the session's `payment_intent` is still `null`. `undefined` if
@@ -118,13 +126,36 @@ export interface Stripe {
    */
   sessionIntent(idOrUrl: string): Intent | undefined
   /**
-   * Presses "Pay" on the hosted page of a Checkout Session, as the customer. A person can open the same URL if
-   * `startServer` serves the fake.
+   * Presses "Pay" on the page of a Checkout Session, as the customer. A person can open the session's URL, or
+   * `/c/pay/{client secret}` for embedded Checkout, if `startServer` serves the fake.
    *
    * @param card the ID of a test card, or a `Card` that describes how the charge ends. Default `pm_card_visa`
    * @throws {Error} for a promotion code, currency or payment method that the page does not offer
    */
   paySession(idOrUrl: string, card?: string | Card, input?: SessionInput): SessionResult
+  /** Returns the current state of a subscription. */
+  subscription(id: string): Subscription
+  /**
+   * Bills a subscription's next period, and ends its trial. The fake's clock renews nothing. If the card is declined,
+   * the invoice stays `open` and the subscription is `past_due`. For a debit, continue with `settle`.
+   *
+   * @param card default: the payment method of the sign-up
+   */
+  renew(subscriptionId: string, card?: string | Card): Invoice
+  /** Cancels a subscription at once, as a Dashboard user would. */
+  cancelSubscription(id: string): Subscription
+  /** Returns the current state of an invoice. */
+  invoice(id: string): Invoice
+  /** Returns the intent of an invoice; `undefined` if there was nothing to pay. */
+  invoiceIntent(id: string): Intent | undefined
+  /**
+   * Charges an open invoice again, as Stripe's retries do.
+   *
+   * @param card default `pm_card_visa`
+   */
+  payInvoice(id: string, card?: string | Card): Invoice
+  /** Gives up on an open invoice, as a Dashboard user would. */
+  closeInvoice(id: string, status: 'uncollectible' | 'void'): Invoice
   /**
    * Creates a confirmation token, as Stripe.js does in the browser. It is single-use, and includes a mandate for a
    * debit.
@@ -206,12 +237,11 @@ const TRAFFIC = {
 /**
  * Creates an in-memory fake of Stripe. It opens no socket and starts nothing in the background.
  *
- * It supports these requests, and responds to others with 404: create, retrieve, list, search, update, confirm, cancel
- * and capture of payment intents; create, retrieve, list and expire of hosted Checkout Sessions in mode `payment`;
- * create, retrieve and list of refunds; retrieve of disputes; the list of events; confirmation tokens of the test
- * helpers; and v1 meter events. It accepts any secret key and any customer id. `expand` is ignored, except for a
- * session's `payment_intent`. After ten failed payment attempts an intent is canceled, as at Stripe. A session whose
- * time is up expires at the next use of the fake.
+ * It supports the requests that are listed under {@link StripeOptions.faults}, and responds to others with 404.
+ * Checkout Sessions are hosted or embedded, in mode `payment` or `subscription`. It accepts any secret key and any
+ * customer id. `expand` works for intents, subscriptions, invoices and an invoice's `payments`, and is ignored for other
+ * objects. After ten failed payment attempts an intent is canceled, as at Stripe. A session whose time is up expires at
+ * the next use of the fake.
  *
  * @example
  * const fake = createStripe({ faults: [loseReply({ kind: 'confirm', times: 1 })] })
@@ -245,13 +275,15 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     coupons: new Map(Object.entries(options.coupons ?? {})),
     taxPercent: options.taxPercent ?? 20,
   }
-  const sessions = new Sessions(payments, catalog, options)
+  const subscriptions = new Subscriptions(payments, options)
+  const sessions = new Sessions(payments, subscriptions, catalog, options)
   const afterExpiry = <T>(work: () => T): T => {
     sessions.expireOverdue()
     return work()
   }
   const refunds = new Refunds(payments, charges, options.refundStatus ?? 'succeeded')
-  const routes = createRoutes(payments, sessions, refunds, new Usage((event) => void usage.push(event)), events, nowMs)
+  const meter = new Usage((event) => void usage.push(event))
+  const routes = createRoutes(payments, sessions, subscriptions, refunds, meter, events, nowMs)
   const middleware = new Middleware(routes, clock, faults, new Access(charges, options), options)
   const handle = async (request: IncomingRequest): Promise<Delivery> => {
     const url = parseUrl(request)
@@ -270,6 +302,12 @@ export function createStripe(options: StripeOptions = {}): Stripe {
       charges,
       refunds: refunds.refunds,
       usage,
+      get subscriptions() {
+        return subscriptions.listAll()
+      },
+      get invoices() {
+        return subscriptions.listAllInvoices()
+      },
       get sessions() {
         return afterExpiry(() => sessions.listAll())
       },
@@ -284,6 +322,13 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     sessionIntent: (idOrUrl) => afterExpiry(() => sessions.inspect(parseSessionId(idOrUrl)).intent),
     paySession: (idOrUrl, card = 'pm_card_visa', input) =>
       afterExpiry(() => sessions.pay(parseSessionId(idOrUrl), card, input)),
+    subscription: (id) => subscriptions.find(id),
+    renew: (id, card) => subscriptions.renew(id, card),
+    cancelSubscription: (id) => subscriptions.cancel(id),
+    invoice: (id) => subscriptions.findInvoice(id),
+    invoiceIntent: (id) => subscriptions.findInvoiceIntent(id),
+    payInvoice: (id, card = 'pm_card_visa') => subscriptions.payInvoice(id, card),
+    closeInvoice: (id, status) => subscriptions.closeInvoice(id, status),
     token: (card) => payments.makeToken(card),
     saveCard: (card, customer) => payments.saveCard(card, customer),
     detachCard: (id) => payments.detachCard(id),
@@ -311,5 +356,5 @@ export function createStripe(options: StripeOptions = {}): Stripe {
 }
 
 function parseSessionId(idOrUrl: string): string {
-  return idOrUrl.slice(idOrUrl.lastIndexOf('/') + 1)
+  return idOrUrl.slice(idOrUrl.lastIndexOf('/') + 1).replace(/_secret_.*/, '')
 }

@@ -8,6 +8,7 @@ import type { Card, Decline } from './cards.ts'
 import { getMethod, getOption } from './methods.ts'
 import { checkMultiple } from './money.ts'
 import { ApiError, invalid } from './errors.ts'
+import { withRequiredFields } from './required-fields.ts'
 
 export type IntentStatus =
   | 'requires_payment_method'
@@ -286,13 +287,19 @@ function failAttempt(before: Payment, { code, declineCode, message }: Decline, a
     message,
     charge,
   } as const
+  const method = {
+    id: before.intent.payment_method,
+    object: 'payment_method',
+    created: atS,
+    type: before.card.type ?? 'card',
+  } as const
   const payment = withIntent(
     { ...before, declines: before.declines + 1 },
     {
       status: 'requires_payment_method',
       payment_method: null,
       latest_charge: charge,
-      last_payment_error: { ...error, payment_method: { id: before.intent.payment_method, object: 'payment_method' } },
+      last_payment_error: { ...error, payment_method: withRequiredFields(method) },
     },
   )
   const last = payment.declines < MAX_DECLINES ? { payment, events: [] } : cancel(payment, null, atS)

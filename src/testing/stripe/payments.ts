@@ -4,7 +4,7 @@
  */
 import { buildAuthenticationUrl } from './authentication-page.ts'
 import type { Card } from './cards.ts'
-import { paginate, searchIntents } from './search.ts'
+import { paginate, search } from './search.ts'
 import {
   readBoolean,
   readChoice,
@@ -30,6 +30,7 @@ import { getMethod, METHODS, type MethodType, TYPE_NAMES } from './methods.ts'
 import { checkAmount, checkCurrency } from './money.ts'
 import { checkConfirm } from './confirm-rules.ts'
 import { ApiError, invalid, malformed } from './errors.ts'
+import { withRequiredFields } from './required-fields.ts'
 import { withSettings } from './settings.ts'
 
 /** A successful charge. */
@@ -214,10 +215,18 @@ export class Payments {
     return paginate('/v1/payment_intents', intents, params)
   }
 
-  /** @throws {ApiError} 400 if search is unavailable. Stripe does not document the exact response. */
   search(params: Params, { account }: Caller): object {
-    if (this.options.hasSearch)
-      return searchIntents(this.newestFirst(account, this.options.nowMs() - SEARCH_DELAY_MS), params)
+    const indexed = this.newestFirst(account, this.getIndexedUntilMs())
+    return search('/v1/payment_intents/search', indexed, ['customer', 'currency'], params)
+  }
+
+  /**
+   * The time up to which a search sees changes.
+   *
+   * @throws {ApiError} 400 if search is unavailable. Stripe does not document the exact response.
+   */
+  getIndexedUntilMs(): number {
+    if (this.options.hasSearch) return this.options.nowMs() - SEARCH_DELAY_MS
     throw invalid('Search is not available in your country. See https://docs.stripe.com/api/payment_intents/search')
   }
 
@@ -340,6 +349,13 @@ export class Payments {
     return id
   }
 
+  /** Returns a payment method as Stripe sends it. */
+  describeMethod(id: string): object {
+    const { card, customer = null } = this.methods.get(id) ?? {}
+    const type = card?.type ?? 'card'
+    return withRequiredFields({ id, object: 'payment_method', created: this.nowS(), customer, type } as const)
+  }
+
   /** @throws {ApiError} 400 unless the payment method is saved for a customer */
   detachCard(id: string): void {
     const { card, customer } = this.methods.get(id) ?? {}
@@ -397,7 +413,7 @@ export class Payments {
       statement_descriptor: null,
       status: 'requires_payment_method',
     }
-    return withSettings(blank, params)
+    return withSettings(withRequiredFields(blank), params)
   }
 
   /** Attaches the request's payment method to the intent, if there is one. A test card becomes a new payment method. */

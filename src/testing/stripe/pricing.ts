@@ -1,6 +1,6 @@
 /** Calculates the total of a Checkout Session from its line items, discount, shipping and tax. */
 import { invalid, malformed } from './errors.ts'
-import { readBoolean, readInteger, readObject, readString, requireFields, type Params } from './form.ts'
+import { readBoolean, readChoice, readInteger, readObject, readString, requireFields, type Params } from './form.ts'
 import { checkCurrency } from './money.ts'
 
 /** A price that line items can name by its ID. */
@@ -12,6 +12,8 @@ export interface Price {
   readonly name?: string
   /** Amounts in other currencies, as in Stripe's `currency_options`. */
   readonly currencyOptions?: Readonly<Record<string, number>>
+  /** Makes the price recurring, for sessions in mode `subscription`. @default a one-time price */
+  readonly interval?: 'day' | 'week' | 'month' | 'year' | undefined
 }
 
 /** A discount. `amountOff` is in the smallest unit of the session's currency. */
@@ -30,6 +32,8 @@ export interface Cart {
   readonly coupon: Coupon | undefined
   readonly shipping: number
   readonly taxPercent: number
+  /** The part of the recurring prices that is due now: 0 in a trial, and less than 1 for a prorated period. */
+  readonly recurringShare: number
 }
 
 /** The amounts of a cart, in the smallest unit of its currency. */
@@ -62,6 +66,7 @@ export function readCart(params: Params, catalog: Catalog): Cart {
     coupon: couponId === undefined ? undefined : findCoupon(couponId, catalog),
     shipping: readInteger(shipping, 'amount') ?? 0,
     taxPercent: readBoolean(readObject(params, 'automatic_tax'), 'enabled') ? catalog.taxPercent : 0,
+    recurringShare: 1,
   }
 }
 
@@ -73,17 +78,23 @@ export function findCoupon(id: string, { coupons }: Catalog): Coupon {
 }
 
 /** @throws {ApiError} 400 if an item has no price in the cart's currency */
-export function calculateTotals({ items, currency, coupon, shipping, taxPercent }: Cart): Totals {
+export function calculateTotals({ items, currency, coupon, shipping, taxPercent, recurringShare }: Cart): Totals {
   const lines = items.map(({ name, quantity, ...price }) => {
     const unitAmount = price.currency === currency ? price.amount : price.currencyOptions?.[currency]
     if (unitAmount === undefined) throw invalid(`${name} has no price in ${currency}.`, { param: 'line_items' })
-    return { name, quantity, amount: unitAmount * quantity }
+    return { name, quantity, amount: Math.round(unitAmount * quantity * (price.interval ? recurringShare : 1)) }
   })
   const subtotal = lines.reduce((sum, { amount }) => sum + amount, 0)
   const off = coupon && ('percentOff' in coupon ? Math.round((subtotal * coupon.percentOff) / 100) : coupon.amountOff)
   const discount = Math.min(off ?? 0, subtotal)
   const tax = Math.round(((subtotal - discount) * taxPercent) / 100)
   return { lines, subtotal, discount, shipping, tax, total: subtotal - discount + shipping + tax }
+}
+
+/** The cart of a subscription's later periods. The coupon and one-time prices apply only to the first invoice. */
+export function toRenewal(cart: Cart): Cart {
+  const items = cart.items.filter(({ interval }) => interval !== undefined)
+  return { ...cart, items, coupon: undefined, recurringShare: 1 }
 }
 
 function readItem(item: Params, index: string, { prices, archivedPrices }: Catalog): Cart['items'][number] {
@@ -110,6 +121,7 @@ function readItem(item: Params, index: string, { prices, archivedPrices }: Catal
     name: product ?? readString(readObject(data, 'product_data'), 'name') ?? '',
     amount: readInteger(data, 'unit_amount') ?? 0,
     currency: checkCurrency(readString(data, 'currency') ?? ''),
+    interval: readChoice(readObject(data, 'recurring'), 'interval', ['day', 'week', 'month', 'year'] as const),
     quantity,
   }
 }

@@ -3,6 +3,7 @@ import { paginate } from './search.ts'
 import { readChoice, readInteger, readMetadata, readString, type Params } from './form.ts'
 import type { Caller, Charge, Payments } from './payments.ts'
 import { ApiError, invalid, malformed } from './errors.ts'
+import { withRequiredFields } from './required-fields.ts'
 
 /** The fields that refunds and disputes share. */
 interface ChargeChild {
@@ -72,7 +73,7 @@ export class Refunds {
       amount,
       status: this.firstStatus,
     }
-    return this.store(this.refunds, refund, ['refund.created'], caller)
+    return this.store(this.refunds, withRequiredFields(refund), ['refund.created'], caller)
   }
 
   settle(id: string, status: Refund['status'], reason: string = 'unknown'): Refund {
@@ -84,7 +85,7 @@ export class Refunds {
   dispute(intent: string, reason: string = 'fraudulent'): Dispute {
     const part = this.buildCommonFields('du', this.findCharge({ payment_intent: intent }))
     const dispute: Dispute = { ...part, object: 'dispute', reason, status: 'needs_response' }
-    return this.store(this.disputes, dispute, ['charge.dispute.created'])
+    return this.store(this.disputes, withRequiredFields(dispute), ['charge.dispute.created'])
   }
 
   closeDispute(id: string, status: 'won' | 'lost'): Dispute {

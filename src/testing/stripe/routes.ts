@@ -1,15 +1,18 @@
 /** The supported subset of Stripe's API: paths, their parameters, and their handlers. */
 import { paginate } from './search.ts'
-import { readChoice, readMap, readString, type Params } from './form.ts'
+import { malformed } from './errors.ts'
+import { readChoice, readMap, readMetadata, readString, requireString, type Params } from './form.ts'
 import { DEFAULT_ACCOUNT, type Caller, type Payments, type StripeEvent } from './payments.ts'
 import type { Refunds } from './refunds.ts'
+import { withRequiredFields } from './required-fields.ts'
 import type { Sessions } from './sessions.ts'
+import type { Subscriptions } from './subscriptions.ts'
 import type { Usage } from './usage.ts'
 
 export interface Route {
   /** The route's name, such as `confirm`. A fault selects the route by giving this name as its `kind`. */
   readonly kind: string
-  readonly method: 'GET' | 'POST'
+  readonly method: 'DELETE' | 'GET' | 'POST'
   /** The first capture group is the object's id. */
   readonly path: RegExp
   /** The resource that a restricted key needs to read, for a GET, or else to write. */
@@ -47,18 +50,21 @@ const PAGING = 'created ending_before expand limit starting_after'
 /** Events are listed for 30 days: https://docs.stripe.com/api/events/list */
 const EVENTS_MS = 30 * 24 * 3_600_000
 
+const MAX_EXPAND_DEPTH = 4
+
 const splitNames = (...lists: string[]): string[] => lists.flatMap((list) => list.split(' '))
 const lockById = (_params: Params, id: string): string => id
 
 export function createRoutes(
   payments: Payments,
   sessions: Sessions,
+  subscriptions: Subscriptions,
   refunds: Refunds,
   usage: Usage,
   events: readonly StripeEvent[],
   nowMs: () => number,
 ): readonly Route[] {
-  return [
+  const routes: Route[] = [
     {
       kind: 'create',
       resource: 'payment_intent',
@@ -146,7 +152,7 @@ export function createRoutes(
       resource: 'checkout_session',
       method: 'GET',
       path: /^\/v1\/checkout\/sessions$/,
-      names: splitNames(PAGING, 'customer payment_intent status'),
+      names: splitNames(PAGING, 'customer payment_intent status subscription'),
       run: (params, caller) => sessions.list(params, caller),
     },
     {
@@ -155,7 +161,7 @@ export function createRoutes(
       method: 'GET',
       path: /^\/v1\/checkout\/sessions\/(\w+)$/,
       names: splitNames('expand'),
-      run: (params, caller, id) => sessions.retrieve(id, params, caller),
+      run: (_params, caller, id) => sessions.retrieve(id, caller),
     },
     {
       kind: 'expire-session',
@@ -164,7 +170,97 @@ export function createRoutes(
       path: /^\/v1\/checkout\/sessions\/(\w+)\/expire$/,
       names: splitNames('expand'),
       getLockId: lockById,
-      run: (params, caller, id) => sessions.expire(id, params, caller),
+      run: (_params, caller, id) => sessions.expire(id, caller),
+    },
+    {
+      kind: 'list-subscriptions',
+      resource: 'subscription',
+      method: 'GET',
+      path: /^\/v1\/subscriptions$/,
+      names: splitNames(PAGING, 'customer status'),
+      run: (params, caller) => subscriptions.list(params, caller),
+    },
+    {
+      kind: 'search-subscriptions',
+      resource: 'subscription',
+      method: 'GET',
+      path: /^\/v1\/subscriptions\/search$/,
+      names: splitNames('expand limit page query'),
+      run: (params, caller) => subscriptions.search(params, caller),
+    },
+    {
+      kind: 'retrieve-subscription',
+      resource: 'subscription',
+      method: 'GET',
+      path: /^\/v1\/subscriptions\/(\w+)$/,
+      names: splitNames('expand'),
+      run: (_params, { account }, id) => subscriptions.find(id, account),
+    },
+    {
+      kind: 'cancel-subscription',
+      resource: 'subscription',
+      method: 'DELETE',
+      path: /^\/v1\/subscriptions\/(\w+)$/,
+      names: splitNames('cancellation_details expand invoice_now prorate'),
+      run: (_params, caller, id) => subscriptions.cancel(id, caller),
+    },
+    {
+      kind: 'list-invoices',
+      resource: 'invoice',
+      method: 'GET',
+      path: /^\/v1\/invoices$/,
+      names: splitNames(PAGING, 'customer status subscription'),
+      run: (params, caller) => subscriptions.listInvoices(params, caller),
+    },
+    {
+      kind: 'retrieve-invoice',
+      resource: 'invoice',
+      method: 'GET',
+      path: /^\/v1\/invoices\/(\w+)$/,
+      names: splitNames('expand'),
+      run: (_params, { account }, id) => subscriptions.findInvoice(id, account),
+    },
+    {
+      kind: 'list-invoice-payments',
+      resource: 'invoice',
+      method: 'GET',
+      path: /^\/v1\/invoice_payments$/,
+      names: splitNames(PAGING, 'invoice payment status'),
+      run: (params, caller) => subscriptions.listInvoicePayments(params, caller),
+    },
+    {
+      kind: 'create-customer',
+      resource: 'customer',
+      method: 'POST',
+      path: /^\/v1\/customers$/,
+      names: splitNames('address description email expand metadata name phone preferred_locales shipping'),
+      run: (params) =>
+        withRequiredFields({
+          id: payments.newId('cus'),
+          object: 'customer',
+          created: payments.nowS(),
+          email: readString(params, 'email') ?? null,
+          metadata: readMetadata(params),
+        } as const),
+    },
+    {
+      kind: 'attach',
+      resource: 'payment_method',
+      method: 'POST',
+      path: /^\/v1\/payment_methods\/(\w+)\/attach$/,
+      names: splitNames('customer expand'),
+      run: (params, _caller, id) => payments.describeMethod(payments.saveCard(id, requireString(params, 'customer'))),
+    },
+    {
+      kind: 'detach',
+      resource: 'payment_method',
+      method: 'POST',
+      path: /^\/v1\/payment_methods\/(\w+)\/detach$/,
+      names: splitNames('expand'),
+      run: (_params, _caller, id) => {
+        payments.detachCard(id)
+        return payments.describeMethod(id)
+      },
     },
     {
       kind: 'refund',
@@ -234,11 +330,12 @@ export function createRoutes(
       names: splitNames(
         'expand payment_method payment_method_data payment_method_options return_url setup_future_usage shipping',
       ),
-      run: (params) => ({
-        id: payments.makeTestToken(params),
-        object: 'confirmation_token',
-        livemode: false,
-      }),
+      run: (params) =>
+        withRequiredFields({
+          id: payments.makeTestToken(params),
+          object: 'confirmation_token',
+          created: payments.nowS(),
+        } as const),
     },
     {
       kind: 'usage',
@@ -250,6 +347,34 @@ export function createRoutes(
       run: (params, { account }) => usage.record(params, account, nowMs()),
     },
   ]
+
+  /** Replaces the IDs of intents, subscriptions and invoices along a path: https://docs.stripe.com/expand */
+  const expand = (value: unknown, path: readonly string[], account: string): unknown => {
+    if (Array.isArray(value)) return value.map((item) => expand(item, path, account))
+    const [name, ...rest] = path
+    if (name === undefined || typeof value !== 'object' || value === null) return value
+    const fields: Readonly<Record<string, unknown>> = { ...value }
+    let field = fields[name]
+    if (name === 'payments' && fields['object'] === 'invoice') {
+      field ??= subscriptions.listInvoicePayments({ invoice: String(fields['id']) }, { account })
+    } else if (typeof field === 'string') {
+      if (name === 'payment_intent') field = payments.find(field)
+      else if (name === 'subscription') field = subscriptions.find(field)
+      else if (name === 'invoice' || name === 'latest_invoice') field = subscriptions.findInvoice(field)
+    }
+    return field === undefined ? value : { ...fields, [name]: expand(field, rest, account) }
+  }
+  return routes.map((route) => ({
+    ...route,
+    run(params, caller, id) {
+      const paths = Object.values(readMap(params, 'expand')).map((path) => path.split('.'))
+      if (paths.some((path) => path.length > MAX_EXPAND_DEPTH)) {
+        throw malformed(`You cannot expand more than ${MAX_EXPAND_DEPTH} levels of a property.`, { param: 'expand' })
+      }
+      const result = route.run(params, caller, id)
+      return paths.reduce<unknown>((value, path) => expand(value, path, caller.account), result) as object
+    },
+  }))
 }
 
 /** Finds the route for a request, and the object id in its path. */

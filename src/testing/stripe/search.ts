@@ -1,11 +1,14 @@
-/** The list endpoints, and payment intent search. */
+/** The list endpoints, and search. */
 import { readInteger, readString, requireString, type Params } from './form.ts'
-import type { Intent } from './intents.ts'
 import { malformed } from './errors.ts'
 
 /** A string in either kind of quotes. A backslash escapes a quote: https://docs.stripe.com/search#search-syntax */
 const STRING = String.raw`"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'`
-const CLAUSE = new RegExp(String.raw`^\s*(metadata|customer|currency)(?:\[(${STRING})\])?:(${STRING})\s*$`, 's')
+const CLAUSE = new RegExp(String.raw`^\s*(\w+)(?:\[(${STRING})\])?:(${STRING})\s*$`, 's')
+
+interface Searchable {
+  readonly metadata: Readonly<Record<string, string>>
+}
 
 /**
  * Returns one page of a list, filtered by the `created` parameter.
@@ -38,20 +41,25 @@ export function paginate(
 }
 
 /**
- * Searches by `metadata['…']:'…'`, `customer:'…'` and `currency:'…'`, joined by `AND` or by `OR`, not by both.
+ * Searches by `metadata['…']:'…'` and `field:'…'`, joined by `AND` or by `OR`, not by both.
  *
- * @param intents the intents that are indexed so far, newest first
+ * @param indexed the objects that are indexed so far, newest first
  * @see https://docs.stripe.com/search#search-query-language
  */
-export function searchIntents(intents: readonly Intent[], params: Params): object {
+export function search<T extends Searchable>(
+  url: string,
+  indexed: readonly T[],
+  fields: readonly (keyof T & string)[],
+  params: Params,
+): object {
   const query = requireString(params, 'query')
   const parts = splitQuery(query)
   const operators = parts.filter((_, index) => index % 2 === 1).map((operator) => operator.toLowerCase())
   const isAny = operators.includes('or')
   if (isAny && operators.includes('and')) throw malformed('A query cannot have both AND and OR.', { param: 'query' })
-  const clauses = parts.filter((_, index) => index % 2 === 0).map(parseClause)
-  const matching = intents.filter((intent) =>
-    isAny ? clauses.some((fits) => fits(intent)) : clauses.every((fits) => fits(intent)),
+  const clauses = parts.filter((_, index) => index % 2 === 0).map((clause) => parseClause(clause, fields))
+  const matching = indexed.filter((item) =>
+    isAny ? clauses.some((fits) => fits(item)) : clauses.every((fits) => fits(item)),
   )
   const limit = readLimit(params)
   const start = readInteger(params, 'page') ?? 0
@@ -59,7 +67,7 @@ export function searchIntents(intents: readonly Intent[], params: Params): objec
   const next_page = has_more ? String(start + limit) : null
   return {
     object: 'search_result',
-    url: '/v1/payment_intents/search',
+    url,
     has_more,
     next_page,
     data: matching.slice(start, start + limit),
@@ -78,12 +86,13 @@ function splitQuery(query: string): string[] {
   return [...parts, query.slice(start)]
 }
 
-function parseClause(text: string): (intent: Intent) => boolean {
+function parseClause<T extends Searchable>(text: string, fields: readonly (keyof T & string)[]): (item: T) => boolean {
   const [, field, ...quoted] = CLAUSE.exec(text) ?? []
   const [key, value] = quoted.map((part: string | undefined) => part?.slice(1, -1).replaceAll(/\\(.)/gs, '$1'))
   if (field === 'metadata' && key !== undefined) return ({ metadata }) => metadata[key] === value
-  if ((field === 'customer' || field === 'currency') && key === undefined) return (intent) => intent[field] === value
-  const message = `The fake Stripe understands metadata['key']:'value', customer:'…' and currency:'…', not ${text}`
+  const known = fields.find((name) => name === field)
+  if (known !== undefined && key === undefined) return (item) => item[known] === value
+  const message = `The fake Stripe understands metadata['key']:'value', ${fields.map((name) => `${name}:'…'`).join(' and ')}, not ${text}`
   throw malformed(message, { param: 'query' })
 }
 

@@ -4,6 +4,7 @@ import { checkNames, readBoolean, readChoice, readInteger, readMetadata, readObj
 import type { Params } from './form.ts'
 import { checkAmount } from './money.ts'
 import { calculateTotals, type Cart } from './pricing.ts'
+import { withRequiredFields } from './required-fields.ts'
 
 /** A Checkout Session as Stripe sends it. */
 export interface CheckoutSession {
@@ -16,6 +17,8 @@ export interface CheckoutSession {
   readonly amount_total: number
   readonly cancel_url: string | null
   readonly client_reference_id: string | null
+  /** Opens embedded Checkout. `null` for the hosted page, and unless the session is open. */
+  readonly client_secret: string | null
   /** Unix seconds. */
   readonly created: number
   readonly currency: string
@@ -25,26 +28,57 @@ export interface CheckoutSession {
   readonly customer_email: string | null
   /** Unix seconds. */
   readonly expires_at: number
+  /** The first invoice of the subscription. `null` until the session is complete. */
+  readonly invoice: string | null
   readonly livemode: false
   readonly metadata: Readonly<Record<string, string>>
-  readonly mode: 'payment'
-  /** `null` until the customer tries to pay, and always if there is nothing to pay. */
+  readonly mode: 'payment' | 'subscription'
+  /** `null` until the customer tries to pay, and always if there is nothing to pay or in mode `subscription`. */
   readonly payment_intent: string | null
   readonly payment_status: 'no_payment_required' | 'paid' | 'unpaid'
+  /** Where embedded Checkout sends the customer after the payment. */
+  readonly return_url?: string
   readonly status: 'complete' | 'expired' | 'open'
+  /** `null` until the session is complete. */
+  readonly subscription: string | null
   readonly success_url: string | null
   readonly total_details: {
     readonly amount_discount: number
     readonly amount_shipping: number
     readonly amount_tax: number
   }
-  readonly ui_mode: 'hosted_page'
-  /** The hosted page. `null` unless the session is open. */
+  readonly ui_mode: 'embedded_page' | 'hosted_page'
+  /** The hosted page. `null` for embedded Checkout, and unless the session is open. */
   readonly url: string | null
 }
 
+/** The session's `subscription_data`. Times are Unix seconds. */
+export interface SubscriptionTerms {
+  readonly metadata: Readonly<Record<string, string>>
+  readonly trialDays: number | undefined
+  readonly trialEndS: number | undefined
+  readonly anchorS: number | undefined
+  /** A billing anchor without proration: the first period is free, and has no invoice. */
+  readonly isDeferred: boolean
+  /** See `Cart`. */
+  readonly recurringShare: number
+}
+
+const DAY_S = 24 * 60 * 60
+const INTERVAL_DAYS = { day: 1, week: 7, month: 31, year: 366 }
+const SUBSCRIPTION_DATA =
+  'application_fee_percent billing_cycle_anchor billing_cycle_anchor_config billing_mode default_tax_rates description ' +
+  'invoice_settings metadata on_behalf_of pending_invoice_item_interval proration_behavior transfer_data trial_end ' +
+  'trial_period_days trial_settings'
+/** The parameters that each mode and UI mode rejects. */
+const NOT_ALLOWED = {
+  payment: ['subscription_data'],
+  subscription: ['customer_creation', 'invoice_creation', 'payment_intent_data', 'shipping_options'],
+  hosted_page: ['redirect_on_completion', 'return_url'],
+  embedded_page: ['cancel_url', 'success_url'],
+}
 const MIN_LIFETIME_S = 30 * 60
-const MAX_LIFETIME_S = 24 * 60 * 60
+const MAX_LIFETIME_S = DAY_S
 const INTENT_DATA =
   'application_fee_amount capture_method description metadata on_behalf_of receipt_email setup_future_usage shipping ' +
   'statement_descriptor statement_descriptor_suffix transfer_data transfer_group'
@@ -65,12 +99,28 @@ export function buildSession(
   cart: Cart,
   { id, created, url }: Pick<CheckoutSession, 'id' | 'created' | 'url'>,
 ): CheckoutSession {
-  if (readString(params, 'mode') !== 'payment') {
-    throw malformed('mode is required, and the fake Stripe supports only `payment`.', { param: 'mode' })
+  const mode = readString(params, 'mode')
+  if (mode !== 'payment' && mode !== 'subscription') {
+    throw malformed('mode is required, and the fake Stripe supports `payment` and `subscription`.', { param: 'mode' })
   }
-  if ((readString(params, 'ui_mode') ?? 'hosted_page') !== 'hosted_page') {
-    throw malformed('The fake Stripe supports only the ui_mode `hosted_page`.', { param: 'ui_mode' })
+  const uiMode = readString(params, 'ui_mode') ?? 'hosted_page'
+  if (uiMode !== 'hosted_page' && uiMode !== 'embedded_page') {
+    throw malformed('The fake Stripe supports the ui_modes `hosted_page` and `embedded_page`.', { param: 'ui_mode' })
   }
+  for (const [param, kind] of [
+    ['mode', mode],
+    ['ui_mode', uiMode],
+  ] as const) {
+    const name = NOT_ALLOWED[kind].find((item) => (params[item] ?? '') !== '')
+    if (name !== undefined) throw malformed(`${name} is not allowed with the ${param} \`${kind}\`.`, { param })
+  }
+  const isEmbedded = uiMode === 'embedded_page'
+  const returnUrl = readUrl(params, 'return_url')
+  if (isEmbedded && (returnUrl === null) !== (readString(params, 'redirect_on_completion') === 'never')) {
+    const message = 'Embedded Checkout needs either a return_url or redirect_on_completion=never.'
+    throw malformed(message, { param: 'return_url' })
+  }
+  const forGuests = mode === 'subscription' ? 'always' : 'if_required'
   const customer = readString(params, 'customer') ?? null
   const conflict = ['customer_email', 'customer_creation'].find((name) => readString(params, name) !== undefined)
   if (customer !== null && conflict !== undefined) {
@@ -85,7 +135,7 @@ export function buildSession(
   if (reference !== null && reference.length > 200) {
     throw malformed('client_reference_id can have up to 200 characters.', { param: 'client_reference_id' })
   }
-  return {
+  return withRequiredFields<CheckoutSession>({
     id,
     object: 'checkout.session',
     allow_promotion_codes: readBoolean(params, 'allow_promotion_codes') || null,
@@ -93,24 +143,57 @@ export function buildSession(
     ...calculateAmounts({ ...cart, taxPercent: 0 }),
     cancel_url: readUrl(params, 'cancel_url'),
     client_reference_id: reference,
+    client_secret: isEmbedded ? `${id}_secret_test` : null,
     created,
     customer,
     customer_creation:
       customer === null
-        ? (readChoice(params, 'customer_creation', ['always', 'if_required'] as const) ?? 'if_required')
+        ? (readChoice(params, 'customer_creation', ['always', 'if_required'] as const) ?? forGuests)
         : null,
     customer_email: readString(params, 'customer_email') ?? null,
     expires_at: expiresAt,
+    invoice: null,
     livemode: false,
     metadata: readMetadata(params),
-    mode: 'payment',
+    mode,
     payment_intent: null,
     payment_status: 'unpaid',
+    ...(returnUrl !== null && { return_url: returnUrl }),
     status: 'open',
+    subscription: null,
     success_url: readUrl(params, 'success_url'),
-    ui_mode: 'hosted_page',
-    url,
+    ui_mode: uiMode,
+    url: isEmbedded ? null : url,
+  })
+}
+
+/**
+ * @returns `undefined` in mode `payment`
+ * @throws {ApiError} 400
+ */
+export function readSubscriptionTerms(params: Params, cart: Cart, nowS: number): SubscriptionTerms | undefined {
+  const interval = cart.items.find((item) => item.interval !== undefined)?.interval
+  if ((readString(params, 'mode') === 'subscription') !== (interval !== undefined)) {
+    throw malformed('Mode `subscription` needs a recurring price, and no other mode accepts one.', { param: 'mode' })
   }
+  if (interval === undefined) return undefined
+  const data = readObject(params, 'subscription_data')
+  checkNames(data, SUBSCRIPTION_DATA.split(' '), 'subscription_data')
+  const [trialDays, trialEndS, anchorS] = ['trial_period_days', 'trial_end', 'billing_cycle_anchor'].map((name) =>
+    readInteger(data, name),
+  )
+  const check = (isValid: boolean, name: string, rule: string): void => {
+    if (!isValid) throw malformed(`${name} must be ${rule}.`, { param: `subscription_data[${name}]` })
+  }
+  const hasTrial = (trialDays ?? trialEndS) !== undefined
+  const share = anchorS === undefined ? 1 : (anchorS - nowS) / (INTERVAL_DAYS[interval] * DAY_S)
+  check((trialDays ?? 1) >= 1, 'trial_period_days', 'at least 1')
+  check((trialEndS ?? Infinity) >= nowS + 2 * DAY_S, 'trial_end', 'at least 48 hours in the future')
+  check(share > 0 && share <= 1, 'billing_cycle_anchor', 'in the future, and within the first period')
+  check(!hasTrial || anchorS === undefined, 'billing_cycle_anchor', 'left out in a trial')
+  const isDeferred = anchorS !== undefined && readString(data, 'proration_behavior') === 'none'
+  const recurringShare = hasTrial || isDeferred ? 0 : share
+  return { metadata: readMetadata(data), trialDays, trialEndS, anchorS, isDeferred, recurringShare }
 }
 
 /** @throws {ApiError} 400 for a total that is neither 0 nor chargeable */
@@ -131,7 +214,13 @@ export function readIntentParams(params: Params): Params {
   const data = readObject(params, 'payment_intent_data')
   checkNames(data, INTENT_DATA.split(' '), 'payment_intent_data')
   readMetadata(data)
-  return { ...data, ...Object.fromEntries(Object.entries(params).filter(([name]) => INHERITED.includes(name))) }
+  // A subscription saves its payment method for the renewals.
+  const saving = readString(params, 'mode') === 'subscription' && { setup_future_usage: 'off_session' }
+  return {
+    ...data,
+    ...saving,
+    ...Object.fromEntries(Object.entries(params).filter(([name]) => INHERITED.includes(name))),
+  }
 }
 
 function readUrl(params: Params, name: string): string | null {

@@ -1,6 +1,7 @@
 /**
- * The lifecycle of Checkout Sessions in mode `payment`. A session creates its intent when the customer first tries to
- * pay, and then follows that intent's status.
+ * The lifecycle of Checkout Sessions. A session creates its intent when the customer first tries to pay, and then
+ * follows that intent's status. In mode `subscription` it never names the intent, and starts a subscription when it
+ * completes.
  */
 import type { Card } from './cards.ts'
 import { ApiError, invalid, malformed } from './errors.ts'
@@ -9,7 +10,9 @@ import type { Intent } from './intents.ts'
 import type { Caller, Payments } from './payments.ts'
 import { findCoupon, readCart, type Cart, type Catalog } from './pricing.ts'
 import { paginate } from './search.ts'
-import { buildSession, calculateAmounts, readIntentParams, type CheckoutSession } from './session-params.ts'
+import { buildSession, calculateAmounts, readIntentParams, readSubscriptionTerms } from './session-params.ts'
+import type { CheckoutSession, SubscriptionTerms } from './session-params.ts'
+import type { Subscriptions } from './subscriptions.ts'
 
 /** Behavior of Checkout that Stripe does not document. Test with every setting. */
 export interface SessionOptions {
@@ -19,11 +22,23 @@ export interface SessionOptions {
    * - `reject`: responds with 400, and the session stays open.
    * - `cancel-intent`: expires the session and cancels its intent. During a running charge it responds with 400.
    * - `let-finish`: expires the session, but the intent can still succeed. The session then stays `expired` and
-   *   `unpaid`, and only the intent has events.
+   *   `unpaid`, and only the intent has events, unless `completesAfterExpiry` is set.
    *
    * @default `cancel-intent`
    */
   readonly expireDuringPayment?: 'reject' | 'cancel-intent' | 'let-finish'
+  /**
+   * Whether an expired session becomes `complete` if its intent is paid after all. In mode `subscription`, it then
+   * starts a subscription.
+   * @default false
+   */
+  readonly completesAfterExpiry?: boolean
+  /**
+   * Whether a retrieved or listed session has the `client_secret` of embedded Checkout. If false, only the response to
+   * the create request has it.
+   * @default true
+   */
+  readonly retrievesClientSecret?: boolean
   /**
    * Whether the session's `payment_intent` is set as soon as the customer first tries to pay. If false, it is set only
    * when the session is `complete`.
@@ -45,6 +60,8 @@ export interface SessionInput {
   readonly currency?: string | undefined
   /** Simulates a slow card charge: the session stays open, and its intent is `processing` until you call `settle`. */
   readonly isSlow?: boolean | undefined
+  /** Pays and completes even an expired session. Stripe says that this cannot happen; use it to test your last defense. */
+  readonly ignoresExpiry?: boolean | undefined
 }
 
 /** The result of pressing "Pay" on the hosted page. */
@@ -63,12 +80,19 @@ interface SessionRecord {
   readonly account: string
   readonly pageUrl: string
   readonly intentParams: Params
+  /** `undefined` in mode `payment`. */
+  readonly terms: SubscriptionTerms | undefined
+  /** The customer of the session, or the one that Checkout creates for a guest who subscribes. */
+  readonly buyer: string | null
+  /** The payment method of the latest attempt. */
+  card: Card
   session: CheckoutSession
   cart: Cart
   intentId?: string
   /** The latest attempt is a slow charge, so `processing` does not complete the session. */
   isSlow?: boolean
   hasFailed?: boolean
+  ignoresExpiry?: boolean
 }
 
 /** The `next_action` types with which the customer leaves the page and pays later. */
@@ -77,43 +101,47 @@ const PAYS_LATER = /_display_details$|^display_bank_transfer_instructions$/
 export class Sessions {
   private readonly records = new Map<string, SessionRecord>()
   private readonly payments: Payments
+  private readonly subscriptions: Subscriptions
   private readonly catalog: Catalog
   private readonly options: SessionOptions
   /** No open session expires before this time, so that a busy account is not scanned for every request. */
   private nextExpiryS = Infinity
 
-  constructor(payments: Payments, catalog: Catalog, options: SessionOptions) {
+  constructor(payments: Payments, subscriptions: Subscriptions, catalog: Catalog, options: SessionOptions) {
     this.payments = payments
+    this.subscriptions = subscriptions
     this.catalog = catalog
     this.options = options
   }
 
   create(params: Params, { account, origin }: Pick<Caller, 'account' | 'origin'>): CheckoutSession {
-    const cart = this.payments.validateCreate(() => readCart(params, this.catalog))
+    const listed = this.payments.validateCreate(() => readCart(params, this.catalog))
+    const terms = readSubscriptionTerms(params, listed, this.payments.nowS())
+    const cart = { ...listed, recurringShare: terms?.recurringShare ?? 1 }
     const intentParams = readIntentParams(params)
     const id = this.payments.newId('cs_test')
     const pageUrl = `${origin}/c/pay/${id}`
     const session = buildSession(params, cart, { id, created: this.payments.nowS(), url: pageUrl })
-    this.records.set(id, { account, pageUrl, intentParams, session, cart })
+    const buyer = session.customer ?? (terms ? this.payments.newId('cus') : null)
+    const stored = (this.options.retrievesClientSecret ?? true) ? session : { ...session, client_secret: null }
+    this.records.set(id, { account, pageUrl, intentParams, terms, buyer, card: {}, session: stored, cart })
     this.nextExpiryS = Math.min(this.nextExpiryS, session.expires_at)
     return session
   }
 
-  retrieve(id: string, params: Params, { account }: Caller): object {
-    return this.expand(this.getRecord(id, account).session, hasExpand(params, 'payment_intent'))
+  retrieve(id: string, { account }: Caller): object {
+    return this.getRecord(id, account).session
   }
 
   /** @see https://docs.stripe.com/api/checkout/sessions/list */
   list(params: Params, { account }: Caller): object {
-    if (hasExpand(params, 'payment_intent')) {
-      const message = 'This property cannot be expanded (payment_intent). Try data.payment_intent.'
-      throw malformed(message, { param: 'expand' })
-    }
+    const path = Object.values(readMap(params, 'expand')).find((value) => !value.startsWith('data.'))
+    if (path) throw malformed(`This property cannot be expanded (${path}). Try data.${path}.`, { param: 'expand' })
     readChoice(params, 'status', ['complete', 'expired', 'open'])
-    const filters = (['customer', 'payment_intent', 'status'] as const).filter((name) => name in params)
-    const matching = this.listAll(account)
-      .filter((session) => filters.every((name) => session[name] === readString(params, name)))
-      .map((session) => this.expand(session, hasExpand(params, 'data.payment_intent')))
+    const filters = (['customer', 'payment_intent', 'status', 'subscription'] as const).filter((name) => name in params)
+    const matching = this.listAll(account).filter((session) =>
+      filters.every((name) => session[name] === readString(params, name)),
+    )
     return paginate('/v1/checkout/sessions', matching.reverse(), params)
   }
 
@@ -121,7 +149,7 @@ export class Sessions {
    * @throws {ApiError} 400 unless the session is open
    * @see https://docs.stripe.com/api/checkout/sessions/expire
    */
-  expire(id: string, params: Params, caller: Caller): object {
+  expire(id: string, caller: Caller): object {
     const record = this.getRecord(id, caller.account)
     const { status } = record.session
     if (status !== 'open') {
@@ -132,7 +160,7 @@ export class Sessions {
       throw invalid('This Checkout Session cannot be expired while a payment is in progress.')
     }
     this.markExpired(record, caller)
-    return this.expand(record.session, hasExpand(params, 'payment_intent'))
+    return record.session
   }
 
   /** Expires the sessions whose time is up. The fake has no timers, so this runs whenever it is used. */
@@ -159,9 +187,9 @@ export class Sessions {
   }
 
   /** Returns a session with the data that the API does not expose: its cart, and its intent even if not yet linked. */
-  inspect(id: string): { session: CheckoutSession; cart: Cart; intent: Intent | undefined } {
+  inspect(id: string): Pick<SessionRecord, 'session' | 'cart' | 'terms'> & { intent: Intent | undefined } {
     const record = this.getRecord(id)
-    return { session: record.session, cart: record.cart, intent: this.getIntent(record) }
+    return { session: record.session, cart: record.cart, terms: record.terms, intent: this.getIntent(record) }
   }
 
   /**
@@ -169,14 +197,19 @@ export class Sessions {
    *
    * @throws {ApiError} for a promotion code, currency or payment method that the page does not offer
    */
-  pay(id: string, method: string | Card, { promotionCode, currency, isSlow }: SessionInput = {}): SessionResult {
+  pay(id: string, method: string | Card, input: SessionInput = {}): SessionResult {
+    const { promotionCode, currency, isSlow, ignoresExpiry = false } = input
     const record = this.getRecord(id)
     const result = (status: SessionResult['status']): SessionResult => ({
       status,
       session: record.session,
       intent: this.getIntent(record),
     })
-    if (record.session.status !== 'open' || this.getIntent(record)?.status === 'processing') return result('closed')
+    const isOpen = record.session.status === 'open' || (record.session.status === 'expired' && ignoresExpiry)
+    const before = this.getIntent(record)?.status
+    if (!isOpen || before === 'processing' || before === 'succeeded') return result('closed')
+    record.ignoresExpiry = ignoresExpiry
+    if (before === 'canceled') delete record.intentId
     if (promotionCode !== undefined && !record.session.allow_promotion_codes) {
       throw invalid('This Checkout Session does not allow promotion codes.')
     }
@@ -185,10 +218,14 @@ export class Sessions {
     const cart = { ...record.cart, coupon, currency: currency ?? record.cart.currency }
     record.session = { ...record.session, ...calculateAmounts(cart) }
     record.cart = cart
+    record.card = card
     if (record.session.amount_total === 0) {
       // https://docs.stripe.com/payments/checkout/no-cost-orders
+      const { terms } = record
+      // A subscription still needs a payment method for its renewals.
+      if (terms && card.decline && card.type === undefined) return result('declined')
       this.cancelIntent(record)
-      this.complete(record, { payment_intent: null, payment_status: 'no_payment_required' })
+      this.complete(record, terms && !terms.isDeferred ? 'paid' : 'no_payment_required')
       return result('paid')
     }
     this.attempt(record, card, isSlow === true)
@@ -201,28 +238,32 @@ export class Sessions {
   private attempt(record: SessionRecord, card: Card, isSlow: boolean): void {
     const { amount_total: amount, currency } = record.session
     record.intentId ??= this.payments.createForCheckout(
-      { ...record.intentParams, amount: String(amount), currency },
+      { ...record.intentParams, customer: record.buyer ?? '', amount: String(amount), currency },
       record.account,
       (intent) => this.follow(record, intent),
     ).id
-    if (this.options.linksIntentEarly ?? true) record.session = { ...record.session, payment_intent: record.intentId }
+    const linksEarly = !record.terms && (this.options.linksIntentEarly ?? true)
+    if (linksEarly) record.session = { ...record.session, payment_intent: record.intentId }
     const terms = { amount, currency, returnUrl: record.pageUrl }
     record.isSlow = isSlow
     this.payments.confirmForCheckout(record.intentId, isSlow ? { ...card, takesDays: true } : card, terms)
   }
 
   /** Updates a session after its intent has changed. */
-  private follow(record: SessionRecord, { id, status, next_action }: Intent): void {
+  private follow(record: SessionRecord, intent: Intent): void {
+    this.subscriptions.follow(intent)
+    const { status, next_action } = intent
     const { session } = record
-    if (session.status === 'open') {
+    const mayCompleteLate = record.ignoresExpiry || this.options.completesAfterExpiry
+    if (session.status === 'open' || (session.status === 'expired' && mayCompleteLate)) {
       const isPending =
         status === 'requires_capture' ||
         (status === 'processing' && !record.isSlow) ||
         PAYS_LATER.test(String(next_action?.['type']))
-      if (status === 'succeeded') this.complete(record, { payment_intent: id, payment_status: 'paid' })
-      else if (isPending) this.complete(record, { payment_intent: id, payment_status: 'unpaid' })
+      if (status === 'succeeded') this.complete(record, 'paid', intent)
+      else if (isPending) this.complete(record, 'unpaid', intent)
       // The intent was declined too often, so nothing can pay the session any more.
-      else if (status === 'canceled' && session.amount_total > 0) this.markExpired(record)
+      else if (status === 'canceled' && session.status === 'open' && session.amount_total > 0) this.markExpired(record)
     } else if (session.status === 'complete' && session.payment_status === 'unpaid' && !record.hasFailed) {
       // https://docs.stripe.com/checkout/fulfillment
       if (status === 'succeeded') this.update(record, { payment_status: 'paid' }, 'async_payment_succeeded')
@@ -233,15 +274,23 @@ export class Sessions {
     }
   }
 
-  private complete(record: SessionRecord, payment: Pick<CheckoutSession, 'payment_intent' | 'payment_status'>): void {
-    const { customer, customer_creation } = record.session
-    const buyer = customer ?? (customer_creation === 'always' ? this.payments.newId('cus') : null)
-    this.update(record, { ...payment, customer: buyer, status: 'complete', url: null }, 'completed')
+  /** @param intent absent if there is nothing to pay */
+  private complete(record: SessionRecord, payment_status: CheckoutSession['payment_status'], intent?: Intent): void {
+    const { account, buyer, card, cart, session, terms } = record
+    const customer = buyer ?? (session.customer_creation === 'always' ? this.payments.newId('cus') : null)
+    // Close the session first, so that it cannot expire during an `onEvent` callback for its subscription.
+    record.session = { ...session, client_secret: null, customer, payment_status, status: 'complete', url: null }
+    const started =
+      terms && customer !== null && this.subscriptions.start({ account, customer, cart, terms, card, intent })
+    const links = started
+      ? { invoice: started.latest_invoice, subscription: started.id }
+      : { payment_intent: intent?.id ?? null }
+    this.update(record, links, 'completed')
   }
 
   private markExpired(record: SessionRecord, caller?: Caller): void {
     // Mark the session as expired first, so that `follow` ignores the cancellation of its intent below.
-    record.session = { ...record.session, status: 'expired', url: null }
+    record.session = { ...record.session, client_secret: null, status: 'expired', url: null }
     if (this.options.expireDuringPayment !== 'let-finish') this.cancelIntent(record)
     this.update(record, {}, 'expired', caller)
   }
@@ -260,12 +309,6 @@ export class Sessions {
     this.payments.publish(`checkout.session.${event}`, record.account, record.session, caller)
   }
 
-  private expand(session: CheckoutSession, withIntent: boolean): Omit<CheckoutSession, 'payment_intent'> {
-    if (!withIntent || session.payment_intent === null) return session
-    const expanded = { ...session, payment_intent: this.payments.find(session.payment_intent) }
-    return expanded
-  }
-
   private getIntent({ intentId }: SessionRecord): Intent | undefined {
     return intentId === undefined ? undefined : this.payments.find(intentId)
   }
@@ -277,8 +320,4 @@ export class Sessions {
     const message = `No such checkout.session: '${id}'`
     throw new ApiError(404, { type: 'invalid_request_error', code: 'resource_missing', message })
   }
-}
-
-function hasExpand(params: Params, path: string): boolean {
-  return Object.values(readMap(params, 'expand')).some((value) => value === path || value.startsWith(`${path}.`))
 }

@@ -1,0 +1,156 @@
+/** The fake Stripe as a whole account: the shape of its objects, its keys, its limits and its other customers. */
+import { readFileSync } from 'node:fs'
+import { createRequire } from 'node:module'
+import { dirname, join } from 'node:path'
+import { delay, manualClock, systemClock } from 'billonce/testing'
+import { createStripe } from 'billonce/testing/stripe'
+import type { StripeOptions } from 'billonce/testing/stripe'
+import Stripe from 'stripe'
+import { expect, test } from 'vitest'
+
+const price = { amount: 1000, currency: 'eur' }
+const plan = {
+  mode: 'subscription',
+  line_items: [{ price: 'price_pro', quantity: 1 }],
+} satisfies Stripe.Checkout.SessionCreateParams
+
+function setUp(options: StripeOptions = {}, key = 'sk_test_1') {
+  const fake = createStripe({
+    clock: manualClock(),
+    prices: { price_pro: { ...price, interval: 'month' } },
+    ...options,
+  })
+  const stripe = new Stripe(key, { httpClient: Stripe.createFetchHttpClient(fake.fetch), maxNetworkRetries: 0 })
+  return { fake, stripe }
+}
+
+/** Reads the required fields of an interface from Stripe's declarations. `A.B` is the interface B in the namespace A. */
+function listRequiredFields(file: string, name: string): string[] {
+  const root = dirname(createRequire(import.meta.url).resolve('stripe'))
+  const source = readFileSync(join(root, 'resources', `${file}.d.ts`), 'utf8')
+  const indent = name.includes('.') ? '    ' : ''
+  const declaration = new RegExp(
+    `^${indent}(?:export )?interface ${name.split('.').at(-1)} \\{$(.*?)^${indent}\\}`,
+    'ms',
+  )
+  const body = declaration.exec(source)?.[1] ?? expect.fail(`${file} has no ${name}.`)
+  return [...body.matchAll(new RegExp(`^${indent}    (\\w+): `, 'gm'))].map(([, field = '']) => field)
+}
+
+test("sends every field that Stripe's types require", async () => {
+  const { fake, stripe } = setUp()
+  const { id } = await stripe.checkout.sessions.create(plan)
+  const declined = fake.paySession(id, 'pm_card_chargeDeclined').intent
+  const { session, intent } = fake.paySession(id)
+  const intentId = intent?.id ?? ''
+  const refund = fake.refund(intentId, 100)
+  const dispute = await stripe.disputes.retrieve(fake.dispute(intentId).id)
+  const objects: [file: string, name: string, object: unknown][] = [
+    ['Checkout/Sessions', 'Session', await stripe.checkout.sessions.retrieve(id)],
+    ['PaymentIntents', 'PaymentIntent', await stripe.paymentIntents.retrieve(intentId)],
+    ['PaymentMethods', 'PaymentMethod', declined?.last_payment_error?.['payment_method']],
+    ['PaymentMethods', 'PaymentMethod', await stripe.paymentMethods.attach('pm_card_visa', { customer: 'cus_1' })],
+    [
+      'ConfirmationTokens',
+      'ConfirmationToken',
+      await stripe.testHelpers.confirmationTokens.create({ payment_method: 'pm_card_visa' }),
+    ],
+    ['Customers', 'Customer', await stripe.customers.create()],
+    ['Refunds', 'Refund', await stripe.refunds.retrieve(refund.id)],
+    ['Disputes', 'Dispute', dispute],
+    ['Disputes', 'Dispute.Evidence', dispute.evidence],
+    ['Disputes', 'Dispute.EvidenceDetails', dispute.evidence_details],
+    ['Subscriptions', 'Subscription', await stripe.subscriptions.retrieve(session.subscription ?? '')],
+    ['Invoices', 'Invoice', await stripe.invoices.retrieve(session.invoice ?? '')],
+    ['InvoicePayments', 'InvoicePayment', (await stripe.invoicePayments.list()).data[0]],
+    ['Events', 'EventBase', fake.events[0]],
+  ]
+  for (const [file, name, object] of objects) {
+    const required = listRequiredFields(file, name)
+    expect(required.length, name).toBeGreaterThan(3)
+    expect(
+      required.filter((field) => !Object.hasOwn(object ?? {}, field)),
+      name,
+    ).toEqual([])
+  }
+})
+
+test('names the missing permission of a restricted key only in the message', async () => {
+  const { stripe } = setUp({ restrictedKeys: { rk_test_1: ['payment_intent_write', 'charge_read'] } }, 'rk_test_1')
+  const { id } = await stripe.paymentIntents.create(price)
+  expect([(await stripe.paymentIntents.list()).data.length, (await stripe.refunds.list()).data]).toEqual([1, []])
+  const refund = stripe.refunds.create({ payment_intent: id })
+  await expect(refund).rejects.toMatchObject({ statusCode: 403, code: undefined })
+  await expect(refund).rejects.toThrow('rak_charge_write')
+})
+
+test.each([false, true])('stores the key of a create with an archived price: %s', async (storesRefusedCreates) => {
+  const { fake, stripe } = setUp({ storesRefusedCreates })
+  const key = { idempotencyKey: 'k' }
+  fake.archivePrice('price_pro')
+  await expect(stripe.checkout.sessions.create(plan, key)).rejects.toThrow(/inactive/)
+  const [reuse] = await Promise.allSettled([stripe.paymentIntents.create(price, key)])
+  expect(reuse.status).toBe(storesRefusedCreates ? 'rejected' : 'fulfilled')
+})
+
+test('limits one endpoint to 25 requests a second, and stores no key for a 429', async () => {
+  const { fake, stripe } = setUp({ enforcesLimits: true })
+  for (let count = 0; count < 25; count += 1) await stripe.paymentIntents.create(price)
+  const key = { idempotencyKey: 'k' }
+  await expect(stripe.paymentIntents.create(price, key)).rejects.toMatchObject({ statusCode: 429, code: 'rate_limit' })
+  expect((await stripe.paymentIntents.list({ limit: 100 })).data).toHaveLength(25)
+  fake.clock.advance(1000)
+  expect(await stripe.paymentIntents.create({ ...price, amount: 2000 }, key)).toMatchObject({ amount: 2000 })
+})
+
+test('allows 10,000 reads in 30 days, or 500 for each charge', async () => {
+  const { fake } = setUp({ enforcesLimits: true })
+  const request = {
+    method: 'GET',
+    url: '/v1/refunds',
+    headers: new Headers({ authorization: 'Bearer sk_test_1' }),
+    body: '',
+  }
+  const read = async (): Promise<unknown> => {
+    fake.clock.advance(1000)
+    return await fake.handle(request)
+  }
+  for (let count = 1; count < 10_000; count += 1) await read()
+  expect([await read(), await read()]).toMatchObject([{ status: 200 }, { status: 429 }])
+  fake.addTraffic({ paid: 21 })
+  expect(await read()).toMatchObject({ status: 200 })
+})
+
+test('can reject a GET while a POST holds the object', async () => {
+  const { fake, stripe } = setUp({ locksReads: true })
+  const { id } = await stripe.paymentIntents.create(price)
+  fake.faults.add(delay(1000, { kind: 'cancel' }))
+  const canceling = stripe.paymentIntents.cancel(id)
+  await expect.poll(() => fake.ledger.requests.at(-1)?.kind).toBe('cancel')
+  await expect(stripe.paymentIntents.retrieve(id)).rejects.toMatchObject({ statusCode: 429, code: 'lock_timeout' })
+  fake.clock.advance(1000)
+  expect(await canceling).toMatchObject({ status: 'canceled' })
+})
+
+test("adds other customers' sessions without a request, and expires them after a day", async () => {
+  const { fake, stripe } = setUp()
+  fake.addTraffic({ open: 3, paid: 2 })
+  expect([fake.ledger.requests.length, fake.ledger.charges.length]).toEqual([0, 2])
+  expect((await stripe.checkout.sessions.list({ status: 'open' })).data).toHaveLength(3)
+  fake.clock.advance(86_400_000)
+  expect((await stripe.checkout.sessions.list({ status: 'expired' })).data).toHaveLength(3)
+})
+
+test("sends a thin event that Stripe's SDK can verify and follow", async () => {
+  const { fake, stripe } = setUp({ clock: systemClock() })
+  const { id } = await stripe.checkout.sessions.create(plan)
+  await stripe.checkout.sessions.expire(id)
+  const request = await fake.webhook(fake.events[0] ?? expect.fail('No event.'), { thin: true })
+  const event = stripe.parseEventNotification(
+    await request.text(),
+    request.headers.get('stripe-signature') ?? '',
+    'whsec_test',
+  )
+  if (event.type !== 'v1.checkout.session.expired') expect.fail(event.type)
+  expect(await event.fetchRelatedObject()).toMatchObject({ id, status: 'expired' })
+})
