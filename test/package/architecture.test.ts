@@ -30,7 +30,7 @@ const ALLOWED_IMPORTERS: Record<string, string[]> = {
   'cli-progress': ['cli/'],
   'csv-stringify': ['cli/'],
   'string-width': ['cli/'],
-  '#default-store': ['core/client/'],
+  '#default-store': ['core/client/', 'browser/order-client.ts'],
   '#react-native': ['core/runtime.ts'],
   '#workerd': ['core/client/'],
   '#late-body': ['core/transport/'],
