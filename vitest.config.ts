@@ -124,8 +124,8 @@ export default defineConfig({
           // Timing tests use virtual time. This allows for real processes and disks on a busy machine. The long run has
           // five times as many random cases.
           testTimeout: isLong ? 600_000 : 180_000,
-          // The longest files mostly wait for a browser or a child process, so a second worker halves the run.
-          maxWorkers: 2,
+          // The longest files mostly wait for a browser or a child process, so two cores keep three workers busy.
+          maxWorkers: 3,
           sequence: { groupOrder: 0 },
         },
       },
@@ -140,6 +140,8 @@ export default defineConfig({
           include: includeIfAvailable('crash-browser', 'chromium', 'test/crash/browser/**/*.test.ts'),
           exclude,
           execArgv,
+          // So that the library is bundled for the pages only once.
+          isolate: false,
           // A browser takes seconds to start, and two at once starve each other on a small machine.
           testTimeout: 120_000,
           hookTimeout: 60_000,

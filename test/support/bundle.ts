@@ -62,7 +62,7 @@ export async function bundleForBrowser(
 
 let pageBundle: Promise<Bundle> | undefined
 
-/** The bundle that {@link openRealBrowser}'s page can import, built once per test file. */
+/** The bundle that {@link openRealBrowser}'s page can import, built once per worker. */
 export function bundleForPage(): Promise<Bundle> {
   pageBundle ??= bundleForBrowser({
     billonce: 'src/index.ts',
