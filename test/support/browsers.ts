@@ -18,6 +18,20 @@ export interface Browser {
   from: 'system' | 'playwright'
 }
 
+const DISABLED_FEATURES = [
+  // Even without a window, each of these starts a renderer. Together they double the cost of a launch.
+  'WebUIOmniboxPopup',
+  'WebUIOmniboxAimPopup',
+  'SpareRendererForSitePerProcess',
+  // Our list replaces Playwright's, so it repeats those that clicks and closing depend on, or that cause traffic.
+  'PaintHolding',
+  'DestroyProfileOnBrowserClose',
+  'MediaRouter',
+  'NetworkTimeServiceQuerying',
+  'OptimizationHints',
+  'PreconnectToSearch',
+]
+
 /** Flags for every Chromium launch: no background traffic, and no sandbox, which root in a container cannot use. */
 export const chromiumArgs: readonly string[] = [
   '--no-sandbox',
@@ -28,6 +42,8 @@ export const chromiumArgs: readonly string[] = [
   '--disable-background-networking',
   '--disable-component-update',
   '--disable-sync',
+  '--disable-extensions',
+  `--disable-features=${DISABLED_FEATURES.join(',')}`,
   // Otherwise, after every crash, Chromium asks for the system keyring, which does not exist here.
   '--password-store=basic',
   // A container's /dev/shm is often 64 MB, too small for Chromium, which then dies in mid-test.

@@ -27,7 +27,8 @@ while [ -e "$1" ] && [ "$tries" -lt 50 ]; do
 done
 `
 
-// After a kill, Firefox would restore the previous tabs next to ours, and after several kills offer safe mode.
+// After a kill, Firefox would restore the previous tabs next to ours, and after several kills offer safe mode. The
+// other preferences turn off processes and traffic that only slow the start.
 const firefoxPreferences = `
 user_pref('browser.sessionstore.resume_from_crash', false);
 user_pref('toolkit.startup.max_resumed_crashes', -1);
@@ -35,6 +36,16 @@ user_pref('browser.shell.checkDefaultBrowser', false);
 user_pref('browser.aboutwelcome.enabled', false);
 user_pref('datareporting.policy.dataSubmissionEnabled', false);
 user_pref('app.update.auto', false);
+user_pref('browser.newtabpage.enabled', false);
+user_pref('browser.newtab.preload', false);
+user_pref('browser.startup.homepage_override.mstone', 'ignore');
+user_pref('dom.ipc.processPrelaunch.enabled', false);
+user_pref('app.normandy.enabled', false);
+user_pref('toolkit.telemetry.enabled', false);
+user_pref('datareporting.healthreport.uploadEnabled', false);
+user_pref('network.captive-portal-service.enabled', false);
+user_pref('network.connectivity-service.enabled', false);
+user_pref('extensions.webextensions.remote', false);
 `
 
 export class SpawnedBrowser {
