@@ -30,7 +30,7 @@ test('npm installs from a git URL, and the README’s programs print the documen
   expect(run('npx', ['billonce', '--version'], shop)).toMatch(/^\d+\.\d+\.\d+\n$/)
 
   const blocks = blocksOf(textOf('README.md'), 'ts').map(({ code }) => code)
-  const worker = blocks.find((code) => code.includes('createReceiver(')) ?? ''
+  const worker = blocks.find((code) => code.includes('billonce/testing')) ?? ''
   writeFileSync(join(shop, 'worker.mjs'), worker)
   for (const output of ['succeeded, requests: 2, billed: 1', 'succeeded, requests: 0, billed: 0']) {
     expect(run(process.execPath, ['worker.mjs'], shop)).toBe(`${output}\n`)

@@ -1,11 +1,36 @@
 /** Builds, packs and unpacks the package into an application's node_modules, as npm would install it. */
 import { spawnSync } from 'node:child_process'
-import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs'
+import { createHash } from 'node:crypto'
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+} from 'node:fs'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { repositoryRoot } from './bundle.ts'
 
 /** The runtime dependencies. Nothing else from the repository's `node_modules` is installed. */
 const dependencies = ['ky', 'p-retry', 'is-network-error', 'idb-keyval', 'uuid']
+
+/** Everything that the package is built from. */
+const INPUTS = [
+  'src',
+  'scripts',
+  'package.json',
+  'package-lock.json',
+  'tsconfig.json',
+  'tsconfig.build.json',
+  'LICENSE',
+  'README.md',
+]
 
 /**
  * Installs it into `<folder>/node_modules/billonce`, with its dependencies beside it and nothing else.
@@ -13,29 +38,53 @@ const dependencies = ['ky', 'p-retry', 'is-network-error', 'idb-keyval', 'uuid']
  * @returns the folder of the package
  */
 export function installPackage(folder: string): string {
-  // Build in a separate folder, because other tests may be reading dist.
-  const source = join(folder, 'package-source')
-  mkdirSync(source, { recursive: true })
-  for (const name of ['src', 'package.json', 'tsconfig.json', 'tsconfig.build.json', 'LICENSE', 'README.md']) {
-    cpSync(join(repositoryRoot, name), join(source, name), { recursive: true })
-  }
-  mkdirSync(join(source, 'scripts'))
-  for (const name of readdirSync(join(repositoryRoot, 'scripts')).filter((one) => one.endsWith('.mjs'))) {
-    cpSync(join(repositoryRoot, 'scripts', name), join(source, 'scripts', name))
-  }
-  symlinkSync(join(repositoryRoot, 'node_modules'), join(source, 'node_modules'))
-  step('npm', ['pack', '--silent', '--pack-destination', folder], source)
-  const { version } = JSON.parse(readFileSync(join(source, 'package.json'), 'utf8')) as { version: string }
-  rmSync(source, { recursive: true })
-
   const installed = join(folder, 'node_modules/billonce')
   mkdirSync(installed, { recursive: true })
-  step('tar', ['-xzf', join(folder, `billonce-${version}.tgz`), '-C', installed, '--strip-components=1'], folder)
+  step('tar', ['-xzf', pack(), '-C', installed, '--strip-components=1'], folder)
   for (const name of dependencies) {
     const from = join(repositoryRoot, 'node_modules', name)
     if (existsSync(from)) cpSync(from, join(folder, 'node_modules', name), { recursive: true })
   }
   return installed
+}
+
+/** Packs the sources, unless another test file has already packed the very same ones. Returns the tarball's path. */
+function pack(): string {
+  const files = INPUTS.flatMap((name) => {
+    const path = join(repositoryRoot, name)
+    if (statSync(path).isFile()) return [name]
+    return readdirSync(path, { recursive: true, encoding: 'utf8' }).map((below) => join(name, below))
+  }).filter((name) => statSync(join(repositoryRoot, name)).isFile())
+  const digest = createHash('sha256')
+  for (const name of files.toSorted()) digest.update(`\0${name}\0`).update(readFileSync(join(repositoryRoot, name)))
+  const cache = join(repositoryRoot, '.cache/packages')
+  const tarball = join(cache, `${digest.digest('hex')}.tgz`)
+  if (existsSync(tarball)) return tarball
+  mkdirSync(cache, { recursive: true })
+  for (const stale of readdirSync(cache).map((name) => join(cache, name))) {
+    if (!stale.startsWith(tarball)) rmSync(stale, { force: true })
+  }
+
+  // Build in a separate folder, because `./dev` builds dist at the same time.
+  const source = mkdtempSync(join(tmpdir(), 'billonce-pack-'))
+  try {
+    for (const name of INPUTS) cpSync(join(repositoryRoot, name), join(source, name), { recursive: true })
+    symlinkSync(join(repositoryRoot, 'node_modules'), join(source, 'node_modules'))
+    step('npm', ['pack', '--silent'], source)
+    // Another worker must never see half a file.
+    const partial = `${tarball}.${process.pid}`
+    cpSync(
+      join(
+        source,
+        readdirSync(source).find((name) => name.endsWith('.tgz'))!,
+      ),
+      partial,
+    )
+    renameSync(partial, tarball)
+    return tarball
+  } finally {
+    rmSync(source, { recursive: true })
+  }
 }
 
 function step(command: string, args: readonly string[], cwd: string): void {
