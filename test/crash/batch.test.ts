@@ -6,7 +6,6 @@ import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { fileURLToPath } from 'node:url'
 import { createBillingClient } from 'billonce'
 import { fetchInBatches, standardBatches } from 'billonce/batch'
 import { sqliteJournal } from 'billonce/stores/sqlite'
@@ -15,8 +14,9 @@ import type { LedgerRequest } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
 import { isLong } from '../support/length.ts'
-import { nodeArguments } from '../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
+const program = await bundleProgram(join(import.meta.dirname, 'programs/batch.ts'))
 const KILLS = isLong ? 6 : 3
 
 /** Reads job numbers from the worker's log. It logs to a file, because a pipe may lose buffered output on a kill. */
@@ -40,7 +40,6 @@ test('bills every event once when the worker is repeatedly killed mid-batch', as
   let batchesKilled = 0
   try {
     for (let kill = 0; kill < KILLS; kill += 1) {
-      const program = fileURLToPath(new URL('programs/batch.ts', import.meta.url))
       const next = 1 + Math.max(0, ...said(log, 'begun'))
       const child = spawn(process.execPath, [...nodeArguments, program, path, server.url, log, String(next)], {
         stdio: ['ignore', 'ignore', 'inherit'],

@@ -5,18 +5,18 @@
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
+import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { fileURLToPath } from 'node:url'
 import { createReceiver, loseReply } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import pg from 'pg'
 import { afterEach, beforeEach, expect, test } from 'vitest'
-import { nodeArguments } from '../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 import { isOurServer, startPostgres } from '../support/postgres.ts'
 import type { PostgresServer } from '../support/postgres.ts'
 
-const program = fileURLToPath(new URL('programs/fleet-worker.ts', import.meta.url))
+const program = await bundleProgram(join(import.meta.dirname, 'programs/fleet-worker.ts'))
 const OPERATIONS = 240
 
 let server: PostgresServer

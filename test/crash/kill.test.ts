@@ -8,14 +8,13 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { fileURLToPath } from 'node:url'
 import { createReceiver, loseReply, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { afterEach, beforeEach, expect, test } from 'vitest'
-import { nodeArguments } from '../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
-const program = fileURLToPath(new URL('programs/worker.ts', import.meta.url))
+const program = await bundleProgram(join(import.meta.dirname, 'programs/worker.ts'))
 let folder = ''
 beforeEach(() => {
   folder = mkdtempSync(join(tmpdir(), 'billonce-kill-'))

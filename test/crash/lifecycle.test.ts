@@ -6,14 +6,15 @@ import { mkdtempSync, rmSync, statSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { fileURLToPath } from 'node:url'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createReceiver, delay, loseReply, status } from 'billonce/testing'
 import type { Fault, Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
-import { nodeArguments } from '../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../support/node-program.ts'
+
+const program = await bundleProgram(join(import.meta.dirname, 'programs/life.ts'))
 
 interface Life {
   readonly receiver: Receiver
@@ -35,7 +36,6 @@ async function live(
   const path = join(folder, 'made', 'journal.sqlite')
   const receiver = createReceiver({ faults })
   const server = await startServer(receiver)
-  const program = fileURLToPath(new URL('programs/life.ts', import.meta.url))
   const child = spawn(process.execPath, [...nodeArguments, program, path, server.url, String(operations), how], {
     stdio: ['ignore', 'pipe', 'inherit'],
   })

@@ -5,14 +5,14 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { fileURLToPath } from 'node:url'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createReceiver, loseReply } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
-import { nodeArguments } from '../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
+const program = await bundleProgram(join(import.meta.dirname, 'programs/meter.ts'))
 const KILLS = 8
 
 function lastOf(output: string, words: string): number {
@@ -30,7 +30,6 @@ test('reports every count once when the meter process is repeatedly killed', asy
   const said = { begun: 0, counted: 0 }
   try {
     for (let kill = 0; kill < KILLS; kill += 1) {
-      const program = fileURLToPath(new URL('programs/meter.ts', import.meta.url))
       const child = spawn(process.execPath, [...nodeArguments, program, path, server.url], {
         stdio: ['ignore', 'pipe', 'inherit'],
       })

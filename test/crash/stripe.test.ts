@@ -12,9 +12,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
-import { nodeArguments } from '../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
-const program = join(import.meta.dirname, 'programs/shop.ts')
+const program = await bundleProgram(join(import.meta.dirname, 'programs/shop.ts'))
 
 async function freePort(): Promise<string> {
   const server = createServer().listen(0, '127.0.0.1')

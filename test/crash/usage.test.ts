@@ -13,10 +13,10 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { shareOf } from '../support/length.ts'
-import { nodeArguments } from '../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
 const EVENTS = shareOf(10_000)
-const program = join(import.meta.dirname, 'programs/usage.ts')
+const program = await bundleProgram(join(import.meta.dirname, 'programs/usage.ts'))
 
 test(`reports ${EVENTS} events to Stripe once each across four kills`, { timeout: 300_000 }, async () => {
   const stripe = createStripe({ faults: [loseReply({ probability: 0.02, seed: 12 })] })
