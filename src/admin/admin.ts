@@ -1,30 +1,23 @@
 /**
- * `billonce/admin`: functions for operating a journal. They list entries, record evidence, retry rejected operations,
- * prune old data and report health. They are a separate entry point, so that browser bundles stay small.
+ * `billonce/admin`: functions for operating a journal. They list entries, record evidence, find alerts, retry
+ * failed writes, prune old data and report health. They are a separate entry point, so that browser bundles stay small.
  */
 import { getRefundFacts } from '../backend/stripe/refund/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import {
   applyEvidence,
   buildOutcome,
-  findEntry,
   getInternals,
   readOperationOutcome,
   runReconcile,
-  waitForJournal,
 } from '../core/client/internals.ts'
 import type { OperationRef, ReconcileProgress, ReconcileSummary, WriteContext } from '../core/client/internals.ts'
-import type { Journal } from '../core/journal/journal.ts'
 import { throwNoLookUp } from '../core/receiver/receiver.ts'
 import type { LookUpFinding, Receiver } from '../core/receiver/receiver.ts'
 import { readRequestedAmounts } from './amounts.ts'
 import type { Amounts } from './amounts.ts'
-import { checkJournalHealth } from './health.ts'
-import type { JournalHealth } from './health.ts'
-import { openNextRevision } from './next-revision.ts'
-import { runPrune } from './prune.ts'
-import type { PruneSummary, Retention } from './prune.ts'
-import { mustBe, NotFoundError, throwInvalid } from '../core/errors.ts'
+import { requireEntry } from './source.ts'
+import { mustBe, throwInvalid } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
 import { ENTRY_STATES, getKeyExpiryMs, isDeliverable } from '../core/model/entry.ts'
 import type { Attempt, EntryState, JournalEntry } from '../core/model/entry.ts'
@@ -37,21 +30,29 @@ import type { StatusMeaning } from '../core/model/receipt-status.ts'
 import type { Receipt, Rejection } from '../core/model/verdict.ts'
 import { parseReceived } from '../core/model/parse-json.ts'
 import { readAtMs, readTimeMs as readTimeMsAt } from '../core/model/timestamp.ts'
-import { DAY_MS } from '../core/model/time.ts'
 import { isJsonObject } from '../core/model/json.ts'
 import type { JsonObject } from '../core/model/json.ts'
-import { readRef } from '../core/client/call-options.ts'
-import { assertKnownOptions, assertObject, readMs } from '../core/client/option-readers.ts'
+import { assertKnownOptions, assertObject } from '../core/client/option-readers.ts'
 import type { Page } from '../core/journal/store.ts'
 
 export { acknowledgeAlert, findAlerts } from './alerts.ts'
 export type { Alert, AlertOptions, EntryAlert, UnreadableAlert, WebhookAlert } from './alerts.ts'
-export type { EntryAlertReason } from './alert-rules.ts'
+export type { EntryAlertReason, RetryObstacle } from './alert-rules.ts'
+/** @internal For the command line. */
+export { isNeverSent } from './alert-rules.ts'
+/** @internal For the command line. */
+export { findEntryAlert } from './alerts.ts'
 /** @internal For the command line. */
 export { hasLostAmounts, readAmounts, readCustomer } from './amounts.ts'
 export type { Amounts } from './amounts.ts'
+export { journalHealth } from './health.ts'
 export type { JournalHealth, OpenCounts } from './health.ts'
-export type { PruneSummary } from './prune.ts'
+export { prune } from './prune.ts'
+export type { PruneOptions, PruneSummary } from './prune.ts'
+export { retryOperation, retryRejected } from './retry.ts'
+export type { RetryDecision, RetryOperationOptions, RetryRejectedOptions } from './retry.ts'
+export { retryAll } from './retry-all.ts'
+export type { RetryAllOptions, RetryAllSummary, RetrySum } from './retry-all.ts'
 export type { ReconcileProgress, ReconcileSummary } from '../core/client/internals.ts'
 export type { Attempt, AttemptResult, EntryState } from '../core/model/entry.ts'
 export type { Evidence, EvidenceRecord, EvidenceSource } from '../core/model/evidence.ts'
@@ -122,31 +123,12 @@ export type LookUpResult =
 /** Asks the billing API what happened to an entry. If it throws, the entry is unchanged. */
 export type LookUp = (entry: EntryView) => LookUpResult | Promise<LookUpResult>
 
+/** The options of {@link reconcile}. */
 export interface ReconcileOptions {
+  /** Called after each lookup. */
   readonly onProgress?: ((progress: ReconcileProgress) => void) | undefined
   /** No new lookups start after it is aborted. */
   readonly signal?: AbortSignal | undefined
-}
-
-export interface RetryRejectedOptions {
-  readonly signal?: AbortSignal | undefined
-  /** How long to wait for the outcome, in milliseconds. @default the client's `retry.deadlineMs` */
-  readonly deadlineMs?: number | undefined
-}
-
-export interface PruneOptions {
-  /** How long bodies and receipts are kept after an operation became final, in milliseconds. @default 30 days */
-  readonly finalMs?: number | undefined
-  /**
-   * How long the deduplication record (key, fingerprint, final state, receipt ID) is kept after an operation became
-   * final, per kind, in milliseconds. Kinds that are not listed are kept forever, so that a backfill a year later is
-   * not billed again. If the client has the option `names: 'own'`, all kinds are kept forever.
-   * @default `{ usage: 40 days }`
-   */
-  readonly namesMs?: Readonly<Record<string, number>> | undefined
-  /** `true`: only counts the data that would be removed, and changes nothing. @default `false` */
-  readonly dryRun?: boolean | undefined
-  readonly onProgress?: ((done: number) => void) | undefined
 }
 
 /**
@@ -178,6 +160,9 @@ export async function* listEntries(billing: BillingClient, filter: EntriesFilter
 /**
  * Settles an operation with evidence: a verified webhook, a lookup, or a manual decision. Sends no request. Evidence
  * that contradicts a final state is stored next to it, and the outcome is `contradicted` until you record a decision.
+ *
+ * After `not-applied` the money is still owed, so the operation raises the alert `rejected` until you retry or
+ * acknowledge it. The exception is a webhook about anything but usage, on which your handler has to act.
  *
  * For an operation that is already rejected, `not-applied` confirms that no attempt from another device succeeded
  * either, which allows the next revision.
@@ -242,68 +227,6 @@ export async function reconcile(
       isOver: () => signal?.aborted === true,
     },
   )
-}
-
-/**
- * Resends a rejected operation's stored body as its next revision, with a new key. Use it, for example, after a bad
- * deploy has rejected background writes. The new revision has the same time limit for its first attempt as a new write.
- *
- * To retry many operations, collect the results of `listEntries` first, because a revision that is rejected again would
- * be listed too.
- *
- * billonce assumes that the server has never seen the new key. If another device may have sent the same revision so
- * long ago that the server has forgotten its key, look the operation up first.
- *
- * @throws {NotFoundError} the operation is not in the journal
- * @throws {RevisionRefusedError} the operation is not rejected, no revision may be opened now, or its body was pruned;
- *   nothing was sent
- */
-export async function retryRejected(
-  billing: BillingClient,
-  ref: OperationRef,
-  options: RetryRejectedOptions = {},
-): Promise<Outcome> {
-  const { calls, deliveries, journal, receiver } = getInternals(billing)
-  calls.assertOpen()
-  assertKnownOptions(options, ['deadlineMs', 'signal'], '')
-  const budget = calls.createBudget(readMs(options.deadlineMs, 'deadlineMs', undefined, 1), options.signal)
-  const calledAtMs = journal.clock.moment()
-  const opening = (async () =>
-    await openNextRevision({ journal, receiver }, await requireEntry(journal, ref), calledAtMs))()
-  const { kind, entry } = await waitForJournal(journal, opening, budget)
-  if (kind === 'answer') return await readOperationOutcome({ journal, receiver }, entry)
-  const delivered = await deliveries.getOrStart(entry).join(budget)
-  return await calls.resolveOutcome(delivered, budget)
-}
-
-/**
- * Removes old data: first bodies and receipts, and later whole usage operations. Amount, currency and quantity are kept
- * when the body is removed. Unfinished entries are kept, and so are those for which {@link findAlerts} has an alert.
- *
- * @example
- * await prune(billing, { finalMs: 90 * 86_400_000 })
- */
-export async function prune(billing: BillingClient, options: PruneOptions = {}): Promise<PruneSummary> {
-  const { calls, journal } = getInternals(billing)
-  calls.assertOpen()
-  const retention = readRetention(options)
-  const { dryRun = false, onProgress } = options
-  mustBe(typeof dryRun === 'boolean', 'dryRun', 'true or false')
-  return await runPrune(journal, retention, dryRun, (done) => onProgress && callListener(onProgress, done))
-}
-
-/**
- * Reports whether the journal is readable and durable, how many entries are unfinished, and since when. Use it for a
- * status page or a health check. An unreadable journal is reported instead of thrown. It does not test writes.
- */
-export async function journalHealth(billing: BillingClient): Promise<JournalHealth> {
-  return await checkJournalHealth(getInternals(billing).journal)
-}
-
-async function requireEntry(journal: Journal, ref: OperationRef): Promise<JournalEntry> {
-  const entry = await findEntry(journal, readRef(ref))
-  if (!entry) throw new NotFoundError('The journal holds no such operation.')
-  return entry
 }
 
 function toEntryView(context: WriteContext, entry: JournalEntry): EntryView {
@@ -454,17 +377,6 @@ export function readFilter(filter: EntriesFilter): EntriesFilter {
   const stray = states?.find((state) => !ENTRY_STATES.includes(state))
   if (stray !== undefined) throwInvalid('states', `may not hold ${String(stray)}`)
   return filter
-}
-
-function readRetention(options: PruneOptions): Retention {
-  assertKnownOptions(options, ['dryRun', 'finalMs', 'namesMs', 'onProgress'], '')
-  const namesMs = Object.entries({ usage: 40 * DAY_MS, ...options.namesMs })
-  const most = Number.MAX_SAFE_INTEGER
-  return {
-    finalMs: readMs(options.finalMs, 'finalMs', 30 * DAY_MS, 0, most),
-    // `fromEntries` is safe for any kind name, including `__proto__`.
-    namesMs: Object.fromEntries(namesMs.map(([kind, ms]) => [kind, readMs(ms, `namesMs.${kind}`, 0, 0, most)])),
-  }
 }
 
 /**

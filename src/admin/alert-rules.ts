@@ -1,9 +1,8 @@
 /** Decides whether an entry needs manual action. alerts.ts applies these rules to a whole journal. */
 import { decodeRevision, findPaid, FREE_PAYMENT_ID, isOrderEntry } from '../backend/stripe/order/state.ts'
 import { decodeRefund, isCallbackDue, isRefundEntry } from '../backend/stripe/refund/state.ts'
-import { JournalUnavailableError } from '../core/errors.ts'
-import { isDeliverable } from '../core/model/entry.ts'
-import type { Contradiction, JournalEntry } from '../core/model/entry.ts'
+import { isDeliverable, isInDoubt, isWindowOver } from '../core/model/entry.ts'
+import type { Acknowledgment, Contradiction, JournalEntry } from '../core/model/entry.ts'
 import { DAY_MS } from '../core/model/time.ts'
 
 /**
@@ -11,8 +10,8 @@ import { DAY_MS } from '../core/model/time.ts'
  *
  * - `contradicted`: two results contradict each other.
  * - `paid-twice`: two revisions of one operation took effect.
- * - `unknown`: it may have taken effect, and nothing more is sent.
- * - `rejected`: it was rejected, and no caller received the rejection.
+ * - `unknown`: it may have taken effect, here or from another device, and nothing more is sent.
+ * - `rejected`: it was rejected, or evidence says that it had no effect, and no caller received that result.
  * - `action-required`: it waits for the customer, but no caller received the link for 3-D Secure.
  * - `payment-failed`: a Stripe order's payment failed after its caller had left, and no process has `onFailed`.
  * - `expired`: it was canceled, because it could not be sent in time.
@@ -34,6 +33,40 @@ export type EntryAlertReason =
   | 'callback-due'
   | 'still-processing'
 
+/**
+ * Why `retryAll` skips an entry.
+ *
+ * - `not-retryable`: only the application can send it (a Stripe order, a refund or an SDK request), a caller canceled
+ *   it, or its body was pruned.
+ * - `replaced`: it has succeeded, it has a later revision, or its alert has ended.
+ * - `may-predate-journal`: a lost journal may have billed it. Look it up, and record evidence.
+ * - `may-have-worked`: an attempt may have taken effect. Look it up, and record evidence.
+ * - `too-late`: the server does not accept an event this old.
+ * - `acknowledged`: a person has acknowledged one of its alerts, and may have billed it in another way.
+ * - `declined`: the card or account was declined, or the payment failed.
+ * - `key-conflict`: another operation has the same ID, so this one may have been billed under a new ID.
+ * - `may-be-sent-elsewhere`: another device or a lost journal may have sent the same operation ID, and the server would
+ *   not detect the duplicate. Pass `notSentElsewhere` once you know that none did.
+ * - `not-configured`: the client lacks the entry's dialect or write definition.
+ * - `too-soon`: the server may still be processing an attempt. Try again in a few minutes.
+ */
+export type RetryObstacle =
+  | 'not-retryable'
+  | 'replaced'
+  | 'may-predate-journal'
+  | 'may-have-worked'
+  | 'too-late'
+  | 'acknowledged'
+  | 'declined'
+  | 'key-conflict'
+  | 'may-be-sent-elsewhere'
+  | 'not-configured'
+  | 'too-soon'
+
+/** The alerts that a retry can end. */
+export const RETRY_REASONS = ['expired', 'rejected', 'unknown'] as const
+
+/** What is wrong with an entry. */
 export interface Problem {
   readonly reason: EntryAlertReason
   /** The cause, such as `unauthorized`, the rejection's code, the name of the callback, or the ID of a second payment. */
@@ -76,14 +109,70 @@ export function findProblem(
 
 /** Whether the operation's other revisions are needed to decide if this entry has an alert. */
 export function dependsOnRevisions(entry: JournalEntry): boolean {
-  return entry.state === 'succeeded' ? entry.revision > 1 : entry.notes?.unseen === true || isExpired(entry)
+  if (entry.contradiction) return false
+  if (entry.state === 'succeeded') return entry.revision > 1
+  return entry.notes?.unseen === true || (isExpired(entry) && !entry.notes?.acknowledged?.some(isAboutExpiry))
 }
 
-/** Treats unreadable revisions as an empty list, so that they do not stop a journal scan. Rethrows other errors. */
-export function skipIfUnreadable(error: unknown): readonly JournalEntry[] {
-  if (error instanceof JournalUnavailableError && (error.fault === 'damaged' || error.fault === 'newer-format'))
-    return []
-  throw error
+function isAboutExpiry({ reason }: Acknowledgment): boolean {
+  return reason === 'expired'
+}
+
+/** Lists everything that speaks against sending an entry's stored body again, the gravest first. */
+export function listRetryObstacles(
+  entry: JournalEntry,
+  revisions: readonly JournalEntry[],
+  nowMs: number,
+): RetryObstacle[] {
+  const { attempts, evidence, window } = entry
+  const isRejected = entry.state === 'rejected'
+  const isOwnedByApp = isOrderEntry(entry) || isRefundEntry(entry) || entry.endpoint.startsWith('sdk:')
+  const mayWork = (one: JournalEntry): boolean =>
+    one.contradiction !== null ||
+    one.state === 'accepted' ||
+    ((one.state === 'sending' || one.state === 'unknown') && isInDoubt(one))
+  // A decision from before the last attempt does not cover that attempt.
+  const isDecided =
+    isRejected &&
+    evidence.some(({ source, atMs }) => source === 'decision' && atMs > (attempts.at(-1)?.beganAtMs ?? -Infinity))
+  const isKeyOld =
+    isWindowOver(entry, Math.max(nowMs, entry.highestWallMs)) ||
+    (entry.state === 'unknown' && entry.reason === 'window-over')
+  // A reopened entry keeps its key, which protects it while the server remembers keys. A rejected one gets a new key,
+  // which is safe only if the rejection covers the attempts of all devices.
+  const isUnprotected = isRejected ? !entry.rejection.behindKey || (isKeyOld && !isDecided) : isKeyOld || !entry.keyed
+  // A payment that the server received and later reported as failed, such as a bank debit, is a decline too.
+  const hasFailedLater =
+    entry.kind !== 'usage' &&
+    (attempts.some(({ result }) => result === 'accepted') ||
+      evidence.some(({ source, found }) => source !== 'decision' && found === 'not-applied'))
+  const applies: readonly (readonly [RetryObstacle, boolean])[] = [
+    ['not-retryable', isOwnedByApp || entry.request.body === null || (entry.state === 'canceled' && !isExpired(entry))],
+    ['replaced', entry.state === 'succeeded' || isReplaced(entry, revisions)],
+    ['may-predate-journal', entry.mayPredateJournal && !isDecided],
+    ['may-have-worked', [entry, ...revisions].some(mayWork)],
+    ['too-late', nowMs >= (entry.acceptUntilAtMs ?? Infinity)],
+    ['acknowledged', entry.notes?.acknowledged !== undefined],
+    ['declined', isRejected && (entry.rejection.kind === 'declined' || hasFailedLater)],
+    ['key-conflict', attempts.some(({ result }) => result === 'conflict')],
+    ['may-be-sent-elsewhere', window.names === 'shared' && isUnprotected],
+  ]
+  return applies.filter(([, isTrue]) => isTrue).map(([obstacle]) => obstacle)
+}
+
+/**
+ * Whether no request of this entry has left this journal's processes. Orders and refunds record their requests in
+ * other ways, and a pruned entry has lost its attempts, so it is `false` for those.
+ */
+export function isNeverSent(entry: JournalEntry): boolean {
+  if (isOrderEntry(entry) || isRefundEntry(entry) || (entry.request.body === null && entry.attemptsBegun > 0))
+    return false
+  return entry.droppedInDoubt === 0 && entry.attempts.every(({ result }) => result === 'not-sent')
+}
+
+/** A failure raises no alert if any revision has succeeded, or if there is a later revision, which raises its own. */
+function isReplaced(entry: JournalEntry, revisions: readonly JournalEntry[]): boolean {
+  return revisions.some((other) => other.revision > entry.revision || other.state === 'succeeded')
 }
 
 /** Lists the problems of an entry, however young they are, and whether or not they are acknowledged. */
@@ -93,9 +182,8 @@ export function listProblems(entry: JournalEntry, revisions: readonly JournalEnt
   if (entry.state === 'unknown') return [{ reason: 'unknown', detail: entry.reason, sinceMs: namedAtMs }]
   if (entry.state === 'succeeded') return listSecondPayments(entry, revisions)
   if (isRefundEntry(entry)) return listRefundProblems(entry)
-  // A failure raises no alert if any revision has succeeded, or if there is a later revision, which raises its own.
-  const isReplaced = revisions.some((other) => other.revision > entry.revision || other.state === 'succeeded')
-  const isUnseen = entry.notes?.unseen === true && !isReplaced
+  const isLatest = !isReplaced(entry, revisions)
+  const isUnseen = entry.notes?.unseen === true && isLatest
   if (isOrderEntry(entry)) return listOrderProblems(entry, isUnseen)
   if (isDeliverable(entry)) {
     // A usage batch is not late while it is still collecting events. Before its first attempt, `notBeforeMs` is when
@@ -112,7 +200,7 @@ export function listProblems(entry: JournalEntry, revisions: readonly JournalEnt
   const sinceMs = entry.settledAtMs
   if (entry.state === 'rejected')
     return isUnseen ? [{ reason: 'rejected', detail: entry.rejection.code ?? entry.rejection.kind, sinceMs }] : []
-  return isExpired(entry) && !isReplaced ? [{ reason: 'expired', detail: entry.by, sinceMs }] : []
+  return isExpired(entry) && isLatest ? [{ reason: 'expired', detail: entry.by, sinceMs }] : []
 }
 
 /**

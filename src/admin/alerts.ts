@@ -1,7 +1,6 @@
 /** Finds the entries and webhooks that need manual action, and records that a person has dealt with an alert. */
 import { decodeRevision, encodeRevision, isOrderEntry } from '../backend/stripe/order/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
-import { getInternals } from '../core/client/internals.ts'
 import { assertKnownOptions, assertObject, readMs } from '../core/client/option-readers.ts'
 import { mustBe } from '../core/errors.ts'
 import { throwUnexplainedConflict } from '../core/journal/journal.ts'
@@ -10,10 +9,19 @@ import { OPEN_STATES } from '../core/model/entry.ts'
 import type { Acknowledgment, JournalEntry } from '../core/model/entry.ts'
 import { readName } from '../core/model/identifiers.ts'
 import { MINUTE_MS } from '../core/model/time.ts'
-import { dependsOnRevisions, findProblem, listProblems, skipIfUnreadable } from './alert-rules.ts'
-import type { Problem } from './alert-rules.ts'
+import type { Tenants } from '../core/tenants/tenants.ts'
+import {
+  dependsOnRevisions,
+  findProblem,
+  isNeverSent,
+  listProblems,
+  listRetryObstacles,
+  RETRY_REASONS,
+} from './alert-rules.ts'
+import type { Problem, RetryObstacle } from './alert-rules.ts'
 import { readAmounts } from './amounts.ts'
 import type { Amounts } from './amounts.ts'
+import { FINAL_STATES, getStore, readRevisions, skipIfUnreadable } from './source.ts'
 
 /** An operation, order or refund that needs a person. */
 export interface EntryAlert extends Problem, Amounts {
@@ -24,6 +32,10 @@ export interface EntryAlert extends Problem, Amounts {
   readonly subject: string | null
   readonly operationId: string
   readonly revision: number
+  /** Set if this journal has never sent the write. Another device or a lost journal may have. */
+  readonly neverSent?: true
+  /** With `expired`, `rejected` and `unknown`: why {@link retryAll} would skip the entry. Empty if it would send it. */
+  readonly retryObstacles?: readonly RetryObstacle[]
 }
 
 /** A webhook that the inbox has stored, and that no handler has completed. */
@@ -49,6 +61,7 @@ interface FailingWebhook extends Pick<WebhookAlert, 'source' | 'account' | 'id'>
   readonly receivedAt: Date
 }
 
+/** The options of {@link findAlerts}. */
 export interface AlertOptions {
   /**
    * How long a delivery, callback or webhook may take before it raises an alert, in milliseconds.
@@ -75,7 +88,7 @@ const SEEN_WITHIN_MS = 1000
  * Lists everything that needs manual action, in all scopes and endpoints of a journal. An alert stays until its cause
  * is gone or you call {@link acknowledgeAlert}. This function changes and sends nothing.
  *
- * @param source a journal, or any client that uses it
+ * @param source a journal, or any client or `tenants` that uses it
  * @returns the alerts, oldest first; empty if all is well
  * @throws {InvalidInputError} an option is invalid
  * @throws {JournalUnavailableError} the journal could not be read. Treat that as an alert too
@@ -83,7 +96,10 @@ const SEEN_WITHIN_MS = 1000
  * const alerts = await findAlerts(billing)
  * if (alerts.length > 0) console.error(`${alerts.length} billing alerts. Run: npx billonce alerts`)
  */
-export async function findAlerts(source: BillingClient | JournalStore, options: AlertOptions = {}): Promise<Alert[]> {
+export async function findAlerts(
+  source: BillingClient | Tenants | JournalStore,
+  options: AlertOptions = {},
+): Promise<Alert[]> {
   const store = getStore(source)
   assertKnownOptions(options, ['endpoint', 'inbox', 'olderThanMs', 'scope'], '')
   const { endpoint, scope, inbox } = options
@@ -99,9 +115,9 @@ export async function findAlerts(source: BillingClient | JournalStore, options: 
   let unreadable = 0
   const check = async (entry: JournalEntry): Promise<void> => {
     const id = JSON.stringify([entry.endpoint, entry.key])
-    const revisions = dependsOnRevisions(entry) ? await readRevisions(store, entry) : []
+    const revisions = dependsOnRevisions(entry) ? await readRevisions(store, entry).catch(skipIfUnreadable) : []
     const problem = findProblem(entry, revisions, nowMs, olderThanMs)
-    if (problem) found.set(id, toEntryAlert(entry, problem))
+    if (problem) found.set(id, toEntryAlert(entry, revisions, problem, nowMs))
     else found.delete(id)
   }
   const justRejected: JournalEntry[] = []
@@ -129,7 +145,7 @@ export async function findAlerts(source: BillingClient | JournalStore, options: 
  * Records that a person has dealt with an alert, so that {@link findAlerts} no longer returns it. Nothing else changes:
  * an undelivered entry is still sent, and a new problem of the same entry raises a new alert.
  *
- * @param source a journal, or any client that uses it
+ * @param source a journal, or any client or `tenants` that uses it
  * @param alert an alert about an entry, from {@link findAlerts}
  * @param note who decided, and why. Both are stored
  * @returns `false` if the entry no longer has this problem
@@ -141,12 +157,16 @@ export async function findAlerts(source: BillingClient | JournalStore, options: 
  * }
  */
 export async function acknowledgeAlert(
-  source: BillingClient | JournalStore,
+  source: BillingClient | Tenants | JournalStore,
   alert: Pick<EntryAlert, 'endpoint' | 'key' | 'reason' | 'sinceMs'>,
   note: { readonly by: string; readonly why: string },
 ): Promise<boolean> {
   const store = getStore(source)
-  mustBe(typeof alert?.key === 'string' && typeof alert.endpoint === 'string', 'alert', 'an alert about an entry')
+  mustBe(
+    typeof alert?.key === 'string' && typeof alert.endpoint === 'string',
+    'alert',
+    'an alert about an entry. To end the alert of a webhook, call inbox.dismiss()',
+  )
   assertObject(note, 'note')
   const { endpoint, key, reason, sinceMs } = alert
   const record = { reason, sinceMs, by: readName(note.by, 'by'), why: readName(note.why, 'why') }
@@ -158,18 +178,11 @@ export async function acknowledgeAlert(
     if (!entry) return false
     if (entry.version === lostVersion) throwUnexplainedConflict()
     if (entry.notes?.acknowledged?.some(isSame)) return true
-    const revisions = await readRevisions(store, entry)
+    const revisions = await readRevisions(store, entry).catch(skipIfUnreadable)
     if (!listProblems(entry, revisions).some(isSame)) return false
     if (await store.replace(addAcknowledgment(entry, { ...record, atMs }))) return true
     lostVersion = entry.version
   }
-}
-
-const FINAL_STATES = ['succeeded', 'rejected', 'canceled'] as const
-
-function getStore(source: BillingClient | JournalStore): JournalStore {
-  const isStore = typeof (source as Partial<JournalStore> | undefined)?.listDeliverable === 'function'
-  return isStore ? (source as JournalStore) : getInternals(source).journal.store
 }
 
 async function readClock({ clock }: JournalStore): Promise<number> {
@@ -189,14 +202,10 @@ async function* listPages(store: JournalStore, filter: NewestFilter): AsyncGener
   } while (after !== undefined)
 }
 
-async function readRevisions(store: JournalStore, entry: JournalEntry): Promise<readonly JournalEntry[]> {
-  const { endpoint, scope, kind, subject, operationId } = entry
-  const all = await store.history({ scope, kind, operationId }).catch(skipIfUnreadable)
-  return all.filter((other) => other.endpoint === endpoint && other.subject === subject)
-}
-
+/** No caller is about to receive a rejection that a person has decided. */
 function isJustRejected(entry: JournalEntry, nowMs: number): boolean {
-  return entry.state === 'rejected' && entry.notes?.unseen === true && nowMs - entry.settledAtMs < SEEN_WITHIN_MS
+  if (entry.state !== 'rejected' || !entry.notes?.unseen || entry.evidence.at(-1)?.source === 'decision') return false
+  return nowMs - entry.settledAtMs < SEEN_WITHIN_MS
 }
 
 /** Returns a copy of the entry with the acknowledgment added and its version incremented. */
@@ -222,9 +231,40 @@ function toNextVersion(entry: JournalEntry): JournalEntry {
   return encodeRevision(revision, entry.highestWallMs)
 }
 
-function toEntryAlert(entry: JournalEntry, problem: Problem): EntryAlert {
+/**
+ * @internal For the command line. Returns the alert that an entry has now or will have if nothing changes, unless it is
+ * acknowledged.
+ */
+export function findEntryAlert(
+  entry: JournalEntry,
+  revisions: readonly JournalEntry[],
+  nowMs: number,
+): EntryAlert | undefined {
+  const problem = findProblem(entry, revisions, nowMs, 0)
+  return problem && toEntryAlert(entry, revisions, problem, nowMs)
+}
+
+function toEntryAlert(
+  entry: JournalEntry,
+  revisions: readonly JournalEntry[],
+  problem: Problem,
+  nowMs: number,
+): EntryAlert {
   const { key, endpoint, scope, kind, subject, operationId, revision } = entry
-  return { ...problem, key, endpoint, scope, kind, subject, operationId, revision, ...readAmounts(entry) }
+  const isRetryReason = RETRY_REASONS.some((reason) => reason === problem.reason)
+  return {
+    ...problem,
+    key,
+    endpoint,
+    scope,
+    kind,
+    subject,
+    operationId,
+    revision,
+    ...readAmounts(entry),
+    ...(isNeverSent(entry) && { neverSent: true }),
+    ...(isRetryReason && { retryObstacles: listRetryObstacles(entry, revisions, nowMs) }),
+  }
 }
 
 function toWebhookAlert({ source, account, id, receivedAt }: FailingWebhook): WebhookAlert {

@@ -3,14 +3,43 @@
  * each kind has been pruned, so that a replayed old event is not mistaken for a new revision.
  */
 import { isChangedByPruning } from '../backend/stripe/order/state.ts'
+import type { BillingClient } from '../core/client/api.ts'
+import { assertKnownOptions, readMs } from '../core/client/option-readers.ts'
+import { mustBe } from '../core/errors.ts'
+import { callListener } from '../core/events.ts'
 import type { Journal } from '../core/journal/journal.ts'
-import { isFinal, isWindowOver } from '../core/model/entry.ts'
-import { pruneEntry } from '../core/model/transitions.ts'
-import type { JournalEntry } from '../core/model/entry.ts'
 import type { Page, Prunable } from '../core/journal/store.ts'
-import { dependsOnRevisions, findProblem, skipIfUnreadable } from './alert-rules.ts'
+import { isFinal, isWindowOver } from '../core/model/entry.ts'
+import type { JournalEntry } from '../core/model/entry.ts'
+import { DAY_MS } from '../core/model/time.ts'
+import { pruneEntry, withoutUnseen } from '../core/model/transitions.ts'
+import type { Tenants } from '../core/tenants/tenants.ts'
+import { dependsOnRevisions, findProblem } from './alert-rules.ts'
 import { keepAmounts } from './amounts.ts'
+import { FINAL_STATES, readRevisions, readSource, skipIfUnreadable } from './source.ts'
 
+/** The options of {@link prune}. */
+export interface PruneOptions {
+  /** How long bodies and receipts are kept after an operation became final, in milliseconds. @default 30 days */
+  readonly bodiesAfterMs?: number | undefined
+  /**
+   * How long whole entries are kept after an operation became final, per kind, in milliseconds. An entry prevents
+   * duplicates even without its body. Kinds that are not listed are kept forever, so that a backfill a year later is
+   * not billed again. So are all entries that were written with the client option `operationIds: 'local'`.
+   * @default `{ usage: 40 days }`
+   */
+  readonly entriesAfterMs?: Readonly<Record<string, number>> | undefined
+  /** `true`: only counts the data that would be removed, and changes nothing. @default `false` */
+  readonly dryRun?: boolean | undefined
+  /** Called after each page, with the number of entries that were checked so far. */
+  readonly onProgress?: ((done: number) => void) | undefined
+  /** @deprecated Use `bodiesAfterMs`. */
+  readonly finalMs?: number | undefined
+  /** @deprecated Use `entriesAfterMs`. */
+  readonly namesMs?: Readonly<Record<string, number>> | undefined
+}
+
+/** What {@link prune} has removed. */
 export interface PruneSummary {
   /** The number of entries whose body and receipt were removed. These entries still prevent duplicates. */
   readonly bodies: number
@@ -18,28 +47,28 @@ export interface PruneSummary {
   readonly operations: number
 }
 
-/** How long entries are kept after they became final, in milliseconds. */
-export interface Retention {
-  readonly finalMs: number
-  /** How long an operation is kept before it is deleted entirely, per kind. Unlisted kinds are kept forever. */
-  readonly namesMs: Readonly<Record<string, number>>
-}
-
-/** Prunes one scope and endpoint, in pages so that other journal work is not blocked. A dry run only counts. */
-export async function runPrune(
-  journal: Journal,
-  retention: Retention,
-  isDryRun: boolean,
-  onProgress: (done: number) => void,
-): Promise<PruneSummary> {
-  const { clock, place, store } = journal
-  const nowMs = clock.nowMs()
-  const namesAtMs = Object.fromEntries(Object.entries(retention.namesMs).map(([kind, ms]) => [kind, nowMs - ms]))
-  const due: Prunable = { bodiesAtMs: nowMs - retention.finalMs, namesAtMs }
+/**
+ * Removes old data: first bodies and receipts, and later whole usage operations. Amount, currency and quantity are kept
+ * when the body is removed. Unfinished entries are kept, and so are those for which {@link findAlerts} has an alert.
+ * It works in pages, so that other journal work is not blocked.
+ *
+ * @param source a client for its scope, or `tenants` for all scopes
+ * @throws {InvalidInputError} an option is invalid; nothing was removed
+ * @throws {JournalUnavailableError} the journal failed. Call again to continue
+ * @example
+ * await prune(billing, { bodiesAfterMs: 90 * 86_400_000 })
+ */
+export async function prune(source: BillingClient | Tenants, options: PruneOptions = {}): Promise<PruneSummary> {
+  const { calls, journal, place } = readSource(source)
+  calls.assertOpen()
+  const due = readCutoffs(options, journal.clock.nowMs())
+  const { dryRun: isDryRun = false, onProgress } = options
+  mustBe(typeof isDryRun === 'boolean', 'dryRun', 'true or false')
+  const { store } = journal
+  const { endpoint, scope } = place
   const pageAfter = (after: string | undefined): Promise<Page> =>
-    store.listPrunable
-      ? store.listPrunable(place, due, PAGE_SIZE, after)
-      : store.list({ ...place, states: ['succeeded', 'rejected', 'canceled'] }, PAGE_SIZE, after)
+    (scope === undefined ? undefined : store.listPrunable?.({ endpoint, scope }, due, PAGE_SIZE, after)) ??
+    store.list({ ...place, states: FINAL_STATES }, PAGE_SIZE, after)
   let bodies = 0
   let operations = 0
   let done = 0
@@ -58,12 +87,39 @@ export async function runPrune(
     )
     if (journal.closing.aborted) break
     done += entries.length
-    onProgress(done)
+    if (onProgress) callListener(onProgress, done)
   }
   return { bodies, operations }
 }
 
 const PAGE_SIZE = 100
+
+/** The current name of each deprecated option. */
+const RENAMED = { finalMs: 'bodiesAfterMs', namesMs: 'entriesAfterMs' } as const
+
+function readCutoffs(options: PruneOptions, nowMs: number): Prunable {
+  assertKnownOptions(options, ['dryRun', 'onProgress', ...Object.entries(RENAMED).flat()], '')
+  const readRenamed = <T>(oldName: keyof typeof RENAMED, read: (value: unknown, name: string) => T): T => {
+    const name = RENAMED[oldName]
+    if (options[oldName] === undefined) return read(options[name], name)
+    const value = read(options[oldName], oldName)
+    const isSame = options[name] === undefined || JSON.stringify(read(options[name], name)) === JSON.stringify(value)
+    mustBe(isSame, oldName, `left out, because it is the old name of ${name}, which has another value`)
+    return value
+  }
+  const readCutoff = (value: unknown, name: string, defaultMs: number): number =>
+    nowMs - readMs(value, name, defaultMs, 0, Number.MAX_SAFE_INTEGER)
+  const byKind = readRenamed('namesMs', (value, name) =>
+    Object.entries({ usage: 40 * DAY_MS, ...(value as object) })
+      .map(([kind, ms]) => [kind, readCutoff(ms, `${name}.${kind}`, 0)] as const)
+      .toSorted(([a], [b]) => (a < b ? -1 : 1)),
+  )
+  return {
+    bodiesAtMs: readRenamed('finalMs', (value, name) => readCutoff(value, name, 30 * DAY_MS)),
+    // `fromEntries` is safe for any kind name, including `__proto__`.
+    namesAtMs: Object.fromEntries(byKind),
+  }
+}
 
 /** Either an entry to store without its body and receipt, or all revisions of an operation to delete. */
 type PruneStep = { readonly lean: JournalEntry } | { readonly revisions: readonly JournalEntry[] }
@@ -72,15 +128,15 @@ type PruneStep = { readonly lean: JournalEntry } | { readonly revisions: readonl
 async function planPruneStep(journal: Journal, entry: JournalEntry, due: Prunable): Promise<PruneStep | undefined> {
   const nowMs = journal.clock.nowMs()
   const namesAtMs = due.namesAtMs[entry.kind] ?? -Infinity
-  // Never delete an operation that was written with the client option `names: 'own'`. Its key's age counts from the
-  // first attempt, so a repeated call with the same operation ID would look new and be billed again.
+  // Never delete an operation that was written with the client option `operationIds: 'local'`. Its key's age counts
+  // from the first attempt, so a repeated call with the same operation ID would look new and be billed again.
   const isOld = (revision: JournalEntry): boolean =>
     revision.window.names !== 'own' && isFinal(revision) && !revision.contradiction && revision.settledAtMs <= namesAtMs
   let revisions: readonly JournalEntry[] = []
-  if (isOld(entry)) revisions = await journal.findRevisions(entry)
-  else if (dependsOnRevisions(entry)) revisions = await journal.findRevisions(entry).catch(skipIfUnreadable)
-  // Do not prune an entry that has an alert: the person who handles it needs the entry, and `retryRejected` needs its
-  // body.
+  const read = (): Promise<readonly JournalEntry[]> => journal.step('read', (store) => readRevisions(store, entry))
+  if (isOld(entry)) revisions = await read()
+  else if (dependsOnRevisions(entry)) revisions = await read().catch(skipIfUnreadable)
+  // Do not prune an entry that has an alert: the person who handles it needs the entry, and a retry needs its body.
   const hasAlert = (revision: JournalEntry): boolean => findProblem(revision, revisions, nowMs, 0) !== undefined
   if (hasAlert(entry)) return undefined
   if (isOld(entry) && !revisions.some(hasAlert)) {
@@ -95,5 +151,6 @@ async function planPruneStep(journal: Journal, entry: JournalEntry, due: Prunabl
   }
   if (!isFinal(entry) || entry.request.body === null || entry.settledAtMs > due.bodiesAtMs) return undefined
   const lean = isChangedByPruning(entry) ? entry : pruneEntry(entry, keepAmounts(entry))
-  return lean === entry ? undefined : { lean }
+  // The entry has no alert, so its `unseen` flag would only keep it among those that `findAlerts` has to check.
+  return lean === entry ? undefined : { lean: withoutUnseen(lean) }
 }

@@ -1,14 +1,23 @@
 /** `findAlerts` and `acknowledgeAlert` for the writes of a client: each fault raises an alert, and healthy work does not. */
 import { forgetfulJournal, JournalUnavailableError, standard } from 'billonce'
-import { acknowledgeAlert, findAlerts, prune, reconcile, recordEvidence, retryRejected } from 'billonce/admin'
+import {
+  acknowledgeAlert,
+  findAlerts,
+  journalHealth,
+  prune,
+  reconcile,
+  recordEvidence,
+  retryRejected,
+} from 'billonce/admin'
 import type { EntryAlert } from 'billonce/admin'
 import { decodeEntry, encodeEntry } from 'billonce/extend'
 import type { JournalStore } from 'billonce/extend'
 import { journaledFetch, stripeApi } from 'billonce/fetch'
 import { meter } from 'billonce/meter'
+import { createTenants } from 'billonce/tenants'
 import { delay, loseReply, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, pass, SCOPE, settled, setUp, viewsOf, virtualTime, vouch } from '../support/world.ts'
+import { BASE_URL, coffee, pass, SCOPE, settled, setUp, viewsOf, virtualTime, vouch } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 virtualTime()
@@ -181,7 +190,7 @@ test.each(FAULTS)(
     const world = setUp()
     await cause(world)
     expect(await summarize(world)).toEqual([expected])
-    await settled(prune(world.another(), { finalMs: 0, namesMs: { usage: 0, charge: 0 } }))
+    await settled(prune(world.another(), { bodiesAfterMs: 0, entriesAfterMs: { usage: 0, charge: 0 } }))
     expect(await summarize(world)).toEqual([expected])
 
     const [alert] = await listAlerts(world)
@@ -323,17 +332,48 @@ test('an alert names the operation and its amount, in any scope and endpoint', a
   expect(await findAlerts(world.billing, { endpoint: 'third' })).toEqual([])
 })
 
-test('a retry clears the alert only if it succeeds', async () => {
+test.each([
+  [undefined, []],
+  [true, [{ revision: 2 }]],
+])('a rejection that retryRejected returns raises an alert only with keepAlert: %s', async (keepAlert, expected) => {
   const world = setUp()
   await rejectInBackground(world)
   await vouch(world.billing, job)
   expect(await listAlerts(world)).toMatchObject([{ revision: 1 }])
   world.receiver.faults.add(unknownMeter())
-  await retryRejected(world.billing, job)
-  expect(await listAlerts(world)).toMatchObject([{ revision: 2 }])
-  await vouch(world.billing, job)
-  await retryRejected(world.billing, job)
-  expect(await listAlerts(world)).toEqual([])
+  expect(await retryRejected(world.billing, job, { keepAlert })).toMatchObject({ status: 'rejected', revision: 2 })
+  expect(await listAlerts(world)).toMatchObject(expected)
+})
+
+test.each<readonly [string, (world: World) => Promise<unknown>]>([
+  ['a call', ({ billing }) => billing.charge(coffee, { ...order, revision: 2 })],
+  ['a background call', ({ billing }) => billing.charge(coffee, { ...order, revision: 2, background: true })],
+  ['retryRejected', ({ billing }) => retryRejected(billing, charge)],
+])('a rejection is no longer flagged once %s has replaced it', async (_name, replace) => {
+  const world = setUp()
+  const { key } = await world.billing.charge(declined, { ...order, background: true })
+  await settled(world.billing.resume())
+  await settled(replace(world))
+  expect((await world.journal.getByKey(key))[0]?.notes).toBeUndefined()
+})
+
+test('findAlerts, journalHealth and prune cover every scope of tenants', async () => {
+  const { journal, receiver, another } = setUp()
+  const credentials = ({ scope }: { scope: string }) => ({ scope, headers: {} })
+  const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: receiver.fetch, credentials })
+  const elsewhere = another({ endpoint: 'other', scope: 'org_3' })
+  const clients = [tenants.client('org_1'), tenants.client('org_2'), elsewhere]
+  for (const client of clients) await client.recordUsage(tokens, { operationId: 'billed' })
+  receiver.faults.add(status(401))
+  const oldestOpenAtMs = Date.now()
+  for (const client of clients) {
+    await client.recordUsage(tokens, { operationId: 'waiting' })
+    await pass(HOUR_MS)
+  }
+  expect(await findAlerts(tenants)).toHaveLength(3)
+  expect(await journalHealth(tenants)).toMatchObject({ open: { pending: 2 }, openElsewhere: 1, oldestOpenAtMs })
+  expect(await prune(tenants, { bodiesAfterMs: 0 })).toEqual({ bodies: 2, operations: 0 })
+  expect(await prune(tenants, { entriesAfterMs: { usage: 0 } })).toEqual({ bodies: 0, operations: 2 })
 })
 
 test('an acknowledgment does not hide a later problem of the same entry', async () => {
@@ -453,7 +493,7 @@ test('listed entries include amount and quantity in any state, even after prune(
     { state: 'succeeded', amount: null, currency: null, quantity: '0.25' },
   ]
   expect(await viewsOf(world.billing)).toMatchObject(expected)
-  expect((await prune(world.billing, { finalMs: 0 })).bodies).toBe(2)
+  expect((await prune(world.billing, { bodiesAfterMs: 0 })).bodies).toBe(2)
   expect(await viewsOf(world.billing)).toMatchObject(expected)
   expect(JSON.stringify(await world.journal.list({}, 10))).not.toContain('cus_1')
 })

@@ -4,7 +4,7 @@
  */
 import { createBillingClient, forgetfulJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
-import { recordEvidence } from 'billonce/desk'
+import { recordEvidence } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { createReceiver, loseReply, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'

@@ -1,6 +1,6 @@
 /** Event details: entry age, time until key expiry, reasons, and matching start and end events. */
 import type { BillingEvent, StateReason } from 'billonce'
-import { retryRejected } from 'billonce/desk'
+import { retryRejected } from 'billonce/admin'
 import { loseReply } from 'billonce/testing'
 import { describe, expect, expectTypeOf, test, vi } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'

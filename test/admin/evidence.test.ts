@@ -14,8 +14,8 @@ import {
   standard,
 } from 'billonce'
 import type { BillingClient, BillingEvent, Outcome } from 'billonce'
-import { prune, readEvidence, reconcile, recordEvidence, retryRejected } from 'billonce/desk'
-import type { EntryState, EvidenceInput, LookUp, ReconcileProgress } from 'billonce/desk'
+import { prune, readEvidence, reconcile, recordEvidence, retryRejected } from 'billonce/admin'
+import type { EntryState, EvidenceInput, LookUp, ReconcileProgress } from 'billonce/admin'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createReceiver, loseReply, savedFailure, status, wrongReceipt } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
@@ -1339,8 +1339,8 @@ describe('prune()', () => {
     expect(
       await settled(
         prune(billing, {
-          finalMs: 0,
-          namesMs: { usage: 1000, credits: 1000 },
+          bodiesAfterMs: 0,
+          entriesAfterMs: { usage: 1000, credits: 1000 },
           onProgress: (count) => done.push(count),
         }),
       ),
@@ -1359,7 +1359,7 @@ describe('prune()', () => {
     }
     await pass(2 * DAY_MS)
     const [pruned, paid] = await settled(
-      Promise.all([prune(billing, { finalMs: DAY_MS }), billing.charge(coffee, { operationId: 'meanwhile' })]),
+      Promise.all([prune(billing, { bodiesAfterMs: DAY_MS }), billing.charge(coffee, { operationId: 'meanwhile' })]),
     )
     expect(pruned).toEqual({ bodies: 250, operations: 0 })
     expect(paid).toMatchObject({ status: 'succeeded' })

@@ -1,5 +1,5 @@
 import { forgetfulJournal, JournalUnavailableError } from 'billonce'
-import { journalHealth } from 'billonce/desk'
+import { journalHealth } from 'billonce/admin'
 import { loseReply, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'

@@ -216,7 +216,7 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
   const shop = openShop({ ...withoutOnFailed, journal: createJournal(90 * DAY_MS), stripe: { cancelsDebits: false } })
   await cause(shop)
   expect(await summarize(shop)).toEqual([expected])
-  await settled(prune(openAdminClient(shop), { finalMs: 0 }))
+  await settled(prune(openAdminClient(shop), { bodiesAfterMs: 0 }))
   const alerts = await listAlerts(shop)
   expect(alerts).toMatchObject([{ operationId: ID, amount: expect.any(Number) }])
   expect(await acknowledgeAlert(shop.journal, alerts[0]!, note)).toBe(true)
@@ -333,7 +333,7 @@ test('a pruned order still lists its amount, drops its payment details, and is n
   const shop = openShop()
   shop.orders.set(ID, { ...chairs, customer: 'cus_1' })
   await postCharge(shop, VISA)
-  await prune(openAdminClient(shop), { finalMs: 0 })
+  await prune(openAdminClient(shop), { bodiesAfterMs: 0 })
   expect(await viewsOf(openAdminClient(shop))).toMatchObject([chairs])
   const entry = (await entryOf(shop))!
   expect(entry).toMatchObject({ receipt: { reply: {} }, request: { body: null } })

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { forgetfulJournal } from 'billonce'
-import { prune } from 'billonce/desk'
+import { prune } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
@@ -58,7 +58,7 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
     expect(seen.entries).toBe(0)
     await new Promise((resolve) => setTimeout(resolve, 5))
     const strict = another()
-    const soon = { finalMs: 1, namesMs: { usage: 1 } }
+    const soon = { bodiesAfterMs: 1, entriesAfterMs: { usage: 1 } }
     expect(await prune(strict, soon)).toEqual({ bodies: 5, operations: 5 })
     expect(await prune(strict, soon)).toEqual({ bodies: 0, operations: 0 })
     if (journal.listPrunable) expect(seen).toEqual({ lists: 0, entries: 10 })
@@ -75,10 +75,23 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
     })
     await billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'reading-1' })
     await new Promise((resolve) => setTimeout(resolve, 5))
-    const soon = { finalMs: 1, namesMs: { usage: 1 } }
+    const soon = { bodiesAfterMs: 1, entriesAfterMs: { usage: 1 } }
     expect(await prune(billing, soon)).toEqual({ bodies: 1, operations: 0 })
     expect(await prune(billing, soon)).toEqual({ bodies: 0, operations: 0 })
     if (journal.listPrunable) expect(seen.entries).toBe(1)
     expect(await viewsOf(billing)).toHaveLength(1)
   })
+})
+
+test('accepts the old option names, but not an old and a new name with different values', async () => {
+  const { billing } = setUp()
+  await billing.recordUsage({ meter: 'tokens', quantity: 1 }, { operationId: 'job-1' })
+  const dryRun = true
+  expect(await prune(billing, { finalMs: 0, bodiesAfterMs: 0, dryRun })).toEqual({ bodies: 1, operations: 0 })
+  expect(await prune(billing, { namesMs: { usage: 0 }, dryRun })).toEqual({ bodies: 0, operations: 1 })
+  for (const options of [
+    { finalMs: 0, bodiesAfterMs: 1 },
+    { namesMs: { usage: 0 }, entriesAfterMs: { usage: 1 } },
+  ])
+    await expect(prune(billing, options)).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT' })
 })

@@ -1,6 +1,6 @@
 /** An operation that is repeated after it was pruned may already have taken effect, and must not be billed again. */
 import { standard } from 'billonce'
-import { prune, retryRejected } from 'billonce/desk'
+import { prune, retryRejected } from 'billonce/admin'
 import { savedFailure, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { pass, setUp, settled, viewsOf, virtualTime, vouch } from '../support/world.ts'

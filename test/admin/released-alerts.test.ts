@@ -56,7 +56,7 @@ describe.skipIf(!hasReleases()).each(['a7c8308', '532e8e5'] as const)('release %
   test('reports a pruned order that kept its amount as paid', async () => {
     const shop = openShop()
     await runJob(shop, saveCard(shop, VISA))
-    await prune(openAdminClient(shop), { finalMs: 0 })
+    await prune(openAdminClient(shop), { bodiesAfterMs: 0 })
     expect(JSON.stringify((await entryOf(shop))?.expected)).toContain('5000')
     expect(await chargeWithRelease(shop)).toMatchObject({ status: 'paid' })
     expect([shop.told, shop.stripe.ledger.charges.length]).toEqual([[ID], 1])

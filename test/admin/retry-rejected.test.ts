@@ -1,5 +1,5 @@
 /** `retryRejected()` retries only the revision that it is given. */
-import { retryRejected } from 'billonce/desk'
+import { retryRejected } from 'billonce/admin'
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { coffee, pass, setUp, settled, virtualTime } from '../support/world.ts'

@@ -4,7 +4,7 @@
  */
 import { RevisionRefusedError, standard } from 'billonce'
 import type { BillingEvent, Outcome } from 'billonce'
-import { prune, recordEvidence, retryRejected } from 'billonce/desk'
+import { prune, recordEvidence, retryRejected } from 'billonce/admin'
 import { delay, loseReply, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'

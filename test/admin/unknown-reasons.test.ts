@@ -4,7 +4,7 @@
  */
 import { forgetfulJournal, RevisionRefusedError, standard } from 'billonce'
 import type { BillingClient, Credentials, Outcome, Unknown } from 'billonce'
-import { recordEvidence } from 'billonce/desk'
+import { recordEvidence } from 'billonce/admin'
 import type { SendingReason, UnknownReason } from 'billonce/extend'
 import { loseReply, savedFailure, slowConflict, status, wrongReceipt } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'

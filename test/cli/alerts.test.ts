@@ -240,7 +240,7 @@ test('`export` warns if charges were pruned', async () => {
   await journal.countOpen()
   await new Promise((resolve) => setTimeout(resolve, 5))
   await billing.charge(coffee, { operationId: 'order-1' })
-  expect(await prune(billing, { namesMs: { charge: 0 } })).toMatchObject({ operations: 1 })
+  expect(await prune(billing, { entriesAfterMs: { charge: 0 } })).toMatchObject({ operations: 1 })
   expect((await run('export')).stderr).toContain('removed whole charge entries')
   expect((await run('export', '--kind', 'usage')).stderr).toBe('')
 })

@@ -130,6 +130,18 @@ export interface Inbox<Db = Transaction> {
   rerun(event: EventName): Promise<boolean>
 
   /**
+   * Gives up on a stored event that can never succeed. Its handler does not run again, its alert ends, and a
+   * redelivery is ignored as a duplicate. {@link Inbox.rerun} can still start it.
+   *
+   * @param note who decided, and why. Both are stored in the event's `error` column
+   * @returns `false` if there is no such event, or it has finished
+   * @throws {InvalidInputError} `source`, `account`, `id`, `by` or `why` is missing
+   * @example
+   * await inbox.dismiss({ source: 'stripe', account: 'our-shop', id: 'evt_1' }, { by: 'Ada', why: 'a test event' })
+   */
+  dismiss(event: EventName, note: { readonly by: string; readonly why: string }): Promise<boolean>
+
+  /**
    * Lists events that have failed, have no ID, or have been overdue for 10 minutes. Returns up to 1,000, most attempts
    * first.
    */
@@ -183,6 +195,7 @@ export function createInbox<Tx>(options: InboxOptions<Tx>): Inbox<TransactionOr<
     },
     resume: async () => await events.resume(),
     rerun: async (event) => await events.rerun(event),
+    dismiss: async (event, note) => await events.dismiss(event, note),
     listFailing: async () => await events.listFailing(),
     async prune({ olderThanMs }) {
       mustBe(

@@ -3,6 +3,7 @@
  * Duplicates are ignored, and a crash leaves the event in the queue.
  */
 import type { Bytes } from '../../core/transport/response.ts'
+import { assertObject } from '../../core/client/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
 import { readName } from '../../core/model/identifiers.ts'
 import { parseId } from '../../core/model/parse-json.ts'
@@ -150,14 +151,16 @@ export class WebhookQueue {
     if (unnamed.length > 0)
       this.#onError(
         new Error(
-          `${unnamed.length} ${total} have no id of 1 to 255 characters. They are stored but not worked on: listFailing() shows them, and rerun() starts one. Give such events an id in the \`read\` of the source, or leave them out there.`,
+          `${unnamed.length} ${total} have no id of 1 to 255 characters. They are stored but not processed: listFailing() shows them, rerun() processes one, and dismiss() discards one. Give such events an id in the \`read\` of the source, or leave them out there.`,
           { cause: unnamed[0] },
         ),
       )
     if (faults.length === 0) return jsonResponse(status, '{"received":true}')
     if (faults.every((fault) => fault instanceof RangeError)) {
       this.#onError(
-        new Error(`${faults.length} ${total} are nested too deep, and were refused. The others are stored.`),
+        new Error(
+          `${faults.length} ${total} are nested more than 1,000 levels deep, and were rejected. The others are stored.`,
+        ),
       )
       throw createTooDeepError()
     }
@@ -165,7 +168,7 @@ export class WebhookQueue {
     throw new HttpError(
       500,
       'event-not-readable',
-      `${faults.length} ${total} are no JSON. The others are stored. Return plain data from the \`read\` of the source.`,
+      `${faults.length} ${total} cannot be serialized as JSON. The others are stored. Return plain data from the \`read\` of the source.`,
       { cause: faults[0] },
     )
   }
@@ -221,18 +224,28 @@ export class WebhookQueue {
   }
 
   async rerun(name: EventName): Promise<boolean> {
-    mustBe(typeof name === 'object' && (name as unknown) !== null, 'event', 'an object with source, account and id')
     const { events } = this.#database
-    const values = (['source', 'account', 'id'] as const).map((field) => quoteLiteral(readName(name[field], field)))
     // If the event's handler is running, the UPDATE waits for it. If the handler then succeeds, `done_at` no longer
     // matches the value in `seen`, so the event stays done and does not run again.
     const rows = await this.#database.run(
-      `WITH seen AS MATERIALIZED (SELECT nr, done_at FROM ${events} WHERE (source, account, id) = (${values.join(', ')})),
+      `WITH seen AS MATERIALIZED (SELECT nr, done_at FROM ${events} WHERE ${matchEvent(name)}),
         due AS (UPDATE ${events} e SET done_at = NULL, error = NULL, attempts = 0, next_at = now()
           FROM seen WHERE e.nr = seen.nr AND e.done_at IS NOT DISTINCT FROM seen.done_at)
       SELECT nr FROM seen`,
     )
     if (this.#timer) this.#startWorker()
+    return rows.length > 0
+  }
+
+  async dismiss(name: EventName, note: { readonly by: string; readonly why: string }): Promise<boolean> {
+    assertObject(note, 'note')
+    // The note goes into `error`, which is empty for an event that a handler has completed. So it needs no migration.
+    const text = quoteLiteral(`Dismissed by ${readName(note.by, 'by')}: ${readName(note.why, 'why')}`)
+    // If the event's handler is running, the UPDATE waits for it, and changes nothing if the handler succeeds.
+    const rows = await this.#database.run(
+      `UPDATE ${this.#database.events} SET done_at = now(), error = ${text}
+        WHERE ${matchEvent(name)} AND ${IS_OPEN} RETURNING nr`,
+    )
     return rows.length > 0
   }
 
@@ -324,6 +337,13 @@ export class WebhookQueue {
       await this.#database.run(`UPDATE ${events} SET error = ${text} WHERE nr = ${nr} AND ${IS_OPEN}`)
     }
   }
+}
+
+/** Builds the SQL condition for one event. */
+function matchEvent(name: EventName): string {
+  mustBe(typeof name === 'object' && (name as unknown) !== null, 'event', 'an object with source, account and id')
+  const values = (['source', 'account', 'id'] as const).map((field) => quoteLiteral(readName(name[field], field)))
+  return `(source, account, id) = (${values.join(', ')})`
 }
 
 interface EventRows {

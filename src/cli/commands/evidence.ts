@@ -1,6 +1,6 @@
 /** `evidence`: records a decision, a webhook or a look-up result for an entry. Sends nothing. */
-import { parseReceived, recordEvidence } from 'billonce/desk'
-import type { EvidenceInput } from 'billonce/desk'
+import { parseReceived, recordEvidence } from 'billonce/admin'
+import type { EvidenceInput } from 'billonce/admin'
 import type { Command } from 'commander'
 import { isOrderEntry } from '../../backend/stripe/order/state.ts'
 import { createGroupClient, withClient } from '../clients.ts'

@@ -1,5 +1,5 @@
 /** `list`: prints the entries of all endpoints and scopes in a journal. */
-import type { EntryState } from 'billonce/desk'
+import type { EntryState } from 'billonce/admin'
 import type { JournalEntry, JournalStore, NewestFilter } from 'billonce/extend'
 import { Option } from 'commander'
 import type { Command } from 'commander'

@@ -1,6 +1,6 @@
 /** `prune`: deletes data whose retention period is over, or only counts it with `--dry-run`. */
-import { prune as pruneClient } from 'billonce/desk'
-import type { PruneSummary } from 'billonce/desk'
+import { prune as pruneClient } from 'billonce/admin'
+import type { PruneSummary } from 'billonce/admin'
 import type { Command } from 'commander'
 import { createGroupClient, withClient } from '../clients.ts'
 import { EXIT } from '../errors.ts'
@@ -45,8 +45,8 @@ Examples:
 
 async function prune({ store, config, out }: Session, flags: PruneFlags): Promise<ExitCode> {
   const { dryRun, finalDays, usageDays } = flags
-  const finalMs = finalDays === undefined ? undefined : finalDays * DAY_MS
-  const namesMs = usageDays === undefined ? undefined : { usage: usageDays * DAY_MS }
+  const bodiesAfterMs = finalDays === undefined ? undefined : finalDays * DAY_MS
+  const entriesAfterMs = usageDays === undefined ? undefined : { usage: usageDays * DAY_MS }
   const all = await countGroups(store, resolveGroupFilter(flags, config), ['succeeded', 'rejected', 'canceled'])
   const groups = all.filter(({ count }) => count > 0)
   const total = groups.reduce((sum, { count }) => sum + count, 0)
@@ -58,8 +58,8 @@ async function prune({ store, config, out }: Session, flags: PruneFlags): Promis
       const summary = await withClient(createGroupClient(group, store, config), (client) =>
         pruneClient(client, {
           dryRun,
-          finalMs,
-          namesMs,
+          bodiesAfterMs,
+          entriesAfterMs,
           onProgress: (done) => progress.update(doneCount + done, total),
         }),
       )

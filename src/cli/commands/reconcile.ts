@@ -1,6 +1,6 @@
 /** `reconcile`: looks up unknown and accepted entries at the billing API, and records the results. */
-import { reconcile as reconcileClient } from 'billonce/desk'
-import type { LookUp, ReconcileSummary } from 'billonce/desk'
+import { reconcile as reconcileClient } from 'billonce/admin'
+import type { LookUp, ReconcileSummary } from 'billonce/admin'
 import type { Command } from 'commander'
 import { createGroupClient, withClient } from '../clients.ts'
 import { EXIT, getErrorMessage, usageError } from '../errors.ts'

@@ -1,5 +1,5 @@
 /** `retry`: sends a rejected entry again as its next revision. */
-import { retryRejected } from 'billonce/desk'
+import { retryRejected } from 'billonce/admin'
 import type { Command } from 'commander'
 import { isRefundEntry } from '../../backend/stripe/refund/state.ts'
 import { createGroupClient, withClient } from '../clients.ts'

@@ -1,7 +1,7 @@
 /**
  * `show`: prints one entry in detail, with the next step. Body, receipt and response are printed only with `--body`.
  */
-import type { Attempt, EvidenceRecord } from 'billonce/desk'
+import type { Attempt, EvidenceRecord } from 'billonce/admin'
 import type { Acknowledgment, Contradiction, JournalEntry, JournalStore } from 'billonce/extend'
 import type { Command } from 'commander'
 import { isOrderEntry } from '../../backend/stripe/order/state.ts'

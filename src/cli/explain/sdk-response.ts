@@ -1,5 +1,5 @@
 /** Reads the stored 2xx responses of SDK requests, which do not always mean that a payment was made. */
-import { parseReceived } from 'billonce/desk'
+import { parseReceived } from 'billonce/admin'
 import type { JournalEntry, JsonObject } from 'billonce/extend'
 import { adyenApi, dodoApi, paypalApi, squareApi } from 'billonce/fetch'
 

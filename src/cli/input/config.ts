@@ -3,7 +3,7 @@ import { readFile } from 'node:fs/promises'
 import { resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import type { BillingClientOptions } from 'billonce'
-import type { LookUp } from 'billonce/desk'
+import type { LookUp } from 'billonce/admin'
 import { readText } from 'billonce/extend'
 import { getErrorMessage, usageError } from '../errors.ts'
 

@@ -1,5 +1,5 @@
 /** Groups entries by endpoint and scope. Each group needs its own client. */
-import type { EntryState } from 'billonce/desk'
+import type { EntryState } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import type { Config } from '../input/config.ts'
 import { parseBaseUrl } from '../input/url.ts'

@@ -1,5 +1,5 @@
 /** Reads entries page by page, so that a large journal needs little memory. */
-import type { EntryState } from 'billonce/desk'
+import type { EntryState } from 'billonce/admin'
 import { cleanName } from 'billonce/extend'
 import type { JournalEntry, JournalStore, ListFilter } from 'billonce/extend'
 import { isCallbackRecord } from '../../backend/stripe/order/state.ts'

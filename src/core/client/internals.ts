@@ -14,7 +14,14 @@ export { findEntry, buildOutcome, readOperationOutcome } from '../delivery/find-
 export type { OperationRef } from '../delivery/find-outcome.ts'
 export { runReconcile, applyEvidence } from '../delivery/evidence.ts'
 export type { WriteContext, ReconcileProgress, ReconcileSummary } from '../delivery/evidence.ts'
-export { decideOpeningOrEmit, buildEntryDraft, applyKey, resolveNames, openEntry } from '../delivery/open-entry.ts'
+export {
+  clearReplacedAlerts,
+  decideOpeningOrEmit,
+  buildEntryDraft,
+  applyKey,
+  resolveNames,
+  openEntry,
+} from '../delivery/open-entry.ts'
 export type { Opened } from '../delivery/open-entry.ts'
 
 export interface ClientInternals extends WriteContext {

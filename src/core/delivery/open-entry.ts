@@ -5,7 +5,7 @@
 import { BackpressureError, OperationConflictError, RevisionRefusedError, throwInvalid } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
 import { initEntry, isDeliverable } from '../model/entry.ts'
-import { advance } from '../model/transitions.ts'
+import { advance, withoutUnseen } from '../model/transitions.ts'
 import type { DeliverableEntry, EntryDraft, JournalEntry, Names, StoredRequest } from '../model/entry.ts'
 import { findMissingValue, listLookAlikes } from '../model/identifiers.ts'
 import { deriveKey } from '../model/key.ts'
@@ -96,6 +96,8 @@ export async function openEntry(context: WriteContext, given: Call, backlog?: Ba
       const result = await journal.insert(entry, seen ?? [])
       if (result.inserted) {
         emitIfHeld(context, entry)
+        // Not in the transaction of `enqueueIn`, which has no backlog limit. A failed write would abort it unnoticed.
+        if (backlog || !call.background) void clearReplacedAlerts(journal, seen ?? [], entry)
         return isDeliverable(entry) && prepared ? { kind: 'deliver', entry, prepared } : { kind: 'answer', entry }
       }
       backlog?.release()
@@ -116,6 +118,22 @@ export async function openEntry(context: WriteContext, given: Call, backlog?: Ba
       return isDeliverable(entry) ? { kind: 'deliver', entry, prepared: {} } : { kind: 'answer', entry }
     // Another client changed the entry first. Reload and decide again.
     found = await read()
+  }
+}
+
+/**
+ * Clears the `unseen` flag of the rejections that a new revision replaces. They raise no alert any more, but with the
+ * flag, every `findAlerts` would read their operation to find that out. Never rejects.
+ */
+export async function clearReplacedAlerts(
+  journal: Journal,
+  revisions: readonly JournalEntry[],
+  next: JournalEntry,
+): Promise<void> {
+  for (const entry of revisions) {
+    if (entry.state !== 'rejected' || !entry.notes?.unseen || entry.endpoint !== next.endpoint) continue
+    // A failure was emitted as an event. `prune` clears the flag later.
+    await journal.tryChange(entry, { ...withoutUnseen(entry), version: entry.version + 1 }).catch(() => {})
   }
 }
 

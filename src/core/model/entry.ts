@@ -10,6 +10,7 @@
  *
  * A `pending` entry has had no effect, while a `sending` one may have. Only a response, evidence or a manual decision
  * leads to `succeeded` or `rejected`, never a timeout: a caller who is wrongly told "no" would charge again.
+ * A person's retry returns a `canceled` or `unknown` entry to `pending`, if none of its attempts has had an effect.
  */
 import type { EntryGlimpse } from '../errors.ts'
 import type { EvidenceRecord } from './evidence.ts'
@@ -69,6 +70,8 @@ export interface Attempt extends ReplyFacts {
   readonly result?: AttemptResult
   /** Details of the result, such as `timeout` or `rate-limited`. */
   readonly why?: string
+  /** How long the entry had failed and been rejected when this attempt began. Set if earlier attempts were dropped. */
+  readonly before?: { readonly failingMs: number; readonly rejectedMs: number }
 }
 
 /**
@@ -178,6 +181,8 @@ export interface EntryNotes {
   /** The payment has failed or waits for the customer, but no caller has received that outcome. It raises an alert. */
   readonly unseen?: true | undefined
   readonly acknowledged?: readonly Acknowledgment[] | undefined
+  /** The alert for which a person has retried the write. A second `retryAll` finds an interrupted one's work by it. */
+  readonly retriedFor?: string | undefined
 }
 
 /** The fields that entries have in every state. */

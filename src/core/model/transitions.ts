@@ -34,18 +34,23 @@ import { toEvidenceRecord } from './evidence.ts'
 import type { Evidence, EvidenceRecord } from './evidence.ts'
 import { isClientError } from './reply.ts'
 import type { ReplyFacts } from './reply.ts'
+import { DAY_MS } from './time.ts'
 import type { Receipt, Rejection, Verdict } from './verdict.ts'
 
 /**
  * A rejection, or a payment that waits for the customer, is first stored with the `unseen` flag, because the caller may
  * crash or time out before receiving it. The call that returns it clears the flag. Otherwise the flag raises an alert.
+ *
+ * Acknowledgments stay, because a write that a person has billed in another way must not be retried in bulk.
  */
-const UNSEEN = { unseen: true } as const
+function withUnseen(entry: EntryBase): EntryBase {
+  return { ...entry, notes: { ...entry.notes, unseen: true } }
+}
 
 /** Returns the entry without its `unseen` flag. Its version stays the same. */
 export function withoutUnseen<Entry extends EntryBase>(entry: Entry): Entry {
-  const { unseen, acknowledged } = entry.notes ?? {}
-  return unseen ? { ...entry, notes: acknowledged && { acknowledged } } : entry
+  const { unseen, ...notes } = entry.notes ?? {}
+  return unseen ? { ...entry, notes: Object.keys(notes).length > 0 ? notes : undefined } : entry
 }
 
 /**
@@ -157,7 +162,7 @@ function applyEvent(entry: JournalEntry, event: EntryEvent, nowMs: number): Jour
       return setReason(endAttempt(entry, event, { result: 'not-sent', why: event.reason }, nowMs), event.reason)
     case 'replied': {
       const next = applyVerdict(entry, event, nowMs)
-      return hasFailedTooLong(next, nowMs) ? stopDelivery(next, 'keeps-failing', null) : next
+      return hasFailedTooLong(next) ? stopDelivery(next, 'keeps-failing', null) : next
     }
     case 'held':
       return isDeliverable(entry)
@@ -248,12 +253,13 @@ function applyEvidenceEvent(
   if (isSettled) return addContradiction(noted, null, reported, nowMs)
   if (isFinal(entry) && !isPaidLater && !entry.contradiction) return confirmRejection(noted, reported)
   const base = { ...getEntryBase(noted), contradiction: null }
-  // Flag a rejection from a lookup as unseen, because lookups may run in the background with no caller waiting. The
-  // application already knows about webhooks and manual decisions, since it passes them in.
-  const notes = evidence.source === 'look-up' ? UNSEEN : undefined
+  // The money is still owed after "not applied", so raise an alert. Only a webhook handler is trusted to act on a failed
+  // payment by itself. If the entry was rejected already, nothing new has happened.
+  const isHandled = evidence.source === 'webhook' && entry.kind !== 'usage'
+  const rejectedBase = entry.state === 'rejected' ? base : isHandled ? withoutUnseen(base) : withUnseen(base)
   const next: JournalEntry = reported.receipt
     ? { ...withoutUnseen(base), state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }
-    : { ...base, state: 'rejected', rejection: reported.rejection, settledAtMs: nowMs, notes }
+    : { ...rejectedBase, state: 'rejected', rejection: reported.rejection, settledAtMs: nowMs }
   // Two different receipts may mean a double charge, which needs a manual decision.
   const stored = getStoredReceipt(entry)
   const isAnother =
@@ -371,6 +377,35 @@ function reopenEntry(entry: JournalEntry, wanted: EntryDraft, nowMs: number): Jo
   }
 }
 
+/**
+ * Makes an entry deliverable again under its old key, by a person's decision. Unlike a new revision, the old key is
+ * still deduplicated against other devices for as long as the server remembers it. One write stores the decision and
+ * the new state, so a crash cannot end the alert and leave the write unsent.
+ *
+ * @returns the entry itself, unless it is `canceled` or `unknown` and none of its attempts has had an effect
+ */
+export function reopenByDecision(
+  entry: JournalEntry,
+  decision: Evidence,
+  renewed: Pick<EntryBase, 'window' | 'sendBeforeAtMs' | 'notes'>,
+  nowMs: number,
+): JournalEntry {
+  if ((entry.state !== 'canceled' && entry.state !== 'unknown') || entry.contradiction || isInDoubt(entry)) return entry
+  return {
+    ...getEntryBase(entry),
+    ...renewed,
+    version: entry.version + 1,
+    highestWallMs: nowMs,
+    evidence: trimEvidence([...entry.evidence, toEvidenceRecord(decision)]),
+    // Lookups that found nothing before the write was sent say nothing about the attempts that follow.
+    misses: 0,
+    state: 'pending',
+    reason: 'not-yet-tried',
+    nextAttemptAtMs: nowMs,
+    notBeforeMs: 0,
+  }
+}
+
 function getEarliest(a: number | null, b: number | null): number | null {
   return a === null ? b : Math.min(a, b ?? a)
 }
@@ -384,6 +419,10 @@ function applyAttemptStart(entry: DeliverableEntry, claim: Claim, nowMs: number)
   )
   const all = [...before, { number, beganAtMs: nowMs }]
   const dropped = all.slice(0, -LISTED_ATTEMPTS)
+  const attempts = all.slice(-LISTED_ATTEMPTS).map((attempt, index) => {
+    const followsDropped = index === 0 && dropped.length > 0
+    return followsDropped ? { ...attempt, before: measureFailures(entry, [...dropped, attempt]) } : attempt
+  })
   return {
     ...entry,
     state: 'sending',
@@ -391,7 +430,7 @@ function applyAttemptStart(entry: DeliverableEntry, claim: Claim, nowMs: number)
     nextAttemptAtMs: nowMs,
     notBeforeMs: 0,
     attemptsBegun: number,
-    attempts: all.slice(-LISTED_ATTEMPTS),
+    attempts,
     droppedInDoubt: entry.droppedInDoubt + dropped.filter((attempt) => !isCertainlyNotDone(attempt)).length,
     lastAmbiguousAtMs: nowMs,
     window: { ...entry.window, startAtMs: entry.window.startAtMs ?? nowMs },
@@ -441,34 +480,36 @@ function applyVerdict(entry: JournalEntry, event: EntryEvent & { kind: 'replied'
 
 /**
  * Whether to stop retrying although the key is still valid. Some servers keep keys forever, so retries would otherwise
- * never end. This is checked only after a failed attempt, so an entry that is old only because no process was running
- * is still sent.
+ * never end.
  */
-function hasFailedTooLong(entry: JournalEntry, nowMs: number): boolean {
-  const MAX_REJECTED_MS = 86_400_000
-  /**
-   * 35 days: longer than any finite key retention of the built-in usage dialects, so their retries do not end early.
-   */
-  const MAX_FAILING_MS = 35 * MAX_REJECTED_MS
-  /** Age alone is not enough to give up: an old entry with only a few failed attempts may have hit a short outage. */
-  const MIN_FAILURES = 20
+function hasFailedTooLong(entry: JournalEntry): boolean {
+  /** Longer than any finite key retention of the built-in usage dialects, so that their retries do not end early. */
+  const MAX_FAILING_MS = 35 * DAY_MS
   const last = entry.attempts.at(-1)
   if (entry.state !== 'sending' || !last?.result) return false
+  const { failingMs, rejectedMs } = measureFailures(entry, entry.attempts)
+  return failingMs >= MAX_FAILING_MS || (isRejectedAttempt(last) && rejectedMs >= DAY_MS)
+}
+
+/** Sums the times between consecutive attempts of the current key window: all of them, and those after a 4xx. */
+function measureFailures(entry: JournalEntry, attempts: readonly Attempt[]): NonNullable<Attempt['before']> {
+  /** In a longer pause nothing was running, as over a weekend, and the server may have been healthy. */
+  const MAX_PAUSE_MS = 2 * DAY_MS
   const sinceMs = Math.max(entry.namedAtMs, entry.window.startAtMs ?? 0)
-  if (nowMs - sinceMs >= MAX_FAILING_MS && entry.attemptsBegun >= MIN_FAILURES) return true
-  // "Busy", 425 Too Early and 429 invite a retry, so they are not rejections.
-  const rejected = entry.attempts.filter(
-    (attempt) =>
-      attempt.beganAtMs >= sinceMs &&
-      isClientError(attempt) &&
-      attempt.result !== 'busy' &&
-      attempt.status !== 425 &&
-      attempt.status !== 429,
-  )
-  // `attempts` keeps only the latest attempts. If many of them were rejected, the first rejection may have been dropped
-  // from the list, so assume that the rejections began at `sinceMs`.
-  const firstAtMs = rejected.length >= MIN_FAILURES ? sinceMs : (rejected[0]?.beganAtMs ?? nowMs)
-  return rejected.includes(last) && nowMs - firstAtMs >= MAX_REJECTED_MS
+  const counted = attempts.filter(({ beganAtMs }) => beganAtMs >= sinceMs)
+  let { failingMs = 0, rejectedMs = 0 } = counted[0]?.before ?? {}
+  for (const [index, attempt] of counted.entries()) {
+    const pauseMs = (counted[index + 1] ?? attempt).beganAtMs - attempt.beganAtMs
+    if (pauseMs > MAX_PAUSE_MS) continue
+    failingMs += pauseMs
+    if (isRejectedAttempt(attempt)) rejectedMs += pauseMs
+  }
+  return { failingMs, rejectedMs }
+}
+
+/** "Busy", 425 Too Early and 429 invite a retry, so they are not rejections. */
+function isRejectedAttempt(attempt: Attempt): boolean {
+  return isClientError(attempt) && attempt.result !== 'busy' && attempt.status !== 425 && attempt.status !== 429
 }
 
 /**
@@ -499,7 +540,7 @@ function applyReceipt(
     return isSame ? noted : addContradiction(noted, event, { word, receipt, rejection: null }, nowMs)
   }
   const needsAction = verdict.kind === 'accepted' && verdict.progress === 'requires_action'
-  const base = { ...getEntryBase(noted), ...(needsAction && { notes: UNSEEN }) }
+  const base = needsAction ? withUnseen(getEntryBase(noted)) : getEntryBase(noted)
   const settled: JournalEntry =
     verdict.kind === 'succeeded'
       ? { ...withoutUnseen(base), state: 'succeeded', receipt, settledAtMs: nowMs }
@@ -534,7 +575,7 @@ function applyRejection(
   }
   // An entry that has a receipt does not become `rejected`: even a mismatched receipt proves that there was an effect.
   return isDeliverable(noted) || (noted.state === 'unknown' && !noted.receipt)
-    ? { ...getEntryBase(noted), state: 'rejected', rejection, settledAtMs: nowMs, notes: UNSEEN }
+    ? { ...withUnseen(getEntryBase(noted)), state: 'rejected', rejection, settledAtMs: nowMs }
     : noted
 }
 

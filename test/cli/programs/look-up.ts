@@ -1,5 +1,5 @@
 /** A config module with a custom `lookUp` that returns a different result for each order. */
-import type { LookUp } from 'billonce/desk'
+import type { LookUp } from 'billonce/admin'
 
 export const lookUp: LookUp = ({ operationId }) => {
   switch (operationId) {

@@ -123,6 +123,19 @@ describe.each([orb(), lago()])('$name, with keys that never expire', (dialect) =
     expect(await settled(billing.resume())).toMatchObject({ unknown: 1 })
   })
 
+  test.each([
+    ['401s', 401],
+    ['503s', 503],
+  ])('keeps retrying through two hours of %s after weeks in which nothing ran', async (_, status) => {
+    const { call } = connect(dialect, (n) => page(n === 1 ? 503 : status))
+    await call()
+    await pass(40 * DAY_MS)
+    for (let run = 0; run < 40; run += 1) {
+      expect(await call()).toMatchObject({ delivery: 'continues' })
+      await pass(HOUR_MS / 20)
+    }
+  })
+
   test('keeps retrying an old entry after only a few rejections', async () => {
     const { call } = connect(dialect, (n) => (n <= 3 ? page(503) : page(400)))
     await call()

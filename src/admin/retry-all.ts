@@ -1,0 +1,202 @@
+/** Retries all writes that have one kind of alert. retry.ts makes each single retry safe. */
+import { forEachConcurrent } from '../core/async.ts'
+import type { BillingClient } from '../core/client/api.ts'
+import type { ClientInternals } from '../core/client/internals.ts'
+import { assertKnownOptions, readMs } from '../core/client/option-readers.ts'
+import { mustBe, RevisionRefusedError } from '../core/errors.ts'
+import { callListener } from '../core/events.ts'
+import { isDeliverable } from '../core/model/entry.ts'
+import type { JournalEntry } from '../core/model/entry.ts'
+import { addQuantities } from '../core/model/money.ts'
+import type { Tenants } from '../core/tenants/tenants.ts'
+import { findProblem, RETRY_REASONS } from './alert-rules.ts'
+import type { RetryObstacle } from './alert-rules.ts'
+import { findAlerts } from './alerts.ts'
+import { readRequestedAmounts } from './amounts.ts'
+import { listObstacles, openRetry, readDecision } from './retry.ts'
+import type { RetryDecision, RetryRules } from './retry.ts'
+import { readRevisions, readSource, skipIfUnreadable } from './source.ts'
+
+/** The options of {@link retryAll}. */
+export interface RetryAllOptions extends RetryDecision {
+  /** The alert whose writes are retried. `unknown` takes only those for which no attempt of this journal can have worked. */
+  readonly reason: 'expired' | 'rejected' | 'unknown'
+  /** `true`: only returns the counts and sums, and changes nothing. @default `false` */
+  readonly dryRun?: boolean | undefined
+  /**
+   * Only the entries with these keys. Pass the `keys` of a dry run, so that nothing is sent that the person has not seen.
+   * @default all entries with this alert
+   */
+  readonly keys?: readonly string[] | undefined
+  /** The time limit for all attempts of one write, in milliseconds. @default the client's `retry.deadlineMs` */
+  readonly deadlineMs?: number | undefined
+  /** After it is aborted, no further write is retried. The remaining ones keep their alerts. */
+  readonly signal?: AbortSignal | undefined
+  /** Called after each write. */
+  readonly onProgress?: ((progress: { readonly done: number; readonly found: number }) => void) | undefined
+}
+
+/** The sum of the writes of one kind, meter and currency. */
+export interface RetrySum {
+  readonly kind: string
+  /** The meter of usage, or `null` for other kinds. */
+  readonly meter: string | null
+  readonly currency: string | null
+  readonly count: number
+  /** The exact sum of the amounts in minor units, or else of the quantities, such as `1250` or `'0.75'`. */
+  readonly sum: number | string
+}
+
+/** The result of {@link retryAll}. After a dry run, the counts from `succeeded` to `failed` are 0. */
+export interface RetryAllSummary {
+  /** The number of writes that were selected for a retry. */
+  readonly total: number
+  /** The keys of the selected entries. */
+  readonly keys: readonly string[]
+  /** What the selected writes bill. */
+  readonly sums: readonly RetrySum[]
+  /** Entries with this alert that were not retried, including selected ones that changed in the meantime. */
+  readonly skipped: readonly { readonly key: string; readonly obstacle: RetryObstacle }[]
+  readonly succeeded: number
+  readonly accepted: number
+  /** Rejected again. These raise a new alert. */
+  readonly rejected: number
+  readonly canceled: number
+  /** Delivery ended without a clear result. These entries need evidence. */
+  readonly unknown: number
+  /** Not delivered yet. `start()`, `resume()` or the next `retryAll` continues. */
+  readonly waiting: number
+  /** The journal failed for these entries, or another operation has their next key. Call again. */
+  readonly failed: number
+}
+
+/**
+ * Records a person's decision for all writes with one kind of alert, and sends them again: expired writes, rejections
+ * that no caller saw, or writes that passed their key window without being sent. It skips declined cards, acknowledged
+ * entries, and everything that may have been billed; {@link RetryObstacle} has the list.
+ *
+ * It is safe to interrupt, to repeat, and to run in two processes at once. A repeated run also delivers what an
+ * earlier one has left waiting.
+ *
+ * @param source a client for its scope, or `tenants` for all scopes
+ * @throws {InvalidInputError} an option is invalid; nothing was changed
+ * @throws {JournalUnavailableError} the journal could not be read; nothing was changed
+ * @example
+ * const decision = { reason: 'expired', by: 'Ada', why: 'the API is back' } as const
+ * const { keys, sums } = await retryAll(billing, { ...decision, dryRun: true })
+ * console.table(sums)
+ * const { succeeded } = await retryAll(billing, { ...decision, keys })
+ */
+export async function retryAll(source: BillingClient | Tenants, options: RetryAllOptions): Promise<RetryAllSummary> {
+  const context = readSource(source)
+  const { calls, journal, place, settings } = context
+  calls.assertOpen()
+  const known = ['by', 'deadlineMs', 'dryRun', 'keys', 'notSentElsewhere', 'onProgress', 'reason', 'signal', 'why']
+  assertKnownOptions(options, known, '')
+  const { reason, dryRun = false, keys, onProgress, signal } = options
+  mustBe(RETRY_REASONS.includes(reason), 'reason', "'expired', 'rejected' or 'unknown'")
+  mustBe(typeof dryRun === 'boolean', 'dryRun', 'true or false')
+  const isKeyList = Array.isArray(keys) && keys.every((key) => typeof key === 'string')
+  mustBe(keys === undefined || isKeyList, 'keys', 'a list of keys')
+  const deadlineMs = readMs(options.deadlineMs, 'deadlineMs', undefined, 1)
+  const decision = readDecision(options)
+  const hasAlert = (entry: JournalEntry, revisions: readonly JournalEntry[]): boolean =>
+    findProblem(entry, revisions, journal.clock.nowMs(), 0)?.reason === reason
+  const findObstacle: RetryRules<RetryObstacle>['findObstacle'] = (entry, revisions) =>
+    listObstacles(context, entry, revisions, decision)[0] ?? (hasAlert(entry, revisions) ? undefined : 'replaced')
+
+  // The writes that an interrupted run has left waiting are among the undelivered ones.
+  const candidates =
+    keys ??
+    (await findAlerts(journal.store, { ...place, olderThanMs: 0 })).flatMap((alert) =>
+      alert.reason === reason || alert.reason === 'undelivered' ? [alert.key] : [],
+    )
+  const selected: JournalEntry[] = []
+  const skipped: { key: string; obstacle: RetryObstacle }[] = []
+  const select = async (key: string): Promise<void> => {
+    const entry = await journal.step('read', (store) => store.get(place.endpoint, key))
+    if (!entry || entry.scope !== (place.scope ?? entry.scope)) return
+    if (isDeliverable(entry)) {
+      if (entry.notes?.retriedFor === reason) selected.push(entry)
+      return
+    }
+    const revisions = await journal.step('read', (store) => readRevisions(store, entry)).catch(skipIfUnreadable)
+    if (!hasAlert(entry, revisions)) return
+    const obstacle = findObstacle(entry, revisions)
+    if (obstacle) skipped.push({ key, obstacle })
+    else selected.push(entry)
+  }
+  const unread = [...new Set(candidates)]
+  while (unread.length > 0) await Promise.all(unread.splice(-settings.concurrency).map(select))
+  // What an earlier run has left waiting goes last, so that writes that keep failing cannot hold up the others.
+  selected.sort((a, b) => Number(isDeliverable(a)) - Number(isDeliverable(b)) || a.namedAtMs - b.namedAtMs)
+
+  const counts = { succeeded: 0, accepted: 0, rejected: 0, canceled: 0, unknown: 0, waiting: 0, failed: 0 }
+  let done = 0
+  await forEachConcurrent(dryRun ? [] : selected, settings.concurrency, async (entry) => {
+    if (signal?.aborted || journal.closing.aborted) return
+    const result = await retryEntry(
+      context.forScope(entry.scope),
+      entry,
+      { decision, findObstacle },
+      deadlineMs,
+      signal,
+    )
+    if ('obstacle' in result) skipped.push({ key: entry.key, ...result })
+    else counts[result.count] += 1
+    done += 1
+    if (onProgress) callListener(onProgress, { done, found: selected.length })
+  })
+  return {
+    total: selected.length,
+    keys: selected.map(({ key }) => key),
+    sums: sumEntries(selected),
+    skipped,
+    ...counts,
+  }
+}
+
+type RetryResult =
+  | { readonly obstacle: RetryObstacle }
+  | { readonly count: Exclude<keyof RetryAllSummary, 'total' | 'keys' | 'sums' | 'skipped'> }
+
+/** Never rejects. A new rejection is not marked as seen, because a count tells no caller that this money is still owed. */
+async function retryEntry(
+  context: ClientInternals,
+  target: JournalEntry,
+  rules: RetryRules<RetryObstacle>,
+  deadlineMs: number | undefined,
+  signal: AbortSignal | undefined,
+): Promise<RetryResult> {
+  const { calls, deliveries, journal } = context
+  try {
+    const opened = await openRetry(context, target, rules, journal.clock.moment())
+    if (opened.kind === 'refused') return { obstacle: opened.obstacle }
+    if (opened.kind === 'answer') return { obstacle: 'replaced' }
+    const budget = calls.createBudget(deadlineMs, signal)
+    const delivered = await deliveries.getOrStart(opened.entry).join(budget)
+    const { entry } = delivered
+    if (!isDeliverable(entry)) return { count: entry.state }
+    context.background.requestScan()
+    return { count: 'waiting' }
+  } catch (error) {
+    if (error instanceof RevisionRefusedError)
+      return { obstacle: error.reason === 'too-soon' ? 'too-soon' : 'may-have-worked' }
+    // A journal failure or a conflict was emitted as an event.
+    return { count: signal?.aborted ? 'waiting' : 'failed' }
+  }
+}
+
+function sumEntries(entries: readonly JournalEntry[]): RetrySum[] {
+  const sums = new Map<string, RetrySum>()
+  for (const entry of entries) {
+    const { amount, currency, quantity } = readRequestedAmounts(entry)
+    const group = { kind: entry.kind, meter: entry.kind === 'usage' ? entry.subject : null, currency }
+    const id = JSON.stringify(group)
+    const { count = 0, sum = 0 } = sums.get(id) ?? {}
+    const value = String(amount ?? quantity)
+    // A custom write may have no amount, or one that is not a number.
+    sums.set(id, { ...group, count: count + 1, sum: /^\d+(?:\.\d+)?$/.test(value) ? addQuantities(sum, value) : sum })
+  }
+  return [...sums.values()]
+}

@@ -1,0 +1,302 @@
+/**
+ * Sends the stored body of a failed write again. A rejected entry gets its next revision, with a new key. An entry that
+ * expired or was never sent is reopened with its old key.
+ *
+ * Every write is a compare-and-set on the entries that the decision was based on, and after a conflict everything is
+ * decided again. So concurrent retries, calls and acknowledgments open one revision at most. After a crash at any
+ * point, the operation either still has its alert or is waiting for delivery.
+ */
+import type { BillingClient } from '../core/client/api.ts'
+import {
+  applyKey,
+  clearReplacedAlerts,
+  decideOpeningOrEmit,
+  getInternals,
+  readOperationOutcome,
+  resolveNames,
+  waitForJournal,
+} from '../core/client/internals.ts'
+import type { ClientInternals, Opened, OperationRef, WriteContext } from '../core/client/internals.ts'
+import { assertKnownOptions, readMs } from '../core/client/option-readers.ts'
+import { describeOperation, mustBe, RevisionRefusedError } from '../core/errors.ts'
+import { getEntryBase, initEntry, isDeliverable, toEntryGlimpse } from '../core/model/entry.ts'
+import type { EntryDraft, JournalEntry } from '../core/model/entry.ts'
+import type { Evidence } from '../core/model/evidence.ts'
+import { readName } from '../core/model/identifiers.ts'
+import { deriveKey, isSameOperation } from '../core/model/key.ts'
+import type { Outcome } from '../core/model/outcome.ts'
+import { advance, reopenByDecision } from '../core/model/transitions.ts'
+import type { Dialect } from '../core/receiver/dialect.ts'
+import { listRetryObstacles } from './alert-rules.ts'
+import type { RetryObstacle } from './alert-rules.ts'
+import { requireEntry } from './source.ts'
+
+/** The options of {@link retryRejected}. */
+export interface RetryRejectedOptions {
+  /** Stops waiting for the outcome. A write that is already reopened can still be delivered later. */
+  readonly signal?: AbortSignal | undefined
+  /** How long to wait for the outcome, in milliseconds. @default the client's `retry.deadlineMs` */
+  readonly deadlineMs?: number | undefined
+  /**
+   * `true`: a new rejection raises an alert, although you receive it. For tools that only print the outcome.
+   * @default `false`
+   */
+  readonly keepAlert?: boolean | undefined
+}
+
+/** A person's decision to send a write again. It is stored as evidence. */
+export interface RetryDecision {
+  /** The person who decides. */
+  readonly by: string
+  /** The reason, as one line of up to 255 characters. */
+  readonly why: string
+  /**
+   * States that no other device, and no journal that was lost or restored, has sent the same operation IDs. If one has,
+   * the customer is billed twice. Without it, a write is sent only if the server would detect such a duplicate.
+   * @default `false`
+   */
+  readonly notSentElsewhere?: boolean | undefined
+}
+
+/** The options of {@link retryOperation}. */
+export interface RetryOperationOptions extends RetryDecision, RetryRejectedOptions {}
+
+/**
+ * Resends a rejected operation's stored body as its next revision, with a new key. Use it, for example, after a bad
+ * deploy has rejected background writes. The new revision has the same time limit for its first attempt as a new write.
+ * A rejection that this call returns raises no alert. For many operations, use {@link retryAll}.
+ *
+ * billonce assumes that the server has never seen the new key. If another device may have sent the same revision so
+ * long ago that the server has forgotten its key, look the operation up first.
+ *
+ * @throws {NotFoundError} the operation is not in the journal
+ * @throws {RevisionRefusedError} the operation is not rejected, no revision may be opened now, or its body was pruned;
+ *   nothing was sent
+ */
+export async function retryRejected(
+  billing: BillingClient,
+  ref: OperationRef,
+  options: RetryRejectedOptions = {},
+): Promise<Outcome> {
+  assertKnownOptions(options, ['deadlineMs', 'keepAlert', 'signal'], '')
+  return await retryByRef(getInternals(billing), ref, options, {
+    findObstacle(entry, revisions) {
+      if (entry.state !== 'rejected') return 'not-rejected'
+      if (entry.request.body === null) return 'not-retryable'
+      if (entry.contradiction) return 'may-have-worked'
+      return revisions.some(({ revision }) => revision > entry.revision) ? 'replaced' : undefined
+    },
+  })
+}
+
+/**
+ * Records a person's decision and resends one operation, in one step. The operation may be rejected, expired, or
+ * `unknown` although no attempt of this journal has had an effect. Unlike {@link retryAll}, it also takes a declined
+ * card, an acknowledged entry, and a rejection that a caller saw.
+ *
+ * @throws {NotFoundError} the operation is not in the journal
+ * @throws {RevisionRefusedError} a retry could bill twice, or the journal cannot send it; nothing was sent
+ * @throws {JournalUnavailableError} the journal failed. Call again
+ * @example
+ * await retryOperation(billing, { kind: 'charge', operationId: 'order-991' }, { by: 'Ada', why: 'the API is back' })
+ */
+export async function retryOperation(
+  billing: BillingClient,
+  ref: OperationRef,
+  options: RetryOperationOptions,
+): Promise<Outcome> {
+  assertKnownOptions(options, ['by', 'deadlineMs', 'keepAlert', 'notSentElsewhere', 'signal', 'why'], '')
+  const context = getInternals(billing)
+  const decision = readDecision(options)
+  const waived = new Set<RetryObstacle>(['acknowledged', 'declined', 'key-conflict'])
+  return await retryByRef(context, ref, options, {
+    decision,
+    findObstacle: (entry, revisions) =>
+      listObstacles(context, entry, revisions, decision).find((obstacle) => !waived.has(obstacle)),
+  })
+}
+
+export function readDecision({ by, why, notSentElsewhere = false }: RetryDecision): RetryDecision {
+  mustBe(typeof notSentElsewhere === 'boolean', 'notSentElsewhere', 'true or false')
+  return { by: readName(by, 'by'), why: readName(why, 'why'), notSentElsewhere }
+}
+
+/** Like `listRetryObstacles`, for this client and this decision. */
+export function listObstacles(
+  { journal, receiver }: WriteContext,
+  entry: JournalEntry,
+  revisions: readonly JournalEntry[],
+  { notSentElsewhere }: RetryDecision,
+): RetryObstacle[] {
+  const obstacles = listRetryObstacles(entry, revisions, journal.clock.nowMs())
+  const isShared = resolveNames(receiver, entry.window.names) === 'shared'
+  // Some runtimes resend a request by themselves, which is like a second device.
+  if (entry.state === 'rejected' && !entry.rejection.behindKey && isShared) obstacles.push('may-be-sent-elsewhere')
+  if (!receiver.findDialect(entry) || !receiver.definitions.has(entry.kind)) obstacles.push('not-configured')
+  return obstacles.filter((obstacle) => obstacle !== 'may-be-sent-elsewhere' || !notSentElsewhere)
+}
+
+type Refusal = RetryObstacle | 'not-rejected'
+
+export interface RetryRules<Obstacle> {
+  /** Without a decision, only a rejected entry can be retried. */
+  readonly decision?: RetryDecision
+  readonly findObstacle: (entry: JournalEntry, revisions: readonly JournalEntry[]) => Obstacle | undefined
+}
+
+type OpenedRetry<Obstacle> =
+  | Opened
+  | { readonly kind: 'refused'; readonly obstacle: Obstacle | RetryObstacle; readonly entry: JournalEntry }
+
+const REFUSAL_MESSAGES: Readonly<Record<Refusal, string>> = {
+  'not-rejected': 'it is not rejected',
+  'not-retryable':
+    'only your application can send it, because it was canceled, its body was pruned, or it is an order, a refund or an SDK request',
+  replaced: 'it has succeeded, or has a later revision',
+  'may-predate-journal': 'a lost journal may have billed it. Look it up at the billing API, and record evidence',
+  'may-have-worked': 'an attempt may have taken effect. Look it up at the billing API, and record evidence',
+  'too-late': 'the server does not accept an event this old. Bill it in another way',
+  acknowledged: 'a person has acknowledged its alert',
+  declined: 'it was declined',
+  'key-conflict': 'another operation has the same ID',
+  'may-be-sent-elsewhere':
+    'another device or a lost journal may have sent the same operation ID. If none did, pass notSentElsewhere (--not-sent-elsewhere)',
+  'not-configured': 'this client lacks its dialect or write definition. Add them to the options or the config module',
+  'too-soon': 'the server may still be processing an attempt',
+}
+
+async function retryByRef(
+  context: ClientInternals,
+  ref: OperationRef,
+  { deadlineMs, keepAlert, signal }: RetryRejectedOptions,
+  rules: RetryRules<Refusal>,
+): Promise<Outcome> {
+  const { calls, deliveries, journal } = context
+  calls.assertOpen()
+  const budget = calls.createBudget(readMs(deadlineMs, 'deadlineMs', undefined, 1), signal)
+  const calledAtMs = journal.clock.moment()
+  const opening = requireEntry(journal, ref).then((entry) => openRetry(context, entry, rules, calledAtMs))
+  const opened = await waitForJournal(journal, opening, budget)
+  if (opened.kind === 'refused') {
+    const { entry, obstacle } = opened
+    throw new RevisionRefusedError(
+      `${describeOperation(entry)} cannot be retried: ${REFUSAL_MESSAGES[obstacle]}. Nothing was sent.`,
+      {
+        reason: obstacle === 'may-be-sent-elsewhere' ? 'unrecorded-refusal' : 'nothing-to-retry',
+        entry: toEntryGlimpse(entry),
+      },
+    )
+  }
+  if (opened.kind === 'answer') return await readOperationOutcome(context, opened.entry)
+  const delivered = await deliveries.getOrStart(opened.entry).join(budget)
+  if (!keepAlert) await calls.markSeen(delivered.entry)
+  return await calls.resolveOutcome(delivered, budget)
+}
+
+/**
+ * Makes a failed write deliverable again. Sends nothing.
+ *
+ * @param calledAtMs returns the time of the user's call
+ * @throws {RevisionRefusedError} the rules for a call with the `revision` option allow no revision now
+ * @throws {JournalUnavailableError} the journal failed
+ */
+export async function openRetry<Obstacle>(
+  { journal, receiver }: WriteContext,
+  target: JournalEntry,
+  { decision, findObstacle }: RetryRules<Obstacle>,
+  calledAtMs: () => number,
+): Promise<OpenedRetry<Obstacle>> {
+  const { clock } = journal
+  /** Entries of other operations that already use the next revision's key. */
+  let others: readonly JournalEntry[] = []
+  let isDecisionStored = false
+  for (;;) {
+    const all = await journal.step('read', (store) => store.history(target))
+    const seen = all.filter(({ subject }) => subject === target.subject)
+    const revisions = seen
+      .filter(({ endpoint }) => endpoint === target.endpoint)
+      .sort((a, b) => a.revision - b.revision)
+    const entry = revisions.find(({ key }) => key === target.key)
+    const latest = revisions.at(-1)
+    if (!entry || !latest) return { kind: 'refused', obstacle: 'not-retryable', entry: target }
+    const dialect = receiver.findDialect(entry)
+    if (!dialect) return { kind: 'refused', obstacle: findObstacle(entry, revisions) ?? 'not-configured', entry }
+    // Another client has just reopened the entry or opened its next revision: deliver that one.
+    if (isDeliverable(latest) && (latest === entry ? decision : latest.revision === entry.revision + 1))
+      return { kind: 'deliver', entry: latest, prepared: {} }
+    const obstacle = findObstacle(entry, revisions)
+    if (obstacle) return { kind: 'refused', obstacle, entry: latest }
+
+    const sendBeforeAtMs = renewSendBefore(entry, calledAtMs(), receiver.definitions.get(entry.kind)?.sendBeforeMs)
+    const notes = decision && { retriedFor: entry.state === 'canceled' ? 'expired' : entry.state }
+    if (decision && !isDecisionStored) {
+      const nowMs = clock.nowMs()
+      const rejection = { kind: 'not-applied', status: 0, behindKey: true } as const
+      const { by, why, notSentElsewhere } = decision
+      const evidence: Evidence = { source: 'decision', by, why, atMs: nowMs, found: 'not-applied', rejection }
+      // If no device has sent the key, the time for which the server remembers it has not begun.
+      const window = notSentElsewhere ? restartWindow(entry, calledAtMs()) : entry.window
+      const next =
+        entry.state === 'rejected'
+          ? advance(entry, { kind: 'evidence', evidence, take: 'not-applied' }, nowMs)
+          : reopenByDecision(entry, evidence, { window, sendBeforeAtMs, notes }, nowMs)
+      if (next === entry) return { kind: 'refused', obstacle: 'may-have-worked', entry }
+      isDecisionStored = (await journal.tryChange(entry, next)) === next
+      if (isDecisionStored) journal.emit(next, { type: 'evidence', source: 'decision', found: 'not-applied' })
+      if (isDecisionStored && isDeliverable(next)) return { kind: 'deliver', entry: next, prepared: {} }
+      continue
+    }
+
+    const revision = entry.revision + 1
+    const opening = decideOpeningOrEmit(journal, [...seen, ...others], {
+      ...entry,
+      revision,
+      idempotencyKey: undefined,
+      names: resolveNames(receiver, entry.window.names),
+      reopen: false,
+      keepsRejections: dialect.keepsRejections(entry.kind),
+      takesByName: dialect.takesByName,
+    })
+    if (opening.kind !== 'open') return { kind: 'answer', entry: opening.entry }
+    const draft = { ...copyToRevision(entry, revision, dialect, calledAtMs()), sendBeforeAtMs }
+    const next = { ...initEntry(draft, clock.nowMs()), ...(notes && { notes }) }
+    const result = await journal.insert(next, seen)
+    if (result.inserted && isDeliverable(next)) {
+      await clearReplacedAlerts(journal, revisions, next)
+      return { kind: 'deliver', entry: next, prepared: {} }
+    }
+    // Another client changed the operation, or another operation uses the key. Reload and decide again.
+    others = result.inserted ? [] : result.found.filter((found) => !isSameOperation(found, target))
+  }
+}
+
+/**
+ * Gives a retry as much time for its first attempt as the entry had, but at most `maxMs`. A reopened entry would
+ * otherwise get too much, because reopening moves its deadline and keeps its creation time.
+ */
+function renewSendBefore({ sendBeforeAtMs, namedAtMs }: JournalEntry, nowMs: number, maxMs = Infinity): number | null {
+  return sendBeforeAtMs === null ? null : nowMs + Math.min(maxMs, sendBeforeAtMs - namedAtMs)
+}
+
+function restartWindow({ window }: JournalEntry, nowMs: number): JournalEntry['window'] {
+  return { ...window, startAtMs: window.names === 'shared' ? nowMs : null }
+}
+
+/**
+ * Copies the write under the next revision's idempotency key. The server has not seen that key, so its retention period
+ * counts from now, however old the event is.
+ */
+function copyToRevision(entry: JournalEntry, revision: number, dialect: Dialect, nowMs: number): EntryDraft {
+  const key = deriveKey(entry, revision)
+  const { notes: _notes, ...base } = getEntryBase(entry)
+  return {
+    // `initEntry` resets the attempts, lease and evidence.
+    ...base,
+    key,
+    revision,
+    request: { ...entry.request, ...applyKey(entry.request.body ?? '', key, dialect) },
+    namedAtMs: nowMs,
+    mayPredateJournal: false,
+    window: restartWindow(entry, nowMs),
+  }
+}

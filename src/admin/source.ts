@@ -1,0 +1,70 @@
+/** Finds the journal and the entries behind what an admin function is given: a client, `tenants` or a journal. */
+import type { BillingClient } from '../core/client/api.ts'
+import { readRef } from '../core/client/call-options.ts'
+import { findEntry, getInternals } from '../core/client/internals.ts'
+import type { ClientInternals, OperationRef } from '../core/client/internals.ts'
+import { JournalUnavailableError, NotFoundError } from '../core/errors.ts'
+import type { Journal } from '../core/journal/journal.ts'
+import type { JournalStore } from '../core/journal/store.ts'
+import type { JournalEntry } from '../core/model/entry.ts'
+import type { Tenants } from '../core/tenants/tenants.ts'
+
+export const FINAL_STATES = ['succeeded', 'rejected', 'canceled'] as const
+
+/** The entries that a client or `tenants` is responsible for. Without a scope, it covers all scopes. */
+export interface Place {
+  readonly endpoint: string
+  readonly scope?: string
+}
+
+/** The internals of a client. For `tenants`, they have a placeholder scope: use `forScope` to change or send an entry. */
+export interface Source extends ClientInternals {
+  readonly place: Place
+  readonly forScope: (scope: string) => ClientInternals
+}
+
+/** @throws {InvalidInputError} `source` is neither a client nor `tenants` of this version of billonce */
+export function readSource(source: BillingClient | Tenants): Source {
+  if (!isTenants(source)) {
+    const internals = getInternals(source)
+    return { ...internals, place: internals.journal.place, forScope: () => internals }
+  }
+  const forScope = (scope: string): ClientInternals => getInternals(source.client(scope))
+  const internals = forScope('all')
+  return { ...internals, place: { endpoint: internals.journal.place.endpoint }, forScope }
+}
+
+function isTenants(source: BillingClient | Tenants): source is Tenants {
+  return typeof (source as Partial<Tenants> | undefined)?.client === 'function'
+}
+
+export function getStore(source: BillingClient | Tenants | JournalStore): JournalStore {
+  return isStore(source) ? source : readSource(source).journal.store
+}
+
+function isStore(source: object): source is JournalStore {
+  return typeof (source as Partial<JournalStore> | undefined)?.listDeliverable === 'function'
+}
+
+/** @throws {NotFoundError} the client's scope and endpoint have no such entry */
+export async function requireEntry(journal: Journal, ref: OperationRef): Promise<JournalEntry> {
+  const entry = await findEntry(journal, readRef(ref))
+  if (entry) return entry
+  throw new NotFoundError("The journal has no such operation in this client's scope and endpoint. Nothing was changed.")
+}
+
+/** Reads all revisions of an entry's operation, oldest first. */
+export async function readRevisions(store: JournalStore, entry: JournalEntry): Promise<readonly JournalEntry[]> {
+  const { endpoint, scope, kind, subject, operationId } = entry
+  const all = await store.history({ scope, kind, operationId })
+  return all
+    .filter((other) => other.endpoint === endpoint && other.subject === subject)
+    .sort((a, b) => a.revision - b.revision)
+}
+
+/** Treats unreadable revisions as an empty list, so that they do not stop a journal scan. Rethrows other errors. */
+export function skipIfUnreadable(error: unknown): readonly JournalEntry[] {
+  if (error instanceof JournalUnavailableError && (error.fault === 'damaged' || error.fault === 'newer-format'))
+    return []
+  throw error
+}

@@ -1,0 +1,385 @@
+/** `retryAll` and `retryOperation`: what they send, what they skip, and that races and crashes bill nothing twice. */
+import { standard } from 'billonce'
+import type { BillingClient } from 'billonce'
+import { acknowledgeAlert, findAlerts, reconcile, recordEvidence, retryAll, retryOperation } from 'billonce/admin'
+import type { EntryAlert, RetryAllOptions, RetryAllSummary } from 'billonce/admin'
+import type { JournalStore } from 'billonce/extend'
+import { createTenants } from 'billonce/tenants'
+import { loseReply, savedFailure, status } from 'billonce/testing'
+import { describe, expect, test } from 'vitest'
+import { BASE_URL, coffee, pass, settled, setUp, viewsOf, virtualTime, vouch } from '../support/world.ts'
+import type { World } from '../support/world.ts'
+
+virtualTime()
+
+const HOUR_MS = 3_600_000
+const DAY_MS = 86_400_000
+const note = { by: 'Ada', why: 'the API is back' }
+const notSentElsewhere = true
+const tokens = { meter: 'tokens', quantity: 900 }
+const charge = { kind: 'charge', operationId: 'op-1' }
+const job = { kind: 'usage', operationId: 'op-1' }
+const badDeploy = (times = 1) => status(400, { times, body: { error: { code: 'unknown_meter' } } })
+const loggedOut = { credentials: () => Promise.reject(new Error('Logged out.')) }
+
+type Reason = RetryAllOptions['reason']
+
+/** Gives one write the alert. `op-1` is a charge for `expired`, and usage otherwise. */
+const CAUSES: Readonly<Record<Reason, (world: World, operationId?: string) => Promise<void>>> = {
+  async expired({ another }, operationId = 'op-1') {
+    const billing = another(loggedOut)
+    await settled(billing.charge(coffee, { operationId }))
+    await pass(2 * HOUR_MS)
+    await settled(billing.resume())
+    await billing.close()
+  },
+  async rejected({ billing, receiver }, operationId = 'op-1') {
+    receiver.faults.add(badDeploy())
+    await billing.recordUsage(tokens, { operationId, background: true })
+    await settled(billing.resume())
+  },
+  async unknown({ another }, operationId = 'op-1') {
+    const billing = another(loggedOut)
+    await settled(billing.recordUsage(tokens, { operationId }))
+    await pass(3 * DAY_MS)
+    await settled(billing.resume())
+    await billing.close()
+  },
+}
+const REASONS = ['expired', 'rejected', 'unknown'] as const
+
+async function retry(
+  billing: BillingClient,
+  reason: Reason,
+  more: Partial<RetryAllOptions> = {},
+): Promise<RetryAllSummary> {
+  return await settled(retryAll(billing, { reason, ...note, ...more }))
+}
+
+async function listAlerts({ journal }: World): Promise<EntryAlert[]> {
+  return (await settled(findAlerts(journal, { olderThanMs: 0 }))) as EntryAlert[]
+}
+
+describe.each(REASONS)('the alert %s', (reason) => {
+  test('ends with one effect and the decision on record', async () => {
+    const world = setUp()
+    await CAUSES[reason](world)
+    expect(await listAlerts(world)).toMatchObject([{ reason }])
+    expect(await retry(world.billing, reason, { notSentElsewhere })).toMatchObject({ total: 1, succeeded: 1 })
+    expect(await retry(world.billing, reason, { notSentElsewhere })).toMatchObject({ total: 0, skipped: [] })
+    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(await listAlerts(world)).toEqual([])
+    expect((await viewsOf(world.billing))[0]?.evidence).toMatchObject([{ source: 'decision', ...note }])
+  })
+
+  test('is billed once if two people retry it at once', async () => {
+    const world = setUp()
+    for (const id of ['op-1', 'op-2', 'op-3']) await CAUSES[reason](world, id)
+    const run = (by: string) => retryAll(world.another(), { reason, by, why: 'fixed', notSentElsewhere })
+    await settled(Promise.all([run('Ada'), run('Bob')]))
+    expect(world.receiver.ledger.effects).toHaveLength(3)
+    expect(await listAlerts(world)).toEqual([])
+  })
+
+  test.each([1, 2, 3, 4, 5])(
+    'survives a crash after journal write %i, and a second run bills it once',
+    async (last) => {
+      const world = setUp()
+      const { journal, receiver } = world
+      await CAUSES[reason](world)
+      let writes = 0
+      const dieAfter = async <T>(write: Promise<T>): Promise<T> => {
+        const result = await write
+        return ++writes >= last ? await new Promise<never>(() => {}) : result
+      }
+      const dying: JournalStore = {
+        ...journal,
+        insert: (entry, seen) => dieAfter(journal.insert(entry, seen)),
+        replace: (entry) => dieAfter(journal.replace(entry)),
+      }
+      const crashed = world.another({ journal: dying })
+      void retryAll(crashed, { reason, ...note, notSentElsewhere })
+      await pass(2000)
+      void crashed.close()
+      expect(receiver.ledger.effects.length + (await listAlerts(world)).length).toBe(1)
+      await retry(world.another(), reason, { notSentElsewhere })
+      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(await listAlerts(world)).toEqual([])
+    },
+  )
+
+  test.each([1, 2])('is not sent if it is acknowledged before journal write %i', async (nth) => {
+    const world = setUp()
+    const { journal } = world
+    await CAUSES[reason](world)
+    const [alert] = await listAlerts(world)
+    let writes = 0
+    let isAcknowledged = false
+    const interfere = async (): Promise<void> => {
+      if (++writes === nth) isAcknowledged = await acknowledgeAlert(journal, alert!, { by: 'Bob', why: 'invoiced' })
+    }
+    const racing: JournalStore = {
+      ...journal,
+      insert: (entry, seen) => interfere().then(() => journal.insert(entry, seen)),
+      replace: (entry) => interfere().then(() => journal.replace(entry)),
+    }
+    await retry(world.another({ journal: racing }), reason, { notSentElsewhere })
+    // An entry that keeps its key is reopened by the first write, so a later acknowledgment fails.
+    expect(isAcknowledged).toBe(nth === 1 || reason === 'rejected')
+    expect(world.receiver.ledger.effects).toHaveLength(isAcknowledged ? 0 : 1)
+  })
+
+  test('is left to the next run if the credentials are wrong', async () => {
+    const world = setUp()
+    await CAUSES[reason](world)
+    expect(await retry(world.another(loggedOut), reason, { notSentElsewhere })).toMatchObject({ waiting: 1 })
+    expect(await retry(world.billing, reason)).toMatchObject({ succeeded: 1 })
+  })
+
+  test('raises a new alert if the write is rejected', async () => {
+    const world = setUp()
+    await CAUSES[reason](world)
+    world.receiver.faults.add(badDeploy())
+    expect(await retry(world.billing, reason, { notSentElsewhere })).toMatchObject({ rejected: 1 })
+    expect(await listAlerts(world)).toMatchObject([{ reason: 'rejected', retryObstacles: ['may-be-sent-elsewhere'] }])
+  })
+
+  test("is skipped by a client that lacks the entry's dialect", async () => {
+    const world = setUp()
+    await CAUSES[reason](world)
+    const other = world.another({ dialect: { ...standard(), name: 'other' } })
+    expect((await retry(other, reason, { notSentElsewhere })).skipped).toMatchObject([{ obstacle: 'not-configured' }])
+    expect(await listAlerts(world)).toMatchObject([{ reason }])
+  })
+})
+
+describe('another device', () => {
+  test.each(REASONS)('has to be ruled out for an old write with the alert %s', async (reason) => {
+    const world = setUp()
+    await CAUSES[reason](world)
+    await pass(2 * DAY_MS)
+    const skipped = [{ obstacle: 'may-be-sent-elsewhere' }]
+    expect(await retry(world.billing, reason)).toMatchObject({ total: 0, skipped })
+    expect(await retry(world.billing, reason, { notSentElsewhere })).toMatchObject({ succeeded: 1 })
+  })
+
+  test('that has sent an expired charge is deduplicated within the key window', async () => {
+    const world = setUp()
+    await CAUSES.expired(world)
+    await world.another({ journal: setUp().journal }).charge(coffee, { operationId: 'op-1' })
+    expect(await retry(world.billing, 'expired')).toMatchObject({ succeeded: 1 })
+    expect(world.receiver.ledger.effects).toHaveLength(1)
+  })
+
+  test('has to be ruled out for an expired charge without a key', async () => {
+    const world = setUp({ client: { dialect: standard({ withoutKey: ['charge'] }) } })
+    await CAUSES.expired(world)
+    expect((await retry(world.billing, 'expired')).skipped).toMatchObject([{ obstacle: 'may-be-sent-elsewhere' }])
+  })
+
+  test.each(['expired', 'rejected'] as const)('does not matter for %s with local operation IDs', async (reason) => {
+    const world = setUp({ client: { names: 'own' } })
+    await CAUSES[reason](world)
+    await pass(9 * DAY_MS)
+    expect(await retry(world.billing, reason)).toMatchObject({ succeeded: 1 })
+  })
+})
+
+test.each<readonly [name: string, reason: Reason, obstacle: string, cause: (world: World) => Promise<unknown>]>([
+  [
+    'a declined card',
+    'rejected',
+    'declined',
+    async ({ billing }) => {
+      await billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'op-1', background: true })
+      await settled(billing.resume())
+    },
+  ],
+  [
+    'a debit that failed',
+    'rejected',
+    'declined',
+    async ({ billing }) => {
+      await billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, { operationId: 'op-1' })
+      await reconcile(billing, () => ({ found: 'not-applied' }))
+    },
+  ],
+  [
+    'a write that was acknowledged before it was rejected',
+    'rejected',
+    'acknowledged',
+    async (world) => {
+      await settled(world.another(loggedOut).recordUsage(tokens, { operationId: 'op-1' }))
+      await acknowledgeAlert(world.journal, (await listAlerts(world))[0]!, note)
+      world.receiver.faults.add(badDeploy())
+      await settled(world.billing.resume())
+    },
+  ],
+  [
+    'an event that is older than the journal',
+    'unknown',
+    'may-predate-journal',
+    ({ billing }) => billing.recordUsage(tokens, { operationId: 'op-1', eventAtMs: Date.now() - 9 * DAY_MS }),
+  ],
+  [
+    'a write whose response was lost',
+    'unknown',
+    'may-have-worked',
+    async ({ billing, receiver }) => {
+      receiver.faults.add(loseReply())
+      await settled(billing.charge(coffee, { operationId: 'op-1' }))
+      await pass(2 * DAY_MS)
+      await settled(billing.resume())
+    },
+  ],
+  [
+    'an event that the server no longer accepts',
+    'expired',
+    'too-late',
+    async ({ another, billing }) => {
+      const dialect = { ...standard(), acceptanceMs: () => HOUR_MS }
+      await settled(another({ ...loggedOut, dialect }).recordUsage(tokens, { operationId: 'op-1' }))
+      await pass(2 * HOUR_MS)
+      await settled(billing.resume())
+    },
+  ],
+])('skips %s, even if no other device has sent it', async (_name, reason, obstacle, cause) => {
+  const world = setUp()
+  await cause(world)
+  const before = await listAlerts(world)
+  const sent = world.receiver.ledger.requests.length
+  expect(await retry(world.billing, reason, { notSentElsewhere })).toMatchObject({ total: 0, skipped: [{ obstacle }] })
+  expect(world.receiver.ledger.requests).toHaveLength(sent)
+  expect(await listAlerts(world)).toEqual(before)
+  expect(before[0]?.retryObstacles?.[0]).toBe(obstacle)
+})
+
+test('leaves a rejection alone that its caller saw', async () => {
+  const { billing } = setUp({ receiver: { faults: [badDeploy()] } })
+  const { key } = await billing.recordUsage(tokens, { operationId: 'op-1' })
+  expect(await retry(billing, 'rejected', { notSentElsewhere, keys: [key] })).toMatchObject({ total: 0 })
+})
+
+test('a dry run returns exact sums and changes nothing, and its keys limit the real run', async () => {
+  const world = setUp({ receiver: { faults: [badDeploy(4)] } })
+  const { billing, journal } = world
+  for (const quantity of ['0.1', '0.2'])
+    await billing.recordUsage({ meter: 'gb', quantity }, { operationId: quantity, background: true })
+  for (const operationId of ['a', 'b']) await billing.charge(coffee, { operationId, background: true })
+  await settled(billing.resume())
+  const before = await journal.list({}, 10)
+  const { keys, sums } = await retry(billing, 'rejected', { notSentElsewhere, dryRun: true })
+  expect(sums).toHaveLength(2)
+  expect(sums).toContainEqual({ kind: 'usage', meter: 'gb', currency: null, count: 2, sum: '0.3' })
+  expect(sums).toContainEqual({ kind: 'charge', meter: null, currency: 'eur', count: 2, sum: 900 })
+  expect(await journal.list({}, 10)).toEqual(before)
+  await CAUSES.rejected(world, 'later')
+  expect(await retry(billing, 'rejected', { notSentElsewhere, keys })).toMatchObject({ total: 4, succeeded: 4 })
+  expect(await listAlerts(world)).toMatchObject([{ operationId: 'later' }])
+})
+
+test('a client retries only its own scope, and tenants retry each scope with its own credentials', async () => {
+  const world = setUp()
+  const { journal, receiver } = world
+  for (const scope of ['org_1', 'org_2']) await CAUSES.rejected({ ...world, billing: world.another({ scope }) })
+  const keys = (await listAlerts(world)).map(({ key }) => key)
+  expect(await retry(world.billing, 'rejected', { notSentElsewhere, keys })).toMatchObject({ total: 0 })
+  const sent: unknown[] = []
+  const tenants = createTenants({
+    baseUrl: BASE_URL,
+    journal,
+    fetch(input, init) {
+      const request = new Request(input, init)
+      sent.push(request.headers.get('authorization'))
+      return receiver.fetch(request)
+    },
+    credentials: ({ scope }) => ({ scope, headers: { authorization: `Bearer ${scope}` } }),
+  })
+  const summary = await settled(retryAll(tenants, { reason: 'rejected', ...note, notSentElsewhere }))
+  expect(summary).toMatchObject({ succeeded: 2 })
+  expect(new Set(sent)).toEqual(new Set(['Bearer org_1', 'Bearer org_2']))
+})
+
+test('an aborted run leaves the remaining alerts', async () => {
+  const world = setUp({ client: { concurrency: 1 } })
+  for (const id of ['op-1', 'op-2']) await CAUSES.rejected(world, id)
+  const stop = new AbortController()
+  const options = { notSentElsewhere, signal: stop.signal, onProgress: () => stop.abort() }
+  expect(await retry(world.billing, 'rejected', options)).toMatchObject({ total: 2, succeeded: 1 })
+  expect(await listAlerts(world)).toMatchObject([{ reason: 'rejected' }])
+})
+
+test('usage is still owed after a decision that it was not applied', async () => {
+  const world = setUp({ receiver: { faults: [savedFailure(500, { times: 1, afterEffect: false })] } })
+  await settled(world.billing.recordUsage(tokens, { operationId: 'op-1' }))
+  await pass(2 * DAY_MS)
+  await vouch(world.billing, job)
+  expect(await listAlerts(world)).toMatchObject([{ reason: 'rejected', detail: 'not-applied', retryObstacles: [] }])
+  expect(await retry(world.billing, 'rejected')).toMatchObject({ succeeded: 1 })
+  expect(world.receiver.ledger.effects).toHaveLength(1)
+})
+
+test('usage is still owed after a webhook that it was not applied', async () => {
+  const world = setUp({ receiver: { faults: [savedFailure(500)] } })
+  await settled(world.billing.recordUsage(tokens, { operationId: 'op-1' }))
+  await pass(HOUR_MS)
+  await recordEvidence(world.billing, job, { source: 'webhook', found: 'not-applied' })
+  expect(await listAlerts(world)).toMatchObject([{ reason: 'rejected' }])
+})
+
+test('an alert says whether this journal has sent the write', async () => {
+  const world = setUp()
+  await CAUSES.unknown(world, 'op-1')
+  await CAUSES.rejected(world, 'op-2')
+  expect((await listAlerts(world)).map(({ neverSent }) => neverSent)).toEqual([true, undefined])
+})
+
+test.each([
+  { reason: 'undelivered' },
+  { by: ' ' },
+  { why: undefined },
+  { notSentElsewhere: 'no' },
+  { keys: 'a' },
+  { dry: true },
+])('rejects the options %j', async (options) => {
+  await expect(retry(setUp().billing, 'expired', options as object)).rejects.toMatchObject({
+    code: 'ERR_INVALID_INPUT',
+  })
+})
+
+describe('retryOperation', () => {
+  test('sends an acknowledged write, but only once another device is ruled out', async () => {
+    const world = setUp()
+    await CAUSES.expired(world)
+    await acknowledgeAlert(world.journal, (await listAlerts(world))[0]!, note)
+    await pass(2 * DAY_MS)
+    await expect(retryOperation(world.billing, charge, note)).rejects.toMatchObject({ reason: 'unrecorded-refusal' })
+    const outcome = await settled(retryOperation(world.billing, charge, { ...note, notSentElsewhere }))
+    expect(outcome).toMatchObject({ status: 'succeeded', revision: 1 })
+  })
+
+  test.each<readonly [string, (world: World) => Promise<unknown>]>([
+    ['has succeeded', ({ billing }) => billing.charge(coffee, { operationId: 'op-1' })],
+    [
+      'may have worked',
+      ({ billing, receiver }) => {
+        receiver.faults.add(savedFailure(500))
+        return billing.charge(coffee, { operationId: 'op-1' })
+      },
+    ],
+    [
+      'its caller canceled',
+      async ({ another, billing }) => {
+        await another(loggedOut).charge(coffee, { operationId: 'op-1' })
+        await billing.cancel(charge)
+      },
+    ],
+  ])('does not send a write that %s', async (_name, cause) => {
+    const world = setUp()
+    await settled(cause(world))
+    const sent = world.receiver.ledger.requests.length
+    const retrying = retryOperation(world.billing, charge, { ...note, notSentElsewhere })
+    await expect(retrying).rejects.toMatchObject({ code: 'ERR_REVISION_REFUSED' })
+    expect(world.receiver.ledger.requests).toHaveLength(sent)
+  })
+})
