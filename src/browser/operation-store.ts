@@ -14,7 +14,9 @@ import type { AnyBillingError } from '../core/errors.ts'
 import type { BillingEvent } from '../core/events.ts'
 import { isOpenState } from '../core/model/entry.ts'
 import type { Outcome, Queued } from '../core/model/outcome.ts'
-import { isPageHidden } from './store.ts'
+import type { Receipt } from '../core/model/verdict.ts'
+import { wakeListeners } from '../core/wake.ts'
+import { isPageHidden, isSameState } from './store.ts'
 
 /**
  * An error from a call or from reading the journal. Use `code` to tell the errors apart. An error without a `code`
@@ -22,15 +24,25 @@ import { isPageHidden } from './store.ts'
  */
 export type OperationError = AnyBillingError | (Error & { readonly code?: undefined })
 
-/** `OperationState` without its receipt type. */
-export type AnyOperationState =
+/** The state of an operation, as a union tagged by `phase`. */
+export type OperationState<R extends Receipt = Receipt> =
+  /**
+   * No such operation is known. `isReading` is `true` until the journal has been read, including on the server and
+   * before hydration. Keep the pay button disabled until then, because an earlier visit may have started the operation.
+   */
   | { readonly phase: 'idle'; readonly isReading: boolean }
-  | { readonly phase: 'working'; readonly outcome: Outcome | Queued | undefined }
-  | AnySettledState
+  /** A call from this page is in progress. `outcome` is the latest one from the journal, if any. */
+  | { readonly phase: 'working'; readonly outcome: Outcome<R> | Queued | undefined }
+  | SettledState<R>
 
-export type AnySettledState =
-  | { readonly phase: 'known'; readonly outcome: Outcome | Queued }
-  | { readonly phase: 'error'; readonly error: OperationError; readonly outcome: Outcome | Queued | undefined }
+/** The result of a call. An outcome in the `known` phase may not be final yet, and is updated when it changes. */
+export type SettledState<R extends Receipt = Receipt> =
+  | { readonly phase: 'known'; readonly outcome: Outcome<R> | Queued }
+  /**
+   * The last call threw, or the journal could not be read. The operation may still have succeeded: check `outcome` and
+   * `error.sentByThisCall`. The next call or a new outcome clears the error.
+   */
+  | { readonly phase: 'error'; readonly error: OperationError; readonly outcome: Outcome<R> | Queued | undefined }
 
 export type OpenOperationsState =
   /** The journal has not been read yet. Server rendering always sees this state. */
@@ -53,8 +65,8 @@ const LIST_DEBOUNCE_MS = 50
 /** Beyond this size, the least recently used operations are evicted, unless they are mounted or running. */
 const MAX_CACHED_OPERATIONS = 200
 
-export const LOADING_OPERATION: AnyOperationState = { phase: 'idle', isReading: true }
-const MISSING_OPERATION: AnyOperationState = { phase: 'idle', isReading: false }
+export const LOADING_OPERATION: OperationState = { phase: 'idle', isReading: true }
+const MISSING_OPERATION: OperationState = { phase: 'idle', isReading: false }
 export const LOADING_LIST: OpenOperationsState = { phase: 'reading', entries: [] }
 
 /** Events after which an entry in the journal may have changed. */
@@ -117,7 +129,7 @@ abstract class JournalQuery<S> {
 }
 
 /** Tracks one operation, and this page's calls to it. */
-export class OperationQuery extends JournalQuery<AnyOperationState> {
+export class OperationQuery extends JournalQuery<OperationState> {
   readonly #cache: OperationCache
   readonly #name: OperationIdentity
   /** `undefined` until the journal has been read, and `null` if the operation is not in it. */
@@ -166,11 +178,11 @@ export class OperationQuery extends JournalQuery<AnyOperationState> {
   }
 
   /** Runs a call and resolves with its result, even if the component unmounts. Never rejects. */
-  async run(call: () => Promise<Outcome | Queued>): Promise<AnySettledState> {
+  async run(call: () => Promise<Outcome | Queued>): Promise<SettledState> {
     this.#runningCalls += 1
     this.#callError = undefined
     this.#publish()
-    let result: AnySettledState
+    let result: SettledState
     try {
       const outcome = await call()
       this.#outcome = outcome
@@ -366,21 +378,22 @@ export class OperationCache {
       this.update()
       if (!isPageHidden()) for (const query of this.#mounted) query.refresh()
     }
-    const page = typeof document === 'undefined' ? undefined : document
-    const view = page?.defaultView
-    const stop = this.client.subscribe((event) => {
+    const stopEvents = this.client.subscribe((event) => {
       if (!CHANGE_EVENTS.has(event.type) || !('key' in event) || event.key === undefined) return
       for (const query of this.#mounted) if (query.isAffectedBy(event as ChangeEvent)) query.refresh()
     })
-    page?.addEventListener('visibilitychange', refreshAll)
-    view?.addEventListener('pageshow', refreshAll)
-    // Refresh on focus, because another window may have changed the journal.
-    view?.addEventListener('focus', refreshAll)
+    const page: Document | undefined = globalThis.document
+    const setListeners = (method: 'addEventListener' | 'removeEventListener'): void => {
+      page?.[method]('visibilitychange', refreshAll)
+      // Refresh on focus, because another window may have changed the journal.
+      for (const type of ['pageshow', 'focus']) page?.defaultView?.[method](type, refreshAll)
+    }
+    setListeners('addEventListener')
+    wakeListeners.add(refreshAll)
     return () => {
-      stop()
-      page?.removeEventListener('visibilitychange', refreshAll)
-      view?.removeEventListener('pageshow', refreshAll)
-      view?.removeEventListener('focus', refreshAll)
+      stopEvents()
+      setListeners('removeEventListener')
+      wakeListeners.delete(refreshAll)
     }
   }
 }
@@ -432,11 +445,4 @@ function omitTransientFields(outcome: Outcome | Queued): object {
 function isStaleRead(read: Outcome, known: Outcome | Queued): boolean {
   if (read.key !== known.key || (known.status !== 'succeeded' && known.status !== 'accepted')) return false
   return read.status === 'deferred' || (read.status === 'unknown' && read.reason !== 'contradicted')
-}
-
-function isSameState(one: AnyOperationState, other: AnyOperationState): boolean {
-  if (one.phase === 'idle' || other.phase === 'idle') return one === other
-  const error = 'error' in one ? one.error : undefined
-  const otherError = 'error' in other ? other.error : undefined
-  return one.phase === other.phase && one.outcome === other.outcome && error === otherError
 }

@@ -17,7 +17,7 @@ import type { AnyWriteDefinition, WriteDefinition } from '../core/model/operatio
 import type { Outcome, Queued } from '../core/model/outcome.ts'
 import type { Receipt } from '../core/model/verdict.ts'
 import { getOperationStore, LOADING_OPERATION, peekOperationStore, validateSubject } from './operation-store.ts'
-import type { OperationError, OperationIdentity } from './operation-store.ts'
+import type { OperationIdentity, OperationState, SettledState } from './operation-store.ts'
 import { isServer } from './store.ts'
 import type { Store } from './store.ts'
 
@@ -28,26 +28,6 @@ export interface OperationName {
   /** The operation's subject, such as the meter of a usage record. Pass it only for writes that have one. */
   readonly subject?: string | undefined
 }
-
-/** The state of an operation, as a union tagged by `phase`. */
-export type OperationState<R extends Receipt = Receipt> =
-  /**
-   * No such operation is known. `isReading` is `true` until the journal has been read, including on the server and
-   * before hydration. Keep the pay button disabled until then, because an earlier visit may have started the operation.
-   */
-  | { readonly phase: 'idle'; readonly isReading: boolean }
-  /** A call from this page is in progress. `outcome` is the latest one from the journal, if any. */
-  | { readonly phase: 'working'; readonly outcome: Outcome<R> | Queued | undefined }
-  | SettledState<R>
-
-/** The result of a call. An outcome in the `known` phase may not be final yet, and is updated when it changes. */
-export type SettledState<R extends Receipt = Receipt> =
-  | { readonly phase: 'known'; readonly outcome: Outcome<R> | Queued }
-  /**
-   * The last call threw, or the journal could not be read. The operation may still have succeeded: check `outcome` and
-   * `error.sentByThisCall`. The next call or a new outcome clears the error.
-   */
-  | { readonly phase: 'error'; readonly error: OperationError; readonly outcome: Outcome<R> | Queued | undefined }
 
 /** The options of a write, without `operationId`, which was given when the store or hook was created. */
 export type StartOptions<V extends string = string> = Omit<WriteOptions<V>, 'operationId'>

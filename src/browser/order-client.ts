@@ -1,18 +1,20 @@
-/** The requests and journal reads for one order of a checkout page. payment-tracker.ts decides when to make them. */
-import type { BillingClient } from '../core/client/api.ts'
-import { createBillingClient } from '../core/client/client.ts'
-import { buildOutcome, getInternals } from '../core/client/internals.ts'
-import { InvalidInputError, JournalUnavailableError } from '../core/errors.ts'
-import type { Listener } from '../core/events.ts'
-import type { JournalStore } from '../core/journal/store.ts'
+/** Sends the requests for one order of a checkout page. payment-tracker.ts decides when. */
+import { defaultPageStore } from '#default-store'
+import { raceTimeout, WAIT_ENDED } from '../core/async.ts'
+import { PageJournal } from '../core/journal/page.ts'
+import type { PageStore } from '../core/journal/page.ts'
 import type { ChargeParams } from '../core/model/builtin-writes.ts'
-import { getQuietAtMs, isDeliverable, isWindowOver } from '../core/model/entry.ts'
+import { isClaimedByOther, isDeliverable } from '../core/model/entry.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
-import type { Outcome } from '../core/model/outcome.ts'
-import { parseRetryAfterMs } from '../core/model/reply.ts'
-import { createBackendDialect, toStatusPath } from '../core/receiver/backend.ts'
-import type { Dialect } from '../core/receiver/dialect.ts'
-import { parseOrder, parseStatusResponse } from './payment-report.ts'
+import { isClientError, parseRetryAfterMs } from '../core/model/reply.ts'
+import type { Reply } from '../core/model/reply.ts'
+import { toStatusPath } from '../core/receiver/backend.ts'
+import * as rules from '../core/receiver/backend-try.ts'
+import { retryUntilDone } from '../core/retry.ts'
+import { createRuntime } from '../core/runtime.ts'
+import { send } from '../core/transport/exchange.ts'
+import type { Exchange, ExchangeContext } from '../core/transport/exchange.ts'
+import { parseStatusResponse, parseVerdict } from './payment-report.ts'
 import type { Report } from './payment-report.ts'
 import type { Knowledge } from './payment-state.ts'
 
@@ -20,185 +22,193 @@ export interface OrderClientOptions {
   readonly baseUrl: string
   readonly order: string
   readonly fetch: typeof fetch
-  readonly journal: JournalStore | undefined
-  /** The journal to use if `journal` fails. Switching is safe only because the backend deduplicates by order. */
-  readonly fallback: JournalStore
-  readonly onEvent: Listener
-  /**
-   * Called as soon as the response to a payment attempt says "paid". This happens before the journal is written, so the
-   * customer does not wait for the disk.
-   */
+  readonly journal: PageStore | undefined
+  /** The tries that the journal could not store, by key. They outlive the client. */
+  readonly unstored: Map<string, JournalEntry>
+  /** Called after a try has changed its state. */
+  readonly onChange: () => void
+  /** Called when a try has to wait: because the browser is offline, or after a failed request. */
+  readonly onDelay: (isNetworkError: boolean) => void
+  /** Called before "paid" is stored, so that the customer does not wait for the disk. */
   readonly onPaid: (report: Report) => void
 }
 
-/** When an order status was requested. If it came in the response to a payment attempt, `key` is that attempt's key. */
-export interface ReportSource {
-  readonly atMs: number
-  readonly key?: string
+/** A try, and the order's status if the backend's response to it had one. */
+export interface TryResult {
+  readonly entry: JournalEntry
+  readonly report?: Report | undefined
 }
 
-export class OrderClient {
-  readonly #order: string
-  readonly #durable: BillingClient
-  readonly #fallback: BillingClient
-  #client: BillingClient
-  #isResuming = false
-  /**
-   * The state of the durable journal. `opened`: it was read at least once. `abandoned`: it failed and is not read
-   * again.
-   */
-  #storage: 'untried' | 'opened' | 'abandoned' = 'untried'
+type Step = { readonly kind: 'done' } | { readonly kind: 'wait'; readonly ms: number }
 
-  constructor({ baseUrl, order, fetch, journal, fallback, onEvent, onPaid }: OrderClientOptions) {
-    const base = createBackendDialect()
-    const classify: Dialect['classify'] = (reply, asked) => {
-      const verdict = base.classify(reply, asked)
-      const report = verdict.kind === 'succeeded' ? parseOrder(verdict.receipt.reply, order) : undefined
-      if (report?.kind === 'paid') onPaid(report)
-      return verdict
-    }
-    const dialect = { ...base, classify }
-    const createClient = (store: JournalStore | undefined): BillingClient => {
-      // The scope is the same for all customers, because the backend decides who may pay an order.
-      const client = createBillingClient({ baseUrl, scope: 'guest', dialect, journal: store, fetch })
-      client.subscribe(onEvent)
-      return client
-    }
-    this.#order = order
-    this.#durable = createClient(journal)
-    this.#fallback = createClient(fallback)
-    this.#client = this.#durable
+const DONE: Step = { kind: 'done' }
+const ATTEMPT_TIMEOUT_MS = 30_000
+const MAX_ATTEMPTS = 50
+const DEADLINE_MS = 60_000
+const LEASE_MS = 90_000
+/** How often a try checks whether it still has to wait: for the network, another tab's lease, or `Retry-After`. */
+const RECHECK_MS = 500
+
+export class OrderClient {
+  readonly #options: OrderClientOptions
+  readonly #store: PageStore | undefined
+  readonly #journal: PageJournal
+  readonly #closing = new AbortController()
+  readonly #context: ExchangeContext
+  readonly #id = createNonce()
+  readonly #deliveries = new Map<string, Promise<TryResult>>()
+  /** Set if the last poll reached the backend although `navigator.onLine` was `false`, which can be wrong. */
+  #isReachable = false
+
+  constructor(options: OrderClientOptions) {
+    const { baseUrl, order, fetch, unstored, journal = defaultPageStore() } = options
+    const [runtime, closing] = [createRuntime(fetch), this.#closing.signal]
+    this.#options = options
+    this.#store = journal
+    this.#journal = new PageJournal(journal, rules.nameTries(order), baseUrl, unstored)
+    this.#context = { baseUrl, timeoutMs: ATTEMPT_TIMEOUT_MS, runtime, closing, inFlight: new Set() }
   }
 
   /** Asks the backend for the state of the order. Never rejects. */
-  async fetchReport(): Promise<{ readonly report: Report; readonly retryAfterMs: number | undefined }> {
+  async fetchReport(): Promise<{ readonly report: Report; readonly retryAfterMs: number }> {
+    const { order } = this.#options
     const nonce = createNonce()
-    const statusPath = toStatusPath(this.#order)
+    const statusPath = toStatusPath(order)
     const path = `${statusPath}${statusPath.includes('?') ? '&' : '?'}try=${nonce}`
     const request = { method: 'GET', path, body: null, contentType: null, keyHeader: null, headers: {} }
-    const reply = await getInternals(this.#client).receiver.send({ request, freshHeaders: {}, expectedStatus: 503 })
-    const retryAfterMs = reply !== 'not-sent' && reply.kind === 'http' ? parseRetryAfterMs(reply) : undefined
-    return { report: parseStatusResponse(reply, this.#order, nonce), retryAfterMs }
+    const [reply, retryAfterMs] = await this.#send({ request, expectedStatus: 503 })
+    const report = parseStatusResponse(reply, order, nonce)
+    this.#isReachable = !this.#context.runtime.isOnline() && report.kind !== 'lost' && report.kind !== 'unclear'
+    return { report, retryAfterMs }
   }
 
   /**
-   * Stores a new payment attempt, then sends it and retries it for up to a minute.
+   * Stores a new try, then sends it and retries it for up to a minute.
    *
    * @throws {InvalidInputError} a parameter is invalid; nothing was sent
    */
-  async charge(params: ChargeParams): Promise<Outcome> {
-    // Each payment attempt gets its own key and body. Otherwise a second attempt with the same saved card would get the
-    // result of the first, from the journal or from Stripe.
-    const idempotencyKey = createNonce()
-    const send = (): Promise<Outcome> =>
-      this.#client.charge(
-        { ...params, metadata: { try: idempotencyKey } },
-        { operationId: this.#order, idempotencyKey },
-      )
-    try {
-      const outcome = await send()
-      // A success from the local journal may belong to an earlier order with this ID. In that case, send through the
-      // fallback journal, so that the backend decides.
-      if (outcome.status !== 'succeeded' || outcome.source === 'receiver') return outcome
-    } catch (error) {
-      if (error instanceof InvalidInputError) throw error
-    }
-    this.#client = this.#fallback
-    return await send()
+  async charge(params: ChargeParams): Promise<TryResult> {
+    const { baseUrl, order } = this.#options
+    const entry = rules.createTry(baseUrl, order, createNonce(), params, Date.now())
+    return (await raceTimeout(this.#deliver(entry), DEADLINE_MS)) ?? { entry }
   }
 
   /**
-   * Sends one more request for each payment attempt that has no result, unless it is over an hour old. Never rejects.
+   * Sends one more request for the latest try if it has no result and is under an hour old, and ends the other open
+   * tries. The first call also creates the database, so that `charge` does not have to wait for that. Never rejects.
    *
-   * @returns the outcome of the latest such attempt, if it has ended
+   * @returns the result of the latest open try, if it has ended
    */
-  async resume(): Promise<Outcome | undefined> {
-    if (this.#isResuming) return undefined
-    this.#isResuming = true
-    let outcome: Outcome | undefined
-    try {
-      for (const { client, entry: open } of await this.#listTries()) {
-        if (!isDeliverable(open)) continue
-        const internals = getInternals(client)
-        const budget = { ...internals.calls.createBudget(), attempts: 1, by: 'resume' } as const
-        const { entry, heardReceiver } = await internals.deliveries.getOrStart(open).join(budget)
-        outcome = isDeliverable(entry)
-          ? undefined
-          : buildOutcome(internals, entry, heardReceiver ? 'receiver' : 'journal')
+  async resume(): Promise<TryResult | undefined> {
+    const open = (await this.#journal.read()) ? this.#journal.tries.filter(isDeliverable) : []
+    // Ignore a journal error. The try stays open, and the next poll resumes it again.
+    const result = (await Promise.all(open.map((entry) => this.#deliver(entry).catch(() => undefined)))).at(-1)
+    return result && !isDeliverable(result.entry) ? result : undefined
+  }
+
+  /**
+   * Checks whether any tab has a try whose result may be missing from the order status requested at `askedAtMs`.
+   * Returns the code to display in that case. Never rejects.
+   *
+   * @param key the try in whose response the status came, if any
+   */
+  async findOpenTry(askedAtMs: number, key?: string): Promise<Knowledge['openTry']> {
+    if (!(await this.#journal.read())) return 'checking'
+    const { tries } = this.#journal
+    const open = tries.findLast((entry) => rules.mayOverturnStatus(entry, askedAtMs, Date.now()))
+    if (open?.state === 'pending' && open.reason === 'offline') return 'offline'
+    // A status from the response to an earlier try says nothing about the latest one.
+    return open || (key && key !== tries.at(-1)?.key) ? 'confirming' : undefined
+  }
+
+  /** Stops all retries. Requests in flight still finish, and their results are stored. */
+  async close(): Promise<void> {
+    this.#closing.abort(WAIT_ENDED)
+    await Promise.allSettled(this.#deliveries.values())
+    if (!this.#options.journal) await this.#store?.close().catch(() => {})
+  }
+
+  /** Starts to send a try, or joins its running delivery. */
+  #deliver(entry: JournalEntry): Promise<TryResult> {
+    const { key } = entry
+    const delivery = this.#deliveries.get(key) ?? this.#runDelivery(entry).finally(() => this.#deliveries.delete(key))
+    this.#deliveries.set(key, delivery)
+    return delivery
+  }
+
+  /**
+   * Sends a new try until it has a result, or a stored one once. Each attempt is stored before its request is sent.
+   *
+   * @throws the journal's error for a stored try, which must not continue in memory: a reload would resume it again
+   */
+  async #runDelivery(entry: JournalEntry): Promise<TryResult> {
+    const { order, onChange, onDelay, onPaid } = this.#options
+    const { runtime, closing } = this.#context
+    const journal = this.#journal
+    const isNew = entry.version === 0
+    const deadlineAtMs = runtime.monotonicMs() + DEADLINE_MS
+    const hasTime = (waitMs: number): boolean => !closing.aborted && runtime.monotonicMs() + waitMs < deadlineAtMs
+    const owner = `${this.#store?.owner}#${this.#id}`
+    let report: Report | undefined
+
+    /** Stores a change. If another tab has changed the try first, loads that version and returns `false`. */
+    const commit = async (changed: JournalEntry, keepsLease?: boolean): Promise<boolean> => {
+      const { state, version } = entry
+      const claim = keepsLease ? { owner, untilMs: Date.now() + LEASE_MS } : null
+      const next = { ...changed, claim, version: version + 1, highestWallMs: Date.now() }
+      const isWritten = await journal.write(next, isNew)
+      entry = journal.find(next) ?? next
+      if (entry.state !== state || version === 0) onChange()
+      return isWritten
+    }
+
+    const sendAttempt = async (attempt: number, beganAtMs: number): Promise<Step> => {
+      // The page may have been frozen since the attempt was stored, and other tabs assume that it was sent at once.
+      const mayLeave = (): boolean => !closing.aborted && Date.now() < beganAtMs + ATTEMPT_TIMEOUT_MS
+      // A `keepalive` request over the page's quota fails like a lost connection, so retry without that option.
+      const mayOutlive = entry.attempts.at(-2)?.why !== 'network'
+      const [reply, retryAfterMs] = await this.#send({ request: entry.request, mayOutlive, mayLeave })
+      const nowMs = Date.now()
+      const verdict = rules.classifyTry(reply, order)
+      report = parseVerdict(verdict, order)
+      if (report?.kind === 'paid') onPaid(report)
+      const timing = rules.scheduleTry(verdict, attempt, retryAfterMs, nowMs, runtime.random)
+      const ms = timing.nextAttemptAtMs - nowMs
+      const isLost = reply.kind === 'lost'
+      const willRetry = isNew && attempt < MAX_ATTEMPTS && !report && (isLost || !isClientError(reply)) && hasTime(ms)
+      while (!(await commit(rules.endAttempt({ ...entry, ...timing }, attempt, verdict, nowMs), willRetry)));
+      if (isDeliverable(entry)) onDelay(isLost && reply.why === 'network')
+      return willRetry ? { kind: 'wait', ms } : DONE
+    }
+
+    const runStep = async (): Promise<Step> => {
+      if (entry.version > 0) await journal.read()
+      entry = journal.find(entry) ?? entry
+      const holder = isClaimedByOther(entry, owner, Date.now()) && entry.claim?.owner.replace(/#[^#]*$/, '')
+      const isLeased = holder && !(await this.#store?.isGone(holder).catch(() => false))
+      const nowMs = Date.now()
+      if (!isDeliverable(entry) || !hasTime(0)) return DONE
+      const isOnline = runtime.isOnline() || this.#isReachable
+      const next = !isLeased && rules.advanceTry(entry, journal.tries, isOnline, nowMs)
+      if (next && (await commit(next, next.state === 'sending'))) {
+        if (next.state === 'sending') return await sendAttempt(next.attemptsBegun, nowMs)
+        if (next.state !== 'pending') return DONE
       }
-    } catch {
-      // Ignore a journal error. The payment attempt stays pending, and the next poll resumes it again.
+      onDelay(false)
+      return { kind: 'wait', ms: RECHECK_MS }
     }
-    this.#isResuming = false
-    return outcome
+
+    await retryUntilDone(runStep, { wait: ({ ms }) => runtime.sleep(ms, closing) })
+    if (entry.claim?.owner === owner) await commit(entry)
+    return { entry, report }
   }
 
-  /**
-   * Checks whether any tab has a payment attempt whose result may be missing from the order status requested at `atMs`.
-   * Returns the status code to display in that case. Never rejects.
-   */
-  async findOpenTry({ atMs: askedAtMs, key }: ReportSource): Promise<Knowledge['openTry']> {
-    const tries = (await this.#listTries().catch(() => undefined))?.map(({ entry }) => entry)
-    if (!tries) return 'checking'
-    // The order status came in the response to an earlier attempt, so the latest attempt is still unconfirmed.
-    if (key && key !== tries.at(-1)?.key) return 'confirming'
-    const open = tries.findLast(
-      (entry) =>
-        // The attempt can still be sent. Check its age as well as its state, because a journal that is out of space
-        // cannot record that the attempt has expired.
-        (isDeliverable(entry) && !isWindowOver(entry, askedAtMs)) ||
-        // The attempt is no longer sent, but an earlier request may still reach the backend.
-        ((entry.state === 'unknown' || entry.state === 'sending') && askedAtMs < getQuietAtMs(entry, 0)) ||
-        // The attempt ended after the order status was requested. Ignore an end time in the future, which means that
-        // the clock was set back.
-        (entry.highestWallMs > askedAtMs && entry.highestWallMs <= Date.now()),
-    )
-    return open && (open.state === 'pending' && open.reason === 'offline' ? 'offline' : 'confirming')
+  /** Returns the response and its `Retry-After`, or 0. A request that was stopped counts as lost. Never rejects. */
+  async #send(exchange: Omit<Exchange, 'freshHeaders'>): Promise<readonly [Reply, retryAfterMs: number]> {
+    const reply = await send(this.#context, { ...exchange, freshHeaders: {} })
+    if (reply === 'not-sent') return [{ kind: 'lost', why: 'timeout' }, 0]
+    return [reply, (reply.kind === 'http' && parseRetryAfterMs(reply)) || 0]
   }
-
-  /** Stops all retries. Requests in flight still finish. */
-  close(): void {
-    for (const client of [this.#durable, this.#fallback]) client.close().catch(() => {})
-  }
-
-  /**
-   * Lists the payment attempts of the durable and the in-memory journal, oldest first. A durable attempt counts even
-   * after the switch to the in-memory journal, because a reload would resume it. The first call also creates the
-   * database, so that `charge` does not have to wait for that.
-   *
-   * @throws {JournalUnavailableError} the journal may hold an attempt, and may be readable at the next poll
-   */
-  async #listTries(): Promise<readonly Try[]> {
-    const read = async (client: BillingClient): Promise<Try[]> => {
-      const entries = await getInternals(client).journal.findRevisions({ kind: 'charge', operationId: this.#order })
-      return entries.map((entry) => ({ client, entry }))
-    }
-    const inMemory = await read(this.#fallback)
-    if (this.#storage === 'abandoned') return inMemory
-    try {
-      // If both journals have an attempt, use the in-memory one. When a result cannot be stored, the attempt continues
-      // in memory under the same key, so that copy is newer.
-      const stored = (await read(this.#durable)).filter((a) => !inMemory.some((b) => a.entry.key === b.entry.key))
-      this.#storage = 'opened'
-      return [...stored, ...inMemory]
-    } catch (error) {
-      this.#client = this.#fallback
-      // A journal that timed out, is blocked, or was readable before may contain a payment attempt. If the browser
-      // denies access to storage, no attempt can have been stored.
-      const isStuck = error instanceof JournalUnavailableError && ['timeout', 'blocked'].includes(error.fault)
-      // If an attempt may be stored, throw, so that the page keeps showing `checking`. Stop throwing once the customer
-      // has made a new attempt with the in-memory journal, or the page could never show that it was declined.
-      if ((isStuck || this.#storage === 'opened') && inMemory.length === 0) throw error
-      this.#storage = 'abandoned'
-      return inMemory
-    }
-  }
-}
-
-/** A payment attempt, and the client whose journal holds it. */
-interface Try {
-  readonly client: BillingClient
-  readonly entry: JournalEntry
 }
 
 /** Creates a random ID without `crypto.randomUUID`, which is unavailable without HTTPS. */

@@ -1,10 +1,9 @@
 /** Parses what the routes of `stripePayments` say about an order. */
 import type { JsonObject } from '../core/model/json.ts'
 import { readActionUrl } from '../core/model/outcome.ts'
-import type { Outcome } from '../core/model/outcome.ts'
 import type { Reply } from '../core/model/reply.ts'
-import { readError } from '../core/receiver/error-body.ts'
-import { readJsonBody } from '../core/receiver/json-body.ts'
+import type { Verdict } from '../core/model/verdict.ts'
+import { readBackendBody } from '../core/receiver/backend-try.ts'
 
 const REFUSAL_CODES = ['price-changed', 'canceled', 'too-many-tries', 'not-possible', 'other-payment'] as const
 
@@ -36,31 +35,25 @@ const UNCLEAR: Report = { kind: 'unclear' }
  * @param nonce the request's `try` query parameter. The backend echoes it unless the order is paid, so a different
  *   value means that the response came from a cache
  */
-export function parseStatusResponse(reply: Reply | 'not-sent', order: string, nonce: string): Report {
-  if (reply === 'not-sent' || reply.kind === 'lost') return { kind: 'lost' }
+export function parseStatusResponse(reply: Reply, order: string, nonce: string): Report {
+  if (reply.kind === 'lost') return { kind: 'lost' }
   if (reply.status === 401 || reply.status === 403) return { kind: 'denied', code: 'signed-out' }
-  const code = readError(reply)?.code
+  const { body, code } = readBackendBody(reply)
   if (code === 'unknown-order') return { kind: 'denied', code }
   // The backend's `checking` means that the last status may no longer hold. A 503 from a proxy says nothing.
   if (reply.status === 503 && code !== 'checking') return { kind: 'lost' }
-  const body = readJsonBody(reply)
   const isFresh = body?.['try'] === undefined || body['try'] === nonce
   return reply.status === 200 && body && isFresh ? parseOrder(body, order) : UNCLEAR
 }
 
-/**
- * Reads the order's status from the response to a payment attempt. `undefined` if there is no response or no status.
- */
-export function parseOutcome(outcome: Outcome, order: string): Report | undefined {
-  // Ignore an outcome from the local journal, which may be out of date.
-  if (outcome.source !== 'receiver') return undefined
-  if (outcome.status === 'succeeded' || outcome.status === 'accepted') return parseOrder(outcome.receipt.reply, order)
+/** Reads the order's status from the response to a payment attempt. `undefined` if the response has none. */
+export function parseVerdict(verdict: Verdict, order: string): Report | undefined {
+  if ('receipt' in verdict) return parseOrder(verdict.receipt.reply, order)
   // `behindKey` is set if the backend checked the order before it rejected the payment. Any other rejection, such as a
   // validation error, says nothing about whether the order is paid.
-  if (outcome.status !== 'rejected' || !outcome.rejection.behindKey) return undefined
-  const { kind, code = '' } = outcome.rejection
-  if (kind === 'declined') return { kind, declineCode: code }
-  return parseRefusal(code) ?? { kind: 'refused', code: 'not-possible' }
+  if (verdict.kind !== 'refused' || !verdict.rejection.behindKey) return undefined
+  const { kind, code = '' } = verdict.rejection
+  return kind === 'declined' ? { kind, declineCode: code } : toRefusal(code)
 }
 
 export function isUnpaid(report: Report): report is Unpaid {
@@ -73,7 +66,7 @@ export function isInProgress(report: Report | undefined): boolean {
 }
 
 /** Parses the body of a 200 response from either route. */
-export function parseOrder({ id, status, amount, currency, nextAction, code }: JsonObject, order: string): Report {
+function parseOrder({ id, status, amount, currency, nextAction, code }: JsonObject, order: string): Report {
   if (id !== order) return UNCLEAR
   switch (status) {
     case 'succeeded':
@@ -88,13 +81,15 @@ export function parseOrder({ id, status, amount, currency, nextAction, code }: J
       return { kind: 'processing' }
     case 'failed':
       if (typeof code !== 'string' || code === 'not-paid') return { kind: 'unpaid' }
-      return parseRefusal(code) ?? { kind: 'declined', declineCode: code }
+      // Stripe's decline codes have no hyphen. Any other code is a refusal, perhaps one that only a newer backend knows.
+      return code === 'canceled' || (code.includes('-') && code !== 'new-card-needed')
+        ? toRefusal(code)
+        : { kind: 'declined', declineCode: code }
     default:
       return UNCLEAR
   }
 }
 
-function parseRefusal(given: string): Unpaid | undefined {
-  const code = REFUSAL_CODES.find((known) => known === given)
-  return code && { kind: 'refused', code }
+function toRefusal(given: string): Unpaid {
+  return { kind: 'refused', code: REFUSAL_CODES.find((known) => known === given) ?? 'not-possible' }
 }

@@ -1,5 +1,52 @@
-/** The state that a checkout page displays, as a pure function of what the page knows. */
+/** A checkout page's options, and the state that it displays as a pure function of what it knows. */
+import type { JournalStore } from '../core/journal/store.ts'
 import type { PaymentRefusalCode, Report, Unpaid } from './payment-report.ts'
+
+/** The options of `createPaymentStore` and `usePayment`. */
+export interface PaymentOptions {
+  /** Where your backend serves `stripePayments`, such as `/billing`. React Native needs an absolute URL. */
+  readonly url: string
+  /** The ID of the order, which is passed to your backend's `order()` callback. */
+  readonly order: string
+  /**
+   * Sends cookies to a backend on another origin, which has to list this page in `allowedOrigins`. Requests to the
+   * page's own origin always include cookies.
+   * @default false
+   */
+  readonly cookies?: boolean | undefined
+  /**
+   * A language tag such as `en-US` or `de`, for formatting amounts. With it, the `paid` message names the amount paid,
+   * which differs from the price on the page if the cart has changed since. It does not translate the messages.
+   * @default none: the `paid` message names no amount
+   */
+  readonly locale?: string | undefined
+  /**
+   * Replaces the messages for some or all codes. In `paid`, `{amount}` becomes the amount paid. If that is not known,
+   * the default message without an amount is shown.
+   * @default `paymentMessages`
+   */
+  readonly messages?: Partial<PaymentMessages> | undefined
+  /** Replaces the global `fetch`, for example to add an `Authorization` header. It must not retry by itself. */
+  readonly fetch?: typeof fetch | undefined
+  /**
+   * Where a payment attempt is stored before it is sent. If this journal fails, attempts are kept in memory.
+   * @default IndexedDB; memory in React Native
+   */
+  readonly journal?: JournalStore | undefined
+}
+
+/** The parameters of `pay`. */
+export interface PayParams {
+  /** The price that the customer sees, in minor units. If the backend has a different price, nothing is charged. */
+  readonly amount: number
+  /** An ISO 4217 code, such as `eur`. */
+  readonly currency: string
+  /**
+   * The ID of a confirmation token or a saved card, or a function that creates one. The function is called during the
+   * click. If it throws or returns nothing, nothing is sent. An `amount` of 0 needs no payment method.
+   */
+  readonly paymentMethod?: string | (() => string | undefined | Promise<string | undefined>) | undefined
+}
 
 type Status =
   /**
@@ -69,6 +116,8 @@ export type PaymentCode = Status['code']
 export type PaymentMessages = Readonly<Record<PaymentCode, string>>
 
 const CHECKING_MESSAGE = 'Checking the payment status…'
+/** The default for `paid` if the page has a `locale`. */
+const PAID_AMOUNT_MESSAGE = 'Thank you! {amount} has been paid for this order.'
 
 /** The default messages. Each one has to be true in every case that leads to its code. */
 export const paymentMessages: PaymentMessages = {
@@ -145,8 +194,30 @@ export function toPaymentState(knowledge: Knowledge): PaymentState {
   return { ...status, canPay, message: paymentMessages[status.code] }
 }
 
-export function withMessage(state: PaymentState, messages: Partial<PaymentMessages> | undefined): PaymentState {
-  return { ...state, message: messages?.[state.code] ?? state.message }
+export function withMessage(state: PaymentState, { locale, messages }: PaymentOptions): PaymentState {
+  const isPaid = state.status === 'paid'
+  const template = messages?.[state.code] ?? (isPaid && locale ? PAID_AMOUNT_MESSAGE : state.message)
+  // Without `locale`, leave the other codes' placeholders alone, because a page may fill them in itself.
+  if (!(isPaid || locale) || !String(template).includes('{amount}')) return { ...state, message: template }
+  const amount = isPaid && formatAmount(state.amount, state.currency, locale)
+  return amount ? { ...state, message: template.replaceAll('{amount}', () => amount) } : state
+}
+
+/**
+ * Formats an amount in Stripe's minor units, which differ from those of `Intl`: ISK, UGX and HUF have two decimals
+ * (https://docs.stripe.com/currencies#minor-units).
+ */
+export function formatAmount(amount?: number, currency = '', locale?: string): string | undefined {
+  const isZeroDecimal = /bif|clp|djf|gnf|jpy|kmf|krw|mga|pyg|rwf|vnd|vuv|xaf|xof|xpf/i.test(currency)
+  const decimals = isZeroDecimal ? 0 : /bhd|jod|kwd|omr|tnd/i.test(currency) ? 3 : 2
+  const format = { style: 'currency', currency, maximumFractionDigits: decimals } as const
+  try {
+    return amount === undefined ? undefined : (amount / 10 ** decimals).toLocaleString(locale || undefined, format)
+  } catch (error) {
+    // A bad locale must not take down the page of a customer who has just paid.
+    console.error(error)
+    return undefined
+  }
 }
 
 /** Decides which status the page displays. The checks are in order of priority. */
@@ -161,7 +232,9 @@ function decideStatus({ report, openTry, call, rejection, failure }: Knowledge):
       : { status: 'incomplete', code: 'incomplete' }
   }
   if (report?.kind === 'denied') return { status: 'checking', code: report.code }
-  if (openTry || call) return { status: 'checking', code: openTry ?? 'confirming' }
+  // No try can pay a canceled order, so that status holds even if the journal cannot be read.
+  const isCanceled = openTry === 'checking' && report?.kind === 'refused' && report.code === 'canceled'
+  if ((openTry && !isCanceled) || call) return { status: 'checking', code: openTry ?? 'confirming' }
   if (report?.kind === 'refused') return { status: 'refused', code: report.code }
   if (failure) return { status: 'error', ...failure }
   if (!report) return { status: 'checking', code: 'checking' }

@@ -7,21 +7,19 @@ import { exponentialMs } from '../core/backoff.ts'
 import { assertKnownOptions } from '../core/client/option-readers.ts'
 import { mustBe } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
-import type { BillingEvent } from '../core/events.ts'
-import { memoryJournal } from '../core/journal/memory.ts'
 import type { ChargeParams } from '../core/model/builtin-writes.ts'
+import type { JournalEntry } from '../core/model/entry.ts'
 import { readName } from '../core/model/identifiers.ts'
-import type { Outcome } from '../core/model/outcome.ts'
-import { createRuntime } from '../core/runtime.ts'
+import { isReactNative } from '../core/react-native.ts'
+import { assertRequiredGlobals, createRuntime } from '../core/runtime.ts'
 import { hintAtCookies, hintIfBlocked } from './cors-hints.ts'
 import { OrderClient } from './order-client.ts'
-import type { ReportSource } from './order-client.ts'
-import { isInProgress, isUnpaid, parseOutcome } from './payment-report.ts'
+import type { TryResult } from './order-client.ts'
+import { isInProgress, isUnpaid } from './payment-report.ts'
 import type { Report } from './payment-report.ts'
 import { INITIAL_PAYMENT_STATE, toPaymentState } from './payment-state.ts'
-import type { Knowledge, PaymentState } from './payment-state.ts'
-import type { PaymentOptions, PayParams } from './payment-store.ts'
-import { isPageHidden, isServer } from './store.ts'
+import type { Knowledge, PaymentOptions, PaymentState, PayParams } from './payment-state.ts'
+import { isPageHidden, isSameState, isServer } from './store.ts'
 
 const FIRST_POLL_MS = 2000
 /** The longest poll interval while a customer may be waiting: the first `FAST_POLLS` polls, or about ten minutes. */
@@ -29,15 +27,13 @@ const MAX_FAST_POLL_MS = 10_000
 const FAST_POLLS = 60
 const MAX_POLL_MS = 60_000
 
-let isWarm = false
-
 export class PaymentTracker {
   /** `usePayment` replaces the options on every render, but `url` and `order` never change. */
   options: PaymentOptions
   state: PaymentState = INITIAL_PAYMENT_STATE
   readonly #onIdle: (() => void) | undefined
   readonly #runtime = createRuntime()
-  readonly #fallbackJournal = memoryJournal()
+  readonly #unstored = new Map<string, JournalEntry>()
   readonly #listeners = new Set<() => void>()
   #knowledge: Knowledge = {}
   /** Exists while there is a listener or a running `pay()`, until the order is paid. */
@@ -45,11 +41,10 @@ export class PaymentTracker {
   /** Aborts the next or running status check. An aborted check discards its response, which may be out of date. */
   #check = new AbortController()
   #isChecking = false
+  #isResuming = false
   #polls = 0
   #tries = 0
-  /**
-   * Resolves a running `pay()` early, when a poll finds the order paid while the payment request is still in flight.
-   */
+  /** Resolves a running `pay()` early, when a poll finds the order paid while its request is still in flight. */
   #endCall: (() => void) | undefined
 
   /**
@@ -57,8 +52,15 @@ export class PaymentTracker {
    * @throws {InvalidInputError} an option is invalid
    */
   constructor(options: PaymentOptions, onIdle?: () => void) {
-    assertKnownOptions(options, ['url', 'order', 'cookies', 'messages', 'fetch', 'journal'], '')
-    mustBe(typeof options.url === 'string', 'url', "a string, such as '/billing'")
+    assertKnownOptions(options, ['url', 'order', 'cookies', 'locale', 'messages', 'fetch', 'journal'], '')
+    const { url, journal } = options
+    const isUrl = typeof url === 'string' && (isReactNative() ? /^https?:[^?#]*$/i : /^[^?#]*$/).test(url)
+    mustBe(isUrl, 'url', "a URL without query and fragment, such as '/billing', and absolute in React Native")
+    mustBe(
+      journal === undefined || typeof journal?.insert === 'function',
+      'journal',
+      'a journal, such as indexedDbJournal()',
+    )
     readName(options.order, 'order')
     this.options = options
     this.#onIdle = onIdle
@@ -74,7 +76,7 @@ export class PaymentTracker {
       this.#listeners.delete(listener)
       // Stop in a microtask, because React unsubscribes and subscribes again in StrictMode, or when one component
       // replaces another.
-      queueMicrotask(() => this.#stopIfUnused())
+      void Promise.resolve().then(() => this.#stopIfUnused())
     }
   }
 
@@ -103,28 +105,27 @@ export class PaymentTracker {
 
   async #sendTry(params: ChargeParams): Promise<void> {
     try {
+      assertKnownOptions(params, ['amount', 'currency', 'paymentMethod', 'customer', 'description', 'metadata'], '')
       const session = this.#session ?? this.#start()
       this.#tries += 1
       this.#polls = 0
       this.#update({ call: 'paying', openTry: 'confirming', report: undefined, rejection: undefined })
       this.#schedulePoll()
-      const outcome = await session.client.charge(params)
+      const result = await session.client.charge(params)
+      const rejection = result.entry.state === 'rejected' && result.entry.rejection
       // If the backend rejected the request without checking the order (`behindKey` is false), the request is
       // malformed, so throw. Do not throw for `unknown-order`, which the next status check shows to the customer.
-      if (outcome.status === 'rejected' && !outcome.rejection.behindKey && outcome.rejection.code !== 'unknown-order')
-        throw new Error(`billonce: the backend responded with ${outcome.rejection.status}. Its onError says why.`)
-      await this.#applyOutcome(session, outcome)
+      if (rejection && !rejection.behindKey && rejection.code !== 'unknown-order')
+        throw new Error(`billonce: the backend responded with ${rejection.status}. Its onError says why.`)
+      await this.#applyResult(session, result)
     } catch (error) {
-      // Do not log the error if the order is paid. The client is closed at that point, which may itself cause the
-      // error.
-      if (this.state.status !== 'paid') console.error(error)
+      console.error(error)
       this.#update({ failure: { code: 'error', error } })
       this.refresh()
     }
   }
 
-  async #applyOutcome(session: Session, outcome: Outcome): Promise<void> {
-    const report = parseOutcome(outcome, this.options.order)
+  async #applyResult(session: Session, { entry, report }: TryResult): Promise<void> {
     if (session !== this.#session) return
     const rejection = report && isUnpaid(report) ? report : undefined
     // Mark the attempt as unconfirmed again. A poll that ran before the attempt was stored may have cleared `openTry`.
@@ -132,16 +133,16 @@ export class PaymentTracker {
     // Update the failure reason only if the backend responded. Otherwise an earlier attempt that ends without a
     // response would erase the reason why the latest attempt failed.
     if (report) this.#update({ rejection, failure: undefined })
-    // Fetch the order's status again if the outcome has none. Also do so if the outcome says "not paid" but a poll saw
+    // Fetch the order's status again if the result has none. Also do so if the result says "not paid" but a poll saw
     // a payment in progress, because the two requests may have overlapped and the poll may be newer.
     if (!report || (rejection && isInProgress(this.#knowledge.report))) return this.refresh()
     this.#polls = 0
-    await this.#applyReport(session, report, { atMs: Date.now(), key: outcome.key }, this.#replaceCheck())
+    await this.#applyReport(session, report, { atMs: Date.now(), key: entry.key }, this.#replaceCheck())
   }
 
   async #runCheck(session: Session, signal: AbortSignal): Promise<void> {
     this.#isChecking = true
-    if (!this.#knowledge.call) void this.#resume(session)
+    if (!this.#knowledge.call && !this.#isResuming) void this.#resume(session)
     const asked = { atMs: Date.now() }
     const { report, retryAfterMs } = await session.client.fetchReport()
     // Accept "paid" even from an aborted check, because that status is final.
@@ -153,40 +154,26 @@ export class PaymentTracker {
     // If the poll got no response, keep showing a payment in progress, so that the customer keeps the 3-D Secure link.
     const shown = report.kind === 'lost' && last && isInProgress(last) ? last : report
     await this.#applyReport(session, shown, asked, signal, retryAfterMs)
-    if (!isWarm && this.state.canPay && session === this.#session) this.#warmUp()
-  }
-
-  /**
-   * Pays a dummy order while the customer types, with a journal in memory and a fixed response. Nothing is stored or
-   * sent. JavaScript engines compile a function when it is first called, which would delay the real payment on a slow
-   * phone.
-   */
-  #warmUp(): void {
-    isWarm = true
-    const headers = { 'content-type': 'application/json' }
-    const fetch = (): Promise<Response> =>
-      Promise.resolve(new Response('{"id":"warm-up","status":"succeeded"}', { headers }))
-    const dummy = new PaymentTracker({ url: this.options.url, order: 'warm-up', fetch, journal: memoryJournal() })
-    dummy.#update({ report: { kind: 'unpaid' } })
-    void dummy.pay({ amount: 1, currency: 'usd', paymentMethod: 'none' })
   }
 
   async #resume(session: Session): Promise<void> {
     const tries = this.#tries
-    const outcome = await session.client.resume()
-    if (outcome && tries === this.#tries) await this.#applyOutcome(session, outcome)
+    this.#isResuming = true
+    const result = await session.client.resume()
+    this.#isResuming = false
+    if (result && tries === this.#tries) await this.#applyResult(session, result)
   }
 
   async #applyReport(
     session: Session,
     report: Report,
-    asked: ReportSource,
+    asked: { readonly atMs: number; readonly key?: string },
     signal: AbortSignal,
     retryAfterMs?: number,
   ): Promise<void> {
     if (isInProgress(report)) this.#update({ report, openTry: undefined, rejection: undefined, failure: undefined })
     else {
-      const openTry = await session.client.findOpenTry(asked)
+      const openTry = await session.client.findOpenTry(asked.atMs, asked.key)
       if (signal.aborted) return
       this.#update({ report, openTry })
     }
@@ -219,6 +206,7 @@ export class PaymentTracker {
 
   #start(): Session {
     const { url, order, journal } = this.options
+    assertRequiredGlobals(this.options.fetch)
     const baseUrl = new URL(url, globalThis.document?.baseURI).href.replace(/\/?$/, '/')
     // After the page was hidden or another tab tried to pay, the last status may be out of date. Drop it and refetch.
     const invalidate = (): void => {
@@ -239,14 +227,12 @@ export class PaymentTracker {
       notifyOtherTabs()
       this.#finish(report)
     }
-    const onEvent = (event: BillingEvent): void => {
-      if (event.type === 'state') notifyOtherTabs()
-      if (event.type === 'attempt-ended' && event.why === 'network') void hintIfBlocked(baseUrl, this.#fetch)
-      if ((event.type === 'retry-scheduled' || event.type === 'held') && this.#knowledge.call === 'paying')
-        this.#update({ call: 'retrying' })
+    const onDelay = (isNetworkError: boolean): void => {
+      if (isNetworkError) void hintIfBlocked(baseUrl, this.#fetch)
+      if (this.#knowledge.call === 'paying') this.#update({ call: 'retrying' })
     }
-    const fallback = this.#fallbackJournal
-    const client = new OrderClient({ baseUrl, order, fetch: this.#fetch, journal, fallback, onEvent, onPaid })
+    const callbacks = { fetch: this.#fetch, onChange: notifyOtherTabs, onDelay, onPaid }
+    const client = new OrderClient({ baseUrl, order, journal, unstored: this.#unstored, ...callbacks })
     const otherTabs = openChannel(`billonce:${baseUrl}${order}`)
     otherTabs?.addEventListener('message', invalidate)
     const stopWaking = this.#runtime.onWake(invalidate)
@@ -255,7 +241,7 @@ export class PaymentTracker {
       globalThis.removeEventListener?.('focus', onFocus)
       stopWaking()
       otherTabs?.close()
-      client.close()
+      void client.close()
     }
     const session: Session = { baseUrl, client, close }
     this.#session = session
@@ -274,8 +260,7 @@ export class PaymentTracker {
     if (this.#listeners.size > 0 || this.#knowledge.call) return
     this.#stop()
     this.#update({ report: undefined, rejection: undefined, failure: undefined })
-    // Do not report the tracker as idle while an attempt is pending: it may exist only in our in-memory fallback
-    // journal.
+    // Do not report the tracker as idle while an attempt is pending: it may exist only in memory.
     if (!this.#knowledge.openTry) this.#onIdle?.()
   }
 
@@ -290,8 +275,7 @@ export class PaymentTracker {
     if (this.state.status === 'paid') return
     this.#knowledge = { ...this.#knowledge, ...change }
     const state = toPaymentState(this.#knowledge)
-    const isSame = Object.entries(state).every(([name, value]) => value === this.state[name as keyof PaymentState])
-    if (isSame) return
+    if (isSameState(state, this.state)) return
     this.state = state
     for (const listener of this.#listeners) callListener(listener, undefined)
   }

@@ -24,15 +24,25 @@ import type { AnyWrite, Operation, OperationName } from './operation.ts'
 import { getOperationStore, LOADING_LIST, LOADING_OPERATION, peekOperationStore } from './operation-store.ts'
 import type { OpenOperationsState } from './operation-store.ts'
 import { INITIAL_PAYMENT_STATE, withMessage } from './payment-state.ts'
-import type { PaymentState } from './payment-state.ts'
-import type { PaymentActions, PaymentOptions, PayParams } from './payment-store.ts'
+import type { PaymentOptions, PaymentState, PayParams } from './payment-state.ts'
+import type { PaymentActions } from './payment-store.ts'
 import { PaymentTracker } from './payment-tracker.ts'
 
-export type { Operation, OperationName, OperationState, SettledState, StartOptions } from './operation.ts'
-export type { OpenOperationsState, OperationError } from './operation-store.ts'
+export type { Operation, OperationName, StartOptions } from './operation.ts'
+export type { OpenOperationsState, OperationError, OperationState, SettledState } from './operation-store.ts'
 export type { PaymentRefusalCode } from './payment-report.ts'
 export type { PaymentCode, PaymentDeclineCode, PaymentMessages, PaymentState } from './payment-state.ts'
-export type { PaymentActions, PaymentOptions, PayParams } from './payment-store.ts'
+export type { PaymentOptions, PayParams } from './payment-state.ts'
+export type { PaymentActions } from './payment-store.ts'
+
+/** The options of `usePayment`. */
+export interface UsePaymentOptions extends Omit<PaymentOptions, 'order'> {
+  /**
+   * The ID of the order. While it is missing or empty, as a router's query is in the first render, the status is
+   * `checking`, `canPay` is `false`, and nothing is sent.
+   */
+  readonly order?: string | null | undefined
+}
 
 /** The state of a payment, and the functions that change it. */
 export type UsePaymentResult = PaymentState & PaymentActions
@@ -45,39 +55,38 @@ const trackers = /* @__PURE__ */ new Map<string, PaymentTracker>()
  * the backend is asked. All components with the same `url` and `order` share one state.
  *
  * @example
- * const payment = usePayment({ url: '/billing', order: 'order-991' })
+ * const payment = usePayment({ url: '/billing', order: 'order-991', locale: 'en-US' })
  * const pay = () => payment.pay({ amount: 4800, currency: 'eur', paymentMethod: createToken })
  */
-export function usePayment(options: PaymentOptions): UsePaymentResult {
+export function usePayment(given: UsePaymentOptions): UsePaymentResult {
+  const options = { ...given, order: given.order ?? '' }
   const key = JSON.stringify([options.url, options.order])
+  const latest = useRef(options)
   const { subscribe, getState, pay, refresh } = useMemo(() => {
     // Creates the tracker on first use. It is never called during render, so server rendering leaves no tracker behind.
-    const getTracker = (): PaymentTracker => {
+    const getTracker = (): PaymentTracker | undefined => {
+      if (options.order === '') return undefined
       const tracker: PaymentTracker =
         trackers.get(key) ?? new PaymentTracker(options, () => trackers.get(key) === tracker && trackers.delete(key))
       trackers.set(key, tracker)
       return tracker
     }
     return {
-      subscribe: (onChange: () => void) => getTracker().subscribe(onChange),
+      subscribe: (onChange: () => void) => getTracker()?.subscribe(onChange) ?? (() => {}),
       getState: () => trackers.get(key)?.state ?? INITIAL_PAYMENT_STATE,
-      pay: (params: PayParams) => getTracker().pay(params),
+      pay: async (params: PayParams) =>
+        withMessage((await getTracker()?.pay(params)) ?? INITIAL_PAYMENT_STATE, latest.current),
       refresh: () => trackers.get(key)?.refresh(),
     }
   }, [key])
   const state = useSyncExternalStore(subscribe, getState, getServerPaymentState)
-  const messages = useRef(options.messages)
   useEffect(() => {
-    messages.current = options.messages
+    latest.current = options
     // Pass the latest options to the tracker, because the `fetch` option may close over an auth token that has changed.
     const tracker = trackers.get(key)
     if (tracker) tracker.options = { ...tracker.options, ...options }
   })
-  const payWithMessage = useCallback(
-    async (params: PayParams) => withMessage(await pay(params), messages.current),
-    [pay],
-  )
-  return { ...withMessage(state, options.messages), pay: payWithMessage, refresh }
+  return { ...withMessage(state, options), pay, refresh }
 }
 
 /**
@@ -150,13 +159,7 @@ export function useOpenOperations(client: BillingClient, filter: OpenOperationsF
   const subscribe = useCallback(
     (onChange: () => void) => {
       const cache = getOperationStore(client)
-      const [wantedKind, wantedId, wantedStates] = JSON.parse(text) as [
-        string | null,
-        string | null,
-        readonly EntryState[],
-      ]
-      const wanted = { kind: wantedKind ?? undefined, operationId: wantedId ?? undefined, states: wantedStates }
-      return cache.mount(cache.getList(text, wanted), onChange)
+      return cache.mount(cache.getList(text, { kind, operationId, states: [...states] }), onChange)
     },
     [client, text],
   )

@@ -8,7 +8,7 @@ import type { EntryView } from 'billonce/desk'
 import { loseReply } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { getOperationStore, OperationQuery } from '../../src/browser/operation-store.ts'
-import type { AnyOperationState, ListQuery, OperationIdentity } from '../../src/browser/operation-store.ts'
+import type { OperationState, ListQuery, OperationIdentity } from '../../src/browser/operation-store.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
 import { coffee, pass, quiet, settled, setUp, virtualTime } from '../support/world.ts'
 
@@ -45,7 +45,7 @@ afterEach(() => {
 
 function shown(billing: BillingClient, operationId = 'order-1') {
   const operation = getOperationStore(billing).getOperation(nameOf(operationId))
-  const states: AnyOperationState[] = []
+  const states: OperationState[] = []
   const unmount = getOperationStore(billing).mount(operation, () => states.push(operation.state))
   return { operation, states, unmount }
 }
@@ -55,8 +55,7 @@ function listed(billing: BillingClient): { list: ListQuery; unmount: () => void 
   return { list, unmount: getOperationStore(billing).mount(list, () => {}) }
 }
 
-const statusOf = (state: AnyOperationState): string | undefined =>
-  'outcome' in state ? state.outcome?.status : undefined
+const statusOf = (state: OperationState): string | undefined => ('outcome' in state ? state.outcome?.status : undefined)
 
 describe('changes from another tab', () => {
   test('shows within 2 seconds that another tab has settled the operation', async () => {

@@ -1,13 +1,20 @@
 /** The payment store against `stripePayments` and a fake Stripe, in virtual time. */
-import { InvalidInputError, JournalUnavailableError, memoryJournal } from 'billonce'
+import {
+  backend,
+  createBillingClient,
+  InvalidInputError,
+  JournalUnavailableError,
+  memoryJournal,
+  wakeClients,
+} from 'billonce'
 import type { RefusalCode } from 'billonce/stripe'
-import { describe, expect, expectTypeOf, test, vi } from 'vitest'
-import { createPaymentStore } from 'billonce/browser'
+import { beforeEach, describe, expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
+import { createOperationStore, createPaymentStore, paymentMessages } from 'billonce/browser'
 import type { PaymentRefusalCode } from 'billonce/browser'
 import { chairs, openShop, order } from '../backend/stripe/shop.ts'
 import type { Shop } from '../backend/stripe/shop.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
-import { pass, quiet, settled, virtualTime } from '../support/world.ts'
+import { pass, quiet, settled, setUp, virtualTime } from '../support/world.ts'
 import {
   fakeBrowser,
   fireOnWindow,
@@ -248,6 +255,177 @@ describe('paying', () => {
     const paying = store.pay({ ...chairs, paymentMethod: VISA })
     unsubscribe()
     expect((await settled(paying)).status).toBe('paid')
+  })
+})
+
+describe('retries', () => {
+  /** Answers every payment with this response for 50 s, and returns the times between the requests. */
+  async function measureDelays(status: number, headers: Record<string, string> = {}): Promise<number[]> {
+    const times: number[] = []
+    const fail = respond({}, { status, headers })
+    const tab = await load(openShop(), { network: onPost((...args) => (times.push(Date.now()), fail(...args))) })
+    void tab.store.pay({ ...chairs, paymentMethod: VISA })
+    await quiet()
+    await vi.advanceTimersByTimeAsync(1)
+    for (let step = 0; step < 100; step += 1) await quiet().then(() => vi.advanceTimersByTimeAsync(500))
+    return times.slice(1).map((atMs, index) => atMs - times[index]!)
+  }
+
+  test.each([500, 408, 302])('backs off with jitter after a %i, from 500 ms to 3 s', async (status) => {
+    vi.spyOn(Math, 'random').mockReturnValue(0.5)
+    expect((await measureDelays(status)).slice(0, 5)).toEqual([250, 500, 1000, 1500, 1500])
+  })
+
+  test('waits at least 1.5 s after a 409', async () => {
+    vi.spyOn(Math, 'random').mockReturnValue(0)
+    expect(new Set(await measureDelays(409))).toEqual(new Set([1500]))
+  })
+
+  test.each([503, 429])('waits for the Retry-After of a %i', async (status) => {
+    const delays = await measureDelays(status, { 'retry-after': '20' })
+    expect(delays.map((ms) => ms >= 20_000 && ms <= 20_500)).toEqual([true, true])
+  })
+
+  test('does not retry a rejected request', async () => {
+    vi.spyOn(console, 'error').mockImplementation(() => {})
+    expect(await measureDelays(400)).toEqual([])
+  })
+
+  test('sends the payment although navigator.onLine stays false on a working network', async () => {
+    const tab = await load(openShop())
+    vi.stubGlobal('navigator', { onLine: false })
+    expect((await tab.pay(VISA)).status).toBe('paid')
+  })
+
+  test("does not take another order's receipt for a result", async () => {
+    const tab = await load(openShop(), { network: onPost(respond({ id: 'order-1', status: 'succeeded' })) })
+    expect((await tab.pay(VISA)).code).toBe('confirming')
+    tab.network = online
+    await pass(10_000)
+    expect(tab.state.status).toBe('paid')
+  })
+})
+
+// Earlier versions of the page stored their tries through such a client.
+describe('a journal shared with a backend() client', () => {
+  const name = { scope: 'guest', kind: 'charge', operationId: order.operationId }
+  const createClient = (journal: Tab['journal'], send: (request: Request) => Promise<Response>) => {
+    const fetch = ((url: string, init) => send(new Request(url, init))) as typeof globalThis.fetch
+    const options = { baseUrl: 'https://shop.example/billing', scope: 'guest', dialect: backend(), fetch }
+    const client = createBillingClient({ ...options, journal: { ...journal, isGone: () => Promise.resolve(true) } })
+    onTestFinished(() => void client.close())
+    return client
+  }
+
+  test('stores the same entry as the client, except for the fingerprint', async () => {
+    const [ours] = await (await abandonTry(openShop())).journal.history(name)
+    const { key, namedAtMs } = ours!
+    vi.setSystemTime(namedAtMs)
+    const journal = memoryJournal()
+    const params = { ...chairs, paymentMethod: VISA, metadata: { try: key } }
+    const options = { operationId: order.operationId, idempotencyKey: key }
+    void createClient(journal, () => new Promise(() => {})).charge(params, options)
+    await quiet()
+    const [theirs] = await journal.history(name)
+    expect(ours).toEqual({ ...theirs, fingerprint: {}, claim: { ...theirs?.claim, owner: expect.any(String) } })
+  })
+
+  test("resumes the client's payment with the same key and body", async () => {
+    const [shop, journal, sent] = [openShop(), memoryJournal(), [] as Request[]]
+    const client = createClient(journal, (request) => (sent.push(request), new Promise(() => {})))
+    void client.charge({ ...chairs, paymentMethod: VISA }, { operationId: order.operationId })
+    await quiet()
+    const tab = await load(shop, { journal })
+    const requests = [sent[0]!, tab.requests.find(({ method }) => method === 'POST')!]
+    const [before, after] = await Promise.all(requests.map(async (one) => [[...one.headers], await one.text()]))
+    expect([after, tab.state.status]).toEqual([before, 'paid'])
+  })
+
+  test("lets the client resume the page's payment", async () => {
+    const shop = openShop()
+    const { journal } = await abandonTry(shop)
+    await settled(createClient(journal, shop.payments.handle).resume())
+    expect(await journal.history(name)).toMatchObject([{ state: 'succeeded' }])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+})
+
+describe('messages', () => {
+  const showPaid = async (body: object, options: Parameters<typeof openTab>[1]): Promise<string> => {
+    const network = respond({ id: order.operationId, status: 'succeeded', ...body })
+    return (await load(openShop(), { network, ...options })).state.message.replaceAll(/\s/g, ' ')
+  }
+
+  test('names the amount paid if the cart grew during 3-D Secure', async () => {
+    const shop = openShop()
+    const tab = await load(shop, { locale: 'en-US' })
+    await tab.pay(THREE_D_SECURE)
+    answerBank(shop, tab, 'yes')
+    shop.orders.set(order.operationId, { ...chairs, amount: 7000 })
+    await pass(10_000)
+    expect(tab.state.message).toBe('Thank you! €50.00 has been paid for this order.')
+  })
+
+  test.each([
+    [4800, 'eur', 'de', '48,00 €'],
+    [4800, 'jpy', 'en', '¥4,800'],
+    [50_000, 'isk', 'en', 'ISK 500'],
+    [50_000, 'ugx', 'en', 'UGX 500'],
+    [123_456, 'huf', 'en', 'HUF 1,234.56'],
+    [5120, 'KWD', 'en', 'KWD 5.120'],
+    [0, 'usd', 'en', '$0.00'],
+  ])("formats %i %s by Stripe's minor units", async (amount, currency, locale, text) => {
+    expect(await showPaid({ amount, currency }, { locale, messages: { paid: '{amount}!' } })).toBe(`${text}!`)
+  })
+
+  test('keeps the default without a locale, and if the amount is not known', async () => {
+    expect(await showPaid(chairs, {})).toBe(paymentMessages.paid)
+    expect(await showPaid({}, { locale: 'en' })).toBe(paymentMessages.paid)
+    expect(await showPaid({}, { locale: 'de', messages: { paid: '{amount} bezahlt' } })).toBe(paymentMessages.paid)
+  })
+
+  test.each([
+    ['a-later-refusal', 'not-possible'],
+    ['a_later_stripe_code', 'declined'],
+  ])('shows the unknown code %s as %s', async (code, shown) => {
+    const tab = await load(openShop(), { network: respond({ id: order.operationId, status: 'failed', code }) })
+    expect(tab.state.code).toBe(shown)
+  })
+})
+
+describe('React Native', () => {
+  beforeEach(() => {
+    for (const name of ['document', 'location', 'addEventListener', 'removeEventListener'])
+      vi.stubGlobal(name, undefined)
+    vi.stubGlobal('navigator', { product: 'ReactNative' })
+  })
+
+  test('polls, pays, and refetches on wakeClients()', async () => {
+    const shop = openShop()
+    const tab = await load(shop, { url: 'https://shop.example/billing' })
+    await tab.pay(THREE_D_SECURE)
+    answerBank(shop, tab, 'yes')
+    wakeClients()
+    await quiet()
+    expect(tab.codes).toEqual(['checking', 'unpaid', 'preparing', 'paying', 'action-required', 'checking', 'paid'])
+  })
+
+  test('rejects a relative URL', () => {
+    expect(() => openTab(openShop())).toThrow(/absolute/)
+  })
+
+  test("updates an operation's store, also on wakeClients()", async () => {
+    const { billing } = setUp()
+    const find = vi.spyOn(billing, 'find')
+    const store = createOperationStore(billing, 'credits', { operationId: 'image:1' })
+    onTestFinished(store.subscribe(() => {}))
+    await quiet()
+    expect(store.getState()).toEqual({ phase: 'idle', isReading: false })
+    wakeClients()
+    expect(find).toHaveBeenCalledTimes(2)
+    await settled(billing.consumeCredits({ amount: 4 }, { operationId: 'image:1' }))
+    await quiet()
+    expect(store.getState()).toMatchObject({ outcome: { status: 'succeeded' } })
   })
 })
 
@@ -506,6 +684,94 @@ describe('the journal', () => {
     expect(tab.state.code).toBe('insufficient-funds')
   })
 
+  test('shows no decline in any tab until the delayed request for an earlier card can no longer arrive', async () => {
+    const shop = openShop()
+    let deliverLate = (): Promise<unknown> => Promise.resolve()
+    const tab = await load(shop)
+    tab.network = onPost((request, forward) => ((deliverLate = forward), offline(request, forward)))
+    await tab.pay(VISA)
+    tab.network = online
+    await tab.pay(NO_FUNDS)
+    await pass(10_000)
+    // The first try is no longer sent, so only its age shows that it may still charge.
+    const tries = await tab.journal.history({ scope: 'guest', kind: 'charge', operationId: order.operationId })
+    expect(tries).toMatchObject([{ state: 'unknown', reason: 'superseded' }, { state: 'rejected' }])
+    const reloaded = await load(shop, { journal: tab.journal })
+    await pass(90_000)
+    await settled(deliverLate())
+    await pass(10_000)
+    for (const { codes } of [tab, reloaded]) {
+      expect(codes).not.toContain('insufficient-funds')
+      expect(codes.at(-1)).toBe('paid')
+    }
+  })
+
+  test.each([
+    ['a disk error', new DOMException('Internal error opening backing store.', 'UnknownError'), 'checking'],
+    ['a failure without a cause', undefined, 'checking'],
+    ['a policy', new DOMException('The operation is insecure.', 'SecurityError'), 'unpaid'],
+    ['a missing IndexedDB', new ReferenceError('indexedDB is not defined'), 'unpaid'],
+  ])('if %s keeps the journal from being read, shows $2 and lets the customer pay', async (_, cause, code) => {
+    const error = new JournalUnavailableError('IndexedDB failed.', { fault: 'unavailable', cause })
+    const tab = await load(openShop(), { journal: interceptJournal(memoryJournal(), () => Promise.reject(error)) })
+    await pass(MINUTE_MS)
+    expect(tab.state).toMatchObject({ code, canPay: true })
+    expect((await tab.pay(NO_FUNDS)).status).toBe('declined')
+    expect((await tab.pay(VISA)).status).toBe('paid')
+  })
+
+  test('shows a canceled order even if the journal cannot be read', async () => {
+    const shop = openShop()
+    await settled(shop.payments.cancel(order.operationId))
+    const tab = await load(shop, { journal: interceptJournal(memoryJournal(), () => failWith('timeout')) })
+    expect(tab.state.code).toBe('canceled')
+  })
+
+  test('does not show a decline if the journal fails after it has shown an unfinished payment', async () => {
+    const shop = openShop()
+    const { journal } = await abandonTry(shop)
+    let isGone = false
+    const failing = interceptJournal(journal, (_, run) => (isGone ? Promise.reject(createJournalError()) : run()))
+    const tab = await load(shop, { journal: failing, network: onPost(offline) })
+    isGone = true
+    tab.network = online
+    await tab.pay(NO_FUNDS)
+    await pass(MINUTE_MS)
+    expect([tab.state.code, shop.stripe.ledger.charges.length]).toEqual(['confirming', 0])
+  })
+
+  test('pays if the journal never responds', async () => {
+    const tab = openTab(openShop(), { journal: interceptJournal(memoryJournal(), () => new Promise(() => {})) })
+    expect((await tab.pay(VISA)).status).toBe('paid')
+  })
+
+  test('drops a payment that stayed offline for an hour', async () => {
+    const tab = await load(openShop(), { network: offline })
+    vi.stubGlobal('navigator', { onLine: false })
+    await tab.pay(VISA)
+    vi.setSystemTime(Date.now() + 60 * MINUTE_MS)
+    vi.stubGlobal('navigator', { onLine: true })
+    tab.network = online
+    await pass(20_000)
+    expect([tab.state.code, tab.count('POST')]).toEqual(['unpaid', 0])
+  })
+
+  test('leaves a payment to the tab that is sending it, and takes over once that tab is gone', async () => {
+    const shop = openShop()
+    const { journal } = await abandonTry(shop)
+    let isGone = false
+    const fetch = (async (url: string, init) =>
+      await shop.payments.handle(new Request(url, init))) as typeof globalThis.fetch
+    const options = { url: '/billing', order: order.operationId, fetch }
+    const store = createPaymentStore({ ...options, journal: { ...journal, isGone: () => Promise.resolve(isGone) } })
+    onTestFinished(store.subscribe(() => {}))
+    await pass(20_000)
+    expect([store.getState().code, shop.stripe.ledger.charges.length]).toEqual(['confirming', 0])
+    isGone = true
+    await pass(1000)
+    expect(store.getState().code).toBe('paid')
+  })
+
   test('ignores "unpaid" from a poll that ran before a slow journal had stored the payment', async () => {
     const journal = interceptJournal(memoryJournal(), async ({ method }, run) => {
       if (method === 'insert') await sleep(2500)
@@ -669,7 +935,17 @@ describe('the store', () => {
     expect([tab.codes, tab.requests, vi.getTimerCount()]).toEqual([['checking'], [], 0])
   })
 
-  test.each([{ order: undefined }, { order: 991 }, { url: undefined }, { cookie: true }])('rejects %o', (bad) => {
+  test.each([
+    { order: undefined },
+    { order: 991 },
+    { order: '' },
+    { url: undefined },
+    { url: '/billing?a=1' },
+    { cookie: true },
+    { locale: 'en_US' },
+    { journal: {} },
+  ])('rejects %o', (bad) => {
+    vi.spyOn(console, 'error').mockImplementation(() => {})
     expect(() => createPaymentStore({ url: '/billing', order: 'order-991', ...(bad as object) })).toThrow(
       InvalidInputError,
     )

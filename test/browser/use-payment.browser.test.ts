@@ -1,7 +1,7 @@
 /** `usePayment` in a real browser, with StrictMode and IndexedDB. payment-store.test.ts covers the states. */
-import { cleanup, fireEvent, render, screen, waitFor } from '@testing-library/react'
+import { act, cleanup, fireEvent, render, renderHook, screen, waitFor } from '@testing-library/react'
 import { usePayment } from 'billonce/react'
-import type { PaymentOptions } from 'billonce/react'
+import type { UsePaymentOptions } from 'billonce/react'
 import { createElement, StrictMode } from 'react'
 import type { ReactElement } from 'react'
 import { hydrateRoot } from 'react-dom/client'
@@ -27,7 +27,7 @@ function setUp() {
   return { options: { url: '/billing', order, fetch }, otherOrder, methods, paid, release }
 }
 
-function Pay({ rendered, ...options }: PaymentOptions & { readonly rendered?: string[] }): ReactElement {
+function Pay({ rendered, ...options }: UsePaymentOptions & { readonly rendered?: string[] }): ReactElement {
   const payment = usePayment(options)
   rendered?.push(`${options.order} ${payment.code}`)
   const onClick = (): void => void payment.pay({ amount: 450, currency: 'eur', paymentMethod: () => 'pm_card_visa' })
@@ -81,6 +81,20 @@ test('shows a payment in flight after a remount, and uses the latest fetch optio
   expect(screen.getByRole('button').textContent).toBe('paying')
   release()
   await expectCodes('paid')
+})
+
+test.each([undefined, null, ''])('shows "checking" and sends nothing while the order is %o', async (order) => {
+  const { options, methods, release } = setUp()
+  const { result, rerender } = renderHook(usePayment, { initialProps: { ...options, order } as UsePaymentOptions })
+  const paymentMethod = vi.fn(() => 'pm_card_visa')
+  const checking = { status: 'checking', canPay: false }
+  expect(await result.current.pay({ amount: 450, currency: 'eur', paymentMethod })).toMatchObject(checking)
+  expect([result.current, methods, paymentMethod.mock.calls]).toMatchObject([checking, [], []])
+  rerender(options)
+  await waitFor(() => expect(result.current.status).toBe('unpaid'), { timeout: 10_000 })
+  release()
+  await act(() => result.current.pay({ amount: 450, currency: 'eur', paymentMethod }))
+  expect(result.current.status).toBe('paid')
 })
 
 test('hydrates without warnings, and asks the backend only afterwards', async () => {

@@ -1,7 +1,13 @@
 /** The default journal in a browser. `#default-store` resolves to this file under the condition `browser`. */
-import { indexedDbJournal } from './indexeddb/journal.ts'
+import { createJournalCore, indexedDbJournal } from './indexeddb/journal.ts'
+import type { PageStore } from './page.ts'
 import type { JournalStore } from './store.ts'
 
 export function defaultJournal(): JournalStore {
   return indexedDbJournal()
+}
+
+/** The default journal of a checkout page. It is the same database, without the code for listing and pruning. */
+export function defaultPageStore(): PageStore | undefined {
+  return createJournalCore({}).core
 }

@@ -1,8 +1,14 @@
 /** The default journal in Node. */
 import { sqliteJournal } from './sqlite/journal.ts'
+import type { PageStore } from './page.ts'
 import type { JournalStore } from './store.ts'
 
 /** Uses the SQLite file at `BILLONCE_JOURNAL`, or else `.billonce/journal.sqlite`. The file is opened on first use. */
 export function defaultJournal(): JournalStore {
+  return sqliteJournal()
+}
+
+/** The default journal of a checkout page under a DOM emulation. */
+export function defaultPageStore(): PageStore | undefined {
   return sqliteJournal()
 }

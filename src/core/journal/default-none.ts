@@ -3,6 +3,7 @@
  * sent. Falling back to memory would silently drop that guarantee.
  */
 import { JournalUnavailableError } from '../errors.ts'
+import type { PageStore } from './page.ts'
 import type { JournalStore } from './store.ts'
 
 /** Creates a journal that rejects every call with an error that suggests a journal for this runtime. */
@@ -38,4 +39,9 @@ function suggestJournal(): string {
     return 'sqlJournal(d1Driver(env.DB)) or sqlJournal(durableObjectDriver(ctx.storage)) from billonce/stores/sql'
   if (navigator?.product === 'ReactNative') return 'sqlJournal(expoDriver(database)) from billonce/stores/sql'
   return `sqliteJournal({ path }) from billonce/stores/sqlite in Node, indexedDbJournal() from billonce/stores/indexeddb in a browser, or ${turso}`
+}
+
+/** A checkout page needs no journal, because its backend deduplicates by order. It keeps its tries in memory here. */
+export function defaultPageStore(): PageStore | undefined {
+  return undefined
 }

@@ -56,11 +56,8 @@ export function backend(): Dialect {
   }
 }
 
-/**
- * The `backend()` dialect without `lookUp`. The payment store fetches the order's status itself, so this keeps the
- * look-up code out of its bundle.
- */
-export function createBackendDialect(): Dialect {
+/** The `backend()` dialect without `lookUp`. backend-try.ts stores entries of this dialect too. */
+function createBackendDialect(): Dialect {
   return {
     ...DEFAULT_DIALECT,
     name: 'backend',

@@ -6,6 +6,7 @@ import { promisifyRequest } from 'idb-keyval'
 import { JournalUnavailableError } from '../../errors.ts'
 import type { JournalEntry } from '../../model/entry.ts'
 import { isSameOperation } from '../../model/key.ts'
+import type { PageStore } from '../page.ts'
 import { isUnchangedSinceRead } from '../store.ts'
 import type { InsertResult, JournalStore, Seen } from '../store.ts'
 import { WriteQueue } from './write-queue.ts'
@@ -44,6 +45,42 @@ export interface IndexedDbOptions {
  * const billing = createBillingClient({ ...options, journal: indexedDbJournal({ name: 'my-shop' }) })
  */
 export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
+  const { core, call, database, changes, openTimeoutMs } = createJournalCore(options)
+  // A spread would call the `owner` getter, which needs `crypto`.
+  return Object.assign(core, {
+    durable: true,
+    remove: (entries) => call(() => changes.write(prepareRemove(entries))),
+    get: (endpoint, key) =>
+      call(async () => {
+        const row: Row | undefined = await database.use('readonly', (store) =>
+          promisifyRequest(store.get(toRowId({ endpoint, key }))),
+        )
+        return row && decodeIndexedRow(row)
+      }),
+    getByKey: (key) => call(() => getAllByIndex(database, 'key', key)),
+    listDeliverable: ({ endpoint, scope }, limit, after) =>
+      call(() => listPage(database, { endpoint, scope, states: ['pending', 'sending'] }, limit, after)),
+    list: (filter, limit, after) => call(() => listPage(database, filter, limit, after)),
+    countOpen: () => call(() => countOpen(database)),
+    knowsSinceMs: (kind) => call(() => readKnowsSinceMs(database, kind)),
+    storage: () => withFreezeSafeTimeout(getStorageReport(), openTimeoutMs),
+  } satisfies Omit<JournalStore, keyof PageStore>)
+}
+
+interface JournalCore {
+  readonly core: PageStore
+  readonly call: <T>(work: () => Promise<T>) => Promise<T>
+  readonly database: Connection
+  readonly changes: WriteQueue
+  readonly openTimeoutMs: number
+}
+
+/**
+ * Creates the methods that a checkout page needs, and the parts from which `indexedDbJournal` builds the others.
+ *
+ * @internal
+ */
+export function createJournalCore(options: IndexedDbOptions): JournalCore {
   const openTimeoutMs = options.openTimeoutMs ?? 5_000
   const database = createConnection(options.name ?? 'billonce:journal', openTimeoutMs)
   const changes = new WriteQueue(database, openTimeoutMs)
@@ -62,29 +99,13 @@ export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
     }
   }
 
-  return {
-    durable: true,
+  const core: PageStore = {
     get owner() {
       return getRealmOwner()
     },
     insert: (entry, seen) => call(() => changes.write(prepareInsert(entry, seen))),
     replace: (entry) => call(() => changes.write(prepareReplace(entry))),
-    remove: (entries) => call(() => changes.write(prepareRemove(entries))),
-    get: (endpoint, key) =>
-      call(async () => {
-        const row: Row | undefined = await database.use('readonly', (store) =>
-          promisifyRequest(store.get(toRowId({ endpoint, key }))),
-        )
-        return row && decodeIndexedRow(row)
-      }),
-    getByKey: (key) => call(() => getAllByIndex(database, 'key', key)),
     history: (name) => call(() => getAllByIndex(database, 'family', [name.scope, name.kind, name.operationId])),
-    listDeliverable: ({ endpoint, scope }, limit, after) =>
-      call(() => listPage(database, { endpoint, scope, states: ['pending', 'sending'] }, limit, after)),
-    list: (filter, limit, after) => call(() => listPage(database, filter, limit, after)),
-    countOpen: () => call(() => countOpen(database)),
-    knowsSinceMs: (kind) => call(() => readKnowsSinceMs(database, kind)),
-    storage: () => withFreezeSafeTimeout(getStorageReport(), openTimeoutMs),
     isGone: (owner) => call(() => withFreezeSafeTimeout(isOwnerGone(owner), openTimeoutMs).catch(() => false)),
     close() {
       closing ??= Promise.allSettled(calls).then(() => {
@@ -94,6 +115,7 @@ export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
       return closing
     },
   }
+  return { core, call, database, changes, openTimeoutMs }
 }
 
 async function getAllByIndex(database: Connection, index: IndexName, key: IDBValidKey): Promise<JournalEntry[]> {

@@ -1,0 +1,110 @@
+/**
+ * The journal of a checkout page: the tries (payment attempts) of one order. If the store fails, tries continue in
+ * memory. That is safe only because the page's backend deduplicates by order.
+ */
+import { raceTimeout } from '../async.ts'
+import type { JournalEntry } from '../model/entry.ts'
+import type { OperationName } from '../model/key.ts'
+import { isUnchangedSinceRead } from './store.ts'
+import type { JournalStore } from './store.ts'
+
+/** The part of a journal that a checkout page uses. */
+export type PageStore = Pick<JournalStore, 'owner' | 'insert' | 'replace' | 'history' | 'isGone' | 'close'>
+
+const STORE_TIMEOUT_MS = 25_000
+
+export class PageJournal {
+  readonly #store: PageStore | undefined
+  readonly #name: OperationName
+  readonly #endpoint: string
+  readonly #unstored: Map<string, JournalEntry>
+  /** The order's entries as last read or written, including those of other endpoints. */
+  #stored: readonly JournalEntry[] = []
+  /** Set after any failure of the store. New tries then stay in memory, so that the customer does not wait again. */
+  #hasFailed = false
+  /** Set once the store is no longer read. */
+  #isAbandoned = false
+
+  /** @param unstored the tries that are kept in memory, by key. The caller owns them, so they outlive this object */
+  constructor(
+    store: PageStore | undefined,
+    name: OperationName,
+    endpoint: string,
+    unstored: Map<string, JournalEntry>,
+  ) {
+    this.#store = store
+    this.#name = name
+    this.#endpoint = endpoint
+    this.#unstored = unstored
+  }
+
+  /** The known tries, oldest first. A stored try counts even after the store has failed: a reload may resume it. */
+  get tries(): readonly JournalEntry[] {
+    const stored = this.#stored.filter(({ endpoint, key }) => endpoint === this.#endpoint && !this.#unstored.has(key))
+    return [...stored, ...this.#unstored.values()].sort((a, b) => a.revision - b.revision)
+  }
+
+  /** Finds this version of a try, or a newer one. */
+  find({ key, version }: JournalEntry): JournalEntry | undefined {
+    return this.tries.find((entry) => entry.key === key && entry.version >= version)
+  }
+
+  /** Updates `tries`. Returns `false` if the store cannot be read and may hold an unknown try. Never rejects. */
+  async read(): Promise<boolean> {
+    if (!this.#store || this.#isAbandoned) return true
+    try {
+      this.#stored = await withTimeout(this.#store.history(this.#name))
+      return true
+    } catch (error) {
+      this.#hasFailed = true
+      // Give up once the customer has made a try in memory, or the page could never show that it was declined.
+      return (this.#isAbandoned = this.#unstored.size > 0 || isStorageDenied(error))
+    }
+  }
+
+  /**
+   * Stores the next version of a try. Version 1 becomes the order's next revision.
+   *
+   * @param mayUseMemory keep the try in memory if the store fails
+   * @returns `false` if another tab has stored that version first; `find` then returns it
+   * @throws the store's error, unless `mayUseMemory` is set
+   */
+  async write(next: JournalEntry, mayUseMemory: boolean): Promise<boolean> {
+    const store = this.#store
+    const isNew = next.version === 1
+    const entry = isNew ? { ...next, revision: (this.tries.at(-1)?.revision ?? 0) + 1 } : next
+    if (store && !(isNew ? this.#hasFailed : this.#unstored.has(entry.key))) {
+      try {
+        const seen = this.#stored
+        const inserting = isNew && (await withTimeout(store.insert(entry, seen)))
+        if (inserting ? inserting.inserted : await withTimeout(store.replace(entry))) {
+          this.#stored = [...this.#stored.filter(({ key }) => key !== entry.key), entry]
+          return true
+        }
+        await this.read()
+        if (this.find(entry)) return false
+        if (isNew && !isUnchangedSinceRead(this.#stored, seen)) return await this.write(next, mayUseMemory)
+        throw new Error('The journal has lost the payment attempt.')
+      } catch (error) {
+        if (!mayUseMemory) throw error
+        this.#hasFailed = true
+      }
+    }
+    this.#unstored.set(entry.key, entry)
+    return true
+  }
+}
+
+async function withTimeout<T>(work: Promise<T>): Promise<T> {
+  const result = await raceTimeout(work, STORE_TIMEOUT_MS)
+  if (result === undefined) throw new Error('The journal timed out.')
+  return result
+}
+
+/**
+ * Whether the browser has no IndexedDB or forbids it, so that no try can have been stored. Chromium reports a denial as
+ * an `UnknownError`, which only its message tells from a disk error.
+ */
+function isStorageDenied(error: unknown): boolean {
+  return /^(Security|Reference|Type)Error|denied/.test(String(Object(error).cause))
+}
