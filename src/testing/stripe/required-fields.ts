@@ -7,7 +7,7 @@ const nulls = (names: string): Record<string, null> => Object.fromEntries(names.
 
 const ISSUER = { type: 'self' }
 
-const UNUSED_FIELDS = {
+const UNUSED_FIELDS: Readonly<Record<string, object>> = {
   payment_intent: nulls(
     'application application_fee_amount customer_account managed_payments on_behalf_of payment_record processing ' +
       'payment_method_configuration_details review shipping source statement_descriptor_suffix transfer_group',
@@ -120,8 +120,8 @@ const UNUSED_FIELDS = {
     pre_payment_credit_notes_amount: 0,
     starting_balance: 0,
   },
-} as const
+}
 
-export function withRequiredFields<T extends { readonly object: keyof typeof UNUSED_FIELDS }>(simulated: T): T {
+export function withRequiredFields<T extends { readonly object: string }>(simulated: T): T {
   return { ...UNUSED_FIELDS[simulated.object], ...simulated }
 }
