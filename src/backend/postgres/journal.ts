@@ -101,6 +101,10 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
     listDeliverable: (place, limit, after, taking) =>
       taking ? leases.take(place, limit, after, taking) : methods.listDeliverable(place, limit, after),
     listPrunable: (place, due, limit, after) => listPrunable((run) => database.run(run), sql, place, due, limit, after),
+    async listPrunableScopes(endpoint) {
+      const rows = await database.run((query) => query(sql.prunableScopes, [endpoint]))
+      return rows.map(({ scope }) => String(scope))
+    },
     watchDeliverable: ({ endpoint, scope }, kinds, onDeliverable) =>
       poller.watch({ endpoint, scope, kinds, onDeliverable }),
     watchScopes: (endpoint, kinds, onDeliverable) => poller.watch({ endpoint, kinds, onDeliverable }),

@@ -1,19 +1,22 @@
 /** Lists and counts entries by a filter. Uses an index if one fits, and otherwise scans the table in chunks. */
 import { ENTRY_STATES, isOpenState } from '../../core/model/entry.ts'
+import { PAID_STATES } from '../../core/journal/flagged.ts'
 import type { ListFilter, NewestFilter, Page, StateCounts } from '../../core/journal/store.ts'
 import type { ResultRow } from './pool.ts'
 import { decodeRowPage, readCursor } from './rows.ts'
 import {
-  buildIndexCheck,
+  FLAGGED,
   INDEXED_KEY_LENGTH,
   INDEXED_OPERATION_LENGTH,
-  IS_CONTRADICTED,
+  INDEXED_SCOPE_LENGTH,
   IS_DELIVERABLE,
   IS_FLAGGED,
+  IS_OPEN,
   IS_SETTLED,
   IS_WAITING,
+  WAS_FLAGGED,
 } from './schema.ts'
-import type { TableNames } from './schema.ts'
+import type { ListingIndex, TableNames } from './schema.ts'
 import { buildAfterCondition, STORED_COLUMNS, toNameId, toPlaceId } from './statements.ts'
 
 type RunStatement = (text: string, values: unknown[]) => Promise<readonly ResultRow[]>
@@ -36,7 +39,7 @@ export async function listFiltered(
 ): Promise<Page> {
   const { entries } = names
   const { endpoint, scope, kind, operationId } = filter
-  const { wanted, values } = buildFilter(filter, 3)
+  const { wanted, values } = buildFilter(filter, 3, names)
   const [beyond, upTo, way, end] = isNewestFirst ? ['<', '>=', 'DESC', 'min'] : ['>', '<=', 'ASC', 'max']
   const stored = STORED_COLUMNS.join(', ')
   let from = isNewestFirst && after === undefined ? MAX_ID : readCursor(after)
@@ -44,11 +47,12 @@ export async function listFiltered(
   // `id + 0` keeps the planner from choosing the primary key and reading the whole table.
   let order = `id + 0 ${way}`
   const digest = `$${values.length + 3}`
-  const indexed = chooseListingIndex(filter, digest)
-  if (scope !== undefined && kind !== undefined && operationId !== undefined) {
+  const isNamed = scope !== undefined && kind !== undefined && operationId !== undefined
+  const indexed = isNamed ? undefined : await findUsableIndex(ask, names, listFittingIndexes(filter, digest))
+  if (isNamed) {
     ranges = [`name_id = ${digest}`]
     values.push(toNameId({ scope, kind, operationId }))
-  } else if (indexed.ranges.length > 0 && (await hasListingIndexes(ask, names))) {
+  } else if (indexed) {
     ranges = indexed.ranges
     values.push(...indexed.values)
   } else if (ranges.length > 0 && endpoint !== undefined && scope !== undefined) {
@@ -59,8 +63,8 @@ export async function listFiltered(
     order = `place_id ${way}, id ${way}`
     values.push(toPlaceId({ endpoint, scope }))
   } else if (ranges.length > 0 && from !== '0') {
-    // Without an endpoint and scope, the index is not in ID order, so every page would sort all its rows. If it has
-    // many rows, scan the table instead. The first page of an oldest-first listing always uses the index.
+    // Without `entries_open`, every page would sort all open entries. If there are many, scan the table instead. The
+    // first page of an oldest-first listing always uses the partial indexes.
     const many = ranges.map(
       (range) => `(SELECT 1 FROM ${entries} WHERE ${range} ORDER BY place_id, id OFFSET ${SLICE_ROWS} LIMIT 1)`,
     )
@@ -92,14 +96,15 @@ export async function listFiltered(
 export async function countByState(ask: RunStatement, names: TableNames, filter: ListFilter): Promise<StateCounts> {
   const { entries } = names
   const { endpoint, scope } = filter
-  const { wanted, values } = buildFilter(filter, 1)
+  const { wanted, values } = buildFilter(filter, 1, names)
   const counted = `state, count(*) FILTER (WHERE ${wanted}) AS count`
   let ranges = listOpenIndexConditions(filter)
   if (ranges.length > 0 && endpoint !== undefined && scope !== undefined) {
     const ofPlace = buildAfterCondition(`$${values.push(toPlaceId({ endpoint, scope }))}`, '0')
     ranges = ranges.map((range) => `${range} AND ${ofPlace}`)
-  } else if (ranges.length === 0 && hasOnlyStates(filter) && (await hasListingIndexes(ask, names))) {
-    ranges = [IS_DELIVERABLE, IS_WAITING, IS_SETTLED]
+  } else if (ranges.length === 0 && hasOnlyStates(filter)) {
+    const all = { name: 'entries_settled', ranges: [IS_DELIVERABLE, IS_WAITING, IS_SETTLED], values: [] } as const
+    ranges = (await findUsableIndex(ask, names, [all]))?.ranges ?? []
   }
   const rows: ResultRow[] = []
   for (const range of ranges)
@@ -118,7 +123,11 @@ export async function countByState(ask: RunStatement, names: TableNames, filter:
 }
 
 /** @param first the `n` of the first `$n` placeholder that the filter may use */
-function buildFilter(filter: NewestFilter, first: number): { readonly wanted: string; readonly values: unknown[] } {
+function buildFilter(
+  filter: NewestFilter,
+  first: number,
+  { entries }: TableNames,
+): { readonly wanted: string; readonly values: unknown[] } {
   const { endpoint, scope, kind, operationId, states, keyPrefix, contradicted, flagged } = filter
   const values: unknown[] = []
   const conditions = ['true']
@@ -127,54 +136,83 @@ function buildFilter(filter: NewestFilter, first: number): { readonly wanted: st
     if (value !== undefined) conditions.push(`${column} = ${parameter(value)}`)
   if (states !== undefined) conditions.push(`state = ANY(${parameter(states)}::text[])`)
   if (keyPrefix !== undefined) conditions.push(`starts_with(key, ${parameter(keyPrefix)})`)
-  if (contradicted) conditions.push(IS_CONTRADICTED)
-  if (flagged) conditions.push(IS_FLAGGED)
+  if (contradicted) conditions.push(FLAGGED.isContradicted)
+  if (flagged) {
+    // Drop a flagged payment if it is the only one of its operation. OFFSET 0 forces an index lookup for each.
+    const hasOtherPayment = `EXISTS (SELECT FROM ${entries} other WHERE other.name_id = ${entries}.name_id
+      AND other.subject_id = ${entries}.subject_id AND other.id <> ${entries}.id AND other.state || '' IN ${PAID_STATES} OFFSET 0)`
+    conditions.push(IS_FLAGGED, `(${FLAGGED.hasOwnCause} OR ${hasOtherPayment})`)
+  }
   return { wanted: conditions.join(' AND '), values }
 }
 
+/** The SQL conditions that let a query use one of the optional `LISTING_INDEXES` (schema.ts). */
+interface IndexRanges {
+  readonly name: ListingIndex
+  readonly ranges: readonly string[]
+  readonly values: readonly string[]
+}
+
 /**
- * Returns SQL conditions that let a query with this filter use one of the optional `LISTING_INDEXES` (schema.ts).
- * `ranges` is empty if no index fits.
+ * Lists the optional indexes that fit the filter, best first.
  *
  * @param parameter the SQL placeholder, such as `$4`, to which the caller binds the item in `values`
  */
-function chooseListingIndex(filter: NewestFilter, parameter: string): { ranges: string[]; values: string[] } {
-  const { operationId, keyPrefix, contradicted, flagged, states } = filter
+function listFittingIndexes(filter: NewestFilter, parameter: string): IndexRanges[] {
+  const { endpoint, scope, operationId, keyPrefix, contradicted, flagged, states } = filter
+  const startsAlike = (column: string, length: number): string =>
+    `left(${column}, ${length}) = left(${parameter}::text, ${length})`
   if (operationId !== undefined) {
-    const range = `left(operation_id, ${INDEXED_OPERATION_LENGTH}) = left(${parameter}::text, ${INDEXED_OPERATION_LENGTH})`
-    return { ranges: [range], values: [operationId] }
+    const range = startsAlike('operation_id', INDEXED_OPERATION_LENGTH)
+    return [{ name: 'entries_by_operation', ranges: [range], values: [operationId] }]
   }
   if (keyPrefix !== undefined) {
     // U+10FFFF works as an upper bound, because no key contains it.
     const start = `left(${parameter}::text, ${INDEXED_KEY_LENGTH})`
-    return {
-      ranges: [`left(key, ${INDEXED_KEY_LENGTH}) BETWEEN ${start} AND ${start} || chr(1114111)`],
-      values: [keyPrefix],
-    }
+    const range = `left(key, ${INDEXED_KEY_LENGTH}) BETWEEN ${start} AND ${start} || chr(1114111)`
+    return [{ name: 'entries_by_prefix', ranges: [range], values: [keyPrefix] }]
   }
-  if (contradicted || flagged) return { ranges: [IS_FLAGGED], values: [] }
+  if (contradicted || flagged) {
+    return [
+      { name: 'entries_alerting', ranges: [IS_FLAGGED], values: [] },
+      { name: 'entries_flagged', ranges: [WAS_FLAGGED], values: [] },
+    ]
+  }
+  if (states?.every(isOpenState)) {
+    const isOfPlace = endpoint !== undefined && scope !== undefined
+    return isOfPlace ? [] : [{ name: 'entries_open', ranges: [IS_OPEN], values: [] }]
+  }
+  if (scope !== undefined)
+    return [{ name: 'entries_by_scope', ranges: [startsAlike('scope', INDEXED_SCOPE_LENGTH)], values: [scope] }]
   // Use the index of final states only if the filter has nothing but final states. With a further condition, one
   // statement might read every entry in a state to find a few matches.
-  if (!hasOnlyStates(filter) || !states || states.some(isOpenState)) return { ranges: [], values: [] }
-  return {
-    ranges: ENTRY_STATES.filter((state) => states.includes(state)).map((state) => `state = '${state}'`),
-    values: [],
-  }
+  if (!hasOnlyStates(filter) || !states || states.some(isOpenState)) return []
+  const ranges = ENTRY_STATES.filter((state) => states.includes(state)).map((state) => `state = '${state}'`)
+  return [{ name: 'entries_settled', ranges, values: [] }]
 }
 
 function hasOnlyStates({ endpoint, scope, kind, operationId }: ListFilter): boolean {
   return [endpoint, scope, kind, operationId].every((value) => value === undefined)
 }
 
-async function hasListingIndexes(ask: RunStatement, names: TableNames): Promise<boolean> {
-  return (await ask(`SELECT 1 WHERE ${buildIndexCheck(names)}`, [])).length > 0
+/** Returns the first of the indexes that exists and is valid. */
+async function findUsableIndex(
+  ask: RunStatement,
+  { schema, prefix }: TableNames,
+  indexes: readonly IndexRanges[],
+): Promise<IndexRanges | undefined> {
+  for (const index of indexes) {
+    const text = 'SELECT 1 FROM pg_catalog.pg_index WHERE indisvalid AND indexrelid = to_regclass($1)'
+    if ((await ask(text, [`"${schema}"."${prefix}${index.name}"`])).length > 0) return index
+  }
+  return undefined
 }
 
 /**
  * Returns the `WHERE` conditions of the partial indexes that contain the filter's states. Those indexes have only open
  * entries, so the result is empty if the filter can match a final state.
  */
-function listOpenIndexConditions({ states }: ListFilter): string[] {
+function listOpenIndexConditions({ states }: ListFilter): readonly string[] {
   if (!states?.every(isOpenState)) return []
   if (states.length === 0) return ['false']
   return [...new Set(states.map((state) => (state === 'pending' || state === 'sending' ? IS_DELIVERABLE : IS_WAITING)))]

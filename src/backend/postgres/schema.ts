@@ -1,5 +1,7 @@
 /** The PostgreSQL tables: their names, the migration that creates them, and the checks on first use. */
 import { InvalidInputError, JournalUnavailableError } from '../../core/errors.ts'
+import { buildFlaggedConditions } from '../../core/journal/flagged.ts'
+import type { FlaggedConditions } from '../../core/journal/flagged.ts'
 import { classifyDriverError } from './errors.ts'
 import type { Query, ResultRow } from './pool.ts'
 
@@ -46,33 +48,29 @@ export const IS_DELIVERABLE = "state IN ('pending', 'sending')"
 export const IS_WAITING = "state IN ('accepted', 'unknown')"
 export const IS_PRUNABLE = 'prunable_from_ms IS NOT NULL'
 export const IS_SETTLED = "state IN ('succeeded', 'rejected', 'canceled')"
+export const IS_OPEN = "state IN ('pending', 'sending', 'accepted', 'unknown')"
+export const FLAGGED: FlaggedConditions = buildFlaggedConditions('strpos', 'floor(prunable_from_ms)::int8::text')
 /**
- * Matches entries with a contradiction (a result that conflicts with their stored outcome). It has no column, but such
- * entries are never prunable, and their JSON contains the field `contradiction.word` (codec.ts).
+ * The condition is wrapped in `CASE … END = 1` so that the planner uses the index. It has no statistics for its parts,
+ * so it would expect most rows to match and scan the table. For an equality, it expects only one row in 200.
  */
-export const IS_CONTRADICTED = `prunable_from_ms IS NULL AND strpos(entry, '"word":') > 0`
-/**
- * Matches entries that may raise an alert (see `NewestFilter.flagged`), and entries whose JSON looks damaged or has a
- * newer format. It searches the JSON, because billonce 0.2.0 and earlier would not keep a new column up to date. In the
- * JSON, `",1,["` means revision 1: the revision comes between the operation ID and the request.
- *
- * The conditions are wrapped in `CASE … END = 1` so that the planner uses the index. It has no statistics for them, so
- * it would expect most rows to match and scan the table. For an equality, it expects only one row in 200.
- */
-export const IS_FLAGGED: string = `(CASE WHEN ${[
-  IS_CONTRADICTED,
+export const IS_FLAGGED: string = `(CASE WHEN ${FLAGGED.isFlagged} THEN 1 END = 1)`
+/** The condition of `entries_flagged`, the wider index that billonce 0.3.0 created instead of `entries_alerting`. */
+export const WAS_FLAGGED: string = `(CASE WHEN ${[
+  `prunable_from_ms IS NULL AND strpos(entry, '"word":') > 0`,
   `strpos(entry, '"unseen":true') > 0`,
   "state = 'canceled' AND NOT is_lean",
   `state = 'succeeded' AND strpos(entry, '",1,["') = 0`,
   `entry NOT LIKE '[1,"%]'`,
 ].join(' OR ')} THEN 1 END = 1)`
 
-/** How many leading characters of an operation ID or key are indexed. A B-tree limits the length of its values. */
+/** How many leading characters of an operation ID, scope or key are indexed, because a B-tree limits the length. */
 export const INDEXED_OPERATION_LENGTH = 100
+export const INDEXED_SCOPE_LENGTH = 100
 export const INDEXED_KEY_LENGTH = 16
 
 /**
- * The indexes for lists and alerts, by name. Tables created by billonce 0.1.0 or 0.2.0 lack them until they are
+ * The indexes for lists and alerts, by name. Tables created by older versions lack some until they are
  * migrated. Queries sort by `id + 0` instead of `id`, so that the planner can use these indexes but never the primary
  * key, whatever its statistics say.
  */
@@ -80,8 +78,11 @@ const LISTING_INDEXES = {
   entries_by_operation: `(left(operation_id, ${INDEXED_OPERATION_LENGTH}))`,
   entries_by_prefix: `(left(key, ${INDEXED_KEY_LENGTH}))`,
   entries_settled: `(state, (id + 0)) WHERE ${IS_SETTLED}`,
-  entries_flagged: `((id + 0)) WHERE ${IS_FLAGGED}`,
+  entries_alerting: `((id + 0)) WHERE ${IS_FLAGGED}`,
+  entries_open: `((id + 0)) WHERE ${IS_OPEN}`,
+  entries_by_scope: `(left(scope, ${INDEXED_SCOPE_LENGTH}), (id + 0))`,
 }
+export type ListingIndex = keyof typeof LISTING_INDEXES | 'entries_flagged'
 /**
  * The migration skips the optional indexes if the table has more rows than this. Building an index blocks writes, and
  * on such a table the journal's calls could time out.
@@ -168,7 +169,7 @@ function buildListingIndexDdl(names: TableNames): string {
 }
 
 /** Builds an SQL condition that is true if all `LISTING_INDEXES` exist and are valid. */
-export function buildIndexCheck({ schema, prefix }: TableNames): string {
+function buildIndexCheck({ schema, prefix }: TableNames): string {
   const indexes = Object.keys(LISTING_INDEXES).map((name) => `to_regclass('"${schema}"."${prefix}${name}"')`)
   return `(SELECT count(*) FROM pg_catalog.pg_index WHERE indisvalid AND indexrelid IN (${indexes.join(', ')})) = ${indexes.length}`
 }

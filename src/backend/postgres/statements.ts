@@ -203,6 +203,7 @@ export interface Statements {
   readonly count: string
   readonly knowsSince: string
   readonly prunable: string
+  readonly prunableScopes: string
   readonly take: string
   readonly left: string
   readonly dueScopes: string
@@ -341,6 +342,13 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
             CASE WHEN r.kind = $5::text AND r.is_lean = $6::bool THEN $8::int8 ELSE 0 END)
         ORDER BY e.prunable_from_ms, e.id LIMIT $9) m
       ORDER BY m.kind, m.is_lean, m.prunable_from_ms, m.id LIMIT $9`,
+    // Jumps through the index from one endpoint and scope to the next, as `dueScopes` does.
+    prunableScopes: `WITH RECURSIVE places AS (
+        (SELECT place_id, endpoint, scope FROM ${entries} WHERE ${IS_PRUNABLE} ORDER BY place_id LIMIT 1)
+        UNION ALL
+        SELECT e.* FROM places p CROSS JOIN LATERAL (
+          SELECT place_id, endpoint, scope FROM ${entries} WHERE ${IS_PRUNABLE} AND place_id > p.place_id ORDER BY place_id LIMIT 1) e)
+      SELECT scope FROM places WHERE endpoint = $1`,
     // Losing a lease in a crash is harmless, so this commit does not wait for the disk. Locked rows are skipped.
     take: `WITH setup AS MATERIALIZED (
         SELECT set_config('synchronous_commit', 'off', true) AS synchronous, ${NOW_MS} AS now_ms),

@@ -153,7 +153,7 @@ function toHistoryId(name: { readonly scope: string; readonly kind: string; read
   return JSON.stringify([name.scope, name.kind, name.operationId])
 }
 
-/** An alias of {@link memoryJournal}. */
+/** @deprecated Use {@link memoryJournal}. */
 export function forgetfulJournal(): JournalStore {
   return memoryJournal()
 }

@@ -33,9 +33,9 @@ export interface NewestFilter extends ListFilter {
    */
   readonly contradicted?: true | undefined
   /**
-   * Only final entries that may raise an alert: entries with a contradiction, rejections that no caller has received
-   * (`notes.unseen`), entries canceled by `send-before` or `too-late`, and succeeded entries with a revision above 1.
-   * This is an optimization hint: a journal may also return other entries.
+   * Only final entries that may raise an alert: entries with a contradiction or `notes.unseen`, entries canceled by
+   * `send-before` or `too-late` until that is acknowledged, and succeeded entries with a revision above 1 if another
+   * revision may be paid too. This is an optimization hint: a journal may also return other entries.
    */
   readonly flagged?: true | undefined
 }
@@ -238,6 +238,11 @@ export interface JournalStore extends Partial<SharedJournal> {
     limit: number,
     after?: Cursor,
   ): Promise<Page>
+  /**
+   * Lists the scopes of an endpoint for which `listPrunable` has entries. May also return others. Without this method,
+   * pruning all tenants reads all final entries of the endpoint.
+   */
+  listPrunableScopes?(endpoint: string, due: Prunable): Promise<readonly string[]>
   /**
    * Atomically removes the entries of whole operations, or none if any of them is missing or has another version. For
    * each kind, records the creation time (`namedAtMs`) of the newest removed entry, which `knowsSinceMs` needs.

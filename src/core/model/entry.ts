@@ -183,6 +183,8 @@ export interface EntryNotes {
   readonly acknowledged?: readonly Acknowledgment[] | undefined
   /** The alert for which a person has retried the write. A second `retryAll` finds an interrupted one's work by it. */
   readonly retriedFor?: string | undefined
+  /** No other revision of the operation can be paid, so this payment can raise no `paid-twice` alert. */
+  readonly isOnlyPayment?: true | undefined
 }
 
 /** The fields that entries have in every state. */

@@ -1,5 +1,5 @@
 /** Conformance cases for listing, counting and paging. */
-import type { EntryState } from 'billonce/desk'
+import type { EntryState } from 'billonce/admin'
 import type { JournalEntry, ListFilter } from 'billonce/extend'
 import type { Cases } from '../store-suite.ts'
 import { assert, assertEqual, assertSameItems, collect, fill, insert, matchesFilter } from './helpers.ts'

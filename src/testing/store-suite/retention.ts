@@ -72,6 +72,24 @@ export const RETENTION_CASES: Cases = {
     assertSameItems(left, [...charges.slice(2), ...meters.slice(0, 2)], 'the remaining entries')
   },
 
+  'listPrunableScopes, if there is one, returns each scope with due entries once': async ({ open }) => {
+    const store = await open()
+    if (!store.listPrunableScopes) return
+    const samples = [
+      { scope: 'a', operationId: 'one' },
+      { scope: 'a', operationId: 'two' },
+      { scope: 'b', kind: 'usage', body: null },
+      { scope: 'c', endpoint: 'https://other.example.com/' },
+    ]
+    for (const sample of samples) await insert(store, sampleEntry({ ...sample, state: 'succeeded' }))
+    const atMs = 1_760_000_010_000
+    const scopes = await store.listPrunableScopes(sampleEntry().endpoint, {
+      bodiesAtMs: atMs,
+      namesAtMs: { usage: atMs },
+    })
+    assertSameItems(scopes, ['a', 'b'], 'the scopes')
+  },
+
   'remove deletes all given entries in these versions, or none': async ({ open }) => {
     const store = await open()
     const settled = { state: 'succeeded', version: 3 } as const

@@ -1,6 +1,6 @@
 /** Sample entries for tests of journals. */
 import type { IdempotencyKey, OperationId } from 'billonce'
-import type { EntryState } from 'billonce/desk'
+import type { EntryState } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
 
 /** The fields that a test can set on a sample entry. `sampleEntry` adds the fields that the chosen `state` requires. */

@@ -3,18 +3,23 @@ import { acknowledgeAlert, findAlerts, recordEvidence } from 'billonce/admin'
 import type { EntryAlert } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { enqueueIn, migratePostgresJournal, postgresJournal, postgresJournalSql } from 'billonce/postgres'
-import { status } from 'billonce/testing'
+import { sampleEntry, status } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, test, vi } from 'vitest'
+import { WAS_FLAGGED } from '../../../src/backend/postgres/schema.ts'
 import { billonce } from '../../cli/cli.ts'
+import { FLAGGED_SAMPLES, insertSamples } from '../../core/journal/flagged-samples.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { coffee, setUp } from '../../support/world.ts'
 
 vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
 
-const COPIES = 20_000
-const INDEXES = ['by_operation', 'by_prefix', 'settled', 'flagged'].map((name) => `billonce_entries_${name}`).join(', ')
+const COPIES = 8000
+const INDEXES = ['by_operation', 'by_prefix', 'settled', 'alerting', 'open', 'by_scope']
+  .map((name) => `billonce_entries_${name}`)
+  .join(', ')
+const OPEN = ['pending', 'sending', 'accepted', 'unknown'] as const
 const declined = { ...coffee, paymentMethod: 'pm_declined' }
 const paid = { found: 'applied', receipt: { id: 'ch_first' } } as const
 const note = { by: 'Ada', why: 'checked' }
@@ -24,13 +29,13 @@ let pool: pg.Pool
 let journal: JournalStore
 let key = ''
 
-/** Copies the paid charge. The keys are as random as real ones. */
-async function addCopies(from: number, to: number): Promise<void> {
+/** Copies an entry. The keys are as random as real ones. */
+async function addCopies(from: number, to: number, operationId = 'order-991'): Promise<void> {
   const same =
     'endpoint, version, scope, kind, subject, state, is_lean, subject_id, nth, place_id, named_at_ms, prunable_from_ms'
   await pool.query(`INSERT INTO billonce_entries (${same}, key, operation_id, entry, key_id, name_id)
     SELECT ${same}, uuid::text, 'copy-' || n, replace(replace(entry, key, uuid::text), operation_id, 'copy-' || n), uuid, uuid
-    FROM (SELECT * FROM billonce_entries WHERE operation_id = 'order-991') e, generate_series(${from}, ${to}) n,
+    FROM (SELECT * FROM billonce_entries WHERE operation_id = '${operationId}') e, generate_series(${from}, ${to}) n,
       LATERAL (SELECT md5(n::text)::uuid AS uuid) u`)
   await pool.query('VACUUM billonce_entries')
   // A small sample misses the rare entries, as the usual one does in a large table.
@@ -74,6 +79,9 @@ beforeAll(async () => {
   await billing.resume()
   await enqueue('stranded')
   await billing.close()
+  const waiting = sampleEntry({ operationId: 'waiting', key: 'some-key', state: 'accepted', namedAtMs: Date.now() })
+  await journal.insert(waiting, [])
+  await addCopies(-COPIES / 4, 0, 'waiting')
   await addCopies(1, COPIES)
 })
 afterAll(async () => {
@@ -88,10 +96,15 @@ const READS: Readonly<Record<string, (store: JournalStore) => Promise<unknown>>>
   'a long key prefix': (store) => store.list({ keyPrefix: key.slice(0, 30) }, 10),
   contradictions: async (store) => await store.listNewest?.({ contradicted: true }, 10),
   'the first page of contradictions': async (store) => await store.listNewest?.({ contradicted: true }, 51),
-  "a small tenant's alerts": (store) => findAlerts(store, { scope: 'org_7/test' }),
+  "a small tenant's alerts": (store) => findAlerts(store, { endpoint: 'none', scope: 'org_7/test' }),
   'a rare state': async (store) => await store.listNewest?.({ states: ['canceled'] }, 10),
   'all final states': async (store) => await store.listNewest?.({ states: ['succeeded', 'rejected', 'canceled'] }, 10),
-  alerts: (store) => findAlerts(store, { olderThanMs: 0 }),
+  'flagged entries': async (store) => await store.listNewest?.({ flagged: true }, 256),
+  "a small tenant's entries": (store) => store.list({ scope: 'org_7/test' }, 10),
+  'the scopes to prune': async (store) => await store.listPrunableScopes?.('none', { bodiesAtMs: 0, namesAtMs: {} }),
+  'all open entries, newest first': async (store) => await store.listNewest?.({ states: OPEN }, 10),
+  'a later page of all open entries': async (store) =>
+    await store.list({ states: OPEN }, 10, (await store.list({ states: OPEN }, 10)).next),
   'the counts': async (store) => await store.countByState?.({}),
 }
 
@@ -111,7 +124,7 @@ test('finds every kind of alert among the other entries', async () => {
   ])
 })
 
-test.each(Object.entries(READS))('reads few pages of the table for %s', async (_name, read) => {
+test.each(Object.entries(READS))('reads few pages of the table for %s', async (name, read) => {
   const sent: { text: string; values: unknown[] | undefined }[] = []
   const { prototype } = pg.Client
   const spy = vi.spyOn(prototype, 'query')
@@ -131,21 +144,42 @@ test.each(Object.entries(READS))('reads few pages of the table for %s', async (_
     const { Plan: plan } = rows[0]['QUERY PLAN'][0] as { Plan: Record<string, number> }
     pages += plan['Shared Hit Blocks']! + plan['Shared Read Blocks']!
   }
-  // The table has about 4,000 pages.
+  // The table has about 2,000 pages. Counting reads the 400 that have open entries.
   expect(pages).toBeGreaterThan(0)
-  expect(pages).toBeLessThan(200)
+  expect(pages).toBeLessThan(name === 'the counts' ? 700 : 200)
 })
 
 test('returns the same results from an older schema, and the migration adds the indexes', async () => {
   const readAll = (): Promise<unknown[]> => Promise.all(Object.values(READS).map((read) => read(journal)))
   const listIndexes = async (): Promise<unknown[]> =>
-    (await pool.query("SELECT indexdef FROM pg_indexes WHERE tablename = 'billonce_entries' ORDER BY 1")).rows
+    (
+      await pool.query(
+        "SELECT indexdef FROM pg_indexes WHERE tablename = 'billonce_entries' AND schemaname = 'public' ORDER BY 1",
+      )
+    ).rows
   const [results, indexes] = [await readAll(), await listIndexes()]
   await pool.query(`DROP INDEX ${INDEXES}`)
   expect(await readAll()).toEqual(results)
   await migratePostgresJournal(pool)
   expect(await listIndexes()).toEqual(indexes)
 })
+
+test.each(['entries_alerting', 'entries_flagged'])(
+  'lists only entries that may raise an alert, with %s',
+  async (index) => {
+    const store = postgresJournal({ pool, schema: index })
+    await insertSamples(store)
+    if (index === 'entries_flagged') {
+      await pool.query(`DROP INDEX ${index}.billonce_entries_alerting;
+      CREATE INDEX billonce_entries_flagged ON ${index}.billonce_entries ((id + 0)) WHERE ${WAS_FLAGGED}`)
+    }
+    expect(await store.listNewest?.({ flagged: true }, 100)).toEqual({
+      entries: FLAGGED_SAMPLES.toReversed(),
+      unreadable: 0,
+    })
+    await store.close()
+  },
+)
 
 test('a repeated migration does not wait for an open transaction', async () => {
   const transaction = await pool.connect()

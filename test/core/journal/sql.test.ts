@@ -5,7 +5,6 @@ import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { inspect } from 'node:util'
 import { createClient } from '@libsql/client'
-import type { EntryState } from 'billonce/admin'
 import { capacitorDriver, d1Driver, expoDriver, libsqlDriver, sqlJournal } from 'billonce/stores/sql'
 import type { SqlDriver } from 'billonce/stores/sql'
 import { stripePayments } from 'billonce/stripe'
@@ -136,8 +135,8 @@ describe('when the database fails', () => {
     expect(await journal.insert(sampleEntry({ body: 'new' }), [])).toEqual({ inserted: true })
   })
 
-  // Seven writes create the journal, one inserts the entry, and two remove it.
-  test.each([1, 2, 3, 4, 5, 6, 7, 8, 9, 10])(
+  // Ten writes create the journal, one inserts the entry, and two remove it.
+  test.each(Array.from({ length: 13 }, (_, index) => index + 1))(
     'a process that dies after write %i leaves a consistent journal',
     async (last) => {
       const node = createNodeDriver()
@@ -153,8 +152,8 @@ describe('when the database fails', () => {
         void dying.insert(entry, []).then(() => dying.remove([entry]))
       })
       const journal = sqlJournal(node)
-      expect(await journal.history(entry)).toEqual(last === 8 || last === 9 ? [entry] : [])
-      expect(await journal.knowsSinceMs('charge')).toBe(last >= 9 ? entry.namedAtMs : Date.now())
+      expect(await journal.history(entry)).toEqual(last === 11 || last === 12 ? [entry] : [])
+      expect(await journal.knowsSinceMs('charge')).toBe(last >= 12 ? entry.namedAtMs : Date.now())
       expect(await journal.insert(sampleEntry({ operationId: 'order-2' }), [])).toEqual({ inserted: true })
     },
   )
@@ -210,28 +209,15 @@ test('lists newest first, and counts by state', async () => {
   expect(await journal.countByState?.({})).toEqual({ succeeded: 2, pending: 1 })
 })
 
-test('lists only the entries that may raise an alert, if asked to', async () => {
+test('an entry leaves the flagged entries when it is seen, and joins them when it is damaged', async () => {
   const driver = createNodeDriver()
   const journal = sqlJournal(driver)
-  const sample = (operationId: string, state: EntryState, more = {}) => ({
-    ...sampleEntry({ operationId, state }),
-    ...more,
-  })
-  const contradiction = { atMs: 3, attempt: null, word: 'refused', receipt: null, rejection: null }
-  const flagged = [
-    sample('contradicted', 'succeeded', { contradiction }),
-    sample('unseen', 'rejected', { notes: { unseen: true } }),
-    sample('expired', 'canceled', { by: 'send-before' }),
-    sample('late', 'canceled', { by: 'too-late' }),
-    sample('second', 'succeeded', { revision: 2 }),
-  ]
-  const seen = sample('seen', 'rejected', { notes: { unseen: true } })
-  const torn = sample('torn', 'succeeded')
-  for (const entry of [...flagged, seen, torn, sample('paid', 'succeeded'), sample('canceled', 'canceled')])
-    await journal.insert(entry, [])
-  await journal.replace(sample('seen', 'rejected', { version: 2 }))
+  const torn = sampleEntry({ operationId: 'torn', state: 'succeeded' })
+  await journal.insert(torn, [])
+  await journal.insert({ ...sampleEntry({ state: 'rejected' }), notes: { unseen: true } }, [])
+  await journal.replace(sampleEntry({ state: 'rejected', version: 2 }))
   await createSqlPlace(driver).editText?.(torn, (text) => text.slice(0, 40))
-  expect(await journal.listNewest?.({ flagged: true }, 10)).toEqual({ entries: flagged.toReversed(), unreadable: 1 })
+  expect(await journal.listNewest?.({ flagged: true }, 10)).toEqual({ entries: [], unreadable: 1 })
 })
 
 test('a charge runs two SQL statements, plus one on first use of the journal', async () => {

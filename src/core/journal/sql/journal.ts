@@ -4,7 +4,15 @@ import { IS_OPEN } from '../sqlite-columns.ts'
 import type { JournalStore, OpenCount } from '../store.ts'
 import { Database } from './database.ts'
 import type { SqlDriver, SqlValue } from './drivers.ts'
-import { buildPruneSelection, buildSelection, countByState, decodeRow, selectPage, selectRows } from './reads.ts'
+import {
+  buildSelection,
+  countByState,
+  decodeRow,
+  selectPage,
+  selectPrunable,
+  selectPrunableScopes,
+  selectRows,
+} from './reads.ts'
 import { openTables } from './schema.ts'
 import { insertEntry, removeEntries, replaceEntry } from './writes.ts'
 
@@ -66,8 +74,8 @@ export function sqlJournal(driver: SqlDriver): JournalStore {
       ),
     list: (filter, limit, after) => use(() => selectPage(database, buildSelection(filter), limit, after)),
     listNewest: (filter, limit, after) => use(() => selectPage(database, buildSelection(filter), limit, after, 'DESC')),
-    listPrunable: (place, due, limit, after) =>
-      use(() => selectPage(database, buildPruneSelection(place, due), limit, after)),
+    listPrunable: (place, due, limit, after) => use(() => selectPrunable(database, place, due, limit, after)),
+    listPrunableScopes: (endpoint, due) => use(() => selectPrunableScopes(database, endpoint, due)),
     countByState: (filter) => use(() => countByState(database, buildSelection(filter))),
     countOpen: () =>
       use(async () => {

@@ -1,16 +1,17 @@
 /**
- * The queries of `sqlJournal`. D1 bills every row that a query scans, so there are indexes for open entries and for
- * entries that may raise an alert.
+ * The queries of `sqlJournal`. D1 bills every row that a query scans, so each page is a range of an index. Queries name
+ * their index, because the planner has no statistics, and would often prefer the order of the table.
  */
+import { InvalidInputError } from '../../errors.ts'
 import { isOpenState } from '../../model/entry.ts'
 import type { JournalEntry } from '../../model/entry.ts'
 import { decodeEntry } from '../codec.ts'
 import { decodeRows, readRowId } from '../rows.ts'
-import { COLUMNS, IS_OPEN } from '../sqlite-columns.ts'
-import type { Cursor, ListFilter, NewestFilter, Page, Prunable, StateCounts } from '../store.ts'
+import { buildMayAlertCondition, buildPrunableScopes, COLUMNS, FLAGGED, IS_OPEN } from '../sqlite-columns.ts'
+import type { Cursor, NewestFilter, Page, Prunable, StateCounts } from '../store.ts'
 import type { Database, Row } from './database.ts'
 import type { SqlValue } from './drivers.ts'
-import { IS_FLAGGED } from './schema.ts'
+import { ADDED_INDEXES, IS_FLAGGED, PRUNE_GROUP } from './schema.ts'
 
 /** The part of a query from `FROM` to the end of `WHERE`. */
 interface Selection {
@@ -38,13 +39,13 @@ export async function selectPage(
 ): Promise<Page> {
   const [beyond, from] = order === 'ASC' ? ['>', readRowId(after)] : ['<', readRowId(after) || Number.MAX_SAFE_INTEGER]
   const query = `SELECT id, ${COLUMNS} ${sql} AND id ${beyond} ? ORDER BY id ${order} LIMIT ?`
-  const rows = await database.read(query, [...values, from, limit + 1])
+  const rows = await readWithIndex(database, query, [...values, from, limit + 1])
   const page = decodeRows(rows.slice(0, limit), decodeRow)
   return rows.length > limit ? { ...page, next: String(Number(rows[limit - 1]?.['id'])) } : page
 }
 
 export async function countByState(database: Database, { sql, values }: Selection): Promise<StateCounts> {
-  const rows = await database.read(`SELECT state, count(*) AS count ${sql} GROUP BY state`, values)
+  const rows = await readWithIndex(database, `SELECT state, count(*) AS count ${sql} GROUP BY state`, values)
   return Object.fromEntries(rows.map(({ state, count }) => [state, Number(count)])) as StateCounts
 }
 
@@ -61,20 +62,99 @@ export function buildSelection(filter: NewestFilter): Selection {
   if (states) add(`state IN (${states.map(() => '?').join()})`, ...states)
   // U+10FFFF works as an upper bound, because no key contains it.
   if (keyPrefix) add('key >= ? AND key < ?', keyPrefix, `${keyPrefix}\u{10ffff}`)
-  const isOpen = states?.length && states.every(isOpenState) && operationId === undefined && !keyPrefix
-  let index = isOpen ? `INDEXED BY billonce_open WHERE ${IS_OPEN} AND` : 'WHERE'
-  if (flagged || contradicted) index = `INDEXED BY billonce_flagged WHERE ${IS_FLAGGED} AND`
-  return { sql: `FROM billonce_entries ${index} ${conditions.join(' AND ')}`, values }
+  if (contradicted) add(FLAGGED.isContradicted)
+  if (flagged) add(buildMayAlertCondition('billonce_entries'))
+  return { sql: `FROM billonce_entries ${chooseIndex(filter)} ${conditions.join(' AND ')}`, values }
 }
 
-export function buildPruneSelection(place: Pick<ListFilter, 'endpoint' | 'scope'>, due: Prunable): Selection {
-  const { sql, values } = buildSelection({ endpoint: place.endpoint, scope: place.scope })
-  const isBodyDue = 'is_lean = 0 AND prunable_from_ms <= ?'
-  const isNameDue = 'prunable_from_ms <= (SELECT cutoff.value FROM json_each(?) cutoff WHERE cutoff.key = kind)'
-  // Drivers that pass values as JSON would turn an infinite cutoff into null.
-  const bodiesAtMs = Math.max(due.bodiesAtMs, -Number.MAX_SAFE_INTEGER)
-  return {
-    sql: `${sql} AND (${isBodyDue} OR ${isNameDue})`,
-    values: [...values, bodiesAtMs, JSON.stringify(due.namesAtMs)],
+/** Returns the part of a query between the table's name and the filter's conditions. */
+function chooseIndex({ endpoint, scope, operationId, states, keyPrefix, contradicted, flagged }: NewestFilter): string {
+  if (operationId !== undefined) return 'INDEXED BY billonce_by_name WHERE'
+  // SQLite names the index of a UNIQUE constraint like this: https://sqlite.org/schematab.html
+  if (keyPrefix) return 'INDEXED BY sqlite_autoindex_billonce_entries_1 WHERE'
+  if (flagged || contradicted) return `INDEXED BY billonce_flagged WHERE ${IS_FLAGGED} AND`
+  if (states?.length && states.every(isOpenState)) {
+    const index = endpoint === undefined || scope === undefined ? 'billonce_open_by_id' : 'billonce_open'
+    return `INDEXED BY ${index} WHERE ${IS_OPEN} AND`
+  }
+  return scope === undefined ? 'WHERE' : 'INDEXED BY billonce_by_scope WHERE'
+}
+
+/** The sort key of the previous page's last row. */
+type PruneCursor = readonly [group: string, fromMs: number, id: number]
+
+/** Reads one page of the entries that are due for pruning: one index range for each `PRUNE_GROUP`, oldest first. */
+export async function selectPrunable(
+  database: Database,
+  { endpoint, scope }: { readonly endpoint: string; readonly scope: string },
+  due: Prunable,
+  limit: number,
+  after: Cursor | undefined,
+): Promise<Page> {
+  const [fromGroup, ...from] = readPruneCursor(after)
+  const isDue = `(is_lean = 0 AND prunable_from_ms <= ?
+    OR prunable_from_ms <= (SELECT cutoff.value FROM json_each(?) cutoff WHERE cutoff.key = kind))`
+  const range = `SELECT id, ${PRUNE_GROUP} AS prune_group, prunable_from_ms, ${COLUMNS}
+    FROM billonce_entries INDEXED BY billonce_prunable WHERE endpoint = ? AND scope = ? AND ${PRUNE_GROUP} = ? AND ${isDue}`
+  // Two ranges, because SQLite cannot seek to a row value that ends in the row ID.
+  const sql = `${range} AND prunable_from_ms = ? AND id > ?
+    UNION ALL ${range} AND prunable_from_ms > ? AND prunable_from_ms <= ? ORDER BY prunable_from_ms, id LIMIT ?`
+  const rows: Row[] = []
+  for (const [group, untilMs] of listPruneGroups(due)) {
+    if (group < fromGroup || rows.length > limit) continue
+    const [fromMs, fromId] = group === fromGroup ? from : [EARLIEST_MS, 0]
+    const inRange = [endpoint, scope, group, Math.max(due.bodiesAtMs, EARLIEST_MS), JSON.stringify(due.namesAtMs)]
+    const values = [...inRange, fromMs, fromId, ...inRange, fromMs, untilMs, limit + 1 - rows.length]
+    rows.push(...(await readWithIndex(database, sql, values)))
+  }
+  const page = decodeRows(rows.slice(0, limit), decodeRow)
+  const last = rows.length > limit ? rows[limit - 1] : undefined
+  if (!last) return page
+  return { ...page, next: JSON.stringify([last['prune_group'], Number(last['prunable_from_ms']), Number(last['id'])]) }
+}
+
+/** Omits the scopes that have nothing due, because D1 limits the number of statements in one invocation. */
+export async function selectPrunableScopes(database: Database, endpoint: string, due: Prunable): Promise<string[]> {
+  const hasDue = `EXISTS (SELECT 1 FROM billonce_entries INDEXED BY billonce_prunable WHERE endpoint = place
+    AND scope = name AND ${PRUNE_GROUP} = cutoff.value ->> 0 AND prunable_from_ms <= cutoff.value ->> 1)`
+  const sql = `${buildPrunableScopes('billonce_entries', 'billonce_prunable')}
+    SELECT name FROM scopes WHERE EXISTS (SELECT 1 FROM json_each(?) cutoff WHERE ${hasDue})`
+  const rows = await readWithIndex(database, sql, [endpoint, JSON.stringify(listPruneGroups(due))])
+  return rows.map(({ name }) => String(name))
+}
+
+/** Replaces an infinite cutoff, which drivers that pass values as JSON would turn into null. */
+const EARLIEST_MS = -Number.MAX_SAFE_INTEGER
+
+/** Lists each `PRUNE_GROUP` that can be due, in order, with the latest time up to which it can be. */
+function listPruneGroups({ bodiesAtMs, namesAtMs }: Prunable): (readonly [group: string, untilMs: number])[] {
+  const kinds = Object.entries(namesAtMs).filter(([kind, atMs]) => kind !== '' && atMs > EARLIEST_MS)
+  const latestMs = Math.max(EARLIEST_MS, bodiesAtMs, ...kinds.map(([, atMs]) => atMs))
+  return [['', latestMs], ...kinds.sort(([a], [b]) => (a < b ? -1 : 1))]
+}
+
+function readPruneCursor(after: Cursor | undefined): PruneCursor {
+  try {
+    const [group, fromMs, id] = (after === undefined ? ['', EARLIEST_MS, 0] : JSON.parse(after)) as PruneCursor
+    if (typeof group === 'string' && typeof fromMs === 'number' && typeof id === 'number') return [group, fromMs, id]
+  } catch {
+    // A malformed cursor gets the error below.
+  }
+  throw new InvalidInputError('after', 'after must be a cursor from this journal.')
+}
+
+/** Databases in which an index could not be created, for example because the credentials only allow reading. */
+const unindexed = new WeakSet<Database>()
+
+/** Runs a query that may name one of the `ADDED_INDEXES`. Creates that index if it is missing, or does without it. */
+async function readWithIndex(database: Database, sql: string, values: SqlValue[]): Promise<readonly Row[]> {
+  try {
+    return await database.read(sql, values)
+  } catch (error) {
+    const [, name = ''] = /no such index: (\w+)/.exec(String((error as Error).cause)) ?? []
+    const creation = ADDED_INDEXES.get(name)
+    if (creation === undefined) throw error
+    if (!unindexed.has(database)) await database.write(creation).catch(() => unindexed.add(database))
+    return await database.read(unindexed.has(database) ? sql.replaceAll(`INDEXED BY ${name}`, '') : sql, values)
   }
 }

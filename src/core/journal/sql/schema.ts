@@ -12,6 +12,18 @@ const FORMAT = 1
  */
 export const IS_FLAGGED = `(is_flagged = 1 OR entry NOT LIKE '[1,"%]')`
 
+/** Groups the entries that share a cutoff for pruning: all that have a body, and those without one by kind. */
+export const PRUNE_GROUP = "(CASE WHEN is_lean THEN kind ELSE '' END)"
+
+/** The indexes that billonce 0.3.0 did not create. reads.ts adds each to its tables when a query first needs it. */
+export const ADDED_INDEXES: ReadonlyMap<string, string> = new Map(
+  Object.entries({
+    billonce_open_by_id: `(id) WHERE ${IS_OPEN}`,
+    billonce_by_scope: '(scope)',
+    billonce_prunable: `(endpoint, scope, ${PRUNE_GROUP}, prunable_from_ms) WHERE prunable_from_ms IS NOT NULL`,
+  }).map(([name, definition]) => [name, `CREATE INDEX IF NOT EXISTS ${name} ON billonce_entries ${definition}`]),
+)
+
 /**
  * Each statement is safe to repeat, because there is no transaction around them. Most columns are those of
  * ../sqlite/schema.ts. `billonce_journal` comes last, so its row proves that the rest was created.
@@ -24,6 +36,7 @@ const TABLES = [
   'CREATE INDEX IF NOT EXISTS billonce_by_name ON billonce_entries (operation_id, kind, scope)',
   `CREATE INDEX IF NOT EXISTS billonce_open ON billonce_entries (endpoint, scope, state) WHERE ${IS_OPEN}`,
   `CREATE INDEX IF NOT EXISTS billonce_flagged ON billonce_entries (id) WHERE ${IS_FLAGGED}`,
+  ...ADDED_INDEXES.values(),
   'CREATE TABLE IF NOT EXISTS billonce_forgotten (kind TEXT PRIMARY KEY NOT NULL, named_at_ms REAL NOT NULL)',
   `CREATE TABLE IF NOT EXISTS billonce_journal (
     id INTEGER PRIMARY KEY, format INTEGER NOT NULL, born_at_ms REAL NOT NULL)`,

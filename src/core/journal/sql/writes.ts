@@ -83,11 +83,16 @@ function listChangingValues(entry: JournalEntry, text: string): SqlValue[] {
   return [entry.version, entry.state, getPrunableFromMs(entry), Number(isLean), Number(isFlagged(entry)), text]
 }
 
-/** Whether the entry may raise an alert. See `NewestFilter.flagged`. */
+/** Whether the entry may raise an alert. It matches `isFlagged` in ../flagged.ts. */
 function isFlagged(entry: JournalEntry): boolean {
-  if (entry.contradiction || entry.notes?.unseen) return true
-  if (entry.state === 'canceled') return entry.by === 'send-before' || entry.by === 'too-late'
-  return entry.state === 'succeeded' && entry.revision > 1
+  const { contradiction, notes } = entry
+  if (contradiction || notes?.unseen) return true
+  if (entry.state === 'succeeded') return entry.revision > 1 && !notes?.isOnlyPayment
+  if (entry.state !== 'canceled' || entry.request.body === null) return false
+  const isAcknowledged = notes?.acknowledged?.some(
+    ({ reason, sinceMs }) => reason === 'expired' && sinceMs === entry.settledAtMs,
+  )
+  return (entry.by === 'send-before' || entry.by === 'too-late') && !isAcknowledged
 }
 
 function encodeVersions(entries: readonly Seen[]): string {

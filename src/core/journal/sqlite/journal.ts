@@ -139,6 +139,7 @@ type ReadMethod =
   | 'listNewest'
   | 'countByState'
   | 'listPrunable'
+  | 'listPrunableScopes'
   | 'knowsSinceMs'
 
 function createReadMethods(thread: ThreadClient): Pick<JournalStore, ReadMethod> {
@@ -179,6 +180,9 @@ function createReadMethods(thread: ThreadClient): Pick<JournalStore, ReadMethod>
         await thread.request('prunable', { endpoint, scope, bodiesAtMs, names, limit, after: after ?? null }),
       )
     },
+    async listPrunableScopes(endpoint) {
+      return thread.request('prunableScopes', { endpoint })
+    },
     async knowsSinceMs(kind) {
       return thread.request('knowsSince', { kind })
     },
@@ -194,8 +198,16 @@ function createBackupMethods(thread: ThreadClient): Backups {
 }
 
 function toConditions(filter: NewestFilter): Conditions {
-  const { endpoint = null, scope = null, kind = null, operationId = null, states = null, contradicted } = filter
-  return { endpoint, scope, kind, operationId, states, keyPrefix: filter.keyPrefix || null, contradicted }
+  const {
+    endpoint = null,
+    scope = null,
+    kind = null,
+    operationId = null,
+    states = null,
+    contradicted,
+    flagged,
+  } = filter
+  return { endpoint, scope, kind, operationId, states, keyPrefix: filter.keyPrefix || null, contradicted, flagged }
 }
 
 function toChangeTuple(entry: JournalEntry): Change {

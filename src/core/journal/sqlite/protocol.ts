@@ -45,6 +45,7 @@ export interface Conditions {
   readonly states: readonly string[] | null
   readonly keyPrefix: string | null
   readonly contradicted?: true | undefined
+  readonly flagged?: true | undefined
 }
 
 export interface PageTask {
@@ -82,6 +83,7 @@ export interface Tasks {
   list: { ask: PageTask & { conditions: Conditions; isNewestFirst?: true }; answer: RawPage }
   countByState: { ask: { conditions: Conditions }; answer: Record<string, number> }
   prunable: { ask: PrunableTask; answer: RawPage }
+  prunableScopes: { ask: { endpoint: string }; answer: readonly string[] }
   knowsSince: { ask: { kind: string }; answer: number }
   /** Returns the number of entries in the copy. */
   backUp: { ask: { target: string }; answer: number }

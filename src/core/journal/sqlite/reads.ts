@@ -1,15 +1,17 @@
 /** The worker's read queries. */
 import type { SQLInputValue } from 'node:sqlite'
 import { isOpenState } from '../../model/entry.ts'
-import { COLUMNS, IS_OPEN } from '../sqlite-columns.ts'
+import { buildMayAlertCondition, buildPrunableScopes, COLUMNS, FLAGGED, IS_OPEN } from '../sqlite-columns.ts'
 import { backUp } from './backup.ts'
 import type { JournalFile, SqliteRow } from './file.ts'
 import type { Conditions, PrunableTask, RawPage, ReadTask, Stored, Tasks } from './protocol.ts'
-import { BACKUP_FORMAT } from './schema.ts'
+import { ADDED_INDEXES, BACKUP_FORMAT, FILE_FORMAT } from './schema.ts'
 import { toStored } from './writes.ts'
 
 /** A table scan covers this many IDs at a time, and then lets queued writes run. */
 const SLICE_ROWS = 4096
+/** A file with more IDs than this does not get a missing index, because building it would block writes for too long. */
+const MAX_ROWS_TO_INDEX = 250_000
 
 export interface PendingRead {
   readonly task: ReadTask
@@ -46,6 +48,10 @@ export function runRead(file: JournalFile, reading: PendingRead): unknown {
       return countByState(file, reading, task.conditions)
     case 'prunable':
       return selectPrunable(file, task)
+    case 'prunableScopes': {
+      const sql = `${buildPrunableScopes('entries', 'entries_prunable')} SELECT name FROM scopes WHERE name <> ''`
+      return file.all(sql, [task.endpoint]).map(({ name }) => name)
+    }
     case 'backUp':
       return backUp(file, task.target)
     case 'backedUpAt':
@@ -83,11 +89,11 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
   const [beyond, order] = isNewestFirst ? ['<', 'ORDER BY id DESC'] : ['>', 'ORDER BY id']
   const last = selectLastId(file)
   const from = reading.from || after || (isNewestFirst ? last + 1 : 0)
-  const index = reading.from === 0 ? chooseIndex(conditions) : undefined
+  const index = reading.from === 0 ? chooseIndex(file, conditions) : undefined
   const isOpen = index?.name === 'entries_open'
   const isOfPlace = isOpen && conditions.endpoint !== null && conditions.scope !== null
-  // Without an endpoint and scope, the index is not in ID order, so every page would sort all its rows. If it has many
-  // rows, use it for the first page only, and scan the table for the later pages.
+  // In a large file without `entries_open_by_id`, every page would sort all open entries. If there are many, use
+  // `entries_open` for the first page only, and scan the table for the later pages.
   const hasMany = `SELECT 1 FROM entries INDEXED BY entries_open WHERE ${IS_OPEN} LIMIT 1 OFFSET ${SLICE_ROWS}`
   const isCostly = isOpen && !isOfPlace && after > 0 && file.all(hasMany).length > 0
   if (index !== undefined && !isCostly) {
@@ -107,7 +113,7 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
   }
   reading.from = isNewestFirst ? from - SLICE_ROWS : from + SLICE_ROWS
   const slice = isNewestFirst ? [reading.from, from - 1] : [from + 1, reading.from]
-  const sql = `SELECT id, ${COLUMNS} FROM entries NOT INDEXED WHERE id BETWEEN ? AND ? ${wanted} ${order} LIMIT ?`
+  const sql = `SELECT id, ${COLUMNS} FROM entries ${chooseScanIndex(file, conditions)} WHERE id BETWEEN ? AND ? ${wanted} ${order} LIMIT ?`
   reading.rows.push(...file.all(sql, [...slice, ...values, limit + 1 - reading.rows.length]))
   const isDone = reading.rows.length > limit || (isNewestFirst ? reading.from <= 1 : reading.from >= last)
   return isDone ? toRawPage(reading.rows, limit) : undefined
@@ -120,8 +126,10 @@ function countByState(
   conditions: Conditions,
 ): Record<string, number> | undefined {
   const { sql: wanted, values } = buildConditions(conditions)
-  const index = chooseIndex(conditions)
-  const range = index ? `INDEXED BY ${index.name} WHERE ${index.range}` : 'NOT INDEXED WHERE id > ? AND id <= ?'
+  const index = chooseIndex(file, conditions)
+  const range = index
+    ? `INDEXED BY ${index.name} WHERE ${index.range}`
+    : `${chooseScanIndex(file, conditions)} WHERE id > ? AND id <= ?`
   const sql = `SELECT state, count(*) AS count FROM entries ${range} ${wanted} GROUP BY state`
   reading.rows.push(...file.all(sql, [...(index?.values ?? [reading.from, reading.from + SLICE_ROWS]), ...values]))
   reading.from += SLICE_ROWS
@@ -136,17 +144,45 @@ function selectLastId(file: JournalFile): number {
 }
 
 /** Returns an index range that contains all matching entries, if there is one. */
-function chooseIndex({
-  keyPrefix,
-  operationId,
-  states,
-}: Conditions): { name: string; range: string; values: string[] } | undefined {
+function chooseIndex(
+  file: JournalFile,
+  conditions: Conditions,
+): { name: string; range: string; values: string[] } | undefined {
+  const { endpoint, scope, keyPrefix, operationId, states, contradicted, flagged } = conditions
   // U+10FFFF works as an upper bound, because no key contains it.
   if (keyPrefix !== null)
     return { name: 'entries_by_key', range: 'key >= ? AND key < ?', values: [keyPrefix, `${keyPrefix}\u{10ffff}`] }
   if (operationId !== null) return { name: 'entries_by_name', range: 'operation_id = ?', values: [operationId] }
-  const isOpen = states !== null && states.length > 0 && states.every(isOpenState)
-  return isOpen ? { name: 'entries_open', range: IS_OPEN, values: [] } : undefined
+  if ((flagged || contradicted) && ensureIndex(file, 'entries_flagged'))
+    return { name: 'entries_flagged', range: FLAGGED.isFlagged, values: [] }
+  if (states === null || states.length === 0 || !states.every(isOpenState)) return undefined
+  const isById = (endpoint === null || scope === null) && ensureIndex(file, 'entries_open_by_id')
+  return { name: isById ? 'entries_open_by_id' : 'entries_open', range: IS_OPEN, values: [] }
+}
+
+/** A scope can have most of the table's rows, so its index is scanned in slices like the table. */
+function chooseScanIndex(file: JournalFile, { scope }: Conditions): string {
+  return scope !== null && ensureIndex(file, 'entries_by_scope') ? 'INDEXED BY entries_by_scope' : 'NOT INDEXED'
+}
+
+/**
+ * Adds an index to a file of an older version.
+ *
+ * @returns `false` if the query has to do without it: the file is large, locked, read-only, or an unconfirmed backup
+ */
+function ensureIndex(file: JournalFile, name: keyof typeof ADDED_INDEXES): boolean {
+  if (file.all('SELECT 1 FROM sqlite_schema WHERE name = ?', [name]).length > 0) return true
+  const [first] = file.all('SELECT min(id) AS id FROM entries')
+  if (file.format !== FILE_FORMAT || selectLastId(file) - Number(first?.['id']) > MAX_ROWS_TO_INDEX) return false
+  try {
+    file.begin(true)
+    file.run(ADDED_INDEXES[name], [])
+    file.run('COMMIT', [])
+    return true
+  } catch {
+    file.rollBack()
+    return false
+  }
 }
 
 function buildConditions(conditions: Conditions): { sql: string; values: SQLInputValue[] } {
@@ -163,9 +199,8 @@ function buildConditions(conditions: Conditions): { sql: string; values: SQLInpu
     wanted.push(`AND state IN (${states.map(() => '?').join(', ')})`)
     values.push(...states)
   }
-  // No column marks a contradiction (a result that conflicts with the stored outcome). But such an entry is never
-  // prunable, and its JSON contains the field `contradiction.word` (codec.ts).
-  if (conditions.contradicted) wanted.push(`AND prunable_from_ms IS NULL AND entry GLOB '*word":*'`)
+  if (conditions.contradicted) wanted.push(`AND ${FLAGGED.isContradicted}`)
+  if (conditions.flagged) wanted.push(`AND ${FLAGGED.isFlagged} AND ${buildMayAlertCondition('entries')}`)
   return { sql: wanted.join(' '), values }
 }
 
@@ -192,10 +227,13 @@ function selectPrunable(file: JournalFile, task: PrunableTask): RawPage {
       const isBefore = isLean < fromLean || (isLean === fromLean && kind < fromKind)
       if (isBefore || untilMs === -Infinity || rows.length > limit) continue
       const [ms, id] = isLean === fromLean && kind === fromKind ? [fromMs, fromId] : [-1e300, 0]
-      const sql = `SELECT id, is_lean, prunable_from_ms, ${COLUMNS} FROM entries INDEXED BY entries_prunable
-        WHERE endpoint = ? AND scope = ? AND is_lean = ? AND kind = ? AND prunable_from_ms <= ?
-        AND (prunable_from_ms, id) > (?, ?) ORDER BY prunable_from_ms, id LIMIT ?`
-      rows.push(...file.all(sql, [endpoint, scope, isLean, kind, untilMs, ms, id, limit + 1 - rows.length]))
+      const range = `SELECT id, is_lean, prunable_from_ms, ${COLUMNS} FROM entries INDEXED BY entries_prunable
+        WHERE endpoint = ? AND scope = ? AND is_lean = ? AND kind = ?`
+      // Two ranges, because SQLite cannot seek to a row value that ends in the row ID.
+      const sql = `${range} AND prunable_from_ms = ? AND id > ?
+        UNION ALL ${range} AND prunable_from_ms > ? AND prunable_from_ms <= ? ORDER BY prunable_from_ms, id LIMIT ?`
+      const group = [endpoint, scope, isLean, kind]
+      rows.push(...file.all(sql, [...group, ms, id, ...group, ms, untilMs, limit + 1 - rows.length]))
     }
   }
   const last = rows[limit - 1]

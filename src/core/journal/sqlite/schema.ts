@@ -1,5 +1,5 @@
 /** The tables and indexes of the SQLite file. */
-import { IS_OPEN } from '../sqlite-columns.ts'
+import { FLAGGED, IS_OPEN } from '../sqlite-columns.ts'
 
 /** 'bill' in ASCII. A file with another application id is not a journal. */
 export const APPLICATION_ID = 0x62696c6c
@@ -10,6 +10,13 @@ export const FILE_FORMAT = 1
  * reject the file too.
  */
 export const BACKUP_FORMAT = 1001
+
+/** The indexes that billonce 0.3.0 and earlier did not create. reads.ts adds each when a query first needs it. */
+export const ADDED_INDEXES = {
+  entries_open_by_id: `CREATE INDEX IF NOT EXISTS entries_open_by_id ON entries (id) WHERE ${IS_OPEN}`,
+  entries_flagged: `CREATE INDEX IF NOT EXISTS entries_flagged ON entries (id) WHERE ${FLAGGED.isFlagged}`,
+  entries_by_scope: 'CREATE INDEX IF NOT EXISTS entries_by_scope ON entries (scope)',
+} as const
 
 /**
  * IDs increase in insertion order, which pagination relies on. `entries_by_name` starts with the operation ID, the most
@@ -38,7 +45,8 @@ export const SCHEMA: string = `
   CREATE INDEX entries_by_name ON entries (operation_id, kind, scope);
   CREATE INDEX entries_open ON entries (endpoint, scope, state) WHERE ${IS_OPEN};
   CREATE INDEX entries_prunable ON entries (endpoint, scope, is_lean, kind, prunable_from_ms)
-    WHERE prunable_from_ms IS NOT NULL;`
+    WHERE prunable_from_ms IS NOT NULL;
+  ${Object.values(ADDED_INDEXES).join(';\n')};`
 
 /** A file that lacks any of these tables or indexes is damaged. */
 export const SCHEMA_OBJECTS: readonly string[] = [

@@ -1,0 +1,39 @@
+/**
+ * Which entries may raise an alert (`NewestFilter.flagged`), as SQL for the three SQL journals. The conditions search
+ * the entry's JSON (codec.ts), because older versions would not keep a new column up to date.
+ *
+ * They are stored in the definitions of indexes, so an index needs a new name when its condition changes.
+ */
+
+export interface FlaggedConditions {
+  /** The entry has a result that conflicts with its stored outcome. */
+  readonly isContradicted: string
+  /** The entry may raise an alert by itself, or its JSON looks damaged or has a newer format. */
+  readonly hasOwnCause: string
+  /** The condition of the index: the entry has its own cause, or may be the second payment of its operation. */
+  readonly isFlagged: string
+}
+
+/** The states in which another revision of the operation may be paid. A paid order is `accepted` until `onPaid` ran. */
+export const PAID_STATES = "('succeeded', 'accepted')"
+
+/**
+ * @param find the name of the function that returns the position of a substring, or 0
+ * @param settledAtMs an expression for the whole milliseconds of `prunable_from_ms`, as a string
+ */
+export function buildFlaggedConditions(find: 'instr' | 'strpos', settledAtMs: string): FlaggedConditions {
+  const has = (text: string): string => `${find}(entry, '${text}') > 0`
+  // A contradicted entry is never prunable, and has the field `contradiction.word`.
+  const isContradicted = `prunable_from_ms IS NULL AND ${has('"word":')}`
+  const isExpired = `state = 'canceled' AND NOT is_lean AND (${has('"send-before"')} OR ${has('"too-late"')})`
+  const isAcknowledged = `${find}(entry, '"reason":"expired","sinceMs":' || ${settledAtMs}) > 0`
+  const hasOwnCause = [
+    isContradicted,
+    has('"unseen":true'),
+    `${isExpired} AND NOT ${isAcknowledged}`,
+    `entry NOT LIKE '[1,"%]'`,
+  ].join(' OR ')
+  // `",1,["` is revision 1, which comes between the operation ID and the request.
+  const mayBeSecondPayment = `state = 'succeeded' AND NOT ${has('",1,["')} AND NOT ${has('"isOnlyPayment":true')}`
+  return { isContradicted, hasOwnCause: `(${hasOwnCause})`, isFlagged: `(${hasOwnCause} OR ${mayBeSecondPayment})` }
+}
