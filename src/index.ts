@@ -39,7 +39,7 @@ export type { AnyWriteDefinition, EncodedBody, WriteDefinition } from './core/mo
 export { randomOperationId } from './core/model/key.ts'
 export type { IdempotencyKey, KeyLimits, OperationId } from './core/model/key.ts'
 
-export { probeReceiver } from './core/receiver/probe.ts'
+export { probeReceiver, probeServer } from './core/receiver/probe.ts'
 export type { ProbeAnswer, ProbeOptions, ProbeReport } from './core/receiver/probe.ts'
 
 export { backend } from './core/receiver/backend.ts'

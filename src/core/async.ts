@@ -26,7 +26,7 @@ export function raceDeadline<T>(
       resolve(value)
     }
     const giveUp = (): void => leave()
-    const stopTimer = leftMs > 0 ? runtime.timer(leftMs, giveUp) : undefined
+    const stopTimer = leftMs > 0 && leftMs < Infinity ? runtime.timer(leftMs, giveUp) : undefined
     signal?.addEventListener('abort', giveUp)
     work.then(leave, (error: unknown) => {
       reject(error)
@@ -40,7 +40,6 @@ export function raceDeadline<T>(
 
 /** {@link raceDeadline} on the platform's timers, for code that has no injected clock. `Infinity` sets no timer. */
 export function raceTimeout<T>(work: Promise<T>, timeoutMs: number): Promise<T | undefined> {
-  if (timeoutMs === Infinity) return work
   const timer = (ms: number, wake: () => void): (() => void) => {
     const id = setTimeout(wake, ms)
     return () => clearTimeout(id)
@@ -55,12 +54,12 @@ export function raceTimeout<T>(work: Promise<T>, timeoutMs: number): Promise<T |
 export async function forEachConcurrent<T>(
   items: AsyncIterable<T> | Iterable<T>,
   limit: number,
-  work: (item: T) => Promise<void>,
+  work: (item: T) => Promise<unknown>,
 ): Promise<void> {
-  const running = new Set<Promise<void>>()
+  const running = new Set<Promise<unknown>>()
   for await (const item of items) {
     while (running.size >= limit) await Promise.race(running)
-    const task: Promise<void> = work(item).finally(() => running.delete(task))
+    const task: Promise<unknown> = work(item).finally(() => running.delete(task))
     running.add(task)
   }
   await Promise.all(running)

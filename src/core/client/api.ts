@@ -87,12 +87,27 @@ export interface WriteCall<P extends object, R extends Receipt, V extends string
   (params: P, options: WriteOptions<V>): Promise<Outcome<R> | Queued>
 }
 
+/** The options of `resume()`. */
 export interface ResumeOptions {
   /**
-   * The time limit for each entry, in milliseconds.
+   * The time limit for the whole pass, in milliseconds. When it ends, no further request starts, and `resume()` resolves
+   * with the unfinished entries counted as `waiting`. Requests in flight still finish. Set it below your host's limit.
+   * @default no limit
+   */
+  readonly timeLimitMs?: number | undefined
+  /** Ends the pass like `timeLimitMs`. `resume()` then resolves with its summary, and does not throw. */
+  readonly signal?: AbortSignal | undefined
+  /**
+   * The time limit for each entry with all its attempts and waits, in milliseconds.
    * @default the client's `retry.deadlineMs`
    */
   readonly deadlineMs?: number | undefined
+  /**
+   * Do not wait for a meter's batch that is still collecting events. It counts as `waiting`.
+   * @default false
+   */
+  readonly skipOpenBatches?: boolean | undefined
+  /** Called after each entry. Errors from it are ignored. */
   readonly onProgress?: ((progress: ResumeProgress) => void) | undefined
 }
 
@@ -206,10 +221,11 @@ export interface BillingClient {
    */
   start(): () => void
   /**
-   * Sends the waiting entries of this scope and endpoint, oldest first. If the dialect supports lookups, it then checks
-   * `accepted` and `unknown` operations. Call it, for example, on the return page of 3-D Secure.
+   * Sends the waiting entries of this scope and endpoint. Each gets one attempt before any is retried, and those that
+   * have waited longest go first, so a pass may be cut off at any point. If the dialect supports lookups, it also checks
+   * `accepted` and `unknown` operations. Call it from a cron job, or on the return page of 3-D Secure.
    *
-   * A concurrent call joins the running one: it gets the same progress, and the first call's deadline applies.
+   * Concurrent calls that pass only `deadlineMs` and `onProgress` share one pass, with the first call's deadline.
    *
    * @throws {JournalUnavailableError} if the journal cannot be read
    * @throws {ClientClosedError} after `close()`; nothing was sent

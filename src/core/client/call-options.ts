@@ -1,6 +1,7 @@
 /** Validates the arguments of a call, before anything is stored or sent. */
 import type { OperationRef } from '../delivery/find-outcome.ts'
 import type { Call } from '../delivery/open-entry.ts'
+import type { PassPlan } from '../delivery/resume.ts'
 import { mustBe, throwInvalid } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
 import { readName } from '../model/identifiers.ts'
@@ -9,7 +10,7 @@ import { defineWrite, readOperation } from '../model/operation.ts'
 import type { AnyWriteDefinition } from '../model/operation.ts'
 import { readAtMs } from '../model/timestamp.ts'
 import type { Receiver } from '../receiver/receiver.ts'
-import type { WriteOptions } from './api.ts'
+import type { ResumeOptions, WriteOptions } from './api.ts'
 import { assertKnownOptions, assertObject, readInteger, readMs } from './option-readers.ts'
 import { assertRetriesFitKeyWindow } from './options.ts'
 import type { Settings } from './options.ts'
@@ -44,9 +45,7 @@ export function readCall(
   const allowed = definition.volatile ?? []
   const stray = volatileFields.find((field) => !allowed.includes(field))
   if (stray !== undefined) throwInvalid('volatileFields', `may not hold ${stray} in a ${definition.kind}`)
-  const { aborted, addEventListener } = Object(signal) as Partial<AbortSignal>
-  const isSignal = typeof aborted === 'boolean' && typeof addEventListener === 'function'
-  mustBe(signal === undefined || isSignal, 'signal', 'an AbortSignal')
+  assertSignal(signal)
   const operationId = readOperationId(options.operationId)
   const nowMs = journal.clock.nowMs()
   const operation = readOperation(definition, params, nowMs)
@@ -73,6 +72,33 @@ export function readCall(
       background: options.background === true,
     },
   }
+}
+
+/**
+ * Validates the options of `resume()`. Its time limit starts now.
+ *
+ * @throws {InvalidInputError} with the name of the invalid option
+ */
+export function readPassPlan(
+  { settings, journal }: { readonly settings: Settings; readonly journal: Journal },
+  options: ResumeOptions,
+): PassPlan {
+  assertKnownOptions(options, ['deadlineMs', 'onProgress', 'signal', 'skipOpenBatches', 'timeLimitMs'], '')
+  const { onProgress, signal } = options
+  assertSignal(signal)
+  return {
+    deadlineMs: readMs(options.deadlineMs, 'deadlineMs', settings.policy.deadlineMs, 1),
+    endsAtMs: journal.clock.monotonicMs() + readMs(options.timeLimitMs, 'timeLimitMs', Infinity, 0),
+    signal,
+    skipOpenBatches: options.skipOpenBatches === true,
+    onProgress,
+  }
+}
+
+function assertSignal(signal: unknown): void {
+  const { aborted, addEventListener } = Object(signal) as Partial<AbortSignal>
+  const isSignal = typeof aborted === 'boolean' && typeof addEventListener === 'function'
+  mustBe(signal === undefined || isSignal, 'signal', 'an AbortSignal')
 }
 
 /**

@@ -17,7 +17,7 @@ import { Receiver } from '../receiver/receiver.ts'
 import { createRuntime } from '../runtime.ts'
 import type { Runtime } from '../runtime.ts'
 import type { BillingClient, CloseOptions, WriteCall, WriteOptions } from './api.ts'
-import { readCall, readRef, registerDefinition } from './call-options.ts'
+import { readCall, readPassPlan, readRef, registerDefinition } from './call-options.ts'
 import { attachInternals } from './internals.ts'
 import type { WriteContext } from './internals.ts'
 import { assertKnownOptions, readMs } from './option-readers.ts'
@@ -114,9 +114,7 @@ export function assembleClient(
     },
     async resume(resumeOptions = {}) {
       calls.assertOpen()
-      assertKnownOptions(resumeOptions, ['deadlineMs', 'onProgress'], '')
-      const deadlineMs = readMs(resumeOptions.deadlineMs, 'deadlineMs', policy.deadlineMs, 1)
-      return await resuming.run(deadlineMs, resumeOptions.onProgress)
+      return await resuming.run(readPassPlan({ settings, journal }, resumeOptions))
     },
     find: async (ref) => await findOutcome(context, readRef(ref)),
     async cancel(ref) {
@@ -130,7 +128,7 @@ export function assembleClient(
     close,
     [Symbol.asyncDispose]: () => close(),
   }
-  attachInternals(client, { journal, receiver, settings, calls, deliveries, background })
+  attachInternals(client, { journal, receiver, settings, calls, deliveries, background, resuming })
   return client
 }
 

@@ -6,6 +6,7 @@ import type { BackgroundDelivery } from '../delivery/background.ts'
 import type { CallRunner } from '../delivery/call-runner.ts'
 import type { DeliveryRegistry } from '../delivery/delivery-registry.ts'
 import type { WriteContext } from '../delivery/evidence.ts'
+import type { ResumeRunner } from '../delivery/resume.ts'
 import { mustBe, throwInvalid } from '../errors.ts'
 import type { Settings } from './options.ts'
 
@@ -29,6 +30,7 @@ export interface ClientInternals extends WriteContext {
   readonly calls: CallRunner
   readonly deliveries: DeliveryRegistry
   readonly background: BackgroundDelivery
+  readonly resuming: ResumeRunner
 }
 
 /**

@@ -91,12 +91,14 @@ export interface BillingClientOptions {
   readonly retry?: RetryOptions | undefined
   /**
    * Whether other devices or journals may use the same operation IDs. With `shared` they may, so the age of an
-   * idempotency key counts from the event time or the first call. With `own` they may not, so the age counts from the
-   * first attempt, and a write can wait offline indefinitely. Use `own` only for IDs that this device alone creates: if
-   * another device has sent the same ID, a late attempt bills it twice. In a browser or app, billonce logs a warning if
-   * writes are queued and this option is not set.
-   * @default `'shared'`, or `'own'` with `backend()`
+   * idempotency key counts from the event time or the first call. With `local` they may not, so the age counts from the
+   * first attempt, and a write can wait offline indefinitely. Use `local` only for IDs that this journal alone gets: if
+   * another device or a lost journal has sent the same ID, a late attempt bills it twice. In a browser or app, billonce
+   * logs a warning if writes are queued and this option is not set.
+   * @default `'shared'`, or `'local'` with `backend()`
    */
+  readonly operationIds?: 'shared' | 'local' | undefined
+  /** @deprecated Use `operationIds`. `names: 'own'` is `operationIds: 'local'`. */
   readonly names?: 'shared' | 'own' | undefined
   /**
    * Accept currency codes that the runtime does not know.
@@ -110,14 +112,15 @@ export interface BillingClientOptions {
   readonly concurrency?: number | undefined
   /**
    * Background calls throw a `BackpressureError` while this many entries of this scope and endpoint wait for delivery.
-   * At least 1, or `Infinity`. The limit is approximate if several processes share the journal.
-   * @default 100_000
+   * At least 1, or `Infinity`. The limit is approximate if several processes share the journal. If you set it, each new
+   * client counts the backlog, and so does each request of a Cloudflare Worker.
+   * @default 100_000, checked once a client has queued 100 writes
    */
   readonly maxBacklog?: number | undefined
   /**
    * Replaces the global `fetch`. It is called with `(url, init)`, where the URL and the body are strings, and must not
-   * retry by itself. While `navigator.onLine` is `false`, and after a network failure, it also gets `HEAD` and `GET`
-   * requests that check the network.
+   * retry by itself. In a browser or app, it also gets `HEAD` and `GET` requests that check the network: while
+   * `navigator.onLine` is `false`, and after a network failure.
    */
   readonly fetch?: typeof fetch | undefined
   /**
@@ -146,7 +149,8 @@ export interface Settings extends ReceiverSettings {
   readonly names: 'shared' | 'own'
   readonly concurrency: number
   readonly pace: ThrottlePolicy
-  readonly maxBacklog: number
+  /** `undefined` for the default. */
+  readonly maxBacklog: number | undefined
   readonly keepAlive: WaitUntil | undefined
 }
 
@@ -161,6 +165,7 @@ const CLIENT_OPTIONS = [
   'journal',
   'maxBacklog',
   'names',
+  'operationIds',
   'retry',
   'scope',
   'waitUntil',
@@ -197,10 +202,7 @@ export function readOptions(options: BillingClientOptions): Settings {
   const twin = writes.map(({ kind }) => kind).find((kind, index, kinds) => kinds.indexOf(kind) !== index)
   if (twin) throwInvalid('writes', `define ${twin} twice`)
   for (const { kind } of writes) assertRetriesFitKeyWindow(kind, dialect, policy)
-  // A server that deduplicates by operation ID remembers the ID forever, so it does not matter when another device
-  // first sent it. That makes `own` a safe default.
-  const { names = dialect.takesByName ? 'own' : 'shared' } = options
-  mustBe(names === 'shared' || names === 'own', 'names', "'shared' or 'own'")
+  const names = readNames(options)
   const scope = readName(options.scope, 'scope')
   const concurrency = readInteger(options.concurrency, 'concurrency', 8, 1, 100)
   return {
@@ -216,8 +218,10 @@ export function readOptions(options: BillingClientOptions): Settings {
     dialects,
     writes,
     policy,
-    names,
-    hasChosenNames: options.names !== undefined,
+    // A server that deduplicates by operation ID remembers the ID forever, so it does not matter when another device
+    // first sent it.
+    names: names ?? (dialect.takesByName ? 'own' : 'shared'),
+    hasChosenNames: names !== undefined,
     concurrency,
     // bench/herd.bench.ts measures these values with many clients that recover from an outage at once.
     pace: {
@@ -227,9 +231,9 @@ export function readOptions(options: BillingClientOptions): Settings {
       most: concurrency,
     },
     maxBacklog:
-      options.maxBacklog === Infinity
-        ? Infinity
-        : readInteger(options.maxBacklog, 'maxBacklog', 100_000, 1, Number.MAX_SAFE_INTEGER),
+      options.maxBacklog === undefined || options.maxBacklog === Infinity
+        ? options.maxBacklog
+        : readInteger(options.maxBacklog, 'maxBacklog', 1, 1, Number.MAX_SAFE_INTEGER),
     fetch: options.fetch,
     keepAlive: waitUntil && ((work) => callListener(waitUntil, work)),
   }
@@ -253,6 +257,16 @@ export function assertRetriesFitKeyWindow(kind: string, dialect: Dialect, policy
       `may need ${neededMs} ms, but a key of ${kind} expires after ${windowMs} ms (less windowMarginMs)`,
     )
   }
+}
+
+/** Reads `operationIds` or its old name, and returns the value that entries store. */
+function readNames({ names, operationIds }: { names?: unknown; operationIds?: unknown }): 'shared' | 'own' | undefined {
+  mustBe(names === undefined || names === 'shared' || names === 'own', 'names', "'shared' or 'own'")
+  if (operationIds === undefined) return names
+  mustBe(operationIds === 'shared' || operationIds === 'local', 'operationIds', "'shared' or 'local'")
+  const stored = operationIds === 'local' ? 'own' : 'shared'
+  if (names && names !== stored) throwInvalid('operationIds', 'differs from names, which is its old name. Remove names')
+  return stored
 }
 
 function readList<T>(value: readonly T[] | undefined, name: string): readonly T[] {
@@ -294,7 +308,7 @@ function readBaseUrl(value: unknown): string {
   mustBe(
     url && /^https?:$/.test(url.protocol) && url.username === '' && url.password === '' && !/[?#]/.test(text),
     'baseUrl',
-    'an http(s) address without user, query and fragment',
+    'an http(s) URL without user name, password, query or fragment',
   )
   return url.href.replace(/\/?$/, '/')
 }

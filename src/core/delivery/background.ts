@@ -5,10 +5,10 @@
  * The queue is in the journal, not in memory. throttle.ts sets the concurrency and the delays, and send-queue.ts sets
  * the order.
  */
-import { raceDeadline } from '../async.ts'
+import { forEachConcurrent, raceDeadline, WAIT_ENDED } from '../async.ts'
 import type { Taking } from '../journal/store.ts'
 import { getNextCheckAtMs, isDeliverable, isHoldReason } from '../model/entry.ts'
-import type { DeliverableEntry } from '../model/entry.ts'
+import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import { BacklogLimit } from './backlog-limit.ts'
 import type { WaitBudget } from './waiters.ts'
 import type { DeliveryRegistry } from './delivery-registry.ts'
@@ -31,13 +31,25 @@ const KEEP_ALIVE_MS = 25_000
 /** Background delivery makes one attempt at a time per entry, without a deadline. */
 const ONE_ATTEMPT: WaitBudget = { attempts: 1, deadlineAtMs: Infinity, by: 'background' }
 
+/** Without `start()`, a client keeps this many of its own entries in memory. Beyond that, it scans the journal. */
+const MAX_OWN_ENTRIES = 256
+
+/** What background delivery sends while `start()` is not active. It ends when no such entry is left. */
+type Coverage =
+  | { readonly kind: 'nothing' }
+  /** The entries of this client's calls, by key. The journal's other entries are not even read. */
+  | { readonly kind: 'own'; readonly entries: Map<string, DeliverableEntry> }
+  /** The entries that were created since this wall time. */
+  | { readonly kind: 'since'; readonly sinceMs: number }
+
+const NOTHING: Coverage = { kind: 'nothing' }
+
 export class BackgroundDelivery {
   readonly backlog: BacklogLimit
   readonly leftAlone: LeftAloneReporter
   /** The number of `start()` calls that have not been stopped. */
   #starts = 0
-  /** Without `start()`, only entries created since this wall time are delivered. */
-  #sinceMs = Infinity
+  #coverage: Coverage = NOTHING
   /** The wall time of the next scan. `Infinity`: at the next regular poll. `undefined`: no open entry is known. */
   #nextScanAtMs: number | undefined
   /** The main loop, while it runs. */
@@ -48,10 +60,8 @@ export class BackgroundDelivery {
   #isLookingUp = false
   /** Fires when background delivery stops. */
   #halt = new AbortController()
-  /** Ends the sleep between two scans. */
-  #wake = new AbortController()
-  /** Ends the throttle's delay during an outage. */
-  #endPause: AbortController | undefined
+  /** Interrupts the current sleep, whose owner then checks whether to go on sleeping. */
+  #interrupt = new AbortController()
   #stopListening: (() => void) | undefined
   /** The attempts in flight, by idempotency key. */
   readonly #inFlight = new Map<string, Promise<unknown>>()
@@ -59,12 +69,12 @@ export class BackgroundDelivery {
   readonly #context: DeliveryContext
   readonly #deliveries: DeliveryRegistry
 
-  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, maxBacklog: number) {
+  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, maxBacklog: number | undefined) {
     this.#context = context
     this.#deliveries = deliveries
     this.backlog = new BacklogLimit(context.journal, maxBacklog)
     this.leftAlone = new LeftAloneReporter(context.journal)
-    this.#queue = new SendQueue(context.journal, context.pace, this.leftAlone)
+    this.#queue = new SendQueue(context.journal, context.pace, this.leftAlone, this.#updateOwn)
     context.journal.closing.addEventListener('abort', () => this.#stopIfInactive())
   }
 
@@ -72,7 +82,7 @@ export class BackgroundDelivery {
   start(): () => void {
     let isStarted = true
     this.#starts += 1
-    this.#sinceMs = Infinity
+    this.#coverage = NOTHING
     this.#isWoken = true
     this.#scheduleScan(0)
     return () => {
@@ -84,38 +94,46 @@ export class BackgroundDelivery {
   }
 
   /**
-   * Delivers the entries that were created since the wall time `sinceMs` until none is left, even if `start()` was not
-   * called. Pass `Infinity` to stop this delivery.
+   * Delivers all entries until none is left, even if `start()` was not called.
    *
    * @returns a promise that resolves when the main loop ends
    */
-  deliverSince(sinceMs: number): Promise<void> | undefined {
-    this.#sinceMs = sinceMs
+  drain(): Promise<void> | undefined {
+    this.#coverage = { kind: 'since', sinceMs: -Infinity }
     this.#scheduleScan(0)
-    this.#stopIfInactive()
     return this.#running
   }
 
-  /** Called when a call leaves its entry open. Triggers a scan if `start()` is active. */
-  requestScan(): void {
-    if (this.#starts > 0) this.#scheduleScan(0)
+  stopDraining(): void {
+    this.#coverage = NOTHING
+    this.#stopIfInactive()
   }
 
-  /**
-   * Accepts an entry from a background call, and sends it at once if the throttle allows. If `start()` was not called,
-   * background delivery covers only the first entry passed to this method and newer ones.
-   */
+  /** Called when a call leaves its entry open. Background delivery continues it, if it is running. */
+  requestScan(entry?: DeliverableEntry): void {
+    if (!this.#isActive) return
+    if (entry) {
+      this.#cover(entry)
+      if (this.#context.pace.isSlow) this.#queue.watchExpiry(entry)
+    }
+    this.#scheduleScan(0)
+  }
+
+  /** Accepts an entry from a background call, and sends it at once if the throttle allows. */
   enqueue(entry: DeliverableEntry): void {
     const { journal, keepAlive, pace } = this.#context
     const { clock, closing } = journal
     if (closing.aborted) return
-    if (this.#starts === 0) this.#sinceMs = Math.min(this.#sinceMs, entry.namedAtMs)
+    this.#cover(entry)
     if (this.#halt.signal.aborted) this.#halt = new AbortController()
     let attempt: Promise<unknown> | undefined
     if (pace.isSlow || this.#inFlight.size >= pace.concurrency) {
       this.#queue.add(entry)
       this.#scheduleScan(0)
-    } else attempt = this.#attempt(entry, 0)
+    } else {
+      this.#deliveries.pause.beginRound()
+      attempt = this.#attempt(entry, 0)
+    }
     // Keep a serverless host running for the first attempt and for any retries. A failed attempt starts the main loop
     // before it resolves, so `#running` is read only after the attempt.
     keepAlive?.(
@@ -125,6 +143,33 @@ export class BackgroundDelivery {
         clock.monotonicMs() + KEEP_ALIVE_MS,
       ),
     )
+  }
+
+  /** Makes background delivery send this entry even without `start()`. */
+  #cover(entry: DeliverableEntry): void {
+    if (this.#starts > 0) return
+    const coverage = this.#coverage
+    if (coverage.kind === 'since') {
+      this.#coverage = { kind: 'since', sinceMs: Math.min(coverage.sinceMs, entry.namedAtMs) }
+      return
+    }
+    const entries = (coverage.kind === 'own' ? coverage.entries : new Map<string, DeliverableEntry>()).set(
+      entry.key,
+      entry,
+    )
+    this.#coverage =
+      entries.size <= MAX_OWN_ENTRIES
+        ? { kind: 'own', entries }
+        : { kind: 'since', sinceMs: Math.min(...Array.from(entries.values(), ({ namedAtMs }) => namedAtMs)) }
+  }
+
+  /** Keeps the copy of an own entry up to date. `entry` is absent if the journal no longer has it. */
+  readonly #updateOwn = (key: string, entry: JournalEntry | undefined): void => {
+    if (this.#coverage.kind !== 'own') return
+    const { entries } = this.#coverage
+    if (entry && entry.version < (entries.get(key)?.version ?? Infinity)) return
+    if (entry && isDeliverable(entry)) entries.set(key, entry)
+    else entries.delete(key)
   }
 
   /** The main loop: applies the throttle's delay, sends what is due, and sleeps until the next scan. */
@@ -145,6 +190,7 @@ export class BackgroundDelivery {
         isEager = true
       }
       const { isSpreading } = pace
+      this.#deliveries.pause.beginRound()
       // A failed read is emitted as an event. Try again at the next poll.
       await this.#sendDue(isEager ? 'not-before' : 'planned').catch(() => this.#scheduleScan(Infinity))
       isEager &&= isSpreading && pace.exponent === 0
@@ -152,16 +198,19 @@ export class BackgroundDelivery {
       if (this.#starts === 0 && this.#nextScanAtMs === undefined && this.#inFlight.size === 0) break
       // This timer keeps the process alive, so that a short script does not exit before its queue is sent.
       await runtime.sleep(MIN_POLL_INTERVAL_MS, this.#halt.signal)
-      this.#wake = new AbortController()
+      this.#interrupt = new AbortController()
       // Idle clients align their polls to the same moment, so that they share one query that counts the open entries.
       const untilDueMs =
         this.#nextScanAtMs === undefined
           ? POLL_INTERVAL_MS - (runtime.monotonicMs() % POLL_INTERVAL_MS)
-          : Math.min(POLL_INTERVAL_MS - MIN_POLL_INTERVAL_MS, this.#nextScanAtMs - runtime.nowMs())
-      if (this.#isActive && !this.#isWoken) await runtime.sleep(untilDueMs, this.#wake.signal, 'idle')
+          : Math.min(
+              POLL_INTERVAL_MS - MIN_POLL_INTERVAL_MS,
+              Math.min(this.#nextScanAtMs, this.#queue.nextLastChanceMs) - runtime.nowMs(),
+            )
+      if (this.#isActive && !this.#isWoken) await runtime.sleep(untilDueMs, this.#interrupt.signal, 'idle')
     }
     this.#running = undefined
-    this.#sinceMs = Infinity
+    this.#coverage = NOTHING
     this.#queue.clear()
     this.#stopIfInactive()
   }
@@ -180,28 +229,62 @@ export class BackgroundDelivery {
       runtime.sleep(ms, signal, pace.exponent > 0 ? 'idle' : undefined)
     const { isPauseDue } = this.#queue
     this.#queue.isPauseDue = false
-    if (isPauseDue && !this.#isWoken) {
-      this.#endPause = new AbortController()
-      await sleep(pace.waitMs(runtime.random), this.#endPause.signal)
+    const untilMs = runtime.monotonicMs() + (isPauseDue && !this.#isWoken ? pace.waitMs(runtime.random) : 0)
+    while (this.#isActive && !this.#isWoken) {
+      const untilLastChanceMs = this.#queue.nextLastChanceMs - runtime.nowMs()
+      // A failed read is emitted as an event.
+      if (untilLastChanceMs <= 0) await this.#sendExpiring().catch(() => {})
+      else {
+        const leftMs = untilMs - runtime.monotonicMs()
+        this.#interrupt = new AbortController()
+        const { signal } = this.#interrupt
+        await sleep(Math.min(leftMs, untilLastChanceMs), signal)
+        if (!signal.aborted && leftMs <= untilLastChanceMs) break
+      }
     }
     if (this.#isWoken && this.#isActive) {
       // A failed read is emitted as an event, and `#sendDue` reads the journal again.
-      const open = await journal.countOpen(true).catch(() => [])
-      const waiting = journal.sumCounts(open, ['pending', 'sending'])
+      const waiting =
+        this.#coverage.kind === 'own'
+          ? this.#coverage.entries.size
+          : journal.sumCounts(await journal.countOpen(true).catch(() => []), ['pending', 'sending'])
       await sleep(pace.wake(waiting, runtime.nowMs(), runtime.random), this.#halt.signal)
     }
+  }
+
+  /**
+   * Sends the entries that would expire during the throttle's delay. If the first attempt settles its entry, all follow.
+   * Otherwise only those with a `sendBeforeMs` do, because even a failed attempt keeps them from being canceled.
+   */
+  async #sendExpiring(): Promise<void> {
+    const { pace } = this.#context
+    const [first, ...others] = await this.#queue.takeExpiring()
+    if (!first) return
+    const send = async (entry: DeliverableEntry): Promise<boolean> =>
+      this.#isActive && !this.#inFlight.has(entry.key) && (await this.#attempt(entry, Infinity))
+    this.#deliveries.pause.beginRound()
+    const isUp = await send(first)
+    const following = others.filter(
+      ({ state, sendBeforeAtMs }) => isUp || (state === 'pending' && sendBeforeAtMs !== null),
+    )
+    await forEachConcurrent(following, pace.maxConcurrency, send)
   }
 
   /** Sends the due entries within the concurrency limit, until the throttle requires a delay. */
   async #sendDue(due: Taking['due']): Promise<void> {
     const { pace } = this.#context
-    const { isSlow, maxConcurrency: most } = pace
+    const { isSlow } = pace
     const { signal } = this.#halt
     // A shared journal reserves the entries that it returns, so wait for a free slot before reading.
     while (this.#inFlight.size >= pace.concurrency) await Promise.race(this.#inFlight.values())
     if (signal.aborted || pace.isSlow !== isSlow) return this.#scheduleScan(0)
     this.#nextScanAtMs = undefined
-    const scan = new JournalScan(this.#context, { due, most, sinceMs: this.#starts > 0 ? -Infinity : this.#sinceMs })
+    const coverage = this.#starts > 0 ? NOTHING : this.#coverage
+    const scan = new JournalScan(this.#context, {
+      due,
+      sinceMs: coverage.kind === 'since' ? coverage.sinceMs : -Infinity,
+      only: coverage.kind === 'own' ? [...coverage.entries.values()] : undefined,
+    })
     const attempts = new Set<Promise<unknown>>()
     for await (const entry of this.#queue.entries(scan, this.#scheduleScan)) {
       await this.#deliveries.waitUntilOpened(entry)
@@ -232,15 +315,21 @@ export class BackgroundDelivery {
     const attempt = joined.catch(() => undefined)
     this.#inFlight.set(queued.key, attempt)
     const delivered = await attempt
-    const { entry = queued, hasSent = false } = delivered ?? {}
+    const { entry = queued } = delivered ?? {}
+    // A held entry counts as a failed attempt, so that the throttle paces the tests of the network.
+    const hasSent = delivered !== undefined && (delivered.hasSent || delivered.isHeld === true)
     this.#inFlight.delete(queued.key)
+    this.#updateOwn(queued.key, entry)
     const nowMs = journal.clock.nowMs()
     pace.end(queued.key, hasSent ? (isDeliverable(entry) ? 'failed' : 'answered') : 'none', nowMs)
     if (hasSent) this.#queue.trackAttempt(entry)
+    // The queue must not take the pause's attempt for another client's.
+    if (delivered?.isHeld) this.#queue.trackAttempt(this.#deliveries.pause.retried?.entry ?? entry)
+    if (delivered?.hasSent && pace.isSlow) this.#queue.watchExpiry(entry)
     this.#queue.isPauseDue ||= hasSent
     if (!isDeliverable(entry)) {
       if (pace.isSlow) this.#scheduleScan(0)
-      else if (!this.#running && this.#inFlight.size === 0) this.#sinceMs = Infinity
+      else if (!this.#running && this.#inFlight.size === 0) this.#coverage = NOTHING
       return true
     }
     this.#scheduleScan(hasSent || entry.nextAttemptAtMs > nowMs ? getNextCheckAtMs(entry) : untriedAtMs)
@@ -273,7 +362,7 @@ export class BackgroundDelivery {
   }
 
   get #isActive(): boolean {
-    return !this.#context.journal.closing.aborted && (this.#starts > 0 || this.#sinceMs < Infinity)
+    return !this.#context.journal.closing.aborted && (this.#starts > 0 || this.#coverage.kind !== 'nothing')
   }
 
   /** Requests a scan no later than this wall time. Starts the loop, or wakes it if it is idle. */
@@ -283,7 +372,7 @@ export class BackgroundDelivery {
     this.#context.journal.forgetCount()
     if (this.#halt.signal.aborted) this.#halt = new AbortController()
     this.#stopListening ??= this.#listen()
-    this.#wake.abort()
+    this.#interrupt.abort(WAIT_ENDED)
     this.#running ??= this.#run()
   }
 
@@ -292,8 +381,7 @@ export class BackgroundDelivery {
     const { place, store } = this.#context.journal
     const stopWaking = runtime.onWake(() => {
       this.#isWoken = true
-      this.#wake.abort()
-      this.#endPause?.abort()
+      this.#interrupt.abort()
     })
     const kinds = (): string[] => [...definitions.keys()]
     const stopWatching = store.watchDeliverable?.(place, kinds, () => this.#scheduleScan(0))
@@ -308,7 +396,6 @@ export class BackgroundDelivery {
     this.#stopListening?.()
     this.#stopListening = undefined
     this.#halt.abort()
-    this.#wake.abort()
-    this.#endPause?.abort()
+    this.#interrupt.abort()
   }
 }

@@ -6,16 +6,25 @@ import { BackpressureError } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
 import { raceDeadline } from '../async.ts'
 
+const DEFAULT_LIMIT = 100_000
+/**
+ * With the default limit, a client first counts the backlog after it has added this many entries. A count reads every
+ * open entry, which a short-lived client, such as that of one serverless request, should not pay for.
+ */
+const UNCOUNTED_ENTRIES = 100
+
 export class BacklogLimit {
   #count = 0
   #countedAtMs = -Infinity
   #counting: Promise<void> | undefined
+  #uncounted: number
   readonly #journal: Journal
   readonly #limit: number
 
-  constructor(journal: Journal, limit: number) {
+  constructor(journal: Journal, limit: number | undefined) {
     this.#journal = journal
-    this.#limit = limit
+    this.#limit = limit ?? DEFAULT_LIMIT
+    this.#uncounted = limit === undefined ? UNCOUNTED_ENTRIES : 0
   }
 
   /**
@@ -30,7 +39,8 @@ export class BacklogLimit {
     const PAUSE_MS = 250
     const { clock } = this.#journal
     const [before, limit] = [this.#count, this.#limit]
-    if (limit < Infinity && clock.monotonicMs() - this.#countedAtMs > (before < limit ? HOLDS_MS : PAUSE_MS)) {
+    if (this.#uncounted > 0) this.#uncounted -= 1
+    else if (limit < Infinity && clock.monotonicMs() - this.#countedAtMs > (before < limit ? HOLDS_MS : PAUSE_MS)) {
       const countAgain = async (): Promise<void> => {
         // The query may miss the entries that were reserved while it ran. Add them, even if some are then counted
         // twice.
@@ -44,7 +54,7 @@ export class BacklogLimit {
       await this.#counting
     }
     if (this.#count >= limit) {
-      const why = `${limit} operations wait already (maxBacklog). This call wrote and sent nothing; call again later.`
+      const why = `The backlog has reached maxBacklog (${limit} operations). This call stored and sent nothing; call again later.`
       throw new BackpressureError(why, limit)
     }
     this.#count += 1

@@ -14,7 +14,7 @@ import { assertRequiredGlobals } from '../runtime.ts'
 import type { BackgroundDelivery } from './background.ts'
 import type { DeliveryResult, WaitBudget } from './waiters.ts'
 import type { DeliveryRegistry } from './delivery-registry.ts'
-import { createAbortedError, createJournalTimeoutError, FINAL_READ_TIMEOUT_MS } from './delivery.ts'
+import { createAbortedError, createJournalTimeoutError } from './delivery.ts'
 import type { DeliveryContext } from './context.ts'
 import { refreshIfAccepted } from './evidence.ts'
 import { buildOutcome, findDecidingRevision } from './find-outcome.ts'
@@ -94,36 +94,32 @@ export class CallRunner {
    */
   async markSeen(entry: JournalEntry): Promise<void> {
     const { journal } = this.#context
-    const { clock } = journal
     if (!entry.notes?.unseen) return
     const writing = journal.tryChange(entry, { ...withoutUnseen(entry), version: entry.version + 1 })
-    await raceDeadline(clock, writing, clock.monotonicMs() + FINAL_READ_TIMEOUT_MS).catch(() => {})
+    await journal.waitForLastStep(writing, 0).catch(() => {})
   }
 
   /** Turns the result of a delivery into the caller's outcome. */
   async resolveOutcome(
     { entry, hasSent, heardReceiver, isOnRecord }: DeliveryResult,
-    { deadlineAtMs }: WaitBudget,
+    { deadlineAtMs, signal }: WaitBudget,
   ): Promise<Outcome> {
     const { journal, receiver } = this.#context
-    const { clock } = journal
-    if (isDeliverable(entry)) this.#background.requestScan()
+    if (isDeliverable(entry)) this.#background.requestScan(entry)
     // Another revision may have been paid or contradicted meanwhile, and then the caller must get its outcome. If the
-    // journal is too slow to tell, use the entry that we have. A receipt stays valid, so with a receipt we wait for the
-    // journal until the caller's deadline. Any other state would go stale, so then we wait only briefly.
+    // journal is too slow to tell, use the entry that we have.
     const isReceipt = entry.state === 'succeeded' || entry.state === 'accepted'
-    const soonMs = clock.monotonicMs() + FINAL_READ_TIMEOUT_MS
-    const untilMs = isReceipt ? Math.max(deadlineAtMs, soonMs) : soonMs
     if (entry.revision > 1 || (!isReceipt && receiver.findDialect(entry)?.takesByName)) {
       const looking = findDecidingRevision(journal, entry).then(
         (deciding) => deciding ?? null,
-        () => null,
+        () => undefined,
       )
-      const looked = await raceDeadline(clock, looking, untilMs)
+      const looked = await journal.waitForLastStep(looking, deadlineAtMs, signal)
       if (looked) return buildOutcome(this.#context, looked)
-      // The journal read timed out. Another process may have started to send the entry, so throw instead of reporting
+      // The journal read failed or timed out. Another process may have started to send the entry, so throw instead of reporting
       // "not sent".
-      if (looked === undefined && entry.state === 'pending') throw createJournalTimeoutError(entry, hasSent)
+      if (looked === undefined && entry.state === 'pending')
+        throw signal?.aborted ? createAbortedError(entry, hasSent, signal) : createJournalTimeoutError(entry, hasSent)
     }
     const outcome = buildOutcome(
       this.#context,
@@ -154,7 +150,7 @@ export async function waitForJournal<T extends object>(
   if (signal?.aborted) throw createAbortedError('opening', false, signal)
   journal.events.emit({ type: 'storage-fault', step: 'begin', fault: 'timeout', atMs: journal.clock.nowMs() })
   throw new JournalUnavailableError(
-    'The journal did not answer in time. This call sent nothing; the operation may be stored, and sent later.',
+    'The journal did not respond in time. This call sent nothing; the operation may be stored, and sent later.',
     { fault: 'timeout' },
   )
 }

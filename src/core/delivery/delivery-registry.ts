@@ -6,6 +6,7 @@ import { raceDeadline } from '../async.ts'
 import { Delivery, TAKEOVER_MS } from './delivery.ts'
 import type { DeliveryContext } from './context.ts'
 import type { Prepared } from './delivery.ts'
+import { NetworkPause } from './network-pause.ts'
 
 type Name = Omit<OperationName, 'scope'>
 
@@ -13,11 +14,16 @@ type Name = Omit<OperationName, 'scope'>
 type Work = Delivery | { readonly ended: Promise<unknown> }
 
 export class DeliveryRegistry {
+  readonly pause: NetworkPause
   readonly #active = new Map<string, Set<Work>>()
   readonly #context: DeliveryContext
 
   constructor(context: DeliveryContext) {
     this.#context = context
+    this.pause = new NetworkPause(context, (entry) => {
+      const deadlineAtMs = context.journal.clock.monotonicMs() + context.policy.deadlineMs
+      return this.getOrStart(entry).join({ attempts: 1, deadlineAtMs, by: 'background' })
+    })
   }
 
   /**
@@ -52,7 +58,7 @@ export class DeliveryRegistry {
     for (const work of this.#active.get(id) ?? []) {
       if (work instanceof Delivery && work.isOpen && work.entry.key === entry.key) return work
     }
-    return this.#add(id, new Delivery(this.#context, entry, prepared))
+    return this.#add(id, new Delivery(this.#context, this.pause, entry, prepared))
   }
 
   /** Interrupts all waits, so that deliveries notice `close()`. Resolves when all work in progress has ended. */

@@ -37,15 +37,17 @@ import type { DeliveryResult, WaitBudget } from './waiters.ts'
 import type { DeliveryContext } from './context.ts'
 import type { WriteContext } from './evidence.ts'
 import { settleByLookUp } from './evidence.ts'
-import { findNetworkFailure } from './network-failure.ts'
-import { backoffMs, scheduleRetry } from './retry-schedule.ts'
+import type { NetworkPause } from './network-pause.ts'
+import { scheduleRetry } from './retry-schedule.ts'
 
-/** Work done while opening the entry, which its first attempt can reuse. */
+/** Work that was done before a delivery starts. */
 export interface Prepared {
   /** The headers of the first attempt. Set if the write that created the entry also stored that attempt. */
   readonly begunWith?: Readonly<Record<string, string>> | undefined
   /** A credentials request that is already in flight. */
   readonly credentials?: Promise<CredentialsResult> | undefined
+  /** Set if the delivery continues after one failed attempt: when its retry is due, in monotonic time. */
+  readonly retryAtMs?: number | undefined
 }
 
 /** How long a caller waits for another client's lease before it sends the entry itself, with the same key. */
@@ -55,8 +57,6 @@ export const TAKEOVER_MS = 3000
  * attempt is recorded as not sent.
  */
 const MAX_SEND_DELAY_MS = 30_000
-/** How long a caller waits for a last journal read, even if its deadline has passed. */
-export const FINAL_READ_TIMEOUT_MS = 250
 
 /** A request cannot be sent yet. `interrupt` fires when a caller joins or leaves, or the client closes. */
 interface Blocked {
@@ -124,11 +124,13 @@ export class Delivery implements StepDetails {
   readonly #journal: Journal
   readonly #receiver: Receiver
   readonly #waiters: Waiters
+  readonly #pause: NetworkPause
   #prepared: Prepared
-  /**
-   * The number of attempts that this delivery has made. A failed network check counts as one, so that the back-off and
-   * the throttle apply to it too.
-   */
+  /** The pause's decision, once this delivery has asked for it. */
+  #admission: boolean | Promise<boolean> | undefined
+  /** Why the delivery has stopped short of settling its entry. */
+  #stop: Pick<DeliveryResult, 'isHeld' | 'isBlocked' | 'retryAtMs'> = {}
+  /** The number of attempts that this delivery has made. */
   #attemptsMade = 0
   /** The number of `attempt-began` events, including attempts whose request was never sent. */
   #attemptsEmitted = 0
@@ -141,12 +143,15 @@ export class Delivery implements StepDetails {
   /** Set while we poll an entry that another client has leased. */
   #leaseWait: { readonly sinceMonotonicMs: number; readonly polls: number } | undefined
 
-  constructor(context: DeliveryContext, entry: DeliverableEntry, prepared: Prepared) {
+  constructor(context: DeliveryContext, pause: NetworkPause, entry: DeliverableEntry, prepared: Prepared) {
     this.#context = context
     this.#journal = context.journal
     this.#receiver = context.receiver
     this.entry = entry
+    this.#pause = pause
     this.#prepared = prepared
+    this.#dueAtMonotonicMs = prepared.retryAtMs
+    if (prepared.retryAtMs !== undefined) this.#attemptsMade = 1
     this.#waiters = new Waiters(context.journal)
     this.#done = this.#run()
     this.ended = this.#releaseLease()
@@ -178,8 +183,7 @@ export class Delivery implements StepDetails {
     // because a caller who believes that may charge the customer in another way.
     const isUnsure = this.entry.state === 'pending' || (isDeliverable(this.entry) && !hasSent())
     if (isUnsure && !this.#withReceipt) {
-      const { clock } = this.#journal
-      const isSeen = await raceDeadline(clock, this.#reload(), clock.monotonicMs() + FINAL_READ_TIMEOUT_MS, signal)
+      const isSeen = await this.#journal.waitForLastStep(this.#reload(), budget.deadlineAtMs, signal)
       if (!isSeen && this.entry.state === 'pending') throw createJournalTimeoutError(this.entry, hasSent())
     }
     return {
@@ -187,6 +191,7 @@ export class Delivery implements StepDetails {
       isOnRecord: this.#withReceipt === undefined,
       hasSent: hasSent(),
       heardReceiver: this.#clearResponses > clearBefore,
+      ...this.#stop,
     }
   }
 
@@ -210,13 +215,14 @@ export class Delivery implements StepDetails {
     this.#prepared = { credentials }
     if (begunWith) return await this.#send(begunWith)
     let login: CredentialsResult | undefined
-    let isNetworkChecked = false
+    this.#stop = {}
     for (;;) {
       const at = await this.#readSituation(login)
       if (!this.#waiters.hasAny) return NOT_SENT
       const action = decideNextAction(this.entry, at)
       switch (action.kind) {
         case 'rest':
+          this.#stop = { isBlocked: at.waitMs > 0 }
           return NOT_SENT
         case 'change':
           await this.#commit(action.event)
@@ -224,18 +230,24 @@ export class Delivery implements StepDetails {
         case 'wait':
           // The browser may be wrong about being offline.
           if (action.until === 'online' && (await this.#receiver.connectivity.check())) break
-          if (action.until !== 'due' && !this.#waiters.hasForeground) return NOT_SENT
+          if (action.until !== 'due' && !this.#waiters.hasForeground) {
+            this.#stop = { isBlocked: true }
+            return NOT_SENT
+          }
           // Get the interrupt signal now. The wait starts a few ticks later, and must not miss a `close()` in between.
           return { kind: 'blocked', until: action.until, waitMs: at.waitMs, interrupt: this.#waiters.changed }
         case 'ask-for-credentials':
-          // After a network failure, background delivery and `resume()` first check that the server is reachable. A
-          // direct call skips this check: its caller is waiting, and the server may block the test request.
-          if (!isNetworkChecked && !this.#waiters.hasCall && this.#receiver.network.needsCheck(this.entry)) {
-            isNetworkChecked = await this.#receiver.network.check(this.entry, (sinceMs) =>
-              findNetworkFailure(this.#journal, sinceMs),
-            )
-            if (isNetworkChecked || this.#waiters.hasCall) break
-            return await this.#holdOffline()
+          // A call is never held back, because its caller is waiting.
+          if (!this.#waiters.hasCall) {
+            this.#admission ??= this.#pause.admit(this)
+            if (this.#admission === false) return await this.#hold()
+            if (this.#admission !== true) {
+              // Stop waiting when a caller joins or leaves, and decide again.
+              const admission = this.#admission
+              this.#admission =
+                (await raceDeadline(this.#journal.clock, admission, Infinity, this.#waiters.changed)) ?? admission
+              break
+            }
           }
           login = await (this.#prepared.credentials ?? this.#receiver.getCredentials(this.entry))
           this.#prepared = {}
@@ -251,16 +263,12 @@ export class Delivery implements StepDetails {
     }
   }
 
-  /** Leaves the entry unsent after a failed network check, and backs off as after a failed attempt. */
-  async #holdOffline(): Promise<AttemptResult> {
-    const { policy, receiver } = this.#context
-    const { runtime } = receiver
-    this.#attemptsMade += 1
+  /** Leaves the entry unsent, because the network does not reach the server. */
+  async #hold(): Promise<NotSent> {
     if (getStateReason(this.entry).reason !== 'offline')
-      await this.#commit({ kind: 'held', reason: 'offline', nextAttemptAtMs: runtime.nowMs() })
-    const { entry } = this
-    const waitMs = backoffMs(this.#attemptsMade, policy.baseDelayMs, policy.maxDelayMs, runtime.random)
-    return isDeliverable(entry) ? { kind: 'failed', entry, waitMs } : NOT_SENT
+      await this.#commit({ kind: 'held', reason: 'offline', nextAttemptAtMs: this.#journal.clock.nowMs() })
+    this.#stop = { isHeld: true }
+    return NOT_SENT
   }
 
   /** Decides whether the delivery continues. If not, closes it in the same tick, so that no further caller joins it. */
@@ -274,6 +282,7 @@ export class Delivery implements StepDetails {
       willRetry = waitMs !== undefined && this.#waiters.canRetry(this.#attemptsMade, waitMs)
       this.#journal.emit(entry, { type: 'retry-scheduled', by: willRetry ? 'call' : 'background', nextAttemptAtMs })
       this.#dueAtMonotonicMs = this.#journal.clock.monotonicMs() + (waitMs ?? 0)
+      this.#stop = { retryAtMs: waitMs === undefined ? undefined : this.#dueAtMonotonicMs }
     } else {
       // Nothing was sent. Continue only for a caller that has joined meanwhile, or has reopened the canceled entry.
       if (this.entry.state === 'canceled') {
@@ -369,7 +378,7 @@ export class Delivery implements StepDetails {
     }
     const waitMs = await this.#record(begun, reply, durationMs)
     const { entry } = this
-    this.#receiver.network.recordAttempt(entry.attempts.at(-1))
+    this.#pause.recordAttempt(this.#withReceipt ?? entry)
     if (isDeliverable(entry) && !this.#withReceipt) return { kind: 'failed', entry, waitMs }
     if (entry.state === 'unknown' && entry.reason === 'already-exists') {
       // The server knows the operation but did not return its result, so look it up. If that fails, `resume()` tries
@@ -530,7 +539,7 @@ export function emitIfHeld({ journal, receiver }: WriteContext, entry: JournalEn
 
 /** Thrown instead of reporting "not sent" when the journal cannot be read: another client may have sent the entry. */
 export function createJournalTimeoutError(entry: JournalEntry, sentByThisCall: boolean): JournalUnavailableError {
-  const why = 'The journal did not answer in time. Call again for the outcome.'
+  const why = 'The journal did not respond in time, so the outcome is not known. Call again to get it.'
   return new JournalUnavailableError(why, { fault: 'timeout', sentByThisCall, entry: toEntryGlimpse(entry) })
 }
 

@@ -111,24 +111,46 @@ export interface ReconcilePlan {
   readonly onProgress?: (progress: ReconcileProgress) => void
   /** Once this returns `true`, no further look-ups are started. */
   readonly isOver: () => boolean
+  /**
+   * Set for a pass that may be cut off: the keys that it has looked up. They are skipped, new ones are added, and the
+   * order differs from pass to pass.
+   */
+  readonly lookedUp?: Set<string>
+  /** Gets the counts so far after each look-up. */
+  readonly onSummary?: (summary: ReconcileSummary) => void
 }
 
 /** Looks up all entries that need evidence, a few at a time. A failure does not stop the others. */
 export async function runReconcile(
   context: WriteContext,
-  { lookUp, most, onProgress, isOver }: ReconcilePlan,
+  { lookUp, most, onProgress, onSummary, isOver, lookedUp }: ReconcilePlan,
 ): Promise<ReconcileSummary> {
   const { journal } = context
   const counts = { succeeded: 0, rejected: 0, misses: 0, unsettled: 0, contradicted: 0, failed: 0 }
   let found = 0
   let done = 0
   const look = async (entry: JournalEntry): Promise<void> => {
+    if (isOver()) return
+    lookedUp?.add(entry.key)
     found += 1
-    counts[await reconcileEntry(context, entry, lookUp)] += 1
+    const result = await reconcileEntry(context, entry, lookUp)
+    counts[result] += 1
     done += 1
     onProgress?.({ done, found })
+    onSummary?.({ total: done, ...counts })
   }
-  await forEachConcurrent(listNeedingEvidence(journal, isOver), most, look)
+  const entries = listNeedingEvidence(journal, isOver)
+  if (lookedUp) {
+    // A look-up without a result is not stored, so only chance keeps the same entries from always being first.
+    const shuffled: [number, JournalEntry][] = []
+    for await (const entry of entries)
+      if (!lookedUp.has(entry.key)) shuffled.push([context.receiver.runtime.random(), entry])
+    await forEachConcurrent(
+      shuffled.sort(([a], [b]) => a - b),
+      most,
+      ([, entry]) => look(entry),
+    )
+  } else await forEachConcurrent(entries, most, look)
   return { total: found, ...counts }
 }
 
@@ -140,7 +162,7 @@ export async function runReconcile(
  */
 export async function reconcileWithDialects(
   context: WriteContext,
-  { pause, ...how }: Pick<ReconcilePlan, 'most' | 'isOver'> & { readonly pause?: () => Promise<void> },
+  { pause, ...how }: Omit<ReconcilePlan, 'lookUp'> & { readonly pause?: () => Promise<void> },
 ): Promise<ReconcileSummary | undefined> {
   const { receiver } = context
   if (!receiver.settings.dialects.some((dialect) => dialect.lookUp)) return undefined

@@ -6,42 +6,48 @@ import { decideNextAction } from '../model/next-action.ts'
 import { getSituation } from './delivery.ts'
 import type { WriteContext } from './evidence.ts'
 
+interface ScanFilter extends Pick<Taking, 'due' | 'sinceMs'> {
+  /** If given, the scan yields these entries and does not read the journal. */
+  readonly only?: readonly DeliverableEntry[] | undefined
+}
+
 export class JournalScan {
   /** The number of deliverable entries read so far, whether due or not. */
   found = 0
   unreadable = 0
-  /**
-   * Whether the journal divides the entries among workers. If so, the scan does not see entries that are not due or
-   * that another worker has reserved.
-   */
-  isPartitioned = false
   /** The earliest wall time at which a skipped entry becomes due. */
   nextAtMs: number = Infinity
   unknownKinds = 0
+  readonly filter: ScanFilter
   readonly #context: WriteContext
-  readonly #filter: Pick<Taking, 'due' | 'most' | 'sinceMs'>
 
-  constructor(context: WriteContext, filter: Pick<Taking, 'due' | 'most' | 'sinceMs'>) {
+  constructor(context: WriteContext, filter: ScanFilter) {
     this.#context = context
-    this.#filter = filter
+    this.filter = filter
   }
 
   /**
    * Yields the deliverable entries page by page.
    *
-   * @param isTaking whether the caller will send the entries immediately, so that a shared journal may lease them to it
+   * @param leaseCount set if the caller sends each page immediately. A shared journal then returns only due entries,
+   *   this many at a time, and leases them to this client
    * @throws {JournalUnavailableError} the journal could not be listed
    */
-  async *pages(isTaking: boolean): AsyncGenerator<readonly DeliverableEntry[]> {
+  async *pages(leaseCount?: number): AsyncGenerator<readonly DeliverableEntry[]> {
+    /** Pages double up to this size, because a serverless host may allow a run only 50 queries. */
+    const MAX_PAGE_SIZE = 4096
     const { journal, receiver } = this.#context
+    const { due, only, sinceMs } = this.filter
+    if (only) return yield only
     const kinds = [...receiver.definitions.keys()]
-    const taking = isTaking
-      ? { ...this.#filter, owner: journal.owner, holdMs: journal.settings.leaseMs, kinds }
+    const taking = leaseCount
+      ? { due, sinceMs, most: leaseCount, owner: journal.owner, holdMs: journal.settings.leaseMs, kinds }
       : undefined
-    const read = (after?: string): Promise<Page> =>
-      journal.store.listDeliverable(journal.place, isTaking ? 64 : 256, after, taking)
+    const read = (after?: string): Promise<Page> => {
+      const size = taking ? 64 : Math.min(Math.max(256, this.found), MAX_PAGE_SIZE)
+      return journal.store.listDeliverable(journal.place, size, after, taking)
+    }
     for await (const { entries, left, unreadable } of journal.listPages('list', read)) {
-      this.isPartitioned ||= left !== undefined
       this.unknownKinds += (left?.strange ?? 0) + entries.filter(({ kind }) => !kinds.includes(kind)).length
       this.nextAtMs = Math.min(this.nextAtMs, left?.nextAtMs ?? Infinity)
       this.unreadable += unreadable
@@ -53,7 +59,7 @@ export class JournalScan {
 
   /** Whether the entry matches the filter and is due now. If it is due later, updates `nextAtMs`. */
   accept(entry: DeliverableEntry): boolean {
-    const { due, sinceMs } = this.#filter
+    const { due, sinceMs } = this.filter
     const situation = getSituation(this.#context, entry)
     if (!situation.knows.kind || entry.namedAtMs < sinceMs || this.#context.journal.closing.aborted) return false
     const waitMs = (due === 'planned' ? entry.nextAttemptAtMs : entry.notBeforeMs) - situation.nowMs

@@ -1,15 +1,22 @@
-/** `resume()`: delivers every open entry in the journal and counts the results. */
+/**
+ * `resume()`: one pass over the open entries. The host may end a pass at any moment, so every entry gets one attempt
+ * before any gets a second, and those that have waited longest go first.
+ */
+import { forEachConcurrent, raceDeadline } from '../async.ts'
+import { JournalUnavailableError } from '../errors.ts'
 import { callListener } from '../events.ts'
+import type { Journal } from '../journal/journal.ts'
 import type { OpenCount } from '../journal/store.ts'
-import { isDeliverable } from '../model/entry.ts'
-import type { DeliverableEntry } from '../model/entry.ts'
-import { forEachConcurrent } from '../async.ts'
-import type { DeliveryRegistry } from './delivery-registry.ts'
+import { getWaitingSinceMs, isDeliverable } from '../model/entry.ts'
+import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import type { DeliveryContext } from './context.ts'
+import type { DeliveryRegistry } from './delivery-registry.ts'
 import { reconcileWithDialects } from './evidence.ts'
 import type { ReconcileSummary } from './evidence.ts'
 import { JournalScan } from './journal-scan.ts'
 import type { LeftAloneReporter } from './left-alone.ts'
+import { interleave } from './throttle.ts'
+import type { DeliveryResult } from './waiters.ts'
 
 /**
  * The result of `resume()`. The fields from `total` to `failed` count the entries that were waiting to be sent or
@@ -23,7 +30,10 @@ export interface ResumeSummary {
   readonly canceled: number
   /** Delivery ended without a clear result. These entries need evidence. */
   readonly unknown: number
-  /** Still deliverable: waiting for a retry, credentials, the network, or another process that holds the lease. */
+  /**
+   * Still deliverable: waiting for a retry, credentials, the network, or another process that holds the lease. Includes
+   * the entries that the pass had not finished when its time limit or signal ended it.
+   */
   readonly waiting: number
   /** The journal failed for these entries. Call `resume()` again. */
   readonly failed: number
@@ -47,7 +57,240 @@ export interface ResumeProgress {
   readonly found: number
 }
 
-/** Runs `resume()`. Concurrent calls share one run. */
+/** The options of `resume()`, validated. */
+export interface PassPlan {
+  /** The time limit for each entry, and separately for all look-ups together. */
+  readonly deadlineMs: number
+  /** The end of the whole pass, in monotonic time. */
+  readonly endsAtMs: number
+  readonly signal: AbortSignal | undefined
+  readonly skipOpenBatches: boolean
+  readonly onProgress: ((progress: ResumeProgress) => void) | undefined
+}
+
+/** Since when an entry has waited, in wall time. */
+export interface Waiting {
+  /** Its last attempt, or else its creation. */
+  readonly sinceMs: number
+  /** Its last attempt that got a response, or else its creation. */
+  readonly respondedAtMs: number
+}
+
+/** An entry that the pass has not finished. */
+interface Item extends Waiting {
+  readonly key: string
+  readonly attempts: number
+  /** Absent beyond `MAX_KEPT_ENTRIES`. */
+  entry: JournalEntry | undefined
+  /** How much of the entry's `deadlineMs` is used up. */
+  spentMs: number
+  /** Set after a failed attempt: when its retry is due, in monotonic time. */
+  retryAtMs?: number | undefined
+}
+
+/** Beyond this many waiting entries, the pass keeps only keys in memory, and reads each entry again at its turn. */
+const MAX_KEPT_ENTRIES = 1000
+
+export const NO_LOOK_UPS: ReconcileSummary = {
+  total: 0,
+  succeeded: 0,
+  rejected: 0,
+  misses: 0,
+  unsettled: 0,
+  contradicted: 0,
+  failed: 0,
+}
+
+/** Call `tryEach`, then `retry`, and then `summarize`. */
+export class Pass {
+  readonly #context: DeliveryContext
+  readonly #deliveries: DeliveryRegistry
+  readonly #plan: PassPlan
+  readonly #scan: JournalScan
+  readonly #counts = { succeeded: 0, accepted: 0, rejected: 0, canceled: 0, unknown: 0, waiting: 0, failed: 0 }
+  /** Entries that wait for a retry, another client or the platform's `online`. */
+  readonly #later: Item[] = []
+  /** Entries that the pause for dead networks has held back. */
+  readonly #held: Item[] = []
+  /** The pause's count of responses when the first of `#held` was held back. */
+  #heldAtResponses = 0
+  readonly #lookedUp = new Set<string>()
+  #lookUps: ReconcileSummary | undefined
+  #done = 0
+  #isScanned = false
+
+  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, plan: PassPlan) {
+    this.#context = context
+    this.#deliveries = deliveries
+    this.#plan = plan
+    this.#scan = new JournalScan(context, { due: 'any', sinceMs: -Infinity })
+    if (context.receiver.settings.dialects.some((dialect) => dialect.lookUp)) this.#lookUps = NO_LOOK_UPS
+  }
+
+  /**
+   * Gives each entry one attempt, or one look-up if it needs evidence.
+   *
+   * @throws {JournalUnavailableError} the journal could not be listed
+   */
+  async tryEach(): Promise<void> {
+    this.#deliveries.pause.beginRound()
+    await this.#forEach(this.#listByWaitingTime(), 'first')
+    await this.#releaseHeld()
+    await this.#lookUp()
+  }
+
+  /** Gives the entries that are still open the rest of their attempts and time. */
+  async retry(): Promise<void> {
+    const needingEvidence = this.#counts.accepted + this.#counts.unknown
+    while (this.#later.length > 0 && !this.#isOver) {
+      await this.#forEach(this.#later.splice(0), 'rest')
+      await this.#releaseHeld()
+    }
+    if (this.#counts.accepted + this.#counts.unknown > needingEvidence) await this.#lookUp()
+    this.#counts.waiting += this.#held.length
+    this.#reportProgress(this.#held.splice(0).length)
+  }
+
+  /** @param open the counts from before the pass */
+  summarize(open: readonly OpenCount[], leftAlone: LeftAloneReporter): ResumeSummary {
+    const { journal } = this.#context
+    const { endpoint, scope } = journal.place
+    const counts = this.#counts
+    const before = (...states: OpenCount['state'][]): number => journal.sumCounts(open, states)
+    if (this.#isScanned) leftAlone.reportScan(this.#scan, open)
+    const total = Math.max(this.#scan.found, this.#isScanned ? 0 : before('pending', 'sending'))
+    return {
+      total,
+      ...counts,
+      waiting: counts.waiting + total - this.#done,
+      unreadable: this.#scan.unreadable,
+      needEvidence: { accepted: before('accepted') + counts.accepted, unknown: before('unknown') + counts.unknown },
+      elsewhere: sumDeliverable(open).filter((group) => group.endpoint !== endpoint || group.scope !== scope),
+      ...(this.#lookUps && { lookUps: this.#lookUps }),
+    }
+  }
+
+  get #isOver(): boolean {
+    return isPassOver(this.#context.journal, this.#plan)
+  }
+
+  /**
+   * Yields the deliverable entries, the longest waiting first. The journal lists them in order of creation, and no entry
+   * has waited since before its creation. So a backlog that was never tried is sent while it is being read.
+   */
+  async *#listByWaitingTime(): AsyncGenerator<Item> {
+    const { journal } = this.#context
+    let items: Item[] = []
+    for await (const page of this.#scan.pages()) {
+      this.#reportProgress(0)
+      for (const entry of page) {
+        const isOpenBatch = entry.attemptsBegun === 0 && entry.notBeforeMs > journal.clock.nowMs()
+        if (!this.#scan.accept(entry) || (isOpenBatch && this.#plan.skipOpenBatches)) {
+          this.#finish('waiting')
+          continue
+        }
+        this.#deliveries.pause.observe(entry)
+        const { key, attemptsBegun: attempts } = entry
+        const kept = items.length < MAX_KEPT_ENTRIES ? entry : undefined
+        items.push({ key, ...getWaiting(entry), attempts, entry: kept, spentMs: 0 })
+      }
+      items.sort((a, b) => a.sinceMs - b.sinceMs || a.attempts - b.attempts)
+      const readUpToMs = page.at(-1)?.namedAtMs ?? -Infinity
+      const end = items.findIndex(({ sinceMs, attempts }) => attempts > 0 && sinceMs >= readUpToMs)
+      const ready = end < 0 ? items : items.slice(0, end)
+      items = items.slice(ready.length)
+      yield* orderFairly(ready)
+      if (this.#isOver) return
+    }
+    this.#isScanned = !this.#isOver
+    yield* orderFairly(items)
+  }
+
+  /** Tries the held entries again for as long as the server has responded since they were held back. */
+  async #releaseHeld(): Promise<void> {
+    while (this.#held.length > 0 && this.#deliveries.pause.responses > this.#heldAtResponses && !this.#isOver)
+      await this.#forEach(this.#held.splice(0), 'first')
+  }
+
+  async #forEach(items: AsyncIterable<Item> | readonly Item[], attempts: 'first' | 'rest'): Promise<void> {
+    const { journal, pace } = this.#context
+    const deliver = async (item: Item): Promise<void> => {
+      try {
+        if (!this.#isOver) await this.#deliver(item, attempts)
+      } catch {
+        // The failure was emitted as an event. Continue with the other entries.
+        if (!this.#isOver) this.#finish('failed')
+      }
+    }
+    const delivering = forEachConcurrent(items, pace.maxConcurrency, deliver)
+    await raceDeadline(journal.clock, delivering, this.#plan.endsAtMs, this.#plan.signal)
+  }
+
+  async #deliver(item: Item, attempts: 'first' | 'rest'): Promise<void> {
+    const { journal, policy } = this.#context
+    const { clock } = journal
+    const { deadlineMs, endsAtMs, signal } = this.#plan
+    const { pause } = this.#deliveries
+    const entry = item.entry ?? (await journal.get(item.key))
+    if (!entry || !isDeliverable(entry)) return this.#finish(entry?.state ?? 'waiting')
+    await this.#deliveries.waitUntilOpened(entry)
+    const beganAtMs = clock.monotonicMs()
+    const { responses } = pause
+    const deadlineAtMs = Math.min(endsAtMs, beganAtMs + deadlineMs - item.spentMs)
+    let result: DeliveryResult
+    if (attempts === 'rest') {
+      const { retryAtMs } = item
+      const left = policy.maxAttempts - (retryAtMs === undefined ? 0 : 1)
+      const delivery = this.#deliveries.getOrStart(entry, { retryAtMs })
+      result = await delivery.join({ attempts: left, deadlineAtMs, signal, by: 'resume' })
+    } else if (pause.retried?.entry.key === entry.key) result = pause.retried
+    else result = await this.#deliveries.getOrStart(entry).join({ attempts: 1, deadlineAtMs, signal, by: 'background' })
+    const after = result.entry
+    if (!isDeliverable(after)) return this.#finish(after.state)
+    item.entry = this.#held.length + this.#later.length < MAX_KEPT_ENTRIES ? after : undefined
+    if (result.isHeld) {
+      this.#heldAtResponses = this.#held.length > 0 ? Math.min(this.#heldAtResponses, responses) : responses
+      return void this.#held.push(item)
+    }
+    item.spentMs += clock.monotonicMs() - beganAtMs
+    item.retryAtMs = result.retryAtMs
+    // Workers that share a journal divide its entries, and do not wait for each other.
+    const isOfOtherWorker = journal.store.watchDeliverable !== undefined && after.claim !== null
+    const mayGoOn = result.hasSent
+      ? result.retryAtMs !== undefined && policy.maxAttempts > 1
+      : result.isBlocked && !isOfOtherWorker
+    if (attempts === 'first' && mayGoOn && item.spentMs < deadlineMs) this.#later.push(item)
+    else this.#finish('waiting')
+  }
+
+  /** Looks up the entries that need evidence, each at most once a pass. */
+  async #lookUp(): Promise<void> {
+    const { journal, pace } = this.#context
+    const before = this.#lookUps
+    if (!before || this.#isOver) return
+    const untilMs = journal.clock.monotonicMs() + this.#plan.deadlineMs
+    const looking = reconcileWithDialects(this.#context, {
+      most: pace.maxConcurrency,
+      isOver: () => this.#isOver || journal.clock.monotonicMs() >= untilMs,
+      lookedUp: this.#lookedUp,
+      onSummary: (summary) => (this.#lookUps = addUp(before, [summary])),
+    })
+    await raceDeadline(journal.clock, looking, this.#plan.endsAtMs, this.#plan.signal)
+  }
+
+  #finish(result: Exclude<JournalEntry['state'], DeliverableEntry['state']> | 'waiting' | 'failed'): void {
+    this.#counts[result] += 1
+    this.#reportProgress(1)
+  }
+
+  #reportProgress(finished: number): void {
+    const { onProgress } = this.#plan
+    this.#done += finished
+    if (onProgress) callListener(onProgress, { done: this.#done, found: this.#scan.found })
+  }
+}
+
+/** Runs `resume()`. Concurrent calls share one pass, unless a call has a limit of its own. */
 export class ResumeRunner {
   readonly #context: DeliveryContext
   readonly #deliveries: DeliveryRegistry
@@ -61,70 +304,66 @@ export class ResumeRunner {
     this.#deliveries = deliveries
   }
 
-  /** @param deadlineMs the time limit for each entry, and separately for all look-ups together */
-  async run(deadlineMs: number, onProgress: ((progress: ResumeProgress) => void) | undefined): Promise<ResumeSummary> {
-    if (onProgress) this.#listeners.add(onProgress)
-    this.#running ??= this.#resume(deadlineMs).finally(() => {
+  async run(plan: PassPlan): Promise<ResumeSummary> {
+    if (plan.signal || plan.endsAtMs < Infinity || plan.skipOpenBatches) return await this.#resume(plan)
+    if (plan.onProgress) this.#listeners.add(plan.onProgress)
+    const onProgress = (progress: ResumeProgress): void => {
+      for (const listener of this.#listeners) callListener(listener, progress)
+    }
+    this.#running ??= this.#resume({ ...plan, onProgress }).finally(() => {
       this.#running = undefined
       this.#listeners.clear()
     })
     return await this.#running
   }
 
-  async #resume(deadlineMs: number): Promise<ResumeSummary> {
-    const { journal, pace, policy } = this.#context
-    const { clock, place } = journal
-    const { maxConcurrency: most } = pace
-    const open = await journal.countOpen()
-    const scan = new JournalScan(this.#context, { due: 'any', most, sinceMs: -Infinity })
-    const counts = { succeeded: 0, accepted: 0, rejected: 0, canceled: 0, unknown: 0, waiting: 0, failed: 0 }
-    let done = 0
-    const reportProgress = (): void => {
-      for (const listener of this.#listeners) callListener(listener, { done, found: scan.found })
-    }
-    async function* entries(): AsyncGenerator<DeliverableEntry> {
-      for await (const page of scan.pages(true)) {
-        reportProgress()
-        yield* page
-      }
-    }
-    const deliver = async (entry: DeliverableEntry): Promise<void> => {
-      try {
-        await this.#deliveries.waitUntilOpened(entry)
-        const budget = {
-          attempts: policy.maxAttempts,
-          deadlineAtMs: clock.monotonicMs() + deadlineMs,
-          by: 'resume',
-        } as const
-        const after = scan.accept(entry) ? (await this.#deliveries.getOrStart(entry).join(budget)).entry : entry
-        counts[isDeliverable(after) ? 'waiting' : after.state] += 1
-      } catch {
-        // The failure was emitted as an event. Continue with the other entries.
-        counts.failed += 1
-      }
-      done += 1
-      reportProgress()
-    }
-    await forEachConcurrent(entries(), most, deliver)
-    this.#leftAlone.reportScan(scan, open)
-    const untilMs = clock.monotonicMs() + deadlineMs
-    const lookUps = await reconcileWithDialects(this.#context, { most, isOver: () => clock.monotonicMs() >= untilMs })
-    const before = (...states: OpenCount['state'][]): number => journal.sumCounts(open, states)
-    // A shared journal does not return entries that are not due or that another worker has reserved. Count them as
-    // waiting too.
-    const withheld = scan.isPartitioned ? Math.max(0, before('pending', 'sending') - scan.found) : 0
-    return {
-      total: scan.found + withheld,
-      ...counts,
-      waiting: counts.waiting + withheld,
-      unreadable: scan.unreadable,
-      needEvidence: { accepted: before('accepted') + counts.accepted, unknown: before('unknown') + counts.unknown },
-      elsewhere: sumDeliverable(open).filter(
-        ({ endpoint, scope }) => endpoint !== place.endpoint || scope !== place.scope,
-      ),
-      ...(lookUps && { lookUps }),
-    }
+  createPass(plan: PassPlan): Pass {
+    return new Pass(this.#context, this.#deliveries, plan)
   }
+
+  async #resume(plan: PassPlan): Promise<ResumeSummary> {
+    const { journal } = this.#context
+    const open = await waitForCount(journal, journal.countOpen(), plan)
+    const pass = this.createPass(plan)
+    await pass.tryEach()
+    await pass.retry()
+    return pass.summarize(open, this.#leftAlone)
+  }
+}
+
+export function getWaiting(entry: JournalEntry): Waiting {
+  const respondedAtMs = entry.attempts.findLast(({ status }) => status !== undefined)?.beganAtMs ?? entry.namedAtMs
+  return { sinceMs: getWaitingSinceMs(entry), respondedAtMs }
+}
+
+/**
+ * Gives every second place to the item that has had no response for the longest time. Some hosts cut a run off by making
+ * `fetch` throw, as Cloudflare does after its limit of subrequests. Every entry then has a recent attempt, and the next
+ * pass would repeat the order of the last.
+ *
+ * @param items sorted by `sinceMs`
+ */
+export function orderFairly<T extends Waiting>(items: readonly T[]): T[] {
+  const unanswered = [...items].sort((a, b) => a.respondedAtMs - b.respondedAtMs)
+  return interleave(items, unanswered)
+}
+
+export function isPassOver({ clock, closing }: Journal, { endsAtMs, signal }: PassPlan): boolean {
+  return closing.aborted || signal?.aborted === true || clock.monotonicMs() >= endsAtMs
+}
+
+/**
+ * Waits for the count of open entries, without which a pass has no true summary. It gets a second even if the pass has
+ * less.
+ *
+ * @throws {JournalUnavailableError} the time limit ended first
+ */
+export async function waitForCount<T>({ clock }: Journal, counting: Promise<T>, { endsAtMs }: PassPlan): Promise<T> {
+  const open = await raceDeadline(clock, counting, Math.max(endsAtMs, clock.monotonicMs() + 1000))
+  if (open) return open
+  throw new JournalUnavailableError('The journal did not respond within timeLimitMs. Nothing was sent.', {
+    fault: 'timeout',
+  })
 }
 
 /** Sums the `pending` and `sending` entries of each endpoint and scope. */
@@ -136,4 +375,14 @@ export function sumDeliverable(open: readonly OpenCount[]): ResumeSummary['elsew
     sums.set(id, { endpoint, scope, count: (sums.get(id)?.count ?? 0) + count })
   }
   return [...sums.values()]
+}
+
+/** Adds `counts` to the fields that `start` has. */
+export function addUp<Field extends string>(
+  start: Readonly<Record<Field, number>>,
+  counts: readonly Readonly<Record<NoInfer<Field>, number>>[],
+): Record<Field, number> {
+  const sums: Record<Field, number> = { ...start }
+  for (const field in start) for (const count of counts) sums[field] += count[field]
+  return sums
 }

@@ -3,7 +3,7 @@
  */
 import { exponentialMs, fullJitterMs } from '../backoff.ts'
 import type { JournalEntry, Timing } from '../model/entry.ts'
-import { getKeyExpiryMs, isDeliverable } from '../model/entry.ts'
+import { getExpiryMs, getLastChanceMs, isDeliverable } from '../model/entry.ts'
 import { isClientError } from '../model/reply.ts'
 import type { ReplyFacts } from '../model/reply.ts'
 import { DAY_MS } from '../model/time.ts'
@@ -91,7 +91,7 @@ export function scheduleRetry(after: AttemptReport, policy: RetryPolicy, random:
     mayGoOn,
     byCall: { nextAttemptAtMs: nowMs + callMs, notBeforeMs: 0 },
     byBackground: (failures) => ({
-      nextAttemptAtMs: Math.max(nowMs + backgroundMs(failures), quietAtMs),
+      nextAttemptAtMs: Math.max(Math.min(nowMs + backgroundMs(failures), getLastChanceMs(entry)), quietAtMs),
       notBeforeMs: quietAtMs,
     }),
   }
@@ -111,12 +111,7 @@ function busyDelayMs(attemptsMade: number, policy: RetryPolicy, random: () => nu
  * expires, so that several attempts still fit, but at least `MAX_BACKGROUND_DELAY_MS`.
  */
 function maxRetryAfterMs(entry: JournalEntry, nowMs: number): number {
-  const ends = [
-    getKeyExpiryMs(entry),
-    ...(entry.state === 'pending' ? [entry.sendBeforeAtMs, entry.acceptUntilAtMs] : []),
-  ]
-  const leftMs = Math.min(...ends.map((atMs) => (atMs !== null && atMs > nowMs ? atMs - nowMs : Infinity)))
-  return Math.max(leftMs / 4, MAX_BACKGROUND_DELAY_MS)
+  return Math.max((getExpiryMs(entry) - nowMs) / 4, MAX_BACKGROUND_DELAY_MS)
 }
 
 /**

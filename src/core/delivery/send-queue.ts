@@ -5,7 +5,7 @@
  * entries, counts them as its own, and skips its turn if another client sent first.
  */
 import type { Journal } from '../journal/journal.ts'
-import { isDeliverable, isInDoubt } from '../model/entry.ts'
+import { getLastChanceMs, isDeliverable, isInDoubt } from '../model/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import { orderQueue } from './throttle.ts'
 import type { QueueItem, Throttle } from './throttle.ts'
@@ -14,18 +14,30 @@ import type { LeftAloneReporter } from './left-alone.ts'
 
 /** One scan queues this many entries, so that a long backlog is not read again for each attempt. */
 const MAX_QUEUE_LENGTH = 64
+/** In a long outage the queue lasts for hours, so it is refilled after this time, to see other processes' entries. */
+const MAX_QUEUE_AGE_MS = 15 * 60_000
+
+type OnRead = (key: string, entry: JournalEntry | undefined) => void
 
 export class SendQueue {
   /** Set after an attempt by any client. The throttle's delay then applies before the next one. */
   isPauseDue = false
   #items: QueueItem[] = []
+  #filledAtMs = 0
+  /** For each entry that expires, the wall time at which it is attempted in spite of the throttle. */
+  readonly #lastChances = new Map<string, number>()
+  /** No later than the earliest of `#lastChances`. */
+  nextLastChanceMs: number = Infinity
   /** Wall time of the latest known attempt by any client. */
   #lastAttemptAtMs = -Infinity
   readonly #journal: Journal
   readonly #throttle: Throttle
   readonly #leftAlone: LeftAloneReporter
+  readonly #onRead: OnRead
 
-  constructor(journal: Journal, throttle: Throttle, leftAlone: LeftAloneReporter) {
+  /** @param onRead gets each entry that the queue reads by its key */
+  constructor(journal: Journal, throttle: Throttle, leftAlone: LeftAloneReporter, onRead: OnRead) {
+    this.#onRead = onRead
     this.#journal = journal
     this.#throttle = throttle
     this.#leftAlone = leftAlone
@@ -38,7 +50,8 @@ export class SendQueue {
    */
   async *entries(scan: JournalScan, scheduleScan: (atMs: number) => void): AsyncGenerator<DeliverableEntry> {
     if (this.#throttle.isSlow) {
-      if (this.#items.length === 0) await this.#fill(scan, scheduleScan)
+      const isStale = this.#journal.clock.monotonicMs() > this.#filledAtMs + MAX_QUEUE_AGE_MS
+      if (this.#items.length === 0 || isStale) await this.#fill(scan, scheduleScan)
       else scheduleScan(Infinity)
       if (this.#items.length === 0) this.#throttle.stopSpreading()
       for (let entry = await this.#next(); entry; entry = await this.#next()) yield entry
@@ -46,15 +59,43 @@ export class SendQueue {
       return
     }
     this.clear()
-    const open = await this.#journal.countOpen(true)
     // Scan only if the count shows entries to send. Clients share that count, so an idle one makes no query of its own.
-    if (this.#journal.sumCounts(open, ['pending', 'sending']) > 0)
-      for await (const page of scan.pages(true)) for (const entry of page) if (scan.accept(entry)) yield entry
-    this.#leftAlone.reportScan(scan, open)
+    const open = scan.filter.only ? undefined : await this.#journal.countOpen(true)
+    if (!open || this.#journal.sumCounts(open, ['pending', 'sending']) > 0)
+      for await (const page of scan.pages(this.#throttle.maxConcurrency))
+        for (const entry of page) if (scan.accept(entry)) yield entry
+    if (open) this.#leftAlone.reportScan(scan, open)
   }
 
   clear(): void {
     this.#items = []
+    this.#lastChances.clear()
+    this.nextLastChanceMs = Infinity
+  }
+
+  /** Returns the entries whose last chance has come, uncertain ones first. Each is returned once. */
+  async takeExpiring(): Promise<DeliverableEntry[]> {
+    const nowMs = this.#journal.clock.nowMs()
+    const keys: string[] = []
+    this.nextLastChanceMs = Infinity
+    for (const [key, atMs] of this.#lastChances) {
+      if (atMs > nowMs) this.nextLastChanceMs = Math.min(this.nextLastChanceMs, atMs)
+      else if (this.#lastChances.delete(key)) keys.push(key)
+    }
+    const entries: DeliverableEntry[] = []
+    for (const key of keys) {
+      const entry = await this.#journal.get(key)
+      if (entry && isDeliverable(entry) && getLastChanceMs(entry) <= nowMs) entries.push(entry)
+    }
+    return entries.sort((a, b) => Number(isInDoubt(b)) - Number(isInDoubt(a)))
+  }
+
+  /** Keeps the throttle from delaying an entry until it expires. */
+  watchExpiry(entry: JournalEntry): void {
+    const atMs = isDeliverable(entry) ? getLastChanceMs(entry) : Infinity
+    if (atMs === Infinity) return void this.#lastChances.delete(entry.key)
+    this.#lastChances.set(entry.key, atMs)
+    this.nextLastChanceMs = Math.min(this.nextLastChanceMs, atMs)
   }
 
   /**
@@ -62,6 +103,7 @@ export class SendQueue {
    * any older ones.
    */
   add(entry: DeliverableEntry): void {
+    this.watchExpiry(entry)
     if (this.#items.length > 0) this.#items = orderQueue([...this.#items, toQueueItem(entry)], MAX_QUEUE_LENGTH)
   }
 
@@ -73,9 +115,12 @@ export class SendQueue {
   /** Reads all deliverable entries and keeps the first `MAX_QUEUE_LENGTH` in send order. */
   async #fill(scan: JournalScan, scheduleScan: (atMs: number) => void): Promise<void> {
     const knownAtMs = this.#lastAttemptAtMs
-    for await (const page of scan.pages(false)) {
+    this.#items = []
+    this.#filledAtMs = this.#journal.clock.monotonicMs()
+    for await (const page of scan.pages()) {
       for (const entry of page) {
         this.trackAttempt(entry)
+        if (entry.namedAtMs >= scan.filter.sinceMs) this.watchExpiry(entry)
         if (!scan.accept(entry)) continue
         scheduleScan(Infinity)
         if (!(await this.#journal.isHeldByOther(entry))) this.#items.push(toQueueItem(entry))
@@ -96,6 +141,7 @@ export class SendQueue {
     for (let [item] = this.#items; item && !this.#journal.closing.aborted; [item] = this.#items) {
       const { key, sinceMs } = item
       const entry = await this.#journal.get(key)
+      this.#onRead(key, entry)
       const isTried = entry !== undefined && toQueueItem(entry).sinceMs > sinceMs
       if (entry && !isTried && isDeliverable(entry) && !(await this.#journal.isHeldByOther(entry))) {
         if (isOvertaken) break

@@ -259,6 +259,10 @@ export interface QueueItem {
 export function orderQueue(items: readonly QueueItem[], most: number): QueueItem[] {
   const sorted = [...items].sort((a, b) => Number(b.isInDoubt) - Number(a.isInDoubt) || a.sinceMs - b.sinceMs)
   const others = sorted.filter(({ isInDoubt }) => !isInDoubt)
-  // An item can appear twice in the interleaved list; the set keeps the first.
-  return [...new Set(sorted.flatMap((item, index) => [item, others[index] ?? item]))].slice(0, most)
+  return interleave(sorted, others).slice(0, most)
+}
+
+/** Takes from both lists in turn. An item that is in both keeps its earlier place. */
+export function interleave<T>(first: readonly T[], second: readonly T[]): T[] {
+  return [...new Set([...first.flatMap((item, index) => [item, second[index] ?? item]), ...second])]
 }

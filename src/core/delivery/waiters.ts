@@ -18,7 +18,7 @@ export interface WaitBudget {
   /**
    * - `call` waits for the outcome, and takes over from another client that seems to have crashed.
    * - `resume` waits for other clients, for retries and for the network.
-   * - `background` never waits between attempts; it tries again later.
+   * - `background` never waits between attempts; it tries again later. `resume()` makes its first attempts this way.
    */
   readonly by: 'call' | 'resume' | 'background'
 }
@@ -32,6 +32,12 @@ export interface DeliveryResult {
   readonly hasSent: boolean
   /** A response with a clear verdict arrived while the caller waited. */
   readonly heardReceiver: boolean
+  /** The pause for dead networks has held the entry back. */
+  readonly isHeld?: boolean
+  /** The entry had to wait for its due time, another client or the network, and this caller does not wait. */
+  readonly isBlocked?: boolean
+  /** Set if the last attempt failed in a way that calls retry: when that retry is due, in monotonic time. */
+  readonly retryAtMs?: number | undefined
 }
 
 export class Waiters {

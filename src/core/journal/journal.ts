@@ -64,6 +64,8 @@ export class Journal {
   readonly clock: Clock
   readonly closing: AbortSignal
   readonly #clientId = nextClientId()
+  /** How long the last successful store call took. */
+  #stepMs = 0
 
   constructor(store: JournalStore, events: Events, settings: JournalSettings) {
     this.store = store
@@ -85,12 +87,13 @@ export class Journal {
   ): Promise<T> {
     const { clock } = this
     try {
-      const untilMs = clock.monotonicMs() + this.settings.deadlineMs
+      const beganAtMs = clock.monotonicMs()
       // Wrap the result in an array to tell a result of `undefined` from a timeout.
       const answering = (async () => [await action(this.store)] as const)()
-      const answered = await raceDeadline(clock, answering, untilMs)
-      if (answered) return answered[0]
-      throw new JournalUnavailableError('The journal did not answer in time.', { fault: 'timeout' })
+      const answered = await raceDeadline(clock, answering, beganAtMs + this.settings.deadlineMs)
+      if (!answered) throw new JournalUnavailableError('The journal did not respond in time.', { fault: 'timeout' })
+      this.#stepMs = clock.monotonicMs() - beganAtMs
+      return answered[0]
     } catch (error) {
       const { sentByThisCall = false, entry } = details
       const known = error instanceof JournalUnavailableError ? error : undefined
@@ -108,6 +111,19 @@ export class Journal {
         { fault, sentByThisCall, entry: entry && toEntryGlimpse(entry), cause: known?.cause ?? error },
       )
     }
+  }
+
+  /**
+   * Waits for the last store call before a caller gets its outcome. It gets the caller's remaining time. If none is left,
+   * it still gets as long as this journal needs for a call, so that a slow journal is not taken for a broken one.
+   *
+   * @returns `undefined` if the time ran out or the signal fired
+   */
+  waitForLastStep<T>(step: Promise<T>, deadlineAtMs: number, signal?: AbortSignal): Promise<T | undefined> {
+    const MIN_WAIT_MS = 250
+    const MAX_EXTRA_MS = 2000
+    const graceMs = MIN_WAIT_MS + Math.min(2 * this.#stepMs, MAX_EXTRA_MS)
+    return raceDeadline(this.clock, step, Math.max(deadlineAtMs, this.clock.monotonicMs() + graceMs), signal)
   }
 
   /** Returns the entry with this key, unless it belongs to another scope. */

@@ -413,6 +413,28 @@ export function getKeyExpiryMs(entry: JournalEntry): number | null {
   return entry.window.startAtMs === null ? null : entry.window.startAtMs + entry.window.lengthMs
 }
 
+/** The time from which an open entry is no longer sent, or `Infinity` if none of its clocks is running. */
+export function getExpiryMs(entry: JournalEntry): number {
+  const limits = entry.state === 'pending' ? [entry.sendBeforeAtMs, entry.acceptUntilAtMs] : []
+  return Math.min(...[getKeyExpiryMs(entry), ...limits].map((atMs) => atMs ?? Infinity))
+}
+
+/**
+ * When background delivery attempts an entry in spite of its back-off, because the entry is about to expire. `Infinity`
+ * if it never expires, or has had that attempt.
+ */
+export function getLastChanceMs(entry: JournalEntry): number {
+  const LEAD_MS = 60_000
+  const expiryMs = getExpiryMs(entry)
+  const atMs = Math.max(expiryMs - LEAD_MS, (entry.namedAtMs + expiryMs) / 2)
+  return getWaitingSinceMs(entry) < atMs ? atMs : Infinity
+}
+
+/** The start of the entry's last attempt, or its creation if it has had none. */
+export function getWaitingSinceMs(entry: JournalEntry): number {
+  return entry.attempts.at(-1)?.beganAtMs ?? entry.namedAtMs
+}
+
 /** The fields from which a new entry is made. */
 export type EntryDraft = Omit<
   EntryBase,

@@ -20,7 +20,6 @@ import { describeCallbackError, requestCredentials } from './credentials.ts'
 import type { CredentialsResult, CredentialsSettings } from './credentials.ts'
 import type { Dialect } from './dialect.ts'
 import { getKeyWindowMs, getWindowMarginMs } from './key-window.ts'
-import { NetworkGuard } from './network-guard.ts'
 
 /** The result of a look-up. */
 export type LookUpFinding = Evidence | { readonly found: 'unclear' }
@@ -36,7 +35,7 @@ export interface ReceiverSettings extends CredentialsSettings {
   readonly writes: readonly AnyWriteDefinition[]
   readonly policy: { readonly attemptTimeoutMs: number }
   readonly fetch: typeof fetch | undefined
-  /** Whether the user has set the `names` option. */
+  /** Whether the user has set the `operationIds` option. */
   readonly hasChosenNames: boolean
 }
 
@@ -57,7 +56,6 @@ export class Receiver {
   /** Write definitions by kind: built-in ones, those from the options, and those passed to `write()`. */
   readonly definitions: Map<string, AnyWriteDefinition>
   readonly connectivity: Connectivity
-  readonly network: NetworkGuard = new NetworkGuard(this)
   readonly #facts = new Map<string, WriteFacts>()
   readonly #context: ExchangeContext
   /** Why the `credentials` callback last failed. */
@@ -106,13 +104,13 @@ export class Receiver {
 
   /**
    * Warns once, on a user's device, that a queued write is never sent if its idempotency key expires while the device
-   * is offline. That applies to operation IDs that other devices may use too (`names: 'shared'`).
+   * is offline. That applies to operation IDs that other devices may use too (`operationIds: 'shared'`).
    */
   warnAboutSharedNames(): void {
     if (this.#hasWarned || this.settings.hasChosenNames || !isDevice()) return
     this.#hasWarned = true
     console.warn(
-      "billonce: a queued write is never sent if its key expires offline. Pass names: 'own' only if this device alone creates its operation IDs, otherwise names: 'shared'.",
+      "billonce: a queued write is never sent if its key expires offline. Pass operationIds: 'local' only if this device alone creates its operation IDs, otherwise 'shared'.",
     )
   }
 
@@ -203,7 +201,7 @@ export class Receiver {
     const origin = this.runtime.origin()
     const isNetworkOnly = entry.attempts.length > 1 && entry.attempts.every((attempt) => attempt.why === 'network')
     if (origin === undefined || !isNetworkOnly || this.settings.baseUrl.startsWith(`${origin}/`)) return undefined
-    return `No attempt had a reply. Check with probeReceiver that the receiver allows this page, and ${entry.request.keyHeader.name} in Access-Control-Allow-Headers.`
+    return `No attempt got a response. Check with probeServer that the server's CORS rules allow this origin, and ${entry.request.keyHeader.name} in Access-Control-Allow-Headers.`
   }
 }
 

@@ -52,12 +52,12 @@ export class Dispatcher {
   stop(): void {
     this.#halt.abort()
     this.#stopWatching?.()
-    for (const { background } of this.#active.values()) void background.deliverSince(Infinity)
+    for (const { background } of this.#active.values()) background.stopDraining()
   }
 
   async #deliver(scope: string): Promise<void> {
     const { background } = getInternals(this.#clients.get(scope))
-    const running = background.deliverSince(-Infinity)
+    const running = background.drain()
     if (this.#active.get(scope)?.running === running) return
     this.#active.set(scope, { background, running })
     await running

@@ -1,10 +1,13 @@
-/** `tenants.resume()`: resumes every scope that has open entries, and adds up the results. */
-import type { ResumeOptions } from '../client/api.ts'
+/** `tenants.resume()`: one pass over every scope that has open entries. */
+import { raceDeadline } from '../async.ts'
+import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
-import { sumDeliverable } from '../delivery/resume.ts'
-import type { ResumeProgress, ResumeSummary } from '../delivery/resume.ts'
+import { addUp, getWaiting, isPassOver, NO_LOOK_UPS, orderFairly, sumDeliverable } from '../delivery/resume.ts'
+import type { PassPlan, ResumeProgress, ResumeSummary, Waiting } from '../delivery/resume.ts'
+import { interleave } from '../delivery/throttle.ts'
 import { callListener } from '../events.ts'
 import type { OpenCount } from '../journal/store.ts'
+import { isDeliverable } from '../model/entry.ts'
 import type { ScopeClients } from './scope-clients.ts'
 import { Stagger } from './stagger.ts'
 
@@ -19,32 +22,51 @@ const NO_ENTRIES = {
   failed: 0,
   unreadable: 0,
 }
-const NO_LOOK_UPS = { total: 0, succeeded: 0, rejected: 0, misses: 0, unsettled: 0, contradicted: 0, failed: 0 }
 
 /** @throws the first error of any scope, after all other scopes have finished */
 export async function resumeScopes(
-  { journal, settings }: ClientInternals,
+  root: ClientInternals,
   clients: ScopeClients,
   open: readonly OpenCount[],
-  { deadlineMs, onProgress }: ResumeOptions,
+  plan: PassPlan,
 ): Promise<ResumeSummary> {
-  const scopes = new Set(open.filter(({ endpoint }) => endpoint === settings.endpoint).map(({ scope }) => scope))
-  const stagger = new Stagger(journal.clock, clients)
+  const { journal, settings } = root
+  const openByScope = new Map<string, OpenCount[]>()
+  for (const count of open)
+    if (count.endpoint === settings.endpoint)
+      openByScope.set(count.scope, [...(openByScope.get(count.scope) ?? []), count])
+  const unordered = [...openByScope.keys()]
+  const scopes =
+    (await raceDeadline(journal.clock, orderScopes(root, unordered, plan), plan.endsAtMs, plan.signal)) ?? unordered
   let progress: ResumeProgress = { done: 0, found: 0 }
-  const resume = (scope: string): Promise<ResumeSummary> => {
+  const passes = scopes.map((scope) => {
     let before: ResumeProgress = { done: 0, found: 0 }
-    const addProgress = (now: ResumeProgress): void => {
+    const onProgress = (now: ResumeProgress): void => {
       progress = { done: progress.done + now.done - before.done, found: progress.found + now.found - before.found }
       before = now
-      if (onProgress) callListener(onProgress, progress)
+      if (plan.onProgress) callListener(plan.onProgress, progress)
     }
-    return clients.get(scope).resume({ deadlineMs, onProgress: addProgress })
-  }
-  const results = await Promise.allSettled([...scopes].map((scope) => stagger.run(scope, () => resume(scope))))
-  const summaries = results.map((result) => {
-    if (result.status === 'rejected') throw result.reason
-    return result.value
+    const parts = getInternals(clients.get(scope))
+    return { scope, parts, pass: parts.resuming.createPass({ ...plan, onProgress }) }
   })
+  const stagger = new Stagger(journal.clock, clients)
+  const errors: unknown[] = []
+  // No scope retries an entry before every scope has tried each of its entries.
+  for (const step of ['tryEach', 'retry'] as const) {
+    const running = passes.map(({ scope, parts, pass }) =>
+      stagger
+        .run(scope, async () => {
+          if (step === 'tryEach') parts.calls.assertOpen()
+          if (!isPassOver(journal, plan)) await pass[step]()
+        })
+        .catch((error: unknown) => errors.push(error)),
+    )
+    await Promise.all(running)
+  }
+  if (errors.length > 0) throw errors[0]
+  const summaries = passes.map(({ scope, parts, pass }) =>
+    pass.summarize(openByScope.get(scope) ?? [], parts.background.leftAlone),
+  )
   const hasLookUps = settings.dialects.some((dialect) => dialect.lookUp)
   return {
     ...addUp(NO_ENTRIES, summaries),
@@ -62,12 +84,36 @@ export async function resumeScopes(
   }
 }
 
-/** Adds up the fields that `zero` has. */
-function addUp<Field extends string>(
-  zero: Record<Field, number>,
-  counts: readonly Readonly<Record<NoInfer<Field>, number>>[],
-): Record<Field, number> {
-  const sums = { ...zero }
-  for (const field in zero) for (const count of counts) sums[field] += count[field]
-  return sums
+/**
+ * Puts the scope whose entry has waited longest first, so that a pass continues where the last one was cut off.
+ *
+ * A scope that makes no attempt, because it lacks credentials or only needs look-ups, would stay first or last forever.
+ * Such scopes take every second place instead, starting from a random one.
+ */
+async function orderScopes(root: ClientInternals, scopes: readonly string[], plan: PassPlan): Promise<string[]> {
+  const { journal, receiver } = root
+  if (scopes.length < 2) return [...scopes]
+  const waiting = new Map<string, Waiting & { readonly scope: string }>()
+  const filter = { endpoint: journal.place.endpoint, states: ['pending', 'sending'] } as const
+  for await (const { entries } of journal.listPages('list', (after) => journal.store.list(filter, 1000, after))) {
+    if (isPassOver(journal, plan)) break
+    for (const entry of entries) {
+      if (!isDeliverable(entry) || entry.reason === 'no-credentials' || entry.reason === 'other-login') continue
+      if (!receiver.definitions.has(entry.kind) || entry.notBeforeMs > journal.clock.nowMs()) continue
+      const own = getWaiting(entry)
+      const before = waiting.get(entry.scope) ?? own
+      waiting.set(entry.scope, {
+        scope: entry.scope,
+        sinceMs: Math.min(own.sinceMs, before.sinceMs),
+        respondedAtMs: Math.min(own.respondedAtMs, before.respondedAtMs),
+      })
+    }
+  }
+  const ordered = orderFairly([...waiting.values()].sort((a, b) => a.sinceMs - b.sinceMs))
+  const idle = scopes.filter((scope) => !waiting.has(scope))
+  const start = Math.floor(receiver.runtime.random() * idle.length)
+  return interleave(
+    ordered.map(({ scope }) => scope),
+    [...idle.slice(start), ...idle.slice(0, start)],
+  )
 }

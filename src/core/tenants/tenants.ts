@@ -2,10 +2,12 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 /** `billonce/tenants`: clients and background delivery for all scopes of one billing API. */
 import type { BillingClient, CloseOptions, ResumeOptions } from '../client/api.ts'
+import { readPassPlan } from '../client/call-options.ts'
 import { createBillingClient } from '../client/client.ts'
 import { getInternals } from '../client/internals.ts'
 import { assertKnownOptions, assertObject, readMs } from '../client/option-readers.ts'
 import type { BillingClientOptions } from '../client/options.ts'
+import { waitForCount } from '../delivery/resume.ts'
 import type { ResumeSummary } from '../delivery/resume.ts'
 import { ClientClosedError, mustBe, throwInvalid } from '../errors.ts'
 import { callListener } from '../events.ts'
@@ -46,8 +48,8 @@ export interface Tenants {
    */
   start(): () => void
   /**
-   * Runs a client's `resume()` for every scope that has open entries, and adds up the results. `elsewhere` lists the
-   * entries of other endpoints.
+   * Like a client's `resume()`, as one pass over every scope that has open entries. `timeLimitMs` and `signal` apply to
+   * the whole pass. `elsewhere` lists the entries of other endpoints.
    *
    * @throws {JournalUnavailableError} the journal cannot be read. Entries of some scopes may have been sent
    * @throws {ClientClosedError} `close()` was called before every scope had started
@@ -118,7 +120,10 @@ export function createTenants(options: TenantsOptions): Tenants {
     return open
   }
   const assertOpen = (): void => {
-    if (isClosed) throw new ClientClosedError('The tenants were closed; this call wrote and sent nothing.')
+    if (isClosed)
+      throw new ClientClosedError(
+        'This `createTenants()` object is closed, so nothing was stored or sent. Create a new one to send more writes.',
+      )
   }
   const stop = (): void => {
     dispatcher?.stop()
@@ -148,9 +153,8 @@ export function createTenants(options: TenantsOptions): Tenants {
     },
     async resume(resumeOptions = {}) {
       assertOpen()
-      assertKnownOptions(resumeOptions, ['deadlineMs', 'onProgress'], '')
-      readMs(resumeOptions.deadlineMs, 'deadlineMs', undefined, 1)
-      return await resumeScopes(root, clients, await countOpen(), resumeOptions)
+      const plan = readPassPlan(root, resumeOptions)
+      return await resumeScopes(root, clients, await waitForCount(root.journal, countOpen(), plan), plan)
     },
     subscribe(listener) {
       // Wrapped, so that a listener that subscribes twice is called twice.

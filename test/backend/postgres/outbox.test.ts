@@ -440,14 +440,8 @@ test('resume() counts entries that other workers have leased as waiting', async 
   const billing = client()
   for (const id of ['order-1', 'order-2', 'order-3']) await inTransaction(place(billing, id))
   const store = postgresJournal({ pool, schema })
-  const page = await store.listDeliverable({ endpoint: BASE_URL, scope: SCOPE }, 10, undefined, {
-    owner: 'another-machine#1',
-    most: 2,
-    holdMs: 60_000,
-    kinds: ['charge'],
-    due: 'any',
-    sinceMs: 0,
-  })
-  expect(page.entries).toHaveLength(2)
+  const page = await store.listDeliverable({ endpoint: BASE_URL, scope: SCOPE }, 2)
+  const claim = { owner: 'another-machine#1', untilMs: Date.now() + 60_000 }
+  for (const entry of page.entries) await store.replace({ ...entry, claim, version: entry.version + 1 })
   expect(await billing.resume()).toMatchObject({ total: 3, succeeded: 1, waiting: 2 })
 })

@@ -1,5 +1,5 @@
 /** A device that is offline for a week, or on a network that is up and leads nowhere. */
-import { backend, createBillingClient, forgetfulJournal, wakeClients } from 'billonce'
+import { backend, createBillingClient, forgetfulJournal, standard, wakeClients } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { fetchInBatches, standardBatches } from 'billonce/batch'
 import { resumeOnSync } from 'billonce/service-worker'
@@ -26,16 +26,18 @@ const portalPage = (status: number) =>
 const DEAD_NETWORKS: Record<string, Network> = {
   'fails every request': failing,
   'never responds': () => new Promise(() => {}),
+  'a service worker hides behind 504': async () => new Response(null, { status: 504 }),
+}
+const PORTALS: Record<string, Network> = {
   'serves a portal page': async () => portalPage(200),
   'responds with 511': async () => portalPage(511),
   'redirects to a portal': async (_input, { redirect }) => portalPage(redirect === 'manual' ? 302 : 200),
-  'a service worker hides behind 504': async () => new Response(null, { status: 504 }),
   'a service worker hides behind an offline page': (input, init) =>
     init.method === 'GET' ? Promise.resolve(portalPage(200)) : failing(input, init),
 }
 
 function setUpDevice(network: Network, options: Partial<BillingClientOptions> = {}) {
-  const receiver = createReceiver()
+  const receiver = createReceiver({ requiresKey: false })
   const journal = forgetfulJournal()
   const device = {
     network,
@@ -117,6 +119,79 @@ test.each(Object.entries(DEAD_NETWORKS))(
     expect(device.ledger.effects).toHaveLength(15)
   },
 )
+
+describe.each([
+  ['with keys', standard()],
+  ['without keys', standard({ withoutKey: ['usage'] })],
+])('writes %s', (_name, dialect) => {
+  test.each(Object.entries(PORTALS))('a network that %s costs one write a day', async (name, network) => {
+    const device = setUpDevice(network, { dialect })
+    for (let launch = 0; launch < 4 * 4; launch += 1) {
+      await device.use(1, 20_000)
+      await settled(device.launch().resume())
+      await pass(DAY_MS / 4)
+    }
+    const { pending = 0 } = await device.countStates()
+    // A write without a key that got no response at all cannot be retried, so the next one tests the network.
+    const extra = name.includes('offline page') && !dialect.takesKey('usage') ? 1 : 0
+    expect(16 - pending).toBe(4 + extra)
+    device.network = device.working
+    await device.use(0)
+    expect(await device.countStates()).not.toHaveProperty('pending')
+    expect(device.ledger.effects.length).toBeGreaterThanOrEqual(pending)
+  })
+
+  test.each([failing, PORTALS['redirects to a portal']!])(
+    'one failure does not hold up a healthy server',
+    async (network) => {
+      const device = setUpDevice(network, { dialect })
+      await device.use(5, 10_000)
+      device.network = device.working
+      await settled(device.launch().resume())
+      expect(device.ledger.effects).toHaveLength(dialect.takesKey('usage') ? 5 : 4)
+    },
+  )
+})
+
+test('a write that always fails holds up the others for a day at most', async () => {
+  const device = setUpDevice(failing, { dialect: standard({ keyRetentionMs: 30 * DAY_MS }) })
+  const broken = `trip-${trips + 1}`
+  await device.use(1)
+  const key = (await device.launch().find({ kind: 'usage', operationId: broken }))?.key
+  device.network = (input, init) =>
+    (new Headers(init.headers).get('idempotency-key') === key ? failing : device.working)(input, init)
+  await device.use(3)
+  await pass(DAY_MS)
+  await device.use(0)
+  expect(await device.countStates()).toEqual({ sending: 1, succeeded: 3 })
+})
+
+describe('held charges that are about to expire', () => {
+  async function setUpHeld() {
+    const device = setUpDevice(failing, { dialect: standard({ withoutKey: ['charge'] }) })
+    const billing = device.launch()
+    billing.start()
+    for (const operationId of ['a', 'b', 'c', 'd']) await billing.charge(coffee, { operationId, background: true })
+    await pass(10 * MINUTE_MS)
+    expect(await device.countStates()).toEqual({ unknown: 1, pending: 3 })
+    return { device, billing }
+  }
+
+  test('all follow if the server responds to one, although it blocks probes', async () => {
+    const { device, billing } = await setUpHeld()
+    device.network = (input, init) => (init.method === 'POST' ? device.working : failing)(input, init)
+    await pass(HOUR_MS)
+    expect(await device.countStates()).toEqual({ unknown: 1, succeeded: 3 })
+    await settled(billing.close())
+  })
+
+  test('end as never sent if that one fails too', async () => {
+    const { device, billing } = await setUpHeld()
+    await pass(HOUR_MS)
+    expect(await device.countStates()).toEqual({ unknown: 2, canceled: 2 })
+    await settled(billing.close())
+  })
+})
 
 test(
   'a week of network failures in an open app leaves only the first write unknown',
@@ -275,13 +350,67 @@ describe('a server that blocks connectivity checks', () => {
 describe('a backend worker', () => {
   beforeEach(() => void vi.unstubAllGlobals())
 
-  test('sends no connectivity check with names: shared, where waiting does not postpone key expiry', async () => {
-    const device = setUpDevice(failing, { names: 'shared' })
+  /** A `fetch` that opens no connection, and can prove it. */
+  const refusing = (device: { network: Network }) =>
+    Object.assign(async () => new Response(), {
+      transport: (input: string, init: RequestInit, mayLeave: () => boolean) =>
+        device.network === failing || !mayLeave() ? failing(input, init) : device.network(input, init),
+    })
+
+  test.each(['shared', 'own'] as const)('sends no probe with names: %s', async (names) => {
+    const device = setUpDevice(failing, { names, dialect: standard({ withoutKey: ['usage'] }) })
     await device.use(3)
     expect(new Set(device.requests.map(({ method }) => method))).toEqual(new Set(['POST']))
   })
 
-  test('holds back writes after its own network failure, but not after that of an earlier process', async () => {
+  test('retries the uncertain write, and lets a held one through every five minutes', async () => {
+    const device = setUpDevice(failing)
+    await settled(device.launch().recordUsage({ meter: 'km', quantity: 1 }, { operationId: 'first' }))
+    const queuing = device.launch({ credentials: () => ({ scope: 'nobody', headers: {} }) })
+    await record(queuing, 10)
+    await settled(queuing.close())
+    for (const sending of [1, 2, 3]) {
+      await settled(device.launch().resume())
+      expect(await device.countStates()).toEqual({ sending, pending: 11 - sending })
+      await pass(5 * MINUTE_MS)
+    }
+    device.network = device.working
+    expect(await settled(device.launch().resume())).toMatchObject({ succeeded: 11 })
+  })
+
+  test('releases the held writes in the same pass when a retry gets a response', async () => {
+    const device = setUpDevice(failing)
+    const billing = device.launch()
+    await settled(billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: 'first' }))
+    await record(billing, 20)
+    await settled(billing.close())
+    let failures = 2
+    device.network = (input, init) => (failures-- > 0 ? failing : device.working)(input, init)
+    expect(await settled(device.launch().resume())).toMatchObject({ total: 21, succeeded: 21 })
+  })
+
+  test.each(['resume', 'start'])(
+    '%s() makes 200 queued charges after two hours of refused connections',
+    async (way) => {
+      const device = setUpDevice(failing)
+      await settled(device.launch().charge(coffee, { operationId: 'uncertain' }))
+      const billing = device.launch({ fetch: refusing(device), retry: { maxAttempts: 1 } })
+      const queuing =
+        way === 'start' ? billing : device.launch({ credentials: () => ({ scope: 'nobody', headers: {} }) })
+      if (way === 'start') billing.start()
+      for (let n = 0; n < 200; n += 1) await queuing.charge(coffee, { operationId: `order-${n}`, background: true })
+      if (way === 'resume') await settled(queuing.close())
+      for (let run = 0; run < 6; run += 1) {
+        if (run === 4) device.network = device.working
+        if (way === 'resume') await settled(billing.resume())
+        await pass(30 * MINUTE_MS)
+      }
+      expect(await device.countStates()).toEqual({ succeeded: 201 })
+      await settled(billing.close())
+    },
+  )
+
+  test('sends held writes at once if no uncertain write can be retried', async () => {
     const device = setUpDevice(failing)
     await device.use(3)
     await pass(2 * DAY_MS)
@@ -291,7 +420,7 @@ describe('a backend worker', () => {
     expect(device.requests.map(({ method }) => method)).toEqual(['POST', 'POST'])
   })
 
-  test('recovers from a short outage equally fast with and without connectivity checks', async () => {
+  test('recovers from a short outage equally fast with and without held writes', async () => {
     vi.spyOn(Math, 'random').mockReturnValue(0.5)
     const measureRecoveryMs = async (names: 'own' | 'shared'): Promise<number> => {
       const device = setUpDevice(failing, { names })

@@ -1,0 +1,235 @@
+/**
+ * Holds back never-sent writes while the network does not reach the server, as on dead Wi-Fi or behind a captive
+ * portal. After a failed attempt we can no longer prove that a write had no effect, and it ends `unknown` once its key
+ * expires. A write that was never sent can wait longer.
+ *
+ * Only the server's response to a write ends the pause, so the pause itself keeps sending writes: an uncertain one,
+ * which has nothing left to lose, and from time to time a held one. Calls that wait for their outcome are never held.
+ */
+import { getExpiryMs, isCertainlyNotDone, isDeliverable, isWindowOver } from '../model/entry.ts'
+import type { Attempt, DeliverableEntry, JournalEntry } from '../model/entry.ts'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../model/time.ts'
+import { isDevice } from '../runtime.ts'
+import { OFFLINE_STATUSES, OPAQUE_PING, RESULT_TTL_MS } from '../transport/connectivity.ts'
+import type { WriteContext } from './evidence.ts'
+import type { DeliveryResult } from './waiters.ts'
+
+/** A server process lets a held write through this often, in case the uncertain one fails for a reason of its own. */
+const TRIAL_INTERVAL_MS = 5 * MINUTE_MS
+/** Older failures are ignored, so that a server that blocks a device's probes cannot stop delivery forever. */
+const MAX_FAILURE_AGE_MS = 10 * DAY_MS
+
+/** The network failures since the server's last response. All times are wall times. */
+interface Outage {
+  readonly firstFailedAtMs: number
+  readonly lastFailedAtMs: number
+  /** When the most recent write became uncertain. */
+  readonly riskedAtMs: number
+  /** Whether any failed write got a response, such as a portal's page. */
+  readonly hasResponse: boolean
+}
+
+/** A delivery that asks whether it may send its entry for the first time. */
+interface Applicant {
+  readonly entry: JournalEntry
+  readonly isOpen: boolean
+  readonly sentByThisCall: boolean
+  readonly ended: Promise<void>
+}
+
+export class NetworkPause {
+  /** Counts the server's responses, so that `resume()` can tell whether to try its held entries again. */
+  responses = 0
+  /** The result of the retry that the pause has made in this round. */
+  retried: DeliveryResult | undefined
+  readonly #context: WriteContext
+  readonly #attempt: (entry: DeliverableEntry) => Promise<DeliveryResult>
+  readonly #isDevice = isDevice()
+  #outage: Outage | undefined
+  /** The key of an uncertain write that can be retried. */
+  #uncertainKey: string | undefined
+  #respondedAtMs = 0
+  /** When a never-sent write was last let through, unless the server has responded since. */
+  #letThroughAtMs = -Infinity
+  /** Whether the last attempt certainly opened no connection. */
+  #isUnreachable = false
+  /** What has been done in this round. */
+  #done = new Set<'read' | 'retry' | 'trial'>()
+  /** Makes applicants wait for each other, and for a write that was let through. */
+  #queue: Promise<unknown> = Promise.resolve()
+
+  /** @param attempt makes one attempt of an uncertain entry */
+  constructor(context: WriteContext, attempt: (entry: DeliverableEntry) => Promise<DeliveryResult>) {
+    this.#context = context
+    this.#attempt = attempt
+  }
+
+  /**
+   * Starts a round: a pass of `resume()`, or a turn of background delivery. The network is tested once a round, however
+   * many entries are held.
+   */
+  beginRound(): void {
+    this.#done.clear()
+    this.retried = undefined
+  }
+
+  /** Call it with the entry after each of this client's attempts. */
+  recordAttempt(entry: JournalEntry): void {
+    const attempt = entry.attempts.at(-1)
+    if (!attempt) return
+    this.#isUnreachable = attempt.result === 'not-sent'
+    if (isNetworkFailure(attempt)) {
+      this.observe(entry, attempt)
+      if (entry.state === 'sending') this.#done.add('retry')
+      return
+    }
+    this.responses += 1
+    this.#respondedAtMs = this.#context.journal.clock.nowMs()
+    this.#letThroughAtMs = -Infinity
+    this.#outage = undefined
+  }
+
+  /**
+   * Takes note of an entry's network failures, which may be another process's.
+   *
+   * @param own the attempt that this client has just made
+   */
+  observe(entry: JournalEntry, own?: Attempt): void {
+    const nowMs = this.#context.journal.clock.nowMs()
+    const last = entry.attempts.findLast(({ result }) => result !== 'not-sent')
+    if (!last || (!last.result && entry.claim)) return
+    if (entry.state === 'sending' && entry.keyed && !isWindowOver(entry, nowMs)) this.#uncertainKey = entry.key
+    if (!isNetworkFailure(last) || nowMs - getEndMs(last) > MAX_FAILURE_AGE_MS) return
+    const first = entry.attempts.find((attempt) => attempt.result !== 'not-sent' && isNetworkFailure(attempt)) ?? last
+    // If the server has responded to other writes since this one first failed, the cause is likely the write itself.
+    if (first !== own && getEndMs(first) <= this.#respondedAtMs) return
+    const riskedAtMs =
+      entry.droppedInDoubt > 0
+        ? Math.max(entry.namedAtMs, entry.window.startAtMs ?? 0)
+        : (entry.attempts.find((attempt) => !isCertainlyNotDone(attempt)) ?? first).beganAtMs
+    const before = this.#outage
+    this.#outage = {
+      firstFailedAtMs: Math.min(getEndMs(first), before?.firstFailedAtMs ?? Infinity),
+      lastFailedAtMs: Math.max(getEndMs(last), before?.lastFailedAtMs ?? 0),
+      riskedAtMs: Math.max(riskedAtMs, before?.riskedAtMs ?? 0),
+      hasResponse: last.status !== undefined || before?.hasResponse === true,
+    }
+  }
+
+  /**
+   * Whether background delivery or `resume()` may send a delivery's entry. Each delivery may ask only once.
+   *
+   * @throws {JournalUnavailableError} the journal could not be read
+   */
+  admit(applicant: Applicant): true | Promise<boolean> {
+    const { entry } = applicant
+    const { clock } = this.#context.journal
+    if (entry.state !== 'pending') return true
+    if (this.#isDevice) {
+      if (!this.#outage && Math.abs(clock.nowMs() - this.#respondedAtMs) <= RESULT_TTL_MS) return true
+    } else {
+      // Waiting would not extend the time of a write whose clock is running.
+      if (entry.window.startAtMs !== null || entry.sendBeforeAtMs !== null) return true
+      if (!this.#outage) {
+        this.#letThroughAtMs = clock.nowMs()
+        return true
+      }
+    }
+    const deciding = this.#queue.then(async () => (applicant.isOpen ? await this.#decide(entry) : 'hold'))
+    const awaitTrial = async (): Promise<void> => {
+      if ((await deciding) !== 'trial') return
+      await applicant.ended
+      if (this.#outage && applicant.sentByThisCall) this.#letThroughAtMs = clock.nowMs()
+    }
+    // The applicant gets the error.
+    this.#queue = awaitTrial().catch(() => {})
+    return deciding.then((decision) => decision !== 'hold')
+  }
+
+  /** `trial` lets this write through, while the others wait for its result. */
+  async #decide(entry: JournalEntry): Promise<'send' | 'trial' | 'hold'> {
+    const { journal } = this.#context
+    // A restarted app, another tab and the service worker learn of failures from the journal.
+    if (this.#isDevice && !this.#done.has('read')) {
+      for await (const other of journal.listEntries(['sending', 'unknown'])) {
+        // An attempt without a result counts as failed once its process has ended, for example while the request hung.
+        const isInFlight = other.claim?.owner === journal.owner || (await journal.isHeldByOther(other))
+        this.observe(isInFlight ? other : { ...other, claim: null })
+      }
+      this.#done.add('read')
+    }
+    if (this.#outage && !this.#done.has('retry')) await this.#retryUncertain()
+    const outage = this.#outage
+    // An attempt that opens no connection is harmless, and it extends a short `sendBeforeMs`.
+    if (!outage || (this.#isUnreachable && entry.sendBeforeAtMs !== null)) return 'send'
+    if (!(await (this.#isDevice ? this.#decideOnDevice(entry, outage) : this.#decideOnServer(entry, outage))))
+      return 'hold'
+    this.#done.add('trial')
+    return 'trial'
+  }
+
+  async #retryUncertain(): Promise<void> {
+    this.#done.add('retry')
+    const key = this.#uncertainKey
+    // If the attempt fails, `observe` sets the key again.
+    this.#uncertainKey = undefined
+    const entry = key === undefined ? undefined : await this.#context.journal.get(key)
+    if (entry?.state === 'sending') this.retried = await this.#attempt(entry)
+    else if (entry && !isDeliverable(entry) && entry.state !== 'unknown') this.recordAttempt(entry)
+  }
+
+  #decideOnServer(entry: JournalEntry, { riskedAtMs }: Outage): boolean {
+    if (this.#uncertainKey === undefined && !this.#done.has('trial')) return true
+    // Calls may keep making writes uncertain, so the entry's own age counts too.
+    const sinceMs = Math.max(this.#letThroughAtMs, Math.min(riskedAtMs, entry.namedAtMs))
+    return Math.abs(this.#context.journal.clock.nowMs() - sinceMs) >= TRIAL_INTERVAL_MS
+  }
+
+  async #decideOnDevice(entry: JournalEntry, outage: Outage): Promise<boolean> {
+    const { journal, receiver } = this.#context
+    const isOlderThan = (atMs: number, ms: number): boolean => Math.abs(journal.clock.nowMs() - atMs) >= ms
+    const isDayOver = isOlderThan(outage.riskedAtMs, DAY_MS)
+    if (this.#uncertainKey === undefined) {
+      // The server may block probes, so one write is attempted before held ones expire. A write with a key can be
+      // retried, so it goes early: the app may not run again in time.
+      const expiryMs = getExpiryMs(entry)
+      const lastCallMs = Math.max(entry.namedAtMs, expiryMs - (entry.keyed ? HOUR_MS : 2 * TRIAL_INTERVAL_MS))
+      const isLastCall =
+        journal.clock.nowMs() >= lastCallMs && outage.lastFailedAtMs <= lastCallMs && this.#letThroughAtMs < lastCallMs
+      if (isLastCall || (isDayOver && entry.keyed && expiryMs < Infinity)) return true
+      if (isOlderThan(outage.lastFailedAtMs, MAX_FAILURE_AGE_MS)) return true
+    } else if (!isDayOver) return false
+    if (this.#done.has('trial') || !isOlderThan(this.#letThroughAtMs, TRIAL_INTERVAL_MS)) return false
+    this.#done.add('trial')
+    // A portal responds to every probe. So any response counts only once a day, and the first time after a network that
+    // gave none. Otherwise it has to be a status that portals do not send.
+    const isFirstTrial = !outage.hasResponse && outage.riskedAtMs <= outage.firstFailedAtMs
+    const accept = ({ status }: Response): boolean => isDayOver || isFirstTrial || !mayBePortalStatus(status)
+    const credentials = await receiver.getCredentials(entry)
+    // Even a server that blocks unknown routes or anonymous users responds to an authenticated GET of the write's path.
+    const headers = 'headers' in credentials ? credentials.headers : {}
+    return await receiver.connectivity.ping(
+      { ...OPAQUE_PING, accept },
+      { method: 'GET', path: entry.request.path, headers, redirect: 'manual', accept },
+    )
+  }
+}
+
+function getEndMs({ beganAtMs, endedAtMs }: Attempt): number {
+  return endedAtMs ?? beganAtMs
+}
+
+/** Whether the attempt got no response, or one that a captive portal or a service worker may have sent. */
+function isNetworkFailure({ result, status }: Attempt): boolean {
+  return (
+    status === undefined || OFFLINE_STATUSES.includes(status) || (result === 'unclear' && mayBePortalStatus(status))
+  )
+}
+
+/**
+ * Whether a captive portal may have sent this status: a 2xx page, a redirect, or 511 Network Authentication Required
+ * (RFC 6585, 6). An opaque response has the status 0.
+ */
+function mayBePortalStatus(status: number): boolean {
+  return status < 400 || status === 511
+}

@@ -1,0 +1,139 @@
+/** A pass of `resume()` is fair, has a time limit, and may be cut off anywhere. */
+import { memoryJournal } from 'billonce'
+import type { BillingClientOptions, ResumeOptions, ResumeSummary } from 'billonce'
+import { meter } from 'billonce/meter'
+import { createTenants } from 'billonce/tenants'
+import { status } from 'billonce/testing'
+import { describe, expect, test } from 'vitest'
+import { MINUTE_MS } from '../../../src/core/model/time.ts'
+import { BASE_URL, coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { interceptJournal, slowJournal } from './fault-injection.ts'
+
+virtualTime()
+
+describe.each(['client', 'tenants'])('a pass of a %s', (kind) => {
+  /** 48 events that always get a 500, and a good one behind them. With tenants, each is in a scope of its own. */
+  async function setUpBacklog(latencyMs = 10) {
+    const world = setUp({ receiver: { latencyMs } })
+    const { another, journal, receiver } = world
+    let isDown = true
+    receiver.faults.add(status(500, { when: ({ body }) => isDown || body.includes('broken') }))
+    for (let n = 0; n <= 48; n += 1) {
+      const web = another({ retry: { maxAttempts: 1 }, scope: kind === 'client' ? SCOPE : `org_${n + 10}` })
+      await settled(web.recordUsage({ meter: n < 48 ? 'broken' : 'good', quantity: 1 }, { operationId: `job-${n}` }))
+    }
+    isDown = false
+    await pass(10 * MINUTE_MS)
+    const before = receiver.ledger.requests.length
+    /** Starts a new process. */
+    const launch = (fetch: BillingClientOptions['fetch'] = receiver.fetch) =>
+      kind === 'client'
+        ? another({ fetch })
+        : createTenants({ baseUrl: BASE_URL, journal, fetch, credentials: ({ scope }) => ({ scope, headers: {} }) })
+    return { receiver, launch, listKeys: () => receiver.ledger.requests.slice(before).map(({ key }) => key) }
+  }
+
+  test('tries every entry once before it retries any, and still makes all attempts', async () => {
+    const { launch, listKeys } = await setUpBacklog()
+    expect(await settled(launch().resume())).toMatchObject({ total: 49, succeeded: 1, waiting: 48 })
+    expect(new Set(listKeys().slice(0, 49)).size).toBe(49)
+    expect(listKeys()).toHaveLength(48 * 5 + 1)
+  })
+
+  test.each([
+    ['is killed', 3, () => new Promise<never>(() => {})],
+    ['makes fetch throw', 4, () => Promise.reject(new Error('Too many subrequests.'))],
+  ])('that %s after 20 requests is continued by the next process', async (_name, runs, cutOff) => {
+    const { launch, receiver } = await setUpBacklog()
+    for (let run = 0; run < runs + 1 && receiver.ledger.effects.length === 0; run += 1) {
+      let left = 20
+      const process = launch((input, init) => (left-- > 0 ? receiver.fetch(input, init) : cutOff()))
+      await settled(process.resume({ timeLimitMs: 600 }))
+      await settled(process.close({ withinMs: 0 }))
+      await pass(5 * MINUTE_MS)
+    }
+    expect(receiver.ledger.effects).toHaveLength(1)
+  })
+
+  test.each<[string, () => ResumeOptions]>([
+    ['timeLimitMs', () => ({ timeLimitMs: 2500 })],
+    [
+      'signal',
+      () => {
+        const controller = new AbortController()
+        setTimeout(() => controller.abort(), 2500)
+        return { signal: controller.signal }
+      },
+    ],
+  ])('ends with its %s, counts what is left, and starts no more requests', async (_name, getOptions) => {
+    const { launch, listKeys, receiver } = await setUpBacklog(1000)
+    const beganAtMs = performance.now()
+    const summary: ResumeSummary = await settled(launch().resume(getOptions()))
+    expect(performance.now() - beganAtMs).toBeLessThanOrEqual(2500)
+    const succeeded = receiver.ledger.effects.length
+    expect(summary).toMatchObject({ total: 49, succeeded, waiting: 49 - succeeded, failed: 0 })
+    const sent = listKeys().length
+    await pass(MINUTE_MS)
+    expect(listKeys()).toHaveLength(sent)
+  })
+
+  test('sends nothing if its signal has already fired', async () => {
+    const { launch, listKeys } = await setUpBacklog()
+    expect(await settled(launch().resume({ signal: AbortSignal.abort() }))).toMatchObject({ total: 49, waiting: 49 })
+    expect(listKeys()).toEqual([])
+  })
+})
+
+test('the time limit holds while the journal hangs', async () => {
+  const { another, billing, journal } = setUp({ receiver: { faults: [status(503)] } })
+  await settled(billing.charge(coffee, { operationId: 'order-1' }))
+  for (const method of ['countOpen', 'listDeliverable', 'replace']) {
+    const hung = interceptJournal(journal, (call, run) => (call.method === method ? new Promise(() => {}) : run()))
+    const beganAtMs = performance.now()
+    const result = await settled(
+      another({ journal: hung })
+        .resume({ timeLimitMs: 3000 })
+        .catch((error: unknown) => error),
+    )
+    expect(result).toMatchObject(method === 'countOpen' ? { fault: 'timeout' } : { total: 1, waiting: 1 })
+    expect(performance.now() - beganAtMs).toBe(3000)
+  }
+})
+
+test('skipOpenBatches leaves a batch that is still collecting', async () => {
+  const { another, billing, receiver } = setUp()
+  await settled(meter(billing, 'exports').add(1))
+  await settled(billing.close())
+  const beganAtMs = performance.now()
+  expect(await settled(another().resume({ skipOpenBatches: true }))).toMatchObject({ total: 1, waiting: 1 })
+  expect([performance.now() - beganAtMs, receiver.ledger.requests.length]).toEqual([0, 0])
+  expect(await settled(another().resume())).toMatchObject({ succeeded: 1 })
+})
+
+test('a background call without start() reads only its own entry, also to retry it', async () => {
+  const { another, journal, receiver } = setUp()
+  await settled(
+    another({ credentials: () => ({ scope: 'nobody', headers: {} }) }).charge(coffee, { operationId: 'old' }),
+  )
+  const methods = new Set<string>()
+  const watched = interceptJournal(journal, ({ method }, run) => (methods.add(method), run()))
+  receiver.faults.add(status(503, { attempt: 1 }))
+  await another({ journal: watched }).charge(coffee, { operationId: 'new', background: true })
+  await pass(MINUTE_MS)
+  expect([receiver.ledger.requests.length, receiver.ledger.effects.length]).toEqual([2, 1])
+  expect([...methods].sort()).toEqual(['get', 'insert', 'replace'])
+})
+
+test.each([60_000, 1000])(
+  'a journal that takes 300 ms a statement reports "deferred" (deadline %i)',
+  async (deadlineMs) => {
+    const { billing } = setUp({
+      journal: slowJournal(memoryJournal(), 300),
+      client: { retry: { maxAttempts: 1 } },
+      receiver: { faults: [status(429)] },
+    })
+    expect(await settled(billing.charge(coffee, { operationId: 'order-1', deadlineMs }))).toMatchObject({
+      status: 'deferred',
+    })
+  },
+)
