@@ -3,9 +3,15 @@
 /** The payment ID of an order that costs nothing. */
 export const FREE_PAYMENT_ID = 'free'
 
+/** The code for a subscription that is still active although its first payment has failed. */
+export const SUBSCRIPTION_UNPAID = 'subscription-unpaid'
+
 /** The payment of an order. */
 export interface Payment {
-  /** The ID of the payment intent, `pi_…`, or `free` for an order that costs nothing. */
+  /**
+   * The ID of the payment intent, `pi_…`, or `free` for an order that costs nothing. For a subscription that began
+   * without a charge, as a trial does, it is the subscription's ID, `sub_…`.
+   */
   readonly id: string
   /** The charged amount in minor units; `undefined` once the journal has been pruned. */
   readonly amount: number | undefined
@@ -18,7 +24,7 @@ export interface NewPayment extends Payment {
   readonly amount: number
   /** In lower case, such as `eur`. */
   readonly currency: string
-  /** Set if the order was paid on Stripe's hosted page. `amount` is then the total with discounts, tax and shipping. */
+  /** Set if the order was paid in Stripe Checkout. `amount` is then the total with discounts, tax and shipping. */
   readonly checkout?: PaidSession
 }
 
@@ -30,6 +36,8 @@ export interface PaidSession {
   readonly customer: string | undefined
   /** Your `metadata`, as it was in the session that was paid. */
   readonly metadata: Readonly<Record<string, string>>
+  /** `sub_…`: the subscription that a session in the mode `subscription` has started. */
+  readonly subscription?: string
 }
 
 /**
@@ -59,3 +67,39 @@ export type Answer =
 export type CheckoutAnswer =
   | { readonly status: 'requires-action'; readonly url: string }
   | Exclude<Answer, { readonly status: 'requires-action' | 'declined' }>
+
+/** The result of `payments.checkout` in the mode `subscription`. */
+export type SubscriptionCheckoutAnswer =
+  | CheckoutAnswer
+  /**
+   * The first payment has failed, but Stripe keeps `subscription` active, so another session would start a second one.
+   * `checkout` works again once you have canceled it at Stripe.
+   */
+  | { readonly status: 'refused'; readonly code: typeof SUBSCRIPTION_UNPAID; readonly subscription: string }
+
+/**
+ * The result of `payments.checkout` for Stripe's embedded form. For `requires-action`, pass `clientSecret` to Stripe.js
+ * in the customer's browser. Do not store or log it.
+ */
+export type EmbeddedCheckoutAnswer =
+  | { readonly status: 'requires-action'; readonly clientSecret: string }
+  | Exclude<SubscriptionCheckoutAnswer, { readonly status: 'requires-action' }>
+
+/**
+ * `payments.cancel` did not close the order, because its subscription is still active although the first payment has
+ * failed. billonce never cancels a subscription. Cancel it at Stripe and call `cancel` again, or keep it and pass
+ * `force`.
+ */
+export class SubscriptionUnpaidError extends Error {
+  override readonly name = 'SubscriptionUnpaidError'
+  readonly code: typeof SUBSCRIPTION_UNPAID = SUBSCRIPTION_UNPAID
+  /** The subscription's ID, `sub_…`. */
+  readonly subscription: string
+
+  constructor(subscription: string) {
+    super(
+      `The order is not canceled: its first payment has failed, but the subscription ${subscription} is still active. Cancel the subscription at Stripe and call cancel() again, or keep it and pass { force: { by, why } }.`,
+    )
+    this.subscription = subscription
+  }
+}

@@ -5,6 +5,7 @@ import { parseReceived } from '../../core/model/parse-json.ts'
 import type { JsonValue } from '../../core/model/json.ts'
 import { getReplyFacts } from '../../core/model/reply.ts'
 import type { Reply } from '../../core/model/reply.ts'
+import { MINUTE_MS } from '../../core/model/time.ts'
 import type { Receiver } from '../../core/receiver/receiver.ts'
 import { accountHeaders, INTENTS_PATH, isSessionId, SESSIONS_PATH } from './entry.ts'
 import type { PaymentEvents } from './events.ts'
@@ -15,6 +16,8 @@ import { getField, getString, toUnclear } from './response.ts'
 import type { Unclear } from './response.ts'
 import type { Card } from './order/card.ts'
 
+/** Stripe's search index normally lags by under a minute (https://docs.stripe.com/search#data-freshness). */
+export const SEARCH_LAG_MS: number = 2 * MINUTE_MS
 /** A list with more pages of 100 than this counts as incomplete. */
 const MAX_PAGES = 300
 /** API keys, also partly masked ones, signing secrets and client secrets. Stripe quotes them in some messages. */
@@ -125,8 +128,7 @@ export class StripeApi {
       const key = hashToUuid(toCanonicalJson([ref.intentId, token, tryKey, ...keyParts]), CONFIRM_NAMESPACE)
       const request = buildAction(ref, 'confirm', encodeForm(fields), key)
       const reply = await this.send(request)
-      const result = parseConfirmResponse(reply)
-      return result.kind === 'rejected' ? toRejected(request, reply) : result
+      return parseConfirmResponse(reply, () => describeRejection(request, reply))
     }
     const first = await send()
     if (first.kind !== 'key-conflict') return first
@@ -162,6 +164,31 @@ export class StripeApi {
     return reply.status === 400 && getField(json, 'error') ? toRejected(request, reply) : toUnclear(reply)
   }
 
+  /** Searches a collection for objects whose metadata has any of these values. Stripe allows ten in one query. */
+  async search(
+    account: string | undefined,
+    path: string,
+    metadata: readonly (readonly [name: string, value: string])[],
+  ): Promise<ListResult> {
+    // https://docs.stripe.com/search#escaping-quotes
+    const clauses = metadata.map(([name, value]) => `metadata["${name}"]:"${value.replaceAll(/["\\]/g, '\\$&')}"`)
+    return await this.list(account, `${path}/search`, { query: clauses.join(' OR ') })
+  }
+
+  /** Retrieves one object. `parse` has to reject anything that is not an object of this collection. */
+  async retrieve<T extends { readonly id: string }>(
+    account: string | undefined,
+    path: string,
+    id: string,
+    parse: (json: JsonValue | undefined) => T | undefined,
+  ): Promise<T | 'missing' | 'unclear'> {
+    const reply = await this.get(account, `${path}/${encodeURIComponent(id)}`)
+    if (reply.kind === 'lost') return 'unclear'
+    if (reply.status === 404) return 'missing'
+    const object = reply.status === 200 ? parse(parseReceived(reply.body)) : undefined
+    return object?.id === id ? object : 'unclear'
+  }
+
   /** @returns `undefined` unless the list is complete */
   async listAll<T>(
     account: string | undefined,
@@ -194,7 +221,10 @@ export class StripeApi {
     const items: JsonValue[] = []
     let cursor: string[][] = []
     for (let page = 0; page < maxPages; page += 1) {
-      const reply = await this.get(account, `${path}?${new URLSearchParams([...filters, ['limit', '100'], ...cursor])}`)
+      const url = `${path}?${new URLSearchParams([...filters, ['limit', '100'], ...cursor])}`
+      let reply = await this.get(account, url)
+      // Give a later page a second chance, because the caller's retry would start again at the first page.
+      if (page > 0 && (reply.kind === 'lost' || reply.status !== 200)) reply = await this.get(account, url)
       if (reply.kind === 'lost') return { kind: 'unclear' }
       const json = parseReceived(reply.body)
       const error = getField(json, 'error')
@@ -233,7 +263,10 @@ export class StripeApi {
         method: request.method,
         path: `/${request.path}`
           .replace(/\?.*/s, '')
-          .replace(/(?<=\/(?:payment_intents|sessions|refunds|disputes)\/)(?!search$)[^/]+/, '*'),
+          .replace(
+            /(?<=\/(?:payment_intents|sessions|refunds|disputes|invoices|subscriptions)\/)(?!search$)[^/]+/,
+            '*',
+          ),
         status: typeof ended === 'object' && ended.kind === 'http' ? ended.status : undefined,
       }),
     )

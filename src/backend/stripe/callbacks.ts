@@ -22,7 +22,8 @@ type Db = unknown
 
 export interface Callbacks {
   readonly onPaid?: ((operationId: string, payment: NewPayment, db: Db) => unknown) | undefined
-  readonly onFailed?: ((operationId: string, code: string, db: Db) => unknown) | undefined
+  readonly onFailed?: ((operationId: string, code: string, db: Db, subscription?: string) => unknown) | undefined
+  readonly onExpired?: ((operationId: string, sessionId: string, db: Db) => unknown) | undefined
   readonly onRefundFailed?: ((operationId: string, id: string, code: string, db: Db) => unknown) | undefined
   readonly onReversed?: ((operationId: string, reversal: Reversal, db: Db) => unknown) | undefined
 }
@@ -77,7 +78,7 @@ export class CallbackRunner {
     this.#events = events
     this.#keepAlive = keepAlive
     this.#ormAdapter = ormAdapter
-    const names = (['onPaid', 'onFailed', 'onRefundFailed'] as const).filter((name) => callbacks[name])
+    const names = (['onPaid', 'onFailed', 'onExpired', 'onRefundFailed'] as const).filter((name) => callbacks[name])
     this.#registry = new CallbackRegistry(journal, names)
   }
 
@@ -87,6 +88,11 @@ export class CallbackRunner {
    */
   async register(): Promise<void> {
     await this.#registry.register()
+  }
+
+  /** Whether this process or any other of the scope has the callback. */
+  async isInScope(name: keyof Callbacks): Promise<boolean> {
+    return this.#callbacks[name] !== undefined || (await this.#registry.has(name))
   }
 
   /**
@@ -261,7 +267,7 @@ function findDueCallback(entry: JournalEntry): DueCallback | undefined {
   const { operationId } = entry
   if (isOrderEntry(entry)) {
     const revision = { ...decodeRevision(entry), lease: null }
-    const { state } = revision
+    const { state, expiry, subscriptionId } = revision
     const [code, ...failures] = revision.failures
     if (state.kind === 'paid') {
       return {
@@ -271,11 +277,22 @@ function findDueCallback(entry: JournalEntry): DueCallback | undefined {
         markDone: (nowMs) => encodeRevision({ ...revision, state: { ...state, kind: 'fulfilled' } }, nowMs),
       }
     }
-    if (code === undefined) return undefined
+    if (code === undefined) {
+      if (!expiry || expiry.heldBy) return undefined
+      return {
+        name: 'onExpired',
+        id: 'expired',
+        run: ({ onExpired }, db) => onExpired?.(operationId, expiry.sessionId, db),
+        markDone: (nowMs) => encodeRevision({ ...revision, expiry: undefined }, nowMs),
+      }
+    }
     return {
       name: 'onFailed',
       id: `failed ${code}`,
-      run: ({ onFailed }, db) => onFailed?.(operationId, code, db),
+      run: ({ onFailed }, db) =>
+        subscriptionId === undefined
+          ? onFailed?.(operationId, code, db)
+          : onFailed?.(operationId, code, db, subscriptionId),
       markDone: (nowMs) => encodeRevision({ ...revision, failures }, nowMs),
     }
   }

@@ -42,7 +42,7 @@ type Step =
   /** One of your callbacks has run. After `failed`, it runs again later. */
   | {
       readonly type: 'callback'
-      readonly name: 'onPaid' | 'onFailed' | 'onRefundFailed' | 'onReversed'
+      readonly name: 'onPaid' | 'onFailed' | 'onExpired' | 'onRefundFailed' | 'onReversed'
       readonly key: string
       readonly result: 'done' | 'failed'
     }

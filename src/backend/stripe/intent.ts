@@ -2,7 +2,6 @@
  * Parses PaymentIntents and Stripe's responses about them. The PaymentIntent's current status decides the state of an
  * order. The response to a confirm request only says whether Stripe has tried this particular card.
  */
-import { toCanonicalJson } from '../../core/model/canonical-json.ts'
 import { parseReceived } from '../../core/model/parse-json.ts'
 import { isJsonObject } from '../../core/model/json.ts'
 import type { JsonObject, JsonValue } from '../../core/model/json.ts'
@@ -59,9 +58,16 @@ export interface SessionDetails {
   readonly isUnpaid: boolean
   /** The hosted page, while the session is open. */
   readonly url: string | undefined
+  /** The secret of the embedded form, while the session is open. It is never stored. */
+  readonly clientSecret: string | undefined
   readonly expiresAtMs: number
-  /** The PaymentIntent that Stripe created when the customer confirmed, or `free`. */
+  /** The PaymentIntent that Stripe created when the customer confirmed. If nothing was charged, see `Payment.id`. */
   readonly intentId: string | undefined
+  /** Whether the session's PaymentIntent is known to be in 3-D Secure or processing. */
+  readonly isBeingPaid: boolean
+  readonly isSubscription: boolean
+  /** The subscription's first invoice. */
+  readonly invoiceId: string | undefined
   readonly checkout: PaidSession
 }
 
@@ -147,11 +153,13 @@ export function toAnswer(intent: Intent): Answer {
 }
 
 export type CreateResult =
-  | { readonly kind: 'created'; readonly intentId: string }
+  | { readonly kind: 'created'; readonly intentId: string; readonly clientSecret: string | undefined }
   /** Stripe does not accept the saved card in the request. */
   | { readonly kind: 'card-rejected' }
   /** Stripe rejects a parameter or the account. */
-  | { readonly kind: 'rejected'; readonly detail: string }
+  | { readonly kind: 'rejected' }
+  /** Stripe rejects a Checkout Session whose stored `expires_at` has come too close. A new draft gets a new one. */
+  | { readonly kind: 'outdated' }
   /**
    * Stripe has seen the idempotency key with other parameters: the journal was lost, or two databases share a scope.
    */
@@ -159,6 +167,12 @@ export type CreateResult =
   /** A 500, which Stripe replays for a day. The next request needs a new key. */
   | { readonly kind: 'failed' }
   | Unclear
+
+/**
+ * Stripe reports a detached or used-up payment method with only a message, and no `code` or `param` (recordings in
+ * https://github.com/antiwork/gumroad, API version 2023-10-16). Faults of the account come in the same form.
+ */
+const REMOVED_CARD_MESSAGE = /PaymentMethod\b|previously used|detached|may not be used again/
 
 /** @param parse parses the PaymentIntent or Checkout Session that the request was to create */
 export function parseCreateResponse(
@@ -168,13 +182,14 @@ export function parseCreateResponse(
   if (reply.kind === 'lost') return toUnclear(reply)
   const json = parseReceived(reply.body)
   const intent = parse(json)
-  if (intent) return { kind: 'created', intentId: intent.id }
+  if (intent) return { kind: 'created', intentId: intent.id, clientSecret: intent.session?.clientSecret }
   const error = getField(json, 'error')
   if (!isJsonObject(error) || ![400, 402, 404, 500].includes(reply.status)) return toUnclear(reply)
   if (error['type'] === 'idempotency_error') return { kind: 'key-conflict' }
   if (reply.status === 500) return { kind: 'failed' }
-  if (error['param'] === 'payment_method') return { kind: 'card-rejected' }
-  return { kind: 'rejected', detail: toCanonicalJson([reply.status, error['code'] ?? null, error['param'] ?? null]) }
+  const param = getString(error, 'param')
+  const isAboutCard = param === '' ? REMOVED_CARD_MESSAGE.test(getString(error, 'message')) : param === 'payment_method'
+  return { kind: isAboutCard ? 'card-rejected' : 'rejected' }
 }
 
 export type ConfirmResult =
@@ -197,7 +212,8 @@ const CARD_PARAMS = /^(?:payment_method(?!_options)|confirmation_token|mandate|s
 const ACCOUNT_CODES =
   /^(?:account_\w+_invalid|account_invalid|country_unsupported|livemode_mismatch|platform_\w+|testmode_charges_only)$/
 
-export function parseConfirmResponse(reply: Reply): ConfirmResult {
+/** @param describe builds the `detail` of a rejection */
+export function parseConfirmResponse(reply: Reply, describe: () => string): ConfirmResult {
   if (reply.kind === 'lost') return toUnclear(reply)
   const json = parseReceived(reply.body)
   const isReplay = isMarkedReplay(reply)
@@ -214,9 +230,7 @@ export function parseConfirmResponse(reply: Reply): ConfirmResult {
   if (code === 'payment_intent_unexpected_state' || param === 'off_session') return { kind: 'not-tried' }
   if (reply.status === 402) return { kind: 'declined', code: parseDeclineCode(error) }
   const isAboutCard = param === '' ? !ACCOUNT_CODES.test(code) : CARD_PARAMS.test(param)
-  return isAboutCard
-    ? { kind: 'declined', code: NEW_CARD_NEEDED }
-    : { kind: 'rejected', detail: toCanonicalJson([code, param]) }
+  return isAboutCard ? { kind: 'declined', code: NEW_CARD_NEEDED } : { kind: 'rejected', detail: describe() }
 }
 
 export type ConfirmOutcome =

@@ -72,15 +72,25 @@ export interface StripePaymentsOptions<Tx = unknown> {
    * is your ORM's transaction. With other journals `db` is `undefined`, and `onPaid` may be called twice after a crash.
    *
    * Once any process of the scope has had this callback, a process without it leaves the call to the others. The same
-   * holds for `onFailed` and `onRefundFailed`. To retire a callback, pass an empty function.
+   * holds for `onFailed`, `onExpired` and `onRefundFailed`. To retire a callback, pass an empty function.
    */
   readonly onPaid?: ((operationId: string, payment: NewPayment, db: Db<Tx>) => unknown) | undefined
   /**
    * Called once for each failed payment attempt whose caller was not given the result: a debit that the bank rejects
    * after days, or an attempt whose caller died or got `checking`. It is retried until it succeeds. The order can be
    * paid again, unless `code` is `canceled`. `db` is the same as for `onPaid`.
+   *
+   * If a subscription's first payment has failed, `subscription` is its ID. The code `subscription-unpaid` means that
+   * it is still active, and blocks the order until you cancel it at Stripe.
    */
-  readonly onFailed?: ((operationId: string, code: string, db: Db<Tx>) => unknown) | undefined
+  readonly onFailed?: ((operationId: string, code: string, db: Db<Tx>, subscription?: string) => unknown) | undefined
+  /**
+   * Called once for a Checkout Session that has expired unpaid, or that `cancel` has expired. Release the order's stock
+   * here, and in `onFailed`. It is not called if the same call replaced the session, or if the order is payable or paid
+   * in another way. It is retried until it succeeds, and until then `checkout` answers `checking`. `db` is the same as
+   * for `onPaid`.
+   */
+  readonly onExpired?: ((operationId: string, sessionId: string, db: Db<Tx>) => unknown) | undefined
   /**
    * Called when a refund made by `refund()` fails, which can be weeks after `refunded`, or when Stripe rejects a refund
    * that `start()` has sent. It is retried until it succeeds. `id` is your ID of the refund. `db` is the same as for
@@ -134,6 +144,7 @@ export const OPTION_NAMES: readonly (keyof StripePaymentsOptions)[] = [
   'fetch',
   'journal',
   'onError',
+  'onExpired',
   'onFailed',
   'onPaid',
   'onRefundFailed',

@@ -1,11 +1,39 @@
 /** The object that `stripePayments` returns, and the types of its background work. */
 import type { NodeRequest, NodeResponse } from '../node-adapter.ts'
-import type { Answer, CheckoutAnswer } from './answer.ts'
+import type { Answer, CheckoutAnswer, EmbeddedCheckoutAnswer, SubscriptionCheckoutAnswer } from './answer.ts'
 import type { PaymentEvent } from './events.ts'
-import type { CheckoutParams } from './order/checkout-input.ts'
+import type { CheckoutParams, EmbeddedCheckoutParams, SubscriptionCheckoutParams } from './order/checkout-input.ts'
 import type { Order } from './order/input.ts'
 import type { RefundAnswer } from './refund/answer.ts'
 import type { RefundParams } from './refund/params.ts'
+
+/** The options of `payments.cancel`. */
+export interface CancelOrderOptions {
+  /**
+   * The order's connected account. Needed only if the journal was lost, or with `intent`.
+   *
+   * @default the account in the journal
+   */
+  readonly account?: string | undefined
+  /**
+   * A PaymentIntent, `pi_…`, that your own code created for this order. It is canceled too.
+   *
+   * @default none
+   */
+  readonly intent?: string | null | undefined
+  /**
+   * Closes the order even if Stripe cannot confirm that it will never be paid, and stores who decided that and why. This
+   * applies to an expired session whose payment stays in 3-D Secure, a connected account that you can no longer access,
+   * an unpaid subscription that you keep, and any payment that has been pending for 21 days. A younger debit or voucher
+   * still gives `processing`.
+   *
+   * The order is no longer polled, and `onFailed` runs with `canceled` for a payment that was pending. If money arrives
+   * after all, its webhook runs `onPaid`.
+   *
+   * @default none
+   */
+  readonly force?: { readonly by: string; readonly why: string } | undefined
+}
 
 /** The options of `payments.resume`. Pass at least one. */
 export type PaymentsResumeOptions = {
@@ -101,6 +129,23 @@ export interface StripePayments {
     order: Order & ({ readonly paymentMethod: string } | { readonly amount: 0; readonly paymentMethod?: undefined }),
   ): Promise<Answer>
   /**
+   * Like `checkout` for the hosted page, but returns the client secret of Stripe's embedded form.
+   *
+   * @example
+   * const stripe = { ui_mode: 'embedded_page', line_items: [{ price: 'price_1', quantity: 1 }] } as const
+   * const answer = await payments.checkout('order-991', { stripe })
+   */
+  checkout(operationId: string, params: EmbeddedCheckoutParams): Promise<EmbeddedCheckoutAnswer>
+  /**
+   * Like `checkout` for a payment, but starts a subscription. The order is the sign-up, and gets at most one
+   * subscription. `onPaid` runs once, for the first invoice or the start of a trial.
+   *
+   * @example
+   * const stripe = { mode: 'subscription', line_items: [{ price: 'price_pro', quantity: 1 }] } as const
+   * const answer = await payments.checkout('plan:user-7:1', { stripe, customer: 'cus_1' })
+   */
+  checkout(operationId: string, params: SubscriptionCheckoutParams): Promise<SubscriptionCheckoutAnswer>
+  /**
    * Returns the URL of Stripe's hosted page for an order. Every call with the same parameters gets the same Checkout
    * Session. A call with other parameters first expires the old session, so only one session of the order can be paid.
    * Needs `checkout: true`.
@@ -115,22 +160,21 @@ export interface StripePayments {
   /** @param options.account the order's connected account. Needed only if the journal was lost */
   find(operationId: string, options: { readonly account?: string | undefined }): Promise<Answer | undefined>
   /**
-   * The current state of an order. Unless the journal has it as paid or closed, this asks Stripe.
+   * The current state of an order. Unless the journal has it as paid or closed, this asks Stripe. If the order was paid
+   * twice, `payment` is the earliest one that is not fully refunded.
    *
    * @returns `undefined` if the order has no payment attempt yet
    */
   find(operationId: string): Promise<Answer | undefined>
-  /** @param options.account the order's connected account. Needed only if the journal was lost */
-  cancel(
-    operationId: string,
-    options: { readonly account?: string | undefined },
-  ): Promise<'canceled' | 'paid' | 'processing'>
+  /** Like `cancel(operationId)`, with options. */
+  cancel(operationId: string, options: CancelOrderOptions): Promise<'canceled' | 'paid' | 'processing'>
   /**
    * Closes an unpaid order, so that it can no longer be paid, even by a customer who is in 3-D Secure. Call it before
    * you take the money in another way, and when an order expires.
    *
    * @returns `canceled`, or `paid` or `processing` if it was too late. A voucher that Stripe cannot cancel is
    * `processing`
+   * @throws {SubscriptionUnpaidError} the order's subscription is still active, although its first payment has failed
    * @throws {Error} Stripe gave no clear response: call it again
    */
   cancel(operationId: string): Promise<'canceled' | 'paid' | 'processing'>

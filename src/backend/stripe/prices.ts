@@ -52,12 +52,13 @@ const MIN_AMOUNTS: Readonly<Record<string, number>> = {
  * @param currency in lower case
  * @throws {InvalidInputError} Stripe would reject the amount; the message states the rule
  */
-export function readPrice(amount: number, currency: string, leastAmount: number | undefined): number {
+export function readPrice(amount: number, currency: string, minAmount: number | undefined): number {
   if (amount === 0) return 0
   const step = AMOUNT_STEPS[currency] ?? 1
   mustBe(readAmount(amount, 'order.amount') % step === 0, 'order.amount', `a multiple of ${step} in ${currency}`)
-  const least = readAmount(leastAmount ?? MIN_AMOUNTS[currency] ?? 1, 'order.leastAmount')
-  const wayOut = 'If your account at Stripe takes less, set order.leastAmount'
-  mustBe(amount >= least, 'order.amount', `0, or at least ${least} in ${currency}. ${wayOut}`)
+  // Only the deprecated name can have an invalid value here.
+  const min = readAmount(minAmount ?? MIN_AMOUNTS[currency] ?? 1, 'order.leastAmount')
+  const wayOut = 'If your Stripe account accepts less, set order.minAmount'
+  mustBe(amount >= min, 'order.amount', `0, or at least ${min} in ${currency}. ${wayOut}`)
   return amount
 }

@@ -13,6 +13,11 @@ export function getString(object: JsonValue | undefined, name: string): string {
   return typeof value === 'string' ? value : ''
 }
 
+/** The ID in a field that refers to another object, whether or not Stripe has expanded it. */
+export function getId(object: JsonValue | undefined, name: string): string | undefined {
+  return getString(object, name) || getString(getField(object, name), 'id') || undefined
+}
+
 /** A response that does not show whether the request took effect. It is safe to send the same request again. */
 export interface Unclear {
   readonly kind: 'unclear'

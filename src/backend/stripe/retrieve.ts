@@ -1,14 +1,13 @@
 /** Fetches the current state of a PaymentIntent or a Checkout Session. A session can take several requests. */
-import { DAY_MS, HOUR_MS } from '../../core/model/time.ts'
-import { parseReceived } from '../../core/model/parse-json.ts'
-import type { JsonValue } from '../../core/model/json.ts'
-import { createdBetween } from './api.ts'
+import { HOUR_MS, MINUTE_MS } from '../../core/model/time.ts'
+import { createdBetween, SEARCH_LAG_MS } from './api.ts'
 import type { IntentRef, StripeApi } from './api.ts'
 import { INTENTS_PATH, isSessionId, SESSIONS_PATH } from './entry.ts'
-import { parseIntent } from './intent.ts'
+import { INTENT_METADATA, parseIntent } from './intent.ts'
 import type { Intent } from './intent.ts'
-import { applyIntents, parseSession } from './session.ts'
+import { applyIntents, MAX_SESSION_MS, parseSession } from './session.ts'
 import type { Session } from './session.ts'
+import { applySubscription } from './subscription.ts'
 
 export type Retrieved = Intent | 'missing' | 'unclear'
 
@@ -18,7 +17,7 @@ export type Retrieved = Intent | 'missing' | 'unclear'
  */
 export async function retrieve(stripe: StripeApi, { intentId: id, account }: IntentRef): Promise<Retrieved> {
   if (isSessionId(id)) return await retrieveSession(stripe, id, account)
-  const intent = await getObject(stripe, account, INTENTS_PATH, id, parseIntent)
+  const intent = await stripe.retrieve(account, INTENTS_PATH, id, parseIntent)
   if (typeof intent === 'string' || intent.checkoutDigest === '') return intent
   const session = await findSession(stripe, intent, account)
   if (session === 'unclear') return session
@@ -31,25 +30,51 @@ export async function retrieve(stripe: StripeApi, { intentId: id, account }: Int
 }
 
 async function retrieveSession(stripe: StripeApi, id: string, account: string | undefined): Promise<Retrieved> {
-  const parsed = await getObject(stripe, account, SESSIONS_PATH, id, parseSession)
+  const parsed = await stripe.retrieve(account, SESSIONS_PATH, id, parseSession)
   if (typeof parsed === 'string' || parsed.status === 'succeeded') return parsed
-  const { intentId, status, expiresAtMs } = parsed.session
+  const { intentId, status, isSubscription } = parsed.session
   if (intentId !== undefined) {
-    const intent = await getObject(stripe, account, INTENTS_PATH, intentId, parseIntent)
+    const intent = await stripe.retrieve(account, INTENTS_PATH, intentId, parseIntent)
     return typeof intent === 'string' ? 'unclear' : applyIntents(parsed, [intent])
   }
   if (status === 'open') return parsed
-  // List PaymentIntents to see whether this session has one: Stripe does not document whether `payment_intent` is set
-  // during 3-D Secure. A search could not prove that there is none, because the search index lags behind.
-  const range = createdBetween(parsed.createdAtMs, expiresAtMs + HOUR_MS)
-  let listed = await stripe.list(account, INTENTS_PATH, { ...range, customer: parsed.customer })
+  if (isSubscription) return await applySubscription(stripe, parsed, account)
+  const intents = await listIntentsDuring(stripe, parsed, account)
+  return intents
+    ? applyIntents(
+        parsed,
+        intents.filter((intent) => isSameRevision(intent, parsed)),
+      )
+    : 'unclear'
+}
+
+/**
+ * Lists PaymentIntents, among them any that a closed session has without naming it. Stripe does not document whether
+ * `payment_intent` is set during 3-D Secure.
+ */
+async function listIntentsDuring(
+  stripe: StripeApi,
+  { key, customer, createdAtMs, session }: Session,
+  account: string | undefined,
+): Promise<readonly Intent[] | undefined> {
+  const unindexedFromMs = Math.max(createdAtMs, Date.now() - SEARCH_LAG_MS)
+  const range = createdBetween(createdAtMs, session.expiresAtMs + HOUR_MS)
+  let page = await stripe.list(account, INTENTS_PATH, { ...range, customer }, 1)
   // If Stripe rejects the customer filter, list without it. The customer may have been deleted since.
-  if (listed.kind === 'rejected' && parsed.customer) listed = await stripe.list(account, INTENTS_PATH, range)
-  const intents = stripe.parseAll(listed, parseIntent)
-  const own = intents?.filter(
-    ({ key, checkoutDigest }) => key === parsed.key && checkoutDigest === parsed.checkoutDigest,
-  )
-  return own ? applyIntents(parsed, own) : 'unclear'
+  if (page.kind === 'rejected' && customer) page = await stripe.list(account, INTENTS_PATH, range, 1)
+  if (page.kind !== 'cut-short') return stripe.parseAll(page, parseIntent)
+
+  // The account is too busy to read it all. Search instead, and list only what the search index may still lack.
+  const searched = await stripe.search(account, INTENTS_PATH, [[INTENT_METADATA.key, key]])
+  if (searched.kind === 'rejected' || searched.kind === 'no-list')
+    return await stripe.listAll(account, INTENTS_PATH, range, parseIntent)
+  const hits = stripe.parseAll(searched, parseIntent)
+  const newest = stripe.parseAll({ ...page, kind: 'complete' }, parseIntent)
+  if (!hits || !newest) return undefined
+  const unreadToMs = newest.at(-1)?.createdAtMs ?? Infinity
+  if (unreadToMs < unindexedFromMs - 1000) return [...hits, ...newest]
+  const rest = await stripe.listAll(account, INTENTS_PATH, createdBetween(unindexedFromMs, unreadToMs), parseIntent)
+  return rest && [...rest, ...hits, ...newest]
 }
 
 /**
@@ -61,28 +86,22 @@ async function findSession(
   intent: Intent,
   account: string | undefined,
 ): Promise<Session | 'none' | 'unclear'> {
-  const isOwner = ({ key, checkoutDigest }: Session): boolean =>
-    key === intent.key && checkoutDigest === intent.checkoutDigest
   const naming = await stripe.listAll(account, SESSIONS_PATH, { payment_intent: intent.id }, parseSession)
   const named = naming?.find(({ session }) => session.intentId === intent.id)
   if (named || !naming) return named ?? 'unclear'
-  // A session is open for a day at most (https://docs.stripe.com/api/checkout/sessions/create).
-  const query = createdBetween(intent.createdAtMs - DAY_MS - HOUR_MS, intent.createdAtMs + HOUR_MS)
-  const owners = (await stripe.listAll(account, SESSIONS_PATH, query, parseSession))?.filter(isOwner)
-  if (!owners) return 'unclear'
-  return owners.find(({ session }) => (session.intentId ?? intent.id) === intent.id) ?? 'none'
+  // Most customers pay within an hour, so read that hour first, and the rest of the session's lifetime only if needed.
+  const paidAtMs = intent.createdAtMs + MINUTE_MS
+  for (const ageMs of [HOUR_MS, MAX_SESSION_MS + HOUR_MS]) {
+    const listed = await stripe.list(account, SESSIONS_PATH, createdBetween(paidAtMs - ageMs, paidAtMs), Infinity)
+    const sessions = stripe.parseAll(listed, parseSession)
+    const owner = sessions?.find(
+      (one) => isSameRevision(one, intent) && (one.session.intentId ?? intent.id) === intent.id,
+    )
+    if (owner || !sessions) return owner ?? 'unclear'
+  }
+  return 'none'
 }
 
-async function getObject<T extends Intent>(
-  stripe: StripeApi,
-  account: string | undefined,
-  path: string,
-  id: string,
-  parse: (json: JsonValue | undefined) => T | undefined,
-): Promise<T | 'missing' | 'unclear'> {
-  const reply = await stripe.get(account, `${path}/${encodeURIComponent(id)}`)
-  if (reply.kind === 'lost') return 'unclear'
-  if (reply.status === 404) return 'missing'
-  const object = reply.status === 200 ? parse(parseReceived(reply.body)) : undefined
-  return object?.id === id ? object : 'unclear'
+function isSameRevision(one: Intent, other: Intent): boolean {
+  return one.key === other.key && one.checkoutDigest === other.checkoutDigest
 }

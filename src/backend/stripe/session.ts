@@ -4,12 +4,16 @@
  */
 import { isJsonObject } from '../../core/model/json.ts'
 import type { JsonValue } from '../../core/model/json.ts'
+import { DAY_MS } from '../../core/model/time.ts'
 import { FREE_PAYMENT_ID } from './answer.ts'
 import { INTENT_METADATA, parseMetadata } from './intent.ts'
 import type { Intent, SessionDetails } from './intent.ts'
-import { getString } from './response.ts'
+import { getId, getString } from './response.ts'
 
 export type Session = Intent & { readonly session: SessionDetails }
+
+/** The longest that a session can be open (https://docs.stripe.com/api/checkout/sessions/create), and its default. */
+export const MAX_SESSION_MS: number = DAY_MS
 
 const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
 
@@ -19,13 +23,18 @@ const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
  */
 export function parseSession(json: JsonValue | undefined): Session | undefined {
   if (!isJsonObject(json) || json['object'] !== 'checkout.session') return undefined
-  const { id, amount_total: amount, created, expires_at: expiresAt, metadata, payment_intent: intent } = json
+  const { id, amount_total: amount, created, expires_at: expiresAt, metadata } = json
   if (typeof id !== 'string') return undefined
   if (typeof created !== 'number' || typeof expiresAt !== 'number') return undefined
   // A list may include old sessions, whose status is null.
   const status = getString(json, 'status')
   const paymentStatus = getString(json, 'payment_status')
-  const isFree = status === 'complete' && (paymentStatus === 'no_payment_required' || amount === 0)
+  const isSubscription = json['mode'] === 'subscription'
+  const subscription = getId(json, 'subscription')
+  // Identify a trial by its subscription, so that a second trial is not mistaken for the first.
+  const freeId = isSubscription ? subscription : FREE_PAYMENT_ID
+  const costsNothing = paymentStatus === 'no_payment_required' || amount === 0
+  const isFree = status === 'complete' && costsNothing && freeId !== undefined
   const customer = getString(json, 'customer') || undefined
   const shopMetadata = Object.entries(isJsonObject(metadata) ? metadata : {})
     .filter(([name]) => !OWN_METADATA.includes(name))
@@ -48,9 +57,13 @@ export function parseSession(json: JsonValue | undefined): Session | undefined {
       status,
       isUnpaid: paymentStatus === 'unpaid' || (paymentStatus === 'no_payment_required' && !isFree),
       url: getString(json, 'url') || undefined,
+      clientSecret: getString(json, 'client_secret') || undefined,
       expiresAtMs: expiresAt * 1000,
-      intentId: isFree ? FREE_PAYMENT_ID : typeof intent === 'string' ? intent : getString(intent, 'id') || undefined,
-      checkout: { id, customer, metadata: Object.fromEntries(shopMetadata) },
+      intentId: isFree ? freeId : getId(json, 'payment_intent'),
+      isBeingPaid: false,
+      isSubscription,
+      invoiceId: getId(json, 'invoice'),
+      checkout: { id, customer, metadata: Object.fromEntries(shopMetadata), ...(subscription && { subscription }) },
     },
   }
 }
@@ -70,9 +83,12 @@ export function applyIntents(parsed: Session, intents: readonly Intent[]): Sessi
     const { amount, currency } = paid.id === session.intentId && session.status === 'complete' ? parsed : paid
     return { ...parsed, status: 'succeeded', amount, currency, session: { ...session, intentId: paid.id } }
   }
-  const isDead =
-    (session.status === 'expired' || session.status === 'complete') &&
-    session.isUnpaid &&
-    intents.every(({ status }) => status === 'canceled' || status === 'requires_payment_method')
+  if (!intents.every(isIdle)) return { ...parsed, session: { ...session, isBeingPaid: true } }
+  const isDead = (session.status === 'expired' || session.status === 'complete') && session.isUnpaid
   return isDead ? { ...parsed, status: 'canceled', declineCode: intents[0]?.declineCode } : parsed
+}
+
+/** Whether a session's PaymentIntent moves no money unless the customer confirms it again on the session's page. */
+export function isIdle({ status }: Intent): boolean {
+  return status === 'canceled' || status === 'requires_payment_method'
 }

@@ -9,11 +9,11 @@ import type { WaitUntil } from '../../core/client/options.ts'
 import { mustBe, throwInvalid } from '../../core/errors.ts'
 import type { JournalStore } from '../../core/journal/store.ts'
 import { MINUTE_MS } from '../../core/model/time.ts'
+import { readName } from '../../core/model/identifiers.ts'
 import { readSecret } from '../../core/model/secrets.ts'
 import { answerNode } from '../node-adapter.ts'
 import { readOrmAdapter } from '../postgres/orm-transaction.ts'
 import { readSigningSecrets } from '../signature.ts'
-import type { CheckoutAnswer } from './answer.ts'
 import { SecretKeyError, StripeApi } from './api.ts'
 import { Background } from './background.ts'
 import { CallbackRunner } from './callbacks.ts'
@@ -24,10 +24,11 @@ import { OPTION_NAMES } from './options.ts'
 import type { CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
 import { offSessionCard } from './order/card.ts'
 import { checkCheckout } from './order/checkout-input.ts'
-import { checkOrder, tryCheckOrder, withSavedCard } from './order/input.ts'
+import type { CheckoutParams } from './order/checkout-input.ts'
+import { checkOrder, readIntentId, tryCheckOrder, withSavedCard } from './order/input.ts'
 import { ORDERS_ENDPOINT } from './order/new-revision.ts'
 import { Orders } from './order/orders.ts'
-import type { StripePayments } from './payments.ts'
+import type { CancelOrderOptions, StripePayments } from './payments.ts'
 import { checkAccount } from './refund/params.ts'
 import { Refunds } from './refund/refunds.ts'
 import { handleRequest } from './routes.ts'
@@ -36,13 +37,29 @@ import { createForHost } from './serverless.ts'
 export { fastifyPlugin } from '../node-adapter.ts'
 export type { FastifyApp, NodeRequest, NodeResponse } from '../node-adapter.ts'
 export type { PostgresClient } from '../postgres/journal.ts'
-export type { Answer, CheckoutAnswer, NewPayment, PaidSession, Payment, RefusalCode } from './answer.ts'
+export { SubscriptionUnpaidError } from './answer.ts'
+export type {
+  Answer,
+  CheckoutAnswer,
+  EmbeddedCheckoutAnswer,
+  NewPayment,
+  PaidSession,
+  Payment,
+  RefusalCode,
+  SubscriptionCheckoutAnswer,
+} from './answer.ts'
 export type { PaymentEvent, PaymentStepEvent } from './events.ts'
 export type { FormFields, FormValue } from './form.ts'
 export type { CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
-export type { CheckoutParams } from './order/checkout-input.ts'
+export type { CheckoutParams, EmbeddedCheckoutParams, SubscriptionCheckoutParams } from './order/checkout-input.ts'
 export type { Order } from './order/input.ts'
-export type { PaymentsResumeOptions, PaymentsResumeSummary, RestoreOptions, StripePayments } from './payments.ts'
+export type {
+  CancelOrderOptions,
+  PaymentsResumeOptions,
+  PaymentsResumeSummary,
+  RestoreOptions,
+  StripePayments,
+} from './payments.ts'
 export type { Refund, RefundAnswer, Reversal } from './refund/answer.ts'
 export type { RefundParams } from './refund/params.ts'
 export { stripeUsage } from './usage.ts'
@@ -169,7 +186,7 @@ function createPayments<Tx>(
     },
     async charge(operationId, { paymentMethod = '', ...given }) {
       const isFree = given.amount === 0
-      mustBe(isFree || /^(?:pm|card|src)_\w+$/.test(paymentMethod), 'paymentMethod', 'the id of a saved card, pm_…')
+      mustBe(isFree || /^(?:pm|card|src)_\w+$/.test(paymentMethod), 'paymentMethod', 'the ID of a saved card, pm_…')
       const card = offSessionCard(paymentMethod)
       const order = tryCheckOrder(given, Date.now())
       if (!('error' in order))
@@ -180,26 +197,25 @@ function createPayments<Tx>(
         })
       // Throw for every mistake except an amount below Stripe's minimum. A small invoice is not a bug, and must not
       // stop a job that has more orders to charge.
-      checkOrder({ ...given, leastAmount: 1 }, Date.now())
+      checkOrder(given, Date.now(), { ignoresMinimum: true })
       onError(new Error(`Nothing was charged: ${order.error}`), operationId)
       return await orders.ask(operationId, { kind: 'reject', code: 'not-possible', card })
     },
-    async checkout(operationId, params) {
+    // The cast is safe: the answer has a client secret exactly for an embedded form, and a subscription's code only in
+    // that mode.
+    checkout: (async (operationId: string, params: CheckoutParams) => {
       if (!hasCheckout) throwInvalid('checkout', 'must be true in the options of stripePayments, in every process')
-      const checkout = checkCheckout(params, returnUrl, clock.nowMs())
-      // The cast is safe: a checkout is never `declined`, and its `requires-action` always has the session's URL.
-      return (await orders.ask(operationId, { kind: 'checkout', checkout })) as CheckoutAnswer
-    },
+      return await orders.checkout(operationId, checkCheckout(params, returnUrl, clock.nowMs()))
+    }) as StripePayments['checkout'],
     async find(operationId, more?: { readonly account?: string | undefined }) {
       return (await orders.run(operationId, { kind: 'find', account: checkAccount(more?.account) })).answer
     },
-    async cancel(operationId, more?: { readonly account?: string | undefined }) {
-      const answer = await orders
-        .ask(operationId, { kind: 'cancel', account: checkAccount(more?.account) })
-        .catch(hideStripeMessage)
-      if (answer.status === 'paid' || answer.status === 'processing') return answer.status
-      if (answer.status === 'refused' && answer.code === 'canceled') return 'canceled'
-      throw new Error('Stripe has not confirmed the cancel, so the order may still be paid. Cancel it again.')
+    async cancel(operationId, more?: CancelOrderOptions) {
+      const given = more?.force
+      if (given !== undefined) assertObject(given, 'force')
+      const force = given && { by: readName(given.by, 'force.by'), why: readName(given.why, 'force.why') }
+      const [account, ownIntentId] = [checkAccount(more?.account), readIntentId(more?.intent, 'intent')]
+      return await orders.cancel(operationId, { kind: 'cancel', account, ownIntentId, force }).catch(hideStripeMessage)
     },
     refund: (operationId, params) => refunds.refund(operationId, params),
     start: () => background.start(),

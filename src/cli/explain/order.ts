@@ -126,7 +126,7 @@ function toLiveIntent({ status, next_action: action, last_payment_error: error }
 
 async function fetchObject(entry: JournalEntry, baseUrl: string, id: string): Promise<StripeObject> {
   const key = process.env['STRIPE_SECRET_KEY']?.trim() ?? ''
-  if (!/^[rs]k_\w+$/.test(key))
+  if (!/^(?:[rs]k|rkcs)_\w+$/.test(key))
     throw usageError('--ask-stripe needs STRIPE_SECRET_KEY: a key that may read payment intents, rk_… or sk_….')
   const path = id.startsWith('cs_') ? 'checkout/sessions' : 'payment_intents'
   const response = await fetch(`${baseUrl}v1/${path}/${encodeURIComponent(id)}`, {

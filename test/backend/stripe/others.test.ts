@@ -517,14 +517,14 @@ test('without start(), a webhook gets 503 while onPaid fails, and resume() rerun
   expect(await hear()).toBe(200)
 })
 
-test('a payment takes two Stripe requests, two journal reads and four journal writes', async () => {
+test('a payment takes two Stripe requests, one journal read and four journal writes', async () => {
   const shop = openShop()
   shop.orders.set('order-991', { ...chairs, createdAt: new Date() })
   // The first use of a scope records its callbacks.
   await settled(shop.payments.charge('gift', { amount: 0, currency: 'eur', createdAt: new Date() }))
   const spies = (['history', 'get', 'insert', 'replace'] as const).map((name) => vi.spyOn(shop.journal, name))
   expect(await press(shop)).toMatchObject({ status: 'succeeded' })
-  expect(spies.map(({ mock }) => mock.calls.length)).toEqual([1, 1, 1, 3])
+  expect(spies.map(({ mock }) => mock.calls.length)).toEqual([0, 1, 1, 3])
   expect(shop.stripe.ledger.requests).toHaveLength(2)
   expect(await entryOf(shop)).toMatchObject({ state: 'succeeded', claim: null })
 })

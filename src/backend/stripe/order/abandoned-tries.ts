@@ -9,9 +9,9 @@ import { cancelIntent } from './cancel-intent.ts'
 import { offSessionCard } from './card.ts'
 import { toRef, update, WAIT } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { isIn } from './state.ts'
+import { isClosed, isIn } from './state.ts'
 import type { Revision, RevisionIn, Try } from './state.ts'
-import { failTry, isAbandoned, isLeasedToThisRun, listOtherTries, withoutTry, withTry } from './tries.ts'
+import { dropTries, failTry, isAbandoned, isLeasedToThisRun, listOtherTries, withTry } from './tries.ts'
 
 /** The next step for any abandoned payment attempt, or `undefined` if none needs a step now. */
 export function settleAbandonedTries(situation: Situation): Step | undefined {
@@ -27,8 +27,8 @@ export function settleAbandonedTries(situation: Situation): Step | undefined {
 
 function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step | undefined {
   const { revisions, request, stripe, nowMs } = situation
-  const code = cardTry.declineCode ?? (isIn(revisions.at(-1), 'closed') ? 'canceled' : 'not-paid')
-  const fail = (): Step => update(failTry(revision, cardTry, code))
+  const code = isClosed(revisions) ? 'canceled' : (cardTry.declineCode ?? 'not-paid')
+  const fail = (): Step => update(failTry(revision, cardTry, code, nowMs))
   if (isIn(revision, 'ended') || cardTry.declineCode !== undefined) return fail()
 
   // Only `resume` charges the saved card of an abandoned attempt. A new `pay` call supersedes the attempt, and all
@@ -45,7 +45,7 @@ function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step
 
   const intent = stripe.intents.get(revision.state.intentId)
   if (!intent) return { kind: 'retrieve', ref: toRef(revision) }
-  if (revision.state.phase === 'processing') return update(withoutTry(revision, cardTry))
+  if (revision.state.phase === 'processing') return update(dropTries(revision, [cardTry], nowMs))
   // Confirm again only if that cannot cause a new charge. While Stripe remembers the idempotency key, it replays the
   // first response. Once the key has expired, Stripe would charge the card anew. That is unsafe if the card was already
   // tried: its caller may have been told "declined", in a record that was lost with the journal.
@@ -69,17 +69,17 @@ function confirmSavedCard(
   situation: Situation,
 ): Step | undefined {
   const { confirmed } = situation.stripe
+  const fail = (code: string): Step => update(failTry(revision, cardTry, code, situation.nowMs))
   if (confirmed?.tryId !== cardTry.id || confirmed.intentId !== intent.id) {
     if (!isLeasedToThisRun(cardTry, situation) || !cardTry.isSent) return takeOver(revision, cardTry, situation)
     return { kind: 'confirm', ref: toRef(revision), card: offSessionCard(savedCard) }
   }
   const outcome = judgeConfirm(confirmed.result, intent)
   if (outcome.kind === 'retry') return WAIT
-  if (outcome.kind === 'answer')
-    return 'code' in outcome.answer ? update(failTry(revision, cardTry, outcome.answer.code)) : undefined
+  if (outcome.kind === 'answer') return 'code' in outcome.answer ? fail(outcome.answer.code) : undefined
   // `not-tried` proves that this attempt charged nothing. Do not cancel the PaymentIntent: the customer may be
   // completing 3-D Secure for another attempt.
-  if (confirmed.result.kind === 'not-tried') return update(failTry(revision, cardTry, 'not-paid'))
+  if (confirmed.result.kind === 'not-tried') return fail('not-paid')
   return cancelIntent(revision, situation)
 }
 

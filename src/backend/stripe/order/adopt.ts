@@ -4,14 +4,17 @@
  */
 import { describeOperation } from '../../../core/errors.ts'
 import { toCanonicalJson } from '../../../core/model/canonical-json.ts'
+import { MINUTE_MS } from '../../../core/model/time.ts'
 import { INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
 import { toAnswer, toPayment } from '../intent.ts'
 import type { Intent } from '../intent.ts'
+import { MAX_SESSION_MS } from '../session.ts'
 import { createRevision, getNextNumber } from './new-revision.ts'
-import { SEARCH, toRef, update, WAIT } from './situation.ts'
+import { searchBefore } from './search-plan.ts'
+import { getAskedAccount, listOpen, toRef, update, WAIT } from './situation.ts'
 import type { FoundIntent, Situation, Step } from './situation.ts'
-import { findPaid, isIn, isInAccount } from './state.ts'
-import type { Revision, Terms } from './state.ts'
+import { findEndRecord, findPaid, isClosed, isIn, isInAccount } from './state.ts'
+import type { Revision, SessionTerms, Terms } from './state.ts'
 import { endRevision } from './tries.ts'
 
 /**
@@ -21,8 +24,62 @@ import { endRevision } from './tries.ts'
 const STATUSES = ['canceled', 'idle', 'requires-action', 'processing', 'paid'] as const
 type Status = (typeof STATUSES)[number]
 
+/**
+ * The next step that brings the journal in line with Stripe, if one is needed. The journal may have been lost, restored
+ * from a backup, or edited by hand with the support tools of billonce 0.1.0.
+ */
+export function recover(situation: Situation): Step | undefined {
+  const { revisions, request, stripe } = situation
+  const overruled = revisions.find((revision) => isIn(revision, 'overruled'))
+  // Look for the PaymentIntent's ID in the receipt that support entered, or else in `order.intent`. A PaymentIntent
+  // that the merchant created has no key of ours, so a search would not find it.
+  const namedId = overruled?.state.payment?.id ?? (overruled?.entry.revision === 1 && request.order?.ownIntentId)
+  const isNamed = overruled && namedId && namedId.startsWith('pi_') && !stripe.missing.has(namedId)
+  if (isNamed) {
+    const intent = stripe.intents.get(namedId)
+    if (!intent) return { kind: 'retrieve', ref: { intentId: namedId, account: overruled.account }, mayBeMissing: true }
+    if (!overruled.state.payment || intent.status === 'succeeded')
+      return update({ ...overruled, state: { kind: 'open', intentId: namedId, phase: 'unpaid' } })
+  }
+  const step = (isNamed ? undefined : searchBefore('anything', situation)) ?? adoptFound(situation)
+  if (step) return step
+  const conflictKey = stripe.created?.result.kind === 'key-conflict' && stripe.created.key
+  const conflicted = revisions.find(({ entry, state }) => state.kind === 'draft' && entry.key === conflictKey)
+  const lost = conflicted ?? (overruled?.state.payment ? undefined : overruled)
+  return lost && update({ ...endRevision(lost, 'not-created'), unusedKey: undefined })
+}
+
+/**
+ * Stores the PaymentIntent that the merchant's own code created, before anything else can pay the order. Its revision
+ * has no terms, so it matches no order, and the next payment attempt or `checkout` cancels it.
+ */
+export function adoptOwnIntent(situation: Situation): Step | undefined {
+  const { name, revisions, request, stripe } = situation
+  const { ownIntentId: intentId } =
+    (request.kind === 'checkout' ? request.checkout : request.kind === 'cancel' ? request : request.order) ?? {}
+  if (intentId === undefined || stripe.missing.has(intentId) || stripe.isAccountGone) return undefined
+  if (isOnRecord(intentId, revisions) || findEndRecord(revisions, intentId)) return undefined
+  const account = getAskedAccount(request)
+  const [first] = revisions
+  if (first) {
+    // A paid order that began with the merchant's PaymentIntent needs no request, even if an earlier version ended it.
+    if (findPaid(revisions) && !(first.terms ?? first.session)) return undefined
+    const intent = stripe.intents.get(intentId)
+    if (!intent) return { kind: 'retrieve', ref: { intentId, account }, mayBeMissing: true }
+    if (intent.status === 'canceled' || (intent.scope === name.scope && intent.order === name.operationId))
+      return undefined
+    // If it is paid or under way, nothing else may stay payable.
+    const payable = listOpen(situation).find(({ state }) => !stripe.cancels.has(state.intentId))
+    if (payable && classify(intent) !== 'idle') return { kind: 'cancel', ref: toRef(payable) }
+    const latest = revisions.at(-1)
+    if (isIn(latest, 'draft')) return update(endRevision(latest, 'not-created'))
+  }
+  const state = { kind: 'open', intentId, phase: 'unpaid' } as const
+  return update({ ...createRevision(situation, getNextNumber(situation), state), account })
+}
+
 /** The next step for the PaymentIntents and Checkout Sessions that a webhook or a search has found, if any. */
-export function adoptFound(situation: Situation): Step | undefined {
+function adoptFound(situation: Situation): Step | undefined {
   const { revisions, request, stripe } = situation
   const candidates = [...(request.kind === 'webhook' ? [request.found] : []), ...(stripe.found ?? [])]
   // Store the most important status first, so that a crash cannot leave only a less important one in the journal. Of
@@ -57,8 +114,9 @@ function resolve(candidate: FoundIntent, candidates: readonly FoundIntent[], sit
   const slot = situation.revisions.find(({ entry }) => entry.revision === revisionNumber)
   const hasEnded = isIn(slot, 'ended') && slot.state.reason === 'canceled'
   const isDead =
-    intent.session?.status === 'expired' &&
-    (hasEnded || candidates.some((other) => other.revisionNumber > revisionNumber))
+    intent.session?.status === 'expired'
+      ? hasEnded || candidates.some((other) => other.revisionNumber > revisionNumber)
+      : intent.session?.isUnpaid === true && findEndRecord(situation.revisions, intent.id) !== undefined
   return isDead ? { ...candidate, intent: { ...intent, status: 'canceled' } } : candidate
 }
 
@@ -103,10 +161,20 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   const { revisions, request, stripe } = situation
   const slot = revisions.find(({ entry }) => entry.revision === revisionNumber)
   const latest = revisions.at(-1)
-  const isSettled = isIn(latest, 'closed') || findPaid(revisions) !== undefined
+  const isSettled = isClosed(revisions) || findPaid(revisions) !== undefined
   const isOfSession = listed.checkoutDigest !== '' && !listed.session
-  // Skip the canceled PaymentIntent of a Checkout Session. If the session is still payable, it is listed separately.
-  if (isOfSession && listed.status === 'canceled') return undefined
+  // Skip the canceled PaymentIntent of a Checkout Session, and the declined one of a session that has ended. If a
+  // session is still payable, it is listed separately.
+  const hasEnded = isIn(slot, 'ended') && slot.state.reason === 'canceled'
+  if (isOfSession && (listed.status === 'canceled' || (hasEnded && classify(listed) === 'idle'))) return undefined
+  // If the journal has the PaymentIntent's session, retrieve that. Finding it by the PaymentIntent can take a long list.
+  if (isOfSession && isIn(slot, 'open') && slot.session?.digest === listed.checkoutDigest) {
+    const known = stripe.intents.get(slot.state.intentId)?.session
+    if (!known) return { kind: 'retrieve', ref: toRef(slot) }
+    // Go on only for a PaymentIntent that has moved on since, or that belongs to a second session with the same key.
+    const isAccountedFor = (known.intentId ?? listed.id) === listed.id
+    if (listed.status === 'succeeded' ? known.intentId === listed.id : isAccountedFor) return undefined
+  }
   const current = stripe.intents.get(listed.id) ?? (listed.status === 'canceled' ? listed : undefined)
   const status = classify(current ?? listed)
   const ref = { intentId: listed.id, account }
@@ -121,9 +189,6 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   // will never confirm.
   const isCreateEvent = request.kind === 'webhook' && !stripe.found && isIn(slot, 'draft')
   if (status === 'idle' && (isSettled || isCreateEvent || (slot && !isIn(slot, 'draft', 'overruled')))) return undefined
-  // Search Stripe before storing an `idle` PaymentIntent, because later runs assume that a stored open PaymentIntent is
-  // the order's latest. This one may be left over from a 500 response, and a later one may already be paid.
-  if (status === 'idle' && !stripe.found) return SEARCH
   if (!current) return { kind: 'retrieve', ref }
   const strayStep = current.session && handleStray(current, { account, revisionNumber, isSettled }, situation)
   if (strayStep) return strayStep === 'skip' ? undefined : strayStep
@@ -133,12 +198,12 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
 
   const isSlotFree = isIn(slot, 'draft', 'overruled') || (status !== 'canceled' && isIn(slot, 'ended'))
   const isAfterLatest = revisionNumber >= getNextNumber(situation)
-  if (status === 'canceled') {
-    // Record a canceled PaymentIntent so that its idempotency key is never reused. Stripe may have forgotten that key
-    // while it still remembers the key of the next revision.
-    if (!isSlotFree && !isAfterLatest) return undefined
-    if (!stripe.found) return SEARCH
-  }
+  // Record a canceled PaymentIntent so that its idempotency key is never reused. Stripe may have forgotten that key
+  // while it still remembers the key of the next revision.
+  if (status === 'canceled' && !isSlotFree && !isAfterLatest) return undefined
+  const isUnderWay = status === 'paid' || status === 'processing' || (status === 'requires-action' && !current.session)
+  const search = isUnderWay ? undefined : searchBefore('adopt', situation)
+  if (search) return search
   // End the current draft first. Otherwise another process could create and confirm the draft's PaymentIntent in
   // addition to the adopted one.
   if (isIn(latest, 'draft') && latest !== slot) return update(endRevision(latest, 'not-created'))
@@ -167,14 +232,12 @@ function handleStray(
 ): Step | 'skip' | undefined {
   const { revisions, stripe } = situation
   const status = classify(stray)
-  // Skip a free session if the order is already paid. It took no money, so it is not a second payment.
-  if (status === 'paid' && stray.amount === 0 && findPaid(revisions)) return 'skip'
+  // Skip a free session if the order is already paid. It is not a second payment, unless it has started a subscription.
+  if (status === 'paid' && stray.amount === 0 && !stray.session?.isSubscription && findPaid(revisions)) return 'skip'
   if (status === 'canceled') return undefined
   const isOpen = status === 'requires-action'
 
-  const live = revisions
-    .filter((revision) => isIn(revision, 'open'))
-    .filter(({ state }) => stripe.intents.get(state.intentId)?.status !== 'canceled')
+  const live = listOpen(situation).filter(({ state }) => stripe.intents.get(state.intentId)?.status !== 'canceled')
   for (const other of live) {
     const { intentId } = other.state
     // A session that the journal did not know is paid or processing. Cancel the session or PaymentIntent that the
@@ -189,7 +252,7 @@ function handleStray(
   // journal was lost. Otherwise expire the session.
   const slot = revisions.find(({ entry }) => entry.revision === found.revisionNumber)
   const isLatest = found.revisionNumber >= getNextNumber(situation) || isIn(slot, 'draft', 'overruled')
-  if (isLatest && live.length === 0 && !found.isSettled) return stripe.found ? undefined : SEARCH
+  if (isLatest && live.length === 0 && !found.isSettled) return undefined
   const isExpiring = stripe.cancels.get(stray.id)?.isCurrent === true
   return isExpiring ? WAIT : { kind: 'cancel', ref: { intentId: stray.id, account: found.account } }
 }
@@ -201,7 +264,7 @@ function handleStray(
 export function withIntent(revision: Revision, intent: Intent, account: string | undefined): Revision {
   const { entry } = revision
   const terms = intent.session ? undefined : toTerms(intent, account)
-  const session = intent.session && { digest: intent.checkoutDigest, customer: intent.customer }
+  const session = toSessionTerms(intent)
   const path = session ? SESSIONS_PATH : INTENTS_PATH
   const request = path === entry.request.path ? entry.request : { ...entry.request, path, body: null }
   // Set a new entry's `namedAtMs` to the session's creation time, because the daily limit of sessions counts by that
@@ -216,9 +279,19 @@ export function withIntent(revision: Revision, intent: Intent, account: string |
     terms,
     session,
     account,
+    expiry: undefined,
+    subscriptionId: undefined,
+    unusedKey: undefined,
     tries: isSame ? revision.tries : revision.tries.map((cardTry) => ({ ...cardTry, savedCard: undefined })),
     isNamed: intent.order !== '',
   }
+}
+
+function toSessionTerms({ session, checkoutDigest, customer, createdAtMs }: Intent): SessionTerms | undefined {
+  if (!session) return undefined
+  const { isSubscription, expiresAtMs } = session
+  const isShort = expiresAtMs < createdAtMs + MAX_SESSION_MS - MINUTE_MS
+  return { digest: checkoutDigest, customer, isSubscription, expiresAtMs: isShort ? expiresAtMs : undefined }
 }
 
 export function toTerms({ amount, currency, customer }: Intent, account: string | undefined): Terms {

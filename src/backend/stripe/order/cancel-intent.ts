@@ -3,11 +3,17 @@
  * can never be paid, we must not create a replacement, or report a payment attempt as failed.
  */
 import { describeOperation } from '../../../core/errors.ts'
+import { DAY_MS } from '../../../core/model/time.ts'
 import { hasVoucherOut, toAnswer } from '../intent.ts'
-import { toRef, update, WAIT } from './situation.ts'
-import type { Situation, Step } from './situation.ts'
+import { createRevision, getNextNumber } from './new-revision.ts'
+import { listOpen, toRef, update, WAIT } from './situation.ts'
+import type { Decision, Situation, Step } from './situation.ts'
+import { findPaid, isClosed, withEndRecord } from './state.ts'
 import type { RevisionIn } from './state.ts'
-import { finish } from './tries.ts'
+import { dropTries, endRevision, finish } from './tries.ts'
+
+/** The slowest bank debits take about 14 business days (https://docs.stripe.com/payments/sepa-debit). */
+const MAX_PROCESSING_MS = 21 * DAY_MS
 
 /** The next step towards canceling the PaymentIntent, or the caller's answer if it cannot be canceled. */
 export function cancelIntent(revision: RevisionIn<'open'>, situation: Situation): Step {
@@ -22,10 +28,36 @@ export function cancelIntent(revision: RevisionIn<'open'>, situation: Situation)
   // whose customer is in 3-D Secure. Treat such a payment as processing, so that it ends in `onPaid` or `onFailed`.
   if (attempt.rejections > 0 && hasVoucherOut(intent)) {
     if (state.phase === 'processing') return finish(situation, { status: 'processing' })
-    return update({ ...revision, state: { ...state, phase: 'processing' }, tries: [] })
+    return update({ ...dropTries(revision, revision.tries, situation.nowMs), state: { ...state, phase: 'processing' } })
   }
   // Retry once after a rejected cancel request: the status may have changed between the cancel and the retrieve.
   if (attempt.rejections < 2) return WAIT
-  const error = `${describeOperation(entry)}: Stripe does not cancel ${state.intentId}. An intent of a Checkout Session ends only with its session.`
+  const error = `${describeOperation(entry)}: Stripe refuses to cancel ${state.intentId}, so nothing else may pay the order. If it belongs to a Checkout Session that your own code created, expire that session.`
   return finish(situation, { status: 'refused', code: 'not-possible' }, error)
+}
+
+/**
+ * The next step of `cancel` with `force`, until no revision is open. It first tries to cancel as usual, and gives up on
+ * a revision only if that fails and no result is in sight. A payment that still arrives is adopted from its webhook.
+ */
+export function giveUpOpen(decision: Decision, situation: Situation): Step | undefined {
+  const { revisions, stripe, nowMs } = situation
+  const [open] = listOpen(situation)
+  if (!open) return undefined
+  const { entry, state, session, failures, subscriptionId } = open
+  const step = stripe.isAccountGone ? undefined : cancelIntent(open, situation)
+  if (step && step.kind !== 'finish') return step
+  const isStuck =
+    step?.answer?.status !== 'processing' ||
+    stripe.intents.get(state.intentId)?.session?.status === 'expired' ||
+    subscriptionId !== undefined ||
+    nowMs - (open.lastTryAtMs ?? entry.namedAtMs) >= MAX_PROCESSING_MS
+  if (!isStuck) return step
+  // Close the order first. After a crash between the two writes, it must not be payable beside the stuck payment.
+  if (!isClosed(revisions) && !findPaid(revisions))
+    return update(createRevision(situation, getNextNumber(situation), { kind: 'closed' }))
+  // The decision may come from the command line, so the backend learns of it through `onFailed`.
+  const isAwaited = subscriptionId === undefined && (session !== undefined || state.phase === 'processing')
+  const ended = { ...endRevision(open, 'canceled'), failures: isAwaited ? [...failures, 'canceled'] : failures }
+  return update(withEndRecord(ended, state.intentId, { atMs: nowMs, source: 'decision', ...decision }))
 }

@@ -2,23 +2,26 @@
 import { assertKnownOptions, assertObject } from '../../../core/client/option-readers.ts'
 import { mustBe, throwInvalid } from '../../../core/errors.ts'
 import { isJsonObject } from '../../../core/model/json.ts'
+import { MINUTE_MS } from '../../../core/model/time.ts'
 import { MAX_METADATA_KEYS } from '../entry.ts'
 import { encodeForm, readForm } from '../form.ts'
 import type { FormFields, FormValue } from '../form.ts'
 import { INTENT_METADATA } from '../intent.ts'
-import { listMethodOptions, parseCreatedAt } from './input.ts'
-import { digest } from './state.ts'
+import { MAX_SESSION_MS } from '../session.ts'
+import { listMethodOptions, parseCreatedAt, readIntentId } from './input.ts'
+import { digest, DIGEST_PREFIXES } from './state.ts'
 
 /** What a Checkout Session sells. Every tab and device has to pass the same values: any change replaces the session. */
 export interface CheckoutParams {
   /**
    * The parameters for creating the session, under Stripe's names, such as `line_items`, `metadata` and `cancel_url`
-   * (https://docs.stripe.com/api/checkout/sessions/create). The mode is `payment`.
+   * (https://docs.stripe.com/api/checkout/sessions/create). `mode` is `payment` (the default) or `subscription`, and
+   * `ui_mode` is `hosted_page` (the default) or `embedded_page`.
    */
   readonly stripe: FormFields
   /**
-   * Stripe's customer ID, `cus_…`. Pass it if you have one: billonce can then look for the order's earlier sessions
-   * among this customer's, which is faster.
+   * Stripe's customer ID, `cus_…`. A subscription requires it. Otherwise pass it if you have one: billonce can then
+   * look for the order's earlier sessions among this customer's, which is faster.
    */
   readonly customer?: string | null | undefined
   /** The connected account that receives the money, `acct_…`. */
@@ -31,9 +34,34 @@ export interface CheckoutParams {
   readonly returnUrl?: string | undefined
   /**
    * When the order was created. billonce uses it to find an earlier payment at Stripe if the journal was lost or
-   * restored from a backup, so that the customer is not asked to pay again.
+   * restored from a backup, so that the customer is not asked to pay again. An earlier time is safe, a later one is
+   * not: use a time that a restore cannot move forward, such as when the user's account was created.
    */
   readonly createdAt?: Date | string | number | null | undefined
+  /**
+   * How long a new session stays payable, from 30 minutes to 24 hours. billonce adds five minutes, up to Stripe's limit
+   * of 24 hours. When the time is over, `onExpired` runs, and another `checkout` creates a new session. Changing this
+   * value does not replace an open session.
+   *
+   * @default 24 hours
+   */
+  readonly lifetimeMs?: number | undefined
+  /**
+   * A PaymentIntent, `pi_…`, that your own code created for this order before you used `stripePayments`. It is canceled
+   * before a session is created. If it is paid or processing, that is the answer.
+   */
+  readonly intent?: string | null | undefined
+}
+
+/** The parameters of a Checkout Session that starts a subscription. The order is the sign-up, such as `plan:user-7:1`. */
+export interface SubscriptionCheckoutParams extends CheckoutParams {
+  readonly stripe: FormFields & { readonly mode: 'subscription' }
+  readonly customer: string
+}
+
+/** The parameters of a Checkout Session that is shown in your own page, in either mode. */
+export interface EmbeddedCheckoutParams extends CheckoutParams {
+  readonly stripe: FormFields & { readonly ui_mode: 'embedded_page' | 'embedded' }
 }
 
 export interface CheckedCheckout {
@@ -44,13 +72,21 @@ export interface CheckedCheckout {
   readonly customer: string | undefined
   readonly account: string | undefined
   readonly createdAtMs: number | undefined
+  readonly isSubscription: boolean
+  readonly isEmbedded: boolean
+  readonly lifetimeMs: number
+  /** A PaymentIntent that the merchant's own code created. */
+  readonly ownIntentId: string | undefined
 }
+
+/** The shortest lifetime that Stripe accepts (https://docs.stripe.com/api/checkout/sessions/create). */
+export const MIN_LIFETIME_MS: number = 30 * MINUTE_MS
 
 const FORBIDDEN_PARAMS: Readonly<Record<string, string>> = {
   after_expiration: 'a recovery link would create a second payable session',
-  expires_at: 'a time that moves would replace the session on every call. Use payments.cancel() to end it early',
-  payment_method: 'the customer chooses one on the hosted page',
-  return_url: 'it is for embedded forms. Use returnUrl',
+  expires_at: 'use lifetimeMs, because a time that moves would replace the session on every call',
+  payment_method: 'the customer chooses one in Checkout',
+  return_url: 'use returnUrl',
   success_url: 'use returnUrl',
 }
 const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
@@ -58,40 +94,58 @@ const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
 /** @throws {InvalidInputError} naming the invalid field */
 export function checkCheckout(given: CheckoutParams, defaultReturnUrl: string, nowMs: number): CheckedCheckout {
   assertObject(given, 'params')
-  assertKnownOptions(given, ['account', 'createdAt', 'customer', 'returnUrl', 'stripe'], '')
+  assertKnownOptions(given, ['account', 'createdAt', 'customer', 'intent', 'lifetimeMs', 'returnUrl', 'stripe'], '')
   assertObject(given.stripe, 'stripe')
   const { customer: stripeCustomer, ...stripe } = readForm(given.stripe, 'stripe') as FormFields
   for (const [name, why] of Object.entries(FORBIDDEN_PARAMS))
     if (stripe[name] !== undefined) throwInvalid(`stripe.${name}`, `cannot be set: ${why}`)
-  const subscriptions = 'For subscriptions, use Stripe\'s setting "limit customers to one subscription" and the inbox'
-  mustBe((stripe['mode'] ?? 'payment') === 'payment', 'stripe.mode', `payment. ${subscriptions}`)
+  const mode = stripe['mode'] ?? 'payment'
+  const isSubscription = mode === 'subscription'
+  mustBe(isSubscription || mode === 'payment', 'stripe.mode', 'payment or subscription')
   const uiMode = stripe['ui_mode'] ?? 'hosted_page'
-  mustBe(
-    uiMode === 'hosted_page' || uiMode === 'hosted',
-    'stripe.ui_mode',
-    'hosted_page: embedded forms are not covered',
-  )
+  const isEmbedded = uiMode === 'embedded_page' || uiMode === 'embedded'
+  const uiRule = 'hosted_page or embedded_page, because other forms change the session after its creation'
+  mustBe(isEmbedded || uiMode === 'hosted_page' || uiMode === 'hosted', 'stripe.ui_mode', uiRule)
   mustBe(stripe['line_items'] !== undefined, 'stripe.line_items', 'the list of what the customer buys')
+  const noHold = 'automatic, because billonce does not track uncaptured funds'
   const intentData = toFields(stripe['payment_intent_data'])
-  const noHold = 'automatic: held money is not tracked'
   mustBe(intentData['capture_method'] !== 'manual', 'stripe.payment_intent_data.capture_method', noHold)
   for (const [method, options] of listMethodOptions(stripe))
     mustBe(options['capture_method'] !== 'manual', `stripe.payment_method_options.${method}.capture_method`, noHold)
+  const dataParam = getDataParam(isSubscription)
   assertRoom(stripe['metadata'], 'stripe.metadata')
-  assertRoom(intentData['metadata'], 'stripe.payment_intent_data.metadata')
+  assertRoom(toFields(stripe[dataParam])['metadata'], `stripe.${dataParam}.metadata`)
 
-  const { returnUrl = defaultReturnUrl } = given
+  const { returnUrl = defaultReturnUrl, lifetimeMs = MAX_SESSION_MS } = given
   mustBe(URL.canParse(returnUrl), 'returnUrl', 'an absolute URL')
+  const isLifetime = typeof lifetimeMs === 'number' && lifetimeMs >= MIN_LIFETIME_MS && lifetimeMs <= MAX_SESSION_MS
+  mustBe(isLifetime, 'lifetimeMs', 'between 30 minutes (1800000) and 24 hours (86400000), in milliseconds')
   const customer = readId(given.customer ?? stripeCustomer, 'customer', 'cus_')
   mustBe((stripeCustomer ?? customer) === customer, 'stripe.customer', 'left out, or the same as customer')
+  const customerRule = "set for a subscription, because billonce looks for an earlier one among the customer's sessions"
+  mustBe(!isSubscription || customer !== undefined, 'customer', customerRule)
+  const ownIntentId = readIntentId(given.intent, 'intent')
+  mustBe(!isSubscription || ownIntentId === undefined, 'intent', 'left out, because it cannot pay for a subscription')
   const account = readId(given.account, 'account', 'acct_')
   const createdAtMs = parseCreatedAt(given.createdAt, nowMs)
   const isReadable = createdAtMs !== undefined || (given.createdAt ?? undefined) === undefined
   mustBe(isReadable, 'createdAt', 'a Date, or a timestamp with a time zone')
-  // Omit `ui_mode`: the hosted page is the default, and the value that selects it depends on the API version.
-  const params = { ...stripe, ui_mode: undefined, mode: 'payment', customer, success_url: returnUrl }
+  // Omit `ui_mode` for the hosted page: it is the default, and the value that selects it depends on the API version.
+  const hosted = { ...stripe, ui_mode: undefined, mode, customer, success_url: returnUrl }
+  // An embedded form that never redirects has no use for a return URL.
+  const embeddedReturnUrl = stripe['redirect_on_completion'] === 'never' ? undefined : returnUrl
+  const params = isEmbedded
+    ? { ...hosted, ui_mode: 'embedded_page', success_url: undefined, return_url: embeddedReturnUrl }
+    : hosted
   const pairs = encodeForm({ ...params, account }).split('&')
-  return { params, digest: digest(pairs.sort().join('&')), customer, account, createdAtMs }
+  const kind = (isSubscription ? DIGEST_PREFIXES.subscription : '') + (isEmbedded ? DIGEST_PREFIXES.embedded : '')
+  const terms = { digest: kind + digest(pairs.sort().join('&')), customer, account, isSubscription, isEmbedded }
+  return { params, ...terms, createdAtMs, lifetimeMs, ownIntentId }
+}
+
+/** The parameter whose `metadata` Stripe copies to the session's subscription or PaymentIntent. */
+export function getDataParam(isSubscription: boolean): string {
+  return isSubscription ? 'subscription_data' : 'payment_intent_data'
 }
 
 export function toFields(value: FormValue | undefined): FormFields {
@@ -108,5 +162,5 @@ function assertRoom(metadata: FormValue | undefined, path: string): void {
 function readId(value: unknown, path: string, prefix: string): string | undefined {
   if (value === undefined || value === null) return undefined
   if (typeof value === 'string' && /^[\w-]+$/.test(value)) return value
-  return throwInvalid(path, `must be an ID of Stripe's, such as ${prefix}123`)
+  return throwInvalid(path, `must be a Stripe ID, such as ${prefix}123`)
 }

@@ -21,6 +21,8 @@ export interface Order {
    *
    * @default Stripe's minimum for an account that is paid out in `currency`, such as 50 in `eur`
    */
+  readonly minAmount?: number | undefined
+  /** @deprecated Use {@link Order.minAmount}. */
   readonly leastAmount?: number | undefined
   /** Stripe's customer ID, `cus_…`. Required for saved cards. */
   readonly customer?: string | undefined
@@ -89,36 +91,60 @@ const SAVING_LEFT_OUT =
   'order.stripe.setup_future_usage was left out of a charge: Stripe rejects it off-session, and the card is saved already.'
 
 /** @throws {InvalidInputError} naming the invalid field */
-export function checkOrder(order: Order, nowMs: number): CheckedOrder {
+export function checkOrder(order: Order, nowMs: number, { ignoresMinimum = false } = {}): CheckedOrder {
   const { amount, currency, customer, account, returnUrl, intent, createdAt, maxIntents, stripe = {} } = order
   const reserved = RESERVED_PARAMS.find((name) => name in stripe)
   if (reserved !== undefined)
-    throwInvalid(`order.stripe.${reserved}`, 'cannot be set: the intent is created without a card')
+    throwInvalid(
+      `order.stripe.${reserved}`,
+      'cannot be set, because billonce sets it when it creates or confirms the PaymentIntent',
+    )
   const params = readForm(stripe, 'order.stripe') as FormFields
   const captures = [params, ...listMethodOptions(params).map(([, fields]) => fields)].map(
     (fields) => fields['capture_method'],
   )
-  mustBe(!captures.includes('manual'), 'order.stripe.capture_method', 'automatic: held money is not tracked')
+  mustBe(
+    !captures.includes('manual'),
+    'order.stripe.capture_method',
+    'automatic, because billonce does not track uncaptured funds',
+  )
   mustBe(params['confirmation_method'] !== 'manual', 'order.stripe.confirmation_method', 'automatic')
   mustBe(returnUrl === undefined || URL.canParse(returnUrl), 'order.returnUrl', 'an absolute URL')
-  mustBe(typeof intent !== 'string' || /^pi_\w+$/.test(intent), 'order.intent', 'the id of a payment intent, pi_…')
+  const ownIntentId = typeof intent === 'string' ? readIntentId(intent, 'order.intent') : undefined
   const lowerCaseCurrency = readCurrency(currency, 'order.currency', false).toLowerCase()
+  const minAmount = amount === 0 ? undefined : readMinAmount(order)
   const createdAtMs = parseCreatedAt(createdAt, nowMs)
   // Treat `null` like a missing field, because orders often come straight from a database.
   const isIgnored = createdAtMs === undefined && (createdAt ?? undefined) !== undefined
   return {
     terms: {
-      amount: readPrice(amount, lowerCaseCurrency, order.leastAmount),
+      amount: readPrice(amount, lowerCaseCurrency, ignoresMinimum ? 1 : minAmount),
       currency: lowerCaseCurrency,
       ...(typeof customer === 'string' && { customer }),
       ...(typeof account === 'string' && { account }),
     },
     params,
     maxIntents,
-    ownIntentId: typeof intent === 'string' ? intent : undefined,
+    ownIntentId,
     createdAtMs,
     warnings: isIgnored ? [UNREADABLE_CREATED_AT] : [],
   }
+}
+
+// oxlint-disable-next-line typescript/no-deprecated -- the one place that reads the old name
+function readMinAmount({ minAmount, leastAmount }: Order): number | undefined {
+  // Ignore a `minAmount` that is no amount. `order()` often returns a database row, whose column may mean something else.
+  const current = Number.isSafeInteger(minAmount) && Number(minAmount) > 0 ? minAmount : undefined
+  if (leastAmount === undefined || leastAmount === null) return current
+  mustBe((current ?? leastAmount) === leastAmount, 'order.leastAmount', 'left out, because minAmount replaces it')
+  return leastAmount
+}
+
+/** Validates the ID of a PaymentIntent that the merchant's own code has created. */
+export function readIntentId(value: unknown, path: string): string | undefined {
+  if (value === undefined || value === null) return undefined
+  mustBe(typeof value === 'string' && /^pi_\w+$/.test(value), path, 'the ID of a PaymentIntent, pi_…')
+  return value
 }
 
 /** Like `checkOrder`, but returns the error message instead of throwing. */

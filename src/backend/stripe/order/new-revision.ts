@@ -4,11 +4,13 @@
  */
 import { deriveKey, readOperationId } from '../../../core/model/key.ts'
 import type { OperationName } from '../../../core/model/key.ts'
+import { MINUTE_MS } from '../../../core/model/time.ts'
 import { createEntry, INTENTS_PATH, MAX_METADATA_KEYS, ORDER_KIND, SESSIONS_PATH } from '../entry.ts'
 import { encodeForm } from '../form.ts'
 import type { FormFields } from '../form.ts'
 import { INTENT_METADATA } from '../intent.ts'
-import { toFields } from './checkout-input.ts'
+import { MAX_SESSION_MS } from '../session.ts'
+import { getDataParam, toFields } from './checkout-input.ts'
 import type { CheckedCheckout } from './checkout-input.ts'
 import { getAskedCreatedAtMs } from './situation.ts'
 import type { Situation } from './situation.ts'
@@ -21,6 +23,8 @@ export const ORDERS_ENDPOINT = 'stripe'
  * request uses up a revision, and a Stripe outage can cause many.
  */
 const MAX_SEARCHED_REVISION = 5000
+/** Added to a session's lifetime, so that Stripe still accepts `expires_at` after a retry, or if our clock is slow. */
+const LIFETIME_MARGIN_MS = 5 * MINUTE_MS
 
 export function createOrderName(scope: string, operationId: string): OperationName {
   return { scope, kind: ORDER_KIND, subject: null, operationId: readOperationId(operationId) }
@@ -54,6 +58,9 @@ export function createRevision(situation: Situation, number: number, state: Revi
     isNamed: revisions.length === 0 || revisions.some(({ isNamed }) => isNamed),
     tries: [],
     failures: [],
+    expiry: undefined,
+    subscriptionId: undefined,
+    unusedKey: undefined,
     lease: null,
     lastTryAtMs: null,
   }
@@ -79,7 +86,8 @@ export function createDraft(situation: Situation, terms: Terms, params: FormFiel
  * The next revision, with the request that creates its Checkout Session. The customer cannot pay the session until we
  * hand out its URL.
  */
-export function createSessionDraft(situation: Situation, { params, digest, customer }: CheckedCheckout): Revision {
+export function createSessionDraft(situation: Situation, asked: CheckedCheckout): Revision {
+  const { params, digest, customer, isSubscription } = asked
   const revision = createRevision(situation, getNextNumber(situation), { kind: 'draft' })
   const { entry } = revision
   const addMetadata = (fields: FormFields): FormFields => ({
@@ -92,10 +100,16 @@ export function createSessionDraft(situation: Situation, { params, digest, custo
       [INTENT_METADATA.checkout]: digest,
     },
   })
-  // Add our metadata to the PaymentIntent too, because it does not inherit the session's metadata
+  // Leave a lifetime near Stripe's limit to its default, which a fast clock cannot exceed.
+  const lifetimeMs = asked.lifetimeMs + LIFETIME_MARGIN_MS
+  const isShort = lifetimeMs < MAX_SESSION_MS - LIFETIME_MARGIN_MS
+  const expiresAt = isShort ? Math.floor((situation.nowMs + lifetimeMs) / 1000) : undefined
+  // Add our metadata to the PaymentIntent or subscription too, because it does not inherit the session's metadata
   // (https://docs.stripe.com/metadata#copy-metadata).
-  const intentData = addMetadata(toFields(params['payment_intent_data']))
-  const body = encodeForm({ ...addMetadata(params), payment_intent_data: intentData })
+  const dataParam = getDataParam(isSubscription)
+  const data = addMetadata(toFields(params[dataParam]))
+  const body = encodeForm({ ...addMetadata(params), [dataParam]: data, expires_at: expiresAt })
   const request = { ...entry.request, path: SESSIONS_PATH, body }
-  return { ...revision, entry: { ...entry, request }, session: { digest, customer }, isNamed: true }
+  const session = { digest, customer, isSubscription, expiresAtMs: expiresAt && expiresAt * 1000 }
+  return { ...revision, entry: { ...entry, request }, session, isNamed: true }
 }

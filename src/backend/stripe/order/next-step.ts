@@ -6,27 +6,30 @@
  * 2. A new PaymentIntent or session is created only after Stripe has reported that the old one can never be paid.
  * 3. "Not paid" is reported only when no payment attempt can move money any more.
  */
-import { UnreachableError } from '../../../core/errors.ts'
+import { describeOperation, UnreachableError } from '../../../core/errors.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import { SUBSCRIPTION_UNPAID } from '../answer.ts'
 import type { Answer } from '../answer.ts'
 import { judgeConfirm, NEW_CARD_NEEDED, toAnswer } from '../intent.ts'
 import { settleAbandonedTries } from './abandoned-tries.ts'
-import { hasTerms } from './adopt.ts'
+import { adoptOwnIntent, hasTerms, recover } from './adopt.ts'
 import { answerPaid } from './answer-paid.ts'
-import { cancelIntent } from './cancel-intent.ts'
+import { isReleaseDue, releaseHeldFailures, tidyUpCallbacks } from './callback-timing.ts'
+import { cancelIntent, giveUpOpen } from './cancel-intent.ts'
 import { deriveTryId, isOffSession, isSavingCard } from './card.ts'
 import type { Card } from './card.ts'
 import type { CheckedCheckout } from './checkout-input.ts'
 import type { CheckedOrder } from './input.ts'
 import { createDraft, createRevision, createSessionDraft, getNextNumber } from './new-revision.ts'
 import { recordCreate, recordIntents, recordPayment } from './observe.ts'
-import { canJournalVouch, findCreatedAtMs, needsSearch, recover } from './recovery.ts'
-import { SEARCH, toRef, update, WAIT } from './situation.ts'
+import { canJournalVouch, findCreatedAtMs, searchBefore } from './search-plan.ts'
+import { listOpen, toRef, update, WAIT } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, FREE_PAYMENT_ID, isIn } from './state.ts'
+import { findPaid, FREE_PAYMENT_ID, isClosed, isIn } from './state.ts'
 import type { Revision, RevisionIn, Terms } from './state.ts'
 import {
   endRevision,
+  findDroppedTry,
   finish,
   getOwnTryId,
   hasRunningTry,
@@ -35,6 +38,7 @@ import {
   isLeasedToThisRun,
   withTry,
 } from './tries.ts'
+import { spendUnusedKeys } from './unused-keys.ts'
 
 const DEFAULT_MAX_INTENTS = 10
 /** Checkout Sessions expire by themselves, so they have a daily limit and do not count towards `maxIntents`. */
@@ -59,10 +63,26 @@ const NOT_POSSIBLE: Answer = { status: 'refused', code: 'not-possible' }
 const TOO_MANY_TRIES: Answer = { status: 'refused', code: 'too-many-tries' }
 
 export function nextStep(situation: Situation): Step {
-  const step =
-    recordCreate(situation) ?? recover(situation) ?? recordIntents(situation) ?? tidyUp(situation) ?? serve(situation)
+  const observed = situation.stripe.isAccountGone
+    ? undefined
+    : (recordCreate(situation) ?? recover(situation) ?? recordIntents(situation))
+  const step = observed ?? tidyUp(situation) ?? tidyUpCallbacks(situation) ?? guard(serve(situation), situation)
   const needsStripe = step.kind !== 'update' && step.kind !== 'note-unexpected' && step.kind !== 'finish'
   return needsStripe && situation.stripe.isSecretKeyRejected ? answerWithoutStripe(situation) : step
+}
+
+/** Returns the step that has to come before `step`, whichever call it serves, or else `step` itself. */
+function guard(step: Step, situation: Situation): Step {
+  const answer = step.kind === 'finish' ? step.answer : undefined
+  const isHandingOut = answer?.status === 'requires-action' && situation.request.kind === 'checkout'
+  if ((step.kind === 'create' || step.kind === 'confirm' || isHandingOut) && isReleaseDue(situation))
+    return finish(situation, CHECKING)
+  if (step.kind === 'create') return searchBefore('create', situation) ?? spendUnusedKeys(step.draft, situation) ?? step
+  // A subscription whose first payment has failed blocks the order as a running payment does, but nothing will arrive.
+  const isUnpaid = listOpen(situation).some(({ subscriptionId }) => subscriptionId !== undefined)
+  return answer?.status === 'processing' && isUnpaid
+    ? finish(situation, { status: 'declined', code: SUBSCRIPTION_UNPAID })
+    : step
 }
 
 /**
@@ -90,16 +110,20 @@ function serve(situation: Situation): Step {
   const { revisions, request } = situation
   const paid = findPaid(revisions)
   if (request.kind === 'webhook' || request.kind === 'resume') return checkInBackground(situation, paid !== undefined)
-  if (paid) return answerPaid(situation, paid.revision, paid.payment)
-  const intentId = request.order?.ownIntentId
-  // Record the PaymentIntent that the merchant created as revision 1. That revision stores no price, so it matches no
-  // order, and the first payment attempt cancels and replaces it.
-  if (intentId !== undefined && revisions.length === 0)
-    return update(createRevision(situation, 1, { kind: 'open', intentId, phase: 'unpaid' }))
-  if (request.kind === 'cancel' || isIn(revisions.at(-1), 'closed')) return close(situation)
+  const first =
+    adoptOwnIntent(situation) ?? (request.kind === 'cancel' && request.force && giveUpOpen(request.force, situation))
+  if (first) return first
+  if (paid) return answerPaid(situation, paid)
+  if (request.kind === 'cancel' || isClosed(revisions)) return close(situation)
+  const refusal = request.kind === 'find' ? undefined : refuseOtherMode(situation)
+  if (refusal) return refusal
   switch (request.kind) {
     case 'pay':
-      return answerOwnTry(situation, request.card) ?? pay(situation, request.order, request.card)
+      return (
+        answerOwnTry(situation, request.card) ??
+        answerResentTry(situation, request.card) ??
+        pay(situation, request.order, request.card)
+      )
     case 'checkout':
       return checkout(situation, request.checkout)
     case 'reject':
@@ -109,6 +133,29 @@ function serve(situation: Situation): Step {
     default:
       throw new UnreachableError(request)
   }
+}
+
+/** Refuses a one-time payment for the order of a subscription, and a subscription for any other order. */
+function refuseOtherMode(situation: Situation): Step | undefined {
+  const { revisions, request } = situation
+  const isAsked = request.kind === 'checkout' && request.checkout.isSubscription
+  const other = revisions.find((revision) => wasCreated(revision) && isAsked !== !!revision.session?.isSubscription)
+  if (!other) return undefined
+  const [is, cannot] = isAsked
+    ? ['a one-time payment', 'a subscription']
+    : ['a subscription', 'a card or a session in the mode payment']
+  const error = `${describeOperation(other.entry)} is ${is}, so ${cannot} cannot pay it. Nothing was charged. Use another order ID.`
+  return answerNo(situation, NOT_POSSIBLE, error)
+}
+
+/** Answers a browser that resends an attempt whose failure goes to `onFailed`. That attempt must not pay any more. */
+function answerResentTry(situation: Situation, card: Card): Step | undefined {
+  const dropped = findDroppedTry(situation, card)
+  // While a payment is processing, the attempt has not failed yet, and `pay` checks that payment before it confirms.
+  if (!dropped || listOpen(situation).some(({ state }) => state.phase === 'processing')) return undefined
+  const code = dropped.why
+  if (code === null) return answerNo(situation, describeUnpaid(situation))
+  return answerNo(situation, code === 'not-possible' ? NOT_POSSIBLE : { status: 'declined', code })
 }
 
 function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
@@ -121,6 +168,9 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
     if (hasUsedAllIntents(situation)) return answerNo(situation, TOO_MANY_TRIES)
     return update(createDraft(situation, order.terms, order.params))
   }
+
+  // Check the limit before a Checkout Session is expired, because it is the customer's last way to pay.
+  if (current.session && hasUsedAllIntents(situation)) return answerNo(situation, TOO_MANY_TRIES)
 
   // Store the payment attempt before sending any request. If this call then dies or returns `checking`, the result
   // still reaches `onPaid` or `onFailed`.
@@ -146,31 +196,44 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
     return mustCheck ? { kind: 'retrieve', ref: toRef(current) } : { kind: 'confirm', ref: toRef(current), card }
   }
   if (!isUsable) return update(endRevision(current, 'not-created'))
-  if (needsSearch(situation, 'create')) return SEARCH
   const { amount, currency } = order.terms
-  if (amount === 0) return recordPayment(current, { id: FREE_PAYMENT_ID, amount, currency }, situation)
-  return create(current, situation)
+  if (amount > 0) return create(current, situation)
+  return (
+    searchBefore('create', situation) ?? recordPayment(current, { id: FREE_PAYMENT_ID, amount, currency }, situation)
+  )
 }
 
 function checkout(situation: Situation, asked: CheckedCheckout): Step {
   const { revisions, stripe, nowMs } = situation
-  if (stripe.created?.result.kind === 'rejected') return answerNo(situation, NOT_POSSIBLE)
+  const result = stripe.created?.result
+  if (result?.kind === 'rejected') return answerNo(situation, NOT_POSSIBLE)
   const current = revisions.findLast((revision) => isIn(revision, 'draft', 'open'))
-  if (!current) {
-    const today = listCanceled(situation).filter(({ entry, session }) => session && entry.namedAtMs > nowMs - DAY_MS)
-    if (today.length >= MAX_SESSIONS_A_DAY) return answerNo(situation, TOO_MANY_TRIES)
-    return update(createSessionDraft(situation, asked))
-  }
+  const isUsable = current === revisions.at(-1) && current?.session?.digest === asked.digest
+  // Check the limit before the open session is expired, because it is the customer's last way to pay.
+  const today = revisions.filter((one) => one.session && wasCreated(one) && one.entry.namedAtMs > nowMs - DAY_MS)
+  const isAtLimit = today.length >= MAX_SESSIONS_A_DAY
+  if (isAtLimit && !isUsable) return answerNo(situation, TOO_MANY_TRIES)
+  if (!current) return update(createSessionDraft(situation, asked))
 
-  const isUsable = current === revisions.at(-1) && current.session?.digest === asked.digest
   const outdated = listOpen(situation).find((revision) => revision !== current || !isUsable)
   if (outdated) return replaceIntent(outdated, situation)
   if (isIn(current, 'open')) {
     // Retrieve the session even if we have just created it: the create response may be a replay with a stale `open`.
-    const session = stripe.intents.get(current.state.intentId)?.session
+    const { intentId } = current.state
+    const session = stripe.intents.get(intentId)?.session
     if (!session) return { kind: 'retrieve', ref: toRef(current) }
     if (session.status !== 'open') return finish(situation, { status: 'processing' })
-    if (session.expiresAtMs - nowMs < MIN_SESSION_MS) return replaceIntent(current, situation)
+    // Stripe does not document whether a retrieve returns the client secret. If not, only a new session has one.
+    const isOwn = result?.kind === 'created' && result.intentId === intentId
+    const clientSecret = session.clientSecret ?? (isOwn ? result.clientSecret : undefined)
+    if (asked.isEmbedded && clientSecret === undefined)
+      return isAtLimit ? answerNo(situation, TOO_MANY_TRIES) : replaceIntent(current, situation)
+    if (session.expiresAtMs - nowMs < MIN_SESSION_MS && !isAtLimit) return replaceIntent(current, situation)
+    // Background polls back off from this time, because the customer is likely to pay soon after.
+    if (nowMs - (current.lastTryAtMs ?? current.entry.namedAtMs) > MINUTE_MS)
+      return update({ ...current, lastTryAtMs: nowMs })
+    if (asked.isEmbedded && clientSecret)
+      return finish(situation, { status: 'requires-action', url: undefined, clientSecret })
     return finish(situation, session.url === undefined ? CHECKING : { status: 'requires-action', url: session.url })
   }
   if (!isUsable) {
@@ -179,7 +242,7 @@ function checkout(situation: Situation, asked: CheckedCheckout): Step {
     const isBeingCreated = Math.abs(nowMs - current.entry.namedAtMs) < MAX_CREATE_MS
     return isBeingCreated ? WAIT : update(endRevision(current, 'not-created'))
   }
-  return needsSearch(situation, 'create') ? SEARCH : create(current, situation)
+  return create(current, situation)
 }
 
 function create(draft: Revision, situation: Situation): Step {
@@ -195,13 +258,13 @@ function fits(revision: Revision, terms: Terms, card: Card): boolean {
   )
 }
 
-function listCanceled({ revisions }: Situation): Revision[] {
-  return revisions.filter(({ state }) => state.kind === 'ended' && state.reason === 'canceled')
+/** Whether an unpaid revision has or had a PaymentIntent or Checkout Session at Stripe. */
+function wasCreated({ state }: Revision): boolean {
+  return state.kind === 'open' || (state.kind === 'ended' && state.reason === 'canceled')
 }
 
-function hasUsedAllIntents(situation: Situation): boolean {
-  const { order } = situation.request
-  const canceled = listCanceled(situation).filter(({ session }) => !session)
+function hasUsedAllIntents({ revisions, request: { order } }: Situation): boolean {
+  const canceled = revisions.filter((revision) => isIn(revision, 'ended') && wasCreated(revision) && !revision.session)
   return canceled.length >= (order?.maxIntents ?? DEFAULT_MAX_INTENTS) && order?.terms.amount !== 0
 }
 
@@ -211,7 +274,9 @@ function hasUsedAllIntents(situation: Situation): boolean {
  */
 function replaceIntent(revision: RevisionIn<'open'>, situation: Situation): Step {
   const { cancels } = situation.stripe
-  const isSecond = [...cancels.values()].some(({ hasReplaced }) => hasReplaced) && !cancels.has(revision.state.intentId)
+  const hasReplaced = [...cancels.values()].some((attempt) => attempt.hasReplaced)
+  const isMerchants = !(revision.terms ?? revision.session)
+  const isSecond = hasReplaced && !isMerchants && !cancels.has(revision.state.intentId)
   return isSecond ? finish(situation, CHECKING) : cancelIntent(revision, situation)
 }
 
@@ -252,8 +317,9 @@ function close(situation: Situation): Step {
   const latest = situation.revisions.at(-1)
   const [open] = listOpen(situation)
   if (open) return cancelIntent(open, situation)
-  if (isIn(latest, 'closed')) return settleAbandonedTries(situation) ?? finish(situation, CANCELED)
-  if (needsSearch(situation, 'no')) return SEARCH
+  if (isClosed(situation.revisions)) return settleAbandonedTries(situation) ?? finish(situation, CANCELED)
+  const search = searchBefore('no', situation)
+  if (search) return search
   if (latest && isIn(latest, 'draft')) return update(endRevision(latest, 'not-created'))
   return update(createRevision(situation, getNextNumber(situation), { kind: 'closed' }))
 }
@@ -262,16 +328,23 @@ function close(situation: Situation): Step {
  * Tells the caller that the order is not paid, but only once no payment attempt can still succeed. Every "not paid"
  * result goes through this function, except the result for a closed order.
  */
-function answerNo(situation: Situation, answer: Answer | undefined): Step {
+function answerNo(situation: Situation, answer: Answer | undefined, error?: string): Step {
+  const { request, stripe } = situation
   const retrieve = retrieveOpenIntents(situation)
   if (retrieve) return retrieve
-  if (listOpenAnswers(situation).some(({ status }) => status === 'processing'))
+  const isBeingPaid = listOpen(situation).some(({ state }) => stripe.intents.get(state.intentId)?.session?.isBeingPaid)
+  if (isBeingPaid || listOpenAnswers(situation).some(({ status }) => status === 'processing'))
     return finish(situation, { status: 'processing' })
   if (!hasRunningTry(situation)) {
-    if (needsSearch(situation, 'no')) return SEARCH
-    const step = settleAbandonedTries(situation)
+    const step = searchBefore('no', situation) ?? settleAbandonedTries(situation)
     if (step) return step
-    if (!hasUnresolvedTry(situation)) return finish(situation, answer)
+    if (!hasUnresolvedTry(situation)) {
+      const action = listOpen(situation).find(({ state, session }) => !session && state.phase === 'awaiting-action')
+      if (!action) return finish(situation, answer, error)
+      // The customer can still pay by completing 3-D Secure for another attempt. Send a caller with the right price
+      // there too. For any other caller, cancel the PaymentIntent first.
+      return (request.kind === 'pay' ? findAction(situation) : undefined) ?? cancelIntent(action, situation)
+    }
   }
   // Record that our own attempt has failed before waiting, so that two declined calls do not wait for each other.
   const declineCode = situation.request.kind === 'pay' && answer && 'code' in answer ? answer.code : undefined
@@ -323,12 +396,10 @@ function checkInBackground(situation: Situation, isPaid: boolean): Step {
   const isStale =
     isIn(latest, 'draft') && latest.tries.length === 0 && nowMs - latest.entry.namedAtMs > MAX_DRAFT_AGE_MS
   const hasWork = isStale || revisions.some(({ tries }) => tries.some((cardTry) => isAbandoned(cardTry, situation)))
-  if (hasWork && !isIn(latest, 'closed') && needsSearch(situation, 'no')) return SEARCH
-  return isStale ? update(endRevision(latest, 'abandoned')) : (settleAbandonedTries(situation) ?? done)
-}
-
-function listOpen({ revisions }: Situation): RevisionIn<'open'>[] {
-  return revisions.filter((revision) => isIn(revision, 'open'))
+  const search = hasWork && !isClosed(revisions) ? searchBefore('no', situation) : undefined
+  if (search) return search
+  if (isStale) return update(endRevision(latest, 'abandoned'))
+  return settleAbandonedTries(situation) ?? releaseHeldFailures(situation) ?? done
 }
 
 function listOpenAnswers(situation: Situation): Answer[] {

@@ -3,23 +3,25 @@
  * paid.
  */
 import { describeOperation } from '../../../core/errors.ts'
+import { withoutUnseen } from '../../../core/model/transitions.ts'
+import { SUBSCRIPTION_UNPAID } from '../answer.ts'
 import type { NewPayment } from '../answer.ts'
 import { hasVoucherOut, NEW_CARD_NEEDED, toAnswer, toPayment } from '../intent.ts'
 import type { Intent } from '../intent.ts'
 import { withIntent } from './adopt.ts'
 import { update } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, isIn } from './state.ts'
-import type { Phase, Revision, RevisionIn, Try } from './state.ts'
-import { endRevision, hasLegacyTry, isAbandoned } from './tries.ts'
+import { findPaid, isIn, withEndRecord } from './state.ts'
+import type { Phase, Revision, RevisionIn, Try, UnusedKey } from './state.ts'
+import { dropTries, endRevision, hasLegacyTry, isAbandoned } from './tries.ts'
 
 export function recordCreate({ revisions, stripe: { created } }: Situation): Step | undefined {
   const draft = revisions.find(({ entry, state }) => entry.key === created?.key && state.kind === 'draft')
   if (!created || !draft) return undefined
   const { result } = created
-  const endWith = (change: (cardTry: Try) => Try): Step =>
-    update(endRevision({ ...draft, tries: draft.tries.map(change) }, 'not-created'))
-  // End the revision after any error. Stripe replays the error for a day, so the next create request needs a new key.
+  const endWith = (unusedKey: UnusedKey | undefined, change = (cardTry: Try): Try => cardTry): Step =>
+    update({ ...endRevision(draft, 'not-created'), tries: draft.tries.map(change), unusedKey })
+  // End the revision after any error. Stripe may replay the error for a day, so the next create needs a new key.
   switch (result.kind) {
     case 'created': {
       const phase = draft.session ? 'awaiting-action' : 'unpaid'
@@ -27,14 +29,17 @@ export function recordCreate({ revisions, stripe: { created } }: Situation): Ste
     }
     case 'card-rejected': {
       const card = created.savedCard
-      return endWith((cardTry) =>
+      return endWith('rejected', (cardTry) =>
         card && cardTry.savedCard === card ? { ...cardTry, declineCode: NEW_CARD_NEEDED } : cardTry,
       )
     }
     case 'rejected':
-      return endWith((cardTry) => ({ ...cardTry, declineCode: 'not-possible' }))
+      return endWith('rejected', (cardTry) => ({ ...cardTry, declineCode: 'not-possible' }))
+    case 'outdated':
+      return endWith('rejected')
     case 'failed':
-      return endWith((cardTry) => cardTry)
+      // Stripe stores a 500 under its key (https://docs.stripe.com/api/idempotent_requests).
+      return endWith(undefined)
     default:
       return undefined
   }
@@ -61,40 +66,68 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   // PaymentIntent instead, if billonce 0.2.0 or earlier restored it after the journal was lost.
   if (intent.id !== state.intentId) return update(withIntent(revision, intent, revision.account))
   if (status === 'paid') return recordPayment(revision, toPayment(intent), situation)
-  if (intent.status === 'canceled') {
-    // If the payment was processing, its caller has not been told of the failure. So `onFailed` is due, unless the
-    // merchant is canceling the order. A bank debit in Checkout can also begin and fail between two polls. Then only
-    // the session's status `complete` shows that a payment was made and has failed.
-    const hasFailed =
-      (state.phase === 'processing' && situation.request.kind !== 'cancel') || intent.session?.status === 'complete'
-    const withCode = (cardTry: Try): Try =>
-      cardTry.isSent && isAbandoned(cardTry, situation)
-        ? { ...cardTry, declineCode: cardTry.declineCode ?? intent.declineCode }
-        : cardTry
-    const next = { ...revision, tries: tries.map(withCode), failures: hasFailed ? withFailure : failures }
-    return update(endRevision(next, 'canceled'))
+  if (intent.status === 'canceled') return update(recordEnd(revision, intent, situation))
+  if (intent.status === SUBSCRIPTION_UNPAID) {
+    const subscriptionId = intent.session?.checkout.subscription
+    return inPhase('unpaid', { failures: [...failures, SUBSCRIPTION_UNPAID], subscriptionId })
   }
   // Drop the pending attempts: the processing payment ends in `onPaid` or `onFailed`, which covers all of them.
-  if (status === 'processing') return inPhase('processing', { tries: [] })
+  if (status === 'processing') return inPhase('processing', dropTries(revision, tries, situation.nowMs))
   if (status === 'requires-action')
     return state.phase === 'processing' && hasVoucherOut(intent) ? undefined : inPhase('awaiting-action')
   if (state.phase !== 'processing') return inPhase('unpaid')
   // Do not record a failure while billonce 0.2.0 or earlier holds the lease. Those versions mark a saved-card attempt
   // as processing before they confirm it.
   if (hasLegacyTry(revision, situation.nowMs)) return undefined
-  return inPhase('unpaid', {
-    failures: withFailure,
-    tries: tries.filter((cardTry) => !isAbandoned(cardTry, situation)),
-  })
+  const abandoned = tries.filter((cardTry) => isAbandoned(cardTry, situation))
+  return inPhase('unpaid', { ...dropTries(revision, abandoned, situation.nowMs), failures: withFailure })
+}
+
+/** Ends a revision that can never be paid, and makes `onFailed` or `onExpired` due where they apply. */
+function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situation): Revision {
+  const { state, terms, session, failures, subscriptionId } = revision
+  const { request, nowMs } = situation
+  // If the payment was processing, its caller has not been told of the failure. So `onFailed` is due, unless the
+  // merchant is canceling the order. A bank debit in Checkout can also begin and fail between two polls. Then only
+  // the session's status `complete` shows that a payment was made and has failed.
+  const isComplete = intent.session?.status === 'complete'
+  const hasFailed = (state.phase === 'processing' && request.kind !== 'cancel') || isComplete
+  const isReported = subscriptionId !== undefined
+  const withCode = (cardTry: Try): Try =>
+    cardTry.isSent && isAbandoned(cardTry, situation)
+      ? { ...cardTry, declineCode: cardTry.declineCode ?? intent.declineCode }
+      : cardTry
+  const isExpired = situation.hasOnExpired && intent.session?.status === 'expired'
+  const heldBy = request.kind === 'checkout' || request.kind === 'pay' ? situation.lease : null
+  const ended = {
+    ...endRevision(revision, 'canceled'),
+    tries: revision.tries.map(withCode),
+    failures: hasFailed && !isReported ? [...failures, intent.declineCode ?? 'not-paid'] : failures,
+    expiry: isExpired ? { sessionId: intent.id, heldBy } : undefined,
+    subscriptionId: intent.session?.checkout.subscription,
+  }
+  // Remember the IDs that we will meet again without their final status: a failed session in a list, and the merchant's
+  // own PaymentIntent in every call. Each would otherwise cost more requests.
+  return isComplete || !(terms ?? session) ? withEndRecord(ended, intent.id, { atMs: nowMs }) : ended
 }
 
 /** Records a payment. Pending attempts and due `onFailed` calls are dropped, because the order is now paid. */
 export function recordPayment(revision: Revision, payment: NewPayment, situation: Situation): Step {
-  const settled = { ...revision, tries: [], failures: [] }
-  const earlier = findPaid(situation.revisions.filter((other) => other !== revision))
-  if (!earlier) return update({ ...settled, state: { kind: 'paid', payment }, lease: situation.callbackLease })
+  const settled = { ...revision, tries: [], failures: [], expiry: undefined }
+  const others = situation.revisions.filter((other) => other !== revision)
+  const earlier = findPaid(others)
+  if (!earlier) {
+    // Stripe never pays a canceled PaymentIntent, so `findAlerts` need not compare this payment with those revisions.
+    const isOnlyPayment =
+      others.length > 0 && others.every(({ state }) => state.kind === 'ended' && state.reason === 'canceled')
+    const { entry } = revision
+    const noted = isOnlyPayment ? { ...entry, notes: { ...withoutUnseen(entry).notes, isOnlyPayment } } : entry
+    return update({ ...settled, entry: noted, state: { kind: 'paid', payment }, lease: situation.callbackLease })
+  }
   // This is a second payment. Running `onPaid` again would ship the order twice, so report an error for support.
-  const error = `${describeOperation(revision.entry)} was paid twice, by ${earlier.payment.id} and ${payment.id}. onPaid runs only for the first. Refund one of them in Stripe's Dashboard.`
+  const subscription = payment.checkout?.subscription
+  const wayOut = subscription ? `Cancel and refund the second subscription, ${subscription},` : 'Refund one of them'
+  const error = `${describeOperation(revision.entry)} was paid twice, by ${earlier.payment.id} and ${payment.id}. onPaid runs only for the first. ${wayOut} in Stripe's Dashboard.`
   return {
     kind: 'update',
     revision: { ...settled, state: { kind: 'fulfilled', payment }, isSecondPayment: true },

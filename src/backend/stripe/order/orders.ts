@@ -2,23 +2,31 @@
  * The entry points for orders. Each one runs the order's state machine (run.ts), and then calls `onPaid` or `onFailed`
  * if they have become due.
  */
-import type { Answer } from '../answer.ts'
-import { ORDER_KIND } from '../entry.ts'
+import { DAY_MS, HOUR_MS } from '../../../core/model/time.ts'
+import { SUBSCRIPTION_UNPAID, SubscriptionUnpaidError } from '../answer.ts'
+import type { Answer, EmbeddedCheckoutAnswer, SubscriptionCheckoutAnswer } from '../answer.ts'
+import { createdBetween } from '../api.ts'
+import { ORDER_KIND, SESSIONS_PATH } from '../entry.ts'
 import type { PaymentEvents } from '../events.ts'
 import type { Intent } from '../intent.ts'
+import { parseSession } from '../session.ts'
 import { ExpiringCache } from './cache.ts'
+import { listUnheld } from './callback-timing.ts'
+import type { CheckedCheckout } from './checkout-input.ts'
 import { createOrderName, findRevisionNumber } from './new-revision.ts'
 import { OrderRun } from './run.ts'
 import type { RunContext } from './run.ts'
 import { IntentSearch } from './search.ts'
-import type { OrderRequest, StripeStep } from './situation.ts'
+import type { OrderAnswer, OrderRequest, StripeStep } from './situation.ts'
+import { isIn, listPaid } from './state.ts'
 import type { Revision } from './state.ts'
 
 const POLL_CACHE_MS = 1000
+const CHECKING = { status: 'checking' } as const
 
 export interface OrderResult {
   /** The result for the caller. `undefined` if the order has no payment attempt yet, and for webhooks and `resume`. */
-  readonly answer: Answer | undefined
+  readonly answer: OrderAnswer | undefined
   readonly revisions: readonly Revision[]
   /** Whether this call tried to run `onPaid` or `onFailed`, and one of them still has to run. */
   readonly isCallbackDue: boolean
@@ -31,6 +39,7 @@ export class Orders {
   readonly #context: Omit<RunContext, 'journalSinceMs'>
   readonly #warned = new Set<string>()
   #journalSinceMs: number | undefined
+  #hasFindRegistered = false
 
   constructor(context: OrdersContext, events: PaymentEvents) {
     const { journal, stripe } = context
@@ -40,12 +49,34 @@ export class Orders {
     this.#events = events
   }
 
-  /** Like `run`, for the requests that always have an answer. */
-  async ask(
+  /** Like `run`, for a payment attempt, which always has an answer. */
+  async ask(operationId: string, request: OrderRequest & { kind: 'pay' | 'reject' }): Promise<Answer> {
+    return (await this.run(operationId, request)).answer ?? CHECKING
+  }
+
+  /** The work of `payments.checkout`. */
+  async checkout(
     operationId: string,
-    request: OrderRequest & { kind: 'pay' | 'checkout' | 'reject' | 'cancel' },
-  ): Promise<Answer> {
-    return (await this.run(operationId, request)).answer ?? { status: 'checking' }
+    checkout: CheckedCheckout,
+  ): Promise<SubscriptionCheckoutAnswer | EmbeddedCheckoutAnswer> {
+    const { answer = CHECKING, revisions } = await this.run(operationId, { kind: 'checkout', checkout })
+    if (answer.status === 'declined')
+      return { status: 'refused', code: SUBSCRIPTION_UNPAID, subscription: getUnpaidSubscription(revisions) }
+    if (answer.status !== 'requires-action') return answer
+    const { status, url, clientSecret } = answer
+    return clientSecret === undefined ? (url === undefined ? CHECKING : { status, url }) : { status, clientSecret }
+  }
+
+  /** The work of `payments.cancel`. */
+  async cancel(
+    operationId: string,
+    request: OrderRequest & { kind: 'cancel' },
+  ): Promise<'canceled' | 'paid' | 'processing'> {
+    const { answer = CHECKING, revisions } = await this.run(operationId, request)
+    if (answer.status === 'paid' || answer.status === 'processing') return answer.status
+    if (answer.status === 'refused' && answer.code === 'canceled') return 'canceled'
+    if (answer.status === 'declined') throw new SubscriptionUnpaidError(getUnpaidSubscription(revisions))
+    throw new Error('Stripe has not confirmed the cancellation, so the order may still be paid. Call cancel() again.')
   }
 
   async run(operationId: string, request: OrderRequest, maySend?: (step: StripeStep) => boolean): Promise<OrderResult> {
@@ -70,22 +101,31 @@ export class Orders {
       if (!this.#warned.has(warning)) onError(new Error(warning), operationId)
       this.#warned.add(warning)
     }
-    await callbacks.register()
+    // `find` has to work with a read-only database role. If its run changes the order, the run registers first.
+    if (request.kind !== 'find') await callbacks.register()
+    else if (!this.#hasFindRegistered) {
+      this.#hasFindRegistered = true
+      await callbacks.register().catch(() => {})
+    }
     this.#journalSinceMs ??= await journal.step('read', (store) => store.knowsSinceMs(ORDER_KIND))
     const run = new OrderRun({ ...this.#context, journalSinceMs: this.#journalSinceMs }, operationId, request)
+    let answer: OrderAnswer | undefined
     const runCallbacks = async (): Promise<boolean> => {
-      // Run callbacks only after a write or in the background. Otherwise every poll from the browser would rerun a
-      // failing callback, and a callback that calls `find` on its own order would trigger itself.
-      const mayRun = run.order.hasWritten || request.kind === 'webhook' || request.kind === 'resume'
-      return mayRun && !(await callbacks.runDue(run.order.revisions.map(({ entry }) => entry)))
+      // Run callbacks only after a write, in the background, or if a payment is waiting for them. Otherwise every poll
+      // from the browser would rerun a failing callback, and a callback that calls `find` on its own order would
+      // trigger itself.
+      const { revisions, hasWritten } = run.order
+      const mayBeWaiting = request.kind === 'checkout' || revisions.some(({ expiry }) => expiry)
+      const isWaiting = mayBeWaiting && request.kind !== 'find' && answer?.status === 'checking'
+      const mayRun = hasWritten || isWaiting || request.kind === 'webhook' || request.kind === 'resume'
+      return mayRun && !(await callbacks.runDue(listUnheld(revisions, run.intents).map(({ entry }) => entry)))
     }
-    let answer: Answer | undefined
     let isCallbackDue: boolean
     try {
       answer = await run.run(maySend)
     } finally {
       // Ignore a failure to release the leases, because they expire by themselves.
-      await run.releaseTries().catch(() => {})
+      await run.release().catch(() => {})
       isCallbackDue = await runCallbacks()
     }
     return { answer, revisions: run.order.revisions, isCallbackDue }
@@ -108,4 +148,33 @@ export class Orders {
     if (revisionNumber === undefined) return undefined
     return await this.run(operationId, { kind: 'webhook', found: { intent, account, revisionNumber } })
   }
+
+  /**
+   * Like `refresh`, for the payment of a refund or dispute. The first payment of a subscription has none of our
+   * metadata, so it is looked for among the sessions that its customer could have paid at that time.
+   */
+  async refreshPayment(intent: Intent, account: string | undefined): Promise<OrderResult | undefined> {
+    const { stripe, hasCheckout } = this.#context
+    const { id, key, customer, createdAtMs } = intent
+    if (key !== '' || customer === undefined || !hasCheckout) return await this.refresh(intent, account)
+    const range = createdBetween(createdAtMs - DAY_MS - HOUR_MS, createdAtMs + HOUR_MS)
+    const listed = await stripe.list(account, SESSIONS_PATH, { customer, ...range })
+    // Stripe may reject the filter for a deleted customer. Without the filter, the list is longer but has the session.
+    const sessions = stripe.parseAll(
+      listed.kind === 'rejected' ? await stripe.list(account, SESSIONS_PATH, range, Infinity) : listed,
+      parseSession,
+    )
+    if (!sessions) return { answer: CHECKING, revisions: [], isCallbackDue: false }
+    for (const one of sessions) {
+      if (!one.session.isSubscription || one.session.status !== 'complete' || one.customer !== customer) continue
+      const order = await this.refresh(one, account)
+      const isPaidByIt = listPaid(order?.revisions ?? []).some(({ payment }) => payment.id === id)
+      if (isPaidByIt || order?.answer?.status === 'checking') return order
+    }
+    return undefined
+  }
+}
+
+function getUnpaidSubscription(revisions: readonly Revision[]): string {
+  return revisions.find((revision) => isIn(revision, 'open') && revision.subscriptionId)?.subscriptionId ?? ''
 }

@@ -71,7 +71,7 @@ export class OrderChecker implements Checker {
     let changesAtMs = keyEndsAtMs > nowMs ? keyEndsAtMs : Infinity
     if (session && isWithCustomer) {
       // Stripe's clock may be behind ours, so keep polling if the session is still open after its expiry.
-      const expiresAtMs = entry.namedAtMs + DAY_MS
+      const expiresAtMs = session.expiresAtMs ?? entry.namedAtMs + DAY_MS
       changesAtMs = Math.min(changesAtMs, getNextPollAtMs(expiresAtMs, Math.max(nowMs, expiresAtMs), 'person'))
     }
     return { kind: 'poll', nextAtMs: Math.min(pollAtMs, changesAtMs), isDormant: false }

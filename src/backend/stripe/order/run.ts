@@ -4,26 +4,35 @@
  */
 import { describeOperation, UnreachableError } from '../../../core/errors.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
-import type { Answer } from '../answer.ts'
-import { SecretKeyError } from '../api.ts'
+import { findMissingValue, listLookAlikes } from '../../../core/model/identifiers.ts'
+import { isMarkedReplay } from '../../../core/model/reply.ts'
+import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import { describeRejection, SecretKeyError } from '../api.ts'
 import type { IntentRef, StripeApi } from '../api.ts'
 import type { CallbackRunner, ReportError } from '../callbacks.ts'
 import { isSessionId } from '../entry.ts'
 import { parseCreateResponse, parseIntent } from '../intent.ts'
+import type { Intent } from '../intent.ts'
 import { repeatUntilClear } from '../polling.ts'
 import type { Pass } from '../polling.ts'
+import { getField, getString } from '../response.ts'
 import { retrieve } from '../retrieve.ts'
 import type { Retrieved } from '../retrieve.ts'
 import { parseSession } from '../session.ts'
 import { isOnRecord } from './adopt.ts'
 import type { ExpiringCache } from './cache.ts'
 import { deriveTryId, findSavedCard } from './card.ts'
+import { MIN_LIFETIME_MS } from './checkout-input.ts'
 import { createOrderName } from './new-revision.ts'
 import { nextStep } from './next-step.ts'
 import type { IntentSearch } from './search.ts'
-import type { OrderRequest, Situation, StripeFacts, StripeStep } from './situation.ts'
+import { planSearch } from './search-plan.ts'
+import type { OrderAnswer, OrderRequest, Situation, StripeFacts, StripeStep } from './situation.ts'
+import { isIn } from './state.ts'
+import type { Revision } from './state.ts'
 import { StoredOrder } from './store.ts'
 import type { WriteResult } from './store.ts'
+import { buildSpendRequest } from './unused-keys.ts'
 
 export interface RunContext {
   readonly journal: Journal
@@ -49,13 +58,17 @@ export class OrderRun {
   readonly #owner: string
   readonly #deadOwners = new Set<string>()
   #mayRetry = true
+  #hasOnExpired = false
   readonly #facts: StripeFacts = {
     intents: new Map(),
     missing: new Set(),
     cancels: new Map(),
     failedCreates: 0,
+    spentKeys: new Set(),
+    refunded: new Map(),
     hasSeenLatest: false,
     isSecretKeyRejected: false,
+    isAccountGone: false,
   }
 
   constructor(context: RunContext, operationId: string, request: OrderRequest) {
@@ -65,12 +78,17 @@ export class OrderRun {
     this.#owner = `${context.journal.owner}.${++runs}`
   }
 
+  /** The PaymentIntents and Checkout Sessions that this run has read from Stripe, by ID. */
+  get intents(): ReadonlyMap<string, Intent> {
+    return this.#facts.intents
+  }
+
   /**
    * @param maySend called before each request to Stripe; if it returns `false`, the run ends without sending
    * @returns the result for the caller, if there is one. Its status is `checking` if Stripe's responses did not show
    *   the outcome before the call's time limit
    */
-  async run(maySend: (step: StripeStep) => boolean = () => true): Promise<Answer | undefined> {
+  async run(maySend: (step: StripeStep) => boolean = () => true): Promise<OrderAnswer | undefined> {
     const { journal } = this.#context
     const { kind } = this.#request
     const result =
@@ -87,26 +105,28 @@ export class OrderRun {
    */
   #mayRunLate({ kind }: StripeStep): boolean {
     if (this.#context.journal.closing.aborted) return false
-    return this.#request.kind === 'checkout' || (kind === 'create' && this.#facts.found !== undefined)
+    return this.#request.kind === 'checkout' || ((kind === 'create' || kind === 'spend-key') && !!this.#facts.found)
   }
 
-  /** Releases this run's unfinished payment attempts, so that `resume` need not wait for their leases to expire. */
-  async releaseTries(): Promise<void> {
+  /** Releases this run's leases, so that `resume` and `onExpired` need not wait for them to expire. */
+  async release(): Promise<void> {
     // Drop any unwritten update. If storing the attempt has failed, the caller is told that nothing was sent, so the
     // attempt must not be stored now.
     this.order.discard()
     for (const revision of this.order.revisions) {
-      if (!revision.tries.some(({ lease }) => lease.owner === this.#owner)) continue
+      const isHeld = revision.expiry?.heldBy?.owner === this.#owner
+      if (!isHeld && !revision.tries.some(({ lease }) => lease.owner === this.#owner)) continue
+      const expiry = isHeld ? { ...revision.expiry, heldBy: null } : revision.expiry
       const tries = revision.tries.map((cardTry) =>
         cardTry.lease.owner === this.#owner ? { ...cardTry, isReleased: true } : cardTry,
       )
-      if ((await this.order.stage({ ...revision, tries })) === 'current') await this.order.flush()
+      if ((await this.order.stage({ ...revision, tries, expiry })) === 'current') await this.order.flush()
     }
   }
 
-  async #pass(maySend: (step: StripeStep) => boolean): Promise<Pass<Answer | undefined>> {
+  async #pass(maySend: (step: StripeStep) => boolean): Promise<Pass<OrderAnswer | undefined>> {
     const { order } = this
-    let written: WriteResult = 'stale'
+    let written: WriteResult = this.#isProbablyNew() ? 'current' : 'stale'
     /** Whether we have waited for a response from Stripe since we last read the journal. */
     let hasWaited = false
     /** Errors to report once the update that they belong to is stored. */
@@ -119,6 +139,11 @@ export class OrderRun {
       }
       const situation = this.#describe()
       const step = nextStep(situation)
+      // An order that is assumed to be new has to be inserted before anything is sent or answered.
+      if (!order.isVerified && step.kind !== 'update' && !order.hasStagedUpdate) {
+        written = 'stale'
+        continue
+      }
       if (step.kind === 'note-unexpected') {
         if (await order.noteUnexpected(step.payment)) for (const error of [...errors, step.error]) this.#report(error)
         written = 'stale'
@@ -126,7 +151,7 @@ export class OrderRun {
       }
       if ('error' in step && step.error !== undefined) errors.push(step.error)
       if (step.kind === 'update') {
-        written = await order.stage(step.revision)
+        written = await order.stage(await this.#prepareUpdate(step.revision))
         continue
       }
       written = 'current'
@@ -152,15 +177,41 @@ export class OrderRun {
     return { kind: 'unclear' }
   }
 
+  /**
+   * Whether to insert the order's first revision without reading first. The insert fails if the order exists, so a
+   * wrong guess only costs time. An unusual ID needs the read, which also finds its other spellings.
+   */
+  #isProbablyNew(): boolean {
+    const { isVerified, operationId } = this.order
+    const { kind, order } = this.#request
+    const isRecent = (order?.createdAtMs ?? 0) > this.#context.journal.clock.nowMs() - HOUR_MS
+    const isPlainId = listLookAlikes(operationId).length === 1 && findMissingValue(operationId) === undefined
+    return !isVerified && kind === 'pay' && isRecent && isPlainId
+  }
+
+  /**
+   * Records this process's callbacks before an update can make one due. If no process has `onPaid`, a payment is stored
+   * as fulfilled at once, which saves a write.
+   */
+  async #prepareUpdate(revision: Revision): Promise<Revision> {
+    const { callbacks } = this.#context
+    await callbacks.register()
+    // If the record of callbacks cannot be read, store the payment anyway and leave `onPaid` due.
+    if (!isIn(revision, 'paid') || (await callbacks.isInScope('onPaid').catch(() => true))) return revision
+    return { ...revision, state: { ...revision.state, kind: 'fulfilled' } }
+  }
+
   async #load(): Promise<void> {
-    const { journal } = this.#context
+    const { journal, callbacks } = this.#context
     await this.order.load()
     // Forget retrieved statuses unless they are final. Another process may have written a newer status to the journal.
     for (const [id, { status }] of this.#facts.intents)
       if (status !== 'succeeded' && status !== 'canceled') this.#facts.intents.delete(id)
-    for (const { entry, tries } of this.order.revisions) {
-      for (const { lease } of tries)
-        if (await journal.isHolderGone({ ...entry, claim: lease })) this.#deadOwners.add(lease.owner)
+    for (const { entry, tries, failures, expiry } of this.order.revisions) {
+      for (const claim of [...tries.map(({ lease }) => lease), ...(expiry?.heldBy ? [expiry.heldBy] : [])])
+        if (await journal.isHolderGone({ ...entry, claim })) this.#deadOwners.add(claim.owner)
+      if (failures.length > 0 && this.#request.kind === 'checkout')
+        this.#hasOnExpired ||= await callbacks.isInScope('onExpired')
     }
   }
 
@@ -176,6 +227,7 @@ export class OrderRun {
       callbackLease: callbacks.leaseForOnPaid(),
       deadOwners: this.#deadOwners,
       hasCheckout,
+      hasOnExpired: this.#hasOnExpired,
       journalSinceMs,
     }
   }
@@ -194,9 +246,12 @@ export class OrderRun {
     try {
       return await this.#ask(step, situation)
     } catch (error) {
-      const { kind } = this.#request
-      if (!(error instanceof SecretKeyError) || kind === 'cancel' || kind === 'webhook' || kind === 'resume')
-        throw error
+      if (!(error instanceof SecretKeyError)) throw error
+      const request = this.#request
+      const isConnected = request.account !== undefined || situation.revisions.some(({ account }) => account)
+      if (request.kind === 'cancel' && request.force && error.isForbidden && isConnected)
+        this.#facts.isAccountGone = true
+      else if (request.kind === 'cancel' || request.kind === 'webhook' || request.kind === 'resume') throw error
       this.#context.onError(error, this.order.operationId)
       this.#facts.isSecretKeyRejected = true
       return true
@@ -205,28 +260,13 @@ export class OrderRun {
 
   /** Sends one request to Stripe, and records the result in `#facts`, from which `nextStep` decides. */
   async #ask(step: StripeStep, situation: Situation): Promise<boolean> {
-    const { stripe, search } = this.#context
+    const { stripe, search, callbacks } = this.#context
     const facts = this.#facts
     switch (step.kind) {
-      case 'create': {
-        const { entry, session } = step.draft
-        const result = parseCreateResponse(await stripe.send(entry.request), session ? parseSession : parseIntent)
-        if (result.kind === 'unclear') {
-          this.#mayRetry = result.mayRetry
-          return false
-        }
-        facts.created = { key: entry.key, savedCard: findSavedCard(entry.request.body), result }
-        if (result.kind === 'key-conflict') facts.found = undefined
-        // A failed create request shows that Stripe has no later PaymentIntent that the journal could have lost. A
-        // successful response does not show that, because it may be a replay of an old request.
-        else if (result.kind !== 'created') facts.hasSeenLatest = true
-        if (result.kind === 'failed') facts.failedCreates += 1
-        if (result.kind === 'rejected')
-          this.#report(
-            `${describeOperation(entry)}: Stripe rejects the ${session ? 'Checkout Session' : 'payment intent'}: ${result.detail}. Nothing was charged.`,
-          )
-        return true
-      }
+      case 'create':
+        return await this.#create(step.draft, situation.nowMs)
+      case 'spend-key':
+        return await this.#spendKey(step.ended, step.draft)
       case 'confirm': {
         const { intentId } = step.ref
         const result = await stripe.confirm(step.ref, step.card)
@@ -234,8 +274,7 @@ export class OrderRun {
         facts.intents.delete(intentId)
         if (result.kind === 'accepted' && result.intent) facts.intents.set(intentId, result.intent)
         if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
-        if (result.kind === 'rejected')
-          this.#report(`Stripe rejects the charge of ${intentId}: ${result.detail}. Nothing was charged.`)
+        if (result.kind === 'rejected') this.#report(`${result.detail} Nothing was charged.`)
         return true
       }
       case 'cancel': {
@@ -263,8 +302,11 @@ export class OrderRun {
         const { intentId } = step.ref
         const intent = await this.#retrieve(step.ref)
         if (intent === 'unclear') return false
-        if (intent !== 'missing') facts.intents.set(intentId, intent).set(intent.id, intent)
-        else if (step.mayBeMissing) facts.missing.add(intentId)
+        if (intent !== 'missing') {
+          facts.intents.set(intentId, intent).set(intent.id, intent)
+          if (intent.session && intent.status === 'canceled')
+            this.#hasOnExpired ||= await callbacks.isInScope('onExpired')
+        } else if (step.mayBeMissing) facts.missing.add(intentId)
         else {
           const advice = 'Check that the secretKey belongs to the same account and mode (test, live) as the scope.'
           throw new Error(
@@ -273,12 +315,82 @@ export class OrderRun {
         }
         return true
       }
+      case 'list-refunds': {
+        const { intentId, account } = step.ref
+        const listed = await stripe.list(account, 'v1/refunds', { payment_intent: intentId })
+        // In test mode, a missing endpoint means no refunds, because a user's fake Stripe may not implement it.
+        if (listed.kind !== 'complete' && (stripe.isLive || listed.kind !== 'no-list')) return false
+        const refunds = listed.kind === 'complete' ? listed.items : []
+        const made = refunds.filter((refund) => !['failed', 'canceled'].includes(getString(refund, 'status')))
+        facts.refunded.set(
+          intentId,
+          made.reduce<number>((sum, refund) => sum + Number(getField(refund, 'amount')), 0),
+        )
+        return true
+      }
       case 'search':
-        facts.found = await search.find(situation, step.isExpected)
+        facts.found = await search.find(planSearch(situation))
         return facts.found !== undefined
       default:
         throw new UnreachableError(step)
     }
+  }
+
+  async #create({ entry, session }: Revision, nowMs: number): Promise<boolean> {
+    const facts = this.#facts
+    const reply = await this.#context.stripe.send(entry.request)
+    let result = parseCreateResponse(reply, session ? parseSession : parseIntent)
+    if (result.kind === 'unclear') {
+      this.#mayRetry = result.mayRetry
+      return false
+    }
+    const savedCard = findSavedCard(entry.request.body)
+    if (result.kind === 'card-rejected' && savedCard === undefined) result = { kind: 'rejected' }
+    // An old draft is sent although its `expires_at` may be too close, because Stripe replays it if it did arrive.
+    const isOutdated = (session?.expiresAtMs ?? Infinity) - nowMs < MIN_LIFETIME_MS + 2 * MINUTE_MS
+    if (result.kind === 'rejected' && isOutdated) result = { kind: 'outdated' }
+    facts.created = { key: entry.key, savedCard, result }
+    if (result.kind === 'key-conflict') this.#noteKeyConflict()
+    // A failed create request shows that Stripe has no later PaymentIntent that the journal could have lost. A
+    // successful response does not show that, because it may be a replay of an old request.
+    else if (result.kind !== 'created') facts.hasSeenLatest = true
+    if (result.kind === 'failed' || result.kind === 'outdated') facts.failedCreates += 1
+    if (result.kind === 'rejected')
+      this.#report(`${describeOperation(entry)}: ${describeRejection(entry.request, reply)} Nothing was charged.`)
+    return true
+  }
+
+  async #spendKey(ended: Revision, draft: Revision): Promise<boolean> {
+    const facts = this.#facts
+    const request = buildSpendRequest(ended, draft)
+    let refusal: string | undefined
+    try {
+      const reply = await this.#context.stripe.send(request)
+      const result = parseCreateResponse(reply, parseIntent)
+      if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
+      // Only the replay of a 500 proves that Stripe has stored it under the key.
+      const isReplay = reply.kind === 'http' && isMarkedReplay(reply)
+      if (result.kind === 'unclear' || (result.kind === 'failed' && !isReplay)) return false
+      if (result.kind === 'key-conflict' && ended.unusedKey === 'rejected') facts.keyConflict ??= 'explained'
+      else if (result.kind === 'key-conflict') this.#noteKeyConflict()
+      else if (result.kind !== 'created' && result.kind !== 'failed') refusal = describeRejection(request, reply)
+    } catch (error) {
+      // A restricted key may be allowed to create Checkout Sessions, but no PaymentIntents.
+      if (!(error instanceof SecretKeyError && error.isForbidden)) throw error
+      refusal = error.message
+    }
+    facts.spentKeys.add(ended.entry.key)
+    if (refusal !== undefined)
+      this.#report(
+        `${describeOperation(ended.entry)}: its unused idempotency key could not be reserved. ${refusal} The order goes on, but if you restore a backup within a day, call payments.restore() before you take payments.`,
+      )
+    return true
+  }
+
+  /** An earlier search of this run was too narrow for a journal that has lost something, so it no longer counts. */
+  #noteKeyConflict(): void {
+    this.#facts.keyConflict = 'unexplained'
+    this.#facts.found = undefined
   }
 
   async #retrieve(ref: IntentRef): Promise<Retrieved> {

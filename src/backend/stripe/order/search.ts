@@ -1,185 +1,172 @@
-/** Searches Stripe for the PaymentIntents and Checkout Sessions of an order that the journal may have lost. */
-import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
-import type { Clock } from '../../../core/runtime.ts'
+/** Searches Stripe for the PaymentIntents and Checkout Sessions of an order, as far as search-plan.ts has decided. */
 import { deriveKey } from '../../../core/model/key.ts'
 import type { OperationName } from '../../../core/model/key.ts'
-import { createdBetween, SecretKeyError } from '../api.ts'
-import type { StripeApi } from '../api.ts'
-import { INTENTS_PATH } from '../entry.ts'
+import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import type { Clock } from '../../../core/runtime.ts'
+import { createdBetween, SEARCH_LAG_MS, SecretKeyError } from '../api.ts'
+import type { ListResult, StripeApi } from '../api.ts'
+import { INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
 import { INTENT_METADATA, parseIntent } from '../intent.ts'
 import type { Intent } from '../intent.ts'
+import { parseSession } from '../session.ts'
+import { searchSubscriptionSessions } from '../subscription.ts'
 import { ExpiringCache } from './cache.ts'
 import { findRevisionNumber } from './new-revision.ts'
-import { findCreatedAtMs, findSearchStartMs, isFirstTry } from './recovery.ts'
-import { listSessions, needsAllOpenSessions } from './session-search.ts'
-import { getAskedAccount } from './situation.ts'
-import type { FoundIntent, Situation } from './situation.ts'
-import type { Revision } from './state.ts'
+import type { SearchPlan } from './search-plan.ts'
+import type { FoundIntent } from './situation.ts'
 
-/** Stripe's search index lags by under a minute, and by up to an hour in an outage (https://docs.stripe.com/search). */
-const SEARCH_LAG_MS = 2 * MINUTE_MS
+/** In an outage, Stripe's search index lags by up to an hour (https://docs.stripe.com/search#data-freshness). */
 const MAX_SEARCH_LAG_MS = HOUR_MS
 const SLOW_SEARCH_MS = 10_000
-/** Stripe allows at most ten clauses in a search query. */
 const MAX_CLAUSES = 10
-/**
- * PaymentIntents without the order ID in their metadata are searched by key, up to this many revisions past the last
- * known one.
- */
+/** PaymentIntents without the order ID in their metadata are searched by key, this many revisions past the last one. */
 const REVISIONS_AHEAD = 5
+/** The pages that an ordinary call reads of a list that grows with other customers' traffic. */
+const MAX_SHARED_PAGES = 2
+/** The pages of sessions of any status that we read for a lost journal. Only they show a guest's free order. */
+const MAX_LOST_PAGES = 10
 
-/**
- * A list of PaymentIntents. It is `undefined` if Stripe returned no complete list, in which case we cannot conclude
- * that a PaymentIntent does not exist.
- */
+/** `undefined` if a request failed, in which case we cannot conclude that something does not exist. */
 type Intents = readonly Intent[] | undefined
+type Place = SearchPlan['accounts'][number]
+/** Maps a PaymentIntent or session of the order to its revision number, and any other to `undefined`. */
+type Identify = (intent: Intent) => number | undefined
 
 export class IntentSearch {
   readonly #stripe: StripeApi
   readonly #clock: Clock
   // The two caches below may be stale without harm. A PaymentIntent that was created after a result was cached is in
   // the journal, so no search has to find it.
-  /** Searches that found nothing payable, by order. */
-  readonly #results: ExpiringCache<readonly FoundIntent[]>
+  /** Searches that found nothing. */
+  readonly #empty: ExpiringCache<true>
   /** The newest PaymentIntents by account. A job that charges many orders shares this list. */
   readonly #recent: ExpiringCache<Promise<Intents>>
 
   constructor(stripe: StripeApi, clock: Clock) {
     this.#stripe = stripe
     this.#clock = clock
-    this.#results = new ExpiringCache(clock, MINUTE_MS)
+    this.#empty = new ExpiringCache(clock, MINUTE_MS)
     this.#recent = new ExpiringCache(clock, MINUTE_MS)
   }
 
-  /**
-   * @returns all PaymentIntents and Checkout Sessions of the order; `undefined` if a search or list request failed, so
-   *   that some could be missing
-   */
-  async find(situation: Situation, isExpected: boolean): Promise<readonly FoundIntent[] | undefined> {
-    const { name, request, revisions } = situation
-    const asked = request.kind === 'webhook' ? request.found.account : getAskedAccount(request)
-    const accounts = new Set(revisions.map(({ account }) => account))
-    if (request.order || request.kind === 'checkout' || asked !== undefined || accounts.size === 0) accounts.add(asked)
-    const isCacheable = !isExpected && isFirstTry(situation)
-    const cacheKey = JSON.stringify([
-      name.operationId,
-      situation.hasCheckout && needsAllOpenSessions(situation),
-      ...accounts,
-    ])
-    const cached = isCacheable ? this.#results.get(cacheKey) : undefined
-    if (cached) return cached
+  /** @returns the order's PaymentIntents and Checkout Sessions; `undefined` if a request failed */
+  async find(plan: SearchPlan): Promise<readonly FoundIntent[] | undefined> {
+    const cacheKey = JSON.stringify([plan.name.operationId, plan.sessions, !plan.open, plan.accounts])
+    if (plan.cache !== 'never' && this.#empty.get(cacheKey)) return []
+    const startMs = this.#clock.nowMs()
     const found = new Map<string, FoundIntent>()
-    const identify = createIdentifier(name)
-    for (const account of accounts) {
-      const intents = await this.#findInAccount(situation, account, isExpected, identify).catch((error: unknown) => {
-        // Skip an account that we cannot access if only an earlier attempt used it and created nothing there. That
-        // attempt must not block the order.
-        const hadIntent = ({ state }: Revision): boolean =>
-          state.kind !== 'draft' && !(state.kind === 'ended' && state.reason !== 'canceled')
-        const isUnused =
-          account !== undefined &&
-          account !== asked &&
-          !revisions.some((revision) => revision.account === account && hadIntent(revision))
-        if (isUnused && error instanceof SecretKeyError && error.isForbidden) return []
+    const identify = createIdentifier(plan.name)
+    for (const place of plan.accounts) {
+      const intents = await this.#findInAccount(plan, place, identify).catch((error: unknown) => {
+        if (place.isOptional && error instanceof SecretKeyError && error.isForbidden) return []
         throw error
       })
       if (!intents) return undefined
+      // Later requests have newer statuses, so they overwrite earlier ones.
       for (const intent of intents) {
-        const revisionNumber = found.has(intent.id) ? undefined : identify(intent)
-        if (revisionNumber !== undefined) found.set(intent.id, { intent, account, revisionNumber })
+        const revisionNumber = identify(intent)
+        if (revisionNumber !== undefined) found.set(intent.id, { intent, account: place.account, revisionNumber })
       }
     }
-    // Cache an empty result in two cases. The first is `find`: browsers poll an unpaid order repeatedly, and Stripe
-    // allows only 20 searches a second. The second is a slow search: it may have used up its caller's time limit, and
-    // the next call would time out too if it had to search again.
-    const isSlow = this.#clock.nowMs() - situation.nowMs > SLOW_SEARCH_MS
-    if (isCacheable && found.size === 0 && (isSlow || (request.kind === 'find' && request.order)))
-      this.#results.set(cacheKey, [])
+    // Stripe allows only 20 searches a second. And a slow search may have used up its caller's time limit, so that the
+    // next call would time out too if it had to search again.
+    const isSlow = this.#clock.nowMs() - startMs > SLOW_SEARCH_MS
+    if (found.size === 0 && plan.cache !== 'never' && (isSlow || plan.cache === 'always'))
+      this.#empty.set(cacheKey, true)
     return [...found.values()]
   }
 
-  async #findInAccount(
-    situation: Situation,
-    account: string | undefined,
-    isExpected: boolean,
-    identify: (intent: Intent) => number | undefined,
-  ): Promise<Intents> {
-    if (!situation.hasCheckout && !situation.revisions.some(({ session }) => session))
-      return await this.#findIntents(situation, account, this.#listRecent(account, isExpected), identify)
-    const listed = await listSessions(this.#stripe, situation, account, isExpected)
-    if (!listed) return undefined
-    const { sessions, isWhole } = listed
+  async #findInAccount(plan: SearchPlan, place: Place, identify: Identify): Promise<Intents> {
+    const { account } = place
+    // Unlike the search index, a list is up to date at once, so the newest PaymentIntents cover the search's lag.
+    const unindexedFromMs = this.#clock.nowMs() - (plan.isLost ? MAX_SEARCH_LAG_MS : SEARCH_LAG_MS)
+    const listRecent = (): Promise<Intents> =>
+      this.#listIntents(account, unindexedFromMs, plan.isLost ? Infinity : MAX_SHARED_PAGES)
+    const hits = await this.#searchIntents(plan, account, identify)
+    const listed =
+      hits && (plan.sessions === 'none' ? { sessions: [], isWhole: true } : await this.#listSessions(plan, place))
+    if (!hits || !listed) return undefined
     // A customer can create the PaymentIntent of a lost Checkout Session at any time by paying. So list PaymentIntents
-    // after the sessions, and use the cached list only if the order certainly has no session.
-    const mayHaveSession = !isWhole || sessions.some((session) => identify(session) !== undefined)
-    const listing = this.#listRecent(account, isExpected, !mayHaveSession)
-    const intents = await this.#findIntents(situation, account, listing, identify)
-    return intents && [...sessions, ...intents]
+    // after the sessions, and share the list only if the order certainly has no session.
+    const mayShare = !plan.isLost && listed.isWhole && !listed.sessions.some((session) => identify(session))
+    const cacheKey = account ?? ''
+    let recent: Intents
+    try {
+      recent = await (mayShare
+        ? (this.#recent.get(cacheKey) ?? this.#recent.set(cacheKey, listRecent()))
+        : listRecent())
+    } finally {
+      if (!recent) this.#recent.delete(cacheKey)
+    }
+    return recent && [...listed.sessions, ...hits, ...recent]
   }
 
-  /** @param listing the request for the newest PaymentIntents. It runs in parallel with the search to save time */
-  async #findIntents(
-    situation: Situation,
-    account: string | undefined,
-    listing: Promise<Intents>,
-    identify: (intent: Intent) => number | undefined,
-  ): Promise<Intents> {
-    const { name, revisions } = situation
-    listing.catch(() => {})
+  async #searchIntents(plan: SearchPlan, account: string | undefined, identify: Identify): Promise<Intents> {
     const hits: Intent[] = []
     // The clause with the order's ID finds every revision, however high its number.
-    let clauses = [toClause(INTENT_METADATA.order, name.operationId)]
-    let lastUnnamed = revisions.findLast(({ isNamed }) => !isNamed)?.entry.revision ?? 0
-    for (let number = 1; number <= lastUnnamed + REVISIONS_AHEAD; clauses = []) {
-      while (clauses.length < MAX_CLAUSES) clauses.push(toClause(INTENT_METADATA.key, deriveKey(name, number++)))
-      const result = await this.#stripe.list(account, `${INTENTS_PATH}/search`, { query: clauses.join(' OR ') })
+    let clauses: [string, string][] = [[INTENT_METADATA.order, plan.name.operationId]]
+    for (let number = 1, { lastUnnamed } = plan; number <= lastUnnamed + REVISIONS_AHEAD; clauses = []) {
+      while (clauses.length < MAX_CLAUSES) clauses.push([INTENT_METADATA.key, deriveKey(plan.name, number++)])
+      const result = await this.#stripe.search(account, INTENTS_PATH, clauses)
+      // Accounts in India have no search (https://docs.stripe.com/search), so they need a list. A 404 does not come from
+      // Stripe, so in live mode it does not justify a list that may begin too late.
+      const isListEnough = !(this.#stripe.isLive && plan.isSinceGuessed)
+      if (result.kind === 'rejected' || (result.kind === 'no-list' && isListEnough))
+        return await this.#listIntents(account, plan.sinceMs, Infinity)
       const intents = this.#stripe.parseAll(result, parseIntent)
-      if (!intents) {
-        // The search failed, so fall back to a list: accounts in India have no search (https://docs.stripe.com/search).
-        // Without `createdAt`, the list covers only 30 days. In live mode, use such a partial list only if Stripe
-        // rejected the search, and not if the search failed temporarily.
-        const isGuess = findCreatedAtMs(situation) === undefined
-        if (this.#stripe.isLive && isGuess && result.kind !== 'rejected') return undefined
-        return await this.#listSince(account, findSearchStartMs(situation))
-      }
+      if (!intents) return undefined
       hits.push(...intents)
       for (const intent of intents) if (intent.order === '') lastUnnamed = Math.max(lastUnnamed, identify(intent) ?? 0)
     }
-    const recent = await listing
-    return recent && [...hits, ...recent]
+    return hits
   }
 
-  /** Lists the newest PaymentIntents. Unlike the search index, a list is up to date at once, so it covers the lag. */
-  async #listRecent(account: string | undefined, isExpected: boolean, mayCache = true): Promise<Intents> {
-    const list = (lagMs: number): Promise<Intents> => this.#listSince(account, this.#clock.nowMs() - lagMs)
-    if (isExpected) return await list(MAX_SEARCH_LAG_MS)
-    if (!mayCache) return await list(SEARCH_LAG_MS)
-    const cacheKey = account ?? ''
-    const listing = this.#recent.get(cacheKey) ?? this.#recent.set(cacheKey, list(SEARCH_LAG_MS))
-    let intents: Intents
-    try {
-      intents = await listing
-      return intents
-    } finally {
-      if (!intents) this.#recent.delete(cacheKey)
-    }
-  }
-
-  async #listSince(account: string | undefined, sinceMs: number): Promise<Intents> {
-    const result = await this.#stripe.list(account, INTENTS_PATH, createdBetween(sinceMs))
+  async #listIntents(account: string | undefined, fromMs: number, maxPages: number): Promise<Intents> {
+    const result = await this.#stripe.list(account, INTENTS_PATH, createdBetween(fromMs), maxPages)
     // In test mode, treat a missing list endpoint as an empty list, because a user's fake Stripe may not implement it.
     const isMissing = result.kind === 'no-list' || result.kind === 'rejected'
-    return isMissing && !this.#stripe.isLive ? [] : this.#stripe.parseAll(result, parseIntent)
+    return isMissing && !this.#stripe.isLive ? [] : this.#stripe.parseAll(acceptCutShort(result), parseIntent)
+  }
+
+  /** Sessions have no search. Reads the newest, and if that is not all of them, the lists that can be narrowed. */
+  async #listSessions(
+    plan: SearchPlan,
+    { account, customer }: Place,
+  ): Promise<{ sessions: readonly Intent[]; isWhole: boolean } | undefined> {
+    const stripe = this.#stripe
+    const { open, isLost } = plan
+    // A subscription can be years old, and its payments have none of our metadata, so `sinceMs` must not hide it.
+    const since = plan.sessions === 'payment' ? createdBetween(plan.sinceMs) : {}
+    const first = await stripe.list(account, SESSIONS_PATH, since, isLost ? MAX_LOST_PAGES : 1)
+    const newest = stripe.parseAll(acceptCutShort(first), parseSession)
+    if (!newest || first.kind === 'complete') return newest && { sessions: newest, isWhole: true }
+
+    const lists: ListResult[] = []
+    const own = customer === undefined ? undefined : await stripe.list(account, SESSIONS_PATH, { customer, ...since })
+    // Stripe may reject the filter for a deleted customer.
+    if (own && own.kind !== 'rejected') lists.push(own)
+    const toMs = Math.min(open?.toMs ?? -Infinity, newest.at(-1)?.createdAtMs ?? Infinity)
+    if (open && open.fromMs <= toMs) {
+      const query = { status: 'open', ...createdBetween(open.fromMs, toMs) }
+      lists.push(
+        acceptCutShort(await stripe.list(account, SESSIONS_PATH, query, open.isWhole ? Infinity : MAX_SHARED_PAGES)),
+      )
+    }
+    const parts: Intents[] = [newest, ...lists.map((list) => stripe.parseAll(list, parseSession))]
+    if (plan.sessions !== 'payment') {
+      const known = parts.flatMap((part) => part ?? [])
+      parts.push(await searchSubscriptionSessions(stripe, account, plan.name, known, plan.sessions === 'subscription'))
+    }
+    return parts.every((part) => part !== undefined) ? { sessions: parts.flat(), isWhole: false } : undefined
   }
 }
 
-/** https://docs.stripe.com/search#escaping-quotes */
-function toClause(field: string, value: string): string {
-  return `metadata["${field}"]:"${value.replaceAll(/["\\]/g, '\\$&')}"`
+/** For a list that we have limited on purpose. Whatever an ordinary call misses there is handled as a stray. */
+function acceptCutShort(result: ListResult): ListResult {
+  return result.kind === 'cut-short' ? { ...result, kind: 'complete' } : result
 }
 
-/** Returns a function that maps a PaymentIntent of this order to its revision number, and any other to `undefined`. */
-function createIdentifier(name: OperationName): (intent: Intent) => number | undefined {
+function createIdentifier(name: OperationName): Identify {
   const MAX_UNNAMED_REVISION = 200
   let numbers: Map<string, number> | undefined
   return ({ key, scope, order }) => {

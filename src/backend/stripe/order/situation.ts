@@ -7,7 +7,17 @@ import type { ConfirmResult, CreateResult, Intent } from '../intent.ts'
 import type { Card } from './card.ts'
 import type { CheckedCheckout } from './checkout-input.ts'
 import type { CheckedOrder } from './input.ts'
+import { isIn } from './state.ts'
 import type { Revision, RevisionIn } from './state.ts'
+
+/** Who has decided to close an order although Stripe cannot confirm that it is unpaid, and why. */
+export interface Decision {
+  readonly by: string
+  readonly why: string
+}
+
+/** Only `checkout` gets the client secret of an embedded form. */
+export type OrderAnswer = Answer & { readonly clientSecret?: string }
 
 export type OrderRequest = {
   /** The merchant's current order, if the caller passed it. */
@@ -20,7 +30,7 @@ export type OrderRequest = {
   | { readonly kind: 'reject'; readonly code: 'price-changed' | 'not-possible'; readonly card: Card }
   | { readonly kind: 'checkout'; readonly checkout: CheckedCheckout }
   | { readonly kind: 'find' }
-  | { readonly kind: 'cancel' }
+  | { readonly kind: 'cancel'; readonly ownIntentId?: string | undefined; readonly force?: Decision | undefined }
   | { readonly kind: 'webhook'; readonly found: FoundIntent }
   | { readonly kind: 'resume' }
 )
@@ -58,6 +68,15 @@ export interface StripeFacts {
   /** The result of the last create request, with its draft's key and the saved card that the request contained. */
   created?: { readonly key: string; readonly savedCard: string | undefined; readonly result: CreateResult } | undefined
   failedCreates: number
+  /** The idempotency keys of earlier revisions that this run has spent, or found to be in use. */
+  readonly spentKeys: Set<string>
+  /**
+   * Set once Stripe has reported a key as used with other parameters. It is `explained` if Stripe had rejected our own
+   * request under that key, and may have stored the rejection. Otherwise it is a sign of a lost journal.
+   */
+  keyConflict?: 'explained' | 'unexplained' | undefined
+  /** The refunded amount by PaymentIntent. Only read for an order that was paid more than once. */
+  readonly refunded: Map<string, number>
   /** The result of the last confirm request. */
   confirmed?: { readonly intentId: string; readonly tryId: string; readonly result: ConfirmResult } | undefined
   /** The PaymentIntents and Checkout Sessions that this run has asked Stripe to cancel, by ID. */
@@ -71,6 +90,8 @@ export interface StripeFacts {
    */
   hasSeenLatest: boolean
   isSecretKeyRejected: boolean
+  /** Whether Stripe denies access to the order's connected account. Only a forced `cancel` goes on after that. */
+  isAccountGone: boolean
 }
 
 export interface Situation {
@@ -88,6 +109,8 @@ export interface Situation {
   readonly deadOwners: ReadonlySet<string>
   /** Whether the orders of this scope may have Checkout Sessions. */
   readonly hasCheckout: boolean
+  /** Whether any process of this scope has `onExpired`. It is only looked up once a session has ended unpaid. */
+  readonly hasOnExpired: boolean
   /** The journal knows every order that was first tried after this time. */
   readonly journalSinceMs: number
 }
@@ -95,13 +118,15 @@ export interface Situation {
 /** A request to Stripe. */
 export type StripeStep =
   | { readonly kind: 'create'; readonly draft: Revision }
+  /** Makes Stripe store the idempotency key of the revision `ended`, in the account of `draft`. */
+  | { readonly kind: 'spend-key'; readonly ended: Revision; readonly draft: Revision }
   | { readonly kind: 'confirm'; readonly ref: IntentRef; readonly card: Card }
   /** Cancels a PaymentIntent, or expires a Checkout Session. */
   | { readonly kind: 'cancel'; readonly ref: IntentRef }
   /** `mayBeMissing`: the ID was entered by hand, so a 404 is not an error. */
   | { readonly kind: 'retrieve'; readonly ref: IntentRef; readonly mayBeMissing?: boolean }
-  /** `isExpected`: there is reason to believe that a PaymentIntent exists, so the search must bypass its caches. */
-  | { readonly kind: 'search'; readonly isExpected: boolean }
+  | { readonly kind: 'list-refunds'; readonly ref: IntentRef }
+  | { readonly kind: 'search' }
 
 export type Step =
   | StripeStep
@@ -117,13 +142,12 @@ export type Step =
    */
   | {
       readonly kind: 'finish'
-      readonly answer: Answer | undefined
+      readonly answer: OrderAnswer | undefined
       readonly updates: readonly Revision[]
       readonly error?: string | undefined
     }
 
 export const WAIT: Step = { kind: 'wait' }
-export const SEARCH: Step = { kind: 'search', isExpected: false }
 
 /** The connected account that the caller passed, if any. */
 export function getAskedAccount(request: OrderRequest): string | undefined {
@@ -141,4 +165,8 @@ export function update(revision: Revision): Step {
 
 export function toRef({ state, account }: RevisionIn<'open'>): IntentRef {
   return { intentId: state.intentId, account }
+}
+
+export function listOpen({ revisions }: Situation): RevisionIn<'open'>[] {
+  return revisions.filter((revision) => isIn(revision, 'open'))
 }

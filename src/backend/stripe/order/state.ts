@@ -2,7 +2,7 @@
  * The state of an order, and its stored form. An order is a list of revisions. Each revision is one journal entry, and
  * stands for one PaymentIntent or one Checkout Session. CONTRIBUTING.md has the state diagram.
  *
- * Only `decodeRevision` and `encodeRevision` know how a state is stored. Versions 0.1.0 and 0.2.0 may work on the same
+ * Only `decodeRevision` and `encodeRevision` know how a state is stored. Earlier versions may work on the same
  * journal during a deploy, so every state is stored in a form that they handle safely.
  */
 import { UnreachableError } from '../../../core/errors.ts'
@@ -10,7 +10,7 @@ import { getEntryBase } from '../../../core/model/entry.ts'
 import type { Attempt, Claim, Contradiction, EntryBase, JournalEntry } from '../../../core/model/entry.ts'
 import { withoutUnseen } from '../../../core/model/transitions.ts'
 import { toEvidenceRecord } from '../../../core/model/evidence.ts'
-import type { Evidence } from '../../../core/model/evidence.ts'
+import type { Evidence, EvidenceRecord } from '../../../core/model/evidence.ts'
 import { createFingerprint } from '../../../core/model/fingerprint.ts'
 import { isJsonObject } from '../../../core/model/json.ts'
 import type { JsonObject, JsonValue } from '../../../core/model/json.ts'
@@ -34,19 +34,29 @@ export type Terms = {
 
 /** The parameters that a Checkout Session was created with. Changing any of them requires a new session. */
 export interface SessionTerms {
-  /** The digest of all parameters; `''` after pruning. */
+  /** The digest of all parameters, after any `DIGEST_PREFIXES`; `''` after pruning. */
   readonly digest: string
   readonly customer: string | undefined
+  readonly isSubscription: boolean
+  /** Set if the session expires earlier than Stripe's default of 24 hours. It is not part of the digest. */
+  readonly expiresAtMs: number | undefined
 }
 
 /**
+ * The digest of a session's parameters begins with its kind. Every version preserves the digest, in the journal and in
+ * the session's metadata.
+ */
+export const DIGEST_PREFIXES = { subscription: 'subscription.', embedded: 'embedded.' } as const
+
+/**
  * What Stripe last reported about an open PaymentIntent or Checkout Session. `unpaid`: no card was tried yet, or the
- * last card was declined. A session is `awaiting-action` while its hosted page is open.
+ * last card was declined. A session is `awaiting-action` while its page is open, and `unpaid` only if it has started a
+ * subscription whose first payment has failed.
  */
 export type Phase = 'unpaid' | 'awaiting-action' | 'processing'
 
 export type EndReason =
-  /** Stripe has canceled the PaymentIntent, or the Checkout Session can never be paid. */
+  /** Stripe has canceled the PaymentIntent, the Checkout Session can never be paid, or a person has given up on it. */
   | 'canceled'
   /** No PaymentIntent ID was stored. If Stripe did create a PaymentIntent, it cannot be paid without its ID. */
   | 'not-created'
@@ -95,6 +105,16 @@ export interface Try {
   readonly declineCode?: string | undefined
 }
 
+/** A Checkout Session that has expired unpaid, and for which `onExpired` has not run yet. */
+export interface Expiry {
+  readonly sessionId: string
+  /** The lease of a call that is replacing the session. `onExpired` becomes due only if that call fails or dies. */
+  readonly heldBy: Claim | null
+}
+
+/** Why Stripe may have stored nothing under a revision's idempotency key: what became of its create request. */
+export type UnusedKey = 'rejected' | 'unanswered'
+
 export interface Revision {
   /** The entry as it is stored. Version 0 means that it has not been stored yet. */
   readonly entry: JournalEntry
@@ -111,6 +131,11 @@ export interface Revision {
   readonly tries: readonly Try[]
   /** One code for each `onFailed` call that is due, oldest first. */
   readonly failures: readonly string[]
+  readonly expiry: Expiry | undefined
+  /** The subscription that the session has started although its first payment has failed. */
+  readonly subscriptionId: string | undefined
+  /** Set on an ended draft until its key has been spent. See unused-keys.ts. */
+  readonly unusedKey: UnusedKey | undefined
   /** The lease of a running callback, or of a payment attempt by version 0.1.0 or 0.2.0, which store no `tries`. */
   readonly lease: Claim | null
   readonly lastTryAtMs: number | null
@@ -137,12 +162,47 @@ export function isCallbackRecord({ endpoint, kind }: JournalEntry): boolean {
   return endpoint === REGISTRY_ENDPOINT && kind === REGISTRY_ENDPOINT
 }
 
-/** The revision that paid the order, whether or not `onPaid` has run. */
-export function findPaid(revisions: readonly Revision[]): { revision: Revision; payment: Payment } | undefined {
-  const paid = revisions.filter(({ state }) => 'payment' in state && state.payment)
-  const revision = paid.findLast(({ isSecondPayment }) => !isSecondPayment) ?? paid.at(-1)
-  const payment = revision && 'payment' in revision.state ? revision.state.payment : undefined
-  return revision && payment && { revision, payment }
+/** A payment, and the revision that stores it. */
+export interface PaidRevision {
+  readonly revision: Revision
+  readonly payment: Payment
+}
+
+/** The revision that paid the order first, whether or not `onPaid` has run. */
+export function findPaid(revisions: readonly Revision[]): PaidRevision | undefined {
+  const paid = listPaid(revisions)
+  return paid.findLast(({ revision }) => !revision.isSecondPayment) ?? paid.at(-1)
+}
+
+/** Every payment of the order, by revision number. */
+export function listPaid(revisions: readonly Revision[]): PaidRevision[] {
+  return revisions.flatMap((revision) =>
+    'payment' in revision.state && revision.state.payment ? { revision, payment: revision.state.payment } : [],
+  )
+}
+
+/** Whether `payments.cancel` has closed the order. A later revision can only track a payment that had already begun. */
+export function isClosed(revisions: readonly Revision[]): boolean {
+  return revisions.some((revision) => isIn(revision, 'closed'))
+}
+
+/**
+ * Records that a payment attempt, a PaymentIntent or a Checkout Session must never pay the order again. The record is
+ * stored as evidence, which earlier versions preserve.
+ */
+export function withEndRecord(
+  revision: Revision,
+  id: string,
+  record: Pick<EvidenceRecord, 'atMs'> & Partial<Pick<EvidenceRecord, 'source' | 'by' | 'why'>>,
+): Revision {
+  const { entry } = revision
+  const added = { source: 'look-up', found: 'not-applied', by: null, why: null, receiptId: id, ...record } as const
+  return { ...revision, entry: { ...entry, evidence: [...entry.evidence, added].slice(-MAX_EVIDENCE_RECORDS) } }
+}
+
+export function findEndRecord(revisions: readonly Revision[], id: string): EvidenceRecord | undefined {
+  const records = revisions.flatMap(({ entry }) => entry.evidence)
+  return records.find(({ found, receiptId }) => found === 'not-applied' && receiptId === id)
 }
 
 /** Hashes a value the way an entry's fingerprint does. Fingerprints survive pruning, so they can still be compared. */
@@ -194,6 +254,14 @@ const PHASE_STATUSES = {
  * run no callback.
  */
 const SESSION_STATUS_PREFIX = 'checkout-'
+/**
+ * The same protection against billonce 0.3.0, which knows only hosted sessions in the mode `payment`, and no
+ * `onExpired`. For any other session, the receipt's ID has this prefix, so that 0.3.0 fails to retrieve it and throws.
+ * If 0.3.0 rewrites the entry to store a payment attempt, it keeps the ID, and Stripe tells us the state again.
+ */
+const GUARD_PREFIX = 'needs_newer_billonce_'
+/** Stands in for the session's ID in the guarded receipt of a draft. */
+const DRAFT_ID = 'draft'
 const UNEXPECTED_STATUS = 'unexpected'
 const END_REASONS: readonly EndReason[] = ['canceled', 'not-created', 'abandoned', 'withdrawn']
 /** How long versions 0.1.0 and 0.2.0 lease an entry for a payment attempt. */
@@ -205,19 +273,21 @@ export function decodeRevision(entry: JournalEntry): Revision {
   const tries = 'settledAtMs' in entry || state.kind === 'paid' ? [] : decodeTries(entry, state)
   const { claim, expected, request } = entry
   const isSession = 'checkout' in entry.fingerprint
+  const reply = entry.state === 'accepted' ? entry.receipt.reply : {}
   const isTryLease = tries.some(({ lease }) => lease.owner === claim?.owner && lease.untilMs === claim.untilMs)
   return {
     entry,
     state,
     terms: isSession ? undefined : decodeTerms(expected),
-    session: isSession
-      ? { digest: getString(expected, 'checkout'), customer: getString(expected, 'customer') || undefined }
-      : undefined,
+    session: isSession ? decodeSessionTerms(entry) : undefined,
     isSecondPayment: 'isSecondPayment' in entry.fingerprint,
     account: getAccount(entry),
     isNamed: INTENT_METADATA.order in entry.fingerprint || request.body?.includes(INTENT_METADATA.order) === true,
     tries,
     failures: decodeFailures(entry),
+    expiry: decodeExpiry(reply['expiry']),
+    subscriptionId: getString(reply, 'unpaidSubscription') || undefined,
+    unusedKey: decodeUnusedKey(entry),
     lease: isTryLease ? null : claim,
     lastTryAtMs: entry.lastAmbiguousAtMs,
   }
@@ -227,7 +297,9 @@ function decodeState(entry: JournalEntry): RevisionState {
   switch (entry.state) {
     case 'accepted': {
       const { id, status, reply } = entry.receipt
-      if (isSessionId(id)) return decodeSessionState(entry.receipt)
+      const sessionId = findSessionId(entry)
+      if (sessionId !== undefined) return decodeSessionState({ ...entry.receipt, id: sessionId })
+      if (id === GUARD_PREFIX + DRAFT_ID) return { kind: 'draft' }
       // The cast is safe: only pruning removes the amount, and open entries are never pruned.
       if (status === 'succeeded') return { kind: 'paid', payment: decodePayment(entry.receipt) as NewPayment }
       const stored = status === 'failed' ? reply['status'] : status
@@ -254,14 +326,46 @@ function decodeState(entry: JournalEntry): RevisionState {
   }
 }
 
+/** The ID of the Checkout Session in the receipt of an open entry. */
+function findSessionId(entry: JournalEntry): string | undefined {
+  const id = entry.state === 'accepted' ? entry.receipt.id.replace(GUARD_PREFIX, '') : ''
+  return isSessionId(id) ? id : undefined
+}
+
+function decodeSessionTerms({ expected, fingerprint }: JournalEntry): SessionTerms {
+  const { expiresAtMs } = expected
+  const stored = getString(expected, 'checkout')
+  return {
+    digest: stored,
+    customer: getString(expected, 'customer') || undefined,
+    isSubscription: 'isSubscription' in fingerprint || stored.startsWith(DIGEST_PREFIXES.subscription),
+    expiresAtMs: typeof expiresAtMs === 'number' ? expiresAtMs : undefined,
+  }
+}
+
+function decodeExpiry(stored: JsonValue | undefined): Expiry | undefined {
+  if (!isJsonObject(stored)) return undefined
+  const { untilMs } = stored
+  const heldBy = typeof untilMs === 'number' ? { owner: getString(stored, 'owner'), untilMs } : null
+  return { sessionId: getString(stored, 'sessionId'), heldBy }
+}
+
+function decodeUnusedKey(entry: JournalEntry): UnusedKey | undefined {
+  if (entry.state === 'rejected' && !entry.rejection.behindKey)
+    return entry.rejection.status === 0 ? 'unanswered' : 'rejected'
+  const { unusedKey } = entry.expected
+  return unusedKey === 'rejected' || unusedKey === 'unanswered' ? unusedKey : undefined
+}
+
 function decodeSessionState({ id, status = '', reply }: Receipt): RevisionState {
   switch (status.slice(SESSION_STATUS_PREFIX.length)) {
     case 'paid': {
-      const { customer, metadata } = reply
+      const { customer, metadata, subscription } = reply
       const checkout: PaidSession = {
         id,
         customer: typeof customer === 'string' ? customer : undefined,
         metadata: (isJsonObject(metadata) ? metadata : {}) as PaidSession['metadata'],
+        ...(typeof subscription === 'string' && { subscription }),
       }
       const payment = decodePayment({ id: getString(reply, 'payment'), reply }) as NewPayment
       return { kind: 'paid', payment: { ...payment, checkout } }
@@ -270,6 +374,8 @@ function decodeSessionState({ id, status = '', reply }: Receipt): RevisionState 
       return { kind: 'ended', reason: 'canceled' }
     case 'processing':
       return { kind: 'open', intentId: id, phase: 'processing' }
+    case 'unpaid':
+      return { kind: 'open', intentId: id, phase: 'unpaid' }
     default:
       return { kind: 'open', intentId: id, phase: 'awaiting-action' }
   }
@@ -299,7 +405,7 @@ function decodeFailures(entry: JournalEntry): readonly string[] {
   if ('settledAtMs' in entry) return []
   if (entry.state !== 'accepted') return codes(entry.expected['failures'])
   const { code, laterCodes, failures } = entry.receipt.reply
-  if (isSessionId(entry.receipt.id)) return codes(failures)
+  if (findSessionId(entry) !== undefined) return codes(failures)
   return entry.receipt.status === 'failed' ? [typeof code === 'string' ? code : 'not-paid', ...codes(laterCodes)] : []
 }
 
@@ -331,7 +437,7 @@ function isSavedCardDue({ savedCard, declineCode }: Try): boolean {
 
 /** Encodes the revision as the next version of its journal entry. */
 export function encodeRevision(revision: Revision, nowMs: number): JournalEntry {
-  const { entry, state, terms, tries, failures } = revision
+  const { entry, state, terms, tries, failures, unusedKey } = revision
   const base = encodeBase(revision, nowMs)
   const settle = (evidence: Evidence): EntryBase & { settledAtMs: number } => {
     const records = [...entry.evidence, toEvidenceRecord(evidence)].slice(-MAX_EVIDENCE_RECORDS)
@@ -377,9 +483,14 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
       // Keep the entry open until the results of its payment attempts are delivered. The extra fields in `expected`
       // match no order, so billonce 0.2.0 or earlier moves on to the next revision instead of sending this revision's
       // request.
-      if (tries.length > 0 || failures.length > 0)
-        return { ...base, ...pending, expected: { ...base.expected, ended: state.reason, failures } }
-      const rejection = { kind: 'not-applied', code: state.reason, status: 0, behindKey: true } as const
+      if (tries.length > 0 || failures.length > 0) {
+        const expected = { ...base.expected, ended: state.reason, failures, ...(unusedKey && { unusedKey }) }
+        return { ...base, ...pending, expected }
+      }
+      const status = unusedKey === 'rejected' ? 400 : 0
+      const rejection = { kind: 'not-applied', code: state.reason, status, behindKey: !unusedKey } as const
+      if (entry.state === 'rejected' && entry.rejection.code === state.reason)
+        return { ...base, state: 'rejected', rejection, settledAtMs: entry.settledAtMs }
       const evidence = { source: 'look-up', found: 'not-applied', atMs: nowMs, rejection } as const
       return { ...settle(evidence), state: 'rejected', rejection }
     }
@@ -396,18 +507,35 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
  * Builds the receipt for a Checkout Session whose entry has to stay open. Returns `undefined` if the revision is not a
  * session, or its entry need not stay open.
  */
-function encodeSessionReceipt({ entry, state, tries, failures }: Revision): Receipt | undefined {
-  const receipt = (id: string, status: string, reply: JsonObject): Receipt | undefined =>
-    isSessionId(id) ? { id, status: SESSION_STATUS_PREFIX + status, reply } : undefined
-  if (state.kind === 'open')
-    return receipt(state.intentId, state.phase === 'processing' ? 'processing' : 'open', { failures })
+function encodeSessionReceipt(revision: Revision): Receipt | undefined {
+  const { entry, state, session, tries, failures, expiry, subscriptionId } = revision
+  const isNewKind =
+    Object.values(DIGEST_PREFIXES).some((prefix) => session?.digest.includes(prefix)) ||
+    session?.expiresAtMs !== undefined ||
+    expiry !== undefined
+  const wasGuarded = entry.state === 'accepted' && entry.receipt.id.startsWith(GUARD_PREFIX)
+  const receipt = (id: string, status: string, reply: JsonObject): Receipt => ({
+    id: isNewKind || wasGuarded ? GUARD_PREFIX + id : id,
+    status: SESSION_STATUS_PREFIX + status,
+    reply,
+  })
+  const due = {
+    failures,
+    ...(expiry && { expiry: { sessionId: expiry.sessionId, ...expiry.heldBy } }),
+    ...(subscriptionId !== undefined && { unpaidSubscription: subscriptionId }),
+  }
+  if (state.kind === 'draft') return isNewKind ? receipt(DRAFT_ID, 'draft', {}) : undefined
+  if (state.kind === 'open' && isSessionId(state.intentId))
+    return receipt(state.intentId, state.phase === 'awaiting-action' ? 'open' : state.phase, due)
   if (state.kind === 'paid' && state.payment.checkout) {
     const { id: payment, amount, currency, checkout } = state.payment
-    const { id, customer = null, metadata } = checkout
-    return receipt(id, 'paid', { payment, amount, currency, customer, metadata })
+    const { id, customer = null, metadata, subscription } = checkout
+    const reply = { payment, amount, currency, customer, metadata }
+    return receipt(id, 'paid', { ...reply, ...(subscription !== undefined && { subscription }) })
   }
-  const owesResult = state.kind === 'ended' && tries.length + failures.length > 0
-  return owesResult && entry.state === 'accepted' ? receipt(entry.receipt.id, 'ended', { failures }) : undefined
+  const owesResult = state.kind === 'ended' && (expiry !== undefined || tries.length + failures.length > 0)
+  const id = expiry?.sessionId ?? findSessionId(entry)
+  return owesResult && id !== undefined ? receipt(id, 'ended', due) : undefined
 }
 
 /**
@@ -417,7 +545,8 @@ function encodeSessionReceipt({ entry, state, tries, failures }: Revision): Rece
 function encodeExpected({ state, terms, session, account }: Revision): JsonObject {
   if (!session) return terms ?? {}
   const { amount, currency } = ('payment' in state && state.payment) || {}
-  const fields = { checkout: session.digest, customer: session.customer, account, amount, currency }
+  const { digest: checkout, customer, expiresAtMs } = session
+  const fields = { checkout, customer, account, amount, currency, expiresAtMs }
   return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined)) as JsonObject
 }
 
@@ -432,6 +561,7 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
   const flags = {
     [INTENT_METADATA.order]: revision.isNamed || undefined,
     isSecondPayment: revision.isSecondPayment || undefined,
+    isSubscription: revision.session?.isSubscription || undefined,
   }
   const remembered = { ...expected, account, ...flags } as JsonObject
   // Store the lease of an unresolved attempt as the entry's lease. billonce 0.2.0 and earlier do not report "not paid"

@@ -20,6 +20,8 @@ export class StoredOrder {
   revisions: readonly Revision[] = []
   /** Whether this run has written anything. */
   hasWritten = false
+  /** `false` until the order is loaded or inserted. Until then, it is only assumed to have no revisions. */
+  isVerified = false
   readonly #journal: Journal
   readonly #operationId: string
   #entries: readonly JournalEntry[] = []
@@ -42,6 +44,7 @@ export class StoredOrder {
   /** Reads the order, and drops an update that has not been written. */
   async load(): Promise<void> {
     this.#entries = await this.#read()
+    this.isVerified = true
     this.discard()
   }
 
@@ -81,6 +84,7 @@ export class StoredOrder {
         : (await this.#journal.tryChange(before, next)) === next
     if (!isWritten) return 'stale'
     this.hasWritten = true
+    this.isVerified = true
     this.#entries = insertInOrder(this.#entries, next, (entry) => entry)
     this.#put(decodeRevision(next))
     // Reload the order after reopening a revision that had ended. Another process may have inserted a later revision,

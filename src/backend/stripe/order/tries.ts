@@ -3,10 +3,11 @@
  * in the last write before its caller gets the answer. So an attempt that stays in the journal belongs to a caller that
  * crashed, or got the status `checking` instead of a result.
  */
-import type { Answer } from '../answer.ts'
-import { deriveTryId, findSavedCard } from './card.ts'
-import type { Situation, Step } from './situation.ts'
-import { isIn } from './state.ts'
+import type { EvidenceRecord } from '../../../core/model/evidence.ts'
+import { deriveTryId, findSavedCard, isOffSession } from './card.ts'
+import type { Card } from './card.ts'
+import type { OrderAnswer, Situation, Step } from './situation.ts'
+import { findEndRecord, isIn, withEndRecord } from './state.ts'
 import type { EndReason, Revision, Try } from './state.ts'
 
 /** The ID of the payment attempt that this run's caller is waiting for. */
@@ -84,18 +85,40 @@ export function withoutTry(revision: Revision, { id, savedCard }: Try): Revision
   return isInDraft ? endRevision(next, 'not-created') : next
 }
 
+/**
+ * Removes payment attempts whose result goes to `onPaid` or `onFailed`. Those from a browser are remembered, because
+ * the browser may resend them after `onFailed`.
+ *
+ * @param code why they have failed, if that is known
+ */
+export function dropTries(revision: Revision, dropped: readonly Try[], atMs: number, code?: string): Revision {
+  let next = revision
+  for (const cardTry of dropped) {
+    next = withoutTry(next, cardTry)
+    if (cardTry.savedCard === undefined) next = withEndRecord(next, `try ${cardTry.id}`, { atMs, why: code ?? null })
+  }
+  return next
+}
+
+/** The record of `dropTries`, if the browser is resending that attempt. A job that runs again makes a new attempt. */
+export function findDroppedTry({ revisions }: Situation, card: Card): EvidenceRecord | undefined {
+  return isOffSession(card) ? undefined : findEndRecord(revisions, `try ${deriveTryId(card)}`)
+}
+
 /** Removes an abandoned payment attempt and makes `onFailed` due for it. */
-export function failTry(revision: Revision, cardTry: Try, code: string): Revision {
-  const next = { ...withoutTry(revision, cardTry), failures: [...revision.failures, code] }
+export function failTry(revision: Revision, cardTry: Try, code: string, nowMs: number): Revision {
+  const next = { ...dropTries(revision, [cardTry], nowMs, code), failures: [...revision.failures, code] }
   return isIn(next, 'draft') ? endRevision(next, 'not-created') : next
 }
 
+/** Ends the revision. The key of a draft counts as unused, because its create request may never have arrived. */
 export function endRevision(revision: Revision, reason: EndReason): Revision {
-  return { ...revision, state: { kind: 'ended', reason } }
+  const unusedKey = isIn(revision, 'draft') ? 'unanswered' : undefined
+  return { ...revision, state: { kind: 'ended', reason }, unusedKey }
 }
 
 /** Ends the run. Every answer except `checking` also removes the caller's payment attempt. */
-export function finish(situation: Situation, answer: Answer | undefined, error?: string): Step {
+export function finish(situation: Situation, answer: OrderAnswer | undefined, error?: string): Step {
   const ownId = answer?.status === 'checking' ? undefined : getOwnTryId(situation)
   const updates = situation.revisions.flatMap((revision) => {
     const own = revision.tries.find(({ id }) => id === ownId)

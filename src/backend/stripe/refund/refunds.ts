@@ -121,7 +121,7 @@ export class Refunds {
     const intent = await retrieve(stripe, { intentId, account })
     if (typeof intent === 'string') return intent === 'missing' ? 'not-ours' : 'unclear'
     // Refresh the order first, because the journal may not have recorded its payment yet.
-    const order = await this.#orders.refresh(intent, account)
+    const order = await this.#orders.refreshPayment(intent, account)
     if (order?.answer?.status === 'checking') return 'unclear'
     const paid = order?.revisions.find((revision) => findPaid([revision])?.payment.id === intentId)
     if (!paid) return 'not-ours'

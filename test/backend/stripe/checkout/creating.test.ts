@@ -138,11 +138,9 @@ test.each<[string, CheckoutParams['stripe']]>([
   ['success_url', { success_url: 'https://shop.example/thanks' }],
   ['payment_intent_data.capture_method', { payment_intent_data: { capture_method: 'manual' } }],
   ['payment_method_options.card.capture_method', { payment_method_options: { card: { capture_method: 'manual' } } }],
-  ['ui_mode', { ui_mode: 'embedded_page' }],
   ['ui_mode', { ui_mode: 'elements' }],
   ['ui_mode', { ui_mode: 'form' }],
   ['mode', { mode: 'setup' }],
-  ['mode', { mode: 'subscription' }],
 ])('throws for an invalid stripe.%s parameter before sending anything (case %#)', async (name, stripe) => {
   const shop = new HostedShop()
   const error = await shop.checkout({ stripe: { ...PACK, ...stripe } }).catch((thrown: unknown) => thrown)

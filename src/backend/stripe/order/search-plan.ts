@@ -1,0 +1,148 @@
+/**
+ * Decides when Stripe may know more about an order than the journal does, and how much of Stripe to read then. Both
+ * decisions are pure; search.ts sends the requests.
+ */
+import type { OperationName } from '../../../core/model/key.ts'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import { KEY_WINDOW_MS } from '../polling.ts'
+import { MAX_SESSION_MS } from '../session.ts'
+import { getAskedAccount, getAskedCreatedAtMs } from './situation.ts'
+import type { Situation, Step } from './situation.ts'
+import { findPaid, isIn } from './state.ts'
+
+/** For orders without `createdAt`, we assume that a journal younger than this may have replaced a lost journal. */
+const YOUNG_JOURNAL_MS: number = 30 * DAY_MS
+
+export interface SearchPlan {
+  readonly name: OperationName
+  /** `isOptional`: an earlier attempt created nothing in this account, so it must not block the order with a 403. */
+  readonly accounts: readonly { account: string | undefined; customer: string | undefined; isOptional: boolean }[]
+  /** The order has no payment before this time. Without `createdAt`, it is a guess. */
+  readonly sinceMs: number
+  readonly isSinceGuessed: boolean
+  /** The last revision whose PaymentIntent has only its key in the metadata, and not the order ID. */
+  readonly lastUnnamed: number
+  /** Whether Stripe has shown that the journal has lost something. Only then are long lists read to their end. */
+  readonly isLost: boolean
+  /** `unknown`: it may be a subscription. `none`: the scope has no Checkout Sessions. */
+  readonly sessions: 'none' | 'payment' | 'subscription' | 'unknown'
+  /** When to look for open sessions of other customers and of guests, if at all. */
+  readonly open: { readonly fromMs: number; readonly toMs: number; readonly isWhole: boolean } | undefined
+  /** Whether an empty result may be reused for a minute: `always` for a browser that polls an unpaid order. */
+  readonly cache: 'always' | 'if-slow' | 'never'
+}
+
+/**
+ * Returns the search, if one has to come first. This is the only place that orders one. A typical new order needs none.
+ *
+ * @param next `create`: create a PaymentIntent or session, or complete a free order. `no`: close the order or report it
+ *   as not paid. `adopt`: store an unpaid PaymentIntent or session that the journal lacks
+ */
+export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situation: Situation): Step | undefined {
+  const { revisions, request, stripe, nowMs } = situation
+  const search = { kind: 'search' } as const
+  if (stripe.found || stripe.isAccountGone) return undefined
+  // Later runs assume that a stored open revision is the order's latest, but a later one may already be paid.
+  if (next === 'adopt' || stripe.keyConflict) return search
+  if (next === 'anything') {
+    // If the PaymentIntent was already canceled when this run first saw it, the journal may have lost a later one.
+    // Search before recording the cancellation, because `resume` never revisits a revision that has ended.
+    const latest = revisions.at(-1)
+    const isCanceled = isIn(latest, 'open') && stripe.intents.get(latest.state.intentId)?.status === 'canceled'
+    return isLost(situation) || (isCanceled && !stripe.hasSeenLatest && !findPaid(revisions)) ? search : undefined
+  }
+  // A later PaymentIntent is created only after the open one is canceled.
+  if (revisions.some((revision) => isIn(revision, 'open'))) return undefined
+  if (stripe.hasSeenLatest) return next === 'create' && !canJournalVouch(situation) ? search : undefined
+  // Search if the order has earlier revisions, because a journal restored from a backup may lack the later ones. Also
+  // search if the caller passed no order, because the order's age is then unknown.
+  if (!isFirstTry(situation) || !(request.order || request.kind === 'checkout')) return search
+  // Also search for a free order that is more than a minute old. For other orders, Stripe would reveal an earlier
+  // PaymentIntent by replaying the create request, but a free order sends no create request.
+  const isFree = next === 'create' && request.order?.terms.amount === 0
+  const isOldAndFree = isFree && nowMs - (findCreatedAtMs(situation) ?? nowMs) > MINUTE_MS
+  return isOldAndFree || !canJournalVouch(situation) ? search : undefined
+}
+
+export function planSearch(situation: Situation): SearchPlan {
+  const { name, request, revisions, stripe, nowMs, journalSinceMs } = situation
+  const asked = request.kind === 'checkout' ? request.checkout : request.order?.terms
+  const askedAccount = request.kind === 'webhook' ? request.found.account : getAskedAccount(request)
+  const ids = new Set(revisions.map(({ account }) => account))
+  if (asked || askedAccount !== undefined || ids.size === 0) ids.add(askedAccount)
+  const known = [
+    ...(asked ? [asked] : request.kind === 'webhook' ? [{ ...request.found.intent, account: askedAccount }] : []),
+    ...revisions.map(({ session, terms, account }) => ({ customer: (session ?? terms)?.customer, account })),
+  ]
+  const accounts = [...ids].map((account) => {
+    const own = revisions.filter((revision) => revision.account === account)
+    const isUnused = own.every(
+      ({ state }) => state.kind === 'draft' || ('reason' in state && state.reason !== 'canceled'),
+    )
+    const customer = known.find((one) => one.account === account && one.customer)?.customer
+    return { account, customer, isOptional: isUnused && account !== undefined && account !== askedAccount }
+  })
+  const createdAtMs = findCreatedAtMs(situation)
+  const firstTryAtMs = revisions[0]?.entry.namedAtMs ?? nowMs
+  const sinceMs = Math.min(createdAtMs ?? firstTryAtMs - YOUNG_JOURNAL_MS, firstTryAtMs) - HOUR_MS
+
+  // A card, a new session and closing the order are not safe while a lost session is payable. A customer's own list has
+  // it, unless the customer was a guest then. Every session of a lost journal is older than the new journal.
+  const mayPayOrClose =
+    request.kind === 'resume'
+      ? revisions.some(({ tries }) => tries.length > 0)
+      : request.kind !== 'find' && request.kind !== 'webhook'
+  const isOneCustomer = known.length > 0 && known.every(({ customer }) => customer && customer === known[0]?.customer)
+  const fromMs = Math.max(sinceMs, nowMs - MAX_SESSION_MS - HOUR_MS)
+  const isOlder =
+    fromMs <= journalSinceMs && (createdAtMs === undefined ? isFirstTry(situation) : createdAtMs < journalSinceMs)
+  const isOpenNeeded = isLost(situation) || (mayPayOrClose && (isOlder || !isOneCustomer))
+  const toMs = isOlder && !isLost(situation) ? journalSinceMs + HOUR_MS : Infinity
+  const isWhole = isLost(situation) || (isOlder && createdAtMs !== undefined)
+
+  const modes = [
+    ...(request.kind === 'checkout' ? [request.checkout] : []),
+    ...revisions.flatMap(({ session }) => session ?? []),
+  ]
+  const isUnknown = modes.length === 0 && !revisions.some(({ terms }) => terms) && !request.order
+  const mode = modes.some(({ isSubscription }) => isSubscription) ? 'subscription' : isUnknown ? 'unknown' : 'payment'
+  const isCacheable = !stripe.keyConflict && isFirstTry(situation)
+  return {
+    name,
+    accounts,
+    sinceMs,
+    isSinceGuessed: createdAtMs === undefined,
+    lastUnnamed: revisions.findLast(({ isNamed }) => !isNamed)?.entry.revision ?? 0,
+    isLost: isLost(situation),
+    sessions: situation.hasCheckout || modes.length > 0 ? mode : 'none',
+    // A subscription always has a customer.
+    open: isOpenNeeded && mode !== 'subscription' ? { fromMs, toMs, isWhole } : undefined,
+    cache: isCacheable ? (request.kind === 'find' && request.order ? 'always' : 'if-slow') : 'never',
+  }
+}
+
+/** The order's `createdAt`, from the caller or from the journal. */
+export function findCreatedAtMs({ request, revisions }: Situation): number | undefined {
+  return getAskedCreatedAtMs(request) ?? revisions.find(({ entry }) => entry.eventAtMs)?.entry.eventAtMs ?? undefined
+}
+
+/**
+ * Whether the journal can be trusted to know every payment attempt of the order. The order must be younger than the
+ * journal, and young enough that Stripe still remembers its idempotency keys.
+ */
+export function canJournalVouch(situation: Situation): boolean {
+  const { revisions, nowMs, journalSinceMs } = situation
+  const firstTryAtMs = revisions[0]?.entry.namedAtMs ?? nowMs
+  const createdAtMs = findCreatedAtMs(situation)
+  if (nowMs - Math.min(firstTryAtMs, createdAtMs ?? Infinity) > KEY_WINDOW_MS) return false
+  return createdAtMs === undefined ? firstTryAtMs - journalSinceMs >= YOUNG_JOURNAL_MS : createdAtMs >= journalSinceMs
+}
+
+function isLost({ revisions, stripe }: Situation): boolean {
+  return stripe.keyConflict === 'unexplained' || revisions.some((revision) => isIn(revision, 'overruled'))
+}
+
+/** Whether the journal has nothing for the order, except perhaps the draft of its first revision. */
+function isFirstTry({ revisions }: Situation): boolean {
+  return revisions.every(({ entry, state }) => entry.revision === 1 && state.kind === 'draft')
+}

@@ -1,0 +1,47 @@
+/**
+ * Keeps an order's idempotency keys free of gaps. A restored journal starts again at an earlier key, and learns of the
+ * order's later revisions only because Stripe remembers that key. Stripe stores no key for a request that it has
+ * rejected or never got (https://docs.stripe.com/api/idempotent_requests), and each account has its own keys. So such a
+ * key is spent on a harmless request before the next one is used.
+ */
+import type { StoredRequest } from '../../../core/model/entry.ts'
+import { INTENTS_PATH } from '../entry.ts'
+import { encodeForm } from '../form.ts'
+import { KEY_WINDOW_MS } from '../polling.ts'
+import { update } from './situation.ts'
+import type { Situation, Step } from './situation.ts'
+import { isIn, isInAccount } from './state.ts'
+import type { Revision } from './state.ts'
+
+/**
+ * A PaymentIntent that nobody can pay, because its ID is thrown away. Every real create request has our metadata, so it
+ * conflicts with this one. The fields must never change, or two versions would conflict with each other.
+ */
+const PLACEHOLDER = {
+  amount: 1000,
+  currency: 'usd',
+  description: 'billonce: placeholder for an unused idempotency key. It is never charged.',
+}
+
+/** The next step towards spending the keys before the draft's, or `undefined` if the draft may be sent. */
+export function spendUnusedKeys(draft: Revision, { revisions, stripe, nowMs }: Situation): Step | undefined {
+  const earlier = revisions.filter((revision) => isIn(revision, 'ended'))
+  // The keys up to the last created revision were spent before it was created, but only in its account.
+  const lastCreated = earlier.findLast(({ state }) => state.reason === 'canceled')
+  const checkedUpTo = lastCreated && isInAccount(lastCreated, draft.account) ? lastCreated.entry.revision : 0
+  for (const ended of earlier) {
+    const { entry, state, unusedKey } = ended
+    // An older order is searched for before every create, so it does not depend on its keys.
+    if (entry.revision <= checkedUpTo || nowMs - entry.namedAtMs > KEY_WINDOW_MS) continue
+    const isUnused = unusedKey !== undefined || state.reason === 'withdrawn' || !isInAccount(ended, draft.account)
+    if (isUnused && !stripe.spentKeys.has(entry.key)) return { kind: 'spend-key', ended, draft }
+    if (unusedKey) return update({ ...ended, unusedKey: undefined })
+  }
+  return undefined
+}
+
+/** The request that spends the key of `ended` in the account of `draft`. */
+export function buildSpendRequest(ended: Revision, draft: Revision): StoredRequest {
+  const { keyHeader } = ended.entry.request
+  return { ...draft.entry.request, path: INTENTS_PATH, keyHeader, body: encodeForm(PLACEHOLDER) }
+}

@@ -1,0 +1,125 @@
+/**
+ * Checkout Sessions in the mode `subscription`. Such a session names no PaymentIntent, and its subscription and first
+ * invoice exist only after the payment (https://docs.stripe.com/changelog/basil/2025-03-31/checkout-legacy-subscription-upgrade).
+ */
+import type { JsonValue } from '../../core/model/json.ts'
+import type { OperationName } from '../../core/model/key.ts'
+import { HOUR_MS } from '../../core/model/time.ts'
+import { SUBSCRIPTION_UNPAID } from './answer.ts'
+import { createdBetween, SecretKeyError } from './api.ts'
+import type { StripeApi } from './api.ts'
+import { INTENTS_PATH, SESSIONS_PATH } from './entry.ts'
+import { INTENT_METADATA, parseIntent, parseMetadata } from './intent.ts'
+import type { Intent } from './intent.ts'
+import { getField, getId, getString } from './response.ts'
+import { parseSession } from './session.ts'
+import type { Session } from './session.ts'
+
+const SUBSCRIPTIONS_PATH = 'v1/subscriptions'
+/** Leads from an invoice to its PaymentIntents, and back (https://docs.stripe.com/api/invoice-payment/list). */
+const INVOICE_PAYMENTS_PATH = 'v1/invoice_payments'
+/** The statuses in which a subscription never bills again (https://docs.stripe.com/api/subscriptions/object). */
+const ENDED_STATUSES = ['canceled', 'incomplete_expired']
+const LIVE_INTENT_STATUSES = ['requires_action', 'processing', 'succeeded']
+
+/**
+ * Derives the real status of a session that is no longer open: `succeeded`, `canceled`, `processing`, or
+ * `subscription-unpaid` if the first payment has failed and the subscription lives on.
+ */
+export async function applySubscription(
+  stripe: StripeApi,
+  parsed: Session,
+  account: string | undefined,
+): Promise<Session | 'unclear'> {
+  const { session } = parsed
+  const { subscription: subscriptionId } = session.checkout
+  if (session.invoiceId === undefined || subscriptionId === undefined) {
+    const isAbandoned = session.status === 'expired' && session.isUnpaid && subscriptionId === undefined
+    return isAbandoned ? await applyCustomerIntents(stripe, parsed, account) : parsed
+  }
+  const invoice = await stripe.retrieve(account, 'v1/invoices', session.invoiceId, createParser('invoice'))
+  if (typeof invoice === 'string') return 'unclear'
+  if (invoice.status === 'paid') {
+    const payments = await stripe.listAll(account, INVOICE_PAYMENTS_PATH, { invoice: invoice.id }, (item) => item)
+    if (!payments) return 'unclear'
+    const paid = payments.find((payment) => getString(payment, 'status') === 'paid')
+    // An invoice that the customer's balance has paid has no PaymentIntent.
+    const intentId = getId(getField(paid, 'payment'), 'payment_intent') ?? subscriptionId
+    return { ...parsed, status: 'succeeded', session: { ...session, intentId } }
+  }
+  if (invoice.status !== 'void' && invoice.status !== 'uncollectible') return parsed
+  // After a failed first debit, Stripe voids the invoice but leaves the subscription active
+  // (https://docs.stripe.com/billing/subscriptions/overview).
+  const subscription = await stripe.retrieve(account, SUBSCRIPTIONS_PATH, subscriptionId, createParser('subscription'))
+  if (typeof subscription === 'string') return 'unclear'
+  return { ...parsed, status: ENDED_STATUSES.includes(subscription.status) ? 'canceled' : SUBSCRIPTION_UNPAID }
+}
+
+/**
+ * An expired session may still be in 3-D Secure. Its PaymentIntent has none of our metadata, so any payment of the
+ * customer from the session's lifetime may be the session's, unless it belongs to an invoice or to another order.
+ */
+async function applyCustomerIntents(
+  stripe: StripeApi,
+  parsed: Session,
+  account: string | undefined,
+): Promise<Session | 'unclear'> {
+  const { id, createdAtMs, session } = parsed
+  const query = { customer: session.checkout.customer, ...createdBetween(createdAtMs, session.expiresAtMs + HOUR_MS) }
+  const listed = await stripe.list(account, INTENTS_PATH, query)
+  // Stripe may reject the filter for a deleted customer, who cannot subscribe any more.
+  const intents = listed.kind === 'rejected' ? [] : stripe.parseAll(listed, parseIntent)
+  if (!intents) return 'unclear'
+  const live = intents.filter(({ key, status }) => key === '' && LIVE_INTENT_STATUSES.includes(status))
+  for (const intent of live) {
+    const filter = { 'payment[type]': 'payment_intent', 'payment[payment_intent]': intent.id }
+    const payments = await stripe.listAll(account, INVOICE_PAYMENTS_PATH, filter, (item) => item)
+    if (!payments) return 'unclear'
+    if (payments.length === 0) return parsed
+  }
+  if (live.length === 0) return { ...parsed, status: 'canceled' }
+  // One of those invoices is this session's, if the session has completed since we read it.
+  const current = await stripe.retrieve(account, SESSIONS_PATH, id, parseSession)
+  if (typeof current === 'string') return 'unclear'
+  if (current.session.checkout.subscription === undefined) return { ...parsed, status: 'canceled' }
+  return current.status === 'succeeded' ? current : await applySubscription(stripe, current, account)
+}
+
+/**
+ * Finds the sessions that have started a subscription of the order, whoever its customer was.
+ *
+ * @param known sessions that need not be listed again
+ * @param isRequired `false` if the order may be a one-time payment, whose key need not have access to subscriptions
+ * @returns `undefined` if a request failed
+ */
+export async function searchSubscriptionSessions(
+  stripe: StripeApi,
+  account: string | undefined,
+  name: OperationName,
+  known: readonly Intent[],
+  isRequired: boolean,
+): Promise<Session[] | undefined> {
+  const result = await stripe
+    .search(account, SUBSCRIPTIONS_PATH, [[INTENT_METADATA.order, name.operationId]])
+    .catch((error: unknown) => {
+      if (isRequired || !(error instanceof SecretKeyError && error.isForbidden)) throw error
+    })
+  // An account without search relies on the list of the customer's sessions.
+  if (!result || result.kind === 'rejected' || (result.kind === 'no-list' && !stripe.isLive)) return []
+  if (result.kind !== 'complete') return undefined
+  const sessions: Session[] = []
+  for (const item of result.items) {
+    const subscription = getString(item, 'id')
+    const isKnown = known.some(({ session }) => session?.checkout.subscription === subscription)
+    if (isKnown || parseMetadata(getField(item, 'metadata')).scope !== name.scope) continue
+    const listed = await stripe.listAll(account, SESSIONS_PATH, { subscription }, parseSession)
+    if (!listed) return undefined
+    sessions.push(...listed)
+  }
+  return sessions
+}
+
+function createParser(object: string): (json: JsonValue | undefined) => { id: string; status: string } | undefined {
+  return (json) =>
+    getString(json, 'object') === object ? { id: getString(json, 'id'), status: getString(json, 'status') } : undefined
+}
