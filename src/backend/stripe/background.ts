@@ -5,7 +5,7 @@ import { MINUTE_MS } from '../../core/model/time.ts'
 import type { Callbacks } from './callbacks.ts'
 import { parseCreatedAt } from './order/input.ts'
 import { OrderChecker } from './order/resume.ts'
-import type { PaymentsResumeSummary, RestoreOptions } from './payments.ts'
+import type { PaymentsResumeSummary, RestoreOptions, StartOptions } from './payments.ts'
 import { checkAccount } from './refund/params.ts'
 import { LateFailureChecker, RefundChecker } from './refund/resume.ts'
 import { restoreJournal } from './restore.ts'
@@ -15,6 +15,9 @@ import type { ResumeContext, ResumeSettings } from './resume.ts'
 
 /** An error names this many parts of an incomplete restore. A platform may have thousands of accounts. */
 const MAX_LISTED_GAPS = 5
+
+/** The key in `globalThis` of the loops that a later `start()` may replace, by scope. A hot reload keeps no module state. */
+const REPLACEABLE_LOOPS: unique symbol = Symbol.for('billonce.stripe.loops')
 
 type Context = RestoreContext & ResumeContext
 
@@ -40,9 +43,20 @@ export class Background {
     this.#settings = settings
   }
 
-  start(): void {
-    if (!this.isStarted && !this.#settings.isBuilding) void this.#repeat()
+  /** @param given not checked for unknown fields, because `start` may be the listener of an event */
+  start(given?: StartOptions): void {
+    if (this.isStarted) return
     this.isStarted = true
+    if (this.#settings.isBuilding) return
+    const { closing, place } = this.#context.journal
+    const replaced = new AbortController()
+    if (given?.replace === true) {
+      const loops = ((globalThis as { [REPLACEABLE_LOOPS]?: Map<string, AbortController> })[REPLACEABLE_LOOPS] ??=
+        new Map())
+      loops.get(place.scope)?.abort()
+      loops.set(place.scope, replaced)
+    }
+    void this.#repeat(AbortSignal.any([closing, replaced.signal]))
   }
 
   /** @param given not checked for unknown fields, because a scheduler may call `resume` with arguments of its own */
@@ -99,11 +113,11 @@ export class Background {
     throw new Error(`The restore is incomplete. ${listed} Everything else is restored. Call restore({ since }) again.`)
   }
 
-  async #repeat(): Promise<void> {
+  async #repeat(signal: AbortSignal): Promise<void> {
     const { journal, onError } = this.#context
-    for (let checks: ResumeSettings['checks'] = 'recent'; !journal.closing.aborted; checks = 'due') {
-      await this.#run({ checks }).catch((error: unknown) => onError(error, undefined))
-      await journal.clock.sleep(MINUTE_MS, journal.closing, 'idle')
+    for (let checks: ResumeSettings['checks'] = 'recent'; !signal.aborted; checks = 'due') {
+      await this.#run({ checks, signal }).catch((error: unknown) => onError(error, undefined))
+      await journal.clock.sleep(MINUTE_MS, signal, 'idle')
     }
   }
 

@@ -137,6 +137,14 @@ export interface CheckoutOnlyOptions<Tx = unknown> extends Omit<
     | undefined
 }
 
+/**
+ * The options for a worker that charges saved cards with `payments.charge`. It serves no page, so it has no `order`. It
+ * can still handle webhooks.
+ */
+export interface ChargeOnlyOptions<Tx = unknown> extends Omit<StripePaymentsOptions<Tx>, 'order'> {
+  readonly order?: never
+}
+
 export const OPTION_NAMES: readonly (keyof StripePaymentsOptions)[] = [
   'allowedOrigins',
   'baseUrl',

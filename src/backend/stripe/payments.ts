@@ -6,6 +6,19 @@ import type { CheckoutParams, EmbeddedCheckoutParams, SubscriptionCheckoutParams
 import type { Order } from './order/input.ts'
 import type { RefundAnswer } from './refund/answer.ts'
 import type { RefundParams } from './refund/params.ts'
+import type { NextOrderOptions } from './shop.ts'
+
+/** The options of `payments.start`. */
+export interface StartOptions {
+  /**
+   * Stops the background work of the object that was last started in this process with this option and the same scope.
+   * That object still serves its calls. Without this, every hot reload adds a loop, and the oldest one runs your oldest
+   * `onPaid`.
+   *
+   * @default false
+   */
+  readonly replace?: boolean | undefined
+}
 
 /** The options of `payments.cancel`. */
 export interface CancelOrderOptions {
@@ -191,6 +204,18 @@ export interface StripePayments {
    * await payments.refund('order-991', { id: 'return-7', amount: 500 })
    */
   refund(operationId: string, params: RefundParams): Promise<RefundAnswer>
+  /**
+   * Returns the ID for the next order of something that a customer can buy again: `prefix:1`, `prefix:2` and so on,
+   * whichever is the first that is neither `used` nor canceled. Every tab and device gets the same ID until you count it
+   * as used. It reads only the journal.
+   *
+   * @throws {InvalidInputError} a parameter is invalid
+   * @example
+   * const id = await payments.nextOrderId('pack:user-7', { used: ['pack:user-7:1'] }) // pack:user-7:2
+   */
+  nextOrderId(prefix: string, options: NextOrderOptions): Promise<string>
+  /** The same as `start()`, for a module that is loaded more than once, as in Next.js. */
+  start(options: StartOptions): void
   /**
    * Runs `resume()` now, and then `resume({ dueOnly: true })` every minute. It keeps no process alive, and ends with
    * `close()`.

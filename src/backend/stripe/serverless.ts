@@ -8,7 +8,7 @@ import { mustBe } from '../../core/errors.ts'
 import type { JournalStore } from '../../core/journal/store.ts'
 import type { ReportError } from './callbacks.ts'
 import type { StripePaymentsOptions } from './options.ts'
-import type { StripePayments } from './payments.ts'
+import type { StartOptions, StripePayments } from './payments.ts'
 
 type Method = (...args: unknown[]) => Promise<unknown>
 
@@ -39,7 +39,7 @@ export function createForHost(
     // Every method returns a promise, except for those below.
     ...(Object.fromEntries(methods) as unknown as StripePayments),
     handleNode: (request, response) => isolator.open().instance.handleNode(request, response),
-    start: () => root.start(),
+    start: (options?: StartOptions) => root.start(options ?? {}),
     subscribe: (listener) => root.subscribe(listener),
     async close() {
       await Promise.all([root.close(), isolator.close()])

@@ -21,18 +21,19 @@ import type { Callbacks, ReportError } from './callbacks.ts'
 import { handleWithCors, readAllowedOrigins } from './cors.ts'
 import { PaymentEvents } from './events.ts'
 import { OPTION_NAMES } from './options.ts'
-import type { CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
+import type { ChargeOnlyOptions, CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
 import { offSessionCard } from './order/card.ts'
 import { checkCheckout } from './order/checkout-input.ts'
 import type { CheckoutParams } from './order/checkout-input.ts'
 import { checkOrder, readIntentId, tryCheckOrder, withSavedCard } from './order/input.ts'
 import { ORDERS_ENDPOINT } from './order/new-revision.ts'
 import { Orders } from './order/orders.ts'
-import type { CancelOrderOptions, StripePayments } from './payments.ts'
+import type { CancelOrderOptions, StartOptions, StripePayments } from './payments.ts'
 import { checkAccount } from './refund/params.ts'
 import { Refunds } from './refund/refunds.ts'
 import { handleRequest } from './routes.ts'
 import { createForHost } from './serverless.ts'
+import { findNextOrderId } from './shop.ts'
 
 export { fastifyPlugin } from '../node-adapter.ts'
 export type { FastifyApp, NodeRequest, NodeResponse } from '../node-adapter.ts'
@@ -50,7 +51,7 @@ export type {
 } from './answer.ts'
 export type { PaymentEvent, PaymentStepEvent } from './events.ts'
 export type { FormFields, FormValue } from './form.ts'
-export type { CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
+export type { ChargeOnlyOptions, CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
 export type { CheckoutParams, EmbeddedCheckoutParams, SubscriptionCheckoutParams } from './order/checkout-input.ts'
 export type { Order } from './order/input.ts'
 export type {
@@ -58,12 +59,19 @@ export type {
   PaymentsResumeOptions,
   PaymentsResumeSummary,
   RestoreOptions,
+  StartOptions,
   StripePayments,
 } from './payments.ts'
 export type { Refund, RefundAnswer, Reversal } from './refund/answer.ts'
 export type { RefundParams } from './refund/params.ts'
+export { describeAnswer } from './shop.ts'
+export type { AnswerDescription, NextOrderOptions } from './shop.ts'
 export { stripeUsage } from './usage.ts'
 export type { StripeUsageOptions } from './usage.ts'
+
+const NO_ORDER_OPTION = 'A page got a 404, and nothing was charged. To serve pages, pass `order` to stripePayments.'
+
+type Options<Tx> = StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx> | ChargeOnlyOptions<Tx>
 
 /**
  * Creates the backend's half of a payment. It does nothing before the first request.
@@ -72,8 +80,8 @@ export type { StripeUsageOptions } from './usage.ts'
  * created only after Stripe reports the old one as canceled. So an order is charged only once, even if it is paid from
  * two devices, after a crash, or the next day.
  *
- * A shop that is paid only on Stripe's hosted page passes {@link CheckoutOnlyOptions}. If it also charges saved cards,
- * it passes `order: () => undefined`, so that `onPaid` is typed for payments without a session.
+ * `order` is only for pages with your own payment form. Without it, pass {@link ChargeOnlyOptions} in a worker that
+ * charges saved cards, or {@link CheckoutOnlyOptions} in a shop that is paid only through Stripe Checkout.
  *
  * @function
  * @throws {InvalidInputError} naming the invalid option
@@ -86,8 +94,9 @@ export const stripePayments: {
   // a `typeof stripePayments`. They come first for inference, and last for `Parameters<…>`.
   create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
   create<Tx = unknown>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments
+  create<Tx = unknown>(options: StripePaymentsOptions<Tx> | ChargeOnlyOptions<Tx>): StripePayments
   create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
-}['create'] = <Tx>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>) => {
+}['create'] = <Tx>(options: Options<Tx>) => {
   assertObject(options, 'options')
   assertKnownOptions(options, OPTION_NAMES, '')
   const events = new PaymentEvents()
@@ -101,7 +110,7 @@ function logError(error: unknown): void {
 }
 
 function createPayments<Tx>(
-  options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>,
+  options: Options<Tx>,
   store: JournalStore | undefined,
   events: PaymentEvents,
   keepAlive: WaitUntil,
@@ -117,8 +126,9 @@ function createPayments<Tx>(
   mustBe(URL.canParse(returnUrl), 'returnUrl', 'an absolute URL')
   const { checkout: hasCheckout = false } = options
   mustBe(typeof hasCheckout === 'boolean', 'checkout', 'true or false')
-  const isOrderLeftOut = hasCheckout && options.order === undefined
-  mustBe(typeof options.order === 'function' || isOrderLeftOut, 'order', 'a function')
+  // An `order` that is present but `undefined` is more likely a broken import than a worker.
+  const isOrderLeftOut = options.order === undefined && (hasCheckout || !('order' in options))
+  mustBe(typeof options.order === 'function' || isOrderLeftOut, 'order', 'a function, or left out if no page pays here')
   const ormAdapter = readOrmAdapter(options.ormAdapter)
   const canJoin = options.journal?.within !== undefined && options.journal.transaction !== undefined
   mustBe(!ormAdapter || canJoin, 'journal', "a postgresJournal in your ORM's database if you pass ormAdapter")
@@ -171,7 +181,10 @@ function createPayments<Tx>(
         stripe,
         returnUrl,
         webhookSecrets,
-        order: (id) => options.order?.(id, request, from),
+        order(id) {
+          if (isOrderLeftOut && !hasCheckout) onError(new Error(NO_ORDER_OPTION), undefined)
+          return options.order?.(id, request, from)
+        },
         onError: (error) => onError(error, undefined),
         isStarted: background.isStarted,
       }),
@@ -218,7 +231,8 @@ function createPayments<Tx>(
       return await orders.cancel(operationId, { kind: 'cancel', account, ownIntentId, force }).catch(hideStripeMessage)
     },
     refund: (operationId, params) => refunds.refund(operationId, params),
-    start: () => background.start(),
+    nextOrderId: (prefix, more) => findNextOrderId(journal, prefix, more),
+    start: (more?: StartOptions) => background.start(more),
     restore: (more) => background.restore(more).catch(hideStripeMessage),
     // The cast is safe: the result has counts exactly if one of `PaymentsResumeOptions` was passed.
     resume: ((more?: unknown) => background.resume(more).catch(hideStripeMessage)) as StripePayments['resume'],
