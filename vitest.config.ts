@@ -43,6 +43,9 @@ if (withoutPostgres.length > 0) warnSkipped('node', `${withoutPostgres.length} t
 const noChromium = explainUnavailable('chromium')
 if (noChromium) warnSkipped('node', 'the tests of the example pages', noChromium)
 
+// React and Vue behave alike in every engine, so the short run tests the hooks only in Chromium.
+const ENGINE_NEUTRAL = 'test/browser/**'
+
 const inBrowser = (browser: Engine) => {
   const found = findBrowser(browser)
   // Playwright can drive any Chromium, but only its own builds of Firefox and WebKit.
@@ -83,7 +86,7 @@ const inBrowser = (browser: Engine) => {
     test: {
       name: browser,
       include: includeIfAvailable(browser, browser, 'test/**/*.browser.test.ts'),
-      exclude,
+      exclude: isLong || browser === 'chromium' ? exclude : [...exclude, ENGINE_NEUTRAL],
       sequence: { groupOrder: 1 },
       browser: {
         enabled: true,
