@@ -12,9 +12,14 @@ import { repositoryRoot } from './bundle.ts'
 export function mistakesIn(folder: string, files: Readonly<Record<string, string>>, config: object): string[] {
   for (const [name, code] of Object.entries(files)) writeFileSync(join(folder, name), code)
   writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ ...config, include: [], files: Object.keys(files) }))
+  return runCompiler(folder).map((mistake) => mistake.split('\n', 1).join())
+}
+
+/** Runs the native compiler in the folder, and returns each error with the lines that explain it. */
+export function runCompiler(cwd: string, flags: readonly string[] = []): string[] {
   const compiler = join(repositoryRoot, 'node_modules/@typescript/native/bin/tsc')
-  const ended = spawnSync(process.execPath, [compiler, '--pretty', 'false'], { cwd: folder, encoding: 'utf8' })
-  const mistakes = ended.stdout.split('\n').filter((line) => /error TS\d+/.test(line))
+  const ended = spawnSync(process.execPath, [compiler, '--pretty', 'false', ...flags], { cwd, encoding: 'utf8' })
+  const mistakes = ended.stdout.split(/\n(?=\S)/).filter((text) => /error TS\d+/.test(text))
   if (ended.status !== 0 && mistakes.length === 0) throw new Error(`tsc did not run: ${ended.stdout}${ended.stderr}`)
   return mistakes
 }

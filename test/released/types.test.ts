@@ -1,0 +1,98 @@
+/** Programs that compiled against a release still compile: each export is compared as argument, result and `typeof`. */
+import { cpSync, mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { basename, join } from 'node:path'
+import { afterAll, beforeAll, expect, test } from 'vitest'
+import { repositoryRoot } from '../support/bundle.ts'
+import { runCompiler } from '../support/compile.ts'
+import { type Comparison, type Growth, writeComparisons } from './type-comparison.ts'
+
+const GROWTH: Growth = {
+  objects: [
+    'BillingClient',
+    'CheckoutSession',
+    'EntryView',
+    'Inbox',
+    'Intent',
+    'JournalHealth',
+    'Meter',
+    'OnceRequest',
+    'PaymentStore',
+    'Receiver',
+    'Reversal',
+    'Stripe',
+    'StripeLedger',
+    'StripePayments',
+    'Tenants',
+  ],
+  methods: { StripePayments: ['resume'] },
+  unions: { BillingEvent: 'type', EntryAlertReason: '', PaymentStepEvent: 'type', Unclear: '', UnknownReason: '' },
+  fields: { CheckoutSession: ['customer_creation', 'mode', 'ui_mode'] },
+}
+
+/**
+ * What a later release has already changed, so that one set of types cannot serve both. Each is still compared with the
+ * later release. Never add the latest release here: fix the type instead.
+ */
+const SUPERSEDED: Record<string, readonly string[]> = {
+  a7c8308: [
+    'OpenOperationsFilter as result', // `states` accepts final states
+    'Answer as result', // the code `other-payment`
+    'EvidenceInput as result', // a receipt may be a string
+    'LookUpResult as result',
+    'Intent as result', // the fake Stripe's manual capture
+    'LostReply as result', // `networkCode` may be undefined
+    'StripePaymentsOptions as result', // several webhook secrets
+    'microsoftGraph as typeof',
+    'stripeEvents as typeof',
+    'readEvidence as argument', // it took an internal object, which no program had
+    'readEvidence as result',
+    'readEvidence as typeof',
+  ],
+  '532e8e5': [
+    'OpenOperationsFilter as result', // `states` accepts final states
+    'Order as result', // `createdAt` may be a number
+  ],
+}
+
+const archives = join(import.meta.dirname, 'data/declarations')
+const releases = readdirSync(archives).map((name) => basename(name, '.tgz'))
+// Inside the repository, so that the declarations find their dependencies.
+mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
+const folder = mkdtempSync(join(repositoryRoot, '.cache/types-'))
+let comparisons: Map<string, Comparison>
+let errors: string[]
+
+beforeAll(() => {
+  cpSync(join(repositoryRoot, 'package.json'), join(folder, 'package.json'))
+  const emit = ['-p', 'tsconfig.build.json', '--emitDeclarationOnly', '--noCheck', '--outDir', join(folder, 'dist')]
+  expect(runCompiler(repositoryRoot, emit)).toEqual([])
+  comparisons = new Map(
+    releases.flatMap((release) => [
+      ...writeComparisons(join(archives, `${release}.tgz`), join(folder, release), GROWTH),
+    ]),
+  )
+  const config = {
+    extends: '../../tsconfig.json',
+    compilerOptions: { customConditions: [], verbatimModuleSyntax: false },
+    include: releases,
+  }
+  writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify(config))
+  // TS2842 is about the names in a declared function's destructured parameters, which mean nothing to a caller.
+  errors = runCompiler(folder).filter((error) => !error.includes('error TS2842'))
+})
+afterAll(() => rmSync(folder, { recursive: true, force: true }))
+
+test.each(releases)('every export of %s works as argument, as result and as typeof', (release) => {
+  const others = releases.filter((one) => one !== release)
+  const broken = errors
+    .filter((error) => !others.some((other) => error.startsWith(other)))
+    .map((error) => {
+      const comparison = comparisons.get(error.slice(0, error.indexOf(',')))
+      return { what: comparison ? `${comparison.name} as ${comparison.use}` : 'the declarations', error }
+    })
+  const superseded = SUPERSEDED[release] ?? []
+  const news = new Map(broken.filter(({ what }) => !superseded.includes(what)).map(({ what, error }) => [what, error]))
+  expect([...news].map(([what, error]) => `${what}: ${error.trim()}`).join('\n')).toBe('')
+  // Also shows that the comparison finds what it should.
+  expect(new Set(broken.map(({ what }) => what))).toEqual(new Set(superseded))
+})
