@@ -7,6 +7,7 @@ import { JOURNAL_FAULTS } from './journal.ts'
 import { NETWORK_FAULTS, SERVER_FAULTS } from './network.ts'
 import { runPlan } from './run-plan.ts'
 import type { Plan, Step, UserStep } from './plan.ts'
+import type { World } from './world.ts'
 
 // Each test runs thousands of scenarios.
 vi.setConfig({ testTimeout: 600_000 })
@@ -50,29 +51,45 @@ const silent: typeof sending = {
   'recordEvidence()': [lost, { do: 'webhook', who, what, lateMs: 0 }],
   'find(), entries(), prune() and journalHealth()': [refused, { do: 'look', who, what }],
 }
-const replies: readonly (readonly Step[])[] = [
-  [],
-  ...NETWORK_FAULTS.map((how) => [fault('network', how)]),
-  ...SERVER_FAULTS.map((how) => [fault('server', how)]),
+const replies: readonly Step[] = [
+  ...NETWORK_FAULTS.map((how) => fault('network', how)),
+  ...SERVER_FAULTS.map((how) => fault('server', how)),
 ]
 
-async function disturb(before: readonly Step[], step: Step, reply: readonly Step[]): Promise<void> {
-  for (const how of JOURNAL_FAULTS) {
+/** Runs `step` with each fault in each of its journal calls, alone and together with each of `withReplies`. */
+async function disturb(before: readonly Step[], step: Step, withReplies: readonly Step[]): Promise<void> {
+  const setting = {
+    platform: 'node',
+    places: 1,
+    operationIds: 'shared',
+    keepsRejections: true,
+    takesKeys: true,
+  } as const
+  const run = async (...faults: Step[]): Promise<World> => {
+    const steps = [...before, ...faults, step, later, { ...call(), who: 1 }]
+    const plan: Plan = { seed: 1, setting: { ...setting, isBatched: false, kinds: ['charge'] }, steps }
+    const { world, broken } = await runPlan(plan)
+    expect(broken, world.history.join('\n')).toEqual([])
+    return world
+  }
+  /** Journal faults after which the process sends nothing. They play the same with every fault of a request. */
+  const sendsNothing = new Set<string>()
+  for (const reply of [[], ...withReplies.map((one) => [one])]) {
     for (let skip = 0, isHit = true; isHit; skip += 1) {
-      const steps = [...before, fault('journal', how, skip), ...reply, step, later, { ...call(), who: 1 }]
-      const setting = { platform: 'node', places: 1, names: 'shared', keepsRejections: true, takesKeys: true } as const
-      const plan: Plan = { seed: 1, setting: { ...setting, isBatched: false, kinds: ['charge'] }, steps }
-      const { world, broken } = await runPlan(plan)
-      expect(broken, world.history.join('\n')).toEqual([])
-      isHit = world.history.some((line) => line.includes('its journal:'))
+      for (const how of JOURNAL_FAULTS) {
+        if (sendsNothing.has(`${how} ${skip}`)) continue
+        const { happened, history } = await run(fault('journal', how, skip), ...reply)
+        // No journal call was left to hit, whatever the fault.
+        isHit = happened.includes(`journal ${how}`)
+        if (!isHit) break
+        const sinceFault = history.slice(history.findIndex((line) => line.includes('place journal')))
+        if (reply.length === 0 && !sinceFault.some((line) => line.includes('A1: sends')))
+          sendsNothing.add(`${how} ${skip}`)
+      }
     }
   }
 }
 
-test.each(Object.entries(sending))('%s', async (_, [before, step]) => {
-  for (const reply of replies) await disturb(before, step, reply)
-})
+test.each(Object.entries(sending))('%s', (_, [before, step]) => disturb(before, step, replies))
 
-test.each(Object.entries(silent))('%s', async (_, [before, step]) => {
-  await disturb(before, step, [])
-})
+test.each(Object.entries(silent))('%s', (_, [before, step]) => disturb(before, step, []))

@@ -20,7 +20,7 @@ export interface Setting {
   /** `browser`: `fetch` may send twice. `node`: a process sees that another one is gone. `container`: it cannot. */
   readonly platform: 'browser' | 'node' | 'container'
   readonly places: 1 | 2
-  readonly names: 'shared' | 'own'
+  readonly operationIds: 'shared' | 'local'
   readonly keepsRejections: boolean
   readonly takesKeys: boolean
   /** Usage travels in batches. */
@@ -94,7 +94,7 @@ export function generatePlan(seed: number): Plan {
   const setting: Setting = {
     platform: oneOf(['browser', 'node', 'container']),
     places,
-    names: places === 1 && chance(0.25) ? 'own' : 'shared',
+    operationIds: places === 1 && chance(0.25) ? 'local' : 'shared',
     keepsRejections: isPlain || !takesKeys,
     takesKeys,
     isBatched: isPlain && chance(0.15),
@@ -103,7 +103,7 @@ export function generatePlan(seed: number): Plan {
   const processes = places * 2
   // Either a long time passes, or clocks are wrong and journals get lost.
   const isLong = chance(0.5)
-  const mayWipe = !isLong && isPlain && setting.names === 'shared'
+  const mayWipe = !isLong && isPlain && setting.operationIds === 'shared'
   const errorsMs = isLong ? [0] : [0, 2 * HOUR_MS, 30 * HOUR_MS, -2 * HOUR_MS]
   const sleepsMs = [MINUTE_MS, HOUR_MS, ...(isLong ? [22 * HOUR_MS, 30 * HOUR_MS] : [])]
 
@@ -157,7 +157,10 @@ export function generatePlan(seed: number): Plan {
 }
 
 /** Removes steps for as long as the plan still fails in the same way. */
-export async function shrink(plan: Plan, isStillFailing: (plan: Plan) => Promise<boolean>): Promise<Plan> {
+export async function shrink<P extends { readonly steps: readonly unknown[] }>(
+  plan: P,
+  isStillFailing: (plan: P) => Promise<boolean>,
+): Promise<P> {
   let best = plan
   for (let size = Math.ceil(plan.steps.length / 2); size >= 1; size = size === 1 ? 0 : Math.ceil(size / 2)) {
     for (let at = 0; at < best.steps.length;) {

@@ -1,21 +1,39 @@
-/** Runs a plan and returns the invariants that it violated. */
+/** Runs a plan of either simulation and returns the invariants that it violated. */
+import { findViolations } from './invariants.ts'
+import { findViolations as findLivenessViolations } from './liveness/invariants.ts'
+import type { Plan as LivenessPlan } from './liveness/plan.ts'
+import { World as LivenessWorld } from './liveness/world.ts'
 import { shrink } from './plan.ts'
 import type { Plan } from './plan.ts'
-import { findViolations } from './invariants.ts'
 import { World } from './world.ts'
 
-export async function runPlan(plan: Plan): Promise<{ readonly world: World; readonly broken: readonly string[] }> {
+interface Result<W> {
+  readonly world: W
+  readonly broken: readonly string[]
+}
+
+export async function runPlan(plan: Plan): Promise<Result<World>> {
   const world = new World(plan)
   await world.play()
   return { world, broken: await findViolations(world) }
 }
 
+export async function runLivenessPlan(plan: LivenessPlan): Promise<Result<LivenessWorld>> {
+  const world = new LivenessWorld(plan)
+  await world.play()
+  return { world, broken: findLivenessViolations(world) }
+}
+
 /** Shrinks a failing plan and prints the shortest scenario that violates the same invariant. */
-export async function explain(plan: Plan, broken: string): Promise<string> {
+export async function explain<P extends Plan | LivenessPlan>(
+  run: (plan: P) => Promise<Result<{ readonly history: readonly string[] }>>,
+  plan: P,
+  broken: string,
+): Promise<string> {
   const rule = broken.slice(0, broken.indexOf(':'))
-  const isBroken = async (shorter: Plan): Promise<boolean> =>
-    (await runPlan(shorter)).broken.some((text) => text.startsWith(`${rule}:`))
+  const isBroken = async (shorter: P): Promise<boolean> =>
+    (await run(shorter)).broken.some((text) => text.startsWith(`${rule}:`))
   const short = await shrink(plan, isBroken)
-  const { world, broken: left } = await runPlan(short)
+  const { world, broken: left } = await run(short)
   return [`Seed ${plan.seed}, ${JSON.stringify(short.setting)}`, ...world.history, ...left].join('\n')
 }

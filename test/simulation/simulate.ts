@@ -1,9 +1,11 @@
 /**
  * `./dev simulate --seed N --operations M` or `--minutes M`: runs one scenario per seed, starting at N. The first one
- * that violates an invariant is shrunk and printed. Ends with a count of the faults and states that occurred.
+ * that violates an invariant is shrunk and printed. Ends with a count of the faults and states that occurred. With
+ * `--liveness`, it runs the histories of liveness/ instead, which check that every write gets billed.
  */
 import { parseArgs } from 'node:util'
-import { explain, runPlan } from './run-plan.ts'
+import { generatePlan as generateLivenessPlan } from './liveness/plan.ts'
+import { explain, runLivenessPlan, runPlan } from './run-plan.ts'
 import { generatePlan } from './plan.ts'
 import { Coverage } from './coverage.ts'
 
@@ -12,6 +14,7 @@ const { values } = parseArgs({
     seed: { type: 'string', default: '1' },
     operations: { type: 'string' },
     minutes: { type: 'string' },
+    liveness: { type: 'boolean', default: false },
     /** Continues after a failure, and lists the failing seeds by invariant. */
     'keep-going': { type: 'boolean', default: false },
   },
@@ -25,27 +28,36 @@ const seconds = (): number => (performance.now() - began) / 1000
 let operations = 0
 let seed = Number(values.seed)
 
-for (; operations < wanted && seconds() < minutes * 60; seed += 1) {
+/** Runs the scenario of one seed. */
+async function runSeed(): Promise<{ broken: readonly string[]; shrink: (text: string) => Promise<string> }> {
+  if (values.liveness) {
+    const plan = generateLivenessPlan(seed)
+    const { world, broken } = await runLivenessPlan(plan)
+    operations += world.writes.size
+    return { broken, shrink: (text) => explain(runLivenessPlan, plan, text) }
+  }
   const plan = generatePlan(seed)
   const { world, broken } = await runPlan(plan)
   tally.add(world)
   operations += plan.setting.kinds.length
-  for (const text of broken) {
-    const rule = text.slice(0, text.indexOf(':'))
+  return { broken, shrink: (text) => explain(runPlan, plan, text) }
+}
+
+for (; operations < wanted && seconds() < minutes * 60; seed += 1) {
+  const { broken, shrink } = await runSeed()
+  for (const rule of new Set(broken.map((text) => text.slice(0, text.indexOf(':')))))
     failed.set(rule, [...(failed.get(rule) ?? []), seed])
-  }
   if (broken[0] !== undefined && !values['keep-going']) {
-    console.log(await explain(plan, broken[0]))
+    console.log(await shrink(broken[0]))
     break
   }
 }
 
-console.log(
-  `${tally.toString()}\n\n${operations} operations, ${Math.round(operations / seconds())} a second, up to seed ${seed - 1}`,
-)
+if (!values.liveness) console.log(`${tally.toString()}\n`)
+console.log(`${operations} operations, ${Math.round(operations / seconds())} a second, up to seed ${seed - 1}`)
 for (const [rule, seeds] of failed)
   console.log(`${rule}: ${seeds.length}, such as seed ${seeds.slice(0, 8).join(', ')}`)
 // Rare cases need a few thousand scenarios to occur.
-const missing = operations >= 10_000 ? tally.missing : []
+const missing = operations >= 10_000 && !values.liveness ? tally.missing : []
 if (missing.length > 0) console.log(`Never came up: ${missing.join(', ')}`)
 process.exitCode = failed.size > 0 || missing.length > 0 ? 1 : 0

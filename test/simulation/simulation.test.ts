@@ -20,7 +20,7 @@ test(
       const outlastsKeys = plan.steps.some((step) => step.do === 'sleep' && step.ms > DAY_MS)
       if (operations > shareOf(OPERATIONS) && !outlastsKeys) continue
       const { world, broken } = await runPlan(plan)
-      if (broken[0] !== undefined) expect.fail(await explain(plan, broken[0]))
+      if (broken[0] !== undefined) expect.fail(await explain(runPlan, plan, broken[0]))
       tally.add(world)
     }
     expect(tally.missing).toEqual([])

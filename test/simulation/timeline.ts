@@ -28,6 +28,30 @@ export class Timeline {
     }
   }
 
+  /**
+   * Puts the global clocks and timers on this timeline, and replaces `Math.random`.
+   *
+   * @returns a function that restores them
+   */
+  replaceGlobals(random: () => number): () => void {
+    const real = { setTimeout, clearTimeout }
+    const { now } = Date
+    const { random: realRandom } = Math
+    Date.now = () => this.nowMs
+    performance.now = () => this.nowMs - START_MS
+    Math.random = random
+    Object.assign(globalThis, {
+      setTimeout: (run: () => void, ms = 0) => this.after(ms, run),
+      clearTimeout: (stop?: () => void) => stop?.(),
+    })
+    return () => {
+      Object.assign(globalThis, real)
+      Reflect.deleteProperty(performance, 'now')
+      Date.now = now
+      Math.random = realRandom
+    }
+  }
+
   /** Advances time and runs the events that become due. Stops early once `isDone` returns `true`. */
   async pass(ms: number, isDone: () => boolean = () => false): Promise<void> {
     const untilMs = this.nowMs + ms

@@ -1,9 +1,9 @@
 /**
- * Simulated users, who pay, retry, cancel and read outcomes. Each result is recorded, so that rules.ts can compare it
+ * Simulated users, who pay, retry, cancel and read outcomes. Each result is recorded, so that invariants.ts can compare it
  * with what really happened.
  */
 import type { BillingError, Outcome, Queued } from 'billonce'
-import { journalHealth, listEntries, prune, reconcile, recordEvidence, retryRejected } from 'billonce/desk'
+import { journalHealth, listEntries, prune, reconcile, recordEvidence, retryRejected } from 'billonce/admin'
 import { CountFailedError, meter } from 'billonce/meter'
 import type { Meter } from 'billonce/meter'
 import { enqueueIn } from 'billonce/postgres'

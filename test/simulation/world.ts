@@ -62,11 +62,7 @@ export class World {
 
   async play(): Promise<void> {
     // The client's dependencies use global timers.
-    const { setTimeout, clearTimeout } = globalThis
-    const { now } = Date
-    Date.now = () => this.line.nowMs
-    globalThis.setTimeout = ((run: () => void, ms = 0) => this.line.after(ms, run)) as never
-    globalThis.clearTimeout = ((stop?: () => void) => stop?.()) as never
+    const restore = this.line.replaceGlobals(seeded(this.plan.seed + 2))
     try {
       for (const step of this.plan.steps) {
         if (step.do !== 'wait') this.#take(step)
@@ -74,8 +70,7 @@ export class World {
       }
       await this.#settle()
     } finally {
-      Object.assign(globalThis, { setTimeout, clearTimeout })
-      Date.now = now
+      restore()
     }
   }
 
@@ -148,8 +143,8 @@ export class World {
   }
 
   #launch(name: string, place: Place): Process {
-    const { keepsRejections, takesKeys, names, isBatched } = this.plan.setting
-    const spoken = standard({
+    const { keepsRejections, takesKeys, operationIds, isBatched } = this.plan.setting
+    const base = standard({
       keepsRejections,
       withoutKey: takesKeys ? [] : ['charge', 'usage', 'credits'],
       longestRequestMs: LONGEST_REQUEST_MS,
@@ -160,8 +155,8 @@ export class World {
       const fields = JSON.parse(body) as { metadata: object }
       return JSON.stringify({ ...fields, metadata: { ...fields.metadata, key } })
     }
-    const dialect = takesKeys ? spoken : { ...spoken, withKey }
-    const process = new Process(name, place, this.network, { dialect, names }, isBatched, this)
+    const dialect = takesKeys ? base : { ...base, withKey }
+    const process = new Process(name, place, this.network, { dialect, operationIds }, isBatched, this)
     process.client.subscribe((event) => {
       this.events.push(event)
       if (event.type === 'state' && event.to === 'unknown' && event.reason === 'window-over')

@@ -1,0 +1,85 @@
+/** Every write that is accepted gets billed, once the faults have stopped. `./dev simulate --liveness` runs more. */
+import { expect, test } from 'vitest'
+import { isLong, SEED } from '../support/length.ts'
+import { CUTS, DAY_MS, generatePlan, HOUR_MS, MINUTE_MS } from './liveness/plan.ts'
+import type { Conditions, Plan, Setting, Step, WriteStep } from './liveness/plan.ts'
+import { explain, runLivenessPlan } from './run-plan.ts'
+
+const set = (conditions: Partial<Conditions>): Step => ({ do: 'set', ...conditions })
+const wait = (ms: number): Step => ({ do: 'wait', ms })
+const write = (count: number, more: Partial<WriteStep> = {}): Step[] => [
+  { do: 'write', count, kind: 'usage', tenant: 0, background: true, ...more },
+  wait(MINUTE_MS),
+]
+const SERVER: Setting = {
+  platform: 'server',
+  operationIds: 'local',
+  keyRetentionMs: 30 * DAY_MS,
+  tenants: 1,
+  signsBody: false,
+  runner: 'start',
+}
+const oneUncertain = [set({ network: 'lossy' }), ...write(1)]
+const behindPoison = [...write(32, { poison: '500' }), set({ credentials: 'missing' }), ...write(5)]
+
+/** Histories that random plans seldom reach, with the number of writes that have to be billed. */
+const HISTORIES: Readonly<Record<string, readonly [Partial<Setting>, readonly Step[], billed: number]>> = {
+  'charges that are queued in a two-hour outage': [
+    { runner: 'timer', keyRetentionMs: 0 },
+    [...oneUncertain, set({ network: 'refused' }), ...write(5, { kind: 'charge' }), wait(2 * HOUR_MS)],
+    6,
+  ],
+  'two hours of 401 after a weekend': [
+    { runner: 'cron' },
+    [...oneUncertain, set({ isRunning: false }), wait(3 * DAY_MS)].concat(
+      set({ network: 'up', credentials: 'expired', isRunning: true }),
+      wait(4 * HOUR_MS),
+    ),
+    1,
+  ],
+  'a worker whose fetch option signs the body': [
+    { signsBody: true, keyRetentionMs: 0 },
+    [...oneUncertain, ...write(5), set({ network: 'up' })],
+    6,
+  ],
+  'a slow journal while connections are refused': [
+    {},
+    [set({ network: 'refused', journalMs: 300 }), ...write(5), ...write(1, { background: false }), wait(HOUR_MS)],
+    6,
+  ],
+  'a device that cannot probe, before its charge expires': [
+    { platform: 'device', signsBody: true },
+    [set({ network: 'portal' }), ...write(30), ...write(1, { kind: 'charge' }), wait(20 * MINUTE_MS)],
+    31,
+  ],
+  'a service worker behind a captive portal': [
+    { platform: 'device', runner: 'cron' },
+    [set({ network: 'refused' }), ...write(1), ...write(10), set({ network: 'portal' }), wait(2 * HOUR_MS)],
+    11,
+  ],
+  'a tenant behind others whose credentials provider hangs': [
+    { runner: 'cron', tenants: 3, cut: { by: 'time-limit', limit: 10_000 } },
+    [...write(24, { poison: 'no-credentials' }), set({ credentials: 'missing' }), ...write(5)],
+    5,
+  ],
+  ...Object.fromEntries(
+    CUTS.map((by) => [
+      `good writes behind failing ones, in a cron job that ends by ${by}`,
+      [{ runner: 'cron', cut: { by, limit: by.endsWith('requests') ? 20 : 2000 } }, behindPoison, 5],
+    ]),
+  ),
+}
+
+test.each(Object.entries(HISTORIES))('bills %s', async (_, [setting, steps, billed]) => {
+  const { world, broken } = await runLivenessPlan({ seed: 1, setting: { ...SERVER, ...setting }, steps })
+  expect(broken, world.history.slice(-100).join('\n')).toEqual([])
+  expect([...world.writes.values()].filter((one) => one.billed === 1)).toHaveLength(billed)
+})
+
+test('under random faults, each write is billed or raises an explained alert', { timeout: 900_000 }, async () => {
+  for (let seed = SEED; seed < SEED + (isLong ? 500 : 20); seed += 1) {
+    const plan: Plan = generatePlan(seed)
+    const { broken } = await runLivenessPlan(plan)
+    if (broken[0] !== undefined) expect.fail(await explain(runLivenessPlan, plan, broken[0]))
+  }
+})

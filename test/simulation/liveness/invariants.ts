@@ -1,0 +1,177 @@
+/**
+ * Every write that was accepted gets billed, or raises an alert for a reason that the history explains. The rules use
+ * only the documented limits and the history, and none of the client's code.
+ */
+import { DAY_MS, HOUR_MS, MINUTE_MS } from './plan.ts'
+import type { Period, World, Write } from './world.ts'
+
+/** How often the cron job or the timer calls `resume()`. */
+export const RUN_EVERY_MS: number = 10 * MINUTE_MS
+/** The documented defaults. */
+const CONCURRENCY = 8
+const SEND_CHARGE_BEFORE_MS = HOUR_MS
+const WINDOW_MARGIN_MS = HOUR_MS
+/** The longest back-off of `start()`, plus a lease and a poll. */
+const MAX_BACKOFF_MS = 8 * MINUTE_MS
+
+/** @returns one sentence per violation; the words before the colon name the invariant */
+export function findViolations(world: World): string[] {
+  return [
+    ...[...world.writes.values()].flatMap((write) => checkWrite(world, write) ?? []),
+    ...checkPasses(world),
+    ...checkOutages(world),
+    ...checkCalls(world),
+  ]
+}
+
+/**
+ * How long everything has to work until every waiting write is sent: `usualMs`, or `atWorstMs` on a device whose probe
+ * cannot show that the network works again. That device risks one write a day.
+ */
+export function getMaxDelayMs({ plan, writes, periods }: World): { usualMs: number; atWorstMs: number } {
+  const { cut, keyRetentionMs, platform, runner, signsBody } = plan.setting
+  // A write whose connection is always reset looks like a dead network, and may use up a turn.
+  const resets = [...writes.values()].filter(({ poison }) => poison === 'reset').length
+  const passes = 2 + resets + (cut ? Math.ceil(writes.size / (20 - CONCURRENCY)) : 0)
+  const usualMs = runner === 'start' ? (1 + resets) * MAX_BACKOFF_MS + writes.size * 5000 : passes * RUN_EVERY_MS
+  const metPortal = periods.some(({ network }) => network === 'portal' || network === 'redirect')
+  const isBlind = platform === 'device' && (signsBody || metPortal || resets > 0 || keyRetentionMs === 0)
+  return { usualMs, atWorstMs: isBlind ? (1 + resets) * DAY_MS + usualMs : usualMs }
+}
+
+function checkWrite(world: World, write: Write): string | undefined {
+  const { id, entry, billed } = write
+  if (billed > 1) return `Double effect: ${id} was billed ${billed} times.`
+  if (write.error) return `Call failed: ${id} threw ${String(Object(write.error).message)}`
+  // The process died before it stored the write, so the call never resolved.
+  if (!entry) return billed > 0 ? `No entry: ${id} was billed.` : undefined
+  if (entry.state === 'succeeded') return billed === 0 ? `False record: ${id} succeeded without effect.` : undefined
+  const state = `${entry.state}, ${'reason' in entry ? entry.reason : 'by' in entry ? entry.by : ''}`
+  if (entry.state === 'canceled' && billed > 0) return `False record: ${id} is canceled, and was billed.`
+  if (!world.alerts.some((alert) => 'key' in alert && alert.key === entry.key))
+    return `Silent loss: ${id} is ${state}, and raises no alert.`
+  if (write.poison) return undefined
+  if (entry.state === 'pending' || entry.state === 'sending') return `Starved: ${id} is still ${state}.`
+  return isExplained(world, write) ? undefined : `Given up: ${id} is ${state}, although the server would have taken it.`
+}
+
+/** Whether the history left no chance to deliver the write. */
+function isExplained(world: World, write: Write): boolean {
+  const { keyRetentionMs, operationIds, platform } = world.plan.setting
+  const { calledAtMs, entry, uncertainSinceMs } = write
+  // Without a key, one unclear attempt is the end. `checkOutages` limits how many writes that may hit.
+  if (keyRetentionMs === 0 && uncertainSinceMs !== undefined) return true
+  const rejectedAtMs = world.requests
+    .filter((sent) => sent.write === write && sent.status === 401)
+    .map(({ atMs }) => atMs)
+  if (entry?.state === 'unknown' && entry.reason === 'keeps-failing')
+    return (rejectedAtMs.at(-1) ?? 0) - (rejectedAtMs[0] ?? 0) >= DAY_MS - MINUTE_MS
+
+  const { usualMs, atWorstMs } = getMaxDelayMs(world)
+  const hasResets = [...world.writes.values()].some(({ poison }) => poison === 'reset')
+  /** Whether the network was in one of these states for long enough, with credentials and a running process. */
+  const hadChance = (untilMs: number, networks: readonly string[]): boolean => {
+    const isGood = ({ network, credentials, isRunning }: Period): boolean =>
+      isRunning && networks.includes(network) && (credentials === 'valid' || write.tenant > 0)
+    let sinceMs = calledAtMs
+    for (const period of world.periods) {
+      const endMs = Math.min(period.untilMs, untilMs)
+      if (endMs <= Math.max(period.fromMs, calledAtMs)) continue
+      if (!isGood(period)) sinceMs = endMs
+      if (endMs - sinceMs >= atWorstMs) return true
+    }
+    // Even a paused device attempts one write before a deadline. That one may be the write that is always reset.
+    return untilMs <= world.line.nowMs && untilMs - sinceMs >= usualMs + 10 * MINUTE_MS && !hasResets
+  }
+  const windowMs = (keyRetentionMs || DAY_MS) - WINDOW_MARGIN_MS
+  let deadlineMs = (operationIds === 'shared' ? calledAtMs : (uncertainSinceMs ?? Infinity)) + windowMs
+  if (write.kind === 'charge' && uncertainSinceMs === undefined) {
+    // An attempt that was certainly not sent extends `sendBeforeMs` to the length of the key window.
+    const sendBeforeMs = calledAtMs + SEND_CHARGE_BEFORE_MS
+    const isExtended = platform === 'server' && hadChance(sendBeforeMs, ['refused'])
+    deadlineMs = Math.min(deadlineMs, isExtended ? calledAtMs + windowMs : sendBeforeMs)
+  }
+  return deadlineMs <= world.line.nowMs && !hadChance(deadlineMs, ['up'])
+}
+
+/** A pass is fair, keeps its time limit, and reads each entry a few times at most. */
+function checkPasses(world: World): string[] {
+  const { cut, runner } = world.plan.setting
+  const broken: string[] = []
+  for (const [index, { process, beganAtMs, due, before, end, error }] of world.passes.entries()) {
+    const title = `pass ${index + 1}, by ${process.name},`
+    if (error) broken.push(`Pass failed: ${title} threw ${String(Object(error).message)}`)
+    const untilMs = end?.atMs ?? beganAtMs + RUN_EVERY_MS
+    if (end && (cut?.by === 'time-limit' || cut?.by === 'signal') && untilMs - beganAtMs > cut.limit + 1500)
+      broken.push(`Overran: ${title} took ${untilMs - beganAtMs} ms, with a limit of ${cut.limit}.`)
+    // A long-lived process also sends and reads for its calls.
+    if (runner !== 'cron') continue
+    const rows = (end ?? process).rows - before.rows
+    const requests = (end ?? process).requests - before.requests
+    // A pass polls an entry that another process has leased.
+    const isAlone = [...world.writes.values()].every(
+      (write) => due.includes(write) || write.calledAtMs > untilMs || write.calledAtMs < beganAtMs - 2 * MINUTE_MS,
+    )
+    if (isAlone && rows > 4 * world.writes.size + 4 * requests)
+      broken.push(`Costly pass: ${title} read ${rows} rows for ${requests} requests and ${due.length} entries.`)
+
+    const isHealthy = world.periods.every(
+      ({ fromMs, untilMs: endMs, network, credentials }) =>
+        fromMs > untilMs || endMs < beganAtMs || (network === 'up' && credentials === 'valid'),
+    )
+    const sent = world.requests.flatMap(({ from, write }) => (from === process && write) || [])
+    const firstRetry = sent.findIndex((write, at) => sent.indexOf(write) < at)
+    // Requests that run side by side may overtake each other. A pause may hold back writes that were never sent.
+    const late = sent.slice(firstRetry + CONCURRENCY).find((write) => sent.indexOf(write) >= firstRetry + CONCURRENCY)
+    if (isHealthy && firstRetry >= 0 && late && due.includes(late) && !sent.some(({ poison }) => poison === 'reset'))
+      broken.push(`Unfair: ${title} retried ${sent[firstRetry]?.id} long before it tried ${late.id}.`)
+  }
+  return broken
+}
+
+/** During an outage, the number of requests and of writes put at risk depends on its length, not on the backlog. */
+function checkOutages(world: World): string[] {
+  const { keyRetentionMs, operationIds, platform, runner, tenants } = world.plan.setting
+  const broken: string[] = []
+  const firstRequests = new Map(world.requests.toReversed().map((sent) => [sent.write, sent]))
+  for (const { network, fromMs, untilMs } of world.periods) {
+    // A server process knows only of its own failures, so each cron run starts without a pause.
+    if (network === 'up' || (platform === 'server' && runner === 'cron')) continue
+    const during = world.requests.filter(({ atMs }) => atMs >= fromMs && atMs < untilMs)
+    // By then the first failure is recorded, also if it is a timeout.
+    const noticedAtMs = (during.find(({ write }) => write)?.atMs ?? Infinity) + MINUTE_MS
+    const later = during.filter(({ atMs, write }) => atMs > noticedAtMs && write?.background)
+    const durationMs = untilMs - noticedAtMs
+    const title = `${Math.round(durationMs / MINUTE_MS)} minutes of a ${network} network`
+    const calls = [...world.writes.values()].filter(({ calledAtMs }) => calledAtMs >= fromMs && calledAtMs < untilMs)
+    if (runner === 'start' && later.length > tenants * (30 + Math.max(0, durationMs) / MINUTE_MS) + calls.length)
+      broken.push(`Costly outage: ${later.length} requests in ${title}.`)
+
+    // A write with a deadline may be attempted before it ends.
+    const hasDeadline = ({ kind }: Write): boolean => kind === 'charge' || operationIds === 'shared'
+    const risked = later.filter((sent) => firstRequests.get(sent.write) === sent && !hasDeadline(sent.write!))
+    const isAnswered = network === 'portal' || network === 'redirect'
+    // Once the key of the uncertain write has expired, another write takes its place.
+    const everyMs =
+      platform === 'server' ? 5 * MINUTE_MS : Math.min(DAY_MS, (keyRetentionMs || Infinity) - WINDOW_MARGIN_MS)
+    const deadlines = keyRetentionMs > 0 ? 0 : [...world.writes.values()].filter(hasDeadline).length
+    const allowed = tenants * (1 + Math.ceil(durationMs / everyMs)) + deadlines
+    // A server process with no uncertain write to retry lets one through each time.
+    const isLimited =
+      platform === 'device' ? isAnswered || network !== 'lossy' : keyRetentionMs > 0 && network !== 'refused'
+    if (isLimited && risked.length > Math.max(0, allowed))
+      broken.push(`No pause: ${risked.length} new writes were sent in ${title}.`)
+  }
+  return broken
+}
+
+/** A server sends no probe, and a request does not read the backlog. */
+function checkCalls({ plan, requests, requestProcesses }: World): string[] {
+  if (plan.setting.platform === 'device') return []
+  const prober = requests.find(({ write }) => !write)?.from
+  const reader = requestProcesses.find(({ olderRows }) => olderRows > CONCURRENCY)
+  return [
+    ...(prober ? [`Probe: ${prober.name} sent one.`] : []),
+    ...(reader ? [`Costly call: ${reader.name} read ${reader.olderRows} rows of older writes.`] : []),
+  ]
+}
