@@ -10,10 +10,15 @@ export function createBilling(scope: string): BillingClient {
     endpoint: 'rounds-api',
     scope,
     // Only this phone creates these operation IDs, so a key ages from its first attempt, and a visit can wait offline for weeks.
-    names: 'own',
-    // The API checks the key before it validates, so its 400 also covers a request that the browser repeated by itself.
-    // That makes it safe to resend a rejected visit without a look-up.
-    dialect: standard({ recordedRefusals: { usage: [400] } }),
+    operationIds: 'local',
+    dialect: standard({
+      // A visit that was sent into dead Wi-Fi is retried for this long. The API has to keep keys at least as long, or
+      // a late retry is billed twice.
+      keyRetentionMs: 30 * 86_400_000,
+      // The API checks the key before it validates, so its 400 also covers a request that the browser repeated by
+      // itself. That makes it safe to resend a rejected visit without a look-up.
+      recordedRefusals: { usage: [400] },
+    }),
     // Called before each attempt. A visit is only sent if the scope is its owner's.
     async credentials() {
       const account = await getSignedInAccount()

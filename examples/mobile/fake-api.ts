@@ -34,7 +34,7 @@ export const accountsByToken: Readonly<Record<string, string>> = Object.fromEntr
 )
 
 export async function startFakeApi(): Promise<FakeApi> {
-  const receiver = createFakeApi({ accounts: accountsByToken })
+  const receiver = createFakeApi({ accounts: accountsByToken, keyRetentionMs: 30 * 86_400_000 })
   const server = await startServer(receiver)
   const armed = new Map<FaultName, { readonly fault: Fault | undefined; readonly afterRequest: number }>()
 

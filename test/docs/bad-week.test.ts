@@ -1,0 +1,109 @@
+/** Takes the documented set-ups through a bad week, and counts the billed writes at its end. */
+import * as billonce from 'billonce'
+import type { BillingClient, BillingClientOptions } from 'billonce'
+import { findAlerts } from 'billonce/admin'
+import { createTenants } from 'billonce/tenants'
+import type { Tenants, TenantsOptions } from 'billonce/tenants'
+import * as testing from 'billonce/testing'
+import { afterEach, expect, test, vi } from 'vitest'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../src/core/model/time.ts'
+import { pass, settled, virtualTime } from '../support/world.ts'
+import { runBlock } from './run-block.ts'
+
+virtualTime()
+afterEach(() => void vi.unstubAllGlobals())
+
+type Condition = 'ok' | 'lost-responses' | '503' | 'dead' | 'portal' | 'offline' | '401'
+
+/** Three launches a day, from Monday morning to the next Monday evening. */
+const WORKER_WEEK: readonly (readonly Condition[])[] = [
+  ['ok', 'lost-responses', 'ok'],
+  ['503', '503', 'ok'],
+  ['dead', 'dead', 'ok'],
+  ['portal', 'ok', 'ok'],
+  ['ok', 'ok', '401'],
+  ['401', '401', '401'],
+  ['401', '401', '401'],
+  ['401', 'ok', 'ok'],
+]
+const PHONE_WEEK: readonly (readonly Condition[])[] = [
+  ['lost-responses', 'dead', 'dead'],
+  ['dead', 'dead', 'dead'],
+  ['portal', 'portal', 'portal'],
+  ['offline', 'offline', 'offline'],
+  ['dead', '503', 'offline'],
+  ['401', 'offline', 'dead'],
+  ['offline', 'dead', 'portal'],
+  ['dead', 'ok', 'ok'],
+]
+
+/**
+ * Launches the block again and again on one journal. Each launch records two more writes and runs for ten minutes.
+ *
+ * @param name the block's variable that holds the client or the tenants
+ */
+async function runWeek(
+  path: string,
+  marker: string,
+  name: 'billing' | 'tenants',
+  week: typeof WORKER_WEEK,
+  keyRetentionMs: number,
+): Promise<{ accepted: number; billed: number; duplicates: number; alerts: readonly unknown[] }> {
+  const api = testing.createFakeApi({ keyRetentionMs })
+  const journal = billonce.memoryJournal()
+  let condition: Condition = 'ok'
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    if (condition === 'portal') return new Response('Welcome', { headers: { 'content-type': 'text/html' } })
+    if (condition === '401' || condition === '503') return new Response(null, { status: Number(condition) })
+    const response = condition === 'dead' || condition === 'offline' ? undefined : await api.fetch(input, init)
+    if (!response || condition === 'lost-responses') throw new TypeError('Failed to fetch')
+    return response
+  }
+  const scope = {
+    ...billonce,
+    ...testing,
+    createBillingClient: (options: BillingClientOptions) =>
+      billonce.createBillingClient({ ...options, journal, fetch }),
+    createTenants: (options: TenantsOptions) => createTenants({ ...options, fetch }),
+    sqliteJournal: () => journal,
+    console: { log() {} },
+    process: { once() {} },
+  }
+  let launches = 0
+  for (condition of week.flat()) {
+    if (week === PHONE_WEEK) vi.stubGlobal('navigator', { onLine: condition !== 'offline' })
+    const made = await settled(runBlock<BillingClient | Tenants>(path, marker, scope, name))
+    const billing = 'client' in made ? made.client('org_42') : made
+    launches += 1
+    for (const job of ['a', 'b']) {
+      await billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: `${job}-${launches}`, background: true })
+      await pass(5 * MINUTE_MS)
+    }
+    await settled(made.close())
+    await pass(8 * HOUR_MS - 10 * MINUTE_MS)
+  }
+  return {
+    accepted: (await journal.list({}, 1000)).entries.length,
+    billed: api.ledger.effects.length,
+    duplicates: api.ledger.duplicates(({ key }) => key).length,
+    alerts: await findAlerts(journal, { olderThanMs: 0 }),
+  }
+}
+
+test.each([
+  ['README.md', 'export:job-7', 'billing'],
+  ['docs/tenants.md', 'createTenants(', 'tenants'],
+] as const)('the worker of %s bills every write, on a server that keeps keys for a day', async (path, marker, name) => {
+  // The block's own write has the same ID on every launch.
+  const result = await runWeek(path, marker, name, WORKER_WEEK, DAY_MS)
+  expect(result).toEqual({ accepted: 49, billed: 49, duplicates: 0, alerts: [] })
+})
+
+test.each([
+  ['README.md', 'visitId'],
+  ['docs/browser.md', 'tripId'],
+])('the mobile app of %s bills every write, on a server that keeps keys for 30 days', async (path, marker) => {
+  vi.stubGlobal('location', new URL('https://app.example.com'))
+  const result = await runWeek(path, marker, 'billing', PHONE_WEEK, 30 * DAY_MS)
+  expect(result).toEqual({ accepted: 72, billed: 72, duplicates: 0, alerts: [] })
+})
