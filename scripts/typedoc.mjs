@@ -20,6 +20,7 @@ export function load(app) {
     app.options.setValue('groupOrder', [...Object.keys(groups), 'Client', 'Functions', 'Classes', '*', 'Errors'])
   })
   app.converter.on(Converter.EVENT_RESOLVE_BEGIN, ({ project }) => {
+    removeDeprecated(project)
     for (const module of project.children ?? []) arrangeModule(module)
   })
   app.converter.on(Converter.EVENT_RESOLVE_END, ({ project }) => {
@@ -30,6 +31,15 @@ export function load(app) {
   })
   // A negative priority runs this after typedoc has built and sorted the groups.
   app.converter.on(Converter.EVENT_RESOLVE_END, ({ project }) => sortGroups(project), -1000)
+}
+
+/** The reference shows one name for each thing. Editors lead from an old name to the new one. */
+function removeDeprecated(project) {
+  for (const reflection of Object.values(project.reflections)) {
+    if (!reflection.comment?.getTag('@deprecated')) continue
+    const isOnlySignature = reflection.isSignature() && reflection.parent.signatures?.length === 1
+    project.removeReflection(isOnlySignature ? reflection.parent : reflection)
+  }
 }
 
 function sortGroups(project) {
