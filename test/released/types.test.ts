@@ -64,7 +64,16 @@ let errors: string[]
 
 beforeAll(() => {
   cpSync(join(repositoryRoot, 'package.json'), join(folder, 'package.json'))
-  const emit = ['-p', 'tsconfig.build.json', '--emitDeclarationOnly', '--noCheck', '--outDir', join(folder, 'dist')]
+  const emit = [
+    '-p',
+    'tsconfig.build.json',
+    '--emitDeclarationOnly',
+    '--noCheck',
+    '--isolatedDeclarations',
+    'false',
+    '--outDir',
+    join(folder, 'dist'),
+  ]
   expect(runCompiler(repositoryRoot, emit)).toEqual([])
   comparisons = new Map(
     releases.flatMap((release) => [
