@@ -37,11 +37,18 @@ const BY_INTENT_STATUS: ReadonlyMap<string, readonly [string, string]> = new Map
   ['canceled', ['this payment intent is canceled, and charged nothing', UNPAID]],
   // These are Checkout Session statuses. They are used when the session has no payment intent.
   ['open', ['its Checkout Session is open and not paid', `The customer can still pay on Stripe's page. ${CANCEL}`]],
+  [
+    'subscribed',
+    [
+      'its subscription has started, but the first invoice is not paid',
+      'Call payments.find() to see whether the payment is pending or has failed. Do not start another subscription.',
+    ],
+  ],
   ['expired', ['this Checkout Session has ended without a payment', UNPAID]],
 ])
 
 export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanation {
-  const { state, session, tries, failures } = decodeRevision(entry)
+  const { state, session, tries, failures, expiry, subscriptionId } = decodeRevision(entry)
   const describe = (source: string, status: string, detail?: string | null): Explanation => {
     const [meaning, nextStep] = BY_INTENT_STATUS.get(status) ?? [
       `its status is ${status}`,
@@ -60,6 +67,15 @@ export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanatio
   }
   if (state.kind === 'closed')
     return { meaning: 'The shop has closed the order. It can no longer be paid.', nextStep: 'Nothing.' }
+  if (state.kind === 'open' && subscriptionId !== undefined) {
+    return {
+      meaning: escapeControls(`The first payment has failed, but the subscription ${subscriptionId} is still active.`),
+      nextStep:
+        'Cancel the subscription in the Stripe Dashboard, so that the customer can sign up again. To keep it, close the order with payments.cancel(id, { force }).',
+    }
+  }
+  if (expiry)
+    return { meaning: 'Its Checkout Session has expired unpaid.', nextStep: `The next ${BACKEND} calls onExpired.` }
   if (state.kind === 'open' && state.phase === 'processing') return describe('Stripe said', 'processing')
   if (state.kind === 'open' && state.phase === 'awaiting-action')
     return describe('Stripe said', session ? 'open' : 'requires_action')
@@ -102,6 +118,7 @@ export async function fetchIntentStatus(
   const object = await fetchObject(entry, baseUrl, id)
   if (id.startsWith('pi_')) return toLiveIntent(object)
   if (object.payment_status !== 'unpaid' && object.status === 'complete') return { status: 'succeeded', detail: null }
+  if (object.subscription) return { status: 'subscribed', detail: null }
   const intent = object.payment_intent
     ? toLiveIntent(await fetchObject(entry, baseUrl, object.payment_intent))
     : undefined
@@ -116,6 +133,7 @@ interface StripeObject {
   readonly status: string
   readonly payment_status?: string
   readonly payment_intent?: string | null
+  readonly subscription?: string | null
   readonly next_action?: { readonly type?: string } | null
   readonly last_payment_error?: { readonly code?: string; readonly decline_code?: string } | null
 }

@@ -5,7 +5,7 @@
 import { describeOperation } from '../../../core/errors.ts'
 import { DAY_MS } from '../../../core/model/time.ts'
 import { hasVoucherOut, toAnswer } from '../intent.ts'
-import { createRevision, getNextNumber } from './new-revision.ts'
+import { createClosingRevision } from './new-revision.ts'
 import { listOpen, toRef, update, WAIT } from './situation.ts'
 import type { Decision, Situation, Step } from './situation.ts'
 import { findPaid, isClosed, withEndRecord } from './state.ts'
@@ -54,8 +54,7 @@ export function giveUpOpen(decision: Decision, situation: Situation): Step | und
     nowMs - (open.lastTryAtMs ?? entry.namedAtMs) >= MAX_PROCESSING_MS
   if (!isStuck) return step
   // Close the order first. After a crash between the two writes, it must not be payable beside the stuck payment.
-  if (!isClosed(revisions) && !findPaid(revisions))
-    return update(createRevision(situation, getNextNumber(situation), { kind: 'closed' }))
+  if (!isClosed(revisions) && !findPaid(revisions)) return update(createClosingRevision(situation))
   // The decision may come from the command line, so the backend learns of it through `onFailed`.
   const isAwaited = subscriptionId === undefined && (session !== undefined || state.phase === 'processing')
   const ended = { ...endRevision(open, 'canceled'), failures: isAwaited ? [...failures, 'canceled'] : failures }

@@ -91,7 +91,11 @@ const SAVING_LEFT_OUT =
   'order.stripe.setup_future_usage was left out of a charge: Stripe rejects it off-session, and the card is saved already.'
 
 /** @throws {InvalidInputError} naming the invalid field */
-export function checkOrder(order: Order, nowMs: number, { ignoresMinimum = false } = {}): CheckedOrder {
+export function checkOrder(
+  order: Order,
+  nowMs: number,
+  options: { readonly ignoresMinimum?: boolean } = {},
+): CheckedOrder {
   const { amount, currency, customer, account, returnUrl, intent, createdAt, maxIntents, stripe = {} } = order
   const reserved = RESERVED_PARAMS.find((name) => name in stripe)
   if (reserved !== undefined)
@@ -118,7 +122,7 @@ export function checkOrder(order: Order, nowMs: number, { ignoresMinimum = false
   const isIgnored = createdAtMs === undefined && (createdAt ?? undefined) !== undefined
   return {
     terms: {
-      amount: readPrice(amount, lowerCaseCurrency, ignoresMinimum ? 1 : minAmount),
+      amount: readPrice(amount, lowerCaseCurrency, options.ignoresMinimum ? 1 : minAmount),
       currency: lowerCaseCurrency,
       ...(typeof customer === 'string' && { customer }),
       ...(typeof account === 'string' && { account }),

@@ -14,6 +14,7 @@ import { getDataParam, toFields } from './checkout-input.ts'
 import type { CheckedCheckout } from './checkout-input.ts'
 import { getAskedCreatedAtMs } from './situation.ts'
 import type { Situation } from './situation.ts'
+import { withEndRecord } from './state.ts'
 import type { Revision, RevisionState, Terms } from './state.ts'
 
 /** The value of `endpoint` in every journal entry that belongs to an order. */
@@ -64,6 +65,14 @@ export function createRevision(situation: Situation, number: number, state: Revi
     lease: null,
     lastTryAtMs: null,
   }
+}
+
+/** The revision that closes the order, with the decision of a forced `cancel`. */
+export function createClosingRevision(situation: Situation): Revision {
+  const { request, nowMs } = situation
+  const closing = createRevision(situation, getNextNumber(situation), { kind: 'closed' })
+  const force = request.kind === 'cancel' ? request.force : undefined
+  return force ? withEndRecord(closing, null, { atMs: nowMs, source: 'decision', ...force }) : closing
 }
 
 /**

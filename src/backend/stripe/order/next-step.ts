@@ -20,7 +20,7 @@ import { deriveTryId, isOffSession, isSavingCard } from './card.ts'
 import type { Card } from './card.ts'
 import type { CheckedCheckout } from './checkout-input.ts'
 import type { CheckedOrder } from './input.ts'
-import { createDraft, createRevision, createSessionDraft, getNextNumber } from './new-revision.ts'
+import { createClosingRevision, createDraft, createSessionDraft } from './new-revision.ts'
 import { recordCreate, recordIntents, recordPayment } from './observe.ts'
 import { canJournalVouch, findCreatedAtMs, searchBefore } from './search-plan.ts'
 import { listOpen, toRef, update, WAIT } from './situation.ts'
@@ -321,7 +321,7 @@ function close(situation: Situation): Step {
   const search = searchBefore('no', situation)
   if (search) return search
   if (latest && isIn(latest, 'draft')) return update(endRevision(latest, 'not-created'))
-  return update(createRevision(situation, getNextNumber(situation), { kind: 'closed' }))
+  return update(createClosingRevision(situation))
 }
 
 /**

@@ -86,24 +86,14 @@ export function planSearch(situation: Situation): SearchPlan {
   const firstTryAtMs = revisions[0]?.entry.namedAtMs ?? nowMs
   const sinceMs = Math.min(createdAtMs ?? firstTryAtMs - YOUNG_JOURNAL_MS, firstTryAtMs) - HOUR_MS
 
-  // A card, a new session and closing the order are not safe while a lost session is payable. A customer's own list has
-  // it, unless the customer was a guest then. Every session of a lost journal is older than the new journal.
-  const mayPayOrClose =
-    request.kind === 'resume'
-      ? revisions.some(({ tries }) => tries.length > 0)
-      : request.kind !== 'find' && request.kind !== 'webhook'
-  const isOneCustomer = known.length > 0 && known.every(({ customer }) => customer && customer === known[0]?.customer)
-  const fromMs = Math.max(sinceMs, nowMs - MAX_SESSION_MS - HOUR_MS)
-  const isOlder =
-    fromMs <= journalSinceMs && (createdAtMs === undefined ? isFirstTry(situation) : createdAtMs < journalSinceMs)
-  const isOpenNeeded = isLost(situation) || (mayPayOrClose && (isOlder || !isOneCustomer))
-  const toMs = isOlder && !isLost(situation) ? journalSinceMs + HOUR_MS : Infinity
-  const isWhole = isLost(situation) || (isOlder && createdAtMs !== undefined)
-
   const modes = [
-    ...(request.kind === 'checkout' ? [request.checkout] : []),
-    ...revisions.flatMap(({ session }) => session ?? []),
-  ]
+    request.kind === 'checkout'
+      ? request.checkout
+      : request.kind === 'webhook'
+        ? request.found.intent.session
+        : undefined,
+    ...revisions.map(({ session }) => session),
+  ].filter((terms) => terms !== undefined)
   const isUnknown = modes.length === 0 && !revisions.some(({ terms }) => terms) && !request.order
   const mode = modes.some(({ isSubscription }) => isSubscription) ? 'subscription' : isUnknown ? 'unknown' : 'payment'
   const isCacheable = !stripe.keyConflict && isFirstTry(situation)
@@ -115,10 +105,25 @@ export function planSearch(situation: Situation): SearchPlan {
     lastUnnamed: revisions.findLast(({ isNamed }) => !isNamed)?.entry.revision ?? 0,
     isLost: isLost(situation),
     sessions: situation.hasCheckout || modes.length > 0 ? mode : 'none',
-    // A subscription always has a customer.
-    open: isOpenNeeded && mode !== 'subscription' ? { fromMs, toMs, isWhole } : undefined,
+    open: planOpenSessions(situation, sinceMs, mode === 'subscription'),
     cache: isCacheable ? (request.kind === 'find' && request.order ? 'always' : 'if-slow') : 'never',
   }
+}
+
+/** A lost session may belong to a guest, or to an earlier customer of the order, so no filter finds it. */
+function planOpenSessions(situation: Situation, sinceMs: number, isSubscription: boolean): SearchPlan['open'] {
+  const { request, revisions, stripe, nowMs, journalSinceMs } = situation
+  const fromMs = Math.max(sinceMs, nowMs - MAX_SESSION_MS - HOUR_MS)
+  if (isLost(situation)) return { fromMs, toMs: Infinity, isWhole: true }
+  // An open session matters only before a card, a new session, or closing the order.
+  const isIdle = request.kind === 'resume' && revisions.every(({ tries }) => tries.length === 0)
+  if (isIdle || request.kind === 'find' || request.kind === 'webhook') return undefined
+  // If this journal has replaced a lost one, every lost session is older than this journal.
+  const createdAtMs = findCreatedAtMs(situation)
+  const isOlder = createdAtMs === undefined ? isFirstTry(situation) : createdAtMs < journalSinceMs
+  if (isOlder && fromMs <= journalSinceMs)
+    return { fromMs, toMs: journalSinceMs + HOUR_MS, isWhole: createdAtMs !== undefined }
+  return stripe.hasSeenLatest || isSubscription ? undefined : { fromMs, toMs: Infinity, isWhole: false }
 }
 
 /** The order's `createdAt`, from the caller or from the journal. */

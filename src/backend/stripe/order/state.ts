@@ -192,7 +192,7 @@ export function isClosed(revisions: readonly Revision[]): boolean {
  */
 export function withEndRecord(
   revision: Revision,
-  id: string,
+  id: string | null,
   record: Pick<EvidenceRecord, 'atMs'> & Partial<Pick<EvidenceRecord, 'source' | 'by' | 'why'>>,
 ): Revision {
   const { entry } = revision

@@ -4,6 +4,7 @@ import type {
   Answer,
   CheckoutAnswer,
   CheckoutParams,
+  EmbeddedCheckoutAnswer,
   NewPayment,
   StripePayments,
   StripePaymentsOptions,
@@ -22,6 +23,8 @@ import { Process } from '../simulation/process.ts'
 export const PACK = { line_items: [{ price: 'price_pack', quantity: 1 }], metadata: { owner: 'ada' } }
 export const TWO_PACKS = { line_items: [{ price: 'price_pack', quantity: 2 }], metadata: { owner: 'bob' } }
 
+export const PLAN = { mode: 'subscription', line_items: [{ price: 'price_plan', quantity: 1 }] } as const
+
 /** Every combination of what Stripe may do when `expire` meets a payment in progress. */
 export const EXPIRE_SWITCHES = (['reject', 'cancel-intent', 'let-finish'] as const).flatMap((expireDuringPayment) =>
   [true, false].map((linksIntentEarly) => ({ expireDuringPayment, linksIntentEarly }) satisfies SessionOptions),
@@ -30,7 +33,7 @@ export const EXPIRE_SWITCHES = (['reject', 'cancel-intent', 'let-finish'] as con
 export class HostedShop {
   readonly shop: Shop
   readonly stripe: Stripe
-  /** The URLs that `checkout` has returned. */
+  /** The URLs and client secrets that `checkout` has returned. */
   readonly urls = new Set<string>()
   /** The payments passed to `onPaid`. */
   readonly paid: NewPayment[] = []
@@ -39,7 +42,10 @@ export class HostedShop {
   journal: JournalStore = createJournal()
 
   constructor(stripe: StripeOptions = {}, backend: Partial<StripePaymentsOptions> = {}) {
-    const prices = { price_pack: { ...chairs, currencyOptions: { usd: 5800, mxn: 100_000 } } }
+    const prices = {
+      price_pack: { ...chairs, currencyOptions: { usd: 5800, mxn: 100_000 } },
+      price_plan: { ...chairs, interval: 'month' },
+    } as const
     const coupons = { SIXTY: { percentOff: 60 }, FREE: { percentOff: 100 } }
     const onPaid = (_id: string, payment: NewPayment): void => void this.paid.push(payment)
     this.shop = openShop({
@@ -75,7 +81,7 @@ export class HostedShop {
   /** Calls `checkout` without advancing the time, so that calls can overlap. */
   async startCheckout(params: Partial<CheckoutParams> = {}, payments = this.payments): Promise<CheckoutAnswer> {
     const answer = await payments.checkout(ID, { ...this.defaults, ...params })
-    if (answer.status === 'requires-action') this.urls.add(answer.url)
+    if (answer.status === 'requires-action') this.urls.add(getPage(answer))
     this.#check()
     return answer
   }
@@ -84,13 +90,13 @@ export class HostedShop {
     return await this.step(this.startCheckout(params, payments))
   }
 
-  /** Calls `checkout`, which has to return the URL of an open session. */
+  /** Calls `checkout`, which has to return the URL or client secret of an open session. */
   async open(params?: Partial<CheckoutParams>, payments?: StripePayments): Promise<string> {
     const answer = await this.checkout(params, payments)
     if (answer.status !== 'requires-action')
       expect.fail(`No URL: ${JSON.stringify(answer)} ${String(this.shop.errors)}`)
-    expect(this.stripe.session(answer.url).status).toBe('open')
-    return answer.url
+    expect(this.stripe.session(getPage(answer)).status).toBe('open')
+    return getPage(answer)
   }
 
   /** Runs `work` in a process that is killed at its n-th write, request or response. Returns whether it got that far. */
@@ -162,6 +168,12 @@ export class HostedShop {
   #check(): void {
     const payable = listPayable(this.stripe, this.urls)
     expect(payable.length, `payable or paid: ${payable.join(', ')}`).toBeLessThanOrEqual(1)
+    const alive = this.stripe.ledger.subscriptions.filter(({ status }) => status !== 'canceled')
+    expect(alive.length, 'subscriptions').toBeLessThanOrEqual(1)
     expect(this.paid.length, 'calls of onPaid').toBeLessThanOrEqual(1)
   }
+}
+
+function getPage(answer: (CheckoutAnswer | EmbeddedCheckoutAnswer) & { status: 'requires-action' }): string {
+  return 'clientSecret' in answer ? answer.clientSecret : answer.url
 }
