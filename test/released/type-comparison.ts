@@ -21,7 +21,7 @@ export interface Comparison {
 export interface Growth {
   /** Objects that only billonce builds. They may gain members. A mock of their old members must still fit. */
   readonly objects: readonly string[]
-  /** Methods of such objects that returned nothing and now return something, so an old mock of them no longer fits. */
+  /** Methods of such objects that can now return more, so an old mock of them no longer fits. */
   readonly methods: Readonly<Record<string, readonly string[]>>
   /** Unions that may gain members, each with the field that tells its members apart, or `''` for strings. */
   readonly unions: Readonly<Record<string, string>>
@@ -31,6 +31,7 @@ export interface Growth {
 
 const HELPERS = `
 type Assignable<From extends To, To> = From
+type OmitFromEach<T, Key extends PropertyKey> = T extends unknown ? Omit<T, Key> : never
 type PublicPart<T> = { [Key in keyof T]: T[Key] }
 `
 
@@ -114,7 +115,10 @@ function compare({ name, declarations = [] }: ts.Symbol, today: string, growth: 
       ['argument', assign(then, growth.objects.includes(name) ? mocked : now)],
       [
         'result',
-        assign(tag === undefined ? now : `Extract<${now}, ${known}>`, fields ? `Omit<${then}, ${fields}>` : then),
+        assign(
+          tag === undefined ? now : `Extract<${now}, ${known}>`,
+          fields ? `OmitFromEach<${then}, ${fields}>` : then,
+        ),
       ],
     ]
   }

@@ -24,9 +24,9 @@ const GROWTH: Growth = {
     'StripePayments',
     'Tenants',
   ],
-  methods: { StripePayments: ['resume'] },
+  methods: { StripePayments: ['checkout', 'resume'] },
   unions: { BillingEvent: 'type', EntryAlertReason: '', PaymentStepEvent: 'type', Unclear: '', UnknownReason: '' },
-  fields: { CheckoutSession: ['customer_creation', 'mode', 'ui_mode'] },
+  fields: { CheckoutSession: ['customer_creation', 'mode', 'ui_mode'], PaymentStepEvent: ['name'] },
 }
 
 /**
