@@ -56,6 +56,8 @@ export class BackgroundDelivery {
   #running: Promise<void> | undefined
   /** Set by `start()`, or when the page wakes up or comes online. Cleared before the next scan. */
   #isWoken = false
+  /** The number of the server's responses at the start of the last delay. */
+  #responses = 0
   /** A round of look-ups is running. */
   #isLookingUp = false
   /** Fires when background delivery stops. */
@@ -131,7 +133,7 @@ export class BackgroundDelivery {
       this.#queue.add(entry)
       this.#scheduleScan(0)
     } else {
-      this.#deliveries.pause.beginRound()
+      this.#deliveries.pause.beginRound('turn')
       attempt = this.#attempt(entry, 0)
     }
     // Keep a serverless host running for the first attempt and for any retries. A failed attempt starts the main loop
@@ -190,7 +192,7 @@ export class BackgroundDelivery {
         isEager = true
       }
       const { isSpreading } = pace
-      this.#deliveries.pause.beginRound()
+      this.#deliveries.pause.beginRound('turn')
       // A failed read is emitted as an event. Try again at the next poll.
       await this.#sendDue(isEager ? 'not-before' : 'planned').catch(() => this.#scheduleScan(Infinity))
       isEager &&= isSpreading && pace.exponent === 0
@@ -229,7 +231,11 @@ export class BackgroundDelivery {
       runtime.sleep(ms, signal, pace.exponent > 0 ? 'idle' : undefined)
     const { isPauseDue } = this.#queue
     this.#queue.isPauseDue = false
-    const untilMs = runtime.monotonicMs() + (isPauseDue && !this.#isWoken ? pace.waitMs(runtime.random) : 0)
+    // If the server responds, the failures may be those of bad entries, with good ones behind them that it has not seen.
+    const mayBeHealthy = this.#deliveries.pause.responses > this.#responses && this.#queue.hasUntried
+    this.#responses = this.#deliveries.pause.responses
+    const untilMs =
+      runtime.monotonicMs() + (isPauseDue && !this.#isWoken ? pace.waitMs(runtime.random, mayBeHealthy) : 0)
     while (this.#isActive && !this.#isWoken) {
       const untilLastChanceMs = this.#queue.nextLastChanceMs - runtime.nowMs()
       // A failed read is emitted as an event.
@@ -253,7 +259,7 @@ export class BackgroundDelivery {
   }
 
   /**
-   * Sends the entries that would expire during the throttle's delay. If the first attempt settles its entry, all follow.
+   * Sends the entries that would expire during the throttle's delay. If the server responds to the first, all follow.
    * Otherwise only those with a `sendBeforeMs` do, because even a failed attempt keeps them from being canceled.
    */
   async #sendExpiring(): Promise<void> {
@@ -262,8 +268,9 @@ export class BackgroundDelivery {
     if (!first) return
     const send = async (entry: DeliverableEntry): Promise<boolean> =>
       this.#isActive && !this.#inFlight.has(entry.key) && (await this.#attempt(entry, Infinity))
-    this.#deliveries.pause.beginRound()
-    const isUp = await send(first)
+    this.#deliveries.pause.beginRound('turn')
+    const { responses } = this.#deliveries.pause
+    const isUp = (await send(first)) || this.#deliveries.pause.responses > responses
     const following = others.filter(
       ({ state, sendBeforeAtMs }) => isUp || (state === 'pending' && sendBeforeAtMs !== null),
     )

@@ -55,6 +55,7 @@ export class NetworkPause {
   #isUnreachable = false
   /** What has been done in this round. */
   #done = new Set<'read' | 'retry' | 'trial'>()
+  #round: 'pass' | 'turn' = 'turn'
   /** Makes applicants wait for each other, and for a write that was let through. */
   #queue: Promise<unknown> = Promise.resolve()
 
@@ -68,7 +69,8 @@ export class NetworkPause {
    * Starts a round: a pass of `resume()`, or a turn of background delivery. The network is tested once a round, however
    * many entries are held.
    */
-  beginRound(): void {
+  beginRound(kind: 'pass' | 'turn'): void {
+    this.#round = kind
     this.#done.clear()
     this.retried = undefined
   }
@@ -126,7 +128,7 @@ export class NetworkPause {
     const { clock } = this.#context.journal
     if (entry.state !== 'pending') return true
     if (this.#isDevice) {
-      if (!this.#outage && Math.abs(clock.nowMs() - this.#respondedAtMs) <= RESULT_TTL_MS) return true
+      if (!this.#outage && !this.#isOlderThan(this.#respondedAtMs, RESULT_TTL_MS)) return true
     } else {
       // Waiting would not extend the time of a write whose clock is running.
       if (entry.window.startAtMs !== null || entry.sendBeforeAtMs !== null) return true
@@ -178,33 +180,50 @@ export class NetworkPause {
     else if (entry && !isDeliverable(entry) && entry.state !== 'unknown') this.recordAttempt(entry)
   }
 
-  #decideOnServer(entry: JournalEntry, { riskedAtMs }: Outage): boolean {
-    if (this.#uncertainKey === undefined && !this.#done.has('trial')) return true
+  #decideOnServer(entry: JournalEntry, { firstFailedAtMs, riskedAtMs }: Outage): boolean {
+    if (this.#uncertainKey === undefined && !this.#done.has('trial')) {
+      // A trial without a key is lost if it fails, so background delivery makes fewer as the outage goes on.
+      const gapMs = this.#round === 'pass' ? 0 : (this.#letThroughAtMs - firstFailedAtMs) / 2
+      if (this.#isOlderThan(this.#letThroughAtMs, gapMs)) return true
+    }
     // Calls may keep making writes uncertain, so the entry's own age counts too.
-    const sinceMs = Math.max(this.#letThroughAtMs, Math.min(riskedAtMs, entry.namedAtMs))
-    return Math.abs(this.#context.journal.clock.nowMs() - sinceMs) >= TRIAL_INTERVAL_MS
+    return this.#isOlderThan(Math.max(this.#letThroughAtMs, Math.min(riskedAtMs, entry.namedAtMs)), TRIAL_INTERVAL_MS)
   }
 
   async #decideOnDevice(entry: JournalEntry, outage: Outage): Promise<boolean> {
-    const { journal, receiver } = this.#context
-    const isOlderThan = (atMs: number, ms: number): boolean => Math.abs(journal.clock.nowMs() - atMs) >= ms
-    const isDayOver = isOlderThan(outage.riskedAtMs, DAY_MS)
+    const { firstFailedAtMs, hasResponse, lastFailedAtMs, riskedAtMs } = outage
+    const isDayOver = this.#isOlderThan(riskedAtMs, DAY_MS)
+    const hasTrialFailed = riskedAtMs > firstFailedAtMs
     if (this.#uncertainKey === undefined) {
       // The server may block probes, so one write is attempted before held ones expire. A write with a key can be
       // retried, so it goes early: the app may not run again in time.
       const expiryMs = getExpiryMs(entry)
+      if (isDayOver && entry.keyed && expiryMs < Infinity) return true
+      if (this.#isOlderThan(lastFailedAtMs, MAX_FAILURE_AGE_MS)) return true
       const lastCallMs = Math.max(entry.namedAtMs, expiryMs - (entry.keyed ? HOUR_MS : 2 * TRIAL_INTERVAL_MS))
-      const isLastCall =
-        journal.clock.nowMs() >= lastCallMs && outage.lastFailedAtMs <= lastCallMs && this.#letThroughAtMs < lastCallMs
-      if (isLastCall || (isDayOver && entry.keyed && expiryMs < Infinity)) return true
-      if (isOlderThan(outage.lastFailedAtMs, MAX_FAILURE_AGE_MS)) return true
-    } else if (!isDayOver) return false
-    if (this.#done.has('trial') || !isOlderThan(this.#letThroughAtMs, TRIAL_INTERVAL_MS)) return false
-    this.#done.add('trial')
+      const nowMs = this.#context.journal.clock.nowMs()
+      if (nowMs >= lastCallMs && lastFailedAtMs <= lastCallMs && this.#letThroughAtMs < lastCallMs) {
+        if (entry.keyed || isDayOver || !hasResponse || !hasTrialFailed) return true
+        // A portal has already cost today's write without a key. Send another only if the portal is gone.
+        return !this.#done.has('trial') && !(await this.#probe(entry, mayBePortalStatus))
+      }
+    } else {
+      // The uncertain write may fail for a reason of its own. The gap doubles with each trial that fails too.
+      const gapMs = Math.min(Math.max(TRIAL_INTERVAL_MS, riskedAtMs - firstFailedAtMs), DAY_MS)
+      if (!this.#isOlderThan(riskedAtMs, gapMs)) return false
+    }
+    if (this.#done.has('trial') || !this.#isOlderThan(this.#letThroughAtMs, TRIAL_INTERVAL_MS)) return false
     // A portal responds to every probe. So any response counts only once a day, and the first time after a network that
     // gave none. Otherwise it has to be a status that portals do not send.
-    const isFirstTrial = !outage.hasResponse && outage.riskedAtMs <= outage.firstFailedAtMs
-    const accept = ({ status }: Response): boolean => isDayOver || isFirstTrial || !mayBePortalStatus(status)
+    const acceptsAny = isDayOver || (!hasResponse && !hasTrialFailed && this.#uncertainKey === undefined)
+    return await this.#probe(entry, (status) => acceptsAny || !mayBePortalStatus(status))
+  }
+
+  /** Whether a request without side effects gets a response with such a status. */
+  async #probe(entry: JournalEntry, isWanted: (status: number) => boolean): Promise<boolean> {
+    const { receiver } = this.#context
+    this.#done.add('trial')
+    const accept = ({ status }: Response): boolean => isWanted(status)
     const credentials = await receiver.getCredentials(entry)
     // Even a server that blocks unknown routes or anonymous users responds to an authenticated GET of the write's path.
     const headers = 'headers' in credentials ? credentials.headers : {}
@@ -212,6 +231,11 @@ export class NetworkPause {
       { ...OPAQUE_PING, accept },
       { method: 'GET', path: entry.request.path, headers, redirect: 'manual', accept },
     )
+  }
+
+  /** A time in the future, after the clock was set back, counts by its distance too. */
+  #isOlderThan(atMs: number, ms: number): boolean {
+    return Math.abs(this.#context.journal.clock.nowMs() - atMs) >= ms
   }
 }
 

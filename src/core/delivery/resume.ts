@@ -133,10 +133,12 @@ export class Pass {
    * @throws {JournalUnavailableError} the journal could not be listed
    */
   async tryEach(): Promise<void> {
-    this.#deliveries.pause.beginRound()
-    await this.#forEach(this.#listByWaitingTime(), 'first')
+    this.#deliveries.pause.beginRound('pass')
+    // A pass that always reaches its limit would never get to look-ups that wait for the deliveries.
+    const isLimited = this.#plan.endsAtMs < Infinity || this.#plan.signal !== undefined
+    await Promise.all([this.#forEach(this.#listByWaitingTime(), 'first'), isLimited && this.#lookUp()])
     await this.#releaseHeld()
-    await this.#lookUp()
+    if (!isLimited || this.#counts.accepted + this.#counts.unknown > 0) await this.#lookUp()
   }
 
   /** Gives the entries that are still open the rest of their attempts and time. */
@@ -181,6 +183,8 @@ export class Pass {
   async *#listByWaitingTime(): AsyncGenerator<Item> {
     const { journal } = this.#context
     let items: Item[] = []
+    // If the journal is too slow to be read in time, start with the entries that are known.
+    const readUntilMs = (journal.clock.monotonicMs() + this.#plan.endsAtMs) / 2
     for await (const page of this.#scan.pages()) {
       this.#reportProgress(0)
       for (const entry of page) {
@@ -197,7 +201,7 @@ export class Pass {
       items.sort((a, b) => a.sinceMs - b.sinceMs || a.attempts - b.attempts)
       const readUpToMs = page.at(-1)?.namedAtMs ?? -Infinity
       const end = items.findIndex(({ sinceMs, attempts }) => attempts > 0 && sinceMs >= readUpToMs)
-      const ready = end < 0 ? items : items.slice(0, end)
+      const ready = end < 0 || journal.clock.monotonicMs() >= readUntilMs ? items : items.slice(0, end)
       items = items.slice(ready.length)
       yield* orderFairly(ready)
       if (this.#isOver) return

@@ -67,6 +67,11 @@ export class SendQueue {
     if (open) this.#leftAlone.reportScan(scan, open)
   }
 
+  /** Whether a queued entry has never been attempted. */
+  get hasUntried(): boolean {
+    return this.#items.some(({ sinceMs }) => sinceMs === 0)
+  }
+
   clear(): void {
     this.#items = []
     this.#lastChances.clear()

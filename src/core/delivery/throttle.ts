@@ -224,12 +224,16 @@ export class Throttle {
     this.#concurrency = Math.min(this.maxConcurrency, this.#concurrency + 1)
   }
 
-  /** The delay before the next entry, in milliseconds. */
-  waitMs(random: () => number): number {
+  /**
+   * The delay before the next entry, in milliseconds.
+   *
+   * @param isCapped whether to stay within `capMs` even in a long outage
+   */
+  waitMs(random: () => number, isCapped = false): number {
     if (!this.#isFailing) return this.isSpreading ? fullJitterMs(this.#gapMs, random) : 0
     const { baseMs, capMs, longestMs } = this.#policy
     const exponent = Math.floor(this.exponent)
-    const maxMs = exponent > this.#capExponent ? longestMs : capMs
+    const maxMs = exponent > this.#capExponent && !isCapped ? longestMs : capMs
     return fullJitterMs(exponentialMs(baseMs, exponent, maxMs), random)
   }
 

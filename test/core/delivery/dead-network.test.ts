@@ -153,7 +153,7 @@ describe.each([
   )
 })
 
-test('a write that always fails holds up the others for a day at most', async () => {
+test('a write that always fails holds up the others for five minutes', async () => {
   const device = setUpDevice(failing, { dialect: standard({ keyRetentionMs: 30 * DAY_MS }) })
   const broken = `trip-${trips + 1}`
   await device.use(1)
@@ -161,8 +161,6 @@ test('a write that always fails holds up the others for a day at most', async ()
   device.network = (input, init) =>
     (new Headers(init.headers).get('idempotency-key') === key ? failing : device.working)(input, init)
   await device.use(3)
-  await pass(DAY_MS)
-  await device.use(0)
   expect(await device.countStates()).toEqual({ sending: 1, succeeded: 3 })
 })
 

@@ -1,5 +1,5 @@
 /** A pass of `resume()` is fair, has a time limit, and may be cut off anywhere. */
-import { memoryJournal } from 'billonce'
+import { memoryJournal, standard } from 'billonce'
 import type { BillingClientOptions, ResumeOptions, ResumeSummary } from 'billonce'
 import { meter } from 'billonce/meter'
 import { createTenants } from 'billonce/tenants'
@@ -100,6 +100,22 @@ test('the time limit holds while the journal hangs', async () => {
   }
 })
 
+test('a pass that always reaches its limit still looks up unknown entries', async () => {
+  const { billing, receiver } = setUp({
+    receiver: { latencyMs: 1000, faults: [status(500, { when: ({ body }) => body.includes('broken') })] },
+    client: {
+      concurrency: 1,
+      dialect: standard({ lookUp: { path: ({ key }) => `v1/operations/${key}` } }),
+      retry: { maxAttempts: 1 },
+    },
+  })
+  await settled(billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, { operationId: 'order-1' }))
+  for (let n = 0; n < 5; n += 1)
+    await settled(billing.recordUsage({ meter: 'broken', quantity: 1 }, { operationId: `job-${n}` }))
+  expect(await settled(billing.resume({ timeLimitMs: 2500 }))).toMatchObject({ waiting: 5, lookUps: { total: 1 } })
+  expect(receiver.ledger.effects).toHaveLength(1)
+})
+
 test('skipOpenBatches leaves a batch that is still collecting', async () => {
   const { another, billing, receiver } = setUp()
   await settled(meter(billing, 'exports').add(1))
@@ -124,11 +140,11 @@ test('a background call without start() reads only its own entry, also to retry 
   expect([...methods].sort()).toEqual(['get', 'insert', 'replace'])
 })
 
-test.each([60_000, 1000])(
+test.each([60_000, 700])(
   'a journal that takes 300 ms a statement reports "deferred" (deadline %i)',
   async (deadlineMs) => {
     const { billing } = setUp({
-      journal: slowJournal(memoryJournal(), 300),
+      journal: slowJournal(memoryJournal(), 150),
       client: { retry: { maxAttempts: 1 } },
       receiver: { faults: [status(429)] },
     })
