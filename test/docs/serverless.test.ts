@@ -16,7 +16,10 @@ import { bundleWorker, startWorker } from '../support/workerd.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
 const page = textOf('docs/serverless.md')
-const [cloudflare = '', vercelClient = '', vercelRoute = '', lambda = ''] = blocksOf(page, 'js').map(({ code }) => code)
+const [cloudflare = '', durableObject = '', vercelClient = '', vercelRoute = '', lambda = ''] = blocksOf(
+  page,
+  'js',
+).map(({ code }) => code)
 const usage = (id: string) => ({ id, customer: 'cus_1', occurredAt: new Date(Date.now() + 60_000).toISOString() })
 
 /** Writes files into a new folder inside the repository, where `billonce` resolves by name. */
@@ -87,6 +90,17 @@ test(
     expect([receiver.ledger.effects.length, stripe.ledger.charges.length, paid]).toEqual([2, 1, ['/order-1']])
   },
 )
+
+test('Durable Object: the alarm delivers what a call has left', { tags: ['long'] }, async () => {
+  const receiver = createReceiver({ faults: [status(429, { times: 2, headers: { 'retry-after': '1' } })] })
+  const script = await bundleWorker(`${durableObject.replaceAll('300_000', '500')}
+    export default { fetch: (request, env) => env.OBJECTS.getByName('account').fetch(request) }`)
+  const worker = await startWorker(script, { outbound: receiver.fetch, durableObject: 'Account' })
+  onTestFinished(() => worker.dispose())
+  const response = await worker.fetch('/', { method: 'POST', body: JSON.stringify(usage('export-1')) })
+  expect(await response.json()).toBe('deferred')
+  await expect.poll(() => receiver.ledger.effects, { timeout: 20_000 }).toHaveLength(1)
+})
 
 test('Vercel: hands a background write to waitUntil, and guards the cron route', async () => {
   const receiver = createReceiver()
