@@ -1,4 +1,5 @@
 /** One scan of the deliverable entries, oldest first, for `resume()` and background delivery. It sends nothing. */
+import { getPageSize } from '../journal/journal.ts'
 import type { Page, Taking } from '../journal/store.ts'
 import { getNextCheckAtMs, isDeliverable } from '../model/entry.ts'
 import type { DeliverableEntry } from '../model/entry.ts'
@@ -34,8 +35,6 @@ export class JournalScan {
    * @throws {JournalUnavailableError} the journal could not be listed
    */
   async *pages(leaseCount?: number): AsyncGenerator<readonly DeliverableEntry[]> {
-    /** Pages double up to this size, because a serverless host may allow a run only 50 queries. */
-    const MAX_PAGE_SIZE = 4096
     const { journal, receiver } = this.#context
     const { due, only, sinceMs } = this.filter
     if (only) return yield only
@@ -43,10 +42,8 @@ export class JournalScan {
     const taking = leaseCount
       ? { due, sinceMs, most: leaseCount, owner: journal.owner, holdMs: journal.settings.leaseMs, kinds }
       : undefined
-    const read = (after?: string): Promise<Page> => {
-      const size = taking ? 64 : Math.min(Math.max(256, this.found), MAX_PAGE_SIZE)
-      return journal.store.listDeliverable(journal.place, size, after, taking)
-    }
+    const read = (after?: string): Promise<Page> =>
+      journal.store.listDeliverable(journal.place, taking ? 64 : getPageSize(this.found), after, taking)
     for await (const { entries, left, unreadable } of journal.listPages('list', read)) {
       this.unknownKinds += (left?.strange ?? 0) + entries.filter(({ kind }) => !kinds.includes(kind)).length
       this.nextAtMs = Math.min(this.nextAtMs, left?.nextAtMs ?? Infinity)

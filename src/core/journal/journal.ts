@@ -178,7 +178,11 @@ export class Journal {
 
   /** Yields the entries in these states, oldest first. Stops when the client is closed. */
   async *listEntries(states: readonly JournalEntry['state'][]): AsyncGenerator<JournalEntry> {
-    for await (const page of this.listPages('list', (after) => this.store.list({ ...this.place, states }, 64, after))) {
+    let count = 0
+    const read = (after?: string): Promise<Page> =>
+      this.store.list({ ...this.place, states }, getPageSize(count), after)
+    for await (const page of this.listPages('list', read)) {
+      count += page.entries.length
       for (const entry of page.entries) {
         if (this.closing.aborted) return
         yield entry
@@ -370,6 +374,11 @@ export class Journal {
       headroomMs: endsAtMs === null ? null : Math.max(0, endsAtMs - atMs),
     }
   }
+}
+
+/** The size of a scan's next page. Pages double, because a serverless host may allow a run only 50 queries. */
+export function getPageSize(entriesRead: number): number {
+  return Math.min(Math.max(256, entriesRead), 4096)
 }
 
 /** Returns the `reason` of a state event. It is always one of our codes, never text from the server. */
