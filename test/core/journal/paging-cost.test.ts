@@ -100,6 +100,7 @@ const LISTINGS: Record<string, (store: JournalStore, after?: string) => Promise<
   'all open entries': (store, after) => store.list({ states: OPEN }, 5, after),
   'the open entries of an endpoint, newest first': (store, after) =>
     store.listNewest?.({ endpoint, states: OPEN }, 5, after),
+  'the pending entries of an endpoint': (store, after) => store.list({ endpoint, states: ['pending'] }, 5, after),
   "a tenant's open entries": (store, after) => store.list({ ...large, states: OPEN }, 5, after),
   "a tenant's open entries, newest first": (store, after) => store.listNewest?.({ ...large, states: OPEN }, 5, after),
   "a tenant's deliverable entries": (store, after) => store.listDeliverable(large, 5, after),
@@ -162,7 +163,7 @@ describe.each(Object.entries(JOURNALS))('%s', (_, open) => {
     const readAll = () => Promise.all(Object.values(LISTINGS).map(async (list) => await list(journal)))
     const [indexes, pages] = [listIndexes(), await readAll()]
     for (const name of indexes.map((index) => String(index['name'])))
-      if (/by_id|by_scope|entries_flagged|billonce_prunable/.test(name)) database.exec(`DROP INDEX ${name}`)
+      if (/by_state|by_scope|entries_flagged|billonce_prunable/.test(name)) database.exec(`DROP INDEX ${name}`)
     // First while no index can be created.
     database.exec('BEGIN IMMEDIATE; PRAGMA query_only = 1')
     expect(await readAll()).toEqual(pages)

@@ -74,7 +74,7 @@ function chooseIndex({ endpoint, scope, operationId, states, keyPrefix, contradi
   if (keyPrefix) return 'INDEXED BY sqlite_autoindex_billonce_entries_1 WHERE'
   if (flagged || contradicted) return `INDEXED BY billonce_flagged WHERE ${IS_FLAGGED} AND`
   if (states?.length && states.every(isOpenState)) {
-    const index = endpoint === undefined || scope === undefined ? 'billonce_open_by_id' : 'billonce_open'
+    const index = endpoint === undefined || scope === undefined ? 'billonce_open_by_state' : 'billonce_open'
     return `INDEXED BY ${index} WHERE ${IS_OPEN} AND`
   }
   return scope === undefined ? 'WHERE' : 'INDEXED BY billonce_by_scope WHERE'

@@ -18,7 +18,7 @@ export const PRUNE_GROUP = "(CASE WHEN is_lean THEN kind ELSE '' END)"
 /** The indexes that billonce 0.3.0 did not create. reads.ts adds each to its tables when a query first needs it. */
 export const ADDED_INDEXES: ReadonlyMap<string, string> = new Map(
   Object.entries({
-    billonce_open_by_id: `(id) WHERE ${IS_OPEN}`,
+    billonce_open_by_state: `(state) WHERE ${IS_OPEN}`,
     billonce_by_scope: '(scope)',
     billonce_prunable: `(endpoint, scope, ${PRUNE_GROUP}, prunable_from_ms) WHERE prunable_from_ms IS NOT NULL`,
   }).map(([name, definition]) => [name, `CREATE INDEX IF NOT EXISTS ${name} ON billonce_entries ${definition}`]),

@@ -92,15 +92,16 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
   const index = reading.from === 0 ? chooseIndex(file, conditions) : undefined
   const isOpen = index?.name === 'entries_open'
   const isOfPlace = isOpen && conditions.endpoint !== null && conditions.scope !== null
-  // In a large file without `entries_open_by_id`, every page would sort all open entries. If there are many, use
+  // In a large file without `entries_open_by_state`, every page would sort all open entries. If there are many, use
   // `entries_open` for the first page only, and scan the table for the later pages.
   const hasMany = `SELECT 1 FROM entries INDEXED BY entries_open WHERE ${IS_OPEN} LIMIT 1 OFFSET ${SLICE_ROWS}`
   const isCostly = isOpen && !isOfPlace && after > 0 && file.all(hasMany).length > 0
   if (index !== undefined && !isCostly) {
-    // For one endpoint, scope and state, the index is in ID order, so SQLite merges the states and stops at the limit.
-    const parts = isOfPlace
-      ? [...new Set(conditions.states)].map((state) => buildConditions({ ...conditions, states: [state] }))
-      : [{ sql: wanted, values }]
+    // These indexes have each state's rows in ID order, so SQLite merges the states and stops at the limit.
+    const parts =
+      isOfPlace || index.name === 'entries_open_by_state'
+        ? [...new Set(conditions.states)].map((state) => buildConditions({ ...conditions, states: [state] }))
+        : [{ sql: wanted, values }]
     const ids = parts.map(
       ({ sql }) => `SELECT id FROM entries INDEXED BY ${index.name} WHERE ${index.range} AND id ${beyond} ? ${sql}`,
     )
@@ -156,8 +157,8 @@ function chooseIndex(
   if ((flagged || contradicted) && ensureIndex(file, 'entries_flagged'))
     return { name: 'entries_flagged', range: FLAGGED.isFlagged, values: [] }
   if (states === null || states.length === 0 || !states.every(isOpenState)) return undefined
-  const isById = (endpoint === null || scope === null) && ensureIndex(file, 'entries_open_by_id')
-  return { name: isById ? 'entries_open_by_id' : 'entries_open', range: IS_OPEN, values: [] }
+  const isAcrossScopes = (endpoint === null || scope === null) && ensureIndex(file, 'entries_open_by_state')
+  return { name: isAcrossScopes ? 'entries_open_by_state' : 'entries_open', range: IS_OPEN, values: [] }
 }
 
 /** A scope can have most of the table's rows, so its index is scanned in slices like the table. */
