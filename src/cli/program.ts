@@ -10,6 +10,7 @@ import { addConfirmBackupCommand } from './commands/confirm-backup.ts'
 import { addEvidenceCommand } from './commands/evidence.ts'
 import { addExportCommand } from './commands/export.ts'
 import { addListCommand } from './commands/list.ts'
+import { addMoveTablesCommand } from './commands/move-tables.ts'
 import { addPruneCommand } from './commands/prune.ts'
 import { addReconcileCommand } from './commands/reconcile.ts'
 import { addResumeCommand } from './commands/resume.ts'
@@ -36,6 +37,7 @@ const COMMANDS = [
   addCancelCommand,
   addBackupCommand,
   addConfirmBackupCommand,
+  addMoveTablesCommand,
   addPruneCommand,
   addResumeCommand,
   addReconcileCommand,
@@ -99,7 +101,7 @@ function createProgram(setExitCode: SetExitCode): Command {
       '-j, --journal <path>',
       'an SQLite file or a postgresql://… URL (default: BILLONCE_JOURNAL, or .billonce/journal.sqlite)',
     )
-    .option('--schema <name>', 'the schema of a PostgreSQL journal (default: public)')
+    .option('--schema <name>', 'the schema of a PostgreSQL journal (default: public, or else billonce)')
     .option('--prefix <prefix>', 'the table prefix of a PostgreSQL journal (default: billonce_)')
     .option(
       '-c, --config <module>',

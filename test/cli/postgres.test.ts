@@ -151,7 +151,7 @@ describe('a PostgreSQL journal with entries', () => {
     expect(await runWithoutLeaks(['cancel', 'charge:order-waiting', ...flags])).toMatchObject({
       code: 3,
       stderr:
-        'billonce: The database role has no permission for this on the tables of the journal. This call sent nothing.\n',
+        "billonce: The database role has no permission for this on the journal's tables. Writes need SELECT, INSERT, UPDATE and DELETE. This call sent nothing.\n",
     })
     await owner.query('ALTER ROLE viewer SET default_transaction_read_only = on')
     expect(jsonLines((await run(['show', 'charge:order-waiting', '--json'])).stdout)[0]).toMatchObject({
@@ -309,7 +309,7 @@ describe('an unusable database', () => {
     ],
     'a missing format number': [
       'damaged',
-      /does not say which format/,
+      /lacks the journal's format/,
       () => owner.query(`DELETE FROM ${schema}.pay_meta`),
     ],
     'a table with other columns': [
@@ -365,7 +365,7 @@ describe('an unusable database', () => {
     for (const [fields, says] of [
       [
         'SFATAL\0C28P01\0Mpassword authentication failed for user',
-        /refused the login of this role \(PostgreSQL error 28P01\)\.\n$/,
+        /rejected the credentials of this role \(PostgreSQL error 28P01\)\.\n$/,
       ],
       ['SFATAL\0Mno such user:', /cannot be used\. The database cannot be reached\.\n$/],
     ] as const) {

@@ -5,12 +5,13 @@
 import { InvalidInputError, mustBe } from '../../core/errors.ts'
 import { MAX_TRANSACTION_MS, runOrmTransaction } from '../postgres/orm-transaction.ts'
 import type { OrmAdapter } from '../postgres/orm-transaction.ts'
-import { Connections, createQuery, runAll, withClient } from '../postgres/pool.ts'
+import { Connections, createQuery, runAll, withLiveClient } from '../postgres/pool.ts'
 import type { PostgresClient, PostgresPool, Query, ResultRow } from '../postgres/pool.ts'
+import { describeDefaultSchema, warnOnce } from '../postgres/schema-checks.ts'
 import { buildMigrationScript, readTableNames, runMigration } from '../postgres/schema.ts'
 import { guardTransaction } from '../postgres/transaction-guard.ts'
 import { createTransactionQuery } from '../postgres/transaction-query.ts'
-import type { PostgresJournalPlace, TableNames } from '../postgres/schema.ts'
+import type { Migration, PostgresJournalPlace, TableNames } from '../postgres/schema.ts'
 
 /** A client from your pool, inside a transaction. */
 export interface Transaction extends PostgresClient {
@@ -69,9 +70,12 @@ export class Database {
     const names = readTableNames(place)
     this.requests = qualifyName(names, 'requests')
     this.events = qualifyName(names, 'events')
-    this.#connections = new Connections(pool, () =>
-      withClient(pool, performance.now() + MAX_TRANSACTION_MS, (client) => setUpDatabase(client, names)),
-    )
+    this.#connections = new Connections(pool, async () => {
+      const untilMs = performance.now() + MAX_TRANSACTION_MS
+      const setup = await withLiveClient(pool, untilMs, (client) => setUpDatabase(createQuery(client), pool, names))
+      if (ormAdapter && names.isDefaultSchema) warnOnce(pool, describeDefaultSchema({ subject: 'inbox' }))
+      return setup
+    })
     this.#connections.listen()
   }
 
@@ -94,13 +98,14 @@ export class Database {
    */
   async transaction<T>(opening: readonly string[], work: TransactionWork<T>): Promise<T> {
     const { settings } = await this.open()
-    return await this.#connections.transaction(async (client) => {
-      const rows = await runAll(client, ['BEGIN ISOLATION LEVEL READ COMMITTED', ...settings, ...opening].join('; '))
+    const begin = ['BEGIN ISOLATION LEVEL READ COMMITTED', ...settings, ...opening].join('; ')
+    const run = async (client: PostgresClient, rows: readonly ResultRow[]): Promise<T> => {
       const db = guardTransaction(client, 'reject')
       const { result, statements } = await work({ rows, db, query: createQuery(client) })
       await runAll(client, [...statements, 'COMMIT'].join('; '))
       return result
-    }, MAX_TRANSACTION_MS)
+    }
+    return await this.#connections.transaction(begin, run, MAX_TRANSACTION_MS)
   }
 
   /**
@@ -143,13 +148,12 @@ export class Database {
   }
 }
 
-async function setUpDatabase(client: PostgresClient, names: TableNames): Promise<DatabaseSetup> {
-  const query = createQuery(client)
+async function setUpDatabase(query: Query, pool: PostgresPool, names: TableNames): Promise<DatabaseSetup> {
   const [found] = await query(`SELECT to_regclass('${qualifyName(names, 'events')}') IS NOT NULL AS "isThere",
     (SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass('${qualifyName(names, 'events_by_source')}')) AS "hasIndex",
     current_database() AS name, current_setting('synchronous_commit') AS commit, current_setting('idle_in_transaction_session_timeout') AS idle`)
   const isNew = found?.['isThere'] !== true
-  if (isNew) await runMigration(query, names, buildInboxTablesSql(names), 'inboxSql')
+  if (isNew) await runMigration(query, pool, names, buildInboxMigration(names))
   return {
     name: String(found?.['name']),
     settings: buildSettings(found),
@@ -174,7 +178,7 @@ function buildSettings(session: ResultRow | undefined): string[] {
  */
 export function inboxSql(place: PostgresJournalPlace = {}): string {
   const names = readTableNames(place)
-  return `${buildMigrationScript(names, buildInboxTablesSql(names)).trim().replaceAll(/^ {4}/gm, '')}\n`
+  return `${buildMigrationScript(names, buildInboxMigration(names)).trim().replaceAll(/^ {4}/gm, '')}\n`
 }
 
 /**
@@ -197,9 +201,9 @@ function qualifyName({ schema, prefix }: TableNames, name: string): string {
  * - `fields` holds hashes of the body's fields, not their values.
  * - Collation "C" is used because an OS update can change a locale's sort order, which corrupts its indexes.
  */
-function buildInboxTablesSql(names: TableNames): string {
+function buildInboxMigration(names: TableNames): Migration {
   const events = qualifyName(names, 'events')
-  return `
+  const ddl = `
     CREATE TABLE IF NOT EXISTS ${qualifyName(names, 'requests')} (
       account text COLLATE "C" NOT NULL,
       key text COLLATE "C" NOT NULL,
@@ -225,4 +229,5 @@ function buildInboxTablesSql(names: TableNames): string {
     );
     CREATE INDEX IF NOT EXISTS "${names.prefix}events_due" ON ${events} (next_at) WHERE done_at IS NULL;
     CREATE INDEX IF NOT EXISTS "${names.prefix}events_by_source" ON ${events} (source, next_at) WHERE done_at IS NULL;`
+  return { ...names, subject: 'inbox', dataTables: [`${names.prefix}requests`, `${names.prefix}events`], ddl }
 }

@@ -173,7 +173,7 @@ export function createInbox<Tx = unknown>(
  *
  * @throws {InvalidInputError} an option is invalid
  * @example
- * const inbox = createInbox({ pool: new Pool({ connectionString: process.env['DATABASE_URL'] }) })
+ * const inbox = createInbox({ pool: new Pool({ connectionString: process.env['DATABASE_URL'] }), schema: 'billonce' })
  */
 export function createInbox<Tx = unknown>(options: InboxOptions<Tx>): Inbox<TransactionOr<Tx, Transaction>>
 export function createInbox<Tx>(options: InboxOptions<Tx>): Inbox<TransactionOr<Tx, Transaction>> {

@@ -74,8 +74,13 @@ function createInsertHandler(sql: Statements, write: Write): BatchHandlers['inse
       const rows = asks.map(({ ask }) => ask.row)
       const seen = asks.map(({ ask }) => ask.seen)
       const lists = toColumnArrays(rows)
-      if (seen.length === 1 && seen[0] === '' && (await write(query, sql.insertOne, lockMs, takeFirstValues(lists))))
-        return [null]
+      const [only] = asks.length === 1 ? asks : []
+      if (only?.ask.seen === '') {
+        if (await write(query, sql.insertOne, lockMs, takeFirstValues(lists))) return [null]
+        // Any stored entry is a conflict, so a repeated call need not wait for the locks of the batch statement.
+        const there = (await selectConflicts(query, sql, rows)).get(only.ask.row.key_id)
+        if (there) return [only.isInDoubt && hasSameEntry(there, only.ask.row) ? null : there]
+      }
       const answer = await write(query, sql.insert, lockMs, [...lists, seen])
       const done = parseCommaList(answer?.['keys'])
       const others = rows.filter((row) => !done.has(row.key_id))

@@ -1,9 +1,12 @@
 /** The journal's database access: checks or creates the tables on first use, and runs statements on the pool. */
+import { raceTimeout } from '../../core/async.ts'
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { ServerClock } from './clock.ts'
-import { Connections } from './pool.ts'
-import { createJournalTables, findProcedureCalls } from './procedures.ts'
-import { inspectDatabase, postgresJournalError } from './schema.ts'
+import { staleReadError } from './errors.ts'
+import { Connections, openSparePool } from './pool.ts'
+import { buildJournalMigration, findProcedureCalls } from './procedures.ts'
+import { describeDefaultSchema, warnOnce } from './schema-checks.ts'
+import { inspectDatabase, postgresJournalError, runMigration } from './schema.ts'
 import type { TableNames } from './schema.ts'
 import { QueryScheduler } from './query-scheduler.ts'
 import type { PostgresPool, PostgresPoolClient, Query } from './pool.ts'
@@ -21,6 +24,9 @@ export interface DatabaseSettings {
   readonly allowFsyncOff: boolean
 }
 
+/** How long a caller's transaction waits for a pool connection. It is short, because it may hold the last one itself. */
+export const POOL_WAIT_MS = 500
+
 export class Database {
   readonly clock: ServerClock = new ServerClock(async (clock) => {
     this.assertOpen()
@@ -30,6 +36,7 @@ export class Database {
   readonly #scheduler: QueryScheduler
   readonly #connections: Connections<void>
   #isClosed = false
+  #openingOnSpare: Promise<void> | undefined
   #transactionStatements: Statements | undefined
   /** When the journal was created. Set by `open`. */
   bornAtMs: number | undefined
@@ -61,6 +68,31 @@ export class Database {
     return this.#connections.open()
   }
 
+  /**
+   * Like `open`, for a caller that holds a connection of the pool. If such callers hold all of them, the tables are
+   * created on a connection outside the pool. The caller's own transaction would not do: it may roll back, or be in
+   * another database.
+   */
+  async openBesideTransaction(): Promise<void> {
+    const opening = this.open().then(() => true)
+    while (!(await raceTimeout(opening, POOL_WAIT_MS))) {
+      const spare = this.#openingOnSpare ? undefined : openSparePool(this.#settings.pool)
+      if (spare) {
+        this.#openingOnSpare = this.#openTables(new QueryScheduler({ ...this.#settings, pool: spare })).finally(() => {
+          this.#openingOnSpare = undefined
+          spare.end().catch(() => {})
+        })
+      }
+      await this.#openingOnSpare
+      if (this.bornAtMs !== undefined) return
+    }
+  }
+
+  /** Call it when the journal is used with an ORM, whose migrations may drop tables in `public`. */
+  warnIfSchemaIsDefault(): void {
+    if (this.names.isDefaultSchema) warnOnce(this.#settings.pool, describeDefaultSchema({ subject: 'journal' }))
+  }
+
   /** Runs a call, batched into one statement with concurrent calls of the same kind. */
   async runBatched<Input, T>(handler: BatchHandler<Input, T>, input: Input): Promise<T> {
     await this.open()
@@ -79,11 +111,10 @@ export class Database {
   /** Runs `work` in a transaction on a pooled connection, and commits when it resolves. */
   async transaction<T>(work: (client: PostgresPoolClient) => Promise<T>): Promise<T> {
     await this.open()
-    return await this.#connections.transaction(async (client) => {
-      await client.query('BEGIN')
+    return await this.#connections.transaction('BEGIN', async (client) => {
       const result = await work(client)
-      // In an aborted transaction, COMMIT rolls back without an error. Run SELECT 1 first, because it does throw.
-      await client.query('SELECT 1; COMMIT')
+      // In an aborted transaction, COMMIT rolls back without an error. Run a SELECT first, because it does throw.
+      await client.query('SELECT now(); COMMIT')
       return result
     })
   }
@@ -95,20 +126,23 @@ export class Database {
   }
 
   async #prepare(): Promise<void> {
-    const { names, migrate, allowFsyncOff } = this.#settings
+    await this.#openTables(this.#scheduler)
+    this.calls = await this.#scheduler.run((query) => findProcedureCalls(query, this.names))
+  }
+
+  async #openTables(scheduler: QueryScheduler): Promise<void> {
+    const { names, pool, migrate, allowFsyncOff } = this.#settings
     const inspect = (): Promise<number | undefined> =>
-      this.#scheduler.run((query) => inspectDatabase(query, names, allowFsyncOff))
+      scheduler.run((query) => inspectDatabase(query, names, allowFsyncOff))
     this.bornAtMs = await inspect()
     if (this.bornAtMs === undefined && migrate) {
-      await this.#scheduler.run((query) => createJournalTables(query, names))
+      await scheduler.run((query) => runMigration(query, pool, names, buildJournalMigration(names)))
       this.bornAtMs = await inspect()
+      if (this.bornAtMs === undefined) throw staleReadError()
     }
-    if (this.bornAtMs !== undefined) {
-      this.calls = await this.#scheduler.run((query) => findProcedureCalls(query, names))
-      return
-    }
+    if (this.bornAtMs !== undefined) return
     throw postgresJournalError(
-      `The tables of the journal (${names.entries}) do not exist, and migrate is false. Run migratePostgresJournal(pool) or the text of postgresJournalSql() with a role that may create tables.`,
+      `The tables of the journal (${names.entries}) do not exist, and migrate is false. If they are in another schema, set the schema option. Otherwise run migratePostgresJournal() or the SQL of postgresJournalSql() with a role that may create tables.`,
       'unavailable',
     )
   }

@@ -20,21 +20,30 @@ export interface Failure {
 
 /** Keyed by SQLSTATE code or class (PostgreSQL manual, Appendix A). A full code takes precedence over its class. */
 const FAULT_BY_SQLSTATE: Readonly<Record<string, readonly [JournalFault, string]>> = {
-  '42P01': ['unavailable', 'A table of the journal is missing.'],
-  '3F000': ['unavailable', 'The schema of the journal is missing.'],
+  '42P01': ['unavailable', 'A table of the journal is missing. Check whether a migration has dropped or moved it.'],
+  '3F000': ['unavailable', 'The schema of the journal is missing. Check whether a migration has dropped it.'],
   '42703': ['foreign', 'A table of the journal lacks a column that it should have.'],
-  '42501': ['unavailable', 'The database role has no permission for this on the tables of the journal.'],
-  '25006': ['unavailable', 'The database takes no writes: it is a standby or set to read-only.'],
+  '42501': [
+    'unavailable',
+    "The database role has no permission for this on the journal's tables. Writes need SELECT, INSERT, UPDATE and DELETE.",
+  ],
+  '25006': [
+    'unavailable',
+    'The database takes no writes: it is a standby or set to read-only. Connect to the primary.',
+  ],
   '53100': ['full', 'The disk of the database is full.'],
   '53300': ['unavailable', 'The database has no connection left.'],
   '53': ['unavailable', 'The database has run out of a resource.'],
-  '57014': ['timeout', 'The database canceled the statement: it took too long, or somebody canceled it.'],
+  '57014': [
+    'timeout',
+    'The database canceled the statement: it exceeded statement_timeout, or an administrator canceled it.',
+  ],
   '25P03': ['timeout', 'The database ended the transaction: it was idle for too long.'],
   '25P04': ['timeout', 'The database ended the transaction: it took too long.'],
   '55P03': ['timeout', 'Another transaction locked the entry for too long.'],
   '40': ['timeout', 'Other transactions changed the same entries again and again.'],
   '25P02': ['unavailable', 'An earlier statement of the transaction failed, so nothing can be written in it.'],
-  '28': ['unavailable', 'The database refused the login of this role.'],
+  '28': ['unavailable', 'The database rejected the credentials of this role.'],
   '3D000': ['unavailable', 'There is no such database.'],
   '57P04': ['unavailable', 'The database was dropped.'],
   // Supavisor sends this code when its connection to the server ends (supabase/supavisor, db_handler.ex).
@@ -90,7 +99,9 @@ export function classifyDriverError(error: unknown): Failure {
   const [fault, text] = FAULT_BY_SQLSTATE[state] ??
     FAULT_BY_SQLSTATE[state.slice(0, 2)] ?? [
       'unavailable',
-      begins(CONNECTION_LOST_CODES) ? 'The database ended the connection.' : 'The database refused the statement.',
+      begins(CONNECTION_LOST_CODES)
+        ? 'The database ended the connection.'
+        : 'The database rejected the statement. The cause has its SQLSTATE.',
     ]
   return {
     kind: begins(CONNECTION_LOST_CODES) ? 'broken' : begins(CONTENTION_CODES) ? 'busy' : 'other',
@@ -107,5 +118,12 @@ export function failureToError({ fault, message, cause }: Failure, isInDoubt = f
   return new JournalUnavailableError(
     isInDoubt ? `${message} It is not known whether an earlier try has written it.` : message,
     { fault, cause },
+  )
+}
+
+export function staleReadError(): JournalUnavailableError {
+  return new JournalUnavailableError(
+    "The database returns stale reads: they lack a write that is committed. A query cache such as Hyperdrive's, or a lagging read replica, answers them. Turn that cache off, or connect the journal to the primary.",
+    { fault: 'unavailable' },
   )
 }

@@ -5,10 +5,11 @@ import { getLeaseOwner, isLeaseOwnerGone, Leases } from './leases.ts'
 import { Database } from './database.ts'
 import type { DatabaseSettings } from './database.ts'
 import { createBatchHandlers } from './batch-handlers.ts'
-import { createStoreMethods, listPrunable } from './store-methods.ts'
-import { buildJournalDdl, createJournalTables } from './procedures.ts'
-import { buildMigrationScript, inspectDatabase, readTableNames } from './schema.ts'
+import { createPrimaryReads, createStoreMethods, listPrunable } from './store-methods.ts'
+import { buildJournalMigration } from './procedures.ts'
+import { buildMigrationScript, inspectDatabase, readTableNames, runMigration } from './schema.ts'
 import type { PostgresJournalPlace } from './schema.ts'
+import { rejectStaleReads } from './stale-reads.ts'
 import { buildStatements } from './statements.ts'
 import { guardTransaction } from './transaction-guard.ts'
 import { bindJournal, createTransactionJournal } from './transaction-journal.ts'
@@ -61,9 +62,10 @@ export interface PostgresJournalOptions extends PostgresJournalPlace {
  * If the database is unreachable, a call rejects with `JournalUnavailableError` and nothing is sent. If only the
  * response to a commit was lost, the journal checks whether the commit happened.
  *
- * After a connection error, a call is tried up to four times within about half a second. Errors keep the SQLSTATE in
- * `cause.code`, but not the server's message, which may contain values. While open, the journal listens for `error`
- * events on the pool and its new connections, because an unhandled one would crash the process.
+ * After a connection error, a call tries the pool's idle connections, and then up to four times within about half a
+ * second. Errors keep the SQLSTATE in `cause.code`, but not the server's message, which may contain values. While open,
+ * the journal listens for `error` events on the pool and its new connections, because an unhandled one would crash the
+ * process.
  *
  * Each entry is leased to one worker for the attempt timeout plus a minute. If that worker dies, another takes over
  * when the lease expires, or immediately if both run on the same Linux machine. A caller that is waiting for a leased
@@ -71,13 +73,13 @@ export interface PostgresJournalOptions extends PostgresJournalPlace {
  * can roll out a new `defineWrite` gradually.
  *
  * Pruned request bodies stay in the table's files until PostgreSQL reuses the space, and in archived WAL and backups.
- * Running `VACUUM FULL billonce_entries` removes them from the files, but blocks the journal meanwhile. On PostgreSQL
+ * Running `VACUUM FULL` on the table removes them from the files, but blocks the journal meanwhile. On PostgreSQL
  * 13 and newer, `log_parameter_max_length = 0` keeps bodies out of statement logs.
  *
  * @throws {InvalidInputError} an option is invalid
  * @example
  * const pool = new Pool({ connectionString: process.env['DATABASE_URL'] })
- * const billing = createBillingClient({ ...options, journal: postgresJournal({ pool }) })
+ * const billing = createBillingClient({ ...options, journal: postgresJournal({ pool, schema: 'billonce' }) })
  */
 export function postgresJournal(options: PostgresJournalOptions): JournalStore & SharedJournal {
   const settings = readSettings(options)
@@ -96,6 +98,10 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
   })
   return {
     ...methods,
+    ...rejectStaleReads(
+      methods,
+      createPrimaryReads((run) => database.run(run), sql),
+    ),
     durable: !settings.allowFsyncOff,
     clock: database.clock,
     listDeliverable: (place, limit, after, taking) =>
@@ -145,7 +151,7 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
 export async function migratePostgresJournal(pool: PostgresPool, place: PostgresJournalPlace = {}): Promise<void> {
   const names = readTableNames(place)
   const work = new QueryScheduler({ pool: readPool(pool), connections: 1, timeoutMs: MIGRATION_TIMEOUT_MS })
-  await work.run((query) => createJournalTables(query, names))
+  await work.run((query) => runMigration(query, pool, names, buildJournalMigration(names)))
   await work.run((query) => inspectDatabase(query, names, true))
 }
 
@@ -155,12 +161,15 @@ export async function migratePostgresJournal(pool: PostgresPool, place: Postgres
  */
 export function postgresJournalSql(place: PostgresJournalPlace = {}): string {
   const names = readTableNames(place)
-  return `${buildMigrationScript(names, buildJournalDdl(names)).trim().replaceAll(/^ {4}/gm, '')}\n`
+  return `${buildMigrationScript(names, buildJournalMigration(names)).trim().replaceAll(/^ {4}/gm, '')}\n`
 }
 
 function readSettings(options: PostgresJournalOptions): DatabaseSettings {
   if (typeof options !== 'object' || (options as unknown) === null)
-    throw new InvalidInputError('options', 'postgresJournal needs options with a pool: postgresJournal({ pool }).')
+    throw new InvalidInputError(
+      'options',
+      "postgresJournal needs options with a pool, such as postgresJournal({ pool, schema: 'billonce' }).",
+    )
   const { pool, migrate = true, connections = 4, timeoutMs = 30_000, pollMs = 1000, allowFsyncOff = false } = options
   const whole = (value: number, field: string, least: number, most: number): number => {
     if (!Number.isSafeInteger(value) || value < least || value > most)

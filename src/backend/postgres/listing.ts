@@ -11,7 +11,6 @@ import {
   INDEXED_SCOPE_LENGTH,
   IS_DELIVERABLE,
   IS_FLAGGED,
-  IS_OPEN,
   IS_SETTLED,
   IS_WAITING,
   WAS_FLAGGED,
@@ -178,16 +177,16 @@ function listFittingIndexes(filter: NewestFilter, parameter: string): IndexRange
       { name: 'entries_flagged', ranges: [WAS_FLAGGED], values: [] },
     ]
   }
+  const ranges = ENTRY_STATES.filter((state) => states?.includes(state)).map((state) => `state = '${state}'`)
   if (states?.every(isOpenState)) {
     const isOfPlace = endpoint !== undefined && scope !== undefined
-    return isOfPlace ? [] : [{ name: 'entries_open', ranges: [IS_OPEN], values: [] }]
+    return isOfPlace || ranges.length === 0 ? [] : [{ name: 'entries_open', ranges, values: [] }]
   }
   if (scope !== undefined)
     return [{ name: 'entries_by_scope', ranges: [startsAlike('scope', INDEXED_SCOPE_LENGTH)], values: [scope] }]
   // Use the index of final states only if the filter has nothing but final states. With a further condition, one
   // statement might read every entry in a state to find a few matches.
   if (!hasOnlyStates(filter) || !states || states.some(isOpenState)) return []
-  const ranges = ENTRY_STATES.filter((state) => states.includes(state)).map((state) => `state = '${state}'`)
   return [{ name: 'entries_settled', ranges, values: [] }]
 }
 

@@ -1,6 +1,6 @@
 /** Adapters for ORMs. They import no ORM: each declares the types of the few public methods that it calls. */
 import { mustBe } from '../../core/errors.ts'
-import { MAX_TRANSACTION_MS } from './orm-transaction.ts'
+import { markOrmClient, MAX_TRANSACTION_MS } from './orm-transaction.ts'
 import type { OrmAdapter } from './orm-transaction.ts'
 import { ignoreCheckedOutErrors } from './pool.ts'
 
@@ -39,7 +39,7 @@ export function drizzleAdapter<Tx extends { execute(query: never): PromiseLike<u
     transaction: (work) => db.transaction(work),
     wrap(transaction) {
       assertMethod(transaction, 'execute', 'transaction', 'a transaction of Drizzle')
-      return {
+      return markOrmClient({
         async query(text, values = []) {
           // Without `sql.param`, Drizzle would spread an array into a list of parameters.
           const chunks = text
@@ -48,7 +48,7 @@ export function drizzleAdapter<Tx extends { execute(query: never): PromiseLike<u
           const result = await transaction.execute(sql.join(chunks as never[]) as never)
           return Array.isArray(result) ? { rows: result } : (result as { rows: unknown[] })
         },
-      }
+      })
     },
   }
 }
@@ -79,11 +79,11 @@ export function prismaAdapter<
     transaction: (work) => prisma.$transaction(work, { maxWait: MAX_TRANSACTION_MS, timeout: MAX_TRANSACTION_MS }),
     wrap(transaction) {
       assertMethod(transaction, '$queryRawUnsafe', 'transaction', 'a transaction of Prisma')
-      return {
+      return markOrmClient({
         query: async (text, values = []) => ({
           rows: (await transaction.$queryRawUnsafe(text, ...values)) as unknown[],
         }),
-      }
+      })
     },
   }
 }
@@ -113,7 +113,7 @@ export function kyselyAdapter<
       assertMethod(transaction, 'withoutPlugins', 'transaction', 'a transaction of Kysely')
       // Bypass the user's plugins: `ParseJSONResultsPlugin` would parse stored entries, which we need as strings.
       const plain = transaction.withoutPlugins()
-      return { query: (text, values) => plain.executeQuery(compiledQuery.raw(text, values) as never) }
+      return markOrmClient({ query: (text, values) => plain.executeQuery(compiledQuery.raw(text, values) as never) })
     },
   }
 }
@@ -137,11 +137,11 @@ export function postgresJsAdapter<Tx extends { unsafe(text: string, values: neve
     transaction: (work) => sql.begin('', work),
     wrap(transaction) {
       assertMethod(transaction, 'unsafe', 'transaction', 'a transaction of postgres.js')
-      return {
+      return markOrmClient({
         query: async (text, values = []) => ({
           rows: (await transaction.unsafe(text, values as never[])) as unknown[],
         }),
-      }
+      })
     },
   }
 }

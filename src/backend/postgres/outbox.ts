@@ -55,9 +55,11 @@ export interface OwnWrites {
  * other call. The transaction stays usable after any error except `JournalUnavailableError`.
  *
  * A second transaction for the same operation waits for the first, so keep transactions short. Creating the tables
- * needs a second connection, so migrate beforehand if transactions can exhaust your pool or PgBouncer's. The first call
- * also needs a pool connection to check that your transaction is in the journal's database. If none is free within half
- * a second, that check is skipped.
+ * needs a second connection. If a `pg` pool has none free, billonce opens one beside it; migrate beforehand if
+ * transactions can exhaust another kind of pool, or PgBouncer's. The first call also needs a pool connection to check
+ * that your transaction is in the journal's database. If none is free within half a second, that check is skipped.
+ *
+ * It does not take the orders of `stripePayments`, whose payments need a response from Stripe.
  *
  * @param billing a client whose journal is a `postgresJournal` in the same database
  * @param transaction the `pg` client on which you ran `BEGIN`, not the pool; or `ormAdapter.wrap(transaction)`

@@ -75,15 +75,23 @@ export class Connections<Prepared> {
   /**
    * Runs a transaction, and rolls it back if `run` throws.
    *
-   * @param run must send BEGIN and COMMIT itself
+   * @param opening BEGIN, and the first statements. They are retried if the connection turns out to be dead
+   * @param run gets the rows of `opening`, and must send COMMIT itself
    * @param limitMs the timeout, including the wait for a connection. If omitted, the connection is closed after any
    *   error. The error may come from the caller's own timeout, with a query still running on the connection
    */
-  async transaction<T>(run: (client: PostgresPoolClient) => Promise<T>, limitMs: number = Infinity): Promise<T> {
+  async transaction<T>(
+    opening: string,
+    run: (client: PostgresPoolClient, rows: readonly ResultRow[]) => Promise<T>,
+    limitMs: number = Infinity,
+  ): Promise<T> {
     let isUsable = false
+    let hasBegun = false
     const use = async (client: PostgresPoolClient): Promise<T> => {
       try {
-        return await run(client)
+        const rows = await runAll(client, opening)
+        hasBegun = true
+        return await run(client, rows)
       } catch (error) {
         // The user's callback may swallow or wrap the database error, so run a query to see whether the connection can
         // be reused. It must also be writable: after a failover, it may point to a read-only server.
@@ -94,7 +102,10 @@ export class Connections<Prepared> {
         throw error
       }
     }
-    return await withClient(this.#pool, performance.now() + limitMs, use, () => isUsable)
+    return await withLiveClient(this.#pool, performance.now() + limitMs, use, {
+      mayRetry: () => !hasBegun,
+      isUsableAfter: () => isUsable,
+    })
   }
 
   /** Removes the error listeners, unless another journal or inbox still uses the pool. */
@@ -161,6 +172,61 @@ export async function withClient<T>(
   return finished.result
 }
 
+/**
+ * Like {@link withClient}, but moves on to the next connection if one is dead.
+ *
+ * @param mayRetry whether `use` can run again after it has failed
+ */
+export async function withLiveClient<T>(
+  pool: PostgresPool,
+  untilMs: number,
+  use: (client: PostgresPoolClient) => Promise<T>,
+  { mayRetry, isUsableAfter }: { mayRetry?: () => boolean; isUsableAfter?: () => boolean } = {},
+): Promise<T> {
+  let maxRetries: number | undefined
+  for (let retries = 0; ; retries += 1) {
+    let hasConnected = false
+    const useClient = (client: PostgresPoolClient): Promise<T> => {
+      hasConnected = true
+      return use(client)
+    }
+    try {
+      return await withClient(pool, untilMs, useClient, isUsableAfter)
+    } catch (error) {
+      // The last retry gets a new connection.
+      maxRetries ??= countIdleConnections(pool) + 1
+      const isDead = hasConnected && classifyDriverError(error).kind === 'broken'
+      if (!isDead || mayRetry?.() === false || retries >= maxRetries) throw error
+    }
+  }
+}
+
+/** How many more connections may be dead. After a serverless function was frozen, all idle connections can be. */
+export function countIdleConnections(pool: PostgresPool): number {
+  /** The default size of a pool of `pg`, for a wrapper that does not tell. */
+  const USUAL_POOL_SIZE = 10
+  const { idleCount } = pool as { readonly idleCount?: unknown }
+  return typeof idleCount === 'number' ? idleCount : USUAL_POOL_SIZE
+}
+
+/**
+ * Opens one connection beside a pool of `pg` for which callers are waiting, with the same settings and `connect`
+ * listeners.
+ *
+ * @returns `undefined` if no caller is waiting, or the pool is of another kind
+ */
+export function openSparePool(pool: PostgresPool): (PostgresPool & { end(): Promise<void> }) | undefined {
+  type PgPool = PostgresPool & EventEmitter & { options?: object; waitingCount?: number; end(): Promise<void> }
+  const { options, waitingCount, constructor } = pool as PgPool
+  if (!options || !waitingCount || constructor === Object) return undefined
+  // Name the password, because `pg` makes that property non-enumerable.
+  const { password } = options as { readonly password?: unknown }
+  const spare = new (constructor as new (options: object) => PgPool)({ ...options, password, min: 0, max: 1 })
+  spare.on('error', ignore)
+  for (const listener of (pool as PgPool).listeners('connect')) spare.on('connect', listener as () => void)
+  return spare
+}
+
 type Listen = (event: 'error' | 'notice', listener: (detail: object) => void) => unknown
 
 /** Watches a checked-out connection for errors and replication warnings. */
@@ -200,11 +266,24 @@ export async function runAll(client: PostgresClient, sql: string): Promise<reado
   return ([] as unknown[]).concat(...all.map(({ rows }) => rows)) as ResultRow[]
 }
 
+/**
+ * Makes a read call `now()`, because Hyperdrive caches reads unless they call a volatile or stable function:
+ * https://developers.cloudflare.com/hyperdrive/concepts/query-caching/. PostgreSQL skips the unused `WITH` query.
+ */
+export function preventCaching(text: string): string {
+  const isRead = /^\s*(?:SELECT|WITH|\()/.test(text) && !/\b(?:INSERT|UPDATE|DELETE) /.test(text)
+  if (!isRead) return text
+  const [keywords] = /^\s*WITH(?: RECURSIVE)?/.exec(text) ?? []
+  const uncached = 'uncached AS (SELECT now())'
+  return keywords ? `${keywords} ${uncached},${text.slice(keywords.length)}` : `WITH ${uncached} ${text}`
+}
+
 export function createQuery(client: PostgresClient): Query {
   return async (text, values) => {
     // `pg` uses the simple protocol without values, and an unnamed statement with them. Neither leaves session state,
     // so both work behind a pooler.
-    const result = values === undefined ? await client.query(text) : await client.query(text, values)
+    const sql = preventCaching(text)
+    const result = values === undefined ? await client.query(sql) : await client.query(sql, values)
     // By default, `pg` returns each row as an object keyed by column name.
     return result.rows as readonly ResultRow[]
   }

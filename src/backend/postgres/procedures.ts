@@ -4,8 +4,8 @@
  * behind a pooler. They are only an optimization: without them, the journal sends the plain statements.
  */
 import type { Query } from './pool.ts'
-import { buildTablesDdl, runMigration } from './schema.ts'
-import type { TableNames } from './schema.ts'
+import { buildTablesDdl } from './schema.ts'
+import type { Migration, TableNames } from './schema.ts'
 import { buildStatements } from './statements.ts'
 
 /** A procedure takes its statement's parameters, and returns the server's time, or null if it wrote nothing. */
@@ -22,25 +22,21 @@ interface Procedure {
   readonly body: string
 }
 
-/** Creates the journal's tables if they do not exist, and its procedures. */
-export async function createJournalTables(query: Query, names: TableNames): Promise<void> {
-  await runMigration(query, names, buildJournalDdl(names), 'postgresJournalSql')
-}
-
-/** The DDL for the tables and procedures. If the role may not replace the procedures, they are left as they are. */
-export function buildJournalDdl(names: TableNames): string {
+/** Creates the tables and procedures. If the role may not replace the procedures, they are left as they are. */
+export function buildJournalMigration(names: TableNames): Migration {
   // Disable sequential scans, or a plan that was cached while the table was small would keep scanning it as it grows.
   const creations = defineProcedures(names).map(
     ({ name, types, body }) => `
       CREATE OR REPLACE PROCEDURE ${name}(${types.join(', ')}, INOUT now_ms float8)
         LANGUAGE plpgsql SET enable_seqscan = off AS $body$${body}$body$;`,
   )
-  return `${buildTablesDdl(names)}
+  const ddl = `${buildTablesDdl(names)}
     DO $billonce$
     BEGIN${creations.join('')}
     EXCEPTION WHEN insufficient_privilege THEN NULL;
     END
     $billonce$;`
+  return { ...names, subject: 'journal', dataTables: [`${names.prefix}entries`], ddl }
 }
 
 /**

@@ -5,7 +5,7 @@
  */
 import { exponentialMs } from '../../core/backoff.ts'
 import { classifyDriverError, failureToError } from './errors.ts'
-import { createQuery, withClient } from './pool.ts'
+import { countIdleConnections, createQuery, withClient } from './pool.ts'
 import type { PostgresPool, Query } from './pool.ts'
 
 /** How long a statement waits for another transaction's lock. A batch waits less, because it holds up other calls. */
@@ -15,7 +15,7 @@ const LOCK_TIMEOUT_MS = { inGroup: 200, alone: 1000 }
  * its lock and write after the caller has given up.
  */
 const RESPONSE_MARGIN_MS = 250
-/** The maximum number of tries after connection errors. */
+/** The maximum number of tries after connection errors, not counting those on the pool's idle connections. */
 const MAX_TRIES = 4
 const FIRST_RETRY_MS = 40
 const MAX_BATCH_SIZE = 256
@@ -57,6 +57,8 @@ interface Job {
   /** The caller's deadline, as a `performance.now()` time. */
   readonly untilMs: number
   tries: number
+  /** How many more tries may fail on a dead idle connection without counting. Set after the first such failure. */
+  idleTries?: number
   /** Set after its batch has failed, so that the call is retried in its own statement. */
   isAlone: boolean
   isInDoubt: boolean
@@ -194,7 +196,7 @@ export class QueryScheduler {
       for (const [index, job] of group.entries()) job.resolve(results[index])
     } catch (error) {
       for (const job of group) {
-        if (planRetry(job, error, wasSent && !handler.isRead, isShared)) this.#waiting.push(job)
+        if (planRetry(job, error, { wasSent, wasShared: isShared, pool: this.#settings.pool })) this.#waiting.push(job)
         else job.reject(failureToError(classifyDriverError(error), job.isInDoubt))
       }
     }
@@ -202,13 +204,22 @@ export class QueryScheduler {
 }
 
 /** Records a failed try in the job, sets the time of its retry, and returns whether to retry. */
-function planRetry(job: Job, error: unknown, mayBeDone: boolean, wasShared: boolean): boolean {
+function planRetry(
+  job: Job,
+  error: unknown,
+  { wasSent, wasShared, pool }: { wasSent: boolean; wasShared: boolean; pool: PostgresPool },
+): boolean {
+  const mayBeDone = wasSent && !job.handler.isRead
   const failure = classifyDriverError(error)
   const nowMs = performance.now()
-  job.tries += 1
   switch (failure.kind) {
     case 'broken':
       job.isInDoubt ||= mayBeDone && !failure.isRefusal
+      if (wasSent && (job.idleTries ??= countIdleConnections(pool)) > 0) {
+        job.idleTries -= 1
+        return nowMs < job.untilMs
+      }
+      job.tries += 1
       job.notBeforeMs = nowMs + exponentialMs(FIRST_RETRY_MS, job.tries - 1) * (0.5 + Math.random())
       return job.tries < MAX_TRIES && job.notBeforeMs < job.untilMs
     case 'busy':

@@ -3,10 +3,17 @@ import { InvalidInputError, JournalUnavailableError } from '../../core/errors.ts
 import { buildFlaggedConditions } from '../../core/journal/flagged.ts'
 import type { FlaggedConditions } from '../../core/journal/flagged.ts'
 import { classifyDriverError } from './errors.ts'
-import type { Query, ResultRow } from './pool.ts'
+import type { PostgresPool, Query, ResultRow } from './pool.ts'
+import { buildElsewhereCheck, listCreationWarnings, TABLES_ELSEWHERE, warnOnce } from './schema-checks.ts'
+import type { TableSet } from './schema-checks.ts'
 
 export interface PostgresJournalPlace {
-  /** The schema, which is created if it does not exist. Up to 63 letters, digits and `_`. @default `public` */
+  /**
+   * The schema, which is created if it does not exist. Up to 63 letters, digits and `_`. Pass `billonce`, because the
+   * migrations of Drizzle and Prisma drop unknown tables in `public`. Without this option, billonce warns about that.
+   * Before you change it, move existing tables with `billonce move-tables`.
+   * @default `public`
+   */
   readonly schema?: string | undefined
   /** The prefix of the table names. Up to 32 letters, digits and `_`. @default `billonce_` */
   readonly prefix?: string | undefined
@@ -18,6 +25,14 @@ export interface TableNames {
   readonly meta: string
   readonly schema: string
   readonly prefix: string
+  /** `true` if the user has not chosen the schema. */
+  readonly isDefaultSchema: boolean
+}
+
+/** What creates the journal's or the inbox's tables. */
+export interface Migration extends TableSet {
+  /** The statements that create the tables. */
+  readonly ddl: string
 }
 
 /** The format version of the tables. Tables with a higher version are rejected. */
@@ -31,7 +46,13 @@ export function readTableNames(place: PostgresJournalPlace): TableNames {
   assertIdentifier(schema, 'schema', 63)
   // PostgreSQL truncates identifiers to 63 characters, so a longer prefix could give two indexes the same name.
   assertIdentifier(prefix, 'prefix', 32)
-  return { entries: `"${schema}"."${prefix}entries"`, meta: `"${schema}"."${prefix}meta"`, schema, prefix }
+  return {
+    entries: `"${schema}"."${prefix}entries"`,
+    meta: `"${schema}"."${prefix}meta"`,
+    schema,
+    prefix,
+    isDefaultSchema: place.schema === undefined,
+  }
 }
 
 function assertIdentifier(value: unknown, field: string, most: number): void {
@@ -48,7 +69,7 @@ export const IS_DELIVERABLE = "state IN ('pending', 'sending')"
 export const IS_WAITING = "state IN ('accepted', 'unknown')"
 export const IS_PRUNABLE = 'prunable_from_ms IS NOT NULL'
 export const IS_SETTLED = "state IN ('succeeded', 'rejected', 'canceled')"
-export const IS_OPEN = "state IN ('pending', 'sending', 'accepted', 'unknown')"
+const IS_OPEN = "state IN ('pending', 'sending', 'accepted', 'unknown')"
 export const FLAGGED: FlaggedConditions = buildFlaggedConditions('strpos', 'floor(prunable_from_ms)::int8::text')
 /**
  * The condition is wrapped in `CASE … END = 1` so that the planner uses the index. It has no statistics for its parts,
@@ -79,7 +100,7 @@ const LISTING_INDEXES = {
   entries_by_prefix: `(left(key, ${INDEXED_KEY_LENGTH}))`,
   entries_settled: `(state, (id + 0)) WHERE ${IS_SETTLED}`,
   entries_alerting: `((id + 0)) WHERE ${IS_FLAGGED}`,
-  entries_open: `((id + 0)) WHERE ${IS_OPEN}`,
+  entries_open: `(state, (id + 0)) WHERE ${IS_OPEN}`,
   entries_by_scope: `(left(scope, ${INDEXED_SCOPE_LENGTH}), (id + 0))`,
 }
 export type ListingIndex = keyof typeof LISTING_INDEXES | 'entries_flagged'
@@ -177,41 +198,45 @@ function buildIndexCheck({ schema, prefix }: TableNames): string {
 /**
  * Builds the migration, to be run in one transaction. An advisory lock makes concurrent runs safe. It has no BEGIN or
  * COMMIT, because migration tools add their own.
- *
- * @param tables the statements that create the tables
  */
-export function buildMigrationScript(names: TableNames, tables: string): string {
+export function buildMigrationScript(names: TableNames, migration: Migration): string {
   const { schema, entries } = names
   return `
     SELECT pg_advisory_xact_lock(hashtextextended('billonce ${entries}', 0));
     DO $billonce$
-    BEGIN
+    BEGIN${buildElsewhereCheck(migration)}
       -- Read as a table: the caches behind to_regnamespace may be stale after the wait for the lock.
       IF NOT EXISTS (SELECT FROM pg_catalog.pg_namespace WHERE nspname = '${schema}') THEN
         CREATE SCHEMA "${schema}";
       END IF;
     END
-    $billonce$;${tables}`
+    $billonce$;${migration.ddl}`
 }
 
-/**
- * Creates the tables if they do not exist.
- *
- * @param textBy the public function that returns this migration's SQL, for the error message
- */
-export async function runMigration(query: Query, names: TableNames, tables: string, textBy: string): Promise<void> {
+/** Creates the tables if they do not exist, and warns if they are in a place where they may get lost. */
+export async function runMigration(
+  query: Query,
+  pool: PostgresPool,
+  names: TableNames,
+  migration: Migration,
+): Promise<void> {
+  const warnings = await listCreationWarnings(query, migration)
   try {
-    await query(`BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${buildMigrationScript(names, tables)} COMMIT;`)
+    await query(`BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${buildMigrationScript(names, migration)} COMMIT;`)
   } catch (error) {
     const { isConnectionOver, cause } = classifyDriverError(error)
     // The connection goes back to the pool, so the failed transaction must end first.
     if (!isConnectionOver) await query('ROLLBACK')
-    if ((error as ResultRow | undefined)?.['code'] !== '42501') throw error
+    const { code, message } = (error ?? {}) as ResultRow
+    if (code === TABLES_ELSEWHERE) throw postgresJournalError(String(message), 'unavailable')
+    if (code !== '42501') throw error
+    const sqlFunction = migration.subject === 'journal' ? 'postgresJournalSql' : 'inboxSql'
     throw new JournalUnavailableError(
-      `The database role has no permission to create tables in the schema ${names.schema}. Grant it CREATE there (since PostgreSQL 15, public needs that too), or run the text of ${textBy}() with a role that has it.`,
+      `The database role has no permission to create tables in the schema ${names.schema}. Grant it CREATE there (since PostgreSQL 15, public needs that too), or run the SQL of ${sqlFunction}() with a role that has it.`,
       { fault: 'unavailable', cause },
     )
   }
+  for (const warning of warnings) warnOnce(pool, warning)
 }
 
 /**
@@ -298,7 +323,10 @@ export function readFormat(rows: readonly ResultRow[], names: TableNames): numbe
     )
   }
   if (!Number.isInteger(format) || !Number.isFinite(bornAtMs)) {
-    throw postgresJournalError(`The table ${names.meta} does not say which format the journal has.`, 'damaged')
+    throw postgresJournalError(
+      `The table ${names.meta} lacks the journal's format or creation time. Restore it from a backup.`,
+      'damaged',
+    )
   }
   return bornAtMs
 }

@@ -199,6 +199,8 @@ export interface Statements {
   readonly getByKey: string
   readonly history: string
   readonly found: string
+  readonly getFromPrimary: string
+  readonly historyFromPrimary: string
   readonly deliverable: string
   readonly count: string
   readonly knowsSince: string
@@ -224,6 +226,8 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
   const setupCondition = isOwn ? SETUP_CONDITION : 'true'
   const stored = joinColumns(STORED_COLUMNS, 'e.')
   const given = joinColumns(MUTABLE_COLUMNS.filter((column) => column !== 'key_id'))
+  // Caches and routers take a statement with this prefix for a write, and pass it to the primary. It changes nothing.
+  const asWrite = `WITH unchanged AS (UPDATE ${entries} SET version = version WHERE false)`
   const half = (states: string): string =>
     `SELECT endpoint, scope, state, count(*)::int AS count FROM ${entries} WHERE ${states} GROUP BY endpoint, scope, state`
   const isFree = (now: string, own: string): string =>
@@ -304,12 +308,14 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
       ${answer('(SELECT count(*) FROM held) AS held')}`,
 
     get: `SELECT e.key_id::text AS for_id, ${stored} FROM unnest($1::uuid[]) AS i(key_id) JOIN ${entries} e ON e.key_id = i.key_id`,
+    getFromPrimary: `${asWrite} SELECT ${stored} FROM ${entries} e WHERE key_id = $1`,
+    historyFromPrimary: `${asWrite} SELECT ${stored} FROM ${entries} e WHERE name_id = $1 ORDER BY id + 0`,
     getByKey: `SELECT ${stored} FROM ${entries} e WHERE key = $1 ORDER BY id`,
     // OFFSET 0 forces one index lookup per operation. Without statistics, the planner expects each to match one row in
     // 200, and scans the whole table for a large batch.
     history: `SELECT i.name_id::text AS for_id, ${stored} FROM unnest($1::uuid[]) AS i(name_id)
       CROSS JOIN LATERAL (SELECT id, ${joinColumns(STORED_COLUMNS)} FROM ${entries} WHERE name_id = i.name_id OFFSET 0) e ORDER BY e.id`,
-    found: `SELECT i.key_id::text AS for_id, ${stored}
+    found: `${asWrite} SELECT i.key_id::text AS for_id, ${stored}
       FROM unnest($1::uuid[], $2::uuid[], $3::uuid[]) AS i(key_id, name_id, subject_id)
       JOIN LATERAL (
         SELECT id FROM ${entries} WHERE key_id = i.key_id

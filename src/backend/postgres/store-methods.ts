@@ -87,6 +87,15 @@ export function createStoreMethods(names: TableNames, sql: Statements, access: E
   }
 }
 
+/** Reads that no query cache and no replica answers. They need the right to write. */
+export function createPrimaryReads(ask: Executor['ask'], sql: Statements): Pick<JournalStore, 'get' | 'history'> {
+  const read = async (text: string, id: string) => (await ask((query) => query(text, [id]))).map(decodeRow)
+  return {
+    get: async (endpoint, key) => (await read(sql.getFromPrimary, toKeyId({ endpoint, key })))[0],
+    history: (name) => read(sql.historyFromPrimary, toNameId(name)),
+  }
+}
+
 /** Lists one page of the entries that are due for pruning. */
 export async function listPrunable(
   ask: Executor['ask'],

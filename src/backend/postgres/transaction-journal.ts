@@ -3,8 +3,10 @@ import { raceTimeout } from '../../core/async.ts'
 import { InvalidInputError } from '../../core/errors.ts'
 import type { JournalStore } from '../../core/journal/store.ts'
 import { getLeaseOwner, isLeaseOwnerGone } from './leases.ts'
+import { POOL_WAIT_MS } from './database.ts'
 import type { Database } from './database.ts'
 import { selectConflicts, selectRowsById } from './batch-handlers.ts'
+import { ormClients } from './orm-transaction.ts'
 import { createStoreMethods } from './store-methods.ts'
 import type { Executor } from './store-methods.ts'
 import { buildMetaQuery, postgresJournalError, readFormat } from './schema.ts'
@@ -12,11 +14,6 @@ import { NOW_MS, toChangeArrays, toColumnArrays } from './statements.ts'
 import type { Query, ResultRow } from './pool.ts'
 import { createTransactionQuery } from './transaction-query.ts'
 
-/**
- * How long to wait for the first check of the tables, which needs a pool connection. The wait is short, because the
- * caller's transaction may hold the pool's last connection.
- */
-const OPEN_TIMEOUT_MS = 500
 /** Selects the transaction's start time. Two statements return the same value if they share a transaction. */
 const BEGAN_AT = 'transaction_timestamp()::text AS began_at'
 
@@ -28,6 +25,7 @@ const BEGAN_AT = 'transaction_timestamp()::text AS began_at'
 export async function createTransactionJournal(transaction: object, database: Database): Promise<JournalStore> {
   const query = createTransactionQuery(transaction)
   await assertUsable(query, database)
+  if (ormClients.has(transaction)) database.warnIfSchemaIsDefault()
   return bindJournal(query, database, 'theirs')
 }
 
@@ -61,9 +59,9 @@ async function assertUsable(query: Query, database: Database): Promise<void> {
   )
   if (String(row?.['alone']) === 'true') throw createNoTransactionError()
   clock.adjust(row?.['now_ms'], sentAtMs)
-  if (String(row?.['there']) !== 'true') await database.open()
+  if (String(row?.['there']) !== 'true') await database.openBesideTransaction()
   // Opening via the pool is the only way to learn which database the journal is in, and whether it is durable.
-  else if (database.bornAtMs === undefined) await raceTimeout(database.open(), OPEN_TIMEOUT_MS)
+  else if (database.bornAtMs === undefined) await raceTimeout(database.open(), POOL_WAIT_MS)
   const meta = await query(`SELECT *, ${BEGAN_AT} FROM (${buildMetaQuery(names)}) meta`)
   if (meta.length === 0) {
     throw postgresJournalError(

@@ -1,6 +1,7 @@
 /** Runs our statements in the user's transaction, and normalizes the results and errors of each driver or ORM. */
 import { InvalidInputError } from '../../core/errors.ts'
 import { classifyDriverError, failureToError } from './errors.ts'
+import { preventCaching } from './pool.ts'
 import type { PostgresClient, Query, ResultRow } from './pool.ts'
 
 /** Where drivers and ORMs keep the details of a failed statement. */
@@ -24,7 +25,8 @@ const SQLSTATE = /^(?!P[1-9])(?=.*\d)[0-9A-Z]{5}$/
 export function createTransactionQuery(transaction: object): Query {
   const client = transaction as PostgresClient
   if (typeof (client as Partial<PostgresClient> | null)?.query !== 'function') throw createUnknownTransactionError()
-  return async (text, values) => {
+  return async (statement, values) => {
+    const text = preventCaching(statement)
     let result: Partial<Awaited<ReturnType<PostgresClient['query']>>> | undefined
     try {
       result = await (values === undefined ? client.query(text) : client.query(text, values))

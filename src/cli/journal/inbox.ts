@@ -3,7 +3,7 @@ import { createInbox } from 'billonce/inbox'
 import type { Inbox } from 'billonce/inbox'
 import { CliError } from '../errors.ts'
 import type { GlobalFlags } from '../session.ts'
-import { journalError, openPool } from './postgres.ts'
+import { findSchema, journalError, openPool } from './postgres.ts'
 
 /**
  * Runs `use` with the inbox, and closes its pool afterwards.
@@ -13,12 +13,13 @@ import { journalError, openPool } from './postgres.ts'
  */
 export async function withInbox<T>(
   address: string,
-  { schema = 'public', prefix = 'billonce_', wait }: GlobalFlags,
+  { schema: named, prefix = 'billonce_', wait }: GlobalFlags,
   verb: 'read' | 'change',
   use: (inbox: Inbox) => Promise<T>,
 ): Promise<T> {
-  const { pool, label, end } = await openPool(address, wait, '')
+  const { pool, label, timeoutMs, end } = await openPool(address, wait, '')
   try {
+    const schema = named ?? (await findSchema(pool, [`${prefix}requests`, `${prefix}events`], timeoutMs))
     const inbox = createInbox({ pool, schema, prefix })
     // Check first, because the inbox would create missing tables on first use.
     const { rows } = await pool.query<{ hasTable: boolean }>('SELECT to_regclass($1) IS NOT NULL AS "hasTable"', [

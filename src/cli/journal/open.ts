@@ -46,7 +46,14 @@ export async function openJournal(flags: OpenJournalOptions, out: Output): Promi
     return await openSqliteFile(path, isNamed, sourceHint, flags)
   }
   try {
-    return await openPostgres(address, { schema, prefix, waitMs, access, sourceHint })
+    return await openPostgres(address, {
+      schema,
+      prefix,
+      waitMs,
+      access,
+      sourceHint,
+      warn: (message) => out.warn(message),
+    })
   } catch (error) {
     // billonce 0.1.0 mistakes a database URL for a file path, and creates an SQLite journal there. Fall back to that
     // file as long as the database has no journal.

@@ -16,6 +16,7 @@ export interface PostgresSettings extends PostgresJournalPlace {
   readonly access: Access
   /** A sentence for error messages that says where the URL came from. May be empty. */
   readonly sourceHint: string
+  readonly warn: (message: string) => void
 }
 
 export interface OpenPool {
@@ -56,10 +57,10 @@ export async function openPool(url: string, waitMs: number, sourceHint: string):
  */
 export async function openPostgres(
   url: string,
-  { schema = 'public', prefix = 'billonce_', waitMs, access, sourceHint }: PostgresSettings,
+  { schema: named, prefix = 'billonce_', waitMs, access, sourceHint, warn }: PostgresSettings,
 ): Promise<{ readonly store: ReturnType<typeof postgresJournal>; readonly close: () => Promise<void> }> {
   const { pool, label, isSafe, timeoutMs, end } = await openPool(url, waitMs, sourceHint)
-  try {
+  const openIn = async (schema: string): Promise<ReturnType<typeof postgresJournal>> => {
     // Allow a server with `fsync` off only for read-only commands, because they have no commits to lose.
     const store = postgresJournal({
       pool,
@@ -72,9 +73,29 @@ export async function openPostgres(
     try {
       // A dummy query, which makes the journal connect and run its startup checks. No entry has an empty key.
       await store.getByKey('')
+      return store
     } catch (error) {
       throw await explainOpenError(error, pool, { schema, prefix, label, isSafe, sourceHint })
     }
+  }
+  const chooseSchema = async (): Promise<string> => {
+    try {
+      return named ?? (await findSchema(pool, [`${prefix}entries`], timeoutMs, warn))
+    } catch (error) {
+      const why = error instanceof Error && isSafe(error.message) ? ` (${error.message})` : ''
+      throw journalError(
+        `The journal in ${label} cannot be used. The search for its schema failed${why}. Pass --schema.${sourceHint}`,
+      )
+    }
+  }
+  try {
+    // Try the usual schema first, because the journal explains a connection problem best.
+    const first = openIn(named ?? 'public')
+    await first.catch((error: unknown) => {
+      if (pool.totalCount === 0 || (error instanceof CliError && error.details['fault'] === 'timeout')) throw error
+    })
+    const schema = await chooseSchema()
+    const store = await (schema === (named ?? 'public') ? first : openIn(schema))
     return {
       store,
       async close() {
@@ -86,6 +107,33 @@ export async function openPostgres(
     await end()
     throw error
   }
+}
+
+/** Chooses the schema if there is no `--schema`: `public`, unless `billonce` has the tables and `public` has no rows. */
+export async function findSchema(
+  pool: Pool,
+  tables: readonly string[],
+  timeoutMs: number,
+  warn: (message: string) => void = () => {},
+): Promise<string> {
+  const ask = async (text: string, values: unknown[] = []): Promise<readonly Record<string, unknown>[]> => {
+    const query = { text, values, query_timeout: timeoutMs }
+    return (await pool.query<Record<string, unknown>>(query)).rows
+  }
+  const found = await ask(
+    "SELECT schemaname, tablename FROM pg_catalog.pg_tables WHERE schemaname IN ('public', 'billonce') AND tablename = ANY($1::text[])",
+    [tables],
+  )
+  if (!found.some(({ schemaname }) => schemaname === 'billonce')) return 'public'
+  for (const { schemaname, tablename } of found) {
+    if (schemaname !== 'public' || (await ask(`SELECT FROM public."${String(tablename)}" LIMIT 1`)).length === 0)
+      continue
+    warn(
+      'The schemas public and billonce both have a journal. This command uses public. For the other, pass --schema billonce.',
+    )
+    return 'public'
+  }
+  return 'billonce'
 }
 
 const MAX_TIMEOUT_MS = 2 ** 31 - 1

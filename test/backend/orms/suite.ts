@@ -256,13 +256,14 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
     })
 
     /** Starts an `onPaid` that writes again after `ms`, in virtual time. */
-    const paySlowly = async (ms: number) => {
+    const paySlowly = async (ms: number, first?: (tx: Tx) => Promise<unknown>) => {
       vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout'], shouldAdvanceTime: true })
       let wake: (() => void) | undefined
       let lateWrite: Promise<unknown> | undefined
-      const grant = failOnce((tx) => {
+      const grant = failOnce(async (tx) => {
+        await first?.(tx)
         lateWrite = new Promise<void>((resolve) => (wake = resolve)).then(() => orm.grant(tx, 'late'))
-        return lateWrite
+        return await lateWrite
       })
       const { payments, pay } = setUp({ onPaid: (id, _payment, tx) => grant(tx, id) })
       const paying = pay('order-1')
@@ -287,6 +288,18 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
       wake()
       await expect(lateWrite).rejects.toThrow(/./)
       expect(await listGrants()).toEqual(['order-1'])
+    })
+
+    // In a failed transaction, PostgreSQL also rejects the statement with which billonce ends the connection.
+    test('rejects the later writes of an onPaid that swallows an SQL error and takes over a minute', async () => {
+      const swallowError = (tx: Tx) => Promise.resolve(orm.grant(tx, 'invalid')).catch(() => {})
+      const { payments, wake, lateWrite } = await paySlowly(60_001, swallowError)
+      expect(errors).toMatchObject([{ fault: 'timeout' }])
+      // Leave time for a rollback, after which the late write would be committed by itself.
+      await sleep(100)
+      wake()
+      await expect(lateWrite).rejects.toThrow(/./)
+      await expect.poll(() => payments.resume().then(listGrants), { timeout: 10_000 }).toEqual(['order-1'])
     })
   })
 

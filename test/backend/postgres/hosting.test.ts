@@ -115,7 +115,8 @@ test.each(['hear', 'debit'] as const)('the inbox discards a read-only connection
   const send = setUp(pool)[way]
   await send('before')
   await pool.query('SET default_transaction_read_only = on')
-  expect([await send('after'), await send('after')]).toEqual([500, 200])
+  // A webhook is stored by the opening statements, which are retried on another connection.
+  expect([await send('after'), await send('after')]).toEqual([way === 'hear' ? 200 : 500, 200])
 })
 
 test('closing a journal keeps the error listener for an inbox on the same pool', async () => {

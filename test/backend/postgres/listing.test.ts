@@ -103,6 +103,7 @@ const READS: Readonly<Record<string, (store: JournalStore) => Promise<unknown>>>
   "a small tenant's entries": (store) => store.list({ scope: 'org_7/test' }, 10),
   'the scopes to prune': async (store) => await store.listPrunableScopes?.('none', { bodiesAtMs: 0, namesAtMs: {} }),
   'all open entries, newest first': async (store) => await store.listNewest?.({ states: OPEN }, 10),
+  'the deliverable entries of all scopes': (store) => store.list({ states: ['pending', 'sending'] }, 1000),
   'a later page of all open entries': async (store) =>
     await store.list({ states: OPEN }, 10, (await store.list({ states: OPEN }, 10)).next),
   'the counts': async (store) => await store.countByState?.({}),

@@ -1,0 +1,196 @@
+/** Where the journal and the inbox keep their tables: warnings about `public`, the `schema` option, and `move-tables`. */
+import { createInbox, inboxSql } from 'billonce/inbox'
+import {
+  drizzleAdapter,
+  enqueueIn,
+  migratePostgresJournal,
+  postgresJournal,
+  postgresJournalSql,
+} from 'billonce/postgres'
+import type { PostgresJournalPlace } from 'billonce/postgres'
+import { sampleEntry } from 'billonce/testing'
+import { sql } from 'drizzle-orm'
+import { drizzle } from 'drizzle-orm/node-postgres'
+import pg from 'pg'
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
+import { billonce, jsonLines } from '../../cli/cli.ts'
+import { newDatabase } from '../../support/postgres.ts'
+import type { PostgresServer } from '../../support/postgres.ts'
+import { coffee, setUp } from '../../support/world.ts'
+
+vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
+
+const ROLE = 'schemas_app'
+let server: PostgresServer
+let pool: pg.Pool
+let warnings: string[]
+
+beforeAll(async () => {
+  server = await newDatabase()
+})
+afterAll(() => server.stop())
+beforeEach(() => {
+  pool = new pg.Pool({ connectionString: server.url })
+  warnings = []
+  vi.spyOn(console, 'warn').mockImplementation((text: string) => void warnings.push(text))
+})
+afterEach(async () => {
+  await pool.query(
+    `DROP SCHEMA IF EXISTS public, billonce, other CASCADE; CREATE SCHEMA public; DROP ROLE IF EXISTS ${ROLE}`,
+  )
+  await pool.end()
+})
+
+const write = (place: PostgresJournalPlace = {}, on = pool) =>
+  postgresJournal({ pool: on, ...place }).insert(sampleEntry({ state: 'unknown' }), [])
+
+async function receive(place: PostgresJournalPlace = {}, on = pool): Promise<Response> {
+  const request = new Request('https://shop.example/', { method: 'POST', headers: { 'idempotency-key': 'key-1' } })
+  let failure: unknown
+  const inbox = createInbox({ pool: on, ...place, onError: (error) => (failure = error) })
+  const response = await inbox.once(request, { account: 'ada' }, () => ({}))
+  if (failure) throw failure
+  return response
+}
+
+const listSchemas = async (): Promise<unknown[]> =>
+  (
+    await pool.query("SELECT DISTINCT schemaname FROM pg_tables WHERE tablename LIKE 'billonce%' ORDER BY 1")
+  ).rows.flatMap(Object.values)
+
+const run = (...args: string[]) => billonce([...args, '--journal', server.url])
+
+describe.each([
+  ['journal', write, postgresJournalSql],
+  ['inbox', receive, inboxSql],
+])('the %s', (_, use, buildSql) => {
+  test('warns once when it creates its tables without a schema', async () => {
+    await Promise.all([use({ prefix: 'a_' }), use({ prefix: 'b_' })])
+    expect(warnings).toEqual([expect.stringMatching(/drizzle-kit push.*schema: 'billonce'/)])
+  })
+
+  test('does not warn if the schema is chosen, or the tables exist', async () => {
+    await use({ schema: 'public' })
+    await use()
+    await use({ schema: 'billonce', prefix: 'other_' })
+    expect(warnings).toEqual([])
+  })
+
+  test('does not start empty in billonce while public has rows', async () => {
+    await use()
+    await expect(use({ schema: 'billonce' })).rejects.toMatchObject({
+      code: 'ERR_JOURNAL_UNAVAILABLE',
+      message: expect.stringContaining('move-tables') as string,
+    })
+    await expect(pool.query(buildSql({ schema: 'billonce' }))).rejects.toThrow('move-tables')
+    expect(await listSchemas()).toEqual(['public'])
+  })
+
+  test('does not start empty in billonce if it may not read the tables in public', async () => {
+    await use()
+    await pool.query(`CREATE ROLE ${ROLE}; CREATE SCHEMA billonce AUTHORIZATION ${ROLE}`)
+    const restricted = new pg.Pool({ connectionString: server.url, options: `-c role=${ROLE}` })
+    await expect(use({ schema: 'billonce' }, restricted).finally(() => restricted.end())).rejects.toThrow('move-tables')
+  })
+
+  test('starts in billonce if the tables in public are empty', async () => {
+    await use({ schema: 'public' })
+    const { rows } = await pool.query(
+      "SELECT tablename FROM pg_tables WHERE tablename ~ '^billonce_(entries|requests)'",
+    )
+    await pool.query(`DELETE FROM ${String(rows[0].tablename)}`)
+    await use({ schema: 'billonce' })
+    expect([await listSchemas(), warnings]).toEqual([['billonce', 'public'], []])
+  })
+
+  test.each([
+    ['public', 'other'],
+    ['billonce', 'public'],
+  ])('warns if %s has rows when it starts in %s', async (old, schema) => {
+    await use({ schema: old })
+    await use({ schema })
+    expect(warnings).toEqual([expect.stringContaining(`although the schema ${old} holds one`)])
+  })
+})
+
+test('a journal and an inbox without a schema each warn once about an ORM adapter', async () => {
+  await migratePostgresJournal(pool, { schema: 'public' })
+  await pool.query(inboxSql())
+  const db = drizzle(pool)
+  const ormAdapter = drizzleAdapter(db, sql)
+  for (const schema of ['public', undefined, undefined]) {
+    const { billing } = setUp({ journal: postgresJournal({ pool, schema }) })
+    await db.transaction((tx) => enqueueIn(billing, ormAdapter.wrap(tx), 'charge', coffee, { operationId: 'order-1' }))
+    await createInbox({ pool, schema, ormAdapter }).listFailing()
+    expect(warnings).toEqual(schema ? [] : [expect.stringContaining('journal'), expect.stringContaining('inbox')])
+  }
+})
+
+describe('the command line', () => {
+  const listIds = async (): Promise<unknown[]> =>
+    jsonLines((await run('list', '--json')).stdout).map((row) => row['operationId'])
+
+  test('finds the schema billonce if public has no journal, or an empty one', async () => {
+    await write({ schema: 'billonce' })
+    await receive({ schema: 'billonce' })
+    expect(await listIds()).toEqual(['order-1'])
+    expect(await run('webhooks')).toMatchObject({ code: 0 })
+    await migratePostgresJournal(pool)
+    expect(await listIds()).toEqual(['order-1'])
+  })
+
+  test('uses public, and warns, if both schemas have entries', async () => {
+    await write({ schema: 'billonce' })
+    await postgresJournal({ pool }).insert(sampleEntry({ operationId: 'in-public' }), [])
+    expect(await listIds()).toEqual(['in-public'])
+    expect((await run('list')).stderr).toContain('--schema billonce')
+  })
+
+  test('move-tables only says to stop every process, unless that is confirmed', async () => {
+    await write()
+    expect(await run('move-tables')).toMatchObject({ code: 1, stderr: expect.stringMatching(/Stop every\s+process/) })
+    expect(await listSchemas()).toEqual(['public'])
+  })
+
+  test('move-tables keeps the entries, keys, privileges and procedures', async () => {
+    await write()
+    await receive()
+    await pool.query(
+      `CREATE ROLE ${ROLE}; GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO ${ROLE}`,
+    )
+    const sinceMs = await postgresJournal({ pool }).knowsSinceMs('charge')
+    for (const changed of [true, false])
+      expect(jsonLines((await run('move-tables', '--stopped', '--json')).stdout)).toMatchObject([{ changed }])
+
+    const app = new pg.Pool({ connectionString: server.url, options: `-c role=${ROLE}` })
+    const journal = postgresJournal({ pool: app, schema: 'billonce', migrate: false })
+    const query = vi.spyOn(pg.Client.prototype, 'query')
+    expect(await journal.insert(sampleEntry(), [])).toMatchObject({ inserted: false, found: [{ state: 'unknown' }] })
+    expect(await journal.insert(sampleEntry({ operationId: 'order-2' }), [])).toEqual({ inserted: true })
+    expect(query).toHaveBeenLastCalledWith(expect.stringMatching(/^CALL "billonce"/), expect.anything())
+    expect(await journal.knowsSinceMs('charge')).toBe(sinceMs)
+    expect((await receive({ schema: 'billonce' }, app)).headers.get('idempotent-replayed')).toBe('true')
+    await app.end()
+    expect((await pool.query("SELECT FROM pg_proc WHERE pronamespace = 'public'::regnamespace")).rows).toEqual([])
+  })
+
+  test('after move-tables, a process without the schema option does not start empty', async () => {
+    await write()
+    await receive()
+    await run('move-tables', '--stopped', '--to', 'other')
+    for (const use of [write, receive]) await expect(use()).rejects.toThrow('was moved out of the schema public')
+    expect(await listSchemas()).toEqual(['other'])
+  })
+
+  test('move-tables changes nothing if the new schema has such tables, or a process holds a lock', async () => {
+    await write()
+    await migratePostgresJournal(pool, { schema: 'other' })
+    expect(await run('move-tables', '--stopped', '--to', 'other')).toMatchObject({ code: 5 })
+    const busy = await pool.connect()
+    await busy.query('BEGIN; SELECT FROM billonce_meta')
+    expect(await run('move-tables', '--stopped', '--wait', '1s')).toMatchObject({ code: 3 })
+    busy.release(true)
+    expect(await listSchemas()).toEqual(['other', 'public'])
+    expect(await run('move-tables', '--to', 'a"b')).toMatchObject({ code: 2 })
+  })
+})
