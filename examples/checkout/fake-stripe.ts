@@ -21,6 +21,7 @@ export class FakeStripe {
   webhooks = 1
   readonly #stripe: Stripe
   readonly #backend: Backend
+  readonly #endedAtMs = new Map<number, number>()
   readonly #killedDuring = new Set<number>()
 
   constructor(backend: Backend) {
@@ -40,6 +41,8 @@ export class FakeStripe {
     return await startServer({
       handle: async (request) => {
         const delivery = await this.#stripe.handle(request)
+        for (const { number, sent } of this.#stripe.ledger.requests)
+          if (sent && !this.#endedAtMs.has(number)) this.#endedAtMs.set(number, Date.now())
         // The card is charged, and the backend dies before it gets the response.
         if (request.url.endsWith('/confirm') && this.armed.delete('kill')) {
           const key = request.headers.get('idempotency-key')
@@ -70,6 +73,7 @@ export class FakeStripe {
       requests: ledger.requests.filter(({ path, body }) => ids.some((id) => (path + body).includes(id))),
       intents,
       charges: ledger.charges.filter(isForOrder),
+      endedAtMs: this.#endedAtMs,
       killedDuring: this.#killedDuring,
     }
   }

@@ -3,10 +3,11 @@
 /** A fault that can be injected into the next payment. */
 export type Fault = 'lose-response' | 'lose-create' | 'lose-confirm' | 'saved-error' | 'kill'
 
-/** One row of the timeline: a request, a charge, or a crash. */
+/** One row of the timeline: a request, a response, or a charge. */
 export interface TimelineEvent {
   readonly atMs: number
   readonly title: string
+  readonly isRequest?: boolean
   /** The request's idempotency key. */
   readonly key?: string | undefined
   /** Whether an earlier request had the same key. */

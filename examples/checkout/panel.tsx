@@ -15,7 +15,7 @@ const FAULTS: Readonly<Record<Fault, string>> = {
 
 export function Panel({ order }: { order: string }) {
   const [state, setState] = useState<PanelState>({ armed: [], webhooks: 1, timeline: [] })
-  const { refresh } = usePayment({ url: '/billing', order })
+  const { refresh } = usePayment({ url: '/billing', order, locale: 'en-US' })
   const update = async (command?: Command): Promise<void> => {
     const response = await fetch(`/panel?order=${order}`, command && { method: 'POST', body: JSON.stringify(command) })
     setState((await response.json()) as PanelState)
@@ -75,7 +75,7 @@ export function Panel({ order }: { order: string }) {
       </p>
       {stripe ? (
         <dl className="tiles">
-          <Tile name="requests" value={String(timeline.length - stripe.charges.length)} />
+          <Tile name="requests" value={String(timeline.filter(({ isRequest }) => isRequest).length)} />
           <Tile name={stripe.charges.length === 1 ? 'charge' : 'charges'} value={String(stripe.charges.length)} />
           <Tile name="charged" value={formatDollars(stripe.charges.reduce((sum, cents) => sum + cents, 0))} />
         </dl>

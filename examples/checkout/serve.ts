@@ -61,6 +61,7 @@ export async function startShop(options: { port?: number; secretKey?: string | u
     const response = await forward(request, backend.url)
     const delivery: Delivery = fakeStripe.armed.delete('lose-response') ? { how: 'closed' } : response
     recorded.sent = delivery
+    recorded.endedAtMs = Date.now()
     return delivery
   }
 

@@ -11,7 +11,8 @@ import type { Engine } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { RealBrowser } from '../../support/real-browser.ts'
 
-const { unpaid: UNPAID, declined: DECLINED, paid: PAID } = paymentMessages
+const { unpaid: UNPAID, declined: DECLINED } = paymentMessages
+const PAID = 'Thank you! $48.00 has been paid for this order.'
 
 let shop: RunningShop
 

@@ -8,8 +8,10 @@ import { startShop } from '../../../examples/checkout/serve.ts'
 import { summarizeOrder, hasChromium, setUpShop, pay, waitForMessage, shop, visit } from './checkout.ts'
 
 const PRICE = 4800
+const PAID = 'Thank you! $48.00 has been paid for this order.'
 
 async function openHostedPage(page: Page): Promise<void> {
+  await page.getByRole('radio', { name: 'hosted page' }).check()
   await page.getByRole('button', { name: 'hosted page' }).click()
   await page.waitForURL('**/c/pay/*')
 }
@@ -22,23 +24,23 @@ describe.runIf(hasChromium)('an order is charged once', () => {
   setUpShop()
 
   test.each([
-    ['The response to the page is lost', 'pay response lost'],
+    ['The response to the page is lost', 'Backend → page response lost'],
     ['Stripe’s response to “create” is lost', 'create intent response lost'],
-    ['Stripe’s response to “confirm” is lost', 'confirm intent response lost'],
+    ['Stripe’s response to “confirm” is lost', 'Stripe → backend response lost'],
     ['Stripe fails with 500, and replays it', 'confirm intent 500 error retry, same key'],
-    ['The backend is killed during the charge', 'confirm intent backend killed'],
+    ['The backend is killed during the charge', 'Stripe → backend backend killed'],
   ])('%s, and no webhook comes', { tags: 'long' }, async (fault, row) => {
     const page = await visit()
     shop.fakeStripe.webhooks = 0
     await page.getByLabel(fault).click()
     await expect.poll(() => shop.fakeStripe.armed.size).toBe(1)
     await pay(page, 'A good card')
-    await waitForMessage(page, 'Thank you! This order has been paid.')
+    await waitForMessage(page, PAID)
     expect(shop.fakeStripe.armed.size).toBe(0)
     expect(summarizeOrder(page).charges).toEqual([PRICE])
     await page.getByRole('listitem').filter({ hasText: row }).first().waitFor()
     await page.reload()
-    await waitForMessage(page, 'Thank you! This order has been paid.')
+    await waitForMessage(page, PAID)
   })
 
   test('the timeline shows the lost response, its retry with the same key, and one charge', async () => {
@@ -50,11 +52,13 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     await expect
       .poll(() => page.getByRole('listitem').allTextContents(), { timeout: 10_000 })
       .toEqual([
-        expect.stringMatching(/^Page → backend: pay 200 OK key/),
+        expect.stringMatching(/^Page → backend: pay +key/),
         expect.stringMatching(/create intent response lost key/),
         expect.stringMatching(/create intent 200 OK retry, same key/),
-        expect.stringMatching(/confirm intent 200 OK key/),
+        expect.stringMatching(/confirm intent +key/),
         expect.stringMatching(/^Stripe charges \$48\.00/),
+        'Stripe → backend 200 OK ',
+        'Backend → page 200 OK ',
       ])
     const [pageKey, lostKey, retryKey, confirmKey] = await page
       .locator('.timeline code')
@@ -94,7 +98,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     await waitForMessage(page, 'Please try another payment method.')
     expect(summarizeOrder(page).charges).toEqual([])
     await pay(page, 'A good card')
-    await waitForMessage(page, 'Thank you! This order has been paid.')
+    await waitForMessage(page, PAID)
     expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
@@ -107,7 +111,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     await pay(page, 'A card that needs 3-D Secure')
     await page.getByRole('link', { name: 'Continue to your bank' }).click()
     await page.getByRole('link', { name: 'Yes, it is me' }).click()
-    await waitForMessage(page, 'Thank you! This order has been paid.')
+    await waitForMessage(page, PAID)
     expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
@@ -115,8 +119,12 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     const page = await visit()
     await pay(page, 'A card that needs 3-D Secure')
     await waitForMessage(page, 'One more step')
+    const actions = page.locator('#checkout').locator('a, button')
+    expect(await actions.allTextContents()).toEqual(['Continue to your bank'])
+    await page.getByRole('radio', { name: 'A good card' }).check()
+    expect(await actions.allTextContents()).toEqual(['Pay $48.00'])
     await pay(page, 'A good card')
-    await waitForMessage(page, 'Thank you! This order has been paid.')
+    await waitForMessage(page, PAID)
     expect(summarizeOrder(page)).toMatchObject({
       charges: [PRICE],
       intents: [{ status: 'canceled' }, { status: 'succeeded' }],
@@ -131,7 +139,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     await waitForMessage(other, "This order hasn't been paid yet.")
     const press = [page, other].map((tab) => tab.getByRole('button', { name: /^Pay/ }).dblclick())
     await Promise.all(press)
-    await Promise.all([page, other].map((tab) => waitForMessage(tab, 'Thank you! This order has been paid.')))
+    await Promise.all([page, other].map((tab) => waitForMessage(tab, PAID)))
     expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
@@ -143,7 +151,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     await page.close()
     const next = await context.newPage()
     await next.goto(url)
-    await waitForMessage(next, 'Thank you! This order has been paid.')
+    await waitForMessage(next, PAID)
     expect(summarizeOrder(next).charges).toEqual([PRICE])
   })
 
@@ -153,7 +161,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     await waitForMessage(page, 'Your payment is being processed.')
     expect(summarizeOrder(page).charges).toEqual([])
     await page.getByRole('button', { name: 'Settle the debit' }).click()
-    await waitForMessage(page, 'Thank you! This order has been paid.')
+    await waitForMessage(page, PAID)
     expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 })
