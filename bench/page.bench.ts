@@ -34,7 +34,7 @@ const SOURCES = {
   }`,
   billonce: `import { createPaymentStore } from 'billonce/browser'
     export function open(order) {
-      const payment = createPaymentStore({ url: '/billing', order })
+      const payment = createPaymentStore({ url: '/billing', order, locale: 'en-US' })
       payment.subscribe(() => {})
       return async () => (await payment.pay({ amount: 1250, currency: 'eur', paymentMethod: 'pm_card_visa' })).status === 'paid'
     }`,

@@ -139,9 +139,7 @@ export class OperationQuery extends JournalQuery<OperationState> {
   #finishedCalls = 0
   #callError: OperationError | undefined
   #readError: OperationError | undefined
-  /**
-   * `false` right after a call threw. The journal is read again at that point, and the read must not clear the error.
-   */
+  /** `false` right after a call threw. The journal is read again then, and that read must not clear the error. */
   #canClearCallError = true
 
   constructor(cache: OperationCache, name: OperationIdentity) {
@@ -413,12 +411,10 @@ export function peekOperationStore(client: BillingClient): OperationCache | unde
 
 /** @throws {InvalidInputError} the write needs a subject and has none, or takes none and has one */
 export function validateSubject({ kind, subject, subjectField }: OperationIdentity): void {
-  if (subjectField !== undefined && subject === undefined) {
-    throw new InvalidInputError('subject', `A ${kind} is named with its subject. Pass its ${subjectField}.`)
-  }
-  if (subjectField === undefined && subject !== undefined) {
+  if (subjectField !== undefined && subject === undefined)
+    throw new InvalidInputError('subject', `A ${kind} needs a subject. Pass its ${subjectField} as subject.`)
+  if (subjectField === undefined && subject !== undefined)
     throw new InvalidInputError('subject', `A ${kind} has no subject. Leave it out.`)
-  }
 }
 
 export function toCacheKey({ kind, operationId, subject }: OperationIdentity): string {

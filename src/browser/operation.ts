@@ -142,9 +142,8 @@ async function callClient(
   const { operationId, subject, subjectField } = name
   // Tolerate missing `params` here, because the client validates them and throws a clear error.
   const given = (params as Readonly<Record<string, unknown>> | undefined) ?? {}
-  if (subjectField !== undefined && given[subjectField] !== subject) {
-    throw new InvalidInputError(subjectField, `${subjectField} must be the subject in the operation's name.`)
-  }
+  if (subjectField !== undefined && given[subjectField] !== subject)
+    throw new InvalidInputError(subjectField, `${subjectField} must equal the subject given to the hook or store.`)
   const all = { ...options, operationId }
   switch (write) {
     // These casts are safe: the overloads type the arguments, and the client validates them.

@@ -116,7 +116,7 @@ export class OrderClient {
     if (!(await this.#journal.read())) return 'checking'
     const { tries } = this.#journal
     const open = tries.findLast((entry) => rules.mayOverturnStatus(entry, askedAtMs, Date.now()))
-    if (open?.state === 'pending' && open.reason === 'offline') return 'offline'
+    if (open?.state === 'pending' && open.reason === 'offline' && !this.#context.runtime.isOnline()) return 'offline'
     // A status from the response to an earlier try says nothing about the latest one.
     return open || (key && key !== tries.at(-1)?.key) ? 'confirming' : undefined
   }

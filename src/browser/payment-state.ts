@@ -1,5 +1,6 @@
 /** A checkout page's options, and the state that it displays as a pure function of what it knows. */
 import type { JournalStore } from '../core/journal/store.ts'
+import { formatAmount } from '../core/receiver/backend.ts'
 import type { PaymentRefusalCode, Report, Unpaid } from './payment-report.ts'
 
 /** The options of `createPaymentStore` and `usePayment`. */
@@ -199,24 +200,14 @@ export function withMessage(state: PaymentState, { locale, messages }: PaymentOp
   const template = messages?.[state.code] ?? (isPaid && locale ? PAID_AMOUNT_MESSAGE : state.message)
   // Without `locale`, leave the other codes' placeholders alone, because a page may fill them in itself.
   if (!(isPaid || locale) || !String(template).includes('{amount}')) return { ...state, message: template }
-  const amount = isPaid && formatAmount(state.amount, state.currency, locale)
-  return amount ? { ...state, message: template.replaceAll('{amount}', () => amount) } : state
-}
-
-/**
- * Formats an amount in Stripe's minor units, which differ from those of `Intl`: ISK, UGX and HUF have two decimals
- * (https://docs.stripe.com/currencies#minor-units).
- */
-export function formatAmount(amount?: number, currency = '', locale?: string): string | undefined {
-  const isZeroDecimal = /bif|clp|djf|gnf|jpy|kmf|krw|mga|pyg|rwf|vnd|vuv|xaf|xof|xpf/i.test(currency)
-  const decimals = isZeroDecimal ? 0 : /bhd|jod|kwd|omr|tnd/i.test(currency) ? 3 : 2
-  const format = { style: 'currency', currency, maximumFractionDigits: decimals } as const
+  if (!isPaid || state.amount === undefined || !state.currency) return state
   try {
-    return amount === undefined ? undefined : (amount / 10 ** decimals).toLocaleString(locale || undefined, format)
+    const amount = formatAmount(state.amount, state.currency, locale)
+    return { ...state, message: template.replaceAll('{amount}', () => amount) }
   } catch (error) {
     // A bad locale must not take down the page of a customer who has just paid.
     console.error(error)
-    return undefined
+    return state
   }
 }
 

@@ -384,6 +384,12 @@ describe('messages', () => {
     expect(await showPaid({}, { locale: 'de', messages: { paid: '{amount} bezahlt' } })).toBe(paymentMessages.paid)
   })
 
+  test('logs a locale that Intl rejects, and still thanks the customer', async () => {
+    const log = vi.spyOn(console, 'error').mockImplementation(() => {})
+    expect(await showPaid(chairs, { locale: 'en-a' })).toBe(paymentMessages.paid)
+    expect(log).toHaveBeenCalledWith(expect.any(RangeError))
+  })
+
   test.each([
     ['a-later-refusal', 'not-possible'],
     ['a_later_stripe_code', 'declined'],
@@ -745,6 +751,17 @@ describe('the journal', () => {
     expect((await tab.pay(VISA)).status).toBe('paid')
   })
 
+  test('does not say "offline" on a later visit that is online', async () => {
+    const [shop, journal] = [openShop(), memoryJournal()]
+    vi.stubGlobal('navigator', { onLine: false })
+    const closed = await load(shop, { journal, network: offline })
+    await closed.pay(VISA)
+    closed.close()
+    vi.stubGlobal('navigator', { onLine: true })
+    const slow = interceptJournal(journal, ({ method }, run) => (method === 'replace' ? sleep(500).then(run) : run()))
+    expect((await load(shop, { journal: slow })).codes).toEqual(['checking', 'confirming', 'paid'])
+  })
+
   test('drops a payment that stayed offline for an hour', async () => {
     const tab = await load(openShop(), { network: offline })
     vi.stubGlobal('navigator', { onLine: false })
@@ -945,7 +962,6 @@ describe('the store', () => {
     { locale: 'en_US' },
     { journal: {} },
   ])('rejects %o', (bad) => {
-    vi.spyOn(console, 'error').mockImplementation(() => {})
     expect(() => createPaymentStore({ url: '/billing', order: 'order-991', ...(bad as object) })).toThrow(
       InvalidInputError,
     )

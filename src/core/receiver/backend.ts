@@ -25,6 +25,19 @@ export function toStatusPath(operationId: string): string {
 }
 
 /**
+ * Formats an amount that the backend reports. It is in Stripe's minor units, which differ from those of `Intl`: ISK,
+ * UGX and HUF have two decimals (https://docs.stripe.com/currencies#minor-units).
+ *
+ * @throws {RangeError} the locale or the currency is malformed
+ */
+export function formatAmount(amount: number, currency: string, locale: string | undefined): string {
+  const isZeroDecimal = /bif|clp|djf|gnf|jpy|kmf|krw|mga|pyg|rwf|vnd|vuv|xaf|xof|xpf/i.test(currency)
+  const decimals = isZeroDecimal ? 0 : /bhd|jod|kwd|omr|tnd/i.test(currency) ? 3 : 2
+  const format = { style: 'currency', currency, maximumFractionDigits: decimals } as const
+  return (amount / 10 ** decimals).toLocaleString(locale || undefined, format)
+}
+
+/**
  * The dialect for a browser whose backend runs `stripePayments` of `billonce/stripe`. That backend deduplicates by
  * operation ID, so a charge needs no `revision`: after a decline, call it again with any card.
  *
