@@ -54,11 +54,15 @@ const trackers = /* @__PURE__ */ new Map<string, PaymentTracker>()
  * Returns the state of an order's payment, and `pay`. It wraps the store of `createPaymentStore`, which describes when
  * the backend is asked. All components with the same `url` and `order` share one state.
  *
+ * @function
  * @example
  * const payment = usePayment({ url: '/billing', order: 'order-991', locale: 'en-US' })
  * const pay = () => payment.pay({ amount: 4800, currency: 'eur', paymentMethod: createToken })
  */
-export function usePayment(given: UsePaymentOptions): UsePaymentResult {
+export const usePayment: {
+  // TypeScript compares the parameters of methods in both directions, so a wrapper that requires `order` fits this type.
+  usePayment(options: UsePaymentOptions): UsePaymentResult
+}['usePayment'] = (given) => {
   const options = { ...given, order: given.order ?? '' }
   const key = JSON.stringify([options.url, options.order])
   const latest = useRef(options)

@@ -130,14 +130,11 @@ export function resumeInWorker(registration: ServiceWorkerRegistration, options:
 async function resumeOnce(makeClient: MakeClient, deadlineMs: number): Promise<void> {
   const billing = await makeClient()
   if (!billing) return
-  // Limit the whole run. The deadline of `resume` applies to each entry, and there may be hundreds.
-  const timer = setTimeout(() => void billing.close(), deadlineMs)
   try {
-    const { waiting, failed } = await billing.resume({ deadlineMs })
+    const { waiting, failed } = await billing.resume({ deadlineMs, timeLimitMs: deadlineMs })
     // Throw if entries are left, because the browser fires a sync event again only if it fails.
     if (waiting + failed > 0) throw new Error(`${waiting + failed} entries are left to deliver.`)
   } finally {
-    clearTimeout(timer)
     // Wait for all pending work, because the browser may stop the worker once the event ends.
     await billing.close()
   }

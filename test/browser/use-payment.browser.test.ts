@@ -85,7 +85,8 @@ test('shows a payment in flight after a remount, and uses the latest fetch optio
 
 test.each([undefined, null, ''])('shows "checking" and sends nothing while the order is %o', async (order) => {
   const { options, methods, release } = setUp()
-  const { result, rerender } = renderHook(usePayment, { initialProps: { ...options, order } as UsePaymentOptions })
+  const initialProps: UsePaymentOptions = { ...options, order }
+  const { result, rerender } = renderHook(usePayment, { initialProps })
   const paymentMethod = vi.fn(() => 'pm_card_visa')
   const checking = { status: 'checking', canPay: false }
   expect(await result.current.pay({ amount: 450, currency: 'eur', paymentMethod })).toMatchObject(checking)

@@ -55,7 +55,9 @@ async function load<Exports>(page: string, language: string, name: string): Prom
 
 const find = <Name extends 'main' | 'button' | 'a' | 'output'>(name: Name) => document.querySelector(name)!
 const expectMessage = (code: PaymentCode): Promise<void> =>
-  expect.poll(() => document.body.textContent, { timeout: 10_000 }).toContain(paymentMessages[code])
+  expect
+    .poll(() => document.body.textContent, { timeout: 10_000 })
+    .toMatch(code === 'paid' ? /Thank you! .* has been paid/ : paymentMessages[code])
 
 /** Pays after an empty form and a decline, with 3-D Secure. */
 async function runCheckout(): Promise<void> {
