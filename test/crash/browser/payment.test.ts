@@ -216,6 +216,7 @@ test.each(enginesOfRun)('%s pays where storage is forbidden', (engine) =>
     if (engine === 'webkit')
       await tab.run(() => void Object.defineProperty(globalThis, 'indexedDB', { value: undefined }))
     await openCheckout(browser, { order }, tab)
+    await expectCode(tab, 'unpaid')
     await click(tab, 'pm_card_chargeDeclined')
     await expectCode(tab, 'declined')
     await click(tab, VISA)
