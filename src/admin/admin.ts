@@ -44,6 +44,16 @@ export { isNeverSent } from './alert-rules.ts'
 export { findEntryAlert } from './alerts.ts'
 /** @internal For the command line. */
 export { hasLostAmounts, readAmounts, readCustomer } from './amounts.ts'
+/** @internal For the command line. */
+export { readRevisions, scanEntries, skipIfUnreadable } from './source.ts'
+/** @internal For the command line. */
+export type { ScanStats } from './source.ts'
+/** @internal For the command line. */
+export { isOrderEntry } from '../backend/stripe/order/state.ts'
+/** @internal For the command line. */
+export { isRefundEntry } from '../backend/stripe/refund/state.ts'
+/** @internal For the command line. */
+export { prepareBacklog } from './backlog.ts'
 export type { Amounts } from './amounts.ts'
 export { journalHealth } from './health.ts'
 export type { JournalHealth, OpenCounts } from './health.ts'

@@ -13,11 +13,12 @@ import { DAY_MS } from '../core/model/time.ts'
  * - `unknown`: it may have taken effect, here or from another device, and nothing more is sent.
  * - `rejected`: it was rejected, or evidence says that it had no effect, and no caller received that result.
  * - `action-required`: it waits for the customer, but no caller received the link for 3-D Secure.
- * - `payment-failed`: a Stripe order's payment failed after its caller had left, and no process has `onFailed`.
+ * - `payment-failed`: a Stripe order's payment failed after its caller had left, and no process has `onFailed`. Or
+ *   the first payment of a subscription failed, and the subscription, whose ID is in `detail`, is still active.
  * - `expired`: it was canceled, because it could not be sent in time.
  * - `refund-failed`: the customer did not get a refund.
  * - `undelivered`: a write, a payment attempt, a refund or an expired Checkout Session still has no result.
- * - `callback-due`: `onPaid`, `onFailed`, `onRefundFailed` or `onReversed` has not succeeded.
+ * - `callback-due`: `onPaid`, `onFailed`, `onExpired`, `onRefundFailed` or `onReversed` has not succeeded.
  * - `still-processing`: the provider accepted it three weeks ago, and no result was recorded.
  */
 export type EntryAlertReason =
@@ -256,11 +257,15 @@ function findPaymentId(entry: JournalEntry): string | undefined {
 
 /** Lists the problems of an order. Being unpaid is not one, because a customer may abandon a checkout. */
 function listOrderProblems(entry: JournalEntry, hasUnseenFailure: boolean): Problem[] {
-  const { state, session, tries, failures, lastTryAtMs } = decodeRevision(entry)
+  const { state, session, tries, failures, expiry, subscriptionId, lastTryAtMs } = decodeRevision(entry)
   const phase = 'phase' in state ? state.phase : undefined
   const problems: Problem[] = []
-  const callback = state.kind === 'paid' ? 'onPaid' : failures.length > 0 ? 'onFailed' : undefined
+  const callbacks = { onPaid: state.kind === 'paid', onFailed: failures.length > 0, onExpired: expiry !== undefined }
+  const [callback] = Object.entries(callbacks).find(([, isDue]) => isDue) ?? []
   if (callback) problems.push({ reason: 'callback-due', detail: callback, sinceMs: entry.highestWallMs })
+  // The customer has a subscription that is not paid, and cannot sign up again while it is active.
+  if (subscriptionId !== undefined && phase === 'unpaid')
+    problems.push({ reason: 'payment-failed', detail: subscriptionId, sinceMs: entry.namedAtMs })
   // Do not report a failure while a later payment is under way, or the customer may be asked to pay twice.
   if (hasUnseenFailure && (phase === undefined || phase === 'unpaid'))
     problems.push({ reason: 'payment-failed', detail: 'onFailed', sinceMs: lastTryAtMs ?? entry.namedAtMs })

@@ -4,7 +4,7 @@ import type { BillingClient } from '../core/client/api.ts'
 import { assertKnownOptions, assertObject, readMs } from '../core/client/option-readers.ts'
 import { mustBe } from '../core/errors.ts'
 import { throwUnexplainedConflict } from '../core/journal/journal.ts'
-import type { JournalStore, NewestFilter, Page } from '../core/journal/store.ts'
+import type { JournalStore } from '../core/journal/store.ts'
 import { OPEN_STATES } from '../core/model/entry.ts'
 import type { Acknowledgment, JournalEntry } from '../core/model/entry.ts'
 import { readName } from '../core/model/identifiers.ts'
@@ -21,7 +21,7 @@ import {
 import type { Problem, RetryObstacle } from './alert-rules.ts'
 import { readAmounts } from './amounts.ts'
 import type { Amounts } from './amounts.ts'
-import { FINAL_STATES, getStore, readRevisions, skipIfUnreadable } from './source.ts'
+import { FINAL_STATES, getStore, readRevisions, scanPages, skipIfUnreadable } from './source.ts'
 
 /** An operation, order or refund that needs a person. */
 export interface EntryAlert extends Problem, Amounts {
@@ -77,7 +77,6 @@ export interface AlertOptions {
 }
 
 const DEFAULT_OLDER_THAN_MS = 30 * MINUTE_MS
-const PAGE_SIZE = 256
 /**
  * How long to wait before alerting on a fresh rejection. A rejection is stored first, and a second write records that
  * the caller has received it. Without the wait, a scan between the two writes would raise a false alert.
@@ -88,6 +87,7 @@ const SEEN_WITHIN_MS = 1000
  * Lists everything that needs manual action, in all scopes and endpoints of a journal. An alert stays until its cause
  * is gone or you call {@link acknowledgeAlert}. This function changes and sends nothing.
  *
+ * @function
  * @param source a journal, or any client or `tenants` that uses it
  * @returns the alerts, oldest first; empty if all is well
  * @throws {InvalidInputError} an option is invalid
@@ -96,10 +96,10 @@ const SEEN_WITHIN_MS = 1000
  * const alerts = await findAlerts(billing)
  * if (alerts.length > 0) console.error(`${alerts.length} billing alerts. Run: npx billonce alerts`)
  */
-export async function findAlerts(
-  source: BillingClient | Tenants | JournalStore,
-  options: AlertOptions = {},
-): Promise<Alert[]> {
+export const findAlerts: {
+  // A method type, so that a wrapper that takes no `tenants` is still a `typeof findAlerts`.
+  findAlerts(source: BillingClient | Tenants | JournalStore, options?: AlertOptions): Promise<Alert[]>
+}['findAlerts'] = async (source, options = {}) => {
   const store = getStore(source)
   assertKnownOptions(options, ['endpoint', 'inbox', 'olderThanMs', 'scope'], '')
   const { endpoint, scope, inbox } = options
@@ -123,7 +123,7 @@ export async function findAlerts(
   const justRejected: JournalEntry[] = []
   // Scan open entries before final ones, so that an entry that becomes final during the scan is not missed.
   for (const filter of [{ states: OPEN_STATES }, { states: FINAL_STATES, flagged: true }] as const) {
-    for await (const { entries, unreadable: count } of listPages(store, { endpoint, scope, ...filter })) {
+    for await (const { entries, unreadable: count } of scanPages(store, { endpoint, scope, ...filter })) {
       unreadable += count
       await Promise.all(entries.map(check))
       justRejected.push(...entries.filter((entry) => isJustRejected(entry, nowMs)))
@@ -145,6 +145,7 @@ export async function findAlerts(
  * Records that a person has dealt with an alert, so that {@link findAlerts} no longer returns it. Nothing else changes:
  * an undelivered entry is still sent, and a new problem of the same entry raises a new alert.
  *
+ * @function
  * @param source a journal, or any client or `tenants` that uses it
  * @param alert an alert about an entry, from {@link findAlerts}
  * @param note who decided, and why. Both are stored
@@ -156,11 +157,14 @@ export async function findAlerts(
  *   if (alert.reason === 'rejected') await acknowledgeAlert(billing, alert, { by: 'Ada', why: 'billed by invoice' })
  * }
  */
-export async function acknowledgeAlert(
-  source: BillingClient | Tenants | JournalStore,
-  alert: Pick<EntryAlert, 'endpoint' | 'key' | 'reason' | 'sinceMs'>,
-  note: { readonly by: string; readonly why: string },
-): Promise<boolean> {
+export const acknowledgeAlert: {
+  // A method type, so that a wrapper that takes no `tenants` is still a `typeof acknowledgeAlert`.
+  acknowledgeAlert(
+    source: BillingClient | Tenants | JournalStore,
+    alert: Pick<EntryAlert, 'endpoint' | 'key' | 'reason' | 'sinceMs'>,
+    note: { readonly by: string; readonly why: string },
+  ): Promise<boolean>
+}['acknowledgeAlert'] = async (source, alert, note) => {
   const store = getStore(source)
   mustBe(
     typeof alert?.key === 'string' && typeof alert.endpoint === 'string',
@@ -188,18 +192,6 @@ export async function acknowledgeAlert(
 async function readClock({ clock }: JournalStore): Promise<number> {
   await clock?.look()
   return clock?.atMs(Date.now()) ?? Date.now()
-}
-
-async function* listPages(store: JournalStore, filter: NewestFilter): AsyncGenerator<Page> {
-  let after: string | undefined
-  do {
-    const page =
-      filter.flagged && store.listNewest
-        ? await store.listNewest(filter, PAGE_SIZE, after)
-        : await store.list(filter, PAGE_SIZE, after)
-    yield page
-    after = page.next
-  } while (after !== undefined)
 }
 
 /** No caller is about to receive a rejection that a person has decided. */

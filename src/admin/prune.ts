@@ -17,6 +17,7 @@ import type { Tenants } from '../core/tenants/tenants.ts'
 import { dependsOnRevisions, findProblem } from './alert-rules.ts'
 import { keepAmounts } from './amounts.ts'
 import { FINAL_STATES, readRevisions, readSource, skipIfUnreadable } from './source.ts'
+import type { Place } from './source.ts'
 
 /** The options of {@link prune}. */
 export interface PruneOptions {
@@ -52,27 +53,27 @@ export interface PruneSummary {
  * when the body is removed. Unfinished entries are kept, and so are those for which {@link findAlerts} has an alert.
  * It works in pages, so that other journal work is not blocked.
  *
+ * @function
  * @param source a client for its scope, or `tenants` for all scopes
  * @throws {InvalidInputError} an option is invalid; nothing was removed
  * @throws {JournalUnavailableError} the journal failed. Call again to continue
  * @example
  * await prune(billing, { bodiesAfterMs: 90 * 86_400_000 })
  */
-export async function prune(source: BillingClient | Tenants, options: PruneOptions = {}): Promise<PruneSummary> {
+export const prune: {
+  // A method type, so that a wrapper that takes no `tenants` is still a `typeof prune`.
+  prune(source: BillingClient | Tenants, options?: PruneOptions): Promise<PruneSummary>
+}['prune'] = async (source, options = {}) => {
   const { calls, journal, place } = readSource(source)
   calls.assertOpen()
   const due = readCutoffs(options, journal.clock.nowMs())
   const { dryRun: isDryRun = false, onProgress } = options
   mustBe(typeof isDryRun === 'boolean', 'dryRun', 'true or false')
   const { store } = journal
-  const { endpoint, scope } = place
-  const pageAfter = (after: string | undefined): Promise<Page> =>
-    (scope === undefined ? undefined : store.listPrunable?.({ endpoint, scope }, due, PAGE_SIZE, after)) ??
-    store.list({ ...place, states: FINAL_STATES }, PAGE_SIZE, after)
   let bodies = 0
   let operations = 0
   let done = 0
-  for await (const { entries } of journal.listPages('list', pageAfter)) {
+  for await (const { entries } of listDuePages(journal, place, due)) {
     // Prune the entries of a page concurrently, so that the journal can batch them into one commit.
     await Promise.all(
       entries.map(async (entry) => {
@@ -93,6 +94,21 @@ export async function prune(source: BillingClient | Tenants, options: PruneOptio
 }
 
 const PAGE_SIZE = 100
+
+/** Lists the entries that are due, or all final entries if the journal lacks the optional queries. */
+async function* listDuePages(journal: Journal, place: Place, due: Prunable): AsyncGenerator<Page> {
+  const { store } = journal
+  const { endpoint } = place
+  const scopes =
+    place.scope === undefined
+      ? await journal.step('list', async () => await store.listPrunableScopes?.(endpoint, due))
+      : [place.scope]
+  const listPrunable = store.listPrunable?.bind(store)
+  if (!scopes || !listPrunable)
+    return yield* journal.listPages('list', (after) => store.list({ ...place, states: FINAL_STATES }, PAGE_SIZE, after))
+  for (const scope of scopes)
+    yield* journal.listPages('list', (after) => listPrunable({ endpoint, scope }, due, PAGE_SIZE, after))
+}
 
 /** The current name of each deprecated option. */
 const RENAMED = { finalMs: 'bodiesAfterMs', namesMs: 'entriesAfterMs' } as const

@@ -25,6 +25,7 @@ import type { Evidence } from '../core/model/evidence.ts'
 import { readName } from '../core/model/identifiers.ts'
 import { deriveKey, isSameOperation } from '../core/model/key.ts'
 import type { Outcome } from '../core/model/outcome.ts'
+import { MINUTE_MS } from '../core/model/time.ts'
 import { advance, reopenByDecision } from '../core/model/transitions.ts'
 import type { Dialect } from '../core/receiver/dialect.ts'
 import { listRetryObstacles } from './alert-rules.ts'
@@ -272,10 +273,11 @@ export async function openRetry<Obstacle>(
 
 /**
  * Gives a retry as much time for its first attempt as the entry had, but at most `maxMs`. A reopened entry would
- * otherwise get too much, because reopening moves its deadline and keeps its creation time.
+ * otherwise get too much, because reopening moves its deadline and keeps its creation time. It gets at least a minute,
+ * so that it does not expire again before the retry has sent it.
  */
 function renewSendBefore({ sendBeforeAtMs, namedAtMs }: JournalEntry, nowMs: number, maxMs = Infinity): number | null {
-  return sendBeforeAtMs === null ? null : nowMs + Math.min(maxMs, sendBeforeAtMs - namedAtMs)
+  return sendBeforeAtMs === null ? null : nowMs + Math.max(MINUTE_MS, Math.min(maxMs, sendBeforeAtMs - namedAtMs))
 }
 
 function restartWindow({ window }: JournalEntry, nowMs: number): JournalEntry['window'] {

@@ -1,11 +1,12 @@
 /** Finds the journal and the entries behind what an admin function is given: a client, `tenants` or a journal. */
+import { isCallbackRecord } from '../backend/stripe/order/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import { readRef } from '../core/client/call-options.ts'
 import { findEntry, getInternals } from '../core/client/internals.ts'
 import type { ClientInternals, OperationRef } from '../core/client/internals.ts'
 import { JournalUnavailableError, NotFoundError } from '../core/errors.ts'
 import type { Journal } from '../core/journal/journal.ts'
-import type { JournalStore } from '../core/journal/store.ts'
+import type { JournalStore, NewestFilter, Page } from '../core/journal/store.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
 import type { Tenants } from '../core/tenants/tenants.ts'
 
@@ -67,4 +68,49 @@ export function skipIfUnreadable(error: unknown): readonly JournalEntry[] {
   if (error instanceof JournalUnavailableError && (error.fault === 'damaged' || error.fault === 'newer-format'))
     return []
   throw error
+}
+
+const PAGE_SIZE = 256
+
+export interface ScanOptions {
+  readonly isNewestFirst?: boolean
+  /** For a caller that usually needs only the first few entries. */
+  readonly firstPageSize?: number
+}
+
+/** Counts what a scan could not return. */
+export interface ScanStats {
+  /** The number of rows that this version cannot read. */
+  unreadable: number
+}
+
+/** Yields the pages of a listing. Only `listNewest` knows `flagged` and `contradicted`, so those come newest first. */
+export async function* scanPages(
+  store: JournalStore,
+  filter: NewestFilter,
+  { isNewestFirst = filter.flagged ?? filter.contradicted ?? false, firstPageSize = PAGE_SIZE }: ScanOptions = {},
+): AsyncGenerator<Page> {
+  let after: string | undefined
+  do {
+    const limit = after === undefined ? Math.min(firstPageSize, PAGE_SIZE) : PAGE_SIZE
+    const page =
+      isNewestFirst && store.listNewest
+        ? await store.listNewest(filter, limit, after)
+        : await store.list(filter, limit, after)
+    yield page
+    after = page.next
+  } while (after !== undefined)
+}
+
+/** Yields the operations' entries of all scopes and endpoints that match, page by page, so that it needs little memory. */
+export async function* scanEntries(
+  store: JournalStore,
+  filter: NewestFilter,
+  stats?: ScanStats,
+  options?: ScanOptions,
+): AsyncGenerator<JournalEntry> {
+  for await (const { entries, unreadable } of scanPages(store, filter, options)) {
+    if (stats) stats.unreadable += unreadable
+    yield* entries.filter((entry) => !isCallbackRecord(entry))
+  }
 }

@@ -3,10 +3,9 @@ import { readFileSync } from 'node:fs'
 import { Command, CommanderError, Option } from 'commander'
 import { addAcknowledgeCommand } from './commands/acknowledge.ts'
 import { addAlertsCommand } from './commands/alerts.ts'
-import { addBackupCommand } from './commands/backup.ts'
+import { addBackupCommand, addConfirmBackupCommand } from './commands/backup.ts'
 import { addCancelCommand } from './commands/cancel.ts'
 import { addCompletionCommand } from './commands/completion.ts'
-import { addConfirmBackupCommand } from './commands/confirm-backup.ts'
 import { addEvidenceCommand } from './commands/evidence.ts'
 import { addExportCommand } from './commands/export.ts'
 import { addListCommand } from './commands/list.ts'
@@ -20,7 +19,7 @@ import { addStatsCommand } from './commands/stats.ts'
 import { addWebhooksCommand } from './commands/webhooks.ts'
 import { EXIT, toCliFailure } from './errors.ts'
 import type { ExitCode } from './errors.ts'
-import { parseDurationArg } from './input/flag-values.ts'
+import { parseDurationArg } from './input/flags.ts'
 import { printError } from './output/output.ts'
 import type { SetExitCode } from './session.ts'
 
@@ -54,7 +53,7 @@ const EXIT_CODES_HELP = `Exit codes:
      a newer version; it was left unchanged
   4  the journal has no such entry
   5  refused: the evidence is insufficient, or the entry cannot be canceled,
-     retried or acknowledged; nothing was changed
+     retried or acknowledged; nothing was sent
   130  interrupted`
 
 /** Runs the command line and returns the exit code. */

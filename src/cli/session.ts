@@ -2,8 +2,8 @@
 import type { JournalStore } from 'billonce/extend'
 import type { Command } from 'commander'
 import type { ExitCode } from './errors.ts'
-import { loadConfig } from './input/config.ts'
-import type { Config } from './input/config.ts'
+import { loadConfig } from './input/files.ts'
+import type { Config } from './input/files.ts'
 import { openJournal, readJournalClock } from './journal/open.ts'
 import type { Access } from './journal/postgres.ts'
 import { createOutput } from './output/output.ts'
@@ -30,7 +30,7 @@ export type SetExitCode = (code: ExitCode) => void
 
 /** Creates a commander action that runs `handler` with the open journal, and closes it even after an error. */
 export function inSession<Flags>(
-  access: Access,
+  needs: Access | ((flags: Flags) => Access),
   handler: (session: Session, flags: Flags, args: readonly string[]) => Promise<ExitCode>,
   setExitCode: SetExitCode,
 ): (...args: unknown[]) => Promise<void> {
@@ -38,6 +38,7 @@ export function inSession<Flags>(
     // Commander passes the arguments, the options and the command.
     const command = args.at(-1) as Command
     const flags = command.optsWithGlobals<GlobalFlags & Flags>()
+    const access = typeof needs === 'string' ? needs : needs(flags)
     const out = createOutput(flags.json === true)
     const config = await loadConfig(flags.config)
     const { journal: path, schema, prefix, wait: waitMs } = flags

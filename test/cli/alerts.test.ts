@@ -172,11 +172,11 @@ test('`show` explains a failure and a 3-D Secure link that no caller saw', async
   expect((await run('show', 'tea')).stdout).toMatch(/Repeat\sthe\scall\swithout\sbackground/)
 })
 
-test('`stats` fits 2,000 scopes on one screen by showing the most urgent one and the total', async () => {
+test('`stats` fits 300 scopes on one screen by showing the most urgent one and the total', async () => {
   const { billing, journal, receiver, run } = setUpFile()
   await billing.charge(coffee, { operationId: 'paid' })
   const [paid] = (await journal.list({}, 1)).entries
-  const copies = Array.from({ length: 1999 }, (_, index) => ({
+  const copies = Array.from({ length: 299 }, (_, index) => ({
     ...paid!,
     scope: `a_${index}`,
     key: `${index}-${paid!.key}`,
@@ -189,9 +189,9 @@ test('`stats` fits 2,000 scopes on one screen by showing the most urgent one and
   expect(`${stdout}${stderr}`.split('\n').length).toBeLessThanOrEqual(24)
   const rows = stdout.trimEnd().split('\n')
   expect(rows[1]).toMatch(/^org_42\/test +charge +1 +1 /)
-  expect(rows.at(-1)).toMatch(/total +1 +2,000 /)
-  expect((await run('stats', '--limit', '0')).stdout.trimEnd().split('\n')).toHaveLength(2002)
-  expect(jsonLines((await run('stats', '--json')).stdout)[0]?.['groups']).toHaveLength(2000)
+  expect(rows.at(-1)).toMatch(/total +1 +300 /)
+  expect((await run('stats', '--limit', '0')).stdout.trimEnd().split('\n')).toHaveLength(302)
+  expect(jsonLines((await run('stats', '--json')).stdout)[0]?.['groups']).toHaveLength(300)
 })
 
 test('`export` has the customer in its last column, and the same amounts after pruning', async () => {

@@ -37,16 +37,19 @@ export function createEnvironment(more: Readonly<Record<string, string>> = {}): 
   return { PATH, NODE_COMPILE_CACHE, NODE_NO_WARNINGS: '1', ...more }
 }
 
-let isRunningHere = false
+/** The command that runs in this process. It replaces the process's streams and environment, so others wait for it. */
+let running: Promise<unknown> = Promise.resolve()
 
-/**
- * Runs a command in this process, which is faster. Spawns a process if the command needs a config module, stdin or a
- * working directory, or if another command is already running here.
- */
+/** Runs a command in this process, which is faster. Spawns a process for stdin, a working directory or a program. */
 export async function billonce(args: readonly string[], options: RunOptions = {}): Promise<CliResult> {
   const { env, ...ofProcess } = options
-  if (isRunningHere || Object.keys(ofProcess).length > 0 || args.some((arg) => ['--config', '-c', '-'].includes(arg)))
-    return await runAsProcess(args, options)
+  if (Object.keys(ofProcess).length > 0 || args.includes('-')) return await runAsProcess(args, options)
+  const result = running.then(() => runInProcess(args, env))
+  running = result.catch(() => {})
+  return await result
+}
+
+async function runInProcess(args: readonly string[], env: RunOptions['env']): Promise<CliResult> {
   const written = { stdout: '', stderr: '' }
   const streams = (['stdout', 'stderr'] as const).map((name) => {
     const stream = new Writable({
@@ -59,11 +62,9 @@ export async function billonce(args: readonly string[], options: RunOptions = {}
   })
   const before = process.env
   process.env = createEnvironment(env)
-  isRunningHere = true
   try {
     return { code: await run(['node', 'billonce', ...args]), ...written }
   } finally {
-    isRunningHere = false
     process.env = before
     for (const stream of streams) stream.mockRestore()
   }

@@ -8,7 +8,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createReceiver } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
-import { resolveRef } from '../../src/cli/journal/resolve-ref.ts'
+import { resolveRef } from '../../src/cli/journal/find.ts'
 import { createOutput } from '../../src/cli/output/output.ts'
 import { BASE_URL, billonce, jsonLines, SCOPE, temporaryFolder } from './cli.ts'
 import type { CliResult, Folder } from './cli.ts'
@@ -83,6 +83,18 @@ describe('resume', () => {
     await counting
     await calls.flush()
     await expect.poll(() => quantities().reduce((sum, one) => sum + one, 0), { timeout: 20_000 }).toBe(seen.counts)
+  })
+
+  test('--time-limit gives every scope its share, even behind one that has to wait', async () => {
+    await leavePending(1, 'slow')
+    await leavePending(1)
+    let requests = 0
+    vi.stubGlobal('fetch', (...given: Parameters<Receiver['fetch']>) =>
+      ++requests === 1
+        ? Promise.resolve(new Response(null, { status: 503, headers: { 'retry-after': '50' } }))
+        : receiver.fetch(...given),
+    )
+    expect(await json('resume', '--time-limit', '40s')).toMatchObject([{ total: 2, succeeded: 1, waiting: 1 }])
   })
 
   test('counts both finished and unsent entries after Ctrl-C', async () => {

@@ -1,6 +1,6 @@
 /** `--from` and `--to` must select the same entries in every time zone. */
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
-import { parseDateMs } from '../../src/cli/input/date.ts'
+import { parseDateMs } from '../../src/cli/input/flags.ts'
 
 describe.each(['Asia/Tokyo', 'America/Los_Angeles'])('parseDateMs in the time zone %s', (zone) => {
   beforeEach(() => {

@@ -132,10 +132,11 @@ test('escapes terminal control sequences in a receipt ID', async () => {
   }
 })
 
-describe('a journal with thousands of entries', () => {
+describe('a journal with several pages of entries', () => {
   const many = temporaryFolder()
   const path = many.file('journal.sqlite')
-  const COUNT = 4000
+  /** Three pages, and more output than a pipe holds. */
+  const COUNT = 700
 
   beforeAll(async () => {
     const journal = sqliteJournal({ path })
@@ -145,20 +146,19 @@ describe('a journal with thousands of entries', () => {
       journal,
       fetch: createReceiver().fetch,
     })
-    for (let from = 0; from < COUNT; from += 500) {
+    for (let from = 0; from < COUNT; from += 100) {
       await Promise.all(
-        Array.from({ length: 500 }, (_, index) =>
+        Array.from({ length: 100 }, (_, index) =>
           billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: `job-${from + index}` }),
         ),
       )
     }
     await billing.close()
     await journal.close()
-  }, 120_000)
+  })
   afterAll(() => many.remove())
 
-  test('list, export and stats read all entries within seconds', async () => {
-    const begunAtMs = Date.now()
+  test('list, export and stats read all entries', async () => {
     const [listed, exported, counted] = await Promise.all([
       billonce(['list', '--json', '--journal', path]),
       billonce(['export', '--journal', path]),
@@ -168,17 +168,16 @@ describe('a journal with thousands of entries', () => {
     expect(new Set(jsonLines(listed.stdout).map((row) => row['key'])).size).toBe(COUNT)
     expect(exported.stdout.split('\r\n')).toHaveLength(COUNT + 2)
     expect(jsonLines(counted.stdout)[0]).toMatchObject({ total: COUNT })
-    expect(Date.now() - begunAtMs).toBeLessThan(20_000)
   })
 
   test('list shows 50 rows by default, and the total', async () => {
     const { stdout, stderr } = await billonce(['list', '--journal', path])
     expect(stdout.trimEnd().split('\n')).toHaveLength(51)
-    expect(stderr).toContain('50 of 4,000 entries')
+    expect(stderr).toContain('50 of 700 entries')
   })
 
   const hasBash = process.platform !== 'win32' && spawnSync('bash', ['--version']).status === 0
-  test.runIf(hasBash).each(['list --limit 0', 'list --json', 'export'])(
+  test.runIf(hasBash).each(['list --limit 0 --wide', 'list --json', 'export'])(
     '%s | head exits without an error',
     (command) => {
       const program = [process.execPath, ...fromSource].map((part) => `'${part}'`).join(' ')

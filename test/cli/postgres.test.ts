@@ -19,7 +19,7 @@ import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import { isOurServer, newDatabase, startPostgres, startProxy } from '../support/postgres.ts'
 import type { PostgresServer } from '../support/postgres.ts'
-import { billonce, jsonLines, makeJournal, SECRETS, temporaryFolder } from './cli.ts'
+import { billonce, fromSource, jsonLines, makeJournal, SECRETS, temporaryFolder } from './cli.ts'
 import type { CliResult, RunOptions } from './cli.ts'
 
 vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
@@ -454,6 +454,7 @@ test('exits even if the config module leaves its pool open', async () => {
   await postgresJournal({ pool: owner }).knowsSinceMs('charge')
   const child = billonce(['stats', '--config', join(import.meta.dirname, 'programs/postgres.ts')], {
     env: { ADDRESS: server.url },
+    program: fromSource,
   })
   const late = new Promise<string>((resolve) => setTimeout(() => resolve('still there'), 20_000).unref())
   expect(await Promise.race([child, late])).toEqual({ code: 0, stdout: '', stderr: 'No entry matches.\n' })

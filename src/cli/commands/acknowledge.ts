@@ -7,15 +7,13 @@ import type { Command } from 'commander'
 import { CliError, EXIT, usageError } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
 import { ALERT_NEXT_STEPS } from '../explain/alert.ts'
-import { parseRevisionArg } from '../input/flag-values.ts'
-import { addAlertFlags } from '../input/shared-flags.ts'
-import type { AlertFlags } from '../input/shared-flags.ts'
-import { resolveRef } from '../journal/resolve-ref.ts'
-import type { RefOptions } from '../journal/resolve-ref.ts'
-import { formatAlertTable } from '../output/alert-table.ts'
+import { addAlertFlags, parseRevisionArg } from '../input/flags.ts'
+import type { AlertFlags, RefOptions } from '../input/flags.ts'
+import { resolveRef } from '../journal/find.ts'
 import { pluralize } from '../output/format.ts'
 import { inSession } from '../session.ts'
 import type { Session, SetExitCode } from '../session.ts'
+import { formatAlertTable } from './alerts.ts'
 
 interface AcknowledgeFlags extends Pick<AlertFlags, 'olderThan'>, RefOptions {
   readonly all?: string
@@ -56,7 +54,7 @@ async function acknowledge(
 ): Promise<ExitCode> {
   const { all, by, why, scope, endpoint, olderThan: olderThanMs } = flags
   if ((ref === undefined) === (all === undefined))
-    throw usageError('Name one entry, or pass --all with a kind of alert.')
+    throw usageError('Pass either an entry or --all with a kind of alert, but not both.')
   if (ref === undefined && (flags.subject !== undefined || flags.revision !== undefined))
     throw usageError('--subject and --revision select one entry. Leave them out with --all.')
   const alerts =

@@ -1,18 +1,19 @@
 /** `alerts`: lists what needs manual action, in all scopes of the journal and in the webhook inbox of its database. */
 import { findAlerts } from 'billonce/admin'
-import type { Alert } from 'billonce/admin'
+import type { Alert, EntryAlert } from 'billonce/admin'
 import type { FailingEvent } from 'billonce/inbox'
 import type { Command } from 'commander'
 import { CliError, EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { ALERT_NEXT_STEPS } from '../explain/alert.ts'
-import { parseIntegerArg } from '../input/flag-values.ts'
-import { addAlertFlags } from '../input/shared-flags.ts'
-import type { AlertFlags } from '../input/shared-flags.ts'
+import { ALERT_NEXT_STEPS, describeStep, SIGNED } from '../explain/alert.ts'
+import { addAlertFlags, parseIntegerArg } from '../input/flags.ts'
+import type { AlertFlags } from '../input/flags.ts'
 import { withInbox } from '../journal/inbox.ts'
 import { readJournalPlace } from '../journal/open.ts'
-import { formatAlertTable } from '../output/alert-table.ts'
-import { formatNumber, wrapText } from '../output/format.ts'
+import { shortenKey } from '../output/entry-table.ts'
+import { formatDuration, formatNumber, groupBy, pluralize, quoteForShell, wrapText } from '../output/format.ts'
+import type { Output } from '../output/output.ts'
+import { formatTable } from '../output/table.ts'
 import { inSession } from '../session.ts'
 import type { GlobalFlags, Session, SetExitCode } from '../session.ts'
 
@@ -73,14 +74,70 @@ async function listFailingWebhooks(flags: GlobalFlags): Promise<readonly Failing
   return []
 }
 
+/** Prints one step for all alerts that need the same one. If an alert is alone in that, its commands name it. */
 function formatNextSteps(alerts: readonly Alert[], width: number): string {
-  const lines = Object.entries(ALERT_NEXT_STEPS).flatMap(([reason, nextStep]) => {
-    const count = alerts.filter((alert) => alert.reason === reason).length
-    return count > 0 ? [`${reason} (${formatNumber(count)}): ${nextStep}`] : []
+  const placeholders = { ref: '<key>', place: '', isBulk: true }
+  const urgency = Object.keys(ALERT_NEXT_STEPS)
+  const byStep = groupBy(
+    alerts.toSorted((a, b) => urgency.indexOf(a.reason) - urgency.indexOf(b.reason)),
+    (alert) => `${alert.reason} ${describeStep(alert, placeholders)}`,
+  )
+  const steps = [...byStep.values()].map((group) => {
+    const [alert] = group
+    /** A value that all alerts of the group share, or else a placeholder. */
+    const quote = (name: string): string => {
+      const [value, ...others] = new Set(group.map((one) => String(Reflect.get(one, name))))
+      return others.length === 0 ? quoteForShell(value ?? '', `<${name}>`) : `<${name}>`
+    }
+    const ref = 'source' in alert ? `${quote('source')} ${quote('id')} --account ${quote('account')}` : quote('key')
+    const place = ['scope', 'endpoint'].map((name) => (quote(name) === `<${name}>` ? '' : ` --${name} ${quote(name)}`))
+    return `${alert.reason} (${formatNumber(group.length)}): ${describeStep(alert, { ref, place: place.join(''), isBulk: true })}`
   })
-  const acknowledge =
-    'If you have dealt with an entry in another way: billonce acknowledge <key> --by <you> --why <reason>'
-  return [...lines, ...(alerts.some((alert) => 'key' in alert) ? [acknowledge] : [])]
-    .map((line) => wrapText(line, width))
-    .join('\n')
+  if (steps.some((step) => /^ {2}billonce (?:retry|resume)/m.test(step)))
+    steps.push('Commands that send need your credentials: add --config or --header-env, as billonce help resume shows.')
+  if (alerts.some((alert) => 'key' in alert))
+    steps.push(`If you have dealt with an entry in another way:\n  billonce acknowledge <key> ${SIGNED}`)
+  return wrapText(steps.join('\n\n'), width)
+}
+
+export function formatAlertTable(alerts: readonly Alert[], out: Output, nowMs: number): string {
+  return formatTable<Alert>(
+    [
+      { head: 'ALERT', value: ({ reason }) => reason, paint: (_, text) => out.paint('red', text) },
+      { head: 'WHAT', value: describeSubject, minWidth: 16 },
+      {
+        head: 'DETAIL',
+        value: forEntry(({ detail, neverSent }) => (neverSent ? `${detail}, never sent` : detail)),
+        minWidth: 12,
+        dropOrder: 1,
+        hideIfEmpty: true,
+      },
+      {
+        head: 'AMOUNT',
+        value: forEntry(({ amount, currency, quantity }) => `${amount ?? quantity ?? ''} ${currency ?? ''}`.trim()),
+        align: 'right',
+        dropOrder: 2,
+        hideIfEmpty: true,
+      },
+      {
+        head: 'AGE',
+        value: (alert) => ('sinceMs' in alert ? formatDuration(nowMs - alert.sinceMs) : ''),
+        align: 'right',
+      },
+      { head: 'SCOPE', value: forEntry(({ scope }) => scope), minWidth: 11, dropOrder: 3, hideIfEmpty: true },
+      { head: 'KEY', value: forEntry(({ key }) => shortenKey(key)), hideIfEmpty: true },
+    ],
+    alerts,
+    out,
+  )
+}
+
+function describeSubject(alert: Alert): string {
+  if (alert.reason === 'unreadable') return pluralize(alert.count, 'entry')
+  return alert.reason === 'webhook-failing' ? `${alert.source} ${alert.id}` : `${alert.kind}:${alert.operationId}`
+}
+
+/** Wraps a cell formatter, so that the cell is empty for alerts about webhooks or unreadable entries. */
+function forEntry(format: (alert: EntryAlert) => string): (alert: Alert) => string {
+  return (alert) => ('key' in alert ? format(alert) : '')
 }

@@ -5,17 +5,16 @@
 import { open, rename, rm } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
 import { hasLostAmounts, readCustomer } from 'billonce/admin'
+import type { ScanStats } from 'billonce/admin'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { Option } from 'commander'
 import type { Command } from 'commander'
 import { stringify } from 'csv-stringify/sync'
 import { EXIT, usageError } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { parseDateArg } from '../input/flag-values.ts'
-import { addFilterFlags, toEntryFilter } from '../input/shared-flags.ts'
-import type { FilterFlags } from '../input/shared-flags.ts'
-import { filterEntries, warnAboutUnreadableRows } from '../journal/scan.ts'
-import type { ScanStats } from '../journal/scan.ts'
+import { addFilterFlags, parseDateArg, toEntryFilter } from '../input/flags.ts'
+import type { FilterFlags } from '../input/flags.ts'
+import { filterEntries, warnAboutUnreadableRows } from '../journal/find.ts'
 import { escapeControls, formatIsoTime, pluralize } from '../output/format.ts'
 import { toJsonLine } from '../output/output.ts'
 import { startProgress } from '../output/progress.ts'
@@ -256,7 +255,7 @@ async function createAtomicFile(path: string): Promise<{
   finish(): Promise<void>
   discard(): Promise<void>
 }> {
-  const temporaryPath = join(dirname(path), `.${basename(path)}.${process.pid}.temporaryPath`)
+  const temporaryPath = join(dirname(path), `.${basename(path)}.${process.pid}.tmp`)
   let file
   try {
     file = await open(temporaryPath, 'wx', 0o600)

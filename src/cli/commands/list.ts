@@ -1,23 +1,20 @@
 /** `list`: prints the entries of all endpoints and scopes in a journal. */
-import type { EntryState } from 'billonce/admin'
+import { deflateRawSync, inflateRawSync } from 'node:zlib'
+import { scanEntries } from 'billonce/admin'
+import type { EntryState, ScanStats } from 'billonce/admin'
 import type { JournalEntry, JournalStore, NewestFilter } from 'billonce/extend'
 import { Option } from 'commander'
 import type { Command } from 'commander'
-import { isCallbackRecord } from '../../backend/stripe/order/state.ts'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { parseIntegerArg } from '../input/flag-values.ts'
-import { addFilterFlags, toEntryFilter } from '../input/shared-flags.ts'
-import type { FilterFlags } from '../input/shared-flags.ts'
-import { filterEntries, PAGE_SIZE, warnAboutUnreadableRows } from '../journal/scan.ts'
-import type { EntryFilter, ScanStats } from '../journal/scan.ts'
+import { addFilterFlags, parseIntegerArg, toEntryFilter } from '../input/flags.ts'
+import type { EntryFilter, FilterFlags } from '../input/flags.ts'
+import { filterEntries, warnAboutUnreadableRows } from '../journal/find.ts'
 import { formatEntryTable } from '../output/entry-table.ts'
 import { formatNumber, pluralize } from '../output/format.ts'
 import type { Output } from '../output/output.ts'
-import { getShownState, isSettled, SHOWN_STATES } from '../output/row.ts'
+import { getShownState, isSettled, SHOWN_STATES, toEntryRow } from '../output/row.ts'
 import type { EntryRow } from '../output/row.ts'
-import { sortRows } from '../output/sort-rows.ts'
-import type { SortOrder } from '../output/sort-rows.ts'
 import { inSession } from '../session.ts'
 import type { Session, SetExitCode } from '../session.ts'
 
@@ -36,6 +33,8 @@ export interface ListOptions extends EntryFilter {
 
 /** Applies to tables only. `--json` lists all entries by default. */
 const DEFAULT_LIMIT = 50
+/** Up to this many entries, a scan is as cheap as the queries for the first ones. */
+const MAX_SCANNED = 256
 
 export function addListCommand(program: Command, setExitCode: SetExitCode): void {
   addFilterFlags(program.command('list'))
@@ -121,27 +120,15 @@ async function readFirstEntries(
   // all states.
   const filter = { endpoint, scope, kind, states: states.includes('contradicted') ? undefined : storedStates }
   const counts = await store.countByState(filter)
-  if (Object.values(counts).reduce((sum, count) => sum + count, 0) <= Math.max(limit, PAGE_SIZE)) return undefined
+  if (Object.values(counts).reduce((sum, count) => sum + count, 0) <= Math.max(limit, MAX_SCANNED)) return undefined
 
-  async function* newest(part: NewestFilter): AsyncGenerator<JournalEntry> {
-    let after: string | undefined
-    do {
-      const page = await store.listNewest?.(
-        { ...filter, ...part },
-        after ? PAGE_SIZE : Math.min(limit + 1, PAGE_SIZE),
-        after,
-      )
-      reading.unreadable += page?.unreadable ?? 0
-      yield* page?.entries ?? []
-      after = page?.next
-    } while (after !== undefined)
-  }
+  const newest = (part: NewestFilter): AsyncGenerator<JournalEntry> =>
+    scanEntries(store, { ...filter, ...part }, reading, { isNewestFirst: true, firstPageSize: limit + 1 })
   // Deduplicate by key, because several queries may return the same entry.
   const found = new Map<string, JournalEntry>()
   const keep = (entry: JournalEntry): void => {
     const isOld = olderThanMs === undefined || entry.namedAtMs <= nowMs - olderThanMs
-    if (isOld && states.includes(getShownState(entry)) && !isCallbackRecord(entry))
-      found.set(JSON.stringify([entry.endpoint, entry.key]), entry)
+    if (isOld && states.includes(getShownState(entry))) found.set(JSON.stringify([entry.endpoint, entry.key]), entry)
   }
   const present = SHOWN_STATES.filter(
     (state): state is EntryState => state !== 'contradicted' && storedStates.includes(state) && Boolean(counts[state]),
@@ -167,4 +154,75 @@ async function readFirstEntries(
     }
   }
   return { entries: [...found.values()].toReversed(), total: olderThanMs === undefined ? total : undefined }
+}
+
+export type SortOrder = 'problems' | 'newest' | 'oldest'
+
+interface Position {
+  readonly rank: number
+  readonly namedAtMs: number
+  /** The entry's position in the scan. */
+  readonly index: number
+}
+
+const ROWS_PER_CHUNK = 64
+
+/**
+ * Yields the first `limit` rows in the given order, or all rows if `limit` is 0. `seen.count` is set to the number of
+ * entries read. Entries arrive oldest first, so only for `oldest` can reading stop one entry after the limit.
+ */
+async function* sortRows(
+  entries: AsyncIterable<JournalEntry> | Iterable<JournalEntry>,
+  order: SortOrder,
+  limit: number,
+  seen: { count: number },
+): AsyncGenerator<EntryRow> {
+  const getPosition = (entry: JournalEntry): Position => {
+    const state = getShownState(entry)
+    const rank = order === 'newest' || isSettled(state) ? SHOWN_STATES.length : SHOWN_STATES.indexOf(state)
+    return { rank, namedAtMs: entry.namedAtMs, index: seen.count++ }
+  }
+  if (order === 'oldest') {
+    for await (const entry of entries) {
+      seen.count += 1
+      if (limit > 0 && seen.count > limit) return
+      yield toEntryRow(entry)
+    }
+  } else if (limit > 0) {
+    let best: (readonly [Position, JournalEntry])[] = []
+    const first = (): typeof best => best.toSorted(([a], [b]) => comparePositions(a, b)).slice(0, limit)
+    for await (const entry of entries) if (best.push([getPosition(entry), entry]) > 2 * limit) best = first()
+    for (const [, entry] of first()) yield toEntryRow(entry)
+  } else yield* sortAllRows(entries, getPosition)
+}
+
+/**
+ * Stores the rows in compressed chunks and sorts only their positions. Adjacent rows mostly stay adjacent, so few
+ * chunks are decompressed twice.
+ */
+async function* sortAllRows(
+  entries: AsyncIterable<JournalEntry> | Iterable<JournalEntry>,
+  getPosition: (entry: JournalEntry) => Position,
+): AsyncGenerator<EntryRow> {
+  const positions: Position[] = []
+  const chunks: Uint8Array[] = []
+  const rest: EntryRow[] = []
+  for await (const entry of entries) {
+    positions.push(getPosition(entry))
+    // Copy the result, because zlib returns a view that would keep a larger buffer alive.
+    if (rest.push(toEntryRow(entry)) === ROWS_PER_CHUNK)
+      chunks.push(new Uint8Array(deflateRawSync(JSON.stringify(rest.splice(0)), { level: 1 })))
+  }
+  let currentChunk: Uint8Array | undefined
+  let rows = rest
+  for (const { index } of positions.toSorted(comparePositions)) {
+    const chunk = chunks[Math.floor(index / ROWS_PER_CHUNK)]
+    if (chunk !== currentChunk) rows = chunk ? (JSON.parse(inflateRawSync(chunk).toString()) as EntryRow[]) : rest
+    currentChunk = chunk
+    yield rows[index % ROWS_PER_CHUNK] as EntryRow
+  }
+}
+
+function comparePositions(a: Position, b: Position): number {
+  return a.rank - b.rank || b.namedAtMs - a.namedAtMs || b.index - a.index
 }

@@ -2,16 +2,14 @@
 import { prune as pruneClient } from 'billonce/admin'
 import type { PruneSummary } from 'billonce/admin'
 import type { Command } from 'commander'
-import { createGroupClient, withClient } from '../clients.ts'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { parseDaysArg } from '../input/flag-values.ts'
-import { addGroupFlags } from '../input/shared-flags.ts'
-import { countGroups, resolveGroupFilter } from '../journal/groups.ts'
-import type { GroupFilter } from '../journal/groups.ts'
+import { countGroups, createGroupClient, resolveGroupFilter, withClient } from '../groups.ts'
+import { addGroupFlags, parseDaysArg } from '../input/flags.ts'
+import type { GroupFilter } from '../input/flags.ts'
 import { DAY_MS, formatNumber } from '../output/format.ts'
-import { startProgress } from '../output/progress.ts'
 import { formatTable } from '../output/table.ts'
+import { forEachGroup, sumCounts } from '../sending.ts'
 import { inSession } from '../session.ts'
 import type { Session, SetExitCode } from '../session.ts'
 
@@ -49,28 +47,18 @@ async function prune({ store, config, out }: Session, flags: PruneFlags): Promis
   const entriesAfterMs = usageDays === undefined ? undefined : { usage: usageDays * DAY_MS }
   const all = await countGroups(store, resolveGroupFilter(flags, config), ['succeeded', 'rejected', 'canceled'])
   const groups = all.filter(({ count }) => count > 0)
-  const total = groups.reduce((sum, { count }) => sum + count, 0)
-  const results: Result[] = []
-  const progress = startProgress('pruning', out.json)
-  let doneCount = 0
-  try {
-    for (const group of groups) {
-      const summary = await withClient(createGroupClient(group, store, config), (client) =>
-        pruneClient(client, {
-          dryRun,
-          bodiesAfterMs,
-          entriesAfterMs,
-          onProgress: (done) => progress.update(doneCount + done, total),
-        }),
-      )
-      doneCount += group.count
-      results.push({ endpoint: group.endpoint, scope: group.scope, ...summary })
-    }
-  } finally {
-    progress.stop()
-  }
-  const bodies = results.reduce((sum, result) => sum + result.bodies, 0)
-  const operations = results.reduce((sum, result) => sum + result.operations, 0)
+  const { results, isInterrupted } = await forEachGroup(groups, 'pruning', out, (group, signal, report) =>
+    withClient(createGroupClient(group, store, config), (client) => {
+      const onProgress = (done: number): void => {
+        report(done)
+        // A closed client prunes no further page.
+        if (signal.aborted) void client.close()
+      }
+      return pruneClient(client, { dryRun, bodiesAfterMs, entriesAfterMs, onProgress })
+    }),
+  )
+  if (isInterrupted) return EXIT.interrupted
+  const { bodies, operations } = sumCounts(results, ['bodies', 'operations'])
   if (out.json) {
     await out.printJson({ dryRun: flags.dryRun === true, bodies, operations, groups: results })
     return EXIT.ok
@@ -88,8 +76,7 @@ async function prune({ store, config, out }: Session, flags: PruneFlags): Promis
         { head: 'OPERATIONS REMOVED', value: (result) => formatNumber(result.operations), align: 'right' },
       ],
       results,
-      out.width,
-      (text) => out.paint('bold', text),
+      out,
     ),
   )
   if (flags.dryRun) out.note('This was a dry run. Nothing was changed.')

@@ -1,30 +1,27 @@
 /** `reconcile`: looks up unknown and accepted entries at the billing API, and records the results. */
 import { reconcile as reconcileClient } from 'billonce/admin'
-import type { LookUp, ReconcileSummary } from 'billonce/admin'
+import type { LookUp } from 'billonce/admin'
 import type { Command } from 'commander'
-import { createGroupClient, withClient } from '../clients.ts'
 import { EXIT, getErrorMessage, usageError } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { readSendSettings } from '../input/credentials.ts'
+import { countGroups, createGroupClient, resolveGroupFilter, withClient } from '../groups.ts'
+import { addSendFlags, CONFIG_HELP, CREDENTIALS_HELP, readSendSettings } from '../input/credentials.ts'
 import type { SendFlags } from '../input/credentials.ts'
-import { addGroupFlags } from '../input/shared-flags.ts'
-import { countGroups, resolveGroupFilter } from '../journal/groups.ts'
-import type { GroupFilter } from '../journal/groups.ts'
-import { scanEntries } from '../journal/scan.ts'
+import { addGroupFlags } from '../input/flags.ts'
+import type { GroupFilter } from '../input/flags.ts'
+import { listNeedingAttention } from '../journal/find.ts'
 import { formatEntryTable, formatNeedsAttention } from '../output/entry-table.ts'
 import { escapeControls, pluralize } from '../output/format.ts'
-import { startProgress } from '../output/progress.ts'
-import { needsAttention, toEntryRow } from '../output/row.ts'
-import type { EntryRow } from '../output/row.ts'
-import { formatSummaryTable, sumCounts } from '../output/summary.ts'
-import { addSendFlags, CONFIG_HELP, CREDENTIALS_HELP } from '../sending/flags.ts'
-import { runInterruptibly } from '../sending/interrupt.ts'
+import { toEntryRow } from '../output/row.ts'
 import {
+  forEachGroup,
+  formatSummaryTable,
   noteSkippedGroups,
   noteWithoutCredentials,
   selectGroupsToLookUp,
   selectGroupsToSend,
-} from '../sending/select-groups.ts'
+  sumCounts,
+} from '../sending.ts'
 import { inSession } from '../session.ts'
 import type { Session, SetExitCode } from '../session.ts'
 
@@ -60,39 +57,18 @@ async function reconcile({ store, config, out }: Session, flags: SendFlags & Gro
     ? { selected: selectGroupsToLookUp(groups), skipped: [] }
     : selectGroupsToSend(groups, sending, config)
   if (!lookUp && selected.length > 0) noteWithoutCredentials(sending, out)
-  const results: (GroupFilter & ReconcileSummary)[] = []
   const troubles: { readonly key: string; readonly why: string }[] = []
   const recordingLookUp = lookUp && recordLookUpErrors(lookUp, troubles)
-  const total = selected.reduce((sum, { count }) => sum + count, 0)
-  const isInterrupted = await runInterruptibly(out, async (signal) => {
-    const progress = startProgress('looking up', out.json)
-    let doneCount = 0
-    try {
-      for (const group of selected) {
-        if (signal.aborted) break
-        const summary = await withClient(createGroupClient(group, store, config, sending), (client) => {
-          client.subscribe((event) => {
-            if (event.type === 'evidence-refused') troubles.push({ key: event.key, why: `not taken: ${event.reason}` })
-          })
-          return reconcileClient(client, recordingLookUp, {
-            signal,
-            onProgress: ({ done }) => progress.update(doneCount + done, total),
-          })
-        })
-        doneCount += group.count
-        results.push({ endpoint: group.endpoint, scope: group.scope, ...summary })
-      }
-    } finally {
-      progress.stop()
-    }
-    return signal.aborted
-  })
+  const { results, isInterrupted } = await forEachGroup(selected, 'looking up', out, (group, signal, report) =>
+    withClient(createGroupClient(group, store, config, sending), (client) => {
+      client.subscribe((event) => {
+        if (event.type === 'evidence-refused') troubles.push({ key: event.key, why: `not taken: ${event.reason}` })
+      })
+      return reconcileClient(client, recordingLookUp, { signal, onProgress: ({ done }) => report(done) })
+    }),
+  )
   const sum = sumCounts(results, RECONCILE_COUNTS)
-  const attentionRows: EntryRow[] = []
-  for await (const entry of scanEntries(store, resolveGroupFilter(flags, config))) {
-    const row = toEntryRow(entry)
-    if (needsAttention(row)) attentionRows.push(row)
-  }
+  const attentionRows = (await listNeedingAttention(store, resolveGroupFilter(flags, config))).map(toEntryRow)
   if (out.json) {
     await out.printJson({ ...sum, needAttention: attentionRows.length, isInterrupted, troubles, groups: results })
   } else {

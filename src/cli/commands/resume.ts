@@ -1,50 +1,47 @@
 /** `resume`: sends the entries in state `pending` or `sending`, with their stored keys and bodies. */
-import type { ResumeSummary } from 'billonce'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { prepareBacklog } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import type { Command } from 'commander'
-import { createGroupClient, withClient } from '../clients.ts'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { isSdkWrite, ONLY_APPLICATION_SENDS } from '../explain/entry.ts'
-import { readSendSettings } from '../input/credentials.ts'
+import { isSdkWrite, ONLY_APPLICATION_SENDS } from '../explain/alert.ts'
+import { countGroups, createGroupClient, resolveGroupFilter, withClient } from '../groups.ts'
+import type { Group } from '../groups.ts'
+import { addSendFlags, CONFIG_HELP, CREDENTIALS_HELP, readSendSettings } from '../input/credentials.ts'
 import type { SendFlags } from '../input/credentials.ts'
-import { parseDurationArg, parseIntegerArg } from '../input/flag-values.ts'
-import { addGroupFlags } from '../input/shared-flags.ts'
-import { countBacklog, hideOpenBatches, prepareBacklog } from '../journal/backlog.ts'
-import { countGroups, resolveGroupFilter } from '../journal/groups.ts'
-import type { GroupFilter } from '../journal/groups.ts'
-import { scanEntries } from '../journal/scan.ts'
+import { addGroupFlags, parseDurationArg, parseIntegerArg } from '../input/flags.ts'
+import type { GroupFilter } from '../input/flags.ts'
+import { listNeedingAttention } from '../journal/find.ts'
 import { formatNeedsAttention } from '../output/entry-table.ts'
 import { pluralize } from '../output/format.ts'
-import { startProgress } from '../output/progress.ts'
-import { getShownState, needsAttention } from '../output/row.ts'
-import { formatSummaryTable, sumCounts } from '../output/summary.ts'
-import { addSendFlags, CONFIG_HELP, CREDENTIALS_HELP } from '../sending/flags.ts'
-import { runInterruptibly } from '../sending/interrupt.ts'
-import { noteSkippedGroups, noteWithoutCredentials, selectGroupsToSend } from '../sending/select-groups.ts'
+import {
+  DELIVERY_COUNTS,
+  forEachGroup,
+  formatSummaryTable,
+  noteSkippedGroups,
+  noteWithoutCredentials,
+  selectGroupsToSend,
+  sumCounts,
+} from '../sending.ts'
 import { inSession } from '../session.ts'
 import type { Session, SetExitCode } from '../session.ts'
 
 interface ResumeFlags extends SendFlags, GroupFilter {
   readonly deadline?: number
+  readonly timeLimit?: number
   readonly concurrency?: number
 }
-
-const RESUME_COUNTS = [
-  'total',
-  'succeeded',
-  'accepted',
-  'rejected',
-  'canceled',
-  'unknown',
-  'waiting',
-  'failed',
-] as const
 
 export function addResumeCommand(program: Command, setExitCode: SetExitCode): void {
   addSendFlags(addGroupFlags(program.command('resume')))
     .description('Send all pending and sending entries, with their stored keys')
     .option('--deadline <duration>', 'time limit for all attempts of one entry (default: 60s)', parseDurationArg)
+    .option(
+      '--time-limit <duration>',
+      'time limit for the whole run; the next run continues (default: none)',
+      parseDurationArg,
+    )
     .option('--concurrency <n>', 'how many entries to send at a time (default: 8)', parseIntegerArg)
     .addHelpText(
       'after',
@@ -68,48 +65,37 @@ async function resume({ store, config, out }: Session, flags: ResumeFlags): Prom
   if (selected.length > 0) noteWithoutCredentials(sending, out)
   const { concurrency, deadline: deadlineMs = config.options.retry?.deadlineMs ?? 60_000 } = flags
   const overrides = concurrency === undefined ? {} : { concurrency }
-  const results: (GroupFilter & Omit<ResumeSummary, 'needEvidence' | 'elsewhere'> & { collecting: number })[] = []
-  const total = selected.reduce((sum, { count }) => sum + count, 0)
-  const isInterrupted = await runInterruptibly(out, async (signal) => {
-    const progress = startProgress('resuming', out.json)
-    let doneCount = 0
-    try {
-      for (const group of selected) {
-        const backlog = await prepareBacklog(store, group, signal.aborted ? 0 : deadlineMs)
-        const client = createGroupClient(group, hideOpenBatches(store), config, sending, overrides)
-        const close = (): void => void client.close()
-        signal.addEventListener('abort', close)
-        const summary = await withClient<Partial<ResumeSummary>>(client, async () =>
-          signal.aborted
-            ? {}
-            : await client.resume({ deadlineMs, onProgress: ({ done }) => progress.update(doneCount + done, total) }),
-        )
-        signal.removeEventListener('abort', close)
-        const { failed = 0, unreadable = 0, lookUps } = summary
-        const tally = await countBacklog(store, backlog, signal)
-        doneCount += group.count
-        results.push({
-          endpoint: group.endpoint,
-          scope: group.scope,
-          ...tally,
-          waiting: Math.max(0, tally.waiting - failed),
-          failed,
-          unreadable,
-          collecting: backlog.collecting,
-          ...(lookUps && { lookUps }),
-        })
-      }
-    } finally {
-      progress.stop()
-    }
-    return signal.aborted
+  const endsAtMs = performance.now() + (flags.timeLimit ?? Infinity)
+  let groupsLeft = selected.length
+  const { results, isInterrupted } = await forEachGroup(selected, 'resuming', out, async (group, signal, report) => {
+    // Each group gets its share of the time that is left, so that a failing one cannot starve the others.
+    const shareMs = Math.max(1, (endsAtMs - performance.now()) / groupsLeft--)
+    const waitsUntilMs = performance.now() + shareMs
+    const { keys, collecting } = await prepareBacklog(store, group, deadlineMs)
+    const { failed, unreadable, lookUps } = await withClient(
+      createGroupClient(group, store, config, sending, overrides),
+      (client) =>
+        client.resume({
+          deadlineMs,
+          timeLimitMs: shareMs === Infinity ? undefined : shareMs,
+          signal,
+          skipOpenBatches: true,
+          onProgress: ({ done }) => report(done),
+        }),
+    )
+    const counts = await countStates(store, group, keys, signal.aborted ? 0 : waitsUntilMs)
+    return { ...counts, waiting: Math.max(0, counts.waiting - failed), failed, unreadable, collecting, lookUps }
   })
-  const sum = sumCounts(results, [...RESUME_COUNTS, 'collecting'])
-  const attentionCount = await countNeedingAttention(store, resolveGroupFilter(flags, config))
+  const sum = sumCounts(results, [...DELIVERY_COUNTS, 'collecting'])
+  for (const { count } of selected.slice(results.length)) {
+    sum.total += count
+    sum.waiting += count
+  }
+  const attentionCount = (await listNeedingAttention(store, resolveGroupFilter(flags, config))).length
   if (out.json) await out.printJson({ ...sum, needAttention: attentionCount, isInterrupted, groups: results })
   else if (sum.total === 0)
     await out.print(`Nothing to send: no entry is ${sum.collecting + sdkCount > 0 ? 'due' : 'pending or sending'}.`)
-  else await out.print(formatSummaryTable(results, RESUME_COUNTS, out))
+  else await out.print(formatSummaryTable(results, DELIVERY_COUNTS, out))
   noteSkippedGroups(skipped, out)
   if (sdkCount > 0) out.warn(`Skipped: ${pluralize(sdkCount, 'entry')}. ${ONLY_APPLICATION_SENDS}`)
   if (sum.collecting > 0)
@@ -124,8 +110,36 @@ async function resume({ store, config, out }: Session, flags: ResumeFlags): Prom
   return sum.waiting + sum.failed + attentionCount + sdkCount > 0 ? EXIT.attention : EXIT.ok
 }
 
-async function countNeedingAttention(store: JournalStore, filter: GroupFilter): Promise<number> {
-  let count = 0
-  for await (const entry of scanEntries(store, filter)) if (needsAttention({ state: getShownState(entry) })) count += 1
-  return count
+/**
+ * Counts entries by their current state. The client's summary will not do, because the application may be sending the
+ * same entries. So this also waits briefly for its requests in flight.
+ *
+ * @param maxUntilMs the latest end of that wait, in monotonic time
+ */
+async function countStates(
+  store: JournalStore,
+  { endpoint }: Group,
+  keys: readonly string[],
+  maxUntilMs: number,
+): Promise<Record<Exclude<(typeof DELIVERY_COUNTS)[number], 'failed'>, number>> {
+  const MAX_WAIT_MS = 5000
+  const BATCH_SIZE = 256
+  const counts = { total: 0, succeeded: 0, accepted: 0, rejected: 0, canceled: 0, unknown: 0, waiting: 0 }
+  const untilMs = Math.min(maxUntilMs, performance.now() + MAX_WAIT_MS)
+  const count = async (key: string): Promise<void> => {
+    const entry = await store.get(endpoint, key)
+    // Another process has settled and pruned the entry.
+    if (!entry) return
+    const isInFlight = entry.state === 'sending' && entry.reason === 'in-flight' && entry.claim !== null
+    // With a shared journal, another worker may have picked up this batch and be about to send it.
+    const isAboutToBeSent = entry.kind === 'usage' && entry.state === 'pending' && entry.reason === 'not-yet-tried'
+    if ((isInFlight || isAboutToBeSent) && performance.now() < untilMs) {
+      await sleep(100)
+      return await count(key)
+    }
+    counts.total += 1
+    counts[entry.state === 'pending' || entry.state === 'sending' ? 'waiting' : entry.state] += 1
+  }
+  for (let at = 0; at < keys.length; at += BATCH_SIZE) await Promise.all(keys.slice(at, at + BATCH_SIZE).map(count))
+  return counts
 }

@@ -1,56 +1,138 @@
-/** `retry`: sends a rejected entry again as its next revision. */
-import { retryRejected } from 'billonce/admin'
+/** `retry`: sends a rejected, expired or never-sent entry again, or all that have one kind of alert. */
+import { createInterface } from 'node:readline/promises'
+import { findAlerts, isRefundEntry, readRevisions, retryAll, retryOperation, retryRejected } from 'billonce/admin'
+import type {
+  EntryAlert,
+  RetryAllOptions,
+  RetryAllSummary,
+  RetryDecision,
+  RetryObstacle,
+  RetrySum,
+} from 'billonce/admin'
+import type { JournalEntry } from 'billonce/extend'
+import { Option } from 'commander'
 import type { Command } from 'commander'
-import { isRefundEntry } from '../../backend/stripe/refund/state.ts'
-import { createGroupClient, withClient } from '../clients.ts'
-import { CliError, EXIT, usageError } from '../errors.ts'
+import { CliError, EXIT, toCliFailure, usageError } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { isSdkWrite, ONLY_APPLICATION_SENDS } from '../explain/entry.ts'
+import { isSdkWrite, ONLY_APPLICATION_SENDS } from '../explain/alert.ts'
+import { suggestNextStep } from '../explain/entry.ts'
 import { explainRefund } from '../explain/refund.ts'
-import { readSendSettings } from '../input/credentials.ts'
-import type { SendFlags } from '../input/credentials.ts'
-import { parseDurationArg } from '../input/flag-values.ts'
-import { addRefArgument } from '../input/shared-flags.ts'
-import { countGroups } from '../journal/groups.ts'
-import { resolveRef } from '../journal/resolve-ref.ts'
-import type { RefOptions } from '../journal/resolve-ref.ts'
-import { escapeControls } from '../output/format.ts'
+import { countGroups, createGroupClient, resolveGroupFilter, withClient } from '../groups.ts'
+import type { CountedGroup } from '../groups.ts'
+import { addSendFlags, CREDENTIALS_HELP, readSendSettings } from '../input/credentials.ts'
+import type { SendFlags, SendSettings } from '../input/credentials.ts'
+import { addRefArgument, parseDurationArg } from '../input/flags.ts'
+import type { GroupFilter, RefOptions } from '../input/flags.ts'
+import { resolveRef } from '../journal/find.ts'
+import { escapeControls, formatNumber, groupBy, pluralize, wrapText } from '../output/format.ts'
+import type { Output } from '../output/output.ts'
 import { printChange } from '../output/print-change.ts'
-import { addSendFlags, CREDENTIALS_HELP } from '../sending/flags.ts'
-import { runInterruptibly } from '../sending/interrupt.ts'
-import { noteWithoutCredentials, selectGroupsToSend } from '../sending/select-groups.ts'
+import { formatTable } from '../output/table.ts'
+import {
+  DELIVERY_COUNTS,
+  forEachGroup,
+  formatSummaryTable,
+  noteSkippedGroups,
+  noteWithoutCredentials,
+  runInterruptibly,
+  selectGroupsToSend,
+  sumCounts,
+} from '../sending.ts'
 import { inSession } from '../session.ts'
 import type { Session, SetExitCode } from '../session.ts'
 
+interface RetryFlags extends RefOptions, SendFlags, Partial<RetryDecision> {
+  readonly all?: RetryAllOptions['reason']
+  readonly dryRun?: true
+  readonly yes?: true
+  readonly deadline?: number
+}
+
+/** Why entries were skipped, and what to do about them. */
+const SKIP_REASONS: Readonly<Record<RetryObstacle, string>> = {
+  'not-retryable': 'only your application can send it',
+  replaced: 'it was dealt with in the meantime',
+  'may-predate-journal': 'a lost journal may have billed it',
+  'may-have-worked': 'an attempt may have taken effect',
+  'too-late': 'the server does not accept an event this old',
+  acknowledged: 'it was acknowledged, so it may be billed in another way',
+  declined: 'the payment was declined',
+  'key-conflict': 'another operation has the same ID',
+  'may-be-sent-elsewhere':
+    'another device or a lost journal may have sent the same ID. If none did, pass --not-sent-elsewhere',
+  'not-configured': 'its dialect or write definition is missing. Pass a module that has them with --config',
+  'too-soon': 'the server may still be processing an attempt. Run this again in a few minutes',
+}
+
 export function addRetryCommand(program: Command, setExitCode: SetExitCode): void {
-  addSendFlags(addRefArgument(program.command('retry')))
-    .description('Send a rejected entry again as its next revision, with its stored body and a new key')
-    .option('--deadline <duration>', 'time limit for all attempts (default: 60s)', parseDurationArg)
+  addSendFlags(addRefArgument(program.command('retry'), '[ref]'))
+    .description('Send a rejected, expired or never-sent entry again, with its stored body')
+    .addOption(
+      new Option('--all <alert>', 'instead of one entry, all that have this alert').choices([
+        'expired',
+        'rejected',
+        'unknown',
+      ]),
+    )
+    .option('--by <who>', 'the person who decides')
+    .option('--why <text>', 'the reason; one line of up to 255 characters')
+    .option('--not-sent-elsewhere', 'state that no other device or lost journal has sent the same operation IDs')
+    .option('--dry-run', 'with --all: print the counts and sums, and change nothing')
+    .option('-y, --yes', 'with --all: do not ask for confirmation in a terminal')
+    .option('--deadline <duration>', 'time limit for all attempts of one entry (default: 60s)', parseDurationArg)
     .addHelpText(
       'after',
-      `\nFor writes that were rejected by mistake, such as after a bad deploy. The entry
-must be rejected and be the latest revision. Otherwise the exit code is 5.\n\n${CREDENTIALS_HELP}\n
-Example:
-  $ billonce retry usage:export:job-7 --header-env BILLING_AUTH`,
+      `
+Fix the cause first. A rejected entry is sent as its next revision, with a new
+key. Other entries keep their key. The journal stores --by and --why as evidence.
+Without them, only a rejection that is known to cover all devices is retried.
+
+--all skips declined cards, acknowledged entries, and all that may have been
+billed. It is safe to interrupt and to repeat. If it is false that no other
+device has sent an ID, --not-sent-elsewhere bills the customer twice.
+
+${CREDENTIALS_HELP}
+
+Examples:
+  $ billonce retry --all expired --dry-run
+  $ billonce retry --all expired --by ana --why 'the API is back' \\
+      --header-env BILLING_AUTH
+  $ billonce retry usage:export:job-7 --by ana --why 'meter added' \\
+      --not-sent-elsewhere --config billonce.config.js`,
     )
     .action(inSession('sends', retry, setExitCode))
 }
 
-async function retry(
-  { store, config, out }: Session,
-  flags: RefOptions & SendFlags & { deadline?: number },
-  [ref = '']: readonly string[],
+async function retry(session: Session, flags: RetryFlags, [ref]: readonly string[]): Promise<ExitCode> {
+  const { all, by, why, notSentElsewhere, dryRun } = flags
+  const decision = by === undefined || why === undefined ? undefined : { by, why, notSentElsewhere }
+  if (!decision && !dryRun && (all ?? by ?? why ?? notSentElsewhere) !== undefined)
+    throw usageError('This retry needs --by (who decides) and --why (the reason). The journal keeps both.')
+  const sending = await readSendSettings(flags, session.config)
+  if (ref !== undefined && all === undefined) {
+    if (dryRun) throw usageError('--dry-run needs --all. To see one entry, run billonce show.')
+    return await retryEntry(session, await resolveRef(session.store, ref, flags), flags, sending, decision)
+  }
+  if (ref !== undefined || all === undefined)
+    throw usageError('Pass either an entry or --all with a kind of alert, but not both.')
+  if (flags.subject !== undefined || flags.revision !== undefined)
+    throw usageError('--subject and --revision select one entry. Leave them out with --all.')
+  // A dry run stores no decision, so it needs no name.
+  const options = { reason: all, by: by ?? 'dry run', why: why ?? 'dry run', notSentElsewhere }
+  return await retryAlerts(session, flags, sending, options)
+}
+
+async function retryEntry(
+  { store, config, out, nowMs }: Session,
+  entry: JournalEntry,
+  flags: RetryFlags,
+  sending: SendSettings,
+  decision: RetryDecision | undefined,
 ): Promise<ExitCode> {
-  const sending = await readSendSettings(flags, config)
-  const entry = await resolveRef(store, ref, flags)
   if (isSdkWrite(entry)) throw new CliError(EXIT.refused, 'ERR_REVISION_REFUSED', ONLY_APPLICATION_SENDS)
   if (isRefundEntry(entry)) throw usageError(`Only your backend sends a refund. Next: ${explainRefund(entry).nextStep}`)
-  const { selected } = selectGroupsToSend(
-    await countGroups(store, { endpoint: flags.endpoint, scope: entry.scope }),
-    sending,
-    config,
-  )
-  const group = selected.find((candidate) => candidate.endpoint === entry.endpoint)
+  const groups = await countGroups(store, { endpoint: flags.endpoint, scope: entry.scope })
+  const group = selectGroupsToSend(groups, sending, config).selected.find(({ endpoint }) => endpoint === entry.endpoint)
   if (!group) {
     throw usageError(
       `${escapeControls(entry.key)} belongs to ${escapeControls(entry.endpoint)}, but the credentials or --base-url are for another endpoint. Pass the ones for this endpoint.`,
@@ -58,9 +140,143 @@ async function retry(
   }
   noteWithoutCredentials(sending, out)
   return await runInterruptibly(out, async (signal) => {
-    const outcome = await withClient(createGroupClient(group, store, config, sending), (client) =>
-      retryRejected(client, { key: entry.key }, { deadlineMs: flags.deadline, signal }),
-    )
-    return await printChange(store, entry, outcome.key, out)
+    // If the write is rejected again, the money is still owed, so its alert has to stay.
+    const options = { deadlineMs: flags.deadline, signal, keepAlert: true }
+    const { key } = entry
+    try {
+      const outcome = await withClient(createGroupClient(group, store, config, sending), (client) =>
+        decision
+          ? retryOperation(client, { key }, { ...decision, ...options })
+          : retryRejected(client, { key }, options),
+      )
+      return await printChange(store, entry, outcome.key, out)
+    } catch (error) {
+      if (!decision && toCliFailure(error)?.exitCode === EXIT.refused)
+        out.note(wrapText(`Next: ${suggestNextStep(entry, await readRevisions(store, entry), nowMs)}`, out.textWidth))
+      throw error
+    }
   })
+}
+
+async function retryAlerts(
+  session: Session,
+  flags: RetryFlags,
+  sending: SendSettings,
+  options: RetryAllOptions,
+): Promise<ExitCode> {
+  const { store, config, out } = session
+  const plans = await planRetries(session, flags, sending, options)
+  const { selected, skipped: elsewhere } = flags.dryRun
+    ? { selected: plans.filter(({ count }) => count > 0), skipped: [] }
+    : selectGroupsToSend(plans, sending, config)
+  const total = selected.reduce((sum, { count }) => sum + count, 0)
+  const sums = selected.flatMap(
+    ({ scope, endpoint, plan }) => plan?.sums.map((sum) => ({ scope, endpoint, ...sum })) ?? [],
+  )
+  const skipped = plans.flatMap(({ plan }) => plan?.skipped ?? [])
+  if (!out.json) await out.print(total === 0 ? 'Nothing to retry.' : formatSums(sums, out))
+  noteSkippedEntries(skipped, out)
+  noteSkippedGroups(elsewhere, out)
+  const willSend = total > 0 && !flags.dryRun
+  if (willSend) noteWithoutCredentials(sending, out)
+  if (willSend && !flags.yes && !out.json && !(await confirm(`Send ${pluralize(total, 'write')}?`)))
+    throw new CliError(EXIT.refused, 'ERR_NOT_CONFIRMED', 'The retry was not confirmed. Nothing was changed.')
+
+  const { results, isInterrupted } = await forEachGroup(
+    willSend ? selected : [],
+    'retrying',
+    out,
+    (group, signal, report) =>
+      withClient(createGroupClient(group, store, config, sending), async (client) => {
+        const run = { keys: group.plan?.keys, deadlineMs: flags.deadline, signal }
+        const {
+          keys: _keys,
+          sums: _sums,
+          ...summary
+        } = await retryAll(client, {
+          ...options,
+          ...run,
+          onProgress: ({ done }) => report(done),
+        })
+        return summary
+      }),
+  )
+  const skippedLater = results.flatMap((result) => result.skipped)
+  skipped.push(...skippedLater)
+  const counts = { ...sumCounts(results, DELIVERY_COUNTS), total }
+  if (out.json)
+    await out.printJson({ dryRun: flags.dryRun === true, ...counts, sums, skipped, isInterrupted, groups: results })
+  else if (willSend) await out.print(`\n${formatSummaryTable(results, DELIVERY_COUNTS, out)}`)
+  noteSkippedEntries(skippedLater, out)
+  if (flags.dryRun) out.note('This was a dry run. Nothing was changed.')
+  if (counts.waiting + counts.failed > 0)
+    out.note(
+      `${pluralize(counts.waiting + counts.failed, 'write')} not delivered yet. Check the credentials and the URL, and run this again.`,
+    )
+  const failures = counts.rejected + counts.canceled + counts.unknown
+  if (failures + skipped.length > 0) out.note('billonce alerts has the next step for the writes that are not billed.')
+  if (isInterrupted) return EXIT.interrupted
+  // Entries that this command never takes, such as declined cards, do not make a run fail that has billed all others.
+  const isLeft = ({ obstacle }: RetryAllSummary['skipped'][number]): boolean =>
+    total === 0 || ['may-be-sent-elsewhere', 'not-configured', 'too-soon'].includes(obstacle)
+  const isDone = failures + counts.waiting + counts.failed + elsewhere.length === 0 && !skipped.some(isLeft)
+  return isDone || flags.dryRun ? EXIT.ok : EXIT.attention
+}
+
+/** Makes a dry run for each group that has such alerts. `count` is the number of writes that would be sent. */
+async function planRetries(
+  { store, config }: Session,
+  flags: RetryFlags,
+  sending: SendSettings,
+  options: RetryAllOptions,
+): Promise<(CountedGroup & { readonly plan: RetryAllSummary | undefined })[]> {
+  const { endpoint, scope = sending.owner?.scope } = resolveGroupFilter(flags, config)
+  // The writes that an interrupted run has left waiting are among the undelivered ones.
+  const alerts = (await findAlerts(store, { endpoint, scope, olderThanMs: 0 })).filter(
+    (alert): alert is EntryAlert => alert.reason === options.reason || alert.reason === 'undelivered',
+  )
+  const getId = (place: GroupFilter): string => JSON.stringify([place.endpoint, place.scope])
+  const byGroup = groupBy(alerts, getId)
+  const plans = []
+  for (const group of await countGroups(store, { endpoint, scope })) {
+    const keys = byGroup.get(getId(group))?.map(({ key }) => key)
+    const plan =
+      keys &&
+      (await withClient(createGroupClient(group, store, config), (client) =>
+        retryAll(client, { ...options, keys, dryRun: true }),
+      ))
+    plans.push({ ...group, count: plan?.total ?? 0, plan })
+  }
+  return plans
+}
+
+function formatSums(sums: readonly (RetrySum & { readonly scope: string })[], out: Output): string {
+  return formatTable<(typeof sums)[number]>(
+    [
+      { head: 'SCOPE', value: ({ scope }) => scope, minWidth: 8 },
+      { head: 'KIND', value: ({ kind }) => kind },
+      { head: 'METER', value: ({ meter }) => meter ?? '', minWidth: 8, hideIfEmpty: true },
+      { head: 'WRITES', value: ({ count }) => formatNumber(count), align: 'right' },
+      { head: 'SUM', value: ({ sum, currency }) => `${sum} ${currency ?? ''}`.trim(), align: 'right' },
+    ],
+    sums,
+    out,
+  )
+}
+
+function noteSkippedEntries(skipped: RetryAllSummary['skipped'], out: Output): void {
+  for (const [obstacle, { length }] of groupBy(skipped, (one) => one.obstacle))
+    out.note(wrapText(`Skipped ${pluralize(length, 'entry')}: ${SKIP_REASONS[obstacle]}.`, out.textWidth))
+}
+
+/** Asks only in a terminal. In a script, `--by` and `--why` are the confirmation. */
+async function confirm(question: string): Promise<boolean> {
+  if (!process.stdin.isTTY || !process.stderr.isTTY) return true
+  const terminal = createInterface({ input: process.stdin, output: process.stderr })
+  try {
+    // Ctrl-C and Ctrl-D reject the question.
+    return /^y(?:es)?$/i.test((await terminal.question(`${question} [y/N] `).catch(() => '')).trim())
+  } finally {
+    terminal.close()
+  }
 }

@@ -1,22 +1,20 @@
 /**
  * `show`: prints one entry in detail, with the next step. Body, receipt and response are printed only with `--body`.
  */
+import { isNeverSent, isOrderEntry, readRevisions, skipIfUnreadable } from 'billonce/admin'
 import type { Attempt, EvidenceRecord } from 'billonce/admin'
-import type { Acknowledgment, Contradiction, JournalEntry, JournalStore } from 'billonce/extend'
+import type { Acknowledgment, Contradiction, JournalEntry } from 'billonce/extend'
 import type { Command } from 'commander'
-import { isOrderEntry } from '../../backend/stripe/order/state.ts'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
 import { explainContradiction, explainReason, explainState, suggestNextStep } from '../explain/entry.ts'
 import { explainOrder, fetchIntentStatus } from '../explain/order.ts'
 import type { Explanation } from '../explain/order.ts'
 import { listOrderRefunds } from '../explain/refund.ts'
-import { addRefArgument } from '../input/shared-flags.ts'
-import { parseBaseUrl } from '../input/url.ts'
-import { resolveRef, SHORT_KEY_LENGTH } from '../journal/resolve-ref.ts'
-import type { RefOptions } from '../journal/resolve-ref.ts'
-import { scanEntries } from '../journal/scan.ts'
-import { paintState } from '../output/entry-table.ts'
+import { addRefArgument, parseBaseUrl } from '../input/flags.ts'
+import type { RefOptions } from '../input/flags.ts'
+import { resolveRef } from '../journal/find.ts'
+import { paintState, SHORT_KEY_LENGTH } from '../output/entry-table.ts'
 import { escapeControls, formatDuration, formatIsoTime, formatRelativeTime, wrapText } from '../output/format.ts'
 import type { Output } from '../output/output.ts'
 import { getReceiptId, getShownState, toEntryRow } from '../output/row.ts'
@@ -63,28 +61,15 @@ async function show(
 ): Promise<ExitCode> {
   const entry = await resolveRef(store, ref, flags)
   const stripe = flags.askStripe && (await fetchIntentStatus(entry, flags.baseUrl))
+  const revisions = await readRevisions(store, entry).catch(skipIfUnreadable)
   const explanation = stripe
     ? explainOrder(entry, stripe)
-    : { meaning: explainState(entry), nextStep: suggestNextStep(entry, nowMs) }
+    : { meaning: explainState(entry), nextStep: suggestNextStep(entry, revisions, nowMs) }
   const refunds = isOrderEntry(entry) ? await listOrderRefunds(store, entry) : undefined
-  const details = {
-    ...explanation,
-    refunds,
-    revisions: await listEntryRevisions(store, entry),
-    withBody: flags.body === true,
-  }
+  const details = { ...explanation, refunds, revisions, withBody: flags.body === true }
   if (out.json) await out.printJson({ ...toDetailsJson(entry, details, nowMs), stripe })
   else await out.print(formatDetails(entry, details, out, nowMs))
   return EXIT.ok
-}
-
-async function listEntryRevisions(store: JournalStore, target: JournalEntry): Promise<readonly JournalEntry[]> {
-  const { endpoint, scope, kind, operationId, subject } = target
-  const found: JournalEntry[] = []
-  for await (const entry of scanEntries(store, { endpoint, scope, kind, operationId })) {
-    if (entry.subject === subject) found.push(entry)
-  }
-  return found.toSorted((a, b) => a.revision - b.revision)
 }
 
 /** The format of `show --json`: all fields of `list --json`, and more. */
@@ -102,6 +87,7 @@ function toDetailsJson(
     dialect: entry.dialect,
     acceptUntilAtMs: entry.acceptUntilAtMs,
     mayPredateJournal: entry.mayPredateJournal,
+    neverSent: isNeverSent(entry),
     window: { ...entry.window },
     rejection:
       entry.state === 'rejected'
@@ -156,7 +142,6 @@ function formatDetails(
 ): string {
   const row = toEntryRow(entry)
   const { amount, currency, quantity } = row
-  const bold = (text: string): string => out.paint('bold', text)
   const dim = (text: string): string => out.paint('dim', text)
   const time = (atMs: number): string => `${formatIsoTime(atMs)}  ${dim(formatRelativeTime(atMs, nowMs))}`
   const state = getShownState(entry)
@@ -180,6 +165,7 @@ function formatDetails(
     row.windowEndsAtMs === null
       ? undefined
       : [row.windowEndsAtMs > nowMs ? 'key window ends' : 'key window ended', time(row.windowEndsAtMs)],
+    isNeverSent(entry) ? ['sent', 'never sent by this journal'] : undefined,
     ['request', escapeControls(`${entry.request.method} ${entry.request.path}`)],
     ['dialect', escapeControls(`${entry.dialect.name} ${entry.dialect.version}`)],
     hasActiveLease(entry, nowMs) ? ['being sent', 'a process holds its lease'] : undefined,
@@ -188,37 +174,37 @@ function formatDetails(
   const contradiction = explainContradiction(entry)
   const why = explainReason(entry)
   const parts = [
-    `${bold(`${escapeControls(entry.kind)}:${escapeControls(entry.operationId)}`)}  revision ${entry.revision}`,
+    `${out.paint('bold', `${escapeControls(entry.kind)}:${escapeControls(entry.operationId)}`)}  revision ${entry.revision}`,
     formatFields(
       fields.filter((field) => field !== undefined),
       dim,
     ),
     wrapText([meaning, why].filter((text) => text !== undefined).join(' '), width),
     contradiction && out.paint('red', wrapText(contradiction, width)),
-    formatSection('Next', wrapText(nextStep, width), bold),
-    refunds?.length ? formatSection('Refunds and disputes', formatRefundTable(refunds, bold), bold) : undefined,
+    formatSection('Next', wrapText(nextStep, width), out),
+    refunds?.length ? formatSection('Refunds and disputes', formatRefundTable(refunds, out), out) : undefined,
     formatAttempts(entry, out),
     formatEvidence(entry, out),
-    formatAcknowledgments(entry, bold),
+    formatAcknowledgments(entry, out),
     revisions.length > 1
       ? formatSection(
           'Revisions',
           revisions
             .map((other) => `${other.revision}  ${getShownState(other)}  ${escapeControls(other.key)}`)
             .join('\n'),
-          bold,
+          out,
         )
       : undefined,
-    ...(withBody ? formatPayloads(entry, bold) : []),
+    ...(withBody ? formatPayloads(entry, out) : []),
   ]
   return parts.filter((part) => part !== undefined && part !== '' && part !== null).join('\n\n')
 }
 
-function formatSection(title: string, text: string, bold: (text: string) => string): string {
-  return `${bold(title)}\n${text}`
+function formatSection(title: string, text: string, out: Output): string {
+  return `${out.paint('bold', title)}\n${text}`
 }
 
-function formatRefundTable(refunds: readonly JournalEntry[], bold: (text: string) => string): string {
+function formatRefundTable(refunds: readonly JournalEntry[], out: Output): string {
   return formatTable<JournalEntry>(
     [
       { head: 'KEY', value: (refund) => refund.key.slice(0, SHORT_KEY_LENGTH) },
@@ -232,8 +218,8 @@ function formatRefundTable(refunds: readonly JournalEntry[], bold: (text: string
       { head: 'STATE', value: explainState },
     ],
     refunds,
-    Number.POSITIVE_INFINITY,
-    bold,
+    out,
+    Infinity,
   )
 }
 
@@ -268,8 +254,7 @@ function formatAttempts(entry: JournalEntry, out: Output): string | undefined {
       { head: 'REQUEST ID', value: (attempt) => attempt.requestId ?? '', hideIfEmpty: true, dropOrder: 2 },
     ],
     entry.attempts,
-    out.width,
-    (text) => out.paint('bold', text),
+    out,
   )
   return `${title}\n${table}`
 }
@@ -294,13 +279,13 @@ function formatEvidence(entry: JournalEntry, out: Output): string | undefined {
       { head: 'WHY', value: (record) => record.why ?? '', hideIfEmpty: true },
     ],
     entry.evidence,
-    Number.POSITIVE_INFINITY,
-    (text) => out.paint('bold', text),
+    out,
+    Infinity,
   )
-  return formatSection('Evidence', table, (text) => out.paint('bold', text))
+  return formatSection('Evidence', table, out)
 }
 
-function formatAcknowledgments({ notes }: JournalEntry, bold: (text: string) => string): string | undefined {
+function formatAcknowledgments({ notes }: JournalEntry, out: Output): string | undefined {
   if (!notes?.acknowledged) return undefined
   const table = formatTable<Acknowledgment>(
     [
@@ -310,20 +295,20 @@ function formatAcknowledgments({ notes }: JournalEntry, bold: (text: string) => 
       { head: 'WHY', value: (record) => record.why },
     ],
     notes.acknowledged,
-    Number.POSITIVE_INFINITY,
-    bold,
+    out,
+    Infinity,
   )
-  return formatSection('Acknowledged', table, bold)
+  return formatSection('Acknowledged', table, out)
 }
 
-function formatPayloads(entry: JournalEntry, bold: (text: string) => string): readonly string[] {
+function formatPayloads(entry: JournalEntry, out: Output): readonly string[] {
   const { body, receipt, reply } = pickPayloads(entry)
   const json = (value: unknown): string => JSON.stringify(value, null, 2).split('\n').map(escapeControls).join('\n')
   return [
-    formatSection('Body', body === null ? 'no longer kept' : body.split('\n').map(escapeControls).join('\n'), bold),
-    ...(receipt === null ? [] : [formatSection('Receipt', json(receipt), bold)]),
+    formatSection('Body', body === null ? 'no longer kept' : body.split('\n').map(escapeControls).join('\n'), out),
+    ...(receipt === null ? [] : [formatSection('Receipt', json(receipt), out)]),
     ...(reply === null
       ? []
-      : [formatSection(entry.state === 'rejected' ? 'Rejection' : 'Other receipt', json(reply), bold)]),
+      : [formatSection(entry.state === 'rejected' ? 'Rejection' : 'Other receipt', json(reply), out)]),
   ]
 }

@@ -1,12 +1,11 @@
 /** `stats`: counts entries by endpoint, scope, kind and state. */
+import type { ScanStats } from 'billonce/admin'
 import type { Command } from 'commander'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { parseIntegerArg } from '../input/flag-values.ts'
-import { addFilterFlags, toEntryFilter } from '../input/shared-flags.ts'
-import type { FilterFlags } from '../input/shared-flags.ts'
-import { filterEntries, warnAboutUnreadableRows } from '../journal/scan.ts'
-import type { ScanStats } from '../journal/scan.ts'
+import { addFilterFlags, parseIntegerArg, toEntryFilter } from '../input/flags.ts'
+import type { FilterFlags } from '../input/flags.ts'
+import { filterEntries, warnAboutUnreadableRows } from '../journal/find.ts'
 import { formatNeedsAttention, paintState, shortenEndpoint } from '../output/entry-table.ts'
 import { formatDuration, formatNumber, formatRelativeTime, pluralize } from '../output/format.ts'
 import type { Output } from '../output/output.ts'
@@ -162,7 +161,7 @@ function formatStatsTable(
       hideIfEmpty: true,
     },
   ]
-  return formatTable(columns, rows, out.width, (text) => out.paint('bold', text))
+  return formatTable(columns, rows, out)
 }
 
 function createGroupStats({ endpoint, scope, kind }: Pick<EntryRow, 'endpoint' | 'scope' | 'kind'>): GroupStats {

@@ -1,4 +1,4 @@
-/** `webhooks`: lists inbox events that keep failing or that no worker has picked up, and reruns an event. */
+/** `webhooks`: lists inbox events that keep failing or that no worker has picked up, and reruns or dismisses one. */
 import type { EventName, FailingEvent } from 'billonce/inbox'
 import type { Command } from 'commander'
 import { CliError, EXIT, usageError } from '../errors.ts'
@@ -11,7 +11,7 @@ import { formatTable } from '../output/table.ts'
 import type { GlobalFlags, SetExitCode } from '../session.ts'
 
 export function addWebhooksCommand(program: Command, setExitCode: SetExitCode): void {
-  program
+  const parent = program
     .command('webhooks')
     .description('List the webhooks in billonce/inbox that keep failing')
     .option('--exit-code', 'exit with 1 if there are any')
@@ -20,13 +20,23 @@ export function addWebhooksCommand(program: Command, setExitCode: SetExitCode): 
       const count = await webhooks(flags, createOutput(flags.json === true), Date.now())
       setExitCode(flags.exitCode && count > 0 ? EXIT.attention : EXIT.ok)
     })
+  parent
     .command('rerun <source> <id>')
     .description('Process a stored webhook again, even one that has finished')
     .requiredOption('--account <account>', 'the account that the webhook was received for')
     .action(async (source: string, id: string, _: unknown, command: Command) => {
       const flags = command.optsWithGlobals<GlobalFlags & { account: string }>()
       await rerunWebhook({ source, account: flags.account, id }, flags, createOutput(flags.json === true))
-      setExitCode(EXIT.ok)
+    })
+  parent
+    .command('dismiss <source> <id>')
+    .description('Give up on a webhook that can never succeed, and end its alert')
+    .requiredOption('--account <account>', 'the account that the webhook was received for')
+    .requiredOption('--by <who>', 'the person who decides')
+    .requiredOption('--why <text>', 'the reason; one line of up to 255 characters')
+    .action(async (source: string, id: string, _: unknown, command: Command) => {
+      const flags = command.optsWithGlobals<GlobalFlags & { account: string; by: string; why: string }>()
+      await dismissWebhook({ source, account: flags.account, id }, flags, createOutput(flags.json === true))
     })
 }
 
@@ -61,8 +71,7 @@ async function webhooks(flags: GlobalFlags, out: Output, nowMs: number): Promise
           },
         ],
         failing,
-        out.width,
-        (text) => out.paint('bold', text),
+        out,
       ),
     )
   return failing.length
@@ -79,6 +88,22 @@ async function rerunWebhook(event: EventName, flags: GlobalFlags, out: Output): 
     )
   if (out.json) await out.printJson({ ...event, due: true })
   else out.note(`The ${name} is due. Your backend will process it in inbox.start() or inbox.resume().`)
+}
+
+async function dismissWebhook(
+  event: EventName,
+  flags: GlobalFlags & { readonly by: string; readonly why: string },
+  out: Output,
+): Promise<void> {
+  const name = `event ${event.id} of ${event.source} for the account ${event.account}`
+  if (!(await withInbox(readAddress(flags), flags, 'change', (inbox) => inbox.dismiss(event, flags))))
+    throw new CliError(
+      EXIT.notFound,
+      'ERR_NOT_FOUND',
+      `The inbox has no unfinished ${name}. billonce webhooks lists those that are failing.`,
+    )
+  if (out.json) await out.printJson({ ...event, dismissed: true })
+  else out.note(`The ${name} is dismissed. To process it after all, run billonce webhooks rerun.`)
 }
 
 function readAddress(flags: GlobalFlags): string {

@@ -1,18 +1,130 @@
-import type { Alert } from 'billonce/admin'
+/** Says what an alert means, and which step ends it. Each command is on an indented line of its own. */
+import type { Alert, EntryAlert, RetryObstacle } from 'billonce/admin'
+import type { JournalEntry } from 'billonce/extend'
 
-/** What each kind of alert means, and what to do about it. The most urgent comes first. */
+/** What each kind of alert means, and what to do outside billonce. The most urgent comes first. */
 export const ALERT_NEXT_STEPS: Readonly<Record<Alert['reason'], string>> = {
-  unreadable: 'Entries are damaged or from a newer version, and are not sent. Update billonce, or restore them.',
-  'paid-twice': 'Two payments were made. Refund one of them.',
-  contradicted: 'Two results contradict each other. billonce show <key> says how to decide.',
-  unknown: 'It may have taken effect. Look it up, and record the result with billonce evidence.',
-  rejected: 'No caller saw the rejection, and nothing was billed. Fix the cause, then run billonce retry <key>.',
+  unreadable:
+    'Entries are damaged or from a newer version, and are not sent. Update billonce, or restore a backup and run billonce confirm-backup.',
+  'paid-twice': 'Two payments were made. Refund one of them, and cancel a second subscription.',
+  contradicted: 'Two results contradict each other. Check at the billing API which is true.',
+  unknown: 'It may have taken effect. Do not charge in another way.',
+  rejected: 'No caller saw the rejection, and nothing was billed.',
   'payment-failed': 'No caller saw the payment fail, and no process has onFailed. Ask the customer to pay again.',
   'action-required': 'No caller got the 3-D Secure link. Repeat the call without background: true, and pass it on.',
-  expired: 'It was not sent in time, and nothing was billed. Fix the cause, then repeat the call.',
+  expired: 'It was not sent in time, so this journal has not billed it.',
   'refund-failed': 'The customer did not get the money. Return it in another way.',
   undelivered: 'It has no result yet. Check the credentials and the URL, and that a process runs start() or resume().',
-  'callback-due': 'The callback keeps failing, or no process runs start() or resume(). onError gets its error.',
+  'callback-due':
+    'The callback keeps failing, or no process runs it. Fix the error that onError reports, then run payments.start() or payments.resume() in your backend.',
   'still-processing': 'The provider accepted it three weeks ago. Check its status there, and your webhooks.',
   'webhook-failing': 'No handler has completed it. billonce webhooks shows the error.',
+}
+
+export const ONLY_APPLICATION_SENDS =
+  'Only your application sends SDK requests. Repeat the SDK call with the same idempotency key.'
+
+/** The flags with which a person signs a decision. */
+export const SIGNED = '--by <you> --why <reason>'
+
+/** Whether the entry comes from `billonce/fetch`. The command line cannot send those, because it lacks their dialect. */
+export function isSdkWrite({ endpoint }: Pick<JournalEntry, 'endpoint'>): boolean {
+  return endpoint.startsWith('sdk:')
+}
+
+/** What the commands of a step refer to. Each field is ready for a shell, and may be a placeholder such as `<key>`. */
+export interface StepTarget {
+  /** The key of an entry, or the arguments that name a webhook. */
+  readonly ref: string
+  /** The flags that select the scope and endpoint, each with a leading space. */
+  readonly place: string
+  /** Whether to advise `retry --all` where it works. */
+  readonly isBulk: boolean
+}
+
+/** Describes the step that ends an alert. If there are several commands, they are alternatives. */
+export function describeStep(alert: Alert, target: StepTarget): string {
+  const { ref, place } = target
+  const meaning = ALERT_NEXT_STEPS[alert.reason]
+  if (alert.reason === 'unreadable') return meaning
+  if (alert.reason === 'webhook-failing')
+    return `${meaning} Fix the handler and rerun it, or dismiss an event that can never succeed:
+  billonce webhooks rerun ${ref}
+  billonce webhooks dismiss ${ref} ${SIGNED}`
+  const isOrder = alert.kind === 'stripe-payment'
+  const acknowledge = `\n  billonce acknowledge ${ref} ${SIGNED}`
+  const forceCancel = `\n  billonce cancel ${ref} --force ${SIGNED}`
+  const closeOrder = `If the order can never end, close it, which needs STRIPE_SECRET_KEY:${forceCancel}`
+  switch (alert.reason) {
+    case 'paid-twice':
+    case 'refund-failed':
+      return `${meaning} Then record that:${acknowledge}`
+    case 'payment-failed':
+      return alert.detail.startsWith('sub_')
+        ? `The first payment failed, but the subscription is still active. Cancel it in the Stripe Dashboard, so that the customer can sign up again. Or keep it and close the order, which needs STRIPE_SECRET_KEY:${forceCancel}`
+        : `${meaning} Or, to leave it unbilled:${acknowledge}`
+    case 'action-required':
+      return `${meaning} Or, to leave it unbilled:${acknowledge}`
+    case 'callback-due':
+      return meaning
+    case 'contradicted':
+      return isOrder
+        ? `Stripe has a payment that did not pay this order. Refund it if it is not owed. Then record that:${acknowledge}`
+        : `${meaning} If there are two effects, refund one of them. Then record the result:${listEvidenceCommands(ref)}`
+    case 'still-processing':
+      if (isOrder) return `${meaning} ${closeOrder}`
+      return alert.kind === 'stripe-refund'
+        ? `${meaning} payments.resume() records the result. If you have returned the money in another way:${acknowledge}`
+        : `${meaning} Then record the result:${listEvidenceCommands(ref)}`
+    case 'undelivered':
+      if (isOrder) return `${meaning} ${closeOrder}`
+      if (isSdkWrite(alert)) return `It has no result yet. ${ONLY_APPLICATION_SENDS}`
+      return alert.kind === 'stripe-refund' ? meaning : `${meaning} To send it now:\n  billonce resume${place}`
+    case 'unknown':
+      if (isOrder) return `Call payments.find() in your backend, which asks Stripe. If the alert stays:${acknowledge}`
+      return describeRetry(alert, target)
+    case 'expired':
+    case 'rejected':
+      return describeRetry(alert, target)
+    default:
+      return alert satisfies never
+  }
+}
+
+/** What to do before recording evidence, for the kinds of `unknown` in which a look-up is not enough. */
+const BEFORE_EVIDENCE: Readonly<Record<string, string>> = {
+  'receipt-differs': 'The server created something that differs from the request. Correct it there.',
+  'key-conflict': 'Another operation uses the same operationId. Give each its own, and look this one up.',
+  'may-predate-journal': 'A lost journal may have billed it. Search the billing API for the order or job.',
+}
+
+function describeRetry(alert: EntryAlert, { ref, place, isBulk }: StepTarget): string {
+  const has = (...obstacles: RetryObstacle[]): boolean => obstacles.some((one) => alert.retryObstacles?.includes(one))
+  const acknowledge = `\n  billonce acknowledge ${ref} ${SIGNED}`
+  const neverSent = alert.neverSent ? 'This journal never sent it. ' : ''
+  if (has('may-have-worked', 'may-predate-journal')) {
+    const lookUp = `${ALERT_NEXT_STEPS.unknown} Look it up at the billing API by its key or operation ID, or run billonce reconcile if you have configured a look-up.`
+    return `${neverSent}${BEFORE_EVIDENCE[alert.detail] ?? lookUp} Then record the result:${listEvidenceCommands(ref)}`
+  }
+  let meaning = neverSent + ALERT_NEXT_STEPS[alert.reason]
+  if (alert.reason === 'unknown') meaning = neverSent.trim() || 'The server accepted no attempt of this journal.'
+  if (alert.detail === 'not-applied') meaning = 'Evidence showed that it had no effect, so it is still owed.'
+  if (isSdkWrite(alert)) return `${meaning} ${ONLY_APPLICATION_SENDS} Or, to leave it unbilled:${acknowledge}`
+  if (has('not-retryable', 'too-late', 'key-conflict', 'replaced'))
+    return `${meaning} It cannot be sent again from the journal. Bill it in another way, and record that:${acknowledge}`
+  const flag = has('may-be-sent-elsewhere') ? ' --not-sent-elsewhere' : ''
+  const check = flag && ' Check that no other device or lost journal has sent the same operation ID.'
+  const retryOne = `\n  billonce retry ${ref} ${SIGNED}${flag}`
+  if (has('declined'))
+    return `${meaning} Ask the customer to pay in another way, and charge the next revision.${check} Or write it off, or try the same payment again:${acknowledge}${retryOne}`
+  if (has('acknowledged'))
+    return `${meaning} An earlier alert was acknowledged, so it may be billed in another way.${check} Record that, or send it:${acknowledge}${retryOne}`
+  const retryAllOfThem = `\n  billonce retry --all ${alert.reason}${place} ${SIGNED}${flag}`
+  return `${meaning} Fix the cause.${check} Then send it:${isBulk ? retryAllOfThem : `${retryOne}\nOr, to leave it unbilled:${acknowledge}`}`
+}
+
+function listEvidenceCommands(ref: string): string {
+  return `
+  billonce evidence ${ref} --applied --receipt '{"id":"<id>"}' ${SIGNED}
+  billonce evidence ${ref} --not-applied ${SIGNED}`
 }

@@ -1,22 +1,13 @@
 /** Explains an entry's state in plain English, and suggests the next step. */
+import { findEntryAlert, isNeverSent, isOrderEntry, isRefundEntry } from 'billonce/admin'
 import { explainReceipt } from 'billonce/extend'
 import type { JournalEntry, PendingReason, SendingReason, UnknownReason } from 'billonce/extend'
-import { isOrderEntry } from '../../backend/stripe/order/state.ts'
-import { isRefundEntry } from '../../backend/stripe/refund/state.ts'
 import { escapeControls, formatIsoTime, formatRelativeTime, quoteForShell } from '../output/format.ts'
-import { getShownState } from '../output/row.ts'
+import { getShownState, readSdkDecline, readSdkProgress } from '../output/row.ts'
 import type { ShownState } from '../output/row.ts'
-import { ALERT_NEXT_STEPS } from './alert.ts'
+import { describeStep, isSdkWrite, ONLY_APPLICATION_SENDS, SIGNED } from './alert.ts'
 import { explainOrder } from './order.ts'
 import { explainRefund } from './refund.ts'
-import { readSdkDecline, readSdkProgress } from './sdk-response.ts'
-
-/**
- * Whether the entry comes from `billonce/fetch`. The command line cannot send those, because it lacks their dialect.
- */
-export const isSdkWrite = ({ endpoint }: Pick<JournalEntry, 'endpoint'>): boolean => endpoint.startsWith('sdk:')
-export const ONLY_APPLICATION_SENDS =
-  'Only your application sends SDK requests. Repeat the SDK call with the same idempotency key.'
 
 /** Says whether the entry has taken effect. */
 export function explainState(entry: JournalEntry): string {
@@ -26,6 +17,8 @@ export function explainState(entry: JournalEntry): string {
     return 'The provider did not accept it. It had no effect.'
   if (readSdkProgress(entry) && !entry.contradiction)
     return 'The provider accepted the request, but had not authorized the payment yet. Its webhook has the result.'
+  if (getShownState(entry) === 'unknown' && isNeverSent(entry))
+    return 'This journal never sent it, but another device or a lost journal may have. It is no longer sent automatically.'
   return isOrderEntry(entry) && !entry.contradiction ? explainOrder(entry).meaning : MEANINGS[getShownState(entry)]
 }
 
@@ -145,30 +138,26 @@ export function explainContradiction(entry: JournalEntry): string | undefined {
   return `The recorded state is ${recorded}. On ${formatIsoTime(contradiction.atMs)}, ${source} ${claim}${receipt}${code}.`
 }
 
-/** Suggests the next step, with a command to paste. A key with shell metacharacters is replaced by `<key>`. */
-export function suggestNextStep(entry: JournalEntry, nowMs: number): string {
-  if (isRefundEntry(entry) && !entry.contradiction) return explainRefund(entry).nextStep
-  if (isOrderEntry(entry) && !entry.contradiction) return explainOrder(entry).nextStep
+/** Suggests the next step, with commands to paste. A key with shell metacharacters is replaced by `<key>`. */
+export function suggestNextStep(entry: JournalEntry, revisions: readonly JournalEntry[], nowMs: number): string {
+  const ref = quoteForShell(entry.key, '<key>')
+  // An acknowledgment ends the alert of an open entry, but the step that settles the entry stays the same.
+  const isUnsettled = entry.state === 'unknown' || entry.contradiction !== null
+  const alert = findEntryAlert(isUnsettled ? { ...entry, notes: undefined } : entry, revisions, nowMs)
+  const step = alert && describeStep(alert, { ref, place: '', isBulk: false })
+  const urgentReasons = ['contradicted', 'paid-twice', 'payment-failed', 'refund-failed', 'still-processing']
+  if (step && urgentReasons.includes(alert.reason)) return step
+  if (isRefundEntry(entry)) return explainRefund(entry).nextStep
+  if (isOrderEntry(entry)) return explainOrder(entry).nextStep
   // Some providers report a decline with a 2xx status. Repeating the call with the same key would only replay that
   // stored response, so advise a new key.
   const isSavedDecline =
     entry.state === 'rejected' && entry.rejection.kind === 'declined' && entry.rejection.status < 300
-  if (isSdkWrite(entry) && !entry.contradiction && (isSavedDecline || readSdkDecline(entry)))
+  if (isSdkWrite(entry) && (isSavedDecline || readSdkDecline(entry)))
     return 'Nothing. Another try needs a new call with a new key.'
-  if (isSdkWrite(entry) && ['pending', 'sending', 'rejected', 'canceled'].includes(getShownState(entry)))
+  if (step && alert.reason !== 'undelivered') return step
+  if (isSdkWrite(entry) && ['pending', 'sending', 'rejected', 'canceled'].includes(entry.state))
     return ONLY_APPLICATION_SENDS
-  const ref = quoteForShell(entry.key, '<key>')
-  const lookUp = `Look it up at the billing API by its key or operation ID. Then record the result: billonce evidence ${ref} --applied --receipt '{"id":"…"}' (or --not-applied) --by <you> --why <how you know>.`
-  const acknowledge = `billonce acknowledge ${ref} --by <you> --why <reason>`
-  if (findUnexpectedPayment(entry))
-    return `Refund it in the Stripe Dashboard if it is not owed. Then run: ${acknowledge}.`
-  if (entry.contradiction) {
-    const duplicateHint =
-      entry.contradiction.receipt && 'receipt' in entry && entry.receipt
-        ? ' There may be two effects. If so, refund one of them.'
-        : ''
-    return `Check at the billing API which result is true, and record it: billonce evidence ${ref} --applied --receipt '{"id":"…"}' (or --not-applied) --by <you> --why <how you know>.${duplicateHint}`
-  }
   switch (entry.state) {
     case 'pending':
       return `Nothing, if one of your processes runs start() or resume(). Otherwise run billonce resume. To cancel it: billonce cancel ${ref}.`
@@ -180,33 +169,17 @@ export function suggestNextStep(entry: JournalEntry, nowMs: number): string {
       return `Do not charge in another way. A running start(), or billonce resume, retries it with the same key. If there is no clear response before the key window ends${expiry}, it becomes unknown.`
     }
     case 'accepted':
-      if (entry.notes?.unseen) return `${ALERT_NEXT_STEPS['action-required']} Or, to leave it unbilled: ${acknowledge}.`
       return entry.progress === 'requires_action'
         ? `Let the customer finish the required step. A webhook or billonce reconcile then settles it.`
         : `Wait for the server to finish. A webhook or billonce reconcile settles it.`
-    case 'unknown':
-      if (entry.reason === 'receipt-differs') {
-        return `The server created something that differs from the request. Correct it there, then record the result: billonce evidence ${ref} --applied --receipt '{"id":"…"}' (or --not-applied, if it was undone) --by <you> --why <how you know>.`
-      }
-      return entry.reason === 'key-conflict'
-        ? `Another operation uses the same operationId. Give each its own. ${lookUp}`
-        : `Do not charge in another way. If you have configured a look-up, run billonce reconcile. ${lookUp}`
     case 'rejected':
-      if (entry.notes?.unseen)
-        return `No caller saw this rejection. Fix the cause and run billonce retry ${ref}. Or, to leave it unbilled: ${acknowledge}.`
+      if (revisions.some(({ revision }) => revision > entry.revision)) return 'Nothing. It has a later revision.'
       return entry.request.body === null
         ? 'Nothing. For another try, make a new call with the next revision.'
-        : `Nothing. If the rejection was a mistake, such as after a bad deploy, billonce retry ${ref} sends it again as the next revision.`
-    case 'canceled': {
-      const isAcknowledged = entry.notes?.acknowledged?.some(({ sinceMs }) => sinceMs === entry.settledAtMs)
-      if (entry.by === 'send-before' && !isAcknowledged)
-        return `Fix the cause and repeat the call in the application. Or, to leave it unbilled: ${acknowledge}.`
-      if (entry.by === 'too-late' && !isAcknowledged) return `Bill it in another way. Then run: ${acknowledge}.`
+        : `Nothing. If the rejection was a mistake, such as after a bad deploy, send it again as the next revision:\n  billonce retry ${ref} ${SIGNED}`
+    case 'canceled':
       return 'Nothing. If it is needed after all, call it again in the application (with reopen: true if a person canceled it).'
-    }
-    case 'succeeded':
-      return 'Nothing.'
     default:
-      return entry satisfies never
+      return 'Nothing.'
   }
 }

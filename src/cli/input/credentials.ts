@@ -1,11 +1,11 @@
 /** Reads credentials from flags, environment variables and files. No error message contains a header value. */
 import type { Credentials, CredentialsOption } from 'billonce'
 import { unquoted } from 'billonce/extend'
+import type { Command } from 'commander'
 import { usageError } from '../errors.ts'
-import type { Config } from './config.ts'
-import { describeCharacter, describeJsonError } from './json-error.ts'
-import { readTextFile } from './text-file.ts'
-import { parseBaseUrl, parseEndpointFlag } from './url.ts'
+import { readTextFile } from './files.ts'
+import type { Config } from './files.ts'
+import { appendArg, parseBaseUrl, parseEndpointFlag } from './flags.ts'
 
 export interface SendFlags {
   readonly baseUrl?: string | undefined
@@ -146,4 +146,69 @@ async function readCredentialsFile(path: string): Promise<CredentialsFile> {
   }
   if (Object.keys(headers).length === 0) throw formatError
   return { headers, scope, endpoint: endpoint === undefined ? undefined : parseEndpointFlag(endpoint) }
+}
+
+/**
+ * Locates a syntax error, such as `it has the character U+201C at line 1, column 2`. The message of `JSON.parse` would
+ * quote the file, which has secrets.
+ */
+function describeJsonError(text: string, error: unknown): string {
+  // V8 reports no position for an invalid value. All valid values here are strings or objects, so the error is at the
+  // first character outside a string that is not JSON punctuation.
+  const position = /at position (\d+)(?: \(.*\))?$/.exec(String(error))?.[1]
+  const outside = text.replaceAll(/"(?:[^"\\]|\\.)*"/gs, (string) => '"'.repeat(string.length))
+  const index = position === undefined ? outside.search(/[^"{}:, \t\r\n]/) : Number(position)
+  const [character] = index < 0 ? [] : text.slice(index)
+  if (character === undefined) return 'a value, a quote or a closing brace is missing'
+  const lines = text.slice(0, index).split('\n')
+  return `it has ${describeCharacter(character)} at line ${lines.length}, column ${(lines.at(-1)?.length ?? 0) + 1}`
+}
+
+/** Names a character by its code point. Letters and digits are not named, because they may be part of a secret. */
+function describeCharacter(character: string): string {
+  if (/[\r\n]/.test(character)) return 'a line break'
+  if (/[\p{L}\p{N}]/u.test(character)) return 'an unexpected letter or digit'
+  return `the character U+${character.codePointAt(0)?.toString(16).toUpperCase().padStart(4, '0')}`
+}
+
+export const CREDENTIALS_HELP = `Credentials:
+  --header-env BILLING_AUTH   the variable BILLING_AUTH holds a line such as
+                              'authorization: Bearer …'
+  --credentials-file <file>   such lines, with # for comments, or JSON that
+                              also states the scope and endpoint:
+                              { "headers": { … }, "scope": "org_42/live",
+                                "endpoint": "https://api.example.com" }
+  --header 'name: value'      visible to other users in the process list
+Credentials are sent to one endpoint only: the one in the credentials file, the
+config module (baseUrl or endpoint) or --endpoint, or the journal's only one.
+Credentials without a scope are used for one scope only; choose it with --scope.
+If the endpoint is a URL, requests go there. If it is an ID, pass its URL with
+--base-url.`
+
+export const CONFIG_HELP = `A config module, billonce.config.js:
+  import { standard } from 'billonce'
+  import { refund } from './refund.js' // made by defineWrite
+
+  export default {
+    baseUrl: 'https://api.example.com',
+    dialect: standard({ lookUp: { path: ({ key }) => 'v1/writes/' + key } }),
+    writes: [refund], // needed to send your own writes
+    credentials: ({ scope }) => ({
+      scope,
+      headers: { authorization: 'Bearer ' + process.env.BILLING_TOKEN },
+    }),
+  }
+  // Instead of a look-up in the dialect:
+  export const lookUp = async (entry) => {
+    const charge = await myProvider.findByKey(entry.key)
+    if (!charge) return { found: 'nothing' }
+    return { found: 'applied', receipt: charge }
+  }`
+
+export function addSendFlags(command: Command): Command {
+  return command
+    .option('--base-url <url>', 'the URL of the billing API, if the endpoint is an ID')
+    .option('--header <line>', 'a header for every request; may be repeated', appendArg)
+    .option('--header-env <name>', 'a header from this environment variable; may be repeated', appendArg)
+    .option('--credentials-file <file>', 'headers from a file; - for stdin')
 }

@@ -1,10 +1,12 @@
 /** The table of entries that `list` and `reconcile` print. */
-import { SHORT_KEY_LENGTH } from '../journal/resolve-ref.ts'
 import { formatDuration, formatIsoTime, formatNumber, formatRelativeTime } from './format.ts'
 import type { Output } from './output.ts'
 import type { EntryRow, ShownState } from './row.ts'
 import { formatTable } from './table.ts'
 import type { Column } from './table.ts'
+
+/** The number of key characters that `list` shows, and the shortest key prefix that is accepted. */
+export const SHORT_KEY_LENGTH = 8
 
 /** Formats entries as a table. Some columns are dropped in a narrow terminal. */
 export function formatEntryTable(rows: readonly EntryRow[], out: Output, nowMs: number, wide: boolean): string {
@@ -63,7 +65,7 @@ export function formatEntryTable(rows: readonly EntryRow[], out: Output, nowMs: 
     ...includeIf(wide, { head: 'NAMED AT', value: (row: EntryRow) => formatIsoTime(row.namedAtMs) }),
     { head: 'KEY', value: (row) => (wide ? row.key : shortenKey(row.key)) },
   ]
-  return formatTable(columns, rows, wide ? Number.POSITIVE_INFINITY : out.width, (text) => out.paint('bold', text))
+  return formatTable(columns, rows, out, wide ? Infinity : out.width)
 }
 
 export function shortenKey(key: string): string {

@@ -47,6 +47,18 @@ export function formatNumber(value: number): string {
   return value.toLocaleString('en-US')
 }
 
+/** Like `Map.groupBy`, which the ES2023 library lacks. */
+export function groupBy<Item, Key>(items: readonly Item[], getKey: (item: Item) => Key): Map<Key, [Item, ...Item[]]> {
+  const groups = new Map<Key, [Item, ...Item[]]>()
+  for (const item of items) {
+    const key = getKey(item)
+    const group = groups.get(key)
+    if (group) group.push(item)
+    else groups.set(key, [item])
+  }
+  return groups
+}
+
 export function pluralize(
   count: number,
   singular: string,
@@ -76,17 +88,24 @@ export function quoteForShell(text: string, placeholder: string): string {
   return /^[\p{L}\p{N}_./:][\p{L}\p{N} _./:@=+,-]*$/u.test(text) ? `"${text}"` : placeholder
 }
 
-/** Wraps text at spaces. A word that is longer than a line is not split. */
-export function wrapText(text: string, width: number, indent: string = ''): string {
+/** Wraps text at spaces. An indented line is a command to paste, so it stays whole, like a word that is too long. */
+export function wrapText(text: string, width: number): string {
+  return text
+    .split('\n')
+    .map((line) => (line.startsWith('  ') ? line : wrapLine(line, width)))
+    .join('\n')
+}
+
+function wrapLine(text: string, width: number): string {
   const lines: string[] = []
   let line = ''
   for (const word of text.split(' ')) {
-    if (line !== '' && line.length + 1 + word.length > width - indent.length) {
+    if (line !== '' && line.length + 1 + word.length > width) {
       lines.push(line)
       line = word
     } else line = line === '' ? word : `${line} ${word}`
   }
-  return [...lines, line].join(`\n${indent}`)
+  return [...lines, line].join('\n')
 }
 
 function padTwoDigits(value: number): string {

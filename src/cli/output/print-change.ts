@@ -1,9 +1,10 @@
 /** Prints the result of `evidence`, `cancel` and `retry`. */
+import { isOrderEntry, readRevisions } from 'billonce/admin'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
-import { isOrderEntry } from '../../backend/stripe/order/state.ts'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
 import { explainContradiction, suggestNextStep } from '../explain/entry.ts'
+import { readJournalClock } from '../journal/open.ts'
 import { paintState } from './entry-table.ts'
 import { escapeControls, wrapText } from './format.ts'
 import type { Output } from './output.ts'
@@ -31,7 +32,8 @@ export async function printChange(
     const contradiction = explainContradiction(after)
     if (contradiction) out.note(wrapText(contradiction, out.textWidth))
     if (row.state !== 'succeeded' && row.state !== 'canceled') {
-      out.note(wrapText(`Next: ${suggestNextStep(after, Date.now())}`, out.textWidth))
+      const step = suggestNextStep(after, await readRevisions(store, after), readJournalClock(store))
+      out.note(wrapText(`Next: ${step}`, out.textWidth))
     }
   }
   return isOrderEntry(after) ||

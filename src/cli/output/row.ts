@@ -1,8 +1,8 @@
 /** The summary of an entry that tables and JSON output show. It has neither the request body nor the response. */
-import { readAmounts } from 'billonce/admin'
+import { parseReceived, readAmounts } from 'billonce/admin'
 import type { Amounts, EntryState } from 'billonce/admin'
-import type { JournalEntry } from 'billonce/extend'
-import { readSdkDecline, readSdkProgress } from '../explain/sdk-response.ts'
+import type { JournalEntry, JsonObject } from 'billonce/extend'
+import { adyenApi, dodoApi, paypalApi, squareApi } from 'billonce/fetch'
 
 /** The stored state, or `contradicted` while the entry has an unresolved contradiction. */
 export type ShownState = EntryState | 'contradicted'
@@ -110,4 +110,31 @@ export function isSettled(state: ShownState): boolean {
 /** Whether the entry needs manual action, because no retry will settle it. */
 export function needsAttention(row: Pick<EntryRow, 'state'>): boolean {
   return row.state === 'contradicted' || row.state === 'unknown'
+}
+
+/** The SDKs' APIs. Their stored 2xx responses do not always mean that a payment was made. */
+const APIS = [adyenApi({ baseUrl: '' }), dodoApi(), paypalApi(), squareApi()]
+
+/**
+ * The provider's decline code, if an entry is stored as `succeeded` although its response reports a decline. Version
+ * 0.2.0 stores declines that way, and may still share the journal.
+ */
+export function readSdkDecline(entry: JournalEntry): string | undefined {
+  if (entry.kind !== 'sdk') return undefined
+  return APIS.find(({ name }) => entry.endpoint === `sdk:${name}`)?.readDecline?.(parseResponse(entry))
+}
+
+/** Adyen's `resultCode`, if the payment was not authorized yet when Adyen responded, such as `RedirectShopper`. */
+export function readSdkProgress(entry: JournalEntry): string | undefined {
+  if (entry.endpoint !== 'sdk:adyen') return undefined
+  const { resultCode } = parseResponse(entry)
+  return typeof resultCode === 'string' && /^(Pending|Received|\w+Shopper)$/.test(resultCode) ? resultCode : undefined
+}
+
+/** Empty if the entry has no stored JSON response. */
+function parseResponse(entry: JournalEntry): JsonObject {
+  if (entry.state !== 'succeeded') return {}
+  const { redactedBody, httpBody = redactedBody } = entry.receipt.reply
+  const json = typeof httpBody === 'string' ? parseReceived(httpBody) : undefined
+  return typeof json === 'object' && json !== null ? (json as JsonObject) : {}
 }

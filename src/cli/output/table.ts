@@ -2,8 +2,10 @@
  * Formats borderless tables. Each column is as wide as its content. In a narrow terminal, the least important columns
  * are dropped first, and then long cells are truncated.
  */
-import stringWidth from 'string-width'
 import { escapeControls } from './format.ts'
+import type { Output } from './output.ts'
+
+import stringWidth from 'string-width'
 
 export interface Column<T> {
   readonly head: string
@@ -25,8 +27,8 @@ const GAP = 2
 export function formatTable<T>(
   columns: readonly Column<T>[],
   rows: readonly T[],
-  width: number,
-  paintHead: (text: string) => string = (text) => text,
+  out: Output,
+  width: number = out.width,
 ): string {
   let shown = columns
     .map((column) => ({ column, cells: rows.map((row) => escapeControls(column.value(row))) }))
@@ -74,7 +76,7 @@ export function formatTable<T>(
       .trimEnd()
   const head = formatLine(
     shown.map(({ column }) => column.head),
-    paintHead,
+    (text) => out.paint('bold', text),
   )
   const body = rows.map((row, at) =>
     formatLine(

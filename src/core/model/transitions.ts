@@ -507,9 +507,9 @@ function measureFailures(entry: JournalEntry, attempts: readonly Attempt[]): Non
   return { failingMs, rejectedMs }
 }
 
-/** "Busy", 425 Too Early and 429 invite a retry, so they are not rejections. */
+/** "Busy", 425 Too Early and 429 invite a retry, and 401, 403 and 407 end with new credentials. They reject no write. */
 function isRejectedAttempt(attempt: Attempt): boolean {
-  return isClientError(attempt) && attempt.result !== 'busy' && attempt.status !== 425 && attempt.status !== 429
+  return isClientError(attempt) && attempt.result !== 'busy' && ![401, 403, 407, 425, 429].includes(attempt.status ?? 0)
 }
 
 /**

@@ -3,7 +3,10 @@ import { standard } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 
 export const options: Partial<BillingClientOptions> = {
-  baseUrl: process.env['BASE_URL'] ?? '',
+  // A getter, because the tests load this module once and run many commands.
+  get baseUrl() {
+    return process.env['BASE_URL'] ?? ''
+  },
   dialect: standard({ lookUp: { path: ({ key }) => `v1/operations/${key}` } }),
   credentials: ({ scope }) => ({ scope, headers: { authorization: `Bearer ${process.env['TOKEN']}` } }),
 }

@@ -125,6 +125,7 @@ describe.each([orb(), lago()])('$name, with keys that never expire', (dialect) =
 
   test.each([
     ['401s', 401],
+    ['400s', 400],
     ['503s', 503],
   ])('keeps retrying through two hours of %s after weeks in which nothing ran', async (_, status) => {
     const { call } = connect(dialect, (n) => page(n === 1 ? 503 : status))
@@ -143,7 +144,7 @@ describe.each([orb(), lago()])('$name, with keys that never expire', (dialect) =
     for (let n = 0; n < 3; n += 1) expect(await call()).toMatchObject({ delivery: 'continues' })
   })
 
-  test.each([500, 409, 429, 200])('keeps retrying a %i after a 503 for 35 days', async (status) => {
+  test.each([500, 401, 409, 429, 200])('keeps retrying a %i after a 503 for 35 days', async (status) => {
     const { call } = connect(dialect, (n) => page(n === 1 ? 503 : status))
     for (let day = 0; day < 35; day += 1) {
       expect(await call()).toMatchObject({ delivery: 'continues' })

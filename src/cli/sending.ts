@@ -1,27 +1,28 @@
-/**
- * Decides which entries may be sent with the given credentials. If the credentials could belong to another server or
- * account, the command stops and asks: a wrong guess would leak them or bill the wrong customer.
- */
-import { findBaseUrl } from '../clients.ts'
-import { usageError } from '../errors.ts'
-import type { CliError } from '../errors.ts'
-import type { Config } from '../input/config.ts'
-import type { SendSettings } from '../input/credentials.ts'
-import type { CountedGroup, Group } from '../journal/groups.ts'
-import { escapeControls, pluralize, quoteForShell } from '../output/format.ts'
-import type { Output } from '../output/output.ts'
+/** What the commands that send have in common: choosing groups for the credentials, Ctrl-C, and the summary. */
+import { EXIT, usageError } from './errors.ts'
+import type { CliError } from './errors.ts'
+import { findBaseUrl } from './groups.ts'
+import type { CountedGroup, Group } from './groups.ts'
+import type { SendSettings } from './input/credentials.ts'
+import type { Config } from './input/files.ts'
+import type { GroupFilter } from './input/flags.ts'
+import { escapeControls, pluralize, quoteForShell } from './output/format.ts'
+import type { Output } from './output/output.ts'
+import { startProgress } from './output/progress.ts'
+import { formatTable } from './output/table.ts'
+import type { Column } from './output/table.ts'
 
 /**
  * Selects the groups that may be sent with these credentials and this URL. Throws a usage error if it is unclear which
- * group the credentials belong to.
+ * group the credentials belong to, because a wrong guess would leak them or bill the wrong customer.
  *
  * `groups` must include groups that have nothing to send, because the credentials may belong to one of those.
  */
-export function selectGroupsToSend(
-  groups: readonly CountedGroup[],
+export function selectGroupsToSend<G extends CountedGroup>(
+  groups: readonly G[],
   sending: SendSettings,
   config: Config,
-): { readonly selected: readonly CountedGroup[]; readonly skipped: readonly CountedGroup[] } {
+): { readonly selected: readonly G[]; readonly skipped: readonly G[] } {
   const { baseUrl, owner } = sending
   const getTarget = (group: Group): string => findBaseUrl(group, sending, config) ?? group.endpoint
   const candidates = groups.filter((group) => {
@@ -106,4 +107,91 @@ export function noteWithoutCredentials(sending: SendSettings, out: Output): void
   if (!sending.owner) {
     out.note('No credentials were given (--header-env, --credentials-file or --config). Sending without them.')
   }
+}
+
+/**
+ * Runs `work` for one group after another, with one progress bar. After Ctrl-C, no further group is started.
+ *
+ * @param work calls `report` with the number of its group's entries that are done
+ */
+export async function forEachGroup<G extends CountedGroup, Result extends object>(
+  groups: readonly G[],
+  label: string,
+  out: Output,
+  work: (group: G, signal: AbortSignal, report: (done: number) => void) => Promise<Result>,
+): Promise<{ readonly results: (GroupFilter & Result)[]; readonly isInterrupted: boolean }> {
+  const total = groups.reduce((sum, { count }) => sum + count, 0)
+  const results: (GroupFilter & Result)[] = []
+  return await runInterruptibly(out, async (signal) => {
+    const progress = startProgress(label, out.json)
+    let before = 0
+    try {
+      for (const group of groups) {
+        if (signal.aborted) break
+        const result = await work(group, signal, (done) => progress.update(before + done, total))
+        results.push({ endpoint: group.endpoint, scope: group.scope, ...result })
+        before += group.count
+      }
+    } finally {
+      progress.stop()
+    }
+    return { results, isInterrupted: signal.aborted }
+  })
+}
+
+/** The first Ctrl-C aborts the signal, which stops new requests but lets running ones finish. The second exits at once. */
+export async function runInterruptibly<T>(out: Output, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  const controller = new AbortController()
+  const onInterrupt = (): void => {
+    if (controller.signal.aborted) process.exit(EXIT.interrupted)
+    controller.abort()
+    out.note('\nFinishing running requests. Press Ctrl-C again to stop at once. Unsent entries stay in the journal.')
+  }
+  process.on('SIGINT', onInterrupt)
+  try {
+    return await work(controller.signal)
+  } finally {
+    process.off('SIGINT', onInterrupt)
+  }
+}
+
+/** The columns of the summaries of `resume` and `retry --all`. */
+export const DELIVERY_COUNTS = [
+  'total',
+  'succeeded',
+  'accepted',
+  'rejected',
+  'canceled',
+  'unknown',
+  'waiting',
+  'failed',
+] as const
+
+export function sumCounts<Name extends string>(
+  results: readonly Readonly<Record<Name, number>>[],
+  names: readonly Name[],
+): Record<Name, number> {
+  // The cast is needed because `Object.fromEntries` loses the key type.
+  return Object.fromEntries(
+    names.map((name) => [name, results.reduce((sum, result) => sum + result[name], 0)]),
+  ) as Record<Name, number>
+}
+
+export function formatSummaryTable<Name extends string>(
+  results: readonly (GroupFilter & Readonly<Record<Name, number>>)[],
+  names: readonly Name[],
+  out: Output,
+): string {
+  type Result = GroupFilter & Readonly<Record<Name, number>>
+  const columns: readonly Column<Result>[] = [
+    { head: 'SCOPE', value: (result) => result.scope ?? '', minWidth: 8 },
+    { head: 'ENDPOINT', value: (result) => result.endpoint ?? '', minWidth: 10, dropOrder: 1 },
+    ...names.map((name): Column<Result> => ({
+      head: name.toUpperCase(),
+      value: (result) => (result[name] === 0 && name !== 'total' ? '' : String(result[name])),
+      align: 'right',
+      hideIfEmpty: true,
+    })),
+  ]
+  return formatTable(columns, results, out)
 }

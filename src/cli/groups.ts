@@ -1,0 +1,86 @@
+/** A group is the entries of one endpoint and scope. Each needs its own client, built from the config module and flags. */
+import { createBillingClient } from 'billonce'
+import type { BillingClient, BillingClientOptions } from 'billonce'
+import { scanEntries } from 'billonce/admin'
+import type { EntryState } from 'billonce/admin'
+import type { JournalStore } from 'billonce/extend'
+import type { SendSettings } from './input/credentials.ts'
+import type { Config } from './input/files.ts'
+import { parseBaseUrl } from './input/flags.ts'
+import type { GroupFilter } from './input/flags.ts'
+
+export interface Group {
+  readonly endpoint: string
+  /** Whether the endpoint is an ID instead of a URL. */
+  readonly endpointNamed: boolean
+  readonly scope: string
+}
+
+/** A group, with the number of its entries in the requested states. */
+export type CountedGroup = Group & { readonly count: number }
+
+/** Lists all groups that match the filter, including those with no entry in the given states. */
+export async function countGroups(
+  store: JournalStore,
+  filter: GroupFilter,
+  states?: readonly EntryState[],
+): Promise<readonly CountedGroup[]> {
+  const groups = new Map<string, Group & { count: number }>()
+  for await (const { endpoint, endpointNamed, scope, state } of scanEntries(store, filter)) {
+    const id = JSON.stringify([endpoint, scope])
+    const group = groups.get(id) ?? { endpoint, endpointNamed, scope, count: 0 }
+    if (!states || states.includes(state)) group.count += 1
+    groups.set(id, group)
+  }
+  return [...groups.values()]
+}
+
+/** The endpoint and scope from the flags, with those of the config module as defaults. */
+export function resolveGroupFilter(flags: GroupFilter, config: Config): GroupFilter {
+  const { endpoint, scope, baseUrl } = config.options
+  return {
+    endpoint: flags.endpoint ?? endpoint ?? (baseUrl === undefined ? undefined : parseBaseUrl(baseUrl)),
+    scope: flags.scope ?? scope,
+  }
+}
+
+export function findBaseUrl(group: Group, sending: SendSettings | undefined, config: Config): string | undefined {
+  if (!group.endpointNamed) return group.endpoint
+  return sending?.baseUrl ?? config.options.baseUrl
+}
+
+/** Runs `work` and closes the client afterwards, even after an error. The journal stays open. */
+export async function withClient<T>(client: BillingClient, work: (client: BillingClient) => Promise<T>): Promise<T> {
+  try {
+    return await work(client)
+  } finally {
+    await client.close()
+  }
+}
+
+/** A reserved host that never resolves (RFC 6761), for clients that do not send. */
+const UNREACHABLE_URL = 'https://billonce.invalid/'
+
+/**
+ * Creates the client for one endpoint and scope. Without `sending`, it has no credentials and only accesses the
+ * journal.
+ */
+export function createGroupClient(
+  group: Group,
+  store: JournalStore,
+  config: Config,
+  sending?: SendSettings,
+  overrides: Partial<BillingClientOptions> = {},
+): BillingClient {
+  const { credentials, ...options } = config.options
+  const auth = sending ? { credentials: sending.credentials ?? credentials } : {}
+  return createBillingClient({
+    ...options,
+    ...overrides,
+    ...auth,
+    journal: store,
+    scope: group.scope,
+    baseUrl: findBaseUrl(group, sending, config) ?? UNREACHABLE_URL,
+    endpoint: group.endpointNamed ? group.endpoint : undefined,
+  })
+}

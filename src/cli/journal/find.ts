@@ -1,0 +1,145 @@
+/** Finds the entries that a command's `<ref>` argument or filter flags select. */
+import { isRefundEntry, scanEntries } from 'billonce/admin'
+import type { EntryState, ScanStats } from 'billonce/admin'
+import { cleanName } from 'billonce/extend'
+import type { JournalEntry, JournalStore, ListFilter } from 'billonce/extend'
+import { CliError, EXIT, usageError } from '../errors.ts'
+import type { EntryFilter, GroupFilter, RefOptions } from '../input/flags.ts'
+import { SHORT_KEY_LENGTH } from '../output/entry-table.ts'
+import { escapeControls, pluralize } from '../output/format.ts'
+import type { Output } from '../output/output.ts'
+import { getShownState } from '../output/row.ts'
+
+/**
+ * Finds an entry by key, key prefix, operation ID or `kind:operationId`. An operation ID means its latest revision. If
+ * several entries match, this throws an error that lists them.
+ */
+export async function resolveRef(store: JournalStore, ref: string, options: RefOptions): Promise<JournalEntry> {
+  const matches = (entry: JournalEntry): boolean =>
+    (options.endpoint === undefined || entry.endpoint === options.endpoint) &&
+    (options.scope === undefined || entry.scope === options.scope) &&
+    (options.subject === undefined || isLookAlike(entry.subject, options.subject)) &&
+    (options.revision === undefined || entry.revision === options.revision)
+  const byKey = (await store.getByKey(ref)).filter(matches)
+  if (byKey.length > 0) return requireSingleMatch(byKey)
+  const filter = { endpoint: options.endpoint, scope: options.scope }
+  const found: JournalEntry[] = []
+  const colon = ref.indexOf(':')
+  if (colon > 0 && colon < ref.length - 1) {
+    const name = { ...filter, kind: ref.slice(0, colon), operationId: ref.slice(colon + 1) }
+    for await (const entry of scanLookAlikes(store, name)) if (matches(entry)) found.push(entry)
+    if (found.length > 0) return requireSingleMatch(keepLatestRevisions(found))
+  }
+  const keyPrefix = ref.replace(/(?:…|\.\.\.)$/, '')
+  if (keyPrefix.length >= SHORT_KEY_LENGTH) {
+    // A custom journal may ignore `keyPrefix`, so check it again.
+    for await (const entry of scanEntries(store, { ...filter, keyPrefix }))
+      if (entry.key.startsWith(keyPrefix) && matches(entry)) found.push(entry)
+    if (found.length > 0) return requireSingleMatch(found)
+  }
+  for (const operationId of listSpellings(ref))
+    for await (const entry of scanEntries(store, { ...filter, operationId })) if (matches(entry)) found.push(entry)
+  // Refunds share their order's operation ID. Without a kind, prefer the order.
+  const others = found.filter((entry) => !isRefundEntry(entry))
+  if (found.length > 0) return requireSingleMatch(keepLatestRevisions(others.length > 0 ? others : found))
+  throw new CliError(
+    EXIT.notFound,
+    'ERR_NOT_FOUND',
+    `The journal has no such entry. Use a key, at least its first ${SHORT_KEY_LENGTH} characters, or the operationId, such as order-991 or charge:order-991.`,
+  )
+}
+
+function isLookAlike(a: string | null, b: string): boolean {
+  return a !== null && cleanName(a).normalize() === cleanName(b).normalize()
+}
+
+function keepLatestRevisions(entries: readonly JournalEntry[]): readonly JournalEntry[] {
+  const latest = new Map<string, JournalEntry>()
+  for (const entry of entries) {
+    const id = JSON.stringify([entry.endpoint, entry.scope, entry.kind, entry.subject, entry.operationId])
+    const other = latest.get(id)
+    if (!other || other.revision < entry.revision) latest.set(id, entry)
+  }
+  return [...latest.values()]
+}
+
+function requireSingleMatch(entries: readonly JournalEntry[]): JournalEntry {
+  const [entry, ...others] = entries
+  if (entry && others.length === 0) return entry
+  const lines = entries
+    .slice(0, 10)
+    .map(
+      (match) =>
+        `  ${escapeControls(match.key)}  ${escapeControls(`${match.kind}:${match.operationId}`)}` +
+        `${match.subject === null ? '' : `  subject ${escapeControls(match.subject)}`}  scope ${escapeControls(match.scope)}  ${escapeControls(match.endpoint)}`,
+    )
+  throw usageError(
+    `This reference matches ${entries.length} entries. Pass the whole key, or add --scope, --endpoint or --subject:\n${lines.join('\n')}`,
+    { candidates: entries.map(({ key, revision, scope, endpoint }) => ({ key, revision, scope, endpoint })) },
+  )
+}
+
+/**
+ * Yields the matching entries, oldest first. If none has exactly the given `operationId`, it tries IDs that look the
+ * same: in another Unicode form, or with a leading or trailing space.
+ */
+async function* scanLookAlikes(
+  store: JournalStore,
+  filter: ListFilter,
+  stats?: ScanStats,
+): AsyncGenerator<JournalEntry> {
+  const [exact, ...others] = filter.operationId === undefined ? [] : listSpellings(filter.operationId)
+  let isFound = false
+  for await (const entry of scanEntries(store, { ...filter, operationId: exact }, stats)) {
+    isFound = true
+    yield entry
+  }
+  for (const operationId of isFound ? [] : others) yield* scanEntries(store, { ...filter, operationId }, stats)
+}
+
+/**
+ * Returns the ID, followed by variants that look the same: in other Unicode forms, or with a leading or trailing space.
+ * The variants omit bidi isolate characters, which an ID copied from a table may contain.
+ */
+function listSpellings(name: string): readonly string[] {
+  const bare = name.replaceAll(/[\u2068\u2069]/g, '').trim()
+  const forms = [bare, cleanName(bare)].flatMap((form) => [form, form.normalize(), form.normalize('NFD')])
+  return [...new Set([name, ...forms.flatMap((form) => [form, `${form} `, ` ${form}`])])]
+}
+
+/** Yields the entries that match the filter flags. */
+export async function* filterEntries(
+  store: JournalStore,
+  { endpoint, scope, kind, states, operation, olderThanMs }: EntryFilter,
+  nowMs: number,
+  stats: ScanStats,
+): AsyncGenerator<JournalEntry> {
+  // `contradicted` is not a stored state, and an entry in any state can be contradicted. So if it is requested, read
+  // all states and filter below.
+  const storedStates = states?.includes('contradicted')
+    ? undefined
+    : states?.filter((state): state is EntryState => state !== 'contradicted')
+  const filter = { endpoint, scope, kind, operationId: operation, states: storedStates }
+  for await (const entry of scanLookAlikes(store, filter, stats)) {
+    if (states && !states.includes(getShownState(entry))) continue
+    if (olderThanMs !== undefined && entry.namedAtMs > nowMs - olderThanMs) continue
+    yield entry
+  }
+}
+
+/** Lists the entries that are `unknown` or contradicted, without reading the settled ones. */
+export async function listNeedingAttention(store: JournalStore, place: GroupFilter): Promise<JournalEntry[]> {
+  const found: JournalEntry[] = []
+  for await (const entry of scanEntries(store, { ...place, contradicted: true }))
+    if (entry.contradiction) found.push(entry)
+  for await (const entry of scanEntries(store, { ...place, states: ['unknown'] }))
+    if (!entry.contradiction) found.push(entry)
+  return found.sort((a, b) => a.namedAtMs - b.namedAtMs)
+}
+
+export function warnAboutUnreadableRows(stats: ScanStats, out: Output): void {
+  if (stats.unreadable === 0) return
+  out.warn(
+    `${pluralize(stats.unreadable, 'row')} cannot be read by this version of billonce. A newer version may have written the data, which is left unchanged. Update billonce.`,
+  )
+}
