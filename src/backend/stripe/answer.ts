@@ -75,7 +75,7 @@ export type SubscriptionCheckoutAnswer =
    * The first payment has failed, but Stripe keeps `subscription` active, so another session would start a second one.
    * `checkout` works again once you have canceled it at Stripe.
    */
-  | { readonly status: 'refused'; readonly code: typeof SUBSCRIPTION_UNPAID; readonly subscription: string }
+  | { readonly status: 'refused'; readonly code: 'subscription-unpaid'; readonly subscription: string }
 
 /**
  * The result of `payments.checkout` for Stripe's embedded form. For `requires-action`, pass `clientSecret` to Stripe.js
@@ -92,7 +92,7 @@ export type EmbeddedCheckoutAnswer =
  */
 export class SubscriptionUnpaidError extends Error {
   override readonly name = 'SubscriptionUnpaidError'
-  readonly code: typeof SUBSCRIPTION_UNPAID = SUBSCRIPTION_UNPAID
+  readonly code = 'subscription-unpaid'
   /** The subscription's ID, `sub_…`. */
   readonly subscription: string
 

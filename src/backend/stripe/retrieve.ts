@@ -71,7 +71,7 @@ async function listIntentsDuring(
   const hits = stripe.parseAll(searched, parseIntent)
   const newest = stripe.parseAll({ ...page, kind: 'complete' }, parseIntent)
   if (!hits || !newest) return undefined
-  const unreadToMs = newest.at(-1)?.createdAtMs ?? Infinity
+  const unreadToMs = Math.min(newest.at(-1)?.createdAtMs ?? Infinity, session.expiresAtMs + MINUTE_MS)
   if (unreadToMs < unindexedFromMs - 1000) return [...hits, ...newest]
   const rest = await stripe.listAll(account, INTENTS_PATH, createdBetween(unindexedFromMs, unreadToMs), parseIntent)
   return rest && [...rest, ...hits, ...newest]

@@ -94,7 +94,9 @@ export const stripePayments: {
   // a `typeof stripePayments`. They come first for inference, and last for `Parameters<…>`.
   create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
   create<Tx = unknown>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments
-  create<Tx = unknown>(options: StripePaymentsOptions<Tx> | ChargeOnlyOptions<Tx>): StripePayments
+  create<Tx = unknown>(
+    options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx> | ChargeOnlyOptions<Tx>,
+  ): StripePayments
   create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
 }['create'] = <Tx>(options: Options<Tx>) => {
   assertObject(options, 'options')

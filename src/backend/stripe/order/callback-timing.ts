@@ -48,6 +48,12 @@ export function isReleaseDue({ revisions, request, hasOnExpired }: Situation): b
   return revisions.some(({ expiry, failures }) => expiry?.heldBy === null || (releasesOnFailed && failures.length > 0))
 }
 
+/** Whether another process has released the stock during this `checkout`, after its caller had reserved it. */
+export function hasJustReleased({ revisions, hasOnExpired, unreleasedKeys }: Situation): boolean {
+  const last = revisions.findLast(({ state }) => state.kind === 'ended' && state.reason === 'canceled')
+  return hasOnExpired && last !== undefined && !last.expiry && unreleasedKeys.has(last.entry.key)
+}
+
 /** Returns the next update of a callback that is due, or may become due, now that the order has moved on. */
 export function tidyUpCallbacks(situation: Situation): Step | undefined {
   const { revisions, deadOwners, nowMs } = situation

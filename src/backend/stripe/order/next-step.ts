@@ -14,7 +14,7 @@ import { judgeConfirm, NEW_CARD_NEEDED, toAnswer } from '../intent.ts'
 import { settleAbandonedTries } from './abandoned-tries.ts'
 import { adoptOwnIntent, hasTerms, recover } from './adopt.ts'
 import { answerPaid } from './answer-paid.ts'
-import { isReleaseDue, releaseHeldFailures, tidyUpCallbacks } from './callback-timing.ts'
+import { hasJustReleased, isReleaseDue, releaseHeldFailures, tidyUpCallbacks } from './callback-timing.ts'
 import { cancelIntent, giveUpOpen } from './cancel-intent.ts'
 import { deriveTryId, isOffSession, isSavingCard } from './card.ts'
 import type { Card } from './card.ts'
@@ -23,7 +23,7 @@ import type { CheckedOrder } from './input.ts'
 import { createClosingRevision, createDraft, createSessionDraft } from './new-revision.ts'
 import { recordCreate, recordIntents, recordPayment } from './observe.ts'
 import { canJournalVouch, findCreatedAtMs, searchBefore } from './search-plan.ts'
-import { listOpen, toRef, update, WAIT } from './situation.ts'
+import { listOpen, toRef, update, WAIT, WAIT_FOR_OTHER_CALL } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
 import { findPaid, FREE_PAYMENT_ID, isClosed, isIn } from './state.ts'
 import type { Revision, RevisionIn, Terms } from './state.ts'
@@ -77,6 +77,7 @@ function guard(step: Step, situation: Situation): Step {
   const isHandingOut = answer?.status === 'requires-action' && situation.request.kind === 'checkout'
   if ((step.kind === 'create' || step.kind === 'confirm' || isHandingOut) && isReleaseDue(situation))
     return finish(situation, CHECKING)
+  if (step.kind === 'create' && hasJustReleased(situation)) return finish(situation, CHECKING)
   if (step.kind === 'create') return searchBefore('create', situation) ?? spendUnusedKeys(step.draft, situation) ?? step
   // A subscription whose first payment has failed blocks the order as a running payment does, but nothing will arrive.
   const isUnpaid = listOpen(situation).some(({ subscriptionId }) => subscriptionId !== undefined)
@@ -240,7 +241,7 @@ function checkout(situation: Situation, asked: CheckedCheckout): Step {
     // A recent draft with other parameters may belong to a concurrent call, so wait for that call to create its
     // session. Otherwise two calls could end each other's drafts, and neither would get a URL.
     const isBeingCreated = Math.abs(nowMs - current.entry.namedAtMs) < MAX_CREATE_MS
-    return isBeingCreated ? WAIT : update(endRevision(current, 'not-created'))
+    return isBeingCreated ? WAIT_FOR_OTHER_CALL : update(endRevision(current, 'not-created'))
   }
   return create(current, situation)
 }
@@ -354,7 +355,7 @@ function answerNo(situation: Situation, answer: Answer | undefined, error?: stri
     )
     if (own) return update(withTry(revision, { ...own, declineCode }))
   }
-  return WAIT
+  return WAIT_FOR_OTHER_CALL
 }
 
 function describeUnpaid(situation: Situation): Answer | undefined {

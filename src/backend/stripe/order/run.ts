@@ -49,6 +49,9 @@ export interface RunContext {
 /** Far more steps than any order needs. The limit only stops two processes from undoing each other's writes forever. */
 const MAX_STEPS = 500
 
+/** While a call waits for another one, it reads the journal in every pass, but asks Stripe only in every fourth. */
+const PASSES_PER_RETRIEVE = 4
+
 let runs = 0
 
 export class OrderRun {
@@ -57,8 +60,11 @@ export class OrderRun {
   readonly #request: OrderRequest
   readonly #owner: string
   readonly #deadOwners = new Set<string>()
+  readonly #unreleasedKeys = new Set<string>()
   #mayRetry = true
   #hasOnExpired = false
+  /** How many passes in a row have ended by waiting for another call. */
+  #waitingPasses = 0
   readonly #facts: StripeFacts = {
     intents: new Map(),
     missing: new Set(),
@@ -126,6 +132,11 @@ export class OrderRun {
 
   async #pass(maySend: (step: StripeStep) => boolean): Promise<Pass<OrderAnswer | undefined>> {
     const { order } = this
+    if (this.#waitingPasses % PASSES_PER_RETRIEVE !== 0 && (await this.#isStillWaiting())) {
+      this.#waitingPasses += 1
+      return { kind: 'unclear' }
+    }
+    this.#waitingPasses = 0
     let written: WriteResult = this.#isProbablyNew() ? 'current' : 'stale'
     /** Whether we have waited for a response from Stripe since we last read the journal. */
     let hasWaited = false
@@ -169,12 +180,20 @@ export class OrderRun {
       if (step.kind === 'finish') return { kind: 'done', value: step.answer }
       // Decide again after a write, so that every request is built from what is stored.
       if (hasUpdate) continue
+      if (step.kind === 'wait') this.#waitingPasses = Number(step.on === 'other-call')
       if (step.kind === 'wait' || !maySend(step) || !(await this.#send(step, situation))) break
       hasWaited = true
     }
     if (!this.#mayRetry) return { kind: 'done', value: { status: 'checking' } }
     this.#forgetUnclear()
     return { kind: 'unclear' }
+  }
+
+  /** Whether the journal is unchanged, and what we last read from Stripe still gives no reason to stop waiting. */
+  async #isStillWaiting(): Promise<boolean> {
+    if ((await this.order.verify()) === 'stale') return false
+    const step = nextStep(this.#describe())
+    return step.kind === 'wait' && step.on === 'other-call'
   }
 
   /**
@@ -207,11 +226,13 @@ export class OrderRun {
     // Forget retrieved statuses unless they are final. Another process may have written a newer status to the journal.
     for (const [id, { status }] of this.#facts.intents)
       if (status !== 'succeeded' && status !== 'canceled') this.#facts.intents.delete(id)
-    for (const { entry, tries, failures, expiry } of this.order.revisions) {
+    for (const { entry, state, session, tries, failures, expiry } of this.order.revisions) {
       for (const claim of [...tries.map(({ lease }) => lease), ...(expiry?.heldBy ? [expiry.heldBy] : [])])
         if (await journal.isHolderGone({ ...entry, claim })) this.#deadOwners.add(claim.owner)
-      if (failures.length > 0 && this.#request.kind === 'checkout')
+      if (this.#request.kind !== 'checkout') continue
+      if (failures.length > 0 || (state.kind === 'ended' && this.#unreleasedKeys.has(entry.key)))
         this.#hasOnExpired ||= await callbacks.isInScope('onExpired')
+      if (session && (state.kind === 'open' || expiry || failures.length > 0)) this.#unreleasedKeys.add(entry.key)
     }
   }
 
@@ -228,6 +249,7 @@ export class OrderRun {
       deadOwners: this.#deadOwners,
       hasCheckout,
       hasOnExpired: this.#hasOnExpired,
+      unreleasedKeys: this.#unreleasedKeys,
       journalSinceMs,
     }
   }

@@ -22,12 +22,14 @@ export interface SearchPlan {
   readonly isSinceGuessed: boolean
   /** The last revision whose PaymentIntent has only its key in the metadata, and not the order ID. */
   readonly lastUnnamed: number
-  /** Whether Stripe has shown that the journal has lost something. Only then are long lists read to their end. */
+  /** Whether Stripe has shown that the journal has lost something. */
   readonly isLost: boolean
+  /** Whether there is any sign of a lost journal. Only then are lists of other customers' traffic read to their end. */
+  readonly isWhole: boolean
   /** `unknown`: it may be a subscription. `none`: the scope has no Checkout Sessions. */
   readonly sessions: 'none' | 'payment' | 'subscription' | 'unknown'
   /** When to look for open sessions of other customers and of guests, if at all. */
-  readonly open: { readonly fromMs: number; readonly toMs: number; readonly isWhole: boolean } | undefined
+  readonly open: { readonly fromMs: number; readonly toMs: number } | undefined
   /** Whether an empty result may be reused for a minute: `always` for a browser that polls an unpaid order. */
   readonly cache: 'always' | 'if-slow' | 'never'
 }
@@ -57,6 +59,8 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
   // Search if the order has earlier revisions, because a journal restored from a backup may lack the later ones. Also
   // search if the caller passed no order, because the order's age is then unknown.
   if (!isFirstTry(situation) || !(request.order || request.kind === 'checkout')) return search
+  // A sign-up's ID lives as long as its user, and a second subscription bills again and again. So trust no `createdAt`.
+  if (request.kind === 'checkout' && request.checkout.isSubscription) return search
   // Also search for a free order that is more than a minute old. For other orders, Stripe would reveal an earlier
   // PaymentIntent by replaying the create request, but a free order sends no create request.
   const isFree = next === 'create' && request.order?.terms.amount === 0
@@ -85,6 +89,7 @@ export function planSearch(situation: Situation): SearchPlan {
   const createdAtMs = findCreatedAtMs(situation)
   const firstTryAtMs = revisions[0]?.entry.namedAtMs ?? nowMs
   const sinceMs = Math.min(createdAtMs ?? firstTryAtMs - YOUNG_JOURNAL_MS, firstTryAtMs) - HOUR_MS
+  const openFromMs = Math.max(sinceMs, nowMs - MAX_SESSION_MS - HOUR_MS)
 
   const modes = [
     request.kind === 'checkout'
@@ -104,26 +109,25 @@ export function planSearch(situation: Situation): SearchPlan {
     isSinceGuessed: createdAtMs === undefined,
     lastUnnamed: revisions.findLast(({ isNamed }) => !isNamed)?.entry.revision ?? 0,
     isLost: isLost(situation),
+    isWhole: isLost(situation) || ((createdAtMs ?? Infinity) < journalSinceMs && journalSinceMs >= openFromMs),
     sessions: situation.hasCheckout || modes.length > 0 ? mode : 'none',
-    open: planOpenSessions(situation, sinceMs, mode === 'subscription'),
+    open: planOpenSessions(situation, openFromMs, mode === 'subscription'),
     cache: isCacheable ? (request.kind === 'find' && request.order ? 'always' : 'if-slow') : 'never',
   }
 }
 
 /** A lost session may belong to a guest, or to an earlier customer of the order, so no filter finds it. */
-function planOpenSessions(situation: Situation, sinceMs: number, isSubscription: boolean): SearchPlan['open'] {
-  const { request, revisions, stripe, nowMs, journalSinceMs } = situation
-  const fromMs = Math.max(sinceMs, nowMs - MAX_SESSION_MS - HOUR_MS)
-  if (isLost(situation)) return { fromMs, toMs: Infinity, isWhole: true }
+function planOpenSessions(situation: Situation, fromMs: number, isSubscription: boolean): SearchPlan['open'] {
+  const { request, revisions, stripe, journalSinceMs } = situation
+  if (isLost(situation)) return { fromMs, toMs: Infinity }
   // An open session matters only before a card, a new session, or closing the order.
   const isIdle = request.kind === 'resume' && revisions.every(({ tries }) => tries.length === 0)
   if (isIdle || request.kind === 'find' || request.kind === 'webhook') return undefined
   // If this journal has replaced a lost one, every lost session is older than this journal.
   const createdAtMs = findCreatedAtMs(situation)
   const isOlder = createdAtMs === undefined ? isFirstTry(situation) : createdAtMs < journalSinceMs
-  if (isOlder && fromMs <= journalSinceMs)
-    return { fromMs, toMs: journalSinceMs + HOUR_MS, isWhole: createdAtMs !== undefined }
-  return stripe.hasSeenLatest || isSubscription ? undefined : { fromMs, toMs: Infinity, isWhole: false }
+  if (isOlder && fromMs <= journalSinceMs) return { fromMs, toMs: journalSinceMs + HOUR_MS }
+  return stripe.hasSeenLatest || isSubscription ? undefined : { fromMs, toMs: Infinity }
 }
 
 /** The order's `createdAt`, from the caller or from the journal. */

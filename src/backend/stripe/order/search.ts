@@ -81,7 +81,7 @@ export class IntentSearch {
     // Unlike the search index, a list is up to date at once, so the newest PaymentIntents cover the search's lag.
     const unindexedFromMs = this.#clock.nowMs() - (plan.isLost ? MAX_SEARCH_LAG_MS : SEARCH_LAG_MS)
     const listRecent = (): Promise<Intents> =>
-      this.#listIntents(account, unindexedFromMs, plan.isLost ? Infinity : MAX_SHARED_PAGES)
+      this.#listIntents(account, unindexedFromMs, plan.isWhole ? Infinity : MAX_SHARED_PAGES)
     const hits = await this.#searchIntents(plan, account, identify)
     const listed =
       hits && (plan.sessions === 'none' ? { sessions: [], isWhole: true } : await this.#listSessions(plan, place))
@@ -89,7 +89,7 @@ export class IntentSearch {
     // A customer can create the PaymentIntent of a lost Checkout Session at any time by paying. So list PaymentIntents
     // after the sessions, and share the list only if the order certainly has no session.
     const mayShare = !plan.isLost && listed.isWhole && !listed.sessions.some((session) => identify(session))
-    const cacheKey = account ?? ''
+    const cacheKey = JSON.stringify([account, plan.isWhole])
     let recent: Intents
     try {
       recent = await (mayShare
@@ -149,7 +149,7 @@ export class IntentSearch {
     if (open && open.fromMs <= toMs) {
       const query = { status: 'open', ...createdBetween(open.fromMs, toMs) }
       lists.push(
-        acceptCutShort(await stripe.list(account, SESSIONS_PATH, query, open.isWhole ? Infinity : MAX_SHARED_PAGES)),
+        acceptCutShort(await stripe.list(account, SESSIONS_PATH, query, plan.isWhole ? Infinity : MAX_SHARED_PAGES)),
       )
     }
     const parts: Intents[] = [newest, ...lists.map((list) => stripe.parseAll(list, parseSession))]

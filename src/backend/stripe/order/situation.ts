@@ -111,6 +111,8 @@ export interface Situation {
   readonly hasCheckout: boolean
   /** Whether any process of this scope has `onExpired`. It is only looked up once a session has ended unpaid. */
   readonly hasOnExpired: boolean
+  /** The keys of the sessions whose stock was not released yet when this run first read them. */
+  readonly unreleasedKeys: ReadonlySet<string>
   /** The journal knows every order that was first tried after this time. */
   readonly journalSinceMs: number
 }
@@ -135,7 +137,7 @@ export type Step =
   /** Store and report a payment that must not count as paying the order. */
   | { readonly kind: 'note-unexpected'; readonly payment: Payment; readonly error: string }
   /** The result is not known yet. A waiting caller retries after a delay; background work continues in its next run. */
-  | { readonly kind: 'wait' }
+  | { readonly kind: 'wait'; readonly on: 'stripe' | 'other-call' }
   /**
    * Store `updates`, then end the run. `answer` is `undefined` if the order has no payment attempt yet, or if no caller
    * is waiting.
@@ -147,7 +149,8 @@ export type Step =
       readonly error?: string | undefined
     }
 
-export const WAIT: Step = { kind: 'wait' }
+export const WAIT: Step = { kind: 'wait', on: 'stripe' }
+export const WAIT_FOR_OTHER_CALL: Step = { kind: 'wait', on: 'other-call' }
 
 /** The connected account that the caller passed, if any. */
 export function getAskedAccount(request: OrderRequest): string | undefined {

@@ -34,7 +34,11 @@ export function spendUnusedKeys(draft: Revision, { revisions, stripe, nowMs }: S
     // An older order is searched for before every create, so it does not depend on its keys.
     if (entry.revision <= checkedUpTo || nowMs - entry.namedAtMs > KEY_WINDOW_MS) continue
     const isUnused = unusedKey !== undefined || state.reason === 'withdrawn' || !isInAccount(ended, draft.account)
-    if (isUnused && !stripe.spentKeys.has(entry.key)) return { kind: 'spend-key', ended, draft }
+    const hasArrived = stripe.found?.some(
+      ({ intent, account }) =>
+        intent.key === entry.key && account === draft.account && intent.createdAtMs >= entry.namedAtMs - 1000,
+    )
+    if (isUnused && !hasArrived && !stripe.spentKeys.has(entry.key)) return { kind: 'spend-key', ended, draft }
     if (unusedKey) return update({ ...ended, unusedKey: undefined })
   }
   return undefined
