@@ -93,7 +93,7 @@ test('the docs/stripe.md example charges an order once', { timeout: 60_000 }, as
     await admin.query("INSERT INTO orders VALUES ('order-991', 5000, null, 'abc', 0, now())")
     // The test server runs with fsync off.
     const given = {
-      '{ pool }': '{ pool, allowFsyncOff: true }',
+      'postgresJournal({ pool': 'postgresJournal({ allowFsyncOff: true, pool',
       'new Pool()': `new Pool({ connectionString: '${server.url}' })`,
     }
     const { GET } = (await load('backend', 'docs/stripe.md', 'stripePayments({', given)) as Backend

@@ -186,11 +186,11 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
 
   describe('Stripe callbacks', () => {
     type Callback = (operationId: string, detail: unknown, tx: Tx) => unknown
-    const setUp = (callbacks: { onPaid?: Callback; onFailed?: Callback }) => {
-      const stripe = createStripe()
+    const setUp = (callbacks: { onPaid?: Callback; onFailed?: Callback }, stripe = createStripe()) => {
       const payments: StripePayments = stripePayments({
         scope: 'shop',
         secretKey: 'sk_test_1',
+        webhookSecret: 'whsec_test',
         returnUrl: 'https://shop.example',
         fetch: stripe.fetch,
         journal,
@@ -230,6 +230,21 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
       expect(errors).toEqual([])
       expect(await listGrants()).toEqual(ids)
       expect(await countCharges()).toBe(ids.length)
+    })
+
+    test('does not commit the onPaid of a process that loses the race for the "done" mark', async () => {
+      const { stripe, pay } = setUp({ onPaid: () => Promise.reject(FAILURE) })
+      await pay('order-1')
+      const paid = stripe.events.findLast(({ type }) => type === 'payment_intent.succeeded') ?? expect.fail('Not paid.')
+      const reads = vi.spyOn(journal, 'history')
+      const onPaid: Callback = async (id, _payment, tx) => {
+        // Commit only after both processes have read the order while its callback was due.
+        await vi.waitUntil(() => reads.mock.settledResults.filter(({ type }) => type === 'fulfilled').length >= 2)
+        await orm.grant(tx, id)
+      }
+      const processes = [setUp({ onPaid }, stripe), setUp({ onPaid }, stripe)]
+      await Promise.all(processes.map(async ({ payments }) => await payments.handle(await stripe.webhook(paid))))
+      expect(await listGrants()).toEqual(['order-1'])
     })
 
     test('commits the writes of onFailed once', async () => {

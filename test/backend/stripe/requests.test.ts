@@ -131,7 +131,7 @@ test('reports an invalid secret key to onError without leaking it to the error o
 
 test('reports a rejected create to onError, and allows another attempt', async () => {
   const shop = openShop()
-  shop.orders.set('order-991', { ...chairs, amount: 10, leastAmount: 1 })
+  shop.orders.set('order-991', { ...chairs, amount: 10, minAmount: 1 })
   const small = JSON.stringify({ ...order, ...chairs, amount: 10, paymentMethod: 'pm_card_visa' })
   const refused = await shop.ask('charges', { method: 'POST', headers: json, body: small })
   expect(refused.status).toBe(422)

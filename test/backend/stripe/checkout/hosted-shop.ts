@@ -166,7 +166,8 @@ export class HostedShop {
   }
 
   #check(): void {
-    const payable = listPayable(this.stripe, this.urls)
+    const isTraffic = (id: string): boolean => id.startsWith('pi_') && 'traffic' in this.stripe.intent(id).metadata
+    const payable = listPayable(this.stripe, this.urls).filter((id) => !isTraffic(id))
     expect(payable.length, `payable or paid: ${payable.join(', ')}`).toBeLessThanOrEqual(1)
     const alive = this.stripe.ledger.subscriptions.filter(({ status }) => status !== 'canceled')
     expect(alive.length, 'subscriptions').toBeLessThanOrEqual(1)

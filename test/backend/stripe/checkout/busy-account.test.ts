@@ -1,0 +1,138 @@
+/** An ordinary call costs at most 12 requests, whatever other customers do. */
+import { describe, expect, test, vi } from 'vitest'
+import { pass, virtualTime } from '../../../support/world.ts'
+import {
+  countRequests,
+  DAY_MS,
+  DECLINED,
+  HOUR_MS,
+  ID,
+  MINUTE_MS,
+  runDyingJob,
+  saveCard,
+  stripeError,
+  THREE_D_SECURE,
+  VISA,
+} from '../guarantees/actions.ts'
+import { chairs } from '../shop.ts'
+import { backUp, createJournal, restore } from '../simulation/database.ts'
+import { HostedShop, PACK, PLAN, TWO_PACKS } from './hosted-shop.ts'
+
+virtualTime()
+
+/** A new order in an old journal. */
+function setUp(customer: string | undefined, options = {}): HostedShop {
+  const shop = new HostedShop({ linksIntentEarly: false, ...options })
+  vi.spyOn(shop.journal, 'knowsSinceMs').mockResolvedValue(Date.now() - 40 * DAY_MS)
+  const createdAt = new Date()
+  shop.defaults = { stripe: PACK, customer, createdAt }
+  shop.shop.orders.set(ID, { ...chairs, customer, createdAt })
+  return shop
+}
+
+/** Five pages of open sessions and three of payments, at the start and again at the end of the wait. */
+async function passBusy({ stripe }: HostedShop, waitMs: number): Promise<void> {
+  for (const ms of [5 * MINUTE_MS, waitMs]) {
+    await pass(ms)
+    stripe.addTraffic({ open: 450, paid: 250 })
+  }
+  await pass(5 * MINUTE_MS)
+}
+
+async function count(shop: HostedShop, call: () => Promise<unknown>): Promise<[unknown, number]> {
+  const before = shop.stripe.ledger.requests.length
+  return [await call(), shop.stripe.ledger.requests.length - before]
+}
+
+describe.each([undefined, 'cus_1'])('an abandoned cart of the customer %s', (customer) => {
+  describe.each([HOUR_MS, 2 * DAY_MS])('after %i ms', (waitMs) => {
+    test.each<[string, (shop: HostedShop) => Promise<unknown>, string]>([
+      ['another cart', async (shop) => (await shop.checkout({ stripe: TWO_PACKS })).status, 'requires-action'],
+      ['a card', (shop) => shop.payByCard(VISA), 'succeeded'],
+      ['cancel', (shop) => shop.cancel(), 'canceled'],
+    ])('%s', async (_, call, expected) => {
+      const shop = setUp(customer)
+      for (const stripe of [PACK, TWO_PACKS, PACK]) shop.pay(await shop.open({ stripe }), DECLINED)
+      await passBusy(shop, waitMs)
+      const [result, requests] = await count(shop, () => call(shop))
+      expect(result).toBe(expected)
+      expect(requests).toBeLessThanOrEqual(12)
+    })
+  })
+})
+
+test('a declined card that waits for the attempt of a dead process', async () => {
+  const shop = setUp('cus_1')
+  await runDyingJob(shop.shop, saveCard(shop.shop, VISA), 'before confirm')
+  const [result, requests] = await count(shop, () => shop.payByCard(DECLINED))
+  expect(result).toBe('checking')
+  expect(requests).toBeLessThanOrEqual(12)
+})
+
+test('an abandoned sign-up', async () => {
+  const shop = setUp('cus_1')
+  await shop.open({ stripe: PLAN })
+  await passBusy(shop, 2 * DAY_MS)
+  expect((await count(shop, () => shop.open({ stripe: PLAN })))[1]).toBeLessThanOrEqual(12)
+})
+
+test("the webhooks of a guest's payment read no list", async () => {
+  const shop = setUp(undefined)
+  const url = await shop.open()
+  await passBusy(shop, HOUR_MS)
+  const from = shop.stripe.events.length
+  shop.pay(url, THREE_D_SECURE)
+  await shop.deliver(shop.stripe.events.slice(from))
+  shop.finish(url, 'succeeded')
+  await shop.deliver(shop.stripe.events.slice(from))
+  expect([shop.paid.length, countRequests(shop.shop, 'list-sessions')]).toEqual([1, 0])
+})
+
+test.each([1, Infinity])('%d 429s on the search never lead to a long list', async (times) => {
+  const shop = setUp(undefined)
+  await shop.open()
+  await passBusy(shop, 2 * DAY_MS)
+  shop.stripe.faults.add(stripeError(429, {}, { kind: 'search', ...(times === 1 && { times }) }))
+  expect((await shop.checkout()).status).toBe(times === 1 ? 'requires-action' : 'checking')
+  expect(countRequests(shop.shop, 'list')).toBeLessThanOrEqual(countRequests(shop.shop, 'search'))
+})
+
+test.each([
+  ['a moment', 0],
+  ['ten minutes', 10 * MINUTE_MS],
+])("finds a guest's 3-D Secure that began %s ago, behind other payments", async (_, waitMs) => {
+  const shop = setUp(undefined, { expireDuringPayment: 'let-finish' })
+  shop.pay(await shop.open(), THREE_D_SECURE)
+  shop.stripe.addTraffic({ paid: 250 })
+  await pass(waitMs)
+  expect(await shop.checkout({ stripe: TWO_PACKS })).toEqual({ status: 'processing' })
+})
+
+describe('after a restore, the open session of an earlier customer is expired', () => {
+  test.each([
+    ['its key is remembered', 0, 450],
+    ["the first revision's key is forgotten", 2 * DAY_MS, 150],
+  ])('if %s', async (_, waitMs, open) => {
+    const shop = setUp('cus_1')
+    const backup = await backUp(shop.journal)
+    await shop.open({ stripe: TWO_PACKS })
+    await pass(waitMs)
+    const url = await shop.open()
+    await pass(MINUTE_MS)
+    shop.stripe.addTraffic({ open })
+    shop.replaceJournal(await restore(backup))
+    await shop.open({ customer: 'cus_2' })
+    expect(shop.pay(url)).toBe('closed')
+  })
+})
+
+test('an order that is older than the journal reads all payments that the search still lacks', async () => {
+  const shop = setUp(undefined)
+  await shop.payByCard(VISA)
+  await pass(5000)
+  shop.stripe.addTraffic({ paid: 450 })
+  shop.stripe.forgetKeys()
+  shop.paid.length = 0
+  shop.replaceJournal(createJournal())
+  expect(await shop.checkout()).toMatchObject({ status: 'paid' })
+})

@@ -1,0 +1,204 @@
+/** A session's lifetime, and `onExpired`, which must never release the stock of an order that is payable or paid. */
+import { InvalidInputError } from 'billonce'
+import { loseRequest, loseResponse } from 'billonce/testing'
+import type { StripeOptions } from 'billonce/testing/stripe'
+import { describe, expect, test } from 'vitest'
+import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { DAY_MS, DEBIT, HOUR_MS, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
+import { listPayable } from '../simulation/payable.ts'
+import { HostedShop, PACK, PLAN, TWO_PACKS } from './hosted-shop.ts'
+
+virtualTime()
+
+const lifetimeMs = 30 * MINUTE_MS
+
+function setUp(stripe?: StripeOptions) {
+  const warehouse = { expired: [] as string[], payableAtRelease: [] as string[], isDown: false, delayMs: 0 }
+  const shop: HostedShop = new HostedShop(stripe, {
+    async onExpired(_id, sessionId) {
+      if (warehouse.delayMs > 0) await new Promise((resolve) => setTimeout(resolve, warehouse.delayMs))
+      if (warehouse.isDown) throw new Error('The warehouse is down.')
+      warehouse.payableAtRelease.push(...listPayable(shop.stripe, shop.urls))
+      warehouse.expired.push(sessionId)
+    },
+  })
+  shop.defaults = { ...shop.defaults, lifetimeMs }
+  const getId = (url: string): string => shop.stripe.session(url).id
+  return { shop, warehouse, getId }
+}
+
+test.each([
+  [30 * MINUTE_MS, 35 * MINUTE_MS],
+  [2 * HOUR_MS, 125 * MINUTE_MS],
+  [DAY_MS, DAY_MS],
+])('a lifetime of %i ms gives a session of %i ms, which another lifetime does not replace', async (given, expected) => {
+  const { shop } = setUp()
+  const url = await shop.open({ lifetimeMs: given })
+  const { created, expires_at } = shop.stripe.session(url)
+  expect(Math.abs((expires_at - created) * 1000 - expected)).toBeLessThanOrEqual(1000)
+  await pass(10 * MINUTE_MS)
+  expect(await shop.open({ lifetimeMs: HOUR_MS })).toBe(url)
+})
+
+test.each([30, lifetimeMs - 1, DAY_MS + 1, Number.NaN])('throws for a lifetime of %d ms', async (given) => {
+  await expect(setUp().shop.checkout({ lifetimeMs: given })).rejects.toBeInstanceOf(InvalidInputError)
+})
+
+describe.each([
+  ['payment', PACK],
+  ['subscription', PLAN],
+])('mode %s', (_, stripe) => {
+  test.each(['webhooks', 'start()', 'a script'])(
+    'onExpired runs once through %s, and the order stays payable',
+    async (by) => {
+      const { shop, warehouse, getId } = setUp()
+      const url = await shop.open({ stripe })
+      if (by === 'start()') shop.payments.start()
+      await pass(38 * MINUTE_MS)
+      if (by === 'a script') await settled(shop.boot({ onExpired: undefined }).resume())
+      if (by !== 'start()') await shop.deliver()
+      expect(warehouse.expired).toEqual([getId(url)])
+      await shop.payments.close()
+      shop.replaceJournal(shop.journal)
+      await shop.deliver()
+      shop.pay(await shop.open({ stripe }))
+      await shop.runCron()
+      shop.expectPaidOnce(5000)
+      expect([warehouse.expired.length, shop.shop.failed]).toEqual([1, []])
+    },
+  )
+})
+
+test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
+  ['the same cart', async (shop) => shop.pay(await shop.open())],
+  ['another cart', async (shop) => shop.pay(await shop.open({ stripe: TWO_PACKS }))],
+  ['a card', (shop) => shop.payByCard(VISA)],
+])('onExpired does not run for a session that is replaced by %s', async (_, replace) => {
+  const { shop, warehouse } = setUp()
+  await shop.open()
+  await pass(HOUR_MS)
+  await replace(shop)
+  await shop.deliver()
+  await shop.runCron()
+  expect([warehouse.expired, shop.paid.length]).toEqual([[], 1])
+})
+
+test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
+  ['cancel()', (shop) => shop.cancel()],
+  [
+    'a cart that Stripe rejects',
+    (shop) => shop.checkout({ stripe: { line_items: [{ price: 'price_gone', quantity: 1 }] } }),
+  ],
+])('onExpired runs for a session that is expired by %s', async (_, end) => {
+  const { shop, warehouse, getId } = setUp()
+  const url = await shop.open()
+  await end(shop)
+  expect(warehouse.expired).toEqual([getId(url)])
+})
+
+test('the stock is released exactly when nothing is payable, wherever a replacing call is killed', async () => {
+  for (let point = 0, hasCrashed = true; hasCrashed; point += 1) {
+    const { shop, warehouse } = setUp()
+    await shop.open()
+    hasCrashed = await shop.crash(point, (payments) => shop.startCheckout({ stripe: TWO_PACKS }, payments))
+    await shop.runCron()
+    expect([warehouse.expired.length, warehouse.payableAtRelease], `point ${point}`).toEqual([1, []])
+  }
+})
+
+test.each([
+  ['fails', { isDown: true }],
+  ['is slow', { delayMs: 20_000 }],
+])('nothing becomes payable while onExpired %s', async (_, fault) => {
+  const { shop, warehouse } = setUp()
+  await shop.open()
+  await pass(HOUR_MS)
+  Object.assign(warehouse, fault)
+  await shop.find()
+  expect([await shop.checkout({}, shop.boot()), await shop.payByCard(VISA)]).toEqual([
+    { status: 'checking' },
+    'checking',
+  ])
+  expect([shop.stripe.ledger.sessions.length, shop.stripe.ledger.charges]).toEqual([1, []])
+  warehouse.isDown = false
+  await pass(MINUTE_MS)
+  await shop.checkout()
+  await shop.open()
+  expect([warehouse.expired.length, warehouse.payableAtRelease]).toEqual([1, []])
+})
+
+test.each([0, 50, 150, 250, 350, 450, 550])(
+  'a checkout %i ms after a poll never loses its stock to it',
+  async (offsetMs) => {
+    const { shop, warehouse } = setUp({ latencyMs: 100 })
+    await shop.open()
+    await pass(HOUR_MS)
+    warehouse.delayMs = 300
+    const polling = shop.boot().resume()
+    await pass(offsetMs)
+    await shop.checkout()
+    await settled(polling)
+    shop.pay(await shop.open())
+    await shop.runCron()
+    expect([warehouse.payableAtRelease, shop.paid.length]).toEqual([[], 1])
+  },
+)
+
+test('a checkout whose own expire triggers onExpired through a webhook makes its caller reserve again', async () => {
+  const { shop, warehouse } = setUp()
+  await shop.open()
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    const request = new Request(input, init)
+    const response = await shop.stripe.fetch(request)
+    const event = request.url.endsWith('/expire') && shop.stripe.events.at(-1)
+    if (event) await shop.payments.handle(await shop.stripe.webhook(event))
+    return response
+  }
+  expect(await shop.checkout({ stripe: TWO_PACKS }, shop.boot({ fetch }))).toEqual({ status: 'checking' })
+  await shop.open({ stripe: TWO_PACKS })
+  expect(warehouse.expired).toHaveLength(1)
+})
+
+describe.each([true, false])('3-D Secure outlasts the session (linksIntentEarly: %s)', (linksIntentEarly) => {
+  test.each(['succeeded', 'failed'] as const)('and has %s', async (result) => {
+    const { shop, warehouse } = setUp({ expireDuringPayment: 'let-finish', linksIntentEarly })
+    const url = await shop.open()
+    shop.pay(url, THREE_D_SECURE)
+    await shop.runCron()
+    expect(warehouse.expired).toEqual([])
+    shop.finish(url, result)
+    await shop.runCron()
+    expect([shop.paid.length, warehouse.expired.length]).toEqual(result === 'succeeded' ? [1, 0] : [0, 1])
+  })
+})
+
+test('onFailed for a failed debit finishes before the next session, because it releases stock too', async () => {
+  const { shop, warehouse } = setUp()
+  const url = await shop.open()
+  shop.pay(url, DEBIT)
+  shop.finish(url, 'failed')
+  expect([await shop.checkout(), shop.shop.failed.length]).toEqual([{ status: 'checking' }, 1])
+  await shop.open()
+  expect([warehouse.expired, shop.shop.failed.length]).toEqual([[], 1])
+})
+
+describe.each([
+  ['never arrived', loseRequest],
+  ['did arrive', loseResponse],
+])('a draft whose create %s', (_, lose) => {
+  test.each([3 * MINUTE_MS, 10 * MINUTE_MS, 28 * MINUTE_MS, 2 * DAY_MS])(
+    'gives a session after %i ms',
+    async (waitMs) => {
+      const { shop } = setUp()
+      shop.stripe.faults.add(lose({ kind: 'create-session' }))
+      expect(await shop.checkout()).toEqual({ status: 'checking' })
+      shop.stripe.faults.clear()
+      await pass(waitMs)
+      await shop.open()
+      expect([shop.stripe.ledger.sessions.filter(({ status }) => status === 'open').length, shop.shop.errors]).toEqual([
+        1,
+        [],
+      ])
+    },
+  )
+})

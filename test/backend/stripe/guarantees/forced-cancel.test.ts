@@ -1,0 +1,90 @@
+/** A named person can close an order that Stripe leaves open forever. */
+import { InvalidInputError } from 'billonce'
+import { findAlerts } from 'billonce/admin'
+import { expect, test } from 'vitest'
+import { pass, virtualTime } from '../../../support/world.ts'
+import { HostedShop } from '../checkout/hosted-shop.ts'
+import { DAY_MS, DEBIT, ID, stripeError, THREE_D_SECURE } from './actions.ts'
+
+virtualTime()
+
+const force = { by: 'Ada', why: 'ticket 12' }
+const forceCancel = (shop: HostedShop, payments = shop.payments) => shop.step(payments.cancel(ID, { force }))
+
+async function expectEnded(shop: HostedShop): Promise<void> {
+  const { length } = shop.stripe.ledger.requests
+  await shop.runCron()
+  expect(await shop.checkout()).toEqual({ status: 'refused', code: 'canceled' })
+  expect(shop.stripe.ledger.requests).toHaveLength(length)
+  expect([shop.shop.failed, await findAlerts(shop.journal)]).toEqual([[`${ID}: canceled`], []])
+  const { entries } = await shop.journal.list({}, 100)
+  expect(entries.flatMap(({ evidence }) => evidence)).toContainEqual(expect.objectContaining(force))
+}
+
+async function getStuck(): Promise<{ shop: HostedShop; url: string }> {
+  const shop = new HostedShop({ expireDuringPayment: 'let-finish' })
+  const url = await shop.open()
+  shop.pay(url, THREE_D_SECURE)
+  expect(await shop.cancel()).toBe('processing')
+  return { shop, url }
+}
+
+test('ends an expired session that stays in 3-D Secure, from a script without callbacks', async () => {
+  const { shop } = await getStuck()
+  await pass(22 * DAY_MS)
+  expect(await findAlerts(shop.journal)).toMatchObject([{ reason: 'still-processing' }])
+  expect(await forceCancel(shop, shop.boot({ onPaid: undefined, onFailed: undefined }))).toBe('canceled')
+  await expectEnded(shop)
+})
+
+test.each([0, 1, 2, 3, 4, 5, 6, 7, 8])('never leaves the order payable if it is killed at step %i', async (point) => {
+  const { shop } = await getStuck()
+  await shop.crash(point, (payments) => payments.cancel(ID, { force }))
+  expect((await shop.checkout()).status).not.toBe('requires-action')
+  expect(await forceCancel(shop)).toBe('canceled')
+})
+
+test('runs onPaid if the money arrives after all', async () => {
+  const { shop, url } = await getStuck()
+  await forceCancel(shop)
+  shop.finish(url, 'succeeded')
+  await shop.deliver()
+  shop.expectPaidOnce(5000)
+})
+
+test('ends the order of a seller who has left', async () => {
+  const shop = new HostedShop()
+  await shop.open({ account: 'acct_2' })
+  shop.stripe.faults.add(stripeError(403, { code: 'account_invalid' }))
+  await pass(4 * DAY_MS)
+  await expect(shop.cancel()).rejects.toThrow('403')
+  expect(await findAlerts(shop.journal)).toMatchObject([{ reason: 'undelivered' }])
+  expect(await forceCancel(shop)).toBe('canceled')
+  await expectEnded(shop)
+})
+
+test('ends a debit only after 21 days', async () => {
+  const shop = new HostedShop()
+  shop.pay(await shop.open(), DEBIT)
+  expect(await forceCancel(shop)).toBe('processing')
+  await pass(21 * DAY_MS)
+  expect(await forceCancel(shop)).toBe('canceled')
+  await expectEnded(shop)
+})
+
+test('does not override a payment, an outage or a wrong key', async () => {
+  const shop = new HostedShop()
+  shop.pay(await shop.open())
+  for (const code of [401, 403, 503]) {
+    shop.stripe.faults.add(stripeError(code, {}))
+    await expect(forceCancel(shop)).rejects.toThrow(/secretKey|not confirmed/)
+    shop.stripe.faults.clear()
+  }
+  expect(await forceCancel(shop)).toBe('paid')
+})
+
+test('needs a name and a reason', async () => {
+  await expect(new HostedShop().payments.cancel(ID, { force: { by: ' ', why: 'x' } })).rejects.toThrow(
+    InvalidInputError,
+  )
+})
