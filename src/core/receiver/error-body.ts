@@ -62,8 +62,10 @@ export function readFrameworkError(reply: ReplyText): ReceivedError | undefined 
   // blames no field and no other object.
   const isProven =
     !/"(errors|field|loc|param)":/.test(reply.body) &&
-    findCodes({ ...json, detail: null }).some((code) => !/\s/.test(code) && WRITE_EXISTS.test(normalizePhrase(code))) &&
-    duplicates.every((phrase) => WRITE_EXISTS.test(phrase))
+    findCodes({ ...json, detail: null }).some(
+      (code) => !/\s/.test(code) && isAlreadyExistsError(normalizePhrase(code)),
+    ) &&
+    duplicates.every((phrase) => isAlreadyExistsError(phrase) && !/charge|payment|_with_/.test(phrase))
   return { ...error, about: isProven ? 'existing' : 'maybe-existing' }
 }
 
@@ -136,30 +138,28 @@ function classifyKeyError(code: string, status: number): 'mismatch' | 'in-progre
 /** Nouns that refer to the write itself. "Customer already exists" does not mean that the write was applied. */
 const WRITE_NOUNS =
   '(charge|entity|entry|event|identifier|item|object|operation|payment|record|resource|transaction|usage|value)'
+const EXISTS_VERBS = '(exists?|ingested|processed|received|recorded)'
 const ALREADY_EXISTS = new RegExp(
-  `(^|${WRITE_NOUNS}(_?id)?(_with_[a-z_]{1,60}|_was)?_?)already_?(exists?|ingested|processed|received|recorded)` +
+  `(^|${WRITE_NOUNS}(_?id)?(_with_[a-z_]{1,60}|_was)?_?)already_?${EXISTS_VERBS}` +
     `|^duplicated?(_?(meter_?|usage_?)?${WRITE_NOUNS}(_?id)?_?)?$`,
 )
-
+const MENTIONS_DUPLICATE = new RegExp(`already_?(been_)?${EXISTS_VERBS}|^duplicated?(_?$|_?(meter_?)?${WRITE_NOUNS})`)
 const MENTIONS_WRITE = new RegExp(`${WRITE_NOUNS}|key|_id_`)
 
-const DUPLICATE_VERB = 'already_?(been_)?(exists?|ingested|processed|received|recorded)'
-const MENTIONS_DUPLICATE = new RegExp(DUPLICATE_VERB)
-const KEY_CLAUSE = '(_(with|for|under))?(_(the|this|same|event|transaction|idempotency|id|identifier|key))*_KEY'
+const KEY_CLAUSE = '((_(with|for|under|the|this|event|transaction|idempotency|id|identifier|key))*_KEY)?'
 /**
- * A whole phrase whose subject is the write. Only the key makes a payment that subject: to a usage event, "payment
- * already received" is about the invoice.
+ * A whole message whose subject is the write. A payment is that subject only if the key follows it: to a usage event,
+ * "payment already received" is about the invoice.
  */
 const WRITE_EXISTS = new RegExp(
-  `^((an?|the|this|duplicate)_)?(meter_?|usage_?)?(${WRITE_NOUNS}(?<!charge|payment)|${WRITE_NOUNS}(?=\\w*_KEY_.*already)|^)` +
-    `(${KEY_CLAUSE})?_?(has_|was_|is_)?(${DUPLICATE_VERB}|duplicated?(_?(meter_|usage_)?${WRITE_NOUNS})?)` +
-    `(${KEY_CLAUSE})?(_?(error|exception))?_?$`,
+  `^(?!.*(charge|payment)_(has_|was_)?already)((an?|the|this)_)?(meter_|usage_)?${WRITE_NOUNS}${KEY_CLAUSE}` +
+    `_(has_|was_)?already_(been_)?${EXISTS_VERBS}${KEY_CLAUSE}$`,
 )
 
 /** Whether a phrase says that anything already exists. In a 409, a request or key that exists is still in progress. */
 function mentionsDuplicate(phrase: string, status: number): boolean {
   return (
-    (MENTIONS_DUPLICATE.test(phrase) || ALREADY_EXISTS.test(phrase)) &&
+    MENTIONS_DUPLICATE.test(phrase) &&
     !(status === 409 && /idempoten|request|progress|processing|flight|running|retry|again/.test(phrase))
   )
 }

@@ -130,6 +130,8 @@ describe('"already exists" about a usage event', () => {
     { detail: 'Invoice for event KEY already exists' },
     { detail: 'Event KEY already exists with another quantity' },
     { detail: 'Event PREFIX already exists' },
+    { detail: 'Duplicate event PREFIX' },
+    { code: 'already_exists', message: 'Usage record with this day already exists' },
     { detail: 'Event KEY-2 already exists' },
     { detail: 'Event 2-KEY already exists' },
     { detail: 'Usage record already exists', key: 'KEY' },
@@ -159,6 +161,7 @@ describe('"already exists" about a usage event', () => {
   test.each([
     'Request KEY already received',
     'Idempotency key KEY already exists',
+    'Duplicate key KEY',
     'Already received, still processing',
   ])('retries a 409 that says "%s"', async (detail) =>
     expect(await send(409, { detail })).toMatchObject({ status: 'unknown', reason: 'busy' }),
