@@ -57,6 +57,21 @@ const HISTORIES: Readonly<Record<string, readonly [Partial<Setting>, readonly St
     [set({ network: 'refused' }), ...write(1), ...write(10), set({ network: 'portal' }), wait(2 * HOUR_MS)],
     11,
   ],
+  'good writes behind failing ones, when an outage ends shortly before their keys expire': [
+    { operationIds: 'shared', keyRetentionMs: 4 * HOUR_MS },
+    [set({ network: 'refused' }), write(60, { poison: '500' })[0]!, ...write(5), wait(2.5 * HOUR_MS)],
+    5,
+  ],
+  'good writes behind failing ones, soon after a long outage': [
+    {},
+    [set({ network: 'refused' }), write(60, { poison: '500' })[0]!, ...write(5), wait(4 * HOUR_MS)],
+    5,
+  ],
+  'the charges of a device on which one write is always reset': [
+    { platform: 'device' },
+    [...write(1, { poison: 'reset' }), wait(10 * MINUTE_MS), ...write(3, { kind: 'charge' }), wait(HOUR_MS)],
+    3,
+  ],
   'a tenant behind others whose credentials provider hangs': [
     { runner: 'cron', tenants: 3, cut: { by: 'time-limit', limit: 10_000 } },
     [...write(24, { poison: 'no-credentials' }), set({ credentials: 'missing' }), ...write(5)],

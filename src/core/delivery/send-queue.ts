@@ -30,6 +30,8 @@ export class SendQueue {
   nextLastChanceMs: number = Infinity
   /** Wall time of the latest known attempt by any client. */
   #lastAttemptAtMs = -Infinity
+  /** Whether that attempt got a 5xx. */
+  #hadServerError: boolean | undefined
   readonly #journal: Journal
   readonly #throttle: Throttle
   readonly #leftAlone: LeftAloneReporter
@@ -67,9 +69,12 @@ export class SendQueue {
     if (open) this.#leftAlone.reportScan(scan, open)
   }
 
-  /** Whether a queued entry has never been attempted. */
+  /**
+   * Whether a queued entry has not met the server's current failure. It was never attempted, or the latest attempt got
+   * a 5xx and its own did not, because the network was down or the credentials had expired.
+   */
   get hasUntried(): boolean {
-    return this.#items.some(({ sinceMs }) => sinceMs === 0)
+    return this.#items.some(({ sinceMs, hadServerError }) => !sinceMs || (this.#hadServerError && !hadServerError))
   }
 
   clear(): void {
@@ -114,7 +119,10 @@ export class SendQueue {
 
   /** Remembers the latest attempt of an entry. */
   trackAttempt(entry: JournalEntry): void {
-    this.#lastAttemptAtMs = Math.max(this.#lastAttemptAtMs, entry.attempts.at(-1)?.beganAtMs ?? -Infinity)
+    const { hadServerError, sinceMs } = toQueueItem(entry)
+    if (!sinceMs || sinceMs < this.#lastAttemptAtMs) return
+    this.#lastAttemptAtMs = sinceMs
+    this.#hadServerError = hadServerError
   }
 
   /** Reads all deliverable entries and keeps the first `MAX_QUEUE_LENGTH` in send order. */
@@ -172,5 +180,6 @@ export class SendQueue {
 }
 
 function toQueueItem(entry: JournalEntry): QueueItem {
-  return { key: entry.key, isInDoubt: isInDoubt(entry), sinceMs: entry.attempts.at(-1)?.beganAtMs ?? 0 }
+  const { beganAtMs = 0, status = 0 } = entry.attempts.at(-1) ?? {}
+  return { key: entry.key, isInDoubt: isInDoubt(entry), sinceMs: beganAtMs, hadServerError: status >= 500 }
 }

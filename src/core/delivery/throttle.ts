@@ -252,6 +252,8 @@ export interface QueueItem {
   readonly isInDoubt: boolean
   /** When its last attempt began, in wall time; 0 if there was none. */
   readonly sinceMs: number
+  /** Its last attempt got a 5xx. */
+  readonly hadServerError?: boolean
 }
 
 /**

@@ -29,11 +29,15 @@ export function findViolations(world: World): string[] {
  * cannot show that the network works again. That device risks one write a day.
  */
 export function getMaxDelayMs({ plan, writes, periods }: World): { usualMs: number; atWorstMs: number } {
-  const { cut, keyRetentionMs, platform, runner, signsBody } = plan.setting
+  const { cut, keyRetentionMs, platform, runner, signsBody, tenants } = plan.setting
   // A write whose connection is always reset looks like a dead network, and may use up a turn.
   const resets = [...writes.values()].filter(({ poison }) => poison === 'reset').length
-  const passes = 2 + resets + (cut ? Math.ceil(writes.size / (20 - CONCURRENCY)) : 0)
-  const usualMs = runner === 'start' ? (1 + resets) * MAX_BACKOFF_MS + writes.size * 5000 : passes * RUN_EVERY_MS
+  // A kill loses the responses to the requests in flight, and each tenant has its own.
+  const perPass = Math.max(4, 20 - CONCURRENCY * tenants)
+  const passes = 2 + resets + (cut ? Math.ceil(writes.size / perPass) : 0)
+  // While attempts fail, `start()` sends one at a time, up to 30 s apart.
+  const queueMs = [...writes.values()].reduce((sum, { poison }) => sum + (poison ? 30_000 : 5000), 0)
+  const usualMs = runner === 'start' ? (1 + resets) * MAX_BACKOFF_MS + queueMs : passes * RUN_EVERY_MS
   const metPortal = periods.some(({ network }) => network === 'portal' || network === 'redirect')
   const isBlind = platform === 'device' && (signsBody || metPortal || resets > 0 || keyRetentionMs === 0)
   return { usualMs, atWorstMs: isBlind ? (1 + resets) * DAY_MS + usualMs : usualMs }
@@ -57,20 +61,15 @@ function checkWrite(world: World, write: Write): string | undefined {
 
 /** Whether the history left no chance to deliver the write. */
 function isExplained(world: World, write: Write): boolean {
-  const { keyRetentionMs, operationIds, platform } = world.plan.setting
-  const { calledAtMs, entry, uncertainSinceMs } = write
+  const { keyRetentionMs, operationIds, platform, runner } = world.plan.setting
+  const { calledAtMs, uncertainSinceMs } = write
   // Without a key, one unclear attempt is the end. `checkOutages` limits how many writes that may hit.
   if (keyRetentionMs === 0 && uncertainSinceMs !== undefined) return true
-  const rejectedAtMs = world.requests
-    .filter((sent) => sent.write === write && sent.status === 401)
-    .map(({ atMs }) => atMs)
-  if (entry?.state === 'unknown' && entry.reason === 'keeps-failing')
-    return (rejectedAtMs.at(-1) ?? 0) - (rejectedAtMs[0] ?? 0) >= DAY_MS - MINUTE_MS
 
   const { usualMs, atWorstMs } = getMaxDelayMs(world)
   const hasResets = [...world.writes.values()].some(({ poison }) => poison === 'reset')
   /** Whether the network was in one of these states for long enough, with credentials and a running process. */
-  const hadChance = (untilMs: number, networks: readonly string[]): boolean => {
+  const hadChance = (untilMs: number, networks: readonly string[], neededMs = atWorstMs): boolean => {
     const isGood = ({ network, credentials, isRunning }: Period): boolean =>
       isRunning && networks.includes(network) && (credentials === 'valid' || write.tenant > 0)
     let sinceMs = calledAtMs
@@ -78,7 +77,7 @@ function isExplained(world: World, write: Write): boolean {
       const endMs = Math.min(period.untilMs, untilMs)
       if (endMs <= Math.max(period.fromMs, calledAtMs)) continue
       if (!isGood(period)) sinceMs = endMs
-      if (endMs - sinceMs >= atWorstMs) return true
+      if (endMs - sinceMs >= neededMs) return true
     }
     // Even a paused device attempts one write before a deadline. That one may be the write that is always reset.
     return untilMs <= world.line.nowMs && untilMs - sinceMs >= usualMs + 10 * MINUTE_MS && !hasResets
@@ -88,7 +87,9 @@ function isExplained(world: World, write: Write): boolean {
   if (write.kind === 'charge' && uncertainSinceMs === undefined) {
     // An attempt that was certainly not sent extends `sendBeforeMs` to the length of the key window.
     const sendBeforeMs = calledAtMs + SEND_CHARGE_BEFORE_MS
-    const isExtended = platform === 'server' && hadChance(sendBeforeMs, ['refused'])
+    // `start()` may put that attempt off until shortly before the deadline.
+    const neededMs = runner === 'start' ? Infinity : atWorstMs
+    const isExtended = platform === 'server' && hadChance(sendBeforeMs, ['refused'], neededMs)
     deadlineMs = Math.min(deadlineMs, isExtended ? calledAtMs + windowMs : sendBeforeMs)
   }
   return deadlineMs <= world.line.nowMs && !hadChance(deadlineMs, ['up'])

@@ -36,8 +36,6 @@ export interface SentRequest {
   readonly atMs: number
   /** `undefined` for a probe. */
   readonly write: Write | undefined
-  /** The server's own status, if it reached the client. */
-  status?: number
 }
 
 /** One call of `resume()`. */
@@ -125,8 +123,7 @@ export class World {
     const { method = 'GET', signal } = init
     const body = typeof init.body === 'string' ? init.body : ''
     const write = this.writes.get(/"customer":"([^"]*)"/.exec(body)?.[1] ?? '')
-    const request: SentRequest = { from, atMs: this.line.nowMs, write }
-    this.requests.push(request)
+    this.requests.push({ from, atMs: this.line.nowMs, write })
     const { network } = this.now
     this.#note(`${from.name}: ${method} ${write?.id ?? 'probe'}, ${isBlocked ? 'blocked' : network}`)
     const failure = new TypeError('fetch failed')
@@ -143,7 +140,6 @@ export class World {
       : await this.#api.handle({ method, url, headers: new Headers(init.headers), body })
     if (write) write.billed += this.#api.ledger.effects.length - before
     if (network === 'lossy' || signal?.aborted || !('status' in reply)) throw failure
-    if (from.isAlive) request.status = reply.status
     return new Response(reply.body, reply)
   }
 
