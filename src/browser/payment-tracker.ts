@@ -17,7 +17,7 @@ import { OrderClient } from './order-client.ts'
 import type { TryResult } from './order-client.ts'
 import { isInProgress, isUnpaid } from './payment-report.ts'
 import type { Report } from './payment-report.ts'
-import { INITIAL_PAYMENT_STATE, toPaymentState } from './payment-state.ts'
+import { INITIAL_PAYMENT_STATE, toPaymentState, withMessage } from './payment-state.ts'
 import type { Knowledge, PaymentOptions, PaymentState, PayParams } from './payment-state.ts'
 import { isPageHidden, isSameState, isServer } from './store.ts'
 
@@ -154,6 +154,9 @@ export class PaymentTracker {
     // If the poll got no response, keep showing a payment in progress, so that the customer keeps the 3-D Secure link.
     const shown = report.kind === 'lost' && last && isInProgress(last) ? last : report
     await this.#applyReport(session, shown, asked, signal, retryAfterMs)
+    // The first use of `Intl` takes a slow phone 80 ms, so format an amount now, while the customer types.
+    if (this.#polls === 1)
+      withMessage(toPaymentState({ report: { kind: 'paid', amount: 1, currency: 'usd' } }), this.options)
   }
 
   async #resume(session: Session): Promise<void> {
