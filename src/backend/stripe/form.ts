@@ -24,8 +24,8 @@ export type FormValue = JsonValue | FormFields | readonly FormValue[]
  */
 export function readForm(value: unknown, path: string): FormValue {
   if (typeof value !== 'object' || value === null) {
-    const isText = typeof value !== 'function' && typeof value !== 'symbol' && isWellFormed(String(value))
-    mustBe(isText, path, 'a text without half a surrogate pair, or a number')
+    const isEncodable = typeof value !== 'function' && typeof value !== 'symbol' && isWellFormed(String(value))
+    mustBe(isEncodable, path, 'a number, a boolean, or well-formed text (no lone surrogate)')
     return value as FormValue
   }
   const json = applyToJson(value)
@@ -51,6 +51,6 @@ function encodePairs(name: string, value: FormValue | undefined): string[] {
   )
 }
 
-function percentEncode(text: string): string {
-  return encodeURIComponent(text).replaceAll(/[!'()*]/g, (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`)
+function percentEncode(value: string): string {
+  return encodeURIComponent(value).replaceAll(/[!'()*]/g, (char) => `%${char.charCodeAt(0).toString(16).toUpperCase()}`)
 }

@@ -46,7 +46,7 @@ const NOT_A_REQUEST = `The handler got something other than a Request.
 In Express and node:http, use payments.handleNode.`
 
 const WHERE_TO_MOUNT = `
-Stripe signs the exact bytes of the body. Mount the payments above the line that reads bodies:
+Stripe signs the exact bytes of the body. Mount the handler before any body parser:
   app.use('/billing', payments.handleNode)
   app.use(express.json())
 In a route of Next.js or Hono, call payments.handle(request) without request.json() or request.text() before it.`
@@ -106,7 +106,7 @@ async function handleCharge(request: Request, context: RouteContext): Promise<Re
   const given = await loadOrder(id, context)
   const token = getString(body, 'paymentMethod')
   if (body['amount'] !== 0 && !/^\w{1,255}$/.test(token))
-    throw new HttpError(400, 'no-card', 'paymentMethod must be the id of a confirmation token or of a saved card.')
+    throw new HttpError(400, 'no-card', 'paymentMethod must be the ID of a confirmation token or of a saved card.')
   const card = { token, tryKey, returnUrl: given.returnUrl ?? context.returnUrl }
   const order = tryCheckOrder(given, Date.now())
   if ('error' in order) {
@@ -136,7 +136,7 @@ async function handleState(inPath: string, query: URLSearchParams, context: Rout
 async function handleWebhook(request: Request, context: RouteContext): Promise<Response> {
   const { webhookSecrets, orders, refunds } = context
   if (webhookSecrets.length === 0) {
-    const message = 'The webhookSecret is missing. Pass the one of this endpoint to stripePayments.'
+    const message = "The webhookSecret is missing. Pass this endpoint's signing secret to stripePayments."
     throw new HttpError(500, 'no-webhook-secret', message)
   }
   const body = await readUtf8(request)

@@ -61,7 +61,7 @@ export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
   const { customerField = 'stripe_customer_id', valueField = 'value', usefulUntil, ...others } = options
   for (const name of Object.keys(others)) throwInvalid(name, 'is not an option')
   mustBe(usefulUntil === undefined || typeof usefulUntil === 'function', 'usefulUntil', 'a function')
-  const spoken = standard({ maxKeyLength: MAX_NAME_LENGTH, headers: { 'stripe-version': API_VERSION } })
+  const base = standard({ maxKeyLength: MAX_NAME_LENGTH, headers: { 'stripe-version': API_VERSION } })
 
   /**
    * Converts Stripe's event to a receipt. Fields get the names of the request's fields, so that the two can be
@@ -76,7 +76,7 @@ export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
   }
 
   return {
-    ...spoken,
+    ...base,
     name: 'stripe-usage',
     checkedOn: '2026-12-17',
     acceptanceMs(_kind, event) {
@@ -86,11 +86,11 @@ export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
       return Math.min(MAX_EVENT_AGE_MS, readTimeMs(until, 'usefulUntil', event.atMs) - event.atMs)
     },
     encode({ kind }, fields) {
-      mustBe(kind === 'usage', 'dialect', `another one for ${kind}: stripeUsage() takes usage only`)
+      mustBe(kind === 'usage', 'dialect', `a dialect that supports ${kind}. stripeUsage() takes usage only`)
       const { meter, quantity, customer, occurredAt, metadata = {} } = fields
       const isShort = typeof meter === 'string' && meter.length <= MAX_NAME_LENGTH
       mustBe(isShort, 'meter', `no longer than ${MAX_NAME_LENGTH} characters for Stripe`)
-      mustBe(customer, 'customer', "the id of Stripe's customer, cus_…")
+      mustBe(customer, 'customer', 'a Stripe customer ID, cus_…')
       const event = {
         event_name: meter,
         payload: {
@@ -104,7 +104,7 @@ export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
     },
     withKey: (body, key) => `${body.replace(/&identifier=[^&]*$/, '')}&${encodeForm({ identifier: key })}`,
     classify(reply, asked) {
-      const verdict = spoken.classify(reply, { ...asked, definition: { ...asked.definition, readReceipt } })
+      const verdict = base.classify(reply, { ...asked, definition: { ...asked.definition, readReceipt } })
       // Stripe replays the failure for this header key. Retrying with another one is safe, because `identifier` still
       // deduplicates the event.
       return verdict.kind === 'recorded-failure' ? { kind: 'unclear', why: 'header-key-spent' } : verdict
@@ -118,7 +118,7 @@ export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
 function formatMeterValue(quantity: number | string): string {
   const forms = [String(quantity), String(quantity).replace(/\.0*$|(\.\d*?[1-9])0+$/, '$1')]
   const value = forms.find((text) => text.replace('.', '').replace(/^0+/, '').length <= MAX_DIGITS)
-  mustBe(value, 'quantity', `of at most ${MAX_DIGITS} digits for Stripe. Round it, or count in a larger unit`)
+  mustBe(value, 'quantity', `a number of at most ${MAX_DIGITS} digits for Stripe. Round it, or count in a larger unit`)
   return value
 }
 
@@ -128,7 +128,7 @@ function readEventPayload(metadata: JsonValue): JsonObject {
     mustBe(
       typeof value === 'string',
       `metadata.${name}`,
-      'a text: Stripe takes nothing else in the payload of an event',
+      "a string, because Stripe accepts only strings in a meter event's payload",
     )
   }
   return metadata as JsonObject

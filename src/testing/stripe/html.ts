@@ -50,6 +50,7 @@ export function renderPage(status: number, title: string, content: Html): Delive
   const { markup: body } = html`<!doctype html>
     <html lang="en">
       <meta name="viewport" content="width=device-width" />
+      <link rel="icon" href="data:," />
       <title>${title}</title>
       ${{ markup: `<style>${STYLE}</style>` }}
       <main>

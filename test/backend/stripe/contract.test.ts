@@ -10,6 +10,7 @@ import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { forgetfulJournal } from 'billonce'
 import { stripePayments } from 'billonce/stripe'
+import type { FormFields } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
 import { describe, expect, onTestFinished, test } from 'vitest'
@@ -22,9 +23,7 @@ const RETURN_URL = 'https://example.com/thanks'
 const price = { amount: 1000, currency: 'usd' }
 const priceData = { currency: 'usd', unit_amount: 1000, product_data: { name: 'billonce contract test' } }
 const oneTime = [{ price_data: priceData, quantity: 1 }]
-const monthly: SessionParams['line_items'] = [
-  { price_data: { ...priceData, recurring: { interval: 'month' } }, quantity: 1 },
-]
+const monthly = [{ price_data: { ...priceData, recurring: { interval: 'month' as const } }, quantity: 1 }]
 
 const sandboxKey = readSandboxKey(process.env)
 const secretKey = sandboxKey ?? 'sk_test_contract'
@@ -321,9 +320,13 @@ describe("billonce's own requests", () => {
     expect((await refunds.list({ payment_intent: ids[0] ?? '' })).data).toMatchObject([{ amount: 400 }])
   })
 
-  test('open one Checkout Session for two calls, and expire it on cancel', async () => {
+  test.each<[string, FormFields]>([
+    ['hosted', { line_items: oneTime }],
+    ['embedded', { line_items: oneTime, ui_mode: 'embedded_page' }],
+    ['subscription', { line_items: monthly, mode: 'subscription' }],
+  ])('open one %s session for two calls, and expire it on cancel', async (_kind, params) => {
     const [payments, customer] = [setUp(), await newCustomer()]
-    const checkout = () => payments.checkout('order-1', { customer, stripe: { line_items: oneTime } })
+    const checkout = () => payments.checkout('order-1', { customer, lifetimeMs: 30 * 60_000, stripe: params })
     const first = await checkout()
     expect(first).toMatchObject({ status: 'requires-action' })
     expect(await checkout()).toEqual(first)

@@ -1,0 +1,120 @@
+/** What `onError` learns when Stripe rejects a request, and the permissions that a restricted key needs. */
+import { forgetfulJournal } from 'billonce'
+import type { PaymentEvent } from 'billonce/stripe'
+import type { StripeOptions } from 'billonce/testing/stripe'
+import { expect, test } from 'vitest'
+import { settled, virtualTime } from '../../support/world.ts'
+import { PACK } from './checkout/hosted-shop.ts'
+import { DECLINED, ID, postCharge, runJob, saveCard, stripeError, VISA } from './guarantees/actions.ts'
+import { chairs, openShop } from './shop.ts'
+
+virtualTime()
+
+const KEY = 'rk_test_51SecretPart'
+const REASON = 'Set a business name'
+const message = `${REASON}.\nKeys: ${KEY}, 'rk_test_*****Part', whsec_SecretPart, pi_1_secret_SecretPart`
+
+function setUp(stripe: StripeOptions = {}) {
+  const reversals: string[] = []
+  const shop = openShop({
+    stripe: { prices: { price_pack: chairs, price_plan: { ...chairs, interval: 'month' } }, ...stripe },
+    backend: {
+      checkout: true,
+      secretKey: KEY,
+      onRefundFailed: () => {},
+      onReversed: (_id, { kind }) => void reversals.push(kind),
+    },
+  })
+  /** Everything that left the backend, apart from `onError`. */
+  const seen: unknown[] = []
+  shop.payments.subscribe((event: PaymentEvent) => seen.push(event))
+  const pay = async (): Promise<string> => {
+    const headers = { 'content-type': 'application/json', 'idempotency-key': 'k' }
+    const body = JSON.stringify({ operationId: ID, ...chairs, paymentMethod: shop.stripe.token(VISA) })
+    return await (await shop.ask('charges', { method: 'POST', headers, body })).text()
+  }
+  const calls = {
+    pay,
+    checkout: () => shop.payments.checkout(ID, { stripe: PACK }),
+    refund: () => pay().then(() => shop.payments.refund(ID, { id: 'return-1' })),
+    cancel: () => shop.payments.checkout(ID, { stripe: PACK }).then(() => shop.payments.cancel(ID).catch(String)),
+  }
+  return { shop, reversals, seen, calls }
+}
+
+test.each([
+  ['pay', 'create', 400, 'POST /v1/payment_intents'],
+  ['pay', 'create', 401, 'POST /v1/payment_intents'],
+  ['pay', 'confirm', 400, '/confirm'],
+  ['pay', 'confirm', 403, '/confirm'],
+  ['checkout', 'create-session', 400, 'POST /v1/checkout/sessions'],
+  ['refund', 'refund', 400, 'POST /v1/refunds'],
+  ['refund', 'refund', 403, 'POST /v1/refunds'],
+  ['cancel', 'expire-session', 403, '/expire'],
+] as const)("%s: only onError gets Stripe's message for a %s with %i", async (call, kind, httpStatus, endpoint) => {
+  const { shop, seen, calls } = setUp()
+  const headers = { 'request-id': 'req_8Hq' }
+  shop.stripe.faults.add(stripeError(httpStatus, { message, param: 'description' }, { kind, headers } as object))
+  seen.push(await settled<unknown>(calls[call]()))
+
+  const reported = shop.errors.map(String).join('\n')
+  expect(reported).toContain(`${endpoint} with ${httpStatus} (req_8Hq, description): ${REASON}.`)
+  expect(reported).not.toContain('Part')
+  for (const name of ['stripe-payment', 'stripe-refund'])
+    seen.push(await shop.journal.history({ scope: 'shop/test', kind: name, operationId: ID }))
+  expect(JSON.stringify(seen)).toContain('stripe-payment')
+  expect(JSON.stringify(seen)).not.toContain(REASON)
+})
+
+test('a removed saved card is declined, and the order can be paid with another', async () => {
+  const { shop } = setUp()
+  const removed = saveCard(shop, VISA)
+  shop.stripe.detachCard(removed)
+  expect(await runJob(shop, removed)).toEqual({ status: 'declined', code: 'new-card-needed' })
+  expect(await runJob(shop, saveCard(shop, VISA))).toMatchObject({ status: 'paid' })
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+/** The permissions in the manual's table. */
+const PERMISSIONS = [
+  'payment_intent_write',
+  'charge_write',
+  'dispute_read',
+  'event_read',
+  'checkout_session_write',
+  'subscription_read',
+  'invoice_read',
+]
+
+/** Uses every feature, and returns what went to `onError`. */
+async function useEverything(permissions: readonly string[]) {
+  const { shop, reversals } = setUp({ restrictedKeys: { [KEY]: permissions } })
+  const { payments, stripe } = shop
+  const since = new Date()
+  // Subscriptions are searched only if the account has more than a page of sessions.
+  stripe.addTraffic({ open: 101 })
+  await postCharge(shop, DECLINED)
+  await postCharge(shop, VISA)
+  await settled(payments.refund(ID, { id: 'return-1', amount: 100 }))
+  const plan = { mode: 'subscription', line_items: [{ price: 'price_plan', quantity: 1 }] } as const
+  const answer = await settled(payments.checkout('plan-1', { customer: 'cus_1', stripe: plan }))
+  if (answer.status === 'requires-action') stripe.paySession(answer.url)
+  await settled(payments.find('plan-1'))
+  for (const { intent } of stripe.ledger.charges) stripe.dispute(intent)
+  await settled(
+    shop
+      .newBackend({ journal: forgetfulJournal() })
+      .restore({ since })
+      .catch(() => {}),
+  )
+  return { errors: shop.errors.map(String), reversals }
+}
+
+test("the manual's permissions are enough for a restricted key", async () => {
+  expect(await useEverything(PERMISSIONS)).toEqual({ errors: [], reversals: ['dispute', 'dispute'] })
+})
+
+test.each(PERMISSIONS)('onError names the missing permission %s', async (missing) => {
+  const { errors } = await useEverything(PERMISSIONS.filter((permission) => permission !== missing))
+  expect(errors.join()).toContain(`rak_${missing.replace(/_(read|write)$/, '')}`)
+})
