@@ -13,7 +13,12 @@ export const order = {
   customer: 'cus_1',
   paymentMethod: 'pm_card_visa',
 }
-export const PRICE_ID = 'price_pen'
+/** What the customer buys on Stripe's hosted page. */
+export const purchases = {
+  checkout: { mode: 'payment', price: 'price_pen' },
+  subscribe: { mode: 'subscription', price: 'price_plan', customer: order.customer },
+} as const
+type Purchase = (typeof purchases)[keyof typeof purchases]
 
 const paymentOptions = {
   scope: 'demo/test',
@@ -35,7 +40,7 @@ export const programs = {
 
   /** The journal is an SQLite file, which both devices and the next start share. */
   async billonce(): Promise<Status> {
-    const payments = stripePayments({ ...paymentOptions, order: () => undefined })
+    const payments = stripePayments(paymentOptions)
     const { id, ...details } = order
     const { status } = await payments.charge(id, details)
     await payments.close()
@@ -70,21 +75,21 @@ export const refunds: Record<Program, (payment: string) => Promise<Status>> = {
 /** Sends the customer to Stripe's hosted page, and resolves when they are back. */
 export type Redirect = (url: string) => Promise<void>
 
-async function payWithNewSession(redirect: Redirect, key?: string): Promise<Status> {
-  const session = await createSession(STRIPE_URL, PRICE_ID, key)
+async function payWithNewSession({ price, ...params }: Purchase, redirect: Redirect, key?: string): Promise<Status> {
+  const session = await createSession(STRIPE_URL, price, key, params)
   if (!session) return 'unknown'
   await redirect(session.url)
   return await retrieveSessionStatus(STRIPE_URL, session.id)
 }
 
 /** The same three programs, handling a click on "Buy" with Stripe Checkout. Each reports what its success page says. */
-export const checkouts: Record<Program, (redirect: Redirect) => Promise<Status>> = {
-  'automatic key': (redirect) => payWithNewSession(redirect),
-  'fixed key': (redirect) => payWithNewSession(redirect, order.id),
+export const checkouts: Record<Program, (purchase: Purchase, redirect: Redirect) => Promise<Status>> = {
+  'automatic key': (purchase, redirect) => payWithNewSession(purchase, redirect),
+  'fixed key': (purchase, redirect) => payWithNewSession(purchase, redirect, order.id),
 
-  async billonce(redirect) {
+  async billonce({ price, ...params }, redirect) {
     const payments = stripePayments({ ...paymentOptions, checkout: true })
-    const answer = await payments.checkout(order.id, { stripe: { line_items: [{ price: PRICE_ID, quantity: 1 }] } })
+    const answer = await payments.checkout(order.id, { stripe: { ...params, line_items: [{ price, quantity: 1 }] } })
     if (answer.status === 'requires-action') await redirect(answer.url)
     const found = await payments.find(order.id)
     await payments.close()

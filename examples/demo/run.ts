@@ -7,7 +7,7 @@ import { fileURLToPath } from 'node:url'
 import { loseReply, savedFailure, type Fault, type FaultTarget } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
-import { order, PRICE_ID, type Program, type Status } from './programs.ts'
+import { order, purchases, type Program, type Status } from './programs.ts'
 import { createPaymentIntent } from './sdk.ts'
 
 export interface Situation {
@@ -19,10 +19,10 @@ export interface Situation {
   /** Default 1. */
   readonly devices?: number
   /**
-   * Default `charge`, of a saved card. For `refund`, the order is paid already. For `checkout`, the customer opens
-   * Stripe's hosted page on every device, and then presses "Pay" on each.
+   * Default `charge`, of a saved card. For `refund`, the order is paid already. For `checkout` and `subscribe`, the
+   * customer opens Stripe's hosted page on every device, and then presses "Pay" on each.
    */
-  readonly task?: 'charge' | 'refund' | 'checkout'
+  readonly task?: 'charge' | 'refund' | 'checkout' | 'subscribe'
 }
 
 export interface Result {
@@ -50,6 +50,7 @@ export const situations: readonly Situation[] = [
   { name: 'error 500, not charged', faults: [savedFailure(500, charging)] },
   { name: 'refund, again the next day', killedForMs: DAY_MS, task: 'refund' },
   { name: 'Checkout, paid in two tabs', devices: 2, task: 'checkout' },
+  { name: 'subscribed in two tabs', devices: 2, task: 'subscribe' },
 ]
 
 /** How long Stripe takes per request: long enough for the requests of two devices to overlap. */
@@ -65,7 +66,11 @@ export async function run(
   { faults = [], killedForMs, devices = 1, task = 'charge' }: Situation,
   { folder, signal }: { readonly folder: string; readonly signal: AbortSignal },
 ): Promise<Result> {
-  const prices = { [PRICE_ID]: { amount: order.amount, currency: order.currency } }
+  const price = { amount: order.amount, currency: order.currency }
+  const prices = {
+    [purchases.checkout.price]: price,
+    [purchases.subscribe.price]: { ...price, interval: 'month' },
+  } as const
   const stripe = createStripe({ faults, prices, latencyMs: LATENCY_MS })
   const effects = task === 'refund' ? stripe.ledger.refunds : stripe.ledger.charges
   const journal = join(mkdtempSync(join(folder, 'run-')), 'journal.sqlite')

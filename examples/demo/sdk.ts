@@ -38,9 +38,10 @@ export async function createSession(
   baseUrl: string,
   price: string,
   idempotencyKey?: string,
+  more: Readonly<Record<string, string>> = {},
 ): Promise<{ id: string; url: string } | undefined> {
   const item = { 'line_items[0][price]': price, 'line_items[0][quantity]': '1' }
-  const params = { mode: 'payment', success_url: 'https://shop.example', ...item }
+  const params = { mode: 'payment', success_url: 'https://shop.example', ...item, ...more }
   const response = await send(`${baseUrl}/v1/checkout/sessions`, params, idempotencyKey)
   return response?.ok ? ((await response.json()) as { id: string; url: string }) : undefined
 }

@@ -1,6 +1,6 @@
 /** Runs one of the programs in a child process that can be killed, and sends its status to run.ts. */
 import { once } from 'node:events'
-import { checkouts, programs, refunds, type Program, type Redirect, type Status } from './programs.ts'
+import { checkouts, programs, purchases, refunds, type Program, type Redirect, type Status } from './programs.ts'
 
 const { PROGRAM, TASK, PAYMENT_ID = '', CLOCK_AHEAD_MS } = process.env
 
@@ -21,7 +21,8 @@ const redirect: Redirect = async (url) => {
 
 function runProgram(program: Program): Promise<Status> {
   if (TASK === 'refund') return refunds[program](PAYMENT_ID)
-  return TASK === 'checkout' ? checkouts[program](redirect) : programs[program]()
+  if (TASK === 'checkout' || TASK === 'subscribe') return checkouts[program](purchases[TASK], redirect)
+  return programs[program]()
 }
 
 let status: Status = 'unknown'

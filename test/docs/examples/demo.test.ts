@@ -52,6 +52,7 @@ test('counts the charges that the README shows, and cleans up', SLOW, async () =
     'error 500, not charged': ['1 paid', '0 unknown', '1 paid'],
     'refund, again the next day': ['2 paid', '2 paid', '1 paid'],
     'Checkout, paid in two tabs': ['2 paid', '1 paid', '1 paid'],
+    'subscribed in two tabs': ['2 paid', '1 paid', '1 paid'],
   })
   const rows = blocksOf(textOf('README.md'), 'text')[0]?.code.split('\n').slice(1) ?? []
   const inReadme = rows.map((row) => {
