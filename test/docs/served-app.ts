@@ -12,15 +12,22 @@ export async function findFreePort(): Promise<number> {
   return (server.address() as AddressInfo).port
 }
 
-/** Runs Node with these arguments, and resolves once it accepts requests at `url`. */
+/**
+ * Runs Node with these arguments, and resolves once it accepts requests at `url`. An app that has child processes needs
+ * the `signal` SIGTERM, so that it can end them.
+ */
 export async function startApp(
   args: readonly string[],
-  { url, ...options }: { url: string; cwd: string; env: NodeJS.ProcessEnv },
+  {
+    url,
+    signal = 'SIGKILL',
+    ...options
+  }: { url: string; cwd: string; env: NodeJS.ProcessEnv; signal?: NodeJS.Signals },
 ): Promise<AsyncDisposable> {
   const child = spawn(process.execPath, args, { ...options, stdio: ['ignore', 'ignore', 'inherit'] })
   const exited = once(child, 'exit')
   const stop = async (): Promise<void> => {
-    child.kill('SIGKILL')
+    child.kill(signal)
     await exited
   }
   try {

@@ -2,19 +2,21 @@
 import { execFileSync } from 'node:child_process'
 import { cpSync, mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { basename, join } from 'node:path'
 import { repositoryRoot } from './bundle.ts'
 import { installPackage } from './installed-package.ts'
 
 /**
- * Copies `test/apps/<name>` to a temporary folder, and installs its locked packages and the packed billonce there.
+ * Copies `<parent>/<name>` to a temporary folder, and installs its locked packages and the packed billonce there.
  * Install scripts do not run.
  *
  * @returns the folder, which the caller has to remove
  */
-export function installApp(name: string): string {
+export function installApp(name: string, parent: 'examples' | 'test/apps' = 'test/apps'): string {
   const folder = mkdtempSync(join(tmpdir(), `billonce-${name}-`))
-  cpSync(join(repositoryRoot, 'test/apps', name), folder, { recursive: true })
+  // `./dev nextjs` runs its example in place, and leaves these folders there.
+  const filter = (path: string): boolean => !['.next', 'node_modules'].includes(basename(path))
+  cpSync(join(repositoryRoot, parent, name), folder, { recursive: true, filter })
   execFileSync('npm', ['ci', '--ignore-scripts', '--prefer-offline', '--no-audit', '--no-fund'], { cwd: folder })
   installPackage(folder)
   return folder

@@ -1,6 +1,7 @@
+/** The test of examples/nextjs adds this folder to the example, to cover a shop's own payment form too. */
 import { postgresJournal } from 'billonce/postgres'
 import { stripePayments } from 'billonce/stripe'
-import { Pool } from 'pg'
+import { pool } from './db'
 
 export const payments = stripePayments({
   scope: 'cards/test',
@@ -8,6 +9,6 @@ export const payments = stripePayments({
   webhookSecret: process.env['STRIPE_WEBHOOK_SECRET'],
   baseUrl: process.env['STRIPE_URL'],
   returnUrl: 'https://shop.example',
-  journal: postgresJournal({ pool: new Pool() }),
+  journal: postgresJournal({ pool, schema: 'billonce' }),
   order: () => ({ amount: 4800, currency: 'eur' }),
 })

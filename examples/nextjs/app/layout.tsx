@@ -1,9 +1,14 @@
 import type { ReactNode } from 'react'
+import './style.css'
+
+export const metadata = { title: 'A small SaaS', icons: 'data:,' }
 
 export default function Layout({ children }: { children: ReactNode }) {
   return (
     <html lang="en">
-      <body>{children}</body>
+      <body>
+        <main>{children}</main>
+      </body>
     </html>
   )
 }
