@@ -21,7 +21,7 @@ import { repeatUntilClear } from '../polling.ts'
 import type { RefundAnswer } from './answer.ts'
 import { checkRefundParams } from './params.ts'
 import type { RefundParams } from './params.ts'
-import { REFUND_METADATA } from './parse.ts'
+import { parseReversal, REFUND_METADATA } from './parse.ts'
 import type { StripeReversal } from './parse.ts'
 import { runRefundPass } from './run.ts'
 import type { RefundContext } from './run.ts'
@@ -35,6 +35,8 @@ const MAX_REQUEST_MS = 10 * MINUTE_MS
  * `unclear`: Stripe gave no clear response. `callback-due`: the state is stored, but its callback has not succeeded.
  */
 export type WebhookResult = 'done' | 'unclear' | 'callback-due'
+
+type Paid = NonNullable<ReturnType<typeof findPaid>>
 
 export class Refunds {
   readonly context: RefundContext
@@ -63,15 +65,21 @@ export class Refunds {
     const params = checkRefundParams(given)
     const order = await this.#orders.run(readOperationId(operationId), { kind: 'find', account: params.account })
     if (order.answer?.status === 'checking') return { status: 'checking' }
-    const paid = findPaid(order.revisions)
-    if (!paid) return { status: 'refused', code: 'not-paid' }
-    const intentId = paid.payment.id
-    if (!intentId.startsWith('pi_')) return { status: 'refused', code: 'nothing-charged' }
+    const payments = order.revisions.flatMap((revision) => findPaid([revision]) ?? [])
+    // If the order was paid twice, `find` returns the earliest payment that is not fully refunded.
+    const currentId = order.answer?.status === 'paid' ? order.answer.payment.id : undefined
+    const current = payments.find(({ payment }) => payment.id === currentId) ?? findPaid(order.revisions)
+    if (!current) return { status: 'refused', code: 'not-paid' }
+    if (!current.payment.id.startsWith('pi_')) return { status: 'refused', code: 'nothing-charged' }
 
     const asked = String(params.amount ?? 'all')
-    const name = createRefundName(paid.revision.entry, REFUND_KINDS.own, params.id)
+    const name = createRefundName(current.revision.entry, REFUND_KINDS.own, params.id)
     let [entry] = await journal.findRevisions(name)
     if (!entry) {
+      const others = payments.filter(({ payment }) => payment.id !== current.payment.id && payment.id.startsWith('pi_'))
+      const paid = (await this.#findRefunded(others, name, params.account)) ?? current
+      if (paid === 'unclear') return { status: 'checking' }
+      const intentId = paid.payment.id
       const { metadata, ...more } = params.stripe ?? {}
       const { key, id, asked: askedField } = REFUND_METADATA
       const ours = { [key]: deriveKey(name, 1), [id]: name.subject, [askedField]: asked }
@@ -105,6 +113,27 @@ export class Refunds {
     const pass = await repeatUntilClear(journal, () => runRefundPass(this.context, entry, { knownId: reversal.id }))
     if (pass.kind === 'unclear') return 'unclear'
     return (await this.#runner.runDue([await journal.reread(entry)])) ? 'done' : 'callback-due'
+  }
+
+  /**
+   * Finds the payment that already has this refund, although the journal has lost it. That refund may be the reason why
+   * another payment is now the order's, and it must not be made again there.
+   */
+  async #findRefunded(
+    payments: readonly Paid[],
+    name: OperationName,
+    givenAccount: string | undefined,
+  ): Promise<Paid | 'unclear' | undefined> {
+    const { stripe, onError } = this.context
+    for (const paid of payments) {
+      const query = { payment_intent: paid.payment.id }
+      const refunds = await stripe
+        .listAll(paid.revision.account ?? givenAccount, 'v1/refunds', query, parseReversal)
+        .catch((error: unknown) => onError(error, name.operationId))
+      if (!refunds) return 'unclear'
+      if (refunds.some(({ key }) => key === deriveKey(name, 1))) return paid
+    }
+    return undefined
   }
 
   async #findOrInsert(
