@@ -8,6 +8,8 @@ const MAX_CONCURRENCY = 8
 const RAMP_UP_MS = 250
 /** The pauses after 429s that follow each other. One more 429 ends the run. */
 const PAUSES_MS = [1000, 2000, 4000, 8000, 16_000]
+/** After this many items without a 429, one more may run at a time. A restore can take hours. */
+const RECOVERY_COUNT = 100
 
 export class Pacer {
   readonly #stripe: StripeApi
@@ -21,6 +23,7 @@ export class Pacer {
   #maxConcurrency = MAX_CONCURRENCY
   #seenRateLimits: number
   #pausesInARow = 0
+  #unlimitedInARow = 0
 
   constructor(stripe: StripeApi, clock: Clock, signal: AbortSignal) {
     this.#stripe = stripe
@@ -48,7 +51,10 @@ export class Pacer {
       const rateLimits = this.#stripe.rateLimitedCount
       const task: Promise<void> = work(item).finally(() => {
         running.delete(task)
-        if (this.#stripe.rateLimitedCount === rateLimits) this.#pausesInARow = 0
+        if (this.#stripe.rateLimitedCount > rateLimits) return
+        this.#pausesInARow = 0
+        if (++this.#unlimitedInARow % RECOVERY_COUNT === 0)
+          this.#maxConcurrency = Math.min(this.#maxConcurrency + 1, MAX_CONCURRENCY)
       })
       running.add(task)
     }
@@ -63,6 +69,7 @@ export class Pacer {
     if (this.#stripe.rateLimitedCount === this.#seenRateLimits || this.isStopped) return
     await raceDeadline(this.#clock, Promise.all(running), this.#clock.monotonicMs() + RAMP_UP_MS, this.#signal)
     this.#concurrency = 1
+    this.#unlimitedInARow = 0
     this.#maxConcurrency = Math.ceil(this.#maxConcurrency / 2)
     const pauseMs = PAUSES_MS[this.#pausesInARow++]
     if (pauseMs !== undefined) await this.#clock.sleep(pauseMs, this.#signal)

@@ -20,8 +20,8 @@ import type { Refunds } from './refund/refunds.ts'
 import { getString } from './response.ts'
 import { parseSession } from './session.ts'
 
-/** How often an object is tried while Stripe gives no clear response about it. */
-const MAX_ROUNDS = 3
+/** The objects of a page that get no clear response are tried again, until this many rounds have restored none. */
+const MAX_FAILED_ROUNDS = 3
 const ROUND_DELAY_MS = 1000
 const JOURNAL_PAGE_SIZE = 500
 
@@ -155,12 +155,15 @@ async function replayList(
     if (stripe.isLive) unclear += parsed.filter((replay) => replay === undefined).length
     const left = new Set(parsed.filter((replay) => typeof replay === 'function'))
     const errors: unknown[] = []
-    for (let round = 0; round < MAX_ROUNDS && left.size > 0 && !pacer.isStopped; round += 1) {
-      if (round > 0) await journal.clock.sleep(ROUND_DELAY_MS, journal.closing)
+    for (let failedRounds = 0; failedRounds < MAX_FAILED_ROUNDS && left.size > 0 && !pacer.isStopped;) {
+      const { size } = left
       errors.length = 0
       await pacer.forEach([...left], async (replay) => {
         if (await replay().catch((error: unknown) => void errors.push(error))) left.delete(replay)
       })
+      if (left.size < size) continue
+      failedRounds += 1
+      await journal.clock.sleep(ROUND_DELAY_MS, journal.closing)
     }
     // One object that keeps failing must not hide the older ones, unless all others would fail in the same way.
     const fatal = errors.find((error) => error instanceof JournalUnavailableError)

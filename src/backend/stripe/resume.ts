@@ -39,7 +39,7 @@ export interface Checker {
 export interface CheckResult {
   /** `false` if Stripe gave no clear response. */
   readonly isClear: boolean
-  /** Whether a callback of this process has failed, or is still running. */
+  /** Whether a callback of this process has failed, is still running, or has to wait. */
   readonly isCallbackDue: boolean
   /** The version of the entry that Stripe's response was compared with. */
   readonly version: number | undefined
@@ -111,7 +111,7 @@ export class ResumeRun {
       stopTimer?.()
       for (const one of signals) one.removeEventListener('abort', end)
     }
-    // Let requests in flight store their responses. No new request is sent.
+    // Let the steps that are under way store their results. No new step begins.
     if (this.#ending.signal.aborted && !journal.closing.aborted) keepAlive(work.catch(() => {}))
     const count = (...outcomes: Job['outcome'][]): number =>
       this.#jobs.filter(({ outcome }) => outcomes.includes(outcome)).length

@@ -7,6 +7,7 @@ import { KEY_WINDOW_MS } from '../polling.ts'
 import type { Checker, CheckResult } from '../resume.ts'
 import { getNextPollAtMs } from '../schedule.ts'
 import type { Waiting } from '../schedule.ts'
+import { listUnheld } from './callback-timing.ts'
 import { MAX_DRAFT_AGE_MS } from './next-step.ts'
 import type { Orders } from './orders.ts'
 import { decodeRevision, isOrderEntry } from './state.ts'
@@ -86,7 +87,13 @@ export class OrderChecker implements Checker {
 
   async check({ operationId, key }: JournalEntry, maySend: () => boolean): Promise<CheckResult> {
     const { answer, revisions, isCallbackDue } = await this.#orders.run(operationId, { kind: 'resume' }, maySend)
-    const version = revisions.find(({ entry }) => entry.key === key)?.entry.version
-    return { isClear: answer?.status !== 'checking', isCallbackDue, version }
+    const revision = revisions.find(({ entry }) => entry.key === key)
+    // A callback that waits for another payment attempt backs off like one that fails. A voucher can hold it for days.
+    const isHeld = revision !== undefined && !listUnheld(revisions, new Map()).includes(revision)
+    return {
+      isClear: answer?.status !== 'checking',
+      isCallbackDue: isCallbackDue || isHeld,
+      version: revision?.entry.version,
+    }
   }
 }

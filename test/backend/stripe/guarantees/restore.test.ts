@@ -1,0 +1,207 @@
+/** `restore({ since })` replays what the webhooks had delivered to a journal that was lost. */
+import { InvalidInputError } from 'billonce'
+import type { JournalStore } from 'billonce/extend'
+import type { Reversal, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
+import { status } from 'billonce/testing'
+import type { StripeOptions } from 'billonce/testing/stripe'
+import { expect, test, vi } from 'vitest'
+import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { PACK } from '../checkout/hosted-shop.ts'
+import { chairs, openShop } from '../shop.ts'
+import { backUp, createJournal, restore } from '../simulation/database.ts'
+import { countRequests, DAY_MS, DECLINED, HOUR_MS, ID, lastIntent, stripeError, VISA } from './actions.ts'
+
+virtualTime()
+
+function setUp(stripe?: StripeOptions) {
+  const reversals: (Reversal & { order: string })[] = []
+  const failedRefunds: string[] = []
+  const shop = openShop({
+    stripe: { prices: { price_pack: chairs }, ...stripe },
+    backend: {
+      checkout: true,
+      onReversed: (order, reversal) => void reversals.push({ order, ...reversal }),
+      onRefundFailed: (order, id) => void failedRefunds.push(`${order} ${id}`),
+    },
+  })
+  /** Returns the ID of the order's PaymentIntent. */
+  const charge = async (id: string, account?: string, paymentMethod = VISA): Promise<string> => {
+    await settled(shop.payments.charge(id, { ...chairs, account, paymentMethod, createdAt: Date.now() }))
+    return lastIntent(shop)
+  }
+  const boot = (journal: JournalStore, options?: Partial<StripePaymentsOptions>): StripePayments => {
+    shop.told.length = 0
+    return shop.newBackend({ journal, ...options })
+  }
+  return { shop, reversals, failedRefunds, charge, boot, since: new Date() }
+}
+
+test('replays payments, refunds and disputes, and a second call repeats no callback', async () => {
+  const { shop, reversals, failedRefunds, charge, boot, since } = setUp()
+  const refund = shop.stripe.refund(await charge('refunded'), 500)
+  const disputed = await charge('disputed')
+  const dispute = shop.stripe.dispute(disputed)
+  await charge('returned')
+  await shop.payments.refund('returned', { id: 'return-1' })
+  shop.stripe.settleRefund(shop.stripe.ledger.refunds.at(-1)?.id ?? '', 'failed')
+  const payments = boot(createJournal())
+  for (let call = 0; call < 2; call += 1) await settled(payments.restore({ since }))
+  expect(shop.told.toSorted()).toEqual(['disputed', 'refunded', 'returned'])
+  expect(reversals).toMatchObject([
+    { order: 'refunded', id: refund.id, amount: 500 },
+    { order: 'disputed', id: dispute.id, paymentId: disputed, kind: 'dispute' },
+  ])
+  expect(failedRefunds).toEqual(['returned return-1'])
+  expect(shop.errors).toEqual([])
+})
+
+test('finds the failure of a refund that the backup has as succeeded, in a connected account', async () => {
+  const { shop, failedRefunds, charge, boot } = setUp()
+  await charge(ID, 'acct_1')
+  await shop.payments.refund(ID, { id: 'return-1' })
+  await pass(DAY_MS)
+  const [backup, since] = [await backUp(shop.journal), new Date()]
+  shop.stripe.settleRefund(shop.stripe.ledger.refunds[0]?.id ?? '', 'failed')
+  await settled(boot(await restore(backup)).restore({ since }))
+  expect(failedRefunds).toEqual([`${ID} return-1`])
+})
+
+test('reads the platform, and every connected account that the journal or the caller names', async () => {
+  const { shop, charge, boot } = setUp()
+  await charge('before', 'acct_old')
+  await pass(HOUR_MS)
+  const [backup, since] = [await backUp(shop.journal), new Date()]
+  for (const account of [undefined, 'acct_old', 'acct_new', 'acct_newer'])
+    await charge(`for-${account ?? 'us'}`, account)
+  await settled(boot(await restore(backup)).restore({ since, account: ['acct_new', 'acct_newer'] }))
+  expect(shop.told.toSorted()).toEqual(['for-acct_new', 'for-acct_newer', 'for-acct_old', 'for-us'])
+})
+
+test('resume({ since, account }) still reads only that account', async () => {
+  const { shop, charge, boot, since } = setUp()
+  for (const account of [undefined, 'acct_1']) await charge(`for-${account ?? 'us'}`, account)
+  // oxlint-disable-next-line typescript/no-deprecated -- the old name is under test
+  await settled(boot(createJournal()).resume({ since, account: 'acct_1' }))
+  expect(shop.told).toEqual(['for-acct_1'])
+})
+
+test('a seller who has left is reported, and blocks no other account', async () => {
+  const { shop, charge, boot } = setUp()
+  for (const account of ['acct_gone', 'acct_1']) await charge(`before-${account}`, account)
+  await pass(HOUR_MS)
+  const [backup, since] = [await backUp(shop.journal), new Date()]
+  await charge(ID, 'acct_1')
+  shop.stripe.faults.add(
+    stripeError(403, { code: 'account_invalid' }, { when: ({ headers }) => headers['stripe-account'] === 'acct_gone' }),
+  )
+  const payments = boot(await restore(backup))
+  await settled(payments.restore({ since }))
+  expect(shop.told).toEqual([ID])
+  expect(shop.errors.map(String)).toEqual([expect.stringContaining('acct_gone')])
+  await expect(settled(payments.restore({ since, account: 'acct_gone' }))).rejects.toThrow('403')
+})
+
+test('checks every old declined order of the backup, because any may have been paid since', async () => {
+  const { shop, charge, boot } = setUp()
+  const ids = Array.from({ length: 60 }, (_, index) => `order-${index}`)
+  for (const id of ids) await charge(id, undefined, DECLINED)
+  await pass(40 * DAY_MS)
+  const [backup, since] = [await backUp(shop.journal), new Date()]
+  for (const id of ids) await charge(id)
+  await settled(boot(await restore(backup)).restore({ since }))
+  expect(shop.told).toHaveLength(60)
+})
+
+test('reads a day of more than 300 pages, through 429s', async () => {
+  const { shop, boot, since } = setUp({ enforcesLimits: true })
+  const answer = await settled(shop.payments.checkout(ID, { stripe: PACK, createdAt: Date.now() }))
+  if (answer.status === 'requires-action') shop.stripe.paySession(answer.url)
+  vi.advanceTimersByTime(HOUR_MS)
+  // Pages of one item make a long list without 30,000 sessions.
+  shop.stripe.addTraffic({ open: 320 })
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    const request = new Request(input, init)
+    const url = request.url.includes('status=') ? request.url : request.url.replace('limit=100', 'limit=1')
+    return await shop.stripe.fetch(url, { headers: request.headers })
+  }
+  await settled(boot(createJournal(), { fetch }).restore({ since }))
+  expect(countRequests(shop, 'list-sessions')).toBeGreaterThan(320)
+  expect(shop.told).toEqual([ID])
+})
+
+test("restores a busy shop's own orders at Stripe's rate limit", async () => {
+  const { shop, boot, since } = setUp({ enforcesLimits: true })
+  for (let index = 0; index < 150; index += 1) {
+    vi.advanceTimersByTime(1700)
+    const answer = await shop.payments.checkout(`order-${index}`, { stripe: PACK, createdAt: Date.now() })
+    if (answer.status === 'requires-action' && index % 3 > 0) shop.stripe.paySession(answer.url)
+  }
+  const before = shop.stripe.ledger.requests.length
+  await settled(boot(createJournal()).restore({ since }))
+  expect(shop.told).toHaveLength(100)
+  expect(shop.stripe.ledger.requests.length - before).toBeLessThan(150 * 5)
+})
+
+test('restores a subscription, and the refund of its first invoice but not of a renewal', async () => {
+  const { shop, reversals, boot, since } = setUp({ prices: { price_pro: { ...chairs, interval: 'month' } } })
+  const stripe = { mode: 'subscription', line_items: [{ price: 'price_pro', quantity: 1 }] } as const
+  const answer = await settled(shop.payments.checkout(ID, { stripe, customer: 'cus_1' }))
+  if (answer.status === 'requires-action') shop.stripe.paySession(answer.url)
+  const { id } = shop.stripe.refund(lastIntent(shop))
+  await pass(30 * DAY_MS)
+  shop.stripe.renew(shop.stripe.ledger.subscriptions[0]?.id ?? '')
+  shop.stripe.refund(lastIntent(shop))
+  await settled(boot(createJournal()).restore({ since }))
+  expect(shop.told).toEqual([ID])
+  expect(reversals).toMatchObject([{ order: ID, id }])
+})
+
+test('after a double payment and a lost journal, a refund ID is not made again on the other payment', async () => {
+  const { shop, boot, since } = setUp()
+  const open = async (quantity: number): Promise<string> => {
+    const stripe = { line_items: [{ price: 'price_pack', quantity }] }
+    const answer = await settled(shop.payments.checkout(ID, { stripe, createdAt: since }))
+    return answer.status === 'requires-action' ? answer.url : ''
+  }
+  const [expired, current] = [await open(1), await open(2)]
+  shop.stripe.paySession(expired, VISA, { ignoresExpiry: true })
+  await pass(HOUR_MS)
+  shop.stripe.paySession(current)
+  const first = boot(createJournal())
+  await settled(first.restore({ since }))
+  const refunded = await settled(first.refund(ID, { id: 'extra' }))
+  await pass(2 * DAY_MS)
+  const second = boot(createJournal())
+  expect(await settled(second.refund(ID, { id: 'extra' }))).toEqual(refunded)
+  expect(shop.stripe.ledger.refunds).toHaveLength(1)
+  // Another ID refunds what is left.
+  expect(await settled(second.refund(ID, { id: 'return-1' }))).toMatchObject({ status: 'refunded' })
+  expect(new Set(shop.stripe.ledger.refunds.map(({ payment_intent }) => payment_intent)).size).toBe(2)
+})
+
+test('restores the rest before it throws about a list that is down', async () => {
+  const { shop, reversals, charge, boot, since } = setUp()
+  shop.stripe.dispute(await charge(ID))
+  shop.stripe.faults.add(status(503, { kind: 'list-refunds' }))
+  await expect(settled(boot(createJournal()).restore({ since }))).rejects.toThrow('/v1/refunds')
+  expect(shop.told).toEqual([ID])
+  expect(reversals).toHaveLength(1)
+})
+
+test('one payment without a clear response does not hide older ones', async () => {
+  const { shop, charge, boot, since } = setUp()
+  await charge('older')
+  const broken = await charge('broken')
+  shop.stripe.faults.add(status(503, { when: ({ path }) => path.endsWith(broken) }))
+  await expect(settled(boot(createJournal()).restore({ since }))).rejects.toThrow('1 of its items')
+  expect(shop.told).toEqual(['older'])
+})
+
+test.each([undefined, {}, { since: 'yesterday' }, { since: 0, account: 'seller' }, { since: 0, accounts: [] }])(
+  'rejects %o without a request',
+  async (options) => {
+    const { shop } = setUp()
+    await expect(shop.payments.restore(options as never)).rejects.toThrow(InvalidInputError)
+    expect(shop.stripe.ledger.requests).toEqual([])
+  },
+)
