@@ -37,6 +37,8 @@ export function createOutages(world: World): Record<string, Fault> {
       body: reject('testmode_charges_only'),
     }),
     'every create gets a 500': savedFailure(500, { kind: 'create' }),
+    'every create gets a 429': status(429, { kind: 'create', body: reject('rate_limit') }),
+    'every create is lost': loseRequest({ kind: 'create' }),
     'every confirm gets a 500': savedFailure(500, { kind: 'confirm' }),
     'every confirm is lost': loseRequest({ kind: 'confirm' }),
     'the search is down': status(503, { kind: 'search' }),
@@ -44,6 +46,7 @@ export function createOutages(world: World): Record<string, Fault> {
     'Stripe is unreachable': loseRequest({ when }),
     ...(world.setup.checkout && {
       'every new session gets a 500': savedFailure(500, { kind: 'create-session', when }),
+      'every new session gets a 429': status(429, { kind: 'create-session', body: reject('rate_limit') }),
       'every expire is lost': loseRequest({ kind: 'expire-session' }),
       'the list of sessions is down': status(503, { kind: 'list-sessions' }),
       'the list of intents is down': status(503, { kind: 'list' }),

@@ -2,13 +2,14 @@
 import { vi } from 'vitest'
 import { seeded } from '../../../support/seeded.ts'
 import { pass, settled } from '../../../support/world.ts'
+import { recover } from './ending.ts'
 import { createRandomFaults } from './faults.ts'
 import { INVARIANTS } from './invariants.ts'
-import { checkOut, deliver, deploy, payInPage, payOnHostedPage, resume, settleDebits, STEPS } from './steps.ts'
+import { addBacklog, cancelSubscriptions, checkOut, deploy, payInPage, payOnHostedPage, STEPS } from './steps.ts'
 import type { StepKind } from './steps.ts'
 import type { Call } from './trace.ts'
 import { DAY_MS, World } from './world.ts'
-import type { Setup, Versions } from './world.ts'
+import type { CheckoutSetup, Setup, Versions } from './world.ts'
 
 export interface History {
   readonly seed: number
@@ -26,7 +27,7 @@ const RUNS_PER_HISTORY = 8
 const MAX_PAGE_REPEATS = 3
 /** Single steps, and short runs of steps that chance alone would seldom put together. */
 type Run = StepKind | readonly StepKind[]
-const ALWAYS: readonly Run[] = ['page', 'job', 'repeat', 'resume', 'minutes', 'days', 'customer', 'bank']
+const ALWAYS: readonly Run[] = ['page', 'job', 'repeat', 'resume', 'cron', 'minutes', 'days', 'customer', 'bank']
 /** A history draws from only some of these groups, so that the steps of a group meet often. */
 const GROUPS: readonly (readonly Run[])[] = [
   ['price', 'dashboard', ['slowPage', 'price', 'page'], ['slowPage', 'job']],
@@ -50,6 +51,10 @@ const GROUPS: readonly (readonly Run[])[] = [
   ['prune'],
   ['lose', ['slowPage', 'lose', 'cancel'], ['lose', 'find'], ['lose', 'refund'], ['lose', 'outage', 'page', 'repair']],
   ['backup', 'restore', ['backup', 'slowPage', 'price', 'page', 'restore'], ['outage', 'job', 'backup', 'repair']],
+  [
+    ['backup', 'removedJob', 'paidJob', 'restore', 'paidJob'],
+    ['backup', 'outage', 'page', 'repair', 'price', 'page', 'restore', 'page'],
+  ],
 ]
 
 /** The same for a shop that uses the hosted page. Cards are a group here, so some shops have only sessions. */
@@ -60,6 +65,7 @@ const CHECKOUT_ALWAYS: readonly Run[] = [
   ['checkout', 'slowHosted', 'price', 'checkout'],
   ['price', 'checkout'],
   'resume',
+  'cron',
   'minutes',
   'days',
   'customer',
@@ -72,19 +78,21 @@ const CHECKOUT_GROUPS: readonly (readonly Run[])[] = [
   ['signIn', ['checkout', 'slowHosted', 'signIn', 'checkout']],
   ['script', 'dashboard', 'refund', 'prune', ['checkout', 'hosted', 'find', 'prune']],
   ['outage', 'repair', 'lateSession', ['outage', 'checkout', 'repair'], ['outage', 'price', 'checkout', 'repair']],
-  [
-    'lose',
-    'resumeSince',
-    ['checkout', 'lose'],
-    ['checkout', 'slowHosted', 'lose'],
-    ['lose', 'cancel'],
-    ['lose', 'find'],
-  ],
+  ['lose', 'replay', ['checkout', 'lose'], ['checkout', 'slowHosted', 'lose'], ['lose', 'cancel'], ['lose', 'find']],
   [
     'backup',
     'restore',
     ['backup', 'price', 'checkout', 'slowHosted', 'restore'],
     ['backup', 'page', 'checkout', 'restore'],
+    ['backup', 'outage', 'checkout', 'repair', 'price', 'checkout', 'hosted', 'restore', 'checkout'],
+  ],
+]
+const SUBSCRIPTION_GROUPS: readonly (readonly Run[])[] = [
+  ['renew', ['checkout', 'hosted', 'renew'], ['checkout', 'slowHosted', 'bank', 'renew']],
+  ['unsubscribe', ['checkout', 'slowHosted', 'bank', 'checkout', 'unsubscribe', 'checkout']],
+  [
+    ['checkout', 'hosted', 'year', 'lose', 'checkout'],
+    ['backup', 'checkout', 'slowHosted', 'year', 'restore', 'checkout'],
   ],
 ]
 
@@ -104,21 +112,40 @@ export function createHistory(seed: number, without: readonly StepKind[] = []): 
     hasCreatedAt,
     journalAgeMs: hasCreatedAt ? pick([0, 90 * DAY_MS]) : 0,
     stripe: pick([undefined, undefined, undefined, undefined, saving, { payment_method_options: { card: saving } }]),
+    hasBacklog: random() < 0.15,
+    isBusy: random() < 0.3,
+    ending: pick(['plain', 'killed', 'killed', 'limited', 'start']),
   }
   const runs = [...ALWAYS, ...GROUPS.filter(() => random() < 0.4).flat()]
   return { seed, setup, steps: drawSteps(runs, without, random) }
 }
 
-/** A history in which the order can also be paid on the hosted page. */
-export function createCheckoutHistory(seed: number, without: readonly StepKind[] = []): History {
+/** A history in which the order can also be paid in Checkout. */
+export function createCheckoutHistory(
+  seed: number,
+  without: readonly StepKind[] = [],
+  isSubscription = false,
+): History {
   const random = seeded(seed + 2 ** 30)
-  const checkout = {
+  const pick = <T>(choices: readonly T[]): T => choices[Math.floor(random() * choices.length)] as T
+  const checkout: CheckoutSetup = {
     expireDuringPayment: (['reject', 'cancel-intent', 'let-finish'] as const)[seed % 3] ?? 'reject',
     linksIntentEarly: random() < 0.5,
     statusAfterAsyncFailure: random() < 0.5 ? 'canceled' : 'requires_payment_method',
-    isGuest: random() < 0.4,
-  } as const
-  const runs = [...CHECKOUT_ALWAYS, ...CHECKOUT_GROUPS.filter(() => random() < 0.4).flat()]
+    isGuest: !isSubscription && random() < 0.4,
+    isEmbedded: random() < 0.3,
+    retrievesClientSecret: random() < 0.7,
+    lifetimeMs: pick([undefined, 1_800_000]),
+    releasesStock: random() < 0.5,
+    // Otherwise Stripe would take the first payment of a subscription that it never starts.
+    completesAfterExpiry: isSubscription || random() < 0.3,
+    ...(isSubscription && {
+      subscription: pick(['paid', 'paid', 'paid', 'trial', 'anchor'] as const),
+      afterFailedFirstDebit: pick(['active', 'active', 'canceled', 'past_due'] as const),
+    }),
+  }
+  const groups = [...CHECKOUT_GROUPS, ...(isSubscription ? SUBSCRIPTION_GROUPS : [])]
+  const runs = [...CHECKOUT_ALWAYS, ...groups.filter(() => random() < 0.4).flat()]
   // A guest has no saved card.
   const steps = drawSteps(runs, checkout.isGuest ? [...without, 'job'] : without, random)
   // In a busy account, other sessions push the order's off the first page of the list before the journal is lost.
@@ -126,7 +153,14 @@ export function createCheckoutHistory(seed: number, without: readonly StepKind[]
   const withTraffic = steps.flatMap((step) =>
     isBusy && ['lose', 'restore'].includes(step.kind) ? [{ ...step, kind: 'traffic' as const }, step] : [step],
   )
-  return { seed, setup: { ...createHistory(seed).setup, checkout }, steps: withTraffic }
+  const { setup } = createHistory(seed)
+  // A voucher cannot pay for a subscription.
+  return { seed, setup: { ...setup, checkout, currency: isSubscription ? 'eur' : setup.currency }, steps: withTraffic }
+}
+
+/** A history in which the order is the sign-up for a subscription. */
+export function createSubscriptionHistory(seed: number, without: readonly StepKind[] = []): History {
+  return createCheckoutHistory(seed, without, true)
 }
 
 function drawSteps(runs: readonly Run[], without: readonly StepKind[], random: () => number): History['steps'] {
@@ -142,6 +176,7 @@ export async function play({ seed, setup, steps }: History, versions: Versions):
   vi.setSystemTime(Math.ceil(Date.now() / 1000) * 1000)
   const world = new World(setup, versions)
   await deploy(world)
+  if (setup.hasBacklog) await addBacklog(world)
   await STEPS.backup(world)
   world.stripe.faults.add(...createRandomFaults(world))
   for (const step of steps) {
@@ -151,42 +186,20 @@ export async function play({ seed, setup, steps }: History, versions: Versions):
     await (overlapsNext ? pass(world.random() * 500) : settled(Promise.all(world.running)))
   }
   world.random = seeded(seed)
-  await recover(world)
+  const unfinished = await recover(world)
   // Checked before the last payment too, because its `onPaid` would hide a try that ended in silence.
-  const violations = findViolations(world)
-  const last = await (setup.checkout && seed % 4 > 0 ? payOnNewPage(world) : payWithGoodCard(world))
+  const violations = new Map([...unfinished, ...findViolations(world)])
+  // A person follows the alert about a subscription whose first payment has failed.
+  if (world.trace.charges.length === 0) cancelSubscriptions(world)
+  let last = await (setup.checkout && seed % 4 > 0 ? payOnNewPage(world) : payWithGoodCard(world))
+  // An order never mixes a subscription with a card, so it has to be paid as it began.
+  if (setup.checkout?.subscription && (last.code === 'not-possible' || last.code === 'other-payment'))
+    last = await (last.kind === 'page' ? payOnNewPage(world) : payWithGoodCard(world))
   if (last.status !== 'paid' && last.code !== 'canceled' && last.code !== 'too-many-tries')
     violations.set('a good card pays in the end', `${last.status} ${last.code ?? ''}`)
   world.killAll()
   vi.clearAllTimers()
   return { violations: new Map([...findViolations(world), ...violations]), lines: world.trace.lines }
-}
-
-/** All faults end, banks and customers finish, and a cron job runs for a day. Nobody calls about the order. */
-async function recover(world: World): Promise<void> {
-  world.trace.note('all faults end')
-  world.stripe.faults.clear()
-  await settled(Promise.all(world.running))
-  for (const waitMs of [120_000, 120_000, 2 * 3_600_000, DAY_MS, 120_000]) {
-    world.finishActions()
-    settleDebits(world)
-    await pass(waitMs)
-    resume(world, world.boot('server', 'current'))
-    await settled(Promise.all(world.running))
-  }
-  while (world.failedRefunds.length > 0) await STEPS.stripe(world)
-  // Limit: a paid order that the journal has lost and that nobody asks about needs a webhook or `resume({ since })`.
-  if (world.trace.losses.length === 0) return
-  if (world.setup.checkout && world.random() < 0.5) {
-    resume(world, world.boot('server', 'current'), new Date(world.startMs))
-    await settled(Promise.all(world.running))
-    return
-  }
-  const types = ['payment_intent.succeeded', 'checkout.session.completed']
-  for (const event of world.stripe.events.filter(({ type }) => types.includes(type))) {
-    await deliver(world, world.boot('server', 'current'), event)
-    await settled(Promise.all(world.running))
-  }
 }
 
 /** A call replaces only one intent, and a lost journal can leave several. So the page repeats after `checking`. */
@@ -227,7 +240,8 @@ export async function explain(history: History, invariant: string, versions: Ver
     if ((await play(candidate, versions)).violations.has(invariant)) shortest = candidate
   }
   for (let round = 0; round < 2; round += 1) {
-    await keepIfFailing({ ...shortest, setup: { ...shortest.setup, faultRate: 0 } })
+    for (const simpler of [{ faultRate: 0 }, { hasBacklog: false }, { isBusy: false }, { ending: 'plain' }] as const)
+      await keepIfFailing({ ...shortest, setup: { ...shortest.setup, ...simpler } })
     for (const step of shortest.steps.toReversed())
       await keepIfFailing({ ...shortest, steps: shortest.steps.filter((other) => other !== step) })
   }

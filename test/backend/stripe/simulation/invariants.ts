@@ -5,7 +5,10 @@
 import type { Call, IntentEvent, Trace } from './trace.ts'
 
 /** Stripe keeps a key for 24 hours, and billonce relies on 23 of them. */
-const KEY_WINDOW_MS = 23 * 3_600_000
+export const KEY_WINDOW_MS: number = 23 * 3_600_000
+const MAX_REQUESTS = 12
+/** The subject of a webhook about an order of the backlog. */
+export const OTHER_ORDER = 'of another order'
 
 export const INVARIANTS = {
   'one charge an order'(trace) {
@@ -160,6 +163,69 @@ export const INVARIANTS = {
     return extra && `it ran ${runs.length} times`
   },
 
+  'a closed order reports only canceled'(trace) {
+    const cancel = trace.calls.find(({ kind, status }) => kind === 'cancel' && status === 'canceled')
+    const wrong = trace.callbacks.find(
+      ({ name, tick, detail }) =>
+        name === 'onFailed' &&
+        detail !== 'canceled' &&
+        cancel &&
+        cancel.endTick < tick &&
+        !trace.isLost(cancel.endTick, tick),
+    )
+    return wrong && `onFailed got ${wrong.detail}`
+  },
+
+  'onExpired runs once a session, and never while the order is payable or paid'(trace) {
+    const runs = trace.callbacks.filter(({ name }) => name === 'onExpired')
+    const wrong = runs.find(({ tick, detail, payable }) => {
+      // Limit: a backup in which `onExpired` is due does not know that the order has gone on since.
+      if (trace.losses.some((loss) => loss.fromTick > 0 && loss.tick < tick)) return false
+      return (
+        payable.length > 0 ||
+        runs.some((run) => run.detail === detail && run.tick < tick && run.isMarked && !trace.isLost(run.tick, tick))
+      )
+    })
+    return wrong && `${wrong.detail}, beside ${wrong.payable.join(' and ') || 'an earlier run'}`
+  },
+
+  'onReversed runs only for a payment of the order'(trace) {
+    const wrong = trace.reversals.find(({ paymentId }) => !trace.charges.some(({ intent }) => intent === paymentId))
+    return wrong?.id
+  },
+
+  'the webhooks of a renewal are acknowledged'(trace) {
+    const failed = trace.calls.find(
+      (call) =>
+        call.subject === 'of a renewal' &&
+        call.status !== 'done' &&
+        !trace.requests.some(({ tick, status }) => call.startTick < tick && tick < call.endTick && status !== 200),
+    )
+    return failed && describe(failed)
+  },
+
+  'an ordinary call makes at most 12 requests'(trace) {
+    for (const call of trace.calls) {
+      const requests = trace.requests.filter(
+        ({ sender, tick }) => sender === call.process && call.startTick < tick && tick < call.endTick,
+      )
+      // A key conflict is a sign of a lost journal. So is a journal as young as the simulation's, without `createdAt`.
+      const mayBeLost = call.orderAgeMs === undefined || trace.losses.some(({ tick }) => tick < call.startTick)
+      const hasConflict = requests.some(({ kind, status }) => kind === 'spend-key' && status === 400)
+      const hasFault = requests.some(({ status = 500 }) => status >= 500 || status === 401 || status === 429)
+      if (requests.length > MAX_REQUESTS && !mayBeLost && !hasConflict && !hasFault && isAlone(trace, call))
+        return `${describe(call)} made ${requests.length}`
+    }
+    return undefined
+  },
+
+  'a call reads no other order from the journal'(trace) {
+    const costly = trace.calls.find(
+      (call) => call.otherRows > 0 && call.subject !== OTHER_ORDER && isAlone(trace, call),
+    )
+    return costly && `${describe(costly)} read ${costly.otherRows} entries`
+  },
+
   'only cancel throws'(trace) {
     const failed = trace.calls.find(
       ({ kind, status }) => status === 'threw' && !['cancel', 'webhook', 'resume'].includes(kind),
@@ -172,10 +238,17 @@ function describe({ kind, subject, status, code }: Call): string {
   return [kind, subject, '→', status, code].filter(Boolean).join(' ')
 }
 
+/** Whether the call is about one order, and no other call ran meanwhile. */
+function isAlone(trace: Trace, call: Call): boolean {
+  const overlaps = (other: Call): boolean =>
+    other !== call && other.startTick < call.endTick && call.startTick < other.endTick
+  return call.kind !== 'resume' && !trace.calls.some(overlaps)
+}
+
 /** Whether the caller was told that the order is not paid. */
 function isNo({ kind, status, code }: Call): boolean {
   if (kind === 'refund') return status === 'refused' && code === 'not-paid'
-  return ['declined', 'refused', 'canceled', 'unknown-order'].includes(status)
+  return ['declined', 'refused', 'canceled', 'unknown-order'].includes(status) && code !== 'other-payment'
 }
 
 /** Whether the caller of a try was left without its result. */
@@ -204,9 +277,9 @@ function isFinalFor(trace: Trace, no: Call, attempt: Call, charge: IntentEvent):
   if (isRestored && !isAtStripe) return false
   if (no === attempt) return true
   if (cannotKnow(trace, no, charge.intent)) return false
-  // A "no" to one card does not stop the customer from completing the 3-D Secure of another, unless its price is old.
+  // A "no" to a card or to another cart does not close the hosted page, unless its price is old.
   const isOldPrice = no.code === 'price-changed' && charge.amount !== no.price
-  if (charge.isByCustomer && no.subject !== undefined && !isOldPrice) return false
+  if (charge.paymentMethod?.startsWith('cs_') && no.subject !== undefined && !isOldPrice) return false
   // A try that starts at the same moment as another call counts as a new call.
   return attempt.endTick < no.startTick || hasSent(trace, attempt, ['confirm'], no.startTick)
 }

@@ -1,5 +1,5 @@
 /** A backend process that can be killed at any journal write, request or callback. */
-import type { JournalStore } from 'billonce/extend'
+import type { JournalEntry, JournalStore } from 'billonce/extend'
 import type { StripePayments } from 'billonce/stripe'
 
 /** What a process reaches the outside world with. */
@@ -17,7 +17,11 @@ export class Process {
   /** Journal calls so far. */
   journalCalls = 0
   /** Runs after each journal write that the process survived to make. */
-  onWrite = (): void => {}
+  onWrite = (_entry: JournalEntry): void => {}
+  /** The entries that the journal has returned so far. */
+  readonly rowsRead: JournalEntry[] = []
+  /** The host ends the process instead of sending one more request. */
+  requestsLeft = Infinity
   #crashPointsLeft = Infinity
   #resolveKilled = (): void => {}
 
@@ -28,10 +32,16 @@ export class Process {
       this.journalCalls += 1
       return this.isDead ? await hang() : await work()
     }
-    const write = async <T>(work: () => Promise<T>): Promise<T> =>
-      await this.unlessKilled(async () => await read(work).finally(() => this.onWrite()))
+    const write = async <T>(entry: JournalEntry, work: () => Promise<T>): Promise<T> =>
+      await this.unlessKilled(async () => await read(work).finally(() => this.onWrite(entry)))
+    const readRows = async <T>(work: () => Promise<T>, getRows: (result: T) => readonly JournalEntry[]): Promise<T> => {
+      const result = await read(work)
+      this.rowsRead.push(...getRows(result))
+      return result
+    }
     this.payments = boot({
       fetch: async (input, init) => {
+        if (this.requestsLeft-- <= 0) this.kill()
         const response = this.unlessKilled(async () => await fetch(input, init))
         await response.catch(() => {})
         return await this.unlessKilled(async () => await response)
@@ -39,11 +49,23 @@ export class Process {
       journal: {
         ...journal,
         owner: name,
-        insert: async (...args) => await write(async () => await journal.insert(...args)),
-        replace: async (...args) => await write(async () => await journal.replace(...args)),
-        get: async (...args) => await read(async () => await journal.get(...args)),
-        history: async (...args) => await read(async () => await journal.history(...args)),
-        list: async (...args) => await read(async () => await journal.list(...args)),
+        insert: async (...args) => await write(args[0], async () => await journal.insert(...args)),
+        replace: async (...args) => await write(args[0], async () => await journal.replace(...args)),
+        get: async (...args) =>
+          await readRows(
+            async () => await journal.get(...args),
+            (entry) => (entry ? [entry] : []),
+          ),
+        history: async (...args) =>
+          await readRows(
+            async () => await journal.history(...args),
+            (entries) => entries,
+          ),
+        list: async (...args) =>
+          await readRows(
+            async () => await journal.list(...args),
+            ({ entries }) => entries,
+          ),
       },
     })
   }

@@ -25,7 +25,7 @@ import {
 } from '../guarantees/actions.ts'
 import { openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
-import { createCheckoutHistory, createHistory, simulate } from './history.ts'
+import { createCheckoutHistory, createHistory, createSubscriptionHistory, simulate } from './history.ts'
 import { hasReleases, loadRelease } from './releases.ts'
 import type { Release } from './releases.ts'
 
@@ -40,7 +40,8 @@ let folder: string
 beforeAll(async () => {
   mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
   folder = mkdtempSync(join(repositoryRoot, '.cache', 'releases-'))
-  if (isAvailable) for (const commit of COMMITS) releases[commit] = await loadRelease(commit, folder)
+  if (isAvailable)
+    for (const commit of [...COMMITS, 'e76b15c'] as const) releases[commit] = await loadRelease(commit, folder)
 }, 120_000)
 beforeEach(({ skip }) => skip(!isAvailable, `This clone lacks the released commits ${COMMITS.join(' and ')}.`))
 afterAll(() => rmSync(folder, { recursive: true }))
@@ -185,6 +186,7 @@ test('the earlier release 532e8e5 can refund an order paid through Checkout', as
 test.for([
   ['cards', createHistory, HISTORIES],
   ['sessions and cards', createCheckoutHistory, Math.ceil(HISTORIES / 4)],
+  ['subscriptions', createSubscriptionHistory, Math.ceil(HISTORIES / 4)],
 ] as const)(
   'charges once and runs onPaid in random scenarios that mix old and new releases, with %s',
   { timeout: 120_000 + HISTORIES * 500 },
@@ -199,6 +201,8 @@ test.for([
       'every payment reaches onPaid',
       'onPaid runs once, and only for a payment',
       'a good card pays in the end',
+      'every other payment reaches onPaid',
+      'a run with nothing due sends nothing',
     ]
     const histories = Array.from({ length }, (_, index) => create(SEED + index, without))
     const report = await simulate(histories, { current: stripePayments, ...releases }, (name) => checked.includes(name))

@@ -12,6 +12,7 @@ type CreatePayments = (options: StripePaymentsOptions) => StripePayments
 const RELEASES = {
   a7c8308: { stripe: 'src/stripe.ts', codec: 'src/stores/codec.ts' },
   '532e8e5': { stripe: 'src/backend/stripe/stripe.ts', codec: 'src/core/journal/codec.ts' },
+  e76b15c: { stripe: 'src/backend/stripe/stripe.ts', codec: 'src/core/journal/codec.ts' },
 }
 export type Release = keyof typeof RELEASES
 type Codec = Pick<typeof currentCodec, 'decodeEntry' | 'encodeEntry'>

@@ -1,14 +1,16 @@
 /** The things that can happen to an order. A step starts calls; the history decides whether to wait for them. */
 import { createBillingClient } from 'billonce'
 import { prune } from 'billonce/desk'
+import type { PaymentsResumeOptions } from 'billonce/stripe'
 import type { Card, SessionInput, StripeEvent } from 'billonce/testing/stripe'
 import { pass, quiet, settled } from '../../../support/world.ts'
 import { backUp, createJournal, restore } from './database.ts'
 import { createOutages, createRandomFaults, createRefundOutage } from './faults.ts'
+import { KEY_WINDOW_MS } from './invariants.ts'
 import type { Process } from './process.ts'
 import type { Call } from './trace.ts'
-import { addTraffic, OTHER_ORDER } from './traffic.ts'
-import { DAY_MS, ORDER_ID, SCOPE } from './world.ts'
+import { readMetadata } from './traffic.ts'
+import { DAY_MS, isOfOrder, ORDER_ID, SCOPE } from './world.ts'
 import type { Answer, World } from './world.ts'
 
 const BASE_URL = 'https://shop.example/billing'
@@ -17,12 +19,19 @@ const CARDS = ['pm_card_visa', 'pm_card_chargeDeclined', 'pm_card_chargeDeclined
 const DEBIT = 'pm_sepaDebit_successDelayed_de'
 /** Without `createdAt`, an order is only searched for while the journal is younger than 30 days. */
 const MAX_AGE_WITHOUT_CREATED_AT_MS = 25 * DAY_MS
+/** More pages than an ordinary call may read. They come between the calls, as most of a day's traffic does. */
+const TRAFFIC_PAGES = 13
+const TRAFFIC_DELAY_MS = 0.05 * DAY_MS
+/** More than one run of a cron job that is cut off can check. */
+const BACKLOG_DECLINES = 14
 
 export const STEPS = {
   page: (world) => tryInPage(world, world.pick([...CARDS, pickSlowMethod(world)])),
   /** A payment whose result comes later. */
   slowPage: (world) => tryInPage(world, world.pick([THREE_D_SECURE, pickSlowMethod(world)])),
   job: (world) => tryInJob(world, world.pick([...CARDS, 'pm_card_visa', 'removed', DEBIT])),
+  /** Stripe rejects the create, and so stores nothing under its key. */
+  removedJob: (world) => tryInJob(world, 'removed'),
   paidJob: (world) => tryInJob(world, 'pm_card_visa'),
   checkout: (world) => void checkOut(world, pickProcess(world, 'current')),
   hosted(world) {
@@ -34,9 +43,9 @@ export const STEPS = {
     const card = world.pick([THREE_D_SECURE, THREE_D_SECURE, pickSlowMethod(world), 'pm_card_visa'])
     payOnHostedPage(world, card, { isSlow: card === 'pm_card_visa' })
   },
-  async traffic(world) {
-    world.trace.note('other customers open 101 sessions')
-    await addTraffic(world.stripe, world.setup.account)
+  traffic(world) {
+    world.trace.note('other customers open a page of sessions')
+    world.stripe.addTraffic({ open: 1, account: world.setup.account })
   },
   signIn(world) {
     world.order = { ...world.order, customer: 'cus_1' }
@@ -45,7 +54,7 @@ export const STEPS = {
   async lateSession(world) {
     await settled(world.completeFailedCreates())
   },
-  resumeSince: (world) => resume(world, pickProcess(world, 'current'), new Date(world.startMs)),
+  replay: (world) => replay(world, pickProcess(world, 'current')),
   repeat: (world) => world.repeatTry?.(),
   poll(world) {
     const process = pickProcess(world)
@@ -59,11 +68,12 @@ export const STEPS = {
   find: (world) => find(world, pickProcess(world)),
   cancel: (world) => cancel(world, pickProcess(world)),
   refund: (world) => refund(world, pickProcess(world)),
-  resume: (world) => resume(world, pickProcess(world)),
+  resume: (world) => void resume(world, pickProcess(world)),
+  cron: (world) => void resume(world, pickProcess(world, 'current'), { dueOnly: true }),
   /** Support runs a script that has no callbacks. */
-  script: (world) => world.pick([find, find, resume, refund])(world, world.boot('script')),
+  script: (world) => void world.pick([find, find, resume, refund])(world, world.boot('script')),
   async webhook(world) {
-    const events = world.stripe.events.filter(({ data }) => data.object['client_reference_id'] !== OTHER_ORDER)
+    const events = world.stripe.events.filter(({ data }) => isOfOrder(data.object))
     if (events.length > 0) await deliver(world, pickProcess(world), world.pick([...events, ...events.slice(-1)]))
   },
   async start(world) {
@@ -83,9 +93,28 @@ export const STEPS = {
   dashboard(world) {
     const open = [...world.findIntents('requires_payment_method'), ...world.findIntents('requires_confirmation')]
     if (open.length > 0) world.stripe.cancel(world.pick(open))
-    const [charge] = world.stripe.ledger.charges
+    const charge = world.trace.charges.find(({ intent }) => intent.startsWith('pi_'))
     const left = world.stripe.ledger.refunds.reduce((rest, { amount }) => rest - amount, charge?.amount ?? 0)
-    if (charge && left >= 500) world.stripe.refund(charge.intent, 500)
+    if (charge && left >= 500) world.reversals.add(world.stripe.refund(charge.intent, 500).id)
+  },
+  /** A renewal that fails, or is paid and perhaps reversed. Its webhooks arrive. */
+  async renew(world) {
+    const { stripe } = world
+    const subscription = stripe.ledger.subscriptions.find(({ status }) => status !== 'canceled')
+    if (!subscription || stripe.ledger.invoices.some(({ status }) => status === 'open')) return
+    const eventsBefore = stripe.events.length
+    const card = world.pick(['pm_card_visa', 'pm_card_visa', 'pm_card_chargeDeclined'])
+    world.trace.note(`${subscription.id} is renewed with ${card}`)
+    const payment = world.renew(subscription.id, card)
+    if (payment && card === 'pm_card_visa') world.pick([() => stripe.refund(payment), () => stripe.dispute(payment)])()
+    for (const event of stripe.events.slice(eventsBefore)) {
+      await deliver(world, world.pickServer('current'), event, 'of a renewal')
+      await settled(Promise.all(world.running))
+    }
+  },
+  unsubscribe: cancelSubscriptions,
+  async year(world) {
+    if (world.setup.hasCreatedAt) await pass(365 * DAY_MS)
   },
   price(world) {
     world.order = { ...world.order, amount: world.order.amount === 5000 ? 6000 : 5000 }
@@ -94,7 +123,13 @@ export const STEPS = {
   minutes: async (world) => await pass(world.random() * 180_000),
   async days(world) {
     const ms = world.pick([0.1, 0.97, 1.05, 1.05, 2, 8]) * DAY_MS
-    if (world.setup.hasCreatedAt || Date.now() + ms - world.startMs < MAX_AGE_WITHOUT_CREATED_AT_MS) await pass(ms)
+    if (!world.setup.hasCreatedAt && Date.now() + ms - world.startMs >= MAX_AGE_WITHOUT_CREATED_AT_MS) return
+    await pass(TRAFFIC_DELAY_MS)
+    if (world.setup.isBusy) {
+      world.trace.note(`other customers pay ${TRAFFIC_PAGES} pages of sessions`)
+      world.stripe.addTraffic({ paid: TRAFFIC_PAGES, account: world.setup.account })
+    }
+    await pass(ms - TRAFFIC_DELAY_MS)
   },
   outage(world) {
     const outages = Object.entries(createOutages(world))
@@ -164,13 +199,27 @@ function tryInJob(world: World, card: string): void {
 
 export function checkOut(world: World, process: Process): Call {
   const { amount, currency, customer, account, createdAt } = world.order
-  const price_data = { currency, unit_amount: amount, product_data: { name: 'Chairs' } }
-  const stripe = { line_items: [{ price_data, quantity: 1 }], allow_promotion_codes: true }
+  const { subscription, isEmbedded, lifetimeMs } = world.setup.checkout ?? {}
+  const recurring = subscription && { interval: 'month' }
+  const price_data = { currency, unit_amount: amount, product_data: { name: 'Chairs' }, recurring }
+  const terms = {
+    paid: {},
+    trial: { trial_period_days: 14 },
+    anchor: { billing_cycle_anchor: Math.floor((world.startMs + 1000 * DAY_MS) / 1000), proration_behavior: 'none' },
+  }
+  const stripe = {
+    line_items: [{ price_data, quantity: 1 }],
+    allow_promotion_codes: true,
+    ...(subscription && { mode: 'subscription', subscription_data: terms[subscription] }),
+    ...(isEmbedded && { ui_mode: 'embedded_page' }),
+  }
   const call = world.call(process, 'checkout', `click-${world.trace.calls.length}`, async () => {
-    const answer = await process.payments.checkout(ORDER_ID, { stripe, customer, account, createdAt })
+    const params = { stripe, customer, account, createdAt, lifetimeMs }
+    const answer = await process.payments.checkout(ORDER_ID, params)
     if (answer.status !== 'requires-action' || process.isDead) return answer
-    call.subject = world.stripe.session(answer.url).id
-    world.handOut(answer.url)
+    const handedOut = 'clientSecret' in answer ? String(answer.clientSecret) : answer.url
+    call.subject = world.stripe.session(handedOut).id
+    world.handOut(handedOut)
     return { ...answer, code: call.subject }
   })
   return call
@@ -229,24 +278,58 @@ function refund(world: World, process: Process): void {
   world.call(process, 'refund', id, async () => await process.payments.refund(ORDER_ID, params))
 }
 
-export function resume(world: World, process: Process, since?: Date): void {
-  const { payments } = process
-  world.call(process, 'resume', since && 'since the start', async () => {
-    await (since ? payments.resume({ since, account: world.setup.account }) : payments.resume())
+export function resume(world: World, process: Process, options?: PaymentsResumeOptions): Call {
+  return world.call(process, 'resume', options && JSON.stringify(options), async () => {
+    const summary = options ? await process.payments.resume(options) : await process.payments.resume()
+    return { status: summary?.isComplete === false ? 'cut-off' : 'done' }
+  })
+}
+
+export function replay(world: World, process: Process): void {
+  world.call(process, 'resume', 'restore since the start', async () => {
+    await process.payments.restore({ since: world.startMs, account: world.setup.account })
     return { status: 'done' }
   })
 }
 
-export async function deliver(world: World, process: Process, event: StripeEvent): Promise<void> {
+/** Adds other orders to the journal: declined ones, paid ones, and debits that the bank settles only at the end. */
+export async function addBacklog(world: World): Promise<void> {
+  const { payments } = world.boot('server', 'current')
+  const { account } = world.setup
+  const cards = [...Array<string>(BACKLOG_DECLINES).fill('pm_card_chargeDeclined'), 'pm_card_visa', DEBIT]
+  const charge = async (card: string, index: number): Promise<void> => {
+    const paymentMethod = world.stripe.saveCard(card, 'cus_2')
+    const order = { amount: 900, currency: 'eur', customer: 'cus_2', account, createdAt: Date.now(), paymentMethod }
+    await payments.charge(`other-${index}`, order)
+  }
+  const { lines } = world.trace
+  const length = lines.length
+  await settled(Promise.all(cards.map(charge)))
+  lines.length = length
+  world.trace.note(`the journal has ${cards.length} other orders`)
+  for (const { type, data } of world.stripe.events) {
+    const id = readMetadata(data.object)['billonce_order']
+    if (type === 'payment_intent.processing' && id) world.otherDebits.set(id, String(data.object['id']))
+  }
+}
+
+export async function deliver(world: World, process: Process, event: StripeEvent, subject = event.type): Promise<void> {
   const request = await world.stripe.webhook(event)
-  const before = process.journalCalls
-  const call = world.call(process, 'webhook', event.type, async () => await ask(process, request))
+  const countSteps = (): number => process.journalCalls + world.trace.requests.length
+  const before = countSteps()
+  const call = world.call(process, 'webhook', subject, async () => await ask(process, request))
   // The signature is checked on another thread. Virtual time waits for it, or the seed would not repeat the history.
-  while (call.status === 'running' && process.journalCalls === before) await quiet()
+  while (call.status === 'running' && countSteps() === before) await quiet()
 }
 
 export function settleDebits(world: World): void {
   for (const id of world.findIntents('processing')) world.stripe.settle(id, world.pick(['succeeded', 'failed']))
+}
+
+/** A person cancels the subscriptions at Stripe. */
+export function cancelSubscriptions(world: World): void {
+  for (const { id, status } of world.stripe.ledger.subscriptions)
+    if (status !== 'canceled') world.stripe.cancelSubscription(id)
 }
 
 /** A process with callbacks runs once on the journal, as the shop's server does when it starts. */
@@ -261,21 +344,25 @@ async function replaceJournal(world: World, backup: World['backup']): Promise<vo
   const tick = world.trace.note(backup ? 'the backup is restored' : 'the journal is lost')
   world.trace.losses.push({ fromTick: backup?.tick ?? 0, tick })
   await pass(world.pick([1000, 90_000, 90_000, 1.05 * DAY_MS]))
-  const needsResumeSince = backup !== undefined && (await hasSkippedKey(world))
+  const needsReplay = backup !== undefined && (await hasUnspendableKey(world))
   world.journal = backup ? await restore(backup) : createJournal()
   await deploy(world)
-  if (!needsResumeSince) return
-  resume(world, world.boot('server', 'current'), new Date(world.startMs))
+  if (!needsReplay) return
+  replay(world, world.boot('server', 'current'))
   await settled(Promise.all(world.running))
 }
 
 /**
- * Whether the order has moved past a revision whose key Stripe never stored. Limit: a restored journal would create an
- * intent under that key without noticing the later ones. Only `resume({ since })` prevents that, as the manual says.
+ * Whether the order has moved past a revision whose key billonce could not spend: Stripe rejected the attempt, or the
+ * key was past its window. Limit: a restored journal would create an intent under that key without noticing the later
+ * ones. Only `restore({ since })` prevents that, as the manual says.
  */
-async function hasSkippedKey({ journal, stripe }: World): Promise<boolean> {
+async function hasUnspendableKey({ journal, stripe, trace }: World): Promise<boolean> {
   const revisions = await journal.history({ scope: SCOPE, kind: 'stripe-payment', operationId: ORDER_ID })
-  const isStored = (key: string): boolean =>
-    stripe.ledger.requests.some((request) => request.key === key && ['executed', 'failed'].includes(request.did))
-  return revisions.some(({ key, revision }) => revision < revisions.length && !isStored(key))
+  const lastAtMs = Math.max(...trace.requests.filter(({ kind }) => kind.startsWith('create')).map(({ atMs }) => atMs))
+  return revisions.some(({ key, revision, namedAtMs }) => {
+    const isStored = stripe.ledger.requests.some((one) => one.key === key && ['executed', 'failed'].includes(one.did))
+    const isRejected = trace.requests.some((one) => one.key === key && one.kind === 'spend-key' && one.status === 400)
+    return revision < revisions.length && !isStored && (isRejected || lastAtMs - namedAtMs > KEY_WINDOW_MS)
+  })
 }

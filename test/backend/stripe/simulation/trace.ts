@@ -12,18 +12,25 @@ export interface Call {
   /** The order's price and age when the call began. An order without `createdAt` has no age. */
   readonly price: number
   readonly orderAgeMs: number | undefined
+  /** The name of the process. */
+  readonly process: string
   readonly startTick: number
   /** When it returned or its process died; `Infinity` while it runs. */
   endTick: number
   /** The status of the answer, or `running`, `died`, `threw` or `unknown-order`. */
   status: string
   code?: string | undefined
+  /** How many journal entries of other orders its process read meanwhile. */
+  otherRows: number
 }
 
 /** A request that a process sent to Stripe. */
 export interface SentRequest {
   readonly tick: number
   readonly atMs: number
+  /** The name of the process. */
+  readonly sender: string
+  readonly key: string | null
   readonly kind: string
   /** The payment method of a create or confirm, or the ID of a refund. */
   readonly subject: string | undefined
@@ -54,7 +61,11 @@ export interface MadeRefund {
 
 export interface Callback {
   readonly tick: number
-  readonly name: 'onPaid' | 'onFailed'
+  readonly name: 'onPaid' | 'onFailed' | 'onExpired'
+  /** The ID of the payment, the code of the failure, or the ID of the session. */
+  readonly detail: string
+  /** The sessions and intents that were payable or paid when `onExpired` ran. */
+  readonly payable: readonly string[]
   /** Whether the process lived to write to the journal afterwards. If not, the callback may run again. */
   isMarked: boolean
 }
@@ -77,6 +88,10 @@ export class Trace {
   readonly failedSessions: { readonly tick: number; readonly id: string; readonly isExpired: boolean }[] = []
   /** Each time that several sessions or intents were payable or paid at once: their IDs. */
   readonly overlaps: (readonly string[])[] = []
+  /** The refunds and disputes that `onReversed` got. */
+  readonly reversals: { readonly id: string; readonly paymentId: string }[] = []
+  /** What `onError` and the listeners of events got. */
+  readonly logs: string[] = []
   /** The history as a person reads it. */
   readonly lines: string[] = []
   readonly #startMs = Date.now()

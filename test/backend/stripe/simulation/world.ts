@@ -1,19 +1,26 @@
 /** One order, a fake Stripe, and a fleet of processes on one journal. Everything that they do goes into the trace. */
-import type { JournalStore } from 'billonce/extend'
+import type { JournalEntry, JournalStore } from 'billonce/extend'
 import type { Order, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
-import type { SessionOptions, Stripe, StripeEvent } from 'billonce/testing/stripe'
+import type { SessionOptions, Stripe, StripeEvent, StripeOptions } from 'billonce/testing/stripe'
 import { createJournal } from './database.ts'
 import type { Backup } from './database.ts'
-import { listPayable } from './payable.ts'
+import { isFree, listPayable } from './payable.ts'
 import { Process } from './process.ts'
 import { Trace } from './trace.ts'
 import type { Call, Callback, SentRequest } from './trace.ts'
-import { OTHER_ORDER, postToStripe } from './traffic.ts'
+import { endPageAtTraffic, isTraffic, postToStripe, readMetadata } from './traffic.ts'
 
 export const ORDER_ID = 'order-991'
 export const SCOPE = 'shop/test'
 export const DAY_MS = 86_400_000
+const HAS_CHECKOUT = ['current', 'e76b15c']
+
+/**
+ * `plain`: a cron job of `resume()`. `killed` and `limited`: one with `dueOnly` that ends after a few requests, or at its
+ * time limit. `start`: one process that keeps running.
+ */
+export type Ending = 'plain' | 'killed' | 'limited' | 'start'
 
 /** What stays the same during a history. */
 export interface Setup {
@@ -31,8 +38,24 @@ export interface Setup {
   readonly hasCreatedAt: boolean
   readonly journalAgeMs: number
   readonly stripe: Order['stripe']
+  /** The journal also has other orders, open and finished. */
+  readonly hasBacklog: boolean
+  /** Other customers pay while days pass. */
+  readonly isBusy: boolean
+  /** What does the background work after the faults have ended. */
+  readonly ending: Ending
   /** Set if the shop also uses the hosted page. A guest's order has no customer. */
-  readonly checkout?: SessionOptions & { readonly isGuest: boolean }
+  readonly checkout?: CheckoutSetup
+}
+
+export interface CheckoutSetup extends SessionOptions, Pick<StripeOptions, 'afterFailedFirstDebit'> {
+  readonly isGuest: boolean
+  readonly isEmbedded?: boolean
+  readonly lifetimeMs?: number | undefined
+  /** Whether the shop has `onExpired`. */
+  readonly releasesStock?: boolean
+  /** Set if the order is the sign-up for a subscription. An `anchor` defers the first invoice. */
+  readonly subscription?: 'paid' | 'trial' | 'anchor'
 }
 
 /** The `stripePayments` of each version that runs in the fleet, by name. The first is the current one. */
@@ -54,8 +77,16 @@ export class World {
   readonly failedRefunds: { readonly tick: number; readonly body: string }[] = []
   /** Bodies of session creates that got a 500, which Stripe may still carry out. */
   readonly failedCreates = new Set<string>()
-  /** The session URLs that were handed out, oldest first. */
+  /** The session URLs and client secrets that were handed out, oldest first. */
   readonly urls = new Set<string>()
+  /** The PaymentIntents of other orders whose debit is processing, by order ID. */
+  readonly otherDebits = new Map<string, string>()
+  /** The other orders for which `onPaid` has run. */
+  readonly othersPaid = new Set<string>()
+  /** The IDs of the refunds and disputes that the shop's code did not make, if they are of the order's payment. */
+  readonly reversals = new Set<string>()
+  /** The PaymentIntents of renewals, which are not the order's. */
+  readonly renewals = new Set<string>()
   order: Order
   journal: JournalStore
   backup: (Backup & { readonly tick: number }) | undefined
@@ -69,6 +100,7 @@ export class World {
   #servers: Process[] = []
   #booted = 0
   #isCustomerActing = false
+  #isRenewing = false
   #failedTick: number | undefined
 
   constructor(setup: Setup, versions: Versions) {
@@ -106,9 +138,18 @@ export class World {
     if (!create) throw new RangeError(`There is no version ${version}.`)
     const name = `${role}-${++this.#booted}${Object.keys(this.#versions).length > 1 ? `@${version}` : ''}`
     const record = (callback: Callback['name'], detail: string): void => {
-      const run = { tick: this.trace.note(`${name}: ${callback} ${detail}`), name: callback, isMarked: false }
+      const payable = callback === 'onExpired' ? this.#listPayable() : []
+      const run = {
+        tick: this.trace.note(`${name}: ${callback} ${detail}`),
+        name: callback,
+        detail,
+        payable,
+        isMarked: false,
+      }
       this.trace.callbacks.push(run)
-      process.onWrite = () => void (run.isMarked = true)
+      process.onWrite = ({ kind, operationId }) => {
+        if (kind === 'stripe-payment' && operationId === ORDER_ID) run.isMarked = true
+      }
     }
     const connections = { journal: this.journal, fetch: this.#send.bind(this, name) }
     const process: Process = new Process(name, connections, (own) =>
@@ -119,14 +160,27 @@ export class World {
         webhookSecret: 'whsec_test',
         returnUrl: 'https://shop.example/thanks',
         order: () => this.order,
-        ...(this.setup.checkout && version === 'current' && { checkout: true }),
-        onError: (error) => void (process.isDead || this.trace.note(`${name}: onError ${String(error).slice(0, 120)}`)),
+        ...(this.setup.checkout && HAS_CHECKOUT.includes(version) && { checkout: true }),
+        onError: (error) => {
+          this.trace.logs.push(String(error))
+          if (!process.isDead) this.trace.note(`${name}: onError ${String(error).slice(0, 120)}`)
+        },
+        ...(role !== 'script' &&
+          version === 'current' && {
+            onReversed: (_id, reversal) => process.unlessKilled(() => this.trace.reversals.push(reversal)),
+            ...(this.setup.checkout?.releasesStock && {
+              onExpired: (_id, session) => process.unlessKilled(() => record('onExpired', session)),
+            }),
+          }),
         ...(role !== 'script' && {
-          onPaid: (_id, payment) => process.unlessKilled(() => record('onPaid', payment.id)),
-          onFailed: (_id, code) => process.unlessKilled(() => record('onFailed', code)),
+          onPaid: (id, payment) =>
+            process.unlessKilled(() => (id === ORDER_ID ? record('onPaid', payment.id) : void this.othersPaid.add(id))),
+          onFailed: (id, code) => process.unlessKilled(() => id === ORDER_ID && record('onFailed', code)),
         }),
       }),
     )
+    if (this.setup.checkout && version === 'current')
+      process.payments.subscribe((event) => void this.trace.logs.push(JSON.stringify(event)))
     this.#processes.push(process)
     return process
   }
@@ -144,15 +198,19 @@ export class World {
       subject,
       price: this.order.amount,
       orderAgeMs: this.setup.hasCreatedAt ? Date.now() - this.startMs : undefined,
+      process: process.name,
+      otherRows: 0,
       startTick: this.trace.note(title),
       endTick: Infinity,
       status: 'running',
     }
     this.trace.calls.push(call)
+    const rowsBefore = process.rowsRead.length
     const answered = run().catch((error: unknown) => ({ status: 'threw', code: String(error).slice(0, 160) }))
     const ended = Promise.race([answered, process.killed.then((): Answer => ({ status: 'died' }))]).then((answer) => {
       call.status = answer.status
       call.code = answer.code
+      call.otherRows = process.rowsRead.slice(rowsBefore).filter(isOtherOrder).length
       call.endTick = this.trace.note(`${title} → ${answer.status} ${answer.code ?? ''}`)
       this.running.delete(ended)
     })
@@ -179,6 +237,14 @@ export class World {
     this.#isCustomerActing = false
   }
 
+  /** Stripe bills the next period of a subscription. Returns the ID of the payment, if there is one. */
+  renew(subscription: string, card: string): string | undefined {
+    this.#isRenewing = true
+    const { id } = this.stripe.renew(subscription, card)
+    this.#isRenewing = false
+    return this.stripe.invoiceIntent(id)?.id
+  }
+
   /** Stripe makes a refund for which it had answered 500. */
   async completeFailedRefund(): Promise<void> {
     const failed = this.failedRefunds.shift()
@@ -199,14 +265,21 @@ export class World {
     const request = new Request(input, init)
     const body = await request.text()
     const { pathname } = new URL(request.url)
-    const kind = classify(request.method, pathname)
+    const kind = body.includes('placeholder') ? 'spend-key' : classify(request.method, pathname)
     const params = new URLSearchParams(body)
     const subject = params.get('confirmation_token') ?? params.get('payment_method') ?? params.get('metadata[return]')
     const line = this.trace.lines.length
     const tick = this.trace.note(
       `    ${sender} sends ${kind} ${/(pi|cs_test)_\d+/.exec(pathname)?.[0] ?? ''} ${subject ?? ''}`,
     )
-    const sent: SentRequest = { tick, atMs: Date.now(), kind, subject: subject ?? undefined }
+    const sent: SentRequest = {
+      tick,
+      atMs: Date.now(),
+      sender,
+      key: request.headers.get('idempotency-key'),
+      kind,
+      subject: subject ?? undefined,
+    }
     this.trace.requests.push(sent)
     const { method, headers, url } = request
     const number = this.stripe.ledger.requests.length
@@ -217,6 +290,7 @@ export class World {
       if (kind === 'refund' && response.status === 500 && this.#isUnmade(number, body))
         this.failedRefunds.push({ tick, body })
       if (kind === 'create-session' && response.status === 500) this.failedCreates.add(body)
+      if (kind.startsWith('list')) return await endPageAtTraffic(response)
       return response.status === 500 && this.setup.hidesErrors ? new Response('Bad Gateway', { status: 502 }) : response
     } catch (error) {
       this.trace.lines[line] += ' → connection lost'
@@ -234,7 +308,8 @@ export class World {
   }
 
   #see({ type, data: { object }, request }: StripeEvent): void {
-    if (object['client_reference_id'] === OTHER_ORDER) return
+    if (this.#isRenewing) this.renewals.add(String(object['id']))
+    if (!this.#isOfOrder(object)) return
     const tick = this.trace.note(`    Stripe: ${type} ${String(object['id'])}`)
     if (type === 'refund.created') {
       const id = (object['metadata'] as Record<string, string | undefined>)['return']
@@ -244,9 +319,9 @@ export class World {
     const intent = String(object['id'])
     if (type === 'checkout.session.async_payment_failed')
       this.trace.failedSessions.push({ tick, id: intent, isExpired: false })
-    const isFree = object['payment_status'] === 'no_payment_required'
-    if (!type.startsWith('payment_intent.') && !isFree) return
-    const session = isFree ? intent : this.#findSession(intent)
+    const isFreeSession = type === 'checkout.session.completed' && isFree(object)
+    if (!type.startsWith('payment_intent.') && !isFreeSession) return
+    const session = isFreeSession ? intent : this.#findSession(intent)
     if (session && type === 'payment_intent.payment_failed' && this.stripe.session(session).status === 'expired')
       this.trace.failedSessions.push({ tick, id: session, isExpired: true })
     const cause = this.stripe.ledger.requests.findLast(({ key }) => key === request?.idempotency_key)
@@ -258,8 +333,8 @@ export class World {
       tick,
       atMs: Date.now(),
       intent,
-      amount: isFree ? 0 : Number(object['amount']),
-      type: isFree ? 'succeeded' : type.slice('payment_intent.'.length),
+      amount: isFreeSession ? 0 : Number(object['amount']),
+      type: isFreeSession ? 'succeeded' : type.slice('payment_intent.'.length),
       paymentMethod: session ?? this.#paymentMethods.get(intent),
       isByCustomer: this.#isCustomerActing || session !== undefined,
     })
@@ -272,9 +347,26 @@ export class World {
   }
 
   #recordOverlap(): void {
-    const payable = this.urls.size > 0 ? listPayable(this.stripe, this.urls) : []
+    const payable = this.urls.size > 0 ? this.#listPayable() : []
     if (payable.length > 1) this.trace.overlaps.push(payable)
   }
+
+  #listPayable(): string[] {
+    return listPayable(this.stripe, this.urls, (intent) => this.#isOfOrder(intent))
+  }
+
+  #isOfOrder(object: StripeEvent['data']['object']): boolean {
+    return isOfOrder(object) && !this.renewals.has(String(object['id']))
+  }
+}
+
+/** Whether Stripe's object belongs to the history's order, and not to the backlog or to another customer. */
+export function isOfOrder(object: { readonly metadata?: unknown }): boolean {
+  return !isTraffic(object) && (readMetadata(object)['billonce_order'] ?? ORDER_ID) === ORDER_ID
+}
+
+export function isOtherOrder({ kind, operationId }: JournalEntry): boolean {
+  return kind === 'stripe-payment' && operationId !== ORDER_ID
 }
 
 function classify(method: string, path: string): string {
