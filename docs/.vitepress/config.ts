@@ -71,6 +71,7 @@ export default defineConfig({
           { text: 'Stripe payments', link: '/stripe' },
           { text: 'React, Svelte, Vue', link: '/react' },
           { text: 'Stripe Checkout', link: '/stripe-checkout' },
+          { text: 'Subscriptions', link: '/subscriptions' },
           { text: 'Frameworks', link: '/frameworks' },
           { text: 'Refunds and disputes', link: '/refunds' },
         ],
