@@ -61,6 +61,8 @@ export { prune } from './prune.ts'
 export type { PruneOptions, PruneSummary } from './prune.ts'
 export { retryOperation, retryRejected } from './retry.ts'
 export type { RetryDecision, RetryOperationOptions, RetryRejectedOptions } from './retry.ts'
+/** @internal For the command line. */
+export { RETRY_OBSTACLE_MESSAGES } from './retry.ts'
 export { retryAll } from './retry-all.ts'
 export type { RetryAllOptions, RetryAllSummary, RetrySum } from './retry-all.ts'
 export type { ReconcileProgress, ReconcileSummary } from '../core/client/internals.ts'
@@ -194,7 +196,7 @@ export async function recordEvidence(
   if (refund && ('code' in refund || evidence?.source !== 'decision'))
     throwInvalid(
       'evidence',
-      "about a refund must be a person's decision, and counts only while Stripe has given no result",
+      "about a refund must have source: 'decision', and is accepted only while Stripe has given no result",
     )
   return await readOperationOutcome(
     { journal, receiver },
@@ -303,7 +305,11 @@ export function readEvidence(billing: BillingClient, entry: Pick<EntryView, 'kin
       return { ...from, atMs, found: 'not-applied', rejection }
     }
     case 'nothing':
-      if (from.source !== 'look-up') throwInvalid('found', "may be 'nothing' for a look-up only, else 'not-applied'")
+      if (from.source !== 'look-up')
+        throwInvalid(
+          'found',
+          "may be 'nothing' only with source: 'look-up'. For a webhook or a decision, pass 'not-applied'",
+        )
       return { ...from, atMs, found: 'nothing', conclusive: given.conclusive === true }
     default:
       return throwInvalid('found', "must be 'applied', 'not-applied' or 'nothing'")
@@ -326,7 +332,11 @@ function parseReceiptJson(given: unknown, rounded: Set<string> = new Set()): Jso
   } catch {
     // The receipt is circular or cannot be serialized. The check below rejects it.
   }
-  mustBe(isJsonObject(reply), 'receipt', 'the JSON object of the receiver, or its text, at most 1,000 levels deep')
+  mustBe(
+    isJsonObject(reply),
+    'receipt',
+    "the billing API's JSON object, or that object as a string, nested at most 1,000 levels deep",
+  )
   return reply
 }
 
@@ -342,9 +352,9 @@ function readEvidenceReceipt(receiver: Receiver, entry: Pick<JournalEntry, 'kind
     // Report only the error's name, because its message may quote the receipt.
     why = `; its readReceipt threw a ${Object(error).name}`
   }
-  if (!receipt) throwInvalid('receipt', `must be that of a ${kind}, with an id${why}`)
+  if (!receipt) throwInvalid('receipt', `must be the billing API's receipt for a ${kind}, with an id${why}`)
   if (rounded.has(receipt.id))
-    throwInvalid('receipt', 'has an id beyond 2^53 - 1, which JSON.parse has rounded; give the receipt as text')
+    throwInvalid('receipt', 'has an id beyond 2^53 - 1, which JSON.parse has rounded; pass the receipt as a string')
   const meaning = classifyReceiptStatus(receiver, entry, receipt)
   if (meaning === 'not-applied')
     throwInvalid('receipt', `has status ${receipt.status ?? ''}; if that is final, pass found: 'not-applied'`)
@@ -385,7 +395,8 @@ export function readFilter(filter: EntriesFilter): EntriesFilter {
   const { states } = filter
   mustBe(states === undefined || Array.isArray(states), 'states', 'a list')
   const stray = states?.find((state) => !ENTRY_STATES.includes(state))
-  if (stray !== undefined) throwInvalid('states', `may not hold ${String(stray)}`)
+  if (stray !== undefined)
+    throwInvalid('states', `contains ${String(stray)}, which is not one of ${ENTRY_STATES.join(', ')}`)
   return filter
 }
 

@@ -149,21 +149,23 @@ type OpenedRetry<Obstacle> =
   | Opened
   | { readonly kind: 'refused'; readonly obstacle: Obstacle | RetryObstacle; readonly entry: JournalEntry }
 
-const REFUSAL_MESSAGES: Readonly<Record<Refusal, string>> = {
+/** Why an entry is not retried, and what to do about it. Each completes the sentence "It cannot be retried: …". */
+export const RETRY_OBSTACLE_MESSAGES: Readonly<Record<Refusal, string>> = {
   'not-rejected': 'it is not rejected',
   'not-retryable':
     'only your application can send it, because it was canceled, its body was pruned, or it is an order, a refund or an SDK request',
-  replaced: 'it has succeeded, or has a later revision',
+  replaced: 'it has succeeded, has a later revision, or was dealt with in the meantime',
   'may-predate-journal': 'a lost journal may have billed it. Look it up at the billing API, and record evidence',
   'may-have-worked': 'an attempt may have taken effect. Look it up at the billing API, and record evidence',
   'too-late': 'the server does not accept an event this old. Bill it in another way',
-  acknowledged: 'a person has acknowledged its alert',
-  declined: 'it was declined',
+  acknowledged: 'it was acknowledged, so it may be billed in another way',
+  declined: 'the payment was declined',
   'key-conflict': 'another operation has the same ID',
   'may-be-sent-elsewhere':
-    'another device or a lost journal may have sent the same operation ID. If none did, pass notSentElsewhere (--not-sent-elsewhere)',
-  'not-configured': 'this client lacks its dialect or write definition. Add them to the options or the config module',
-  'too-soon': 'the server may still be processing an attempt',
+    'another device or a lost journal may have sent the same operation ID. If none did, pass --not-sent-elsewhere (in code, notSentElsewhere)',
+  'not-configured':
+    'its dialect or write definition is missing. Add it to the client options, or to the module of --config',
+  'too-soon': 'the server may still be processing an attempt. Try again in a few minutes',
 }
 
 async function retryByRef(
@@ -181,7 +183,7 @@ async function retryByRef(
   if (opened.kind === 'refused') {
     const { entry, obstacle } = opened
     throw new RevisionRefusedError(
-      `${describeOperation(entry)} cannot be retried: ${REFUSAL_MESSAGES[obstacle]}. Nothing was sent.`,
+      `${describeOperation(entry)} cannot be retried: ${RETRY_OBSTACLE_MESSAGES[obstacle]}. Nothing was sent.`,
       {
         reason: obstacle === 'may-be-sent-elsewhere' ? 'unrecorded-refusal' : 'nothing-to-retry',
         entry: toEntryGlimpse(entry),

@@ -1,5 +1,5 @@
 /** `findAlerts` and `acknowledgeAlert` for the writes of a client: each fault raises an alert, and healthy work does not. */
-import { forgetfulJournal, JournalUnavailableError, standard } from 'billonce'
+import { memoryJournal, JournalUnavailableError, standard } from 'billonce'
 import {
   acknowledgeAlert,
   findAlerts,
@@ -15,7 +15,7 @@ import type { JournalStore } from 'billonce/extend'
 import { journaledFetch, stripeApi } from 'billonce/fetch'
 import { meter } from 'billonce/meter'
 import { createTenants } from 'billonce/tenants'
-import { delay, loseReply, savedFailure, status } from 'billonce/testing'
+import { delay, loseResponse, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { BASE_URL, coffee, pass, SCOPE, settled, setUp, viewsOf, virtualTime, vouch } from '../support/world.ts'
 import type { World } from '../support/world.ts'
@@ -93,7 +93,7 @@ const FAULTS: readonly (readonly [name: string, alert: unknown, cause: (world: W
     'the response is lost, and another process gets the decline',
     'rejected: card_declined',
     async ({ another, billing, receiver }) => {
-      receiver.faults.add(loseReply({ times: 1 }))
+      receiver.faults.add(loseResponse({ times: 1 }))
       await settled(another({ retry: { maxAttempts: 1 } }).charge(declined, order))
       await settled(billing.resume())
     },
@@ -499,7 +499,7 @@ test('listed entries include amount and quantity in any state, even after prune(
 })
 
 test('a journal that cannot be read is an error, not an empty list', async () => {
-  const journal = forgetfulJournal()
+  const journal = memoryJournal()
   await journal.close()
   await expect(findAlerts(journal)).rejects.toThrow(JournalUnavailableError)
 })
@@ -507,6 +507,6 @@ test('a journal that cannot be read is an error, not an empty list', async () =>
 test.each([{ scope: 42 }, { endpoint: '' }, { olderThan: 1 }, { olderThanMs: -1 }, { inbox: {} }])(
   'rejects the options %j',
   async (options) => {
-    await expect(findAlerts(forgetfulJournal(), options as object)).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT' })
+    await expect(findAlerts(memoryJournal(), options as object)).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT' })
   },
 )

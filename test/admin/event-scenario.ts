@@ -2,11 +2,11 @@
  * A scenario that emits almost every event type: lost responses, a 503, a decline, a conflict, a journal failure, a
  * restart, evidence and a contradiction.
  */
-import { createBillingClient, forgetfulJournal } from 'billonce'
+import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { recordEvidence } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
-import { createReceiver, loseReply, status } from 'billonce/testing'
+import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { interceptJournal, MAX_LEASE_MS } from '../core/delivery/fault-injection.ts'
 import { BASE_URL, pass, settled } from '../support/world.ts'
@@ -52,19 +52,19 @@ export interface EventScenario {
 export async function runEventScenario(
   observe: (billing: BillingClient, process: string) => void,
 ): Promise<EventScenario> {
-  const receiver = createReceiver({
+  const receiver = createFakeApi({
     faults: [
-      loseReply({ request: 1 }),
+      loseResponse({ request: 1 }),
       status(503, {
         request: 3,
         headers: { 'x-request-id': 'request-id-secret' },
         body: { message: 'message-secret' },
       }),
-      loseReply({ when: ({ body }) => body.includes('receipt-secret-1'), times: 2 }),
-      loseReply({ when: ({ body }) => body.includes('receipt-secret-2') }),
+      loseResponse({ when: ({ body }) => body.includes('receipt-secret-1'), times: 2 }),
+      loseResponse({ when: ({ body }) => body.includes('receipt-secret-2') }),
     ],
   })
-  const journal = forgetfulJournal()
+  const journal = memoryJournal()
   let isFailing = false
   const failing = interceptJournal(journal, ({ method }, run) =>
     isFailing && method === 'replace' ? Promise.reject(new Error('cause-secret')) : run(),

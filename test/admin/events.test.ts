@@ -1,7 +1,7 @@
 /** Event details: entry age, time until key expiry, reasons, and matching start and end events. */
 import type { BillingEvent, StateReason } from 'billonce'
 import { retryRejected } from 'billonce/admin'
-import { loseReply } from 'billonce/testing'
+import { loseResponse } from 'billonce/testing'
 import { describe, expect, expectTypeOf, test, vi } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
 import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../support/world.ts'
@@ -18,7 +18,7 @@ const ofType = <T extends BillingEvent['type']>(events: readonly BillingEvent[],
 
 describe('ageMs and headroomMs (time until the key expires)', () => {
   test("reports the entry's age and the time until its key expires", async () => {
-    const { billing, events } = setUp({ receiver: { faults: [loseReply()] }, client: { retry: { maxAttempts: 1 } } })
+    const { billing, events } = setUp({ receiver: { faults: [loseResponse()] }, client: { retry: { maxAttempts: 1 } } })
     await settled(billing.charge(coffee, order))
     const [{ windowEndsAtMs, namedAtMs } = { windowEndsAtMs: 0, namedAtMs: 0 }] = await viewsOf(billing)
     await pass(3_600_000)
@@ -32,7 +32,7 @@ describe('ageMs and headroomMs (time until the key expires)', () => {
   })
 
   test('clamps headroomMs to 0 after the key has expired', async () => {
-    const { billing, events } = setUp({ receiver: { faults: [loseReply()] } })
+    const { billing, events } = setUp({ receiver: { faults: [loseResponse()] } })
     await settled(billing.charge(coffee, order))
     await pass(100 * 3_600_000)
     await settled(billing.resume())
@@ -40,7 +40,7 @@ describe('ageMs and headroomMs (time until the key expires)', () => {
   })
 
   test('clamps ageMs to 0 when the clock goes backwards', async () => {
-    const { billing, events } = setUp({ receiver: { faults: [loseReply()] } })
+    const { billing, events } = setUp({ receiver: { faults: [loseResponse()] } })
     await settled(billing.charge(coffee, order))
     vi.setSystemTime(Date.now() - 3 * 86_400_000)
     await settled(billing.resume())
@@ -70,7 +70,7 @@ describe('calls that send no request', () => {
   })
 
   test('emits revision-refused with the reason', async () => {
-    const { billing, events } = setUp({ receiver: { faults: [loseReply()] } })
+    const { billing, events } = setUp({ receiver: { faults: [loseResponse()] } })
     const { key } = await settled(billing.charge(coffee, order))
     await settled(billing.charge(coffee, { ...order, revision: 2 }).catch(() => {}))
     await settled(retryRejected(billing, { key }).catch(() => {}))
@@ -137,7 +137,7 @@ describe('start and end events', () => {
   })
 
   test('ends an attempt as unrecorded if its response cannot be stored', async () => {
-    const world = setUp({ receiver: { faults: [loseReply({ request: 2 })] } })
+    const world = setUp({ receiver: { faults: [loseResponse({ request: 2 })] } })
     let isFailing = false
     const journal = interceptJournal(world.journal, ({ method }, run) =>
       isFailing && method === 'replace' ? Promise.reject(new Error('full')) : run(),

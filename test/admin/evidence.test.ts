@@ -17,7 +17,7 @@ import type { BillingClient, BillingEvent, Outcome } from 'billonce'
 import { prune, readEvidence, reconcile, recordEvidence, retryRejected } from 'billonce/admin'
 import type { EntryState, EvidenceInput, LookUp, ReconcileProgress } from 'billonce/admin'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver, loseReply, savedFailure, status, wrongReceipt } from 'billonce/testing'
+import { createFakeApi, loseResponse, savedFailure, status, wrongReceipt } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
@@ -49,7 +49,7 @@ const inState: Readonly<Record<EntryState, () => Promise<World>>> = {
     )
   },
   async sending() {
-    return await charged({ client: oneAttempt, receiver: { faults: [loseReply({ attempt: 1 })] } })
+    return await charged({ client: oneAttempt, receiver: { faults: [loseResponse({ attempt: 1 })] } })
   },
   async accepted() {
     return await charged({ receiver: { paymentMethods: { pm_card: { status: 'processing' } } } })
@@ -319,7 +319,7 @@ describe('recording "not-applied" while a request may still reach the server', (
   })
 
   test.each(forms)('rejects %s soon after the last attempt, and says how long to wait', async (_form, evidence) => {
-    const { billing } = await charged({ client: oneAttempt, receiver: { faults: [loseReply()] } }, 0)
+    const { billing } = await charged({ client: oneAttempt, receiver: { faults: [loseResponse()] } }, 0)
     const error = await refusalOf(recordEvidence(billing, ref, evidence))
     expect(error.reason).toBe('too-soon')
     expect(error.retryAfterMs).toBeGreaterThan(100_000)
@@ -331,7 +331,7 @@ describe('recording "not-applied" while a request may still reach the server', (
   })
 
   test.each(forms)('treats %s with a future timestamp as made now', async (_form, evidence) => {
-    const { billing, receiver } = await charged({ client: oneAttempt, receiver: { faults: [loseReply()] } }, 0)
+    const { billing, receiver } = await charged({ client: oneAttempt, receiver: { faults: [loseResponse()] } }, 0)
     await pass(100_000)
     for (const aheadMs of [30_000, HOUR_MS]) {
       const dated = { ...evidence, atMs: Date.now() + aheadMs }
@@ -346,7 +346,7 @@ describe('recording "not-applied" while a request may still reach the server', (
       [standard({ longestRequestMs: 600_000 }), { maxAttempts: 1 }, 600_000],
       [standard({ longestRequestMs: 1000 }), { maxAttempts: 1, attemptTimeoutMs: 45_000 }, 45_000],
     ] as const) {
-      const { billing } = await charged({ client: { dialect, retry }, receiver: { faults: [loseReply()] } }, 0)
+      const { billing } = await charged({ client: { dialect, retry }, receiver: { faults: [loseResponse()] } }, 0)
       expect((await refusalOf(recordEvidence(billing, ref, notApplied))).retryAfterMs).toBeLessThanOrEqual(longestMs)
       await pass(longestMs - 1000)
       await refusalOf(recordEvidence(billing, ref, notApplied))
@@ -379,7 +379,7 @@ describe('recording "not-applied" while a request may still reach the server', (
 
 describe('a lookup that finds nothing', () => {
   const dialect = standard({ lookUp: { path: ({ key }) => `v1/operations/${key}`, misses: 3, delayMs: HOUR_MS } })
-  const made = { client: { ...oneAttempt, dialect }, receiver: { faults: [loseReply()] } }
+  const made = { client: { ...oneAttempt, dialect }, receiver: { faults: [loseResponse()] } }
 
   test('marks the entry rejected on the third empty lookup after the waiting period', async () => {
     const world = await charged(made, 2 * HOUR_MS)
@@ -419,7 +419,7 @@ describe('a lookup that finds nothing', () => {
   })
 
   // The server has already sent a receipt, so an empty lookup casts doubt on the lookup, not on the charge.
-  test.each<[string, Parameters<typeof createReceiver>[0]]>([
+  test.each<[string, Parameters<typeof createFakeApi>[0]]>([
     ['differs', { faults: [wrongReceipt({ fields: { amount: 1 } })] }],
     ['is not final', { paymentMethods: { pm_card: { status: 'requires_action', nextAction: {} } } }],
   ])('does not override a stored receipt that %s', async (_how, receiver) => {
@@ -478,17 +478,17 @@ describe('receipts with numbers above 2^53', () => {
   test('rejects an ID that JSON.parse has rounded', async () => {
     const { billing, events } = await inStateOf('unknown')
     await settled(reconcile(billing, () => ({ found: 'applied', receipt: JSON.parse(numbered) as object })))
-    const hint = expect.stringContaining('give the receipt as text') as string
+    const hint = expect.stringContaining('pass the receipt as a string') as string
     expect(events).toContainEqual(expect.objectContaining({ type: 'look-up-failed', hint }))
     const asked = recordEvidence(billing, ref, { ...webhook, receipt: JSON.parse(numbered) as object })
-    await expect(settled(asked)).rejects.toThrow('give the receipt as text')
+    await expect(settled(asked)).rejects.toThrow('pass the receipt as a string')
   })
 })
 
 test('readEvidence() validates evidence without recording it', async () => {
   const { billing } = await inStateOf('unknown')
   expect(readEvidence(billing, ref, webhook)).toMatchObject({ found: 'applied', receipt: { id: receipt.id } })
-  expect(() => readEvidence(billing, ref, { ...webhook, receipt: {} })).toThrow('receipt must be that of a charge')
+  expect(() => readEvidence(billing, ref, { ...webhook, receipt: {} })).toThrow('receipt for a charge')
   expect(await billing.find(ref)).toMatchObject({ status: 'unknown' })
 })
 
@@ -508,7 +508,7 @@ describe('recordEvidence() for a custom write', () => {
   const params = { amount: 450, currency: 'eur' }
 
   async function lost(): Promise<World> {
-    const world = setUp({ client: { writes: [refund], ...oneAttempt }, receiver: { faults: [loseReply()] } })
+    const world = setUp({ client: { writes: [refund], ...oneAttempt }, receiver: { faults: [loseResponse()] } })
     await settled(world.billing.write(refund, params, order))
     return world
   }
@@ -563,7 +563,7 @@ describe('a response that arrives after recordEvidence()', () => {
   /** Holds back a call's response until the evidence has been recorded. */
   async function lateAfter(
     evidence: EvidenceInput,
-    receiver: Parameters<typeof createReceiver>[0] = {},
+    receiver: Parameters<typeof createFakeApi>[0] = {},
   ): Promise<{ world: World; outcome: Outcome; events: BillingEvent[] }> {
     const world = setUp({ receiver })
     let release = (): void => {}
@@ -751,7 +751,7 @@ describe('recordEvidence() for a charge that is still processing', () => {
 test('keeps evidence and contradictions across restarts', async () => {
   vi.useRealTimers()
   const folder = mkdtempSync(join(tmpdir(), 'billonce-evidence-'))
-  const receiver = createReceiver({ faults: [savedFailure(500, { afterEffect: true })] })
+  const receiver = createFakeApi({ faults: [savedFailure(500, { afterEffect: true })] })
   const inProcess = async <T>(work: (billing: BillingClient) => Promise<T>): Promise<T> => {
     const journal = sqliteJournal({ path: join(folder, 'journal.sqlite') })
     const billing = createBillingClient({
@@ -866,7 +866,7 @@ describe('reconcile()', () => {
     receiver.faults.clear()
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, { operationId: 'accepted' }))
     await settled(billing.charge(coffee, { operationId: 'paid' }))
-    receiver.faults.add(loseReply())
+    receiver.faults.add(loseResponse())
     await settled(billing.charge(coffee, { operationId: 'sending' }))
     const asked: string[] = []
     const summary = await settled(
@@ -1061,10 +1061,10 @@ describe("reconcile() with the dialect's lookup", () => {
 
   /** Sets up a fake server that also serves `GET v1/operations/<key>`, from `answer` or from its ledger. */
   async function world(
-    options: { faults?: Parameters<typeof createReceiver>[0]; answer?: () => Response; withoutKey?: string[] } = {},
+    options: { faults?: Parameters<typeof createFakeApi>[0]; answer?: () => Response; withoutKey?: string[] } = {},
   ): Promise<World & { asked: Request[] }> {
     const asked: Request[] = []
-    const receiver = createReceiver(options.faults ?? { faults: [savedFailure(500, { afterEffect: true })] })
+    const receiver = createFakeApi(options.faults ?? { faults: [savedFailure(500, { afterEffect: true })] })
     const made = setUp({
       client: {
         dialect: standard({ lookUp, withoutKey: options.withoutKey }),
@@ -1191,7 +1191,7 @@ describe("reconcile() with the dialect's lookup", () => {
   test('never rejects a write without an idempotency key after empty lookups', async () => {
     const { billing, receiver } = await world({
       withoutKey: ['charge'],
-      faults: { requiresKey: false, keyOf: () => undefined, faults: [loseReply()] },
+      faults: { requiresKey: false, keyOf: () => undefined, faults: [loseResponse()] },
     })
     expect(receiver.ledger.effects).toHaveLength(1)
     for (let time = 1; time <= 4; time += 1) {
@@ -1302,8 +1302,8 @@ describe('prune()', () => {
     expect(await settled(prune(billing))).toMatchObject({ operations: 1 })
   })
 
-  test('still deduplicates usage after 40 days with names: "own"', async () => {
-    const { billing, receiver } = setUp({ client: { names: 'own' } })
+  test('still deduplicates usage after 40 days with local operation IDs', async () => {
+    const { billing, receiver } = setUp({ client: { operationIds: 'local' } })
     await pass(1000)
     const event = { ...job, eventAtMs: Date.now() - 500 }
     await settled(billing.recordUsage(usage, event))
@@ -1399,7 +1399,7 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
   })
 
   test('cancels usage that is already too old without sending it', async () => {
-    const { billing, receiver, events } = setUp({ client: { dialect, names: 'own' } })
+    const { billing, receiver, events } = setUp({ client: { dialect, operationIds: 'local' } })
     const occurredAt = new Date(Date.now() - 25 * HOUR_MS)
     expect(await settled(billing.recordUsage({ ...usage, occurredAt }, job))).toMatchObject({
       status: 'canceled',
@@ -1412,7 +1412,7 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
   test('keeps retrying usage that may have been counted instead of canceling it', async () => {
     const { billing, receiver } = setUp({
       client: { dialect, ...oneAttempt },
-      receiver: { keyRetentionMs: 7 * DAY_MS, faults: [loseReply()] },
+      receiver: { keyRetentionMs: 7 * DAY_MS, faults: [loseResponse()] },
     })
     expect(await settled(billing.recordUsage(usage, job))).toMatchObject({ status: 'unknown', delivery: 'continues' })
     await pass(2 * DAY_MS)
@@ -1422,10 +1422,10 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
   })
 
   test('does not limit charges, or usage without the option', async () => {
-    const { billing } = setUp({ client: { dialect, names: 'own' } })
+    const { billing } = setUp({ client: { dialect, operationIds: 'local' } })
     const eventAtMs = Date.now() - 25 * HOUR_MS
     expect(await settled(billing.charge(coffee, { ...order, eventAtMs }))).toMatchObject({ status: 'succeeded' })
-    const plain = setUp({ client: { names: 'own' } })
+    const plain = setUp({ client: { operationIds: 'local' } })
     expect(await settled(plain.billing.recordUsage(usage, { ...job, eventAtMs }))).toMatchObject({
       status: 'succeeded',
     })
@@ -1440,7 +1440,7 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
 test('rejects a delayed "not-applied" webhook that predates the last attempt', async () => {
   const { billing } = setUp({
     client: oneAttempt,
-    receiver: { faults: [loseReply({ attempt: 1 }), loseReply({ attempt: 2 })] },
+    receiver: { faults: [loseResponse({ attempt: 1 }), loseResponse({ attempt: 2 })] },
   })
   await settled(billing.charge(coffee, order))
   const saidAtMs = Date.now()

@@ -1,6 +1,6 @@
-import { forgetfulJournal, JournalUnavailableError } from 'billonce'
+import { memoryJournal, JournalUnavailableError } from 'billonce'
 import { journalHealth } from 'billonce/admin'
-import { loseReply, status } from 'billonce/testing'
+import { loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
 import { coffee, settled, setUp, virtualTime } from '../support/world.ts'
@@ -22,7 +22,7 @@ test('counts open entries by state, with the oldest time and the total of other 
   })
   await settled(billing.charge(coffee, { operationId: 'done' }))
   const sinceMs = Date.now()
-  receiver.faults.add(loseReply({ times: 1 }))
+  receiver.faults.add(loseResponse({ times: 1 }))
   await settled(billing.charge(coffee, { operationId: 'unclear' }))
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, { operationId: 'at the bank' }))
   receiver.faults.add(status(429, { times: 2 }))
@@ -40,7 +40,7 @@ test('counts open entries by state, with the oldest time and the total of other 
 })
 
 test('reports an unreadable journal and emits storage-fault instead of throwing', async () => {
-  const journal = interceptJournal(forgetfulJournal(), ({ method }, run) =>
+  const journal = interceptJournal(memoryJournal(), ({ method }, run) =>
     method === 'countOpen' ? Promise.reject(new JournalUnavailableError('No.', { fault: 'full' })) : run(),
   )
   const { billing, events } = setUp({ journal })
@@ -55,13 +55,13 @@ test('reports an unreadable journal and emits storage-fault instead of throwing'
 
 test("includes the store's storage report, and tolerates one that throws", async () => {
   const storage = { persistence: 'persistent', usedBytes: 10, quotaBytes: 1000 } as const
-  const asked = setUp({ journal: { ...forgetfulJournal(), storage: () => Promise.resolve(storage) } })
+  const asked = setUp({ journal: { ...memoryJournal(), storage: () => Promise.resolve(storage) } })
   expect(await journalHealth(asked.billing)).toMatchObject({ ...storage, status: 'readable' })
-  const broken = setUp({ journal: { ...forgetfulJournal(), storage: () => Promise.reject(new Error('no')) } })
+  const broken = setUp({ journal: { ...memoryJournal(), storage: () => Promise.reject(new Error('no')) } })
   expect(await journalHealth(broken.billing)).toMatchObject({ ...nobodyToAsk, status: 'readable' })
   const thrower = (): never => {
     throw new Error('no')
   }
-  const worse = setUp({ journal: { ...forgetfulJournal(), storage: thrower } })
+  const worse = setUp({ journal: { ...memoryJournal(), storage: thrower } })
   expect(await journalHealth(worse.billing)).toMatchObject({ ...nobodyToAsk, status: 'readable' })
 })

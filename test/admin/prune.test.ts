@@ -2,7 +2,7 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import { prune } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
@@ -23,7 +23,7 @@ afterEach(async () => {
 
 const journals: Readonly<Record<string, () => JournalStore>> = {
   'with listPrunable': () => sqliteJournal({ path: join(folder, 'journal.sqlite') }),
-  'without listPrunable': () => forgetfulJournal(),
+  'without listPrunable': () => memoryJournal(),
 }
 
 describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open) => {
@@ -67,11 +67,11 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
     )
   })
 
-  test('removes bodies but never operations with names: "own"', async () => {
+  test('removes bodies but never operations with local operation IDs', async () => {
     const { journal, seen } = made()
     const { billing } = setUp({
       journal,
-      client: { names: 'own' },
+      client: { operationIds: 'local' },
     })
     await billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'reading-1' })
     await new Promise((resolve) => setTimeout(resolve, 5))

@@ -5,7 +5,7 @@ import { acknowledgeAlert, findAlerts, reconcile, recordEvidence, retryAll, retr
 import type { EntryAlert, RetryAllOptions, RetryAllSummary } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { createTenants } from 'billonce/tenants'
-import { loseReply, savedFailure, status } from 'billonce/testing'
+import { loseResponse, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { BASE_URL, coffee, pass, settled, setUp, viewsOf, virtualTime, vouch } from '../support/world.ts'
 import type { World } from '../support/world.ts'
@@ -178,7 +178,7 @@ describe('another device', () => {
   })
 
   test.each(['expired', 'rejected'] as const)('does not matter for %s with local operation IDs', async (reason) => {
-    const world = setUp({ client: { names: 'own' } })
+    const world = setUp({ client: { operationIds: 'local' } })
     await CAUSES[reason](world)
     await pass(9 * DAY_MS)
     expect(await retry(world.billing, reason)).toMatchObject({ succeeded: 1 })
@@ -226,7 +226,7 @@ test.each<readonly [name: string, reason: Reason, obstacle: string, cause: (worl
     'unknown',
     'may-have-worked',
     async ({ billing, receiver }) => {
-      receiver.faults.add(loseReply())
+      receiver.faults.add(loseResponse())
       await settled(billing.charge(coffee, { operationId: 'op-1' }))
       await pass(2 * DAY_MS)
       await settled(billing.resume())

@@ -11,7 +11,7 @@ const ref = { kind: 'charge', ...order }
 const refused = status(400, { body: { error: { code: 'bad_deploy' } } })
 
 test('does not retry a revision that already has a successor', async () => {
-  const { billing, receiver } = setUp({ client: { names: 'own' }, receiver: { faults: [refused] } })
+  const { billing, receiver } = setUp({ client: { operationIds: 'local' }, receiver: { faults: [refused] } })
   const { key } = await settled(billing.charge(coffee, order))
   expect(await settled(retryRejected(billing, { key }))).toMatchObject({ status: 'rejected', revision: 2 })
   for (const again of [{ key }, { ...ref, revision: 1 }])
@@ -22,7 +22,7 @@ test('does not retry a revision that already has a successor', async () => {
 })
 
 test("throws a conflict if another operation uses the next revision's key", async () => {
-  const { billing, receiver, another } = setUp({ client: { names: 'own' }, receiver: { faults: [refused] } })
+  const { billing, receiver, another } = setUp({ client: { operationIds: 'local' }, receiver: { faults: [refused] } })
   await settled(billing.charge(coffee, order))
   // Get the next revision's key from a separate journal.
   const probe = setUp()
@@ -34,7 +34,10 @@ test("throws a conflict if another operation uses the next revision's key", asyn
 
 test('limits the send deadline to an hour when retrying a reopened charge', async () => {
   const bad = status(400, { request: 2, body: { error: { code: 'bad_deploy' } } })
-  const { billing } = setUp({ client: { names: 'own' }, receiver: { faults: [status(429, { request: [1, 3] }), bad] } })
+  const { billing } = setUp({
+    client: { operationIds: 'local' },
+    receiver: { faults: [status(429, { request: [1, 3] }), bad] },
+  })
   await settled(billing.charge(coffee, order))
   await pass(72 * 3_600_000)
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'rejected' })

@@ -5,7 +5,7 @@
 import { RevisionRefusedError, standard } from 'billonce'
 import type { BillingEvent, Outcome } from 'billonce'
 import { prune, recordEvidence, retryRejected } from 'billonce/admin'
-import { delay, loseReply, savedFailure, status } from 'billonce/testing'
+import { delay, loseResponse, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
 import { coffee, pass, settled, setUp, viewsOf, virtualTime, vouch } from '../support/world.ts'
@@ -37,7 +37,7 @@ describe('retrying a declined charge from two tabs', () => {
   test.each([
     ['the server responds immediately', {}],
     ['the server is slow', { latencyMs: 3000 }],
-    ['the first response for the new card is lost', { faults: [loseReply({ request: 2 })] }],
+    ['the first response for the new card is lost', { faults: [loseResponse({ request: 2 })] }],
     ['the requests overlap', { faults: [delay(5000, { request: 2 })] }],
   ])('charges the new card once when %s', async (_how, receiver) => {
     const world = setUp({ receiver })
@@ -127,7 +127,7 @@ test('returns the successful revision when a later one is requested', async () =
 describe('servers that do not cache rejections', () => {
   const frees = (longestRequestMs: number) => ({
     client: { dialect: standard({ keepsRejections: false, longestRequestMs }) },
-    receiver: { keepsRejections: false, faults: [loseReply({ attempt: 1 })] },
+    receiver: { keepsRejections: false, faults: [loseResponse({ attempt: 1 })] },
   })
 
   test.each([120_000, 600_000])(
@@ -161,7 +161,7 @@ describe('servers that do not cache rejections', () => {
   })
 
   test('allows the next revision after a replayed decline if the server does cache rejections', async () => {
-    const { billing } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     const first = await settled(billing.charge(declined, order))
     expect(first).toMatchObject({ status: 'rejected', markedReplay: true })
     expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded' })
@@ -324,8 +324,8 @@ describe('retryRejected()', () => {
     expect((await refusalOf(retryRejected(billing, jobRef))).reason).toBe('unrecorded-refusal')
     expect(receiver.ledger.requests).toHaveLength(1)
     expect(await viewsOf(billing)).toHaveLength(1)
-    // With `names: 'own'`, no other device can have sent it.
-    const own = await refused({ client: { names: 'own' } })
+    // With `operationIds: 'local'`, no other device can have sent it.
+    const own = await refused({ client: { operationIds: 'local' } })
     expect(await settled(retryRejected(own.billing, jobRef))).toMatchObject({ status: 'succeeded', revision: 2 })
   })
 
@@ -393,7 +393,7 @@ describe('retryRejected()', () => {
 
   test('lets another process resume the new revision after a lost response', async () => {
     const { billing, another, receiver } = await refusedEverywhere()
-    receiver.faults.add(loseReply())
+    receiver.faults.add(loseResponse())
     const outcome = await settled(retryRejected(billing, jobRef))
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', revision: 2 })
     receiver.faults.clear()
@@ -421,7 +421,7 @@ describe('retryRejected()', () => {
 
   test.each<[string, Parameters<typeof setUp>[0]]>([
     ['pending', { receiver: { faults: [status(429, { attempt: 1 })] } }],
-    ['sending', { client: { retry: { maxAttempts: 1 } }, receiver: { faults: [loseReply({ attempt: 1 })] } }],
+    ['sending', { client: { retry: { maxAttempts: 1 } }, receiver: { faults: [loseResponse({ attempt: 1 })] } }],
     ['unknown', { receiver: { faults: [savedFailure(500)] } }],
     ['accepted', { receiver: { paymentMethods: { pm_card: { status: 'processing' } } } }],
     ['succeeded', {}],
@@ -448,7 +448,7 @@ describe('retryRejected()', () => {
     await settled(billing.recordUsage(usage, event))
     await pass(20 * DAY_MS)
     await vouch(billing, jobRef)
-    receiver.faults.add(loseReply())
+    receiver.faults.add(loseResponse())
     await settled(retryRejected(billing, jobRef))
     receiver.faults.clear()
     await pass(HOUR_MS)

@@ -2,11 +2,11 @@
  * One scenario for each reason of an unknown outcome. Each checks that the outcome is never reported as a failure, and
  * counts the effects at the fake server. docs/unknown.md describes the reasons.
  */
-import { forgetfulJournal, RevisionRefusedError, standard } from 'billonce'
+import { memoryJournal, RevisionRefusedError, standard } from 'billonce'
 import type { BillingClient, Credentials, Outcome, Unknown } from 'billonce'
 import { recordEvidence } from 'billonce/admin'
 import type { SendingReason, UnknownReason } from 'billonce/extend'
-import { loseReply, savedFailure, slowConflict, status, wrongReceipt } from 'billonce/testing'
+import { loseResponse, savedFailure, slowConflict, status, wrongReceipt } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { expectIdenticalRequests, MAX_LEASE_MS, startCrashableClient } from '../core/delivery/fault-injection.ts'
@@ -44,7 +44,7 @@ async function expectNothingMoreIsSent({ billing, another, receiver }: World): P
 
 /** Sets up a charge that took effect but lost its response, and whose retries all hit `fault`. */
 async function madeThen(fault: Fault): Promise<World & { outcome: Outcome }> {
-  const world = setUp({ receiver: { faults: [loseReply({ attempt: 1 }), fault] } })
+  const world = setUp({ receiver: { faults: [loseResponse({ attempt: 1 }), fault] } })
   const outcome = await settled(world.billing.charge(coffee, order))
   expect(world.receiver.ledger.effects).toHaveLength(1)
   return { ...world, outcome }
@@ -62,7 +62,10 @@ async function expectStaysOpen(reason: SendingReason, fault: Fault): Promise<voi
 
   // Background retries continue until the key expires, and the outcome is still unknown.
   const stop = another().start()
-  await pass(24 * HOUR_MS)
+  await pass(HOUR_MS / 2)
+  // Skip the middle of the day, in which the same retries would only repeat.
+  vi.setSystemTime(Date.now() + 22 * HOUR_MS)
+  await pass(1.5 * HOUR_MS)
   expectUnknown(await billing.find(ref), 'ended', 'window-over')
   stop()
   receiver.faults.clear()
@@ -89,7 +92,7 @@ async function heldAfterLostReply(reason: SendingReason, next: () => Credentials
         return asked === 1 ? { scope: SCOPE, headers: {} } : next()
       },
     },
-    receiver: { faults: [loseReply({ attempt: 1 })] },
+    receiver: { faults: [loseResponse({ attempt: 1 })] },
   })
   expectUnknown(await settled(billing.charge(coffee, order)), 'continues', reason)
   expect(receiver.ledger.requests).toHaveLength(1)
@@ -111,7 +114,7 @@ const continues: Readonly<Record<SendingReason, () => Promise<void>>> = {
   },
 
   async 'no-clear-reply'() {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: [1, 2, 3, 4, 5] })] } })
+    const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: [1, 2, 3, 4, 5] })] } })
     expectUnknown(await settled(billing.charge(coffee, order)), 'continues', 'no-clear-reply')
     expect(await settled(another().resume())).toMatchObject({ total: 1, succeeded: 1 })
     expect(receiver.ledger.effects).toHaveLength(1)
@@ -166,7 +169,7 @@ const continues: Readonly<Record<SendingReason, () => Promise<void>>> = {
   },
 
   async offline() {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     const call = billing.charge(coffee, { ...order, deadlineMs: 20_000 })
     await quiet()
     vi.stubGlobal('navigator', { onLine: false })
@@ -205,7 +208,7 @@ const continues: Readonly<Record<SendingReason, () => Promise<void>>> = {
 
 const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>>> = {
   async 'window-over'() {
-    const world = setUp({ receiver: { faults: [loseReply()] } })
+    const world = setUp({ receiver: { faults: [loseResponse()] } })
     await settled(world.billing.charge(coffee, order))
     await pass(9 * DAY_MS)
     world.receiver.faults.clear()
@@ -219,7 +222,7 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
   async 'keeps-failing'() {
     const world = setUp({
       receiver: {
-        faults: [loseReply({ attempt: 1 }), status(422, { ...later, body: { message: 'Unknown customer' } })],
+        faults: [loseResponse({ attempt: 1 }), status(422, { ...later, body: { message: 'Unknown customer' } })],
       },
       client: { dialect: standard({ keyRetentionMs: 30 * DAY_MS }) },
     })
@@ -243,7 +246,7 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
   async 'key-conflict'() {
     const first = setUp()
     await settled(first.billing.charge(coffee, order))
-    const journal = forgetfulJournal()
+    const journal = memoryJournal()
     const elsewhere = first.another({ journal })
     const outcome = await settled(elsewhere.charge({ ...coffee, amount: 451 }, order))
     expectUnknown(outcome, 'ended', 'key-conflict')
@@ -256,7 +259,7 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
   async 'already-exists'() {
     for (const code of [400, 409]) {
       const exists = status(code, { attempt: 2, body: { error: { code: 'already_exists' } } })
-      const world = setUp({ receiver: { faults: [loseReply({ attempt: 1 }), exists] } })
+      const world = setUp({ receiver: { faults: [loseResponse({ attempt: 1 }), exists] } })
       expectUnknown(await settled(world.billing.charge(coffee, order)), 'ended', 'already-exists')
       await expectNothingMoreIsSent(world)
       expect(world.receiver.ledger.effects).toHaveLength(1)
@@ -275,7 +278,7 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
   },
 
   async 'dialect-missing'() {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: [1, 2, 3, 4, 5] })] } })
+    const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: [1, 2, 3, 4, 5] })] } })
     await settled(billing.charge(coffee, order))
     const newer = { ...standard(), version: 2 }
     await pass(MAX_LEASE_MS)
@@ -285,7 +288,7 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
     expect(receiver.ledger.effects).toHaveLength(1)
 
     // If the old dialect is listed too, the entry can be delivered.
-    receiver.faults.add(loseReply({ attempt: [1, 2, 3, 4, 5] }))
+    receiver.faults.add(loseResponse({ attempt: [1, 2, 3, 4, 5] }))
     await settled(billing.charge(coffee, { operationId: 'order-2' }))
     await pass(MAX_LEASE_MS)
     const both = another({ dialect: [newer, standard()] })
@@ -304,7 +307,7 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
   async 'takes-no-key'() {
     const world = setUp({
       client: { dialect: standard({ withoutKey: ['charge'] }) },
-      receiver: { requiresKey: false, keyOf: () => undefined, faults: [loseReply({ request: 1 })] },
+      receiver: { requiresKey: false, keyOf: () => undefined, faults: [loseResponse({ request: 1 })] },
     })
     expectUnknown(await settled(world.billing.charge(coffee, order)), 'ended', 'takes-no-key')
     expect(world.receiver.ledger.requests).toHaveLength(1)
@@ -316,7 +319,7 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
     const world = setUp()
     const { billing, receiver } = world
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
-    receiver.faults.add(loseReply())
+    receiver.faults.add(loseResponse())
     await settled(billing.charge(coffee, second))
     const receipt = { id: 'ch_9', amount: coffee.amount, currency: coffee.currency }
     const first = { ...ref, revision: 1 }
@@ -366,7 +369,7 @@ describe('key expiry after a lost response', () => {
   async function resumedAt(ageMs: number, windowMarginMs?: number): Promise<{ sent: number; outcome?: Outcome }> {
     const { billing, receiver, journal, another } = setUp({
       client: { dialect: standard({ windowMarginMs }) },
-      receiver: { faults: [loseReply()] },
+      receiver: { faults: [loseResponse()] },
     })
     const namedAtMs = Date.now()
     await settled(billing.charge(coffee, order))
@@ -400,7 +403,7 @@ describe('key expiry after a lost response', () => {
   )
 
   test('resume() resends only the entries whose keys have not expired', async () => {
-    const { billing, receiver, another } = setUp({ receiver: { faults: [loseReply()] } })
+    const { billing, receiver, another } = setUp({ receiver: { faults: [loseResponse()] } })
     const endMs = Date.now() + 10 * DAY_MS
     for (const [age, ageMs] of ages.toReversed()) {
       await pass(endMs - ageMs - Date.now())
@@ -420,7 +423,7 @@ describe('key expiry after a lost response', () => {
   })
 
   test('treats the key as expired if the clock goes back by more than the margin', async () => {
-    const { billing, receiver, another } = setUp({ receiver: { faults: [loseReply()] } })
+    const { billing, receiver, another } = setUp({ receiver: { faults: [loseResponse()] } })
     await settled(billing.charge(coffee, order))
     receiver.faults.clear()
     const { length } = receiver.ledger.requests

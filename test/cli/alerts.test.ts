@@ -118,7 +118,7 @@ test('`alerts` reports a damaged entry', async () => {
 test('`alerts` includes failing webhooks if the database has a webhook inbox', async () => {
   const server = await newDatabase()
   const pool = new pg.Pool({ connectionString: server.url })
-  const journal = postgresJournal({ pool })
+  const journal = postgresJournal({ pool, schema: 'public' })
   onTestFinished(async () => {
     await journal.close()
     await pool.end()
@@ -128,7 +128,7 @@ test('`alerts` includes failing webhooks if the database has a webhook inbox', a
   await journal.countOpen()
   expect((await alerts()).code).toBe(0)
 
-  const inbox = createInbox({ pool, onError() {} })
+  const inbox = createInbox({ pool, schema: 'public', onError() {} })
   const read = () => [
     { id: 'evt_1', event: {} },
     { id: '', event: {} },

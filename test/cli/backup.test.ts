@@ -2,12 +2,12 @@
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { DatabaseSync } from 'node:sqlite'
-import { backend, createBillingClient, forgetfulJournal } from 'billonce'
+import { backend, createBillingClient, memoryJournal } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { meter } from 'billonce/meter'
 import { postgresJournal } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import pg from 'pg'
 import { beforeEach, expect, onTestFinished, test, vi } from 'vitest'
@@ -63,7 +63,7 @@ test('a backup taken during writes is complete, private, and locked against olde
 })
 
 test('a restored backup sends nothing until it is confirmed, and then only open entries', async () => {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const server = await startServer(receiver)
   onTestFinished(() => server.close())
   const options = { baseUrl: server.url, scope: SCOPE }
@@ -125,7 +125,7 @@ test('an order in a restored backup reaches Stripe only after confirm-backup', a
     baseUrl: 'https://shop.example/billing',
     scope: 'guest',
     dialect: backend(),
-    journal: forgetfulJournal(),
+    journal: memoryJournal(),
     retry: { maxAttempts: 1 },
     fetch: (input, init) => shop.payments.handle(new Request(input, init)),
   })
@@ -176,7 +176,7 @@ test('backup rejects a PostgreSQL journal and suggests pg_dump', async () => {
   const server = await newDatabase()
   onTestFinished(() => server.stop())
   const pool = new pg.Pool({ connectionString: server.url })
-  await postgresJournal({ pool }).countOpen()
+  await postgresJournal({ pool, schema: 'public' }).countOpen()
   await pool.end()
   expect(await billonce(['backup', copy, '-j', server.url])).toMatchObject({
     code: 2,

@@ -9,7 +9,7 @@ import type { BillingClientOptions } from 'billonce'
 import { recordEvidence } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver, savedFailure, status, wrongReceipt } from 'billonce/testing'
+import { createFakeApi, savedFailure, status, wrongReceipt } from 'billonce/testing'
 import { vi } from 'vitest'
 import { run } from '../../src/cli/program.ts'
 import { repositoryRoot } from '../support/bundle.ts'
@@ -114,7 +114,7 @@ export const SECRETS = { customer: 'cus_private', description: 'a private word',
 
 /** Fills a journal through a real client, with entries in every state and one contradicted entry. */
 export async function makeJournal(at: string | JournalStore): Promise<void> {
-  const receiver = createReceiver({
+  const receiver = createFakeApi({
     faults: [
       status(502, { when: ({ body }) => body.includes('gateway') }),
       savedFailure(500, { when: ({ body }) => body.includes('recorded') }),

@@ -5,7 +5,7 @@ import type { BillingClient, BillingClientOptions } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { meter } from 'billonce/meter'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { resolveRef } from '../../src/cli/journal/find.ts'
@@ -22,7 +22,7 @@ let receiver: Receiver
 beforeEach(() => {
   folder = temporaryFolder()
   journal = sqliteJournal({ path: folder.file('journal.sqlite') })
-  receiver = createReceiver()
+  receiver = createFakeApi()
   vi.stubGlobal('fetch', receiver.fetch)
 })
 afterEach(async () => {
@@ -113,10 +113,10 @@ describe('resume', () => {
 })
 
 test.each([
-  ['own', { bodies: 1, operations: 0 }],
+  ['local', { bodies: 1, operations: 0 }],
   ['shared', { bodies: 0, operations: 1 }],
-] as const)('prune --dry-run reports the same counts as prune (names: %s)', async (names, summary) => {
-  await client({ names }).recordUsage({ meter: 'calls', quantity: 1 }, { operationId: 'job' })
+] as const)('prune --dry-run reports the same counts as prune (operationIds: %s)', async (operationIds, summary) => {
+  await client({ operationIds }).recordUsage({ meter: 'calls', quantity: 1 }, { operationId: 'job' })
   const flags = ['prune', '--final-days', '0', '--usage-days', '0']
   expect(await json(...flags, '--dry-run')).toMatchObject([summary])
   expect(await json(...flags)).toMatchObject([summary])

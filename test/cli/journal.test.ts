@@ -4,7 +4,7 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, truncateSync, writeFi
 import { join } from 'node:path'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { billonce, copyFolder, createEnvironment, fromSource, jsonLines, makeJournal, temporaryFolder } from './cli.ts'
 import type { Folder } from './cli.ts'
@@ -144,7 +144,7 @@ describe('a journal with several pages of entries', () => {
       baseUrl: 'https://api.example.com',
       scope: 'org_42/live',
       journal,
-      fetch: createReceiver().fetch,
+      fetch: createFakeApi().fetch,
     })
     for (let from = 0; from < COUNT; from += 100) {
       await Promise.all(

@@ -11,7 +11,7 @@ import type { JournalStore } from 'billonce/extend'
 import { createInbox } from 'billonce/inbox'
 import { meter } from 'billonce/meter'
 import { postgresJournal } from 'billonce/postgres'
-import { createReceiver, status } from 'billonce/testing'
+import { createFakeApi, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import type { RunningServer } from 'billonce/testing/server'
@@ -176,7 +176,7 @@ describe('a PostgreSQL journal with entries', () => {
 })
 
 test("resume does not wait for a meter's open batch", async () => {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const running = await startServer(receiver)
   const billing = createBillingClient({ baseUrl: running.url, scope: 'org_42/live', journal })
   try {
@@ -198,7 +198,7 @@ describe('sending from a PostgreSQL journal', () => {
   let http: RunningServer
 
   beforeEach(async () => {
-    receiver = createReceiver({
+    receiver = createFakeApi({
       accounts: { [TOKEN]: 'acct_1' },
       faults: [status(502, { when: ({ body }) => body.includes('gateway') })],
     })

@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs'
 import { crc32, inflateRawSync } from 'node:zlib'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import {
   BASE_URL,
@@ -69,7 +69,7 @@ describe('list', () => {
   test('finds an operation ID typed in another Unicode form or with extra whitespace', async () => {
     const path = folder.file('spellings.sqlite')
     const store = sqliteJournal({ path })
-    const options = { baseUrl: BASE_URL, scope: SCOPE, journal: store, fetch: createReceiver().fetch }
+    const options = { baseUrl: BASE_URL, scope: SCOPE, journal: store, fetch: createFakeApi().fetch }
     const billing = createBillingClient(options)
     const [typed, listed] = ['Müller.pdf'.normalize('NFC'), 'Müller.pdf'.normalize('NFD')]
     const { key } = await billing.charge({ amount: 5, currency: 'eur' }, { operationId: listed })

@@ -1,14 +1,14 @@
 /** `resume` on a journal with several scopes must never charge one account for another's entries. */
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, onTestFinished, test } from 'vitest'
 import { billonce, temporaryFolder } from './cli.ts'
 
 test('credentials without a scope need --scope, even if only one of two scopes has open entries', async () => {
   const folder = temporaryFolder()
-  const receiver = createReceiver({ accounts: { sk_ada: 'ada', sk_bob: 'bob' } })
+  const receiver = createFakeApi({ accounts: { sk_ada: 'ada', sk_bob: 'bob' } })
   const server = await startServer(receiver)
   onTestFinished(async () => {
     await server.close()

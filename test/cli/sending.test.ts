@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { createBillingClient } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver, savedFailure, stall, status } from 'billonce/testing'
+import { createFakeApi, savedFailure, stall, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import type { RunningServer } from 'billonce/testing/server'
@@ -24,7 +24,7 @@ let server: RunningServer
 
 beforeEach(async () => {
   folder = temporaryFolder()
-  receiver = createReceiver({ accounts: { [TOKEN]: 'acct_1' } })
+  receiver = createFakeApi({ accounts: { [TOKEN]: 'acct_1' } })
   server = await startServer(receiver)
 })
 afterEach(async () => {
@@ -207,7 +207,7 @@ describe('credentials are sent to only one endpoint', () => {
   const requests = (): [ours: number, others: number] => [receiver.ledger.requests.length, other.ledger.requests.length]
 
   beforeEach(async () => {
-    other = createReceiver({ accounts: { [TOKEN]: 'acct_1' } })
+    other = createFakeApi({ accounts: { [TOKEN]: 'acct_1' } })
     otherServer = await startServer(other)
   })
   afterEach(() => otherServer.close())

@@ -4,10 +4,10 @@ import type { AlertOptions, EntryAlert } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { Option } from 'commander'
 import type { Command } from 'commander'
-import { CliError, EXIT, usageError } from '../errors.ts'
+import { CliError, EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
 import { ALERT_NEXT_STEPS } from '../explain/alert.ts'
-import { addAlertFlags, parseRevisionArg } from '../input/flags.ts'
+import { addRefArgument, assertRefOrAll, OLDER_THAN_HELP, parseDurationArg } from '../input/flags.ts'
 import type { AlertFlags, RefOptions } from '../input/flags.ts'
 import { resolveRef } from '../journal/find.ts'
 import { pluralize } from '../output/format.ts'
@@ -26,11 +26,9 @@ const BATCH_SIZE = 100
 
 export function addAcknowledgeCommand(program: Command, setExitCode: SetExitCode): void {
   const reasons = Object.keys(ALERT_NEXT_STEPS).filter((reason) => !['unreadable', 'webhook-failing'].includes(reason))
-  addAlertFlags(program.command('acknowledge'))
+  addRefArgument(program.command('acknowledge'), '[ref]')
     .description('End an alert that you have dealt with. Changes nothing else')
-    .argument('[ref]', 'a key, a key prefix, or an operationId such as order-991 or charge:order-991')
-    .option('--subject <subject>', 'the subject, such as the meter, if several operations share the operationId')
-    .option('--revision <n>', 'this revision (default: the one with an alert)', parseRevisionArg)
+    .option('--older-than <duration>', OLDER_THAN_HELP, parseDurationArg)
     .addOption(new Option('--all <alert>', 'instead of one entry, all that have this alert').choices(reasons))
     .requiredOption('--by <who>', 'the person who has dealt with it')
     .requiredOption('--why <text>', 'how; one line of up to 255 characters')
@@ -53,10 +51,7 @@ async function acknowledge(
   [ref]: readonly string[],
 ): Promise<ExitCode> {
   const { all, by, why, scope, endpoint, olderThan: olderThanMs } = flags
-  if ((ref === undefined) === (all === undefined))
-    throw usageError('Pass either an entry or --all with a kind of alert, but not both.')
-  if (ref === undefined && (flags.subject !== undefined || flags.revision !== undefined))
-    throw usageError('--subject and --revision select one entry. Leave them out with --all.')
+  assertRefOrAll(ref, flags)
   const alerts =
     ref === undefined
       ? (await findEntryAlerts(store, { scope, endpoint, olderThanMs })).filter(({ reason }) => reason === all)

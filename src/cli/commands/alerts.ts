@@ -6,7 +6,7 @@ import type { Command } from 'commander'
 import { CliError, EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
 import { ALERT_NEXT_STEPS, describeStep, SIGNED } from '../explain/alert.ts'
-import { addAlertFlags, parseIntegerArg } from '../input/flags.ts'
+import { addGroupFlags, OLDER_THAN_HELP, parseDurationArg, parseIntegerArg } from '../input/flags.ts'
 import type { AlertFlags } from '../input/flags.ts'
 import { withInbox } from '../journal/inbox.ts'
 import { readJournalPlace } from '../journal/open.ts'
@@ -21,8 +21,9 @@ import type { GlobalFlags, Session, SetExitCode } from '../session.ts'
 const DEFAULT_LIMIT = 50
 
 export function addAlertsCommand(program: Command, setExitCode: SetExitCode): void {
-  addAlertFlags(program.command('alerts'))
+  addGroupFlags(program.command('alerts'))
     .description('List the money that needs a person, and exit with 1 if there is any')
+    .option('--older-than <duration>', OLDER_THAN_HELP, parseDurationArg)
     .option('-n, --limit <n>', 'at most this many rows, oldest first; 0 for all (default: 50)', parseIntegerArg)
     .addHelpText(
       'after',

@@ -1,14 +1,15 @@
 /** `retry`: sends a rejected, expired or never-sent entry again, or all that have one kind of alert. */
 import { createInterface } from 'node:readline/promises'
-import { findAlerts, isRefundEntry, readRevisions, retryAll, retryOperation, retryRejected } from 'billonce/admin'
-import type {
-  EntryAlert,
-  RetryAllOptions,
-  RetryAllSummary,
-  RetryDecision,
-  RetryObstacle,
-  RetrySum,
+import {
+  findAlerts,
+  isRefundEntry,
+  readRevisions,
+  RETRY_OBSTACLE_MESSAGES,
+  retryAll,
+  retryOperation,
+  retryRejected,
 } from 'billonce/admin'
+import type { EntryAlert, RetryAllOptions, RetryAllSummary, RetryDecision, RetrySum } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
 import { Option } from 'commander'
 import type { Command } from 'commander'
@@ -21,7 +22,7 @@ import { countGroups, createGroupClient, resolveGroupFilter, withClient } from '
 import type { CountedGroup } from '../groups.ts'
 import { addSendFlags, CREDENTIALS_HELP, readSendSettings } from '../input/credentials.ts'
 import type { SendFlags, SendSettings } from '../input/credentials.ts'
-import { addRefArgument, parseDurationArg } from '../input/flags.ts'
+import { addRefArgument, assertRefOrAll, parseDurationArg } from '../input/flags.ts'
 import type { GroupFilter, RefOptions } from '../input/flags.ts'
 import { resolveRef } from '../journal/find.ts'
 import { escapeControls, formatNumber, groupBy, pluralize, wrapText } from '../output/format.ts'
@@ -46,22 +47,6 @@ interface RetryFlags extends RefOptions, SendFlags, Partial<RetryDecision> {
   readonly dryRun?: true
   readonly yes?: true
   readonly deadline?: number
-}
-
-/** Why entries were skipped, and what to do about them. */
-const SKIP_REASONS: Readonly<Record<RetryObstacle, string>> = {
-  'not-retryable': 'only your application can send it',
-  replaced: 'it was dealt with in the meantime',
-  'may-predate-journal': 'a lost journal may have billed it',
-  'may-have-worked': 'an attempt may have taken effect',
-  'too-late': 'the server does not accept an event this old',
-  acknowledged: 'it was acknowledged, so it may be billed in another way',
-  declined: 'the payment was declined',
-  'key-conflict': 'another operation has the same ID',
-  'may-be-sent-elsewhere':
-    'another device or a lost journal may have sent the same ID. If none did, pass --not-sent-elsewhere',
-  'not-configured': 'its dialect or write definition is missing. Pass a module that has them with --config',
-  'too-soon': 'the server may still be processing an attempt. Run this again in a few minutes',
 }
 
 export function addRetryCommand(program: Command, setExitCode: SetExitCode): void {
@@ -105,18 +90,15 @@ Examples:
 
 async function retry(session: Session, flags: RetryFlags, [ref]: readonly string[]): Promise<ExitCode> {
   const { all, by, why, notSentElsewhere, dryRun } = flags
+  assertRefOrAll(ref, flags)
   const decision = by === undefined || why === undefined ? undefined : { by, why, notSentElsewhere }
   if (!decision && !dryRun && (all ?? by ?? why ?? notSentElsewhere) !== undefined)
     throw usageError('This retry needs --by (who decides) and --why (the reason). The journal keeps both.')
   const sending = await readSendSettings(flags, session.config)
-  if (ref !== undefined && all === undefined) {
+  if (all === undefined) {
     if (dryRun) throw usageError('--dry-run needs --all. To see one entry, run billonce show.')
-    return await retryEntry(session, await resolveRef(session.store, ref, flags), flags, sending, decision)
+    return await retryEntry(session, await resolveRef(session.store, ref ?? '', flags), flags, sending, decision)
   }
-  if (ref !== undefined || all === undefined)
-    throw usageError('Pass either an entry or --all with a kind of alert, but not both.')
-  if (flags.subject !== undefined || flags.revision !== undefined)
-    throw usageError('--subject and --revision select one entry. Leave them out with --all.')
   // A dry run stores no decision, so it needs no name.
   const options = { reason: all, by: by ?? 'dry run', why: why ?? 'dry run', notSentElsewhere }
   return await retryAlerts(session, flags, sending, options)
@@ -266,7 +248,7 @@ function formatSums(sums: readonly (RetrySum & { readonly scope: string })[], ou
 
 function noteSkippedEntries(skipped: RetryAllSummary['skipped'], out: Output): void {
   for (const [obstacle, { length }] of groupBy(skipped, (one) => one.obstacle))
-    out.note(wrapText(`Skipped ${pluralize(length, 'entry')}: ${SKIP_REASONS[obstacle]}.`, out.textWidth))
+    out.note(wrapText(`Skipped ${pluralize(length, 'entry')}: ${RETRY_OBSTACLE_MESSAGES[obstacle]}.`, out.textWidth))
 }
 
 /** Asks only in a terminal. In a script, `--by` and `--why` are the confirmation. */

@@ -46,13 +46,7 @@ export function toEntryFilter({ endpoint, scope, kind, state, operation, olderTh
 
 export type AlertFlags = Pick<FilterFlags, 'endpoint' | 'scope' | 'olderThan'>
 
-export function addAlertFlags(command: Command): Command {
-  return addGroupFlags(command).option(
-    '--older-than <duration>',
-    'how long a delivery, callback or webhook may take (default: 30m)',
-    parseDurationArg,
-  )
-}
+export const OLDER_THAN_HELP = 'how long a delivery, callback or webhook may take (default: 30m)'
 
 export function addGroupFlags(command: Command): Command {
   return command
@@ -67,6 +61,14 @@ export function addRefArgument(command: Command, name: '<ref>' | '[ref]' = '<ref
   )
     .option('--subject <subject>', 'the subject, such as the meter, if several operations share the operationId')
     .option('--revision <n>', 'this revision (default: the latest)', parseRevisionArg)
+}
+
+/** Throws unless a command that has `--all` names either one entry or a kind of alert. */
+export function assertRefOrAll(ref: string | undefined, flags: RefOptions & { readonly all?: string }): void {
+  if ((ref === undefined) === (flags.all === undefined))
+    throw usageError('Pass either an entry or --all with a kind of alert, but not both.')
+  if (ref === undefined && (flags.subject ?? flags.revision) !== undefined)
+    throw usageError('--subject and --revision select one entry. Leave them out with --all.')
 }
 
 export function parseDurationArg(text: string): number {

@@ -15,7 +15,7 @@ export async function cancelEntry(ends: WriteContext, ref: OperationRef): Promis
   const { journal } = ends
   for (;;) {
     const entry = await findEntry(ends.journal, ref)
-    if (!entry) throw new NotCancelableError('The journal holds no such operation.')
+    if (!entry) throw new NotCancelableError("The journal has no such operation in this client's scope and endpoint.")
     // With `backend()`, a payment with a second card can be sent while the first is still open. So check all revisions,
     // and report `canceled` only if none can have been charged. If the caller asks about one revision, check only that
     // one.

@@ -44,9 +44,9 @@ export interface ReconcileProgress {
 
 const REFUSAL_MESSAGES: Readonly<Record<EvidenceRefusal, string>> = {
   'receipt-differs': 'the receipt does not match the request',
-  'being-sent': 'it is being sent now',
-  'too-soon': 'an attempt may still arrive',
-  pending: 'it has had no effect; cancel it instead',
+  'being-sent': 'it is being sent now. Wait for that attempt',
+  'too-soon': 'the server may still be processing an attempt',
+  pending: 'it is still waiting to be sent. To stop it, cancel it',
 }
 
 /** If the dialect has no rules, a look-up that finds nothing never means "not applied". */
@@ -68,7 +68,7 @@ export async function applyEvidence(
   const fields =
     evidence.found === 'applied' ? ` in ${findMismatches(entry.expected, evidence.receipt).join(', ')}` : ''
   throw new EvidenceRefusedError(
-    `${describeOperation(entry)} refuses the evidence: ${REFUSAL_MESSAGES[refuse]}${fields}.`,
+    `${describeOperation(entry)} was not changed by the evidence: ${REFUSAL_MESSAGES[refuse]}${fields}.`,
     {
       reason: refuse,
       retryAfterMs,

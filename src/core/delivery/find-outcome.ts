@@ -33,7 +33,7 @@ export async function findEntry(journal: Journal, ref: OperationRef): Promise<Jo
   const subjects = [...new Set(here.map((entry) => entry.subject))]
   if (subjects.length > 1) {
     throw new AmbiguousReferenceError(
-      `The journal holds this ${kind} for ${subjects.length} subjects; pass one as subject.`,
+      `The journal has this ${kind} operation for ${subjects.length} subjects, such as meters. Pass one as subject.`,
       subjects,
     )
   }

@@ -110,7 +110,7 @@ function decideNextRevision(
   const sameKey = revisions.find((entry) => entry.key === key)
   if (sameKey) throw createConflictError(sameKey, ['idempotencyKey', 'revision'])
   if (revision < latest.revision) {
-    throw createRevisionError(latest, 'not-the-next', `the journal holds revision ${latest.revision}`)
+    throw createRevisionError(latest, 'not-the-next', `the journal already has revision ${latest.revision}`)
   }
   const open = revisions.find((entry) => entry.state !== 'rejected')
   if (open) {
@@ -130,13 +130,13 @@ function decideNextRevision(
     throw createRevisionError(
       latest,
       'unrecorded-refusal',
-      'an attempt of another device may have worked; look it up, and record "not applied" as evidence',
+      'an attempt from another device may have worked; look it up, and record "not applied" as evidence',
     )
   }
   const freeAtMs =
     wanted.keepsRejections || latest.lastAmbiguousAtMs === null ? 0 : latest.lastAmbiguousAtMs + latest.longestRequestMs
   if (nowMs < freeAtMs) {
-    throw createRevisionError(latest, 'too-soon', 'the receiver may still work on an attempt', freeAtMs - nowMs)
+    throw createRevisionError(latest, 'too-soon', 'the server may still be processing an attempt', freeAtMs - nowMs)
   }
   return { kind: 'open', revision }
 }
@@ -177,7 +177,7 @@ function createRevisionError(
   why: string,
   retryAfterMs?: number,
 ): RevisionRefusedError {
-  return new RevisionRefusedError(`${describeOperation(entry)} gets no next revision now: ${why}.`, {
+  return new RevisionRefusedError(`${describeOperation(entry)} cannot get a new revision now: ${why}.`, {
     reason,
     retryAfterMs,
     entry: toEntryGlimpse(entry),

@@ -254,12 +254,12 @@ export function readActionUrl(nextAction: JsonValue | undefined): string | undef
 }
 
 const STATUS_MESSAGES = {
-  accepted: 'was accepted and is not concluded; do not start another one.',
+  accepted: 'was accepted but is not complete; do not start another one.',
   rejected: 'was rejected; to try again, pass the next revision.',
   deferred: 'is not done yet; start(), resume() or the next call sends it.',
   canceled: 'was canceled before it was sent.',
   queued: 'is queued.',
-  unknown: 'may have been done; this is not a failure.',
+  unknown: 'may have taken effect; this is not a failure.',
 }
 
 function toOutcomeBase(entry: JournalEntry, context: OutcomeContext): OutcomeBase {

@@ -345,7 +345,7 @@ function applyEventTime(entry: JournalEntry, eventAtMs: number, mayPredateJourna
   if (!isDeliverable(entry) || (entry.eventAtMs !== null && eventAtMs >= entry.eventAtMs)) return entry
   const predates = entry.mayPredateJournal || mayPredateJournal
   // If the event is older than this journal, the key may have been sent from an earlier journal that was since deleted.
-  // So count the key's age from the event time, even with `names: 'own'`.
+  // So count the key's age from the event time, even with `operationIds: 'local'`.
   const isFromEvent = entry.window.names === 'shared' || predates
   const startAtMs = isFromEvent ? getEarliest(entry.window.startAtMs, eventAtMs) : entry.window.startAtMs
   if (startAtMs === entry.window.startAtMs && predates === entry.mayPredateJournal) return entry

@@ -214,9 +214,9 @@ describe('unwrap', () => {
   })
 
   test.each(others.filter(([status]) => status === 'unknown'))(
-    'says that an %s operation may have been done (%#)',
+    'says that an %s operation may have taken effect (%#)',
     (_, of) => {
-      expect((thrownBy(() => unwrap(of)) as Error).message).toContain('may have been done')
+      expect((thrownBy(() => unwrap(of)) as Error).message).toContain('may have taken effect')
     },
   )
 

@@ -1,0 +1,95 @@
+/** During a deploy, `retryAll` shares the journal with processes of the previous release. */
+import { execFileSync } from 'node:child_process'
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import type * as Billonce from 'billonce'
+import { findAlerts, retryAll } from 'billonce/admin'
+import type * as Admin from 'billonce/admin'
+import type { JournalStore } from 'billonce/extend'
+import { status } from 'billonce/testing'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { hasReleases } from '../backend/stripe/simulation/releases.ts'
+import { repositoryRoot } from '../support/bundle.ts'
+import { BASE_URL, coffee, pass, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
+
+virtualTime()
+
+const DAY_MS = 86_400_000
+const decision = { by: 'Ada', why: 'the API is back', notSentElsewhere: true }
+const loggedOut = { credentials: () => Promise.reject(new Error('Logged out.')) }
+/** Those of `setUp`. The fake server deduplicates per account. */
+const credentials = { authorization: 'Bearer sk_test' }
+const tokens = { meter: 'tokens', quantity: 900 }
+const op = { operationId: 'op-1' }
+
+describe.runIf(hasReleases())('beside e76b15c', () => {
+  let folder: string
+  let previous: typeof Billonce & typeof Admin
+
+  beforeAll(async () => {
+    // Inside the repository, so that the release finds its dependencies.
+    mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
+    folder = mkdtempSync(join(repositoryRoot, '.cache/release-'))
+    const options = { cwd: repositoryRoot, maxBuffer: 2 ** 26 }
+    const input = execFileSync('git', ['archive', 'e76b15c', 'package.json', 'src'], options)
+    execFileSync('tar', ['-x', '-C', folder], { input })
+    previous = {
+      ...(await import(join(folder, 'src/index.ts'))),
+      ...(await import(join(folder, 'src/admin/admin.ts'))),
+    }
+  })
+  afterAll(() => rmSync(folder, { recursive: true, force: true }))
+
+  /** The previous release gives one write the alert. */
+  async function fail(reason: Admin.RetryAllOptions['reason']) {
+    const world = setUp()
+    const { journal, receiver } = world
+    const connect = (more = {}): Billonce.BillingClient =>
+      previous.createBillingClient({
+        baseUrl: BASE_URL,
+        scope: SCOPE,
+        journal,
+        fetch: receiver.fetch,
+        credentials,
+        ...more,
+      })
+    const failing = connect(reason === 'rejected' ? {} : loggedOut)
+    if (reason === 'rejected') receiver.faults.add(status(400, { times: 1, body: { error: { code: 'bad_deploy' } } }))
+    const call = (billing: Billonce.BillingClient, background = false): Promise<unknown> =>
+      reason === 'expired' ? billing.charge(coffee, op) : billing.recordUsage(tokens, { ...op, background })
+    await settled(call(failing, reason === 'rejected'))
+    await pass(3 * DAY_MS)
+    await settled(failing.resume())
+    await failing.close()
+    expect(await findAlerts(journal)).toMatchObject([{ reason }])
+    return { ...world, call, old: connect() }
+  }
+
+  describe.each(['expired', 'rejected', 'unknown'] as const)('a write with the alert %s', (reason) => {
+    test('is delivered by the old worker after an interrupted retry', async () => {
+      const { another, journal, old, receiver } = await fail(reason)
+      expect(await settled(retryAll(another(loggedOut), { reason, ...decision }))).toMatchObject({ waiting: 1 })
+      expect(await settled(old.resume())).toMatchObject({ succeeded: 1 })
+      expect([receiver.ledger.effects.length, await previous.findAlerts(journal)]).toEqual([1, []])
+    })
+
+    test.each([1, 2])('is billed once if the old release steps in after journal write %i', async (nth) => {
+      const { another, call, journal, old, receiver } = await fail(reason)
+      let writes = 0
+      const stepIn = async <T>(result: T): Promise<T> => {
+        if (++writes !== nth) return result
+        await Promise.allSettled([previous.retryRejected(old, { kind: 'usage', ...op })])
+        await Promise.all([call(old), old.resume()])
+        return result
+      }
+      const shared: JournalStore = {
+        ...journal,
+        insert: (entry, seen) => journal.insert(entry, seen).then(stepIn),
+        replace: (entry) => journal.replace(entry).then(stepIn),
+      }
+      await settled(retryAll(another({ journal: shared }), { reason, ...decision }))
+      expect(writes).toBeGreaterThanOrEqual(nth)
+      expect([receiver.ledger.effects.length, await findAlerts(journal)]).toEqual([1, []])
+    })
+  })
+})
