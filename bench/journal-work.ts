@@ -140,10 +140,9 @@ export async function fillJournal(path: string, finals: number, opens: number): 
   }
   const columns = Object.keys(settled)
   const same = Object.fromEntries(Object.entries(settled).filter(([column]) => !(column in env)))
-  const indexes = db.prepare("SELECT name, sql FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL").all()
   db.exec('PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -400000')
-  // Building the indexes afterwards is much faster.
-  for (const index of indexes) db.exec(`DROP INDEX ${String(index['name'])}`)
+  // Keep the indexes in place. An index that is built afterwards has full pages, so that every later insert of a random
+  // key splits one and writes three times as much as in a journal that has grown.
   db.prepare(
     `WITH RECURSIVE n (i, key) AS (
        SELECT 1, lower(hex(randomblob(16))) UNION ALL SELECT i + 1, lower(hex(randomblob(16))) FROM n WHERE i < :finals)
@@ -156,7 +155,6 @@ export async function fillJournal(path: string, finals: number, opens: number): 
     step: Math.floor((90 * DAY_MS) / finals),
     text,
   })
-  for (const index of indexes) db.exec(String(index['sql']))
   db.exec('PRAGMA journal_mode = WAL')
   db.close()
 }
