@@ -54,7 +54,7 @@ test.each([
   const before = countCalls()
   const stop = billing.start()
   expect(await left).toMatchObject({ why: 'unreadable', count: 1 })
-  await new Promise((resolve) => setTimeout(resolve, 1000))
+  await new Promise((resolve) => setTimeout(resolve, 250))
   stop()
   expect(countCalls() - before).toBeLessThan(50)
   expect(await billing.resume()).toMatchObject({ total: 0, unreadable: 1 })

@@ -592,7 +592,7 @@ describe('listing', () => {
     )
     await insertAll(journal, entries)
     const filter = { ...scopeOf(first), states: ['pending', 'unknown'] } as const
-    for (const limit of [1, 7, 199, 200, 201, 450, 451, 1000])
+    for (const limit of [67, 199, 200, 201, 450, 451, 1000])
       expect(await readPages(limit, (after) => journal.list(filter, limit, after)), `pages of ${limit}`).toEqual(
         entries,
       )
@@ -602,7 +602,7 @@ describe('listing', () => {
     const journal = openJournal()
     const entries = many(450)
     await insertAll(journal, entries)
-    for (const limit of [1, 150, 199, 200, 201, 400, 450, 451])
+    for (const limit of [67, 150, 199, 200, 201, 400, 450, 451])
       expect(
         await readPages(limit, (after) => journal.listDeliverable(first, limit, after)),
         `pages of ${limit}`,

@@ -1,6 +1,7 @@
 /** Runs programs/journal.ts as a child process. */
 import { spawn } from 'node:child_process'
 import { join } from 'node:path'
+import { bundleProgram } from '../../support/node-program.ts'
 
 export interface Program {
   readonly pid: number
@@ -13,13 +14,7 @@ export interface Program {
   readonly ended: Promise<{ readonly code: number | null; readonly signal: string | null; readonly trouble: string }>
 }
 
-/** Node 22.13 to 22.17 only strips types with a flag. */
-const FLAGS = [
-  '--conditions=billonce-source',
-  '--no-warnings',
-  ...(process.features.typescript ? [] : ['--experimental-strip-types']),
-]
-
+const file = await bundleProgram(join(import.meta.dirname, 'programs', 'journal.ts'))
 const running = new Set<() => void>()
 
 /** Kills the processes that a failed test left running, which might otherwise wait at a barrier forever. */
@@ -35,8 +30,7 @@ export interface ProgramOptions {
 }
 
 export function startProgram(args: readonly (string | number)[], options: ProgramOptions = {}): Program {
-  const file = join(import.meta.dirname, 'programs', 'journal.ts')
-  const child = spawn(process.execPath, [...FLAGS, file, ...args.map(String)], {
+  const child = spawn(process.execPath, ['--no-warnings', file, ...args.map(String)], {
     ...options,
     stdio: ['ignore', 'pipe', 'pipe'],
   })
