@@ -29,7 +29,7 @@ test('the Drizzle program charges an order and grants a payment', { tags: ['long
   const program = (await import(join(folder, 'program.ts'))) as Program
   const { pool, payments } = program
   const receiver = createReceiver()
-  const journal = postgresJournal({ pool })
+  const journal = postgresJournal({ pool, schema: 'billonce' })
   const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', journal, fetch: receiver.fetch })
   vi.stubGlobal('billing', billing)
   onTestFinished(async () => {

@@ -14,11 +14,11 @@ test('the documented grants are sufficient', async () => {
   url.username = 'app'
   const pool = new pg.Pool({ connectionString: url.href })
   try {
-    await owner.query(postgresJournalSql({ schema: 'billing' }))
+    await owner.query(postgresJournalSql({ schema: 'billonce' }))
     await owner.query('CREATE ROLE app LOGIN')
     const [block] = blocksOf(page, 'sql')
     await owner.query(block?.code ?? expect.fail('There is no SQL.'))
-    const journal = postgresJournal({ pool, schema: 'billing', migrate: false })
+    const journal = postgresJournal({ pool, schema: 'billonce', migrate: false })
     expect(await journal.countOpen()).toEqual([])
     expect(await journal.knowsSinceMs('charge')).toBeGreaterThan(0)
     await journal.close()

@@ -46,8 +46,8 @@ const write = (place: PostgresJournalPlace = {}, on = pool) =>
 
 async function receive(place: PostgresJournalPlace = {}, on = pool): Promise<Response> {
   const request = new Request('https://shop.example/', { method: 'POST', headers: { 'idempotency-key': 'key-1' } })
-  let failure: unknown
-  const inbox = createInbox({ pool: on, ...place, onError: (error) => (failure = error) })
+  let failure: Error | undefined
+  const inbox = createInbox({ pool: on, ...place, onError: (error) => (failure = error as Error) })
   const response = await inbox.once(request, { account: 'ada' }, () => ({}))
   if (failure) throw failure
   return response
@@ -90,7 +90,8 @@ describe.each([
     await use()
     await pool.query(`CREATE ROLE ${ROLE}; CREATE SCHEMA billonce AUTHORIZATION ${ROLE}`)
     const restricted = new pg.Pool({ connectionString: server.url, options: `-c role=${ROLE}` })
-    await expect(use({ schema: 'billonce' }, restricted).finally(() => restricted.end())).rejects.toThrow('move-tables')
+    await expect(use({ schema: 'billonce' }, restricted)).rejects.toThrow('move-tables')
+    await restricted.end()
   })
 
   test('starts in billonce if the tables in public are empty', async () => {
