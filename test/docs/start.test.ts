@@ -57,7 +57,7 @@ test('checkout tutorial: the page shows paid after the backend has crashed mid-c
 
   const shop = folder.start('shop.mjs')
   await shop.says('order-991 is paid')
-  await page.says(paymentMessages.paid)
+  await page.says('$48.00 has been paid for this order.')
   expect(stripe.text()).not.toContain('charges at Stripe: 2')
 })
 
