@@ -88,10 +88,10 @@ function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situ
   const { state, terms, session, failures, subscriptionId } = revision
   const { request, nowMs } = situation
   // If the payment was processing, its caller has not been told of the failure. So `onFailed` is due, unless the
-  // merchant is canceling the order. A bank debit in Checkout can also begin and fail between two polls. Then only
+  // merchant's own code is canceling the order. A bank debit in Checkout can also begin and fail between two polls. Then only
   // the session's status `complete` shows that a payment was made and has failed.
   const isComplete = intent.session?.status === 'complete'
-  const hasFailed = (state.phase === 'processing' && request.kind !== 'cancel') || isComplete
+  const hasFailed = (state.phase === 'processing' && (request.kind !== 'cancel' || !!request.force)) || isComplete
   const isReported = subscriptionId !== undefined
   const withCode = (cardTry: Try): Try =>
     cardTry.isSent && isAbandoned(cardTry, situation)

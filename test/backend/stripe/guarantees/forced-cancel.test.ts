@@ -72,6 +72,13 @@ test('ends a debit only after 21 days', async () => {
   await expectEnded(shop)
 })
 
+test('tells the backend about a debit that Stripe does cancel', async () => {
+  const shop = new HostedShop()
+  await shop.payByCard(DEBIT)
+  expect(await forceCancel(shop)).toBe('canceled')
+  await expectEnded(shop)
+})
+
 test('does not override a payment, an outage or a wrong key', async () => {
   const shop = new HostedShop()
   shop.pay(await shop.open())
