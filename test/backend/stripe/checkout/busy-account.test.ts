@@ -110,7 +110,7 @@ test.each([
 
 describe('after a restore, the open session of an earlier customer is expired', () => {
   test.each([
-    ['its key is remembered', 0, 450],
+    ['its key is remembered', 0, 1100],
     ["the first revision's key is forgotten", 2 * DAY_MS, 150],
   ])('if %s', async (_, waitMs, open) => {
     const shop = setUp('cus_1')

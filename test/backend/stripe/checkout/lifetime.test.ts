@@ -144,14 +144,13 @@ test.each([0, 50, 150, 250, 350, 450, 550])(
   },
 )
 
-test('a checkout whose own expire triggers onExpired through a webhook makes its caller reserve again', async () => {
+test('answers checking if another process runs onExpired while this call replaces the session', async () => {
   const { shop, warehouse } = setUp()
   await shop.open()
   const fetch: typeof globalThis.fetch = async (input, init) => {
     const request = new Request(input, init)
     const response = await shop.stripe.fetch(request)
-    const event = request.url.endsWith('/expire') && shop.stripe.events.at(-1)
-    if (event) await shop.payments.handle(await shop.stripe.webhook(event))
+    if (request.url.endsWith('/expire')) await shop.payments.resume()
     return response
   }
   expect(await shop.checkout({ stripe: TWO_PACKS }, shop.boot({ fetch }))).toEqual({ status: 'checking' })

@@ -5,13 +5,14 @@ import { expect, onTestFinished, test } from 'vitest'
 import { billonce, temporaryFolder } from '../../../cli/cli.ts'
 import { DEBIT, ID } from '../guarantees/actions.ts'
 import { chairs, openShop } from '../shop.ts'
+import { PLAN } from './hosted-shop.ts'
 
-test("billonce show prints a Checkout Session's stored and live state, but never its URL", async () => {
+async function setUp() {
   const folder = temporaryFolder()
   const path = folder.file('journal.sqlite')
   const shop = openShop({
     journal: sqliteJournal({ path }),
-    stripe: { prices: { price_pack: chairs } },
+    stripe: { prices: { price_pack: chairs, price_plan: { ...chairs, interval: 'month' } } },
     backend: { checkout: true },
   })
   const server = await startServer(shop.stripe)
@@ -27,7 +28,11 @@ test("billonce show prints a Checkout Session's stored and live state, but never
     return (stdout + stderr).replaceAll(/\s+/g, ' ')
   }
   const showLive = async (): Promise<string> => await show('--ask-stripe', '--base-url', server.url)
+  return { shop, show, showLive }
+}
 
+test("billonce show prints a Checkout Session's stored and live state, but never its URL", async () => {
+  const { shop, show, showLive } = await setUp()
   await shop.payments.checkout(ID, { stripe: { line_items: [{ price: 'price_pack', quantity: 1 }] } })
   const id = shop.stripe.ledger.sessions[0]?.id ?? ''
   expect(await show()).toContain(id)
@@ -38,4 +43,14 @@ test("billonce show prints a Checkout Session's stored and live state, but never
   expect(await showLive()).toMatch(/Stripe says now: it is paid.*onPaid has not finished/)
   await shop.payments.find(ID)
   expect(await show()).toMatch(new RegExp(`${intent}.*it is paid`))
+})
+
+test('billonce show does not call a session unpaid while its subscription is alive', async () => {
+  const { shop, show, showLive } = await setUp()
+  await shop.payments.checkout(ID, { stripe: PLAN, customer: 'cus_1' })
+  const { intent, session } = shop.stripe.paySession(shop.stripe.ledger.sessions[0]?.id ?? '', DEBIT)
+  expect(await showLive()).toMatch(/Stripe says now: its subscription has started/)
+  shop.stripe.settle(intent?.id ?? '', 'failed')
+  await shop.payments.find(ID)
+  expect(await show()).toContain(`${session.subscription} is still active`)
 })

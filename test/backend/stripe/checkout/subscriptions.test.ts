@@ -1,0 +1,307 @@
+/** One sign-up gives one subscription, and runs `onPaid` once. `HostedShop` checks both after every step. */
+import { InvalidInputError } from 'billonce'
+import { findAlerts } from 'billonce/admin'
+import { SubscriptionUnpaidError } from 'billonce/stripe'
+import type { Reversal, StripePaymentsOptions } from 'billonce/stripe'
+import { loseRequest } from 'billonce/testing'
+import type { StripeOptions } from 'billonce/testing/stripe'
+import { describe, expect, test } from 'vitest'
+import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { DAY_MS, DEBIT, DECLINED, HOUR_MS, ID, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
+import { backUp, createJournal, restore } from '../simulation/database.ts'
+import { EXPIRE_SWITCHES, HostedShop, PACK, PLAN } from './hosted-shop.ts'
+
+virtualTime()
+
+const TRIAL = { ...PLAN, subscription_data: { trial_period_days: 14 } }
+const TWO_SEATS = { ...PLAN, line_items: [{ price: 'price_plan', quantity: 2 }] }
+
+function openPlanShop(stripe?: StripeOptions, backend?: Partial<StripePaymentsOptions>): HostedShop {
+  const shop = new HostedShop(stripe, backend)
+  shop.defaults = { stripe: PLAN, customer: 'cus_1' }
+  return shop
+}
+
+const getSubscription = ({ stripe }: HostedShop): string => stripe.ledger.subscriptions.at(-1)?.id ?? ''
+
+/** Without the checks of `shop.deliver`, because the test has made Stripe break its word. */
+async function deliverAll({ payments, stripe }: HostedShop): Promise<void> {
+  for (const event of stripe.events.slice()) await settled(payments.handle(await stripe.webhook(event)))
+}
+
+test('two tabs and two processes get one session', async () => {
+  const shop = openPlanShop()
+  await shop.step(Promise.all([shop.startCheckout(), shop.startCheckout(), shop.startCheckout({}, shop.boot())]))
+  expect([...shop.urls].map((url) => shop.pay(url))).toEqual(['paid'])
+  expect(await shop.checkout()).toMatchObject({ status: 'paid' })
+  shop.expectPaidOnce(5000)
+  expect(shop.paid[0]?.checkout?.subscription).toBe(getSubscription(shop))
+})
+
+test('a crash at any step gives one subscription', async () => {
+  for (let point = 0, hasCrashed = true; hasCrashed; point += 1) {
+    const shop = openPlanShop()
+    await shop.open({ stripe: TWO_SEATS })
+    hasCrashed = await shop.crash(point, (payments) => shop.startCheckout({}, payments))
+    await shop.checkout()
+    for (const url of shop.urls) shop.pay(url)
+    await shop.runCron()
+    shop.expectPaidOnce(5000)
+  }
+})
+
+test.each([
+  ['a trial', () => TRIAL],
+  ['a first invoice of 0', () => ({ ...PLAN, discounts: [{ coupon: 'FREE' }] })],
+  [
+    'a billing anchor',
+    () => ({
+      ...PLAN,
+      subscription_data: {
+        billing_cycle_anchor: Math.floor((Date.now() + 9 * DAY_MS) / 1000),
+        proration_behavior: 'none',
+      },
+    }),
+  ],
+])('%s runs onPaid once with the amount 0', async (_, createParams) => {
+  const shop = openPlanShop()
+  shop.pay(await shop.open({ stripe: createParams() }))
+  await shop.deliver()
+  await shop.deliver()
+  const subscription = getSubscription(shop)
+  expect(shop.paid).toMatchObject([{ id: subscription, amount: 0, checkout: { subscription } }])
+  expect([await shop.find(), shop.shop.errors]).toEqual(['paid', []])
+})
+
+describe.each([true, false])('completesAfterExpiry: %s', (completesAfterExpiry) => {
+  test.each(EXPIRE_SWITCHES.filter(({ linksIntentEarly }) => linksIntentEarly))(
+    'another plan during 3-D Secure charges once ($expireDuringPayment)',
+    async (switches) => {
+      const shop = openPlanShop({ ...switches, completesAfterExpiry })
+      const url = await shop.open()
+      shop.pay(url, THREE_D_SECURE)
+      const { status } = await shop.checkout({ stripe: TWO_SEATS })
+      expect(status).toBe(switches.expireDuringPayment === 'cancel-intent' ? 'requires-action' : 'processing')
+      shop.finish(url, 'succeeded')
+      await shop.checkout({ stripe: TWO_SEATS })
+      for (const other of shop.urls) shop.pay(other)
+      await shop.runCron()
+      expect(shop.stripe.ledger.charges).toHaveLength(1)
+    },
+  )
+})
+
+test("a declined card, and the customer's other payments, do not block a new session", async () => {
+  const shop = openPlanShop()
+  const { payments, stripe } = shop
+  const open = async (id: string, params: object): Promise<string> => {
+    await settled(payments.checkout(id, { ...shop.defaults, ...params }))
+    return stripe.ledger.sessions.at(-1)?.id ?? ''
+  }
+  stripe.paySession(await open(ID, {}), DECLINED)
+  stripe.paySession(await open('pack', { stripe: PACK }))
+  stripe.paySession(await open('other plan', {}))
+  const answer = await settled(payments.checkout(ID, { ...shop.defaults, stripe: TWO_SEATS }))
+  expect(answer.status).toBe('requires-action')
+})
+
+describe('a first debit', () => {
+  test('blocks a new session for days, and then runs onPaid', async () => {
+    const shop = openPlanShop()
+    const url = await shop.open()
+    shop.pay(url, DEBIT)
+    await shop.runCron()
+    expect([await shop.checkout({ stripe: TWO_SEATS }), shop.paid]).toEqual([{ status: 'processing' }, []])
+    shop.finish(url, 'succeeded')
+    await shop.runCron()
+    shop.expectPaidOnce(5000)
+  })
+
+  async function fail(options?: StripeOptions) {
+    const failures: unknown[] = []
+    const shop = openPlanShop(options, {
+      onFailed: (_id, code, _db, subscription) => failures.push([code, subscription]),
+    })
+    const url = await shop.open()
+    shop.pay(url, DEBIT)
+    shop.finish(url, 'failed')
+    await shop.runCron()
+    return { shop, failures, subscription: getSubscription(shop) }
+  }
+
+  test('that fails unseen blocks the order until a person cancels the subscription', async () => {
+    const { shop, failures, subscription } = await fail()
+    const code = 'subscription-unpaid'
+    await shop.deliver()
+    expect(await shop.checkout()).toEqual({ status: 'refused', code, subscription })
+    expect(await shop.checkout({ stripe: TWO_SEATS })).toEqual({ status: 'refused', code, subscription })
+    expect(await shop.step(shop.payments.find(ID))).toEqual({ status: 'declined', code })
+    await expect(shop.cancel()).rejects.toBeInstanceOf(SubscriptionUnpaidError)
+    expect(await findAlerts(shop.journal)).toMatchObject([{ detail: expect.stringContaining(subscription) }])
+    expect(shop.stripe.subscription(subscription).status).toBe('active')
+
+    shop.stripe.cancelSubscription(subscription)
+    shop.pay(await shop.open())
+    await shop.runCron()
+    shop.expectPaidOnce(5000)
+    expect([failures, await findAlerts(shop.journal)]).toEqual([[[code, subscription]], []])
+  })
+
+  test('that fails can be closed by a person who keeps the subscription', async () => {
+    const { shop, failures, subscription } = await fail()
+    expect(await shop.step(shop.payments.cancel(ID, { force: { by: 'Ada', why: 'kept' } }))).toBe('canceled')
+    await shop.deliver()
+    expect([failures.length, await findAlerts(shop.journal)]).toEqual([1, []])
+    expect(shop.stripe.subscription(subscription).status).toBe('active')
+  })
+
+  test('that fails and ends the subscription runs onFailed, and allows a new session', async () => {
+    const { shop, failures, subscription } = await fail({ afterFailedFirstDebit: 'canceled' })
+    await shop.open()
+    expect(failures).toEqual([['not-paid', subscription]])
+  })
+
+  test('that fails and leaves the invoice open is processing until Stripe collects it', async () => {
+    const { shop } = await fail({ afterFailedFirstDebit: 'past_due' })
+    expect(await shop.checkout()).toEqual({ status: 'processing' })
+    shop.stripe.payInvoice(shop.stripe.ledger.invoices[0]?.id ?? '')
+    await shop.runCron()
+    shop.expectPaidOnce(5000)
+  })
+})
+
+test('refunds and disputes reach the order for the first invoice, and not for a renewal', async () => {
+  const reversals: Reversal[] = []
+  const shop = openPlanShop({}, { onReversed: (_id, reversal) => reversals.push(reversal) })
+  const { stripe, payments } = shop
+  const url = await shop.open()
+  shop.pay(url)
+  const first = stripe.sessionIntent(url)?.id ?? ''
+  const subscription = getSubscription(shop)
+  await pass(HOUR_MS)
+  const renewal = stripe.invoiceIntent(stripe.renew(subscription).id)?.id ?? ''
+  stripe.refund(renewal, 100)
+  stripe.dispute(renewal)
+  stripe.renew(subscription, DECLINED)
+  stripe.refund(first, 200)
+  expect(await settled(payments.refund(ID, { id: 'goodwill', amount: 300 }))).toMatchObject({ status: 'refunded' })
+  stripe.dispute(first)
+  for (const event of stripe.events.slice())
+    expect((await settled(payments.handle(await stripe.webhook(event)))).status).toBe(200)
+  expect(reversals).toMatchObject([
+    { kind: 'refund', amount: 200, paymentId: first },
+    { kind: 'dispute', paymentId: first },
+  ])
+  expect([shop.paid.length, shop.shop.failed, shop.shop.errors]).toEqual([1, [], []])
+})
+
+describe.each(['lost', 'restored'])('the journal is %s', (loss) => {
+  describe.each([
+    ['quiet', 0],
+    ['busy', 250],
+  ])('in a %s account', (_, open) => {
+    async function setUp(card: string | undefined, waitMs: number, stripe: typeof PLAN = PLAN): Promise<HostedShop> {
+      const shop = openPlanShop()
+      const backup = await backUp(shop.journal)
+      const url = await shop.open({ stripe })
+      if (card) shop.pay(url, card)
+      await pass(waitMs)
+      shop.stripe.addTraffic({ open })
+      shop.replaceJournal(loss === 'lost' ? createJournal() : await restore(backup))
+      return shop
+    }
+
+    test.each([
+      ['open', undefined, 1000, 'requires-action'],
+      ['processing', DEBIT, 2 * DAY_MS, 'processing'],
+      ['paid', VISA, 1000, 'paid'],
+      ['paid a year ago', VISA, 365 * DAY_MS, 'paid'],
+    ])('checkout() finds the session that is %s', async (_state, card, waitMs, status) => {
+      const shop = await setUp(card, waitMs)
+      expect(await shop.checkout({ stripe: TWO_SEATS })).toMatchObject({ status })
+      for (const url of shop.urls) shop.pay(url)
+      expect(shop.stripe.ledger.subscriptions).toHaveLength(1)
+    })
+
+    test.each<[string, (shop: HostedShop) => Promise<unknown>, string]>([
+      ['find()', (shop) => shop.find(), 'paid'],
+      ['cancel()', (shop) => shop.cancel(), 'paid'],
+      [
+        'checkout() of another customer',
+        async (shop) => (await shop.checkout({ customer: 'cus_2' })).status,
+        'refused',
+      ],
+    ])('%s finds a trial of a year ago', async (_call, call, expected) => {
+      expect(await call(await setUp(VISA, 365 * DAY_MS, TRIAL))).toBe(expected)
+    })
+  })
+})
+
+test('creates no session while the search for subscriptions fails', async () => {
+  const shop = openPlanShop()
+  shop.stripe.addTraffic({ open: 150 })
+  shop.stripe.faults.add(loseRequest({ kind: 'search-subscriptions' }))
+  expect(await shop.checkout()).toEqual({ status: 'checking' })
+})
+
+describe.each([
+  ['a plan', PLAN],
+  ['a trial', TRIAL],
+])('an expired session of %s is completed after all', (_, stripe) => {
+  async function setUp() {
+    const shop = openPlanShop()
+    return { shop, old: await shop.open({ stripe }), url: await shop.open({ stripe: { ...stripe, locale: 'de' } }) }
+  }
+
+  test('and pays the order, whose open session is expired', async () => {
+    const { shop, old, url } = await setUp()
+    shop.stripe.paySession(old, VISA, { ignoresExpiry: true })
+    await deliverAll(shop)
+    expect([shop.pay(url), shop.paid.length]).toEqual(['closed', 1])
+  })
+
+  test('and raises paid-twice if the order is paid', async () => {
+    const { shop, old, url } = await setUp()
+    shop.pay(url)
+    await shop.find()
+    shop.stripe.paySession(old, VISA, { ignoresExpiry: true })
+    await deliverAll(shop)
+    await deliverAll(shop)
+    expect([shop.paid.length, await findAlerts(shop.journal)]).toMatchObject([1, [{ reason: 'paid-twice' }]])
+    expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining(getSubscription(shop))])
+  })
+})
+
+describe('one order never mixes the modes', () => {
+  const NOT_POSSIBLE = { status: 'refused', code: 'not-possible' }
+
+  test("a card or a one-time session leaves a subscription's session open", async () => {
+    const shop = openPlanShop()
+    const url = await shop.open()
+    expect(await shop.payByCard(VISA)).toBe('not-possible')
+    expect([await shop.payBySavedCard(VISA), await shop.checkout({ stripe: PACK })]).toEqual([
+      NOT_POSSIBLE,
+      NOT_POSSIBLE,
+    ])
+    expect(shop.pay(url)).toBe('paid')
+    expect(await shop.checkout({ stripe: PACK })).toEqual({ status: 'refused', code: 'other-payment' })
+  })
+
+  test('a subscription cannot follow a declined card', async () => {
+    const shop = openPlanShop()
+    await shop.payByCard(DECLINED)
+    expect(await shop.checkout()).toEqual(NOT_POSSIBLE)
+  })
+
+  test('a session that Stripe has rejected does not fix the mode', async () => {
+    const shop = openPlanShop()
+    expect(await shop.checkout({ stripe: { ...PLAN, mode: 'payment' } })).toEqual(NOT_POSSIBLE)
+    await shop.open()
+  })
+})
+
+test.each([{ customer: undefined }, { intent: 'pi_1' }])('throws for %o before sending anything', async (params) => {
+  const shop = openPlanShop()
+  await expect(shop.checkout(params)).rejects.toBeInstanceOf(InvalidInputError)
+  expect(shop.stripe.ledger.requests).toEqual([])
+})
