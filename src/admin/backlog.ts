@@ -8,6 +8,8 @@ export interface Backlog {
   readonly keys: readonly string[]
   /** The number of usage batches that are still collecting events, and so are not due yet. */
   readonly collecting: number
+  /** The names of the entries' dialects. */
+  readonly dialects: ReadonlySet<string>
 }
 
 /**
@@ -21,8 +23,10 @@ export async function prepareBacklog(
   withinMs: number,
 ): Promise<Backlog> {
   const keys: string[] = []
+  const dialects = new Set<string>()
   let collecting = 0
   for await (const entry of scanEntries(store, { endpoint, scope, states: ['pending', 'sending'] })) {
+    dialects.add(entry.dialect.name)
     const nowMs = store.clock?.atMs(Date.now()) ?? Date.now()
     // Only a batch has a `notBeforeMs` before its first attempt.
     const waitMs = entry.state === 'pending' && entry.attemptsBegun === 0 ? entry.notBeforeMs - nowMs : 0
@@ -32,5 +36,5 @@ export async function prepareBacklog(
     if (isDue) keys.push(entry.key)
     else collecting += 1
   }
-  return { keys, collecting }
+  return { keys, collecting, dialects }
 }

@@ -1,4 +1,6 @@
 /** `findAlerts` and `acknowledgeAlert` for the writes of a client: each fault raises an alert, and healthy work does not. */
+import { DatabaseSync } from 'node:sqlite'
+import type { StatementSync } from 'node:sqlite'
 import { memoryJournal, JournalUnavailableError, standard } from 'billonce'
 import {
   acknowledgeAlert,
@@ -14,6 +16,7 @@ import { decodeEntry, encodeEntry } from 'billonce/extend'
 import type { JournalStore } from 'billonce/extend'
 import { journaledFetch, stripeApi } from 'billonce/fetch'
 import { meter } from 'billonce/meter'
+import { sqlJournal } from 'billonce/stores/sql'
 import { createTenants } from 'billonce/tenants'
 import { delay, loseResponse, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
@@ -510,3 +513,33 @@ test.each([{ scope: 42 }, { endpoint: '' }, { olderThan: 1 }, { olderThanMs: -1 
     await expect(findAlerts(memoryJournal(), options as object)).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT' })
   },
 )
+
+test('on an SQL journal, findAlerts and prune cost the same beside ten times the tenants with second cards', async () => {
+  const countStatements = async (tenantCount: number): Promise<number> => {
+    const database = new DatabaseSync(':memory:')
+    let statements = 0
+    const prepare = (sql: string): StatementSync => {
+      statements += 1
+      return database.prepare(sql)
+    }
+    const journal = sqlJournal({
+      all: (sql, values) => Promise.resolve(prepare(sql).all(...values)),
+      run: (sql, values) => Promise.resolve(Number(prepare(sql).run(...values).changes)),
+    })
+    const credentials = ({ scope }: { scope: string }) => ({ scope, headers: {} })
+    const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: setUp().receiver.fetch, credentials })
+    for (let n = 0; n < tenantCount; n += 1) {
+      const billing = tenants.client(`org_${n}`)
+      await billing.charge(declined, { ...order, background: true })
+      await settled(billing.resume())
+      await settled(billing.charge(coffee, { ...order, revision: 2 }))
+    }
+    await pass(MINUTE_MS)
+    statements = 0
+    expect([await findAlerts(tenants), await prune(tenants)]).toEqual([[], { bodies: 0, operations: 0 }])
+    const cost = statements
+    expect((await prune(tenants, { bodiesAfterMs: 0 })).bodies).toBe(2 * tenantCount)
+    return cost
+  }
+  expect(await countStatements(20)).toBe(await countStatements(2))
+})

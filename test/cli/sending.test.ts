@@ -5,7 +5,7 @@ import { copyFileSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
-import { createBillingClient } from 'billonce'
+import { createBillingClient, standard } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi, savedFailure, stall, status } from 'billonce/testing'
@@ -136,6 +136,13 @@ describe('resume', () => {
     expect(code).toBe(0)
     expect(stderr).toMatch(/Skipped: 1 entry/)
     expect(receiver.ledger.requests).toHaveLength(0)
+  })
+
+  test('leaves entries of another dialect open if --config is missing', async () => {
+    await leavePending(['order-1'], { dialect: { ...standard(), name: 'acme' } })
+    const { code, stderr } = await run(['resume', '--header-env', 'BILLING_AUTH'])
+    expect([code, stderr]).toEqual([1, expect.stringContaining('needs the dialect acme')])
+    expect(jsonLines((await run(['list', '--json'])).stdout)).toMatchObject([{ state: 'pending' }])
   })
 
   test('takes the URL and credentials from a config module', async () => {

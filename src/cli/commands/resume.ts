@@ -14,7 +14,7 @@ import { addGroupFlags, parseDurationArg, parseIntegerArg } from '../input/flags
 import type { GroupFilter } from '../input/flags.ts'
 import { listNeedingAttention } from '../journal/find.ts'
 import { formatNeedsAttention } from '../output/entry-table.ts'
-import { pluralize } from '../output/format.ts'
+import { escapeControls, pluralize } from '../output/format.ts'
 import {
   DELIVERY_COUNTS,
   forEachGroup,
@@ -71,7 +71,17 @@ async function resume({ store, config, out }: Session, flags: ResumeFlags): Prom
     // Each group gets its share of the time that is left, so that a failing one cannot starve the others.
     const shareMs = Math.max(1, (endsAtMs - performance.now()) / groupsLeft--)
     const waitsUntilMs = performance.now() + shareMs
-    const { keys, collecting } = await prepareBacklog(store, group, deadlineMs)
+    const { keys, collecting, dialects } = await prepareBacklog(store, group, deadlineMs)
+    // A client ends the delivery of an entry whose dialect it lacks. A forgotten flag must not do that.
+    const missing = config.options.dialect ? undefined : [...dialects].find((name) => name !== 'standard')
+    if (missing !== undefined) {
+      out.warn(
+        escapeControls(
+          `Skipped the scope ${group.scope} at ${group.endpoint}: it needs the dialect ${missing}. Pass a module that sets it with --config.`,
+        ),
+      )
+      return { ...(await countStates(store, group, keys, 0)), failed: 0, unreadable: 0, collecting }
+    }
     const { failed, unreadable, lookUps } = await withClient(
       createGroupClient(group, store, config, sending, overrides),
       (client) =>
