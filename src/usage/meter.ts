@@ -96,7 +96,11 @@ export function meter(billing: BillingClient, name: string, options: MeterOption
     { id, params, dated, flushAt, flushEveryMs },
     {
       refuseIfClosed: () => calls.assertOpen(),
-      admit: () => background.backlog.reserve(),
+      async admit() {
+        // Read before the first write, so that a journal that is down fails while the count is certainly not stored.
+        await journal.step('read', (store) => store.knowsSinceMs(usageWrite.kind))
+        await background.backlog.reserve()
+      },
       queue: (entry) => background.enqueue(entry),
       createDraft(batch, operationId) {
         const { call } = readCall(parts, usageWrite, batch, { operationId })

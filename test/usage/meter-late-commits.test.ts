@@ -199,7 +199,7 @@ test('bills a count once if the caller retries it immediately after a failure', 
   const journal = faultyJournal(
     inner,
     () => 100,
-    ({ method, number }) => (method === 'replace' && number === 2 ? 'late' : undefined),
+    ({ method, number }) => (method === 'replace' && number === 3 ? 'late' : undefined),
   )
   const { billing, receiver } = setUp({ journal })
   const exports = meter(billing, 'exports')
