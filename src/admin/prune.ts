@@ -128,7 +128,7 @@ function readCutoffs(options: PruneOptions, nowMs: number): Prunable {
   const byKind = readRenamed('namesMs', (value, name) =>
     Object.entries({ usage: 40 * DAY_MS, ...(value as object) })
       .map(([kind, ms]) => [kind, readCutoff(ms, `${name}.${kind}`, 0)] as const)
-      .toSorted(([a], [b]) => (a < b ? -1 : 1)),
+      .sort(([a], [b]) => (a < b ? -1 : 1)),
   )
   return {
     bodiesAtMs: readRenamed('finalMs', (value, name) => readCutoff(value, name, 30 * DAY_MS)),

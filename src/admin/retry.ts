@@ -282,8 +282,8 @@ function renewSendBefore({ sendBeforeAtMs, namedAtMs }: JournalEntry, nowMs: num
   return sendBeforeAtMs === null ? null : nowMs + Math.max(MINUTE_MS, Math.min(maxMs, sendBeforeAtMs - namedAtMs))
 }
 
-function restartWindow({ window }: JournalEntry, nowMs: number): JournalEntry['window'] {
-  return { ...window, startAtMs: window.names === 'shared' ? nowMs : null }
+function restartWindow(entry: JournalEntry, nowMs: number): JournalEntry['window'] {
+  return { ...entry.window, startAtMs: entry.window.names === 'shared' ? nowMs : null }
 }
 
 /**
