@@ -16,7 +16,10 @@ import type { DeliveryResult } from './waiters.ts'
 
 /** A server process lets a held write through this often, in case the uncertain one fails for a reason of its own. */
 const TRIAL_INTERVAL_MS = 5 * MINUTE_MS
-/** Older failures are ignored, so that a server that blocks a device's probes cannot stop delivery forever. */
+/**
+ * Older failures are ignored, and a device risks a write at least this often. So a server that blocks its probes cannot
+ * stop delivery forever.
+ */
 const MAX_FAILURE_AGE_MS = 10 * DAY_MS
 
 /** The network failures since the server's last response. All times are wall times. */
@@ -194,12 +197,12 @@ export class NetworkPause {
     const { firstFailedAtMs, hasResponse, lastFailedAtMs, riskedAtMs } = outage
     const isDayOver = this.#isOlderThan(riskedAtMs, DAY_MS)
     const hasTrialFailed = riskedAtMs > firstFailedAtMs
+    if (this.#isOlderThan(riskedAtMs, MAX_FAILURE_AGE_MS)) return true
     if (this.#uncertainKey === undefined) {
       // The server may block probes, so one write is attempted before held ones expire. A write with a key can be
       // retried, so it goes early: the app may not run again in time.
       const expiryMs = getExpiryMs(entry)
       if (isDayOver && entry.keyed && expiryMs < Infinity) return true
-      if (this.#isOlderThan(lastFailedAtMs, MAX_FAILURE_AGE_MS)) return true
       const lastCallMs = Math.max(entry.namedAtMs, expiryMs - (entry.keyed ? HOUR_MS : 2 * TRIAL_INTERVAL_MS))
       const nowMs = this.#context.journal.clock.nowMs()
       if (nowMs >= lastCallMs && lastFailedAtMs <= lastCallMs && this.#letThroughAtMs < lastCallMs) {

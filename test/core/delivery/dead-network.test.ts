@@ -338,6 +338,19 @@ describe('a server that blocks connectivity checks', () => {
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 2 })
   })
 
+  test('receives the queued writes after ten days, even if the failed write is reset for longer', async () => {
+    const isGood = ({ body, method }: RequestInit): boolean => method === 'POST' && !(body as string).includes('bad')
+    const dialect = standard({ keyRetentionMs: 30 * DAY_MS })
+    const device = setUpDevice((input, init) => (isGood(init) ? device.working : failing)(input, init), { dialect })
+    await settled(device.launch().recordUsage({ meter: 'bad', quantity: 1 }, { operationId: 'bad' }))
+    await device.use(3)
+    for (const billed of [0, 3]) {
+      await pass(6 * DAY_MS)
+      await device.use(0, 10 * MINUTE_MS)
+      expect(device.ledger.effects).toHaveLength(billed)
+    }
+  })
+
   test('receives the queued writes at most ten days after the network failure', async () => {
     const device = await setUpAfterOutage(10 * DAY_MS, ['POST'])
     await device.use(0)

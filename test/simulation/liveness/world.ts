@@ -232,10 +232,11 @@ export class World {
       while (this.line.nowMs < untilMs && isWaiting())
     }
     await run(atWorstMs)
-    // A device whose probes never get a response cannot tell a healthy server from dead Wi-Fi. It waits for a call, or
-    // until its last failure is ten days old.
+    // A device whose probes never get a response cannot tell a healthy server from dead Wi-Fi. It risks one write every
+    // ten days, which may be one that is always reset.
     const { platform, signsBody } = this.plan.setting
-    if (platform === 'device' && signsBody && isWaiting()) {
+    const resets = [...this.writes.values()].filter(({ poison }) => poison === 'reset').length
+    for (let turn = 0; platform === 'device' && signsBody && turn <= resets && isWaiting(); turn += 1) {
       this.#set({ isRunning: false })
       await this.line.pass(10 * DAY_MS)
       this.#set(HEALTHY)
