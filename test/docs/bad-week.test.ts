@@ -32,8 +32,8 @@ const PHONE_WEEK: readonly (readonly Condition[])[] = [
   ['portal', 'portal', 'portal'],
   ['offline', 'offline', 'offline'],
   ['dead', '503', 'offline'],
-  ['401', 'offline', 'dead'],
-  ['offline', 'dead', 'portal'],
+  ['401', '401', '401'],
+  ['401', '401', 'portal'],
   ['dead', 'ok', 'ok'],
 ]
 
