@@ -1,4 +1,6 @@
 /** Runs the checkout pages of the README and docs/react.md against `stripePayments` and the fake Stripe. */
+// React DOM and Vue remember the document that they find when they load, so this file must not share a process.
+// @vitest-environment-options { "process": "checkout-pages" }
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { createRequire } from 'node:module'

@@ -1,6 +1,9 @@
 /**
  * Runs before each Node test file. The files share worker processes, because a new process for each file would cost
  * minutes. So each file gets its own copy of our modules, and whatever it has left in the process is undone.
+ *
+ * Packages are loaded only once. A file that changes one permanently, or uses `vi.mock`, needs a process of its own. It gets
+ * one through environment options that no other file has, as test/docs/checkout-pages.test.ts does.
  */
 import { getCallSites } from 'node:util'
 import { afterAll, vi } from 'vitest'
@@ -9,7 +12,9 @@ vi.resetModules()
 
 const env = { ...process.env }
 const cwd = process.cwd()
-const { fetch, setTimeout, setInterval, clearTimeout } = globalThis
+// Names with an underscore belong to vitest or to a package.
+const listGlobals = (): string[] => Object.getOwnPropertyNames(globalThis).filter((name) => !name.startsWith('_'))
+const globals = new Map(listGlobals().map((name) => [name, Object.getOwnPropertyDescriptor(globalThis, name)!]))
 const timers = new Set<NodeJS.Timeout>()
 
 /** Remembers the library's real timers. A client that was never closed would otherwise go on working in later files. */
@@ -29,8 +34,9 @@ afterAll(() => {
   vi.restoreAllMocks()
   vi.unstubAllGlobals()
   vi.unstubAllEnvs()
+  for (const name of listGlobals()) if (!globals.has(name)) Reflect.deleteProperty(globalThis, name)
+  for (const [name, descriptor] of globals) Reflect.defineProperty(globalThis, name, descriptor)
   for (const timer of timers) clearTimeout(timer)
-  Object.assign(globalThis, { fetch, setTimeout, setInterval })
   for (const name of Object.keys(process.env)) if (!(name in env)) delete process.env[name]
   Object.assign(process.env, env)
   process.chdir(cwd)
