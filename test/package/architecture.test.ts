@@ -143,6 +143,7 @@ test('decision code uses no global clock, randomness, network or storage', () =>
     'admin/prune.ts',
     'admin/retry.ts',
     'admin/health.ts',
+    'admin/retry-all.ts',
     'usage/buildbase.ts',
     'usage/standard-batches.ts',
     'backend/stripe/usage.ts',
@@ -168,6 +169,13 @@ test('decision code uses no global clock, randomness, network or storage', () =>
     visit(file)
   }
   expect(seen).toEqual([])
+})
+
+// react-native.test.ts runs an app without them, but does not reach every line.
+test('code that runs on phones calls no method that Hermes lacks', () => {
+  const missing = /\.(?:toSorted|toReversed|toSpliced|toWellFormed|fromAsync|groupBy|withResolvers)\(/
+  const onPhones = listSources().filter((path) => isIn(path, ['core/', 'usage/', 'browser/', 'admin/']))
+  expect(onPhones.filter((path) => !isIn(path, NODE_ONLY) && missing.test(parse(path).text))).toEqual([])
 })
 
 function parsePackageName(to: string): string {

@@ -45,6 +45,14 @@ test('sends the operation ID in the body, and looks the charge up by it', () => 
   expect(dialect).toMatchObject({ name: 'backend', takesByName: true, lookUp: { misses: 1, delayMs: 0 } })
 })
 
+test.each([
+  ['its own ID', { id: 'ch_7', status: 'succeeded' }, 'applied'],
+  ['our order and a payment', { id: 'order-7', status: 'succeeded', payment: 'pi_1' }, 'applied'],
+  ['another order and a payment', { id: 'order-8', status: 'succeeded', payment: 'pi_1' }, 'unclear'],
+])('reads a look-up response with %s', (_what, body, found) => {
+  expect(dialect.lookUp?.read(reply(200, body), { ...asked, operationId: 'order-7' })).toMatchObject({ found })
+})
+
 test('retries a payment automatically for one hour', () => {
   expect(getKeyWindowMs(dialect, 'charge')).toBe(3_600_000)
 })
