@@ -253,15 +253,13 @@ describe('chromium', () => {
   test('another tab takes over from a tab frozen mid-charge, which later gets the result', async () => {
     const { browser, receiver } = await server('chromium')
     await using _ = browser
-    let isFirst = true
+    let failFirst: (() => void) | undefined
     browser.handle('/v1/', async (request) => {
       const reply = await receiver.fetch(request)
-      // The first response never arrives, so the frozen tab can only get the result from the journal.
-      if (isFirst) {
-        isFirst = false
-        return undefined
-      }
-      return reply
+      if (failFirst) return reply
+      // The first receipt never arrives, so the frozen tab can only get the result from the journal.
+      await new Promise<void>((resolve) => (failFirst = resolve))
+      return new Response(null, { status: 504 })
     })
     await browser.run(open, null)
     await browser.run(begin, 'order-1')
@@ -285,6 +283,7 @@ describe('chromium', () => {
     expect(performance.now() - beganAtMs).toBeLessThan(20_000)
     await tools.send('Target.closeTarget', { targetId })
     await tools.send('Page.setWebLifecycleState', { state: 'active' }, sessionId)
+    failFirst?.()
     const { result } = await tools.send<{ result: { value: string } }>(
       'Runtime.evaluate',
       { expression: 'asked.then(({ status }) => status)', awaitPromise: true, returnByValue: true },
