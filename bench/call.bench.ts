@@ -10,7 +10,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import axios from 'axios'
 import axiosRetry from 'axios-retry'
-import { createBillingClient, forgetfulJournal } from 'billonce'
+import { createBillingClient, memoryJournal } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { undiciFetch } from 'billonce/undici'
@@ -172,7 +172,7 @@ try {
   const flushMs: number[] = []
   for (let round = 1 - WARM_UP_ROUNDS; round <= ROUNDS; round += 1) {
     for (const concurrency of CONCURRENCIES) {
-      forgetful = billonce(forgetfulJournal())
+      forgetful = billonce(memoryJournal())
       // Rotate the order, so that no variant always runs after the same one.
       const turn = (round + WARM_UP_ROUNDS) % subjects.length
       for (const { name, call, rounds } of [...subjects.slice(turn), ...subjects.slice(0, turn)]) {

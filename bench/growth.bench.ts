@@ -65,8 +65,8 @@ async function pruneOlder(journal: JournalStore, days: number): Promise<{ ms: nu
   const client = createBillingClient({ baseUrl: endpoint, scope, journal })
   const beganMs = performance.now()
   const { operations } = await prune(client, {
-    finalMs: Math.round(days * DAY_MS),
-    namesMs: { usage: Math.round(days * DAY_MS) },
+    bodiesAfterMs: Math.round(days * DAY_MS),
+    entriesAfterMs: { usage: Math.round(days * DAY_MS) },
   })
   return { ms: performance.now() - beganMs, operations }
 }

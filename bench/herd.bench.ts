@@ -288,7 +288,7 @@ function perOperation(nextMs: (attempt: number, random: () => number) => number,
 /** Models core/delivery/background.ts, with the real throttle and each entry's back-off. */
 function createPacedPolicy(policy: ThrottlePolicy): Policy {
   return (world) => {
-    const pace = new Throttle(policy)
+    const throttle = new Throttle(policy)
     const open = new Map<string, Operation>()
     let inFlight = 0
     let isPausing = false
@@ -310,27 +310,27 @@ function createPacedPolicy(policy: ThrottlePolicy): Policy {
     }
     const send = (key: string, operation: Operation): void => {
       inFlight += 1
-      pace.begin(key, operation.lastAttemptAtMs)
+      throttle.begin(key, operation.lastAttemptAtMs)
       world.send(operation, (isAnswered) => {
         inFlight -= 1
         if (isAnswered) open.delete(key)
         else {
-          const failures = pace.countFailures(key) ?? 0
+          const failures = throttle.countFailures(key) ?? 0
           operation.nextAttemptAtMs =
             failures === 0 ? 0 : world.now() + backoffMs(failures, defaults.baseDelayMs, policy.longestMs, world.random)
         }
-        pace.end(key, isAnswered ? 'answered' : 'failed', world.now())
-        const pauseMs = pace.waitMs(world.random)
+        throttle.end(key, isAnswered ? 'answered' : 'failed', world.now())
+        const pauseMs = throttle.waitMs(world.random)
         if (pauseMs === 0) return poll()
         isPausing = true
         lookIn(pauseMs)
       })
     }
     const poll = (): void => {
-      if (isPausing || inFlight >= pace.concurrency) return
+      if (isPausing || inFlight >= throttle.concurrency) return
       const due = [...open].filter(([, result]) => !result.isInFlight && result.nextAttemptAtMs <= world.now())
-      const freeSlots = pace.concurrency - inFlight
-      const first = pace.isSlow
+      const freeSlots = throttle.concurrency - inFlight
+      const first = throttle.isSlow
         ? orderQueue(due.map(toQueueItem), freeSlots).map(({ key }) => key)
         : due.slice(0, freeSlots).map(([key]) => key)
       for (const key of first) send(key, open.get(key)!)
@@ -350,7 +350,7 @@ function createPacedPolicy(policy: ThrottlePolicy): Policy {
 const fullJitter = (attempt: number, random: () => number): number => backoffMs(attempt, 1000, 30_000, random)
 
 /** The client's defaults, from options.ts. */
-const { pace: shipped, policy: defaults } = readOptions({ baseUrl: 'https://api.example.com', scope: 'bench' })
+const { throttle: shipped, policy: defaults } = readOptions({ baseUrl: 'https://api.example.com', scope: 'bench' })
 
 const OURS = 'billonce, as shipped'
 const POLICIES: readonly { readonly name: string; readonly policy: Policy }[] = [

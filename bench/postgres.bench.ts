@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict'
 import { createBillingClient } from 'billonce'
-import { prune } from 'billonce/desk'
+import { prune } from 'billonce/admin'
 import pg from 'pg'
 import { postgresJournal } from 'billonce/postgres'
 import { sampleEntry } from 'billonce/testing'
@@ -108,7 +108,7 @@ try {
     journal,
   })
   const calls: readonly { readonly name: string; readonly call: () => Promise<unknown> }[] = [
-    { name: 'prune, nothing due', call: () => prune(client, { finalMs: 3650 * 86_400_000 }) },
+    { name: 'prune, nothing due', call: () => prune(client, { bodiesAfterMs: 3650 * 86_400_000 }) },
     {
       name: 'list of 100 open ones',
       call: () => journal.list({ endpoint, scope, states: ['pending', 'sending', 'accepted', 'unknown'] }, 100),

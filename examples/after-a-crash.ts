@@ -13,7 +13,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { createBillingClient, unwrap } from 'billonce'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 
 const [, , baseUrl] = process.argv
@@ -39,7 +39,7 @@ async function work(url: string): Promise<void> {
 /** Starts the server and the worker, kills and restarts the worker, and counts the charges. */
 async function watch(): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-crash-'))
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   let kill: (() => void) | undefined
   const server = await startServer({
     async handle(request) {

@@ -9,7 +9,7 @@
  */
 import { createBillingClient, OperationConflictError } from 'billonce'
 import type { Outcome } from 'billonce'
-import { chaos, createReceiver } from 'billonce/testing'
+import { chaos, createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 
 /** Each event has a business ID, which becomes the operation ID and so prevents billing it twice. */
@@ -61,7 +61,7 @@ const events: readonly BusinessEvent[] = [
   { kind: 'image-rendered', image: 'img-55', customer: 'cus_ada', credits: 4 },
 ]
 
-const receiver = createReceiver({ faults: [chaos({ probability: 0.6, seed: 4 })] })
+const receiver = createFakeApi({ faults: [chaos({ probability: 0.6, seed: 4 })] })
 const server = process.env['BILLING_URL'] === undefined ? await startServer(receiver) : undefined
 
 const billing = createBillingClient({

@@ -1,8 +1,8 @@
 import { createBillingClient } from 'billonce'
-import { createReceiver, loseReply } from 'billonce/testing'
+import { createFakeApi, loseResponse } from 'billonce/testing'
 
 // A billing server in memory. It makes the charge, and then its first reply gets lost on the way back.
-const receiver = createReceiver({ faults: [loseReply({ attempt: 1 })] })
+const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
 const baseUrl = 'https://api.example.com'
 const billing = createBillingClient({ baseUrl, scope: 'org_42/test', fetch: receiver.fetch })
 

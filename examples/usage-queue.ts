@@ -8,7 +8,7 @@
  * another machine with another journal. The reports go to BILLING_URL, or else to a fake server.
  */
 import { createBillingClient } from 'billonce'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { PgBoss } from 'pg-boss'
 
@@ -19,7 +19,7 @@ interface Batch {
   readonly takenAt: string
 }
 
-const server = process.env['BILLING_URL'] === undefined ? await startServer(createReceiver()) : undefined
+const server = process.env['BILLING_URL'] === undefined ? await startServer(createFakeApi()) : undefined
 const billing = createBillingClient({
   baseUrl: process.env['BILLING_URL'] ?? server?.url ?? '',
   endpoint: 'billing',

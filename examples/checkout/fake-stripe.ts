@@ -1,5 +1,5 @@
 /** Serves the fake Stripe, sends its webhooks, and injects faults between it and the backend. */
-import { loseReply, savedFailure } from 'billonce/testing'
+import { loseResponse, savedFailure } from 'billonce/testing'
 import type { Fault as StripeFault, FaultTarget } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import type { RunningServer } from 'billonce/testing/server'
@@ -28,8 +28,8 @@ export class FakeStripe {
     this.#backend = backend
     const ifArmed = (fault: Fault, kind: string): FaultTarget => ({ kind, when: () => this.armed.delete(fault) })
     const faults: StripeFault[] = [
-      loseReply(ifArmed('lose-create', 'create')),
-      loseReply(ifArmed('lose-confirm', 'confirm')),
+      loseResponse(ifArmed('lose-create', 'create')),
+      loseResponse(ifArmed('lose-confirm', 'confirm')),
       savedFailure(500, ifArmed('saved-error', 'confirm')),
     ]
     // This page has no Stripe.js, where a customer accepts a mandate. So its debit is a card that takes days.

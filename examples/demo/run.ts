@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { mkdtempSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { loseReply, savedFailure, type Fault, type FaultTarget } from 'billonce/testing'
+import { loseResponse, savedFailure, type Fault, type FaultTarget } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
 import { order, purchases, type Program, type Status } from './programs.ts'
@@ -42,7 +42,7 @@ const charging: FaultTarget = {
 const DAY_MS = 24 * 60 * 60 * 1000
 
 export const situations: readonly Situation[] = [
-  { name: 'the response is lost', faults: [loseReply(charging)] },
+  { name: 'the response is lost', faults: [loseResponse(charging)] },
   { name: 'killed, started again', killedForMs: 0 },
   { name: 'killed, started next day', killedForMs: DAY_MS },
   { name: 'two devices at once', devices: 2 },

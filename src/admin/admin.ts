@@ -234,7 +234,7 @@ export async function reconcile(
         if (getRefundFacts(entry)) return { found: 'unclear' }
         return await (lookUp ? runUserLookUp(billing, entry, lookUp) : receiver.lookUp(entry))
       },
-      most: concurrency,
+      concurrency,
       onProgress: (progress) => onProgress && callListener(onProgress, progress),
       isOver: () => signal?.aborted === true,
     },

@@ -66,7 +66,7 @@ const DEFAULT_DEADLINE_MS = 60_000
  *   return createBillingClient({
  *     baseUrl: 'https://api.example.com',
  *     scope: login.scope,
- *     names: 'own',
+ *     operationIds: 'local',
  *     credentials: () => ({ scope: login.scope, headers }),
  *   })
  * })

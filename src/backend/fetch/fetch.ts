@@ -106,7 +106,9 @@ export function journaledFetch(options: JournaledFetchOptions): JournaledFetch {
       endpoint: dialect.name,
       dialect,
       writes: [defineSdkWrite(api)],
-      names: 'own',
+      operationIds: 'local',
+      // Neither name is an option here, so a value under the old one is ignored too.
+      names: undefined,
       retry,
     },
     { ...runtime, transport: captureResponses(runtime.transport, api, keyHeader, waiting) },

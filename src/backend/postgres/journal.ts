@@ -171,9 +171,9 @@ function readSettings(options: PostgresJournalOptions): DatabaseSettings {
       "postgresJournal needs options with a pool, such as postgresJournal({ pool, schema: 'billonce' }).",
     )
   const { pool, migrate = true, connections = 4, timeoutMs = 30_000, pollMs = 1000, allowFsyncOff = false } = options
-  const whole = (value: number, field: string, least: number, most: number): number => {
-    if (!Number.isSafeInteger(value) || value < least || value > most)
-      throw new InvalidInputError(field, `${field} must be a whole number from ${least} to ${most}.`)
+  const whole = (value: number, field: string, min: number, max: number): number => {
+    if (!Number.isSafeInteger(value) || value < min || value > max)
+      throw new InvalidInputError(field, `${field} must be a whole number from ${min} to ${max}.`)
     return value
   }
   return {

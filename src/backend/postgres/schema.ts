@@ -55,11 +55,11 @@ export function readTableNames(place: PostgresJournalPlace): TableNames {
   }
 }
 
-function assertIdentifier(value: unknown, field: string, most: number): void {
-  if (typeof value !== 'string' || !/^[A-Za-z_][A-Za-z0-9_]*$/.test(value) || value.length > most) {
+function assertIdentifier(value: unknown, field: string, maxLength: number): void {
+  if (typeof value !== 'string' || !/^[A-Za-z_][A-Za-z0-9_]*$/.test(value) || value.length > maxLength) {
     throw new InvalidInputError(
       field,
-      `${field} must have only letters, digits and _, not begin with a digit, and have at most ${most} characters.`,
+      `${field} must have only letters, digits and _, not begin with a digit, and have at most ${maxLength} characters.`,
     )
   }
 }

@@ -140,7 +140,7 @@ function createPayments<Tx>(
     endpoint: ORDERS_ENDPOINT,
     scope,
     journal: store,
-    names: 'own',
+    operationIds: 'local',
     fetch: options.fetch,
     // Time out before the browser does. If Stripe is still working by then, we retry with the same idempotency key.
     retry: { attemptTimeoutMs: 10_000 },

@@ -53,7 +53,7 @@ const MAX_DIGITS = 15
  *   scope: 'shop-eu/live',
  *   credentials: { authorization: `Bearer ${secretKey}` },
  *   dialect: stripeUsage(),
- *   names: 'own',
+ *   operationIds: 'local',
  * })
  * await billing.recordUsage({ meter: 'exports', quantity: 1, customer: 'cus_1' }, { operationId: 'export:job-7' })
  */

@@ -36,12 +36,12 @@ export function formatTable<T>(
     .map(({ column, cells }) => ({
       column,
       cells,
-      natural: cells.reduce((most, cell) => Math.max(most, stringWidth(cell)), column.head.length),
+      natural: cells.reduce((max, cell) => Math.max(max, stringWidth(cell)), column.head.length),
     }))
   const getMinTotalWidth = (all: typeof shown): number =>
     all.reduce((sum, { column, natural }) => sum + Math.min(natural, column.minWidth ?? natural) + GAP, -GAP)
   while (getMinTotalWidth(shown) > width) {
-    const drop = shown.reduce((most, { column }) => Math.max(most, column.dropOrder ?? 0), 0)
+    const drop = shown.reduce((max, { column }) => Math.max(max, column.dropOrder ?? 0), 0)
     if (drop === 0) break
     shown = shown.filter(({ column }) => column.dropOrder !== drop)
   }
@@ -60,8 +60,8 @@ export function formatTable<T>(
     excess -= 1
   }
   const cell = (text: string, index: number): string => {
-    const most = widths[index] ?? 0
-    return stringWidth(text) > most ? `${truncateToWidth(text, most - 1)}…` : text
+    const max = widths[index] ?? 0
+    return stringWidth(text) > max ? `${truncateToWidth(text, max - 1)}…` : text
   }
   const formatLine = (texts: readonly string[], paint: (text: string, index: number) => string): string =>
     texts
@@ -110,6 +110,6 @@ export function formatFields(
   fields: readonly (readonly [label: string, value: string])[],
   paintLabel: (text: string) => string = (text) => text,
 ): string {
-  const widest = fields.reduce((most, [label]) => Math.max(most, label.length), 0)
+  const widest = fields.reduce((max, [label]) => Math.max(max, label.length), 0)
   return fields.map(([label, value]) => `${paintLabel(label.padEnd(widest))}  ${value}`).join('\n')
 }

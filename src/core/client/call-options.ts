@@ -44,7 +44,8 @@ export function readCall(
   const volatileFields = options.volatileFields ?? []
   const allowed = definition.volatile ?? []
   const stray = volatileFields.find((field) => !allowed.includes(field))
-  if (stray !== undefined) throwInvalid('volatileFields', `may not hold ${stray} in a ${definition.kind}`)
+  if (stray !== undefined)
+    throwInvalid('volatileFields', `must not include ${stray}, which cannot change in a ${definition.kind}`)
   assertSignal(signal)
   const operationId = readOperationId(options.operationId)
   const nowMs = journal.clock.nowMs()
@@ -128,7 +129,7 @@ export function registerDefinition(
     // The same definition can arrive as a different object, from a second bundle or through a Vue proxy. Accept it if
     // its JSON is equal, which ignores the functions because they cannot be compared.
     if (JSON.stringify(known) === JSON.stringify(definition)) return
-    throwInvalid('kind', `${definition.kind} is taken; choose another`)
+    throwInvalid('kind', `${definition.kind} is already defined in another way. Choose another kind`)
   }
   defineWrite(definition)
   assertRetriesFitKeyWindow(definition.kind, settings.dialect, settings.policy)

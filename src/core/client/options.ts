@@ -148,7 +148,7 @@ export interface Settings extends ReceiverSettings {
   readonly policy: RetryPolicy
   readonly names: 'shared' | 'own'
   readonly concurrency: number
-  readonly pace: ThrottlePolicy
+  readonly throttle: ThrottlePolicy
   /** `undefined` for the default. */
   readonly maxBacklog: number | undefined
   readonly keepAlive: WaitUntil | undefined
@@ -200,7 +200,7 @@ export function readOptions(options: BillingClientOptions): Settings {
     ...readList<AnyWriteDefinition>(options.writes, 'writes').map(readDefinition),
   ]
   const twin = writes.map(({ kind }) => kind).find((kind, index, kinds) => kinds.indexOf(kind) !== index)
-  if (twin) throwInvalid('writes', `define ${twin} twice`)
+  if (twin) throwInvalid('writes', `has a kind that is already defined: ${twin}`)
   for (const { kind } of writes) assertRetriesFitKeyWindow(kind, dialect, policy)
   const names = readNames(options)
   const scope = readName(options.scope, 'scope')
@@ -224,11 +224,11 @@ export function readOptions(options: BillingClientOptions): Settings {
     hasChosenNames: names !== undefined,
     concurrency,
     // bench/herd.bench.ts measures these values with many clients that recover from an outage at once.
-    pace: {
+    throttle: {
       baseMs: 2 * backgroundBaseMs(policy),
       capMs: 30_000,
       longestMs: MAX_BACKGROUND_DELAY_MS,
-      most: concurrency,
+      maxConcurrency: concurrency,
     },
     maxBacklog:
       options.maxBacklog === undefined || options.maxBacklog === Infinity
@@ -290,7 +290,7 @@ function readDialect(dialect: Dialect | undefined): Dialect {
   )
   const { minLength, maxLength } = dialect.keyLimits
   if (maxLength < DERIVED_KEY_LENGTH || minLength > DERIVED_KEY_LENGTH)
-    throwInvalid(name, `must take keys of ${DERIVED_KEY_LENGTH} characters`)
+    throwInvalid(name, `must accept idempotency keys of ${DERIVED_KEY_LENGTH} characters`)
   // A dialect's headers are the same for all entries, so they must not set the key or describe the body.
   readHeaders(dialect.headers, dialect.keyHeader('key').name)
   checkStatuses(dialect.statuses ?? {})

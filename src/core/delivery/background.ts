@@ -76,7 +76,7 @@ export class BackgroundDelivery {
     this.#deliveries = deliveries
     this.backlog = new BacklogLimit(context.journal, maxBacklog)
     this.leftAlone = new LeftAloneReporter(context.journal)
-    this.#queue = new SendQueue(context.journal, context.pace, this.leftAlone, this.#updateOwn)
+    this.#queue = new SendQueue(context.journal, context.throttle, this.leftAlone, this.#updateOwn)
     context.journal.closing.addEventListener('abort', () => this.#stopIfInactive())
   }
 
@@ -116,20 +116,20 @@ export class BackgroundDelivery {
     if (!this.#isActive) return
     if (entry) {
       this.#cover(entry)
-      if (this.#context.pace.isSlow) this.#queue.watchExpiry(entry)
+      if (this.#context.throttle.isSlow) this.#queue.watchExpiry(entry)
     }
     this.#scheduleScan(0)
   }
 
   /** Accepts an entry from a background call, and sends it at once if the throttle allows. */
   enqueue(entry: DeliverableEntry): void {
-    const { journal, keepAlive, pace } = this.#context
+    const { journal, keepAlive, throttle } = this.#context
     const { clock, closing } = journal
     if (closing.aborted) return
     this.#cover(entry)
     if (this.#halt.signal.aborted) this.#halt = new AbortController()
     let attempt: Promise<unknown> | undefined
-    if (pace.isSlow || this.#inFlight.size >= pace.concurrency) {
+    if (throttle.isSlow || this.#inFlight.size >= throttle.concurrency) {
       this.#queue.add(entry)
       this.#scheduleScan(0)
     } else {
@@ -176,7 +176,7 @@ export class BackgroundDelivery {
 
   /** The main loop: applies the throttle's delay, sends what is due, and sleeps until the next scan. */
   async #run(): Promise<void> {
-    const { pace, receiver } = this.#context
+    const { throttle, receiver } = this.#context
     const { runtime } = receiver
     let isEager = false
     // Yield once, so that clients that start in the same tick share one query that counts the open entries.
@@ -191,12 +191,12 @@ export class BackgroundDelivery {
         // After a start or wake-up, ignore each entry's own back-off. `Retry-After` still applies.
         isEager = true
       }
-      const { isSpreading } = pace
+      const { isSpreading } = throttle
       this.#deliveries.pause.beginRound('turn')
       // A failed read is emitted as an event. Try again at the next poll.
       await this.#sendDue(isEager ? 'not-before' : 'planned').catch(() => this.#scheduleScan(Infinity))
-      isEager &&= isSpreading && pace.exponent === 0
-      if (this.#queue.isPauseDue && pace.isSlow) continue
+      isEager &&= isSpreading && throttle.exponent === 0
+      if (this.#queue.isPauseDue && throttle.isSlow) continue
       if (this.#starts === 0 && this.#nextScanAtMs === undefined && this.#inFlight.size === 0) break
       // This timer keeps the process alive, so that a short script does not exit before its queue is sent.
       await runtime.sleep(MIN_POLL_INTERVAL_MS, this.#halt.signal)
@@ -223,19 +223,19 @@ export class BackgroundDelivery {
    * device was asleep or offline.
    */
   async #pause(): Promise<void> {
-    const { journal, pace, receiver } = this.#context
+    const { journal, throttle, receiver } = this.#context
     const { runtime } = receiver
     // While the server is healthy, this timer keeps the process alive, so that a short script sends its queue before it
     // exits. During an outage it lets the process exit.
     const sleep = (ms: number, signal: AbortSignal): Promise<void> =>
-      runtime.sleep(ms, signal, pace.exponent > 0 ? 'idle' : undefined)
+      runtime.sleep(ms, signal, throttle.exponent > 0 ? 'idle' : undefined)
     const { isPauseDue } = this.#queue
     this.#queue.isPauseDue = false
     // If the server responds, the failures may be those of bad entries, with good ones behind them that it has not seen.
     const mayBeHealthy = this.#deliveries.pause.responses > this.#responses && this.#queue.hasUntried
     this.#responses = this.#deliveries.pause.responses
     const untilMs =
-      runtime.monotonicMs() + (isPauseDue && !this.#isWoken ? pace.waitMs(runtime.random, mayBeHealthy) : 0)
+      runtime.monotonicMs() + (isPauseDue && !this.#isWoken ? throttle.waitMs(runtime.random, mayBeHealthy) : 0)
     while (this.#isActive && !this.#isWoken) {
       const untilLastChanceMs = this.#queue.nextLastChanceMs - runtime.nowMs()
       // A failed read is emitted as an event.
@@ -254,7 +254,7 @@ export class BackgroundDelivery {
         this.#coverage.kind === 'own'
           ? this.#coverage.entries.size
           : journal.sumCounts(await journal.countOpen(true).catch(() => []), ['pending', 'sending'])
-      await sleep(pace.wake(waiting, runtime.nowMs(), runtime.random), this.#halt.signal)
+      await sleep(throttle.wake(waiting, runtime.nowMs(), runtime.random), this.#halt.signal)
     }
   }
 
@@ -263,7 +263,7 @@ export class BackgroundDelivery {
    * Otherwise only those with a `sendBeforeMs` do, because even a failed attempt keeps them from being canceled.
    */
   async #sendExpiring(): Promise<void> {
-    const { pace } = this.#context
+    const { throttle } = this.#context
     const [first, ...others] = await this.#queue.takeExpiring()
     if (!first) return
     const send = async (entry: DeliverableEntry): Promise<boolean> =>
@@ -274,17 +274,17 @@ export class BackgroundDelivery {
     const following = others.filter(
       ({ state, sendBeforeAtMs }) => isUp || (state === 'pending' && sendBeforeAtMs !== null),
     )
-    await forEachConcurrent(following, pace.maxConcurrency, send)
+    await forEachConcurrent(following, throttle.maxConcurrency, send)
   }
 
   /** Sends the due entries within the concurrency limit, until the throttle requires a delay. */
   async #sendDue(due: Taking['due']): Promise<void> {
-    const { pace } = this.#context
-    const { isSlow } = pace
+    const { throttle } = this.#context
+    const { isSlow } = throttle
     const { signal } = this.#halt
     // A shared journal reserves the entries that it returns, so wait for a free slot before reading.
-    while (this.#inFlight.size >= pace.concurrency) await Promise.race(this.#inFlight.values())
-    if (signal.aborted || pace.isSlow !== isSlow) return this.#scheduleScan(0)
+    while (this.#inFlight.size >= throttle.concurrency) await Promise.race(this.#inFlight.values())
+    if (signal.aborted || throttle.isSlow !== isSlow) return this.#scheduleScan(0)
     this.#nextScanAtMs = undefined
     const coverage = this.#starts > 0 ? NOTHING : this.#coverage
     const scan = new JournalScan(this.#context, {
@@ -296,9 +296,9 @@ export class BackgroundDelivery {
     for await (const entry of this.#queue.entries(scan, this.#scheduleScan)) {
       await this.#deliveries.waitUntilOpened(entry)
       if (this.#inFlight.has(entry.key)) continue
-      while (this.#inFlight.size >= pace.concurrency) await Promise.race(this.#inFlight.values())
+      while (this.#inFlight.size >= throttle.concurrency) await Promise.race(this.#inFlight.values())
       // The server has started to fail, which changes the send order. Scan again.
-      if (signal.aborted || (pace.isSlow && !isSlow)) return this.#scheduleScan(0)
+      if (signal.aborted || (throttle.isSlow && !isSlow)) return this.#scheduleScan(0)
       const mayContinue: Promise<boolean> = this.#attempt(entry, Infinity).finally(() => attempts.delete(mayContinue))
       attempts.add(mayContinue)
       if (isSlow && !(await mayContinue)) break
@@ -315,8 +315,8 @@ export class BackgroundDelivery {
    * @returns whether to continue with the next entry without a delay
    */
   async #attempt(queued: DeliverableEntry, untriedAtMs: number): Promise<boolean> {
-    const { journal, pace } = this.#context
-    pace.begin(queued.key, queued.attempts.at(-1)?.beganAtMs)
+    const { journal, throttle } = this.#context
+    throttle.begin(queued.key, queued.attempts.at(-1)?.beganAtMs)
     const joined = this.#deliveries.getOrStart(queued).join({ ...ONE_ATTEMPT, signal: this.#halt.signal })
     // Failures are emitted as events.
     const attempt = joined.catch(() => undefined)
@@ -328,21 +328,21 @@ export class BackgroundDelivery {
     this.#inFlight.delete(queued.key)
     this.#updateOwn(queued.key, entry)
     const nowMs = journal.clock.nowMs()
-    pace.end(queued.key, hasSent ? (isDeliverable(entry) ? 'failed' : 'answered') : 'none', nowMs)
+    throttle.end(queued.key, hasSent ? (isDeliverable(entry) ? 'failed' : 'answered') : 'none', nowMs)
     if (hasSent) this.#queue.trackAttempt(entry)
     // The queue must not take the pause's attempt for another client's.
     if (delivered?.isHeld) this.#queue.trackAttempt(this.#deliveries.pause.retried?.entry ?? entry)
-    if (delivered?.hasSent && pace.isSlow) this.#queue.watchExpiry(entry)
+    if (delivered?.hasSent && throttle.isSlow) this.#queue.watchExpiry(entry)
     this.#queue.isPauseDue ||= hasSent
     if (!isDeliverable(entry)) {
-      if (pace.isSlow) this.#scheduleScan(0)
+      if (throttle.isSlow) this.#scheduleScan(0)
       else if (!this.#running && this.#inFlight.size === 0) this.#coverage = NOTHING
       return true
     }
     this.#scheduleScan(hasSent || entry.nextAttemptAtMs > nowMs ? getNextCheckAtMs(entry) : untriedAtMs)
     // Without a network or credentials, the other entries cannot be sent either. Any other failure does not hold up the
     // rest of a startup backlog.
-    return pace.isSpreading && !(delivered && isHoldReason(entry.reason))
+    return throttle.isSpreading && !(delivered && isHoldReason(entry.reason))
   }
 
   /** Asks the server for the status of the `accepted` and `unknown` entries. Never rejects. */
@@ -361,7 +361,7 @@ export class BackgroundDelivery {
     }
     try {
       if (journal.sumCounts(await journal.countOpen(true), ['accepted', 'unknown']) > 0)
-        await reconcileWithDialects(this.#context, { most: 1, isOver: () => signal.aborted, pause })
+        await reconcileWithDialects(this.#context, { concurrency: 1, isOver: () => signal.aborted, pause })
     } catch {
       // Failures are emitted as events.
     }

@@ -36,7 +36,7 @@ export class CallRunner {
   /** @throws {ClientClosedError} the client was closed; nothing was stored or sent */
   assertOpen(): void {
     const { journal, receiver } = this.#context
-    if (journal.closing.aborted) throw new ClientClosedError('The client was closed; this call wrote and sent nothing.')
+    if (journal.closing.aborted) throw new ClientClosedError('The client is closed. Nothing was stored or sent.')
     if (!this.#isRuntimeChecked) assertRequiredGlobals(receiver.settings.fetch)
     this.#isRuntimeChecked = true
   }

@@ -5,7 +5,7 @@ import type { RetryPolicy } from './retry-schedule.ts'
 /** What a delivery needs: the journal, the server, the retry policy and the throttle. */
 export interface DeliveryContext extends WriteContext {
   readonly policy: RetryPolicy
-  readonly pace: Throttle
+  readonly throttle: Throttle
   /** Passes work that may outlive its call to the host's `waitUntil`. Never throws. */
   readonly keepAlive: ((work: Promise<unknown>) => void) | undefined
 }

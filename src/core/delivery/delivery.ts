@@ -102,14 +102,15 @@ export async function prepareNewEntry(
   // For example, the browser is offline: the entry is stored as held, and the call waits for the network.
   if (action.kind === 'change') return { entry: after(action.event), prepared: {} }
   if (action.kind !== 'ask-for-credentials' || isQueued) return { entry: draft, prepared: {} }
-  const credentials = receiver.getCredentials(draft)
-  const login = receiver.settings.hasFixedCredentials
-    ? await credentials
-    : await raceDeadline(clock, credentials, clock.monotonicMs() + MAX_CREDENTIALS_WAIT_MS)
-  if (!login) return { entry: draft, prepared: { credentials } }
+  const pending = receiver.getCredentials(draft)
+  const credentials = receiver.settings.hasFixedCredentials
+    ? await pending
+    : await raceDeadline(clock, pending, clock.monotonicMs() + MAX_CREDENTIALS_WAIT_MS)
+  if (!credentials) return { entry: draft, prepared: { credentials: pending } }
   // Without credentials nothing can be sent. The entry is stored as held, and the call returns.
-  if ('held' in login) return { entry: after({ kind: 'held', reason: login.held, nextAttemptAtMs: clock.nowMs() }) }
-  return { entry: after({ kind: 'began', claim: journal.createClaim() }), prepared: { begunWith: login.headers } }
+  if ('held' in credentials)
+    return { entry: after({ kind: 'held', reason: credentials.held, nextAttemptAtMs: clock.nowMs() }) }
+  return { entry: after({ kind: 'began', claim: journal.createClaim() }), prepared: { begunWith: credentials.headers } }
 }
 
 export class Delivery implements StepDetails {
@@ -211,13 +212,13 @@ export class Delivery implements StepDetails {
   /** Runs all steps that need no wait. If one of them stores a new attempt, sends its request. */
   async #attempt(): Promise<AttemptResult> {
     this.#waiters.hasNew = false
-    const { begunWith, credentials } = this.#prepared
-    this.#prepared = { credentials }
+    const { begunWith, credentials: pending } = this.#prepared
+    this.#prepared = { credentials: pending }
     if (begunWith) return await this.#send(begunWith)
-    let login: CredentialsResult | undefined
+    let credentials: CredentialsResult | undefined
     this.#stop = {}
     for (;;) {
-      const at = await this.#readSituation(login)
+      const at = await this.#readSituation(credentials)
       if (!this.#waiters.hasAny) return NOT_SENT
       const action = decideNextAction(this.entry, at)
       switch (action.kind) {
@@ -249,15 +250,15 @@ export class Delivery implements StepDetails {
               break
             }
           }
-          login = await (this.#prepared.credentials ?? this.#receiver.getCredentials(this.entry))
+          credentials = await (this.#prepared.credentials ?? this.#receiver.getCredentials(this.entry))
           this.#prepared = {}
           break
         case 'send': {
           const isBegun = await this.#commit({ kind: 'began', claim: this.#journal.createClaim() })
           this.#leaseWait = undefined
-          if (isBegun && login && 'headers' in login) return await this.#send(login.headers)
+          if (isBegun && credentials && 'headers' in credentials) return await this.#send(credentials.headers)
           // Another client changed the entry first. Decide again, with fresh credentials.
-          login = undefined
+          credentials = undefined
         }
       }
     }
@@ -298,7 +299,7 @@ export class Delivery implements StepDetails {
   }
 
   /** Gathers the input for `decideNextAction`. */
-  async #readSituation(login: CredentialsResult | undefined): Promise<Situation> {
+  async #readSituation(credentials: CredentialsResult | undefined): Promise<Situation> {
     const { clock } = this.#journal
     const { entry } = this
     // If another client holds the lease, a caller waits only `TAKEOVER_MS` and then sends the entry itself. That client
@@ -320,7 +321,7 @@ export class Delivery implements StepDetails {
       isClaimVoid: isFree && entry === this.entry,
       waitMs,
       isWanted: this.#waiters.canRetry(this.#attemptsMade, waitMs),
-      login: login && ('held' in login ? login.held : 'at-hand'),
+      credentials: credentials && ('held' in credentials ? credentials.held : 'available'),
     }
   }
 
@@ -394,7 +395,7 @@ export class Delivery implements StepDetails {
    * @returns the delay before a call may retry; `undefined` if calls do not retry this result
    */
   async #record(begun: DeliverableEntry, reply: Reply, durationMs: number): Promise<number | undefined> {
-    const { journal, pace, policy, receiver } = this.#context
+    const { journal, throttle, policy, receiver } = this.#context
     const attempt = begun.attemptsBegun
     const verdict = receiver.classify(begun, reply)
     const lacksReceipt = reply.kind === 'http' && verdict.kind === 'unclear' && verdict.why === 'not-a-receipt'
@@ -423,7 +424,7 @@ export class Delivery implements StepDetails {
       waitMs = mayGoOn ? byCall.nextAttemptAtMs - nowMs : undefined
       return waitMs !== undefined && this.#waiters.canRetry(this.#attemptsMade, waitMs)
         ? setNextAttempt(entry, attempt, byCall, journal.createClaim(byCall.nextAttemptAtMs))
-        : setNextAttempt(entry, attempt, byBackground(pace.countFailures(begun.key) ?? before.attemptsBegun), null)
+        : setNextAttempt(entry, attempt, byBackground(throttle.countFailures(begun.key) ?? before.attemptsBegun), null)
     }
     try {
       this.entry = await journal.change(this.entry, decide, this)
@@ -527,7 +528,7 @@ export function getSituation({ journal, receiver }: WriteContext, entry: Journal
     waitMs: 0,
     isWanted: true,
     isOnline: receiver.connectivity.isOnline(),
-    login: undefined,
+    credentials: undefined,
   }
 }
 

@@ -107,7 +107,7 @@ async function tryApplyEvidence(
 export interface ReconcilePlan {
   readonly lookUp: (entry: JournalEntry) => Promise<LookUpFinding>
   /** The maximum number of concurrent look-ups. */
-  readonly most: number
+  readonly concurrency: number
   readonly onProgress?: (progress: ReconcileProgress) => void
   /** Once this returns `true`, no further look-ups are started. */
   readonly isOver: () => boolean
@@ -123,7 +123,7 @@ export interface ReconcilePlan {
 /** Looks up all entries that need evidence, a few at a time. A failure does not stop the others. */
 export async function runReconcile(
   context: WriteContext,
-  { lookUp, most, onProgress, onSummary, isOver, lookedUp }: ReconcilePlan,
+  { lookUp, concurrency, onProgress, onSummary, isOver, lookedUp }: ReconcilePlan,
 ): Promise<ReconcileSummary> {
   const { journal } = context
   const counts = { succeeded: 0, rejected: 0, misses: 0, unsettled: 0, contradicted: 0, failed: 0 }
@@ -147,10 +147,10 @@ export async function runReconcile(
       if (!lookedUp.has(entry.key)) shuffled.push([context.receiver.runtime.random(), entry])
     await forEachConcurrent(
       shuffled.sort(([a], [b]) => a - b),
-      most,
+      concurrency,
       ([, entry]) => look(entry),
     )
-  } else await forEachConcurrent(entries, most, look)
+  } else await forEachConcurrent(entries, concurrency, look)
   return { total: found, ...counts }
 }
 

@@ -159,7 +159,7 @@ async function useStoredSpelling(journal: Journal, call: Call): Promise<Call> {
     }
   }
   if (missing)
-    throwInvalid('operationId', `contains '${missing}': a value is missing. Put a real name in quotes, as here`)
+    throwInvalid('operationId', `contains '${missing}': a value is missing. If that word is intended, put it in quotes`)
   return call
 }
 

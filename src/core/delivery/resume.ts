@@ -217,7 +217,7 @@ export class Pass {
   }
 
   async #forEach(items: AsyncIterable<Item> | readonly Item[], attempts: 'first' | 'rest'): Promise<void> {
-    const { journal, pace } = this.#context
+    const { journal, throttle } = this.#context
     const deliver = async (item: Item): Promise<void> => {
       try {
         if (!this.#isOver) await this.#deliver(item, attempts)
@@ -226,7 +226,7 @@ export class Pass {
         if (!this.#isOver) this.#finish('failed')
       }
     }
-    const delivering = forEachConcurrent(items, pace.maxConcurrency, deliver)
+    const delivering = forEachConcurrent(items, throttle.maxConcurrency, deliver)
     await raceDeadline(journal.clock, delivering, this.#plan.endsAtMs, this.#plan.signal)
   }
 
@@ -269,12 +269,12 @@ export class Pass {
 
   /** Looks up the entries that need evidence, each at most once a pass. */
   async #lookUp(): Promise<void> {
-    const { journal, pace } = this.#context
+    const { journal, throttle } = this.#context
     const before = this.#lookUps
     if (!before || this.#isOver) return
     const untilMs = journal.clock.monotonicMs() + this.#plan.deadlineMs
     const looking = reconcileWithDialects(this.#context, {
-      most: pace.maxConcurrency,
+      concurrency: throttle.maxConcurrency,
       isOver: () => this.#isOver || journal.clock.monotonicMs() >= untilMs,
       lookedUp: this.#lookedUp,
       onSummary: (summary) => (this.#lookUps = addUp(before, [summary])),

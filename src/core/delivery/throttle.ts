@@ -20,7 +20,7 @@ export interface ThrottlePolicy {
   /** The maximum delay in a long outage. */
   readonly longestMs: number
   /** The maximum number of concurrent attempts. */
-  readonly most: number
+  readonly maxConcurrency: number
 }
 
 /** A background attempt in flight. */
@@ -108,7 +108,7 @@ export class Throttle {
   constructor(policy: ThrottlePolicy) {
     const toExponent = (ms: number): number => Math.max(1, Math.ceil(Math.log2(ms / Math.max(1, policy.baseMs))))
     this.#policy = policy
-    this.maxConcurrency = policy.most
+    this.maxConcurrency = policy.maxConcurrency
     this.#capExponent = toExponent(policy.capMs)
     this.#maxExponent = Math.max(this.#capExponent, toExponent(policy.longestMs))
   }
@@ -257,15 +257,15 @@ export interface QueueItem {
 }
 
 /**
- * Returns the first `most` entries in send order. Entries that may already have taken effect (`isInDoubt`) have
+ * Returns the first `maxCount` entries in send order. Entries that may already have taken effect (`isInDoubt`) have
  * priority, because they must be retried before their idempotency keys expire. They alternate with the other entries,
  * which would otherwise starve behind entries that always fail. Within each group, the least recently tried entry goes
  * first.
  */
-export function orderQueue(items: readonly QueueItem[], most: number): QueueItem[] {
+export function orderQueue(items: readonly QueueItem[], maxCount: number): QueueItem[] {
   const sorted = [...items].sort((a, b) => Number(b.isInDoubt) - Number(a.isInDoubt) || a.sinceMs - b.sinceMs)
   const others = sorted.filter(({ isInDoubt }) => !isInDoubt)
-  return interleave(sorted, others).slice(0, most)
+  return interleave(sorted, others).slice(0, maxCount)
 }
 
 /** Takes from both lists in turn. An item that is in both keeps its earlier place. */

@@ -93,7 +93,7 @@ function unreadableError(
   why: string,
   fault: 'damaged' | 'newer-format' = 'damaged',
 ): JournalUnavailableError {
-  const remedy = fault === 'damaged' ? 'Restore it, or ask the receiver about this key' : 'Update billonce'
+  const remedy = fault === 'damaged' ? 'Restore a backup, or look up this key on the server' : 'Update billonce'
   return new JournalUnavailableError(
     `The entry ${String(key)} cannot be read and was left unchanged: ${why}. ${remedy}.`,
     { fault },

@@ -391,7 +391,7 @@ export function getStateReason(entry: JournalEntry): { reason?: StateReason } {
 
 /** Throws for a store that reported a version conflict although the entry is unchanged. A retry would loop forever. */
 export function throwUnexplainedConflict(): never {
-  return throwDamaged('The journal refused a change without a reason.')
+  return throwDamaged('The journal reported a conflict, but the entry has not changed.')
 }
 
 function throwDamaged(message: string): never {

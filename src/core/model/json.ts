@@ -45,7 +45,7 @@ function readValue(value: unknown, path: string, above: readonly object[]): Json
     if (Math.abs(value) > Number.MAX_SAFE_INTEGER) throwInvalid(path, 'is beyond 2^53 - 1; pass it as a string')
     return value === 0 ? 0 : value
   }
-  if (typeof value !== 'object') throwInvalid(path, `is a ${typeof value}, which JSON cannot carry`)
+  if (typeof value !== 'object') throwInvalid(path, `is a ${typeof value}, which JSON does not support`)
 
   if (above.includes(value)) throwInvalid(path, 'refers to itself')
   if (above.length >= MAX_DEPTH) throwInvalid(path, `is nested more than ${MAX_DEPTH} levels deep`)

@@ -76,7 +76,7 @@ export function randomOperationId(): OperationId {
   try {
     return uuidV7() as OperationId
   } catch {
-    return throwInvalid('crypto', 'is missing in this runtime; load a polyfill or choose a name')
+    return throwInvalid('crypto', 'is missing in this runtime. Load a polyfill, or pass your own ID')
   }
 }
 

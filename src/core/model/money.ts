@@ -56,7 +56,7 @@ export function readCurrency(value: unknown, field: string, anyCurrency: boolean
   if (typeof Intl === 'undefined' || typeof Intl.supportedValuesOf !== 'function') return value
   currencies ??= new Set(Intl.supportedValuesOf('currency'))
   if (!currencies.has(value.toUpperCase())) {
-    throwInvalid(field, `'${value}' is an unknown currency; anyCurrency: true allows it`)
+    throwInvalid(field, `'${value}' is an unknown currency. To allow it, pass anyCurrency: true`)
   }
   return value
 }

@@ -31,7 +31,7 @@ export interface Situation {
   readonly isWanted: boolean
   readonly isOnline: boolean
   /** Whether credentials are available. `undefined` if they have not been requested yet. */
-  readonly login: 'at-hand' | HoldReason | undefined
+  readonly credentials: 'available' | HoldReason | undefined
 }
 
 export type NextAction =
@@ -61,9 +61,9 @@ export function decideNextAction(entry: JournalEntry, situation: Situation): Nex
   if (situation.waitMs > 0) return { kind: 'wait', until: 'due' }
   if (!situation.isOnline)
     return entry.reason === 'offline' ? { kind: 'wait', until: 'online' } : toHoldAction('offline', nowMs)
-  if (situation.login === undefined) return { kind: 'ask-for-credentials' }
-  if (situation.login === 'at-hand') return { kind: 'send' }
-  return entry.reason === situation.login ? REST : toHoldAction(situation.login, nowMs)
+  if (situation.credentials === undefined) return { kind: 'ask-for-credentials' }
+  if (situation.credentials === 'available') return { kind: 'send' }
+  return entry.reason === situation.credentials ? REST : toHoldAction(situation.credentials, nowMs)
 }
 
 /** The event that ends the delivery without another attempt, if there is one. */

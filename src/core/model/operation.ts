@@ -117,7 +117,7 @@ export function readPath(value: unknown, field: string): string {
 export function readEncoded(encoded: EncodedBody): EncodedBody {
   const { body, contentType } = encoded
   if (typeof body !== 'string' || typeof contentType !== 'string' || !contentType || !HEADER_VALUE.test(contentType))
-    throwInvalid('encode', 'must return { body, contentType } that HTTP can carry')
+    throwInvalid('encode', 'must return { body, contentType }: a string and a valid header value')
   return { body, contentType }
 }
 

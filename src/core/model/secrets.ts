@@ -9,7 +9,7 @@ import { mustBe, throwInvalid } from '../errors.ts'
  */
 export function readSecret(value: unknown, field: string, form: RegExp, words: string): string {
   const text = typeof value === 'string' ? value.trim() : ''
-  if (/\p{Cc}/u.test(text)) throwInvalid(field, 'has a line break or another control character within')
+  if (/\p{Cc}/u.test(text)) throwInvalid(field, 'contains a line break or another control character')
   mustBe(form.test(text), field, words)
   return text
 }

@@ -216,5 +216,5 @@ function isStorableVerdict(verdict: Verdict): boolean {
 }
 
 export function throwNoLookUp(): never {
-  return throwInvalid('lookUp', 'must be given: the dialect has no look-up')
+  return throwInvalid('lookUp', 'is required, because the dialect has no look-up')
 }

@@ -90,7 +90,7 @@ export class Dispatcher {
     const stagger = new Stagger(this.#root.journal.clock, this.#clients)
     const isOver = (): boolean => this.#halt.signal.aborted
     const lookUp = async (scope: string): Promise<void> => {
-      if (!isOver()) await reconcileWithDialects(getInternals(this.#clients.get(scope)), { most: 1, isOver })
+      if (!isOver()) await reconcileWithDialects(getInternals(this.#clients.get(scope)), { concurrency: 1, isOver })
     }
     // Failures are emitted as events.
     for (const scope of scopes) stagger.run(scope, () => lookUp(scope)).catch(() => {})

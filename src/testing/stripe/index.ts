@@ -40,7 +40,7 @@ export interface StripeOptions extends AccessOptions, SessionOptions, Subscripti
    */
   readonly clock?: ReceiverClock
   /**
-   * Faults to inject, created with the same functions as for `createReceiver`. The `kind` of a target is `create`,
+   * Faults to inject, created with the same functions as for `createFakeApi`. The `kind` of a target is `create`,
    * `retrieve`, `list`, `search`, `update`, `confirm`, `cancel`, `capture`, `token`, `usage`, `refund`,
    * `retrieve-refund`, `list-refunds`, `retrieve-dispute`, `list-disputes`, `events`, `create-session`,
    * `retrieve-session`, `list-sessions`, `expire-session`, `retrieve-subscription`, `list-subscriptions`,
@@ -244,7 +244,7 @@ const TRAFFIC = {
  * the next use of the fake.
  *
  * @example
- * const fake = createStripe({ faults: [loseReply({ kind: 'confirm', times: 1 })] })
+ * const fake = createStripe({ faults: [loseResponse({ kind: 'confirm', times: 1 })] })
  * const stripe = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(fake.fetch) })
  * await stripe.paymentIntents.create({ amount: 1250, currency: 'eur' })
  * expect(fake.ledger.charges).toHaveLength(0)

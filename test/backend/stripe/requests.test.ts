@@ -243,7 +243,7 @@ test('trims a trailing line break from secrets, and rejects one in the middle', 
   expect(response.status).toBe(200)
   expect(shop.stripe.ledger.charges).toHaveLength(1)
   const wrong = (): unknown => shop.newBackend({ webhookSecret: 'whsec_te\nst' })
-  expect(wrong).toThrow('webhookSecret has a line break or another control character within.')
+  expect(wrong).toThrow('webhookSecret contains a line break or another control character.')
 })
 
 test("reports to onError when an order's amount is a string", async () => {

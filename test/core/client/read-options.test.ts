@@ -40,7 +40,7 @@ test('applies the documented defaults', () => {
     ownsStore: false,
     names: 'shared',
     concurrency: 8,
-    pace: { baseMs: 1000, capMs: 30_000, longestMs: 300_000, most: 8 },
+    throttle: { baseMs: 1000, capMs: 30_000, longestMs: 300_000, maxConcurrency: 8 },
     fetch: undefined,
     policy: {
       maxAttempts: 5,
@@ -94,7 +94,7 @@ test('uses the options that are given', async () => {
     credentials,
     dialect: [dialect, older],
     writes: [refund],
-    names: 'own',
+    operationIds: 'local',
     anyCurrency: true,
     concurrency: 3,
     fetch,
@@ -415,3 +415,8 @@ test('neither mutates the options nor sees later mutations', () => {
   expect(settings.policy).toMatchObject({ maxAttempts: 2, alsoStatuses: [429] })
   expect(settings.writes).toHaveLength(4)
 })
+
+test.each([{ operationIds: 'local' }, { names: 'own' }, { operationIds: 'local', names: 'own' }] as const)(
+  'stores %j as the same setting',
+  (options) => expect(read(options).names).toBe('own'),
+)

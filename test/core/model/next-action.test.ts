@@ -17,7 +17,7 @@ const ready: Situation = {
   waitMs: 0,
   isWanted: true,
   isOnline: true,
-  login: 'at-hand',
+  credentials: 'available',
 }
 
 const pending = named()
@@ -128,14 +128,19 @@ test.each<[what: string, entry: JournalEntry, at: Partial<Situation>, move: obje
     change({ kind: 'held', reason: 'offline', nextAttemptAtMs: NOW_MS }),
   ],
   ['waits for the network while the entry is held offline', heldBack('offline'), { isOnline: false }, wait('online')],
-  ['asks for credentials before sending', pending, { login: undefined }, { kind: 'ask-for-credentials' }],
+  ['asks for credentials before sending', pending, { credentials: undefined }, { kind: 'ask-for-credentials' }],
   [
     'holds the entry while another user is signed in',
     pending,
-    { login: 'other-login' },
+    { credentials: 'other-login' },
     change({ kind: 'held', reason: 'other-login', nextAttemptAtMs: NOW_MS }),
   ],
-  ['does not hold an entry twice for another signed-in user', heldBack('other-login'), { login: 'other-login' }, rest],
+  [
+    'does not hold an entry twice for another signed-in user',
+    heldBack('other-login'),
+    { credentials: 'other-login' },
+    rest,
+  ],
 ])('%s', (_what, entry, at, move) => {
   expect(decideNextAction(entry, { ...ready, ...at })).toEqual(move)
 })

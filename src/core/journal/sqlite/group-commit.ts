@@ -15,7 +15,7 @@ const MAX_GROUP_SIZE = 512
  * Checkpoint the WAL after 128 writes if they took at least 16 commits, and after 1,024 writes in any case. A
  * checkpoint costs three fsyncs. Without the minimum of commits, large batches would trigger one on every other commit.
  */
-const CHECKPOINT = { writes: 128, commits: 16, mostWrites: 1024 }
+const CHECKPOINT = { writes: 128, commits: 16, maxWrites: 1024 }
 /**
  * A process also checkpoints after its first commit if the WAL is at least this large, because short-lived processes
  * never reach the counts in `CHECKPOINT`.
@@ -157,7 +157,7 @@ export class GroupCommit {
       if (this.#isFirstCommit && this.#file.walBytes >= LARGE_WAL_BYTES) this.#sinceCheckpoint.writes = Infinity
       this.#isFirstCommit = false
       const { writes, commits } = this.#sinceCheckpoint
-      if (writes < (commits < CHECKPOINT.commits ? CHECKPOINT.mostWrites : CHECKPOINT.writes)) return
+      if (writes < (commits < CHECKPOINT.commits ? CHECKPOINT.maxWrites : CHECKPOINT.writes)) return
       this.#file.checkpoint()
       this.#sinceCheckpoint = { writes: 0, commits: 0 }
     } catch {
