@@ -50,7 +50,7 @@ export default defineConfig({
     nav: [
       { text: 'Checkout', link: '/start-checkout' },
       { text: 'Worker', link: '/start-worker' },
-      { text: 'Mobile', link: '/browser' },
+      { text: 'Mobile', link: '/offline' },
       { text: 'Reference', link: '/api/' },
     ],
     sidebar: [
@@ -60,7 +60,7 @@ export default defineConfig({
           { text: 'Overview and install', link: '/index' },
           { text: 'A checkout in five minutes', link: '/start-checkout' },
           { text: 'A worker in five minutes', link: '/start-worker' },
-          { text: 'Your first test', link: '/start-test' },
+          { text: 'Your first test in five minutes', link: '/start-test' },
           { text: 'Moving to billonce', link: '/moving' },
           { text: 'Examples', link: '/examples/README' },
         ],
@@ -69,7 +69,7 @@ export default defineConfig({
         text: 'Checkout pages',
         items: [
           { text: 'Stripe payments', link: '/stripe' },
-          { text: 'React, Svelte, Vue', link: '/react' },
+          { text: 'A checkout page: React, Svelte, Vue', link: '/checkout-page' },
           { text: 'Stripe Checkout', link: '/stripe-checkout' },
           { text: 'Subscriptions', link: '/subscriptions' },
           { text: 'Frameworks', link: '/frameworks' },
@@ -80,20 +80,20 @@ export default defineConfig({
         text: 'Backend workers',
         items: [
           { text: 'Usage at volume', link: '/usage' },
-          { text: 'Usage providers', link: '/receivers' },
-          { text: 'BuildBase', link: '/buildbase' },
+          { text: 'Usage providers', link: '/usage-providers' },
+          { text: 'Usage and credits at BuildBase', link: '/buildbase' },
           { text: 'Official SDKs', link: '/sdks' },
-          { text: 'PostgreSQL and the outbox', link: '/postgres' },
-          { text: 'Drizzle, Prisma, Kysely', link: '/orms' },
+          { text: 'PostgreSQL', link: '/postgres' },
+          { text: 'ORMs: Drizzle, Prisma, Kysely', link: '/orms' },
           { text: 'Many tenants', link: '/tenants' },
           { text: 'Serverless', link: '/serverless' },
-          { text: 'Webhooks and the inbox', link: '/inbox' },
+          { text: 'Webhooks and idempotent endpoints', link: '/webhooks' },
         ],
       },
       {
         text: 'Mobile apps',
         items: [
-          { text: 'Offline and React Native', link: '/browser' },
+          { text: 'Offline and mobile apps', link: '/offline' },
           { text: 'The example app', link: '/examples/mobile/README' },
         ],
       },
@@ -101,9 +101,9 @@ export default defineConfig({
         text: 'Basics',
         items: [
           { text: 'The client', link: '/client' },
-          { text: 'Operation IDs', link: '/naming' },
+          { text: 'Operation IDs', link: '/operation-ids' },
           { text: 'Journals', link: '/journals' },
-          { text: 'Your own billing API', link: '/server' },
+          { text: 'Your own billing API', link: '/your-own-api' },
           { text: 'Testing', link: '/testing' },
           { text: 'Glossary and errors', link: '/glossary' },
         ],
@@ -111,9 +111,9 @@ export default defineConfig({
       {
         text: 'In production',
         items: [
-          { text: 'Alerts and the command line', link: '/operating' },
+          { text: 'Alerts and the command line', link: '/alerts' },
           { text: 'Unknown outcomes', link: '/unknown' },
-          { text: 'When something fails', link: '/failures' },
+          { text: 'Failures', link: '/failures' },
         ],
       },
       {
@@ -122,7 +122,7 @@ export default defineConfig({
           { text: 'How it works', link: '/how-it-works' },
           { text: 'Providers', link: '/providers' },
           { text: 'Comparison', link: '/comparison' },
-          { text: 'Runtimes and costs', link: '/facts' },
+          { text: 'Runtimes and costs', link: '/runtimes' },
           { text: 'Benchmarks', link: '/bench/README' },
           { text: 'Changelog', link: '/CHANGELOG' },
           { text: 'Contributing', link: '/CONTRIBUTING' },

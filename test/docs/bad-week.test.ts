@@ -101,7 +101,7 @@ test.each([
 
 test.each([
   ['README.md', 'visitId'],
-  ['docs/browser.md', 'tripId'],
+  ['docs/offline.md', 'tripId'],
 ])('the mobile app of %s bills every write, on a server that keeps keys for 30 days', async (path, marker) => {
   vi.stubGlobal('location', new URL('https://app.example.com'))
   const result = await runWeek(path, marker, 'billing', PHONE_WEEK, 30 * DAY_MS)

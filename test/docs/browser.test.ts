@@ -1,4 +1,4 @@
-/** Runs the list of docs/browser.md. Its client is tested in bad-week.test.ts. */
+/** Runs the list of docs/offline.md. Its client is tested in bad-week.test.ts. */
 import { standard } from 'billonce'
 import { listEntries } from 'billonce/admin'
 import { expect, test } from 'vitest'
@@ -19,7 +19,7 @@ test('the documented list sums pending credits and finds rejected ones', async (
   for (const amount of [20, 300])
     await offline.consumeCredits({ amount }, { operationId: `queued-${amount}`, background: true })
   await settled(offline.close())
-  expect(await runBlock('docs/browser.md', 'listEntries', { billing, listEntries }, '{ pending, rejected }')).toEqual({
+  expect(await runBlock('docs/offline.md', 'listEntries', { billing, listEntries }, '{ pending, rejected }')).toEqual({
     pending: 4320,
     rejected: ['too-much'],
   })

@@ -1,4 +1,4 @@
-/** Runs the checkout pages of the README and docs/react.md against `stripePayments` and the fake Stripe. */
+/** Runs the checkout pages of the README and docs/checkout-page.md against `stripePayments` and the fake Stripe. */
 // React DOM and Vue remember the document that they find when they load, so this file must not share a process.
 // @vitest-environment-options { "process": "checkout-pages" }
 import { execFileSync } from 'node:child_process'
@@ -82,7 +82,7 @@ async function runCheckout(): Promise<void> {
 
 test.each([
   ['README.md', 'usd'],
-  ['docs/react.md', 'eur'],
+  ['docs/checkout-page.md', 'eur'],
 ])('the React page of %s charges once', async (page, currency) => {
   shop.orders.set(page, { amount: 4800, currency })
   const { Pay } = await load<{ Pay: FunctionComponent<{ order: string; amount: number }> }>(page, 'tsx', 'Pay')
@@ -105,7 +105,7 @@ test("the README's page without a framework charges once", async () => {
 
 test('the Vue composable pays, and follows a change of the order', async () => {
   type Page = { usePayment: (order: () => string) => { state: Ref<PaymentState>; pay: (params: PayParams) => unknown } }
-  const { usePayment } = await load<Page>('docs/react.md', 'ts', 'usePayment')
+  const { usePayment } = await load<Page>('docs/checkout-page.md', 'ts', 'usePayment')
   // The README's page never unsubscribes from order-991, and stores of one order share their state.
   shop.orders.set('order-993', { amount: 5000, currency: 'eur' })
   const order = ref('order-993')
@@ -130,7 +130,7 @@ test('the Svelte page pays after a decline', { tags: ['long'], timeout: 300_000 
   onTestFinished(() => rmSync(app, { recursive: true }))
   type Compiler = { compile: (source: string, options: object) => { js: { code: string } } }
   const { compile } = createRequire(join(app, 'package.json'))('svelte/compiler') as Compiler
-  writeFileSync(join(app, 'Pay.js'), compile(blocksOf(textOf('docs/react.md'), 'svelte')[0]?.code ?? '', {}).js.code)
+  writeFileSync(join(app, 'Pay.js'), compile(blocksOf(textOf('docs/checkout-page.md'), 'svelte')[0]?.code ?? '', {}).js.code)
   const outfile = join(folder, 'svelte.js')
   const contents = "export { mount, unmount } from 'svelte'; export { default as Pay } from './Pay.js'"
   // Run the binary, because esbuild's JavaScript API writes no file under jsdom's globals.

@@ -96,10 +96,10 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
     const guides = {
       '3-D Secure': '/stripe.html',
       outbox: '/postgres.html',
-      offline: '/browser.html',
+      offline: '/offline.html',
       Prisma: '/orms.html',
       Vercel: '/serverless.html',
-      CORS: '/react.html',
+      CORS: '/checkout-page.html',
     }
     const url = await serve(['scripts/serve-docs.mjs'])
     await using browser = await launchChromium()

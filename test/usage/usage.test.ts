@@ -1,4 +1,4 @@
-/** The dialects of `billonce/usage` and the example in docs/receivers.md, tested against fake providers. */
+/** The dialects of `billonce/usage` and the example in docs/usage-providers.md, tested against fake providers. */
 import { runInThisContext } from 'node:vm'
 import { createBillingClient, forgetfulJournal } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
@@ -15,9 +15,9 @@ import type { Provider } from './fake-provider.ts'
 
 virtualTime()
 
-/** Runs a code block of docs/receivers.md, with `names` in place of its imports. */
+/** Runs a code block of docs/usage-providers.md, with `names` in place of its imports. */
 async function runBlock(index: number, names: object): Promise<unknown> {
-  const code = blocksOf(textOf('docs/receivers.md'), 'ts')[index]?.code ?? ''
+  const code = blocksOf(textOf('docs/usage-providers.md'), 'ts')[index]?.code ?? ''
   const body = code.replaceAll(/^import .*/gm, '').replace(/^(export const acme =|await)/m, 'return')
   return await runInThisContext(`({ ${Object.keys(names).join()} }) => { ${body} }`)(names)
 }
@@ -279,7 +279,7 @@ test.each([
   expect(() => usageDialect({ ...right, ...(wrong as object) })).toThrow(Object.keys(wrong)[0])
 })
 
-test('runs the Orb example of docs/receivers.md', async () => {
+test('runs the Orb example of docs/usage-providers.md', async () => {
   const { fetch, ledger } = new FakeProvider('orb')
   const running = runBlock(0, {
     orb,
