@@ -1,4 +1,4 @@
-/** `probeReceiver` against a cross-origin server, in real browsers with real CORS preflights. */
+/** `probeServer` against a cross-origin server, in real browsers with real CORS preflights. */
 import { createServer } from 'node:http'
 import type { RequestListener } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -11,8 +11,8 @@ import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page } from '../../support/real-browser.ts'
 
 async function probe(page: Page, baseUrl: string) {
-  const { probeReceiver } = await page.billonce()
-  return await probeReceiver({ baseUrl, timeoutMs: 5_000 })
+  const { probeServer } = await page.billonce()
+  return await probeServer({ baseUrl, timeoutMs: 5_000 })
 }
 
 async function chargeOnce(page: Page, baseUrl: string) {
@@ -92,7 +92,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     const outcome = await browser.run(chargeOnce, server.url)
     expect(outcome.status).toBe('unknown')
     expect(outcome.hint).toContain('idempotency-key')
-    expect(outcome.hint).toContain('probeReceiver')
+    expect(outcome.hint).toContain('probeServer')
     // The browser blocked the request, and the client did not retry without the key header.
     expect(receiver.ledger.requests).toEqual([])
     expect(receiver.ledger.effects).toEqual([])
