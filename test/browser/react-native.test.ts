@@ -1,0 +1,68 @@
+/** The hooks with React Native's globals: there is a `window`, but no `document`, `location` or page events. */
+import { wakeClients } from 'billonce'
+import { useOpenOperations, useOperation, usePayment } from 'billonce/react'
+import { Window } from 'happy-dom'
+import { act, createElement, StrictMode } from 'react'
+import { createRoot } from 'react-dom/client'
+import { beforeEach, expect, onTestFinished, test, vi } from 'vitest'
+import { chairs, openShop, order } from '../backend/stripe/shop.ts'
+import { pass, settled, setUp, virtualTime } from '../support/world.ts'
+
+// Metro resolves `#default-store` to this file.
+vi.mock('../../src/core/journal/default-node.ts', () => import('../../src/core/journal/default-none.ts'))
+
+virtualTime()
+
+beforeEach(() => {
+  vi.stubGlobal('window', globalThis)
+  vi.stubGlobal('navigator', { product: 'ReactNative' })
+  vi.stubGlobal('BroadcastChannel', undefined)
+  vi.stubGlobal('IS_REACT_ACT_ENVIRONMENT', true)
+  onTestFinished(() => void vi.unstubAllGlobals())
+})
+
+/** Renders into a DOM that is not global, so that only React can reach it. */
+async function renderHook<Result>(useHook: () => Result): Promise<() => Result> {
+  let result: Result
+  function Screen(): null {
+    result = useHook()
+    return null
+  }
+  const root = createRoot(new Window().document.createElement('main') as unknown as Element)
+  onTestFinished(() => act(async () => root.unmount()))
+  await act(async () => root.render(createElement(StrictMode, null, createElement(Screen))))
+  await act(() => pass(1000))
+  return () => result
+}
+
+test('usePayment pays without a journal, and retries a lost request', async () => {
+  const shop = openShop()
+  const keys: (string | null)[] = []
+  const send: typeof fetch = async (url, init) => {
+    const request = new Request(url, init)
+    if (request.method === 'POST' && keys.push(request.headers.get('idempotency-key')) === 1)
+      throw new TypeError('Network request failed')
+    return await shop.payments.handle(request)
+  }
+  const options = { url: 'https://shop.example/billing', order: order.operationId, locale: 'en-US', fetch: send }
+  const payment = await renderHook(() => usePayment(options))
+  expect(payment()).toMatchObject({ status: 'unpaid', canPay: true })
+  await act(() => settled(payment().pay({ ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') })))
+  expect(payment().message).toBe('Thank you! €50.00 has been paid for this order.')
+  expect(keys).toEqual([expect.any(String), keys[0]])
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test('useOperation and useOpenOperations follow a write', async () => {
+  const { billing } = setUp()
+  const hooks = await renderHook(() => ({
+    operation: useOperation(billing, 'credits', { operationId: 'image:1' }),
+    list: useOpenOperations(billing, { states: ['succeeded'] }),
+  }))
+  expect(hooks()).toMatchObject({ operation: { state: { phase: 'idle', isReading: false } }, list: { entries: [] } })
+  await act(() => settled(hooks().operation.start({ amount: 4 })))
+  wakeClients()
+  await act(() => pass(1000))
+  expect(hooks().operation.state).toMatchObject({ outcome: { status: 'succeeded' } })
+  expect(hooks().list.entries).toHaveLength(1)
+})
