@@ -873,6 +873,52 @@ describe('the journal', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(0)
   })
 
+  test('retries a payment in memory when the journal becomes readable again and shows earlier declines', async () => {
+    const shop = openShop()
+    const earlier = await load(shop)
+    await earlier.pay(NO_FUNDS)
+    await earlier.pay(NO_FUNDS)
+    earlier.close()
+    let isBroken = true
+    const journal = interceptJournal(earlier.journal, (_, run) => (isBroken ? failWith('timeout') : run()))
+    const tab = await load(shop, { journal })
+    tab.network = onPost((request, forward) => {
+      isBroken = false
+      tab.network = online
+      return offline(request, forward)
+    })
+    expect((await tab.pay(VISA)).status).toBe('paid')
+    expect(tab.count('POST')).toBe(2)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test("resumes another tab's later payment, although its own payment is in memory", async () => {
+    const shop = openShop()
+    const journal = memoryJournal()
+    const full = interceptJournal(journal, ({ method }, run) => (method === 'insert' ? failWith('full') : run()))
+    const tab = await load(shop, { journal: full })
+    await tab.pay(NO_FUNDS)
+    await tab.pay(NO_FUNDS)
+    const other = await load(shop, { journal, network: onPost(offline) })
+    void other.store.pay({ ...chairs, paymentMethod: shop.stripe.token(VISA) })
+    await quiet()
+    other.close()
+    await pass(2 * MINUTE_MS)
+    expect(tab.state.status).toBe('paid')
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('does not report "unpaid" if the browser denies a journal that it could read before', async () => {
+    let isDenied = false
+    const cause = new DOMException('The operation is insecure.', 'SecurityError')
+    const error = new JournalUnavailableError('The journal failed.', { fault: 'unavailable', cause })
+    const journal = interceptJournal(memoryJournal(), (_, run) => (isDenied ? Promise.reject(error) : run()))
+    const tab = await load(openShop(), { journal })
+    isDenied = true
+    await pass(MINUTE_MS)
+    expect(tab.codes).toEqual(['checking', 'unpaid', 'checking'])
+  })
+
   test('does not report "unpaid" if the journal fails while it holds an unfinished payment', async () => {
     const shop = openShop()
     const { journal } = await abandonTry(shop)

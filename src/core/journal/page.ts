@@ -20,6 +20,7 @@ export class PageJournal {
   readonly #unstored: Map<string, JournalEntry>
   /** The order's entries as last read or written, including those of other endpoints. */
   #stored: readonly JournalEntry[] = []
+  #hasBeenRead = false
   /** Set after any failure of the store. New tries then stay in memory, so that the customer does not wait again. */
   #hasFailed = false
   /** Set once the store is no longer read. */
@@ -40,8 +41,12 @@ export class PageJournal {
 
   /** The known tries, oldest first. A stored try counts even after the store has failed: a reload may resume it. */
   get tries(): readonly JournalEntry[] {
-    const stored = this.#stored.filter(({ endpoint, key }) => endpoint === this.#endpoint && !this.#unstored.has(key))
-    return [...stored, ...this.#unstored.values()].sort((a, b) => a.revision - b.revision)
+    const unstored = this.#unstored
+    const stored = this.#stored.filter(({ endpoint, key }) => endpoint === this.#endpoint && !unstored.has(key))
+    // A try in memory may have been numbered without knowing the stored ones, and the reverse, so compare their times.
+    return [...stored, ...unstored.values()].sort((a, b) =>
+      unstored.has(a.key) === unstored.has(b.key) ? a.revision - b.revision : a.namedAtMs - b.namedAtMs,
+    )
   }
 
   /** Finds this version of a try, or a newer one. */
@@ -54,11 +59,12 @@ export class PageJournal {
     if (!this.#store || this.#isAbandoned) return true
     try {
       this.#stored = await withTimeout(this.#store.history(this.#name))
+      this.#hasBeenRead = true
       return true
     } catch (error) {
       this.#hasFailed = true
       // Give up once the customer has made a try in memory, or the page could never show that it was declined.
-      return (this.#isAbandoned = this.#unstored.size > 0 || isStorageDenied(error))
+      return (this.#isAbandoned = this.#unstored.size > 0 || (!this.#hasBeenRead && isStorageDenied(error)))
     }
   }
 
@@ -72,7 +78,7 @@ export class PageJournal {
   async write(next: JournalEntry, mayUseMemory: boolean): Promise<boolean> {
     const store = this.#store
     const isNew = next.version === 1
-    const entry = isNew ? { ...next, revision: (this.tries.at(-1)?.revision ?? 0) + 1 } : next
+    const entry = isNew ? { ...next, revision: Math.max(0, ...this.tries.map(({ revision }) => revision)) + 1 } : next
     if (store && !(isNew ? this.#hasFailed : this.#unstored.has(entry.key))) {
       try {
         const seen = this.#stored

@@ -81,6 +81,7 @@ export function createTry(
  * Decides the next step for an open try that no other tab is sending. Browsers may repeat a request by themselves, so a
  * try that has had an attempt never returns to `pending`.
  *
+ * @param tries the order's tries, oldest first
  * @returns the try with a new attempt (`sending`), ended, or marked as offline; `undefined` if it has to wait
  */
 export function advanceTry(
@@ -91,7 +92,7 @@ export function advanceTry(
 ): JournalEntry | undefined {
   const isNew = entry.version === 0
   // Only a later try ends this one. An earlier one that succeeded may belong to an earlier order with the same ID.
-  const isSuperseded = !isNew && tries.some(({ revision }) => revision > entry.revision)
+  const isSuperseded = tries.slice(0, -1).some(({ key }) => key === entry.key)
   if (isSuperseded || isPastSendBefore(entry, nowMs) || isWindowOver(entry, nowMs)) {
     return entry.state === 'pending'
       ? { ...entry, state: 'canceled', by: isSuperseded ? 'superseded' : 'send-before', settledAtMs: nowMs }
