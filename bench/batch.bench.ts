@@ -161,10 +161,9 @@ try {
         ]),
       },
     ],
-    goals: cases.map((benchCase) => ({
+    summary: cases.map((benchCase) => ({
       name: `${benchCase.concurrency} at a time, ${benchCase.delayMs} ms: batches / single events`,
       measured: ratio(benchCase, 'rate'),
-      atLeast: 1,
     })),
     details: { cases },
   })

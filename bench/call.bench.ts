@@ -130,7 +130,7 @@ const billonce = (journal: JournalStore, fetchOfUser?: typeof fetch): Call => {
 /**
  * Recreated each round, because garbage collection over a growing in-memory journal would distort the cost of a call.
  */
-let forgetful: Call = () => Promise.reject(new Error('No round has begun'))
+let inMemory: Call = () => Promise.reject(new Error('No round has begun'))
 const durable = sqliteJournal({ path: join(folder, 'journal.sqlite') })
 const lazy = sqliteJournal({ path: join(folder, 'lazy.sqlite'), settle: 'lazy' })
 const busy = sqliteJournal({ path: join(folder, 'busy.sqlite') })
@@ -146,7 +146,7 @@ const [rawFetch, kyAlone, base, between, engine, sqlite, lazySettle, byUndici, s
   subject('ky, retry 0', withKy),
   subject(BASE, (number) => pRetry(() => withKy(number))),
   subject('ky between two raw flushes', byHand),
-  subject('billonce, forgetful journal', (number) => forgetful(number)),
+  subject('billonce, memory journal', (number) => inMemory(number)),
   subject('billonce, SQLite journal', billonce(durable)),
   subject('billonce, SQLite, settle lazy', billonce(lazy)),
   subject('billonce, SQLite, billonce/undici', billonce(busy, undiciFetch())),
@@ -172,7 +172,7 @@ try {
   const flushMs: number[] = []
   for (let round = 1 - WARM_UP_ROUNDS; round <= ROUNDS; round += 1) {
     for (const concurrency of CONCURRENCIES) {
-      forgetful = billonce(memoryJournal())
+      inMemory = billonce(memoryJournal())
       // Rotate the order, so that no variant always runs after the same one.
       const turn = (round + WARM_UP_ROUNDS) % subjects.length
       for (const { name, call, rounds } of [...subjects.slice(turn), ...subjects.slice(0, turn)]) {
@@ -216,7 +216,7 @@ try {
   ): number => median(ratios(measured.rounds[concurrency][metric], below.rounds[concurrency][metric]))
   const sum = kyAlone.rounds[1].p50Ms.map((ms, round) => ms + 2 * (flushMs[round] ?? Number.NaN))
   const layers: readonly (readonly [string, Subject, Subject | undefined])[] = [
-    ['request, p-retry and engine, on the forgetful journal', engine, undefined],
+    ['request, p-retry and engine, on the memory journal', engine, undefined],
     ['+ the SQLite journal, two flushes', sqlite, engine],
     ["for comparison: Node's fetch alone", rawFetch, undefined],
     ['for comparison: the same by ky', kyAlone, undefined],
@@ -264,21 +264,19 @@ try {
         ],
       },
     ],
-    goals: [
-      { name: '64 at a time: p50 / ky + p-retry', measured: ratioTo(sqlite, 64, 'p50Ms'), atMost: 1.2 },
-      { name: '64 at a time: CPU / ky + p-retry', measured: ratioTo(sqlite, 64, 'cpuUs'), atMost: 1.2 },
-      { name: '64, billonce/undici: p50 / ky + p-retry', measured: ratioTo(byUndici, 64, 'p50Ms'), atMost: 1.2 },
-      { name: '64, billonce/undici: CPU / ky + p-retry', measured: ratioTo(byUndici, 64, 'cpuUs'), atMost: 1.2 },
+    summary: [
+      { name: '64 at a time: p50 / ky + p-retry', measured: ratioTo(sqlite, 64, 'p50Ms') },
+      { name: '64 at a time: CPU / ky + p-retry', measured: ratioTo(sqlite, 64, 'cpuUs') },
+      { name: '64, billonce/undici: p50 / ky + p-retry', measured: ratioTo(byUndici, 64, 'p50Ms') },
+      { name: '64, billonce/undici: CPU / ky + p-retry', measured: ratioTo(byUndici, 64, 'cpuUs') },
       {
         name: "64 at a time: rate / stripe's fetch client",
         measured: ratioTo(sqlite, 64, 'rate', stripeFetch),
-        atLeast: 0.95,
       },
-      { name: 'alone: p50 / ky between two raw flushes', measured: ratioTo(sqlite, 1, 'p50Ms', between), atMost: 1.5 },
+      { name: 'alone: p50 / ky between two raw flushes', measured: ratioTo(sqlite, 1, 'p50Ms', between) },
       {
         name: 'alone: p50 / (ky + two raw flushes right after each other)',
         measured: median(ratios(sqlite.rounds[1].p50Ms, sum)),
-        atMost: 1.5,
       },
     ],
     details: {

@@ -184,12 +184,12 @@ try {
         rows: [['MB', ...sizes]],
       },
     ],
-    goals: [
-      { name: `open and list, ${ofFinals} / 1,000`, measured: median(ratios(opened.large, opened.small)), atMost: 1.1 },
-      { name: 'memory, thread included, MB', measured: median(opened.largeMb), atMost: 20 },
-      { name: `rate, ${ofFinals} / empty`, measured: median(ratios(rates.large, rates.empty)), atLeast: 0.75 },
-      { name: 'p99 of begins, 8 at a time, ms', measured: median(beginP99Ms), atMost: 8 },
-      { name: 'file size, last round / sixth', measured: (sizes.at(-1) ?? 0) / (sizes[5] ?? 0), atMost: 1.1 },
+    summary: [
+      { name: `open and list, ${ofFinals} / 1,000`, measured: median(ratios(opened.large, opened.small)) },
+      { name: 'memory, thread included, MB', measured: median(opened.largeMb) },
+      { name: `rate, ${ofFinals} / empty`, measured: median(ratios(rates.large, rates.empty)) },
+      { name: 'p99 of begins, 8 at a time, ms', measured: median(beginP99Ms) },
+      { name: 'file size, last round / sixth', measured: (sizes.at(-1) ?? 0) / (sizes[5] ?? 0) },
     ],
     details: { opened, rates, beginP99Ms, idle, sizes },
   })

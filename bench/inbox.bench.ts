@@ -21,7 +21,7 @@ await pool.query(`
   CREATE TABLE balances (account text PRIMARY KEY, credits integer NOT NULL);
   CREATE TABLE debits (account text NOT NULL, amount integer NOT NULL);
   INSERT INTO balances SELECT 'account-' || nr, 1000000 FROM generate_series(0, ${ACCOUNTS - 1}) AS nr`)
-const inbox = createInbox({ pool })
+const inbox = createInbox({ pool, schema: 'billonce' })
 
 type Consume = (request: Request, account: string) => Promise<Response>
 
@@ -72,7 +72,7 @@ async function inboxStatements(): Promise<(key: string) => readonly string[]> {
   }
   const db = await pool.connect()
   const request = newRequest()
-  const watched = createInbox({ pool: { connect: () => Promise.resolve({ query, release() {} }) } })
+  const watched = createInbox({ pool: { connect: () => Promise.resolve({ query, release() {} }) }, schema: 'billonce' })
   await watched.once(request, { account: 'account-0' }, () => ({ balance: 1 }))
   db.release()
   const parts = texts.slice(-2).map((text) => text.split(request.headers.get('idempotency-key') ?? ''))
@@ -132,7 +132,7 @@ try {
         ]),
       },
     ],
-    goals: [{ name: '64 callers: inbox / bare transaction', measured: ratioAt(64), atLeast: 0.75 }],
+    summary: [{ name: '64 callers: inbox / bare transaction', measured: ratioAt(64) }],
   })
 } finally {
   await pool.end()

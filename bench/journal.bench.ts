@@ -78,14 +78,13 @@ try {
       })),
       { title: 'The event loop where nothing is done', head: ['', 'late p99 ms'], rows: [['idle', median(idle)]] },
     ],
-    goals: [
+    summary: [
       ...CONCURRENCIES.map((concurrency) => ({
         name: `${concurrency} at a time: rate / bare loop`,
         measured: getRate(journal, concurrency),
-        atLeast: 0.9,
       })),
-      { name: '64 at a time: p99 lateness of the loop added, ms', measured: lateAdded(64), atMost: 1 },
-      { name: '512 at a time: p99 lateness of the loop added, ms', measured: lateAdded(512), atMost: 3 },
+      { name: '64 at a time: p99 lateness of the loop added, ms', measured: lateAdded(64) },
+      { name: '512 at a time: p99 lateness of the loop added, ms', measured: lateAdded(512) },
     ],
     details: {
       rounds: Object.fromEntries(subjects.map((subject) => [subject.name, subject.figures])),

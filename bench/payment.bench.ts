@@ -27,7 +27,10 @@ const returnUrl = 'https://shop.example/thanks'
 const folder = mkdtempSync(join(tmpdir(), 'billonce-bench-'))
 const server = await newDatabase()
 const pool = new pg.Pool({ connectionString: server.url })
-const [sqlite, postgres] = [sqliteJournal({ path: join(folder, 'journal.sqlite') }), postgresJournal({ pool })]
+const [sqlite, postgres] = [
+  sqliteJournal({ path: join(folder, 'journal.sqlite') }),
+  postgresJournal({ pool, schema: 'billonce' }),
+]
 
 /** Both are recreated for each measurement. */
 let fake = createStripe()
@@ -133,6 +136,12 @@ try {
         ]),
       },
     ],
+    summary: subjects.slice(3).flatMap(({ name, timesMs }) =>
+      CALLERS.map((callers, column) => ({
+        name: `${callers} at a time: ${name} / bare loop`,
+        measured: median(ratios(timesMs[column] ?? [], subjects[1]?.timesMs[column] ?? [])),
+      })),
+    ),
   })
 } finally {
   await Promise.all([sqlite.close(), postgres.close()])

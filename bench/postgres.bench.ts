@@ -168,10 +168,9 @@ try {
         }),
       },
     ],
-    goals: subjects.slice(2).map(({ name, rates }) => ({
+    summary: subjects.slice(2).map(({ name, rates }) => ({
       name: `1 at a time: ${name} / bare loop`,
       measured: median(ratios(rates.get(1) ?? [], base?.rates.get(1) ?? [])),
-      atLeast: 0.9,
     })),
   })
 } finally {

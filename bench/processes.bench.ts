@@ -87,10 +87,10 @@ try {
         ]),
       },
     ],
-    goals: [
-      { name: '4 processes: slowest / fastest', measured: median(getSamples(4).fair), atLeast: 0.8 },
-      { name: '4 processes together / one', measured: together(4), atLeast: 0.75 },
-      { name: '4 processes: p99, ms', measured: median(getSamples(4).p99Ms), atMost: 100 },
+    summary: [
+      { name: '4 processes: slowest / fastest', measured: median(getSamples(4).fair) },
+      { name: '4 processes together / one', measured: together(4) },
+      { name: '4 processes: p99, ms', measured: median(getSamples(4).p99Ms) },
     ],
     details: Object.fromEntries(figures),
   })

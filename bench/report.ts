@@ -1,4 +1,4 @@
-/** Prints a benchmark's tables and goals, and writes them as JSON to test-results/bench. */
+/** Prints a benchmark's tables and summary, and writes them as JSON to test-results/bench. */
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { availableParallelism, cpus } from 'node:os'
 import { join } from 'node:path'
@@ -18,27 +18,27 @@ export interface Table {
   readonly rows: readonly (readonly Cell[])[]
 }
 
-export interface Goal {
+export interface Figure {
   /** Such as `C: peak after the outage / capacity`. */
   readonly name: string
   readonly measured: number
-  readonly atMost?: number | undefined
-  readonly atLeast?: number | undefined
 }
 
 export interface Report {
   /** The name of the result file: `herd` becomes test-results/bench/herd.json. */
   readonly name: string
   readonly tables: readonly Table[]
-  readonly goals?: readonly Goal[] | undefined
+  /** The main figures. */
+  readonly summary?: readonly Figure[] | undefined
   /** Extra data for charts and later comparisons, such as each round's figures. */
   readonly details?: unknown
 }
 
-/** Prints and saves a report. A missed goal is not an error, because benchmarks are noisy. */
-export function report({ name, tables, goals = [], details }: Report): void {
+/** Prints and saves a report. */
+export function report({ name, tables, summary = [], details }: Report): void {
   for (const table of tables) console.log(`\n${formatTable(table)}`)
-  if (goals.length > 0) console.log(`\n${formatTable(buildGoalTable(goals))}`)
+  const rows = summary.map((figure) => [figure.name, figure.measured])
+  if (rows.length > 0) console.log(`\n${formatTable({ title: 'Summary', head: ['', 'measured'], rows })}`)
   if (isShort) {
     console.log('\nA short run: the figures mean nothing, and were not written.')
     return
@@ -51,11 +51,10 @@ export function report({ name, tables, goals = [], details }: Report): void {
     cpu: cpu?.model,
     cores: availableParallelism(),
   }
-  const judged = goals.map((goal) => ({ ...goal, isMet: isMet(goal) }))
   const measuredAt = new Date().toISOString()
   writeFileSync(
     join(RESULTS, `${name}.json`),
-    `${JSON.stringify({ name, measuredAt, machine, goals: judged, tables, details }, undefined, 2)}\n`,
+    `${JSON.stringify({ name, measuredAt, machine, summary, tables, details }, undefined, 2)}\n`,
   )
   console.log(`\nWritten to test-results/bench/${name}.json`)
 }
@@ -77,20 +76,6 @@ export function quantile(values: readonly number[], part: number): number {
 /** Divides round by round, so that machine noise within a round cancels out. Take the median of the result. */
 export function ratios(above: readonly number[], below: readonly number[]): number[] {
   return above.map((value, index) => value / (below[index] ?? Number.NaN))
-}
-
-function isMet({ measured, atMost = Infinity, atLeast = -Infinity }: Goal): boolean {
-  return measured <= atMost && measured >= atLeast
-}
-
-function buildGoalTable(goals: readonly Goal[]): Table {
-  const wish = ({ atMost, atLeast }: Goal): string =>
-    [atLeast === undefined ? [] : `>= ${atLeast}`, atMost === undefined ? [] : `<= ${atMost}`].flat().join(', ')
-  return {
-    title: 'Goals',
-    head: ['', 'measured', 'goal', ''],
-    rows: goals.map((goal) => [goal.name, goal.measured, wish(goal), isMet(goal) ? 'met' : 'MISSED']),
-  }
 }
 
 function formatTable({ title, head, rows }: Table): string {

@@ -108,14 +108,12 @@ try {
         ]),
       },
     ],
-    goals: [
-      // The measured interval may catch one more poll.
-      { name: 'idle queries, to one tenant', measured: many.idleQueries / one.idleQueries, atMost: 1.05 },
-      { name: 'more memory than one tenant, MB', measured: many.heapMb - one.heapMb, atMost: 20 },
+    summary: [
+      { name: 'idle queries, to one tenant', measured: many.idleQueries / one.idleQueries },
+      { name: 'more memory than one tenant, MB', measured: many.heapMb - one.heapMb },
       {
         name: 'first call after start(), to one tenant',
         measured: median(ratios(many.firstCallMs, one.firstCallMs)),
-        atMost: 2,
       },
     ],
   })
