@@ -23,13 +23,14 @@ export const PAID_STATES = "('succeeded', 'accepted')"
  */
 export function buildFlaggedConditions(find: 'instr' | 'strpos', settledAtMs: string): FlaggedConditions {
   const has = (text: string): string => `${find}(entry, '${text}') > 0`
+  // The next two strings are sought in every write. They omit their opening quote, because a rare first character is faster.
   // A contradicted entry is never prunable, and has the field `contradiction.word`.
-  const isContradicted = `prunable_from_ms IS NULL AND ${has('"word":')}`
+  const isContradicted = `prunable_from_ms IS NULL AND ${has('word":')}`
   const isExpired = `state = 'canceled' AND NOT is_lean AND (${has('"send-before"')} OR ${has('"too-late"')})`
   const isAcknowledged = `${find}(entry, '"reason":"expired","sinceMs":' || ${settledAtMs}) > 0`
   const hasOwnCause = [
     isContradicted,
-    has('"unseen":true'),
+    has('unseen":true'),
     `${isExpired} AND NOT ${isAcknowledged}`,
     `entry NOT LIKE '[1,"%]'`,
   ].join(' OR ')
