@@ -28,7 +28,7 @@ export function encodeEntry(entry: JournalEntry): string {
   const list: unknown[] = [FORMAT, entry.state]
   for (const [name, check, pack] of getFields(entry.state)) {
     const value = entry[name as keyof JournalEntry]
-    if (!check(value)) throw new Error(`Not written: its ${name} is wrong.`)
+    if (!check(value)) throw new Error(`The entry was not stored, because its ${name} is invalid.`)
     list.push(pack && value ? pack(value as never, entry) : value)
   }
   // Fields added since format 1 go into one object at the end, which billonce 0.2.0 and earlier ignore.

@@ -52,8 +52,8 @@ describe('parsing the journal path', () => {
 })
 
 test.each([
-  ['postgresql://ada:hunter2@db.example.com/app', /address of a database.*postgresJournal/],
-  ['"postgres://ada:hunter2@db.example.com/app"', /address of a database.*postgresJournal/],
+  ['postgresql://ada:hunter2@db.example.com/app', /URL of a database.*postgresJournal/],
+  ['"postgres://ada:hunter2@db.example.com/app"', /URL of a database.*postgresJournal/],
   ['mysql://ada:hunter2@db.example.com/app', /unsupported URL.*file path/],
   ['file://hunter2.example.com/journal.sqlite', /not a local file URL.*path/],
   ['file:journal.sqlite?key=hunter2', /not a local file URL.*path/],

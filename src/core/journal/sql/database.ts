@@ -30,25 +30,47 @@ const FIRST_DELAY_MS = 40
 const FAILURES: readonly (readonly [RegExp, Failure])[] = [
   [
     /SQLITE_BUSY|is locked/,
-    { kind: 'busy', fault: 'timeout', message: 'Another connection has locked the database for too long.' },
+    { kind: 'busy', fault: 'timeout', message: 'Another connection has locked the database for too long. Call again.' },
   ],
   [
     /SQLITE_FULL|disk is full|maximum DB size/,
     { kind: 'final', fault: 'full', message: 'The database is full. Free some space.' },
   ],
-  [/no such table/, { kind: 'final', fault: 'damaged', message: 'A table of the journal is missing. Restore it.' }],
+  [
+    /no such table/,
+    {
+      kind: 'final',
+      fault: 'damaged',
+      message: 'A table of the journal is missing. A migration may have dropped it. Restore it from a backup.',
+    },
+  ],
   [
     /SQLITE_CORRUPT|is malformed|not a database/,
     { kind: 'final', fault: 'damaged', message: 'The database is damaged. Restore it.' },
   ],
   [
     /no such (column|index)|has no column/,
-    { kind: 'final', fault: 'foreign', message: 'The billonce_ tables are not those of a journal.' },
+    {
+      kind: 'final',
+      fault: 'foreign',
+      message: 'The billonce_ tables lack a column or index of a journal. Check whether a migration has changed them.',
+    },
   ],
-  [/SQLITE_READONLY|readonly database/, { kind: 'final', fault: 'unavailable', message: 'The database is read-only.' }],
+  [
+    /SQLITE_READONLY|readonly database/,
+    {
+      kind: 'final',
+      fault: 'unavailable',
+      message: 'The database is read-only. Give the journal a connection that may write.',
+    },
+  ],
   [
     /SQLITE_TOOBIG|too big/,
-    { kind: 'final', fault: 'unavailable', message: 'The entry is larger than the database allows for a row.' },
+    {
+      kind: 'final',
+      fault: 'unavailable',
+      message: 'The entry is larger than the database allows for a row. Send a smaller body.',
+    },
   ],
 ]
 const LOST: Failure = { kind: 'lost', fault: 'unavailable', message: 'The database did not respond; see the cause.' }

@@ -62,7 +62,9 @@ export function toErrorResponse(id: number, error: unknown, { path, busyTimeoutM
     case 'full':
       return answer(`There is no space left for the journal ${path}. Free some, then call again.`)
     case 'timeout':
-      return answer(`The journal ${path} was locked by another process for more than ${busyTimeoutMs} ms.`)
+      return answer(
+        `The journal ${path} was locked by another process for more than ${busyTimeoutMs} ms. Call again, or raise busyTimeoutMs.`,
+      )
     default:
       return answer(
         `The journal ${path} cannot be used (${detail}). This user must be able to write the file and its folder, on a disk that outlives the process. Set another path with sqliteJournal({ path }) or BILLONCE_JOURNAL, or keep the journal in PostgreSQL (billonce/postgres). If a journal exists already, move it there: it records what was sent.`,

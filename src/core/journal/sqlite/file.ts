@@ -277,7 +277,7 @@ function configure(db: DatabaseSync, path: string): void {
   if (journal === 'wal' && synchronous === 2) return
   throw threadError(
     'unavailable',
-    `The journal ${path} cannot be kept safely here: journal_mode is ${String(journal)}, synchronous is ${String(synchronous)}.`,
+    `The journal ${path} cannot be kept safely here: journal_mode is ${String(journal)}, synchronous is ${String(synchronous)}. It needs a local disk that supports WAL mode.`,
   )
 }
 

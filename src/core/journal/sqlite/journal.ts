@@ -242,7 +242,7 @@ function readSettings(options: SqliteJournalOptions): ThreadSettings {
   if (path === undefined) {
     throwInvalid(
       named === undefined ? 'BILLONCE_JOURNAL' : 'path',
-      'is the address of a database, and this journal is a file. Write the path of a file, or pass the client a journal in the database: postgresJournal({ pool }) of billonce/postgres',
+      "is the URL of a database, but sqliteJournal needs the path of a file. For PostgreSQL, pass the client postgresJournal({ pool, schema: 'billonce' }) from billonce/postgres",
     )
   }
   if (typeof busyTimeoutMs !== 'number' || !(busyTimeoutMs >= 0 && busyTimeoutMs <= 2 ** 31 - 1)) {
