@@ -2,33 +2,17 @@
  * The conformance suite for journals: one case for each guarantee in core/journal/store.ts. It runs in any test runner,
  * in Node or a browser. Each journal needs its own additional tests for a corrupt file or database.
  */
-import type { JournalEntry, JournalStore } from 'billonce/extend'
+import type { JournalStore } from 'billonce/extend'
+import type { CaseContext, Cases, StorePlace } from './store-suite/helpers.ts'
 import { LIFECYCLE_CASES } from './store-suite/lifecycle.ts'
 import { LISTING_CASES } from './store-suite/listing.ts'
 import { RETENTION_CASES } from './store-suite/retention.ts'
 import { UNREADABLE_CASES } from './store-suite/unreadable.ts'
 import { WRITE_CASES } from './store-suite/writes.ts'
 
+export type { StorePlace } from './store-suite/helpers.ts'
 export { SAMPLE_STATES, sampleEntry } from './store-suite/samples.ts'
 export type { Sample } from './store-suite/samples.ts'
-
-/** A storage location for a journal, such as a file or a database. It starts empty. */
-export interface StorePlace {
-  /**
-   * Opens the journal at this location. Reopening gives the same content, and several stores may be open at once, as in
-   * several tabs or processes. A non-persistent journal (`keeps: false`) returns the same store each time.
-   */
-  open(): Promise<JournalStore> | JournalStore
-  /** Whether entries persist after all stores at this location are closed. */
-  readonly keeps: boolean
-  /**
-   * Edits the serialized entry directly in storage, as a person or another version of billonce might. Implement it if
-   * the journal stores entries in billonce's own format. Without it, the cases about unreadable entries are skipped.
-   */
-  editText?(entry: JournalEntry, edit: (text: string) => string): Promise<void>
-  /** Deletes the location. The suite closes all its stores first. */
-  dispose(): Promise<void> | void
-}
 
 export interface SuiteCase {
   readonly name: string
@@ -64,12 +48,5 @@ export function storeSuite(newPlace: () => StorePlace | Promise<StorePlace>): re
   })
   return Object.entries(CASES).map(toSuiteCase)
 }
-
-interface CaseContext {
-  readonly place: StorePlace
-  readonly open: () => Promise<JournalStore>
-}
-
-export type Cases = Readonly<Record<string, (context: CaseContext) => Promise<void>>>
 
 const CASES: Cases = { ...WRITE_CASES, ...LISTING_CASES, ...RETENTION_CASES, ...LIFECYCLE_CASES, ...UNREADABLE_CASES }

@@ -3,6 +3,31 @@ import type { JournalEntry, JournalStore, ListFilter, Page, Seen } from 'billonc
 import { sampleEntry } from './samples.ts'
 import type { Sample } from './samples.ts'
 
+/** A storage location for a journal, such as a file or a database. It starts empty. */
+export interface StorePlace {
+  /**
+   * Opens the journal at this location. Reopening gives the same content, and several stores may be open at once, as in
+   * several tabs or processes. A non-persistent journal (`keeps: false`) returns the same store each time.
+   */
+  open(): Promise<JournalStore> | JournalStore
+  /** Whether entries persist after all stores at this location are closed. */
+  readonly keeps: boolean
+  /**
+   * Edits the serialized entry directly in storage, as a person or another version of billonce might. Implement it if
+   * the journal stores entries in billonce's own format. Without it, the cases about unreadable entries are skipped.
+   */
+  editText?(entry: JournalEntry, edit: (text: string) => string): Promise<void>
+  /** Deletes the location. The suite closes all its stores first. */
+  dispose(): Promise<void> | void
+}
+
+export interface CaseContext {
+  readonly place: StorePlace
+  readonly open: () => Promise<JournalStore>
+}
+
+export type Cases = Readonly<Record<string, (context: CaseContext) => Promise<void>>>
+
 export async function insert(store: JournalStore, entry: JournalEntry): Promise<void> {
   assertEqual(await store.insert(entry, []), { inserted: true }, `insert of ${entry.operationId}`)
 }

@@ -1,5 +1,5 @@
 /** Conformance cases for opening, closing and process owners. */
-import type { Cases } from '../store-suite.ts'
+import type { Cases } from './helpers.ts'
 import { assert, assertEqual, assertFault, assertSameItems, collect, fill, insert } from './helpers.ts'
 import { sampleEntry } from './samples.ts'
 

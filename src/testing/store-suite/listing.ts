@@ -1,7 +1,7 @@
 /** Conformance cases for listing, counting and paging. */
 import type { EntryState } from 'billonce/admin'
 import type { JournalEntry, ListFilter } from 'billonce/extend'
-import type { Cases } from '../store-suite.ts'
+import type { Cases } from './helpers.ts'
 import { assert, assertEqual, assertSameItems, collect, fill, insert, matchesFilter } from './helpers.ts'
 import { SAMPLE_STATES, sampleEntry } from './samples.ts'
 

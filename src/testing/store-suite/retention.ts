@@ -1,6 +1,6 @@
 /** Conformance cases for pruning, and what a journal remembers about removed entries. */
 import type { JournalEntry, JournalStore } from 'billonce/extend'
-import type { Cases } from '../store-suite.ts'
+import type { Cases } from './helpers.ts'
 import { assert, assertEqual, assertSameItems, collect, insert, pick, times, toSeen } from './helpers.ts'
 import { SAMPLE_STATES, sampleEntry } from './samples.ts'
 

@@ -1,6 +1,6 @@
 /** Conformance cases for damaged rows and rows of a newer version. */
 import type { JournalEntry } from 'billonce/extend'
-import type { Cases } from '../store-suite.ts'
+import type { Cases } from './helpers.ts'
 import { assert, assertEqual, assertFault, countUnreadable, insert } from './helpers.ts'
 import { sampleEntry } from './samples.ts'
 

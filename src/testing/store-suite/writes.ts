@@ -1,6 +1,6 @@
 /** Conformance cases for inserts, replaces and their races. */
 import type { JournalEntry } from 'billonce/extend'
-import type { Cases } from '../store-suite.ts'
+import type { Cases } from './helpers.ts'
 import {
   assertEqual,
   assertSameItems,

@@ -3,7 +3,20 @@ import { exponentialMs, fullJitterMs } from '../../backoff.ts'
 import { JournalUnavailableError } from '../../errors.ts'
 import type { JournalFault } from '../../errors.ts'
 import { retryUntilDone } from '../../retry.ts'
-import type { SqlDriver, SqlValue } from './drivers.ts'
+
+/** A value for a `?` in a statement. */
+export type SqlValue = string | number | null
+
+/**
+ * An SQLite database, version 3.38 or newer. Each call runs one statement in a transaction of its own, and sees every
+ * write that has resolved in any process. A read replica that lags does not qualify.
+ */
+export interface SqlDriver {
+  /** Runs a `SELECT`, and returns its rows as objects keyed by column name. */
+  all(sql: string, values: SqlValue[]): Promise<readonly unknown[]>
+  /** Runs a write, and returns the number of rows that it changed. Resolves only once the write is durable. */
+  run(sql: string, values: SqlValue[]): Promise<number>
+}
 
 export type Row = Readonly<Record<string, unknown>>
 

@@ -1,20 +1,7 @@
-/** The interface between `sqlJournal` and a database, and its adapters. They import no driver, not even its types. */
+/** The adapters between `sqlJournal` and a database. They import no driver, not even its types. */
 import { mustBe, throwInvalid } from '../../errors.ts'
+import type { SqlDriver, SqlValue } from './database.ts'
 import { createLibsqlFileDriver } from './libsql-file.ts'
-
-/** A value for a `?` in a statement. */
-export type SqlValue = string | number | null
-
-/**
- * An SQLite database, version 3.38 or newer. Each call runs one statement in a transaction of its own, and sees every
- * write that has resolved in any process. A read replica that lags does not qualify.
- */
-export interface SqlDriver {
-  /** Runs a `SELECT`, and returns its rows as objects keyed by column name. */
-  all(sql: string, values: SqlValue[]): Promise<readonly unknown[]>
-  /** Runs a write, and returns the number of rows that it changed. Resolves only once the write is durable. */
-  run(sql: string, values: SqlValue[]): Promise<number>
-}
 
 /**
  * Adapts a Cloudflare D1 binding, such as `env.DB`.

@@ -3,7 +3,7 @@ import { JournalUnavailableError, mustBe } from '../../errors.ts'
 import { IS_OPEN } from '../sqlite-columns.ts'
 import type { JournalStore, OpenCount } from '../store.ts'
 import { Database } from './database.ts'
-import type { SqlDriver, SqlValue } from './drivers.ts'
+import type { SqlDriver, SqlValue } from './database.ts'
 import {
   buildSelection,
   countByState,
@@ -17,7 +17,7 @@ import { openTables } from './schema.ts'
 import { insertEntry, removeEntries, replaceEntry } from './writes.ts'
 
 export { capacitorDriver, d1Driver, durableObjectDriver, expoDriver, libsqlDriver } from './drivers.ts'
-export type { SqlDriver, SqlValue } from './drivers.ts'
+export type { SqlDriver, SqlValue } from './database.ts'
 
 /**
  * This process's random lease owner ID. It is created on first use, because Cloudflare Workers allow no random numbers

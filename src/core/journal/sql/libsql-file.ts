@@ -6,7 +6,7 @@
  * of the application's. So every statement gets an explicit COMMIT, which fails on such a connection.
  */
 import { JournalUnavailableError } from '../../errors.ts'
-import type { SqlDriver, SqlValue } from './drivers.ts'
+import type { SqlDriver, SqlValue } from './database.ts'
 
 interface Statement {
   sql: string

@@ -9,8 +9,7 @@ import { decodeEntry } from '../codec.ts'
 import { decodeRows, readRowId } from '../rows.ts'
 import { buildMayAlertCondition, buildPrunableScopes, COLUMNS, FLAGGED, IS_OPEN } from '../sqlite-columns.ts'
 import type { Cursor, NewestFilter, Page, Prunable, StateCounts } from '../store.ts'
-import type { Database, Row } from './database.ts'
-import type { SqlValue } from './drivers.ts'
+import type { Database, Row, SqlValue } from './database.ts'
 import { ADDED_INDEXES, IS_FLAGGED, PRUNE_GROUP } from './schema.ts'
 
 /** The part of a query from `FROM` to the end of `WHERE`. */
