@@ -64,13 +64,10 @@ if (process.env['PRISMA_SCHEMA_ENGINE_BINARY']) {
     command: ['prisma', 'migrate', 'dev', '--name', 'change'],
     complaint: /Drift detected/,
   }
-} else {
-  test('prisma migrate dev', { tags: ['long'] }, ({ skip }) => {
-    const reason =
-      "it needs Prisma's native schema engine, which is not on npm. Set PRISMA_SCHEMA_ENGINE_BINARY to its path."
-    console.warn(`Skipping prisma migrate dev: ${reason}`)
-    skip(reason)
-  })
+} else if (process.env['BILLONCE_TEST_LONG']) {
+  console.warn(
+    "Skipping prisma migrate dev: Prisma's native schema engine is not on npm. Set PRISMA_SCHEMA_ENGINE_BINARY to its path.",
+  )
 }
 
 function buildPrismaSchema(columns: readonly string[], url = ''): string {
@@ -123,7 +120,7 @@ describe.each(Object.entries(TOOLS))('%s', { tags: ['long'], timeout: 300_000 },
 
   test('drops the tables in public, or asks to', async () => {
     const result = await billAroundMigration('public').catch(
-      (error: { stdout: unknown; stderr: unknown }) => String(error.stdout) + String(error.stderr),
+      (error: unknown) => `${String(Object(error).stdout)}${String(error)}`,
     )
     expect(result).toEqual(complaint ? expect.stringMatching(complaint) : { requests: 2, handled: 2 })
   })
