@@ -59,7 +59,7 @@ const find = <Name extends 'main' | 'button' | 'a' | 'output'>(name: Name) => do
 const expectMessage = (code: PaymentCode): Promise<void> =>
   expect
     .poll(() => document.body.textContent, { timeout: 10_000 })
-    .toMatch(code === 'paid' ? /Thank you! .* has been paid/ : paymentMessages[code])
+    .toMatch(code === 'paid' ? /Thank you! [$€](48|50)\.00 has been paid/ : paymentMessages[code])
 
 /** Pays after an empty form and a decline, with 3-D Secure. */
 async function runCheckout(): Promise<void> {
