@@ -225,8 +225,7 @@ export async function reconcile(
   calls.assertOpen()
   assertKnownOptions(options, ['onProgress', 'signal'], '')
   const { onProgress, signal } = options
-  const { concurrency, dialects } = settings
-  if (!lookUp && !dialects.some((dialect) => dialect.lookUp)) throwNoLookUp()
+  if (!lookUp && !receiver.hasLookUps) throwNoLookUp()
   return await runReconcile(
     { journal, receiver },
     {
@@ -234,8 +233,8 @@ export async function reconcile(
         if (getRefundFacts(entry)) return { found: 'unclear' }
         return await (lookUp ? runUserLookUp(billing, entry, lookUp) : receiver.lookUp(entry))
       },
-      concurrency,
-      onProgress: (progress) => onProgress && callListener(onProgress, progress),
+      concurrency: settings.concurrency,
+      onProgress: ({ total }, found) => onProgress && callListener(onProgress, { done: total, found }),
       isOver: () => signal?.aborted === true,
     },
   )

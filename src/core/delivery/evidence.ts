@@ -37,6 +37,16 @@ export interface ReconcileSummary {
   readonly failed: number
 }
 
+export const NO_LOOK_UPS: ReconcileSummary = {
+  total: 0,
+  succeeded: 0,
+  rejected: 0,
+  misses: 0,
+  unsettled: 0,
+  contradicted: 0,
+  failed: 0,
+}
+
 export interface ReconcileProgress {
   readonly done: number
   readonly found: number
@@ -108,7 +118,8 @@ export interface ReconcilePlan {
   readonly lookUp: (entry: JournalEntry) => Promise<LookUpFinding>
   /** The maximum number of concurrent look-ups. */
   readonly concurrency: number
-  readonly onProgress?: (progress: ReconcileProgress) => void
+  /** Called after each look-up, with the counts so far and the number of look-ups that have started. */
+  readonly onProgress?: (summary: ReconcileSummary, found: number) => void
   /** Once this returns `true`, no further look-ups are started. */
   readonly isOver: () => boolean
   /**
@@ -116,28 +127,24 @@ export interface ReconcilePlan {
    * order differs from pass to pass.
    */
   readonly lookedUp?: Set<string>
-  /** Gets the counts so far after each look-up. */
-  readonly onSummary?: (summary: ReconcileSummary) => void
 }
 
 /** Looks up all entries that need evidence, a few at a time. A failure does not stop the others. */
 export async function runReconcile(
   context: WriteContext,
-  { lookUp, concurrency, onProgress, onSummary, isOver, lookedUp }: ReconcilePlan,
+  { lookUp, concurrency, onProgress, isOver, lookedUp }: ReconcilePlan,
 ): Promise<ReconcileSummary> {
   const { journal } = context
-  const counts = { succeeded: 0, rejected: 0, misses: 0, unsettled: 0, contradicted: 0, failed: 0 }
+  const counts = { ...NO_LOOK_UPS }
   let found = 0
-  let done = 0
   const look = async (entry: JournalEntry): Promise<void> => {
     if (isOver()) return
     lookedUp?.add(entry.key)
     found += 1
     const result = await reconcileEntry(context, entry, lookUp)
     counts[result] += 1
-    done += 1
-    onProgress?.({ done, found })
-    onSummary?.({ total: done, ...counts })
+    counts.total += 1
+    onProgress?.(counts, found)
   }
   const entries = listNeedingEvidence(journal, isOver)
   if (lookedUp) {
@@ -151,27 +158,26 @@ export async function runReconcile(
       ([, entry]) => look(entry),
     )
   } else await forEachConcurrent(entries, concurrency, look)
-  return { total: found, ...counts }
+  return counts
 }
 
 /**
  * Looks up all entries whose dialect has look-ups.
  *
  * @param pause runs before each look-up
- * @returns `undefined` if no dialect has look-ups
  */
 export async function reconcileWithDialects(
   context: WriteContext,
   { pause, ...how }: Omit<ReconcilePlan, 'lookUp'> & { readonly pause?: () => Promise<void> },
-): Promise<ReconcileSummary | undefined> {
+): Promise<void> {
   const { receiver } = context
-  if (!receiver.settings.dialects.some((dialect) => dialect.lookUp)) return undefined
+  if (!receiver.hasLookUps) return
   const lookUp = async (entry: JournalEntry): Promise<LookUpFinding> => {
     if (!receiver.findDialect(entry)?.lookUp) return { found: 'unclear' }
     await pause?.()
     return how.isOver() ? { found: 'unclear' } : await receiver.lookUp(entry)
   }
-  return await runReconcile(context, { ...how, lookUp })
+  await runReconcile(context, { ...how, lookUp })
 }
 
 async function reconcileEntry(

@@ -11,7 +11,7 @@ import { getWaitingSinceMs, isDeliverable } from '../model/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import type { DeliveryContext } from './context.ts'
 import type { DeliveryRegistry } from './delivery-registry.ts'
-import { reconcileWithDialects } from './evidence.ts'
+import { NO_LOOK_UPS, reconcileWithDialects } from './evidence.ts'
 import type { ReconcileSummary } from './evidence.ts'
 import { JournalScan } from './journal-scan.ts'
 import type { LeftAloneReporter } from './left-alone.ts'
@@ -91,16 +91,6 @@ interface Item extends Waiting {
 /** Beyond this many waiting entries, the pass keeps only keys in memory, and reads each entry again at its turn. */
 const MAX_KEPT_ENTRIES = 1000
 
-export const NO_LOOK_UPS: ReconcileSummary = {
-  total: 0,
-  succeeded: 0,
-  rejected: 0,
-  misses: 0,
-  unsettled: 0,
-  contradicted: 0,
-  failed: 0,
-}
-
 /** Call `tryEach`, then `retry`, and then `summarize`. */
 export class Pass {
   readonly #context: DeliveryContext
@@ -124,7 +114,7 @@ export class Pass {
     this.#deliveries = deliveries
     this.#plan = plan
     this.#scan = new JournalScan(context, { due: 'any', sinceMs: -Infinity })
-    if (context.receiver.settings.dialects.some((dialect) => dialect.lookUp)) this.#lookUps = NO_LOOK_UPS
+    if (context.receiver.hasLookUps) this.#lookUps = NO_LOOK_UPS
   }
 
   /**
@@ -277,7 +267,7 @@ export class Pass {
       concurrency: throttle.maxConcurrency,
       isOver: () => this.#isOver || journal.clock.monotonicMs() >= untilMs,
       lookedUp: this.#lookedUp,
-      onSummary: (summary) => (this.#lookUps = addUp(before, [summary])),
+      onProgress: (summary) => (this.#lookUps = addUp(before, [summary])),
     })
     await raceDeadline(journal.clock, looking, this.#plan.endsAtMs, this.#plan.signal)
   }

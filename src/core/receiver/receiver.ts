@@ -56,6 +56,8 @@ export class Receiver {
   /** Write definitions by kind: built-in ones, those from the options, and those passed to `write()`. */
   readonly definitions: Map<string, AnyWriteDefinition>
   readonly connectivity: Connectivity
+  /** Whether any of the client's dialects has a look-up. */
+  readonly hasLookUps: boolean
   readonly #facts = new Map<string, WriteFacts>()
   readonly #context: ExchangeContext
   /** Why the `credentials` callback last failed. */
@@ -66,6 +68,7 @@ export class Receiver {
     const { baseUrl, policy, writes } = settings
     this.settings = settings
     this.runtime = runtime
+    this.hasLookUps = settings.dialects.some((dialect) => dialect.lookUp)
     this.definitions = new Map(writes.map((write) => [write.kind, write]))
     this.#context = { baseUrl, timeoutMs: policy.attemptTimeoutMs, runtime, closing, inFlight: new Set() }
     this.connectivity = new Connectivity(this.#context, settings.fetch !== undefined)

@@ -71,7 +71,7 @@ export class Dispatcher {
   async #poll(countOpen: () => Promise<readonly OpenCount[]>): Promise<void> {
     const { clock, place } = this.#root.journal
     const { signal } = this.#halt
-    let needsLookUps = this.#root.settings.dialects.some((dialect) => dialect.lookUp)
+    let needsLookUps = this.#root.receiver.hasLookUps
     while (!signal.aborted) {
       try {
         const open = (await countOpen()).filter(({ endpoint }) => endpoint === place.endpoint)

@@ -2,7 +2,8 @@
 import { raceDeadline } from '../async.ts'
 import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
-import { addUp, getWaiting, isPassOver, NO_LOOK_UPS, orderFairly, sumDeliverable } from '../delivery/resume.ts'
+import { NO_LOOK_UPS } from '../delivery/evidence.ts'
+import { addUp, getWaiting, isPassOver, orderFairly, sumDeliverable } from '../delivery/resume.ts'
 import type { PassPlan, ResumeProgress, ResumeSummary, Waiting } from '../delivery/resume.ts'
 import { interleave } from '../delivery/throttle.ts'
 import { callListener } from '../events.ts'
@@ -67,7 +68,6 @@ export async function resumeScopes(
   const summaries = passes.map(({ scope, parts, pass }) =>
     pass.summarize(openByScope.get(scope) ?? [], parts.background.leftAlone),
   )
-  const hasLookUps = settings.dialects.some((dialect) => dialect.lookUp)
   return {
     ...addUp(NO_ENTRIES, summaries),
     needEvidence: addUp(
@@ -75,7 +75,7 @@ export async function resumeScopes(
       summaries.map(({ needEvidence }) => needEvidence),
     ),
     elsewhere: sumDeliverable(open).filter(({ endpoint }) => endpoint !== settings.endpoint),
-    ...(hasLookUps && {
+    ...(root.receiver.hasLookUps && {
       lookUps: addUp(
         NO_LOOK_UPS,
         summaries.flatMap(({ lookUps }) => lookUps ?? []),
