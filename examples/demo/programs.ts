@@ -1,6 +1,7 @@
-/** Three programs that charge a saved card for the same order. Each reports whether the order is paid. */
-import { journaledFetch, stripeApi } from 'billonce/fetch'
-import { stripePayments } from 'billonce/stripe'
+/**
+ * Three programs that charge a saved card for the same order. Each reports whether the order is paid.
+ * billonce is imported only by the programs that use it, because the demo starts dozens of processes.
+ */
 import { createPaymentIntent, createSession, post, retrieveSessionStatus } from './sdk.ts'
 
 export type Status = 'paid' | 'not paid' | 'unknown'
@@ -40,6 +41,7 @@ export const programs = {
 
   /** The journal is an SQLite file, which both devices and the next start share. */
   async billonce(): Promise<Status> {
+    const { stripePayments } = await import('billonce/stripe')
     const payments = stripePayments(paymentOptions)
     const { id, ...details } = order
     const { status } = await payments.charge(id, details)
@@ -61,6 +63,7 @@ export const refunds: Record<Program, (payment: string) => Promise<Status>> = {
 
   /** The same SDK and the same key, with billonce as its `fetch`. */
   async billonce(payment) {
+    const { journaledFetch, stripeApi } = await import('billonce/fetch')
     const { fetch, billing } = journaledFetch({
       api: stripeApi({ baseUrl: STRIPE_URL }),
       scope: 'demo/test',
@@ -88,6 +91,7 @@ export const checkouts: Record<Program, (purchase: Purchase, redirect: Redirect)
   'fixed key': (purchase, redirect) => payWithNewSession(purchase, redirect, order.id),
 
   async billonce({ price, ...params }, redirect) {
+    const { stripePayments } = await import('billonce/stripe')
     const payments = stripePayments({ ...paymentOptions, checkout: true })
     const answer = await payments.checkout(order.id, { stripe: { ...params, line_items: [{ price, quantity: 1 }] } })
     if (answer.status === 'requires-action') await redirect(answer.url)
