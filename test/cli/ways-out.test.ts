@@ -117,6 +117,18 @@ test('`alerts` and `show` say that a write was never sent', async () => {
   expect(jsonLines((await world.run('show', 'op-1', '--json')).stdout)).toMatchObject([{ neverSent: true }])
 })
 
+test('`alerts` says which entries a step is for if one reason has several steps', async () => {
+  const world = await setUp()
+  const record = async (operationId: string): Promise<string> => {
+    world.api.faults.add(savedFailure(500, { afterEffect: true }))
+    return (await world.client().recordUsage(tokens, { operationId })).key.slice(0, 8)
+  }
+  const uncertain = [await record('op-2'), await record('op-3')]
+  await strand(world, 'usage', 3 * DAY_MS)
+  const listed = /^This is for the keys (.*)/m.exec((await world.run('alerts')).stdout)?.[1]
+  expect(listed?.match(/\w{8}/g)?.sort()).toEqual(uncertain.sort())
+})
+
 test('unknown: usage that was applied is settled by its receipt', async () => {
   const { api, client, expectEndedBy, follow } = await setUp()
   api.faults.add(savedFailure(500, { afterEffect: true }))

@@ -19,6 +19,7 @@ import type { GlobalFlags, Session, SetExitCode } from '../session.ts'
 
 /** The default number of rows in the table. It does not limit `--json`. */
 const DEFAULT_LIMIT = 50
+const MAX_LISTED_KEYS = 10
 
 export function addAlertsCommand(program: Command, setExitCode: SetExitCode): void {
   addGroupFlags(program.command('alerts'))
@@ -92,7 +93,13 @@ function formatNextSteps(alerts: readonly Alert[], width: number): string {
     }
     const ref = 'source' in alert ? `${quote('source')} ${quote('id')} --account ${quote('account')}` : quote('key')
     const place = ['scope', 'endpoint'].map((name) => (quote(name) === `<${name}>` ? '' : ` --${name} ${quote(name)}`))
-    return `${alert.reason} (${formatNumber(group.length)}): ${describeStep(alert, { ref, place: place.join(''), isBulk: true })}`
+    const step = `${alert.reason} (${formatNumber(group.length)}): ${describeStep(alert, { ref, place: place.join(''), isBulk: true })}`
+    // The table does not show which of several steps for one reason belongs to an entry.
+    const isAmbiguous = alerts.filter(({ reason }) => reason === alert.reason).length > group.length
+    if (!isAmbiguous || !step.includes('<key>')) return step
+    const keys = group.slice(0, MAX_LISTED_KEYS).map(forEntry(({ key }) => shortenKey(key)))
+    const rest = group.length > keys.length ? ' and more; billonce show <key> prints the step for any entry' : ''
+    return `${step}\nThis is for the keys ${keys.join(', ')}${rest}`
   })
   if (steps.some((step) => /^ {2}billonce (?:retry|resume)/m.test(step)))
     steps.push('Commands that send need your credentials: add --config or --header-env, as billonce help resume shows.')
