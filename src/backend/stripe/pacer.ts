@@ -37,13 +37,23 @@ export class Pacer {
     return this.#signal.aborted || this.#pausesInARow > PAUSES_MS.length
   }
 
-  /** Runs `work` for each item, in order, and resolves when all that were started have ended. `work` must not reject. */
-  async forEach<T>(items: Iterable<T>, work: (item: T) => Promise<void>): Promise<void> {
+  /**
+   * Runs `work` for each item, in order, and resolves when all that were started have ended. `work` must not reject.
+   *
+   * @param headStartMs how long the pacer's first item may run alone
+   */
+  async forEach<T>(
+    items: Iterable<T>,
+    work: (item: T) => Promise<void>,
+    headStartMs: number = RAMP_UP_MS,
+  ): Promise<void> {
     const clock = this.#clock
     const running = new Set<Promise<void>>()
+    let waitMs = headStartMs
     for (const item of items) {
       while (running.size >= this.#concurrency && !this.isStopped) {
-        await raceDeadline(clock, Promise.race(running), clock.monotonicMs() + RAMP_UP_MS, this.#signal)
+        await raceDeadline(clock, Promise.race(running), clock.monotonicMs() + waitMs, this.#signal)
+        waitMs = RAMP_UP_MS
         this.#concurrency = Math.min(this.#concurrency + 1, this.#maxConcurrency)
       }
       await this.#pauseIfRateLimited(running)

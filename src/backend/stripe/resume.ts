@@ -6,7 +6,7 @@ import { WAIT_ENDED } from '../../core/async.ts'
 import type { WaitUntil } from '../../core/client/options.ts'
 import type { Journal } from '../../core/journal/journal.ts'
 import type { JournalEntry } from '../../core/model/entry.ts'
-import { MINUTE_MS } from '../../core/model/time.ts'
+import { HOUR_MS, MINUTE_MS } from '../../core/model/time.ts'
 import type { StripeApi } from './api.ts'
 import type { CallbackRunner, ReportError } from './callbacks.ts'
 import { isCallbackRecord } from './order/state.ts'
@@ -17,6 +17,10 @@ import type { Schedule, Turn, Waiting } from './schedule.ts'
 
 /** How many orders that were declined long ago one run checks. */
 const MAX_DORMANT_CHECKS = 50
+/** How long a check that was cut off may run alone. */
+const HEAD_START_MS = 3000
+/** The longest back-off after a check that was cut off. That is mostly the host's doing, and not the entry's fault. */
+const MAX_CUT_OFF_DELAY_MS = HOUR_MS
 
 /** One kind of background work, such as the orders of a scope. */
 export interface Checker {
@@ -64,6 +68,8 @@ export interface ResumeSettings {
 interface Job extends Turn {
   readonly checker: Checker
   readonly isDormant: boolean
+  /** Since when it has been failing, if its last check was cut off. */
+  readonly cutOffSinceMs: number | undefined
   /** The latest version that this run has seen. */
   entry: JournalEntry
   /** `rate-limited`: it has failed while Stripe responded with 429, and gets a second turn after all other jobs. */
@@ -131,9 +137,16 @@ export class ResumeRun {
       .toSorted((a, b) => a.rank - b.rank || a.waitingSinceMs - b.waitingSinceMs)
       .filter(({ isDormant }) => !isDormant || dormantLeft-- > 0)
     const pacer = new Pacer(stripe, journal.clock, signal)
-    await pacer.forEach(queue, (job) => this.#runJob(job))
+    // Give a head start to one check that was cut off. One of many requests would otherwise lose the race against the
+    // short ones in every run. If it is cut off again, it waits for its ordinary turn.
+    const [alone] = queue
+      .filter(({ rank, isDue, cutOffSinceMs }) => isDue && cutOffSinceMs !== undefined && rank === queue[0]?.rank)
+      .sort((a, b) => Number(a.cutOffSinceMs) - Number(b.cutOffSinceMs))
+    const headStartMs = alone && Math.min(HEAD_START_MS, (this.#settings.timeLimitMs ?? Infinity) / 2)
+    const ordered = new Set(alone ? [alone, ...queue] : queue)
+    await pacer.forEach(ordered, (job) => this.#runJob(job, job === alone), headStartMs)
     const rateLimited = queue.filter(({ outcome }) => outcome === 'rate-limited')
-    await pacer.forEach(rateLimited, (job) => this.#runJob(job))
+    await pacer.forEach(rateLimited, (job) => this.#runJob(job, false))
     // Wait for slow callbacks. A cron job ends when `resume` resolves, and would otherwise interrupt them in every run.
     await Promise.all([callbacks.waitUntilIdle(), ...this.#recordings])
   }
@@ -145,16 +158,18 @@ export class ResumeRun {
         const nowMs = checker.journal.clock.nowMs()
         const waiting = checker.describe(entry, nowMs)
         if (!waiting) continue
-        const turn = getTurn(readSchedule(entry, nowMs), waiting, nowMs)
+        const schedule = readSchedule(entry, nowMs)
+        const turn = getTurn(schedule, waiting, nowMs)
+        const cutOffSinceMs = schedule.isCutOff ? schedule.failingSinceMs : undefined
         const isDormant = waiting.kind === 'poll' && waiting.isDormant
         if (turn.isDue || this.#settings.checks !== 'due')
-          this.#jobs.push({ ...turn, checker, isDormant, entry, outcome: 'waiting' })
+          this.#jobs.push({ ...turn, checker, isDormant, cutOffSinceMs, entry, outcome: 'waiting' })
       }
     }
     this.#isListed = !this.#ending.signal.aborted
   }
 
-  async #runJob(job: Job): Promise<void> {
+  async #runJob(job: Job, hasHeadStart: boolean): Promise<void> {
     const { stripe, callbacks } = this.#context
     const { checker } = job
     const { clock, closing } = checker.journal
@@ -163,11 +178,14 @@ export class ResumeRun {
     const before = readSchedule(job.entry, nowMs)
     // Keep the times distinct, so that runs in the same millisecond take turns too.
     const checkedAtMs = Math.max(nowMs, before.checkedAtMs + 1)
-    const times = { nowMs, checkedAtMs, failingSinceMs: before.failingSinceMs ?? nowMs }
+    const failingSinceMs = before.failingSinceMs ?? nowMs
 
     // Store the check as failed before it begins. If it kills the process or outlasts the run, the others go first in
-    // the next run. Ignore a failure of this write: a callback may be locking the entry.
-    const isWritten = await storeFailure(job, times, 0).catch(() => true)
+    // the next run. Count only up to the previous check, because no run may have tried since.
+    const delayMs = Math.min(getDelayMs(job, before.checkedAtMs - failingSinceMs, nowMs), MAX_CUT_OFF_DELAY_MS)
+    const begun = { checkedAtMs, failingSinceMs, dueAtMs: nowMs + delayMs, isCutOff: !hasHeadStart }
+    // Ignore a failure of this write: a callback may be locking the entry.
+    const isWritten = await store(job, begun).catch(() => true)
     const isDueOnly = this.#settings.checks === 'due'
     const isBegunElsewhere = !isWritten && readSchedule(job.entry, clock.nowMs()).checkedAtMs > before.checkedAtMs
     // Leave only a poll to another run. That run's process may lack the callback that is due.
@@ -190,7 +208,8 @@ export class ResumeRun {
       try {
         // A callback that is still running locks the entry, and changes it when it ends.
         if (result.isCallbackDue) await callbacks.waitUntilIdle()
-        if (!closing.aborted && (await storeResult(job, times, result))) job.outcome = 'checked'
+        if (!closing.aborted && (await storeResult(job, { nowMs, checkedAtMs, failingSinceMs }, result)))
+          job.outcome = 'checked'
       } catch (error) {
         this.#report(error, job)
       }
@@ -207,7 +226,7 @@ export class ResumeRun {
 
 /** @returns whether the check has succeeded, and left no work that this process owes */
 async function storeResult(job: Job, times: CheckTimes, result: CheckResult): Promise<boolean> {
-  const { nowMs, checkedAtMs } = times
+  const { nowMs, checkedAtMs, failingSinceMs } = times
   job.entry = await job.checker.journal.reread(job.entry)
   const waiting = job.checker.describe(job.entry, nowMs)
   if (!waiting) return result.isClear
@@ -221,15 +240,14 @@ async function storeResult(job: Job, times: CheckTimes, result: CheckResult): Pr
     await store(job, { checkedAtMs, dueAtMs: nowMs })
     return true
   }
-  await storeFailure(job, times, MINUTE_MS)
+  const delayMs = Math.max(MINUTE_MS, getDelayMs(job, nowMs - failingSinceMs, nowMs))
+  await store(job, { checkedAtMs, failingSinceMs, dueAtMs: nowMs + delayMs })
   return false
 }
 
-async function storeFailure(job: Job, { nowMs, ...times }: CheckTimes, minDelayMs: number): Promise<boolean> {
-  const waiting = job.checker.describe(job.entry, nowMs)
-  if (!waiting) return true
-  const delayMs = Math.max(minDelayMs, getRetryDelayMs(waiting, nowMs - times.failingSinceMs, nowMs))
-  return await store(job, { ...times, dueAtMs: nowMs + Math.round(delayMs) })
+function getDelayMs({ checker, entry }: Job, failingMs: number, nowMs: number): number {
+  const waiting = checker.describe(entry, nowMs)
+  return waiting && failingMs > 0 ? Math.round(getRetryDelayMs(waiting, failingMs, nowMs)) : 0
 }
 
 /** @returns `false` if another process wrote first; `job.entry` then holds that process's version */

@@ -36,6 +36,8 @@ export interface Schedule {
   readonly dueAtMs: number | null
   /** When the first check began that has failed or was cut off, unless a later one has succeeded. */
   readonly failingSinceMs?: number | undefined
+  /** The last check ran beside others, and has stored no result. */
+  readonly isCutOff?: boolean | undefined
 }
 
 type Notes = EntryNotes & { readonly schedule?: Schedule }
@@ -80,7 +82,7 @@ export function getTurn(schedule: Schedule, waiting: Waiting, nowMs: number): Tu
   return isDue ? { isDue, rank: 1, waitingSinceMs: dueAtMs } : { isDue, rank: 2, waitingSinceMs: checkedAtMs }
 }
 
-/** How long to wait before trying again, after checks have failed for `failingMs`. Returns 0 at the first failure. */
+/** How long to wait before trying again, after checks have failed for `failingMs`. */
 export function getRetryDelayMs(waiting: Waiting, failingMs: number, nowMs: number): number {
   if (waiting.kind === 'poll') return Math.min(failingMs, MAX_FAILED_POLL_DELAY_MS, waiting.nextAtMs - nowMs)
   // Try ever more often towards the end of the key's window, so that no back-off outlasts it.

@@ -217,12 +217,28 @@ describe.each(Object.entries(MODES))('a cron job of %s that its host kills', (_,
     await abandonSessions(shop, 60)
     // A paid session takes two requests: the session, and its PaymentIntent.
     shop.stripe.paySession(await openSession(shop))
-    const runs = Math.ceil(62 / maxRequests) + 1
+    const runs = Math.ceil(80 / maxRequests)
     for (let run = 0; run < runs; run += 1) {
       await pass(MINUTE_MS)
       await runUntilKilled(shop, maxRequests + 1, resume)
     }
     expect(shop.told).toEqual([ID])
+  })
+
+  test('finishes a check of many requests beside many short ones', async () => {
+    const expired: string[] = []
+    const shop = openOldShop({ stripe: { latencyMs: 200 }, backend: { onExpired: (id) => void expired.push(id) } })
+    await openSession(shop)
+    const order = { ...chairs, paymentMethod: DECLINED, createdAt: Date.now() }
+    await settled(
+      Promise.all(Array.from({ length: 30 }, async (__, n) => await shop.payments.charge(`old-${n}`, order))),
+    )
+    // The second run begins a day after the first, which must not count as a day of failures.
+    for (const waitMs of [25 * HOUR_MS, DAY_MS, ...Array<number>(30).fill(5 * MINUTE_MS)]) {
+      await pass(waitMs)
+      await runUntilKilled(shop, 7, resume)
+    }
+    expect(expired).toEqual([ID])
   })
 
   test('finishes an abandoned charge before any poll', async () => {
@@ -309,6 +325,25 @@ describe('the time limit and the signal', () => {
     expect(shop.stripe.ledger.requests).toHaveLength(sent)
     expect(await settled(shop.newBackend().resume({ dueOnly: true }))).toMatchObject({ remaining: 0, isComplete: true })
     expect(shop.told).toHaveLength(40)
+  })
+
+  test('48 reads that hang do not starve a paid session behind them', async () => {
+    const shop = openOldShop()
+    await abandonSessions(shop, 48)
+    const url = await openSession(shop)
+    const { session } = shop.stripe.paySession(url)
+    const fetch: typeof globalThis.fetch = async (input, init) => {
+      const request = new Request(input, init)
+      const isHanging = request.url.includes('/sessions/') && !request.url.includes(session.id)
+      return await (isHanging ? new Promise<never>(() => {}) : shop.stripe.fetch(request))
+    }
+    for (let run = 0; run < 8; run += 1) {
+      const payments = shop.newBackend({ fetch })
+      await settled(payments.resume({ dueOnly: true, timeLimitMs: 8000 }))
+      void payments.close()
+      await pass(5 * MINUTE_MS)
+    }
+    expect(shop.told).toEqual([ID])
   })
 
   test('the limit also ends the wait for a callback that hangs', async () => {

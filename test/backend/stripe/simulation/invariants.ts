@@ -56,8 +56,10 @@ export const INVARIANTS = {
   'a canceled order stays unpaid'(trace) {
     const canceled = trace.calls.filter(({ kind, status }) => kind === 'cancel' && status === 'canceled')
     // Limit: Stripe does not know that the shop has closed an order, so a journal that lost this takes new tries.
-    const charge = trace.charges.find(({ tick }) =>
-      canceled.some(({ endTick }) => endTick < tick && !trace.isLost(endTick, tick)),
+    const charge = trace.charges.find(({ tick, intent }) =>
+      canceled.some(
+        (call) => call.endTick < tick && !trace.isLost(call.endTick, tick) && !cannotKnow(trace, call, intent),
+      ),
     )
     return charge && `${charge.intent} was paid`
   },
@@ -295,6 +297,11 @@ function cannotKnow(trace: Trace, no: Call, intent: string): boolean {
   // The journal stores a session when it is handed out, which is before it has an intent.
   const checkout = trace.calls.find(({ kind, subject }) => kind === 'checkout' && subject === first?.paymentMethod)
   const createdTick = checkout?.endTick ?? first?.tick ?? 0
+  // Limit: a call that passes no customer reads one page of sessions, so it misses a lost one that has no searchable
+  // intent.
+  const isBuried =
+    first?.isSearchable === false && trace.traffic.some((tick) => createdTick < tick && tick < no.startTick)
+  if (isBuried && ['find', 'cancel', 'refund'].includes(no.kind) && trace.isLost(createdTick, no.startTick)) return true
   const isRestored = trace.losses.some(
     ({ fromTick, tick }) => fromTick > 0 && fromTick < createdTick && createdTick < tick && tick < no.startTick,
   )

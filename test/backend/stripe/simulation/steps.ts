@@ -44,7 +44,7 @@ export const STEPS = {
     payOnHostedPage(world, card, { isSlow: card === 'pm_card_visa' })
   },
   traffic(world) {
-    world.trace.note('other customers open a page of sessions')
+    world.trace.traffic.push(world.trace.note('other customers open a page of sessions'))
     world.stripe.addTraffic({ open: 1, account: world.setup.account })
   },
   signIn(world) {
@@ -126,7 +126,7 @@ export const STEPS = {
     if (!world.setup.hasCreatedAt && Date.now() + ms - world.startMs >= MAX_AGE_WITHOUT_CREATED_AT_MS) return
     await pass(TRAFFIC_DELAY_MS)
     if (world.setup.isBusy) {
-      world.trace.note(`other customers pay ${TRAFFIC_PAGES} pages of sessions`)
+      world.trace.traffic.push(world.trace.note(`other customers pay ${TRAFFIC_PAGES} pages of sessions`))
       world.stripe.addTraffic({ paid: TRAFFIC_PAGES, account: world.setup.account })
     }
     await pass(ms - TRAFFIC_DELAY_MS)

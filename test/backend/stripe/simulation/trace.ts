@@ -48,8 +48,8 @@ export interface IntentEvent {
   readonly type: string
   /** The payment method of the intent's last confirm, or the ID of its session. */
   readonly paymentMethod: string | undefined
-  /** The customer has completed 3-D Secure, paid a voucher or used the hosted page. */
-  readonly isByCustomer: boolean
+  /** Whether it has billonce's metadata. A free session and the payment of a subscription have none to search by. */
+  readonly isSearchable: boolean
 }
 
 export interface MadeRefund {
@@ -84,6 +84,8 @@ export class Trace {
   readonly refunds: MadeRefund[] = []
   readonly callbacks: Callback[] = []
   readonly losses: Loss[] = []
+  /** The ticks at which other customers filled a page of the list of sessions. */
+  readonly traffic: number[] = []
   /** Payments that failed after their session had closed: a debit, a voucher, or 3-D Secure after `expire`. */
   readonly failedSessions: { readonly tick: number; readonly id: string; readonly isExpired: boolean }[] = []
   /** Each time that several sessions or intents were payable or paid at once: their IDs. */

@@ -99,7 +99,6 @@ export class World {
   #processes: Process[] = []
   #servers: Process[] = []
   #booted = 0
-  #isCustomerActing = false
   #isRenewing = false
   #failedTick: number | undefined
 
@@ -232,9 +231,7 @@ export class World {
 
   /** The customer completes or abandons 3-D Secure, or pays a voucher or lets it expire. */
   finishActions(): void {
-    this.#isCustomerActing = true
     for (const id of this.findIntents('requires_action')) this.stripe.answerCheck(id, this.pick(['yes', 'no']))
-    this.#isCustomerActing = false
   }
 
   /** Stripe bills the next period of a subscription. Returns the ID of the payment, if there is one. */
@@ -322,7 +319,14 @@ export class World {
     const isFreeSession = type === 'checkout.session.completed' && isFree(object)
     if (!type.startsWith('payment_intent.') && !isFreeSession) return
     const session = isFreeSession ? intent : this.#findSession(intent)
-    if (session && type === 'payment_intent.payment_failed' && this.stripe.session(session).status === 'expired')
+    // Limit: in a restored journal, an expired session takes the payment of its lost successor for its own, because
+    // the payment of a subscription names no session.
+    const isMistaken = this.setup.checkout?.subscription && this.trace.losses.some(({ fromTick }) => fromTick > 0)
+    if (
+      session &&
+      type === 'payment_intent.payment_failed' &&
+      (isMistaken || this.stripe.session(session).status === 'expired')
+    )
       this.trace.failedSessions.push({ tick, id: session, isExpired: true })
     const cause = this.stripe.ledger.requests.findLast(({ key }) => key === request?.idempotency_key)
     if (request && cause?.kind === 'confirm') {
@@ -336,7 +340,7 @@ export class World {
       amount: isFreeSession ? 0 : Number(object['amount']),
       type: isFreeSession ? 'succeeded' : type.slice('payment_intent.'.length),
       paymentMethod: session ?? this.#paymentMethods.get(intent),
-      isByCustomer: this.#isCustomerActing || session !== undefined,
+      isSearchable: !isFreeSession && readMetadata(object)['billonce_key'] !== undefined,
     })
     this.#recordOverlap()
   }
