@@ -8,7 +8,7 @@ import { OrderChecker } from './order/resume.ts'
 import type { PaymentsResumeSummary, RestoreOptions, StartOptions } from './payments.ts'
 import { checkAccount } from './refund/params.ts'
 import { LateFailureChecker, RefundChecker } from './refund/resume.ts'
-import { restoreJournal } from './restore.ts'
+import { Restore } from './restore.ts'
 import type { RestoreContext, RestoreSettings } from './restore.ts'
 import { ResumeRun } from './resume.ts'
 import type { ResumeContext, ResumeSettings } from './resume.ts'
@@ -97,20 +97,21 @@ export class Background {
     since: unknown,
     scope: Pick<RestoreSettings, 'accounts' | 'hasKnownAccounts' | 'hasRefunds'>,
   ): Promise<void> {
-    const { hasCheckout, onReversed, isBuilding } = this.#settings
+    const { hasCheckout, isBuilding } = this.#settings
     if (isBuilding) return
     const nowMs = this.#context.journal.clock.nowMs()
     const sinceMs = since instanceof Date ? since.getTime() : since === 0 ? 0 : (parseCreatedAt(since, nowMs) ?? NaN)
     mustBe(Number.isFinite(sinceMs), 'since', 'a Date, or a timestamp with a time zone')
-    const settings = { ...scope, sinceMs, hasSessions: hasCheckout, hasDisputes: onReversed !== undefined }
-    const gaps = await restoreJournal(this.#context, settings)
+    const hasReversals = await this.#context.callbacks.isInScope('onReversed')
+    const gaps = await new Restore(this.#context, { ...scope, sinceMs, hasSessions: hasCheckout, hasReversals }).run()
     // An order that the backup has as open may have been paid since, although its PaymentIntent is older than `since`.
-    const { isComplete } = await this.#run({ checks: 'all' })
-    if (!isComplete) gaps.push('Some open orders were not checked.')
+    const run = new ResumeRun(this.#context, { checks: 'all' })
+    const { isComplete } = await run.run()
+    if (!isComplete || run.hasUnclear) gaps.push('Some open orders or refunds could not be checked at Stripe.')
     if (gaps.length === 0) return
     const more = gaps.length > MAX_LISTED_GAPS ? [`${gaps.length - MAX_LISTED_GAPS} more lists are incomplete.`] : []
     const listed = [...gaps.slice(0, MAX_LISTED_GAPS), ...more].join(' ')
-    throw new Error(`The restore is incomplete. ${listed} Everything else is restored. Call restore({ since }) again.`)
+    throw new Error(`The restore is incomplete. ${listed} What was restored is kept. Call restore({ since }) again.`)
   }
 
   async #repeat(signal: AbortSignal): Promise<void> {

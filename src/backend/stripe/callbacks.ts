@@ -78,7 +78,9 @@ export class CallbackRunner {
     this.#events = events
     this.#keepAlive = keepAlive
     this.#ormAdapter = ormAdapter
-    const names = (['onPaid', 'onFailed', 'onExpired', 'onRefundFailed'] as const).filter((name) => callbacks[name])
+    const names = (['onPaid', 'onFailed', 'onExpired', 'onRefundFailed', 'onReversed'] as const).filter(
+      (name) => callbacks[name],
+    )
     this.#registry = new CallbackRegistry(journal, names)
   }
 
@@ -173,7 +175,7 @@ export class CallbackRunner {
     for (let entry = first, due = findDueCallback(entry); due; due = findDueCallback(entry)) {
       if (!this.#callbacks[due.name]) {
         // Leave the call due if another process has this callback. For `onReversed` that is certain without the
-        // registry, because only a process with `onReversed` creates the entry of a reversal.
+        // registry, because the entry of a reversal is created only for that callback.
         if (due.name === 'onReversed' || (await this.#registry.has(due.name))) return true
       }
       const { version } = entry

@@ -1,6 +1,8 @@
 /**
  * Rebuilds what a lost or restored journal lacks from Stripe's lists, by handling each listed object as its webhook
  * would. Webhooks cannot do that, because Stripe does not resend an event that was delivered.
+ *
+ * Objects are replayed oldest first. If an order was paid twice, `onPaid` then gets the same payment as before.
  */
 import { JournalUnavailableError } from '../../core/errors.ts'
 import type { Journal } from '../../core/journal/journal.ts'
@@ -23,6 +25,8 @@ import { parseSession } from './session.ts'
 /** The objects of a page that get no clear response are tried again, until this many rounds have restored none. */
 const MAX_FAILED_ROUNDS = 3
 const ROUND_DELAY_MS = 1000
+/** Stripe lists the newest first. This many pages wait in memory for their turn, and older ones are read again. */
+const MAX_KEPT_PAGES = 50
 const JOURNAL_PAGE_SIZE = 500
 
 export interface RestoreContext {
@@ -41,136 +45,187 @@ export interface RestoreSettings {
   readonly hasKnownAccounts: boolean
   readonly hasSessions: boolean
   readonly hasRefunds: boolean
-  readonly hasDisputes: boolean
+  /** Whether any process of the scope has `onReversed`. */
+  readonly hasReversals: boolean
 }
 
-/** Handles one listed object. Resolves to `false` if Stripe gave no clear response. */
-type Replay = () => Promise<boolean>
+/** A listed object that may need an entry. */
+interface Item {
+  /** Items with the same value belong to one order, and are replayed one after the other. */
+  readonly group: string
+  /** Resolves to `false` if Stripe gave no clear response. */
+  readonly replay: () => Promise<boolean>
+}
 
 interface List {
   readonly path: string
   readonly type?: string
-  /** An earlier release did not read this list, so a restricted key or a user's fake may lack it. */
+  /** A restricted key or a user's fake may lack this list, because payments work without it. */
   readonly isOptional?: true
   /** @returns `skip` if the object needs no entry, and `undefined` if it is unreadable */
-  readonly toReplay: (json: JsonValue) => Replay | 'skip' | undefined
+  readonly toItem: (json: JsonValue) => Item | 'skip' | undefined
 }
 
-/** @returns what could not be restored, one sentence each. Everything else is restored all the same */
-export async function restoreJournal(context: RestoreContext, settings: RestoreSettings): Promise<string[]> {
-  const { journal, stripe, onError } = context
-  const required = new Set([...(settings.hasKnownAccounts ? [undefined] : []), ...settings.accounts])
-  const accounts = new Set([...required, ...(settings.hasKnownAccounts ? await listAccounts(journal) : [])])
-  const pacer = new Pacer(stripe, journal.clock, journal.closing)
-  const gaps: string[] = []
-  for (const account of accounts) {
-    for (const list of chooseLists(context, settings, account)) {
-      try {
-        const gap = await replayList(context, pacer, list, account, settings.sinceMs)
-        if (gap !== undefined) gaps.push(`/${list.path} of ${account ?? 'your account'}: ${gap}.`)
-      } catch (error) {
-        // A seller who has left must not block the restore of all others forever.
-        const isTolerated = !required.has(account) || list.isOptional
-        if (!(error instanceof SecretKeyError && error.isForbidden && isTolerated)) throw error
-        const message = `/${list.path} of ${account ?? 'your account'} was not restored. ${error.message}`
-        onError(new Error(message), undefined)
-        if (!list.isOptional) break
+export class Restore {
+  readonly #context: RestoreContext
+  readonly #settings: RestoreSettings
+  readonly #pacer: Pacer
+  readonly #gaps = new Set<string>()
+
+  constructor(context: RestoreContext, settings: RestoreSettings) {
+    this.#context = context
+    this.#settings = settings
+    this.#pacer = new Pacer(context.stripe, context.journal.clock, context.journal.closing)
+  }
+
+  /** @returns what could not be restored, one sentence each. Everything else is restored all the same */
+  async run(): Promise<string[]> {
+    const { journal, onError } = this.#context
+    const { accounts, hasKnownAccounts, hasSessions } = this.#settings
+    const required = new Set([...(hasKnownAccounts ? [undefined] : []), ...accounts])
+    const known = hasKnownAccounts ? await scanJournal(journal) : { accounts: [], hasSessions }
+    for (const account of new Set([...required, ...known.accounts])) {
+      for (const list of this.#chooseLists(account, hasSessions || known.hasSessions)) {
+        const part = describeList(list, account)
+        try {
+          let unclear = 0
+          for await (const page of this.#readOldestFirst(list, account)) {
+            unclear += await this.#replay(page)
+            if (!this.#pacer.isStopped) continue
+            const why = journal.closing.aborted ? 'close() was called' : 'Stripe kept responding with 429'
+            return [`It stopped at ${part}, because ${why}.`, ...this.#gaps]
+          }
+          if (unclear > 0) this.#gaps.add(`${part}: Stripe gave no clear response about ${unclear} of its items.`)
+        } catch (error) {
+          // A seller who has left must not block the restore of all others forever.
+          const isTolerated = list.isOptional || !required.has(account)
+          if (!(error instanceof SecretKeyError && error.isForbidden && isTolerated)) throw error
+          onError(new Error(`restore() skipped ${part}. ${error.message}`), undefined)
+          if (!list.isOptional) break
+        }
       }
     }
+    return [...this.#gaps]
   }
-  return gaps
-}
 
-async function listAccounts(journal: Journal): Promise<Set<string>> {
-  const accounts = new Set<string>()
-  const pages = journal.listPages('list', (after) => journal.store.list(journal.place, JOURNAL_PAGE_SIZE, after))
-  for await (const { entries } of pages)
-    for (const account of entries.map(getAccount)) if (account !== undefined) accounts.add(account)
-  return accounts
-}
-
-/** Payments come first, so that `onPaid` runs before the callback of a refund or dispute. */
-function chooseLists(
-  { orders, refunds }: RestoreContext,
-  { hasSessions, hasRefunds, hasDisputes }: RestoreSettings,
-  account: string | undefined,
-): List[] {
-  const replayPayment = (intent: Intent | undefined): ReturnType<List['toReplay']> => {
-    if (!intent) return undefined
-    // Canceled and declined PaymentIntents and expired Checkout Sessions need no entry. An expired session that can
-    // still be paid is found through its PaymentIntent.
-    const isDead =
-      intent.session?.status === 'expired' || ['canceled', 'requires_payment_method'].includes(intent.status)
-    if (isDead || intent.key === '') return 'skip'
-    return async () => (await orders.refresh(intent, account))?.answer?.status !== 'checking'
+  #chooseLists(account: string | undefined, hasSessions: boolean): List[] {
+    const { orders, refunds } = this.#context
+    const { hasRefunds, hasReversals } = this.#settings
+    const toPayment = (intent: Intent | undefined): ReturnType<List['toItem']> => {
+      if (!intent) return undefined
+      // Canceled and declined PaymentIntents and expired Checkout Sessions need no entry. An expired session that can
+      // still be paid is found through its PaymentIntent.
+      const { status, session, key, order } = intent
+      const isDead = session?.status === 'expired' || ['canceled', 'requires_payment_method'].includes(status)
+      if (isDead || key === '') return 'skip'
+      return {
+        group: order || key,
+        replay: async () => (await orders.refresh(intent, account))?.answer?.status !== 'checking',
+      }
+    }
+    const toReversal = (reversal: StripeReversal | undefined): Item | undefined =>
+      reversal && {
+        group: reversal.paymentId,
+        replay: async () => (await refunds.refresh(reversal, account, hasReversals)) !== 'unclear',
+      }
+    const reversals = { isOptional: true, toItem: (json: JsonValue) => toReversal(parseReversal(json)) } as const
+    // PaymentIntents come first, because a session's is created when the customer pays. So their order is that of the
+    // payments, and `onPaid` runs before the callback of a refund or dispute.
+    const lists: (List | false)[] = [
+      { path: INTENTS_PATH, toItem: (json) => toPayment(parseIntent(json)) },
+      hasSessions && { path: SESSIONS_PATH, toItem: (json) => toPayment(parseSession(json)) },
+      hasRefunds && { path: 'v1/refunds', ...reversals },
+      hasReversals && { path: 'v1/disputes', ...reversals },
+      // A refund that the backup has as succeeded may have failed since.
+      hasRefunds && {
+        path: 'v1/events',
+        type: 'refund.failed',
+        isOptional: true,
+        toItem: (json) => toReversal(parseRefundEvent(json)),
+      },
+    ]
+    return lists.filter((list) => list !== false)
   }
-  const replayReversal = (reversal: StripeReversal | undefined): Replay | undefined =>
-    reversal && (async () => (await refunds.refresh(reversal, account)) !== 'unclear')
-  const reversals = { isOptional: true, toReplay: (json: JsonValue) => replayReversal(parseReversal(json)) } as const
-  const lists: (List | false)[] = [
-    hasSessions && { path: SESSIONS_PATH, toReplay: (json) => replayPayment(parseSession(json)) },
-    { path: INTENTS_PATH, toReplay: (json) => replayPayment(parseIntent(json)) },
-    hasRefunds && { path: 'v1/refunds', ...reversals },
-    hasDisputes && { path: 'v1/disputes', ...reversals },
-    // A refund that the backup has as succeeded may have failed since.
-    hasRefunds && {
-      path: 'v1/events',
-      type: 'refund.failed',
-      isOptional: true,
-      toReplay: (json) => replayReversal(parseRefundEvent(json)),
-    },
-  ]
-  return lists.filter((list) => list !== false)
-}
 
-/**
- * Reads a list one page at a time, newest first, so that neither memory nor a limit of pages bounds its length.
- *
- * @returns what went wrong, if anything
- */
-async function replayList(
-  { journal, stripe, onError }: RestoreContext,
-  pacer: Pacer,
-  { path, type, isOptional, toReplay }: List,
-  account: string | undefined,
-  sinceMs: number,
-): Promise<string | undefined> {
-  let unclear = 0
-  for (let after: string | undefined, hasMore = true; hasMore;) {
-    const query = { ...createdBetween(sinceMs), type, starting_after: after }
-    const page = await repeatUntilClear(journal, async () => {
+  /** Reads a list of any length in bounded memory. */
+  async *#readOldestFirst(list: List, account: string | undefined): AsyncGenerator<Item[]> {
+    const pages: { readonly after: string | undefined; readonly items: Item[] | undefined }[] = []
+    let after: string | undefined
+    do {
+      const page = await this.#readPage(list, account, after)
+      if (page.items.length > 0) pages.push({ after, items: pages.length < MAX_KEPT_PAGES ? page.items : undefined })
+      after = page.next
+    } while (after !== undefined)
+    for (const page of pages.toReversed())
+      yield (page.items ?? (await this.#readPage(list, account, page.after)).items).toReversed()
+  }
+
+  /** A page that cannot be read is recorded as a gap, and ends the list. */
+  async #readPage(
+    list: List,
+    account: string | undefined,
+    after: string | undefined,
+  ): Promise<{ items: Item[]; next?: string | undefined }> {
+    const { journal, stripe } = this.#context
+    const { path, type, isOptional, toItem } = list
+    const addGap = (why: string): void => void this.#gaps.add(`${describeList(list, account)}: ${why}.`)
+    const query = { ...createdBetween(this.#settings.sinceMs), type, starting_after: after }
+    const pass = await repeatUntilClear(journal, async () => {
       const value = await stripe.list(account, path, query, 1)
       return value.kind === 'unclear' ? value : { kind: 'done', value }
     })
-    if (page.kind === 'done' && page.value.kind === 'no-list' && isOptional && !stripe.isLive) break
-    if (page.kind === 'unclear' || !('items' in page.value)) return 'Stripe gave no complete list'
-    const { items, kind } = page.value
-    const last = getString(items.at(-1), 'id')
-    hasMore = kind === 'cut-short'
-    if (hasMore && last === after) return 'Stripe returned the same page twice'
-    after = last
-
-    const parsed = items.map(toReplay)
+    const page = pass.kind === 'done' ? pass.value : pass
+    if (!('items' in page)) {
+      if (!(page.kind === 'no-list' && isOptional && !stripe.isLive)) addGap('Stripe gave no complete list')
+      return { items: [] }
+    }
+    const parsed = page.items.map(toItem)
     // Test mode skips unreadable objects, because a user's fake may return partial ones.
-    if (stripe.isLive) unclear += parsed.filter((replay) => replay === undefined).length
-    const left = new Set(parsed.filter((replay) => typeof replay === 'function'))
+    if (stripe.isLive && parsed.includes(undefined)) addGap('the list has objects that billonce cannot read')
+    const last = getString(page.items.at(-1), 'id')
+    if (last === after) addGap('Stripe returned the same page twice')
+    const next = page.kind === 'cut-short' && last !== after ? last : undefined
+    return { items: parsed.filter((item) => typeof item === 'object'), next }
+  }
+
+  /** @returns how many items got no clear response */
+  async #replay(items: readonly Item[]): Promise<number> {
+    const { journal, onError } = this.#context
+    const left = new Set(items)
     const errors: unknown[] = []
-    for (let failedRounds = 0; failedRounds < MAX_FAILED_ROUNDS && left.size > 0 && !pacer.isStopped;) {
+    for (let failedRounds = 0; failedRounds < MAX_FAILED_ROUNDS && left.size > 0 && !this.#pacer.isStopped;) {
       const { size } = left
       errors.length = 0
-      await pacer.forEach([...left], async (replay) => {
-        if (await replay().catch((error: unknown) => void errors.push(error))) left.delete(replay)
+      await this.#pacer.forEach(new Set([...left].map(({ group }) => group)), async (group) => {
+        for (const item of [...left].filter((one) => one.group === group)) {
+          if (!(await item.replay().catch((error: unknown) => void errors.push(error)))) return
+          left.delete(item)
+        }
       })
       if (left.size < size) continue
       failedRounds += 1
       await journal.clock.sleep(ROUND_DELAY_MS, journal.closing)
     }
-    // One object that keeps failing must not hide the older ones, unless all others would fail in the same way.
+    // One object that keeps failing must not hide the others, unless they would all fail in the same way.
     const fatal = errors.find((error) => error instanceof JournalUnavailableError)
     if (fatal) throw fatal
     for (const error of errors) onError(error, undefined)
-    if (pacer.isStopped) return journal.closing.aborted ? 'close() was called' : 'Stripe keeps responding with 429'
-    unclear += left.size
+    return left.size
   }
-  return unclear > 0 ? `Stripe gave no clear response about ${unclear} of its items` : undefined
+}
+
+/** The connected accounts that the journal's orders name, and whether any of them has a Checkout Session. */
+async function scanJournal(journal: Journal): Promise<{ accounts: Iterable<string>; hasSessions: boolean }> {
+  const accounts = new Set<string>()
+  let hasSessions = false
+  const pages = journal.listPages('list', (after) => journal.store.list(journal.place, JOURNAL_PAGE_SIZE, after))
+  for await (const { entries } of pages) {
+    for (const account of entries.map(getAccount)) if (account !== undefined) accounts.add(account)
+    hasSessions ||= entries.some(({ request }) => request.path === SESSIONS_PATH)
+  }
+  return { accounts, hasSessions }
+}
+
+function describeList({ path }: List, account: string | undefined): string {
+  return `/${path} of ${account ?? 'your account'}`
 }

@@ -72,7 +72,8 @@ interface Job extends Turn {
   readonly cutOffSinceMs: number | undefined
   /** The latest version that this run has seen. */
   entry: JournalEntry
-  /** `rate-limited`: it has failed while Stripe responded with 429, and gets a second turn after all other jobs. */
+  result?: CheckResult
+  /** `rate-limited`: it has failed while Stripe responded with 429, and gets another turn after all other jobs. */
   outcome: 'waiting' | 'checked' | 'failed' | 'rate-limited' | 'taken'
 }
 
@@ -84,7 +85,7 @@ interface CheckTimes {
   readonly failingSinceMs: number
 }
 
-const UNCLEAR: CheckResult = { isClear: false, isCallbackDue: false, version: undefined }
+const THROWN: CheckResult = { isClear: false, isCallbackDue: false, version: undefined }
 
 export class ResumeRun {
   readonly #context: ResumeContext
@@ -98,6 +99,11 @@ export class ResumeRun {
   constructor(context: ResumeContext, settings: ResumeSettings) {
     this.#context = context
     this.#settings = settings
+  }
+
+  /** Whether Stripe gave no clear response to a check. An error that went to `onError` does not count. */
+  get hasUnclear(): boolean {
+    return this.#jobs.some(({ result }) => result?.isClear === false && result !== THROWN)
   }
 
   /** Resolves when all work is done, or at once when the time is up or a signal fires. */
@@ -145,8 +151,13 @@ export class ResumeRun {
     const headStartMs = alone && Math.min(HEAD_START_MS, (this.#settings.timeLimitMs ?? Infinity) / 2)
     const ordered = new Set(alone ? [alone, ...queue] : queue)
     await pacer.forEach(ordered, (job) => this.#runJob(job, job === alone), headStartMs)
-    const rateLimited = queue.filter(({ outcome }) => outcome === 'rate-limited')
-    await pacer.forEach(rateLimited, (job) => this.#runJob(job, false))
+    // Repeat the checks that got a 429, for as long as that leaves fewer of them.
+    for (let before = Infinity; ;) {
+      const rateLimited = queue.filter(({ outcome }) => outcome === 'rate-limited')
+      if (rateLimited.length === 0 || rateLimited.length === before) break
+      before = rateLimited.length
+      await pacer.forEach(rateLimited, (job) => this.#runJob(job, false))
+    }
     // Wait for slow callbacks. A cron job ends when `resume` resolves, and would otherwise interrupt them in every run.
     await Promise.all([callbacks.waitUntilIdle(), ...this.#recordings])
   }
@@ -200,8 +211,9 @@ export class ResumeRun {
       .check(job.entry, () => !signal.aborted, knownUntilMs)
       .catch((error: unknown) => {
         this.#report(error, job)
-        return UNCLEAR
+        return THROWN
       })
+    job.result = result
     if (closing.aborted || (signal.aborted && !result.isClear)) return
     job.outcome = !result.isClear && stripe.rateLimitedCount > rateLimits ? 'rate-limited' : 'failed'
     const record = async (): Promise<void> => {

@@ -7,7 +7,8 @@ const MAX_PRIORITY_MS = 15 * MINUTE_MS
 /** Owed work gets its priority back when its idempotency key has less time left. */
 const KEY_END_PRIORITY_MS = 3 * HOUR_MS
 const MAX_OWED_DELAY_MS = HOUR_MS
-const MAX_FAILED_POLL_DELAY_MS = DAY_MS
+/** For a poll, and for a request that has failed for this long, such as one for a seller who has left. */
+const MAX_DELAY_MS = DAY_MS
 
 /** What an open entry is waiting for. */
 export type Waiting =
@@ -84,10 +85,11 @@ export function getTurn(schedule: Schedule, waiting: Waiting, nowMs: number): Tu
 
 /** How long to wait before trying again, after checks have failed for `failingMs`. */
 export function getRetryDelayMs(waiting: Waiting, failingMs: number, nowMs: number): number {
-  if (waiting.kind === 'poll') return Math.min(failingMs, MAX_FAILED_POLL_DELAY_MS, waiting.nextAtMs - nowMs)
+  if (waiting.kind === 'poll') return Math.min(failingMs, MAX_DELAY_MS, waiting.nextAtMs - nowMs)
   // Try ever more often towards the end of the key's window, so that no back-off outlasts it.
   const keyLeftMs = waiting.kind === 'request' && waiting.keyEndsAtMs > nowMs ? waiting.keyEndsAtMs - nowMs : Infinity
-  return Math.min(failingMs / 4, MAX_OWED_DELAY_MS, keyLeftMs / 4)
+  const maxMs = waiting.kind === 'request' && failingMs > MAX_DELAY_MS ? MAX_DELAY_MS : MAX_OWED_DELAY_MS
+  return Math.min(failingMs / 4, maxMs, keyLeftMs / 4)
 }
 
 /**

@@ -103,11 +103,19 @@ export class Refunds {
     return toRefundAnswer(after)
   }
 
-  /** Retrieves the refund or dispute of a webhook, if it belongs to an order of this scope. */
-  async refresh(reversal: StripeReversal, account: string | undefined): Promise<WebhookResult> {
+  /**
+   * Retrieves the refund or dispute of a webhook, if it belongs to an order of this scope.
+   *
+   * @param hasReversals whether to store a dispute or a refund that `payments.refund` did not make, for `onReversed`
+   */
+  async refresh(
+    reversal: StripeReversal,
+    account: string | undefined,
+    hasReversals: boolean = this.#callbacks.onReversed !== undefined,
+  ): Promise<WebhookResult> {
     const { journal } = this.context
     await this.#runner.register()
-    const entry = await this.#findOrInsert(reversal, account)
+    const entry = await this.#findOrInsert(reversal, account, hasReversals)
     if (entry === 'not-ours') return 'done'
     if (entry === 'unclear') return entry
     const pass = await repeatUntilClear(journal, () => runRefundPass(this.context, entry, { knownId: reversal.id }))
@@ -139,6 +147,7 @@ export class Refunds {
   async #findOrInsert(
     reversal: StripeReversal,
     account: string | undefined,
+    hasReversals: boolean,
   ): Promise<JournalEntry | 'not-ours' | 'unclear'> {
     const { journal, stripe } = this.context
     const { paymentId: intentId, asked } = reversal
@@ -146,7 +155,7 @@ export class Refunds {
     const known = entry && decodeRefund(entry)
     const isSame = known?.intentId === intentId && (known.state.kind !== 'made' || known.state.id === reversal.id)
     if (known && isSame) return known.entry
-    if (intentId === '' || (reversal.ownId === '' && !this.#callbacks.onReversed)) return 'not-ours'
+    if (intentId === '' || (reversal.ownId === '' && !hasReversals)) return 'not-ours'
     const intent = await retrieve(stripe, { intentId, account })
     if (typeof intent === 'string') return intent === 'missing' ? 'not-ours' : 'unclear'
     // Refresh the order first, because the journal may not have recorded its payment yet.

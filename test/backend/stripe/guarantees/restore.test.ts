@@ -3,7 +3,7 @@ import { InvalidInputError } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import type { Reversal, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import { status } from 'billonce/testing'
-import type { StripeOptions } from 'billonce/testing/stripe'
+import type { Stripe, StripeOptions } from 'billonce/testing/stripe'
 import { expect, test, vi } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { PACK } from '../checkout/hosted-shop.ts'
@@ -34,6 +34,15 @@ function setUp(stripe?: StripeOptions) {
     return shop.newBackend({ journal, ...options })
   }
   return { shop, reversals, failedRefunds, charge, boot, since: new Date() }
+}
+
+/** Pages of one item make a long list without 30,000 objects. */
+function withTinyPages(fetch: Stripe['fetch']): Stripe['fetch'] {
+  return async (input, init) => {
+    const request = new Request(input, init)
+    const url = request.url.replace('limit=100', 'limit=1')
+    return await (url === request.url ? fetch(request) : fetch(url, { headers: request.headers }))
+  }
 }
 
 test('replays payments, refunds and disputes, and a second call repeats no callback', async () => {
@@ -117,13 +126,8 @@ test('reads a day of more than 300 pages, through 429s', async () => {
   const answer = await settled(shop.payments.checkout(ID, { stripe: PACK, createdAt: Date.now() }))
   if (answer.status === 'requires-action') shop.stripe.paySession(answer.url)
   vi.advanceTimersByTime(HOUR_MS)
-  // Pages of one item make a long list without 30,000 sessions.
   shop.stripe.addTraffic({ open: 320 })
-  const fetch: typeof globalThis.fetch = async (input, init) => {
-    const request = new Request(input, init)
-    const url = request.url.includes('status=') ? request.url : request.url.replace('limit=100', 'limit=1')
-    return await shop.stripe.fetch(url, { headers: request.headers })
-  }
+  const fetch = withTinyPages(shop.stripe.fetch)
   await settled(boot(createJournal(), { fetch }).restore({ since }))
   expect(countRequests(shop, 'list-sessions')).toBeGreaterThan(320)
   expect(shop.told).toEqual([ID])
@@ -177,6 +181,45 @@ test('after a double payment and a lost journal, a refund ID is not made again o
   // Another ID refunds what is left.
   expect(await settled(second.refund(ID, { id: 'return-1' }))).toMatchObject({ status: 'refunded' })
   expect(new Set(shop.stripe.ledger.refunds.map(({ payment_intent }) => payment_intent)).size).toBe(2)
+})
+
+test.each([1, 60])('after a double payment, onPaid gets the first one again, with %i pages between', async (pages) => {
+  const { shop, boot, since } = setUp()
+  const params = { stripe: PACK, createdAt: since }
+  const answer = await settled(shop.payments.checkout(ID, params))
+  await pass(HOUR_MS)
+  await settled(shop.payments.charge(ID, { ...chairs, paymentMethod: VISA, createdAt: since }))
+  const first = lastIntent(shop)
+  for (let index = 0; index < pages; index += 1)
+    await shop.payments.charge(`other-${index}`, { ...chairs, paymentMethod: VISA, createdAt: Date.now() })
+  await pass(HOUR_MS)
+  if (answer.status === 'requires-action') shop.stripe.paySession(answer.url, VISA, { ignoresExpiry: true })
+  await settled(shop.payments.checkout('later', params))
+  const paid = new Map<string, string>()
+  const onPaid = (id: string, payment: { id: string }): void => void paid.set(id, payment.id)
+  await settled(boot(createJournal(), { onPaid, fetch: withTinyPages(shop.stripe.fetch) }).restore({ since }))
+  expect([paid.get(ID), paid.size]).toEqual([first, pages + 1])
+})
+
+test('a script without callbacks leaves a dispute due for the backend', async () => {
+  const { shop, reversals, charge, boot, since } = setUp()
+  shop.stripe.dispute(await charge(ID))
+  const journal = createJournal()
+  const backend = boot(journal)
+  await backend.resume()
+  await settled(
+    boot(journal, { onPaid: undefined, onReversed: undefined, onRefundFailed: undefined }).restore({ since }),
+  )
+  await settled(backend.resume({ dueOnly: true }))
+  expect([shop.told.length, reversals.length]).toEqual([1, 1])
+})
+
+test('throws if an open order of the backup could not be checked', async () => {
+  const { shop, charge, boot } = setUp()
+  await charge(ID, undefined, DECLINED)
+  await pass(HOUR_MS)
+  shop.stripe.faults.add(status(503, { kind: 'retrieve' }))
+  await expect(settled(boot(shop.journal).restore({ since: new Date() }))).rejects.toThrow('open orders')
 })
 
 test('restores the rest before it throws about a list that is down', async () => {

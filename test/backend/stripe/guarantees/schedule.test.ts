@@ -131,6 +131,15 @@ describe('cost', () => {
     expect(failed).toEqual(['return-1'])
   })
 
+  test('a refund that Stripe forbids for days is tried once a day', async () => {
+    const shop = openOldShop()
+    await postCharge(shop, VISA)
+    shop.stripe.faults.add(stripeError(403, { code: 'account_invalid' }))
+    await settled(shop.payments.refund(ID, { id: 'return-1' }))
+    await runCron(shop, 5 * DAY_MS, 3 * HOUR_MS)
+    expect(await runCron(shop, 2 * DAY_MS, HOUR_MS)).toBe(2)
+  })
+
   test('several processes share one schedule', async () => {
     const countReads = async (processes: number): Promise<number> => {
       const shop = openOldShop()
@@ -212,15 +221,18 @@ describe('an order is due', () => {
 })
 
 describe.each(Object.entries(MODES))('a cron job of %s that its host kills', (_, resume) => {
-  test.each([1, 5, 50])('after %i requests reaches a paid session behind 60 abandoned ones', async (maxRequests) => {
+  test.each([
+    [2, 80],
+    [6, 25],
+    [50, 2],
+  ])('after %i requests reaches a paid session behind 60 abandoned ones in %i runs', async (maxRequests, runs) => {
     const shop = openOldShop()
     await abandonSessions(shop, 60)
     // A paid session takes two requests: the session, and its PaymentIntent.
     shop.stripe.paySession(await openSession(shop))
-    const runs = Math.ceil(80 / maxRequests)
-    for (let run = 0; run < runs; run += 1) {
+    for (let run = 0; run < runs && shop.told.length === 0; run += 1) {
       await pass(MINUTE_MS)
-      await runUntilKilled(shop, maxRequests + 1, resume)
+      await runUntilKilled(shop, maxRequests, resume)
     }
     expect(shop.told).toEqual([ID])
   })
