@@ -77,7 +77,11 @@ async function executeAndCommit(client: LibsqlClient, statement: Statement, acce
     if (!result) throw new Error('batch() returned no result.')
     return result
   } catch (error) {
-    if (isBusy(error) && (mayBeStuck || String(error).includes('statements in progress'))) await client.reconnect?.()
+    if (!isBusy(error)) throw error
+    if (mayBeStuck || String(error).includes('statements in progress')) await client.reconnect?.()
+    // Yield to the event loop, so that a transaction of this process can release the lock. Otherwise every queued
+    // statement would block for its whole wait first.
+    await new Promise((resolve) => setTimeout(resolve, 0))
     throw error
   }
 }
