@@ -130,7 +130,10 @@ test('the Svelte page pays after a decline', { tags: ['long'], timeout: 300_000 
   onTestFinished(() => rmSync(app, { recursive: true }))
   type Compiler = { compile: (source: string, options: object) => { js: { code: string } } }
   const { compile } = createRequire(join(app, 'package.json'))('svelte/compiler') as Compiler
-  writeFileSync(join(app, 'Pay.js'), compile(blocksOf(textOf('docs/checkout-page.md'), 'svelte')[0]?.code ?? '', {}).js.code)
+  writeFileSync(
+    join(app, 'Pay.js'),
+    compile(blocksOf(textOf('docs/checkout-page.md'), 'svelte')[0]?.code ?? '', {}).js.code,
+  )
   const outfile = join(folder, 'svelte.js')
   const contents = "export { mount, unmount } from 'svelte'; export { default as Pay } from './Pay.js'"
   // Run the binary, because esbuild's JavaScript API writes no file under jsdom's globals.
