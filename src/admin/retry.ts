@@ -150,7 +150,7 @@ type OpenedRetry<Obstacle> =
   | { readonly kind: 'refused'; readonly obstacle: Obstacle | RetryObstacle; readonly entry: JournalEntry }
 
 /** Why an entry is not retried, and what to do about it. Each completes the sentence "It cannot be retried: …". */
-export const RETRY_OBSTACLE_MESSAGES: Readonly<Record<Refusal, string>> = {
+export const RETRY_OBSTACLE_MESSAGES: Readonly<Record<RetryObstacle | 'not-rejected', string>> = {
   'not-rejected': 'it is not rejected',
   'not-retryable':
     'only your application can send it, because it was canceled, its body was pruned, or it is an order, a refund or an SDK request',
