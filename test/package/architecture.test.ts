@@ -112,18 +112,17 @@ test('each package is imported only where it is allowed', () => {
   expect(imports.filter((one) => !isOurs(one.to) && !isAllowed(one))).toEqual([])
 })
 
-test('the model has no import cycles, not even of types', () => {
-  const inModel = imports.filter(({ from, to }) => from.startsWith('core/model/') && to.startsWith('core/model/'))
-  const next = (path: string): string[] => inModel.filter(({ from }) => from === path).map(({ to }) => to)
-  const cycles = new Set<string>()
-  const walk = (path: readonly string[]): void => {
-    for (const to of next(path[path.length - 1] ?? '')) {
-      if (to === path[0]) cycles.add([...path, to].join(' → '))
-      else if (!path.includes(to)) walk([...path, to])
-    }
+test('there are no import cycles, not even of types', () => {
+  const cycles: string[] = []
+  const visited = new Set<string>()
+  const visit = (file: string, path: readonly string[]): void => {
+    if (path.includes(file)) cycles.push([...path.slice(path.indexOf(file)), file].join(' → '))
+    if (visited.has(file)) return
+    visited.add(file)
+    for (const { from, to } of imports) if (from === file && isOurs(to)) visit(to, [...path, file])
   }
-  for (const from of new Set(inModel.map((one) => one.from))) walk([from])
-  expect([...cycles]).toEqual([])
+  for (const file of listSources()) visit(file, [])
+  expect(cycles).toEqual([])
 })
 
 test('index.ts contains only exports', () => {

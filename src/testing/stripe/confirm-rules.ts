@@ -2,8 +2,8 @@
  * The cases in which Stripe rejects a confirm request with 400 although each parameter is valid by itself. The bank is
  * not contacted, and the intent is unchanged.
  */
-import type { Attempt, Intent } from './intents.ts'
-import { getMethod, getOption, listUsableTypes } from './methods.ts'
+import { type Attempt, getOption, type Intent, listUsableTypes } from './intents.ts'
+import { getMethod } from './methods.ts'
 import { invalid } from './errors.ts'
 
 /** The facts about a confirm request that the rules need. */

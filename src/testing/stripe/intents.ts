@@ -5,7 +5,7 @@
  * @see https://docs.stripe.com/payments/paymentintents/lifecycle
  */
 import type { Card, Decline } from './cards.ts'
-import { getMethod, getOption } from './methods.ts'
+import { getMethod, METHODS, type MethodType } from './methods.ts'
 import { checkMultiple } from './money.ts'
 import { ApiError, invalid } from './errors.ts'
 import { withRequiredFields } from './required-fields.ts'
@@ -316,4 +316,36 @@ function formatChargeId({ intent, tries }: Payment): string {
 
 function withIntent(payment: Payment, changes: Partial<Intent>): Payment {
   return { ...payment, intent: { ...payment.intent, ...changes } }
+}
+
+/** Returns the effective option for a type. Its `payment_method_options` override the intent's own setting. */
+export function getOption(
+  intent: Intent,
+  type: MethodType | undefined,
+  name: 'capture_method' | 'setup_future_usage',
+): string | null {
+  return intent.payment_method_options[type ?? 'card']?.[name] ?? intent[name]
+}
+
+/**
+ * Returns the types that can pay an intent, as if all were enabled in the Dashboard. Like Stripe, it silently omits
+ * incompatible types.
+ *
+ * @see https://docs.stripe.com/payments/payment-methods/dynamic-payment-methods
+ */
+export function listUsableTypes(intent: Intent): readonly MethodType[] {
+  const { allowed_payment_method_types: allowed, excluded_payment_method_types: excluded } = intent
+  const { enabled, allow_redirects } = intent.automatic_payment_methods
+  return (Object.keys(METHODS) as MethodType[]).filter((type) => {
+    const { currencies, holds, saves, redirects } = METHODS[type]
+    const usage = getOption(intent, type, 'setup_future_usage') ?? 'none'
+    return (
+      (allowed ? allowed.includes(type) : enabled || type === 'card') &&
+      !excluded?.includes(type) &&
+      (currencies === undefined || currencies.split(' ').includes(intent.currency)) &&
+      (holds || getOption(intent, type, 'capture_method') !== 'manual') &&
+      (saves || usage === 'none') &&
+      !(redirects && allow_redirects === 'never')
+    )
+  })
 }

@@ -12,8 +12,8 @@ import {
   requireFields,
   type Params,
 } from './form.ts'
-import type { Intent, MethodOptions } from './intents.ts'
-import { listUsableTypes, TYPE_NAMES } from './methods.ts'
+import { type Intent, listUsableTypes, type MethodOptions } from './intents.ts'
+import { TYPE_NAMES } from './methods.ts'
 import { malformed } from './errors.ts'
 
 const CAPTURES = ['automatic', 'automatic_async', 'manual'] as const
