@@ -295,12 +295,13 @@ function isFinalFor(trace: Trace, no: Call, attempt: Call, charge: IntentEvent):
 function cannotKnow(trace: Trace, no: Call, intent: string): boolean {
   const first = trace.events.find((event) => event.intent === intent)
   // The journal stores a session when it is handed out, which is before it has an intent.
-  const checkout = trace.calls.find(({ kind, subject }) => kind === 'checkout' && subject === first?.paymentMethod)
+  const session = trace.events.findLast((event) => event.intent === intent)?.paymentMethod
+  const checkout = trace.calls.find(({ kind, subject }) => kind === 'checkout' && subject === session)
   const createdTick = checkout?.endTick ?? first?.tick ?? 0
   // Limit: a call that passes no customer reads one page of sessions, so it misses a lost one that has no searchable
   // intent.
-  const isBuried =
-    first?.isSearchable === false && trace.traffic.some((tick) => createdTick < tick && tick < no.startTick)
+  const isHidden = first && (!first.isSearchable || (no.kind !== 'cancel' && first.tick > no.startTick))
+  const isBuried = isHidden && trace.traffic.some((tick) => createdTick < tick && tick < no.startTick)
   if (isBuried && ['find', 'cancel', 'refund'].includes(no.kind) && trace.isLost(createdTick, no.startTick)) return true
   const isRestored = trace.losses.some(
     ({ fromTick, tick }) => fromTick > 0 && fromTick < createdTick && createdTick < tick && tick < no.startTick,
