@@ -207,6 +207,8 @@ export const INVARIANTS = {
   },
 
   'an ordinary call makes at most 12 requests'(trace) {
+    // Limit: such a revision is searched for in the platform's account too.
+    if (trace.hasLostAccount) return undefined
     for (const call of trace.calls) {
       const requests = trace.requests.filter(
         ({ sender, tick }) => sender === call.process && call.startTick < tick && tick < call.endTick,

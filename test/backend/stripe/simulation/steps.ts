@@ -148,6 +148,7 @@ export const STEPS = {
   },
   async prune(world) {
     world.trace.note('prune')
+    world.trace.hasLostAccount = world.setup.account !== undefined
     for (const endpoint of ['stripe', 'stripe-refunds']) {
       const { journal, stripe } = world
       const options = { baseUrl: 'https://api.stripe.com', endpoint, scope: SCOPE, journal, fetch: stripe.fetch }

@@ -84,6 +84,8 @@ export class Trace {
   readonly refunds: MadeRefund[] = []
   readonly callbacks: Callback[] = []
   readonly losses: Loss[] = []
+  /** Whether the journal was pruned, and so lost the connected account of an ended revision. */
+  hasLostAccount = false
   /** The ticks at which other customers filled a page of the list of sessions. */
   readonly traffic: number[] = []
   /** Payments that failed after their session had closed: a debit, a voucher, or 3-D Secure after `expire`. */

@@ -316,7 +316,11 @@ export class World {
     const intent = String(object['id'])
     if (type === 'checkout.session.async_payment_failed')
       this.trace.failedSessions.push({ tick, id: intent, isExpired: false })
-    const isFreeSession = type === 'checkout.session.completed' && isFree(object)
+    // A promotion code may have set the total to 0 while an earlier card was in 3-D Secure.
+    const isFreeSession =
+      type === 'checkout.session.completed' &&
+      isFree(object) &&
+      !this.trace.charges.some(({ paymentMethod }) => paymentMethod === intent)
     if (!type.startsWith('payment_intent.') && !isFreeSession) return
     const session = isFreeSession ? intent : this.#findSession(intent)
     // Limit: in a restored journal, an expired session takes the payment of its lost successor for its own, because
