@@ -207,7 +207,7 @@ export interface StripePayments {
   /**
    * Returns the ID for the next order of something that a customer can buy again: `prefix:1`, `prefix:2` and so on,
    * whichever is the first that is neither `used` nor canceled. Every tab and device gets the same ID until you count it
-   * as used. It reads only the journal.
+   * as used. It reads only the journal, so after a restore, call `restore` first.
    *
    * @throws {InvalidInputError} a parameter is invalid
    * @example

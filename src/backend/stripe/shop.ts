@@ -4,7 +4,7 @@ import { mustBe, UnreachableError } from '../../core/errors.ts'
 import type { Journal } from '../../core/journal/journal.ts'
 import { readOperationId } from '../../core/model/key.ts'
 import type { Answer, EmbeddedCheckoutAnswer } from './answer.ts'
-import { findPaid, isIn } from './order/state.ts'
+import { findPaid, isClosed } from './order/state.ts'
 import { StoredOrder } from './order/store.ts'
 
 /** The options of `payments.nextOrderId`. */
@@ -24,7 +24,10 @@ export interface AnswerDescription {
   readonly pollAfterMs: number | undefined
 }
 
-/** Returns the lowest number that is neither used nor canceled. */
+/** How many canceled orders a restored journal may have lost before the one that is in use. */
+const MAX_LOST_CANCELS = 3
+
+/** Of the orders that are neither used nor canceled, returns the paid one, the last that was tried, or the first. */
 export async function findNextOrderId(journal: Journal, prefix: string, options: NextOrderOptions): Promise<string> {
   mustBe(typeof prefix === 'string' && prefix !== '', 'prefix', 'a string such as pack:user-7')
   assertObject(options, 'options')
@@ -34,13 +37,19 @@ export async function findNextOrderId(journal: Journal, prefix: string, options:
   const used = new Set(options.used.map((id) => id.normalize()))
   // Fill gaps instead of continuing after the highest number. After a restore, a gap is an order that may be paid at
   // Stripe, and `checkout` then finds its payment.
-  for (let number = 1; ; number += 1) {
+  let next: string | undefined
+  for (let number = 1, gaps = 0; ; number += 1) {
     const id = `${prefix}:${number}`
     if (used.has(id.normalize())) continue
     const order = new StoredOrder(journal, readOperationId(id))
     await order.load()
+    const { revisions } = order
     // Do not skip a paid order that the shop has not used up. Its `onPaid` may still be due, or its subscription alive.
-    if (findPaid(order.revisions) || !order.revisions.some((revision) => isIn(revision, 'closed'))) return id
+    if (findPaid(revisions)) return id
+    if (isClosed(revisions)) continue
+    if (next === undefined || revisions.length > 0) next = id
+    // Stripe has no record of `cancel`, so after a restore a canceled order looks unused. Look for its successor.
+    if (++gaps > MAX_LOST_CANCELS) return next
   }
 }
 

@@ -4,7 +4,7 @@
  */
 import type { JsonValue } from '../../core/model/json.ts'
 import type { OperationName } from '../../core/model/key.ts'
-import { HOUR_MS } from '../../core/model/time.ts'
+import { MINUTE_MS } from '../../core/model/time.ts'
 import { SUBSCRIPTION_UNPAID } from './answer.ts'
 import { createdBetween, SecretKeyError } from './api.ts'
 import type { StripeApi } from './api.ts'
@@ -65,7 +65,7 @@ async function applyCustomerIntents(
   account: string | undefined,
 ): Promise<Session | 'unclear'> {
   const { id, createdAtMs, session } = parsed
-  const query = { customer: session.checkout.customer, ...createdBetween(createdAtMs, session.expiresAtMs + HOUR_MS) }
+  const query = { customer: session.checkout.customer, ...createdBetween(createdAtMs, session.expiresAtMs + MINUTE_MS) }
   const listed = await stripe.list(account, INTENTS_PATH, query)
   // Stripe may reject the filter for a deleted customer, who cannot subscribe any more.
   const intents = listed.kind === 'rejected' ? [] : stripe.parseAll(listed, parseIntent)

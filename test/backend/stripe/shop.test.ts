@@ -47,6 +47,18 @@ describe('nextOrderId', () => {
     expect(stripe.ledger.charges).toHaveLength(2)
   })
 
+  test('gets past a canceled order whose cancellation a restore has lost', async () => {
+    const { shop, stripe, checkout, buy } = setUp()
+    const since = new Date()
+    await checkout('pack:ada:1')
+    await settled(shop.payments.cancel('pack:ada:1'))
+    await buy('pack:ada:2')
+    const restored = shop.newBackend({ journal: forgetfulJournal() })
+    await settled(restored.restore({ since }))
+    await buy(await settled(restored.nextOrderId('pack:ada', { used: [] })), undefined, restored)
+    expect(stripe.ledger.charges).toHaveLength(1)
+  })
+
   test('leads back to an order that a restore has lost, which is not paid again', async () => {
     const { shop, stripe, buy } = setUp()
     await buy('pack:ada:1')

@@ -11,7 +11,7 @@ import { toRef, update, WAIT } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
 import { isClosed, isIn } from './state.ts'
 import type { Revision, RevisionIn, Try } from './state.ts'
-import { dropTries, failTry, isAbandoned, isLeasedToThisRun, listOtherTries, withTry } from './tries.ts'
+import { dropTries, failTry, isAbandoned, isAttended, isLeasedToThisRun, listOtherTries, withTry } from './tries.ts'
 
 /** The next step for any abandoned payment attempt, or `undefined` if none needs a step now. */
 export function settleAbandonedTries(situation: Situation): Step | undefined {
@@ -23,6 +23,18 @@ export function settleAbandonedTries(situation: Situation): Step | undefined {
     if (step) return step
   }
   return undefined
+}
+
+/**
+ * Fails a payment attempt that the customer has left for Checkout. Its `onFailed` then runs before the session is
+ * handed out, and not while the customer pays there.
+ */
+export function failSupersededTry(situation: Situation): Step | undefined {
+  const left = listOtherTries(situation).find(
+    ({ revision, cardTry }) =>
+      (isIn(revision, 'ended') || (isIn(revision, 'open') && revision.session)) && !isAttended(cardTry, situation),
+  )
+  return left && update(failTry(left.revision, left.cardTry, left.cardTry.declineCode ?? 'not-paid', situation.nowMs))
 }
 
 function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step | undefined {
@@ -52,6 +64,8 @@ function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step
   const isRecent = nowMs - cardTry.beganAtMs < KEY_WINDOW_MS
   const mayConfirm = isRecent || intent.status === 'requires_confirmation' || stripe.confirmed?.tryId === cardTry.id
   if (savedCard !== undefined && mayConfirm) return confirmSavedCard(revision, cardTry, savedCard, intent, situation)
+  // The attempt was about to replace a Checkout Session. Expire that first, or it could be paid after `onFailed`.
+  if (revision.session && revision.state.phase === 'awaiting-action') return cancelIntent(revision, situation)
   if (!cardTry.isSent) return fail()
   const mayCustomerFinish = intent.status === 'requires_action' && (isRecent || hasVoucherOut(intent))
   if (mayCustomerFinish && request.kind !== 'pay') return undefined

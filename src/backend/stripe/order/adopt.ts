@@ -167,6 +167,8 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   // session is still payable, it is listed separately.
   const hasEnded = isIn(slot, 'ended') && slot.state.reason === 'canceled'
   if (isOfSession && (listed.status === 'canceled' || (hasEnded && classify(listed) === 'idle'))) return undefined
+  // A late webhook shows a status from before its session ended. If it is paid after all, another webhook follows.
+  if (isOfSession && hasEnded && !stripe.found && listed.status !== 'succeeded') return undefined
   // If the journal has the PaymentIntent's session, retrieve that. Finding it by the PaymentIntent can take a long list.
   if (isOfSession && isIn(slot, 'open') && slot.session?.digest === listed.checkoutDigest) {
     const known = stripe.intents.get(slot.state.intentId)?.session

@@ -57,7 +57,10 @@ export function hasJustReleased({ revisions, hasOnExpired, unreleasedKeys }: Sit
 /** Returns the next update of a callback that is due, or may become due, now that the order has moved on. */
 export function tidyUpCallbacks(situation: Situation): Step | undefined {
   const { revisions, deadOwners, nowMs } = situation
-  const isReplaced = findPaid(revisions) !== undefined || listOpen(situation).some((open) => open.terms ?? open.session)
+  // The merchant's own PaymentIntent replaces a session only while it is processing. It then ends in a callback too.
+  const isReplaced =
+    findPaid(revisions) !== undefined ||
+    listOpen(situation).some(({ terms, session, state }) => terms ?? session ?? state.phase === 'processing')
   for (const revision of revisions) {
     const { expiry, failures, lease } = revision
     // Leave a running callback alone. It is marked as done only if it is still due.

@@ -11,7 +11,7 @@ import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import { SUBSCRIPTION_UNPAID } from '../answer.ts'
 import type { Answer } from '../answer.ts'
 import { judgeConfirm, NEW_CARD_NEEDED, toAnswer } from '../intent.ts'
-import { settleAbandonedTries } from './abandoned-tries.ts'
+import { failSupersededTry, settleAbandonedTries } from './abandoned-tries.ts'
 import { adoptOwnIntent, hasTerms, recover } from './adopt.ts'
 import { answerPaid } from './answer-paid.ts'
 import { hasJustReleased, isReleaseDue, releaseHeldFailures, tidyUpCallbacks } from './callback-timing.ts'
@@ -75,6 +75,9 @@ export function nextStep(situation: Situation): Step {
 function guard(step: Step, situation: Situation): Step {
   const answer = step.kind === 'finish' ? step.answer : undefined
   const isHandingOut = answer?.status === 'requires-action' && situation.request.kind === 'checkout'
+  const isOpening = isHandingOut || (step.kind === 'create' && situation.request.kind === 'checkout')
+  const superseded = isOpening ? failSupersededTry(situation) : undefined
+  if (superseded) return superseded
   if ((step.kind === 'create' || step.kind === 'confirm' || isHandingOut) && isReleaseDue(situation))
     return finish(situation, CHECKING)
   if (step.kind === 'create' && hasJustReleased(situation)) return finish(situation, CHECKING)

@@ -36,10 +36,10 @@ export function recordCreate({ revisions, stripe: { created } }: Situation): Ste
     case 'rejected':
       return endWith('rejected', (cardTry) => ({ ...cardTry, declineCode: 'not-possible' }))
     case 'outdated':
-      return endWith('rejected')
     case 'failed':
-      // Stripe stores a 500 under its key (https://docs.stripe.com/api/idempotent_requests).
-      return endWith(undefined)
+      // Stripe stores a 500 under its key only if the request has begun to execute
+      // (https://docs.stripe.com/api/idempotent_requests).
+      return endWith('rejected')
     default:
       return undefined
   }

@@ -230,7 +230,7 @@ export class OrderRun {
       for (const claim of [...tries.map(({ lease }) => lease), ...(expiry?.heldBy ? [expiry.heldBy] : [])])
         if (await journal.isHolderGone({ ...entry, claim })) this.#deadOwners.add(claim.owner)
       if (this.#request.kind !== 'checkout') continue
-      if (failures.length > 0 || (state.kind === 'ended' && this.#unreleasedKeys.has(entry.key)))
+      if (failures.length + tries.length > 0 || (state.kind === 'ended' && this.#unreleasedKeys.has(entry.key)))
         this.#hasOnExpired ||= await callbacks.isInScope('onExpired')
       if (session && (state.kind === 'open' || expiry || failures.length > 0)) this.#unreleasedKeys.add(entry.key)
     }
@@ -374,8 +374,8 @@ export class OrderRun {
     facts.created = { key: entry.key, savedCard, result }
     if (result.kind === 'key-conflict') this.#noteKeyConflict()
     // A failed create request shows that Stripe has no later PaymentIntent that the journal could have lost. A
-    // successful response does not show that, because it may be a replay of an old request.
-    else if (result.kind !== 'created') facts.hasSeenLatest = true
+    // replayed failure does not show that, and neither does a success, which may be a replay too.
+    else if (result.kind !== 'created' && !(reply.kind === 'http' && isMarkedReplay(reply))) facts.hasSeenLatest = true
     if (result.kind === 'failed' || result.kind === 'outdated') facts.failedCreates += 1
     if (result.kind === 'rejected')
       this.#report(`${describeOperation(entry)}: ${describeRejection(entry.request, reply)} Nothing was charged.`)

@@ -20,7 +20,7 @@ export function isLeasedToThisRun(cardTry: Try, { lease }: Situation): boolean {
 }
 
 /** Whether another call is working on the payment attempt right now. */
-function isAttended(cardTry: Try, situation: Situation): boolean {
+export function isAttended(cardTry: Try, situation: Situation): boolean {
   const { lease, isReleased } = cardTry
   const isValid = !isReleased && lease.untilMs > situation.nowMs && !situation.deadOwners.has(lease.owner)
   return isValid && !isLeasedToThisRun(cardTry, situation)

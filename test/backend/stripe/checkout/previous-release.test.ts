@@ -94,6 +94,8 @@ describe.each<[string, Partial<CheckoutParams>]>([
     await shop.checkout()
     shop.stripe.faults.clear()
     await runOldProcess(shop)
+    // The first call only runs `onFailed` for the old process's saved card.
+    await shop.checkout()
     await shop.open()
     expect(shop.stripe.ledger.sessions).toHaveLength(1)
   })
@@ -102,6 +104,7 @@ describe.each<[string, Partial<CheckoutParams>]>([
     const { shop, finish } = setUp(params)
     const url = await shop.open()
     await runOldProcess(shop)
+    await shop.checkout()
     expect(await shop.open()).toBe(url)
     expect(await finish()).toEqual(['expired'])
   })

@@ -43,6 +43,17 @@ describe.each([false, true])('Stripe stores refused creates: %s', (storesRefused
     shop.expectPaidOnce(5000)
   })
 
+  test('does not decline a removed card after a restore, if another card has paid', async () => {
+    const { shop, restoreBackup } = await setUp(storesRefusedCreates)
+    const removed = saveCard(shop.shop, VISA)
+    shop.stripe.detachCard(removed)
+    await runJob(shop.shop, removed)
+    await runJob(shop.shop, saveCard(shop.shop, VISA))
+    await restoreBackup()
+    expect(await runJob(shop.shop, removed)).toMatchObject({ status: 'paid' })
+    shop.expectPaidOnce(5000)
+  })
+
   test('charges once after an archived price, another price and a restore', async () => {
     const { shop, restoreBackup } = await setUp(storesRefusedCreates)
     expect(await shop.checkout({ stripe: ARCHIVED })).toEqual({ status: 'refused', code: 'not-possible' })
@@ -51,6 +62,15 @@ describe.each([false, true])('Stripe stores refused creates: %s', (storesRefused
     expect(await shop.checkout()).toMatchObject({ status: 'paid' })
     shop.expectPaidOnce(5000)
   })
+})
+
+test('charges once after a 500 that Stripe has not stored, and a restore', async () => {
+  const { shop, restoreBackup } = await setUp()
+  shop.stripe.faults.add(stripeError(500, { type: 'api_error' }, { kind: 'create', times: 1 }))
+  expect(await shop.payByCard(VISA)).toBe('succeeded')
+  await restoreBackup()
+  expect(await shop.payByCard(VISA)).toBe('succeeded')
+  shop.expectPaidOnce(5000)
 })
 
 test('charges once after a 429, a new price and a restore', async () => {
