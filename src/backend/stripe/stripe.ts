@@ -25,7 +25,7 @@ import type { ChargeOnlyOptions, CheckoutOnlyOptions, StripePaymentsOptions } fr
 import { offSessionCard } from './order/card.ts'
 import { checkCheckout } from './order/checkout-input.ts'
 import type { CheckoutParams } from './order/checkout-input.ts'
-import { checkOrder, readIntentId, tryCheckOrder, withSavedCard } from './order/input.ts'
+import { checkOrder, isIntentId, tryCheckOrder, withSavedCard } from './order/input.ts'
 import { ORDERS_ENDPOINT } from './order/new-revision.ts'
 import { Orders } from './order/orders.ts'
 import type { CancelOrderOptions, StartOptions, StripePayments } from './payments.ts'
@@ -226,10 +226,12 @@ function createPayments<Tx>(
       return (await orders.run(operationId, { kind: 'find', account: checkAccount(more?.account) })).answer
     },
     async cancel(operationId, more?: CancelOrderOptions) {
-      const given = more?.force
-      if (given !== undefined) assertObject(given, 'force')
-      const force = given && { by: readName(given.by, 'force.by'), why: readName(given.why, 'force.why') }
-      const [account, ownIntentId] = [checkAccount(more?.account), readIntentId(more?.intent, 'intent')]
+      // A program may pass its whole order row for `account`, so ignore columns that only share an option's name.
+      const { force: given, intent } = more ?? {}
+      const isForced = typeof given === 'object' && given !== null
+      const force = isForced ? { by: readName(given.by, 'force.by'), why: readName(given.why, 'force.why') } : undefined
+      const ownIntentId = isIntentId(intent) ? intent : undefined
+      const account = checkAccount(more?.account)
       return await orders.cancel(operationId, { kind: 'cancel', account, ownIntentId, force }).catch(hideStripeMessage)
     },
     refund: (operationId, params) => refunds.refund(operationId, params),

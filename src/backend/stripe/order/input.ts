@@ -144,10 +144,14 @@ function readMinAmount({ minAmount, leastAmount }: Order): number | undefined {
   return leastAmount
 }
 
+export function isIntentId(value: unknown): value is string {
+  return typeof value === 'string' && /^pi_\w+$/.test(value)
+}
+
 /** Validates the ID of a PaymentIntent that the merchant's own code has created. */
 export function readIntentId(value: unknown, path: string): string | undefined {
   if (value === undefined || value === null) return undefined
-  mustBe(typeof value === 'string' && /^pi_\w+$/.test(value), path, 'the ID of a PaymentIntent, pi_…')
+  mustBe(isIntentId(value), path, 'the ID of a PaymentIntent, pi_…')
   return value
 }
 

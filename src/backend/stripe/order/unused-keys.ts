@@ -11,7 +11,7 @@ import { KEY_WINDOW_MS } from '../polling.ts'
 import { update } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
 import { isIn, isInAccount } from './state.ts'
-import type { Revision } from './state.ts'
+import type { Revision, RevisionIn } from './state.ts'
 
 /**
  * A PaymentIntent that nobody can pay, because its ID is thrown away. Every real create request has our metadata, so it
@@ -27,13 +27,17 @@ const PLACEHOLDER = {
 export function spendUnusedKeys(draft: Revision, { revisions, stripe, nowMs }: Situation): Step | undefined {
   const earlier = revisions.filter((revision) => isIn(revision, 'ended'))
   // The keys up to the last created revision were spent before it was created, but only in its account.
-  const lastCreated = earlier.findLast(({ state }) => state.reason === 'canceled')
+  const lastCreated = earlier.findLast((ended) => ended.state.reason === 'canceled' && !isMerchants(ended))
   const checkedUpTo = lastCreated && isInAccount(lastCreated, draft.account) ? lastCreated.entry.revision : 0
   for (const ended of earlier) {
     const { entry, state, unusedKey } = ended
     // An older order is searched for before every create, so it does not depend on its keys.
     if (entry.revision <= checkedUpTo || nowMs - entry.namedAtMs > KEY_WINDOW_MS) continue
-    const isUnused = unusedKey !== undefined || state.reason === 'withdrawn' || !isInAccount(ended, draft.account)
+    const isUnused =
+      unusedKey !== undefined ||
+      state.reason === 'withdrawn' ||
+      isMerchants(ended) ||
+      !isInAccount(ended, draft.account)
     const hasArrived = stripe.found?.some(
       ({ intent, account }) =>
         intent.key === entry.key && account === draft.account && intent.createdAtMs >= entry.namedAtMs - 1000,
@@ -42,6 +46,11 @@ export function spendUnusedKeys(draft: Revision, { revisions, stripe, nowMs }: S
     if (unusedKey) return update({ ...ended, unusedKey: undefined })
   }
   return undefined
+}
+
+/** Whether the revision stands for a PaymentIntent that the merchant created, without our key. */
+function isMerchants({ state, terms, session }: RevisionIn<'ended'>): boolean {
+  return state.reason === 'canceled' && !terms && !session
 }
 
 /** The request that spends the key of `ended` in the account of `draft`. */

@@ -43,6 +43,14 @@ describe.each([
   })
 })
 
+test('cancel() ignores the unrelated columns intent and force of an order row', async () => {
+  const shop = new HostedShop()
+  const url = await shop.open()
+  const row: object = { account: undefined, intent: 'capture', force: false }
+  expect(await shop.step(shop.payments.cancel(ID, row))).toBe('canceled')
+  expect(shop.pay(url)).toBe('closed')
+})
+
 test.each(['checkout', 'cancel'])('%s() cancels an unpaid one that is named after a declined card', async (call) => {
   const shop = new HostedShop()
   const intent = await createOldIntent(shop)

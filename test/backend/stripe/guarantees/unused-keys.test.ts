@@ -5,7 +5,8 @@ import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { HostedShop, PACK, TWO_PACKS } from '../checkout/hosted-shop.ts'
 import { chairs } from '../shop.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
-import { DAY_MS, DECLINED, HOUR_MS, ID, runJob, saveCard, stripeError, VISA } from './actions.ts'
+import { postToStripe } from '../simulation/traffic.ts'
+import { DAY_MS, DECLINED, HOUR_MS, ID, lastIntent, runJob, saveCard, stripeError, VISA } from './actions.ts'
 
 virtualTime()
 
@@ -157,6 +158,15 @@ test.each([400, 403])('reports a %i for the request that spends the key, and goe
   shop.stripe.faults.add(stripeError(code, { message: 'Not in usd.' }, { when: isSpend }))
   await shop.open()
   expect(String(shop.shop.errors.at(-1))).toContain('Not in usd.')
+})
+
+test("pays once if the merchant's own PaymentIntent came first, and the backup does not name it", async () => {
+  const { shop, restoreBackup } = await setUp()
+  await shop.step(postToStripe(shop.stripe, 'payment_intents', 'amount=5000&currency=eur'))
+  shop.pay(await shop.open({ intent: lastIntent(shop.shop) }))
+  await restoreBackup()
+  expect(await shop.checkout()).toMatchObject({ status: 'paid' })
+  expect(shop.stripe.ledger.sessions).toHaveLength(1)
 })
 
 test('spends no key that Stripe would have forgotten', async () => {
