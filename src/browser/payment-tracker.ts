@@ -54,8 +54,16 @@ export class PaymentTracker {
   constructor(options: PaymentOptions, onIdle?: () => void) {
     assertKnownOptions(options, ['url', 'order', 'cookies', 'locale', 'messages', 'fetch', 'journal'], '')
     const { url, journal } = options
-    const isUrl = typeof url === 'string' && (isReactNative() ? /^https?:[^?#]*$/i : /^[^?#]*$/).test(url)
-    mustBe(isUrl, 'url', "a URL without query and fragment, such as '/billing', and absolute in React Native")
+    // The second pattern finds another scheme than http(s), a user name, a query or a fragment.
+    const isUrl =
+      typeof url === 'string' &&
+      (!isReactNative() || /^https?:/i.test(url)) &&
+      !/^(?!https?:)\w+:|^(https?:)?\/\/[^/]*@|[?#]/i.test(url)
+    mustBe(
+      isUrl,
+      'url',
+      "an http(s) URL without password, query or fragment, such as '/billing', and absolute in React Native",
+    )
     mustBe(
       journal === undefined || typeof journal?.insert === 'function',
       'journal',

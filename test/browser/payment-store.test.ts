@@ -1005,6 +1005,8 @@ describe('the store', () => {
     { url: undefined },
     { url: '/billing?a=1' },
     { cookie: true },
+    { url: 'ftp://shop.example/billing' },
+    { url: 'https://ada:secret@shop.example/billing' },
     { locale: 'en_US' },
     { journal: {} },
   ])('rejects %o', (bad) => {
