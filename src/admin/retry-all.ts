@@ -191,7 +191,8 @@ function sumEntries(entries: readonly JournalEntry[]): RetrySum[] {
   const sums = new Map<string, RetrySum>()
   for (const entry of entries) {
     const { amount, currency, quantity } = readRequestedAmounts(entry)
-    const group = { kind: entry.kind, meter: entry.kind === 'usage' ? entry.subject : null, currency }
+    const meter = entry.kind === 'usage' ? entry.subject : null
+    const group = { kind: entry.kind, meter, currency: currency?.toLowerCase() ?? null }
     const id = JSON.stringify(group)
     const { count = 0, sum = 0 } = sums.get(id) ?? {}
     const value = String(amount ?? quantity)

@@ -265,7 +265,8 @@ test('a dry run returns exact sums and changes nothing, and its keys limit the r
   const { billing, journal } = world
   for (const quantity of ['0.1', '0.2'])
     await billing.recordUsage({ meter: 'gb', quantity }, { operationId: quantity, background: true })
-  for (const operationId of ['a', 'b']) await billing.charge(coffee, { operationId, background: true })
+  for (const currency of ['eur', 'EUR'])
+    await billing.charge({ ...coffee, currency }, { operationId: `in-${currency}`, background: true })
   await settled(billing.resume())
   const before = await journal.list({}, 10)
   const { keys, sums } = await retry(billing, 'rejected', { notSentElsewhere, dryRun: true })
