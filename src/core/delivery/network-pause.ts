@@ -6,6 +6,7 @@
  * Only the server's response to a write ends the pause, so the pause itself keeps sending writes: an uncertain one,
  * which has nothing left to lose, and from time to time a held one. Calls that wait for their outcome are never held.
  */
+import { raceDeadline } from '../async.ts'
 import { getExpiryMs, isCertainlyNotDone, isDeliverable, isWindowOver } from '../model/entry.ts'
 import type { Attempt, DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../model/time.ts'
@@ -21,6 +22,8 @@ const TRIAL_INTERVAL_MS = 5 * MINUTE_MS
  * stop delivery forever.
  */
 const MAX_FAILURE_AGE_MS = 10 * DAY_MS
+/** Held writes wait this long for the retry of an uncertain one. If it always hung, it would use up every pass. */
+const MAX_RETRY_WAIT_MS = 3000
 
 /** The network failures since the server's last response. All times are wall times. */
 interface Outage {
@@ -57,8 +60,9 @@ export class NetworkPause {
   /** Whether the last attempt certainly opened no connection. */
   #isUnreachable = false
   /** What has been done in this round. */
-  #done = new Set<'read' | 'retry' | 'trial'>()
+  #done = new Set<'read' | 'response' | 'retry' | 'trial'>()
   #round: 'pass' | 'turn' = 'turn'
+  #retryWaitMs = MAX_RETRY_WAIT_MS
   /** Makes applicants wait for each other, and for a write that was let through. */
   #queue: Promise<unknown> = Promise.resolve()
 
@@ -71,9 +75,12 @@ export class NetworkPause {
   /**
    * Starts a round: a pass of `resume()`, or a turn of background delivery. The network is tested once a round, however
    * many entries are held.
+   *
+   * @param limitMs the time that an entry has in this round
    */
-  beginRound(kind: 'pass' | 'turn'): void {
+  beginRound(kind: 'pass' | 'turn', limitMs: number = Infinity): void {
     this.#round = kind
+    this.#retryWaitMs = Math.min(MAX_RETRY_WAIT_MS, limitMs / 3)
     this.#done.clear()
     this.retried = undefined
   }
@@ -92,6 +99,8 @@ export class NetworkPause {
     this.#respondedAtMs = this.#context.journal.clock.nowMs()
     this.#letThroughAtMs = -Infinity
     this.#outage = undefined
+    // Another failure in this round is a new outage, with a trial of its own.
+    this.#done.add('response').delete('trial')
   }
 
   /**
@@ -137,14 +146,15 @@ export class NetworkPause {
       if (entry.window.startAtMs !== null || entry.sendBeforeAtMs !== null) return true
       if (!this.#outage) {
         this.#letThroughAtMs = clock.nowMs()
-        return true
+        if (!this.#goesAlone(entry)) return true
       }
     }
     const deciding = this.#queue.then(async () => (applicant.isOpen ? await this.#decide(entry) : 'hold'))
     const awaitTrial = async (): Promise<void> => {
       if ((await deciding) !== 'trial') return
+      const wasPaused = this.#outage !== undefined
       await applicant.ended
-      if (this.#outage && applicant.sentByThisCall) this.#letThroughAtMs = clock.nowMs()
+      if (wasPaused && this.#outage && applicant.sentByThisCall) this.#letThroughAtMs = clock.nowMs()
     }
     // The applicant gets the error.
     this.#queue = awaitTrial().catch(() => {})
@@ -166,11 +176,19 @@ export class NetworkPause {
     if (this.#outage && !this.#done.has('retry')) await this.#retryUncertain()
     const outage = this.#outage
     // An attempt that opens no connection is harmless, and it extends a short `sendBeforeMs`.
-    if (!outage || (this.#isUnreachable && entry.sendBeforeAtMs !== null)) return 'send'
-    if (!(await (this.#isDevice ? this.#decideOnDevice(entry, outage) : this.#decideOnServer(entry, outage))))
+    if (outage ? this.#isUnreachable && entry.sendBeforeAtMs !== null : !this.#goesAlone(entry)) return 'send'
+    if (outage && !(await (this.#isDevice ? this.#decideOnDevice(entry, outage) : this.#decideOnServer(entry, outage))))
       return 'hold'
     this.#done.add('trial')
     return 'trial'
+  }
+
+  /**
+   * Whether the write tests the network before a pass sends others. A pass starts at full concurrency, so a portal would
+   * cost a device that many writes. A server would lose that many writes without a key in each new process.
+   */
+  #goesAlone(entry: JournalEntry): boolean {
+    return this.#round === 'pass' && !this.#done.has('response') && (this.#isDevice || !entry.keyed)
   }
 
   async #retryUncertain(): Promise<void> {
@@ -179,8 +197,11 @@ export class NetworkPause {
     // If the attempt fails, `observe` sets the key again.
     this.#uncertainKey = undefined
     const entry = key === undefined ? undefined : await this.#context.journal.get(key)
-    if (entry?.state === 'sending') this.retried = await this.#attempt(entry)
-    else if (entry && !isDeliverable(entry) && entry.state !== 'unknown') this.recordAttempt(entry)
+    if (entry?.state === 'sending') {
+      const { clock } = this.#context.journal
+      const retrying = this.#attempt(entry).then((result) => (this.retried = result))
+      if (!(await raceDeadline(clock, retrying, clock.monotonicMs() + this.#retryWaitMs))) this.#uncertainKey ??= key
+    } else if (entry && !isDeliverable(entry) && entry.state !== 'unknown') this.recordAttempt(entry)
   }
 
   #decideOnServer(entry: JournalEntry, { firstFailedAtMs, riskedAtMs }: Outage): boolean {
@@ -206,9 +227,12 @@ export class NetworkPause {
       const lastCallMs = Math.max(entry.namedAtMs, expiryMs - (entry.keyed ? HOUR_MS : 2 * TRIAL_INTERVAL_MS))
       const nowMs = this.#context.journal.clock.nowMs()
       if (nowMs >= lastCallMs && lastFailedAtMs <= lastCallMs && this.#letThroughAtMs < lastCallMs) {
-        if (entry.keyed || isDayOver || !hasResponse || !hasTrialFailed) return true
-        // A portal has already cost today's write without a key. Send another only if the portal is gone.
-        return !this.#done.has('trial') && !(await this.#probe(entry, mayBePortalStatus))
+        if (entry.keyed || isDayOver || !hasResponse) return true
+        // A portal has already cost today's write without a key. Send another only if the portal is gone. An API may
+        // respond to a GET with 200 too, so its JSON counts, but only once. Its `baseUrl` may well serve a page.
+        const isPortal = ({ headers, status }: Response): boolean =>
+          mayBePortalStatus(status) && (hasTrialFailed || !headers.get('content-type')?.includes('json'))
+        return !this.#done.has('trial') && !(await this.#probe(entry, isPortal, 'get-only'))
       }
     } else {
       // The uncertain write may fail for a reason of its own. The gap doubles with each trial that fails too.
@@ -219,21 +243,18 @@ export class NetworkPause {
     // A portal responds to every probe. So any response counts only once a day, and the first time after a network that
     // gave none. Otherwise it has to be a status that portals do not send.
     const acceptsAny = isDayOver || (!hasResponse && !hasTrialFailed && this.#uncertainKey === undefined)
-    return await this.#probe(entry, (status) => acceptsAny || !mayBePortalStatus(status))
+    return await this.#probe(entry, ({ status }) => acceptsAny || !mayBePortalStatus(status))
   }
 
-  /** Whether a request without side effects gets a response with such a status. */
-  async #probe(entry: JournalEntry, isWanted: (status: number) => boolean): Promise<boolean> {
+  /** Whether a request without side effects gets a response that passes `accept`. */
+  async #probe(entry: JournalEntry, accept: (response: Response) => boolean, how?: 'get-only'): Promise<boolean> {
     const { receiver } = this.#context
     this.#done.add('trial')
-    const accept = ({ status }: Response): boolean => isWanted(status)
     const credentials = await receiver.getCredentials(entry)
     // Even a server that blocks unknown routes or anonymous users responds to an authenticated GET of the write's path.
     const headers = 'headers' in credentials ? credentials.headers : {}
-    return await receiver.connectivity.ping(
-      { ...OPAQUE_PING, accept },
-      { method: 'GET', path: entry.request.path, headers, redirect: 'manual', accept },
-    )
+    const get = { method: 'GET', path: entry.request.path, headers, redirect: 'manual', accept } as const
+    return await (how ? receiver.connectivity.ping(get) : receiver.connectivity.ping({ ...OPAQUE_PING, accept }, get))
   }
 
   /** A time in the future, after the clock was set back, counts by its distance too. */

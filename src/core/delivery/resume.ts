@@ -123,9 +123,13 @@ export class Pass {
    * @throws {JournalUnavailableError} the journal could not be listed
    */
   async tryEach(): Promise<void> {
-    this.#deliveries.pause.beginRound('pass')
+    const { deadlineMs, endsAtMs, signal } = this.#plan
+    this.#deliveries.pause.beginRound(
+      'pass',
+      Math.min(deadlineMs, endsAtMs - this.#context.journal.clock.monotonicMs()),
+    )
     // A pass that always reaches its limit would never get to look-ups that wait for the deliveries.
-    const isLimited = this.#plan.endsAtMs < Infinity || this.#plan.signal !== undefined
+    const isLimited = endsAtMs < Infinity || signal !== undefined
     await Promise.all([this.#forEach(this.#listByWaitingTime(), 'first'), isLimited && this.#lookUp()])
     await this.#releaseHeld()
     if (!isLimited || this.#counts.accepted + this.#counts.unknown > 0) await this.#lookUp()

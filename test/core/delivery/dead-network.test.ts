@@ -164,6 +164,57 @@ test('a write that always fails holds up the others for five minutes', async () 
   expect(await device.countStates()).toEqual({ sending: 1, succeeded: 3 })
 })
 
+describe.each(['device', 'server'])('on a %s, a write that always hangs', (place) => {
+  test.each([{ timeLimitMs: 8000 }, { timeLimitMs: 1000 }, { deadlineMs: 1000 }])(
+    'does not starve held ones with %o',
+    async (limit) => {
+      if (place === 'server') vi.unstubAllGlobals()
+      const device = setUpDevice((input, init) =>
+        String(init.body).includes('bad') ? new Promise(() => {}) : device.working(input, init),
+      )
+      await settled(device.launch().recordUsage({ meter: 'bad', quantity: 1 }, { operationId: 'bad' }))
+      const queuing = device.launch({ credentials: () => ({ scope: 'nobody', headers: {} }) })
+      await record(queuing, 3)
+      await settled(queuing.close())
+      await pass(10 * MINUTE_MS)
+      await settled(device.launch().resume(limit))
+      expect(device.ledger.effects).toHaveLength(3)
+    },
+  )
+})
+
+describe('held charges without a key, after a portal page', () => {
+  async function setUpHeld() {
+    const device = setUpDevice(PORTALS['serves a portal page']!, { dialect: standard({ withoutKey: ['charge'] }) })
+    const billing = device.launch()
+    billing.start()
+    for (const operationId of ['a', 'b', 'c', 'd']) await billing.charge(coffee, { operationId, background: true })
+    await pass(10 * MINUTE_MS)
+    return { device, billing }
+  }
+
+  test('end as never sent while the portal is there', async () => {
+    const { device, billing } = await setUpHeld()
+    await pass(HOUR_MS)
+    expect(await device.countStates()).toEqual({ unknown: 1, canceled: 3 })
+    await settled(billing.close())
+  })
+
+  test.each<[string, Network]>([
+    ['blocks probes', failing],
+    [
+      'responds to probes with 200',
+      async (_input, init) => (init.method === 'GET' ? Response.json([]) : portalPage(200)),
+    ],
+  ])('are made if the portal is gone, although the server %s', async (_name, probed) => {
+    const { device, billing } = await setUpHeld()
+    device.network = (input, init) => (init.method === 'POST' ? device.working : probed)(input, init)
+    await pass(HOUR_MS)
+    expect(await device.countStates()).toEqual({ unknown: 1, succeeded: 3 })
+    await settled(billing.close())
+  })
+})
+
 describe('held charges that are about to expire', () => {
   async function setUpHeld() {
     const device = setUpDevice(failing, { dialect: standard({ withoutKey: ['charge'] }) })
@@ -253,9 +304,9 @@ test('resume() sends no further write after the first failure', async () => {
     await settled(device.launch({ concurrency: 2 }).resume())
     await pass(DAY_MS)
   }
-  expect(await device.countStates()).toEqual({ unknown: 2, pending: 18 })
+  expect(await device.countStates()).toEqual({ unknown: 1, pending: 19 })
   device.network = device.working
-  expect(await settled(device.launch().resume())).toMatchObject({ succeeded: 18 })
+  expect(await settled(device.launch().resume())).toMatchObject({ succeeded: 19 })
 })
 
 test('the service worker sends no write after the page has failed, and asks for another sync', async () => {
@@ -420,6 +471,34 @@ describe('a backend worker', () => {
       await settled(billing.close())
     },
   )
+
+  describe('with writes without a key', () => {
+    async function setUpQueue(network: Network, concurrency: number) {
+      const device = setUpDevice(network, { concurrency, dialect: standard({ withoutKey: ['usage'] }) })
+      const queuing = device.launch({ credentials: () => ({ scope: 'nobody', headers: {} }) })
+      await record(queuing, 30)
+      await settled(queuing.close())
+      return device
+    }
+
+    test('continues a pass after each single network failure', async () => {
+      const device = await setUpQueue(failing, 1)
+      device.network = (input, init) => (device.requests.length % 7 === 0 ? failing : device.working)(input, init)
+      expect(await settled(device.launch().resume())).toMatchObject({ unknown: 4, succeeded: 26 })
+    })
+
+    test('loses one write a pass during an outage, also in new processes', async () => {
+      const device = await setUpQueue(failing, 8)
+      for (let run = 1; run <= 3; run += 1) {
+        await pass(5 * MINUTE_MS)
+        await settled(device.launch().resume())
+        expect(await device.countStates()).toMatchObject({ unknown: run })
+      }
+      device.network = device.working
+      await settled(device.launch().resume())
+      expect(await device.countStates()).not.toHaveProperty('pending')
+    })
+  })
 
   test('sends held writes at once if no uncertain write can be retried', async () => {
     const device = setUpDevice(failing)
