@@ -36,9 +36,7 @@ export async function resumeScopes(
   for (const count of open)
     if (count.endpoint === settings.endpoint)
       openByScope.set(count.scope, [...(openByScope.get(count.scope) ?? []), count])
-  const unordered = [...openByScope.keys()]
-  const scopes =
-    (await raceDeadline(journal.clock, orderScopes(root, unordered, plan), plan.endsAtMs, plan.signal)) ?? unordered
+  const scopes = await orderScopes(root, [...openByScope.keys()], plan)
   let progress: ResumeProgress = { done: 0, found: 0 }
   const passes = scopes.map((scope) => {
     let before: ResumeProgress = { done: 0, found: 0 }
@@ -88,16 +86,20 @@ export async function resumeScopes(
  * Puts the scope whose entry has waited longest first, so that a pass continues where the last one was cut off.
  *
  * A scope that makes no attempt, because it lacks credentials or only needs look-ups, would stay first or last forever.
- * Such scopes take every second place instead, starting from a random one.
+ * Such scopes take every second place instead, starting from a random one. So do those that were not read in time.
  */
 async function orderScopes(root: ClientInternals, scopes: readonly string[], plan: PassPlan): Promise<string[]> {
   const { journal, receiver } = root
   if (scopes.length < 2) return [...scopes]
   const waiting = new Map<string, Waiting & { readonly scope: string }>()
   const filter = { endpoint: journal.place.endpoint, states: ['pending', 'sending'] } as const
-  for await (const { entries } of journal.listPages('list', (after) => journal.store.list(filter, 1000, after))) {
-    if (isPassOver(journal, plan)) break
-    for (const entry of entries) {
+  const pages = journal.listPages('list', (after) => journal.store.list(filter, 1000, after))
+  // Leave most of the time for sending, or a long backlog would never get shorter.
+  const reading = { ...plan, endsAtMs: (3 * journal.clock.monotonicMs() + plan.endsAtMs) / 4 }
+  while (!isPassOver(journal, reading)) {
+    const page = await raceDeadline(journal.clock, pages.next(), reading.endsAtMs, plan.signal)
+    if (!page || page.done) break
+    for (const entry of page.value.entries) {
       if (!isDeliverable(entry) || entry.reason === 'no-credentials' || entry.reason === 'other-login') continue
       if (!receiver.definitions.has(entry.kind) || entry.notBeforeMs > journal.clock.nowMs()) continue
       const own = getWaiting(entry)

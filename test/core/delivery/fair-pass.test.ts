@@ -153,3 +153,27 @@ test.each([60_000, 700])(
     })
   },
 )
+
+test('tenants send within the time limit although the backlog takes longer to list', async () => {
+  const { another, journal, receiver } = setUp()
+  for (const scope of ['org_1', 'org_2']) {
+    const web = another({ scope, credentials: () => ({ scope: 'nobody', headers: {} }) })
+    for (let n = 0; n < 20; n += 1)
+      await web.recordUsage({ meter: 'chat', quantity: 1 }, { operationId: `job-${n}`, background: true })
+    await settled(web.close())
+  }
+  const tenants = createTenants({
+    baseUrl: BASE_URL,
+    // Pages of one entry make this backlog as slow to list as one of 40,000.
+    journal: slowJournal(
+      interceptJournal(journal, ({ method, args }, run) =>
+        method === 'list' ? Reflect.apply(journal.list, journal, args.with(1, 1)) : run(),
+      ),
+      150,
+    ),
+    fetch: receiver.fetch,
+    credentials: ({ scope }) => ({ scope, headers: {} }),
+  })
+  await settled(tenants.resume({ timeLimitMs: 8000 }))
+  expect(receiver.ledger.effects).toHaveLength(40)
+})
