@@ -30,8 +30,8 @@ export class SendQueue {
   nextLastChanceMs: number = Infinity
   /** Wall time of the latest known attempt by any client. */
   #lastAttemptAtMs = -Infinity
-  /** Whether that attempt got a 5xx. */
-  #hadServerError: boolean | undefined
+  /** The `errorDepth` of that attempt. */
+  #errorDepth = 0
   readonly #journal: Journal
   readonly #throttle: Throttle
   readonly #leftAlone: LeftAloneReporter
@@ -71,10 +71,10 @@ export class SendQueue {
 
   /**
    * Whether a queued entry has not met the server's current failure. It was never attempted, or the latest attempt got
-   * a 5xx and its own did not, because the network was down or the credentials had expired.
+   * further than its own, which failed at the network, the credentials or a gateway.
    */
   get hasUntried(): boolean {
-    return this.#items.some(({ sinceMs, hadServerError }) => !sinceMs || (this.#hadServerError && !hadServerError))
+    return this.#items.some(({ sinceMs, errorDepth = 0 }) => !sinceMs || errorDepth < this.#errorDepth)
   }
 
   clear(): void {
@@ -119,10 +119,10 @@ export class SendQueue {
 
   /** Remembers the latest attempt of an entry. */
   trackAttempt(entry: JournalEntry): void {
-    const { hadServerError, sinceMs } = toQueueItem(entry)
+    const { errorDepth = 0, sinceMs } = toQueueItem(entry)
     if (!sinceMs || sinceMs < this.#lastAttemptAtMs) return
     this.#lastAttemptAtMs = sinceMs
-    this.#hadServerError = hadServerError
+    this.#errorDepth = errorDepth
   }
 
   /** Reads all deliverable entries and keeps the first `MAX_QUEUE_LENGTH` in send order. */
@@ -181,5 +181,6 @@ export class SendQueue {
 
 function toQueueItem(entry: JournalEntry): QueueItem {
   const { beganAtMs = 0, status = 0 } = entry.attempts.at(-1) ?? {}
-  return { key: entry.key, isInDoubt: isInDoubt(entry), sinceMs: beganAtMs, hadServerError: status >= 500 }
+  const errorDepth = status < 500 ? 0 : [502, 503, 504].includes(status) ? 1 : 2
+  return { key: entry.key, isInDoubt: isInDoubt(entry), sinceMs: beganAtMs, errorDepth }
 }

@@ -252,8 +252,8 @@ export interface QueueItem {
   readonly isInDoubt: boolean
   /** When its last attempt began, in wall time; 0 if there was none. */
   readonly sinceMs: number
-  /** Its last attempt got a 5xx. */
-  readonly hadServerError?: boolean
+  /** How far its last attempt got: 2 for the server's own 5xx, 1 for a gateway's (502 to 504), and otherwise 0. */
+  readonly errorDepth?: number
 }
 
 /**

@@ -28,3 +28,22 @@ test.each([500, 403])('a hundred operations that always get a %i do not starve n
   expect(receiver.ledger.effects).toHaveLength(10)
   stop()
 })
+
+test('after hours of 503, reaches a good operation behind failing ones at the pace of a short outage', async () => {
+  const { billing, receiver } = setUp()
+  let isDown = true
+  receiver.faults.add(status(503, { when: () => isDown }))
+  receiver.faults.add(status(500, { when: ({ body }) => body.includes('broken') }))
+  const stop = billing.start()
+  for (let number = 0; number <= 40; number += 1) {
+    const usage = { meter: number < 40 ? 'broken' : 'exports', quantity: 1 }
+    await settled(billing.recordUsage(usage, { operationId: `job-${number}`, background: true }))
+  }
+  await pass(4 * 3_600_000)
+  // End the outage just after the good operation's turn.
+  while (!receiver.ledger.requests.at(-1)?.body.includes('exports')) await pass(10_000)
+  isDown = false
+  await pass(25 * 60_000)
+  expect(receiver.ledger.effects).toHaveLength(1)
+  stop()
+})
