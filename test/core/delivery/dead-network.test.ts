@@ -170,7 +170,7 @@ describe.each(['device', 'server'])('on a %s, a write that always hangs', (place
     async (limit) => {
       if (place === 'server') vi.unstubAllGlobals()
       const device = setUpDevice((input, init) =>
-        String(init.body).includes('bad') ? new Promise(() => {}) : device.working(input, init),
+        JSON.stringify([init.body]).includes('bad') ? new Promise(() => {}) : device.working(input, init),
       )
       await settled(device.launch().recordUsage({ meter: 'bad', quantity: 1 }, { operationId: 'bad' }))
       const queuing = device.launch({ credentials: () => ({ scope: 'nobody', headers: {} }) })

@@ -167,7 +167,7 @@ test('tenants send within the time limit although the backlog takes longer to li
     // Pages of one entry make this backlog as slow to list as one of 40,000.
     journal: slowJournal(
       interceptJournal(journal, ({ method, args }, run) =>
-        method === 'list' ? Reflect.apply(journal.list, journal, args.with(1, 1)) : run(),
+        method === 'list' ? Reflect.apply(journal.list.bind(journal), undefined, args.with(1, 1)) : run(),
       ),
       150,
     ),
