@@ -72,8 +72,8 @@ export interface PassPlan {
 export interface Waiting {
   /** Its last attempt, or else its creation. */
   readonly sinceMs: number
-  /** Its last attempt that got a response, or else its creation. */
-  readonly respondedAtMs: number
+  /** Its last attempt that got a response or waited for one, or else its creation. */
+  readonly turnAtMs: number
 }
 
 /** An entry that the pass has not finished. */
@@ -90,6 +90,8 @@ interface Item extends Waiting {
 
 /** Beyond this many waiting entries, the pass keeps only keys in memory, and reads each entry again at its turn. */
 const MAX_KEPT_ENTRIES = 1000
+/** An attempt that took this long was sent and hung. A host that has cut the run off fails a request at once. */
+const MIN_HANG_MS = 1000
 
 /** Call `tryEach`, then `retry`, and then `summarize`. */
 export class Pass {
@@ -330,20 +332,22 @@ export class ResumeRunner {
 }
 
 export function getWaiting(entry: JournalEntry): Waiting {
-  const respondedAtMs = entry.attempts.findLast(({ status }) => status !== undefined)?.beganAtMs ?? entry.namedAtMs
-  return { sinceMs: getWaitingSinceMs(entry), respondedAtMs }
+  const turn = entry.attempts.findLast(
+    ({ status, beganAtMs, endedAtMs = Infinity }) => status !== undefined || endedAtMs - beganAtMs >= MIN_HANG_MS,
+  )
+  return { sinceMs: getWaitingSinceMs(entry), turnAtMs: turn?.beganAtMs ?? entry.namedAtMs }
 }
 
 /**
- * Gives every second place to the item that has had no response for the longest time. Some hosts cut a run off by making
+ * Gives every second place to the item that has had no real attempt for the longest time. Some hosts cut a run off by making
  * `fetch` throw, as Cloudflare does after its limit of subrequests. Every entry then has a recent attempt, and the next
  * pass would repeat the order of the last.
  *
  * @param items sorted by `sinceMs`
  */
 export function orderFairly<T extends Waiting>(items: readonly T[]): T[] {
-  const unanswered = [...items].sort((a, b) => a.respondedAtMs - b.respondedAtMs)
-  return interleave(items, unanswered)
+  const byTurn = [...items].sort((a, b) => a.turnAtMs - b.turnAtMs)
+  return interleave(items, byTurn)
 }
 
 export function isPassOver({ clock, closing }: Journal, { endsAtMs, signal }: PassPlan): boolean {

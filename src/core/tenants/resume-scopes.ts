@@ -107,7 +107,7 @@ async function orderScopes(root: ClientInternals, scopes: readonly string[], pla
       waiting.set(entry.scope, {
         scope: entry.scope,
         sinceMs: Math.min(own.sinceMs, before.sinceMs),
-        respondedAtMs: Math.min(own.respondedAtMs, before.respondedAtMs),
+        turnAtMs: Math.min(own.turnAtMs, before.turnAtMs),
       })
     }
   }

@@ -55,6 +55,22 @@ describe.each(['client', 'tenants'])('a pass of a %s', (kind) => {
     expect(receiver.ledger.effects).toHaveLength(1)
   })
 
+  test('whose fetch throws after 5 requests gets past entries that always hang', async () => {
+    const { launch, receiver } = await setUpBacklog()
+    for (let run = 0; run < 30 && receiver.ledger.effects.length === 0; run += 1) {
+      let left = 5
+      const process = launch(async (input, init) => {
+        if (left-- <= 0) throw new Error('Too many subrequests.')
+        const response = await receiver.fetch(input, init)
+        return response.ok ? response : await new Promise<never>(() => {})
+      })
+      await settled(process.resume({ timeLimitMs: 20_000 }))
+      await settled(process.close({ withinMs: 0 }))
+      await pass(5 * MINUTE_MS)
+    }
+    expect(receiver.ledger.effects).toHaveLength(1)
+  })
+
   test.each<[string, () => ResumeOptions]>([
     ['timeLimitMs', () => ({ timeLimitMs: 2500 })],
     [
