@@ -2,10 +2,10 @@
  * The store behind the React hooks, in virtual time: when it reads the journal, which state wins, and what it evicts.
  */
 import type { BillingClient } from 'billonce'
-import { forgetfulJournal } from 'billonce'
-import { recordEvidence } from 'billonce/desk'
-import type { EntryView } from 'billonce/desk'
-import { loseReply } from 'billonce/testing'
+import { memoryJournal } from 'billonce'
+import { recordEvidence } from 'billonce/admin'
+import type { EntryView } from 'billonce/admin'
+import { loseResponse } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { getOperationStore, OperationQuery } from '../../src/browser/operation-store.ts'
 import type { OperationState, ListQuery, OperationIdentity } from '../../src/browser/operation-store.ts'
@@ -59,7 +59,7 @@ const statusOf = (state: OperationState): string | undefined => ('outcome' in st
 
 describe('changes from another tab', () => {
   test('shows within 2 seconds that another tab has settled the operation', async () => {
-    const { billing, another } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing, another } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { operation } = shown(billing)
     await quiet()
@@ -85,7 +85,7 @@ describe('changes from another tab', () => {
   })
 
   test('stops polling while the page is hidden, and refreshes when it becomes visible', async () => {
-    const { billing, another } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing, another } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { operation } = shown(billing)
     await quiet()
@@ -114,7 +114,7 @@ describe('changes from another tab', () => {
   })
 
   test('does not poll when the operation is settled or no component is mounted', async () => {
-    const { billing, another } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing, another } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { unmount } = shown(billing)
     await quiet()
@@ -131,7 +131,7 @@ describe('changes from another tab', () => {
 
 describe('operation state', () => {
   test('discards a read that started before the last call finished', async () => {
-    const world = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const world = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     const declined = { ...coffee, paymentMethod: 'pm_declined' }
     await settled(world.another({ retry: { maxAttempts: 1 } }).charge(declined, order))
     let release = (): void => {}
@@ -189,7 +189,7 @@ describe('operation state', () => {
   })
 
   test('keeps showing the error of a call until the outcome changes', async () => {
-    const { billing, another } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing, another } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { operation } = shown(billing)
     await quiet()
@@ -206,7 +206,7 @@ describe('operation state', () => {
   })
 
   test('still shows the error of a call to a component that mounts later', async () => {
-    const { billing, another } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing, another } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const operation = getOperationStore(billing).getOperation(nameOf('order-1'))
     await settled(operation.run(() => billing.charge(coffee, { ...order, revision: 2 })))
@@ -309,7 +309,7 @@ describe('list of open operations', () => {
   })
 
   test('keeps the same array while nothing changes', async () => {
-    const { billing, another, journal } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing, another, journal } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { list } = listed(billing)
     await pass(100)
@@ -364,7 +364,7 @@ describe('after unmounting', () => {
   })
 
   test('evicts the oldest operations, but never a running or mounted one', async () => {
-    const { billing } = setUp({ journal: forgetfulJournal() })
+    const { billing } = setUp({ journal: memoryJournal() })
     const { operation: first } = shown(billing, 'shown')
     const running = getOperationStore(billing).getOperation(nameOf('running'))
     void running.run(() => new Promise(() => {}))

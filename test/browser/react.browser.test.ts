@@ -4,7 +4,7 @@ import type { BillingClient, BillingClientOptions } from 'billonce'
 import { createBillingClient, defineWrite } from 'billonce'
 import { useOpenOperations, useOperation } from 'billonce/react'
 import type { OpenOperationsState, Operation, OperationState, SettledState, StartOptions } from 'billonce/react'
-import { createReceiver, loseReply } from 'billonce/testing'
+import { createFakeApi, loseResponse } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { createElement, StrictMode, useEffect } from 'react'
 import type { ReactElement } from 'react'
@@ -41,7 +41,7 @@ interface World {
 }
 
 function setUp(options: { receiver?: Receiver; isHeld?: boolean; client?: Partial<BillingClientOptions> } = {}): World {
-  const receiver = options.receiver ?? createReceiver()
+  const receiver = options.receiver ?? createFakeApi()
   const name = newName()
   const sent = { count: 0 }
   let release = (): void => {}
@@ -242,7 +242,7 @@ test('shares state between components that use the same operation ID', async () 
 
 describe('after a reload', () => {
   test('shows an unknown charge, and resends it only after start()', async () => {
-    const receiver = createReceiver({ faults: [loseReply({ attempt: 1 })] })
+    const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
     const { billing, reloaded, sent } = setUp({ receiver, client: { retry: { maxAttempts: 1 } } })
     const before = render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
@@ -277,7 +277,7 @@ describe('after a reload', () => {
   })
 
   test('polls the journal to see that another tab has settled the charge', async () => {
-    const receiver = createReceiver({ faults: [loseReply({ attempt: 1 })] })
+    const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
     const { billing, reloaded, sent } = setUp({ receiver, client: { retry: { maxAttempts: 1 } } })
     render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
@@ -417,7 +417,7 @@ test('tracks usage by its meter, and a custom write by its definition', async ()
     readParams: (params: { charge: string }) => ({ charge: params.charge }),
     readReceipt: (reply) => (typeof reply['id'] === 'string' ? { id: reply['id'], reply, isRefund: true } : undefined),
   })
-  const receiver = createReceiver({ routes: { 'v1/refunds': { kind: 'refund', idPrefix: 're_' } } })
+  const receiver = createFakeApi({ routes: { 'v1/refunds': { kind: 'refund', idPrefix: 're_' } } })
   const { billing } = setUp({ receiver })
   const seen: { usage?: Operation<never, never, never>['state'] } = {}
   const Both = (): ReactElement => {
@@ -491,7 +491,7 @@ describe('useOpenOperations', () => {
   })
 
   test('lists operations left open before a reload, filtered by kind', async () => {
-    const receiver = createReceiver({ faults: [loseReply({ attempt: 1 })] })
+    const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
     const { billing, reloaded } = setUp({ receiver, client: { retry: { maxAttempts: 1 } } })
     await billing.charge(coffee, { operationId: 'a' })
     await billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'b' })
@@ -574,7 +574,7 @@ describe('server-side rendering', () => {
 
 describe('closing the page while a charge is in flight', () => {
   test('the next page resumes the charge with the same key, and charges once', async () => {
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     const requests: { key: string | null; body: string }[] = []
     let isHeld = true
     const wire: PageWire = {

@@ -5,7 +5,7 @@
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { createBillingClient } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
-import { createReceiver, loseReply } from 'billonce/testing'
+import { createFakeApi, loseResponse } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { beforeEach, describe, expect, onTestFinished, test } from 'vitest'
 import { computed, createApp, h, isReactive, nextTick, onMounted, reactive, readonly, ref, watch } from 'vue'
@@ -20,7 +20,7 @@ const plainParams = () => ({
 
 let receiver: Receiver
 beforeEach(() => {
-  receiver = createReceiver()
+  receiver = createFakeApi()
 })
 
 function client(options: Partial<BillingClientOptions> = {}, journal: JournalStore = openJournal()): BillingClient {
@@ -138,7 +138,7 @@ describe('Vue proxies', () => {
   })
 
   test('ignores changes to reactive parameters after the call has started', async () => {
-    receiver = createReceiver({ faults: [loseReply({ attempt: 1 })] })
+    receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
     const params = reactive(plainParams())
     const options = reactive({ operationId: 'order-1' })
     const plain = client().charge(plainParams(), { operationId: 'order-1' })

@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { createBillingClient } from 'billonce'
 import { fetchInBatches, standardBatches } from 'billonce/batch'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver, loseReply } from 'billonce/testing'
+import { createFakeApi, loseResponse } from 'billonce/testing'
 import type { LedgerRequest } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
@@ -30,9 +30,9 @@ test('bills every event once when the worker is repeatedly killed mid-batch', as
   const path = join(folder, 'journal.sqlite')
   const log = join(folder, 'log')
   // Some batch responses are lost, and some omit items. The latency leaves time for the kill.
-  const receiver = createReceiver({
+  const receiver = createFakeApi({
     latencyMs: 20,
-    faults: [loseReply({ kind: 'batch', probability: 0.2 }), loseReply({ kind: 'usage', probability: 0.05 })],
+    faults: [loseResponse({ kind: 'batch', probability: 0.2 }), loseResponse({ kind: 'usage', probability: 0.05 })],
   })
   const server = await startServer(receiver)
   const isOnTheWire = ({ kind, sent }: LedgerRequest): boolean => kind === 'batch' && sent === undefined

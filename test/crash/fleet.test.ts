@@ -7,7 +7,7 @@ import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { createReceiver, loseReply } from 'billonce/testing'
+import { createFakeApi, loseResponse } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import pg from 'pg'
@@ -81,7 +81,7 @@ function expectEachOnce({ ledger }: Receiver): void {
 const half = (index: number): number => Math.floor((OPERATIONS * index) / 4)
 
 test('charges every order once when two of four workers are killed', async () => {
-  const receiver = createReceiver({ faults: [loseReply({ attempt: 1, probability: 0.1 })] })
+  const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1, probability: 0.1 })] })
   await using http = await startServer(receiver)
   const workers = [0, 1, 2, 3].map((index) => startWorker(http.url, half(index)))
   await Promise.all(workers.map(({ begun }) => begun))
@@ -102,7 +102,7 @@ test('charges every order once when two of four workers are killed', async () =>
 test.skipIf(!isOurServer)(
   'charges every order once when PostgreSQL crashes and restarts',
   async () => {
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     await using http = await startServer(receiver)
     const workers = [0, 1, 2, 3].map((index) => startWorker(http.url, half(index)))
     await Promise.all(workers.map(({ begun }) => begun))

@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
-import { createReceiver, status } from 'billonce/testing'
+import { createFakeApi, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
 import { nodeArguments } from '../support/node-program.ts'
@@ -31,7 +31,7 @@ function readTrace(text: string): ('sync' | 'request' | 'journal-write')[] {
 test.skipIf(!canTrace)('syncs the journal to disk before each request is sent', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-order-'))
   try {
-    const receiver = createReceiver({ faults: [status(503, { attempt: 1 })] })
+    const receiver = createFakeApi({ faults: [status(503, { attempt: 1 })] })
     await using server = await startServer(receiver)
     const program = fileURLToPath(new URL('programs/worker.ts', import.meta.url))
     const trace = join(folder, 'trace')

@@ -8,7 +8,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { createReceiver, loseReply, status } from 'billonce/testing'
+import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { afterEach, beforeEach, expect, test } from 'vitest'
@@ -76,8 +76,8 @@ const moments = [
 ].flatMap((step) => [`${step}:before`, `${step}:after`])
 
 test.each(moments)('applies each operation once after the worker dies at %s', async (dieAt) => {
-  const receiver = createReceiver({
-    faults: [loseReply({ attempt: 1, kind: 'usage' }), status(503, { attempt: 1, kind: 'credits' })],
+  const receiver = createFakeApi({
+    faults: [loseResponse({ attempt: 1, kind: 'usage' }), status(503, { attempt: 1, kind: 'credits' })],
   })
   await using server = await startServer(receiver)
   const first = await work(server.url, 3, { dieAt })
@@ -93,9 +93,9 @@ test.each(moments)('applies each operation once after the worker dies at %s', as
 
 test('applies 60 operations once each when the worker is repeatedly killed', async () => {
   // The latency exceeds the first kill delay, so at least one kill interrupts the run, even on a fast machine.
-  const receiver = createReceiver({
+  const receiver = createFakeApi({
     latencyMs: 300,
-    faults: [loseReply({ probability: 0.2, seed: 7, timesPerKey: 2 })],
+    faults: [loseResponse({ probability: 0.2, seed: 7, timesPerKey: 2 })],
   })
   await using server = await startServer(receiver)
   let kills = 0

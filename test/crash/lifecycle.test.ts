@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver, delay, loseReply, status } from 'billonce/testing'
+import { createFakeApi, delay, loseResponse, status } from 'billonce/testing'
 import type { Fault, Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
@@ -34,7 +34,7 @@ async function live(
 ): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-life-'))
   const path = join(folder, 'made', 'journal.sqlite')
-  const receiver = createReceiver({ faults })
+  const receiver = createFakeApi({ faults })
   const server = await startServer(receiver)
   const child = spawn(process.execPath, [...nodeArguments, program, path, server.url, String(operations), how], {
     stdio: ['ignore', 'pipe', 'inherit'],
@@ -103,7 +103,7 @@ test('installs no SIGTERM handler, so the signal ends the worker', async () => {
 })
 
 test('retries with the same key after the process was suspended mid-request', async () => {
-  await live(1, [loseReply({ attempt: 1 })], 'stay', async ({ queued, child, receiver }) => {
+  await live(1, [loseResponse({ attempt: 1 })], 'stay', async ({ queued, child, receiver }) => {
     await queued
     await expect.poll(() => receiver.ledger.requests.length, { timeout: 10_000, interval: 1 }).toBeGreaterThan(0)
     child.kill('SIGSTOP')

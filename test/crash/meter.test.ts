@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver, loseReply } from 'billonce/testing'
+import { createFakeApi, loseResponse } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
@@ -25,7 +25,7 @@ function lastOf(output: string, words: string): number {
 test('reports every count once when the meter process is repeatedly killed', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-meter-'))
   const path = join(folder, 'journal.sqlite')
-  const receiver = createReceiver({ faults: [loseReply({ probability: 0.2, seed: 5 })] })
+  const receiver = createFakeApi({ faults: [loseResponse({ probability: 0.2, seed: 5 })] })
   const server = await startServer(receiver)
   const said = { begun: 0, counted: 0 }
   try {

@@ -1,5 +1,5 @@
 /** Kills a shop's backend at several points of a Stripe payment and restarts it. No webhooks are delivered. */
-import { backend, createBillingClient, forgetfulJournal } from 'billonce'
+import { backend, createBillingClient, memoryJournal } from 'billonce'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
 import { spawn } from 'node:child_process'
@@ -43,7 +43,7 @@ test.each([100, 250, 350, 500, 650, 800])(
       baseUrl: `http://127.0.0.1:${port}/billing`,
       scope: 'guest',
       dialect: backend(),
-      journal: forgetfulJournal(),
+      journal: memoryJournal(),
     })
     try {
       const paymentMethod = stripe.token('pm_card_visa')

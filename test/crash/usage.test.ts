@@ -1,7 +1,7 @@
 /**
  * Kills a worker four times while it reports usage to Stripe and responses get lost. Stripe must count each event once.
  */
-import { loseReply } from 'billonce/testing'
+import { loseResponse } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
 import { spawn } from 'node:child_process'
@@ -19,7 +19,7 @@ const EVENTS = shareOf(10_000)
 const program = await bundleProgram(join(import.meta.dirname, 'programs/usage.ts'))
 
 test(`reports ${EVENTS} events to Stripe once each across four kills`, { timeout: 300_000 }, async () => {
-  const stripe = createStripe({ faults: [loseReply({ probability: 0.02, seed: 12 })] })
+  const stripe = createStripe({ faults: [loseResponse({ probability: 0.02, seed: 12 })] })
   await using server = await startServer(stripe)
   const folder = mkdtempSync(join(tmpdir(), 'billonce-usage-'))
   const args = [...nodeArguments, program, join(folder, 'journal.sqlite'), server.url, String(EVENTS)]

@@ -1,14 +1,14 @@
 /** The failures that docs/failures.md describes. Killed processes and closed tabs are tested in test/crash. */
-import { JournalUnavailableError, OperationConflictError, memoryJournal, standard } from 'billonce'
+import { JournalUnavailableError, memoryJournal, OperationConflictError, standard } from 'billonce'
 import type { Outcome } from 'billonce'
 import { recordEvidence } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import {
-  createReceiver,
+  createFakeApi,
   cutBody,
   interceptionPage,
-  loseReply,
   loseRequest,
+  loseResponse,
   redirect,
   resetAfter,
   resetBefore,
@@ -70,7 +70,7 @@ test('defers a charge while offline, and cancels it after an hour', async () => 
 })
 
 test('defers a charge while connections are refused, and cancels it after 23 hours', async () => {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const outage = outageOf(receiver)
   const { billing } = setUp({ client: { fetch: outage.fetch } })
   const hint = 'The last attempt got no response: ECONNREFUSED.'
@@ -90,7 +90,7 @@ test('retries a lost response, a reset and a truncated body with the same reques
   await expectRetried(
     5,
     loseRequest({ attempt: 1 }),
-    loseReply({ attempt: 2 }),
+    loseResponse({ attempt: 2 }),
     resetAfter({ attempt: 3 }),
     cutBody({ attempt: 4 }),
   )
@@ -156,7 +156,7 @@ test('reports a 4xx with a JSON error as rejected, unless an earlier attempt may
   const refusal = { body: { error: { code: 'amount_too_small' } } }
   const { outcome } = await chargeWith(status(400, refusal))
   expect(outcome).toMatchObject({ status: 'rejected', rejection: { kind: 'invalid', code: 'amount_too_small' } })
-  const later = await chargeWith(loseReply({ attempt: 1 }), status(400, { ...refusal, attempt: [2, 3, 4] }))
+  const later = await chargeWith(loseResponse({ attempt: 1 }), status(400, { ...refusal, attempt: [2, 3, 4] }))
   expect(later.outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'refused-unproven' })
   expect(later.receiver.ledger.effects).toHaveLength(1)
 })
@@ -165,7 +165,7 @@ test("reads a 4xx with a framework's own JSON format as a rejection", async () =
   const body = { detail: 'Card expired' }
   const { outcome } = await chargeWith(status(402, { body }))
   expect(outcome).toMatchObject({ status: 'rejected', attempts: 1, rejection: { message: 'Card expired' } })
-  const later = await chargeWith(loseReply({ attempt: 1 }), status(402, { body, attempt: 2 }))
+  const later = await chargeWith(loseResponse({ attempt: 1 }), status(402, { body, attempt: 2 }))
   expect(later.outcome).toMatchObject({ status: 'unknown', reason: 'refused-unproven' })
 })
 
@@ -205,7 +205,7 @@ test('defers after 401, 403 or 429, unless an earlier attempt may have worked', 
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
     expect(receiver.ledger.effects).toHaveLength(1)
   }
-  const { outcome } = await chargeWith(loseReply({ attempt: 1 }), status(401, { attempt: 2 }))
+  const { outcome } = await chargeWith(loseResponse({ attempt: 1 }), status(401, { attempt: 2 }))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'unauthorized' })
 })
 
@@ -221,7 +221,7 @@ test('stops at a 422 for a key that was used with other parameters', async () =>
 
 test('reads "already exists" as success for usage and as unknown for a charge', async () => {
   const exists = status(409, { attempt: 2, body: { error: { code: 'resource_already_exists' } } })
-  const { outcome, billing, receiver } = await chargeWith(loseReply({ attempt: 1 }), exists)
+  const { outcome, billing, receiver } = await chargeWith(loseResponse({ attempt: 1 }), exists)
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'already-exists' })
   const usage = await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, options))
   expect(usage).toMatchObject({ status: 'succeeded', receipt: { id: usage.key } })
@@ -229,7 +229,7 @@ test('reads "already exists" as success for usage and as unknown for a charge', 
 })
 
 test('does not resend after the server may have forgotten the key', async () => {
-  const { outcome, billing, receiver } = await chargeWith(loseReply())
+  const { outcome, billing, receiver } = await chargeWith(loseResponse())
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues' })
   await pass(23 * HOUR_MS)
   receiver.faults.clear()
@@ -245,7 +245,7 @@ test('does not resend after the server may have forgotten the key', async () => 
 })
 
 test('does not resend after the clock was set back', async () => {
-  const { outcome, billing, receiver } = await chargeWith(loseReply())
+  const { outcome, billing, receiver } = await chargeWith(loseResponse())
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues' })
   receiver.faults.clear()
   const { length } = receiver.ledger.requests
@@ -276,7 +276,7 @@ test('cancels unsent usage that is older than the server accepts', async () => {
   const usage = { meter: 'exports', quantity: 3 }
   const { billing, receiver } = setUp({ client: { dialect }, receiver: { faults: [status(429, { request: 1 })] } })
   expect(await settled(billing.recordUsage(usage, options))).toMatchObject({ status: 'deferred' })
-  receiver.faults.add(loseReply({ request: [2, 3, 4, 5, 6] }))
+  receiver.faults.add(loseResponse({ request: [2, 3, 4, 5, 6] }))
   expect(await settled(billing.recordUsage(usage, { operationId: 'job-2' }))).toMatchObject({ status: 'unknown' })
   await pass(HOUR_MS)
   expect(await settled(billing.resume())).toMatchObject({ total: 2, canceled: 1, succeeded: 1 })
@@ -287,7 +287,7 @@ test('cancels unsent usage that is older than the server accepts', async () => {
 test('never resends a write that has no key', async () => {
   const { billing, receiver } = setUp({
     client: { dialect: standard({ withoutKey: ['charge'] }) },
-    receiver: { requiresKey: false, keyOf: () => undefined, faults: [loseReply()] },
+    receiver: { requiresKey: false, keyOf: () => undefined, faults: [loseResponse()] },
   })
   const lost = { status: 'unknown', delivery: 'ended', reason: 'takes-no-key' }
   expect(await settled(billing.charge(coffee, options))).toMatchObject(lost)
@@ -380,7 +380,7 @@ test('does not send with the credentials of another user', async () => {
   expect(await settled(billing.charge(coffee, options))).toMatchObject({ status: 'deferred', reason: 'other-login' })
   expect(receiver.ledger.requests).toHaveLength(0)
 
-  receiver.faults.add(loseReply())
+  receiver.faults.add(loseResponse())
   const own = another({ credentials: {} })
   await settled(own.charge(coffee, { operationId: 'order-2' }))
   const { length } = receiver.ledger.requests

@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process'
 import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
-import { loseReply, status } from 'billonce/testing'
+import { loseResponse, status } from 'billonce/testing'
 import type { Stripe } from 'billonce/testing/stripe'
 import { chromium } from 'playwright'
 import type { Browser, Page } from 'playwright'
@@ -226,7 +226,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
   test('usePayment renders on the server, and pays once despite a lost response', async () => {
     expect(await (await fetch(`${url}/pay`)).text()).toContain('Checking the payment status')
     const before = stripe.ledger.charges.length
-    stripe.faults.add(loseReply({ kind: 'confirm', times: 1 }))
+    stripe.faults.add(loseResponse({ kind: 'confirm', times: 1 }))
     const page = await browser.newPage()
     const errors: Error[] = []
     page.on('pageerror', (error) => errors.push(error))

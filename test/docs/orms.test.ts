@@ -2,7 +2,7 @@
 import { createBillingClient } from 'billonce'
 import { postgresJournal } from 'billonce/postgres'
 import type { StripePayments } from 'billonce/stripe'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -28,7 +28,7 @@ test('the Drizzle program charges an order and grants a payment', { tags: ['long
   writeFileSync(join(folder, 'program.ts'), blocksOf(textOf('docs/orms.md'), 'ts')[0]?.code ?? '')
   const program = (await import(join(folder, 'program.ts'))) as Program
   const { pool, payments } = program
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const journal = postgresJournal({ pool, schema: 'billonce' })
   const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', journal, fetch: receiver.fetch })
   vi.stubGlobal('billing', billing)

@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
-import { createReceiver, status } from 'billonce/testing'
+import { createFakeApi, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
 import { build } from 'esbuild'
@@ -44,7 +44,7 @@ test(
       export const findOrder = () => ({ amount: 1250, currency: 'eur' })
       export const markAsPaid = async (id) => { if (!(await fetch('https://shop.test/' + id)).ok) throw new Error('down') }`,
     })
-    const [receiver, stripe] = [createReceiver(), createStripe()]
+    const [receiver, stripe] = [createFakeApi(), createStripe()]
     const paid: string[] = []
     let isShopDown = true
     const worker = await startWorker(
@@ -92,7 +92,7 @@ test(
 )
 
 test('Durable Object: the alarm delivers what a call has left', { tags: ['long'] }, async () => {
-  const receiver = createReceiver({ faults: [status(429, { times: 2, headers: { 'retry-after': '1' } })] })
+  const receiver = createFakeApi({ faults: [status(429, { times: 2, headers: { 'retry-after': '1' } })] })
   const script = await bundleWorker(`${durableObject.replaceAll('300_000', '500')}
     export default { fetch: (request, env) => env.OBJECTS.getByName('account').fetch(request) }`)
   const worker = await startWorker(script, { outbound: receiver.fetch, durableObject: 'Account' })
@@ -103,7 +103,7 @@ test('Durable Object: the alarm delivers what a call has left', { tags: ['long']
 })
 
 test('Vercel: hands a background write to waitUntil, and guards the cron route', async () => {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const folder = writeProject({
     'lib/billing.js': vercelClient.replace('@vercel/functions', './host.js'),
     'lib/host.js': 'export const promises = []; export const waitUntil = (promise) => void promises.push(promise)',
@@ -137,7 +137,7 @@ test.runIf(canMount).each(['cjs', 'esm'] as const)(
   'Lambda: the %s bundle runs in a read-only folder, and the cron delivers after an outage',
   { tags: ['long'] },
   async (format) => {
-    const receiver = createReceiver({ faults: [status(429, { request: 1, headers: { 'retry-after': '1' } })] })
+    const receiver = createFakeApi({ faults: [status(429, { request: 1, headers: { 'retry-after': '1' } })] })
     await using server = await startServer(receiver)
     const database = await newDatabase()
     const folder = mkdtempSync(join(tmpdir(), 'billonce-lambda-'))

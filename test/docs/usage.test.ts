@@ -1,7 +1,7 @@
 /** Runs the batch format and the batch rules that docs/usage.md shows. */
 import { fetchInBatches } from 'billonce/batch'
 import type { BatchRules } from 'billonce/batch'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import ts from 'typescript'
 import { describe, expect, test } from 'vitest'
 import { blocksOf, textOf } from './markdown.ts'
@@ -9,7 +9,7 @@ import { blocksOf, textOf } from './markdown.ts'
 test('the test kit’s fake server speaks the documented batch format', async () => {
   const [block] = blocksOf(textOf('docs/usage.md'), 'text')
   const [request = '', body = '', , , ...responseLines] = block?.code.split('\n') ?? []
-  const { fetch } = createReceiver()
+  const { fetch } = createFakeApi()
   const response = await fetch(`https://api.test/${request.slice('POST '.length)}`, { method: 'POST', body })
   expect(await response.json()).toMatchObject(JSON.parse(responseLines.join('')) as object)
 })

@@ -20,7 +20,7 @@ import { isBuiltin } from 'node:module'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
 import { EdgeVM } from '@edge-runtime/vm'
-import { createReceiver, stall } from 'billonce/testing'
+import { createFakeApi, stall } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { build as esbuild } from 'esbuild'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
@@ -131,7 +131,7 @@ describe('a bundle for Node', () => {
       mkdirSync(app)
       mkdirSync(work)
       copyFileSync(file, join(app, basename(file)))
-      const receiver = createReceiver({ faults: [stall({ attempt: 1 })] })
+      const receiver = createFakeApi({ faults: [stall({ attempt: 1 })] })
       await using server = await startServer(receiver)
       const run = (...args: string[]): ChildProcess =>
         spawn(process.execPath, [join(app, basename(file)), ...args], {
@@ -172,13 +172,13 @@ describe('without a bundler', () => {
   }
 
   test('CommonJS can require every Node subpath and charge durably', async () => {
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     await using server = await startServer(receiver)
     const program = inFolder(
       'program.cjs',
       `const { createBillingClient } = require('billonce')
        const { sqliteJournal } = require('billonce/stores/sqlite')
-       const { createReceiver } = require('billonce/testing')
+       const { createFakeApi } = require('billonce/testing')
        require('billonce/stores/indexeddb')
        require('billonce/testing/server')
        const journal = sqliteJournal({ path: 'journal.sqlite' })
@@ -244,7 +244,7 @@ describe('without a bundler', () => {
   ] as const)(
     'importing %s and creating a client has no side effects during server rendering',
     async (_name, flags, answered, effects) => {
-      const receiver = createReceiver()
+      const receiver = createFakeApi()
       await using server = await startServer(receiver)
       const folder = mkdtempSync(join(samples.folder, 'render-'))
       writeFileSync(join(folder, 'render.mjs'), render(server.url))
@@ -277,7 +277,7 @@ describe('in an edge runtime', () => {
     async (bundler, target) => {
       const { files } = await samples.build(bundler, target)
       const [code = ''] = files.values()
-      const receiver = createReceiver()
+      const receiver = createFakeApi()
       await using server = await startServer(receiver)
       const vm = new EdgeVM()
       vm.evaluate(`

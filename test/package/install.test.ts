@@ -40,8 +40,8 @@ test('npm installs from a git URL, and the README’s programs print the documen
   // The first example and the mobile one send to a real URL, so a fake replaces the global `fetch`.
   const [program = ''] = blocks
   const mobile = blocks.find((code) => code.includes('randomOperationId(')) ?? ''
-  const fake = `import { createReceiver } from 'billonce/testing'
-    const api = createReceiver()
+  const fake = `import { createFakeApi } from 'billonce/testing'
+    const api = createFakeApi()
     globalThis.fetch = api.fetch
     process.on('exit', () => console.log('billed:', api.ledger.effects.length))\n`
   writeFileSync(join(shop, 'charge.mjs'), fake + program)

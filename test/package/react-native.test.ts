@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import type { SQLInputValue } from 'node:sqlite'
 import { createContext, runInContext } from 'node:vm'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { build } from 'esbuild'
 import type { Plugin } from 'esbuild'
 import { expect, onTestFinished, test } from 'vitest'
@@ -28,7 +28,7 @@ const REMOVE_BUILT_INS = `
 type Failure = 'none' | 'all' | 'next-response'
 
 function setUpPhone() {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   let failure: Failure = 'none'
   const send: typeof fetch = async (input, init) => {
     if (failure === 'all') throw new TypeError('Network request failed')

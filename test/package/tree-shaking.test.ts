@@ -30,7 +30,7 @@ test.each<[name: string, allowed: RegExp]>([
   ['defineWrite', /^core\/(?:errors|model\/)/],
   ['InvalidInputError', /^core\/errors/],
   ['standard', /^core\/(?:errors|model\/|receiver\/)/],
-  ['forgetfulJournal', /^core\/(?:errors|model\/|journal\/)/],
+  ['memoryJournal', /^core\/(?:errors|model\/|journal\/)/],
 ])('%s alone bundles only the folders that it needs', async (name, allowed) => {
   const modules = await listBundledModules(`{ ${name} }`)
   expect(modules).not.toEqual([])

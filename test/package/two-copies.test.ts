@@ -2,13 +2,13 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import * as billonce from 'billonce'
-import { journalHealth } from 'billonce/desk'
+import { journalHealth } from 'billonce/admin'
 import { SdkCallError } from 'billonce/fetch'
 import { createInbox, declined } from 'billonce/inbox'
 import type { Inbox } from 'billonce/inbox'
 import { CountFailedError, meter } from 'billonce/meter'
 import { postgresJournal } from 'billonce/postgres'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { VERSION } from '../../src/core/client/internals.ts'
@@ -79,15 +79,15 @@ describe.each(copies)('with a copy of %s', (_name, copy) => {
 
   test('a fault of its journal keeps its cause', async () => {
     const full = new copy.JournalUnavailableError('The disk is full.', { fault: 'full' })
-    const journal = { ...billonce.forgetfulJournal(), insert: () => Promise.reject(full) }
+    const journal = { ...billonce.memoryJournal(), insert: () => Promise.reject(full) }
     await expect(setUp({ journal }).billing.charge(coffee, order)).rejects.toMatchObject({ fault: 'full' })
   })
 })
 
 test('clients from different copies hold their leases under different names', async () => {
-  const journal = billonce.forgetfulJournal()
+  const journal = billonce.memoryJournal()
   const owners: (string | undefined)[] = []
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const fetch: typeof globalThis.fetch = async (input, init) => {
     const { entries } = await journal.list({}, 10)
     owners.push(...entries.flatMap((entry) => ('claim' in entry && entry.claim ? [entry.claim.owner] : [])))

@@ -12,7 +12,7 @@ import { SpawnedBrowser } from './spawn-browser.ts'
 /** The argument of a function that runs in the page. Nothing else from the test file exists there. */
 export interface Page {
   billonce(): Promise<typeof import('billonce')>
-  desk(): Promise<typeof import('billonce/desk')>
+  desk(): Promise<typeof import('billonce/admin')>
   indexeddb(): Promise<typeof import('billonce/stores/indexeddb')>
   serviceWorker(): Promise<typeof import('billonce/service-worker')>
   /**

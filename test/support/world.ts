@@ -2,12 +2,12 @@
  * The common test setup: a fake server that counts effects, a client for it, and virtual time that advances only when
  * everything is idle.
  */
-import { createBillingClient, forgetfulJournal } from 'billonce'
+import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions, BillingEvent, OperationRef } from 'billonce'
-import { listEntries, recordEvidence } from 'billonce/desk'
-import type { EntriesFilter, EntryView } from 'billonce/desk'
+import { listEntries, recordEvidence } from 'billonce/admin'
+import type { EntriesFilter, EntryView } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver, ReceiverOptions } from 'billonce/testing'
 import { afterEach, beforeEach, vi } from 'vitest'
 import { seeded } from './seeded.ts'
@@ -44,8 +44,8 @@ export function virtualTime(): void {
 export function setUp(
   options: { receiver?: ReceiverOptions; client?: Partial<BillingClientOptions>; journal?: JournalStore } = {},
 ): World {
-  const receiver = createReceiver(options.receiver)
-  const journal = options.journal ?? forgetfulJournal()
+  const receiver = createFakeApi(options.receiver)
+  const journal = options.journal ?? memoryJournal()
   const clientOptions: BillingClientOptions = {
     baseUrl: BASE_URL,
     scope: SCOPE,

@@ -4,7 +4,7 @@ import type { ReadableSpan } from '@opentelemetry/sdk-trace'
 import type { MetricData } from '@opentelemetry/sdk-metrics'
 import type { BillingEvent, Listener } from 'billonce'
 import { instrument, operationContextOf } from 'billonce/opentelemetry'
-import { loseReply, stall } from 'billonce/testing'
+import { loseResponse, stall } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { coffee, pass, settled, setUp, virtualTime } from '../support/world.ts'
 import { runEventScenario } from '../admin/event-scenario.ts'
@@ -197,7 +197,7 @@ test('ends open spans when the client is closed', async () => {
 test('ends the delivery span when the caller aborts', async () => {
   const seen = createTelemetry()
   const { billing } = setUp({
-    receiver: { faults: [loseReply()] },
+    receiver: { faults: [loseResponse()] },
     // The caller aborts long before the second attempt.
     client: { retry: { baseDelayMs: 60_000 } },
   })
@@ -228,7 +228,7 @@ test('stops recording and ends open spans when the returned function is called',
 
 test('leaves no span open after 1,000 operations', async () => {
   const seen = createTelemetry()
-  const { billing } = setUp({ receiver: { faults: [loseReply({ probability: 0.3 })] } })
+  const { billing } = setUp({ receiver: { faults: [loseResponse({ probability: 0.3 })] } })
   instrument(billing, seen)
   const calls = Array.from({ length: 1000 }, (_, number) =>
     billing.charge(coffee, { operationId: `order-${number}`, background: number % 2 === 0 }),
@@ -240,7 +240,7 @@ test('leaves no span open after 1,000 operations', async () => {
 })
 
 test('completes a charge even if the tracer and meter throw', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const seen = createTelemetry()
   const throwing = <T extends object>(real: T): T =>
     new Proxy(real, {

@@ -2,7 +2,7 @@
 import { SpanStatusCode } from '@opentelemetry/api'
 import { instrument } from 'billonce/opentelemetry'
 import type { PaymentEvent } from 'billonce/stripe'
-import { loseReply } from 'billonce/testing'
+import { loseResponse } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { DECLINED, ID, postCharge, VISA } from '../backend/stripe/guarantees/actions.ts'
 import { openShop } from '../backend/stripe/shop.ts'
@@ -19,7 +19,7 @@ function listen(shop: Shop): PaymentEvent[] {
 }
 
 test('a payment emits its requests, state changes, callback and result', async () => {
-  const shop = openShop({ stripe: { faults: [loseReply({ kind: 'confirm', attempt: 1 })] } })
+  const shop = openShop({ stripe: { faults: [loseResponse({ kind: 'confirm', attempt: 1 })] } })
   const events = listen(shop)
   await postCharge(shop, VISA)
   const confirm = { method: 'POST', path: '/v1/payment_intents/*/confirm' }

@@ -1,10 +1,10 @@
 /** `billonce/testing/setup` in a browser: it deletes the default database of an earlier test file. */
 import { createBillingClient } from 'billonce'
-import { createReceiver, type Receiver } from 'billonce/testing'
+import { createFakeApi, type Receiver } from 'billonce/testing'
 import { expect, test } from 'vitest'
 
 async function payOrder(): Promise<Receiver> {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: receiver.fetch })
   await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-1' })
   return receiver

@@ -1,5 +1,5 @@
 /** Checkout Sessions of the fake Stripe, called through the official `stripe` package. */
-import { loseReply, manualClock, savedFailure } from 'billonce/testing'
+import { loseResponse, manualClock, savedFailure } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import type { CheckoutSession, StripeOptions } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
@@ -157,7 +157,7 @@ test('lists sessions by customer, time, status and PaymentIntent, with paginatio
 })
 
 test('replays the original "open" response for an idempotency key after the session is paid', async () => {
-  const { fake, create } = setUp({ faults: [loseReply({ kind: 'create-session', times: 1 })] })
+  const { fake, create } = setUp({ faults: [loseResponse({ kind: 'create-session', times: 1 })] })
   await expect(create({}, { idempotencyKey: 'k' })).rejects.toBeInstanceOf(Stripe.errors.StripeConnectionError)
   fake.paySession(fake.ledger.sessions[0]?.id ?? '')
   expect(await create({}, { idempotencyKey: 'k' })).toMatchObject({ status: 'open' })

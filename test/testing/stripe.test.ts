@@ -4,15 +4,15 @@ import { describe, expect, test } from 'vitest'
 import {
   crashAt,
   delay,
+  type Fault,
   forgetKeys,
-  loseReply,
   loseRequest,
+  loseResponse,
   manualClock,
   resetAfter,
   savedFailure,
   slowConflict,
   status,
-  type Fault,
 } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe, type StripeOptions } from 'billonce/testing/stripe'
@@ -406,7 +406,7 @@ describe('with faults', () => {
 
   test.each([
     ['a lost request', loseRequest({ attempt: 1 }), ['lost', 'executed']],
-    ['a lost reply', loseReply({ attempt: 1 }), ['executed', 'replayed']],
+    ['a lost reply', loseResponse({ attempt: 1 }), ['executed', 'replayed']],
     ['a reset', resetAfter({ attempt: 1 }), ['executed', 'replayed']],
     ['a gateway that gave up', status(504, { attempt: 1, afterEffect: true }), ['executed', 'replayed']],
     ['a key in use', slowConflict({ attempt: 1, attempts: 2 }), ['executed', 'busy', 'replayed']],
@@ -433,7 +433,7 @@ describe('with faults', () => {
   })
 
   test('applies faults to read requests too', async () => {
-    const { fake, pay, stripe } = setUp({ faults: [loseReply({ kind: 'retrieve', times: 1 })] })
+    const { fake, pay, stripe } = setUp({ faults: [loseResponse({ kind: 'retrieve', times: 1 })] })
     const { id } = await pay('pm_card_visa')
     expect(await catchError(stripe.paymentIntents.retrieve(id))).toBeInstanceOf(Stripe.errors.StripeConnectionError)
     fake.faults.add(delay(500, { kind: 'retrieve' }))

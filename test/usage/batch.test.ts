@@ -2,11 +2,11 @@
  * `fetchInBatches` with a real client. Each operation keeps its own outcome, and effects are counted at the fake
  * server.
  */
-import { forgetfulJournal, standard } from 'billonce'
+import { memoryJournal, standard } from 'billonce'
 import type { BillingClient, BillingClientOptions, UsageParams } from 'billonce'
 import { fetchInBatches, standardBatches } from 'billonce/batch'
 import type { BatchOptions } from 'billonce/batch'
-import { chaos, cutBody, delay, loseReply, loseRequest, resetAfter, savedFailure, status } from 'billonce/testing'
+import { chaos, cutBody, delay, loseRequest, loseResponse, resetAfter, savedFailure, status } from 'billonce/testing'
 import type { Fault, LedgerRequest, Receiver, ReceiverOptions, Route, StatusOptions } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { coffee, pass, setUp, settled, viewsOf, virtualTime } from '../support/world.ts'
@@ -129,7 +129,7 @@ test('batches background writes up to the concurrency limit', async () => {
 })
 
 test('retries every item with its own key after a lost batch response', async () => {
-  const { billing, receiver, wire } = setUpBatches({ faults: [loseReply({ ...OF_BATCHES, times: 1 })] })
+  const { billing, receiver, wire } = setUpBatches({ faults: [loseResponse({ ...OF_BATCHES, times: 1 })] })
   const outcomes = await settled(Promise.all(numbers(20).map((number) => record(billing, number))))
   expect(outcomes.every(({ status, attempts }) => status === 'succeeded' && attempts === 2)).toBe(true)
   expect(wire()[0]?.items).toHaveLength(20)
@@ -177,7 +177,7 @@ test('matches item responses by key, and ignores those without one', async () =>
 
 test('retries only the items that the batch response omits', async () => {
   const isOdd = ({ body }: { body: string }) => /job-\d*[13579]"/.test(body)
-  const { billing, receiver } = setUpBatches({ faults: [loseReply({ kind: 'usage', attempt: 1, when: isOdd })] })
+  const { billing, receiver } = setUpBatches({ faults: [loseResponse({ kind: 'usage', attempt: 1, when: isOdd })] })
   const outcomes = await settled(Promise.all(numbers(10).map((number) => record(billing, number))))
   expect(outcomes.map(({ attempts }) => attempts)).toEqual(numbers(10).map((number) => 1 + (number % 2)))
   expectOnce(receiver, 10)
@@ -318,7 +318,7 @@ test('times out one item without affecting the others in its batch', async () =>
 
 test('never puts a key in a batch twice if two clients share the fetch', async () => {
   const { billing, receiver, wire, anotherInBatches } = setUpBatches()
-  const device = anotherInBatches({ journal: forgetfulJournal() })
+  const device = anotherInBatches({ journal: memoryJournal() })
   const outcomes = await settled(
     Promise.all([record(billing, 1), record(device, 1), record(billing, 2), record(device, 2)]),
   )
@@ -347,7 +347,7 @@ test('does not send a batch after a one-hour clock jump, and retries its items',
 })
 
 test('lets a client without batching resume items whose batch response was lost', async () => {
-  const { billing, receiver, another } = setUpBatches({ faults: [loseReply()] }, { retry: { maxAttempts: 2 } })
+  const { billing, receiver, another } = setUpBatches({ faults: [loseResponse()] }, { retry: { maxAttempts: 2 } })
   const outcomes = await settled(Promise.all(numbers(5).map((number) => record(billing, number))))
   expect(outcomes).toMatchObject(numbers(5).map(() => ({ status: 'unknown', delivery: 'continues' })))
   receiver.faults.clear()
@@ -359,7 +359,7 @@ test('lets a client without batching resume items whose batch response was lost'
 
 test('counts once if a key is sent bare in a batch and quoted in a single request', async () => {
   const quoted = { dialect: standard({ keyFormat: 'quoted' }), retry: { maxAttempts: 1 } }
-  const { billing, receiver, another } = setUpBatches({ faults: [loseReply()] }, quoted)
+  const { billing, receiver, another } = setUpBatches({ faults: [loseResponse()] }, quoted)
   await settled(Promise.all([record(billing, 1), record(billing, 2)]))
   receiver.faults.clear()
   await settled(another({ fetch: receiver.fetch }).resume())

@@ -2,11 +2,11 @@
  * Usage and credits against a fake BuildBase. As BuildBase documents, a repeated key has no effect, even with another
  * quantity.
  */
-import { createBillingClient, forgetfulJournal } from 'billonce'
+import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { fetchInBatches } from 'billonce/batch'
 import { buildbase, buildbaseBatches } from 'billonce/buildbase'
-import { retryRejected } from 'billonce/desk'
+import { retryRejected } from 'billonce/admin'
 import { describe, expect, test } from 'vitest'
 import { pass, settled, virtualTime } from '../support/world.ts'
 
@@ -103,8 +103,8 @@ function setUp(
     scope: 'shop/test',
     credentials: { 'x-session-id': 's_1' },
     dialect: buildbase(),
-    names: 'own',
-    journal: forgetfulJournal(),
+    operationIds: 'local',
+    journal: memoryJournal(),
     fetch: server.fetch,
     ...options,
   })

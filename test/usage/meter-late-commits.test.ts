@@ -2,11 +2,11 @@
  * A journal may report a write as failed and still commit it later. If the meter then told the caller that nothing was
  * counted, the caller would count again and be billed twice.
  */
-import { ClientClosedError, forgetfulJournal } from 'billonce'
+import { ClientClosedError, memoryJournal } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { CountFailedError, meter } from 'billonce/meter'
 import type { Meter } from 'billonce/meter'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { createJournalError, interceptJournal, startCrashableClient } from '../core/delivery/fault-injection.ts'
@@ -86,7 +86,7 @@ describe.each(FAULTS.flatMap((fault) => [1, 2].map((times) => ({ fault, times })
     test.each(Array.from({ length: 9 }, (_, index) => index + 1))(
       'bills exactly the counts that add() confirmed, if the fault starts at journal call %d',
       async (faulty) => {
-        const inner = forgetfulJournal()
+        const inner = memoryJournal()
         const journal = faultyJournal(
           inner,
           () => 20_000,
@@ -118,7 +118,7 @@ describe.each([
   const pairs = FAULTS.flatMap((first) => FAULTS.filter((next) => next !== first).map((next) => [first, next] as const))
 
   test.each(pairs)('bills exactly the confirmed counts after "%s" and then "%s"', async (first, next) => {
-    const inner = forgetfulJournal()
+    const inner = memoryJournal()
     const faults: Fault[] = []
     const journal = faultyJournal(
       inner,
@@ -150,7 +150,7 @@ test.each([
 ])(
   'bills two counts once if their commit (the $which of the batch) succeeds but reports failure, and two more writes fail',
   async ({ earlier }) => {
-    const inner = forgetfulJournal()
+    const inner = memoryJournal()
     const faults: Fault[] = []
     const journal = faultyJournal(
       inner,
@@ -173,8 +173,8 @@ test.each([
 )
 
 test('does not bill a failed count if the process is killed and the write commits late', async () => {
-  const receiver = createReceiver()
-  const inner = forgetfulJournal()
+  const receiver = createFakeApi()
+  const inner = memoryJournal()
   const journal = faultyJournal(
     inner,
     () => 100,
@@ -195,7 +195,7 @@ test('does not bill a failed count if the process is killed and the write commit
 })
 
 test('bills a count once if the caller retries it immediately after a failure', async () => {
-  const inner = forgetfulJournal()
+  const inner = memoryJournal()
   const journal = faultyJournal(
     inner,
     () => 100,
@@ -217,7 +217,7 @@ test('bills a count once if the caller retries it immediately after a failure', 
 test.each(FAULTS)(
   'throws counted: "perhaps" only for the first count of a journal outage (%s), and then recovers',
   async (fault) => {
-    const inner = forgetfulJournal()
+    const inner = memoryJournal()
     let isAway = false
     const journal = faultyJournal(
       inner,
@@ -278,8 +278,8 @@ test('bills what add() reported, under random journal faults, kills and restarts
   const seen = { counted: 0, no: 0, perhaps: 0 }
   await fc.assert(
     fc.asyncProperty(aPlan, async ({ steps, faults, lateMs }) => {
-      const receiver = createReceiver()
-      const inner = forgetfulJournal()
+      const receiver = createFakeApi()
+      const inner = memoryJournal()
       let [calls, late, isCalm] = [0, 0, false]
       const journal = faultyJournal(
         inner,

@@ -6,7 +6,7 @@ import { createBillingClient } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { meter } from 'billonce/meter'
 import { enqueueIn, migratePostgresJournal, postgresJournal } from 'billonce/postgres'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, beforeAll, beforeEach, expect, test, vi } from 'vitest'
@@ -34,7 +34,7 @@ afterAll(async () => {
   await pool?.end()
 })
 beforeEach(() => {
-  receiver = createReceiver()
+  receiver = createFakeApi()
   billing = createBillingClient({
     baseUrl: BASE_URL,
     scope: SCOPE,

@@ -1,8 +1,8 @@
 /** A meter sums counts into batches, and reports each batch as one operation. */
-import { BackpressureError, forgetfulJournal, InvalidInputError, JournalUnavailableError } from 'billonce'
+import { BackpressureError, InvalidInputError, JournalUnavailableError, memoryJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { meter } from 'billonce/meter'
-import { loseReply, status } from 'billonce/testing'
+import { loseResponse, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { addQuantities } from '../../src/core/model/money.ts'
@@ -64,7 +64,7 @@ describe('a meter', () => {
 
   test('retries a batch with the same key and body while new counts arrive', async () => {
     const { billing, receiver } = setUp({
-      receiver: { faults: [loseReply({ attempt: 1 }), status(503, { attempt: 2 })] },
+      receiver: { faults: [loseResponse({ attempt: 1 }), status(503, { attempt: 2 })] },
     })
     const exports = meterOf(billing)
     await exports.add(3)
@@ -125,7 +125,7 @@ describe('a meter', () => {
   })
 
   test('either rejects or bills a count that arrives during close()', async () => {
-    const journal = interceptJournal(forgetfulJournal(), async (call, run) => {
+    const journal = interceptJournal(memoryJournal(), async (call, run) => {
       if (call.method === 'insert') await new Promise((resolve) => setTimeout(resolve, 1000))
       return await run()
     })
@@ -154,7 +154,7 @@ describe('a meter', () => {
     ['hangs', () => new Promise<never>(() => {})],
   ])('loses no count if the journal %s during close()', async (_what, write) => {
     let isWell = true
-    const journal = interceptJournal(forgetfulJournal(), ({ method }, run) =>
+    const journal = interceptJournal(memoryJournal(), ({ method }, run) =>
       isWell || (method !== 'insert' && method !== 'replace') ? run() : write(),
     )
     const { billing, another, receiver } = setUp({ journal })
@@ -170,7 +170,7 @@ describe('a meter', () => {
 
   test('retries a failed flush automatically, even without new counts', async () => {
     let isFailing = false
-    const journal = interceptJournal(forgetfulJournal(), (call, run) =>
+    const journal = interceptJournal(memoryJournal(), (call, run) =>
       isFailing && call.method === 'replace' ? Promise.reject(createJournalError()) : run(),
     )
     const { billing, receiver } = setUp({ journal })
@@ -214,7 +214,7 @@ describe('a meter', () => {
   })
 
   test('resolves flush() even while counts keep arriving', async () => {
-    const journal = interceptJournal(forgetfulJournal(), async (call, run) => {
+    const journal = interceptJournal(memoryJournal(), async (call, run) => {
       if (call.method === 'insert' || call.method === 'replace') await new Promise((resolve) => setTimeout(resolve, 10))
       return await run()
     })
@@ -259,7 +259,7 @@ describe('a meter', () => {
 describe('storing the counts of a meter', () => {
   test('writes concurrent counts in one commit', async () => {
     let commits = 0
-    const journal = interceptJournal(forgetfulJournal(), (call, run) => {
+    const journal = interceptJournal(memoryJournal(), (call, run) => {
       if (call.method === 'insert' || call.method === 'replace') commits += 1
       return run()
     })
@@ -305,7 +305,7 @@ describe('storing the counts of a meter', () => {
   })
 
   test('bills each count once if another process sends the open batch concurrently', async () => {
-    const inner = forgetfulJournal()
+    const inner = memoryJournal()
     const { another, receiver } = setUp({ journal: inner })
     const other = another()
     let replaces = 0
@@ -332,7 +332,7 @@ describe('storing the counts of a meter', () => {
 
   test.each(['insert', 'replace'] as const)('counts once if %s commits but reports a failure', async (method) => {
     let isFailing = false
-    const journal = interceptJournal(forgetfulJournal(), async (call, run) => {
+    const journal = interceptJournal(memoryJournal(), async (call, run) => {
       const result = await run()
       if (call.method === method && isFailing) {
         isFailing = false
@@ -353,7 +353,7 @@ describe('storing the counts of a meter', () => {
 
   test('drops a count whose commit failed, and accepts the next one', async () => {
     let isFailing = false
-    const journal = interceptJournal(forgetfulJournal(), (call, run) =>
+    const journal = interceptJournal(memoryJournal(), (call, run) =>
       isFailing && call.method === 'replace' ? Promise.reject(createJournalError()) : run(),
     )
     const { billing, receiver } = setUp({ journal })
@@ -394,7 +394,7 @@ describe('storing the counts of a meter', () => {
 
   test('throws with counted: "perhaps" if a commit cannot be verified, and bills nothing twice', async () => {
     let isFailing = false
-    const journal = interceptJournal(forgetfulJournal(), async (call, run) => {
+    const journal = interceptJournal(memoryJournal(), async (call, run) => {
       if (isFailing && call.method === 'get') throw createJournalError()
       const result = await run()
       // The store retried internally, and hit the version that its own first commit had written.

@@ -8,7 +8,7 @@ import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { shareOf } from '../support/length.ts'
 
@@ -24,7 +24,7 @@ function heapMegabytes(): number {
 
 test('bounds sockets and memory while the server hangs, and delivers all events once it recovers', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-silent-'))
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   let isSilent = true
   let sockets = 0
   let mostSockets = 0

@@ -1,9 +1,9 @@
 /** The dialects of `billonce/usage` and the example in docs/usage-providers.md, tested against fake providers. */
 import { runInThisContext } from 'node:vm'
-import { createBillingClient, forgetfulJournal } from 'billonce'
+import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { fetchInBatches } from 'billonce/batch'
-import { retryRejected } from 'billonce/desk'
+import { retryRejected } from 'billonce/admin'
 import { meter } from 'billonce/meter'
 import { lago, metronome, openMeter, orb, polar, usageDialect } from 'billonce/usage'
 import type { BatchDialect } from 'billonce/usage'
@@ -36,7 +36,7 @@ const ref = { kind: 'usage', subject: 'chat', operationId: 'a' }
 function at(provider: Provider, options: Partial<BillingClientOptions> = {}, server = new FakeProvider(provider)) {
   const dialect = dialects[provider]
   const fetch = fetchInBatches(dialect.batches, { fetch: server.fetch })
-  const { billing, another } = setUp({ client: { dialect, fetch, names: 'own', ...options } })
+  const { billing, another } = setUp({ client: { dialect, fetch, operationIds: 'local', ...options } })
   /** Records the events concurrently, and returns the status of each outcome. */
   const report = async (...all: object[]): Promise<string[]> => {
     const calls = all.map((own, index) =>
@@ -208,7 +208,7 @@ test.each([
 })
 
 test('sends usage that is 14 hours old to Polar, and retries it weeks later', async () => {
-  const { server, report } = at('polar', { names: 'shared', retry: { maxAttempts: 1 } })
+  const { server, report } = at('polar', { operationIds: 'shared', retry: { maxAttempts: 1 } })
   const occurredAt = new Date(Date.now() - 14 * 3_600_000).toISOString()
   server.faults = ['reply lost']
   await report({ occurredAt })
@@ -285,7 +285,7 @@ test('runs the Orb example of docs/usage-providers.md', async () => {
     orb,
     process: { env: { ORB_API_KEY: 'test' } },
     createBillingClient: (options: BillingClientOptions) =>
-      createBillingClient({ ...options, journal: forgetfulJournal() }),
+      createBillingClient({ ...options, journal: memoryJournal() }),
     fetchInBatches: (rules: BatchDialect['batches']) => fetchInBatches(rules, { fetch }),
   })
   expect(await settled(running)).toMatchObject({ status: 'succeeded' })

@@ -1,10 +1,10 @@
 const { createBillingClient } = require('billonce')
 const { stripePayments } = require('billonce/stripe')
-const { createReceiver, loseReply } = require('billonce/testing')
+const { createFakeApi, loseResponse } = require('billonce/testing')
 const { createStripe } = require('billonce/testing/stripe')
 
 test('charges once after a lost response, on the default journal', async () => {
-  const receiver = createReceiver({ faults: [loseReply({ attempt: 1 })] })
+  const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
   const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: receiver.fetch })
   const outcome = await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-991' })
   await billing.close()

@@ -9,7 +9,7 @@ globalThis.runApp = async (network, database) => {
     createBillingClient({
       baseUrl: 'https://billing.test',
       scope: 'user_7/test',
-      names: 'own',
+      operationIds: 'local',
       journal: sqlJournal(expoDriver(database)),
       credentials: ({ scope }) => ({ scope, headers: { authorization: 'Bearer sk_test' } }),
       retry: { baseDelayMs: 1 },

@@ -1,8 +1,8 @@
 /** `journaledFetch`, with Stripe's SDK against the fake Stripe server, and with a custom provider. */
-import { forgetfulJournal, type BillingEvent } from 'billonce'
-import { prune, recordEvidence, retryRejected } from 'billonce/desk'
+import { type BillingEvent, memoryJournal } from 'billonce'
+import { prune, recordEvidence, retryRejected } from 'billonce/admin'
 import { chargebeeApi, journaledFetch, stripeApi, type JournaledFetchOptions, type SdkApi } from 'billonce/fetch'
-import { delay, interceptionPage, loseReply, loseRequest, savedFailure, status, type Fault } from 'billonce/testing'
+import { delay, type Fault, interceptionPage, loseRequest, loseResponse, savedFailure, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
@@ -19,7 +19,7 @@ const passDays = (days: number): void => void vi.setSystemTime(Date.now() + days
 
 function setUp(faults: readonly Fault[] = [], more: Partial<JournaledFetchOptions> = {}) {
   const stand = createStripe({ faults })
-  const journal = forgetfulJournal()
+  const journal = memoryJournal()
   const api = stripeApi({ baseUrl: 'https://stripe.test' })
   const options = { api, scope: 'shop/test', credentials, journal, retry: { baseDelayMs: 0 }, fetch: stand.fetch }
   const { fetch, billing } = journaledFetch({ ...options, ...more })
@@ -73,7 +73,7 @@ test("finds a refund in Stripe's events after a cached 500", async () => {
 })
 
 test('does not mistake a declined payment for a paid one in a lookup', async () => {
-  const { pay, stand, billing, requests, charges } = setUp([loseReply(first)], once)
+  const { pay, stand, billing, requests, charges } = setUp([loseResponse(first)], once)
   const declined = () => pay({ payment_method: 'pm_card_chargeDeclined' })
   await expect(declined()).rejects.toThrow('The outcome is not known yet')
   // Stripe has an event with our key, although no money moved.
@@ -136,7 +136,7 @@ test('resends an expired write after a manual decision, but not after an empty l
 })
 
 test('accepts another card after a decline only once Stripe has forgotten the key', async () => {
-  const { pay, billing, charges } = setUp([loseReply(first)])
+  const { pay, billing, charges } = setUp([loseResponse(first)])
   await expect(pay({ payment_method: 'pm_card_chargeDeclined' })).rejects.toThrow(Stripe.errors.StripeCardError)
   await expect(retryRejected(billing, { key })).rejects.toThrow('call the SDK')
   await expect(pay()).rejects.toThrow(Stripe.errors.StripeIdempotencyError)
@@ -164,7 +164,7 @@ test.for([401, 429])('resends after a %i on the next call, but not on resume()',
 })
 
 test.for([400, 429])('reports a %i after a lost response as unknown', async (code) => {
-  const { pay } = setUp([loseReply({ attempt: 1 }), status(code, { attempt: 2, ...refusal })])
+  const { pay } = setUp([loseResponse({ attempt: 1 }), status(code, { attempt: 2, ...refusal })])
   await expect(pay()).rejects.toMatchObject({ statusCode: 503, code: 'billonce-unknown' })
 })
 

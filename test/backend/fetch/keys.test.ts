@@ -1,5 +1,5 @@
 /** Keys of SDK writes with invisible characters, or with words such as `None`. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { BillingEvent } from 'billonce'
 import { journaledFetch, squareApi, stripeApi } from 'billonce/fetch'
 import type { SdkApi } from 'billonce/fetch'
@@ -27,7 +27,7 @@ function setUp(api: SdkApi) {
     return Response.json({ id: `re_${effects.push({ key: request.headers.get('idempotency-key'), body })}` })
   }
   const credentials = { authorization: 'Bearer sk_test_1' }
-  const options = { api, scope: 'shop/test', credentials, journal: forgetfulJournal(), fetch: provider }
+  const options = { api, scope: 'shop/test', credentials, journal: memoryJournal(), fetch: provider }
   const { fetch, billing } = journaledFetch(options)
   const events: BillingEvent[] = []
   billing.subscribe((event) => events.push(event))

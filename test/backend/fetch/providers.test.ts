@@ -1,6 +1,6 @@
 /** Provider-specific behavior. The sources are cited in src/backend/fetch/providers.ts. */
-import { forgetfulJournal } from 'billonce'
-import { prune, recordEvidence } from 'billonce/desk'
+import { memoryJournal } from 'billonce'
+import { prune, recordEvidence } from 'billonce/admin'
 import { adyenApi, adyenHttpClient, chargebeeApi, dodoApi, journaledFetch, paypalApi, squareApi } from 'billonce/fetch'
 import type { SdkApi } from 'billonce/fetch'
 import { afterEach, describe, expect, test, vi } from 'vitest'
@@ -20,7 +20,7 @@ type Step = Response | 'lost' | (() => Promise<Response>)
 function setUp(api: SdkApi, steps: Step[], maxAttempts = 1) {
   const requests: string[] = []
   const headers: Headers[] = []
-  const journal = forgetfulJournal()
+  const journal = memoryJournal()
   const provider: typeof globalThis.fetch = async (input, init) => {
     const request = new Request(input, init)
     requests.push(`${request.method} ${new URL(request.url).pathname}`)

@@ -1,5 +1,5 @@
 /** `inbox.once()` on a real PostgreSQL. Effects are counted in the backend's tables. */
-import { createBillingClient, forgetfulJournal, standard } from 'billonce'
+import { createBillingClient, memoryJournal, standard } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { answerNode, createInbox, inboxSql } from 'billonce/inbox'
 import type { Inbox, OnceWork } from 'billonce/inbox'
@@ -13,7 +13,7 @@ import { join } from 'node:path'
 import express from 'express'
 import pg from 'pg'
 import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test } from 'vitest'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { nodeArguments } from '../../support/node-program.ts'
 import { newDatabase, startProxy } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
@@ -70,7 +70,7 @@ function clientOf(over: Partial<Parameters<typeof createBillingClient>[0]>): Bil
     baseUrl: 'https://api.example.com',
     scope: 'ada',
     dialect: standard(),
-    journal: forgetfulJournal(),
+    journal: memoryJournal(),
     retry: { baseDelayMs: 10 },
     ...over,
   })
@@ -179,7 +179,7 @@ test('deduplicates keys per account, even if the account name contains SQL synta
 })
 
 test('gives two accounts with the same key different operation IDs', async () => {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const schema = 'once_names'
   await pool.query(postgresJournalSql({ schema }))
   const billing = clientOf({

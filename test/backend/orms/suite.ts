@@ -7,7 +7,7 @@ import { enqueueIn, postgresJournal } from 'billonce/postgres'
 import type { OrmAdapter } from 'billonce/postgres'
 import { stripePayments } from 'billonce/stripe'
 import type { StripePayments } from 'billonce/stripe'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -58,7 +58,7 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
     await pool.query("CREATE TABLE IF NOT EXISTS grants (id text CHECK (id <> 'invalid')); TRUNCATE grants")
     orm = await connect(getUrl())
     journal = postgresJournal({ pool, schema })
-    receiver = createReceiver()
+    receiver = createFakeApi()
     billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', journal, fetch: receiver.fetch })
   })
   afterEach(async () => {

@@ -1,9 +1,9 @@
 /** `enqueueIn` on a real PostgreSQL server: an order and its charge in one transaction. */
-import { createBillingClient, defineWrite, forgetfulJournal } from 'billonce'
+import { createBillingClient, defineWrite, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions, BillingEvent } from 'billonce'
 import { enqueueIn, migratePostgresJournal, postgresJournal } from 'billonce/postgres'
 import type { PostgresClient } from 'billonce/postgres'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
@@ -29,7 +29,7 @@ afterAll(async () => {
 beforeEach(async () => {
   schema = `enqueue_${++schemas}`
   pool = new pg.Pool({ connectionString: server.url })
-  receiver = createReceiver()
+  receiver = createFakeApi()
   await pool.query('CREATE TABLE IF NOT EXISTS orders (id text PRIMARY KEY)')
   await pool.query('TRUNCATE orders')
 })
@@ -175,7 +175,7 @@ test('validates built-in and custom writes, and derives the same keys as a direc
   const direct = createBillingClient({
     baseUrl: BASE_URL,
     scope: SCOPE,
-    journal: forgetfulJournal(),
+    journal: memoryJournal(),
     fetch: receiver.fetch,
   })
   const same = await direct.recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'job-7' })
@@ -295,7 +295,7 @@ describe('an unusable transaction', () => {
       })
     }
     idle.release()
-    const other = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal: forgetfulJournal() })
+    const other = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal: memoryJournal() })
     await inTransaction((transaction) =>
       expect(enqueueIn(other, transaction, 'charge', coffee, options)).rejects.toMatchObject({ field: 'billing' }),
     )

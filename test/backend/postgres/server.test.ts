@@ -9,7 +9,7 @@ import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createBillingClient } from 'billonce'
-import { createReceiver, delay, status } from 'billonce/testing'
+import { createFakeApi, delay, status } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
 import type { JournalUnavailableError } from '../../../src/core/errors.ts'
@@ -496,7 +496,7 @@ test('does not crash the process when the server closes a connection during chec
 describe('leasing entries', () => {
   test('a worker leases only a few entries while the billing API returns 503', async () => {
     const store = journal()
-    const receiver = createReceiver({ faults: [status(503)] })
+    const receiver = createFakeApi({ faults: [status(503)] })
     const billing = createBillingClient({
       baseUrl: 'https://api.example.com',
       scope: 'org_1/test',
@@ -518,7 +518,7 @@ describe('leasing entries', () => {
 
   test('a client that was not started does not lease older entries', async () => {
     const store = journal()
-    const receiver = createReceiver({ faults: [delay(200)] })
+    const receiver = createFakeApi({ faults: [delay(200)] })
     const billing = createBillingClient({
       baseUrl: 'https://api.example.com',
       scope: 'org_1/test',
@@ -645,7 +645,7 @@ test.runIf(isOurServer && canMountDisk())(
       const maker = poolOf({ connectionString: own.url })
       maker.on('error', () => {})
       await maker.query(`CREATE TABLESPACE small LOCATION '${disk}'`)
-      const receiver = createReceiver()
+      const receiver = createFakeApi()
       const { scope } = order(1)
       const retry = { baseDelayMs: 5 }
       const store = journal({ pool, pollMs: 20 })
@@ -739,7 +739,7 @@ describe('two machines whose clocks differ by ten minutes', () => {
     ['behind', -300_000],
     ['ahead', 300_000],
   ])("a lease from the machine that is %s expires by the server's clock", async (_, offMs) => {
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     const options = { baseUrl: 'https://api.example.com', scope: 'org_1/test' }
     const first = clocks.run(offMs, () =>
       createBillingClient({

@@ -1,6 +1,6 @@
 /** Proxies, caches and authentication sit between page and backend. Their responses never mean "not paid". */
 import type { BillingClient } from 'billonce'
-import { reconcile } from 'billonce/desk'
+import { reconcile } from 'billonce/admin'
 import { expect, test } from 'vitest'
 import { pass, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'

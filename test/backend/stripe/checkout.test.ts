@@ -2,11 +2,11 @@
  * End-to-end checkout: whatever fails between the page and Stripe, an order is charged once and the page gets the correct
  * status. Charges are counted in the fake Stripe's ledger.
  */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { BillingClient, Outcome } from 'billonce'
-import { reconcile } from 'billonce/desk'
+import { reconcile } from 'billonce/admin'
 import type { StripePayments } from 'billonce/stripe'
-import { delay, interceptionPage, loseReply, savedFailure, status } from 'billonce/testing'
+import { delay, interceptionPage, loseResponse, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { pass, quiet, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
@@ -62,7 +62,7 @@ describe('charges once when a response is lost', () => {
     'charges once when Stripe’s response to the %s request is lost',
     async (kind) => {
       const shop = openShop({
-        stripe: { faults: [loseReply({ kind, times: 1 }), loseReply({ kind: 'confirm', times: 1 })] },
+        stripe: { faults: [loseResponse({ kind, times: 1 }), loseResponse({ kind: 'confirm', times: 1 })] },
       })
       expect(await press(shop, shop.newPage())).toMatchObject(paid)
       expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -225,7 +225,7 @@ test.each([false, true])(
     if (isStarted) shop.payments.start()
     shop.stripe.answerCheck(addressOf(await press(shop, shop.newPage(), 'pm_card_threeDSecure2Required')), 'yes')
     const webhook = await shop.stripe.webhook(shop.stripe.events.at(-1)!)
-    for (const fault of [status(500), status(429), loseReply()]) {
+    for (const fault of [status(500), status(429), loseResponse()]) {
       shop.stripe.faults.add(fault)
       const asked = shop.stripe.ledger.requests.length
       let isAnswered = false
@@ -443,7 +443,7 @@ test.each([
   ['is lost', false],
 ])('two tabs on one journal both report paid when the response for an earlier decline %s', async (_, comes) => {
   const shop = openShop()
-  const journal = forgetfulJournal()
+  const journal = memoryJournal()
   // The response to the first tab takes ten seconds.
   const slow = (async (url: string, init: RequestInit) => {
     const response = await shop.payments.handle(new Request(url, init))
@@ -526,7 +526,7 @@ describe('an off-session charge of a saved card', () => {
   }
 
   test('charges once, however often the job runs', async () => {
-    const shop = openShop({ stripe: { faults: [loseReply({ kind: 'confirm', times: 1 })] } })
+    const shop = openShop({ stripe: { faults: [loseResponse({ kind: 'confirm', times: 1 })] } })
     const job = rent(shop, shop.stripe.saveCard('pm_card_visa', 'cus_1'))
     expect(await job()).toMatchObject({ status: 'paid' })
     await pass(3 * DAY_MS)
@@ -705,10 +705,10 @@ test('a backend that lost its journal does not charge again on the same day', as
   // Two intents: one waits for 3-D Secure, the other is paid.
   addressOf(await press(shop, page, 'pm_card_threeDSecure2Required'))
   expect(await press(shop, page)).toMatchObject(paid)
-  shop.payments = shop.newBackend({ journal: forgetfulJournal() })
+  shop.payments = shop.newBackend({ journal: memoryJournal() })
   expect(await press(shop, shop.newPage())).toMatchObject(paid)
   // With another price the key does not find the intent, and search lags. Listing recent intents finds it.
-  shop.payments = shop.newBackend({ journal: forgetfulJournal() })
+  shop.payments = shop.newBackend({ journal: memoryJournal() })
   shop.orders.set('order-991', { ...chairs, amount: 6000 })
   expect(await press(shop, page, 'pm_card_visa', { amount: 6000 })).toMatchObject(paid)
   expect(await press(shop, shop.newPage(), 'pm_card_visa', { amount: 6000 })).toMatchObject(paid)

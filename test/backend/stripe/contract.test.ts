@@ -8,7 +8,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import { stripePayments } from 'billonce/stripe'
 import type { FormFields } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
@@ -301,7 +301,7 @@ test('subscriptions can be searched by metadata', async () => {
 
 describe("billonce's own requests", () => {
   function setUp() {
-    const [scope, journal] = [`contract-${randomUUID()}/test`, forgetfulJournal()]
+    const [scope, journal] = [`contract-${randomUUID()}/test`, memoryJournal()]
     const options = { scope, secretKey, fetch, journal, returnUrl: RETURN_URL, checkout: true }
     const payments = stripePayments({ ...options, order: () => undefined, onError: () => {} })
     onTestFinished(() => payments.close())

@@ -3,7 +3,7 @@
  * the next card got a second intent, and the customer paid both.
  */
 import { createBillingClient } from 'billonce'
-import { reconcile, recordEvidence } from 'billonce/desk'
+import { reconcile, recordEvidence } from 'billonce/admin'
 import { expect, test } from 'vitest'
 import { settled, viewsOf, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'

@@ -1,5 +1,5 @@
 /** Orders with an amount of 0, for example after a coupon. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { Outcome } from 'billonce'
 import { loseRequest } from 'billonce/testing'
 import { expect, test } from 'vitest'
@@ -61,7 +61,7 @@ test.each([false, true])(
     const shop = openShop()
     const sayYes = await openCheck(shop)
     await pass(120_000)
-    if (isLost) shop.payments = shop.newBackend({ journal: forgetfulJournal() })
+    if (isLost) shop.payments = shop.newBackend({ journal: memoryJournal() })
     expect(await takeFree(shop)).toMatchObject({ status: 'succeeded', receipt: free })
     sayYes()
     expect(shop.stripe.ledger.charges).toEqual([])

@@ -3,9 +3,9 @@
  * is charged at most once and no page has got a wrong status. At the end, a valid card pays.
  */
 import type { BillingClient, Outcome } from 'billonce'
-import { reconcile } from 'billonce/desk'
+import { reconcile } from 'billonce/admin'
 import type { StripePayments } from 'billonce/stripe'
-import { chaos, loseReply, loseRequest, savedFailure, status } from 'billonce/testing'
+import { chaos, loseRequest, loseResponse, savedFailure, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { SEED, shareOf } from '../../support/length.ts'
 import { seeded } from '../../support/seeded.ts'
@@ -53,7 +53,7 @@ class History {
       'saved-checked': stripe.saveCard('pm_card_threeDSecure2Required', 'cus_1'),
     }
     const faults = [
-      loseReply(),
+      loseResponse(),
       loseRequest(),
       status(502, { afterEffect: true }),
       savedFailure(500),

@@ -2,10 +2,10 @@
  * Outside interference with an order: support using the CLI, an older version on the same journal, a lost journal, a reused
  * order ID. Only the status at Stripe changes an order.
  */
-import { createBillingClient, forgetfulJournal } from 'billonce'
+import { createBillingClient, memoryJournal } from 'billonce'
 import type { Outcome } from 'billonce'
-import { reconcile, recordEvidence } from 'billonce/desk'
-import type { EvidenceInput } from 'billonce/desk'
+import { reconcile, recordEvidence } from 'billonce/admin'
+import type { EvidenceInput } from 'billonce/admin'
 import { loseRequest, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { advance } from '../../../src/core/model/transitions.ts'
@@ -179,7 +179,7 @@ describe('a saved card that Stripe rejects with 400', () => {
 
 describe('after the journal is lost', () => {
   const anew = (shop: Shop): void => {
-    shop.payments = shop.newBackend({ journal: forgetfulJournal() })
+    shop.payments = shop.newBackend({ journal: memoryJournal() })
   }
 
   test('does not charge a paid order again when its price has changed', async () => {
@@ -327,7 +327,7 @@ test('reports success when a retry after a decline reaches a backend with a diff
 
 test('charges the new card, not the unsent one, when a closed page is reopened within an hour', async () => {
   const shop = openShop()
-  const journal = forgetfulJournal()
+  const journal = memoryJournal()
   const token = shop.stripe.token('pm_card_visa')
   const isDown = (async () => await Promise.reject(new TypeError('fetch failed'))) as typeof fetch
   const closed = shop.newPage({ journal, fetch: isDown })

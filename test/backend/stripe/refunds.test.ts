@@ -1,8 +1,8 @@
 /** Refunds, counted in the fake Stripe's ledger, and the callbacks for failed refunds and reversals. */
-import { createBillingClient, forgetfulJournal } from 'billonce'
-import { prune, reconcile, recordEvidence, retryRejected } from 'billonce/desk'
+import { createBillingClient, memoryJournal } from 'billonce'
+import { prune, reconcile, recordEvidence, retryRejected } from 'billonce/admin'
 import type { Order, StripePaymentsOptions } from 'billonce/stripe'
-import { loseReply, loseRequest, savedFailure, status } from 'billonce/testing'
+import { loseRequest, loseResponse, savedFailure, status } from 'billonce/testing'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { expect, test, vi } from 'vitest'
 import { pass, settled, virtualTime } from '../../support/world.ts'
@@ -54,7 +54,7 @@ async function paidShop(stripe: StripeOptions = {}, order: Partial<Order> = {}) 
 
 test.each([
   ['a lost request', loseRequest({ kind: 'refund', times: 1 })],
-  ['lost responses', loseReply({ kind: 'refund' })],
+  ['lost responses', loseResponse({ kind: 'refund' })],
   ['a cached 500 although the refund was created', savedFailure(500, { kind: 'refund', afterEffect: true })],
 ])('two processes create one refund after %s, and no second one two days later', async (_, fault) => {
   const shop = await paidShop({ faults: [fault], latencyMs: 50 })
@@ -91,11 +91,11 @@ test.each([undefined, 'acct_2'])(
     await shop.refund()
     for (let count = 0; count < 100; count += 1) shop.stripe.refund(shop.intent, 1)
     await pass(2 * DAY_MS)
-    const fresh = shop.newBackend({ journal: forgetfulJournal() })
+    const fresh = shop.newBackend({ journal: memoryJournal() })
     await expect(shop.refund({ account, amount: 600 }, fresh)).rejects.toMatchObject({ fields: ['amount'] })
     expect(await shop.refund({ account }, fresh)).toMatchObject(refunded)
     shop.stripe.faults.add(status(503, { kind: 'list-refunds' }))
-    expect(await shop.refund({ account }, shop.newBackend({ journal: forgetfulJournal() }))).toEqual({
+    expect(await shop.refund({ account }, shop.newBackend({ journal: memoryJournal() }))).toEqual({
       status: 'checking',
     })
     expect(shop.made).toHaveLength(101)
@@ -141,7 +141,7 @@ test.each([0, 1])(
   'an admin client never sends a refund, nor is one sent after it records "not applied" (%i created)',
   async (made) => {
     const shop = await paidShop({
-      faults: [(made ? loseReply : loseRequest)({ kind: 'refund' })],
+      faults: [(made ? loseResponse : loseRequest)({ kind: 'refund' })],
       onEvent: ({ type }) => {
         if (type === 'refund.created') shop.stripe.faults.add(status(503))
       },
@@ -216,7 +216,7 @@ test.each(['kept', 'lost'])(
     const shop = await paidShop({}, { account: 'acct_2' })
     await shop.refund()
     await pass(21 * DAY_MS)
-    const journal = how === 'kept' ? shop.journal : forgetfulJournal()
+    const journal = how === 'kept' ? shop.journal : memoryJournal()
     const broken = shop.newBackend({ journal, onRefundFailed: down, onReversed: down })
     shop.stripe.settleRefund(shop.made[0]!.id, 'failed', 'declined')
     expect(await shop.hook(broken)).toBe(503)

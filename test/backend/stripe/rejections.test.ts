@@ -1,5 +1,5 @@
 /** What `onError` learns when Stripe rejects a request, and the permissions that a restricted key needs. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { PaymentEvent } from 'billonce/stripe'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
@@ -103,7 +103,7 @@ async function useEverything(permissions: readonly string[]) {
   for (const { intent } of stripe.ledger.charges) stripe.dispute(intent)
   await settled(
     shop
-      .newBackend({ journal: forgetfulJournal() })
+      .newBackend({ journal: memoryJournal() })
       .restore({ since })
       .catch(() => {}),
   )

@@ -1,5 +1,5 @@
 /** The helpers around `payments.checkout`: order IDs, the return page, hot reloads, and a worker without `order`. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import { describeAnswer, stripePayments } from 'billonce/stripe'
 import type { ChargeOnlyOptions, NewPayment, PaidSession, StripePayments } from 'billonce/stripe'
 import { status } from 'billonce/testing'
@@ -53,7 +53,7 @@ describe('nextOrderId', () => {
     await checkout('pack:ada:1')
     await settled(shop.payments.cancel('pack:ada:1'))
     await buy('pack:ada:2')
-    const restored = shop.newBackend({ journal: forgetfulJournal() })
+    const restored = shop.newBackend({ journal: memoryJournal() })
     await settled(restored.restore({ since }))
     await buy(await settled(restored.nextOrderId('pack:ada', { used: [] })), undefined, restored)
     expect(stripe.ledger.charges).toHaveLength(1)
@@ -63,7 +63,7 @@ describe('nextOrderId', () => {
     const { shop, stripe, buy } = setUp()
     await buy('pack:ada:1')
     await pass(72 * HOUR_MS)
-    const restored = shop.newBackend({ journal: forgetfulJournal() })
+    const restored = shop.newBackend({ journal: memoryJournal() })
     await buy(await settled(restored.nextOrderId('pack:ada', { used: ['pack:ada:2'] })), undefined, restored)
     expect([shop.told, stripe.ledger.charges.length]).toEqual([['pack:ada:1'], 1])
   })
@@ -138,7 +138,7 @@ describe('a worker without `order`', () => {
   test('charges a saved card, and explains why it serves no page', async () => {
     const stripe = createStripe()
     const [paid, errors]: [NewPayment[], unknown[]] = [[], []]
-    const options: ChargeOnlyOptions = { ...base, journal: forgetfulJournal(), fetch: stripe.fetch }
+    const options: ChargeOnlyOptions = { ...base, journal: memoryJournal(), fetch: stripe.fetch }
     const payments = stripePayments({
       ...options,
       onPaid: (_id, payment) => void paid.push(payment),
@@ -152,7 +152,7 @@ describe('a worker without `order`', () => {
   })
 
   test('gets payments that may have no session, unlike a Checkout shop', async () => {
-    const journal = forgetfulJournal()
+    const journal = memoryJournal()
     const worker = stripePayments({
       ...base,
       journal,

@@ -1,7 +1,7 @@
 /**
  * A test shop, built as a user would build it: pages with the client, a `stripePayments` backend and a fake Stripe that records charges.
  */
-import { backend, createBillingClient, forgetfulJournal } from 'billonce'
+import { backend, createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { stripePayments } from 'billonce/stripe'
@@ -43,7 +43,7 @@ export function openShop(
   options: { stripe?: StripeOptions; backend?: Partial<StripePaymentsOptions>; journal?: JournalStore } = {},
 ): Shop {
   const stripe = createStripe(options.stripe)
-  const journal = options.journal ?? forgetfulJournal()
+  const journal = options.journal ?? memoryJournal()
   const orders = new Map<string, Order>([[order.operationId, chairs]])
   const told: string[] = []
   const failed: string[] = []
@@ -81,7 +81,7 @@ export function openShop(
         baseUrl: 'https://shop.example/billing',
         scope: more.scope ?? 'guest',
         dialect: backend(),
-        journal: more.journal ?? forgetfulJournal(),
+        journal: more.journal ?? memoryJournal(),
         fetch: more.fetch ?? toBackend,
       }),
     ask,

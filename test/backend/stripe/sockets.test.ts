@@ -1,5 +1,5 @@
 /** Sends the backend's requests with Node's `fetch` over real sockets, to catch what an in-memory fake cannot. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import { stripePayments } from 'billonce/stripe'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
@@ -14,7 +14,7 @@ test('cancels an order over HTTP, although the request has an empty body', async
     secretKey: 'sk_test_1',
     returnUrl: 'https://shop.example/thanks',
     baseUrl: server.url,
-    journal: forgetfulJournal(),
+    journal: memoryJournal(),
     order: () => order,
   })
   const paymentMethod = stripe.saveCard('pm_card_visa_chargeDeclined', 'cus_1')

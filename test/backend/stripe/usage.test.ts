@@ -1,10 +1,10 @@
 /** `stripeUsage()` sends the same requests as the Stripe SDK, and the fake Stripe counts each event once. */
-import { createBillingClient, forgetfulJournal } from 'billonce'
+import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions, UsageParams } from 'billonce'
-import { retryRejected } from 'billonce/desk'
+import { retryRejected } from 'billonce/admin'
 import { meter } from 'billonce/meter'
 import { stripeUsage } from 'billonce/stripe'
-import { loseReply, savedFailure, slowConflict, status, wrongReceipt } from 'billonce/testing'
+import { loseResponse, savedFailure, slowConflict, status, wrongReceipt } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe as StandIn } from 'billonce/testing/stripe'
@@ -28,8 +28,8 @@ function setUp(
     scope: 'shop/test',
     credentials: { authorization: 'Bearer sk_test_1' },
     dialect: stripeUsage(),
-    names: 'own',
-    journal: forgetfulJournal(),
+    operationIds: 'local',
+    journal: memoryJournal(),
     fetch: stripe.fetch,
     ...options,
   })
@@ -68,8 +68,8 @@ test('uses customerField and valueField as payload keys', async () => {
 
 describe('retries of a meter event', () => {
   test.each<[string, Fault[]]>([
-    ['a lost response', [loseReply({ times: 1 })]],
-    ['a lost response, if Stripe forgot the header key', [loseReply({ times: 1 })]],
+    ['a lost response', [loseResponse({ times: 1 })]],
+    ['a lost response, if Stripe forgot the header key', [loseResponse({ times: 1 })]],
     ['a 409 for a request that is still running', [slowConflict({ attempts: 2 })]],
   ])('counts the event once after %s', async (what, faults) => {
     const { stripe, billing } = setUp(faults)
@@ -119,7 +119,7 @@ describe('age limits of a meter event', () => {
   })
 
   test('stops retrying after a day, because Stripe would count the event again', async () => {
-    const { stripe, billing } = setUp([loseReply({})])
+    const { stripe, billing } = setUp([loseResponse({})])
     await settled(billing.recordUsage(used, job))
     stripe.faults.clear()
     await pass(DAY_MS)
@@ -230,7 +230,7 @@ describe('input validation', () => {
   const message = async (call: Promise<unknown>): Promise<string> => String(await settled(call.catch(String)))
 
   test('throws for charges and credits, and stores nothing', async () => {
-    const journal = forgetfulJournal()
+    const journal = memoryJournal()
     const { stripe, billing } = setUp([], { journal })
     expect(await message(billing.charge({ amount: 1, currency: 'eur' }, job))).toMatch(/charge.*takes usage only/)
     expect(await message(billing.consumeCredits({ amount: 1 }, job))).toMatch(/credits.*takes usage only/)

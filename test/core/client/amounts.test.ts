@@ -261,7 +261,7 @@ describe('event times', () => {
   })
 
   test('sends a ten-day-old event with names: "own"', async () => {
-    const { billing, receiver } = setUp({ client: { names: 'own' } })
+    const { billing, receiver } = setUp({ client: { operationIds: 'local' } })
     const late = { ...order, eventAtMs: Date.now() - 240 * HOUR_MS }
     expect(await settled(billing.recordUsage(usage, late))).toMatchObject({ status: 'succeeded' })
     expect(receiver.ledger.effects).toHaveLength(1)

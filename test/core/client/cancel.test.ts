@@ -1,7 +1,7 @@
 /** `cancel()`, `reopen` and `sendBeforeMs`. Only an entry without any effect can be canceled, and it keeps its key. */
-import { forgetfulJournal, NotCancelableError } from 'billonce'
+import { memoryJournal, NotCancelableError } from 'billonce'
 import type { BillingClient, Outcome } from 'billonce'
-import { loseReply, status } from 'billonce/testing'
+import { loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { expectIdenticalRequests, interceptJournal, MAX_LEASE_MS } from '../delivery/fault-injection.ts'
 import { coffee, pass, quiet, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
@@ -123,7 +123,7 @@ describe('cancel()', () => {
 
   test('either cancels or charges when it races with an attempt, never both', async () => {
     for (let turn = 0; turn < 12; turn += 1) {
-      const inner = forgetfulJournal()
+      const inner = memoryJournal()
       const { billing, another, receiver } = setUp({
         journal: inner,
         receiver: { faults: [status(429, { request: 1 })] },
@@ -155,7 +155,7 @@ describe('cancel()', () => {
   })
 
   test('throws a typed error and keeps the entry if the journal write fails', async () => {
-    const inner = forgetfulJournal()
+    const inner = memoryJournal()
     const { billing, another } = setUp({ journal: inner, receiver: limited })
     await deferred(billing)
     const failing = interceptJournal(inner, (call, run) =>
@@ -294,7 +294,7 @@ describe('sendBeforeMs', () => {
   })
 
   test('does not cancel a charge that may have been sent', async () => {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     await settled(billing.charge(coffee, { ...order, deadlineMs: 1, sendBeforeMs: 1000 }))
     await pass(2 * HOUR_MS)
     const found = await another().find(ref)

@@ -2,9 +2,9 @@
  * The user, the browser or a script clears the site data while the page is open. The client continues with an empty
  * journal, charges no customer twice, and still returns the receipt.
  */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
-import { delay, loseReply } from 'billonce/testing'
+import { delay, loseResponse } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { coffee, pass, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
@@ -16,7 +16,7 @@ const HOUR_MS = 3_600_000
 
 /** Sets up a client whose journal can be cleared. */
 function openPage(options: Parameters<typeof setUp>[0] = {}): World & { clear: () => void; countCalls: () => number } {
-  let present = forgetfulJournal()
+  let present = memoryJournal()
   let calls = 0
   const journal = new Proxy(present, {
     get(_, name: keyof JournalStore) {
@@ -25,7 +25,7 @@ function openPage(options: Parameters<typeof setUp>[0] = {}): World & { clear: (
     },
   })
   const clear = (): void => {
-    present = forgetfulJournal()
+    present = memoryJournal()
   }
   return { ...setUp({ ...options, journal }), clear, countCalls: () => calls }
 }
@@ -55,7 +55,7 @@ test('returns the receipt and charges once if the journal is cleared during the 
 test('charges once if the journal is cleared after a lost response', async () => {
   // The journal is cleared during the back-off before the second attempt.
   Math.random = () => 0.5
-  const { billing, receiver, clear } = openPage({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, receiver, clear } = openPage({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const paying = billing.charge(coffee, order)
   await pass(1)
   clear()
@@ -65,7 +65,7 @@ test('charges once if the journal is cleared after a lost response', async () =>
 })
 
 test('background delivery sends new entries after the journal is cleared, without polling for the lost ones', async () => {
-  const { billing, receiver, clear, countCalls } = openPage({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, receiver, clear, countCalls } = openPage({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const stop = billing.start()
   await billing.charge(coffee, { ...order, background: true })
   await pass(1)

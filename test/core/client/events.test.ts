@@ -1,6 +1,6 @@
 /** Events arrive in order, contain no personal data, and listeners cannot break a payment. */
 import type { BillingEvent } from 'billonce'
-import { cutBody, loseReply, savedFailure, status } from 'billonce/testing'
+import { cutBody, loseResponse, savedFailure, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
 import { coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
@@ -10,7 +10,7 @@ virtualTime()
 const order = { operationId: 'order-1' }
 
 test('emits each step of a charge with a lost response, in order', async () => {
-  const { billing, events } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, events } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const { key } = await settled(billing.charge(coffee, order))
   const steps = events.filter(
     ({ type }) => type === 'state' || type === 'retry-scheduled' || type.startsWith('attempt-'),
@@ -54,7 +54,7 @@ test('emits a state change only after it is stored', async () => {
 })
 
 test('a throwing listener affects neither the call nor other listeners', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const heard: BillingEvent[] = []
   billing.subscribe(() => {
     throw new Error('observer')
@@ -126,7 +126,7 @@ test('events contain no body, credentials, operation ID, scope or URL', async ()
     receiver: {
       paymentMethods: { pm_secret: { status: 'requires_action', nextAction: { url: 'https://secret-token.test' } } },
       faults: [
-        loseReply({ request: 1 }),
+        loseResponse({ request: 1 }),
         status(429, { request: 4 }),
         cutBody({ request: 5 }),
         savedFailure(500, { request: 7 }),
@@ -202,7 +202,7 @@ test('errors and outcomes contain no credentials, and errors no body', async () 
 })
 
 test('emits "held" only after the reason is stored in the journal', async () => {
-  const { billing } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const read: Promise<unknown>[] = []
   billing.subscribe((event) => {
     if (event.type === 'attempt-ended') vi.stubGlobal('navigator', { onLine: false })

@@ -3,15 +3,15 @@
  * Each operation must take effect once (never, if declined or canceled), always use the same key and body, and never
  * report an outcome that is untrue at the server.
  */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { BillingClient, Outcome, Queued } from 'billonce'
 import {
-  createReceiver,
+  createFakeApi,
   cutBody,
   delay,
   interceptionPage,
-  loseReply,
   loseRequest,
+  loseResponse,
   redirect,
   resetAfter,
   resetBefore,
@@ -37,7 +37,7 @@ virtualTime()
 const FAULTS: Readonly<Record<string, (target: FaultTarget) => Fault>> = {
   'lose the request': loseRequest,
   'reset before': resetBefore,
-  'lose the response': loseReply,
+  'lose the response': loseResponse,
   'reset after': resetAfter,
   'cut by length': cutBody,
   'cut in chunks': (target) => cutBody({ ...target, framing: 'chunked' }),
@@ -133,8 +133,8 @@ test(
 )
 
 async function holds(plan: Plan): Promise<void> {
-  const receiver = createReceiver({ faults: plan.faults.flatMap(faultsOf), latencyMs: plan.workMs })
-  const inner = forgetfulJournal()
+  const receiver = createFakeApi({ faults: plan.faults.flatMap(faultsOf), latencyMs: plan.workMs })
+  const inner = memoryJournal()
   let isCalm = false
   let calls = 0
   const journal = interceptJournal(inner, async (_call, run) => {

@@ -1,7 +1,7 @@
 /** `find` and `entries` read this scope and endpoint only, and never return a request body. */
 import { AmbiguousReferenceError, InvalidInputError } from 'billonce'
-import type { EntryState } from 'billonce/desk'
-import { loseReply, status } from 'billonce/testing'
+import type { EntryState } from 'billonce/admin'
+import { loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
 import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
@@ -46,7 +46,7 @@ test('find returns the matching outcome for each entry state', async () => {
   await settled(billing.charge(coffee, { operationId: 'deferred' }))
   await settled(billing.charge(coffee, { operationId: 'canceled' }))
   await settled(billing.cancel(name('canceled')))
-  receiver.faults.add(loseReply({ times: 1 }))
+  receiver.faults.add(loseResponse({ times: 1 }))
   await settled(billing.charge(coffee, { operationId: 'unknown' }))
   for (const expected of ['succeeded', 'rejected', 'accepted', 'deferred', 'canceled', 'unknown']) {
     expect(await billing.find(name(expected))).toMatchObject({ status: expected, source: 'journal', revision: 1 })

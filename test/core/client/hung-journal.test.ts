@@ -1,5 +1,5 @@
 /** A hung journal never blocks a caller beyond its signal or deadline, and nothing is sent meanwhile. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { Outcome } from 'billonce'
 import { expect, test } from 'vitest'
 import { interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
@@ -18,7 +18,7 @@ async function soon(asked: Promise<unknown>): Promise<unknown> {
 const pause = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms))
 
 function hungAt(method: Method): ReturnType<typeof setUp> {
-  const journal = interceptJournal(forgetfulJournal(), (call, run) =>
+  const journal = interceptJournal(memoryJournal(), (call, run) =>
     call.method === method ? new Promise<never>(() => {}) : run(),
   )
   return setUp({ journal })
@@ -55,7 +55,7 @@ test.each(['history', 'insert'] as const)(
   'a repeated call succeeds although the first one hung in the journal’s %s',
   async (method) => {
     let calls = 0
-    const journal = interceptJournal(forgetfulJournal(), async (call, run) => {
+    const journal = interceptJournal(memoryJournal(), async (call, run) => {
       const answer = run()
       if (call.method !== method) return await answer
       calls += 1
@@ -76,7 +76,7 @@ test.each(['insert', 'replace'] as const)(
   "a charge can still be canceled if the journal's %s completes after the call timed out",
   async (method) => {
     let isSlow = true
-    const journal = interceptJournal(forgetfulJournal(), async (call, run) => {
+    const journal = interceptJournal(memoryJournal(), async (call, run) => {
       if (call.method === method && isSlow) {
         isSlow = false
         await pause(90_000)
@@ -144,7 +144,7 @@ test.each([true, false])(
   'a call that ends during the insert does not claim that nothing was stored (background: %s)',
   async (background) => {
     for (const way of ['deadline', 'abort'] as const) {
-      const { billing, receiver } = setUp({ journal: slowJournal(forgetfulJournal(), 2000) })
+      const { billing, receiver } = setUp({ journal: slowJournal(memoryJournal(), 2000) })
       const controller = new AbortController()
       const options = way === 'deadline' ? { deadlineMs: 1000 } : { signal: controller.signal }
       const asked = billing.charge(coffee, { ...order, background, ...options }).catch((error: unknown) => error)

@@ -2,10 +2,10 @@
 import { mkdtempSync, readdirSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { ClientClosedError, createBillingClient, forgetfulJournal, JournalUnavailableError } from 'billonce'
+import { ClientClosedError, createBillingClient, JournalUnavailableError, memoryJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { indexedDbJournal } from 'billonce/stores/indexeddb'
-import { createReceiver, delay, loseReply, status } from 'billonce/testing'
+import { createFakeApi, delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import {
   createJournalError,
@@ -86,7 +86,7 @@ describe('close()', () => {
 
   test('settles a call that is still creating its entry, and sends nothing afterwards', async () => {
     for (const atMs of [0, 10, 25, 35, 45]) {
-      const { billing, receiver, another } = setUp({ journal: slowJournal(forgetfulJournal(), 20) })
+      const { billing, receiver, another } = setUp({ journal: slowJournal(memoryJournal(), 20) })
       const asked = billing.charge(coffee, order).catch((error: unknown) => error as Error)
       await pass(atMs)
       await settled(billing.close())
@@ -187,8 +187,8 @@ describe('unhandled rejections', () => {
     let isFailing = false
     const events: string[] = []
     const unhandled = await unhandledIn(async () => {
-      const inner = forgetfulJournal()
-      const { billing, another } = setUp({ journal: inner, receiver: { faults: [loseReply()] } })
+      const inner = memoryJournal()
+      const { billing, another } = setUp({ journal: inner, receiver: { faults: [loseResponse()] } })
       await settled(billing.charge(coffee, { ...order, deadlineMs: 100 }))
       const journal = interceptJournal(inner, (_call, run) =>
         isFailing ? Promise.reject(createJournalError()) : run(),
@@ -216,7 +216,7 @@ describe('unhandled rejections', () => {
 
   test('a failed call that is not awaited causes exactly one unhandled rejection', async () => {
     const unhandled = await unhandledIn(async () => {
-      const journal = interceptJournal(forgetfulJournal(), () => Promise.reject(createJournalError()))
+      const journal = interceptJournal(memoryJournal(), () => Promise.reject(createJournalError()))
       const { billing } = setUp({ journal })
       void billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1' })
       void billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1', background: true })
@@ -229,7 +229,7 @@ describe('unhandled rejections', () => {
   test('two callers of one failing delivery each get the error, and none is unhandled', async () => {
     const unhandled = await unhandledIn(async () => {
       let isFailing = false
-      const journal = interceptJournal(forgetfulJournal(), (call, run) =>
+      const journal = interceptJournal(memoryJournal(), (call, run) =>
         isFailing && call.method === 'replace' ? Promise.reject(createJournalError()) : run(),
       )
       const { billing } = setUp({ journal, receiver: { faults: [status(503)] } })
@@ -245,7 +245,7 @@ describe('unhandled rejections', () => {
   test('an abort, a deadline and close() cause no unhandled rejection', async () => {
     const unhandled = await unhandledIn(async () => {
       let isFailing = false
-      const journal = interceptJournal(forgetfulJournal(), (_call, run) =>
+      const journal = interceptJournal(memoryJournal(), (_call, run) =>
         isFailing ? Promise.reject(createJournalError()) : run(),
       )
       const { billing } = setUp({ journal, receiver: { faults: [status(503)], latencyMs: 100 } })
@@ -277,7 +277,7 @@ describe('process-wide side effects', () => {
     const counts = (): number[] => names.map((name) => process.listenerCount(name))
     const before = counts()
     const exit = vi.spyOn(process, 'exit').mockImplementation((() => {}) as never)
-    const { billing } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     expect(counts()).toEqual(before)
     const stop = billing.start()
     await settled(billing.charge(coffee, { ...order, background: true }))
@@ -293,7 +293,7 @@ describe('process-wide side effects', () => {
 
 describe('a suspended process', () => {
   test('times out the request in flight on waking, and retries with the same key', async () => {
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     let fetches = 0
     const { billing } = setUp({
       client: {
@@ -339,7 +339,7 @@ describe('a page without a secure context', () => {
     try {
       expect(crypto.subtle).toBeUndefined()
       const { randomOperationId } = await import('billonce')
-      const { billing, another, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+      const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
       const operationId = randomOperationId()
       expect(operationId).toMatch(/^[0-9a-f-]{36}$/)
       expect(randomOperationId()).not.toBe(operationId)
@@ -419,7 +419,7 @@ describe('importing the package and creating a client', () => {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-untouched-'))
     vi.stubEnv('BILLONCE_JOURNAL', join(folder, 'deep', 'journal.sqlite'))
     try {
-      const client = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, fetch: createReceiver().fetch })
+      const client = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, fetch: createFakeApi().fetch })
       client.subscribe(() => {})
       await pass(60_000)
       expect(readdirSync(folder)).toEqual([])
@@ -431,7 +431,7 @@ describe('importing the package and creating a client', () => {
   })
 
   test('a charge without a usable journal throws a typed error and sends nothing', async () => {
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     const client = createBillingClient({
       baseUrl: BASE_URL,
       scope: SCOPE,

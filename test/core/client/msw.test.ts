@@ -1,19 +1,19 @@
 /** The real client and the global fetch, against the fake server mounted as msw handlers. */
-import { createBillingClient, forgetfulJournal } from 'billonce'
-import { createReceiver, cutBody, loseReply, resetBefore, stall, status } from 'billonce/testing'
+import { createBillingClient, memoryJournal } from 'billonce'
+import { createFakeApi, cutBody, loseResponse, resetBefore, stall, status } from 'billonce/testing'
 import { handlers } from 'billonce/testing/msw'
 import { setupServer } from 'msw/node'
 import { afterAll, afterEach, beforeAll, expect, test } from 'vitest'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 import { BASE_URL, coffee, SCOPE } from '../../support/world.ts'
 
-const receiver = createReceiver()
+const receiver = createFakeApi()
 const server = setupServer(...handlers(receiver, { baseUrl: BASE_URL }))
 // Created before msw starts, which works because the client looks up fetch for each request.
 const billing = createBillingClient({
   baseUrl: BASE_URL,
   scope: SCOPE,
-  journal: forgetfulJournal(),
+  journal: memoryJournal(),
   credentials: { authorization: 'Bearer sk_test' },
   retry: { baseDelayMs: 1, attemptTimeoutMs: 400 },
 })
@@ -33,7 +33,7 @@ test('charges, records usage and consumes credits through msw', async () => {
 })
 
 test.each([
-  ['lost', loseReply({ attempt: 1 })],
+  ['lost', loseResponse({ attempt: 1 })],
   ['reset', resetBefore({ attempt: 1 })],
   ['cut', cutBody({ attempt: 1 })],
   ['cut off between chunks', cutBody({ attempt: 1, framing: 'chunked' })],

@@ -1,8 +1,8 @@
 /** One operation keeps one key and one body, whatever the caller does with IDs, options and parameters. */
-import { defineWrite, forgetfulJournal, InvalidInputError, OperationConflictError } from 'billonce'
-import { recordEvidence, retryRejected } from 'billonce/desk'
+import { defineWrite, InvalidInputError, memoryJournal, OperationConflictError } from 'billonce'
+import { recordEvidence, retryRejected } from 'billonce/admin'
 import type { ChargeParams, WriteOptions } from 'billonce'
-import { loseReply, status } from 'billonce/testing'
+import { loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
@@ -32,7 +32,7 @@ test('rejects a blank or "undefined" ID, which two orders could share', async ()
 test('reuses the key when the application retries the whole call', async () => {
   const { billing, another, receiver } = setUp({
     client: { retry: once },
-    receiver: { faults: [loseReply({ attempt: 1 })] },
+    receiver: { faults: [loseResponse({ attempt: 1 })] },
   })
   const first = await settled(billing.charge({ ...coffee }, { operationId: 'order-1' }))
   expect(first).toMatchObject({ status: 'unknown', delivery: 'continues' })
@@ -45,17 +45,17 @@ test('reuses the key when the application retries the whole call', async () => {
 test('derives the same key on another device with its own journal', async () => {
   const { billing, another, receiver } = setUp({
     client: { retry: once },
-    receiver: { faults: [loseReply({ attempt: 1 })] },
+    receiver: { faults: [loseResponse({ attempt: 1 })] },
   })
   const first = await settled(billing.charge(coffee, { operationId: 'order-1' }))
-  const second = await settled(another({ journal: forgetfulJournal() }).charge(coffee, { operationId: 'order-1' }))
+  const second = await settled(another({ journal: memoryJournal() }).charge(coffee, { operationId: 'order-1' }))
   expect(second).toMatchObject({ status: 'succeeded', key: first.key })
   expect(receiver.ledger.effects).toHaveLength(1)
   expectIdenticalRequests(receiver)
 })
 
 test('allows volatile fields to differ, and sends the first values', async () => {
-  const { billing, receiver } = setUp({ client: { retry: once }, receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, receiver } = setUp({ client: { retry: once }, receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const volatile = { operationId: 'order-1', volatileFields: ['paymentMethod', 'metadata'] } as const
   const first = { ...coffee, paymentMethod: 'tok_1', metadata: { at: 1, nonce: 'a' } }
   const second = { ...coffee, paymentMethod: 'tok_2', metadata: { at: 2, nonce: 'b' } }
@@ -147,7 +147,7 @@ test('treats one operationId with two meters as two operations', async () => {
 })
 
 test('bills a job once when it reruns in new processes, and returns the stored result', async () => {
-  const { another, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const runs = []
   for (let run = 1; run <= 4; run += 1) {
     const billing = another({ retry: once })
@@ -164,7 +164,7 @@ test('bills a job once when it reruns in new processes, and returns the stored r
 test('throws a conflict if a retry adds metadata, and still delivers the original', async () => {
   const { billing, receiver, journal } = setUp({
     client: { retry: once },
-    receiver: { faults: [loseReply({ attempt: 1 })] },
+    receiver: { faults: [loseResponse({ attempt: 1 })] },
   })
   const first = await settled(billing.charge(coffee, { operationId: 'order-1' }))
   expect(first.status).toBe('unknown')
@@ -203,7 +203,7 @@ test('sends the original body even if the parameters are mutated during a back-o
 })
 
 test('ignores the order of properties in a repeated call', async () => {
-  const { billing, receiver } = setUp({ client: { retry: once }, receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, receiver } = setUp({ client: { retry: once }, receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const one = { amount: 450, currency: 'eur', customer: 'cus_1', metadata: { a: 1, b: { c: 2, d: [1, 2] } } }
   const other = { metadata: { b: { d: [1, 2], c: 2 }, a: 1 }, customer: 'cus_1', currency: 'eur', amount: 450 }
   await settled(billing.charge(one, { operationId: 'order-1' }))
@@ -227,7 +227,7 @@ test('sends an identical body on every attempt', async () => {
   await settled(billing.recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'job-7' }))
   await pass(5000)
   await settled(
-    another({ journal: forgetfulJournal() }).recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'job-7' }),
+    another({ journal: memoryJournal() }).recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'job-7' }),
   )
   expect(receiver.ledger.requests).toHaveLength(4)
   expectIdenticalRequests(receiver)
@@ -238,7 +238,7 @@ test('resends the stored body after an upgrade adds a default to the definition'
   const { journal, receiver, another } = setUp({
     receiver: {
       routes: { 'v1/refunds': { kind: 'refund', idPrefix: 're_' } },
-      faults: [loseReply({ attempt: 1 })],
+      faults: [loseResponse({ attempt: 1 })],
     },
   })
   const refund = (defaults: object) =>
@@ -307,7 +307,7 @@ test.each([
   ['trimmed, then padded', 'order-1', ' order-1\u00a0'],
   ['NFC, then padded NFD', typed, `${listed} `],
 ])('bills two spellings of one ID once, under the first spelling: %s', async (_, first, second) => {
-  const { billing, another, journal, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, another, journal, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const once = await settled(billing.charge(coffee, { operationId: first }))
   const again = await settled(another().charge(coffee, { operationId: second }))
   const queued = await settled(another().charge(coffee, { operationId: second, background: true }))
@@ -320,7 +320,7 @@ test.each([
 test('sends the stored body when a call uses another Unicode form', async () => {
   const { billing, another, receiver } = setUp({
     client: { retry: once },
-    receiver: { faults: [loseReply({ attempt: 1 })] },
+    receiver: { faults: [loseResponse({ attempt: 1 })] },
   })
   const metadata = { file: typed }
   await settled(billing.charge({ ...coffee, metadata }, { operationId: typed }))
@@ -332,7 +332,7 @@ test('sends the stored body when a call uses another Unicode form', async () => 
 })
 
 test('keeps the stored spelling of an ID in the next revision', async () => {
-  const { billing, receiver, journal } = setUp({ client: { names: 'own' }, receiver: { faults: [refusal] } })
+  const { billing, receiver, journal } = setUp({ client: { operationIds: 'local' }, receiver: { faults: [refusal] } })
   const usage = { quantity: 1, customer: 'cus_1' }
   await settled(billing.recordUsage({ ...usage, meter: typed }, { operationId: typed }))
   const again = billing.recordUsage({ ...usage, meter: listed }, { operationId: listed, revision: 2 })
@@ -453,7 +453,7 @@ test('still finds, continues, cancels and settles a stored operation with an ID 
 test('treats eur and EUR, or 1 and "1", as equal and sends the stored body', async () => {
   const { billing, another, receiver } = setUp({
     client: { retry: once },
-    receiver: { faults: [loseReply({ attempt: 1 })] },
+    receiver: { faults: [loseResponse({ attempt: 1 })] },
   })
   await settled(billing.charge(coffee, { operationId: 'order-1' }))
   const charge = another().charge({ ...coffee, currency: 'EUR' }, { operationId: 'order-1' })

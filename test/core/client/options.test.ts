@@ -1,15 +1,15 @@
 /** Invalid options of a client or a call throw before anything is stored or sent. */
-import { createBillingClient, defineWrite, forgetfulJournal, InvalidInputError, standard } from 'billonce'
+import { createBillingClient, defineWrite, InvalidInputError, memoryJournal, standard } from 'billonce'
 import type { BillingClientOptions, WriteOptions } from 'billonce'
-import { listEntries, prune, reconcile } from 'billonce/desk'
-import { createReceiver, status } from 'billonce/testing'
+import { listEntries, prune, reconcile } from 'billonce/admin'
+import { createFakeApi, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
-const base = { baseUrl: 'https://billing.test', scope: 'org_1/test', journal: forgetfulJournal() }
+const base = { baseUrl: 'https://billing.test', scope: 'org_1/test', journal: memoryJournal() }
 
 describe('createBillingClient', () => {
   test.each<[object, string]>([
@@ -74,8 +74,8 @@ describe('createBillingClient', () => {
   })
 
   test('treats a baseUrl with and without a trailing slash as one endpoint', async () => {
-    const receiver = createReceiver()
-    const journal = forgetfulJournal()
+    const receiver = createFakeApi()
+    const journal = memoryJournal()
     for (const baseUrl of ['https://billing.test', 'https://billing.test/', 'HTTPS://BILLING.test:443']) {
       const billing = createBillingClient({ ...base, baseUrl, journal, fetch: receiver.fetch })
       expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
@@ -84,8 +84,8 @@ describe('createBillingClient', () => {
   })
 
   test('neither mutates its options nor sees later mutations', async () => {
-    const receiver = createReceiver({ faults: [status(503)] })
-    const options = { ...base, journal: forgetfulJournal(), fetch: receiver.fetch, retry: { maxAttempts: 2 } }
+    const receiver = createFakeApi({ faults: [status(503)] })
+    const options = { ...base, journal: memoryJournal(), fetch: receiver.fetch, retry: { maxAttempts: 2 } }
     const billing = createBillingClient(options)
     options.retry.maxAttempts = 50
     options.scope = 'org_2/test'

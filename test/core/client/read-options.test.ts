@@ -8,10 +8,10 @@ import { readReceipt } from '../../../src/core/model/receipt.ts'
 import { getWindowMarginMs } from '../../../src/core/receiver/key-window.ts'
 import { readOptions } from '../../../src/core/client/options.ts'
 import type { BillingClientOptions } from '../../../src/core/client/options.ts'
-import { forgetfulJournal } from '../../../src/core/journal/memory.ts'
+import { memoryJournal } from '../../../src/core/journal/memory.ts'
 
 const HOUR_MS = 3_600_000
-const journal = forgetfulJournal()
+const journal = memoryJournal()
 const good: BillingClientOptions = { baseUrl: 'https://api.example.com', scope: 'org_42/live', journal }
 const read = (changes: object = {}) => readOptions({ ...good, ...changes })
 const refused = (field: string | RegExp): Error =>

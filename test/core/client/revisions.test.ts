@@ -1,7 +1,7 @@
 /** The next revision has a new key, so it opens only if the previous one was definitely rejected. */
 import { RevisionRefusedError, standard } from 'billonce'
 import type { BillingClient, BillingEvent, Outcome } from 'billonce'
-import { loseReply, status } from 'billonce/testing'
+import { loseResponse, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { interceptJournal } from '../delivery/fault-injection.ts'
 import { coffee, pass, settled, setUp, viewsOf, virtualTime, vouch } from '../../support/world.ts'
@@ -80,7 +80,7 @@ test('opens only one of two concurrently requested revisions', async () => {
 })
 
 test.each<[string, Parameters<typeof setUp>[0]]>([
-  ['sending', { client: { retry: { maxAttempts: 1 } }, receiver: { faults: [loseReply({ attempt: 1 })] } }],
+  ['sending', { client: { retry: { maxAttempts: 1 } }, receiver: { faults: [loseResponse({ attempt: 1 })] } }],
   ['pending', { receiver: { faults: [status(429, { attempt: 1 })] } }],
   [
     'unknown',
@@ -167,7 +167,7 @@ describe('a rejection that the server did not cache under the key', () => {
   })
 
   test('allows the next revision with names: "own"', async () => {
-    const { billing } = setUp({ client: { names: 'own' }, receiver: invalid })
+    const { billing } = setUp({ client: { operationIds: 'local' }, receiver: invalid })
     await settled(billing.charge(coffee, order))
     expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded', revision: 2 })
   })
@@ -176,7 +176,7 @@ describe('a rejection that the server did not cache under the key', () => {
 test('delays the next revision while a lost attempt may still run, if the server forgets rejected keys', async () => {
   const { billing, receiver } = setUp({
     client: { dialect: standard({ keepsRejections: false }) },
-    receiver: { keepsRejections: false, faults: [loseReply({ attempt: 1 })] },
+    receiver: { keepsRejections: false, faults: [loseResponse({ attempt: 1 })] },
   })
   expect(await settled(billing.charge(declined, order))).toMatchObject({
     status: 'unknown',

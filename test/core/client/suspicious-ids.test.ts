@@ -1,6 +1,6 @@
 /** IDs from real systems, which may contain words such as `None` or pasted invisible characters. */
 import { meter } from 'billonce/meter'
-import { loseReply } from 'billonce/testing'
+import { loseResponse } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { coffee, pass, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
@@ -51,7 +51,7 @@ describe('an ID with an invisible character', () => {
   ])('matches the stored clean ID despite %s', async (_, clean, pasted) => {
     const { billing, another, receiver } = setUp({
       client: { retry: { maxAttempts: 1 } },
-      receiver: { faults: [loseReply({ attempt: 1 })] },
+      receiver: { faults: [loseResponse({ attempt: 1 })] },
     })
     const { key } = await settled(billing.charge(coffee, { operationId: clean }))
     expect(await settled(another().charge(coffee, { operationId: pasted }))).toMatchObject({ key, status: 'succeeded' })

@@ -1,5 +1,5 @@
 /** A client and `stripePayments` at module level in real workerd, where requests end and take their work with them. */
-import { createReceiver, status } from 'billonce/testing'
+import { createFakeApi, status } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { bundleWorker, startWorker } from '../../support/workerd.ts'
@@ -9,7 +9,7 @@ const LONG = { tags: ['long'] }
 const SOON = { timeout: 20_000 }
 
 async function setUp({ hasWaitUntil = false, isInObject = false } = {}) {
-  const [receiver, stripe] = [createReceiver(), createStripe()]
+  const [receiver, stripe] = [createFakeApi(), createStripe()]
   /** The orders for which `onPaid` has started. */
   const paid: string[] = []
   const holds = new Map<string, Promise<void>>()

@@ -1,6 +1,6 @@
 /** An abort ends the caller's wait, not the operation. */
-import { defineWrite, DeliveryAbortedError, forgetfulJournal } from 'billonce'
-import { delay, loseReply, status } from 'billonce/testing'
+import { defineWrite, DeliveryAbortedError, memoryJournal } from 'billonce'
+import { delay, loseResponse, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { coffee, pass, quiet, settled, setUp, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests, slowJournal } from './fault-injection.ts'
@@ -59,7 +59,7 @@ test("an abort during an attempt stops retries, but the attempt's result is stor
 
 test('resume() gets the result of an aborted attempt whose response was lost', async () => {
   const { billing, another, receiver } = setUp({
-    receiver: { faults: [delay(5000, { attempt: 1 }), loseReply({ attempt: 1 })] },
+    receiver: { faults: [delay(5000, { attempt: 1 }), loseResponse({ attempt: 1 })] },
   })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
@@ -84,7 +84,7 @@ test('stores and sends nothing if the signal is already aborted', async () => {
 })
 
 test('an abort while the entry is being stored ends the call and sends nothing', async () => {
-  const { billing, receiver } = setUp({ journal: slowJournal(forgetfulJournal(), 50) })
+  const { billing, receiver } = setUp({ journal: slowJournal(memoryJournal(), 50) })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
   await pass(20)
@@ -132,7 +132,7 @@ test('aborting one caller does not affect another', async () => {
 test.each([0, 1, 5, 30])(
   'call, abort and call again in one tick takes effect once (journal latency %i ms)',
   async (ms) => {
-    const { billing, receiver } = setUp(ms === 0 ? {} : { journal: slowJournal(forgetfulJournal(), ms) })
+    const { billing, receiver } = setUp(ms === 0 ? {} : { journal: slowJournal(memoryJournal(), ms) })
     const controller = new AbortController()
     const first = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
     controller.abort()
@@ -147,7 +147,7 @@ test.each([0, 1, 5, 30])(
 test('retrying an aborted call charges exactly once, regardless of timing', async () => {
   for (let abortAtMs = 0; abortAtMs <= 30; abortAtMs += 1) {
     for (const waitMs of [0, 1, 3, 7]) {
-      const { billing, receiver } = setUp({ journal: slowJournal(forgetfulJournal(), 3) })
+      const { billing, receiver } = setUp({ journal: slowJournal(memoryJournal(), 3) })
       const controller = new AbortController()
       const first = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
       await vi.advanceTimersByTimeAsync(abortAtMs)

@@ -1,8 +1,8 @@
 /** A charge that may have taken effect, or is about to, must never be reported as failed. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { BillingClient, Credentials, Outcome } from 'billonce'
-import { retryRejected } from 'billonce/desk'
-import { createReceiver, status } from 'billonce/testing'
+import { retryRejected } from 'billonce/admin'
+import { createFakeApi, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import {
   createJournalError,
@@ -23,7 +23,7 @@ const declined = status(402, { request: 1, body: { error: { code: 'card_declined
 test.each(['call', 'start'] as const)(
   'stays unknown after a crash in flight, then missing credentials, then a 401 (by %s)',
   async (how) => {
-    const world = { receiver: createReceiver({ faults: [status(401, { attempt: 2 })] }), journal: forgetfulJournal() }
+    const world = { receiver: createFakeApi({ faults: [status(401, { attempt: 2 })] }), journal: memoryJournal() }
     const turn = async (billing: BillingClient): Promise<Outcome | undefined> => {
       if (how === 'call') return await settled(billing.charge(coffee, order))
       let isTried = false
@@ -70,7 +70,7 @@ test.each(['the same client', 'another process'])(
         return { scope: SCOPE, headers: { authorization: 'Bearer sk_test' } }
       }
       const { billing, another, receiver } = setUp({
-        journal: slowJournal(forgetfulJournal(), 10),
+        journal: slowJournal(memoryJournal(), 10),
         client: { credentials },
       })
       const { key } = await settled(billing.charge(coffee, { ...order, background: true }))
@@ -94,12 +94,12 @@ test.each<[string, (billing: BillingClient) => Promise<Outcome>]>([
   ['its second revision', (billing) => billing.charge(coffee, { ...order, revision: 2 })],
   ['retryRejected', (billing) => retryRejected(billing, ref)],
 ])('does not report a rejection of %s that the journal failed to store', async (what, call) => {
-  const inner = forgetfulJournal()
+  const inner = memoryJournal()
   let isReadOnly = false
   const journal = interceptJournal(inner, ({ method }, run) =>
     isReadOnly && method === 'replace' ? Promise.reject(createJournalError()) : run(),
   )
-  const { billing, another, receiver } = setUp({ journal, client: { names: 'own' } })
+  const { billing, another, receiver } = setUp({ journal, client: { operationIds: 'local' } })
   if (what !== 'a charge') {
     receiver.faults.add(declined)
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'rejected' })

@@ -1,7 +1,7 @@
 /** Background delivery: key expiry, page wake-ups, `Retry-After`, and fairness between entries. */
 import { defineWrite, standard } from 'billonce'
 import type { BillingEvent } from 'billonce'
-import { delay, loseReply, status } from 'billonce/testing'
+import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { coffee, pass, quiet, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests, interceptJournal, MAX_LEASE_MS } from './fault-injection.ts'
@@ -106,7 +106,7 @@ describe('idempotency key expiry', () => {
 
   test('with names: own, counts key expiry from the first attempt that may have been applied', async () => {
     const { billing, receiver, another } = setUp({
-      client: { names: 'own', dialect: standard() },
+      client: { operationIds: 'local', dialect: standard() },
       receiver: { faults: [status(429, { attempt: 1 })] },
     })
     const usage = { operationId: 'reading-1' }
@@ -174,7 +174,7 @@ test('start() retries an unfinished call when its retry is due, before the next 
 })
 
 test('sends a background call at once, even without start()', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   expect(await settled(billing.charge(coffee, { ...order, background: true }))).toMatchObject({
     status: 'queued',
     attempts: 0,
@@ -311,7 +311,7 @@ describe('a hidden page', () => {
     await inPage(async (page) => {
       const { billing, receiver } = setUp({
         client: { retry: { ...once, baseDelayMs: 150_000 } },
-        receiver: { faults: [loseReply({ attempt: 1 })] },
+        receiver: { faults: [loseResponse({ attempt: 1 })] },
       })
       const stop = billing.start()
       await pass(0)
@@ -354,7 +354,7 @@ describe('a hidden page', () => {
 
   test('returns the result to a waiting caller once the page is visible again', async () => {
     await inPage(async (page) => {
-      const { billing, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+      const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
       const asked = billing.charge(coffee, order)
       await quiet()
       page.online(false)
@@ -477,7 +477,7 @@ test('sends and classifies an entry with the older dialect that it was stored wi
 })
 
 test('never retries a write without an idempotency key automatically', async () => {
-  for (const fault of [loseReply({ request: 1 }), status(503, { request: 1 }), status(409, { request: 1 })]) {
+  for (const fault of [loseResponse({ request: 1 }), status(503, { request: 1 }), status(409, { request: 1 })]) {
     const { billing, another, receiver } = setUp({
       client: { dialect: standard({ withoutKey: ['usage'] }) },
       receiver: { requiresKey: false, faults: [fault] },

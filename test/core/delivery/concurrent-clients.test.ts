@@ -3,9 +3,9 @@
  * `BILLONCE_TEST_HISTORIES` to run more seeds. Unlike test/simulation, this covers slow credentials, slow journal
  * acknowledgments, and a server that forgets rejected keys.
  */
-import { forgetfulJournal, standard } from 'billonce'
+import { memoryJournal, standard } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
-import { createReceiver, delay, loseReply, loseRequest, status } from 'billonce/testing'
+import { createFakeApi, delay, loseRequest, loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { SEED, shareOf } from '../../support/length.ts'
 import { seeded } from '../../support/seeded.ts'
@@ -31,12 +31,12 @@ test('with slow journals and credentials: takes effect once, never reports a fal
   const wrong: unknown[] = []
   for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
     const { oneOf, is } = chanceOf(seed)
-    const journal = troubled(forgetfulJournal(), { isSlow: is(0.5), isFailing: is(0.5), oneOf, is })
+    const journal = troubled(memoryJournal(), { isSlow: is(0.5), isFailing: is(0.5), oneOf, is })
     const faults = [1, 2, 3, 4].map((request) =>
       oneOf(
         status(503, { request }),
         status(401, { request }),
-        loseReply({ request }),
+        loseResponse({ request }),
         loseRequest({ request }),
         delay(oneOf(2000, 12_000), { request }),
         status(429, { request, headers: { 'Retry-After': '7' } }),
@@ -93,7 +93,7 @@ test('with a card that is declined and later accepted: rejections have no effect
     const { oneOf, is } = chanceOf(seed)
     const keepsRejections = is(0.5)
     const card: { declined?: string } = {}
-    const receiver = createReceiver({ keepsRejections, paymentMethods: { pm_card: card as { declined: string } } })
+    const receiver = createFakeApi({ keepsRejections, paymentMethods: { pm_card: card as { declined: string } } })
     const slowly = async (input: string, init?: RequestInit): Promise<Response> => {
       await sleep(oneOf(0, 0, 500, 5000, 20_000, 40_000))
       delete card.declined

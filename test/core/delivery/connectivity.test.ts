@@ -1,6 +1,6 @@
 /** `navigator.onLine` can be `false` although the network works. */
 import type { BillingClientOptions } from 'billonce'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { BASE_URL, coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
 import { inPage } from './fake-page.ts'
@@ -11,7 +11,7 @@ afterEach(() => void vi.unstubAllGlobals())
 const order = { operationId: 'order-1' }
 
 function setUpOffline(via: 'global' | 'option', client: Partial<BillingClientOptions> = {}) {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const network = { state: 'up' as 'up' | 'down' | 'hanging' | 'blocks-no-cors' }
   const checks: [unknown, RequestInit][] = []
   const fetch: typeof globalThis.fetch = async (input, init) => {

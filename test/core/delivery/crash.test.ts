@@ -2,10 +2,10 @@
  * Crashes the process at each step, and fails the journal at each call. A new client on the same journal must then
  * finish with one key and one effect, and no caller may have been given a wrong outcome.
  */
-import { forgetfulJournal, JournalUnavailableError } from 'billonce'
+import { JournalUnavailableError, memoryJournal } from 'billonce'
 import type { BillingClient, Outcome, Queued } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
-import { createReceiver, loseReply, status } from 'billonce/testing'
+import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { Fault, Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { coffee, pass, quiet, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
@@ -25,7 +25,7 @@ const order = { operationId: 'order-1' }
 const unheard = (): void => {}
 
 function aWorld(faults: readonly Fault[] = []): { receiver: Receiver; journal: JournalStore } {
-  return { receiver: createReceiver({ faults }), journal: forgetfulJournal() }
+  return { receiver: createFakeApi({ faults }), journal: memoryJournal() }
 }
 
 /** Simulates a restart: resumes until nothing is deliverable, as `start()` would, and then reads the outcome. */
@@ -114,7 +114,7 @@ describe('a process crash', () => {
 
   test('followed by a repeated call instead of resume(): charges once', async () => {
     for (const death of deaths()) {
-      const world = aWorld([loseReply({ attempt: 1 })])
+      const world = aWorld([loseResponse({ attempt: 1 })])
       const { billing, kill } = startCrashableClient(world, {}, death)
       billing.charge(coffee, order).catch(unheard)
       await pass(1000)
@@ -135,7 +135,7 @@ describe('a process crash', () => {
   test('at any step of three attempts: charges once', async () => {
     let died = 0
     for (const death of deaths()) {
-      const world = aWorld([loseReply({ attempt: 1 }), status(503, { attempt: 2 })])
+      const world = aWorld([loseResponse({ attempt: 1 }), status(503, { attempt: 2 })])
       const { billing, isDead, kill } = startCrashableClient(world, {}, death)
       billing.charge(coffee, order).catch(unheard)
       await pass(10_000)
@@ -235,7 +235,7 @@ describe('queued usage', () => {
   test('is not reported as queued until the write is durable', async () => {
     let release = (): void => {}
     const held = new Promise<void>((resolve) => (release = resolve))
-    const journal = interceptJournal(forgetfulJournal(), async (call, run) => {
+    const journal = interceptJournal(memoryJournal(), async (call, run) => {
       const result = await run()
       if (call.method === 'insert') await held
       return result
@@ -278,13 +278,13 @@ const scenarios: [string, (billing: BillingClient) => Promise<Outcome | Queued>,
   [
     'a charge whose first reply is lost',
     (billing) => billing.charge(coffee, order),
-    [loseReply({ attempt: 1 }), status(503, { attempt: 2 })],
+    [loseResponse({ attempt: 1 }), status(503, { attempt: 2 })],
   ],
   ['a charge with an event time', (billing) => billing.charge(coffee, { ...order, eventAtMs: Date.now() }), []],
   [
     'a charge in the background',
     (billing) => billing.charge(coffee, { ...order, background: true }),
-    [loseReply({ attempt: 1 })],
+    [loseResponse({ attempt: 1 })],
   ],
   [
     'a charge after a 429',
@@ -373,7 +373,7 @@ test('sends nothing while the journal cannot be written', async () => {
 
 test('wraps any error from a custom journal in JournalUnavailableError, with its cause', async () => {
   for (const cause of [new TypeError('x is not a function'), 'text', null, { code: 'SQLITE_BUSY' }]) {
-    const journal = interceptJournal(forgetfulJournal(), async (call, run) => {
+    const journal = interceptJournal(memoryJournal(), async (call, run) => {
       if (call.method === 'insert') throw cause as Error
       return await run()
     })

@@ -1,7 +1,7 @@
 /** Credentials are requested for each attempt, must match the scope, have a timeout, and are never stored. */
 import { createBillingClient, InvalidInputError, unwrap } from 'billonce'
 import type { Credentials, CredentialsOption, CredentialsRequest } from 'billonce'
-import { loseReply, status } from 'billonce/testing'
+import { loseResponse, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { coffee, pass, SCOPE, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests } from './fault-injection.ts'
@@ -25,7 +25,7 @@ test('requests credentials once per attempt, passing the scope, attempt number a
       asked.push(request)
       return bearer('t')
     },
-    { receiver: { faults: [status(503, { attempt: 1 }), loseReply({ attempt: 2 })] } },
+    { receiver: { faults: [status(503, { attempt: 1 }), loseResponse({ attempt: 2 })] } },
   )
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
   expect(asked).toEqual([
@@ -159,7 +159,7 @@ test('reports unknown and keeps delivering if credentials fail after an ambiguou
       if (!isLoggedIn) throw new Error('logged out')
       return bearer('t')
     },
-    { receiver: { faults: [loseReply({ attempt: 1 })] } },
+    { receiver: { faults: [loseResponse({ attempt: 1 })] } },
   )
   billing.subscribe((event) => {
     if (event.type === 'attempt-began') isLoggedIn = false

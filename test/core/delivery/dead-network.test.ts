@@ -1,9 +1,9 @@
 /** A device that is offline for a week, or on a network that is up and leads nowhere. */
-import { backend, createBillingClient, forgetfulJournal, standard, wakeClients } from 'billonce'
+import { backend, createBillingClient, memoryJournal, standard, wakeClients } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { fetchInBatches, standardBatches } from 'billonce/batch'
 import { resumeOnSync } from 'billonce/service-worker'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { BASE_URL, coffee, pass, SCOPE, settled, viewsOf, virtualTime } from '../../support/world.ts'
@@ -37,8 +37,8 @@ const PORTALS: Record<string, Network> = {
 }
 
 function setUpDevice(network: Network, options: Partial<BillingClientOptions> = {}) {
-  const receiver = createReceiver({ requiresKey: false })
-  const journal = forgetfulJournal()
+  const receiver = createFakeApi({ requiresKey: false })
+  const journal = memoryJournal()
   const device = {
     network,
     working: receiver.fetch as Network,

@@ -1,9 +1,9 @@
 /** Each attempt sends exactly one request with the stored bytes, whatever `fetch` throws. */
 import { createHash } from 'node:crypto'
-import { defineWrite, forgetfulJournal, standard } from 'billonce'
+import { defineWrite, memoryJournal, standard } from 'billonce'
 import type { BillingClient, Outcome } from 'billonce'
 import { journaledFetch, squareApi } from 'billonce/fetch'
-import { createReceiver, status } from 'billonce/testing'
+import { createFakeApi, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { createRuntime } from '../../../src/core/runtime.ts'
@@ -45,7 +45,7 @@ describe('in virtual time', () => {
   })
 
   async function failsOnce(thrown: unknown): Promise<void> {
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     let calls = 0
     const { billing } = setUp({
       client: {
@@ -78,7 +78,7 @@ describe('in virtual time', () => {
     ['consumeCredits', (billing) => billing.consumeCredits({ amount: 1 }, order)],
     ['write', (billing) => billing.write(note, { text: 'hello' }, order)],
   ]
-  const answers: [string, Parameters<typeof createReceiver>[0]][] = [
+  const answers: [string, Parameters<typeof createFakeApi>[0]][] = [
     ['a success', {}],
     ['a 400', { faults: [status(400, { body: { error: { code: 'no' } } })] }],
     ['a 402', { faults: [status(402, { body: { error: { code: 'no' } } })] }],
@@ -158,7 +158,7 @@ describe('in virtual time', () => {
   })
 
   test('passes a custom fetch the same URL and body strings on every attempt', async () => {
-    const receiver = createReceiver({ faults: [status(503, { attempt: 1 })] })
+    const receiver = createFakeApi({ faults: [status(503, { attempt: 1 })] })
     const handed: unknown[] = []
     const { billing } = setUp({
       client: {
@@ -175,7 +175,7 @@ describe('in virtual time', () => {
   })
 
   test('passes the final URL and headers to a custom fetch, and does not set its cookie mode', async () => {
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     const spy = vi.fn(receiver.fetch)
     const dialect = standard({ paths: { charge: 'v1/größe' }, headers: { 'API-Version': '1' } })
     const { billing } = setUp({ client: { fetch: spy, dialect, retry: { maxAttempts: 1 } } })
@@ -199,7 +199,7 @@ describe('in virtual time', () => {
         Promise.resolve(Response.json({ refund: { id: 'r_1', status: 'COMPLETED' } })),
       )
       const api = squareApi({ baseUrl: 'https://square.test' })
-      const sdk = journaledFetch({ api, scope: 'shop', credentials: {}, journal: forgetfulJournal(), fetch: spy })
+      const sdk = journaledFetch({ api, scope: 'shop', credentials: {}, journal: memoryJournal(), fetch: spy })
       const body = JSON.stringify({ idempotency_key: key, payment_id: 'p_1' })
       const init = { method: 'POST', headers: { 'content-type': 'application/json' }, body }
       expect((await settled(sdk.fetch('https://square.test/v2/refunds', init))).status).toBe(200)
@@ -217,7 +217,7 @@ describe('in virtual time', () => {
     }
     vi.stubGlobal('Request', BrowserRequest)
     onTestFinished(() => void vi.unstubAllGlobals())
-    const spy = vi.fn(createReceiver().fetch)
+    const spy = vi.fn(createFakeApi().fetch)
     const { billing } = setUp({ client: { fetch: spy, credentials: { cookie: 'session=1' } } })
     await settled(billing.charge(coffee, order))
     expect(spy.mock.calls[0]?.[1]?.headers).toMatchObject({ cookie: 'session=1' })
@@ -232,7 +232,7 @@ describe('in virtual time', () => {
 
 describe('over real sockets', () => {
   test('sends the same non-empty body on all three attempts', async () => {
-    const receiver = createReceiver({ faults: [status(503, { attempt: [1, 2] })] })
+    const receiver = createFakeApi({ faults: [status(503, { attempt: [1, 2] })] })
     await using server = await startServer(receiver)
     const { billing } = setUp({
       client: { baseUrl: server.url, fetch: (input, init) => fetch(input, init), retry: { baseDelayMs: 5 } },

@@ -3,7 +3,7 @@
  * is still in flight can find the key free and charge, and a new revision would then charge again.
  */
 import { standard } from 'billonce'
-import { createReceiver, status } from 'billonce/testing'
+import { createFakeApi, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
 
@@ -14,7 +14,7 @@ const declined = status(402, { request: 1, body: { error: { code: 'card_declined
 
 /** The client times out on the first request, which still reaches the server after this delay. */
 function withLateFirst(lateMs: number) {
-  const receiver = createReceiver({ keepsRejections: false, faults: [declined] })
+  const receiver = createFakeApi({ keepsRejections: false, faults: [declined] })
   let count = 0
   const lateFetch = ((input: Request | URL | string, init?: RequestInit) => {
     count += 1

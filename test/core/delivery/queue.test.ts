@@ -1,7 +1,7 @@
 /** Background calls that arrive while the delivery loop is sleeping or reading the journal. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { pass, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError } from './fault-injection.ts'
@@ -15,7 +15,7 @@ function queue(billing: BillingClient, meter: string): void {
 }
 
 test('without start(), sends an entry that was created first but stored last', async () => {
-  const inner = forgetfulJournal()
+  const inner = memoryJournal()
   const insert: typeof inner.insert = async (entry, seen) => {
     if (entry.subject === 'first') await sleep(60)
     return await inner.insert(entry, seen)
@@ -30,7 +30,7 @@ test('without start(), sends an entry that was created first but stored last', a
 })
 
 test('one slow request does not hold up the queue', async () => {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const fetch = async (url: string, init: RequestInit): Promise<Response> => {
     await sleep((init.body as string).includes('slow') ? 20_000 : 10)
     return await receiver.fetch(url, init)
@@ -48,7 +48,7 @@ test('one slow request does not hold up the queue', async () => {
 })
 
 test('a failed journal write delays background delivery by at most a second', async () => {
-  const inner = forgetfulJournal()
+  const inner = memoryJournal()
   let faults = 1
   const replace: typeof inner.replace = async (entry) =>
     await (faults-- > 0 ? Promise.reject(createJournalError()) : inner.replace(entry))

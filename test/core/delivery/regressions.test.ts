@@ -1,8 +1,8 @@
 /** Regression tests for short sequences of faults, of the kind that test/simulation finds. */
-import { forgetfulJournal, standard } from 'billonce'
+import { memoryJournal, standard } from 'billonce'
 import type { Outcome } from 'billonce'
-import { reconcile, retryRejected } from 'billonce/desk'
-import { delay, loseReply, status } from 'billonce/testing'
+import { reconcile, retryRejected } from 'billonce/admin'
+import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { createJournalError, expectIdenticalRequests, interceptJournal } from './fault-injection.ts'
 import type { Method } from './fault-injection.ts'
@@ -27,7 +27,7 @@ describe('the journal fails after the second revision of a charge has succeeded'
     async (_, [method, fail, kept]) => {
       for (const way of ['revision', 'retryRejected'] as const) {
         let isHit = false
-        const inner = forgetfulJournal()
+        const inner = memoryJournal()
         const journal = interceptJournal({ ...inner, durable: true }, (call, run) =>
           isHit && call.method === method ? fail() : run(),
         )
@@ -52,9 +52,7 @@ describe('the journal fails after the second revision of a charge has succeeded'
 
 test('does not report deferred while the journal hangs, because another process may be sending', async () => {
   let isHit = false
-  const journal = interceptJournal(forgetfulJournal(), (call, run) =>
-    isHit && call.method === 'history' ? never : run(),
-  )
+  const journal = interceptJournal(memoryJournal(), (call, run) => (isHit && call.method === 'history' ? never : run()))
   const { billing, receiver } = setUp({ journal })
   receiver.faults.add(
     status(402, { request: 1, body: { error: { code: 'card_declined' } } }),
@@ -142,7 +140,7 @@ test('a Retry-After of one day does not make usage miss its deadline', async () 
 
 describe("a crashed worker's lease", () => {
   test('is taken over by another caller within five seconds, with the same key', async () => {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     // The worker crashes with its request in flight, in a container where others cannot detect the crash.
     void another({ fetch: (...request) => receiver.fetch(...request).then(() => never) }).charge(coffee, order)
     await pass(100)
@@ -167,7 +165,7 @@ describe("a crashed worker's lease", () => {
 describe('the machine sleeps for over a day during a journal read, and another device has paid', () => {
   test.each(['a call', 'retryRejected'])('%s sends nothing, because the server has forgotten the key', async (way) => {
     let isSlow = false
-    const journal = interceptJournal(forgetfulJournal(), async (call, run) => {
+    const journal = interceptJournal(memoryJournal(), async (call, run) => {
       if (isSlow && call.method === 'history') await new Promise((resolve) => setTimeout(resolve, 100))
       return await run()
     })
@@ -175,7 +173,7 @@ describe('the machine sleeps for over a day during a journal read, and another d
       journal,
       client: { credentials: ({ scope }) => ({ scope, headers: {} }) },
     })
-    const elsewhere = another({ journal: forgetfulJournal() })
+    const elsewhere = another({ journal: memoryJournal() })
     if (way === 'retryRejected') {
       receiver.faults.add(status(402, { request: [1, 2], body: { error: { code: 'card_declined' } } }))
       await settled(Promise.all([billing.charge(coffee, order), elsewhere.charge(coffee, order)]))

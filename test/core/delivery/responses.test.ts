@@ -2,11 +2,11 @@
  * The outcome for each kind of response. An ambiguous response is never reported as a failure, and never causes a new
  * key.
  */
-import { retryRejected } from 'billonce/desk'
+import { retryRejected } from 'billonce/admin'
 import {
   delay,
   interceptionPage,
-  loseReply,
+  loseResponse,
   redirect,
   savedFailure,
   slowConflict,
@@ -306,7 +306,7 @@ test('defers a 425 as not accepted', async () => {
 
 test('reports a 429 after an ambiguous attempt as unknown, not deferred', async () => {
   const { billing, receiver } = setUp({
-    receiver: { faults: [loseReply({ attempt: 1 }), status(429, { attempt: 2 })] },
+    receiver: { faults: [loseResponse({ attempt: 1 }), status(429, { attempt: 2 })] },
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'unknown',
@@ -367,7 +367,7 @@ test.each([
 test('in a browser, blocks the next revision until a rejection that the server did not cache is confirmed', async () => {
   vi.stubGlobal('location', { origin: 'https://shop.test' })
   try {
-    const { billing, receiver } = setUp({ client: { names: 'own' } })
+    const { billing, receiver } = setUp({ client: { operationIds: 'local' } })
     receiver.faults.add(status(400, { times: 1, body: { error: { code: 'odd' } } }))
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
       status: 'rejected',
@@ -433,7 +433,7 @@ test('gives no CORS hint for a same-origin server or outside a page', async () =
 test('stays unknown if an uncached rejection follows an attempt that may have charged', async () => {
   const body = { error: { code: 'parameter_invalid', message: 'no' } }
   const { billing, receiver } = setUp({
-    receiver: { faults: [loseReply({ attempt: 1 }), status(400, { attempt: [2, 3], body })] },
+    receiver: { faults: [loseResponse({ attempt: 1 }), status(400, { attempt: [2, 3], body })] },
   })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'refused-unproven', attempts: 2 })
@@ -443,7 +443,7 @@ test('stays unknown if an uncached rejection follows an attempt that may have ch
 })
 
 test('treats a decline cached under the idempotency key as final, even after a lost response', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const outcome = await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
   expect(outcome).toMatchObject({
     status: 'rejected',

@@ -1,7 +1,7 @@
 /** `resume()`: its summary, its progress reports, and the entries that it skips. */
 import type { ResumeProgress } from 'billonce'
-import { listEntries } from 'billonce/desk'
-import { loseReply, status } from 'billonce/testing'
+import { listEntries } from 'billonce/admin'
+import { loseResponse, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal, MAX_LEASE_MS } from './fault-injection.ts'
@@ -231,7 +231,7 @@ test('leaves all entries waiting while offline, without using attempts', async (
 })
 
 test('shares one delivery with a concurrent call', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const asked = billing.charge(coffee, order)
   await pass(0)
   const [outcome, summary] = await settled(Promise.all([asked, billing.resume()]))

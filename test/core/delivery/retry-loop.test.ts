@@ -1,5 +1,5 @@
 /** The retry loop as a caller sees it. */
-import { cutBody, loseReply, loseRequest, status } from 'billonce/testing'
+import { cutBody, loseRequest, loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { coffee, setUp, settled, virtualTime } from '../../support/world.ts'
 
@@ -14,7 +14,7 @@ test('a successful charge sends one request and charges once', async () => {
 })
 
 test('retries a lost response with the same key', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+  const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const outcome = await settled(billing.charge(coffee, { operationId: 'order-1' }))
   expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2, markedReplay: true })
   expect(receiver.ledger.requests).toHaveLength(2)

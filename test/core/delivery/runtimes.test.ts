@@ -2,7 +2,7 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
 import { isInstalled, runIn } from '../../support/runtimes.ts'
@@ -17,7 +17,7 @@ for (const [name, whenDown] of [
   test.runIf(isInstalled(name))(
     `${name} sends Content-Length, and reports "not sent" only where its errors prove it`,
     async () => {
-      const receiver = createReceiver()
+      const receiver = createFakeApi()
       const server = await startServer(receiver)
       try {
         expect(await runIn(name, PROGRAM, server.url)).toMatchObject({ status: 'succeeded' })
@@ -34,7 +34,7 @@ for (const [name, whenDown] of [
   test.runIf(isInstalled(name))(`${name} charges while a test fakes setImmediate`, async ({ onTestFinished }) => {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
     onTestFinished(() => rmSync(folder, { recursive: true }))
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     await using server = await startServer(receiver)
     const program = 'test/core/delivery/programs/faked-immediate.ts'
     expect(await runIn(name, program, server.url, join(folder, 'journal.sqlite'))).toEqual(['succeeded', 'succeeded'])

@@ -2,7 +2,7 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { status } from 'billonce/testing'
@@ -66,7 +66,7 @@ async function passWithDisk(ms: number): Promise<void> {
 
 test('in an outage, two or four clients send barely more requests than one, then deliver everything once', async () => {
   const journal = (): (() => JournalStore) => {
-    const one = forgetfulJournal()
+    const one = memoryJournal()
     return () => one
   }
   // Run several outages, because the delays are random.

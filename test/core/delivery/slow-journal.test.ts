@@ -1,6 +1,6 @@
 /** Races between two clients, callers that join and leave, and a slow journal. */
-import { forgetfulJournal, standard } from 'billonce'
-import { createReceiver, delay, loseReply, status } from 'billonce/testing'
+import { memoryJournal, standard } from 'billonce'
+import { createFakeApi, delay, loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { interceptJournal } from './fault-injection.ts'
 import { coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
@@ -13,7 +13,7 @@ const sleep = (ms: number): Promise<void> => new Promise((resolve) => setTimeout
 
 test("treats an uncached rejection as inconclusive while another client's attempt is in flight", async () => {
   const declined = status(402, { request: 1, body: { error: { code: 'card_declined' } } })
-  const receiver = createReceiver({ keepsRejections: false, faults: [declined, loseReply({ request: 2 })] })
+  const receiver = createFakeApi({ keepsRejections: false, faults: [declined, loseResponse({ request: 2 })] })
   const wire = (thereMs: number, backMs: number): typeof fetch =>
     (async (input: string, init?: RequestInit) => {
       await sleep(thereMs)
@@ -35,7 +35,7 @@ test("treats an uncached rejection as inconclusive while another client's attemp
 
 test('resume() finishes even if an insert was acknowledged late and the call was repeated', async () => {
   let inserts = 0
-  const journal = interceptJournal(forgetfulJournal(), async ({ method }, run) => {
+  const journal = interceptJournal(memoryJournal(), async ({ method }, run) => {
     const result = await run()
     if (method === 'insert' && (inserts += 1) === 1) await sleep(5000)
     return result
@@ -59,7 +59,7 @@ test('does not report "not sent" to a caller waiting for a token after another c
   }
   const { billing, another, receiver } = setUp({
     client: { credentials, retry: { alsoStatuses: [401] } },
-    receiver: { faults: [status(401, { request: 1 }), loseReply({ request: 2 })] },
+    receiver: { faults: [status(401, { request: 1 }), loseResponse({ request: 2 })] },
   })
   const one = billing.charge(coffee, { ...order, deadlineMs: 8000 })
   await pass(600)
@@ -70,7 +70,7 @@ test('does not report "not sent" to a caller waiting for a token after another c
 })
 
 test('a stale journal read does not report a sent charge as not sent', async () => {
-  const journal = interceptJournal(forgetfulJournal(), async ({ method }, run) => {
+  const journal = interceptJournal(memoryJournal(), async ({ method }, run) => {
     const result = await run()
     if (method === 'get') await sleep(3000)
     return result
@@ -119,7 +119,7 @@ test('a caller that joins a running call gets its own retry, regardless of timin
 test('writes nothing to the journal after close()', async () => {
   let isSlow = false
   let underWay = 0
-  const journal = interceptJournal(forgetfulJournal(), async (_call, run) => {
+  const journal = interceptJournal(memoryJournal(), async (_call, run) => {
     underWay += 1
     if (isSlow) await sleep(1000)
     const result = await run()
@@ -158,7 +158,7 @@ test('background delivery backs off in an outage, even with baseDelayMs 0', asyn
 })
 
 test('a call that reopens a canceled operation does not get "canceled" from a stale read', async () => {
-  const journal = interceptJournal(forgetfulJournal(), async ({ method }, run) => {
+  const journal = interceptJournal(memoryJournal(), async ({ method }, run) => {
     const result = await run()
     if (method === 'get') await sleep(1000)
     return result
@@ -179,7 +179,7 @@ test('a call that reopens a canceled operation does not get "canceled" from a st
 })
 
 test('aborting a call and then canceling it reports "canceled" and never charges', async () => {
-  const journal = interceptJournal(forgetfulJournal(), async (_call, run) => {
+  const journal = interceptJournal(memoryJournal(), async (_call, run) => {
     await sleep(10)
     return await run()
   })
@@ -199,7 +199,7 @@ test('aborting a call and then canceling it reports "canceled" and never charges
 
 test('cancel() ends by the deadline, even if the journal hangs in both the call and the cancel', async () => {
   const never = new Promise<never>(() => {})
-  const journal = interceptJournal(forgetfulJournal(), () => never)
+  const journal = interceptJournal(memoryJournal(), () => never)
   const { billing } = setUp({ journal })
   const call = billing.charge(coffee, order).catch(() => {})
   await pass(10_000)

@@ -4,7 +4,7 @@
  */
 import { createServer } from 'node:http'
 import type { AddressInfo, Socket } from 'node:net'
-import { createReceiver, cutBody, loseReply, loseRequest, resetAfter, resetBefore, stall } from 'billonce/testing'
+import { createFakeApi, cutBody, loseRequest, loseResponse, resetAfter, resetBefore, stall } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import type { ServerOptions } from 'billonce/testing/server'
@@ -20,7 +20,7 @@ async function over(
   options: ServerOptions = {},
   retry: object = {},
 ) {
-  const receiver = createReceiver({ faults })
+  const receiver = createFakeApi({ faults })
   const server = await startServer(receiver, options)
   const { billing, journal } = setUp({
     client: { baseUrl: server.url, fetch: fetchOfUser, retry: { baseDelayMs: 5, ...retry } },
@@ -49,7 +49,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
 
   test.each([
     ['reset after the effect', resetAfter({ attempt: 1 })],
-    ['closed after the effect', loseReply({ attempt: 1 })],
+    ['closed after the effect', loseResponse({ attempt: 1 })],
     ['reset before it was looked at', resetBefore({ attempt: 1 })],
     ['closed before it was looked at', loseRequest({ attempt: 1 })],
   ])('treats a connection that is %s as a lost response, and charges once', async (_what, fault) => {
@@ -129,7 +129,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
   })
 
   test('keeps the entry open while the server is down, and sends it when the server is back', async () => {
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     const first = await startServer(receiver)
     const { port, url } = first
     await first.close()

@@ -1,7 +1,7 @@
 /** Many clients may start or come online at once, so each spreads its backlog over time. */
-import { createBillingClient, forgetfulJournal } from 'billonce'
+import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { isLong } from '../../support/length.ts'
@@ -20,12 +20,12 @@ interface Herd {
 
 /** Clients that each queued their records while their device was offline. */
 async function herd(count: number, latencyMs: number): Promise<Herd> {
-  const receiver = createReceiver({ latencyMs })
+  const receiver = createFakeApi({ latencyMs })
   const clients = Array.from({ length: count }, (_, number) =>
     createBillingClient({
       baseUrl: BASE_URL,
       scope: `device_${number}`,
-      journal: forgetfulJournal(),
+      journal: memoryJournal(),
       fetch: receiver.fetch,
       credentials: {},
     }),

@@ -1,6 +1,6 @@
 /** How often and how long a call retries, whatever `Retry-After` says and however the clock changes. */
 import { createBillingClient, InvalidInputError, standard } from 'billonce'
-import { delay, loseReply, stall, status } from 'billonce/testing'
+import { delay, loseResponse, stall, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { coffee, pass, quiet, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests } from './fault-injection.ts'
@@ -239,7 +239,7 @@ describe('two callers of one entry', () => {
   test('a caller that joins during the last attempt adds its own attempts', async () => {
     const { billing, receiver } = setUp({
       client: { retry: { attemptTimeoutMs: 5000, maxAttempts: 1 } },
-      receiver: { faults: [loseReply({ attempt: 1 }), stall({ attempt: 2 })] },
+      receiver: { faults: [loseResponse({ attempt: 1 }), stall({ attempt: 2 })] },
     })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', attempts: 1 })
     const second = billing.charge(coffee, order)

@@ -19,10 +19,10 @@ import { ProxyAgent } from 'undici'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { createTransport } from '../../../src/core/transport/transport.ts'
 import { repositoryRoot } from '../../support/bundle.ts'
-import { forgetfulJournal, standard } from 'billonce'
-import { reconcile } from 'billonce/desk'
+import { memoryJournal, standard } from 'billonce'
+import { reconcile } from 'billonce/admin'
 import { journaledFetch, stripeApi } from 'billonce/fetch'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { undiciFetch } from 'billonce/undici'
 import { coffee, setUp, viewsOf } from '../../support/world.ts'
@@ -130,7 +130,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
   })
 
   test('sends the stored bytes with their Content-Length', async () => {
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     await using server = await startServer(receiver)
     const { billing } = setUp({ client: { baseUrl: server.url, fetch: way } })
     const customer = 'größer 💶'
@@ -262,7 +262,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
       api: stripeApi({ baseUrl: `http://127.0.0.1:${(server.address() as AddressInfo).port}` }),
       scope: 'shop/test',
       credentials: { authorization: 'Bearer sk_test_1' },
-      journal: forgetfulJournal(),
+      journal: memoryJournal(),
       retry: { maxAttempts: 1 },
       fetch: way,
     })
@@ -449,7 +449,7 @@ test('passes a string body to a global fetch that was replaced before billonce l
   vi.stubGlobal('fetch', mock)
   vi.resetModules()
   const fresh = await import('billonce')
-  const journal = fresh.forgetfulJournal()
+  const journal = fresh.memoryJournal()
   const billing = fresh.createBillingClient({ baseUrl: 'https://billing.test', scope: 'a', credentials: {}, journal })
   expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
   expect(mock.mock.calls[0]?.[1]?.body).toContain('"amount":450')
@@ -487,9 +487,9 @@ test.runIf(knowsProxies)('uses a proxy from environment variables', async () => 
     socket.end('HTTP/1.1 502 Bad Gateway\r\n\r\n')
   })
   const program = `
-    import { createBillingClient, forgetfulJournal } from 'billonce'
+    import { createBillingClient, memoryJournal } from 'billonce'
     const billing = createBillingClient({
-      baseUrl: 'http://billing.invalid', scope: 'a', journal: forgetfulJournal(), retry: { maxAttempts: 1 } })
+      baseUrl: 'http://billing.invalid', scope: 'a', journal: memoryJournal(), retry: { maxAttempts: 1 } })
     await billing.charge({ amount: 450, currency: 'eur' }, { operationId: 'order-1' })
     await billing.close()`
   const flags = ['--conditions=billonce-source', '--no-warnings', '--input-type=module', '--eval', program]
@@ -513,7 +513,7 @@ test.each([
 })
 
 test('charges once if an undici dispatcher sends each request twice', async () => {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   await using server = await startServer(receiver)
   const { billing } = setUp({ client: { baseUrl: server.url, fetch: undefined, retry: { baseDelayMs: 5 } } })
   const deaf = new Proxy({}, { get: () => () => true, has: () => true })

@@ -2,9 +2,9 @@
  * Two clients on one journal, such as tabs, workers or accounts. Normally one of them sends an entry. If both do, it
  * still takes effect once.
  */
-import { forgetfulJournal, OperationConflictError } from 'billonce'
+import { memoryJournal, OperationConflictError } from 'billonce'
 import type { BillingClient } from 'billonce'
-import { delay, loseReply, status } from 'billonce/testing'
+import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { coffee, pass, quiet, SCOPE, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
 import { inPage } from './fake-page.ts'
@@ -30,7 +30,7 @@ async function leavePending(billing: BillingClient, count: number): Promise<void
 describe('two clients on one journal', () => {
   test('concurrent resume() calls share one run, and send each entry once', async () => {
     let listed = 0
-    const journal = interceptJournal(forgetfulJournal(), (call, run) => {
+    const journal = interceptJournal(memoryJournal(), (call, run) => {
       if (call.method === 'countOpen') listed += 1
       return run()
     })
@@ -286,7 +286,7 @@ describe('two accounts on one journal', () => {
     let scope = SCOPE
     const { billing, receiver } = setUp({
       client: { credentials: () => ({ scope, headers: { authorization: `Bearer ${scope}` } }) },
-      receiver: { faults: [loseReply({ attempt: 1 })] },
+      receiver: { faults: [loseResponse({ attempt: 1 })] },
     })
     scope = 'account_b/live'
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'other-login' })
@@ -315,7 +315,7 @@ describe('two accounts on one journal', () => {
   })
 
   test('sends waiting entries with their old keys after a wrong URL is corrected as the error suggests', async () => {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     const wrong = another({ baseUrl: 'https://old.test', retry: { maxAttempts: 1 } })
     expect(await settled(wrong.charge(coffee, order))).toMatchObject({ status: 'unknown' })
     const error: unknown = await settled(billing.charge(coffee, order)).catch((thrown: unknown) => thrown)
@@ -326,7 +326,7 @@ describe('two accounts on one journal', () => {
   })
 
   test('an endpoint with an ID keeps its entries when its URL changes', async () => {
-    const { another, receiver } = setUp({ receiver: { faults: [loseReply({ attempt: 1 })] } })
+    const { another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
     const before = another({ endpoint: 'billing-eu', retry: { maxAttempts: 1 } })
     expect(await settled(before.charge(coffee, order))).toMatchObject({ status: 'unknown' })
     const after = another({ endpoint: 'billing-eu', baseUrl: 'https://new.test' })

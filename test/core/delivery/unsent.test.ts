@@ -1,7 +1,7 @@
 /** If no attempt ever opened a connection, nothing was sent, and the outcome says so. */
-import { backend, forgetfulJournal, standard } from 'billonce'
+import { backend, memoryJournal, standard } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
-import { createReceiver, loseReply, status } from 'billonce/testing'
+import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { outageOf } from '../../support/outage.ts'
@@ -15,7 +15,7 @@ const HOUR_MS = 3_600_000
 const notSent = { status: 'deferred', reason: 'not-sent' }
 
 function duringOutage({ faults = [], ...client }: Partial<BillingClientOptions> & { faults?: Fault[] } = {}) {
-  const receiver = createReceiver({ faults, requiresKey: false })
+  const receiver = createFakeApi({ faults, requiresKey: false })
   const outage = outageOf(receiver)
   return { ...setUp({ client: { fetch: outage.fetch, ...client } }), receiver, outage }
 }
@@ -55,7 +55,7 @@ test('another process also sees the charge as not sent, and finishes it when the
 
 describe('does not report "not sent" if a request may have been sent by', () => {
   test('the first attempt', async () => {
-    const { billing, outage, receiver } = duringOutage({ faults: [loseReply()], retry: { maxAttempts: 1 } })
+    const { billing, outage, receiver } = duringOutage({ faults: [loseResponse()], retry: { maxAttempts: 1 } })
     outage.isDown = false
     await settled(billing.charge(coffee, order))
     outage.isDown = true
@@ -65,7 +65,7 @@ describe('does not report "not sent" if a request may have been sent by', () => 
   })
 
   test('an early attempt that later refused connections pushed out of the stored history', async () => {
-    const { billing, outage } = duringOutage({ faults: [loseReply()], retry: { maxAttempts: 1 } })
+    const { billing, outage } = duringOutage({ faults: [loseResponse()], retry: { maxAttempts: 1 } })
     outage.isDown = false
     await settled(billing.charge(coffee, order))
     outage.isDown = true
@@ -91,7 +91,7 @@ describe('does not report "not sent" if a request may have been sent by', () => 
   test('a revision with another card, to a backend that deduplicates by operation ID', async () => {
     const { billing, outage } = duringOutage({
       dialect: backend(),
-      faults: [loseReply()],
+      faults: [loseResponse()],
       retry: { maxAttempts: 1 },
     })
     outage.isDown = false
@@ -145,7 +145,7 @@ test('sends a write without a key once when the server is back', async () => {
 })
 
 test('treats an attempt that times out while connecting as not sent, and never sends it later', async () => {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   const slow = Object.assign((() => Promise.reject(new Error('unused'))) as typeof fetch, {
     async transport(input: string, init: RequestInit, mayLeave: () => boolean) {
       await new Promise((resolve) => setTimeout(resolve, 2000))
@@ -162,6 +162,6 @@ test('treats an attempt that times out while connecting as not sent, and never s
 
 test('reports unknown if a custom fetch cannot prove that nothing was sent', async () => {
   const down = (() => Promise.reject(new TypeError('Failed to fetch'))) as typeof fetch
-  const { billing } = setUp({ client: { fetch: down, journal: forgetfulJournal() } })
+  const { billing } = setUp({ client: { fetch: down, journal: memoryJournal() } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', delivery: 'continues' })
 })

@@ -1,5 +1,5 @@
 /** High volumes of usage: the backlog stays in the journal and within its limit, and foreground calls go first. */
-import { BackpressureError, forgetfulJournal } from 'billonce'
+import { BackpressureError, memoryJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { loseRequest, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
@@ -56,7 +56,7 @@ describe('a server that accepts connections and never responds', () => {
 
 test('sends a burst of background calls concurrently without start(), and then stops polling', async () => {
   let lists = 0
-  const journal = interceptJournal(forgetfulJournal(), (call, run) => {
+  const journal = interceptJournal(memoryJournal(), (call, run) => {
     if (call.method === 'listDeliverable') lists += 1
     return run()
   })
@@ -141,7 +141,7 @@ describe('maxBacklog', () => {
 
   test('does not count the journal on every call', async () => {
     let counts = 0
-    const journal = interceptJournal(forgetfulJournal(), (call, run) => {
+    const journal = interceptJournal(memoryJournal(), (call, run) => {
       if (call.method === 'countOpen') counts += 1
       return run()
     })

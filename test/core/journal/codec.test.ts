@@ -1,6 +1,6 @@
 /** The encoding of entries: the stored format never changes, and unreadable entries are rejected. */
-import { forgetfulJournal } from 'billonce'
-import { prune, recordEvidence } from 'billonce/desk'
+import { memoryJournal } from 'billonce'
+import { prune, recordEvidence } from 'billonce/admin'
 import { describe, expect, test } from 'vitest'
 import type { JournalEntry } from '../../../src/core/model/entry.ts'
 import { decodeEntry, encodeEntry } from '../../../src/core/journal/codec.ts'
@@ -149,7 +149,7 @@ test.each(['pending', 'unknown', 'rejected'] as const)(
         const broken = structuredClone(entry) as unknown as Record<string, unknown>
         const last = way.slice(0, -1).reduce((part, name) => part[name] as Record<string, unknown>, broken)
         last[way.at(-1) ?? ''] = value
-        const journal = forgetfulJournal()
+        const journal = memoryJournal()
         // Encoding runs the same validation as decoding, so an invalid entry is rejected here.
         const isWhole = await journal.insert(broken as unknown as JournalEntry, []).catch(() => false)
         if (!isWhole) continue

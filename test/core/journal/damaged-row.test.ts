@@ -1,5 +1,5 @@
 /** A row that was edited by hand is never sent, makes calls fail with a typed error, and causes no busy loop. */
-import { recordEvidence, retryRejected } from 'billonce/desk'
+import { recordEvidence, retryRejected } from 'billonce/admin'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

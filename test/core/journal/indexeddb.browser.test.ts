@@ -5,7 +5,7 @@
 import { createBillingClient } from 'billonce'
 import type { Outcome } from 'billonce'
 import { indexedDbJournal, requestPersistence } from 'billonce/stores/indexeddb'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { OPEN_STATES } from '../../../src/core/model/entry.ts'
 import type { JournalEntry } from '../../../src/core/model/entry.ts'
@@ -300,7 +300,7 @@ describe('a lost connection', () => {
 
   test('charges once and returns the receipt if site data is cleared during the charge', async () => {
     const name = newName()
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     let isCleared: Promise<void> | undefined
     const billing = createBillingClient({
       baseUrl: 'https://api.example.com',

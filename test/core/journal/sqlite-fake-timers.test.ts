@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createReceiver, status } from 'billonce/testing'
+import { createFakeApi, status } from 'billonce/testing'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 
@@ -35,7 +35,7 @@ afterEach(() => {
 const coffee = { amount: 450, currency: 'eur' } as const
 
 function setUp(make = createBillingClient, journalOf = sqliteJournal) {
-  const receiver = createReceiver({ faults: [status(503, { request: 2 })] })
+  const receiver = createFakeApi({ faults: [status(503, { request: 2 })] })
   const journal = journalOf({ path: join(folder, 'journal.sqlite') })
   const billing = make({ baseUrl: 'https://api.test', scope: 'shop/test', journal, fetch: receiver.fetch })
   return { receiver, journal, billing }

@@ -22,7 +22,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { createBillingClient } from 'billonce'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { sqliteJournal, type SqliteJournalOptions } from '../../../src/core/journal/sqlite/journal.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
@@ -507,7 +507,7 @@ describe('an open journal', () => {
 
   test('skips an entry of a newer format and still delivers the others', async () => {
     const journal = open()
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     const billing = createBillingClient({
       baseUrl: 'https://api.example.com',
       scope: 'org_1/test',

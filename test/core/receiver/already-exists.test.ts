@@ -1,6 +1,6 @@
 /** The first response is lost, and the server answers the retry with "already exists". */
 import { standard } from 'billonce'
-import { recordEvidence } from 'billonce/desk'
+import { recordEvidence } from 'billonce/admin'
 import { loseResponse, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { expect, test } from 'vitest'

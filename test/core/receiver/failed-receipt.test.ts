@@ -1,5 +1,5 @@
 /** A 2xx response is not a success if its receipt says that the payment failed. */
-import { listEntries, recordEvidence } from 'billonce/desk'
+import { listEntries, recordEvidence } from 'billonce/admin'
 import { expect, test } from 'vitest'
 import { coffee, setUp, settled, virtualTime } from '../../support/world.ts'
 

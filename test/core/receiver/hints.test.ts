@@ -1,7 +1,7 @@
 /** Outcomes and errors name their cause, without quoting a body. */
 import { standard, unwrap } from 'billonce'
 import type { Outcome } from 'billonce'
-import { recordEvidence } from 'billonce/desk'
+import { recordEvidence } from 'billonce/admin'
 import { loseResponse, wrongReceipt } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { explainReason } from '../../../src/cli/explain/entry.ts'

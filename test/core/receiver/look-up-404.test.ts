@@ -24,7 +24,7 @@ async function chargedAfter(
   const world = setUp({
     receiver: { faults: [loseResponse({ attempt: 1 })], routes: { charges: { kind: 'charge', idPrefix: 'ch_' } } },
     client: {
-      names: 'own',
+      operationIds: 'local',
       retry: { maxAttempts: 1 },
       dialect: standard({ lookUp: { path: ({ key }) => `v1/operation/${key}` } }),
       fetch: async (input, init) => {

@@ -1,8 +1,8 @@
-/** `probeReceiver` in Node, against real HTTP servers. The browser tests are in test/crash/browser/probe.test.ts. */
+/** `probeServer` in Node, against real HTTP servers. The browser tests are in test/crash/browser/probe.test.ts. */
 import { createServer } from 'node:http'
 import type { RequestListener } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { InvalidInputError, probeReceiver } from 'billonce'
+import { InvalidInputError, probeServer } from 'billonce'
 import type { ProbeOptions } from 'billonce'
 import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
@@ -16,7 +16,7 @@ const readable = { Date: 'yes', 'Retry-After': 'yes', 'Idempotent-Replayed': 'ye
 async function probing(cors: Exclude<ServerOptions['cors'], undefined>, options: Partial<ProbeOptions> = {}) {
   const receiver = createFakeApi()
   await using server = await startServer(receiver, { cors })
-  const report = await probeReceiver({ baseUrl: server.url, origin, ...options })
+  const report = await probeServer({ baseUrl: server.url, origin, ...options })
   expect(receiver.ledger.effects).toEqual([])
   return report
 }
@@ -26,7 +26,7 @@ async function answering(listener: RequestListener, options: Partial<ProbeOption
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
   try {
     const { port } = server.address() as AddressInfo
-    return await probeReceiver({ baseUrl: `http://127.0.0.1:${port}`, origin, ...options })
+    return await probeServer({ baseUrl: `http://127.0.0.1:${port}`, origin, ...options })
   } finally {
     server.closeAllConnections()
     server.close()
@@ -114,7 +114,7 @@ test('reports a redirected preflight, whatever its headers allow', async () => {
 
 test('reports an http baseUrl for an https page as mixed content, except for loopback', async () => {
   const asking = (baseUrl: string, of = origin) =>
-    probeReceiver({ baseUrl, origin: of, fetch: () => Promise.resolve(new Response()) })
+    probeServer({ baseUrl, origin: of, fetch: () => Promise.resolve(new Response()) })
   expect(await asking('http://api.example')).toMatchObject({
     ok: false,
     advice: [expect.stringContaining('to an http URL')],
@@ -142,7 +142,7 @@ test('sends only a GET and a browser-style preflight', async () => {
 
 test('reports a closed port, a timeout and a connection reset as unreachable', async () => {
   const unreachable = { ok: false, reachable: false, advice: [expect.stringContaining('baseUrl') as string] }
-  expect(await probeReceiver({ baseUrl: 'http://127.0.0.1:1', origin })).toMatchObject(unreachable)
+  expect(await probeServer({ baseUrl: 'http://127.0.0.1:1', origin })).toMatchObject(unreachable)
   expect(await answering(() => {}, { timeoutMs: 50 })).toMatchObject(unreachable)
   expect(await answering((request) => request.socket.resetAndDestroy())).toMatchObject(unreachable)
 })
@@ -176,7 +176,7 @@ test.each<[string, object]>([
     sent += 1
     return Promise.resolve(new Response())
   }
-  const error: unknown = await probeReceiver({ baseUrl: 'https://api.example.com', origin, fetch, ...options }).catch(
+  const error: unknown = await probeServer({ baseUrl: 'https://api.example.com', origin, fetch, ...options }).catch(
     (thrown: unknown) => thrown,
   )
   expect(error).toBeInstanceOf(InvalidInputError)
@@ -185,5 +185,5 @@ test.each<[string, object]>([
 })
 
 test.each([undefined, null, 'https://api.example.com'])('throws if the options are %s', async (options) => {
-  await expect(probeReceiver(options as unknown as ProbeOptions)).rejects.toBeInstanceOf(InvalidInputError)
+  await expect(probeServer(options as unknown as ProbeOptions)).rejects.toBeInstanceOf(InvalidInputError)
 })

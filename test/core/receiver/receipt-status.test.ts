@@ -4,7 +4,7 @@
  */
 import { standard } from 'billonce'
 import type { BillingEvent } from 'billonce'
-import { reconcile, recordEvidence } from 'billonce/desk'
+import { reconcile, recordEvidence } from 'billonce/admin'
 import { loseResponse, wrongReceipt } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'

@@ -5,7 +5,7 @@
 import { inspect } from 'node:util'
 import { unwrap } from 'billonce'
 import type { NotSucceededError, Outcome } from 'billonce'
-import { retryRejected } from 'billonce/desk'
+import { retryRejected } from 'billonce/admin'
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { coffee, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'

@@ -1,6 +1,6 @@
 /** `statuses` on a dialect that wraps `standard()`. */
 import { backend, standard } from 'billonce'
-import { reconcile } from 'billonce/desk'
+import { reconcile } from 'billonce/admin'
 import type { Dialect } from 'billonce/extend'
 import { expect, test } from 'vitest'
 import { coffee, setUp, settled, virtualTime } from '../../support/world.ts'

@@ -10,7 +10,7 @@ import type { JournalStore } from 'billonce/extend'
 import { enqueueIn, postgresJournal } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createTenants } from 'billonce/tenants'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest'
 import { nodeArguments } from '../../support/node-program.ts'
@@ -50,7 +50,7 @@ const runProgram = (name: string, ...args: string[]) =>
   ])
 
 function setUp(journal: JournalStore) {
-  const receiver = createReceiver({ accounts: findAccount })
+  const receiver = createFakeApi({ accounts: findAccount })
   const options = { baseUrl: BASE_URL, journal, fetch: receiver.fetch, credentials: getCredentials }
   const tenants = createTenants(options)
   onTestFinished(async () => {

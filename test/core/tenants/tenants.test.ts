@@ -5,7 +5,7 @@ import { meter } from 'billonce/meter'
 import { instrument } from 'billonce/opentelemetry'
 import { createTenants } from 'billonce/tenants'
 import type { TenantsOptions } from 'billonce/tenants'
-import { createReceiver, loseReply, status } from 'billonce/testing'
+import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { ReceiverOptions } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { BASE_URL, coffee, pass, settled, virtualTime } from '../../support/world.ts'
@@ -27,7 +27,7 @@ const note = defineWrite({
 })
 
 function setUp(options: Partial<TenantsOptions> = {}, server: ReceiverOptions = {}) {
-  const receiver = createReceiver({ accounts: findAccount, ...server })
+  const receiver = createFakeApi({ accounts: findAccount, ...server })
   const journal = options.journal ?? memoryJournal()
   const all = { baseUrl: BASE_URL, journal, fetch: receiver.fetch, credentials: getCredentials, ...options }
   const tenants = createTenants(all)
@@ -130,7 +130,7 @@ describe('start()', () => {
   })
 
   test('continues a call that ran out of attempts without waiting for the next poll', async () => {
-    const { tenants, receiver } = setUp({ retry: { maxAttempts: 1 } }, { faults: [loseReply({ request: 1 })] })
+    const { tenants, receiver } = setUp({ retry: { maxAttempts: 1 } }, { faults: [loseResponse({ request: 1 })] })
     tenants.start()
     await pass(1000)
     const { key } = await settled(tenants.client('a').recordUsage(usage('a'), job))

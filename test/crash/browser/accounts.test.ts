@@ -2,7 +2,7 @@
  * Two accounts share one browser. The server identifies the caller by the request's credentials, so one account's open
  * entries must never be sent with the other's credentials.
  */
-import { createReceiver, status } from 'billonce/testing'
+import { createFakeApi, status } from 'billonce/testing'
 import type { Receiver, ReceiverOptions } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { enginesOfRun } from '../../support/browsers.ts'
@@ -87,7 +87,7 @@ interface World {
 
 async function openWorld(engine: Engine, options: ReceiverOptions = {}): Promise<World> {
   const browser = await openRealBrowser(engine)
-  const receiver = createReceiver(options)
+  const receiver = createFakeApi(options)
   browser.handle('/v1/', (request) => receiver.fetch(request))
   return {
     browser,

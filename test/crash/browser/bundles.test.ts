@@ -6,7 +6,7 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync } from 'node:fs'
 import { join } from 'node:path'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import { enginesOfRun } from '../../support/browsers.ts'
@@ -41,7 +41,7 @@ interface Sample {
 /** Opens a browser that gets the bundles under `/built/`, and the fake billing API under `/v1/`. */
 async function openApplication(engine: Engine): Promise<{ browser: RealBrowser; receiver: Receiver }> {
   const browser = await openRealBrowser(engine)
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   browser.handle('/v1/', (request) => receiver.fetch(request))
   browser.handle('/built/', async (request) => {
     const [, , bundler = '', target = '', ...path] = new URL(request.url).pathname.split('/')

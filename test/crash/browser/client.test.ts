@@ -2,7 +2,7 @@
  * Kills real browsers while a charge is in flight. After the restart, the charge must be retried with the same key and
  * body, and take effect once.
  */
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { engines } from '../../support/browsers.ts'
@@ -54,7 +54,7 @@ function expectOneEffect(receiver: Receiver, browser: RealBrowser): void {
 describe.each(engines)('%s', (engine) => {
   test('delivers a charge once after the browser was killed before the server processed it', async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     browser.handle('/v1/', async () => {
       await browser.kill()
     })
@@ -78,7 +78,7 @@ describe.each(engines)('%s', (engine) => {
 
   test('returns the receipt after the browser was killed between charge and response', async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     browser.handle('/v1/', async (request) => {
       await receiver.fetch(request)
       await browser.kill()
@@ -94,7 +94,7 @@ describe.each(engines)('%s', (engine) => {
 
   test('derives the same key after the storage was cleared, and charges once', async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     browser.handle('/v1/', (request) => receiver.fetch(request))
     const first = await browser.run(charge, 'order-1')
     await browser.run(async () => {
@@ -114,7 +114,7 @@ describe.each(engines)('%s', (engine) => {
 
   test('retries after a connection reset, a redirect and a truncated body', async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     let count = 0
     browser.handle('/v1/', async (request, exchange) => {
       count += 1

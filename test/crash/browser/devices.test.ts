@@ -2,7 +2,7 @@
  * Pays one order from several places in real browsers: a reloaded tab, two tabs, and two profiles. The order must be
  * charged once, and every waiting caller must get the receipt.
  */
-import { createReceiver, delay, loseReply, stall } from 'billonce/testing'
+import { createFakeApi, delay, loseResponse, stall } from 'billonce/testing'
 import type { Receiver, ReceiverOptions } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { enginesOfRun } from '../../support/browsers.ts'
@@ -67,7 +67,7 @@ async function openShop(
   options: ReceiverOptions | Receiver = {},
 ): Promise<{ browser: RealBrowser; receiver: Receiver }> {
   const browser = await openRealBrowser(engine)
-  const receiver = 'ledger' in options ? options : createReceiver(options)
+  const receiver = 'ledger' in options ? options : createFakeApi(options)
   browser.handle('/v1/', (request) => receiver.fetch(request))
   return { browser, receiver }
 }
@@ -183,7 +183,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
 
   test('charges once when two devices pay at the same time, and both get the receipt', async () => {
     // The first request is still running when the second arrives, and its response is lost.
-    const receiver = createReceiver({ latencyMs: 700, faults: [loseReply({ attempt: 1 })] })
+    const receiver = createFakeApi({ latencyMs: 700, faults: [loseResponse({ attempt: 1 })] })
     const { browser: phone } = await openShop(engine, receiver)
     await using _phone = phone
     const { browser: laptop } = await openShop(engine, receiver)

@@ -2,7 +2,7 @@
  * Runs examples/mobile in real browsers and kills them. Visits recorded offline must be billed once after the restart.
  * The app runs in an iframe of the harness page, from the example's own build.
  */
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { buildApp } from '../../../examples/mobile/build.ts'
@@ -25,7 +25,7 @@ async function openRound(engine: Engine): Promise<Round> {
   files ??= buildApp()
   const app = await files
   const browser = await openRealBrowser(engine)
-  const receiver = createReceiver({ accounts: accountsByToken })
+  const receiver = createFakeApi({ accounts: accountsByToken })
   const round: Round = { browser, receiver, network: 'there' }
   browser.handle('/rounds/', async (request, exchange) => {
     if (round.network === 'gone') return exchange.reset()

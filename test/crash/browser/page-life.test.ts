@@ -3,7 +3,7 @@
  * tabs. Each case must have one effect, and the returning page must get the receipt.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { enginesOfRun } from '../../support/browsers.ts'
@@ -22,7 +22,7 @@ interface Shop {
 const eventually = { timeout: 30_000, interval: 100 }
 const server = async (engine: Engine): Promise<{ browser: RealBrowser; receiver: Receiver }> => {
   const browser = await openRealBrowser(engine, engine === 'chromium' ? devToolsArgs : [])
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   browser.handle('/v1/', (request) => receiver.fetch(request))
   return { browser, receiver }
 }

@@ -3,7 +3,7 @@
  * `crypto.subtle`. The tests get such an insecure context by serving the page from a non-loopback IP address.
  */
 import { networkInterfaces } from 'node:os'
-import { createReceiver, delay, stall } from 'billonce/testing'
+import { createFakeApi, delay, stall } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { enginesOfRun } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
@@ -27,7 +27,7 @@ async function charge(page: Page, { operationId, deadlineMs }: { operationId: st
 describe.skipIf(address === undefined).each(enginesOfRun)('%s', (engine) => {
   test('charges once from two tabs in an insecure context', async () => {
     await using browser = await openRealBrowser(engine, [], address)
-    const receiver = createReceiver({ faults: [delay(1000, { attempt: 1 })] })
+    const receiver = createFakeApi({ faults: [delay(1000, { attempt: 1 })] })
     browser.handle('/v1/', (request) => receiver.fetch(request))
     expect(
       await browser.run(() => ({
@@ -50,7 +50,7 @@ describe.skipIf(address === undefined).each(enginesOfRun)('%s', (engine) => {
 
   test('in an insecure context, retries after a kill only once the lease has expired', async () => {
     await using browser = await openRealBrowser(engine, [], address)
-    const receiver = createReceiver({ faults: [stall({ attempt: 1 })] })
+    const receiver = createFakeApi({ faults: [stall({ attempt: 1 })] })
     browser.handle('/v1/', (request) => receiver.fetch(request))
     void browser.run(charge, { operationId: 'order-1' }).catch(() => {})
     await expect.poll(() => receiver.ledger.effects.length, { timeout: 20_000 }).toBe(1)

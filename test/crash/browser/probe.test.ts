@@ -2,7 +2,7 @@
 import { createServer } from 'node:http'
 import type { RequestListener } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import type { CorsOptions } from 'billonce/testing/server'
 import { describe, expect, test } from 'vitest'
@@ -33,7 +33,7 @@ const key = { 'Idempotency-Key': 'no', 'Content-Type': 'yes', Authorization: 'ye
 describe.each(enginesOfRun)('%s', (engine) => {
   test('the probe reports the CORS settings and has no effect', { timeout: 180_000 }, async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     const asked = async (cors: CorsOptions | boolean) => {
       await using server = await startServer(receiver, { cors })
       return await browser.run(probe, server.url)
@@ -87,7 +87,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
 
   test('returns unknown with a CORS hint when the preflight rejects the key header', async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     await using server = await startServer(receiver, { cors: { allowHeaders: ['content-type', 'authorization'] } })
     const outcome = await browser.run(chargeOnce, server.url)
     expect(outcome.status).toBe('unknown')

@@ -2,7 +2,7 @@
  * `billonce/service-worker` in real browsers. The service worker must deliver a page's open entries once, even if the
  * page sends at the same time or the browser is killed.
  */
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { enginesOfRun } from '../../support/browsers.ts'
@@ -24,7 +24,7 @@ async function openShop(
   )
   const code = await workerCode
   const browser = await openRealBrowser(engine, engine === 'chromium' ? devToolsArgs : [])
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   let scope: string | undefined = SCOPE
   browser.handle('/worker.js', () => new Response(code, { headers: { 'content-type': 'text/javascript' } }))
   browser.handle('/session', () =>

@@ -5,7 +5,7 @@
  */
 import { appendFileSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { enginesOfRun } from '../../support/browsers.ts'
@@ -23,7 +23,7 @@ interface Order {
 
 /** Runs in a page or tab: charges and returns the outcome or the error. Later calls reuse the client. */
 async function charge(page: Page, { operationId, openTimeoutMs, forgetful = false }: Order) {
-  const { createBillingClient, forgetfulJournal } = await page.billonce()
+  const { createBillingClient, memoryJournal } = await page.billonce()
   const { indexedDbJournal } = await page.indexeddb()
   const shop = globalThis as unknown as { billing?: import('billonce').BillingClient; faults: string[] }
   if (!shop.billing || forgetful) {
@@ -32,7 +32,7 @@ async function charge(page: Page, { operationId, openTimeoutMs, forgetful = fals
       baseUrl: location.origin,
       scope: 'org_42/test',
       credentials: { authorization: 'Bearer t' },
-      journal: forgetful ? forgetfulJournal() : indexedDbJournal({ openTimeoutMs }),
+      journal: forgetful ? memoryJournal() : indexedDbJournal({ openTimeoutMs }),
     })
     shop.billing.subscribe((event) => {
       if (event.type === 'storage-fault') shop.faults.push(`${event.step}: ${event.fault}`)
@@ -53,7 +53,7 @@ async function charge(page: Page, { operationId, openTimeoutMs, forgetful = fals
 }
 
 function withReceiver(browser: RealBrowser): Receiver {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   browser.handle('/v1/', (request) => receiver.fetch(request))
   return receiver
 }
@@ -148,7 +148,7 @@ describe('chromium with a storage quota', () => {
   test('returns the receipt when the quota fills mid-charge, and the next call reuses the key', async () => {
     await using limited = await openLimited()
     const { browser, limitTo } = limited
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     let release = (): void => {}
     const released = new Promise<void>((resolve) => {
       release = resolve
@@ -204,7 +204,7 @@ function prefer(firefox: RealBrowser, preference: string): void {
 describe.each(enginesOfRun)('%s', (engine) => {
   test('returns the receipt and charges once when another tab deletes the database mid-charge', async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createReceiver()
+    const receiver = createFakeApi()
     let release = (): void => {}
     const released = new Promise<void>((resolve) => {
       release = resolve

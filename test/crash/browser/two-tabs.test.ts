@@ -1,5 +1,5 @@
 /** Two tabs share one journal in real browsers. Iframes act as the tabs: each has its own globals and lock owner. */
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { engines } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
@@ -54,7 +54,7 @@ describe.each(engines)('%s', (engine) => {
     'sends 50 pending charges once each when two tabs resume together (Web Locks: %s)',
     async (withLocks) => {
       await using browser = await openRealBrowser(engine)
-      const receiver = createReceiver()
+      const receiver = createFakeApi()
       browser.handle('/v1/', (request) => receiver.fetch(request))
       expect(new Set(await browser.run(leavePending, COUNT))).toEqual(new Set(['deferred']))
       expect(receiver.ledger.requests).toHaveLength(0)

@@ -15,7 +15,7 @@ const billing = createBillingClient({
   scope: 'shop/test',
   credentials: { authorization: 'Bearer sk_test_1' },
   dialect: stripeUsage(),
-  names: 'own',
+  operationIds: 'local',
   journal,
 })
 const jobs = Array.from({ length: Number(count) }, (_, index) => index + 1).values()

@@ -5,7 +5,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { createReceiver, loseReply, savedFailure, stall, status } from 'billonce/testing'
+import { createFakeApi, loseResponse, savedFailure, stall, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { nodeArguments } from '../../support/node-program.ts'
@@ -78,14 +78,14 @@ test('backend-worker: bills each event once, and nothing on a second run', async
 })
 
 test('backend-worker: prints each outcome, and resumes on the next run', { tags: 'long' }, async () => {
-  const receiver = createReceiver({
+  const receiver = createFakeApi({
     faults: [
       status(429, {
         headers: { 'retry-after': '1' },
         when: ({ body }) => body.includes('"quantity":31'),
       }),
       savedFailure(500, { kind: 'credits' }),
-      loseReply({ kind: 'charge', attempt: 1 }),
+      loseResponse({ kind: 'charge', attempt: 1 }),
     ],
   })
   await using server = await startServer(receiver)
@@ -111,7 +111,7 @@ test('backend-worker: prints each outcome, and resumes on the next run', { tags:
 })
 
 test('backend-worker: resumes a charge that SIGTERM interrupted', { tags: 'long' }, async () => {
-  const receiver = createReceiver({ faults: [stall({ request: 1 })] })
+  const receiver = createFakeApi({ faults: [stall({ request: 1 })] })
   let arrived = (): void => {}
   const isOnTheWire = new Promise<void>((resolve) => (arrived = resolve))
   await using server = await startServer({

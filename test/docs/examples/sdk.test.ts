@@ -1,5 +1,5 @@
 /** The demo imitates the official `stripe` package. Here both meet the same faults. */
-import { delay, loseReply, savedFailure, status, type Fault } from 'billonce/testing'
+import { delay, type Fault, loseResponse, savedFailure, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
 import OfficialStripe from 'stripe'
@@ -36,8 +36,8 @@ test.for<Case>([
   { name: 'two calls', calls: 2 },
   { name: 'two calls with a fixed key', calls: 2, key: 'order-991' },
   { name: 'a fixed key in use', calls: 2, key: 'order-991', faults: [delay(300)] },
-  { name: 'a lost response', faults: [loseReply({ times: 1 })] },
-  { name: 'no response at all', faults: [loseReply()] },
+  { name: 'a lost response', faults: [loseResponse({ times: 1 })] },
+  { name: 'no response at all', faults: [loseResponse()] },
   { name: 'a saved 500', faults: [savedFailure(500, { times: 1 })] },
   { name: 'a 503 with advice not to retry', faults: [status(503, { headers: { 'stripe-should-retry': 'false' } })] },
   { name: 'a declined card', paymentMethod: 'pm_card_chargeDeclined' },

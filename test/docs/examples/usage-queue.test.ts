@@ -1,5 +1,5 @@
 /** The example that reports counts by jobs of pg-boss. Its process is killed, and the next one runs on another machine. */
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
@@ -53,7 +53,7 @@ async function letTimePass(): Promise<void> {
 }
 
 test('usage-queue: killed before, in and after the report, and every count is billed once', async () => {
-  const receiver = createReceiver()
+  const receiver = createFakeApi()
   let worker: ChildProcess | undefined
   let moment = 'taken'
   const holder = await pool.connect()

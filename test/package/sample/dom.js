@@ -1,12 +1,12 @@
 /** A user's test of a page. */
 import { createBillingClient } from 'billonce'
-import { createReceiver, loseReply } from 'billonce/testing'
+import { createFakeApi, loseResponse } from 'billonce/testing'
 import { afterEach, expect, test, vi } from 'vitest'
 
 afterEach(() => void vi.useRealTimers())
 
 async function pay(operationId) {
-  const receiver = createReceiver({ faults: [loseReply({ attempt: 1 })] })
+  const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
   const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: receiver.fetch })
   const { status } = await billing.charge({ amount: 5000, currency: 'usd' }, { operationId })
   await billing.close()

@@ -1,12 +1,12 @@
 /** A charge as any application would make it; which journal it gets is what its bundler chose. */
-import { createBillingClient, forgetfulJournal } from 'billonce'
+import { createBillingClient, memoryJournal } from 'billonce'
 
 export async function pay({ baseUrl, operationId, forgetful = false }) {
   const billing = createBillingClient({
     baseUrl,
     scope: 'org_42/test',
     credentials: { authorization: 'Bearer t' },
-    ...(forgetful ? { journal: forgetfulJournal() } : {}),
+    ...(forgetful ? { journal: memoryJournal() } : {}),
   })
   try {
     const outcome = await billing.charge({ amount: 5000, currency: 'usd' }, { operationId })

@@ -25,7 +25,7 @@ import type {
   UsageReceipt,
   WriteOptions,
 } from 'billonce'
-import { listEntries } from 'billonce/desk'
+import { listEntries } from 'billonce/admin'
 import type { JsonValue } from 'billonce/extend'
 
 type Equal<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false

@@ -1,8 +1,8 @@
 /** An application module that creates its client with the default journal, as a user's code under test would. */
 import { createBillingClient } from 'billonce'
-import { createReceiver, type Receiver } from 'billonce/testing'
+import { createFakeApi, type Receiver } from 'billonce/testing'
 
-export const receiver: Receiver = createReceiver()
+export const receiver: Receiver = createFakeApi()
 
 export async function payOrder(): Promise<void> {
   const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: receiver.fetch })

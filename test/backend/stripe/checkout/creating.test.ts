@@ -1,7 +1,7 @@
 /** An order gets one session, however often `checkout` is called and wherever the call is interrupted. */
 import { InvalidInputError } from 'billonce'
 import type { CheckoutParams } from 'billonce/stripe'
-import { loseReply, savedFailure } from 'billonce/testing'
+import { loseResponse, savedFailure } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { pass, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../guarantees/actions.ts'
@@ -46,7 +46,7 @@ test('replaces a Checkout Session that expires in less than ten minutes', async 
 })
 
 test('retries a lost response with the same key', async () => {
-  const shop = new HostedShop({ faults: [loseReply({ kind: 'create-session', times: 1 })] })
+  const shop = new HostedShop({ faults: [loseResponse({ kind: 'create-session', times: 1 })] })
   await shop.open()
   expect(shop.stripe.ledger.sessions).toHaveLength(1)
 })
@@ -57,7 +57,7 @@ describe.each([
   ['25 hours', 25 * HOUR_MS],
 ])('%s later', (_, waitMs) => {
   test('the order can be paid although every response to the session create request was lost', async () => {
-    const shop = new HostedShop({ faults: [loseReply({ kind: 'create-session' })] })
+    const shop = new HostedShop({ faults: [loseResponse({ kind: 'create-session' })] })
     expect(await shop.checkout()).toMatchObject({ status: 'checking' })
     shop.stripe.faults.clear()
     await pass(waitMs)

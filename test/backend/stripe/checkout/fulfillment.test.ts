@@ -176,7 +176,7 @@ test.each<[string, CheckoutParams['stripe'], SessionInput, number, string]>([
   }
   await expectPaid()
   await pass(DAY_MS)
-  await shop.step(prune(openAdminClient(shop.shop), { finalMs: 0 }))
+  await shop.step(prune(openAdminClient(shop.shop), { bodiesAfterMs: 0 }))
   await expectPaid()
   await shop.deliver()
   expect(shop.paid).toMatchObject([{ id, amount, currency }])

@@ -70,7 +70,7 @@ describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({
       ['paid', undefined, 5000],
       ['free', 'FREE', 0],
     ])('a %s session', (_, promotionCode, amount) => {
-      test.each(['checkout at once', 'checkout after days', 'webhooks', 'resume({ since })'])(
+      test.each(['checkout at once', 'checkout after days', 'webhooks', 'restore({ since })'])(
         'recovers the completed session through %s',
         async (source) => {
           const shop = new HostedShop()
@@ -78,7 +78,7 @@ describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({
           shop.pay(url, VISA, { promotionCode })
           await lose(source === 'checkout at once' ? 1000 : 2 * DAY_MS)
           if (source === 'webhooks') await shop.deliver()
-          else if (source.startsWith('resume')) await shop.step(shop.payments.resume({ since }))
+          else if (source.startsWith('restore')) await shop.step(shop.payments.restore({ since }))
           else expect(await shop.checkout()).toMatchObject({ status: 'paid' })
           expect(shop.paid).toMatchObject([{ amount, checkout: { id: shop.stripe.session(url).id } }])
           expect(shop.paid[0]?.checkout?.metadata).toEqual(PACK.metadata)
@@ -139,13 +139,13 @@ describe.each(LOSSES)('a Stripe account with many other sessions, journal %s', (
     expect(shop.paid).toMatchObject([{ id: 'free' }])
   })
 
-  test('resume({ since }) paginates through the list of Checkout Sessions', async () => {
+  test('restore({ since }) paginates through the list of Checkout Sessions', async () => {
     const shop = new HostedShop()
     const { url, since, lose } = await openAndLose(shop, loss, undefined)
     shop.pay(url, VISA, { promotionCode: 'FREE' })
     await addTraffic(shop.stripe)
     await lose(2 * DAY_MS)
-    await shop.step(shop.payments.resume({ since }))
+    await shop.step(shop.payments.restore({ since }))
     expect(shop.paid).toMatchObject([{ id: 'free' }])
   })
 })
@@ -166,7 +166,7 @@ describe("a duplicate Checkout Session with the order's metadata", () => {
   test('expires the duplicate session if it is still open', async () => {
     const shop = new HostedShop()
     const { url, stray } = await openWithStray(shop)
-    await shop.step(shop.payments.resume({ since: Date.now() - DAY_MS }))
+    await shop.step(shop.payments.restore({ since: Date.now() - DAY_MS }))
     expect([shop.pay(stray), shop.pay(url)]).toEqual(['closed', 'paid'])
   })
 

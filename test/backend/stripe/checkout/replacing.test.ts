@@ -1,5 +1,5 @@
 /** Nothing new can pay an order until its session is dead. */
-import { loseReply, loseRequest } from 'billonce/testing'
+import { loseRequest, loseResponse } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { pass, virtualTime } from '../../../support/world.ts'
 import { lastIntent, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
@@ -18,7 +18,7 @@ describe('a price change while a Checkout Session is open', () => {
     'expires the old session despite %d lost responses to the expire request',
     async (times) => {
       const when = (): boolean => times-- > 0
-      const shop = new HostedShop({ faults: [loseReply({ kind: 'expire-session', when })] })
+      const shop = new HostedShop({ faults: [loseResponse({ kind: 'expire-session', when })] })
       const old = await shop.open()
       const url = await shop.open({ stripe: TWO_PACKS })
       expect([shop.pay(old), shop.pay(url), await shop.find()]).toEqual(['closed', 'paid', 'paid'])

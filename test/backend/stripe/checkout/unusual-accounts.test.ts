@@ -58,7 +58,7 @@ test("expires the order's session when a duplicate session has a bank debit proc
   expect(shop.stripe.session(url).status).toBe('expired')
 })
 
-test('resume({ since }) reports a PaymentIntent with copied session metadata, and continues', async () => {
+test('restore({ since }) reports a PaymentIntent with copied session metadata, and continues', async () => {
   const shop = new HostedShop()
   const since = new Date()
   const url = await shop.open()
@@ -72,7 +72,7 @@ test('resume({ since }) reports a PaymentIntent with copied session metadata, an
     ...metadata.map(([name, value]) => [`metadata[${name}]`, value]),
   ])
   await postToStripe(shop.stripe, 'payment_intents', body.toString())
-  await settled(shop.payments.resume({ since }))
+  await settled(shop.payments.restore({ since }))
   expect(shop.paid).toHaveLength(1)
   expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining('paid twice')])
 })

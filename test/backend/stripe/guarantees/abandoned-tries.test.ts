@@ -1,5 +1,5 @@
 /** Each try of a saved card ends once: in the caller's answer, or else in `onPaid` or `onFailed`. */
-import { loseReply, loseRequest, savedFailure } from 'billonce/testing'
+import { loseRequest, loseResponse, savedFailure } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, openShop } from '../shop.ts'
@@ -64,9 +64,9 @@ describe.each([
   ])('runs one callback after charge() returned "checking", if the card %s', async (_name, card, end) => {
     for (const fault of [
       loseRequest(),
-      loseReply(),
+      loseResponse(),
       loseRequest({ kind: 'confirm' }),
-      loseReply({ kind: 'confirm' }),
+      loseResponse({ kind: 'confirm' }),
     ]) {
       const shop = await open()
       shop.stripe.faults.add(fault)

@@ -1,5 +1,5 @@
 /** Where the journal cannot vouch for an order's whole life, every entry point asks Stripe first. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import type { Answer } from 'billonce/stripe'
 import { loseRequest, savedFailure, status } from 'billonce/testing'
@@ -55,7 +55,7 @@ const LOSSES: Record<string, (shop: Shop, card: string) => Promise<JournalStore>
   async 'a lost journal'(shop, card) {
     await postCharge(shop, card)
     await pass(3 * DAY_MS)
-    return deployOn(shop, forgetfulJournal())
+    return deployOn(shop, memoryJournal())
   },
   async 'a lost journal whose order had a second intent'(shop, card) {
     setPrice(shop, 6000)
@@ -63,7 +63,7 @@ const LOSSES: Record<string, (shop: Shop, card: string) => Promise<JournalStore>
     setPrice(shop, 5000)
     await postCharge(shop, card)
     await pass(3 * DAY_MS)
-    return deployOn(shop, forgetfulJournal())
+    return deployOn(shop, memoryJournal())
   },
   async 'a backup from before the order'(shop, card) {
     const backup = await backUp(shop.journal)
@@ -230,7 +230,7 @@ test.each(['the "big" one', 'C:\\orders\\7', 'this or that', "Ann's and Bob's"])
     shop.orders.set(id, chairs)
     await postCharge(shop, VISA, id)
     await pass(3 * DAY_MS)
-    deployOn(shop, forgetfulJournal())
+    deployOn(shop, memoryJournal())
     expect(await settled(shop.payments.find(id))).toMatchObject({ status: 'paid' })
     const searches = shop.stripe.ledger.requests.filter(({ kind }) => kind === 'search')
     expect(new Set(searches.map(({ sent }) => sent?.status))).toEqual(new Set([200]))
@@ -286,7 +286,7 @@ describe('a malformed search response from Stripe', () => {
       const shop = openOldShop()
       await postCharge(shop, VISA)
       await pass(3 * DAY_MS)
-      shop.payments = shop.newBackend({ journal: forgetfulJournal(), secretKey })
+      shop.payments = shop.newBackend({ journal: memoryJournal(), secretKey })
       shop.stripe.faults.add(fault)
       expect(await postCharge(shop, VISA)).toBe('checking')
       expect(await settled(shop.payments.find(ID))).toMatchObject({ status: 'checking' })

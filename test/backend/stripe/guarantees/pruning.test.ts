@@ -1,5 +1,5 @@
 /** Pruning changes the state of no order. */
-import { prune } from 'billonce/desk'
+import { prune } from 'billonce/admin'
 import { loseRequest } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'

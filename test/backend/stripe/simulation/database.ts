@@ -1,5 +1,5 @@
 /** A journal that can be backed up, restored and lost. */
-import { forgetfulJournal } from 'billonce'
+import { memoryJournal } from 'billonce'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
 
 export interface Backup {
@@ -11,7 +11,7 @@ export interface Backup {
 /** An empty journal that was created `ageMs` ago. */
 export function createJournal(ageMs = 0): JournalStore {
   const createdAtMs = Date.now() - ageMs - 1
-  return { ...forgetfulJournal(), knowsSinceMs: async () => await Promise.resolve(createdAtMs) }
+  return { ...memoryJournal(), knowsSinceMs: async () => await Promise.resolve(createdAtMs) }
 }
 
 export async function backUp(journal: JournalStore): Promise<Backup> {

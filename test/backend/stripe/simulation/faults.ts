@@ -1,5 +1,5 @@
 /** The ways in which Stripe and the network fail during a history. */
-import { loseReply, loseRequest, savedFailure, status } from 'billonce/testing'
+import { loseRequest, loseResponse, savedFailure, status } from 'billonce/testing'
 import type { Fault, FaultTarget } from 'billonce/testing'
 import { INTERNAL } from './traffic.ts'
 import type { World } from './world.ts'
@@ -13,7 +13,7 @@ export function createRandomFaults(world: World): Fault[] {
   const when: Condition = (request) => isFromShop(request) && world.random() < world.setup.faultRate / 5
   return [
     loseRequest({ when }),
-    loseReply({ when }),
+    loseResponse({ when }),
     status(502, { when, afterEffect: true }),
     savedFailure(500, { when }),
     savedFailure(500, { when, afterEffect: true }),
@@ -42,7 +42,7 @@ export function createOutages(world: World): Record<string, Fault> {
     'every confirm gets a 500': savedFailure(500, { kind: 'confirm' }),
     'every confirm is lost': loseRequest({ kind: 'confirm' }),
     'the search is down': status(503, { kind: 'search' }),
-    'every response is lost': loseReply({ when }),
+    'every response is lost': loseResponse({ when }),
     'Stripe is unreachable': loseRequest({ when }),
     ...(world.setup.checkout && {
       'every new session gets a 500': savedFailure(500, { kind: 'create-session', when }),

@@ -3,7 +3,7 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { stripePayments } from 'billonce/stripe'
 import type { StripePayments } from 'billonce/stripe'
-import { loseReply, loseRequest } from 'billonce/testing'
+import { loseRequest, loseResponse } from 'billonce/testing'
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../../../support/bundle.ts'
 import { SEED, shareOf } from '../../../support/length.ts'
@@ -110,7 +110,7 @@ describe.each(COMMITS)('the earlier release %s, sharing a journal with the curre
     [
       'whose create has no response',
       async (shop) => {
-        shop.stripe.faults.add(loseReply({ kind: 'create-session' }))
+        shop.stripe.faults.add(loseResponse({ kind: 'create-session' }))
         await shop.checkout()
         shop.stripe.faults.clear()
       },

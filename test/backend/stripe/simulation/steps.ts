@@ -1,6 +1,6 @@
 /** The things that can happen to an order. A step starts calls; the history decides whether to wait for them. */
 import { createBillingClient } from 'billonce'
-import { prune } from 'billonce/desk'
+import { prune } from 'billonce/admin'
 import type { PaymentsResumeOptions } from 'billonce/stripe'
 import type { Card, SessionInput, StripeEvent } from 'billonce/testing/stripe'
 import { pass, quiet, settled } from '../../../support/world.ts'
@@ -153,7 +153,7 @@ export const STEPS = {
       const { journal, stripe } = world
       const options = { baseUrl: 'https://api.stripe.com', endpoint, scope: SCOPE, journal, fetch: stripe.fetch }
       const client = createBillingClient(options)
-      await settled(prune(client, { finalMs: 0 }))
+      await settled(prune(client, { bodiesAfterMs: 0 }))
       await settled(client.close())
     }
   },

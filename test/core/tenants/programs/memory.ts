@@ -3,14 +3,14 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { memoryJournal } from 'billonce'
 import { meter } from 'billonce/meter'
 import { createTenants } from 'billonce/tenants'
-import { createReceiver } from 'billonce/testing'
+import { createFakeApi } from 'billonce/testing'
 import { getInternals } from '../../../../src/core/client/internals.ts'
 
 const tenants = createTenants({
   baseUrl: 'https://billing.test/',
   journal: memoryJournal(),
   credentials: ({ scope }) => ({ scope, headers: {} }),
-  fetch: createReceiver().fetch,
+  fetch: createFakeApi().fetch,
 })
 tenants.start()
 const usage = { meter: 'tokens', quantity: 1 }
