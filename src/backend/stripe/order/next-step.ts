@@ -343,7 +343,8 @@ function answerNo(situation: Situation, answer: Answer | undefined, error?: stri
     const step = searchBefore('no', situation) ?? settleAbandonedTries(situation)
     if (step) return step
     if (!hasUnresolvedTry(situation)) {
-      const action = listOpen(situation).find(({ state, session }) => !session && state.phase === 'awaiting-action')
+      // A voucher that Stripe would not cancel is stored as processing, but still awaits the customer.
+      const action = listOpen(situation).find(({ state, session }) => !session && state.phase !== 'unpaid')
       if (!action) return finish(situation, answer, error)
       // The customer can still pay by completing 3-D Secure for another attempt. Send a caller with the right price
       // there too. For any other caller, cancel the PaymentIntent first.

@@ -139,3 +139,13 @@ describe('while a charge of a saved card is in progress', () => {
     expect(await settled(done)).toMatchObject({ status: 'paid' })
   })
 })
+
+test('a tab with an old price gets no "no" while a voucher can still be paid', async () => {
+  const shop = openShop()
+  shop.orders.set(ID, { amount: 6000, currency: 'mxn' })
+  await postCharge(shop, { type: 'oxxo' })
+  const headers = { 'content-type': 'application/json', 'idempotency-key': 'old-tab' }
+  const body = JSON.stringify({ operationId: ID, amount: 5000, currency: 'mxn', paymentMethod: 'pm_card_visa' })
+  const response = await settled(shop.ask('charges', { method: 'POST', headers, body }))
+  expect(await response.json()).toMatchObject({ status: 'processing' })
+})
