@@ -147,8 +147,7 @@ async function databaseElsewhere(url: string): Promise<PostgresServer> {
   const run = async (text: string): Promise<void> => {
     const client = new pg.Client({ connectionString: url })
     await client.connect()
-    await client.query(text)
-    await client.end()
+    await client.query(text).finally(() => client.end())
   }
   await run(`CREATE DATABASE ${name} ENCODING 'UTF8' TEMPLATE template0`)
   const own = new URL(url)
@@ -159,7 +158,9 @@ async function databaseElsewhere(url: string): Promise<PostgresServer> {
     port: Number(own.port || 5432),
     start: notOurs,
     crash: notOurs,
-    stop: () => run(`DROP DATABASE ${name} WITH (FORCE)`),
+    // `pool.end()` resolves before its connections have closed, and killing one then raises an uncaught error. Without
+    // FORCE, PostgreSQL waits up to 5 s for them.
+    stop: () => run(`DROP DATABASE ${name}`).catch(() => run(`DROP DATABASE ${name} WITH (FORCE)`)),
   }
 }
 

@@ -57,7 +57,7 @@ test('accepts a secret with a trailing newline, and a numeric event ID', async (
   const graph = microsoftGraph({ clientState: 'secret\n' })
   for (const clientState of ['secret', 'secret\n'])
     expect(await read(graph, JSON.stringify({ value: [{ id: 7, clientState }] }))).toMatchObject([{ id: '7' }])
-  expect(() => standardWebhooks({ name: 'mail', secret: 'whsec_TWfK\nQ9r8' })).toThrow('secret has a line break')
+  expect(() => standardWebhooks({ name: 'mail', secret: 'whsec_TWfK\nQ9r8' })).toThrow('secret contains a line break')
 })
 
 test.each(['webhook', 'svix'])(
