@@ -86,7 +86,7 @@ async function applyCustomerIntents(
 }
 
 /**
- * Finds the sessions that have started a subscription of the order, whoever its customer was.
+ * Finds the sessions that have started a subscription of the order, for any customer.
  *
  * @param known sessions that need not be listed again
  * @param isRequired `false` if the order may be a one-time payment, whose key need not have access to subscriptions

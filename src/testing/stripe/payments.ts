@@ -382,7 +382,7 @@ export class Payments {
     requireString(params, 'amount')
     const amount = checkAmount(readInteger(params, 'amount') ?? 0, currency)
     const id = this.newId('pi')
-    const blank: Intent = {
+    const initial: Intent = {
       id,
       object: 'payment_intent',
       allowed_payment_method_types: null,
@@ -413,7 +413,7 @@ export class Payments {
       statement_descriptor: null,
       status: 'requires_payment_method',
     }
-    return withSettings(withRequiredFields(blank), params)
+    return withSettings(withRequiredFields(initial), params)
   }
 
   /** Attaches the request's payment method to the intent, if there is one. A test card becomes a new payment method. */
