@@ -147,7 +147,11 @@ async function databaseElsewhere(url: string): Promise<PostgresServer> {
   const run = async (text: string): Promise<void> => {
     const client = new pg.Client({ connectionString: url })
     await client.connect()
-    await client.query(text).finally(() => client.end())
+    try {
+      await client.query(text)
+    } finally {
+      await client.end()
+    }
   }
   await run(`CREATE DATABASE ${name} ENCODING 'UTF8' TEMPLATE template0`)
   const own = new URL(url)
