@@ -333,7 +333,7 @@ export class ResumeRunner {
 
 export function getWaiting(entry: JournalEntry): Waiting {
   const turn = entry.attempts.findLast(
-    ({ status, beganAtMs, endedAtMs = Infinity }) => status !== undefined || endedAtMs - beganAtMs >= MIN_HANG_MS,
+    ({ status, beganAtMs, endedAtMs = beganAtMs }) => status !== undefined || endedAtMs - beganAtMs >= MIN_HANG_MS,
   )
   return { sinceMs: getWaitingSinceMs(entry), turnAtMs: turn?.beganAtMs ?? entry.namedAtMs }
 }
