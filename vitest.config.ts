@@ -127,6 +127,8 @@ export default defineConfig({
           // Timing tests use virtual time. This allows for real processes and disks on a busy machine. The long run has
           // five times as many random cases.
           testTimeout: isLong ? 600_000 : 180_000,
+          // Some hooks run the compiler or start a database server.
+          hookTimeout: 60_000,
           // The longest files mostly wait for a browser or a child process, so two cores keep three workers busy.
           maxWorkers: 3,
           sequence: { groupOrder: 0 },

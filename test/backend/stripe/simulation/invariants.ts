@@ -119,10 +119,12 @@ export const INVARIANTS = {
       // Limit: a worker that died before it sent its card may have stored nothing, and a lost journal forgets the try.
       if (call.status === 'died' && !hasSent(trace, call, ['create', 'confirm'], call.endTick)) return false
       if (trace.isLost(call.endTick)) return false
-      // `checkout` has no try of its own. It waits for a payment that a later card can replace.
+      // `checkout`, and a page whose card was not sent, wait for another's payment, which a later card can replace.
       const isReplaced = (later: Call): boolean =>
         later.startTick > call.startTick && hasSent(trace, later, ['confirm'], later.endTick)
-      if (call.kind === 'checkout' && trace.calls.some(isReplaced)) return false
+      const isWaiting =
+        call.kind === 'checkout' || (call.kind === 'page' && !hasSent(trace, call, ['confirm'], call.endTick))
+      if (isWaiting && trace.calls.some(isReplaced)) return false
       const isAnsweredLater = trace.calls.some(
         (later) =>
           later.endTick > call.startTick &&
