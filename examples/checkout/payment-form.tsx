@@ -29,7 +29,11 @@ export function PaymentForm({ order, amount }: { order: string; amount: number }
     <>
       <div className="note" data-status={payment.status}>
         <p role="status">{payment.message}</p>
-        {!method && <a href={bankUrl}>Continue to your bank</a>}
+        {!method && (
+          <a href={bankUrl} ref={takeLostFocus}>
+            Continue to your bank
+          </a>
+        )}
       </div>
       {payment.status !== 'paid' && payment.status !== 'processing' && (
         <form method="post" action="/hosted-page" onSubmit={onSubmit}>
@@ -57,4 +61,9 @@ export function PaymentForm({ order, amount }: { order: string; amount: number }
       )}
     </>
   )
+}
+
+/** The link replaces the Pay button, which had the keyboard focus. */
+function takeLostFocus(link: HTMLElement | null): void {
+  if (document.activeElement === document.body) link?.focus()
 }

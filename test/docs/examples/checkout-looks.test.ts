@@ -64,8 +64,6 @@ describe.runIf(hasChromium)('the checkout page', { tags: 'long' }, () => {
     expect(await focused()).toBe('Pay $48.00')
     await page.keyboard.press('Enter')
     await waitForMessage(page, 'One more step')
-    expect(await focused()).toBe('Pay $48.00')
-    await page.keyboard.press('Tab')
     expect(await focused()).toBe('Continue to your bank')
     await page.keyboard.press('Enter')
     await page.getByRole('link', { name: 'Yes, it is me' }).press('Enter')
