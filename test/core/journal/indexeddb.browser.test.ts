@@ -364,7 +364,8 @@ describe('a lost connection', () => {
     const transactions = onTransaction((transaction, index) => {
       if (index === 0) afterPut(transaction, () => transaction.abort())
     })
-    const late = many(3).map((entry) => ({ ...entry, namedAtMs: Date.now() + 60_000 }))
+    const namedAtMs = Date.now() + 60_000
+    const late = many(3).map((entry) => ({ ...entry, namedAtMs }))
     expect(await journal.remove(late)).toBe(true)
     expect(transactions.count).toBe(2)
     expect(await journal.list({}, 10)).toEqual({ entries: [], unreadable: 0 })
@@ -435,7 +436,8 @@ describe('commits', () => {
     await insertAll(journal, many(3))
     const sinceMs = await journal.knowsSinceMs('charge')
     onTransaction((transaction) => afterPut(transaction, () => runOutOfSpace(transaction)))
-    const late = many(3).map((entry) => ({ ...entry, namedAtMs: Date.now() + 60_000 }))
+    const namedAtMs = Date.now() + 60_000
+    const late = many(3).map((entry) => ({ ...entry, namedAtMs }))
     await expect(journal.remove(late)).rejects.toEqual(unavailable('full'))
     vi.restoreAllMocks()
     expect((await journal.list({}, 10)).entries).toEqual(many(3))
