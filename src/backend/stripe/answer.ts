@@ -58,7 +58,7 @@ export type Answer =
   /** Not paid, and another card would not help. */
   | { readonly status: 'refused'; readonly code: RefusalCode }
   /**
-   * The result is not known yet, so ask again. `retryAfterMs` is set if you have to fix something first, such as the
+   * The result is not known yet, so ask again. `retryAfterMs` is set if asking at once will not help, as with a wrong
    * secret key.
    */
   | { readonly status: 'checking'; readonly retryAfterMs?: number }

@@ -20,6 +20,8 @@ import type { Card } from './order/card.ts'
 export const SEARCH_LAG_MS: number = 2 * MINUTE_MS
 /** A list with more pages of 100 than this counts as incomplete. */
 const MAX_PAGES = 300
+/** The most responses that a run keeps for a retry. No ordinary call has more. */
+const MAX_KEPT_READS = 12
 /** API keys, also partly masked ones, signing secrets and client secrets. Stripe quotes them in some messages. */
 const SECRETS = /\b(?:(?:[prs]k|rkcs|whsec)_|(?:pi|seti|cs)_\w+?_secret_)[\w*%+/=-]+/g
 const MAX_MESSAGE_LENGTH = 1000
@@ -97,23 +99,64 @@ export function createdBetween(fromMs: number, toMs: number = Infinity): Query {
   return { 'created[gte]': from, 'created[lte]': toMs === Infinity ? undefined : String(Math.ceil(toMs / 1000)) }
 }
 
+interface Connection {
+  readonly receiver: Receiver
+  readonly secretKey: string
+  readonly returnUrl: string
+  readonly events: PaymentEvents
+}
+
+/**
+ * The reads of one run of an order. A step may take several, and starts over if one fails. It then gets the earlier
+ * responses again, so that a retry costs one request.
+ */
+export class ReadLog {
+  /** How many reads were sent. */
+  count = 0
+  #current: { readonly id: string; readonly reply: Reply }[] = []
+  #kept: { readonly id: string; readonly reply: Reply }[] = []
+
+  async read(id: string, send: () => Promise<Reply>): Promise<Reply> {
+    if (this.#kept[0]?.id !== id) this.#kept = []
+    const kept = this.#kept.shift()
+    if (!kept) this.count += 1
+    const reply = kept?.reply ?? (await send())
+    if (this.#current.length < MAX_KEPT_READS) this.#current.push({ id, reply })
+    return reply
+  }
+
+  /** Keeps the responses before the first error if the step has failed, and otherwise none. */
+  endStep(hasFailed: boolean): void {
+    const failed = this.#current.findIndex(({ reply }) => reply.kind === 'lost' || reply.status !== 200)
+    this.#kept = hasFailed && failed > 0 ? this.#current.slice(0, failed) : []
+    this.#current = []
+  }
+}
+
 export class StripeApi {
   /** Whether the secret key moves real money. */
   readonly isLive: boolean
-  /** How many requests of this process got a 429. Background runs slow down when it rises. */
-  rateLimitedCount = 0
-  readonly #receiver: Receiver
-  readonly #secretKey: string
-  readonly #returnUrl: string
-  readonly #events: PaymentEvents
+  readonly #connection: Connection
+  #rateLimited = { count: 0 }
+  #log: ReadLog | undefined
 
-  constructor(receiver: Receiver, secretKey: string, returnUrl: string, events: PaymentEvents) {
+  constructor(connection: Connection) {
     // An organization's key need not show its mode (https://docs.stripe.com/keys/organization-api-keys).
-    this.isLive = /^[rs]k_(?:live|org)_/.test(secretKey)
-    this.#receiver = receiver
-    this.#secretKey = secretKey
-    this.#returnUrl = returnUrl
-    this.#events = events
+    this.isLive = /^[rs]k_(?:live|org)_/.test(connection.secretKey)
+    this.#connection = connection
+  }
+
+  /** How many requests of this process got a 429. Background runs slow down when it rises. */
+  get rateLimitedCount(): number {
+    return this.#rateLimited.count
+  }
+
+  /** The same API, with its reads going through `log`. */
+  withLog(log: ReadLog): StripeApi {
+    const api = new StripeApi(this.#connection)
+    api.#rateLimited = this.#rateLimited
+    api.#log = log
+    return api
   }
 
   /** Confirms a PaymentIntent with a card. Repeats of one payment attempt always get the same idempotency key. */
@@ -123,7 +166,7 @@ export class StripeApi {
     // it.
     const presence = returnUrl === undefined ? { off_session: true } : { use_stripe_sdk: false }
     // Stripe requires a return URL even for cards that do not need one.
-    const fields = { [cardParam]: token, return_url: returnUrl ?? this.#returnUrl, ...presence }
+    const fields = { [cardParam]: token, return_url: returnUrl ?? this.#connection.returnUrl, ...presence }
     const send = async (...keyParts: readonly string[]): Promise<ConfirmResult> => {
       const key = hashToUuid(toCanonicalJson([ref.intentId, token, tryKey, ...keyParts]), CONFIRM_NAMESPACE)
       const request = buildAction(ref, 'confirm', encodeForm(fields), key)
@@ -246,7 +289,9 @@ export class StripeApi {
 
   async get(account: string | undefined, path: string): Promise<Reply> {
     const headers = accountHeaders(account)
-    return await this.send({ method: 'GET', path, keyHeader: null, contentType: null, headers, body: null })
+    const send = (): Promise<Reply> =>
+      this.send({ method: 'GET', path, keyHeader: null, contentType: null, headers, body: null })
+    return await (this.#log?.read(`${account} ${path}`, send) ?? send())
   }
 
   /**
@@ -254,10 +299,11 @@ export class StripeApi {
    * @throws {SecretKeyError} the secret key is missing or was rejected; this request had no effect
    */
   async send(request: StripeRequest, mayLeave?: () => boolean): Promise<Reply> {
-    if (this.#secretKey === '') throw new SecretKeyError('The secretKey is missing. Nothing was charged.')
-    const freshHeaders = { authorization: `Bearer ${this.#secretKey}`, 'stripe-version': API_VERSION }
-    const reply = await this.#events.time(
-      () => this.#receiver.send({ request, freshHeaders, ...(mayLeave && { mayLeave }) }),
+    const { receiver, secretKey, events } = this.#connection
+    if (secretKey === '') throw new SecretKeyError('The secretKey is missing. Nothing was charged.')
+    const freshHeaders = { authorization: `Bearer ${secretKey}`, 'stripe-version': API_VERSION }
+    const reply = await events.time(
+      () => receiver.send({ request, freshHeaders, ...(mayLeave && { mayLeave }) }),
       (ended) => ({
         type: 'stripe-request',
         method: request.method,
@@ -271,7 +317,7 @@ export class StripeApi {
       }),
     )
     if (reply === 'not-sent') return { kind: 'lost', why: 'network', isUnsent: true }
-    if (reply.kind === 'http' && reply.status === 429) this.rateLimitedCount += 1
+    if (reply.kind === 'http' && reply.status === 429) this.#rateLimited.count += 1
     if (reply.kind === 'http' && (reply.status === 401 || reply.status === 403)) {
       const isForbidden = reply.status === 403
       const why = isForbidden

@@ -5,18 +5,34 @@ import type { IntentRef, StripeApi } from './api.ts'
 import { INTENTS_PATH, isSessionId, SESSIONS_PATH } from './entry.ts'
 import { INTENT_METADATA, parseIntent } from './intent.ts'
 import type { Intent } from './intent.ts'
-import { applyIntents, MAX_SESSION_MS, parseSession } from './session.ts'
+import { applyIntents, isIdle, MAX_SESSION_MS, parseSession } from './session.ts'
 import type { Session } from './session.ts'
 import { applySubscription } from './subscription.ts'
 
-export type Retrieved = Intent | 'missing' | 'unclear'
+export type Retrieved = Intent | Unindexed | 'missing' | 'unclear'
+
+/**
+ * The session has closed, but the account has more recent payments than we may read. Whether one of them is the
+ * session's shows only once the search index has reached `closedByMs`, a time on Stripe's clock.
+ */
+interface Unindexed {
+  readonly closedByMs: number
+}
+
+/** Limits the list that covers the lag of the search. */
+export interface LagLimit {
+  readonly maxPages: number
+  /** From an earlier `Unindexed` result for this session. */
+  readonly closedByMs?: number | undefined
+}
 
 /**
  * Retrieves a PaymentIntent or a Checkout Session. If the PaymentIntent belongs to one of our sessions, this returns
  * the session, because the session is what we store and expire.
  */
-export async function retrieve(stripe: StripeApi, { intentId: id, account }: IntentRef): Promise<Retrieved> {
-  if (isSessionId(id)) return await retrieveSession(stripe, id, account)
+export async function retrieve(stripe: StripeApi, ref: IntentRef, limit?: LagLimit): Promise<Retrieved> {
+  const { intentId: id, account } = ref
+  if (isSessionId(id)) return await retrieveSession(stripe, ref, limit)
   const intent = await stripe.retrieve(account, INTENTS_PATH, id, parseIntent)
   if (typeof intent === 'string' || intent.checkoutDigest === '') return intent
   const session = await findSession(stripe, intent, account)
@@ -26,11 +42,12 @@ export async function retrieve(stripe: StripeApi, { intentId: id, account }: Int
   // Reuse the PaymentIntent only if it has succeeded, which is final. We read it before the session, so any other
   // status may be stale.
   if (intent.status === 'succeeded') return applyIntents(session, [intent])
-  return await retrieveSession(stripe, session.id, account)
+  return await retrieveSession(stripe, { intentId: session.id, account })
 }
 
-async function retrieveSession(stripe: StripeApi, id: string, account: string | undefined): Promise<Retrieved> {
-  const parsed = await stripe.retrieve(account, SESSIONS_PATH, id, parseSession)
+async function retrieveSession(stripe: StripeApi, ref: IntentRef, limit?: LagLimit): Promise<Retrieved> {
+  const { account } = ref
+  const parsed = await stripe.retrieve(account, SESSIONS_PATH, ref.intentId, parseSession)
   if (typeof parsed === 'string' || parsed.status === 'succeeded') return parsed
   const { intentId, status, isSubscription } = parsed.session
   if (intentId !== undefined) {
@@ -38,43 +55,47 @@ async function retrieveSession(stripe: StripeApi, id: string, account: string | 
     return typeof intent === 'string' ? 'unclear' : applyIntents(parsed, [intent])
   }
   if (status === 'open') return parsed
-  if (isSubscription) return await applySubscription(stripe, parsed, account)
-  const intents = await listIntentsDuring(stripe, parsed, account)
-  return intents
-    ? applyIntents(
-        parsed,
-        intents.filter((intent) => isSameRevision(intent, parsed)),
-      )
-    : 'unclear'
+  return await (isSubscription
+    ? applySubscription(stripe, parsed, account)
+    : applyUnnamedIntent(stripe, parsed, account, limit ?? { maxPages: Infinity }))
 }
 
 /**
- * Lists PaymentIntents, among them any that a closed session has without naming it. Stripe does not document whether
+ * Looks for a PaymentIntent that a closed session has without naming it. Stripe does not document whether
  * `payment_intent` is set during 3-D Secure.
  */
-async function listIntentsDuring(
+async function applyUnnamedIntent(
   stripe: StripeApi,
-  { key, customer, createdAtMs, session }: Session,
+  parsed: Session,
   account: string | undefined,
-): Promise<readonly Intent[] | undefined> {
+  limit: LagLimit,
+): Promise<Retrieved> {
+  const { key, customer, createdAtMs, session } = parsed
+  const apply = (intents: readonly Intent[] | undefined): Retrieved => {
+    const own = intents?.filter((intent) => isSameRevision(intent, parsed))
+    return own ? applyIntents(parsed, own) : 'unclear'
+  }
   const unindexedFromMs = Math.max(createdAtMs, Date.now() - SEARCH_LAG_MS)
-  const range = createdBetween(createdAtMs, session.expiresAtMs + HOUR_MS)
+  const range = createdBetween(createdAtMs, limit.closedByMs ?? session.expiresAtMs + HOUR_MS)
   let page = await stripe.list(account, INTENTS_PATH, { ...range, customer }, 1)
   // If Stripe rejects the customer filter, list without it. The customer may have been deleted since.
   if (page.kind === 'rejected' && customer) page = await stripe.list(account, INTENTS_PATH, range, 1)
-  if (page.kind !== 'cut-short') return stripe.parseAll(page, parseIntent)
+  if (page.kind !== 'cut-short') return apply(stripe.parseAll(page, parseIntent))
 
   // The account is too busy to read it all. Search instead, and list only what the search index may still lack.
   const searched = await stripe.search(account, INTENTS_PATH, [[INTENT_METADATA.key, key]])
   if (searched.kind === 'rejected' || searched.kind === 'no-list')
-    return await stripe.listAll(account, INTENTS_PATH, range, parseIntent)
+    return apply(await stripe.listAll(account, INTENTS_PATH, range, parseIntent))
   const hits = stripe.parseAll(searched, parseIntent)
   const newest = stripe.parseAll({ ...page, kind: 'complete' }, parseIntent)
-  if (!hits || !newest) return undefined
-  const unreadToMs = Math.min(newest.at(-1)?.createdAtMs ?? Infinity, session.expiresAtMs + MINUTE_MS)
-  if (unreadToMs < unindexedFromMs - 1000) return [...hits, ...newest]
-  const rest = await stripe.listAll(account, INTENTS_PATH, createdBetween(unindexedFromMs, unreadToMs), parseIntent)
-  return rest && [...rest, ...hits, ...newest]
+  if (!hits || !newest) return 'unclear'
+  const known = [...hits, ...newest]
+  const closedByMs = Math.min(newest[0]?.createdAtMs ?? Infinity, session.expiresAtMs + MINUTE_MS)
+  const unreadToMs = Math.min(newest.at(-1)?.createdAtMs ?? Infinity, closedByMs)
+  const isLive = known.some((intent) => isSameRevision(intent, parsed) && !isIdle(intent))
+  if (isLive || unreadToMs < unindexedFromMs - 1000) return apply(known)
+  const rest = await stripe.list(account, INTENTS_PATH, createdBetween(unindexedFromMs, unreadToMs), limit.maxPages)
+  return rest.kind === 'cut-short' ? { closedByMs } : apply(stripe.parseAll(rest, parseIntent))
 }
 
 /**

@@ -161,7 +161,7 @@ function createPayments<Tx>(
     report(error, operationId)
   }
   const callbacks = { ...(options as Callbacks), onError }
-  const stripe = new StripeApi(receiver, secretKey, returnUrl, events)
+  const stripe = new StripeApi({ receiver, secretKey, returnUrl, events })
   const runner = new CallbackRunner(journal, callbacks, onError, events, keepAlive, ormAdapter)
   const orders = new Orders({ journal, stripe, callbacks: runner, onError, hasCheckout }, events)
   const refunds = new Refunds(journal, stripe, orders, runner, callbacks)

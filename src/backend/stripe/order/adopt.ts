@@ -283,6 +283,7 @@ export function withIntent(revision: Revision, intent: Intent, account: string |
     account,
     expiry: undefined,
     subscriptionId: undefined,
+    closedByMs: undefined,
     unusedKey: undefined,
     tries: isSame ? revision.tries : revision.tries.map((cardTry) => ({ ...cardTry, savedCard: undefined })),
     isNamed: intent.order !== '',

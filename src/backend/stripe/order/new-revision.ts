@@ -61,6 +61,7 @@ export function createRevision(situation: Situation, number: number, state: Revi
     failures: [],
     expiry: undefined,
     subscriptionId: undefined,
+    closedByMs: undefined,
     unusedKey: undefined,
     lease: null,
     lastTryAtMs: null,

@@ -58,6 +58,7 @@ const MIN_LEASE_MS = 30_000
 export const MAX_DRAFT_AGE_MS: number = HOUR_MS
 
 const CHECKING: Answer = { status: 'checking' }
+const AWAITING_INDEX: Answer = { status: 'checking', retryAfterMs: 15_000 }
 const CANCELED: Answer = { status: 'refused', code: 'canceled' }
 const NOT_POSSIBLE: Answer = { status: 'refused', code: 'not-possible' }
 const TOO_MANY_TRIES: Answer = { status: 'refused', code: 'too-many-tries' }
@@ -67,8 +68,19 @@ export function nextStep(situation: Situation): Step {
     ? undefined
     : (recordCreate(situation) ?? recover(situation) ?? recordIntents(situation))
   const step = observed ?? tidyUp(situation) ?? tidyUpCallbacks(situation) ?? guard(serve(situation), situation)
+  if (step.kind === 'retrieve' && situation.stripe.unindexed.has(step.ref.intentId))
+    return awaitIndex(step.ref.intentId, situation)
   const needsStripe = step.kind !== 'update' && step.kind !== 'note-unexpected' && step.kind !== 'finish'
   return needsStripe && situation.stripe.isSecretKeyRejected ? answerWithoutStripe(situation) : step
+}
+
+/** Stores when the session had closed, so that a later call need not read the payments that were made since. */
+function awaitIndex(sessionId: string, situation: Situation): Step {
+  const closedByMs = situation.stripe.unindexed.get(sessionId)
+  const revision = listOpen(situation).find(({ state }) => state.intentId === sessionId)
+  if (revision && !revision.closedByMs) return update({ ...revision, closedByMs })
+  // For a background run this is no failure. The order stays open, and is polled again.
+  return finish(situation, situation.request.kind === 'resume' ? undefined : AWAITING_INDEX)
 }
 
 /** Returns the step that has to come before `step`, whichever call it serves, or else `step` itself. */

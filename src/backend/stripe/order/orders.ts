@@ -42,8 +42,8 @@ export class Orders {
   #hasFindRegistered = false
 
   constructor(context: OrdersContext, events: PaymentEvents) {
-    const { journal, stripe } = context
-    const search = new IntentSearch(stripe, journal.clock)
+    const { journal } = context
+    const search = new IntentSearch(journal.clock)
     const polls: RunContext['polls'] = new ExpiringCache(journal.clock, POLL_CACHE_MS)
     this.#context = { ...context, search, polls }
     this.#events = events

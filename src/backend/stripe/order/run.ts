@@ -7,7 +7,7 @@ import type { Journal } from '../../../core/journal/journal.ts'
 import { findMissingValue, listLookAlikes } from '../../../core/model/identifiers.ts'
 import { isMarkedReplay } from '../../../core/model/reply.ts'
 import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
-import { describeRejection, SecretKeyError } from '../api.ts'
+import { describeRejection, ReadLog, SecretKeyError } from '../api.ts'
 import type { IntentRef, StripeApi } from '../api.ts'
 import type { CallbackRunner, ReportError } from '../callbacks.ts'
 import { isSessionId } from '../entry.ts'
@@ -17,7 +17,7 @@ import { repeatUntilClear } from '../polling.ts'
 import type { Pass } from '../polling.ts'
 import { getField, getString } from '../response.ts'
 import { retrieve } from '../retrieve.ts'
-import type { Retrieved } from '../retrieve.ts'
+import type { LagLimit, Retrieved } from '../retrieve.ts'
 import { parseSession } from '../session.ts'
 import { isOnRecord } from './adopt.ts'
 import type { ExpiringCache } from './cache.ts'
@@ -26,7 +26,7 @@ import { MIN_LIFETIME_MS } from './checkout-input.ts'
 import { createOrderName } from './new-revision.ts'
 import { nextStep } from './next-step.ts'
 import type { IntentSearch } from './search.ts'
-import { planSearch } from './search-plan.ts'
+import { planLagLimit, planSearch } from './search-plan.ts'
 import type { OrderAnswer, OrderRequest, Situation, StripeFacts, StripeStep } from './situation.ts'
 import { isIn } from './state.ts'
 import type { Revision } from './state.ts'
@@ -56,9 +56,11 @@ let runs = 0
 
 export class OrderRun {
   readonly order: StoredOrder
+  readonly reads: ReadLog = new ReadLog()
   readonly #context: RunContext
   readonly #request: OrderRequest
   readonly #owner: string
+  readonly #startMs: number
   readonly #deadOwners = new Set<string>()
   readonly #unreleasedKeys = new Set<string>()
   #mayRetry = true
@@ -68,6 +70,7 @@ export class OrderRun {
   readonly #facts: StripeFacts = {
     intents: new Map(),
     missing: new Set(),
+    unindexed: new Map(),
     cancels: new Map(),
     failedCreates: 0,
     spentKeys: new Set(),
@@ -79,7 +82,8 @@ export class OrderRun {
 
   constructor(context: RunContext, operationId: string, request: OrderRequest) {
     this.order = new StoredOrder(context.journal, operationId)
-    this.#context = context
+    this.#context = { ...context, stripe: context.stripe.withLog(this.reads) }
+    this.#startMs = context.journal.clock.nowMs()
     this.#request = request
     this.#owner = `${context.journal.owner}.${++runs}`
   }
@@ -142,6 +146,7 @@ export class OrderRun {
     let hasWaited = false
     /** Errors to report once the update that they belong to is stored. */
     const errors: string[] = []
+    let hasFailedRetrieve = false
     for (let steps = 0; steps < MAX_STEPS; steps += 1) {
       if (written === 'stale') {
         await this.#load()
@@ -181,11 +186,15 @@ export class OrderRun {
       // Decide again after a write, so that every request is built from what is stored.
       if (hasUpdate) continue
       if (step.kind === 'wait') this.#waitingPasses = Number(step.on === 'other-call')
-      if (step.kind === 'wait' || !maySend(step) || !(await this.#send(step, situation))) break
+      if (step.kind === 'wait' || !maySend(step)) break
+      const isClear = await this.#send(step, situation)
+      this.reads.endStep(!isClear)
+      hasFailedRetrieve = !isClear && step.kind === 'retrieve'
+      if (!isClear) break
       hasWaited = true
     }
     if (!this.#mayRetry) return { kind: 'done', value: { status: 'checking' } }
-    this.#forgetUnclear()
+    this.#forgetUnclear(hasFailedRetrieve)
     return { kind: 'unclear' }
   }
 
@@ -255,12 +264,14 @@ export class OrderRun {
   }
 
   /** Discards Stripe responses that did not show an outcome, so that the next pass sends those requests again. */
-  #forgetUnclear(): void {
+  #forgetUnclear(hasFailedRetrieve: boolean): void {
     const facts = this.#facts
     const confirmed = facts.confirmed?.result.kind
     if (confirmed === 'unclear' || confirmed === 'key-conflict') facts.confirmed = undefined
     if (facts.created?.result.kind === 'failed') facts.created = undefined
-    for (const [id, attempt] of facts.cancels) facts.cancels.set(id, { ...attempt, isCurrent: false })
+    // Only a retrieve shows what `expire` has done, so do not repeat it before one has succeeded.
+    for (const [id, attempt] of facts.cancels)
+      if (!(hasFailedRetrieve && isSessionId(id))) facts.cancels.set(id, { ...attempt, isCurrent: false })
   }
 
   /** @returns `false` if the request's outcome is unknown, as after a timeout, so that the run has to wait and retry */
@@ -322,9 +333,10 @@ export class OrderRun {
       }
       case 'retrieve': {
         const { intentId } = step.ref
-        const intent = await this.#retrieve(step.ref)
+        const intent = await this.#retrieve(step.ref, planLagLimit(intentId, situation))
         if (intent === 'unclear') return false
-        if (intent !== 'missing') {
+        if (intent !== 'missing' && 'closedByMs' in intent) facts.unindexed.set(intentId, intent.closedByMs)
+        else if (intent !== 'missing') {
           facts.intents.set(intentId, intent).set(intent.id, intent)
           if (intent.session && intent.status === 'canceled')
             this.#hasOnExpired ||= await callbacks.isInScope('onExpired')
@@ -351,7 +363,8 @@ export class OrderRun {
         return true
       }
       case 'search':
-        facts.found = await search.find(planSearch(situation))
+        // Plan from the start of the run, so that a retry sends the same requests.
+        facts.found = await search.find(stripe, planSearch({ ...situation, nowMs: this.#startMs }))
         return facts.found !== undefined
       default:
         throw new UnreachableError(step)
@@ -415,14 +428,14 @@ export class OrderRun {
     this.#facts.found = undefined
   }
 
-  async #retrieve(ref: IntentRef): Promise<Retrieved> {
+  async #retrieve(ref: IntentRef, limit: LagLimit | undefined): Promise<Retrieved> {
     const { stripe, polls } = this.#context
     // The success page of a Checkout Session calls `find` only once, so it must not get a status from before the payment.
     const isPoll = this.#request.kind === 'find' && (this.#request.order !== undefined || !isSessionId(ref.intentId))
-    if (!isPoll || this.#facts.cancels.size > 0) return await retrieve(stripe, ref)
+    if (!isPoll || this.#facts.cancels.size > 0) return await retrieve(stripe, ref, limit)
     // Include the entry versions in the cache key, so that any write to the order invalidates the cached response.
     const cacheKey = [ref.intentId, ...this.order.revisions.map(({ entry }) => entry.version)].join()
-    return await (polls.get(cacheKey) ?? polls.set(cacheKey, retrieve(stripe, ref)))
+    return await (polls.get(cacheKey) ?? polls.set(cacheKey, retrieve(stripe, ref, limit)))
   }
 
   #report(message: string): void {

@@ -1,17 +1,26 @@
 /**
  * Decides when Stripe may know more about an order than the journal does, and how much of Stripe to read then. Both
  * decisions are pure; search.ts sends the requests.
+ *
+ * An ordinary call makes at most 12 requests. Four replace a session: expire, retrieve, a page of payments, and a search
+ * for its payment. Two create and retrieve the next. That leaves six for the order's search and for lists that grow with
+ * other customers' traffic, which are read to their end only on a sign of a lost journal.
  */
 import type { OperationName } from '../../../core/model/key.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import { SEARCH_LAG_MS } from '../api.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
+import type { LagLimit } from '../retrieve.ts'
 import { MAX_SESSION_MS } from '../session.ts'
-import { getAskedAccount, getAskedCreatedAtMs } from './situation.ts'
+import { getAskedAccount, getAskedCreatedAtMs, listOpen } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, isIn } from './state.ts'
+import { findPaid, isIn, isInAccount } from './state.ts'
+import type { Revision } from './state.ts'
 
 /** For orders without `createdAt`, we assume that a journal younger than this may have replaced a lost journal. */
 const YOUNG_JOURNAL_MS: number = 30 * DAY_MS
+/** In an outage, Stripe's search index lags by up to an hour (https://docs.stripe.com/search#data-freshness). */
+const MAX_SEARCH_LAG_MS = HOUR_MS
 
 export interface SearchPlan {
   readonly name: OperationName
@@ -24,12 +33,12 @@ export interface SearchPlan {
   readonly lastUnnamed: number
   /** Whether Stripe has shown that the journal has lost something. */
   readonly isLost: boolean
-  /** Whether there is any sign of a lost journal. Only then are lists of other customers' traffic read to their end. */
-  readonly isWhole: boolean
+  /** The newest PaymentIntents, which the search index may still lack. */
+  readonly recent: { readonly fromMs: number; readonly maxPages: number }
   /** `unknown`: it may be a subscription. `none`: the scope has no Checkout Sessions. */
   readonly sessions: 'none' | 'payment' | 'subscription' | 'unknown'
   /** When to look for open sessions of other customers and of guests, if at all. */
-  readonly open: { readonly fromMs: number; readonly toMs: number } | undefined
+  readonly open: { readonly fromMs: number; readonly toMs: number; readonly maxPages: number } | undefined
   /** Whether an empty result may be reused for a minute: `always` for a browser that polls an unpaid order. */
   readonly cache: 'always' | 'if-slow' | 'never'
 }
@@ -69,17 +78,20 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
 }
 
 export function planSearch(situation: Situation): SearchPlan {
-  const { name, request, revisions, stripe, nowMs, journalSinceMs } = situation
+  const { name, request, revisions, stripe, nowMs } = situation
   const asked = request.kind === 'checkout' ? request.checkout : request.order?.terms
   const askedAccount = request.kind === 'webhook' ? request.found.account : getAskedAccount(request)
-  const ids = new Set(revisions.map(({ account }) => account))
+  // Pruning leaves only a digest of the account.
+  const getAccount = (revision: Revision): string | undefined =>
+    isInAccount(revision, askedAccount) ? askedAccount : revision.account
+  const ids = new Set(revisions.map(getAccount))
   if (asked || askedAccount !== undefined || ids.size === 0) ids.add(askedAccount)
   const known = [
     ...(asked ? [asked] : request.kind === 'webhook' ? [{ ...request.found.intent, account: askedAccount }] : []),
     ...revisions.map(({ session, terms, account }) => ({ customer: (session ?? terms)?.customer, account })),
   ]
   const accounts = [...ids].map((account) => {
-    const own = revisions.filter((revision) => revision.account === account)
+    const own = revisions.filter((revision) => getAccount(revision) === account)
     const isUnused = own.every(
       ({ state }) => state.kind === 'draft' || ('reason' in state && state.reason !== 'canceled'),
     )
@@ -101,6 +113,11 @@ export function planSearch(situation: Situation): SearchPlan {
   ].filter((terms) => terms !== undefined)
   const isUnknown = modes.length === 0 && !revisions.some(({ terms }) => terms) && !request.order
   const mode = modes.some(({ isSubscription }) => isSubscription) ? 'subscription' : isUnknown ? 'unknown' : 'payment'
+  const isWhole = mayBeLost(situation)
+  const open = planOpenSessions(situation, openFromMs, mode === 'subscription')
+  // Before a create request, Stripe's idempotency keys reveal a recent payment too.
+  const recentPages = request.kind === 'pay' || request.kind === 'checkout' ? 1 : 2
+  const lagMs = isLost(situation) ? MAX_SEARCH_LAG_MS : SEARCH_LAG_MS
   const isCacheable = !stripe.keyConflict && isFirstTry(situation)
   return {
     name,
@@ -109,15 +126,27 @@ export function planSearch(situation: Situation): SearchPlan {
     isSinceGuessed: createdAtMs === undefined,
     lastUnnamed: revisions.findLast(({ isNamed }) => !isNamed)?.entry.revision ?? 0,
     isLost: isLost(situation),
-    isWhole: isLost(situation) || ((createdAtMs ?? Infinity) < journalSinceMs && journalSinceMs >= openFromMs),
+    recent: { fromMs: nowMs - lagMs, maxPages: isWhole ? Infinity : recentPages },
     sessions: situation.hasCheckout || modes.length > 0 ? mode : 'none',
-    open: planOpenSessions(situation, openFromMs, mode === 'subscription'),
+    open: open && { ...open, maxPages: isWhole ? Infinity : 2 },
     cache: isCacheable ? (request.kind === 'find' && request.order ? 'always' : 'if-slow') : 'never',
   }
 }
 
+/** How many pages of the last minutes' payments a retrieve of this session may read: those that no search will need. */
+export function planLagLimit(sessionId: string, situation: Situation): LagLimit | undefined {
+  const revision = listOpen(situation).find(({ state }) => state.intentId === sessionId)
+  if (!revision || mayBeLost(situation)) return undefined
+  const maxPages = situation.stripe.hasSeenLatest ? (canJournalVouch(situation) ? 6 : 3) : 1
+  return { maxPages, closedByMs: revision.closedByMs }
+}
+
 /** A lost session may belong to a guest, or to an earlier customer of the order, so no filter finds it. */
-function planOpenSessions(situation: Situation, fromMs: number, isSubscription: boolean): SearchPlan['open'] {
+function planOpenSessions(
+  situation: Situation,
+  fromMs: number,
+  isSubscription: boolean,
+): { fromMs: number; toMs: number } | undefined {
   const { request, revisions, stripe, journalSinceMs } = situation
   if (isLost(situation)) return { fromMs, toMs: Infinity }
   // An open session matters only before a card, a new session, or closing the order.
@@ -145,6 +174,13 @@ export function canJournalVouch(situation: Situation): boolean {
   const createdAtMs = findCreatedAtMs(situation)
   if (nowMs - Math.min(firstTryAtMs, createdAtMs ?? Infinity) > KEY_WINDOW_MS) return false
   return createdAtMs === undefined ? firstTryAtMs - journalSinceMs >= YOUNG_JOURNAL_MS : createdAtMs >= journalSinceMs
+}
+
+/** Whether there is any sign of a lost journal that may have known a session which is still open. */
+function mayBeLost(situation: Situation): boolean {
+  const { journalSinceMs, nowMs } = situation
+  const isOlder = (findCreatedAtMs(situation) ?? Infinity) < journalSinceMs
+  return isLost(situation) || (isOlder && journalSinceMs >= nowMs - MAX_SESSION_MS - HOUR_MS)
 }
 
 function isLost({ revisions, stripe }: Situation): boolean {

@@ -1,9 +1,9 @@
 /** Searches Stripe for the PaymentIntents and Checkout Sessions of an order, as far as search-plan.ts has decided. */
 import { deriveKey } from '../../../core/model/key.ts'
 import type { OperationName } from '../../../core/model/key.ts'
-import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import { MINUTE_MS } from '../../../core/model/time.ts'
 import type { Clock } from '../../../core/runtime.ts'
-import { createdBetween, SEARCH_LAG_MS, SecretKeyError } from '../api.ts'
+import { createdBetween, SecretKeyError } from '../api.ts'
 import type { ListResult, StripeApi } from '../api.ts'
 import { INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
 import { INTENT_METADATA, parseIntent } from '../intent.ts'
@@ -15,14 +15,10 @@ import { findRevisionNumber } from './new-revision.ts'
 import type { SearchPlan } from './search-plan.ts'
 import type { FoundIntent } from './situation.ts'
 
-/** In an outage, Stripe's search index lags by up to an hour (https://docs.stripe.com/search#data-freshness). */
-const MAX_SEARCH_LAG_MS = HOUR_MS
 const SLOW_SEARCH_MS = 10_000
 const MAX_CLAUSES = 10
 /** PaymentIntents without the order ID in their metadata are searched by key, this many revisions past the last one. */
 const REVISIONS_AHEAD = 5
-/** The pages that an ordinary call reads of a list that grows with other customers' traffic. */
-const MAX_SHARED_PAGES = 2
 /** The pages of sessions of any status that we read for a lost journal. Only they show a guest's free order. */
 const MAX_LOST_PAGES = 10
 
@@ -33,7 +29,6 @@ type Place = SearchPlan['accounts'][number]
 type Identify = (intent: Intent) => number | undefined
 
 export class IntentSearch {
-  readonly #stripe: StripeApi
   readonly #clock: Clock
   // The two caches below may be stale without harm. A PaymentIntent that was created after a result was cached is in
   // the journal, so no search has to find it.
@@ -42,22 +37,21 @@ export class IntentSearch {
   /** The newest PaymentIntents by account. A job that charges many orders shares this list. */
   readonly #recent: ExpiringCache<Promise<Intents>>
 
-  constructor(stripe: StripeApi, clock: Clock) {
-    this.#stripe = stripe
+  constructor(clock: Clock) {
     this.#clock = clock
     this.#empty = new ExpiringCache(clock, MINUTE_MS)
     this.#recent = new ExpiringCache(clock, MINUTE_MS)
   }
 
   /** @returns the order's PaymentIntents and Checkout Sessions; `undefined` if a request failed */
-  async find(plan: SearchPlan): Promise<readonly FoundIntent[] | undefined> {
+  async find(stripe: StripeApi, plan: SearchPlan): Promise<readonly FoundIntent[] | undefined> {
     const cacheKey = JSON.stringify([plan.name.operationId, plan.sessions, !plan.open, plan.accounts])
     if (plan.cache !== 'never' && this.#empty.get(cacheKey)) return []
     const startMs = this.#clock.nowMs()
     const found = new Map<string, FoundIntent>()
     const identify = createIdentifier(plan.name)
     for (const place of plan.accounts) {
-      const intents = await this.#findInAccount(plan, place, identify).catch((error: unknown) => {
+      const intents = await this.#findInAccount(stripe, plan, place, identify).catch((error: unknown) => {
         if (place.isOptional && error instanceof SecretKeyError && error.isForbidden) return []
         throw error
       })
@@ -76,20 +70,16 @@ export class IntentSearch {
     return [...found.values()]
   }
 
-  async #findInAccount(plan: SearchPlan, place: Place, identify: Identify): Promise<Intents> {
+  async #findInAccount(stripe: StripeApi, plan: SearchPlan, place: Place, identify: Identify): Promise<Intents> {
     const { account } = place
-    // Unlike the search index, a list is up to date at once, so the newest PaymentIntents cover the search's lag.
-    const unindexedFromMs = this.#clock.nowMs() - (plan.isLost ? MAX_SEARCH_LAG_MS : SEARCH_LAG_MS)
-    const listRecent = (): Promise<Intents> =>
-      this.#listIntents(account, unindexedFromMs, plan.isWhole ? Infinity : MAX_SHARED_PAGES)
-    const hits = await this.#searchIntents(plan, account, identify)
-    const listed =
-      hits && (plan.sessions === 'none' ? { sessions: [], isWhole: true } : await this.#listSessions(plan, place))
+    const hits = await searchIntents(stripe, plan, account, identify)
+    const listed = hits && (await listSessions(stripe, plan, place))
     if (!hits || !listed) return undefined
-    // A customer can create the PaymentIntent of a lost Checkout Session at any time by paying. So list PaymentIntents
-    // after the sessions, and share the list only if the order certainly has no session.
+    // Unlike the search index, a list is up to date at once. A customer can create the PaymentIntent of a lost Checkout
+    // Session at any time by paying. So list after the sessions, and share the list only if the order has none.
+    const listRecent = (): Promise<Intents> => listIntents(stripe, account, plan.recent.fromMs, plan.recent.maxPages)
     const mayShare = !plan.isLost && listed.isWhole && !listed.sessions.some((session) => identify(session))
-    const cacheKey = JSON.stringify([account, plan.isWhole])
+    const cacheKey = `${account} ${plan.recent.maxPages}`
     let recent: Intents
     try {
       recent = await (mayShare
@@ -100,65 +90,81 @@ export class IntentSearch {
     }
     return recent && [...listed.sessions, ...hits, ...recent]
   }
+}
 
-  async #searchIntents(plan: SearchPlan, account: string | undefined, identify: Identify): Promise<Intents> {
-    const hits: Intent[] = []
-    // The clause with the order's ID finds every revision, however high its number.
-    let clauses: [string, string][] = [[INTENT_METADATA.order, plan.name.operationId]]
-    for (let number = 1, { lastUnnamed } = plan; number <= lastUnnamed + REVISIONS_AHEAD; clauses = []) {
-      while (clauses.length < MAX_CLAUSES) clauses.push([INTENT_METADATA.key, deriveKey(plan.name, number++)])
-      const result = await this.#stripe.search(account, INTENTS_PATH, clauses)
-      // Accounts in India have no search (https://docs.stripe.com/search), so they need a list. A 404 does not come from
-      // Stripe, so in live mode it does not justify a list that may begin too late.
-      const isListEnough = !(this.#stripe.isLive && plan.isSinceGuessed)
-      if (result.kind === 'rejected' || (result.kind === 'no-list' && isListEnough))
-        return await this.#listIntents(account, plan.sinceMs, Infinity)
-      const intents = this.#stripe.parseAll(result, parseIntent)
-      if (!intents) return undefined
-      hits.push(...intents)
-      for (const intent of intents) if (intent.order === '') lastUnnamed = Math.max(lastUnnamed, identify(intent) ?? 0)
-    }
-    return hits
+async function searchIntents(
+  stripe: StripeApi,
+  plan: SearchPlan,
+  account: string | undefined,
+  identify: Identify,
+): Promise<Intents> {
+  const hits: Intent[] = []
+  // The clause with the order's ID finds every revision, however high its number.
+  let clauses: [string, string][] = [[INTENT_METADATA.order, plan.name.operationId]]
+  for (let number = 1, { lastUnnamed } = plan; number <= lastUnnamed + REVISIONS_AHEAD; clauses = []) {
+    while (clauses.length < MAX_CLAUSES) clauses.push([INTENT_METADATA.key, deriveKey(plan.name, number++)])
+    const result = await stripe.search(account, INTENTS_PATH, clauses)
+    // Accounts in India have no search (https://docs.stripe.com/search), so they need a list. A 404 does not come from
+    // Stripe, so in live mode it does not justify a list that may begin too late.
+    const isListEnough = !(stripe.isLive && plan.isSinceGuessed)
+    if (result.kind === 'rejected' || (result.kind === 'no-list' && isListEnough))
+      return await listIntents(stripe, account, plan.sinceMs, Infinity)
+    const intents = stripe.parseAll(result, parseIntent)
+    if (!intents) return undefined
+    hits.push(...intents)
+    for (const intent of intents) if (intent.order === '') lastUnnamed = Math.max(lastUnnamed, identify(intent) ?? 0)
   }
+  return hits
+}
 
-  async #listIntents(account: string | undefined, fromMs: number, maxPages: number): Promise<Intents> {
-    const result = await this.#stripe.list(account, INTENTS_PATH, createdBetween(fromMs), maxPages)
-    // In test mode, treat a missing list endpoint as an empty list, because a user's fake Stripe may not implement it.
-    const isMissing = result.kind === 'no-list' || result.kind === 'rejected'
-    return isMissing && !this.#stripe.isLive ? [] : this.#stripe.parseAll(acceptCutShort(result), parseIntent)
+async function listIntents(
+  stripe: StripeApi,
+  account: string | undefined,
+  fromMs: number,
+  maxPages: number,
+): Promise<Intents> {
+  const result = await stripe.list(account, INTENTS_PATH, createdBetween(fromMs), maxPages)
+  // In test mode, treat a missing list endpoint as an empty list, because a user's fake Stripe may not implement it.
+  const isMissing = result.kind === 'no-list' || result.kind === 'rejected'
+  return isMissing && !stripe.isLive ? [] : stripe.parseAll(acceptCutShort(result), parseIntent)
+}
+
+/** Sessions have no search. Reads the newest, and if that is not all of them, the lists that can be narrowed. */
+async function listSessions(
+  stripe: StripeApi,
+  plan: SearchPlan,
+  { account, customer }: Place,
+): Promise<{ sessions: readonly Intent[]; isWhole: boolean } | undefined> {
+  if (plan.sessions === 'none') return { sessions: [], isWhole: true }
+  const { open, isLost } = plan
+  // A subscription can be years old, and its payments have none of our metadata, so `sinceMs` must not hide it.
+  const since = plan.sessions === 'payment' ? createdBetween(plan.sinceMs) : {}
+  const first = await stripe.list(account, SESSIONS_PATH, since, isLost ? MAX_LOST_PAGES : 1)
+  const newest = stripe.parseAll(acceptCutShort(first), parseSession)
+  if (!newest || first.kind === 'complete') return newest && { sessions: newest, isWhole: true }
+
+  const listed = customer === undefined ? undefined : await stripe.list(account, SESSIONS_PATH, { customer, ...since })
+  // Stripe may reject the filter for a deleted customer.
+  const own = listed && listed.kind !== 'rejected' ? stripe.parseAll(listed, parseSession) : []
+  if (!own) return undefined
+  let sessions = [...newest, ...own]
+  const toMs = Math.min(open?.toMs ?? -Infinity, newest.at(-1)?.createdAtMs ?? Infinity)
+  if (open && open.fromMs <= toMs) {
+    const query = { status: 'open', ...createdBetween(open.fromMs, toMs) }
+    const result = await stripe.list(account, SESSIONS_PATH, query, open.maxPages)
+    const older = stripe.parseAll(acceptCutShort(result), parseSession)
+    if (!older) return undefined
+    sessions = [...sessions, ...older]
   }
-
-  /** Sessions have no search. Reads the newest, and if that is not all of them, the lists that can be narrowed. */
-  async #listSessions(
-    plan: SearchPlan,
-    { account, customer }: Place,
-  ): Promise<{ sessions: readonly Intent[]; isWhole: boolean } | undefined> {
-    const stripe = this.#stripe
-    const { open, isLost } = plan
-    // A subscription can be years old, and its payments have none of our metadata, so `sinceMs` must not hide it.
-    const since = plan.sessions === 'payment' ? createdBetween(plan.sinceMs) : {}
-    const first = await stripe.list(account, SESSIONS_PATH, since, isLost ? MAX_LOST_PAGES : 1)
-    const newest = stripe.parseAll(acceptCutShort(first), parseSession)
-    if (!newest || first.kind === 'complete') return newest && { sessions: newest, isWhole: true }
-
-    const lists: ListResult[] = []
-    const own = customer === undefined ? undefined : await stripe.list(account, SESSIONS_PATH, { customer, ...since })
-    // Stripe may reject the filter for a deleted customer.
-    if (own && own.kind !== 'rejected') lists.push(own)
-    const toMs = Math.min(open?.toMs ?? -Infinity, newest.at(-1)?.createdAtMs ?? Infinity)
-    if (open && open.fromMs <= toMs) {
-      const query = { status: 'open', ...createdBetween(open.fromMs, toMs) }
-      lists.push(
-        acceptCutShort(await stripe.list(account, SESSIONS_PATH, query, plan.isWhole ? Infinity : MAX_SHARED_PAGES)),
-      )
-    }
-    const parts: Intents[] = [newest, ...lists.map((list) => stripe.parseAll(list, parseSession))]
-    if (plan.sessions !== 'payment') {
-      const known = parts.flatMap((part) => part ?? [])
-      parts.push(await searchSubscriptionSessions(stripe, account, plan.name, known, plan.sessions === 'subscription'))
-    }
-    return parts.every((part) => part !== undefined) ? { sessions: parts.flat(), isWhole: false } : undefined
-  }
+  if (plan.sessions === 'payment') return { sessions, isWhole: false }
+  const started = await searchSubscriptionSessions(
+    stripe,
+    account,
+    plan.name,
+    sessions,
+    plan.sessions === 'subscription',
+  )
+  return started && { sessions: [...sessions, ...started], isWhole: false }
 }
 
 /** For a list that we have limited on purpose. Whatever an ordinary call misses there is handled as a stray. */

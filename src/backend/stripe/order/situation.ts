@@ -65,6 +65,8 @@ export interface StripeFacts {
   readonly intents: Map<string, Intent>
   /** IDs that Stripe does not know. */
   readonly missing: Set<string>
+  /** For each closed session that can only be judged once the search index has caught up: when it had closed. */
+  readonly unindexed: Map<string, number>
   /** The result of the last create request, with its draft's key and the saved card that the request contained. */
   created?: { readonly key: string; readonly savedCard: string | undefined; readonly result: CreateResult } | undefined
   failedCreates: number

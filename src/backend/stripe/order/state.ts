@@ -134,6 +134,8 @@ export interface Revision {
   readonly expiry: Expiry | undefined
   /** The subscription that the session has started although its first payment has failed. */
   readonly subscriptionId: string | undefined
+  /** Set while the session has closed, and we wait for the search to show whether it has a payment. See retrieve.ts. */
+  readonly closedByMs: number | undefined
   /** Set on an ended draft until its key has been spent. See unused-keys.ts. */
   readonly unusedKey: UnusedKey | undefined
   /** The lease of a running callback, or of a payment attempt by version 0.1.0 or 0.2.0, which store no `tries`. */
@@ -287,6 +289,7 @@ export function decodeRevision(entry: JournalEntry): Revision {
     failures: decodeFailures(entry),
     expiry: decodeExpiry(reply['expiry']),
     subscriptionId: getString(reply, 'unpaidSubscription') || undefined,
+    closedByMs: typeof reply['closedByMs'] === 'number' ? reply['closedByMs'] : undefined,
     unusedKey: decodeUnusedKey(entry),
     lease: isTryLease ? null : claim,
     lastTryAtMs: entry.lastAmbiguousAtMs,
@@ -508,7 +511,7 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
  * session, or its entry need not stay open.
  */
 function encodeSessionReceipt(revision: Revision): Receipt | undefined {
-  const { entry, state, session, tries, failures, expiry, subscriptionId } = revision
+  const { entry, state, session, tries, failures, expiry, subscriptionId, closedByMs } = revision
   const isNewKind =
     Object.values(DIGEST_PREFIXES).some((prefix) => session?.digest.includes(prefix)) ||
     session?.expiresAtMs !== undefined ||
@@ -523,6 +526,7 @@ function encodeSessionReceipt(revision: Revision): Receipt | undefined {
     failures,
     ...(expiry && { expiry: { sessionId: expiry.sessionId, ...expiry.heldBy } }),
     ...(subscriptionId !== undefined && { unpaidSubscription: subscriptionId }),
+    ...(closedByMs !== undefined && { closedByMs }),
   }
   if (state.kind === 'draft') return isNewKind ? receipt(DRAFT_ID, 'draft', {}) : undefined
   if (state.kind === 'open' && isSessionId(state.intentId))

@@ -157,7 +157,8 @@ export class Refunds {
     if (known && isSame) return known.entry
     if (intentId === '' || (reversal.ownId === '' && !hasReversals)) return 'not-ours'
     const intent = await retrieve(stripe, { intentId, account })
-    if (typeof intent === 'string') return intent === 'missing' ? 'not-ours' : 'unclear'
+    if (intent === 'missing') return 'not-ours'
+    if (intent === 'unclear' || 'closedByMs' in intent) return 'unclear'
     // Refresh the order first, because the journal may not have recorded its payment yet.
     const order = await this.#orders.refreshPayment(intent, account)
     if (order?.answer?.status === 'checking') return 'unclear'

@@ -1,6 +1,7 @@
 /** An ordinary call costs at most 12 requests, whatever other customers do. */
+import { prune } from 'billonce/admin'
 import { describe, expect, test, vi } from 'vitest'
-import { pass, virtualTime } from '../../../support/world.ts'
+import { pass, settled, virtualTime } from '../../../support/world.ts'
 import {
   countRequests,
   DAY_MS,
@@ -8,6 +9,7 @@ import {
   HOUR_MS,
   ID,
   MINUTE_MS,
+  openAdminClient,
   runDyingJob,
   saveCard,
   stripeError,
@@ -16,6 +18,7 @@ import {
 } from '../guarantees/actions.ts'
 import { chairs } from '../shop.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
+import { endPageAtTraffic } from '../simulation/traffic.ts'
 import { HostedShop, PACK, PLAN, TWO_PACKS } from './hosted-shop.ts'
 
 virtualTime()
@@ -59,6 +62,111 @@ describe.each([undefined, 'cus_1'])('an abandoned cart of the customer %s', (cus
       expect(requests).toBeLessThanOrEqual(12)
     })
   })
+})
+
+/** Each of the other customers' objects ends a page, and so stands for a hundred. */
+function setUpRush(customer: string | undefined, options = {}): HostedShop {
+  const shop = setUp(customer, options)
+  const fetch: typeof globalThis.fetch = async (...args) => await endPageAtTraffic(await shop.stripe.fetch(...args))
+  shop.shop.payments = shop.boot({ fetch })
+  return shop
+}
+
+/** Makes the call after 1,500 other payments, and repeats it after `checking` as long as the rush goes on. */
+async function callInRush(shop: HostedShop, call: () => Promise<unknown>): Promise<unknown> {
+  for (let waitedMs = 0; ; waitedMs += 15_000) {
+    shop.stripe.addTraffic({ open: 5, paid: 15 })
+    const [result, requests] = await count(shop, call)
+    expect(requests).toBeLessThanOrEqual(12)
+    if (result !== 'checking' || waitedMs > 2 * MINUTE_MS) return result
+    await pass(15_000)
+  }
+}
+
+const BUYERS = [
+  ['a guest', undefined, PACK, TWO_PACKS],
+  ['a customer', 'cus_1', PACK, TWO_PACKS],
+  ['a subscriber', 'cus_1', PLAN, { ...PLAN, locale: 'de' }],
+] as const
+const CARTS = BUYERS.flatMap(([buyer, customer, first, second]) =>
+  Object.entries({
+    'a new order': [0, 1000],
+    'an old order': [2 * DAY_MS, 1000],
+    'a session that has just expired': [0, DAY_MS + 1000],
+    'a session that expired long ago': [0, 3 * DAY_MS],
+  }).map(([cart, [beforeMs = 0, afterMs = 0]]) => ({ buyer, cart, customer, first, second, beforeMs, afterMs })),
+)
+
+describe.each(CARTS)('$buyer with $cart, in a rush', ({ customer, first, second, beforeMs, afterMs }) => {
+  async function abandon(): Promise<HostedShop> {
+    const shop = setUpRush(customer)
+    await pass(beforeMs)
+    await shop.open({ stripe: first })
+    await pass(afterMs)
+    return shop
+  }
+  const changeCart = async (shop: HostedShop): Promise<string> => (await shop.checkout({ stripe: second })).status
+
+  test('gets a session for another cart', async () => {
+    const shop = await abandon()
+    expect(await callInRush(shop, () => changeCart(shop))).toBe('requires-action')
+  })
+
+  test('is canceled', async () => {
+    const shop = await abandon()
+    expect(await callInRush(shop, () => shop.cancel().catch(() => 'checking'))).toBe('canceled')
+  })
+
+  test.skipIf(first === PLAN)('pays by card', async () => {
+    const shop = await abandon()
+    const paymentMethod = saveCard(shop.shop, VISA)
+    const order = { ...chairs, customer: 'cus_1', createdAt: shop.defaults.createdAt ?? 0, paymentMethod }
+    const charge = async (): Promise<string> => (await shop.step(shop.payments.charge(ID, order))).status
+    expect(await callInRush(shop, charge)).toBe('paid')
+  })
+
+  test('repeats only the read that got a 429', async () => {
+    const run = async (failing: number): Promise<[unknown, number]> => {
+      const shop = await abandon()
+      shop.stripe.addTraffic({ open: 5, paid: 1 })
+      let reads = 0
+      shop.stripe.faults.add(stripeError(429, {}, { when: ({ method }) => method === 'GET' && ++reads === failing }))
+      return await count(shop, () => changeCart(shop))
+    }
+    const [, requests] = await run(0)
+    // Two requests are writes: one expires the old session, and one creates the new one.
+    for (let failing = 1; failing <= requests - 2; failing += 1)
+      expect([failing, ...(await run(failing))]).toEqual([failing, 'requires-action', requests + 1])
+    expect(requests + 1).toBeLessThanOrEqual(12)
+  })
+})
+
+test("a guest's 3-D Secure behind more payments than a call reads blocks a second session", async () => {
+  const shop = setUpRush(undefined, { expireDuringPayment: 'let-finish' })
+  const url = await shop.open()
+  shop.pay(url, THREE_D_SECURE)
+  expect(await callInRush(shop, async () => (await shop.checkout({ stripe: TWO_PACKS })).status)).toBe('processing')
+  shop.finish(url, 'succeeded')
+  await shop.runCron()
+  expect(shop.paid).toMatchObject([{ amount: 5000 }])
+})
+
+test('a wait for the search runs no onFailed, and the cron job ends the session', async () => {
+  const shop = setUpRush(undefined)
+  await shop.open()
+  shop.stripe.addTraffic({ paid: 15 })
+  expect(await shop.checkout({ stripe: TWO_PACKS })).toEqual({ status: 'checking', retryAfterMs: 15_000 })
+  await shop.runCron()
+  expect([await shop.journal.countOpen(), shop.shop.failed]).toEqual([[], []])
+})
+
+test('a pruned order of a connected account is searched for only there', async () => {
+  const shop = setUp(undefined)
+  await shop.open({ account: 'acct_1' })
+  await shop.runCron()
+  await settled(prune(openAdminClient({ ...shop.shop, journal: shop.journal }), { bodiesAfterMs: 0 }))
+  await shop.open({ account: 'acct_1' })
+  expect(shop.stripe.ledger.requests.filter(({ headers }) => !headers['stripe-account'])).toEqual([])
 })
 
 test('a declined card that waits for the attempt of a dead process', async () => {
