@@ -257,12 +257,12 @@ export class StripeApi {
   async list(
     account: string | undefined,
     path: string,
-    query: Query,
+    { starting_after: after, ...query }: Query,
     maxPages: number = MAX_PAGES,
   ): Promise<ListResult> {
     const filters = Object.entries(query).flatMap(([name, value]) => (value === undefined ? [] : [[name, value]]))
     const items: JsonValue[] = []
-    let cursor: string[][] = []
+    let cursor = after === undefined ? [] : [['starting_after', after]]
     for (let page = 0; page < maxPages; page += 1) {
       const url = `${path}?${new URLSearchParams([...filters, ['limit', '100'], ...cursor])}`
       let reply = await this.get(account, url)

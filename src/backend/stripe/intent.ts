@@ -63,8 +63,8 @@ export interface SessionDetails {
   readonly expiresAtMs: number
   /** The PaymentIntent that Stripe created when the customer confirmed. If nothing was charged, see `Payment.id`. */
   readonly intentId: string | undefined
-  /** Whether the session's PaymentIntent is known to be in 3-D Secure or processing. */
-  readonly isBeingPaid: boolean
+  /** The status of the session's PaymentIntent, if it is known to be in 3-D Secure or processing. */
+  readonly intentStatus: string | undefined
   readonly isSubscription: boolean
   /** The subscription's first invoice. */
   readonly invoiceId: string | undefined

@@ -20,14 +20,25 @@ export interface StartOptions {
   readonly replace?: boolean | undefined
 }
 
-/** The options of `payments.cancel`. */
-export interface CancelOrderOptions {
+/** The options of `payments.find`. They say where to look for an order that the journal has lost. */
+export interface FindOrderOptions {
   /**
-   * The order's connected account. Needed only if the journal was lost, or with `intent`.
+   * The order's connected account. Needed only if the journal was lost, or with the `intent` of `cancel`.
    *
    * @default the account in the journal
    */
   readonly account?: string | undefined
+  /**
+   * The order's customer, `cus_…`; any other value is ignored. Pass it for a subscription: in a busy account, nothing
+   * else leads to a lost sign-up that is in 3-D Secure or a few minutes old.
+   *
+   * @default the customer in the journal
+   */
+  readonly customer?: unknown
+}
+
+/** The options of `payments.cancel`. */
+export interface CancelOrderOptions extends FindOrderOptions {
   /**
    * A PaymentIntent, `pi_…`, that your own code created for this order. It is canceled too.
    *
@@ -170,8 +181,8 @@ export interface StripePayments {
    * const answer = await payments.checkout('order-991', { stripe: { line_items: [{ price: 'price_1', quantity: 1 }] } })
    */
   checkout(operationId: string, params: CheckoutParams): Promise<CheckoutAnswer>
-  /** @param options.account the order's connected account. Needed only if the journal was lost */
-  find(operationId: string, options: { readonly account?: string | undefined }): Promise<Answer | undefined>
+  /** Like `find(operationId)`, with options. */
+  find(operationId: string, options: FindOrderOptions): Promise<Answer | undefined>
   /**
    * The current state of an order. Unless the journal has it as paid or closed, this asks Stripe. If the order was paid
    * twice, `payment` is the earliest one that is not fully refunded.

@@ -13,7 +13,7 @@ import { isCallbackRecord } from './order/state.ts'
 import { Pacer } from './pacer.ts'
 import type { PaymentsResumeSummary } from './payments.ts'
 import { getRetryDelayMs, getTurn, readSchedule, withSchedule } from './schedule.ts'
-import type { Schedule, Turn, Waiting } from './schedule.ts'
+import type { Poll, Schedule, Turn, Waiting } from './schedule.ts'
 
 /** How many orders that were declined long ago one run checks. */
 const MAX_DORMANT_CHECKS = 50
@@ -28,7 +28,7 @@ export interface Checker {
   /** Yields the entries that a run may check. */
   list(): AsyncIterable<JournalEntry>
   /** @returns `undefined` if the entry needs no more checks */
-  describe(entry: JournalEntry, nowMs: number): Waiting | undefined
+  describe(entry: JournalEntry, nowMs: number, poll?: Poll): Waiting | undefined
   /** Whether a schedule may be written to the entry. Without one, the entry is due in every run. */
   canSchedule?(entry: JournalEntry): boolean
   /**
@@ -47,6 +47,8 @@ export interface CheckResult {
   readonly isCallbackDue: boolean
   /** The version of the entry that Stripe's response was compared with. */
   readonly version: number | undefined
+  /** Set if Stripe's response says more about the next poll than the entry does. */
+  readonly poll?: Poll | undefined
 }
 
 export interface ResumeContext {
@@ -240,7 +242,7 @@ export class ResumeRun {
 async function storeResult(job: Job, times: CheckTimes, result: CheckResult): Promise<boolean> {
   const { nowMs, checkedAtMs, failingSinceMs } = times
   job.entry = await job.checker.journal.reread(job.entry)
-  const waiting = job.checker.describe(job.entry, nowMs)
+  const waiting = job.checker.describe(job.entry, nowMs, result.poll)
   if (!waiting) return result.isClear
   if (result.isClear && waiting.kind === 'poll') {
     // If the entry was written after Stripe's response, leave it due.

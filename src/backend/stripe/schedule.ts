@@ -9,6 +9,8 @@ const KEY_END_PRIORITY_MS = 3 * HOUR_MS
 const MAX_OWED_DELAY_MS = HOUR_MS
 /** For a poll, and for a request that has failed for this long, such as one for a seller who has left. */
 const MAX_DELAY_MS = DAY_MS
+/** The costliest poll. A check that takes more has also searched, which the next one will not. */
+const MAX_POLL_READS = 4
 
 /** What an open entry is waiting for. */
 export type Waiting =
@@ -92,10 +94,19 @@ export function getRetryDelayMs(waiting: Waiting, failingMs: number, nowMs: numb
   return Math.min(failingMs / 4, maxMs, keyLeftMs / 4)
 }
 
+/** What a poll has shown. */
+export interface Poll {
+  readonly waitsFor: 'bank' | 'person'
+  /** How many requests it took. */
+  readonly reads: number
+}
+
 /**
- * The time of the poll that follows one made now. The wait is a share of the time since `idleSinceMs`: a quarter while
- * a bank is moving money, and half while a person has to act. Half makes 27 polls in 30 days, and 39 in ten years.
+ * The time of the poll that follows one made now. The wait is a share of the time since `idleSinceMs`. While a bank is
+ * moving money, it is a quarter. While a person has to act, each read makes that time half as long again, so that polls
+ * cost about 27 reads in 30 days and 39 in ten years, however many each takes.
  */
-export function getNextPollAtMs(idleSinceMs: number, nowMs: number, waitsFor: 'bank' | 'person'): number {
-  return nowMs + Math.max(MINUTE_MS, Math.round((nowMs - idleSinceMs) / (waitsFor === 'bank' ? 4 : 2)))
+export function getNextPollAtMs(idleSinceMs: number, nowMs: number, { waitsFor, reads }: Poll): number {
+  const share = waitsFor === 'bank' ? 0.25 : 1.5 ** Math.min(Math.max(reads, 1), MAX_POLL_READS) - 1
+  return nowMs + Math.max(MINUTE_MS, Math.round((nowMs - idleSinceMs) * share))
 }

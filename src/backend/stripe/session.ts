@@ -60,7 +60,7 @@ export function parseSession(json: JsonValue | undefined): Session | undefined {
       clientSecret: getString(json, 'client_secret') || undefined,
       expiresAtMs: expiresAt * 1000,
       intentId: isFree ? freeId : getId(json, 'payment_intent'),
-      isBeingPaid: false,
+      intentStatus: undefined,
       isSubscription,
       invoiceId: getId(json, 'invoice'),
       checkout: { id, customer, metadata: Object.fromEntries(shopMetadata), ...(subscription && { subscription }) },
@@ -83,7 +83,8 @@ export function applyIntents(parsed: Session, intents: readonly Intent[]): Sessi
     const { amount, currency } = paid.id === session.intentId && session.status === 'complete' ? parsed : paid
     return { ...parsed, status: 'succeeded', amount, currency, session: { ...session, intentId: paid.id } }
   }
-  if (!intents.every(isIdle)) return { ...parsed, session: { ...session, isBeingPaid: true } }
+  const live = intents.find((intent) => !isIdle(intent))
+  if (live) return { ...parsed, session: { ...session, intentStatus: live.status } }
   const isDead = (session.status === 'expired' || session.status === 'complete') && session.isUnpaid
   return isDead ? { ...parsed, status: 'canceled', declineCode: intents[0]?.declineCode } : parsed
 }

@@ -53,6 +53,12 @@ export async function findNextOrderId(journal: Journal, prefix: string, options:
   }
 }
 
+/** Whether `findNextOrderId` offers `id` only once `than` is used up or canceled. */
+export function isLaterOrderId(id: string, than: string): boolean {
+  const [later, earlier] = [id, than].map((one) => /^(.+):(\d+)$/s.exec(one))
+  return later?.[1] === earlier?.[1] && Number(later?.[2]) > Number(earlier?.[2])
+}
+
 /**
  * Describes the result of `payments.find` or `payments.checkout` to the customer. It says "not paid" only if that is
  * certain, and asks the customer not to pay again while a payment may be under way.

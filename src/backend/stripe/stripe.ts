@@ -28,8 +28,8 @@ import type { CheckoutParams } from './order/checkout-input.ts'
 import { checkOrder, isIntentId, tryCheckOrder, withSavedCard } from './order/input.ts'
 import { ORDERS_ENDPOINT } from './order/new-revision.ts'
 import { Orders } from './order/orders.ts'
-import type { CancelOrderOptions, StartOptions, StripePayments } from './payments.ts'
-import { checkAccount } from './refund/params.ts'
+import type { CancelOrderOptions, FindOrderOptions, StartOptions, StripePayments } from './payments.ts'
+import { readOrderHints } from './refund/params.ts'
 import { Refunds } from './refund/refunds.ts'
 import { handleRequest } from './routes.ts'
 import { createForHost } from './serverless.ts'
@@ -56,6 +56,7 @@ export type { CheckoutParams, EmbeddedCheckoutParams, SubscriptionCheckoutParams
 export type { Order } from './order/input.ts'
 export type {
   CancelOrderOptions,
+  FindOrderOptions,
   PaymentsResumeOptions,
   PaymentsResumeSummary,
   RestoreOptions,
@@ -222,8 +223,8 @@ function createPayments<Tx>(
       if (!hasCheckout) throwInvalid('checkout', 'must be true in the options of stripePayments, in every process')
       return await orders.checkout(operationId, checkCheckout(params, returnUrl, clock.nowMs()))
     }) as StripePayments['checkout'],
-    async find(operationId, more?: { readonly account?: string | undefined }) {
-      return (await orders.run(operationId, { kind: 'find', account: checkAccount(more?.account) })).answer
+    async find(operationId, more?: FindOrderOptions) {
+      return (await orders.run(operationId, { kind: 'find', ...readOrderHints(more) })).answer
     },
     async cancel(operationId, more?: CancelOrderOptions) {
       // A program may pass its whole order row for `account`, so ignore columns that only share an option's name.
@@ -231,8 +232,8 @@ function createPayments<Tx>(
       const isForced = typeof given === 'object' && given !== null
       const force = isForced ? { by: readName(given.by, 'force.by'), why: readName(given.why, 'force.why') } : undefined
       const ownIntentId = isIntentId(intent) ? intent : undefined
-      const account = checkAccount(more?.account)
-      return await orders.cancel(operationId, { kind: 'cancel', account, ownIntentId, force }).catch(hideStripeMessage)
+      const request = { kind: 'cancel', ...readOrderHints(more), ownIntentId, force } as const
+      return await orders.cancel(operationId, request).catch(hideStripeMessage)
     },
     refund: (operationId, params) => refunds.refund(operationId, params),
     nextOrderId: (prefix, more) => findNextOrderId(journal, prefix, more),

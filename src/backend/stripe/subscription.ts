@@ -11,6 +11,7 @@ import type { StripeApi } from './api.ts'
 import { INTENTS_PATH, SESSIONS_PATH } from './entry.ts'
 import { INTENT_METADATA, parseIntent, parseMetadata } from './intent.ts'
 import type { Intent } from './intent.ts'
+import { createOrderName, findRevisionNumber } from './order/new-revision.ts'
 import { getField, getId, getString } from './response.ts'
 import { parseSession } from './session.ts'
 import type { Session } from './session.ts'
@@ -75,7 +76,12 @@ async function applyCustomerIntents(
     const filter = { 'payment[type]': 'payment_intent', 'payment[payment_intent]': intent.id }
     const payments = await stripe.listAll(account, INVOICE_PAYMENTS_PATH, filter, (item) => item)
     if (!payments) return 'unclear'
-    if (payments.length === 0) return parsed
+    if (payments.length > 0) continue
+    const isReplaced = await hasSuccessor(stripe, parsed, account)
+    if (isReplaced === 'unclear') return isReplaced
+    return isReplaced
+      ? { ...parsed, status: 'canceled' }
+      : { ...parsed, session: { ...session, intentStatus: intent.status } }
   }
   if (live.length === 0) return { ...parsed, status: 'canceled' }
   // One of those invoices is this session's, if the session has completed since we read it.
@@ -83,6 +89,24 @@ async function applyCustomerIntents(
   if (typeof current === 'string') return 'unclear'
   if (current.session.checkout.subscription === undefined) return { ...parsed, status: 'canceled' }
   return current.status === 'succeeded' ? current : await applySubscription(stripe, current, account)
+}
+
+/**
+ * Whether the order has a later session, which a restored journal may lack. That session was created only after this
+ * one had proved dead, so the customer's payment is the later one's.
+ */
+async function hasSuccessor(
+  stripe: StripeApi,
+  parsed: Session,
+  account: string | undefined,
+): Promise<boolean | 'unclear'> {
+  const { scope, order, key, createdAtMs, session } = parsed
+  const query = { customer: session.checkout.customer, ...createdBetween(createdAtMs) }
+  const sessions = await stripe.listAll(account, SESSIONS_PATH, query, parseSession)
+  if (!sessions) return 'unclear'
+  const others = sessions.filter((one) => one.order !== '' && one.order === order && one.scope === scope)
+  const getNumber = (of: string): number => findRevisionNumber(createOrderName(scope, order), of) ?? NaN
+  return others.some((other) => getNumber(other.key) > getNumber(key))
 }
 
 /**

@@ -93,6 +93,9 @@ function guard(step: Step, situation: Situation): Step {
   if ((step.kind === 'create' || step.kind === 'confirm' || isHandingOut) && isReleaseDue(situation))
     return finish(situation, CHECKING)
   if (step.kind === 'create' && hasJustReleased(situation)) return finish(situation, CHECKING)
+  // Stripe has no record of `cancel`, so a restored journal offers a canceled sign-up again. The caller's next
+  // `nextOrderId` returns the later one, which the search has just restored.
+  if (step.kind === 'create' && situation.stripe.hasLaterSignUp) return finish(situation, CHECKING)
   if (step.kind === 'create') return searchBefore('create', situation) ?? spendUnusedKeys(step.draft, situation) ?? step
   // A subscription whose first payment has failed blocks the order as a running payment does, but nothing will arrive.
   const isUnpaid = listOpen(situation).some(({ subscriptionId }) => subscriptionId !== undefined)
@@ -348,7 +351,7 @@ function answerNo(situation: Situation, answer: Answer | undefined, error?: stri
   const { request, stripe } = situation
   const retrieve = retrieveOpenIntents(situation)
   if (retrieve) return retrieve
-  const isBeingPaid = listOpen(situation).some(({ state }) => stripe.intents.get(state.intentId)?.session?.isBeingPaid)
+  const isBeingPaid = listOpen(situation).some(({ state }) => stripe.intents.get(state.intentId)?.session?.intentStatus)
   if (isBeingPaid || listOpenAnswers(situation).some(({ status }) => status === 'processing'))
     return finish(situation, { status: 'processing' })
   if (!hasRunningTry(situation)) {

@@ -30,6 +30,9 @@ export interface OrderResult {
   readonly revisions: readonly Revision[]
   /** Whether this call tried to run `onPaid` or `onFailed`, and one of them still has to run. */
   readonly isCallbackDue: boolean
+  /** What the call has read from Stripe, by ID, and how many reads it has sent. */
+  readonly intents: ReadonlyMap<string, Intent>
+  readonly reads: number
 }
 
 type OrdersContext = Pick<RunContext, 'journal' | 'stripe' | 'callbacks' | 'onError' | 'hasCheckout'>
@@ -45,7 +48,7 @@ export class Orders {
     const { journal } = context
     const search = new IntentSearch(journal.clock)
     const polls: RunContext['polls'] = new ExpiringCache(journal.clock, POLL_CACHE_MS)
-    this.#context = { ...context, search, polls }
+    this.#context = { ...context, search, polls, restoreIfLost: (...args) => this.#restoreIfLost(...args) }
     this.#events = events
   }
 
@@ -128,7 +131,7 @@ export class Orders {
       await run.release().catch(() => {})
       isCallbackDue = await runCallbacks()
     }
-    return { answer, revisions: run.order.revisions, isCallbackDue }
+    return { answer, revisions: run.order.revisions, isCallbackDue, intents: run.intents, reads: run.reads.count }
   }
 
   /**
@@ -149,6 +152,12 @@ export class Orders {
     return await this.run(operationId, { kind: 'webhook', found: { intent, account, revisionNumber } })
   }
 
+  async #restoreIfLost(session: Intent, account: string | undefined): Promise<boolean> {
+    const stored = await this.#context.journal.findRevisions({ kind: ORDER_KIND, operationId: session.order })
+    const restored = stored.length === 0 ? await this.refresh(session, account) : undefined
+    return restored !== undefined && (restored.revisions.length > 0 || restored.answer?.status === 'checking')
+  }
+
   /**
    * Like `refresh`, for the payment of a refund or dispute. The first payment of a subscription has none of our
    * metadata, so it is looked for among the sessions that its customer could have paid at that time.
@@ -164,7 +173,7 @@ export class Orders {
       listed.kind === 'rejected' ? await stripe.list(account, SESSIONS_PATH, range, Infinity) : listed,
       parseSession,
     )
-    if (!sessions) return { answer: CHECKING, revisions: [], isCallbackDue: false }
+    if (!sessions) return { answer: CHECKING, revisions: [], isCallbackDue: false, intents: new Map(), reads: 1 }
     for (const one of sessions) {
       if (!one.session.isSubscription || one.session.status !== 'complete' || one.customer !== customer) continue
       const order = await this.refresh(one, account)

@@ -6,11 +6,11 @@ import { DAY_MS } from '../../../core/model/time.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
 import type { Checker, CheckResult } from '../resume.ts'
 import { getNextPollAtMs } from '../schedule.ts'
-import type { Waiting } from '../schedule.ts'
+import type { Poll, Waiting } from '../schedule.ts'
 import { listUnheld } from './callback-timing.ts'
 import { MAX_DRAFT_AGE_MS } from './next-step.ts'
 import type { Orders } from './orders.ts'
-import { decodeRevision, isOrderEntry } from './state.ts'
+import { decodeRevision, isIn, isOrderEntry } from './state.ts'
 
 /** A declined order counts as dormant after this long without a payment attempt. */
 const DORMANT_AFTER_MS = 7 * DAY_MS
@@ -44,7 +44,7 @@ export class OrderChecker implements Checker {
     this.#wasOpen = isOpen
   }
 
-  describe(entry: JournalEntry, nowMs: number): Waiting | undefined {
+  describe(entry: JournalEntry, nowMs: number, lastPoll?: Poll): Waiting | undefined {
     const { state, session, tries, failures, lease, lastTryAtMs } = decodeRevision(entry)
     if (state.kind === 'overruled') return { kind: 'request', keyEndsAtMs: Infinity }
     if (isFinal(entry)) return undefined
@@ -62,7 +62,8 @@ export class OrderChecker implements Checker {
 
     const evidenceAtMs = entry.evidence.at(-1)?.atMs ?? 0
     const idleSinceMs = Math.max(entry.namedAtMs, lastTryAtMs ?? 0, lease?.untilMs ?? 0, evidenceAtMs)
-    const pollAtMs = getNextPollAtMs(idleSinceMs, nowMs, state.phase === 'processing' ? 'bank' : 'person')
+    const poll = lastPoll ?? { waitsFor: state.phase === 'processing' ? 'bank' : 'person', reads: 1 }
+    const pollAtMs = getNextPollAtMs(idleSinceMs, nowMs, poll)
     if (state.phase === 'unpaid' && !session) {
       const lastAtMs = idleSinceMs + MAX_POLLED_MS
       const nextAtMs = nowMs < lastAtMs ? Math.min(pollAtMs, lastAtMs) : Infinity
@@ -73,7 +74,7 @@ export class OrderChecker implements Checker {
     if (session && isWithCustomer) {
       // Stripe's clock may be behind ours, so keep polling if the session is still open after its expiry.
       const expiresAtMs = session.expiresAtMs ?? entry.namedAtMs + DAY_MS
-      changesAtMs = Math.min(changesAtMs, getNextPollAtMs(expiresAtMs, Math.max(nowMs, expiresAtMs), 'person'))
+      changesAtMs = Math.min(changesAtMs, getNextPollAtMs(expiresAtMs, Math.max(nowMs, expiresAtMs), poll))
     }
     return { kind: 'poll', nextAtMs: Math.min(pollAtMs, changesAtMs), isDormant: false }
   }
@@ -86,14 +87,19 @@ export class OrderChecker implements Checker {
   }
 
   async check({ operationId, key }: JournalEntry, maySend: () => boolean): Promise<CheckResult> {
-    const { answer, revisions, isCallbackDue } = await this.#orders.run(operationId, { kind: 'resume' }, maySend)
+    const result = await this.#orders.run(operationId, { kind: 'resume' }, maySend)
+    const { answer, revisions, isCallbackDue, intents, reads } = result
     const revision = revisions.find(({ entry }) => entry.key === key)
+    // A voucher, or the 3-D Secure of an expired session, is stored as processing although no bank is moving money.
+    const intent = isIn(revision, 'open') ? intents.get(revision.state.intentId) : undefined
+    const isWithBank = intent?.status === 'processing' && intent.session?.intentStatus !== 'requires_action'
     // A callback that waits for another payment attempt backs off like one that fails. A voucher can hold it for days.
     const isHeld = revision !== undefined && !listUnheld(revisions, new Map()).includes(revision)
     return {
       isClear: answer?.status !== 'checking',
       isCallbackDue: isCallbackDue || isHeld,
       version: revision?.entry.version,
+      poll: intent && { waitsFor: isWithBank ? 'bank' : 'person', reads },
     }
   }
 }

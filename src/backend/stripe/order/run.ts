@@ -42,6 +42,8 @@ export interface RunContext {
   readonly onError: ReportError
   /** The retrieve requests of the last second. However often browsers poll an order, we ask Stripe once a second. */
   readonly polls: ExpiringCache<Promise<Retrieved>>
+  /** Restores the order of this session if the journal lacks it. Resolves to `false` if there was nothing to restore. */
+  readonly restoreIfLost: (session: Intent, account: string | undefined) => Promise<boolean>
   readonly hasCheckout: boolean
   readonly journalSinceMs: number
 }
@@ -76,6 +78,7 @@ export class OrderRun {
     spentKeys: new Set(),
     refunded: new Map(),
     hasSeenLatest: false,
+    hasLaterSignUp: false,
     isSecretKeyRejected: false,
     isAccountGone: false,
   }
@@ -362,10 +365,15 @@ export class OrderRun {
         )
         return true
       }
-      case 'search':
+      case 'search': {
         // Plan from the start of the run, so that a retry sends the same requests.
-        facts.found = await search.find(stripe, planSearch({ ...situation, nowMs: this.#startMs }))
-        return facts.found !== undefined
+        const result = await search.find(stripe, planSearch({ ...situation, nowMs: this.#startMs }))
+        const isSignUp = this.#request.kind === 'checkout' && this.#request.checkout.isSubscription
+        for (const { intent, account } of (isSignUp && result?.laterSignUps) || [])
+          if (await this.#context.restoreIfLost(intent, account)) facts.hasLaterSignUp = true
+        facts.found = result?.found
+        return result !== undefined
+      }
       default:
         throw new UnreachableError(step)
     }

@@ -89,6 +89,7 @@ export function planSearch(situation: Situation): SearchPlan {
   const known = [
     ...(asked ? [asked] : request.kind === 'webhook' ? [{ ...request.found.intent, account: askedAccount }] : []),
     ...revisions.map(({ session, terms, account }) => ({ customer: (session ?? terms)?.customer, account })),
+    { customer: request.customer, account: askedAccount },
   ]
   const accounts = [...ids].map((account) => {
     const own = revisions.filter((revision) => getAccount(revision) === account)
@@ -149,9 +150,9 @@ function planOpenSessions(
 ): { fromMs: number; toMs: number } | undefined {
   const { request, revisions, stripe, journalSinceMs } = situation
   if (isLost(situation)) return { fromMs, toMs: Infinity }
-  // An open session matters only before a card, a new session, or closing the order.
+  // An open session matters only before a card, a new session or a "no". A page asks too often to read them.
   const isIdle = request.kind === 'resume' && revisions.every(({ tries }) => tries.length === 0)
-  if (isIdle || request.kind === 'find' || request.kind === 'webhook') return undefined
+  if (isIdle || (request.kind === 'find' && request.order) || request.kind === 'webhook') return undefined
   // If this journal has replaced a lost one, every lost session is older than this journal.
   const createdAtMs = findCreatedAtMs(situation)
   const isOlder = createdAtMs === undefined ? isFirstTry(situation) : createdAtMs < journalSinceMs

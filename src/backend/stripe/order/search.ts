@@ -9,6 +9,7 @@ import { INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
 import { INTENT_METADATA, parseIntent } from '../intent.ts'
 import type { Intent } from '../intent.ts'
 import { parseSession } from '../session.ts'
+import { isLaterOrderId } from '../shop.ts'
 import { searchSubscriptionSessions } from '../subscription.ts'
 import { ExpiringCache } from './cache.ts'
 import { findRevisionNumber } from './new-revision.ts'
@@ -28,6 +29,13 @@ type Place = SearchPlan['accounts'][number]
 /** Maps a PaymentIntent or session of the order to its revision number, and any other to `undefined`. */
 type Identify = (intent: Intent) => number | undefined
 
+export interface SearchResult {
+  /** The order's PaymentIntents and Checkout Sessions. */
+  readonly found: readonly FoundIntent[]
+  /** The sessions of subscriptions whose order IDs `nextOrderId` offers after this one, unless they have expired. */
+  readonly laterSignUps: readonly Omit<FoundIntent, 'revisionNumber'>[]
+}
+
 export class IntentSearch {
   readonly #clock: Clock
   // The two caches below may be stale without harm. A PaymentIntent that was created after a result was cached is in
@@ -43,12 +51,13 @@ export class IntentSearch {
     this.#recent = new ExpiringCache(clock, MINUTE_MS)
   }
 
-  /** @returns the order's PaymentIntents and Checkout Sessions; `undefined` if a request failed */
-  async find(stripe: StripeApi, plan: SearchPlan): Promise<readonly FoundIntent[] | undefined> {
+  /** @returns `undefined` if a request failed */
+  async find(stripe: StripeApi, plan: SearchPlan): Promise<SearchResult | undefined> {
     const cacheKey = JSON.stringify([plan.name.operationId, plan.sessions, !plan.open, plan.accounts])
-    if (plan.cache !== 'never' && this.#empty.get(cacheKey)) return []
+    if (plan.cache !== 'never' && this.#empty.get(cacheKey)) return { found: [], laterSignUps: [] }
     const startMs = this.#clock.nowMs()
     const found = new Map<string, FoundIntent>()
+    const laterSignUps: SearchResult['laterSignUps'][number][] = []
     const identify = createIdentifier(plan.name)
     for (const place of plan.accounts) {
       const intents = await this.#findInAccount(stripe, plan, place, identify).catch((error: unknown) => {
@@ -60,14 +69,15 @@ export class IntentSearch {
       for (const intent of intents) {
         const revisionNumber = identify(intent)
         if (revisionNumber !== undefined) found.set(intent.id, { intent, account: place.account, revisionNumber })
+        else if (isLaterSignUp(intent, plan.name, place)) laterSignUps.push({ intent, account: place.account })
       }
     }
     // Stripe allows only 20 searches a second. And a slow search may have used up its caller's time limit, so that the
     // next call would time out too if it had to search again.
     const isSlow = this.#clock.nowMs() - startMs > SLOW_SEARCH_MS
-    if (found.size === 0 && plan.cache !== 'never' && (isSlow || plan.cache === 'always'))
+    if (found.size + laterSignUps.length === 0 && plan.cache !== 'never' && (isSlow || plan.cache === 'always'))
       this.#empty.set(cacheKey, true)
-    return [...found.values()]
+    return { found: [...found.values()], laterSignUps }
   }
 
   async #findInAccount(stripe: StripeApi, plan: SearchPlan, place: Place, identify: Identify): Promise<Intents> {
@@ -150,7 +160,9 @@ async function listSessions(
   let sessions = [...newest, ...own]
   const toMs = Math.min(open?.toMs ?? -Infinity, newest.at(-1)?.createdAtMs ?? Infinity)
   if (open && open.fromMs <= toMs) {
-    const query = { status: 'open', ...createdBetween(open.fromMs, toMs) }
+    // Times are whole seconds, so only a cursor keeps a burst from being read twice.
+    const last = newest.findLast(({ session, createdAtMs }) => session.status === 'open' && createdAtMs <= toMs)
+    const query = { status: 'open', ...createdBetween(open.fromMs, toMs), starting_after: last?.id }
     const result = await stripe.list(account, SESSIONS_PATH, query, open.maxPages)
     const older = stripe.parseAll(acceptCutShort(result), parseSession)
     if (!older) return undefined
@@ -170,6 +182,11 @@ async function listSessions(
 /** For a list that we have limited on purpose. Whatever an ordinary call misses there is handled as a stray. */
 function acceptCutShort(result: ListResult): ListResult {
   return result.kind === 'cut-short' ? { ...result, kind: 'complete' } : result
+}
+
+function isLaterSignUp({ scope, order, customer, session }: Intent, name: OperationName, place: Place): boolean {
+  const isSignUp = session?.isSubscription === true && session.status !== 'expired'
+  return isSignUp && scope === name.scope && customer === place.customer && isLaterOrderId(order, name.operationId)
 }
 
 function createIdentifier(name: OperationName): Identify {

@@ -24,6 +24,8 @@ export type OrderRequest = {
   readonly order?: CheckedOrder | undefined
   /** The connected account, if the caller passed an account without an order. */
   readonly account?: string | undefined
+  /** The order's customer, if the caller passed one without an order. It only narrows a search. */
+  readonly customer?: string | undefined
 } & (
   | { readonly kind: 'pay'; readonly order: CheckedOrder; readonly card: Card }
   /** Reject the payment without charging the card, unless an earlier attempt has already paid the order. */
@@ -91,6 +93,8 @@ export interface StripeFacts {
    * reason is that a PaymentIntent is replaced only after it is canceled.
    */
   hasSeenLatest: boolean
+  /** The search has found a later sign-up of the customer that the journal had lost. */
+  hasLaterSignUp: boolean
   isSecretKeyRejected: boolean
   /** Whether Stripe denies access to the order's connected account. Only a forced `cancel` goes on after that. */
   isAccountGone: boolean

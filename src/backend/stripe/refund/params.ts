@@ -18,6 +18,8 @@ export interface RefundParams {
   readonly amount?: number | undefined
   /** The order's connected account, `acct_…`. Needed only after the order was pruned or the journal was lost. */
   readonly account?: string | undefined
+  /** The order's customer, `cus_…`. Needed only to find a subscription of a few minutes ago that the journal has lost. */
+  readonly customer?: string | undefined
   /** More parameters under Stripe's names, such as `{ reverse_transfer: true }`. Later calls cannot change them. */
   readonly stripe?: FormFields | undefined
 }
@@ -25,8 +27,8 @@ export interface RefundParams {
 /** @throws {InvalidInputError} naming the parameter */
 export function checkRefundParams(params: RefundParams): RefundParams {
   assertObject(params, 'refund')
-  assertKnownOptions(params, ['account', 'amount', 'id', 'stripe'], '')
-  const { id, amount, account, stripe = {} } = params
+  assertKnownOptions(params, ['account', 'amount', 'customer', 'id', 'stripe'], '')
+  const { id, amount, stripe = {} } = params
   const missing = findMissingValue(readName(id, 'id'))
   if (missing !== undefined) throwInvalid('id', `contains '${missing}': a value is missing`)
   assertObject(stripe, 'stripe')
@@ -36,9 +38,18 @@ export function checkRefundParams(params: RefundParams): RefundParams {
   return {
     id,
     amount: amount === undefined ? undefined : readAmount(amount, 'amount'),
-    account: checkAccount(account),
+    ...readOrderHints(params),
     stripe: readForm(stripe, 'stripe') as FormFields,
   }
+}
+
+/** A program may pass its whole order row for `account`, so a `customer` that is not Stripe's ID is ignored. */
+export function readOrderHints(
+  given: { readonly account?: string | undefined; readonly customer?: unknown } | undefined,
+): Pick<RefundParams, 'account' | 'customer'> {
+  const customer = given?.customer
+  const isId = typeof customer === 'string' && /^cus_\w+$/.test(customer)
+  return { account: checkAccount(given?.account), customer: isId ? customer : undefined }
 }
 
 /** `null` is allowed, because the value may come from a database. */

@@ -63,7 +63,11 @@ export class Refunds {
   async refund(operationId: string, given: RefundParams): Promise<RefundAnswer> {
     const { journal, onError } = this.context
     const params = checkRefundParams(given)
-    const order = await this.#orders.run(readOperationId(operationId), { kind: 'find', account: params.account })
+    const order = await this.#orders.run(readOperationId(operationId), {
+      kind: 'find',
+      account: params.account,
+      customer: params.customer,
+    })
     if (order.answer?.status === 'checking') return { status: 'checking' }
     const payments = order.revisions.flatMap((revision) => findPaid([revision]) ?? [])
     // If the order was paid twice, `find` returns the earliest payment that is not fully refunded.

@@ -41,7 +41,7 @@ export class RefundChecker implements Checker {
       return { kind: 'request', keyEndsAtMs: (uncertain?.sinceMs ?? Infinity) + KEY_WINDOW_MS }
     if (isCallbackDue(refund)) return { kind: 'callback' }
     const waitsFor = isOwn && state.kind === 'made' ? 'bank' : 'person'
-    return { kind: 'poll', nextAtMs: getNextPollAtMs(entry.namedAtMs, nowMs, waitsFor), isDormant: false }
+    return { kind: 'poll', nextAtMs: getNextPollAtMs(entry.namedAtMs, nowMs, { waitsFor, reads: 1 }), isDormant: false }
   }
 
   async check(entry: JournalEntry, maySend: () => boolean): Promise<CheckResult> {

@@ -2,7 +2,7 @@
 import { InvalidInputError } from 'billonce'
 import { findAlerts } from 'billonce/admin'
 import { SubscriptionUnpaidError } from 'billonce/stripe'
-import type { Reversal, StripePaymentsOptions } from 'billonce/stripe'
+import type { Reversal, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import { loseRequest } from 'billonce/testing'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { describe, expect, test } from 'vitest'
@@ -201,7 +201,7 @@ describe.each(['lost', 'restored'])('the journal is %s', (loss) => {
     ['busy', 250],
   ])('in a %s account', (_, open) => {
     async function setUp(card: string | undefined, waitMs: number, stripe: typeof PLAN = PLAN): Promise<HostedShop> {
-      const shop = openPlanShop()
+      const shop = openPlanShop({ expireDuringPayment: 'let-finish' })
       const backup = await backUp(shop.journal)
       const url = await shop.open({ stripe })
       if (card) shop.pay(url, card)
@@ -234,7 +234,74 @@ describe.each(['lost', 'restored'])('the journal is %s', (loss) => {
     ])('%s finds a trial of a year ago', async (_call, call, expected) => {
       expect(await call(await setUp(VISA, 365 * DAY_MS, TRIAL))).toBe(expected)
     })
+
+    test('find() says no "no" about a sign-up in 3-D Secure', async () => {
+      expect(await (await setUp(THREE_D_SECURE, 1000)).find()).toBe('requires-action')
+    })
+
+    test.each([
+      ['in 3-D Secure', THREE_D_SECURE, ['requires-action', 'processing', 'refused']],
+      ['that the search still lacks', VISA, ['paid', 'paid', 'refunded']],
+    ])('with `customer`, every call finds a sign-up %s behind any traffic', async (_state, card, expected) => {
+      const customer = 'cus_1'
+      const calls: ((payments: StripePayments) => Promise<unknown>)[] = [
+        async (payments) => (await payments.find(ID, { customer }))?.status,
+        (payments) => payments.cancel(ID, { customer }),
+        async (payments) => (await payments.refund(ID, { id: 'return-1', customer })).status,
+      ]
+      const results: unknown[] = []
+      for (const call of calls) {
+        const shop = await setUp(card, 1000)
+        shop.stripe.addTraffic({ open })
+        results.push(await shop.step(call(shop.payments)))
+      }
+      expect(results).toEqual(expected)
+    })
+
+    test.each([
+      ['open', undefined],
+      ['paid', VISA],
+    ])('nextOrderId leads from a canceled sign-up to its %s successor', async (_state, card) => {
+      const shop = openPlanShop()
+      const backup = await backUp(shop.journal)
+      const subscribe = async (): Promise<string> => {
+        const id = await shop.payments.nextOrderId('plan:ada', { used: [] })
+        const answer = await shop.step(shop.payments.checkout(id, shop.defaults))
+        if (answer.status === 'requires-action') shop.urls.add(answer.url)
+        return `${id} ${answer.status}`
+      }
+      await shop.step(shop.payments.cancel('plan:ada:1'))
+      expect(await subscribe()).toBe('plan:ada:2 requires-action')
+      if (card) for (const url of shop.urls) shop.pay(url, card)
+      shop.stripe.addTraffic({ open })
+      shop.replaceJournal(loss === 'lost' ? createJournal() : await restore(backup))
+      expect([await subscribe(), await subscribe()]).toEqual([
+        'plan:ada:1 checking',
+        `plan:ada:2 ${card ? 'paid' : 'requires-action'}`,
+      ])
+      for (const url of shop.urls) shop.pay(url)
+      expect(shop.stripe.ledger.subscriptions).toHaveLength(1)
+    })
   })
+})
+
+test('a sign-up with a higher number that the journal knows does not delay a lower one', async () => {
+  const { payments, defaults } = openPlanShop()
+  for (const id of ['addon:ada:2', 'addon:ada:1'])
+    expect(await settled(payments.checkout(id, defaults))).toMatchObject({ status: 'requires-action' })
+})
+
+test('after a restore, an expired session does not take the 3-D Secure of its lost successor for its own', async () => {
+  const shop = openPlanShop()
+  await shop.open()
+  const backup = await backUp(shop.journal)
+  const url = await shop.open({ stripe: TWO_SEATS })
+  shop.pay(url, THREE_D_SECURE)
+  shop.replaceJournal(await restore(backup))
+  await shop.step(shop.payments.resume())
+  shop.finish(url, 'failed')
+  await shop.step(shop.payments.resume())
+  expect([shop.shop.failed, shop.pay(url), await shop.find()]).toEqual([[], 'paid', 'paid'])
 })
 
 test('creates no session while the search for subscriptions fails', async () => {

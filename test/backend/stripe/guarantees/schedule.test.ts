@@ -4,7 +4,7 @@ import type { PaymentsResumeSummary, StripePayments, StripePaymentsOptions } fro
 import { loseRequest, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
-import { PACK } from '../checkout/hosted-shop.ts'
+import { PACK, PLAN } from '../checkout/hosted-shop.ts'
 import { chairs, entryOf, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
 import { createJournal } from '../simulation/database.ts'
@@ -33,7 +33,7 @@ type Options = Parameters<typeof openShop>[0]
 
 function openOldShop({ stripe, backend }: Options = {}): Shop {
   const shop = openShop({
-    stripe: { prices: { price_pack: chairs }, ...stripe },
+    stripe: { prices: { price_pack: chairs, price_plan: { ...chairs, interval: 'month' } }, ...stripe },
     backend: { checkout: true, ...backend },
     journal: createJournal(90 * DAY_MS),
   })
@@ -108,6 +108,43 @@ describe('cost', () => {
     const reads = shop.stripe.ledger.requests.filter(({ method }) => method === 'GET')
     expect(reads.length).toBeGreaterThan(10)
     expect(reads.length).toBeLessThanOrEqual(50)
+  })
+
+  describe.each([
+    ['a guest', { stripe: PACK }, true],
+    ['a guest whose session does not name its payment', { stripe: PACK }, false],
+    ['a subscriber', { stripe: PLAN, customer: 'cus_1' }, true],
+  ])('the 3-D Secure of %s', (_, params, linksIntentEarly) => {
+    test.each(['expires', 'is replaced'])('costs at most 50 reads in ten years if its session %s', async (end) => {
+      const shop = openOldShop({ stripe: { linksIntentEarly, expireDuringPayment: 'let-finish' } })
+      const createdAt = Date.now()
+      const answer = await settled(shop.payments.checkout(ID, { ...params, createdAt }))
+      if (answer.status === 'requires-action') shop.stripe.paySession(answer.url, THREE_D_SECURE)
+      const intent = lastIntent(shop)
+      shop.stripe.addTraffic({ paid: 101 })
+      if (end === 'is replaced') expect(await settled(shop.payments.cancel(ID))).toBe('processing')
+      const reads =
+        (await runCron(shop, 2 * HOUR_MS, MINUTE_MS)) +
+        (await runCron(shop, 2 * DAY_MS, HOUR_MS / 2)) +
+        (await runCron(shop, 60 * DAY_MS, DAY_MS / 2)) +
+        (await runCron(shop, 3650 * DAY_MS, 30 * DAY_MS))
+      expect(shop.stripe.intent(intent).status).toBe('requires_action')
+      expect(reads).toBeGreaterThan(10)
+      expect(reads).toBeLessThanOrEqual(50)
+    })
+  })
+
+  test.each(['a session', 'a page'])('an unpaid voucher from %s costs at most 50 reads in 60 days', async (source) => {
+    const shop = openOldShop({ stripe: { prices: { price_pack: { amount: 50_000, currency: 'mxn' } } } })
+    shop.orders.set(ID, { amount: 50_000, currency: 'mxn', createdAt: Date.now() })
+    if (source === 'a page') await postCharge(shop, { type: 'oxxo' })
+    else shop.stripe.paySession(await openSession(shop), { type: 'oxxo' })
+    expect(await settled(shop.payments.cancel(ID))).toBe('processing')
+    const reads =
+      (await runCron(shop, 2 * HOUR_MS, MINUTE_MS)) +
+      (await runCron(shop, 2 * DAY_MS, HOUR_MS / 2)) +
+      (await runCron(shop, 58 * DAY_MS, DAY_MS / 2))
+    expect(reads).toBeLessThanOrEqual(50)
   })
 
   test('leaves a declined order to find and a plain resume() after 30 days', async () => {

@@ -51,8 +51,8 @@ export async function recover(world: World): Promise<Map<string, string>> {
   if (isRestored) replay(world, world.boot('server', 'current'))
   else if (trace.losses.length > 0) await deliverPayments(world)
   await settled(Promise.all(world.running))
-  // The back-off is at most half of an order's age.
-  for (const waitMs of [DAY_MS + (Date.now() - world.startMs) / 2, DAY_MS, 2 * MINUTE_MS]) await workAfter(waitMs)
+  // The back-off is at most about four times an order's age.
+  for (const waitMs of [DAY_MS + (Date.now() - world.startMs) * 4.1, DAY_MS, 2 * MINUTE_MS]) await workAfter(waitMs)
   if (worker) await settled(worker.payments.close())
 
   const unpaid = [...world.otherDebits.keys()].find((id) => !world.othersPaid.has(id))

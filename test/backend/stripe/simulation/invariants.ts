@@ -119,6 +119,13 @@ export const INVARIANTS = {
       // Limit: a worker that died before it sent its card may have stored nothing, and a lost journal forgets the try.
       if (call.status === 'died' && !hasSent(trace, call, ['create', 'confirm'], call.endTick)) return false
       if (trace.isLost(call.endTick)) return false
+      // A card that the order of a subscription can never take is not stored as a try.
+      if (
+        call.kind === 'job' &&
+        trace.subscriptionTick < call.endTick &&
+        !hasSent(trace, call, ['create', 'confirm'], call.endTick)
+      )
+        return false
       // `checkout`, and a page whose card was not sent, wait for another's payment, which a later card can replace.
       const isReplaced = (later: Call): boolean =>
         later.startTick > call.startTick && hasSent(trace, later, ['confirm'], later.endTick)
@@ -209,17 +216,13 @@ export const INVARIANTS = {
   },
 
   'an ordinary call makes at most 12 requests'(trace) {
-    // Limit: such a revision is searched for in the platform's account too.
-    if (trace.hasLostAccount) return undefined
     for (const call of trace.calls) {
       const requests = trace.requests.filter(
         ({ sender, tick }) => sender === call.process && call.startTick < tick && tick < call.endTick,
       )
-      // A key conflict is a sign of a lost journal. So is a journal as young as the simulation's, without `createdAt`.
-      const mayBeLost = call.orderAgeMs === undefined || trace.losses.some(({ tick }) => tick < call.startTick)
-      const hasConflict = requests.some(({ kind, status }) => kind === 'spend-key' && status === 400)
+      const mayBeLost = trace.losses.some(({ tick }) => tick < call.startTick)
       const hasFault = requests.some(({ status = 500 }) => status >= 500 || status === 401 || status === 429)
-      if (requests.length > MAX_REQUESTS && !mayBeLost && !hasConflict && !hasFault && isAlone(trace, call))
+      if (requests.length > MAX_REQUESTS && !mayBeLost && !hasFault && isAlone(trace, call))
         return `${describe(call)} made ${requests.length}`
     }
     return undefined
@@ -302,10 +305,10 @@ function cannotKnow(trace: Trace, no: Call, intent: string): boolean {
   const session = trace.events.findLast((event) => event.intent === intent)?.paymentMethod
   const checkout = trace.calls.find(({ kind, subject }) => kind === 'checkout' && subject === session)
   const createdTick = checkout?.endTick ?? first?.tick ?? 0
-  // Limit: a call that passes no customer reads one page of sessions, so it misses a lost one that has no searchable
-  // intent.
-  const isHidden = first && (!first.isSearchable || (no.kind !== 'cancel' && first.tick > no.startTick))
-  const isBuried = isHidden && trace.traffic.some((tick) => createdTick < tick && tick < no.startTick)
+  // Limit: without a customer, a call reads three pages of sessions. It can miss a lost one that has completed for free,
+  // or that is open and has no payment yet.
+  const pages = trace.traffic.filter((tick) => createdTick < tick && tick < no.startTick).length
+  const isBuried = first && (first.isSearchable ? pages >= 3 && first.tick > no.startTick : pages > 0)
   if (isBuried && ['find', 'cancel', 'refund'].includes(no.kind) && trace.isLost(createdTick, no.startTick)) return true
   const isRestored = trace.losses.some(
     ({ fromTick, tick }) => fromTick > 0 && fromTick < createdTick && createdTick < tick && tick < no.startTick,

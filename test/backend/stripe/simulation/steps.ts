@@ -44,7 +44,7 @@ export const STEPS = {
     payOnHostedPage(world, card, { isSlow: card === 'pm_card_visa' })
   },
   traffic(world) {
-    world.trace.traffic.push(world.trace.note('other customers open a page of sessions'))
+    noteTraffic(world, 'other customers open a page of sessions')
     world.stripe.addTraffic({ open: 1, account: world.setup.account })
   },
   signIn(world) {
@@ -126,7 +126,7 @@ export const STEPS = {
     if (!world.setup.hasCreatedAt && Date.now() + ms - world.startMs >= MAX_AGE_WITHOUT_CREATED_AT_MS) return
     await pass(TRAFFIC_DELAY_MS)
     if (world.setup.isBusy) {
-      world.trace.traffic.push(world.trace.note(`other customers pay ${TRAFFIC_PAGES} pages of sessions`))
+      noteTraffic(world, `other customers pay ${TRAFFIC_PAGES} pages of sessions`)
       world.stripe.addTraffic({ paid: TRAFFIC_PAGES, account: world.setup.account })
     }
     await pass(ms - TRAFFIC_DELAY_MS)
@@ -148,7 +148,6 @@ export const STEPS = {
   },
   async prune(world) {
     world.trace.note('prune')
-    world.trace.hasLostAccount = world.setup.account !== undefined
     for (const endpoint of ['stripe', 'stripe-refunds']) {
       const { journal, stripe } = world
       const options = { baseUrl: 'https://api.stripe.com', endpoint, scope: SCOPE, journal, fetch: stripe.fetch }
@@ -172,6 +171,11 @@ function pickProcess(world: World, version?: string): Process {
   const worker = world.boot('worker', version)
   worker.killAfter(Math.floor(world.random() * 11))
   return worker
+}
+
+function noteTraffic({ trace, hints }: World, line: string): void {
+  const tick = trace.note(line)
+  if (!hints.customer) trace.traffic.push(tick)
 }
 
 function pickSlowMethod(world: World): string | Card {
@@ -258,14 +262,13 @@ function find(world: World, process: Process): void {
     process,
     'find',
     undefined,
-    async () =>
-      (await process.payments.find(ORDER_ID, { account: world.setup.account })) ?? { status: 'unknown-order' },
+    async () => (await process.payments.find(ORDER_ID, world.hints)) ?? { status: 'unknown-order' },
   )
 }
 
 function cancel(world: World, process: Process): void {
   world.call(process, 'cancel', undefined, async () => ({
-    status: await process.payments.cancel(ORDER_ID, { account: world.setup.account }),
+    status: await process.payments.cancel(ORDER_ID, world.hints),
   }))
 }
 
@@ -275,7 +278,7 @@ function refund(world: World, process: Process): void {
     ['return-1', 500] as const,
     ['rest', undefined] as const,
   ])
-  const params = { id, amount, account: world.setup.account, stripe: { metadata: { return: id } } }
+  const params = { id, amount, ...world.hints, stripe: { metadata: { return: id } } }
   world.call(process, 'refund', id, async () => await process.payments.refund(ORDER_ID, params))
 }
 

@@ -84,9 +84,9 @@ export class Trace {
   readonly refunds: MadeRefund[] = []
   readonly callbacks: Callback[] = []
   readonly losses: Loss[] = []
-  /** Whether the journal was pruned, and so lost the connected account of an ended revision. */
-  hasLostAccount = false
-  /** The ticks at which other customers filled a page of the list of sessions. */
+  /** When the first session of a subscription was requested. */
+  subscriptionTick = Infinity
+  /** The ticks at which other customers filled a page of the list of sessions, unless the shop passes its customer. */
   readonly traffic: number[] = []
   /** Payments that failed after their session had closed: a debit, a voucher, or 3-D Secure after `expire`. */
   readonly failedSessions: { readonly tick: number; readonly id: string; readonly isExpired: boolean }[] = []

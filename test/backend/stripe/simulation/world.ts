@@ -120,6 +120,11 @@ export class World {
     this.order = { amount: 5000, currency, customer, account: setup.account, createdAt, stripe: setup.stripe }
   }
 
+  /** What the shop passes to `find`, `cancel` and `refund`. The manual asks for the customer of a subscription. */
+  get hints(): { readonly account: string | undefined; readonly customer?: string } {
+    return { account: this.setup.account, ...(this.setup.checkout?.subscription && { customer: 'cus_1' }) }
+  }
+
   pick<T>(choices: readonly T[]): T {
     return choices[Math.floor(this.random() * choices.length)] as T
   }
@@ -278,6 +283,7 @@ export class World {
       subject: subject ?? undefined,
     }
     this.trace.requests.push(sent)
+    if (params.get('mode') === 'subscription') this.trace.subscriptionTick = Math.min(this.trace.subscriptionTick, tick)
     const { method, headers, url } = request
     const number = this.stripe.ledger.requests.length
     try {
@@ -323,14 +329,7 @@ export class World {
       !this.trace.charges.some(({ paymentMethod }) => paymentMethod === intent)
     if (!type.startsWith('payment_intent.') && !isFreeSession) return
     const session = isFreeSession ? intent : this.#findSession(intent)
-    // Limit: in a restored journal, an expired session takes the payment of its lost successor for its own, because
-    // the payment of a subscription names no session.
-    const isMistaken = this.setup.checkout?.subscription && this.trace.losses.some(({ fromTick }) => fromTick > 0)
-    if (
-      session &&
-      type === 'payment_intent.payment_failed' &&
-      (isMistaken || this.stripe.session(session).status === 'expired')
-    )
+    if (session && type === 'payment_intent.payment_failed' && this.stripe.session(session).status === 'expired')
       this.trace.failedSessions.push({ tick, id: session, isExpired: true })
     const cause = this.stripe.ledger.requests.findLast(({ key }) => key === request?.idempotency_key)
     if (request && cause?.kind === 'confirm') {
