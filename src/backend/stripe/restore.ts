@@ -111,16 +111,24 @@ export class Restore {
   #chooseLists(account: string | undefined, hasSessions: boolean): List[] {
     const { orders, refunds } = this.#context
     const { hasRefunds, hasReversals } = this.#settings
+    // The ID of each order's only session, or `null` if it has several. Such a session needs no search, which would take
+    // three requests for every abandoned cart. A list is read to its end before its first item is replayed.
+    const onlySessions = new Map<string, string | null>()
     const toPayment = (intent: Intent | undefined): ReturnType<List['toItem']> => {
       if (!intent) return undefined
+      const { id, status, session, key, order } = intent
+      if (session && order !== '' && onlySessions.get(order) !== id)
+        onlySessions.set(order, onlySessions.has(order) ? null : id)
       // Canceled and declined PaymentIntents and expired Checkout Sessions need no entry. An expired session that can
       // still be paid is found through its PaymentIntent.
-      const { status, session, key, order } = intent
       const isDead = session?.status === 'expired' || ['canceled', 'requires_payment_method'].includes(status)
       if (isDead || key === '') return 'skip'
       return {
         group: order || key,
-        replay: async () => (await orders.refresh(intent, account))?.answer?.status !== 'checking',
+        replay: async () => {
+          const isAlone = onlySessions.get(order) === id && this.#gaps.size === 0
+          return (await orders.refresh(intent, account, isAlone))?.answer?.status !== 'checking'
+        },
       }
     }
     const toReversal = (reversal: StripeReversal | undefined): Item | undefined =>
@@ -147,7 +155,7 @@ export class Restore {
     return lists.filter((list) => list !== false)
   }
 
-  /** Reads a list of any length in bounded memory. */
+  /** Reads a list of any length without keeping all of its pages. */
   async *#readOldestFirst(list: List, account: string | undefined): AsyncGenerator<Item[]> {
     const pages: { readonly after: string | undefined; readonly items: Item[] | undefined }[] = []
     let after: string | undefined

@@ -53,6 +53,7 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
   const { revisions, request, stripe, nowMs } = situation
   const search = { kind: 'search' } as const
   if (stripe.found || stripe.isAccountGone) return undefined
+  if (next === 'adopt' && request.kind === 'webhook' && request.isAlone) return undefined
   // Later runs assume that a stored open revision is the order's latest, but a later one may already be paid.
   if (next === 'adopt' || stripe.keyConflict) return search
   if (next === 'anything') {

@@ -33,7 +33,8 @@ export type OrderRequest = {
   | { readonly kind: 'checkout'; readonly checkout: CheckedCheckout }
   | { readonly kind: 'find' }
   | { readonly kind: 'cancel'; readonly ownIntentId?: string | undefined; readonly force?: Decision | undefined }
-  | { readonly kind: 'webhook'; readonly found: FoundIntent }
+  /** `isAlone`: a restore has replayed the order's payments, and has listed no other session of it. */
+  | { readonly kind: 'webhook'; readonly found: FoundIntent; readonly isAlone: boolean }
   | { readonly kind: 'resume' }
 )
 

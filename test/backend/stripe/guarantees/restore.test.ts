@@ -2,7 +2,7 @@
 import { InvalidInputError } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import type { Reversal, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
-import { status } from 'billonce/testing'
+import { savedFailure, status } from 'billonce/testing'
 import type { Stripe, StripeOptions } from 'billonce/testing/stripe'
 import { expect, test, vi } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
@@ -143,7 +143,15 @@ test("restores a busy shop's own orders at Stripe's rate limit", async () => {
   const before = shop.stripe.ledger.requests.length
   await settled(boot(createJournal()).restore({ since }))
   expect(shop.told).toHaveLength(100)
-  expect(shop.stripe.ledger.requests.length - before).toBeLessThan(150 * 5)
+  expect(shop.stripe.ledger.requests.length - before).toBeLessThan(150 * 2.5)
+})
+
+test('keeps the session that the customer has, and expires one that Stripe made after a 500', async () => {
+  const { shop, boot, since } = setUp()
+  shop.stripe.faults.add(savedFailure(500, { kind: 'create-session', times: 1, afterEffect: true }))
+  await settled(shop.payments.checkout(ID, { stripe: PACK, createdAt: since }))
+  await settled(boot(createJournal()).restore({ since }))
+  expect(shop.stripe.ledger.sessions.map(({ status }) => status)).toEqual(['expired', 'open'])
 })
 
 test('restores a subscription, and the refund of its first invoice but not of a renewal', async () => {
