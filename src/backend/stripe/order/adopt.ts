@@ -165,7 +165,8 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   const isOfSession = listed.checkoutDigest !== '' && !listed.session
   // Skip the canceled PaymentIntent of a Checkout Session, and the declined one of a session that has ended. If a
   // session is still payable, it is listed separately.
-  const hasEnded = isIn(slot, 'ended') && slot.state.reason === 'canceled'
+  const isCompleted = isIn(slot, 'paid', 'fulfilled') && slot.session?.digest === listed.checkoutDigest
+  const hasEnded = isCompleted || (isIn(slot, 'ended') && slot.state.reason === 'canceled')
   if (isOfSession && (listed.status === 'canceled' || (hasEnded && classify(listed) === 'idle'))) return undefined
   // A late webhook shows a status from before its session ended. If it is paid after all, another webhook follows.
   if (isOfSession && hasEnded && !stripe.found && listed.status !== 'succeeded') return undefined

@@ -10,7 +10,7 @@ import type { OperationName } from '../../../core/model/key.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import { SEARCH_LAG_MS } from '../api.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
-import type { LagLimit } from '../retrieve.ts'
+import type { LagLimit } from './retrieve.ts'
 import { MAX_SESSION_MS } from '../session.ts'
 import { getAskedAccount, getAskedCreatedAtMs, listOpen } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
@@ -116,7 +116,10 @@ export function planSearch(situation: Situation): SearchPlan {
   const isUnknown = modes.length === 0 && !revisions.some(({ terms }) => terms) && !request.order
   const mode = modes.some(({ isSubscription }) => isSubscription) ? 'subscription' : isUnknown ? 'unknown' : 'payment'
   const isWhole = mayBeLost(situation)
-  const open = planOpenSessions(situation, openFromMs, mode === 'subscription')
+  // `find` opens no way to pay, so the customer's own sessions are enough. A page asks too often to read more.
+  const isEnough = request.kind === 'find' && (request.order ?? accounts.every(({ customer }) => customer))
+  const open =
+    isEnough && !isLost(situation) ? undefined : planOpenSessions(situation, openFromMs, mode === 'subscription')
   // Before a create request, Stripe's idempotency keys reveal a recent payment too.
   const recentPages = request.kind === 'pay' || request.kind === 'checkout' ? 1 : 2
   const lagMs = isLost(situation) ? MAX_SEARCH_LAG_MS : SEARCH_LAG_MS
@@ -151,9 +154,9 @@ function planOpenSessions(
 ): { fromMs: number; toMs: number } | undefined {
   const { request, revisions, stripe, journalSinceMs } = situation
   if (isLost(situation)) return { fromMs, toMs: Infinity }
-  // An open session matters only before a card, a new session or a "no". A page asks too often to read them.
+  // An open session matters only before a card, a new session or a "no".
   const isIdle = request.kind === 'resume' && revisions.every(({ tries }) => tries.length === 0)
-  if (isIdle || (request.kind === 'find' && request.order) || request.kind === 'webhook') return undefined
+  if (isIdle || request.kind === 'webhook') return undefined
   // If this journal has replaced a lost one, every lost session is older than this journal.
   const createdAtMs = findCreatedAtMs(situation)
   const isOlder = createdAtMs === undefined ? isFirstTry(situation) : createdAtMs < journalSinceMs

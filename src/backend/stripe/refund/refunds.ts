@@ -11,9 +11,9 @@ import { isJsonObject } from '../../../core/model/json.ts'
 import { SecretKeyError } from '../api.ts'
 import type { StripeApi } from '../api.ts'
 import type { CallbackRunner, Callbacks, ReportError } from '../callbacks.ts'
-import { createEntry, REFUNDS_ENDPOINT } from '../entry.ts'
+import { createEntry, INTENTS_PATH, REFUNDS_ENDPOINT } from '../entry.ts'
 import { encodeForm } from '../form.ts'
-import { retrieve } from '../retrieve.ts'
+import { parseIntent } from '../intent.ts'
 import type { Orders } from '../order/orders.ts'
 import { findPaid } from '../order/state.ts'
 import type { Revision } from '../order/state.ts'
@@ -160,9 +160,8 @@ export class Refunds {
     const isSame = known?.intentId === intentId && (known.state.kind !== 'made' || known.state.id === reversal.id)
     if (known && isSame) return known.entry
     if (intentId === '' || (reversal.ownId === '' && !hasReversals)) return 'not-ours'
-    const intent = await retrieve(stripe, { intentId, account })
-    if (intent === 'missing') return 'not-ours'
-    if (intent === 'unclear' || 'closedByMs' in intent) return 'unclear'
+    const intent = await stripe.retrieve(account, INTENTS_PATH, intentId, parseIntent)
+    if (typeof intent === 'string') return intent === 'missing' ? 'not-ours' : 'unclear'
     // Refresh the order first, because the journal may not have recorded its payment yet.
     const order = await this.#orders.refreshPayment(intent, account)
     if (order?.answer?.status === 'checking') return 'unclear'

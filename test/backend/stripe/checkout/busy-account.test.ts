@@ -196,6 +196,29 @@ test("the webhooks of a guest's payment read no list", async () => {
   expect([shop.paid.length, countRequests(shop.shop, 'list-sessions')]).toEqual([1, 0])
 })
 
+test('the webhooks of a declined card read no list after the session has completed for free', async () => {
+  const shop = setUp(undefined)
+  const url = await shop.open({ stripe: { ...PACK, allow_promotion_codes: true } })
+  shop.pay(url, DECLINED)
+  shop.pay(url, VISA, { promotionCode: 'FREE' })
+  expect(await shop.find()).toBe('paid')
+  await shop.deliver()
+  expect(countRequests(shop.shop, 'list-sessions')).toBe(0)
+})
+
+test('the webhook of a dispute reads no list, even if the session does not name its payment', async () => {
+  const disputed: string[] = []
+  const shop = setUp(undefined, { expireDuringPayment: 'let-finish' })
+  const url = await shop.open()
+  shop.pay(url, THREE_D_SECURE)
+  expect(await shop.cancel()).toBe('processing')
+  shop.finish(url, 'succeeded')
+  expect(await shop.find()).toBe('paid')
+  shop.stripe.dispute(shop.paid[0]?.id ?? '')
+  await shop.deliver(shop.stripe.events.slice(-1), shop.boot({ onReversed: (id) => void disputed.push(id) }))
+  expect([disputed, countRequests(shop.shop, 'list-sessions')]).toEqual([[ID], 0])
+})
+
 test.each([1, Infinity])('%d 429s on the search never lead to a long list', async (times) => {
   const shop = setUp(undefined)
   await shop.open()
