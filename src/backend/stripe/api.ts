@@ -106,30 +106,44 @@ interface Connection {
   readonly events: PaymentEvents
 }
 
+interface Read {
+  readonly account: string | undefined
+  readonly path: string
+  readonly reply: Reply
+}
+
 /**
  * The reads of one run of an order. A step may take several, and starts over if one fails. It then gets the earlier
  * responses again, so that a retry costs one request.
  */
 export class ReadLog {
-  /** How many reads were sent. */
+  /** The reads of the steps that have succeeded, up to `MAX_KEPT_READS` for each. */
   count = 0
-  #current: { readonly id: string; readonly reply: Reply }[] = []
-  #kept: { readonly id: string; readonly reply: Reply }[] = []
+  #current: Read[] = []
+  #kept: Read[] = []
 
-  async read(id: string, send: () => Promise<Reply>): Promise<Reply> {
-    if (this.#kept[0]?.id !== id) this.#kept = []
+  async read(account: string | undefined, path: string, send: () => Promise<Reply>): Promise<Reply> {
     const kept = this.#kept.shift()
-    if (!kept) this.count += 1
-    const reply = kept?.reply ?? (await send())
-    if (this.#current.length < MAX_KEPT_READS) this.#current.push({ id, reply })
+    const isKept = kept?.path === path && kept.account === account
+    if (!isKept) this.#kept = []
+    const reply = isKept ? kept.reply : await send()
+    if (this.#current.length < MAX_KEPT_READS) this.#current.push({ account, path, reply })
     return reply
   }
 
-  /** Keeps the responses before the first error if the step has failed, and otherwise none. */
-  endStep(hasFailed: boolean): void {
-    const failed = this.#current.findIndex(({ reply }) => reply.kind === 'lost' || reply.status !== 200)
-    this.#kept = hasFailed && failed > 0 ? this.#current.slice(0, failed) : []
-    this.#current = []
+  /**
+   * Keeps the responses before the first error if the step has failed, and otherwise none.
+   *
+   * @returns the {@link describeRejection} of a 400 that the step has failed with
+   */
+  endStep(hasFailed: boolean): string | undefined {
+    const reads = this.#current.splice(0)
+    if (!hasFailed) this.count += reads.length
+    const failed = reads.findIndex(({ reply }) => reply.kind === 'lost' || reply.status !== 200)
+    this.#kept = hasFailed && failed > 0 ? reads.slice(0, failed) : []
+    const last = reads.at(-1)
+    const isRejected = hasFailed && last?.reply.kind === 'http' && last.reply.status === 400
+    return isRejected ? describeRejection({ method: 'GET', path: last.path }, last.reply) : undefined
   }
 }
 
@@ -215,7 +229,10 @@ export class StripeApi {
   ): Promise<ListResult> {
     // https://docs.stripe.com/search#escaping-quotes
     const clauses = metadata.map(([name, value]) => `metadata["${name}"]:"${value.replaceAll(/["\\]/g, '\\$&')}"`)
-    return await this.list(account, `${path}/search`, { query: clauses.join(' OR ') })
+    const send = (): Promise<ListResult> => this.list(account, `${path}/search`, { query: clauses.join(' OR ') })
+    const first = await send()
+    // Ask again before the caller takes a proxy's hiccup for an account without search.
+    return first.kind === 'no-list' ? await send() : first
   }
 
   /** Retrieves one object. `parse` has to reject anything that is not an object of this collection. */
@@ -227,9 +244,20 @@ export class StripeApi {
   ): Promise<T | 'missing' | 'unclear'> {
     const reply = await this.get(account, `${path}/${encodeURIComponent(id)}`)
     if (reply.kind === 'lost') return 'unclear'
-    if (reply.status === 404) return 'missing'
-    const object = reply.status === 200 ? parse(parseReceived(reply.body)) : undefined
+    const json = parseReceived(reply.body)
+    // A 404 without Stripe's error comes from a proxy, and says nothing about the object.
+    if (reply.status === 404 && getField(json, 'error')) return 'missing'
+    const object = reply.status === 200 ? parse(json) : undefined
     return object?.id === id ? object : 'unclear'
+  }
+
+  /** The amount of a payment that is refunded, or is being refunded. `undefined` if Stripe gave no clear response. */
+  async sumRefunds({ intentId, account }: IntentRef): Promise<number | undefined> {
+    const listed = await this.list(account, 'v1/refunds', { payment_intent: intentId })
+    // In test mode, a missing endpoint means no refunds, because a user's fake Stripe may not implement it.
+    if (listed.kind !== 'complete') return listed.kind === 'no-list' && !this.isLive ? 0 : undefined
+    const made = listed.items.filter((refund) => !['failed', 'canceled'].includes(getString(refund, 'status')))
+    return made.reduce<number>((sum, refund) => sum + Number(getField(refund, 'amount')), 0)
   }
 
   /** @returns `undefined` unless the list is complete */
@@ -291,7 +319,7 @@ export class StripeApi {
     const headers = accountHeaders(account)
     const send = (): Promise<Reply> =>
       this.send({ method: 'GET', path, keyHeader: null, contentType: null, headers, body: null })
-    return await (this.#log?.read(`${account} ${path}`, send) ?? send())
+    return await (this.#log?.read(account, path, send) ?? send())
   }
 
   /**

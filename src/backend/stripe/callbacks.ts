@@ -97,6 +97,12 @@ export class CallbackRunner {
     return this.#callbacks[name] !== undefined || (await this.#registry.has(name))
   }
 
+  /** Whether a callback is due for the entry that this process does not have. */
+  lacksDueCallback(entry: JournalEntry): boolean {
+    const due = findDueCallback(entry)
+    return due !== undefined && this.#callbacks[due.name] === undefined
+  }
+
   /**
    * The lease for running `onPaid`. Storing it together with the payment saves a write. A journal with transactions
    * needs no lease.

@@ -26,6 +26,9 @@ export const INTENT_METADATA = {
 /** The decline code for a token or saved card that is used, unknown, or belongs to another customer. */
 export const NEW_CARD_NEEDED = 'new-card-needed'
 
+/** https://docs.stripe.com/payments/bank-debits */
+const DEBIT_TYPES = /_debit$|_bank_account$/
+
 /** The fields of a payment intent that we use. A Checkout Session has the same shape: see session.ts. */
 export interface Intent {
   readonly id: string
@@ -40,6 +43,8 @@ export interface Intent {
   readonly actionUrl: string | undefined
   /** Why the last card was declined. */
   readonly declineCode: string | undefined
+  /** Whether that was a bank debit, which fails only after its caller was told `processing`. */
+  readonly hasFailedDebit: boolean
   readonly customer: string | undefined
   readonly createdAtMs: number
   /** The fields of `INTENT_METADATA`; `''` where the intent has none. */
@@ -84,6 +89,8 @@ export function parseIntent(json: JsonValue | undefined): Intent | undefined {
     actionType: getString(action, 'type'),
     actionUrl: isJsonObject(action) ? findActionUrl(action) : undefined,
     declineCode: isJsonObject(error) ? parseDeclineCode(error) : undefined,
+    hasFailedDebit:
+      status === 'requires_payment_method' && DEBIT_TYPES.test(getString(getField(error, 'payment_method'), 'type')),
     customer: typeof customer === 'string' ? customer : undefined,
     createdAtMs: Number(json['created'] ?? 0) * 1000,
     ...parseMetadata(metadata),
@@ -195,7 +202,8 @@ export function parseCreateResponse(
 export type ConfirmResult =
   /** Stripe accepted the confirm request. `intent` is omitted for a replayed response, whose status may be stale. */
   | { readonly kind: 'accepted'; readonly intent: Intent | undefined }
-  | { readonly kind: 'declined'; readonly code: string }
+  /** `detail` is set if we have only guessed that a rejection is about the card. */
+  | { readonly kind: 'declined'; readonly code: string; readonly detail?: string }
   /** Stripe rejects a parameter or the account, so another card would not help. */
   | { readonly kind: 'rejected'; readonly detail: string }
   /** Stripe did not try the card, because the PaymentIntent's status or settings do not allow it. */
@@ -211,6 +219,8 @@ const CARD_PARAMS = /^(?:payment_method(?!_options)|confirmation_token|mandate|s
 /** Codes about the account and its settings (https://docs.stripe.com/error-codes). */
 const ACCOUNT_CODES =
   /^(?:account_\w+_invalid|account_invalid|country_unsupported|livemode_mismatch|platform_\w+|testmode_charges_only)$/
+/** Some faults of the account have only a message, such as "Your account cannot currently make live charges". */
+const ACCOUNT_MESSAGE = /\byour account\b|business name/i
 
 /** @param describe builds the `detail` of a rejection */
 export function parseConfirmResponse(reply: Reply, describe: () => string): ConfirmResult {
@@ -229,8 +239,12 @@ export function parseConfirmResponse(reply: Reply, describe: () => string): Conf
   // Stripe rejects `off_session` if the PaymentIntent has `setup_future_usage`. The card was not tried.
   if (code === 'payment_intent_unexpected_state' || param === 'off_session') return { kind: 'not-tried' }
   if (reply.status === 402) return { kind: 'declined', code: parseDeclineCode(error) }
-  const isAboutCard = param === '' ? !ACCOUNT_CODES.test(code) : CARD_PARAMS.test(param)
-  return isAboutCard ? { kind: 'declined', code: NEW_CARD_NEEDED } : { kind: 'rejected', detail: describe() }
+  const message = getString(error, 'message')
+  const newCard = { kind: 'declined', code: NEW_CARD_NEEDED } as const
+  if (param === '' ? REMOVED_CARD_MESSAGE.test(message) : CARD_PARAMS.test(param)) return newCard
+  if (param !== '' || ACCOUNT_CODES.test(code) || ACCOUNT_MESSAGE.test(message))
+    return { kind: 'rejected', detail: describe() }
+  return code === '' ? { ...newCard, detail: describe() } : newCard
 }
 
 export type ConfirmOutcome =

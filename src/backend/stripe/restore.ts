@@ -7,6 +7,7 @@
 import { JournalUnavailableError } from '../../core/errors.ts'
 import type { Journal } from '../../core/journal/journal.ts'
 import type { JsonValue } from '../../core/model/json.ts'
+import { MINUTE_MS } from '../../core/model/time.ts'
 import { createdBetween, SecretKeyError } from './api.ts'
 import type { StripeApi } from './api.ts'
 import type { ReportError } from './callbacks.ts'
@@ -28,6 +29,8 @@ const ROUND_DELAY_MS = 1000
 /** Stripe lists the newest first. This many pages wait in memory for their turn, and older ones are read again. */
 const MAX_KEPT_PAGES = 50
 const JOURNAL_PAGE_SIZE = 500
+/** A refund or dispute from just before the backup is not in it if its webhook came later. */
+const WEBHOOK_DELAY_MS = 10 * MINUTE_MS
 
 export interface RestoreContext {
   readonly journal: Journal
@@ -80,10 +83,10 @@ export class Restore {
 
   /** @returns what could not be restored, one sentence each. Everything else is restored all the same */
   async run(): Promise<string[]> {
-    const { journal, onError } = this.#context
+    const { journal, orders, onError } = this.#context
     const { accounts, hasKnownAccounts, hasSessions } = this.#settings
     const required = new Set([...(hasKnownAccounts ? [undefined] : []), ...accounts])
-    const known = hasKnownAccounts ? await scanJournal(journal) : { accounts: [], hasSessions }
+    const known = hasKnownAccounts ? await scanJournal(journal) : { accounts: [], hasSessions, givenUp: [] }
     for (const account of new Set([...required, ...known.accounts])) {
       for (const list of this.#chooseLists(account, hasSessions || known.hasSessions)) {
         const part = describeList(list, account)
@@ -97,35 +100,61 @@ export class Restore {
           }
           if (unclear > 0) this.#gaps.add(`${part}: Stripe gave no clear response about ${unclear} of its items.`)
         } catch (error) {
-          // A seller who has left must not block the restore of all others forever.
-          const isTolerated = list.isOptional || !required.has(account)
+          // A seller who has left must not block the restore of the others.
+          const isTolerated = list.isOptional || account !== undefined
           if (!(error instanceof SecretKeyError && error.isForbidden && isTolerated)) throw error
           onError(new Error(`restore() skipped ${part}. ${error.message}`), undefined)
-          if (!list.isOptional) break
+          if (list.isOptional) continue
+          if (required.has(account))
+            this.#gaps.add(`${part}: Stripe responded with 403. Leave out a seller who has left.`)
+          break
         }
       }
     }
+    // Only a webhook would have told of these payments, and their PaymentIntents are older than the lists.
+    const unclear = await this.#replay(
+      known.givenUp.map(({ operationId, ownIntentId }) => ({
+        group: operationId,
+        replay: async () =>
+          (await orders.run(operationId, { kind: 'find', ownIntentId })).answer?.status !== 'checking',
+      })),
+    )
+    if (unclear > 0) this.#gaps.add(`Stripe gave no clear response about ${unclear} orders that were closed by force.`)
     return [...this.#gaps]
   }
 
   #chooseLists(account: string | undefined, hasSessions: boolean): List[] {
-    const { orders, refunds } = this.#context
+    const { stripe, orders, refunds } = this.#context
     const { hasRefunds, hasReversals } = this.#settings
     // The ID of each order's only session, or `null` if it has several. Such a session needs no search, which would take
     // three requests for every abandoned cart. A list is read to its end before its first item is replayed.
     const onlySessions = new Map<string, string | null>()
+    const payments = new Map<string, Map<string, Intent>>()
+    /** If the order was paid twice and support has refunded one payment, `onPaid` has to get the other. */
+    const replayKept = async (order: string): Promise<boolean> => {
+      const paid = [...(payments.get(order)?.values() ?? [])].toReversed()
+      for (const intent of paid.length > 1 && hasRefunds ? paid : []) {
+        const refunded = await stripe.sumRefunds({ intentId: intent.id, account })
+        if (refunded === undefined) return false
+        if (refunded < intent.amount) return (await orders.refresh(intent, account))?.answer?.status !== 'checking'
+      }
+      return true
+    }
     const toPayment = (intent: Intent | undefined): ReturnType<List['toItem']> => {
       if (!intent) return undefined
       const { id, status, session, key, order } = intent
       if (session && order !== '' && onlySessions.get(order) !== id)
         onlySessions.set(order, onlySessions.has(order) ? null : id)
+      if (!session && order !== '' && status === 'succeeded')
+        payments.set(order, (payments.get(order) ?? new Map<string, Intent>()).set(id, intent))
       // Canceled and declined PaymentIntents and expired Checkout Sessions need no entry. An expired session that can
       // still be paid is found through its PaymentIntent.
       const isDead = session?.status === 'expired' || ['canceled', 'requires_payment_method'].includes(status)
-      if (isDead || key === '') return 'skip'
+      if ((isDead && !intent.hasFailedDebit) || key === '') return 'skip'
       return {
         group: order || key,
         replay: async () => {
+          if (!session && !(await replayKept(order))) return false
           const isAlone = onlySessions.get(order) === id && this.#gaps.size === 0
           return (await orders.refresh(intent, account, isAlone))?.answer?.status !== 'checking'
         },
@@ -177,7 +206,11 @@ export class Restore {
     const { journal, stripe } = this.#context
     const { path, type, isOptional, toItem } = list
     const addGap = (why: string): void => void this.#gaps.add(`${describeList(list, account)}: ${why}.`)
-    const query = { ...createdBetween(this.#settings.sinceMs), type, starting_after: after }
+    const query = {
+      ...createdBetween(this.#settings.sinceMs - (isOptional ? WEBHOOK_DELAY_MS : 0)),
+      type,
+      starting_after: after,
+    }
     const pass = await repeatUntilClear(journal, async () => {
       const value = await stripe.list(account, path, query, 1)
       return value.kind === 'unclear' ? value : { kind: 'done', value }
@@ -222,16 +255,27 @@ export class Restore {
   }
 }
 
-/** The connected accounts that the journal's orders name, and whether any of them has a Checkout Session. */
-async function scanJournal(journal: Journal): Promise<{ accounts: Iterable<string>; hasSessions: boolean }> {
+interface KnownOrders {
+  readonly accounts: Iterable<string>
+  readonly hasSessions: boolean
+  /** The payments that a person has given up on with `cancel` and `force`. */
+  readonly givenUp: readonly { readonly operationId: string; readonly ownIntentId: string }[]
+}
+
+async function scanJournal(journal: Journal): Promise<KnownOrders> {
   const accounts = new Set<string>()
+  const givenUp: KnownOrders['givenUp'][number][] = []
   let hasSessions = false
   const pages = journal.listPages('list', (after) => journal.store.list(journal.place, JOURNAL_PAGE_SIZE, after))
   for await (const { entries } of pages) {
     for (const account of entries.map(getAccount)) if (account !== undefined) accounts.add(account)
     hasSessions ||= entries.some(({ request }) => request.path === SESSIONS_PATH)
+    for (const { operationId, evidence } of entries)
+      for (const { source, found, receiptId } of evidence)
+        if (source === 'decision' && found === 'not-applied' && receiptId)
+          givenUp.push({ operationId, ownIntentId: receiptId })
   }
-  return { accounts, hasSessions }
+  return { accounts, hasSessions, givenUp }
 }
 
 function describeList({ path }: List, account: string | undefined): string {

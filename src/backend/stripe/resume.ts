@@ -12,7 +12,7 @@ import type { CallbackRunner, ReportError } from './callbacks.ts'
 import { isCallbackRecord } from './order/state.ts'
 import { Pacer } from './pacer.ts'
 import type { PaymentsResumeSummary } from './payments.ts'
-import { getRetryDelayMs, getTurn, readSchedule, withSchedule } from './schedule.ts'
+import { getBystanderTurn, getRetryDelayMs, getTurn, readSchedule, withSchedule } from './schedule.ts'
 import type { Poll, Schedule, Turn, Waiting } from './schedule.ts'
 
 /** How many orders that were declined long ago one run checks. */
@@ -31,13 +31,16 @@ export interface Checker {
   describe(entry: JournalEntry, nowMs: number, poll?: Poll): Waiting | undefined
   /** Whether a schedule may be written to the entry. Without one, the entry is due in every run. */
   canSchedule?(entry: JournalEntry): boolean
-  /**
-   * Asks Stripe, finishes what is owed, and runs the callbacks that are due.
-   *
-   * @param maySend returns `false` once the run has to end
-   * @param knownUntilMs the start of the last check, if it succeeded and may be relied on; otherwise 0
-   */
-  check(entry: JournalEntry, maySend: () => boolean, knownUntilMs: number): Promise<CheckResult>
+  /** Asks Stripe, finishes what is owed, and runs the callbacks that are due. */
+  check(entry: JournalEntry, context: CheckContext): Promise<CheckResult>
+}
+
+export interface CheckContext {
+  /** Returns `false` once the run has to end. */
+  readonly maySend: () => boolean
+  /** The start of the last check, if it succeeded and may be relied on; otherwise 0. */
+  readonly knownUntilMs: number
+  readonly isRestoring: boolean
 }
 
 export interface CheckResult {
@@ -61,7 +64,7 @@ export interface ResumeContext {
 }
 
 export interface ResumeSettings {
-  /** `due`: only what is due. `recent`: also everything else, but dormant orders in rotation. `all`: no exceptions. */
+  /** `due`: only what is due. `recent`: also everything else, but dormant orders in rotation. `all`: no exceptions, for a restore. */
   readonly checks: 'due' | 'recent' | 'all'
   readonly timeLimitMs?: number | undefined
   readonly signal?: AbortSignal | undefined
@@ -172,7 +175,8 @@ export class ResumeRun {
         const waiting = checker.describe(entry, nowMs)
         if (!waiting) continue
         const schedule = readSchedule(entry, nowMs)
-        const turn = getTurn(schedule, waiting, nowMs)
+        const isForOthers = waiting.kind === 'callback' && this.#context.callbacks.lacksDueCallback(entry)
+        const turn = isForOthers ? getBystanderTurn(schedule, entry, nowMs) : getTurn(schedule, waiting, nowMs)
         const cutOffSinceMs = schedule.isCutOff ? schedule.failingSinceMs : undefined
         const isDormant = waiting.kind === 'poll' && waiting.isDormant
         if (turn.isDue || this.#settings.checks !== 'due')
@@ -210,7 +214,7 @@ export class ResumeRun {
     const rateLimits = stripe.rateLimitedCount
     const knownUntilMs = isDueOnly && before.failingSinceMs === undefined ? before.checkedAtMs : 0
     const result = await checker
-      .check(job.entry, () => !signal.aborted, knownUntilMs)
+      .check(job.entry, { maySend: () => !signal.aborted, knownUntilMs, isRestoring: this.#settings.checks === 'all' })
       .catch((error: unknown) => {
         this.#report(error, job)
         return THROWN

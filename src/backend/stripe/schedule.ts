@@ -7,7 +7,7 @@ const MAX_PRIORITY_MS = 15 * MINUTE_MS
 /** Owed work gets its priority back when its idempotency key has less time left. */
 const KEY_END_PRIORITY_MS = 3 * HOUR_MS
 const MAX_OWED_DELAY_MS = HOUR_MS
-/** For a poll, and for a request that has failed for this long, such as one for a seller who has left. */
+/** For a request that has failed for this long, such as one for a seller who has left. */
 const MAX_DELAY_MS = DAY_MS
 /** The costliest poll. A check that takes more has also searched, which the next one will not. */
 const MAX_POLL_READS = 4
@@ -85,9 +85,20 @@ export function getTurn(schedule: Schedule, waiting: Waiting, nowMs: number): Tu
   return isDue ? { isDue, rank: 1, waitingSinceMs: dueAtMs } : { isDue, rank: 2, waitingSinceMs: checkedAtMs }
 }
 
+/**
+ * The turn in a process that lacks the entry's due callback. The entry stays due for the process that has it, and this
+ * one only polls it.
+ */
+export function getBystanderTurn(schedule: Schedule, { highestWallMs }: JournalEntry, nowMs: number): Turn {
+  const { checkedAtMs } = schedule
+  const pollAtMs = getNextPollAtMs(highestWallMs, checkedAtMs, { waitsFor: 'person', reads: 1 })
+  const dueAtMs = Math.max(schedule.dueAtMs ?? 0, checkedAtMs < highestWallMs ? 0 : pollAtMs)
+  return getTurn({ ...schedule, dueAtMs }, { kind: 'poll', nextAtMs: pollAtMs, isDormant: false }, nowMs)
+}
+
 /** How long to wait before trying again, after checks have failed for `failingMs`. */
 export function getRetryDelayMs(waiting: Waiting, failingMs: number, nowMs: number): number {
-  if (waiting.kind === 'poll') return Math.min(failingMs, MAX_DELAY_MS, waiting.nextAtMs - nowMs)
+  if (waiting.kind === 'poll') return Math.min(failingMs, waiting.nextAtMs - nowMs)
   // Try ever more often towards the end of the key's window, so that no back-off outlasts it.
   const keyLeftMs = waiting.kind === 'request' && waiting.keyEndsAtMs > nowMs ? waiting.keyEndsAtMs - nowMs : Infinity
   const maxMs = waiting.kind === 'request' && failingMs > MAX_DELAY_MS ? MAX_DELAY_MS : MAX_OWED_DELAY_MS

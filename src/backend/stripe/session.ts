@@ -49,6 +49,7 @@ export function parseSession(json: JsonValue | undefined): Session | undefined {
     // Withhold the URL here. Only `payments.checkout` may hand it out, after checking that the parameters still match.
     actionUrl: undefined,
     declineCode: undefined,
+    hasFailedDebit: false,
     // Ignore a customer that Stripe created for a guest, because that ID does not identify the merchant's customer.
     customer: getString(json, 'customer_creation') === '' ? customer : undefined,
     createdAtMs: created * 1000,

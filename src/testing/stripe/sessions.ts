@@ -138,10 +138,12 @@ export class Sessions {
     const path = Object.values(readMap(params, 'expand')).find((value) => !value.startsWith('data.'))
     if (path) throw malformed(`This property cannot be expanded (${path}). Try data.${path}.`, { param: 'expand' })
     readChoice(params, 'status', ['complete', 'expired', 'open'])
-    const filters = (['customer', 'payment_intent', 'status', 'subscription'] as const).filter((name) => name in params)
-    const matching = this.listAll(account).filter((session) =>
-      filters.every((name) => session[name] === readString(params, name)),
-    )
+    const names = (['customer', 'payment_intent', 'status', 'subscription'] as const).filter((name) => name in params)
+    const filters = names.map((name) => ({ name, value: readString(params, name) }))
+    const matching: CheckoutSession[] = []
+    for (const record of this.records.values())
+      if (record.account === account && filters.every(({ name, value }) => record.session[name] === value))
+        matching.push(record.session)
     return paginate('/v1/checkout/sessions', matching.reverse(), params)
   }
 

@@ -1,11 +1,22 @@
 /** What `onError` learns when Stripe rejects a request, and the permissions that a restricted key needs. */
 import { memoryJournal } from 'billonce'
 import type { PaymentEvent } from 'billonce/stripe'
+import { status } from 'billonce/testing'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
 import { settled, virtualTime } from '../../support/world.ts'
 import { PACK } from './checkout/hosted-shop.ts'
-import { DECLINED, ID, postCharge, runJob, saveCard, stripeError, VISA } from './guarantees/actions.ts'
+import {
+  DECLINED,
+  ID,
+  lastIntent,
+  postCharge,
+  runJob,
+  saveCard,
+  sendWebhook,
+  stripeError,
+  VISA,
+} from './guarantees/actions.ts'
 import { chairs, openShop } from './shop.ts'
 
 virtualTime()
@@ -117,4 +128,31 @@ test("the manual's permissions are enough for a restricted key", async () => {
 test.each(PERMISSIONS)('onError names the missing permission %s', async (missing) => {
   const { errors } = await useEverything(PERMISSIONS.filter((permission) => permission !== missing))
   expect(errors.join()).toContain(`rak_${missing.replace(/_(read|write)$/, '')}`)
+})
+
+test.each([
+  ['Your account cannot currently make live charges.', 'not-possible'],
+  ['Something else is wrong.', 'new-card-needed'],
+])('a confirm that Stripe rejects with only the message "%s" is reported', async (text, code) => {
+  const { shop } = setUp({ faults: [stripeError(400, { message: text }, { kind: 'confirm' })] })
+  expect([await postCharge(shop, VISA), shop.errors.map(String)]).toEqual([code, [expect.stringContaining(text)]])
+})
+
+test.each([
+  ['list-sessions', 'checkout', 'GET /v1/checkout/sessions'],
+  ['expire-session', 'cancel', '/expire'],
+] as const)('a rejected %s is reported once', async (kind, call, endpoint) => {
+  const { shop, calls } = setUp({ faults: [stripeError(400, { message }, { kind })] })
+  await settled<unknown>(calls[call]())
+  expect(shop.errors.map(String)).toEqual([expect.stringMatching(`${endpoint} with 400.*${REASON}`)])
+  expect(String(shop.errors)).not.toContain('SecretPart')
+})
+
+test("a dispute is not acknowledged after a proxy's 404 for its payment", async () => {
+  const { shop, reversals } = setUp()
+  await postCharge(shop, VISA)
+  shop.stripe.dispute(lastIntent(shop))
+  shop.stripe.faults.add(status(404, { kind: 'retrieve', times: 1, body: 'Not Found' }))
+  const send = (): Promise<number> => sendWebhook(shop, 'charge.dispute.created')
+  expect([await send(), await send(), reversals]).toEqual([503, 200, ['dispute']])
 })

@@ -49,7 +49,8 @@ function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step
   const isOnlyPayable = revisions.every((other) => other === revision || isIn(other, 'ended'))
   const savedCard = request.kind === 'resume' && isOnlyPayable ? cardTry.savedCard : undefined
   if (!isIn(revision, 'open')) {
-    if (savedCard === undefined) return fail()
+    // Canceling a draft leaves no trace at Stripe, so a restored journal cannot know that the order is still to be paid.
+    if (savedCard === undefined || (request.kind === 'resume' && request.isRestoring)) return fail()
     return isLeasedToThisRun(cardTry, situation)
       ? { kind: 'create', draft: revision }
       : takeOver(revision, cardTry, situation)

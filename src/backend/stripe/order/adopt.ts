@@ -11,9 +11,9 @@ import type { Intent } from '../intent.ts'
 import { MAX_SESSION_MS } from '../session.ts'
 import { createRevision, getNextNumber } from './new-revision.ts'
 import { searchBefore } from './search-plan.ts'
-import { getAskedAccount, listOpen, toRef, update, WAIT } from './situation.ts'
+import { getAskedAccount, getOwnIntentId, listOpen, toRef, update, WAIT } from './situation.ts'
 import type { FoundIntent, Situation, Step } from './situation.ts'
-import { findEndRecord, findPaid, isClosed, isIn, isInAccount } from './state.ts'
+import { findEndRecord, findPaid, isClosed, isIn, isInAccount, isMerchants } from './state.ts'
 import type { Revision, SessionTerms, Terms } from './state.ts'
 import { endRevision } from './tries.ts'
 
@@ -55,15 +55,16 @@ export function recover(situation: Situation): Step | undefined {
  */
 export function adoptOwnIntent(situation: Situation): Step | undefined {
   const { name, revisions, request, stripe } = situation
-  const { ownIntentId: intentId } =
-    (request.kind === 'checkout' ? request.checkout : request.kind === 'cancel' ? request : request.order) ?? {}
+  const intentId = getOwnIntentId(request)
   if (intentId === undefined || stripe.missing.has(intentId) || stripe.isAccountGone) return undefined
-  if (isOnRecord(intentId, revisions) || findEndRecord(revisions, intentId)) return undefined
+  if (isOnRecord(intentId, revisions)) return undefined
+  const ended = revisions.find((revision) => findEndRecord([revision], intentId))
+  if (ended) return recheckGivenUp(ended, intentId, situation)
   const account = getAskedAccount(request)
   const [first] = revisions
   if (first) {
     // A paid order that began with the merchant's PaymentIntent needs no request, even if an earlier version ended it.
-    if (findPaid(revisions) && !(first.terms ?? first.session)) return undefined
+    if (findPaid(revisions) && isMerchants(first)) return undefined
     const intent = stripe.intents.get(intentId)
     if (!intent) return { kind: 'retrieve', ref: { intentId, account }, mayBeMissing: true }
     if (intent.status === 'canceled' || (intent.scope === name.scope && intent.order === name.operationId))
@@ -76,6 +77,18 @@ export function adoptOwnIntent(situation: Situation): Step | undefined {
   }
   const state = { kind: 'open', intentId, phase: 'unpaid' } as const
   return update({ ...createRevision(situation, getNextNumber(situation), state), account })
+}
+
+/** Reopens a revision that a person has given up on, if its money has arrived after all. */
+function recheckGivenUp(revision: Revision, intentId: string, situation: Situation): Step | undefined {
+  const { revisions, request, stripe } = situation
+  const isGivenUp = isIn(revision, 'ended') && findEndRecord([revision], intentId)?.source === 'decision'
+  if (!isGivenUp || stripe.isSecretKeyRejected) return undefined
+  const account = revision.account ?? getAskedAccount(request)
+  const intent = stripe.intents.get(intentId)
+  if (!intent) return { kind: 'retrieve', ref: { intentId, account }, mayBeMissing: true }
+  const isNew = intent.status === 'succeeded' && !isOnRecord(toPayment(intent).id, revisions)
+  return isNew ? update(withIntent(revision, intent, account)) : undefined
 }
 
 /** The next step for the PaymentIntents and Checkout Sessions that a webhook or a search has found, if any. */
@@ -218,8 +231,10 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   const adopted = withIntent(target, current, account)
   // If the order's last payment is a failed bank debit, the merchant may never have been notified. Store the revision
   // as open, so that the next step records the failure and makes `onFailed` due.
-  const isLastFailure =
-    current.session?.status === 'complete' && !stripe.found?.some((other) => other.revisionNumber > revisionNumber)
+  const isLast = !stripe.found?.some((other) => other.revisionNumber > revisionNumber)
+  if (isLast && current.hasFailedDebit)
+    return update({ ...adopted, state: { kind: 'open', intentId: current.id, phase: 'processing' } })
+  const isLastFailure = isLast && current.session?.status === 'complete'
   return update(status === 'canceled' && !isLastFailure ? endRevision(adopted, 'canceled') : adopted)
 }
 

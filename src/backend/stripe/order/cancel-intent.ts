@@ -3,12 +3,12 @@
  * can never be paid, we must not create a replacement, or report a payment attempt as failed.
  */
 import { describeOperation } from '../../../core/errors.ts'
-import { DAY_MS } from '../../../core/model/time.ts'
+import { DAY_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import { hasVoucherOut, toAnswer } from '../intent.ts'
 import { createClosingRevision } from './new-revision.ts'
 import { listOpen, toRef, update, WAIT } from './situation.ts'
 import type { Decision, Situation, Step } from './situation.ts'
-import { findPaid, isClosed, withEndRecord } from './state.ts'
+import { findPaid, getExpiresAtMs, isClosed, isMerchants, withEndRecord } from './state.ts'
 import type { RevisionIn } from './state.ts'
 import { dropTries, endRevision, finish } from './tries.ts'
 
@@ -20,20 +20,51 @@ export function cancelIntent(revision: RevisionIn<'open'>, situation: Situation)
   const { entry, state } = revision
   const attempt = situation.stripe.cancels.get(state.intentId)
   const intent = situation.stripe.intents.get(state.intentId)
-  if (!attempt?.isCurrent) return { kind: 'cancel', ref: toRef(revision) }
+  // Only an open session can be expired, so retrieve one first whose time is up.
+  const isOver = intent?.session
+    ? intent.session.status !== 'open'
+    : !intent && revision.session && situation.nowMs > getExpiresAtMs(revision)
+  if (!attempt?.isCurrent && !isOver) return { kind: 'cancel', ref: toRef(revision) }
   if (!intent) return { kind: 'retrieve', ref: toRef(revision) }
-  if (toAnswer(intent).status === 'processing') return finish(situation, { status: 'processing' })
+  const answer = toAnswer(intent)
+  if (answer.status === 'processing' || !attempt) return finish(situation, { status: 'processing' })
+  const error = `${describeOperation(entry)}: Stripe refuses to cancel ${state.intentId}, so nothing else may pay the order. ${attempt.detail}`
   // An OXXO or Boleto voucher cannot be canceled before it expires
   // (https://docs.stripe.com/payments/oxxo/accept-a-payment). Stripe may likewise reject expiring a Checkout Session
   // whose customer is in 3-D Secure. Treat such a payment as processing, so that it ends in `onPaid` or `onFailed`.
   if (attempt.rejections > 0 && hasVoucherOut(intent)) {
     if (state.phase === 'processing') return finish(situation, { status: 'processing' })
-    return update({ ...dropTries(revision, revision.tries, situation.nowMs), state: { ...state, phase: 'processing' } })
+    const waiting = {
+      ...dropTries(revision, revision.tries, situation.nowMs),
+      state: { ...state, phase: 'processing' },
+    } as const
+    const isExplained = !intent.session || intent.session.intentStatus !== undefined
+    return { kind: 'update', revision: waiting, error: isExplained ? undefined : error }
   }
   // Retry once after a rejected cancel request: the status may have changed between the cancel and the retrieve.
   if (attempt.rejections < 2) return WAIT
-  const error = `${describeOperation(entry)}: Stripe refuses to cancel ${state.intentId}, so nothing else may pay the order. If it belongs to a Checkout Session that your own code created, expire that session.`
-  return finish(situation, { status: 'refused', code: 'not-possible' }, error)
+  const advice = `${error} If it belongs to a Checkout Session that your own code created, expire that session.`
+  if (answer.status !== 'requires-action') return finish(situation, { status: 'refused', code: 'not-possible' }, advice)
+  // The customer can still complete 3-D Secure, so this is no "no".
+  return finish(situation, 'card' in situation.request ? answer : { status: 'checking' }, advice)
+}
+
+/**
+ * Cancels what the customer could still complete while another payment of the order is under way. Adopting that payment
+ * has tried to, but must not wait for it.
+ */
+export function cancelRival(situation: Situation): Step | undefined {
+  const { request, revisions, stripe, nowMs } = situation
+  const live = listOpen(situation).filter(({ state }) => state.phase !== 'unpaid')
+  const payable = live.filter(({ state }) => state.phase === 'awaiting-action')
+  const rival = payable.find((revision) => !isMerchants(revision))
+  if (!rival) return undefined
+  if (!findPaid(revisions)) return live.length > 1 ? cancelIntent(rival, situation) : undefined
+  // The caller of a paid order does not wait. A write makes the revision due, so the background work cancels it soon.
+  const isLeftOver = request.kind !== 'resume' && stripe.cancels.has(rival.state.intentId)
+  return isLeftOver && (rival.lastTryAtMs ?? 0) < nowMs - MINUTE_MS
+    ? update({ ...rival, lastTryAtMs: nowMs })
+    : undefined
 }
 
 /**
@@ -45,11 +76,12 @@ export function giveUpOpen(decision: Decision, situation: Situation): Step | und
   const [open] = listOpen(situation)
   if (!open) return undefined
   const { entry, state, session, failures, subscriptionId } = open
-  const step = stripe.isAccountGone ? undefined : cancelIntent(open, situation)
+  const step = stripe.isAccountGone || stripe.missing.has(state.intentId) ? undefined : cancelIntent(open, situation)
   if (step && step.kind !== 'finish') return step
+  const current = stripe.intents.get(state.intentId)?.session
   const isStuck =
     step?.answer?.status !== 'processing' ||
-    stripe.intents.get(state.intentId)?.session?.status === 'expired' ||
+    (current?.status === 'expired' && current.intentStatus !== 'processing') ||
     subscriptionId !== undefined ||
     nowMs - (open.lastTryAtMs ?? entry.namedAtMs) >= MAX_PROCESSING_MS
   if (!isStuck) return step

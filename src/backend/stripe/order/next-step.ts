@@ -15,7 +15,7 @@ import { failSupersededTry, settleAbandonedTries } from './abandoned-tries.ts'
 import { adoptOwnIntent, hasTerms, recover } from './adopt.ts'
 import { answerPaid } from './answer-paid.ts'
 import { hasJustReleased, isReleaseDue, releaseHeldFailures, tidyUpCallbacks } from './callback-timing.ts'
-import { cancelIntent, giveUpOpen } from './cancel-intent.ts'
+import { cancelIntent, cancelRival, giveUpOpen } from './cancel-intent.ts'
 import { deriveTryId, isOffSession, isSavingCard } from './card.ts'
 import type { Card } from './card.ts'
 import type { CheckedCheckout } from './checkout-input.ts'
@@ -23,9 +23,9 @@ import type { CheckedOrder } from './input.ts'
 import { createClosingRevision, createDraft, createSessionDraft } from './new-revision.ts'
 import { recordCreate, recordIntents, recordPayment } from './observe.ts'
 import { canJournalVouch, findCreatedAtMs, searchBefore } from './search-plan.ts'
-import { listOpen, toRef, update, WAIT, WAIT_FOR_OTHER_CALL } from './situation.ts'
+import { getOwnIntentId, listOpen, toRef, update, WAIT, WAIT_FOR_OTHER_CALL } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, FREE_PAYMENT_ID, isClosed, isIn } from './state.ts'
+import { findPaid, FREE_PAYMENT_ID, isClosed, isIn, isMerchants } from './state.ts'
 import type { Revision, RevisionIn, Terms } from './state.ts'
 import {
   endRevision,
@@ -108,8 +108,12 @@ function guard(step: Step, situation: Situation): Step {
  * Returns the next cleanup step, if any. It ends a draft that is no longer needed, or removes payment attempts and due
  * `onFailed` calls that a payment or a later revision has made obsolete.
  */
-function tidyUp({ revisions }: Situation): Step | undefined {
+function tidyUp(situation: Situation): Step | undefined {
+  const { revisions } = situation
   const isPaid = findPaid(revisions) !== undefined
+  // For billonce 0.3.0 and earlier, an order is closed only if its last revision says so.
+  if (!isPaid && isClosed(revisions) && !isIn(revisions.at(-1), 'closed'))
+    return update(createClosingRevision(situation))
   const laterTryIds = new Set<string>()
   for (const revision of revisions.toReversed()) {
     if (isIn(revision, 'draft') && (isPaid || revision !== revisions.at(-1)))
@@ -128,13 +132,15 @@ function tidyUp({ revisions }: Situation): Step | undefined {
 function serve(situation: Situation): Step {
   const { revisions, request } = situation
   const paid = findPaid(revisions)
+  const rival = cancelRival(situation)
+  if (rival) return rival
   if (request.kind === 'webhook' || request.kind === 'resume') return checkInBackground(situation, paid !== undefined)
   const first =
     adoptOwnIntent(situation) ?? (request.kind === 'cancel' && request.force && giveUpOpen(request.force, situation))
   if (first) return first
   if (paid) return answerPaid(situation, paid)
   if (request.kind === 'cancel' || isClosed(revisions)) return close(situation)
-  const refusal = request.kind === 'find' ? undefined : refuseOtherMode(situation)
+  const refusal = request.kind === 'find' ? undefined : (refuseOtherMode(situation) ?? refuseUnknownIntent(situation))
   if (refusal) return refusal
   switch (request.kind) {
     case 'pay':
@@ -164,6 +170,14 @@ function refuseOtherMode(situation: Situation): Step | undefined {
     ? ['a one-time payment', 'a subscription']
     : ['a subscription', 'a card or a session in the mode payment']
   const error = `${describeOperation(other.entry)} is ${is}, so ${cannot} cannot pay it. Nothing was charged. Use another order ID.`
+  return answerNo(situation, NOT_POSSIBLE, error)
+}
+
+/** Refuses to pay an order beside a PaymentIntent that the merchant has named, and that we cannot check. */
+function refuseUnknownIntent(situation: Situation): Step | undefined {
+  const intentId = getOwnIntentId(situation.request)
+  if (intentId === undefined || !situation.stripe.missing.has(intentId)) return undefined
+  const error = `Stripe does not know ${intentId}, the intent of ${situation.name.operationId}. Nothing was charged. It has to be in the order's account, and in the mode (test, live) of the secretKey.`
   return answerNo(situation, NOT_POSSIBLE, error)
 }
 
@@ -294,8 +308,7 @@ function hasUsedAllIntents({ revisions, request: { order } }: Situation): boolea
 function replaceIntent(revision: RevisionIn<'open'>, situation: Situation): Step {
   const { cancels } = situation.stripe
   const hasReplaced = [...cancels.values()].some((attempt) => attempt.hasReplaced)
-  const isMerchants = !(revision.terms ?? revision.session)
-  const isSecond = hasReplaced && !isMerchants && !cancels.has(revision.state.intentId)
+  const isSecond = hasReplaced && !isMerchants(revision) && !cancels.has(revision.state.intentId)
   return isSecond ? finish(situation, CHECKING) : cancelIntent(revision, situation)
 }
 

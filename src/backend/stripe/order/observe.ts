@@ -11,7 +11,7 @@ import type { Intent } from '../intent.ts'
 import { withIntent } from './adopt.ts'
 import { update } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, isIn, withEndRecord } from './state.ts'
+import { findPaid, isIn, isMerchants, withEndRecord } from './state.ts'
 import type { Phase, Revision, RevisionIn, Try, UnusedKey } from './state.ts'
 import { dropTries, endRevision, hasLegacyTry, isAbandoned } from './tries.ts'
 
@@ -85,7 +85,7 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
 
 /** Ends a revision that can never be paid, and makes `onFailed` or `onExpired` due where they apply. */
 function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situation): Revision {
-  const { state, terms, session, failures, subscriptionId } = revision
+  const { state, failures, subscriptionId } = revision
   const { request, nowMs } = situation
   // If the payment was processing, its caller has not been told of the failure. So `onFailed` is due, unless the
   // merchant's own code is canceling the order. A bank debit in Checkout can also begin and fail between two polls. Then only
@@ -108,7 +108,7 @@ function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situ
   }
   // Remember the IDs that we will meet again without their final status: a failed session in a list, and the merchant's
   // own PaymentIntent in every call. Each would otherwise cost more requests.
-  return isComplete || !(terms ?? session) ? withEndRecord(ended, intent.id, { atMs: nowMs }) : ended
+  return isComplete || isMerchants(revision) ? withEndRecord(ended, intent.id, { atMs: nowMs }) : ended
 }
 
 /** Records a payment. Pending attempts and due `onFailed` calls are dropped, because the order is now paid. */

@@ -30,7 +30,7 @@ export interface OrderResult {
   readonly revisions: readonly Revision[]
   /** Whether this call tried to run `onPaid` or `onFailed`, and one of them still has to run. */
   readonly isCallbackDue: boolean
-  /** What the call has read from Stripe, by ID, and how many reads it has sent. */
+  /** What the call has read from Stripe, by ID, and how many reads that took. */
   readonly intents: ReadonlyMap<string, Intent>
   readonly reads: number
 }

@@ -4,13 +4,13 @@ import { isFinal, OPEN_STATES } from '../../../core/model/entry.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
 import { DAY_MS } from '../../../core/model/time.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
-import type { Checker, CheckResult } from '../resume.ts'
+import type { CheckContext, Checker, CheckResult } from '../resume.ts'
 import { getNextPollAtMs } from '../schedule.ts'
 import type { Poll, Waiting } from '../schedule.ts'
 import { listUnheld } from './callback-timing.ts'
 import { MAX_DRAFT_AGE_MS } from './next-step.ts'
 import type { Orders } from './orders.ts'
-import { decodeRevision, isIn, isOrderEntry } from './state.ts'
+import { decodeRevision, getExpiresAtMs, isIn, isOrderEntry } from './state.ts'
 
 /** A declined order counts as dormant after this long without a payment attempt. */
 const DORMANT_AFTER_MS = 7 * DAY_MS
@@ -45,7 +45,8 @@ export class OrderChecker implements Checker {
   }
 
   describe(entry: JournalEntry, nowMs: number, lastPoll?: Poll): Waiting | undefined {
-    const { state, session, tries, failures, lease, lastTryAtMs } = decodeRevision(entry)
+    const revision = decodeRevision(entry)
+    const { state, session, tries, failures, lease, lastTryAtMs } = revision
     if (state.kind === 'overruled') return { kind: 'request', keyEndsAtMs: Infinity }
     if (isFinal(entry)) return undefined
     const keyEndsAtMs = Math.min(...tries.map(({ beganAtMs }) => beganAtMs + KEY_WINDOW_MS))
@@ -73,7 +74,7 @@ export class OrderChecker implements Checker {
     let changesAtMs = keyEndsAtMs > nowMs ? keyEndsAtMs : Infinity
     if (session && isWithCustomer) {
       // Stripe's clock may be behind ours, so keep polling if the session is still open after its expiry.
-      const expiresAtMs = session.expiresAtMs ?? entry.namedAtMs + DAY_MS
+      const expiresAtMs = getExpiresAtMs(revision)
       changesAtMs = Math.min(changesAtMs, getNextPollAtMs(expiresAtMs, Math.max(nowMs, expiresAtMs), poll))
     }
     return { kind: 'poll', nextAtMs: Math.min(pollAtMs, changesAtMs), isDormant: false }
@@ -86,8 +87,8 @@ export class OrderChecker implements Checker {
     return !isFinal(entry) && decodeRevision(entry).tries.length <= stored.length
   }
 
-  async check({ operationId, key }: JournalEntry, maySend: () => boolean): Promise<CheckResult> {
-    const result = await this.#orders.run(operationId, { kind: 'resume' }, maySend)
+  async check({ operationId, key }: JournalEntry, { maySend, isRestoring }: CheckContext): Promise<CheckResult> {
+    const result = await this.#orders.run(operationId, { kind: 'resume', isRestoring }, maySend)
     const { answer, revisions, isCallbackDue, intents, reads } = result
     const revision = revisions.find(({ entry }) => entry.key === key)
     // A voucher, or the 3-D Secure of an expired session, is stored as processing although no bank is moving money.

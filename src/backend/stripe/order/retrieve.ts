@@ -84,7 +84,7 @@ async function applyUnnamedIntent(
 
   // The account is too busy to read it all. Search instead, and list only what the search index may still lack.
   const searched = await stripe.search(account, INTENTS_PATH, [[INTENT_METADATA.key, key]])
-  if (searched.kind === 'rejected' || searched.kind === 'no-list')
+  if (searched.kind === 'rejected' || (searched.kind === 'no-list' && !stripe.isLive))
     return apply(await stripe.listAll(account, INTENTS_PATH, range, parseIntent))
   const hits = stripe.parseAll(searched, parseIntent)
   const newest = stripe.parseAll({ ...page, kind: 'complete' }, parseIntent)

@@ -15,11 +15,9 @@ import { parseCreateResponse, parseIntent } from '../intent.ts'
 import type { Intent } from '../intent.ts'
 import { repeatUntilClear } from '../polling.ts'
 import type { Pass } from '../polling.ts'
-import { getField, getString } from '../response.ts'
 import { retrieve } from './retrieve.ts'
 import type { LagLimit, Retrieved } from './retrieve.ts'
 import { parseSession } from '../session.ts'
-import { isOnRecord } from './adopt.ts'
 import type { ExpiringCache } from './cache.ts'
 import { deriveTryId, findSavedCard } from './card.ts'
 import { MIN_LIFETIME_MS } from './checkout-input.ts'
@@ -27,8 +25,9 @@ import { createOrderName } from './new-revision.ts'
 import { nextStep } from './next-step.ts'
 import type { IntentSearch } from './search.ts'
 import { planLagLimit, planSearch } from './search-plan.ts'
+import { listOpen } from './situation.ts'
 import type { OrderAnswer, OrderRequest, Situation, StripeFacts, StripeStep } from './situation.ts'
-import { isIn } from './state.ts'
+import { isIn, isMerchants } from './state.ts'
 import type { Revision } from './state.ts'
 import { StoredOrder } from './store.ts'
 import type { WriteResult } from './store.ts'
@@ -53,6 +52,8 @@ const MAX_STEPS = 500
 
 /** While a call waits for another one, it reads the journal in every pass, but asks Stripe only in every fourth. */
 const PASSES_PER_RETRIEVE = 4
+/** A call that has made this many reads only watches the journal while it waits. */
+const MAX_READS_WHILE_WAITING = 6
 
 let runs = 0
 
@@ -67,6 +68,7 @@ export class OrderRun {
   readonly #unreleasedKeys = new Set<string>()
   #mayRetry = true
   #hasOnExpired = false
+  #hasReportedRead = false
   /** How many passes in a row have ended by waiting for another call. */
   #waitingPasses = 0
   readonly #facts: StripeFacts = {
@@ -139,7 +141,8 @@ export class OrderRun {
 
   async #pass(maySend: (step: StripeStep) => boolean): Promise<Pass<OrderAnswer | undefined>> {
     const { order } = this
-    if (this.#waitingPasses % PASSES_PER_RETRIEVE !== 0 && (await this.#isStillWaiting())) {
+    const mayRetrieve = this.#waitingPasses % PASSES_PER_RETRIEVE === 0 && this.reads.count < MAX_READS_WHILE_WAITING
+    if (this.#waitingPasses > 0 && !mayRetrieve && (await this.#isStillWaiting())) {
       this.#waitingPasses += 1
       return { kind: 'unclear' }
     }
@@ -191,7 +194,9 @@ export class OrderRun {
       if (step.kind === 'wait') this.#waitingPasses = Number(step.on === 'other-call')
       if (step.kind === 'wait' || !maySend(step)) break
       const isClear = await this.#send(step, situation)
-      this.reads.endStep(!isClear)
+      const rejection = this.reads.endStep(!isClear)
+      if (rejection !== undefined && !this.#hasReportedRead) this.#report(rejection)
+      this.#hasReportedRead ||= rejection !== undefined
       hasFailedRetrieve = !isClear && step.kind === 'retrieve'
       if (!isClear) break
       hasWaited = true
@@ -233,7 +238,7 @@ export class OrderRun {
   }
 
   async #load(): Promise<void> {
-    const { journal, callbacks } = this.#context
+    const { journal, callbacks, hasCheckout } = this.#context
     await this.order.load()
     // Forget retrieved statuses unless they are final. Another process may have written a newer status to the journal.
     for (const [id, { status }] of this.#facts.intents)
@@ -241,10 +246,11 @@ export class OrderRun {
     for (const { entry, state, session, tries, failures, expiry } of this.order.revisions) {
       for (const claim of [...tries.map(({ lease }) => lease), ...(expiry?.heldBy ? [expiry.heldBy] : [])])
         if (await journal.isHolderGone({ ...entry, claim })) this.#deadOwners.add(claim.owner)
-      if (this.#request.kind !== 'checkout') continue
-      if (failures.length + tries.length > 0 || (state.kind === 'ended' && this.#unreleasedKeys.has(entry.key)))
+      const mayFail = failures.length + tries.length > 0 || (state.kind === 'open' && state.phase === 'processing')
+      if ((hasCheckout && mayFail) || (state.kind === 'ended' && this.#unreleasedKeys.has(entry.key)))
         this.#hasOnExpired ||= await callbacks.isInScope('onExpired')
-      if (session && (state.kind === 'open' || expiry || failures.length > 0)) this.#unreleasedKeys.add(entry.key)
+      if (this.#request.kind === 'checkout' && session && (state.kind === 'open' || expiry || failures.length > 0))
+        this.#unreleasedKeys.add(entry.key)
     }
   }
 
@@ -310,7 +316,7 @@ export class OrderRun {
         facts.intents.delete(intentId)
         if (result.kind === 'accepted' && result.intent) facts.intents.set(intentId, result.intent)
         if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
-        if (result.kind === 'rejected') this.#report(`${result.detail} Nothing was charged.`)
+        if ('detail' in result) this.#report(`${result.detail} Nothing was charged.`)
         return true
       }
       case 'cancel': {
@@ -318,9 +324,12 @@ export class OrderRun {
         const declineCode = facts.intents.get(intentId)?.declineCode
         const result = isSessionId(intentId) ? await stripe.expire(step.ref) : await stripe.cancel(step.ref)
         const before = facts.cancels.get(intentId)
-        const isOwn = isOnRecord(intentId, situation.revisions)
+        const revision = listOpen(situation).find(({ state }) => state.intentId === intentId)
+        // The merchant's own PaymentIntent says nothing about our later revisions.
+        const isOwn = revision !== undefined && !isMerchants(revision)
         facts.cancels.set(intentId, {
           rejections: (before?.rejections ?? 0) + Number(result.kind === 'rejected'),
+          detail: result.kind === 'rejected' ? result.detail : before?.detail,
           isCurrent: true,
           hasReplaced: before?.hasReplaced === true || (isOwn && result.kind !== 'rejected'),
         })
@@ -331,7 +340,7 @@ export class OrderRun {
         // Keep the earlier decline code, because a canceled PaymentIntent may no longer show why its last card was
         // declined.
         facts.intents.set(intentId, { ...result.intent, declineCode: result.intent.declineCode ?? declineCode })
-        facts.hasSeenLatest = true
+        facts.hasSeenLatest ||= isOwn || !revision
         return true
       }
       case 'retrieve': {
@@ -343,9 +352,11 @@ export class OrderRun {
           facts.intents.set(intentId, intent).set(intent.id, intent)
           if (intent.session && intent.status === 'canceled')
             this.#hasOnExpired ||= await callbacks.isInScope('onExpired')
-        } else if (step.mayBeMissing) facts.missing.add(intentId)
+        } else if (step.mayBeMissing || (this.#request.kind === 'cancel' && this.#request.force))
+          facts.missing.add(intentId)
         else {
-          const advice = 'Check that the secretKey belongs to the same account and mode (test, live) as the scope.'
+          const advice =
+            'Check that the secretKey belongs to the same account and mode (test, live) as the scope. If it does, close the order with cancel() and force.'
           throw new Error(
             `Stripe does not know ${intentId}, the ${isSessionId(intentId) ? 'Checkout Session' : 'payment intent'} of ${this.order.operationId}. ${advice}`,
           )
@@ -353,21 +364,14 @@ export class OrderRun {
         return true
       }
       case 'list-refunds': {
-        const { intentId, account } = step.ref
-        const listed = await stripe.list(account, 'v1/refunds', { payment_intent: intentId })
-        // In test mode, a missing endpoint means no refunds, because a user's fake Stripe may not implement it.
-        if (listed.kind !== 'complete' && (stripe.isLive || listed.kind !== 'no-list')) return false
-        const refunds = listed.kind === 'complete' ? listed.items : []
-        const made = refunds.filter((refund) => !['failed', 'canceled'].includes(getString(refund, 'status')))
-        facts.refunded.set(
-          intentId,
-          made.reduce<number>((sum, refund) => sum + Number(getField(refund, 'amount')), 0),
-        )
-        return true
+        const refunded = await stripe.sumRefunds(step.ref)
+        if (refunded !== undefined) facts.refunded.set(step.ref.intentId, refunded)
+        return refunded !== undefined
       }
       case 'search': {
         // Plan from the start of the run, so that a retry sends the same requests.
-        const result = await search.find(stripe, planSearch({ ...situation, nowMs: this.#startMs }))
+        const requests = this.reads.count + facts.cancels.size + facts.spentKeys.size
+        const result = await search.find(stripe, planSearch({ ...situation, nowMs: this.#startMs }, requests))
         const isSignUp = this.#request.kind === 'checkout' && this.#request.checkout.isSubscription
         for (const { intent, account } of (isSignUp && result?.laterSignUps) || [])
           if (await this.#context.restoreIfLost(intent, account)) facts.hasLaterSignUp = true

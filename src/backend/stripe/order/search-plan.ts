@@ -14,13 +14,14 @@ import type { LagLimit } from './retrieve.ts'
 import { MAX_SESSION_MS } from '../session.ts'
 import { getAskedAccount, getAskedCreatedAtMs, listOpen } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, isIn, isInAccount } from './state.ts'
+import { findPaid, isIn, isInAccount, isMerchants } from './state.ts'
 import type { Revision } from './state.ts'
 
 /** For orders without `createdAt`, we assume that a journal younger than this may have replaced a lost journal. */
 const YOUNG_JOURNAL_MS: number = 30 * DAY_MS
 /** In an outage, Stripe's search index lags by up to an hour (https://docs.stripe.com/search#data-freshness). */
 const MAX_SEARCH_LAG_MS = HOUR_MS
+const MAX_REQUESTS = 12
 
 export interface SearchPlan {
   readonly name: OperationName
@@ -63,8 +64,8 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
     const isCanceled = isIn(latest, 'open') && stripe.intents.get(latest.state.intentId)?.status === 'canceled'
     return isLost(situation) || (isCanceled && !stripe.hasSeenLatest && !findPaid(revisions)) ? search : undefined
   }
-  // A later PaymentIntent is created only after the open one is canceled.
-  if (revisions.some((revision) => isIn(revision, 'open'))) return undefined
+  // A later PaymentIntent is created only after the open one is canceled. Checkout may not have known the merchant's.
+  if (revisions.some((revision) => isIn(revision, 'open') && !isMerchants(revision))) return undefined
   if (stripe.hasSeenLatest) return next === 'create' && !canJournalVouch(situation) ? search : undefined
   // Search if the order has earlier revisions, because a journal restored from a backup may lack the later ones. Also
   // search if the caller passed no order, because the order's age is then unknown.
@@ -78,7 +79,8 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
   return isOldAndFree || !canJournalVouch(situation) ? search : undefined
 }
 
-export function planSearch(situation: Situation): SearchPlan {
+/** @param requests how many requests the call has made so far */
+export function planSearch(situation: Situation, requests: number): SearchPlan {
   const { name, request, revisions, stripe, nowMs } = situation
   const asked = request.kind === 'checkout' ? request.checkout : request.order?.terms
   const askedAccount = request.kind === 'webhook' ? request.found.account : getAskedAccount(request)
@@ -123,6 +125,10 @@ export function planSearch(situation: Situation): SearchPlan {
   // Before a create request, Stripe's idempotency keys reveal a recent payment too.
   const recentPages = request.kind === 'pay' || request.kind === 'checkout' ? 1 : 2
   const lagMs = isLost(situation) ? MAX_SEARCH_LAG_MS : SEARCH_LAG_MS
+  // Six more requests are certain: three other lists, and a create, a confirm and a retrieve.
+  const unspent = revisions.filter((revision) => revision.unusedKey ?? isMerchants(revision))
+  const spare = MAX_REQUESTS - 6 - requests - unspent.length - accounts.filter(({ customer }) => customer).length
+  const openPages = isWhole ? Infinity : Math.min(spare, 2)
   const isCacheable = !stripe.keyConflict && isFirstTry(situation)
   return {
     name,
@@ -133,7 +139,7 @@ export function planSearch(situation: Situation): SearchPlan {
     isLost: isLost(situation),
     recent: { fromMs: nowMs - lagMs, maxPages: isWhole ? Infinity : recentPages },
     sessions: situation.hasCheckout || modes.length > 0 ? mode : 'none',
-    open: open && { ...open, maxPages: isWhole ? Infinity : 2 },
+    open: open && openPages > 0 ? { ...open, maxPages: openPages } : undefined,
     cache: isCacheable ? (request.kind === 'find' && request.order ? 'always' : 'if-slow') : 'never',
   }
 }
@@ -192,7 +198,11 @@ function isLost({ revisions, stripe }: Situation): boolean {
   return stripe.keyConflict === 'unexplained' || revisions.some((revision) => isIn(revision, 'overruled'))
 }
 
-/** Whether the journal has nothing for the order, except perhaps the draft of its first revision. */
+/** Whether the journal has nothing for the order, except perhaps the merchant's PaymentIntent and a first draft. */
 function isFirstTry({ revisions }: Situation): boolean {
-  return revisions.every(({ entry, state }) => entry.revision === 1 && state.kind === 'draft')
+  return revisions.every(
+    (revision, index) =>
+      revision.entry.revision === index + 1 &&
+      (isMerchants(revision) || (isIn(revision, 'draft') && index === revisions.length - 1)),
+  )
 }

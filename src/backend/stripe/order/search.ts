@@ -114,11 +114,12 @@ async function searchIntents(
   for (let number = 1, { lastUnnamed } = plan; number <= lastUnnamed + REVISIONS_AHEAD; clauses = []) {
     while (clauses.length < MAX_CLAUSES) clauses.push([INTENT_METADATA.key, deriveKey(plan.name, number++)])
     const result = await stripe.search(account, INTENTS_PATH, clauses)
-    // Accounts in India have no search (https://docs.stripe.com/search), so they need a list. A 404 does not come from
-    // Stripe, so in live mode it does not justify a list that may begin too late.
-    const isListEnough = !(stripe.isLive && plan.isSinceGuessed)
-    if (result.kind === 'rejected' || (result.kind === 'no-list' && isListEnough))
+    // Accounts in India have no search (https://docs.stripe.com/search), and neither may a user's fake, so they need a list.
+    if (result.kind === 'rejected' || (result.kind === 'no-list' && !stripe.isLive))
       return await listIntents(stripe, account, plan.sinceMs, Infinity)
+    // A 404 does not come from Stripe, so in live mode it justifies no list that is long, or that may begin too late.
+    if (result.kind === 'no-list' && !plan.isSinceGuessed)
+      return stripe.parseAll(await stripe.list(account, INTENTS_PATH, createdBetween(plan.sinceMs), 1), parseIntent)
     const intents = stripe.parseAll(result, parseIntent)
     if (!intents) return undefined
     hits.push(...intents)

@@ -24,6 +24,8 @@ export type OrderRequest = {
   readonly order?: CheckedOrder | undefined
   /** The connected account, if the caller passed an account without an order. */
   readonly account?: string | undefined
+  /** The merchant's own PaymentIntent, or a payment that a person has given up on, if it is passed without an order. */
+  readonly ownIntentId?: string | undefined
   /** The order's customer, if the caller passed one without an order. It only narrows a search. */
   readonly customer?: string | undefined
 } & (
@@ -32,10 +34,11 @@ export type OrderRequest = {
   | { readonly kind: 'reject'; readonly code: 'price-changed' | 'not-possible'; readonly card: Card }
   | { readonly kind: 'checkout'; readonly checkout: CheckedCheckout }
   | { readonly kind: 'find' }
-  | { readonly kind: 'cancel'; readonly ownIntentId?: string | undefined; readonly force?: Decision | undefined }
+  | { readonly kind: 'cancel'; readonly force?: Decision | undefined }
   /** `isAlone`: a restore has replayed the order's payments, and has listed no other session of it. */
   | { readonly kind: 'webhook'; readonly found: FoundIntent; readonly isAlone: boolean }
-  | { readonly kind: 'resume' }
+  /** `isRestoring`: the journal may have lost a `cancel`. */
+  | { readonly kind: 'resume'; readonly isRestoring: boolean }
 )
 
 /**
@@ -50,6 +53,8 @@ export interface FoundIntent {
 
 export interface CancelAttempt {
   readonly rejections: number
+  /** Stripe's reason for the last rejection. It may go only to `onError`. */
+  readonly detail: string | undefined
   /** Whether this cancel request was sent after the run's last retry delay. If not, the request may be sent again. */
   readonly isCurrent: boolean
   /**
@@ -162,6 +167,11 @@ export const WAIT_FOR_OTHER_CALL: Step = { kind: 'wait', on: 'other-call' }
 /** The connected account that the caller passed, if any. */
 export function getAskedAccount(request: OrderRequest): string | undefined {
   return request.kind === 'checkout' ? request.checkout.account : (request.order?.terms.account ?? request.account)
+}
+
+/** The merchant's own PaymentIntent, if the caller has named one. */
+export function getOwnIntentId(request: OrderRequest): string | undefined {
+  return (request.kind === 'checkout' ? request.checkout : (request.order ?? request)).ownIntentId
 }
 
 /** The order's `createdAt`, if the caller has it. */

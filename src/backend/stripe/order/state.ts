@@ -7,7 +7,7 @@
  */
 import { UnreachableError } from '../../../core/errors.ts'
 import { getEntryBase } from '../../../core/model/entry.ts'
-import type { Attempt, Claim, Contradiction, EntryBase, JournalEntry } from '../../../core/model/entry.ts'
+import type { Attempt, Claim, Contradiction, EntryBase, EntryNotes, JournalEntry } from '../../../core/model/entry.ts'
 import { withoutUnseen } from '../../../core/model/transitions.ts'
 import { toEvidenceRecord } from '../../../core/model/evidence.ts'
 import type { Evidence, EvidenceRecord } from '../../../core/model/evidence.ts'
@@ -20,6 +20,7 @@ import type { NewPayment, PaidSession, Payment } from '../answer.ts'
 import { accountHeaders, getAccount, isSessionId, ORDER_KIND, REGISTRY_ENDPOINT } from '../entry.ts'
 import { INTENT_METADATA } from '../intent.ts'
 import { getString } from '../response.ts'
+import { MAX_SESSION_MS } from '../session.ts'
 import { deriveTryId, findSavedCard, offSessionCard, replaceSavedCard } from './card.ts'
 
 export { FREE_PAYMENT_ID }
@@ -159,6 +160,17 @@ export function isOrderEntry({ kind }: JournalEntry): boolean {
   return kind === ORDER_KIND
 }
 
+/** Whether the revision stands for a PaymentIntent that the merchant created, without our key. */
+export function isMerchants({ state, terms, session, entry }: Revision): boolean {
+  // Check the fingerprint too, because pruning removes the terms.
+  return state.kind !== 'closed' && !terms && !session && !('amount' in entry.fingerprint)
+}
+
+/** When the revision's Checkout Session expires, by our clock. */
+export function getExpiresAtMs({ entry, session }: Revision): number {
+  return session?.expiresAtMs ?? entry.namedAtMs + MAX_SESSION_MS
+}
+
 /** Whether the entry only records which callbacks a scope has. Such an entry is not an operation, so lists omit it. */
 export function isCallbackRecord({ endpoint, kind }: JournalEntry): boolean {
   return endpoint === REGISTRY_ENDPOINT && kind === REGISTRY_ENDPOINT
@@ -244,6 +256,9 @@ export function isChangedByPruning(entry: JournalEntry): boolean {
  */
 type StoredTry = Attempt & { readonly try?: Try }
 
+/** billonce 0.3.0 preserves the notes when it rewrites a revision. */
+type Notes = EntryNotes & { readonly unusedKey?: UnusedKey | undefined }
+
 /** The `receipt.status` of each phase. */
 const PHASE_STATUSES = {
   unpaid: 'requires_payment_method',
@@ -274,6 +289,7 @@ export function decodeRevision(entry: JournalEntry): Revision {
   const state = decodeState(entry)
   const tries = 'settledAtMs' in entry || state.kind === 'paid' ? [] : decodeTries(entry, state)
   const { claim, expected, request } = entry
+  const notes: Notes = entry.notes ?? {}
   const isSession = 'checkout' in entry.fingerprint
   const reply = entry.state === 'accepted' ? entry.receipt.reply : {}
   const isTryLease = tries.some(({ lease }) => lease.owner === claim?.owner && lease.untilMs === claim.untilMs)
@@ -290,7 +306,7 @@ export function decodeRevision(entry: JournalEntry): Revision {
     expiry: decodeExpiry(reply['expiry']),
     subscriptionId: getString(reply, 'unpaidSubscription') || undefined,
     closedByMs: typeof reply['closedByMs'] === 'number' ? reply['closedByMs'] : undefined,
-    unusedKey: decodeUnusedKey(entry),
+    unusedKey: state.kind === 'ended' && state.reason !== 'canceled' ? notes.unusedKey : undefined,
     lease: isTryLease ? null : claim,
     lastTryAtMs: entry.lastAmbiguousAtMs,
   }
@@ -351,13 +367,6 @@ function decodeExpiry(stored: JsonValue | undefined): Expiry | undefined {
   const { untilMs } = stored
   const heldBy = typeof untilMs === 'number' ? { owner: getString(stored, 'owner'), untilMs } : null
   return { sessionId: getString(stored, 'sessionId'), heldBy }
-}
-
-function decodeUnusedKey(entry: JournalEntry): UnusedKey | undefined {
-  if (entry.state === 'rejected' && !entry.rejection.behindKey)
-    return entry.rejection.status === 0 ? 'unanswered' : 'rejected'
-  const { unusedKey } = entry.expected
-  return unusedKey === 'rejected' || unusedKey === 'unanswered' ? unusedKey : undefined
 }
 
 function decodeSessionState({ id, status = '', reply }: Receipt): RevisionState {
@@ -440,7 +449,7 @@ function isSavedCardDue({ savedCard, declineCode }: Try): boolean {
 
 /** Encodes the revision as the next version of its journal entry. */
 export function encodeRevision(revision: Revision, nowMs: number): JournalEntry {
-  const { entry, state, terms, tries, failures, unusedKey } = revision
+  const { entry, state, terms, tries, failures } = revision
   const base = encodeBase(revision, nowMs)
   const settle = (evidence: Evidence): EntryBase & { settledAtMs: number } => {
     const records = [...entry.evidence, toEvidenceRecord(evidence)].slice(-MAX_EVIDENCE_RECORDS)
@@ -487,11 +496,10 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
       // match no order, so billonce 0.2.0 or earlier moves on to the next revision instead of sending this revision's
       // request.
       if (tries.length > 0 || failures.length > 0) {
-        const expected = { ...base.expected, ended: state.reason, failures, ...(unusedKey && { unusedKey }) }
+        const expected = { ...base.expected, ended: state.reason, failures }
         return { ...base, ...pending, expected }
       }
-      const status = unusedKey === 'rejected' ? 400 : 0
-      const rejection = { kind: 'not-applied', code: state.reason, status, behindKey: !unusedKey } as const
+      const rejection = { kind: 'not-applied', code: state.reason, status: 0, behindKey: true } as const
       if (entry.state === 'rejected' && entry.rejection.code === state.reason)
         return { ...base, state: 'rejected', rejection, settledAtMs: entry.settledAtMs }
       const evidence = { source: 'look-up', found: 'not-applied', atMs: nowMs, rejection } as const
@@ -573,8 +581,12 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
   const tryLease = tries.findLast((cardTry) => cardTry.declineCode === undefined && cardTry.isSent)?.lease
   // A new payment attempt or a payment ends the alert about an earlier failure.
   const isRetried = tries.length > 0 || 'payment' in state
+  const kept = getEntryBase(isRetried ? withoutUnseen(entry) : entry)
+  const { unusedKey: _stored, ...others }: Notes = kept.notes ?? {}
+  const notes = { ...others, ...(revision.unusedKey && { unusedKey: revision.unusedKey }) }
   return {
-    ...getEntryBase(isRetried ? withoutUnseen(entry) : entry),
+    ...kept,
+    notes: Object.keys(notes).length > 0 ? notes : undefined,
     version: entry.version + 1,
     request: { ...entry.request, headers: accountHeaders(account), body },
     fingerprint: createFingerprint(remembered, Object.keys(remembered)),

@@ -10,8 +10,8 @@ import { encodeForm } from '../form.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
 import { update } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { isIn, isInAccount } from './state.ts'
-import type { Revision, RevisionIn } from './state.ts'
+import { isIn, isInAccount, isMerchants } from './state.ts'
+import type { Revision } from './state.ts'
 
 /**
  * A PaymentIntent that nobody can pay, because its ID is thrown away. Every real create request has our metadata, so it
@@ -32,7 +32,9 @@ export function spendUnusedKeys(draft: Revision, { revisions, stripe, nowMs }: S
   for (const ended of earlier) {
     const { entry, state, unusedKey } = ended
     // An older order is searched for before every create, so it does not depend on its keys.
-    if (entry.revision <= checkedUpTo || nowMs - entry.namedAtMs > KEY_WINDOW_MS) continue
+    if (nowMs - entry.namedAtMs > KEY_WINDOW_MS) continue
+    // billonce 0.3.0 spends no key, and may have created that revision.
+    if (entry.revision <= checkedUpTo && !unusedKey) continue
     const isUnused =
       unusedKey !== undefined ||
       state.reason === 'withdrawn' ||
@@ -46,11 +48,6 @@ export function spendUnusedKeys(draft: Revision, { revisions, stripe, nowMs }: S
     if (unusedKey) return update({ ...ended, unusedKey: undefined })
   }
   return undefined
-}
-
-/** Whether the revision stands for a PaymentIntent that the merchant created, without our key. */
-function isMerchants({ state, terms, session }: RevisionIn<'ended'>): boolean {
-  return state.reason === 'canceled' && !terms && !session
 }
 
 /** The request that spends the key of `ended` in the account of `draft`. */

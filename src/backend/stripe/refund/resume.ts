@@ -6,7 +6,7 @@ import { createdBetween } from '../api.ts'
 import type { CallbackRunner } from '../callbacks.ts'
 import { REGISTRY_ENDPOINT } from '../entry.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
-import type { Checker, CheckResult } from '../resume.ts'
+import type { CheckContext, Checker, CheckResult } from '../resume.ts'
 import { getNextPollAtMs } from '../schedule.ts'
 import type { Waiting } from '../schedule.ts'
 import { parseRefundEvent } from './parse.ts'
@@ -44,7 +44,7 @@ export class RefundChecker implements Checker {
     return { kind: 'poll', nextAtMs: getNextPollAtMs(entry.namedAtMs, nowMs, { waitsFor, reads: 1 }), isDormant: false }
   }
 
-  async check(entry: JournalEntry, maySend: () => boolean): Promise<CheckResult> {
+  async check(entry: JournalEntry, { maySend }: CheckContext): Promise<CheckResult> {
     // Run a due callback even if Stripe rejects the secret key.
     const pass = await runRefundPass(this.#context, entry, { maySend }).catch((error: unknown) =>
       this.#context.onError(error, entry.operationId),
@@ -77,7 +77,7 @@ export class LateFailureChecker implements Checker {
     return { kind: 'poll', nextAtMs: nowMs + LATE_FAILURE_INTERVAL_MS, isDormant: false }
   }
 
-  async check({ version }: JournalEntry, maySend: () => boolean, knownUntilMs: number): Promise<CheckResult> {
+  async check({ version }: JournalEntry, { maySend, knownUntilMs }: CheckContext): Promise<CheckResult> {
     const { journal, stripe } = this.#refunds.context
     // Overlap with the last check, because clocks differ and an event may be listed late.
     const range = knownUntilMs > 0 ? createdBetween(knownUntilMs - HOUR_MS) : {}

@@ -8,6 +8,7 @@ import {
   DECLINED,
   HOUR_MS,
   ID,
+  lastIntent,
   MINUTE_MS,
   openAdminClient,
   runDyingJob,
@@ -18,7 +19,7 @@ import {
 } from '../guarantees/actions.ts'
 import { chairs } from '../shop.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
-import { endPageAtTraffic } from '../simulation/traffic.ts'
+import { endPageAtTraffic, postToStripe } from '../simulation/traffic.ts'
 import { HostedShop, PACK, PLAN, TWO_PACKS } from './hosted-shop.ts'
 
 virtualTime()
@@ -134,8 +135,8 @@ describe.each(CARTS)('$buyer with $cart, in a rush', ({ customer, first, second,
       return await count(shop, () => changeCart(shop))
     }
     const [, requests] = await run(0)
-    // Two requests are writes: one expires the old session, and one creates the new one.
-    for (let failing = 1; failing <= requests - 2; failing += 1)
+    // The other requests create the new session, and expire the old one if its time is not up.
+    for (let failing = 1; failing <= requests - (afterMs > DAY_MS ? 1 : 2); failing += 1)
       expect([failing, ...(await run(failing))]).toEqual([failing, 'requires-action', requests + 1])
     expect(requests + 1).toBeLessThanOrEqual(12)
   })
@@ -167,6 +168,34 @@ test('a pruned order of a connected account is searched for only there', async (
   await settled(prune(openAdminClient({ ...shop.shop, journal: shop.journal }), { bodiesAfterMs: 0 }))
   await shop.open({ account: 'acct_1' })
   expect(shop.stripe.ledger.requests.filter(({ headers }) => !headers['stripe-account'])).toEqual([])
+})
+
+test.each([undefined, 'cus_1'])(
+  'an expired cart of %s, an old intent of the shop, and a declined card',
+  async (customer) => {
+    const shop = setUp(customer)
+    await shop.open()
+    await passBusy(shop, 2 * DAY_MS)
+    await shop.step(postToStripe(shop.stripe, 'payment_intents', 'amount=5000&currency=eur'))
+    shop.shop.orders.set(ID, { ...chairs, ...shop.shop.orders.get(ID), intent: lastIntent(shop.shop) })
+    const [result, requests] = await count(shop, () => shop.payByCard(DECLINED))
+    expect(result).toBe('generic_decline')
+    expect(requests).toBeLessThanOrEqual(12)
+  },
+)
+
+test.each(['sk_test_1', 'sk_live_1'])("a proxy's 404 on a search with %s leads to no long list", async (secretKey) => {
+  const shop = setUp(undefined)
+  await passBusy(shop, 2 * DAY_MS)
+  let failures = secretKey === 'sk_live_1' ? 3 : 1
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    const request = new Request(input, init)
+    request.headers.set('authorization', 'Bearer sk_test_1')
+    const isFailing = request.url.includes('/search') && failures-- > 0
+    return isFailing ? new Response('Not Found', { status: 404 }) : await shop.stripe.fetch(request)
+  }
+  await shop.open({}, shop.boot({ secretKey, fetch }))
+  expect(countRequests(shop.shop, 'list')).toBeLessThanOrEqual(2)
 })
 
 test('a declined card that waits for the attempt of a dead process', async () => {

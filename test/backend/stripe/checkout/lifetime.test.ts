@@ -4,7 +4,7 @@ import { loseRequest, loseResponse } from 'billonce/testing'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { describe, expect, test } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
-import { DAY_MS, DEBIT, HOUR_MS, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
+import { DAY_MS, DEBIT, HOUR_MS, lastIntent, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { listPayable } from '../simulation/payable.ts'
 import { HostedShop, PACK, PLAN, TWO_PACKS } from './hosted-shop.ts'
 
@@ -200,4 +200,16 @@ describe.each([
       ])
     },
   )
+})
+
+test('a failed debit releases no stock while the next debit is processing', async () => {
+  const { shop } = setUp()
+  const url = await shop.open()
+  shop.pay(url, DEBIT)
+  await shop.find()
+  shop.finish(url, 'failed')
+  expect([await shop.payByCard(DEBIT), shop.shop.failed]).toEqual(['processing', []])
+  shop.stripe.settle(lastIntent(shop.shop), 'failed')
+  await shop.runCron()
+  expect(shop.shop.failed).toHaveLength(1)
 })

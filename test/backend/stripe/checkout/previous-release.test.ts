@@ -1,14 +1,28 @@
 /** billonce 0.3.0 shares the journal, and must leave every session alone that it does not understand. */
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import type { CheckoutParams } from 'billonce/stripe'
+import type { CheckoutParams, StripePayments } from 'billonce/stripe'
 import { loseResponse } from 'billonce/testing'
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../../../support/bundle.ts'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
-import { DEBIT, HOUR_MS, ID, MINUTE_MS, saveCard, VISA } from '../guarantees/actions.ts'
+import {
+  DAY_MS,
+  DEBIT,
+  HOUR_MS,
+  ID,
+  lastIntent,
+  MINUTE_MS,
+  postCharge,
+  runJob,
+  saveCard,
+  stripeError,
+  VISA,
+} from '../guarantees/actions.ts'
 import { chairs } from '../shop.ts'
+import { backUp, createJournal, restore } from '../simulation/database.ts'
 import { hasReleases, loadRelease } from '../simulation/releases.ts'
+import { postToStripe } from '../simulation/traffic.ts'
 import { HostedShop, PACK, PLAN, TWO_PACKS } from './hosted-shop.ts'
 
 virtualTime()
@@ -24,23 +38,27 @@ beforeAll(async () => {
 beforeEach(({ skip }) => skip(!isAvailable, 'This clone lacks the released commits.'))
 afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
-/** Runs every entry point of 0.3.0, and checks that it has changed nothing at Stripe and run no callback. */
-async function runOldProcess(shop: HostedShop): Promise<void> {
-  const { stripe } = shop
-  const calls: string[] = []
-  const old = createOld({
+function bootOld(shop: HostedShop, calls: string[] = []): StripePayments {
+  return createOld({
     scope: 'shop/test',
     secretKey: 'sk_test_1',
     webhookSecret: 'whsec_test',
     returnUrl: 'https://shop.example/thanks',
     journal: shop.journal,
-    fetch: stripe.fetch,
+    fetch: shop.stripe.fetch,
     checkout: true,
     order: () => undefined,
     onPaid: () => calls.push('onPaid'),
     onFailed: () => calls.push('onFailed'),
     onError: () => {},
   })
+}
+
+/** Runs every entry point of 0.3.0, and checks that it has changed nothing at Stripe and run no callback. */
+async function runOldProcess(shop: HostedShop): Promise<void> {
+  const { stripe } = shop
+  const calls: string[] = []
+  const old = bootOld(shop, calls)
   const paymentMethod = saveCard(shop.shop, VISA)
   const events = stripe.events.slice()
   const tries = [
@@ -135,4 +153,42 @@ test('an ordinary session for which onExpired is due', async () => {
   await pass(25 * HOUR_MS)
   await shop.find()
   expect(await finish()).toEqual(['expired'])
+})
+
+test('a closed order stays closed for 0.3.0 after the shop has named its old intent', async () => {
+  const shop = new HostedShop()
+  await shop.step(postToStripe(shop.stripe, 'payment_intents', 'amount=5000&currency=eur'))
+  await shop.cancel()
+  await shop.checkout({ intent: lastIntent(shop.shop) })
+  expect(await runJob(shop.shop, saveCard(shop.shop, VISA), bootOld(shop))).toEqual({
+    status: 'refused',
+    code: 'canceled',
+  })
+})
+
+test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
+  ['has run onFailed for it', async (shop) => await bootOld(shop).resume()],
+  ['has created the next revision', async (shop) => await bootOld(shop).checkout(ID, shop.defaults)],
+])('spends the key of a revision that it has ended, after 0.3.0 %s', async (_, runOld) => {
+  const shop = new HostedShop()
+  shop.replaceJournal(createJournal(40 * DAY_MS))
+  const backup = await backUp(shop.journal)
+  const order = { ...chairs, customer: 'cus_1', createdAt: new Date() }
+  shop.defaults = { ...shop.defaults, createdAt: order.createdAt }
+  shop.shop.orders.set(ID, order)
+  shop.stripe.faults.add(stripeError(429, {}, { kind: 'create' }))
+  await postCharge(shop.shop, VISA)
+  shop.stripe.faults.clear()
+  shop.shop.orders.set(ID, { ...order, amount: 6000 })
+  const body = JSON.stringify({ operationId: ID, ...chairs, paymentMethod: shop.stripe.token(VISA) })
+  const headers = { 'content-type': 'application/json', 'idempotency-key': 'old-price' }
+  expect((await settled(shop.shop.ask('charges', { method: 'POST', headers, body }))).status).toBe(422)
+  await pass(2 * MINUTE_MS)
+  await settled(runOld(shop))
+  expect(await shop.payByCard(VISA)).toBe('succeeded')
+  await pass(HOUR_MS)
+  shop.paid.length = 0
+  shop.replaceJournal(await restore(backup))
+  await shop.payByCard(VISA)
+  shop.expectPaidOnce(6000)
 })

@@ -4,7 +4,7 @@ import { findAlerts } from 'billonce/admin'
 import { expect, test } from 'vitest'
 import { pass, virtualTime } from '../../../support/world.ts'
 import { HostedShop } from '../checkout/hosted-shop.ts'
-import { DAY_MS, DEBIT, ID, stripeError, THREE_D_SECURE } from './actions.ts'
+import { DAY_MS, DEBIT, ID, stripeError, THREE_D_SECURE, VISA } from './actions.ts'
 
 virtualTime()
 
@@ -94,4 +94,20 @@ test('needs a name and a reason', async () => {
   await expect(new HostedShop().payments.cancel(ID, { force: { by: ' ', why: 'x' } })).rejects.toThrow(
     InvalidInputError,
   )
+})
+
+test('does not give up on a young charge of an expired session', async () => {
+  const shop = new HostedShop({ expireDuringPayment: 'let-finish' })
+  shop.pay(await shop.open(), VISA, { isSlow: true })
+  expect([await forceCancel(shop), shop.shop.failed]).toEqual(['processing', []])
+})
+
+test('restore() finds money that has arrived after the backup of a closed order', async () => {
+  const { shop, url } = await getStuck()
+  await forceCancel(shop)
+  await pass(DAY_MS)
+  const since = new Date()
+  shop.finish(url, 'succeeded')
+  await shop.step(shop.payments.restore({ since }))
+  shop.expectPaidOnce(5000)
 })

@@ -1,10 +1,26 @@
 /** The shop's old code has created a PaymentIntent for the order, and the shop names it. */
+import { status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { virtualTime } from '../../../support/world.ts'
+import { pass, virtualTime } from '../../../support/world.ts'
 import { HostedShop } from '../checkout/hosted-shop.ts'
 import { chairs } from '../shop.ts'
+import { createJournal } from '../simulation/database.ts'
 import { postToStripe } from '../simulation/traffic.ts'
-import { countRequests, DEBIT, DECLINED, getState, ID, lastIntent, postCharge, saveCard, VISA } from './actions.ts'
+import {
+  countRequests,
+  DAY_MS,
+  DEBIT,
+  DECLINED,
+  getState,
+  HOUR_MS,
+  ID,
+  lastIntent,
+  postCharge,
+  saveCard,
+  stripeError,
+  THREE_D_SECURE,
+  VISA,
+} from './actions.ts'
 
 virtualTime()
 
@@ -29,6 +45,29 @@ describe.each([
     shop.stripe.settle(intent)
     await shop.runCron()
     shop.expectPaidOnce(5000)
+  })
+
+  test('expires an earlier session soon after `expire` has failed', async () => {
+    const shop = new HostedShop({ cancelsDebits: false })
+    const url = await shop.open()
+    shop.urls.clear()
+    await pass(10 * HOUR_MS)
+    await shop.step(shop.payments.resume({ dueOnly: true }))
+    shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent: await createOldIntent(shop, card) })
+    shop.stripe.faults.add(stripeError(429, {}, { kind: 'expire-session' }))
+    await getState(shop.shop)
+    shop.stripe.faults.clear()
+    await shop.step(shop.payments.resume({ dueOnly: true }))
+    expect(shop.pay(url)).toBe('closed')
+  })
+
+  test("is not skipped because of a proxy's 404", async () => {
+    const shop = new HostedShop({ cancelsDebits: false })
+    await shop.open()
+    shop.urls.clear()
+    shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent: await createOldIntent(shop, card) })
+    shop.stripe.faults.add(status(404, { kind: 'retrieve', times: 1, body: 'Not Found' }))
+    expect([await postCharge(shop.shop, VISA), countRequests(shop.shop, 'confirm')]).toEqual([state, 0])
   })
 
   test.each(['checkout', 'cancel'])('is the answer of %s()', async (call) => {
@@ -88,4 +127,54 @@ test('keeps a closed order closed after its running debit has failed', async () 
     { status: 'refused', code: 'canceled' },
     [`${ID}: canceled`],
   ])
+})
+
+test('charges nothing beside one that Stripe does not know, and says why', async () => {
+  const shop = new HostedShop()
+  await shop.open()
+  shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent: 'pi_elsewhere' })
+  expect([await postCharge(shop.shop, VISA), shop.stripe.ledger.charges]).toEqual(['not-possible', []])
+  expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining('does not know pi_elsewhere')])
+})
+
+test('a person can close an order that began with one that Stripe does not know', async () => {
+  const shop = new HostedShop()
+  await expect(shop.checkout({ intent: 'pi_typo' })).rejects.toThrow('cancel() and force')
+  expect(await shop.step(shop.payments.cancel(ID, { force: { by: 'Ada', why: 'a typo' } }))).toBe('canceled')
+  expect(await shop.journal.countOpen()).toEqual([])
+})
+
+test.each(['cancel', 'status'])('an unpaid one does not hide a lost payment from %s', async (call) => {
+  const shop = new HostedShop()
+  const intent = await createOldIntent(shop)
+  shop.pay(await shop.open())
+  await pass(HOUR_MS)
+  shop.replaceJournal(createJournal())
+  shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent })
+  if (call === 'cancel') expect(await shop.step(shop.payments.cancel(ID, { intent }))).toBe('paid')
+  else expect(await getState(shop.shop)).toBe('succeeded')
+})
+
+test('says no "no" about one in 3-D Secure that Stripe will not cancel', async () => {
+  const shop = new HostedShop()
+  const intent = await createOldIntent(shop)
+  const confirm = `payment_method=${THREE_D_SECURE}&return_url=https://shop.example/`
+  await shop.step(postToStripe(shop.stripe, `payment_intents/${intent}/confirm`, confirm))
+  shop.stripe.faults.add(stripeError(400, {}, { kind: 'cancel' }))
+  shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent })
+  expect([await postCharge(shop.shop, VISA), await shop.checkout({ intent })]).toEqual([
+    'requires_action',
+    { status: 'checking' },
+  ])
+})
+
+test('finds its money after a person has given up on it, when it is named again', async () => {
+  const shop = new HostedShop({ cancelsDebits: false })
+  const intent = await createOldIntent(shop, DEBIT)
+  await shop.checkout({ intent })
+  await pass(22 * DAY_MS)
+  expect(await shop.step(shop.payments.cancel(ID, { force: { by: 'Ada', why: 'too late' } }))).toBe('canceled')
+  shop.stripe.settle(intent)
+  expect(await shop.step(shop.payments.cancel(ID, { intent }))).toBe('paid')
+  shop.expectPaidOnce(5000)
 })

@@ -9,7 +9,19 @@ import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { PACK } from '../checkout/hosted-shop.ts'
 import { chairs, openShop } from '../shop.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
-import { countRequests, DAY_MS, DECLINED, HOUR_MS, ID, lastIntent, stripeError, VISA } from './actions.ts'
+import {
+  countRequests,
+  DAY_MS,
+  DEBIT,
+  DECLINED,
+  HOUR_MS,
+  ID,
+  lastIntent,
+  runJob,
+  saveCard,
+  stripeError,
+  VISA,
+} from './actions.ts'
 
 virtualTime()
 
@@ -108,6 +120,59 @@ test('a seller who has left is reported, and blocks no other account', async () 
   expect(shop.told).toEqual([ID])
   expect(shop.errors.map(String)).toEqual([expect.stringContaining('acct_gone')])
   await expect(settled(payments.restore({ since, account: 'acct_gone' }))).rejects.toThrow('403')
+})
+
+test('a seller who has left and whom the caller names blocks no other account', async () => {
+  const { shop, charge, boot, since } = setUp()
+  await charge(ID, 'acct_1')
+  shop.stripe.faults.add(stripeError(403, {}, { when: ({ headers }) => headers['stripe-account'] === 'acct_gone' }))
+  const restoring = boot(createJournal()).restore({ since, account: ['acct_gone', 'acct_1'] })
+  await expect(settled(restoring)).rejects.toThrow('acct_gone')
+  expect(shop.told).toEqual([ID])
+})
+
+test('replays a dispute from just before the backup, whose webhook came after it', async () => {
+  const { shop, reversals, charge, boot } = setUp()
+  shop.stripe.dispute(await charge(ID))
+  await pass(3000)
+  await settled(boot(shop.journal).restore({ since: new Date() }))
+  expect(reversals).toMatchObject([{ order: ID, kind: 'dispute' }])
+})
+
+test('runs onFailed for a debit that has failed, and not for a declined card', async () => {
+  const { shop, charge, boot, since } = setUp()
+  await charge('declined', undefined, DECLINED)
+  await runJob(shop, saveCard(shop, DEBIT))
+  shop.stripe.settle(lastIntent(shop), 'failed')
+  const payments = boot(createJournal())
+  for (let call = 0; call < 2; call += 1) await settled(payments.restore({ since }))
+  expect(shop.failed).toEqual([expect.stringContaining(ID)])
+})
+
+test('does not charge the unsent card of an order that may have been canceled since the backup', async () => {
+  const { shop, boot, since } = setUp()
+  shop.stripe.faults.add(stripeError(429, {}, { kind: 'create' }))
+  expect(await runJob(shop, saveCard(shop, VISA))).toEqual({ status: 'checking' })
+  shop.stripe.faults.clear()
+  const backup = await backUp(shop.journal)
+  expect(await settled(shop.payments.cancel(ID))).toBe('canceled')
+  const payments = boot(await restore(backup))
+  await settled(payments.restore({ since }))
+  await settled(payments.resume())
+  expect([shop.stripe.ledger.charges, shop.failed]).toEqual([[], [`${ID}: canceled`, `${ID}: not-paid`]])
+})
+
+test('after a double payment, onPaid gets the one that support has not refunded', async () => {
+  const { shop, charge, boot, since } = setUp()
+  const answer = await settled(shop.payments.checkout(ID, { stripe: PACK, createdAt: since }))
+  const refunded = await charge(ID)
+  const kept = shop.stripe.paySession(answer.status === 'requires-action' ? answer.url : '', VISA, {
+    ignoresExpiry: true,
+  })
+  shop.stripe.refund(refunded)
+  const paid: string[] = []
+  await settled(boot(createJournal(), { onPaid: (_, { id }) => void paid.push(id) }).restore({ since }))
+  expect(paid).toEqual([kept.intent?.id])
 })
 
 test('checks every old declined order of the backup, because any may have been paid since', async () => {

@@ -147,6 +147,23 @@ describe('cost', () => {
     expect(reads).toBeLessThanOrEqual(50)
   })
 
+  test('a declined order whose seller has left costs at most 50 reads in a year', async () => {
+    const shop = openOldShop()
+    await postCharge(shop, DECLINED)
+    shop.stripe.faults.add(stripeError(403, { code: 'account_invalid' }))
+    const reads = (await runCron(shop, DAY_MS, HOUR_MS / 2)) + (await runCron(shop, 364 * DAY_MS, DAY_MS))
+    expect(reads).toBeLessThanOrEqual(50)
+  })
+
+  test('a cron job without onFailed only polls an order that waits for it, and does not delay it', async () => {
+    const shop = openOldShop()
+    await runJob(shop, saveCard(shop, DEBIT))
+    shop.stripe.settle(lastIntent(shop), 'failed')
+    expect(await runCron(shop, DAY_MS, 5 * MINUTE_MS, { onFailed: undefined })).toBeLessThanOrEqual(20)
+    await runCron(shop, 1, 1)
+    expect(shop.failed).toHaveLength(1)
+  })
+
   test('leaves a declined order to find and a plain resume() after 30 days', async () => {
     const shop = openOldShop()
     await postCharge(shop, DECLINED)
