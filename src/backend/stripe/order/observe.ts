@@ -9,6 +9,8 @@ import type { NewPayment } from '../answer.ts'
 import { hasVoucherOut, NEW_CARD_NEEDED, toAnswer, toPayment } from '../intent.ts'
 import type { Intent } from '../intent.ts'
 import { withIntent } from './adopt.ts'
+import { createClosingRevision } from './new-revision.ts'
+import { searchBefore } from './search-plan.ts'
 import { update } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
 import { findPaid, isIn, isMerchants, withEndRecord } from './state.ts'
@@ -66,7 +68,8 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   // PaymentIntent instead, if billonce 0.2.0 or earlier restored it after the journal was lost.
   if (intent.id !== state.intentId) return update(withIntent(revision, intent, revision.account))
   if (status === 'paid') return recordPayment(revision, toPayment(intent), situation)
-  if (intent.status === 'canceled') return update(recordEnd(revision, intent, situation))
+  if (intent.status === 'canceled')
+    return closeFirst(revision, situation) ?? update(recordEnd(revision, intent, situation))
   if (intent.status === SUBSCRIPTION_UNPAID) {
     const subscriptionId = intent.session?.checkout.subscription
     return inPhase('unpaid', { failures: [...failures, SUBSCRIPTION_UNPAID], subscriptionId })
@@ -81,6 +84,17 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   if (hasLegacyTry(revision, situation.nowMs)) return undefined
   const abandoned = tries.filter((cardTry) => isAbandoned(cardTry, situation))
   return inPhase('unpaid', { ...dropTries(revision, abandoned, situation.nowMs), failures: withFailure })
+}
+
+/**
+ * A processing payment that `cancel` has ended gets no `onFailed`. So close the order before the end is recorded, or a
+ * crash in between would leave an unpaid order that nobody is told about.
+ */
+function closeFirst(revision: RevisionIn<'open'>, situation: Situation): Step | undefined {
+  const { request, revisions } = situation
+  const isLastOne = revisions.every((other) => other === revision || isIn(other, 'ended'))
+  if (request.kind !== 'cancel' || revision.state.phase !== 'processing' || !isLastOne) return undefined
+  return searchBefore('no', situation) ?? update(createClosingRevision(situation))
 }
 
 /** Ends a revision that can never be paid, and makes `onFailed` or `onExpired` due where they apply. */

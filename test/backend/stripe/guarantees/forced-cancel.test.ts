@@ -4,7 +4,7 @@ import { findAlerts } from 'billonce/admin'
 import { expect, test } from 'vitest'
 import { pass, virtualTime } from '../../../support/world.ts'
 import { HostedShop } from '../checkout/hosted-shop.ts'
-import { DAY_MS, DEBIT, ID, stripeError, THREE_D_SECURE, VISA } from './actions.ts'
+import { DAY_MS, DEBIT, ID, lastIntent, stripeError, THREE_D_SECURE, VISA } from './actions.ts'
 
 virtualTime()
 
@@ -111,3 +111,16 @@ test('restore() finds money that has arrived after the backup of a closed order'
   await shop.step(shop.payments.restore({ since }))
   shop.expectPaidOnce(5000)
 })
+
+test.each([0, 1, 2, 3, 4, 5, 6])(
+  'a plain cancel of a debit that is killed at step %i ends the order or runs onFailed',
+  async (point) => {
+    const shop = new HostedShop({ cancelsDebits: true })
+    await shop.payByCard(DEBIT)
+    await shop.crash(point, (payments) => payments.cancel(ID))
+    shop.stripe.settle(lastIntent(shop.shop), 'failed')
+    await shop.runCron()
+    const answer = await shop.step(shop.payments.find(ID))
+    expect(answer?.status === 'refused' || shop.shop.failed.length === 1).toBe(true)
+  },
+)
