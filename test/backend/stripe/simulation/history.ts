@@ -5,7 +5,16 @@ import { pass, settled } from '../../../support/world.ts'
 import { recover } from './ending.ts'
 import { createRandomFaults } from './faults.ts'
 import { INVARIANTS } from './invariants.ts'
-import { addBacklog, cancelSubscriptions, checkOut, deploy, payInPage, payOnHostedPage, STEPS } from './steps.ts'
+import {
+  addBacklog,
+  cancelSubscriptions,
+  checkOut,
+  createOldIntent,
+  deploy,
+  payInPage,
+  payOnHostedPage,
+  STEPS,
+} from './steps.ts'
 import type { StepKind } from './steps.ts'
 import type { Call } from './trace.ts'
 import { DAY_MS, World } from './world.ts'
@@ -25,6 +34,7 @@ export interface Result {
 
 const RUNS_PER_HISTORY = 8
 const MAX_PAGE_REPEATS = 3
+const OLD_INTENT_CARDS = ['', '', 'pm_card_threeDSecure2Required', 'pm_sepaDebit_successDelayed_de']
 /** Single steps, and short runs of steps that chance alone would seldom put together. */
 type Run = StepKind | readonly StepKind[]
 const ALWAYS: readonly Run[] = ['page', 'job', 'repeat', 'resume', 'cron', 'minutes', 'days', 'customer', 'bank']
@@ -112,6 +122,7 @@ export function createHistory(seed: number, without: readonly StepKind[] = []): 
     hasCreatedAt,
     journalAgeMs: hasCreatedAt ? pick([0, 90 * DAY_MS]) : 0,
     stripe: pick([undefined, undefined, undefined, undefined, saving, { payment_method_options: { card: saving } }]),
+    oldIntentCard: seed % 7 === 3 ? OLD_INTENT_CARDS[seed % OLD_INTENT_CARDS.length] : undefined,
     hasBacklog: random() < 0.15,
     isBusy: random() < 0.3,
     ending: pick(['plain', 'killed', 'killed', 'limited', 'start']),
@@ -154,8 +165,9 @@ export function createCheckoutHistory(
     isBusy && ['lose', 'restore'].includes(step.kind) ? [{ ...step, kind: 'traffic' as const }, step] : [step],
   )
   const { setup } = createHistory(seed)
-  // A voucher cannot pay for a subscription.
-  return { seed, setup: { ...setup, checkout, currency: isSubscription ? 'eur' : setup.currency }, steps: withTraffic }
+  // Neither a voucher nor an old PaymentIntent can pay for a subscription.
+  const changes = isSubscription && ({ currency: 'eur', oldIntentCard: undefined } as const)
+  return { seed, setup: { ...setup, checkout, ...changes }, steps: withTraffic }
 }
 
 /** A history in which the order is the sign-up for a subscription. */
@@ -175,6 +187,7 @@ export async function play({ seed, setup, steps }: History, versions: Versions):
   // Stripe's timestamps are whole seconds, so the start must not depend on the history before.
   vi.setSystemTime(Math.ceil(Date.now() / 1000) * 1000)
   const world = new World(setup, versions)
+  if (setup.oldIntentCard !== undefined) await createOldIntent(world, setup.oldIntentCard)
   await deploy(world)
   if (setup.hasBacklog) await addBacklog(world)
   await STEPS.backup(world)

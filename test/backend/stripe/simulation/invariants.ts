@@ -169,7 +169,8 @@ export const INVARIANTS = {
           (isUnanswered(call) ||
             trace.losses.some(({ fromTick }) => call.startTick < fromTick && fromTick < call.endTick)),
       )
-      return done.length >= abandoned.length + trace.failedSessions.filter((failure) => failure.tick < tick).length
+      const failedSessions = trace.failedSessions.filter((failure) => failure.tick < tick)
+      return done.length >= abandoned.length + failedSessions.length + Number(trace.hasOldDebit)
     })
     return extra && `it ran ${runs.length} times`
   },

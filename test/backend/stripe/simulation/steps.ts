@@ -9,7 +9,7 @@ import { createOutages, createRandomFaults, createRefundOutage } from './faults.
 import { KEY_WINDOW_MS } from './invariants.ts'
 import type { Process } from './process.ts'
 import type { Call } from './trace.ts'
-import { readMetadata } from './traffic.ts'
+import { postToStripe, readMetadata } from './traffic.ts'
 import { DAY_MS, isOfOrder, ORDER_ID, SCOPE } from './world.ts'
 import type { Answer, World } from './world.ts'
 
@@ -95,7 +95,10 @@ export const STEPS = {
     if (open.length > 0) world.stripe.cancel(world.pick(open))
     const charge = world.trace.charges.find(({ intent }) => intent.startsWith('pi_'))
     const left = world.stripe.ledger.refunds.reduce((rest, { amount }) => rest - amount, charge?.amount ?? 0)
-    if (charge && left >= 500) world.reversals.add(world.stripe.refund(charge.intent, 500).id)
+    if (!charge || left < 500) return
+    const { id } = world.stripe.refund(charge.intent, 500)
+    // Limit: nothing leads from the shop's own PaymentIntent to its order.
+    if (charge.isSearchable || world.setup.checkout?.subscription) world.reversals.add(id)
   },
   /** A renewal that fails, or is paid and perhaps reversed. Its webhooks arrive. */
   async renew(world) {
@@ -203,7 +206,7 @@ function tryInJob(world: World, card: string): void {
 }
 
 export function checkOut(world: World, process: Process): Call {
-  const { amount, currency, customer, account, createdAt } = world.order
+  const { amount, currency, customer, account, createdAt, intent } = world.order
   const { subscription, isEmbedded, lifetimeMs } = world.setup.checkout ?? {}
   const recurring = subscription && { interval: 'month' }
   const price_data = { currency, unit_amount: amount, product_data: { name: 'Chairs' }, recurring }
@@ -219,7 +222,7 @@ export function checkOut(world: World, process: Process): Call {
     ...(isEmbedded && { ui_mode: 'embedded_page' }),
   }
   const call = world.call(process, 'checkout', `click-${world.trace.calls.length}`, async () => {
-    const params = { stripe, customer, account, createdAt, lifetimeMs }
+    const params = { stripe, customer, account, createdAt, lifetimeMs, intent }
     const answer = await process.payments.checkout(ORDER_ID, params)
     if (answer.status !== 'requires-action' || process.isDead) return answer
     const handedOut = 'clientSecret' in answer ? String(answer.clientSecret) : answer.url
@@ -268,7 +271,7 @@ function find(world: World, process: Process): void {
 
 function cancel(world: World, process: Process): void {
   world.call(process, 'cancel', undefined, async () => ({
-    status: await process.payments.cancel(ORDER_ID, world.hints),
+    status: await process.payments.cancel(ORDER_ID, { ...world.hints, intent: world.order.intent }),
   }))
 }
 
@@ -338,8 +341,19 @@ export function cancelSubscriptions(world: World): void {
 
 /** A process with callbacks runs once on the journal, as the shop's server does when it starts. */
 export async function deploy(world: World): Promise<void> {
-  resume(world, world.boot('server', 'current'))
+  const server = world.boot('server', 'current')
+  resume(world, server)
   await settled(Promise.all(world.running))
+  // Only a call that names the shop's old PaymentIntent can tell billonce of it.
+  if (world.order.intent) await settled(server.payments.handle(new Request(`${BASE_URL}/charges/${ORDER_ID}`)))
+}
+
+export async function createOldIntent(world: World, card: string): Promise<void> {
+  const confirm = card && `&payment_method=${world.stripe.saveCard(card, 'cus_1')}&confirm=true&return_url=${BASE_URL}`
+  const body = `amount=5000&currency=eur&customer=cus_1${confirm}`
+  await settled(postToStripe(world.stripe, 'payment_intents', body, world.setup.account))
+  world.trace.hasOldDebit = card === DEBIT
+  world.order = { ...world.order, intent: world.trace.events[0]?.intent }
 }
 
 async function replaceJournal(world: World, backup: World['backup']): Promise<void> {

@@ -84,6 +84,8 @@ export class Trace {
   readonly refunds: MadeRefund[] = []
   readonly callbacks: Callback[] = []
   readonly losses: Loss[] = []
+  /** Whether the shop's old code has begun a debit, which counts as an abandoned try. */
+  hasOldDebit = false
   /** When the first session of a subscription was requested. */
   subscriptionTick = Infinity
   /** The ticks at which other customers filled a page of the list of sessions, unless the shop passes its customer. */

@@ -38,6 +38,8 @@ export interface Setup {
   readonly hasCreatedAt: boolean
   readonly journalAgeMs: number
   readonly stripe: Order['stripe']
+  /** Set if the shop's old code has created a PaymentIntent, which the shop names: its card, or `''` for none. */
+  readonly oldIntentCard?: string | undefined
   /** The journal also has other orders, open and finished. */
   readonly hasBacklog: boolean
   /** Other customers pay while days pass. */
