@@ -12,6 +12,7 @@ import { progress, report } from './report.ts'
 import { sized } from './size.ts'
 
 const SESSIONS_A_DAY = sized(50_000, 2400)
+const RESTORED_SESSIONS = sized(50_000, 100)
 const MINUTE_MS = 60_000
 const HOUR_MS = 60 * MINUTE_MS
 const DAY_MS = 24 * HOUR_MS
@@ -79,6 +80,11 @@ class Shop {
     assert.equal((await this.payments.find(this.#id))?.status, 'paid')
   }
 
+  async abandonAuthentication(): Promise<void> {
+    await this.checkout()
+    this.#stripe.paySession(this.#url, 'pm_card_threeDSecure2Required')
+  }
+
   async cancel(): Promise<void> {
     assert.equal(await this.payments.cancel(this.#id), 'canceled')
   }
@@ -129,11 +135,15 @@ const ABANDONED: Readonly<Record<string, Step>> = {
   "a guest's abandoned session": open,
   "a customer's abandoned session": openAsCustomer,
   'an abandoned sign-up for a subscription': subscribe,
+  'a session that is stuck in 3-D Secure': (shop) => shop.abandonAuthentication(),
 }
 
 async function measure(sessionsADay: number): Promise<{ calls: number[]; abandoned: number[]; idle: number }> {
   const price = { amount: 5000, currency: 'eur' }
-  const stripe = createStripe({ prices: { price_pack: price, price_plan: { ...price, interval: 'month' } } })
+  const stripe = createStripe({
+    prices: { price_pack: price, price_plan: { ...price, interval: 'month' } },
+    expireDuringPayment: 'let-finish',
+  })
   const addTraffic = (hours: number): void => {
     const sessions = (sessionsADay / 24) * hours
     stripe.addTraffic({ paid: Math.round(sessions * 0.6), open: Math.round(sessions * 0.4) })
@@ -167,6 +177,42 @@ async function measure(sessionsADay: number): Promise<{ calls: number[]; abandon
   }
 }
 
+/** Restores a day on which the shop itself has created every session, into an empty journal. */
+async function measureRestore(): Promise<number> {
+  const stripe = createStripe({ prices: { price_pack: { amount: 5000, currency: 'eur' } } })
+  const paid = new Set<string>()
+  let requests = 0
+  const boot = (): StripePayments =>
+    stripePayments({
+      scope: 'restore/test',
+      secretKey: 'sk_test_1',
+      returnUrl: 'https://shop.example/thanks',
+      checkout: true,
+      journal: memoryJournal(),
+      fetch: async (input, init) => {
+        requests += 1
+        return await stripe.fetch(input, init)
+      },
+      onPaid: (id) => void paid.add(id),
+      onError: (error) => assert.ifError(error),
+    })
+  const [since, lost] = [Date.now(), boot()]
+  for (let index = 0; index < RESTORED_SESSIONS; index += 1) {
+    if (index % 1000 === 0) progress(`restore: session ${index}`)
+    skippedMs += DAY_MS / SESSIONS_A_DAY
+    const params = { stripe: { line_items: [{ price: 'price_pack', quantity: 1 }] }, createdAt: Date.now() }
+    const answer = await lost.checkout(`order-${index}`, params)
+    assert.ok(answer.status === 'requires-action', answer.status)
+    if (index % 5 < 3) stripe.paySession(answer.url)
+  }
+  requests = 0
+  progress('restore')
+  await boot().restore({ since })
+  assert.equal(paid.size, RESTORED_SESSIONS * 0.6)
+  return requests
+}
+
+const restored = await measureRestore()
 const quiet = await measure(0)
 const busy = await measure(SESSIONS_A_DAY)
 progress()
@@ -188,6 +234,11 @@ report({
         ...Object.keys(ABANDONED).map((name, index) => toRow(name, quiet.abandoned[index], busy.abandoned[index])),
         toRow('nothing open, with onRefundFailed, per day', quiet.idle, busy.idle),
       ],
+    },
+    {
+      title: 'Requests of restore({ since }) into an empty journal',
+      head: ['', 'requests'],
+      rows: [toRow(`${RESTORED_SESSIONS.toLocaleString('en-US')} sessions of the shop, 60% of them paid`, restored)],
     },
   ],
 })
