@@ -125,10 +125,7 @@ export function planSearch(situation: Situation, requests: number): SearchPlan {
   // Before a create request, Stripe's idempotency keys reveal a recent payment too.
   const recentPages = request.kind === 'pay' || request.kind === 'checkout' ? 1 : 2
   const lagMs = isLost(situation) ? MAX_SEARCH_LAG_MS : SEARCH_LAG_MS
-  // Six more requests are certain: three other lists, and a create, a confirm and a retrieve.
-  const unspent = revisions.filter((revision) => revision.unusedKey ?? isMerchants(revision))
-  const spare = MAX_REQUESTS - 6 - requests - unspent.length - accounts.filter(({ customer }) => customer).length
-  const openPages = isWhole ? Infinity : Math.min(spare, 2)
+  const openPages = isWhole ? Infinity : Math.min(countSpareRequests(situation, accounts) - requests, 2)
   const isCacheable = !stripe.keyConflict && isFirstTry(situation)
   return {
     name,
@@ -142,6 +139,17 @@ export function planSearch(situation: Situation, requests: number): SearchPlan {
     open: open && openPages > 0 ? { ...open, maxPages: openPages } : undefined,
     cache: isCacheable ? (request.kind === 'find' && request.order ? 'always' : 'if-slow') : 'never',
   }
+}
+
+/** What an ordinary call has left for open sessions, after the other lists and the requests that may follow them. */
+function countSpareRequests({ revisions }: Situation, accounts: SearchPlan['accounts']): number {
+  // Each account has a search, and a list of sessions, of the customer's sessions and of payments.
+  const lists = accounts.length * 3 + accounts.filter(({ customer }) => customer).length
+  const unspent = revisions.filter((revision) => revision.unusedKey ?? isMerchants(revision))
+  // A session whose create got no response may be found, and is then retrieved and replaced.
+  const replace = unspent.some(({ session, unusedKey }) => session && unusedKey === 'unanswered') ? 4 : 0
+  const createConfirmRetrieve = 3
+  return MAX_REQUESTS - lists - unspent.length - replace - createConfirmRetrieve
 }
 
 /** How many pages of the last minutes' payments a retrieve of this session may read: those that no search will need. */

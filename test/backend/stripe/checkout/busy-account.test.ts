@@ -198,6 +198,19 @@ test.each(['sk_test_1', 'sk_live_1'])("a proxy's 404 on a search with %s leads t
   expect(countRequests(shop.shop, 'list')).toBeLessThanOrEqual(2)
 })
 
+test.each([undefined, 'cus_1'])('a card of %s that is declined after a checkout was killed', async (customer) => {
+  for (let point = 0; point < 6; point += 1) {
+    const shop = setUpRush(customer)
+    shop.stripe.addTraffic({ open: 5 })
+    await shop.crash(point, (payments) => payments.checkout(ID, shop.defaults))
+    shop.stripe.addTraffic({ open: 1 })
+    await pass(5 * MINUTE_MS)
+    const [result, requests] = await count(shop, () => shop.payByCard(DECLINED))
+    expect(result).toBe('generic_decline')
+    expect(requests).toBeLessThanOrEqual(12)
+  }
+})
+
 test('a declined card that waits for the attempt of a dead process', async () => {
   const shop = setUp('cus_1')
   await runDyingJob(shop.shop, saveCard(shop.shop, VISA), 'before confirm')
