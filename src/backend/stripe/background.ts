@@ -65,11 +65,11 @@ export class Background {
     const { since, account, dueOnly, timeLimitMs, signal } = options
     if (since !== undefined) {
       // This is the old name of `restore`. Programs call it once for each account, and their fakes of Stripe may have
-      // no list of refunds.
+      // no list of refunds. They also rely on it to finish every payment attempt.
       const { onRefundFailed, onReversed } = this.#settings
       const accounts = readAccounts(account)
       const hasRefunds = (onRefundFailed ?? onReversed) !== undefined
-      await this.#restore(since, { accounts, hasKnownAccounts: accounts.length === 0, hasRefunds })
+      await this.#restore(since, { accounts, hasKnownAccounts: accounts.length === 0, hasRefunds, isBackup: false })
       return undefined
     }
     const isSignal = signal instanceof AbortSignal
@@ -90,12 +90,13 @@ export class Background {
       accounts: readAccounts(options.account),
       hasKnownAccounts: true,
       hasRefunds: true,
+      isBackup: true,
     })
   }
 
   async #restore(
     since: unknown,
-    scope: Pick<RestoreSettings, 'accounts' | 'hasKnownAccounts' | 'hasRefunds'>,
+    scope: Pick<RestoreSettings, 'accounts' | 'hasKnownAccounts' | 'hasRefunds'> & { readonly isBackup: boolean },
   ): Promise<void> {
     const { hasCheckout, isBuilding } = this.#settings
     if (isBuilding) return
@@ -105,7 +106,7 @@ export class Background {
     const hasReversals = await this.#context.callbacks.isInScope('onReversed')
     const gaps = await new Restore(this.#context, { ...scope, sinceMs, hasSessions: hasCheckout, hasReversals }).run()
     // An order that the backup has as open may have been paid since, although its PaymentIntent is older than `since`.
-    const run = new ResumeRun(this.#context, { checks: 'all' })
+    const run = new ResumeRun(this.#context, { checks: 'all', backupAtMs: scope.isBackup ? sinceMs : undefined })
     const { isComplete } = await run.run()
     if (!isComplete || run.hasUnclear) gaps.push('Some open orders or refunds could not be checked at Stripe.')
     if (gaps.length === 0) return

@@ -15,6 +15,8 @@ import { getAccount, INTENTS_PATH, SESSIONS_PATH } from './entry.ts'
 import { parseIntent } from './intent.ts'
 import type { Intent } from './intent.ts'
 import type { Orders } from './order/orders.ts'
+import { decodeRevision, findGivenUpId, isInAccount, isOrderEntry } from './order/state.ts'
+import type { Revision } from './order/state.ts'
 import { Pacer } from './pacer.ts'
 import { repeatUntilClear } from './polling.ts'
 import { parseRefundEvent, parseReversal } from './refund/parse.ts'
@@ -87,7 +89,8 @@ export class Restore {
     const { accounts, hasKnownAccounts, hasSessions } = this.#settings
     const required = new Set([...(hasKnownAccounts ? [undefined] : []), ...accounts])
     const known = hasKnownAccounts ? await scanJournal(journal) : { accounts: [], hasSessions, givenUp: [] }
-    for (const account of new Set([...required, ...known.accounts])) {
+    const all = new Set([...required, ...known.accounts])
+    for (const account of all) {
       for (const list of this.#chooseLists(account, hasSessions || known.hasSessions)) {
         const part = describeList(list, account)
         try {
@@ -113,11 +116,16 @@ export class Restore {
     }
     // Only a webhook would have told of these payments, and their PaymentIntents are older than the lists.
     const unclear = await this.#replay(
-      known.givenUp.map(({ operationId, ownIntentId }) => ({
-        group: operationId,
-        replay: async () =>
-          (await orders.run(operationId, { kind: 'find', ownIntentId })).answer?.status !== 'checking',
-      })),
+      known.givenUp.map((revision) => {
+        const { operationId } = revision.entry
+        // Pruning leaves only a digest of the account.
+        const account = [...all].find((one) => isInAccount(revision, one))
+        const request = { kind: 'find', account, ownIntentId: findGivenUpId(revision) } as const
+        return {
+          group: operationId,
+          replay: async () => (await orders.run(operationId, request)).answer?.status !== 'checking',
+        }
+      }),
     )
     if (unclear > 0) this.#gaps.add(`Stripe gave no clear response about ${unclear} orders that were closed by force.`)
     return [...this.#gaps]
@@ -259,21 +267,18 @@ interface KnownOrders {
   readonly accounts: Iterable<string>
   readonly hasSessions: boolean
   /** The payments that a person has given up on with `cancel` and `force`. */
-  readonly givenUp: readonly { readonly operationId: string; readonly ownIntentId: string }[]
+  readonly givenUp: readonly Revision[]
 }
 
 async function scanJournal(journal: Journal): Promise<KnownOrders> {
   const accounts = new Set<string>()
-  const givenUp: KnownOrders['givenUp'][number][] = []
+  const givenUp: Revision[] = []
   let hasSessions = false
   const pages = journal.listPages('list', (after) => journal.store.list(journal.place, JOURNAL_PAGE_SIZE, after))
   for await (const { entries } of pages) {
     for (const account of entries.map(getAccount)) if (account !== undefined) accounts.add(account)
     hasSessions ||= entries.some(({ request }) => request.path === SESSIONS_PATH)
-    for (const { operationId, evidence } of entries)
-      for (const { source, found, receiptId } of evidence)
-        if (source === 'decision' && found === 'not-applied' && receiptId)
-          givenUp.push({ operationId, ownIntentId: receiptId })
+    givenUp.push(...entries.filter(isOrderEntry).map(decodeRevision).filter(findGivenUpId))
   }
   return { accounts, hasSessions, givenUp }
 }

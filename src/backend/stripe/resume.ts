@@ -40,7 +40,7 @@ export interface CheckContext {
   readonly maySend: () => boolean
   /** The start of the last check, if it succeeded and may be relied on; otherwise 0. */
   readonly knownUntilMs: number
-  readonly isRestoring: boolean
+  readonly backupAtMs: number | undefined
 }
 
 export interface CheckResult {
@@ -64,8 +64,10 @@ export interface ResumeContext {
 }
 
 export interface ResumeSettings {
-  /** `due`: only what is due. `recent`: also everything else, but dormant orders in rotation. `all`: no exceptions, for a restore. */
+  /** `due`: only what is due. `recent`: also everything else, but dormant orders in rotation. `all`: no exceptions. */
   readonly checks: 'due' | 'recent' | 'all'
+  /** The `since` of `restore`. */
+  readonly backupAtMs?: number | undefined
   readonly timeLimitMs?: number | undefined
   readonly signal?: AbortSignal | undefined
 }
@@ -214,7 +216,7 @@ export class ResumeRun {
     const rateLimits = stripe.rateLimitedCount
     const knownUntilMs = isDueOnly && before.failingSinceMs === undefined ? before.checkedAtMs : 0
     const result = await checker
-      .check(job.entry, { maySend: () => !signal.aborted, knownUntilMs, isRestoring: this.#settings.checks === 'all' })
+      .check(job.entry, { maySend: () => !signal.aborted, knownUntilMs, backupAtMs: this.#settings.backupAtMs })
       .catch((error: unknown) => {
         this.#report(error, job)
         return THROWN

@@ -50,7 +50,8 @@ function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step
   const savedCard = request.kind === 'resume' && isOnlyPayable ? cardTry.savedCard : undefined
   if (!isIn(revision, 'open')) {
     // Canceling a draft leaves no trace at Stripe, so a restored journal cannot know that the order is still to be paid.
-    if (savedCard === undefined || (request.kind === 'resume' && request.isRestoring)) return fail()
+    const mayBeCanceled = request.kind === 'resume' && cardTry.beganAtMs <= (request.backupAtMs ?? -Infinity)
+    if (savedCard === undefined || mayBeCanceled) return fail()
     return isLeasedToThisRun(cardTry, situation)
       ? { kind: 'create', draft: revision }
       : takeOver(revision, cardTry, situation)

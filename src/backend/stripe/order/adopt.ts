@@ -13,7 +13,7 @@ import { createRevision, getNextNumber } from './new-revision.ts'
 import { searchBefore } from './search-plan.ts'
 import { getAskedAccount, getOwnIntentId, listOpen, toRef, update, WAIT } from './situation.ts'
 import type { FoundIntent, Situation, Step } from './situation.ts'
-import { findEndRecord, findPaid, isClosed, isIn, isInAccount, isMerchants } from './state.ts'
+import { findEndRecord, findGivenUpId, findPaid, isClosed, isIn, isInAccount, isMerchants } from './state.ts'
 import type { Revision, SessionTerms, Terms } from './state.ts'
 import { endRevision } from './tries.ts'
 
@@ -82,9 +82,9 @@ export function adoptOwnIntent(situation: Situation): Step | undefined {
 /** Reopens a revision that a person has given up on, if its money has arrived after all. */
 function recheckGivenUp(revision: Revision, intentId: string, situation: Situation): Step | undefined {
   const { revisions, request, stripe } = situation
-  const isGivenUp = isIn(revision, 'ended') && findEndRecord([revision], intentId)?.source === 'decision'
-  if (!isGivenUp || stripe.isSecretKeyRejected) return undefined
-  const account = revision.account ?? getAskedAccount(request)
+  const isGivenUp = isIn(revision, 'ended') && findGivenUpId(revision) === intentId
+  if (!isGivenUp || stripe.isSecretKeyRejected || stripe.missing.has(intentId)) return undefined
+  const account = revision.account ?? (request.kind === 'webhook' ? request.found.account : getAskedAccount(request))
   const intent = stripe.intents.get(intentId)
   if (!intent) return { kind: 'retrieve', ref: { intentId, account }, mayBeMissing: true }
   const isNew = intent.status === 'succeeded' && !isOnRecord(toPayment(intent).id, revisions)
@@ -191,6 +191,9 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
     const isAccountedFor = (known.intentId ?? listed.id) === listed.id
     if (listed.status === 'succeeded' ? known.intentId === listed.id : isAccountedFor) return undefined
   }
+  const givenUpId = isOfSession && isIn(slot, 'ended') ? findGivenUpId(slot) : undefined
+  const recheck = slot && givenUpId && recheckGivenUp(slot, givenUpId, situation)
+  if (recheck) return recheck
   const current = stripe.intents.get(listed.id) ?? (listed.status === 'canceled' ? listed : undefined)
   const status = classify(current ?? listed)
   const ref = { intentId: listed.id, account }
@@ -228,7 +231,8 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   // carry the same key if Stripe forgot the key between the two create requests.
   const number = slot ? getNextNumber(situation) : revisionNumber
   const target = isSlotFree ? slot : createRevision(situation, number, { kind: 'draft' })
-  const adopted = withIntent(target, current, account)
+  const isRecovered = !slot && current.session?.isSubscription === true
+  const adopted = { ...withIntent(target, current, account), isRecovered }
   // If the order's last payment is a failed bank debit, the merchant may never have been notified. Store the revision
   // as open, so that the next step records the failure and makes `onFailed` due.
   const isLast = !stripe.found?.some((other) => other.revisionNumber > revisionNumber)
@@ -255,7 +259,9 @@ function handleStray(
   if (status === 'canceled') return undefined
   const isOpen = status === 'requires-action'
 
-  const live = listOpen(situation).filter(({ state }) => stripe.intents.get(state.intentId)?.status !== 'canceled')
+  const live = listOpen(situation).filter(
+    ({ state: { intentId } }) => stripe.intents.get(intentId)?.status !== 'canceled' && !stripe.missing.has(intentId),
+  )
   for (const other of live) {
     const { intentId } = other.state
     // A session that the journal did not know is paid or processing. Cancel the session or PaymentIntent that the

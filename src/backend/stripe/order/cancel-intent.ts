@@ -6,6 +6,7 @@ import { describeOperation } from '../../../core/errors.ts'
 import { DAY_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import { hasVoucherOut, toAnswer } from '../intent.ts'
 import { createClosingRevision } from './new-revision.ts'
+import { searchBefore } from './search-plan.ts'
 import { listOpen, toRef, update, WAIT } from './situation.ts'
 import type { Decision, Situation, Step } from './situation.ts'
 import { findPaid, getExpiresAtMs, isClosed, isMerchants, withEndRecord } from './state.ts'
@@ -58,7 +59,7 @@ export function cancelRival(situation: Situation): Step | undefined {
   const live = listOpen(situation).filter(({ state }) => state.phase !== 'unpaid')
   const payable = live.filter(({ state }) => state.phase === 'awaiting-action')
   const rival = payable.find((revision) => !isMerchants(revision))
-  if (!rival) return undefined
+  if (!rival || (request.kind === 'cancel' && request.force)) return undefined
   if (!findPaid(revisions)) return live.length > 1 ? cancelIntent(rival, situation) : undefined
   // The caller of a paid order does not wait. A write makes the revision due, so the background work cancels it soon.
   const isLeftOver = request.kind !== 'resume' && stripe.cancels.has(rival.state.intentId)
@@ -86,7 +87,8 @@ export function giveUpOpen(decision: Decision, situation: Situation): Step | und
     nowMs - (open.lastTryAtMs ?? entry.namedAtMs) >= MAX_PROCESSING_MS
   if (!isStuck) return step
   // Close the order first. After a crash between the two writes, it must not be payable beside the stuck payment.
-  if (!isClosed(revisions) && !findPaid(revisions)) return update(createClosingRevision(situation))
+  if (!isClosed(revisions) && !findPaid(revisions))
+    return searchBefore('no', situation) ?? update(createClosingRevision(situation))
   // The decision may come from the command line, so the backend learns of it through `onFailed`.
   const isAwaited = subscriptionId === undefined && (session !== undefined || state.phase === 'processing')
   const ended = { ...endRevision(open, 'canceled'), failures: isAwaited ? [...failures, 'canceled'] : failures }

@@ -62,6 +62,7 @@ export function createRevision(situation: Situation, number: number, state: Revi
     expiry: undefined,
     subscriptionId: undefined,
     closedByMs: undefined,
+    isRecovered: false,
     unusedKey: undefined,
     lease: null,
     lastTryAtMs: null,

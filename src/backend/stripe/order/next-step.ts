@@ -93,9 +93,6 @@ function guard(step: Step, situation: Situation): Step {
   if ((step.kind === 'create' || step.kind === 'confirm' || isHandingOut) && isReleaseDue(situation))
     return finish(situation, CHECKING)
   if (step.kind === 'create' && hasJustReleased(situation)) return finish(situation, CHECKING)
-  // Stripe has no record of `cancel`, so a restored journal offers a canceled sign-up again. The caller's next
-  // `nextOrderId` returns the later one, which the search has just restored.
-  if (step.kind === 'create' && situation.stripe.hasLaterSignUp) return finish(situation, CHECKING)
   if (step.kind === 'create') return searchBefore('create', situation) ?? spendUnusedKeys(step.draft, situation) ?? step
   // A subscription whose first payment has failed blocks the order as a running payment does, but nothing will arrive.
   const isUnpaid = listOpen(situation).some(({ subscriptionId }) => subscriptionId !== undefined)
@@ -139,7 +136,8 @@ function serve(situation: Situation): Step {
     adoptOwnIntent(situation) ?? (request.kind === 'cancel' && request.force && giveUpOpen(request.force, situation))
   if (first) return first
   if (paid) return answerPaid(situation, paid)
-  if (request.kind === 'cancel' || isClosed(revisions)) return close(situation)
+  // A later sign-up proves that this one was canceled or used up. Stripe has no record of that, so close it again.
+  if (request.kind === 'cancel' || isClosed(revisions) || situation.stripe.lostSignUp) return close(situation)
   const refusal = request.kind === 'find' ? undefined : (refuseOtherMode(situation) ?? refuseUnknownIntent(situation))
   if (refusal) return refusal
   switch (request.kind) {
@@ -353,7 +351,11 @@ function close(situation: Situation): Step {
   const search = searchBefore('no', situation)
   if (search) return search
   if (latest && isIn(latest, 'draft')) return update(endRevision(latest, 'not-created'))
-  return update(createClosingRevision(situation))
+  const { name, stripe } = situation
+  const error =
+    stripe.lostSignUp &&
+    `${name.operationId} was closed, because its customer has the later sign-up ${stripe.lostSignUp}, which the journal had lost. Call nextOrderId() again.`
+  return { kind: 'update', revision: createClosingRevision(situation), error }
 }
 
 /**

@@ -105,7 +105,9 @@ function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situ
   // merchant's own code is canceling the order. A bank debit in Checkout can also begin and fail between two polls. Then only
   // the session's status `complete` shows that a payment was made and has failed.
   const isComplete = intent.session?.status === 'complete'
-  const hasFailed = (state.phase === 'processing' && (request.kind !== 'cancel' || !!request.force)) || isComplete
+  // With `onExpired`, only a callback releases the stock.
+  const isToldByCancel = request.kind === 'cancel' && !request.force && !situation.hasOnExpired
+  const hasFailed = (state.phase === 'processing' && !isToldByCancel) || isComplete
   const isReported = subscriptionId !== undefined
   const withCode = (cardTry: Try): Try =>
     cardTry.isSent && isAbandoned(cardTry, situation)

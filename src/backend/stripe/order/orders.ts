@@ -48,7 +48,7 @@ export class Orders {
     const { journal } = context
     const search = new IntentSearch(journal.clock)
     const polls: RunContext['polls'] = new ExpiringCache(journal.clock, POLL_CACHE_MS)
-    this.#context = { ...context, search, polls, restoreIfLost: (...args) => this.#restoreIfLost(...args) }
+    this.#context = { ...context, search, polls }
     this.#events = events
   }
 
@@ -151,12 +151,6 @@ export class Orders {
       entry?.revision ?? findRevisionNumber(createOrderName(journal.place.scope, operationId), intent.key)
     if (revisionNumber === undefined) return undefined
     return await this.run(operationId, { kind: 'webhook', found: { intent, account, revisionNumber }, isAlone })
-  }
-
-  async #restoreIfLost(session: Intent, account: string | undefined): Promise<boolean> {
-    const stored = await this.#context.journal.findRevisions({ kind: ORDER_KIND, operationId: session.order })
-    const restored = stored.length === 0 ? await this.refresh(session, account) : undefined
-    return restored !== undefined && (restored.revisions.length > 0 || restored.answer?.status === 'checking')
   }
 
   /**

@@ -87,8 +87,8 @@ export class OrderChecker implements Checker {
     return !isFinal(entry) && decodeRevision(entry).tries.length <= stored.length
   }
 
-  async check({ operationId, key }: JournalEntry, { maySend, isRestoring }: CheckContext): Promise<CheckResult> {
-    const result = await this.#orders.run(operationId, { kind: 'resume', isRestoring }, maySend)
+  async check({ operationId, key }: JournalEntry, { maySend, backupAtMs }: CheckContext): Promise<CheckResult> {
+    const result = await this.#orders.run(operationId, { kind: 'resume', backupAtMs }, maySend)
     const { answer, revisions, isCallbackDue, intents, reads } = result
     const revision = revisions.find(({ entry }) => entry.key === key)
     // A voucher, or the 3-D Secure of an expired session, is stored as processing although no bank is moving money.

@@ -41,8 +41,6 @@ export interface RunContext {
   readonly onError: ReportError
   /** The retrieve requests of the last second. However often browsers poll an order, we ask Stripe once a second. */
   readonly polls: ExpiringCache<Promise<Retrieved>>
-  /** Restores the order of this session if the journal lacks it. Resolves to `false` if there was nothing to restore. */
-  readonly restoreIfLost: (session: Intent, account: string | undefined) => Promise<boolean>
   readonly hasCheckout: boolean
   readonly journalSinceMs: number
 }
@@ -80,7 +78,6 @@ export class OrderRun {
     spentKeys: new Set(),
     refunded: new Map(),
     hasSeenLatest: false,
-    hasLaterSignUp: false,
     isSecretKeyRejected: false,
     isAccountGone: false,
   }
@@ -325,7 +322,7 @@ export class OrderRun {
         const result = isSessionId(intentId) ? await stripe.expire(step.ref) : await stripe.cancel(step.ref)
         const before = facts.cancels.get(intentId)
         const revision = listOpen(situation).find(({ state }) => state.intentId === intentId)
-        // The merchant's own PaymentIntent says nothing about our later revisions.
+        // The merchant's own PaymentIntent says nothing about a session, because `checkout` may not have known of it.
         const isOwn = revision !== undefined && !isMerchants(revision)
         facts.cancels.set(intentId, {
           rejections: (before?.rejections ?? 0) + Number(result.kind === 'rejected'),
@@ -340,7 +337,7 @@ export class OrderRun {
         // Keep the earlier decline code, because a canceled PaymentIntent may no longer show why its last card was
         // declined.
         facts.intents.set(intentId, { ...result.intent, declineCode: result.intent.declineCode ?? declineCode })
-        facts.hasSeenLatest ||= isOwn || !revision
+        facts.hasSeenLatest ||= isOwn || !revision || !situation.hasCheckout
         return true
       }
       case 'retrieve': {
@@ -373,14 +370,20 @@ export class OrderRun {
         const requests = this.reads.count + facts.cancels.size + facts.spentKeys.size
         const result = await search.find(stripe, planSearch({ ...situation, nowMs: this.#startMs }, requests))
         const isSignUp = this.#request.kind === 'checkout' && this.#request.checkout.isSubscription
-        for (const { intent, account } of (isSignUp && result?.laterSignUps) || [])
-          if (await this.#context.restoreIfLost(intent, account)) facts.hasLaterSignUp = true
+        for (const id of (isSignUp && result?.laterSignUps) || []) if (await this.#wasLost(id)) facts.lostSignUp = id
         facts.found = result?.found
         return result !== undefined
       }
       default:
         throw new UnreachableError(step)
     }
+  }
+
+  /** Whether the journal lacks another order that has a session at Stripe, or has only got it back from there. */
+  async #wasLost(operationId: string): Promise<boolean> {
+    const other = new StoredOrder(this.#context.journal, operationId)
+    await other.load()
+    return other.revisions[0]?.isRecovered ?? true
   }
 
   async #create({ entry, session }: Revision, nowMs: number): Promise<boolean> {

@@ -62,10 +62,13 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
     // Search before recording the cancellation, because `resume` never revisits a revision that has ended.
     const latest = revisions.at(-1)
     const isCanceled = isIn(latest, 'open') && stripe.intents.get(latest.state.intentId)?.status === 'canceled'
-    return isLost(situation) || (isCanceled && !stripe.hasSeenLatest && !findPaid(revisions)) ? search : undefined
+    const hasSeen =
+      stripe.hasSeenLatest || (isCanceled && isMerchants(latest) && stripe.cancels.has(latest.state.intentId))
+    return isLost(situation) || (isCanceled && !hasSeen && !findPaid(revisions)) ? search : undefined
   }
   // A later PaymentIntent is created only after the open one is canceled. Checkout may not have known the merchant's.
-  if (revisions.some((revision) => isIn(revision, 'open') && !isMerchants(revision))) return undefined
+  if (revisions.some((revision) => isIn(revision, 'open') && !(situation.hasCheckout && isMerchants(revision))))
+    return undefined
   if (stripe.hasSeenLatest) return next === 'create' && !canJournalVouch(situation) ? search : undefined
   // Search if the order has earlier revisions, because a journal restored from a backup may lack the later ones. Also
   // search if the caller passed no order, because the order's age is then unknown.

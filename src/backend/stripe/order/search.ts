@@ -32,8 +32,8 @@ type Identify = (intent: Intent) => number | undefined
 export interface SearchResult {
   /** The order's PaymentIntents and Checkout Sessions. */
   readonly found: readonly FoundIntent[]
-  /** The sessions of subscriptions whose order IDs `nextOrderId` offers after this one, unless they have expired. */
-  readonly laterSignUps: readonly Omit<FoundIntent, 'revisionNumber'>[]
+  /** The IDs of the customer's sign-ups that `nextOrderId` offers only after this one. */
+  readonly laterSignUps: readonly string[]
 }
 
 export class IntentSearch {
@@ -57,7 +57,7 @@ export class IntentSearch {
     if (plan.cache !== 'never' && this.#empty.get(cacheKey)) return { found: [], laterSignUps: [] }
     const startMs = this.#clock.nowMs()
     const found = new Map<string, FoundIntent>()
-    const laterSignUps: SearchResult['laterSignUps'][number][] = []
+    const laterSignUps = new Set<string>()
     const identify = createIdentifier(plan.name)
     for (const place of plan.accounts) {
       const intents = await this.#findInAccount(stripe, plan, place, identify).catch((error: unknown) => {
@@ -69,15 +69,15 @@ export class IntentSearch {
       for (const intent of intents) {
         const revisionNumber = identify(intent)
         if (revisionNumber !== undefined) found.set(intent.id, { intent, account: place.account, revisionNumber })
-        else if (isLaterSignUp(intent, plan.name, place)) laterSignUps.push({ intent, account: place.account })
+        else if (isLaterSignUp(intent, plan.name, place)) laterSignUps.add(intent.order)
       }
     }
     // Stripe allows only 20 searches a second. And a slow search may have used up its caller's time limit, so that the
     // next call would time out too if it had to search again.
     const isSlow = this.#clock.nowMs() - startMs > SLOW_SEARCH_MS
-    if (found.size + laterSignUps.length === 0 && plan.cache !== 'never' && (isSlow || plan.cache === 'always'))
+    if (found.size + laterSignUps.size === 0 && plan.cache !== 'never' && (isSlow || plan.cache === 'always'))
       this.#empty.set(cacheKey, true)
-    return { found: [...found.values()], laterSignUps }
+    return { found: [...found.values()], laterSignUps: [...laterSignUps] }
   }
 
   async #findInAccount(stripe: StripeApi, plan: SearchPlan, place: Place, identify: Identify): Promise<Intents> {
@@ -186,8 +186,8 @@ function acceptCutShort(result: ListResult): ListResult {
 }
 
 function isLaterSignUp({ scope, order, customer, session }: Intent, name: OperationName, place: Place): boolean {
-  const isSignUp = session?.isSubscription === true && session.status !== 'expired'
-  return isSignUp && scope === name.scope && customer === place.customer && isLaterOrderId(order, name.operationId)
+  const isSignUp = session?.isSubscription === true && scope === name.scope && customer === place.customer
+  return isSignUp && isLaterOrderId(order, name.operationId)
 }
 
 function createIdentifier(name: OperationName): Identify {

@@ -37,8 +37,8 @@ export type OrderRequest = {
   | { readonly kind: 'cancel'; readonly force?: Decision | undefined }
   /** `isAlone`: a restore has replayed the order's payments, and has listed no other session of it. */
   | { readonly kind: 'webhook'; readonly found: FoundIntent; readonly isAlone: boolean }
-  /** `isRestoring`: the journal may have lost a `cancel`. */
-  | { readonly kind: 'resume'; readonly isRestoring: boolean }
+  /** `backupAtMs` is set in a restore. The journal may have lost a `cancel` since. */
+  | { readonly kind: 'resume'; readonly backupAtMs: number | undefined }
 )
 
 /**
@@ -99,8 +99,8 @@ export interface StripeFacts {
    * reason is that a PaymentIntent is replaced only after it is canceled.
    */
   hasSeenLatest: boolean
-  /** The search has found a later sign-up of the customer that the journal had lost. */
-  hasLaterSignUp: boolean
+  /** The ID of a later sign-up of the customer that the search has found, and that the journal had lost. */
+  lostSignUp?: string | undefined
   isSecretKeyRejected: boolean
   /** Whether Stripe denies access to the order's connected account. Only a forced `cancel` goes on after that. */
   isAccountGone: boolean

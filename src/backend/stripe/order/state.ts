@@ -137,6 +137,8 @@ export interface Revision {
   readonly subscriptionId: string | undefined
   /** Set while the session has closed, and we wait for the search to show whether it has a payment. See retrieve.ts. */
   readonly closedByMs: number | undefined
+  /** Whether this is a subscription's session that the journal had lost. */
+  readonly isRecovered: boolean
   /** Set on an ended draft until its key has been spent. See unused-keys.ts. */
   readonly unusedKey: UnusedKey | undefined
   /** The lease of a running callback, or of a payment attempt by version 0.1.0 or 0.2.0, which store no `tries`. */
@@ -219,6 +221,13 @@ export function findEndRecord(revisions: readonly Revision[], id: string): Evide
   return records.find(({ found, receiptId }) => found === 'not-applied' && receiptId === id)
 }
 
+/** The ID of the PaymentIntent or Checkout Session, if a person has given up on it with `cancel` and `force`. */
+export function findGivenUpId({ entry }: Revision): string | undefined {
+  return (
+    entry.evidence.find(({ source, found }) => source === 'decision' && found === 'not-applied')?.receiptId ?? undefined
+  )
+}
+
 /** Hashes a value the way an entry's fingerprint does. Fingerprints survive pruning, so they can still be compared. */
 export function digest(value: string): string {
   return createFingerprint({ value }, ['value'])['value'] ?? ''
@@ -257,7 +266,7 @@ export function isChangedByPruning(entry: JournalEntry): boolean {
 type StoredTry = Attempt & { readonly try?: Try }
 
 /** billonce 0.3.0 preserves the notes when it rewrites a revision. */
-type Notes = EntryNotes & { readonly unusedKey?: UnusedKey | undefined }
+type Notes = EntryNotes & { readonly unusedKey?: UnusedKey | undefined; readonly isRecovered?: true }
 
 /** The `receipt.status` of each phase. */
 const PHASE_STATUSES = {
@@ -306,6 +315,7 @@ export function decodeRevision(entry: JournalEntry): Revision {
     expiry: decodeExpiry(reply['expiry']),
     subscriptionId: getString(reply, 'unpaidSubscription') || undefined,
     closedByMs: typeof reply['closedByMs'] === 'number' ? reply['closedByMs'] : undefined,
+    isRecovered: notes.isRecovered === true,
     unusedKey: state.kind === 'ended' && state.reason !== 'canceled' ? notes.unusedKey : undefined,
     lease: isTryLease ? null : claim,
     lastTryAtMs: entry.lastAmbiguousAtMs,
@@ -583,7 +593,11 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
   const isRetried = tries.length > 0 || 'payment' in state
   const kept = getEntryBase(isRetried ? withoutUnseen(entry) : entry)
   const { unusedKey: _stored, ...others }: Notes = kept.notes ?? {}
-  const notes = { ...others, ...(revision.unusedKey && { unusedKey: revision.unusedKey }) }
+  const notes = {
+    ...others,
+    ...(revision.unusedKey && { unusedKey: revision.unusedKey }),
+    ...(revision.isRecovered && { isRecovered: true }),
+  }
   return {
     ...kept,
     notes: Object.keys(notes).length > 0 ? notes : undefined,

@@ -213,3 +213,10 @@ test('a failed debit releases no stock while the next debit is processing', asyn
   await shop.runCron()
   expect(shop.shop.failed).toHaveLength(1)
 })
+
+test('cancel() releases the stock of a debit that it ends', async () => {
+  const { shop } = setUp({ cancelsDebits: true })
+  await shop.open()
+  await shop.payByCard(DEBIT)
+  expect([await shop.cancel(), shop.shop.failed]).toEqual(['canceled', ['order-991: canceled']])
+})

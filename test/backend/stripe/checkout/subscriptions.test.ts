@@ -258,34 +258,46 @@ describe.each(['lost', 'restored'])('the journal is %s', (loss) => {
       expect(results).toEqual(expected)
     })
 
-    test.each([
-      ['open', undefined],
-      ['paid', VISA],
-    ])('nextOrderId leads from a canceled sign-up to its %s successor', async (_state, card) => {
-      const shop = openPlanShop()
+    /** Cancels some sign-ups, begins the next, and loses all of that. Returns a click on "Subscribe". */
+    async function loseSignUps(canceled: number, card: string | undefined, waitMs = 0) {
+      const shop = openPlanShop({ expireDuringPayment: 'let-finish', completesAfterExpiry: true })
       const backup = await backUp(shop.journal)
-      const subscribe = async (): Promise<string> => {
+      const click = async (): Promise<string> => {
         const id = await shop.payments.nextOrderId('plan:ada', { used: [] })
-        const answer = await shop.step(shop.payments.checkout(id, shop.defaults))
+        const answer = await shop.payments.checkout(id, shop.defaults)
         if (answer.status === 'requires-action') shop.urls.add(answer.url)
         return `${id} ${answer.status}`
       }
-      await shop.step(shop.payments.cancel('plan:ada:1'))
-      expect(await subscribe()).toBe('plan:ada:2 requires-action')
+      for (let number = 1; number <= canceled; number += 1) await shop.step(shop.payments.cancel(`plan:ada:${number}`))
+      await shop.step(click())
       if (card) for (const url of shop.urls) shop.pay(url, card)
+      await pass(waitMs)
       shop.stripe.addTraffic({ open })
       shop.replaceJournal(loss === 'lost' ? createJournal() : await restore(backup))
-      expect([await subscribe(), await subscribe()]).toEqual([
-        'plan:ada:1 checking',
-        `plan:ada:2 ${card ? 'paid' : 'requires-action'}`,
-      ])
-      for (const url of shop.urls) shop.pay(url)
-      expect(shop.stripe.ledger.subscriptions).toHaveLength(1)
+      return { shop, click }
+    }
+
+    test.each([
+      ['is open', undefined, 0, 'requires-action'],
+      ['is paid', VISA, 0, 'paid'],
+      ['has expired in 3-D Secure', THREE_D_SECURE, 2 * DAY_MS, 'processing'],
+    ])('two tabs get from a canceled sign-up to its successor, which %s', async (_state, card, waitMs, status) => {
+      const { shop, click } = await loseSignUps(1, card, waitMs)
+      expect(await shop.step(Promise.all([click(), click()]))).toEqual(['plan:ada:1 refused', 'plan:ada:1 refused'])
+      expect(await shop.step(click())).toBe(`plan:ada:2 ${status}`)
+      expect(shop.stripe.ledger.sessions.filter(({ mode }) => mode === 'subscription')).toHaveLength(1)
+      expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining('later sign-up plan:ada:2')])
+    })
+
+    test('after restore(), four canceled sign-ups do not hide the active one', async () => {
+      const { shop, click } = await loseSignUps(4, VISA)
+      await shop.step(shop.payments.restore({ since: 0 }))
+      expect([await shop.step(click()), await shop.step(click())]).toEqual(['plan:ada:1 refused', 'plan:ada:5 paid'])
     })
   })
 })
 
-test('a sign-up with a higher number that the journal knows does not delay a lower one', async () => {
+test('a sign-up with a higher number that the journal knows does not close a lower one', async () => {
   const { payments, defaults } = openPlanShop()
   for (const id of ['addon:ada:2', 'addon:ada:1'])
     expect(await settled(payments.checkout(id, defaults))).toMatchObject({ status: 'requires-action' })

@@ -1,10 +1,20 @@
 /** A named person can close an order that Stripe leaves open forever. */
 import { InvalidInputError } from 'billonce'
-import { findAlerts } from 'billonce/admin'
+import { findAlerts, prune } from 'billonce/admin'
 import { expect, test } from 'vitest'
 import { pass, virtualTime } from '../../../support/world.ts'
 import { HostedShop } from '../checkout/hosted-shop.ts'
-import { DAY_MS, DEBIT, ID, lastIntent, stripeError, THREE_D_SECURE, VISA } from './actions.ts'
+import {
+  countRequests,
+  DAY_MS,
+  DEBIT,
+  ID,
+  lastIntent,
+  openAdminClient,
+  stripeError,
+  THREE_D_SECURE,
+  VISA,
+} from './actions.ts'
 
 virtualTime()
 
@@ -124,3 +134,27 @@ test.each([0, 1, 2, 3, 4, 5, 6])(
     expect(answer?.status === 'refused' || shop.shop.failed.length === 1).toBe(true)
   },
 )
+
+test("restore() finds late money of a pruned order in the seller's account", async () => {
+  const shop = new HostedShop({ expireDuringPayment: 'let-finish' })
+  const url = await shop.open({ account: 'acct_1' })
+  shop.pay(url, THREE_D_SECURE)
+  await forceCancel(shop)
+  await pass(DAY_MS)
+  await shop.step(prune(openAdminClient({ ...shop.shop, journal: shop.journal }), { bodiesAfterMs: 0 }))
+  shop.finish(url, 'succeeded')
+  await shop.step(shop.payments.restore({ since: new Date(), account: 'acct_1' }))
+  shop.expectPaidOnce(5000)
+})
+
+test('the webhook of late money reads no list of sessions', async () => {
+  const shop = new HostedShop({ expireDuringPayment: 'let-finish', linksIntentEarly: false })
+  const url = await shop.open()
+  shop.pay(url, THREE_D_SECURE)
+  await forceCancel(shop)
+  const before = countRequests(shop.shop, 'list-sessions')
+  shop.finish(url, 'succeeded')
+  await shop.deliver(shop.stripe.events.filter(({ type }) => type === 'payment_intent.succeeded'))
+  shop.expectPaidOnce(5000)
+  expect(countRequests(shop.shop, 'list-sessions')).toBe(before)
+})

@@ -178,3 +178,34 @@ test('finds its money after a person has given up on it, when it is named again'
   expect(await shop.step(shop.payments.cancel(ID, { intent }))).toBe('paid')
   shop.expectPaidOnce(5000)
 })
+
+test('force does not close an order whose payment the journal has lost', async () => {
+  const shop = new HostedShop()
+  shop.pay(await shop.open())
+  await pass(HOUR_MS)
+  shop.replaceJournal(createJournal())
+  const options = { intent: 'pi_typo', force: { by: 'Ada', why: 'a typo' } }
+  expect(await shop.step(shop.payments.cancel(ID, options))).toBe('paid')
+})
+
+test('force ends a debit and the session beside it, after their seller has left', async () => {
+  const shop = new HostedShop({ cancelsDebits: false })
+  await shop.open({ account: 'acct_1' })
+  shop.urls.clear()
+  const body = `amount=5000&currency=eur&customer=cus_1&payment_method=${saveCard(shop.shop, DEBIT)}&confirm=true&off_session=true`
+  await shop.step(postToStripe(shop.stripe, 'payment_intents', body, 'acct_1'))
+  shop.stripe.faults.add(stripeError(429, {}, { kind: 'expire-session' }))
+  expect(await shop.checkout({ account: 'acct_1', intent: lastIntent(shop.shop) })).toEqual({ status: 'checking' })
+  shop.stripe.faults.clear()
+  shop.stripe.faults.add(stripeError(403, { code: 'account_invalid' }))
+  expect(await shop.step(shop.payments.cancel(ID, { force: { by: 'Ada', why: 'gone' } }))).toBe('canceled')
+  expect(await shop.journal.countOpen()).toEqual([])
+})
+
+test.each([true, false])('a new order with an unpaid one needs no search (checkout: %s)', async (checkout) => {
+  const shop = new HostedShop({}, { checkout })
+  shop.replaceJournal(createJournal(40 * DAY_MS))
+  shop.shop.orders.set(ID, { ...chairs, createdAt: new Date(), intent: await createOldIntent(shop) })
+  expect([await getState(shop.shop), await postCharge(shop.shop, VISA)]).toEqual(['not-paid', 'succeeded'])
+  expect(countRequests(shop.shop, 'search')).toBe(0)
+})

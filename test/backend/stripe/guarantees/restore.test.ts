@@ -150,16 +150,29 @@ test('runs onFailed for a debit that has failed, and not for a declined card', a
 })
 
 test('does not charge the unsent card of an order that may have been canceled since the backup', async () => {
-  const { shop, boot, since } = setUp()
+  const { shop, boot } = setUp()
   shop.stripe.faults.add(stripeError(429, {}, { kind: 'create' }))
   expect(await runJob(shop, saveCard(shop, VISA))).toEqual({ status: 'checking' })
   shop.stripe.faults.clear()
-  const backup = await backUp(shop.journal)
+  const [backup, since] = [await backUp(shop.journal), new Date()]
   expect(await settled(shop.payments.cancel(ID))).toBe('canceled')
   const payments = boot(await restore(backup))
   await settled(payments.restore({ since }))
   await settled(payments.resume())
   expect([shop.stripe.ledger.charges, shop.failed]).toEqual([[], [`${ID}: canceled`, `${ID}: not-paid`]])
+})
+
+test.each<[string, (payments: StripePayments) => Promise<unknown>]>([
+  // oxlint-disable-next-line typescript/no-deprecated -- the old name is under test
+  ['resume({ since })', (payments) => payments.resume({ since: new Date() })],
+  ['a restore since an earlier day', (payments) => payments.restore({ since: Date.now() - DAY_MS })],
+])('%s charges an unsent card', async (_, call) => {
+  const { shop } = setUp()
+  shop.stripe.faults.add(stripeError(429, {}, { kind: 'create' }))
+  await runJob(shop, saveCard(shop, VISA))
+  shop.stripe.faults.clear()
+  await settled(call(shop.payments))
+  expect([shop.told, shop.failed]).toEqual([[ID], []])
 })
 
 test('after a double payment, onPaid gets the one that support has not refunded', async () => {
