@@ -76,8 +76,12 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   }
   // Drop the pending attempts: the processing payment ends in `onPaid` or `onFailed`, which covers all of them.
   if (status === 'processing') return inPhase('processing', dropTries(revision, tries, situation.nowMs))
-  if (status === 'requires-action')
-    return state.phase === 'processing' && hasVoucherOut(intent) ? undefined : inPhase('awaiting-action')
+  if (status === 'requires-action') {
+    if (state.phase !== 'processing') return inPhase('awaiting-action')
+    // Stripe has taken the card of a later attempt, so the payment that was processing has failed since we last looked.
+    const hasFailed = tries.some(({ isSent }) => isSent)
+    return hasVoucherOut(intent) ? undefined : inPhase('awaiting-action', hasFailed ? { failures: withFailure } : {})
+  }
   if (state.phase !== 'processing') return inPhase('unpaid')
   // Do not record a failure while billonce 0.2.0 or earlier holds the lease. Those versions mark a saved-card attempt
   // as processing before they confirm it.

@@ -160,3 +160,17 @@ test.each([true, false])(
     expect(countEnds(shop)).toEqual(FAILED)
   },
 )
+
+test('a debit that fails just before another card is confirmed still reaches onFailed', async () => {
+  const shop = openShop()
+  await postCharge(shop, DEBIT)
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    const request = new Request(input, init)
+    if (request.url.endsWith('/confirm')) shop.stripe.settle(lastIntent(shop), 'failed')
+    return await shop.stripe.fetch(request)
+  }
+  shop.payments = shop.newBackend({ fetch })
+  expect(await postCharge(shop, THREE_D_SECURE)).toBe('requires_action')
+  await runCron(shop)
+  expect(shop.failed).toEqual([`${ID}: not-paid`])
+})
