@@ -71,6 +71,8 @@ export { stripeUsage } from './usage.ts'
 export type { StripeUsageOptions } from './usage.ts'
 
 const NO_ORDER_OPTION = 'A page got a 404, and nothing was charged. To serve pages, pass `order` to stripePayments.'
+/** How many results of `nextOrderId` a process remembers. `checkout` follows in the same request. */
+const MAX_OFFERED_IDS = 1000
 
 type Options<Tx> = StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx> | ChargeOnlyOptions<Tx>
 
@@ -103,8 +105,9 @@ export const stripePayments: {
   assertObject(options, 'options')
   assertKnownOptions(options, OPTION_NAMES, '')
   const events = new PaymentEvents()
+  const offeredIds = new Set<string>()
   return createForHost(options, options.onError ?? logError, (journal, keepAlive) =>
-    createPayments(options, journal, events, keepAlive),
+    createPayments(options, journal, events, offeredIds, keepAlive),
   )
 }
 
@@ -116,6 +119,7 @@ function createPayments<Tx>(
   options: Options<Tx>,
   store: JournalStore | undefined,
   events: PaymentEvents,
+  offeredIds: Set<string>,
   keepAlive: WaitUntil,
 ): StripePayments {
   const { scope, returnUrl } = options
@@ -221,7 +225,11 @@ function createPayments<Tx>(
     // that mode.
     checkout: (async (operationId: string, params: CheckoutParams) => {
       if (!hasCheckout) throwInvalid('checkout', 'must be true in the options of stripePayments, in every process')
-      return await orders.checkout(operationId, checkCheckout(params, returnUrl, clock.nowMs()))
+      return await orders.checkout(
+        operationId,
+        checkCheckout(params, returnUrl, clock.nowMs()),
+        offeredIds.has(operationId),
+      )
     }) as StripePayments['checkout'],
     async find(operationId, more?: FindOrderOptions) {
       return (await orders.run(operationId, { kind: 'find', ...readOrderHints(more) })).answer
@@ -236,7 +244,13 @@ function createPayments<Tx>(
       return await orders.cancel(operationId, request).catch(hideStripeMessage)
     },
     refund: (operationId, params) => refunds.refund(operationId, params),
-    nextOrderId: (prefix, more) => findNextOrderId(journal, prefix, more),
+    async nextOrderId(prefix, more) {
+      const id = await findNextOrderId(journal, prefix, more)
+      offeredIds.delete(id)
+      const [oldest = ''] = offeredIds.add(id)
+      if (offeredIds.size > MAX_OFFERED_IDS) offeredIds.delete(oldest)
+      return id
+    },
     start: (more?: StartOptions) => background.start(more),
     restore: (more) => background.restore(more).catch(hideStripeMessage),
     // The cast is safe: the result has counts exactly if one of `PaymentsResumeOptions` was passed.

@@ -236,7 +236,8 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   // If the order's last payment is a failed bank debit, the merchant may never have been notified. Store the revision
   // as open, so that the next step records the failure and makes `onFailed` due.
   const isLast = !stripe.found?.some((other) => other.revisionNumber > revisionNumber)
-  if (isLast && current.hasFailedDebit)
+  // Leave a failed debit to its webhook or a restore. In a customer's call, its `onFailed` would hit the new payment.
+  if (isLast && current.hasFailedDebit && request.kind === 'webhook')
     return update({ ...adopted, state: { kind: 'open', intentId: current.id, phase: 'processing' } })
   const isLastFailure = isLast && current.session?.status === 'complete'
   return update(status === 'canceled' && !isLastFailure ? endRevision(adopted, 'canceled') : adopted)

@@ -61,8 +61,9 @@ export class Orders {
   async checkout(
     operationId: string,
     checkout: CheckedCheckout,
+    isOffered: boolean,
   ): Promise<SubscriptionCheckoutAnswer | EmbeddedCheckoutAnswer> {
-    const { answer = CHECKING, revisions } = await this.run(operationId, { kind: 'checkout', checkout })
+    const { answer = CHECKING, revisions } = await this.run(operationId, { kind: 'checkout', checkout, isOffered })
     if (answer.status === 'declined')
       return { status: 'refused', code: SUBSCRIPTION_UNPAID, subscription: getUnpaidSubscription(revisions) }
     if (answer.status !== 'requires-action') return answer

@@ -327,6 +327,7 @@ export class OrderRun {
         facts.cancels.set(intentId, {
           rejections: (before?.rejections ?? 0) + Number(result.kind === 'rejected'),
           detail: result.kind === 'rejected' ? result.detail : before?.detail,
+          hasCanceled: result.kind === 'canceled',
           isCurrent: true,
           hasReplaced: before?.hasReplaced === true || (isOwn && result.kind !== 'rejected'),
         })
@@ -369,7 +370,8 @@ export class OrderRun {
         // Plan from the start of the run, so that a retry sends the same requests.
         const requests = this.reads.count + facts.cancels.size + facts.spentKeys.size
         const result = await search.find(stripe, planSearch({ ...situation, nowMs: this.#startMs }, requests))
-        const isSignUp = this.#request.kind === 'checkout' && this.#request.checkout.isSubscription
+        const isSignUp =
+          this.#request.kind === 'checkout' && this.#request.checkout.isSubscription && this.#request.isOffered
         for (const id of (isSignUp && result?.laterSignUps) || []) if (await this.#wasLost(id)) facts.lostSignUp = id
         facts.found = result?.found
         return result !== undefined

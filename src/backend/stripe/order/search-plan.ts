@@ -63,7 +63,8 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
     const latest = revisions.at(-1)
     const isCanceled = isIn(latest, 'open') && stripe.intents.get(latest.state.intentId)?.status === 'canceled'
     const hasSeen =
-      stripe.hasSeenLatest || (isCanceled && isMerchants(latest) && stripe.cancels.has(latest.state.intentId))
+      stripe.hasSeenLatest ||
+      (isCanceled && isMerchants(latest) && stripe.cancels.get(latest.state.intentId)?.hasCanceled === true)
     return isLost(situation) || (isCanceled && !hasSeen && !findPaid(revisions)) ? search : undefined
   }
   // A later PaymentIntent is created only after the open one is canceled. Checkout may not have known the merchant's.

@@ -32,7 +32,8 @@ export type OrderRequest = {
   | { readonly kind: 'pay'; readonly order: CheckedOrder; readonly card: Card }
   /** Reject the payment without charging the card, unless an earlier attempt has already paid the order. */
   | { readonly kind: 'reject'; readonly code: 'price-changed' | 'not-possible'; readonly card: Card }
-  | { readonly kind: 'checkout'; readonly checkout: CheckedCheckout }
+  /** `isOffered`: the order's ID comes from `nextOrderId`, so its number is a place in a sequence. */
+  | { readonly kind: 'checkout'; readonly checkout: CheckedCheckout; readonly isOffered: boolean }
   | { readonly kind: 'find' }
   | { readonly kind: 'cancel'; readonly force?: Decision | undefined }
   /** `isAlone`: a restore has replayed the order's payments, and has listed no other session of it. */
@@ -53,6 +54,8 @@ export interface FoundIntent {
 
 export interface CancelAttempt {
   readonly rejections: number
+  /** Whether Stripe has canceled the PaymentIntent at this request, so that it was not canceled before. */
+  readonly hasCanceled: boolean
   /** Stripe's reason for the last rejection. It may go only to `onError`. */
   readonly detail: string | undefined
   /** Whether this cancel request was sent after the run's last retry delay. If not, the request may be sent again. */

@@ -5,6 +5,7 @@ import type { StripeOptions } from 'billonce/testing/stripe'
 import { describe, expect, test } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, HOUR_MS, lastIntent, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
+import { createJournal } from '../simulation/database.ts'
 import { listPayable } from '../simulation/payable.ts'
 import { HostedShop, PACK, PLAN, TWO_PACKS } from './hosted-shop.ts'
 
@@ -219,4 +220,14 @@ test('cancel() releases the stock of a debit that it ends', async () => {
   await shop.open()
   await shop.payByCard(DEBIT)
   expect([await shop.cancel(), shop.shop.failed]).toEqual(['canceled', ['order-991: canceled']])
+})
+
+test('a failed debit that the journal has lost releases no stock beside a new session', async () => {
+  const { shop } = setUp()
+  await shop.payByCard(DEBIT)
+  shop.stripe.settle(lastIntent(shop.shop), 'failed')
+  await pass(3 * DAY_MS)
+  shop.replaceJournal(createJournal())
+  await shop.open()
+  expect(shop.shop.failed).toEqual([])
 })

@@ -297,10 +297,11 @@ describe.each(['lost', 'restored'])('the journal is %s', (loss) => {
   })
 })
 
-test('a sign-up with a higher number that the journal knows does not close a lower one', async () => {
-  const { payments, defaults } = openPlanShop()
-  for (const id of ['addon:ada:2', 'addon:ada:1'])
-    expect(await settled(payments.checkout(id, defaults))).toMatchObject({ status: 'requires-action' })
+test('a lost sign-up with a higher number does not close one whose ID the shop has made itself', async () => {
+  const shop = openPlanShop()
+  await settled(shop.payments.checkout('team:42', shop.defaults))
+  shop.replaceJournal(createJournal())
+  expect(await settled(shop.payments.checkout('team:17', shop.defaults))).toMatchObject({ status: 'requires-action' })
 })
 
 test('after a restore, an expired session does not take the 3-D Secure of its lost successor for its own', async () => {

@@ -4,7 +4,7 @@ import { describe, expect, test } from 'vitest'
 import { pass, virtualTime } from '../../../support/world.ts'
 import { HostedShop } from '../checkout/hosted-shop.ts'
 import { chairs } from '../shop.ts'
-import { createJournal } from '../simulation/database.ts'
+import { backUp, createJournal, restore } from '../simulation/database.ts'
 import { postToStripe } from '../simulation/traffic.ts'
 import {
   countRequests,
@@ -209,3 +209,20 @@ test.each([true, false])('a new order with an unpaid one needs no search (checko
   expect([await getState(shop.shop), await postCharge(shop.shop, VISA)]).toEqual(['not-paid', 'succeeded'])
   expect(countRequests(shop.shop, 'search')).toBe(0)
 })
+
+test.each([true, false])(
+  'one that was canceled after the backup does not hide the payment (checkout: %s)',
+  async (checkout) => {
+    const shop = new HostedShop({ cancelsDebits: false }, { checkout })
+    const intent = await createOldIntent(shop, DEBIT)
+    shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent })
+    await getState(shop.shop)
+    const backup = await backUp(shop.journal)
+    shop.stripe.settle(intent, 'failed')
+    expect(await postCharge(shop.shop, VISA)).toBe('succeeded')
+    await pass(3 * DAY_MS)
+    shop.paid.length = 0
+    shop.replaceJournal(await restore(backup))
+    expect(await shop.cancel()).toBe('paid')
+  },
+)

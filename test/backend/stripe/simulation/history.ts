@@ -167,7 +167,8 @@ export function createCheckoutHistory(
   const { setup } = createHistory(seed)
   // Neither a voucher nor an old PaymentIntent can pay for a subscription.
   const changes = isSubscription && ({ currency: 'eur', oldIntentCard: undefined } as const)
-  return { seed, setup: { ...setup, checkout, ...changes }, steps: withTraffic }
+  const mayBeFree = !(checkout.isGuest && (isBusy || setup.isBusy))
+  return { seed, setup: { ...setup, checkout: { ...checkout, mayBeFree }, ...changes }, steps: withTraffic }
 }
 
 /** A history in which the order is the sign-up for a subscription. */
@@ -208,11 +209,12 @@ export async function play({ seed, setup, steps }: History, versions: Versions):
   // An order never mixes a subscription with a card, so it has to be paid as it began.
   if (setup.checkout?.subscription && (last.code === 'not-possible' || last.code === 'other-payment'))
     last = await (last.kind === 'page' ? payOnNewPage(world) : payWithGoodCard(world))
-  // Limit: if a shop has tried both modes for one order and then lost its journal, the order needs a new ID.
+  // Limit: if a shop has tried both modes for one order and then lost its journal, or has let an older release take
+  // the card, the order needs a new ID.
   const isMixed =
     setup.checkout?.subscription &&
     last.code === 'not-possible' &&
-    world.trace.losses.length > 0 &&
+    (world.trace.losses.length > 0 || Object.keys(versions).length > 1) &&
     steps.some(({ kind }) => /page|job/i.test(kind))
   if (!isMixed && last.status !== 'paid' && last.code !== 'canceled' && last.code !== 'too-many-tries')
     violations.set('a good card pays in the end', `${last.status} ${last.code ?? ''}`)

@@ -35,7 +35,12 @@ export const STEPS = {
   paidJob: (world) => tryInJob(world, 'pm_card_visa'),
   checkout: (world) => void checkOut(world, pickProcess(world, 'current')),
   hosted(world) {
-    const promotionCode = world.pick([undefined, undefined, 'SIXTY', 'FREE'])
+    const promotionCode = world.pick([
+      undefined,
+      undefined,
+      'SIXTY',
+      world.setup.checkout?.mayBeFree ? 'FREE' : 'SIXTY',
+    ])
     payOnHostedPage(world, world.pick([...CARDS, pickSlowMethod(world)]), { promotionCode })
   },
   /** A payment on the hosted page whose result comes later. */

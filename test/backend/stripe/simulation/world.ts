@@ -52,6 +52,8 @@ export interface Setup {
 
 export interface CheckoutSetup extends SessionOptions, Pick<StripeOptions, 'afterFailedFirstDebit'> {
   readonly isGuest: boolean
+  /** Limit: after a lost journal, a guest's free order is not found behind other customers' sessions. */
+  readonly mayBeFree?: boolean
   readonly isEmbedded?: boolean
   readonly lifetimeMs?: number | undefined
   /** Whether the shop has `onExpired`. */
@@ -357,10 +359,7 @@ export class World {
 
   #recordOverlap(): void {
     const payable = this.urls.size > 0 ? this.#listPayable() : []
-    // Limit: after a lost journal, a guest's free order is not found behind other customers' sessions.
-    const mayMissFree = this.setup.checkout?.isGuest && this.setup.isBusy && this.trace.losses.length > 0
-    const missed = mayMissFree ? [...this.urls].map((url) => this.stripe.session(url)).find(isFree)?.id : undefined
-    if (payable.filter((id) => id !== missed).length > 1) this.trace.overlaps.push(payable)
+    if (payable.length > 1) this.trace.overlaps.push(payable)
   }
 
   #listPayable(): string[] {
