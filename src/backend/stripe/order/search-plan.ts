@@ -2,9 +2,8 @@
  * Decides when Stripe may know more about an order than the journal does, and how much of Stripe to read then. Both
  * decisions are pure; search.ts sends the requests.
  *
- * An ordinary call makes at most 12 requests. Four replace a session: expire, retrieve, a page of payments, and a search
- * for its payment. Two create and retrieve the next. That leaves six for the order's search and for lists that grow with
- * other customers' traffic, which are read to their end only on a sign of a lost journal.
+ * An ordinary call makes at most 12 requests, so lists that grow with other customers' traffic get only what its other
+ * requests leave. They are read to their end only on a sign of a lost journal.
  */
 import type { OperationName } from '../../../core/model/key.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
