@@ -146,7 +146,7 @@ test('decision code uses no global clock, randomness, network or storage', () =>
     'usage/buildbase.ts',
     'usage/standard-batches.ts',
     'backend/stripe/usage.ts',
-    'backend/stripe/form.ts',
+    'backend/stripe/api/form.ts',
     'core/transport/lazy-body',
   ]
   for (const path of listSources().filter((file) => isIn(file, deterministic) && file !== 'core/receiver/probe.ts')) {

@@ -4,7 +4,7 @@ import type { JournalEntry } from '../../core/model/entry.ts'
 import { createFingerprint } from '../../core/model/fingerprint.ts'
 import { deriveKey } from '../../core/model/key.ts'
 import type { OperationName } from '../../core/model/key.ts'
-import { FORM_CONTENT_TYPE } from './form.ts'
+import { FORM_CONTENT_TYPE } from './api/form.ts'
 
 export const INTENTS_PATH = 'v1/payment_intents'
 export const SESSIONS_PATH = 'v1/checkout/sessions'

@@ -6,7 +6,7 @@ import type { CheckoutParams, EmbeddedCheckoutParams, SubscriptionCheckoutParams
 import type { Order } from './order/input.ts'
 import type { RefundAnswer } from './refund/answer.ts'
 import type { RefundParams } from './refund/params.ts'
-import type { NextOrderOptions } from './shop.ts'
+import type { NextOrderOptions } from './order-ids.ts'
 
 /** The options of `payments.start`. */
 export interface StartOptions {

@@ -9,7 +9,7 @@ import { isJsonObject } from '../../core/model/json.ts'
 import type { Receipt } from '../../core/model/verdict.ts'
 import type { Dialect } from '../../core/receiver/dialect.ts'
 import { standard } from '../../core/receiver/standard.ts'
-import { API_VERSION, encodeForm, FORM_CONTENT_TYPE } from './form.ts'
+import { API_VERSION, encodeForm, FORM_CONTENT_TYPE } from './api/form.ts'
 
 export interface StripeUsageOptions {
   /**

@@ -14,7 +14,7 @@ import type { FormFields } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { API_VERSION } from '../../../src/backend/stripe/form.ts'
+import { API_VERSION } from '../../../src/backend/stripe/api/form.ts'
 import { readSandboxKey } from './sandbox-key.ts'
 
 type SessionParams = Stripe.Checkout.SessionCreateParams

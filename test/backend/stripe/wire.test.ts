@@ -1,7 +1,7 @@
 /** Form encoding, webhook signatures and response parsing, compared with the official Stripe SDK. */
-import { encodeForm } from '../../../src/backend/stripe/form.ts'
-import type { FormFields } from '../../../src/backend/stripe/form.ts'
-import { parseIntent } from '../../../src/backend/stripe/intent.ts'
+import { encodeForm } from '../../../src/backend/stripe/api/form.ts'
+import type { FormFields } from '../../../src/backend/stripe/api/form.ts'
+import { parseIntent } from '../../../src/backend/stripe/api/intent.ts'
 import { checkStripeSignature } from '../../../src/backend/signature.ts'
 import Stripe from 'stripe'
 import { describe, expect, test } from 'vitest'

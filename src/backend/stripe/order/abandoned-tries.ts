@@ -2,8 +2,8 @@
  * Finishes abandoned payment attempts: those whose caller crashed, or got the status `checking` instead of a result.
  * Each such attempt ends in a call of `onPaid` or `onFailed`.
  */
-import { hasVoucherOut, judgeConfirm } from '../intent.ts'
-import type { Intent } from '../intent.ts'
+import { hasVoucherOut, judgeConfirm } from '../api/intent.ts'
+import type { Intent } from '../api/intent.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
 import { cancelIntent } from './cancel-intent.ts'
 import { offSessionCard } from './card.ts'

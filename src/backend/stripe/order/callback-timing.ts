@@ -3,8 +3,8 @@
  * another way. So they wait while the order can still be paid, and a new way to pay waits for them.
  */
 import { MINUTE_MS } from '../../../core/model/time.ts'
-import { hasVoucherOut } from '../intent.ts'
-import type { Intent } from '../intent.ts'
+import { hasVoucherOut } from '../api/intent.ts'
+import type { Intent } from '../api/intent.ts'
 import { cancelIntent } from './cancel-intent.ts'
 import { listOpen, update } from './situation.ts'
 import type { Situation, Step } from './situation.ts'

@@ -4,9 +4,9 @@
  */
 import { describeOperation } from '../../../core/errors.ts'
 import { DAY_MS, MINUTE_MS } from '../../../core/model/time.ts'
-import { hasVoucherOut, toAnswer } from '../intent.ts'
+import { hasVoucherOut, toAnswer } from '../api/intent.ts'
 import { createClosingRevision } from './new-revision.ts'
-import { searchBefore } from './search-plan.ts'
+import { searchBefore } from '../recovery/search-plan.ts'
 import { listOpen, toRef, update, WAIT } from './situation.ts'
 import type { Decision, Situation, Step } from './situation.ts'
 import { findPaid, getExpiresAtMs, isClosed, isMerchants, withEndRecord } from './state.ts'

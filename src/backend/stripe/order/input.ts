@@ -5,9 +5,9 @@ import { readCurrency } from '../../../core/model/money.ts'
 import { readTimeMs } from '../../../core/model/timestamp.ts'
 import { isJsonObject } from '../../../core/model/json.ts'
 import type { JsonObject } from '../../../core/model/json.ts'
-import { readForm } from '../form.ts'
-import type { FormFields } from '../form.ts'
-import { readPrice } from '../prices.ts'
+import { readForm } from '../api/form.ts'
+import type { FormFields } from '../api/form.ts'
+import { readPrice } from '../api/prices.ts'
 import type { Terms } from './state.ts'
 
 /** An order to be paid, from your own data. */

@@ -10,9 +10,9 @@ import { describeOperation, UnreachableError } from '../../../core/errors.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import { SUBSCRIPTION_UNPAID } from '../answer.ts'
 import type { Answer } from '../answer.ts'
-import { judgeConfirm, NEW_CARD_NEEDED, toAnswer } from '../intent.ts'
+import { judgeConfirm, NEW_CARD_NEEDED, toAnswer } from '../api/intent.ts'
 import { failSupersededTry, settleAbandonedTries } from './abandoned-tries.ts'
-import { adoptOwnIntent, hasTerms, recover } from './adopt.ts'
+import { adoptOwnIntent, hasTerms, recover } from '../recovery/adopt.ts'
 import { answerPaid } from './answer-paid.ts'
 import { hasJustReleased, isReleaseDue, releaseHeldFailures, tidyUpCallbacks } from './callback-timing.ts'
 import { cancelIntent, cancelRival, giveUpOpen } from './cancel-intent.ts'
@@ -22,7 +22,7 @@ import type { CheckedCheckout } from './checkout-input.ts'
 import type { CheckedOrder } from './input.ts'
 import { createClosingRevision, createDraft, createSessionDraft } from './new-revision.ts'
 import { recordCreate, recordIntents, recordPayment } from './observe.ts'
-import { canJournalVouch, findCreatedAtMs, searchBefore } from './search-plan.ts'
+import { canJournalVouch, findCreatedAtMs, searchBefore } from '../recovery/search-plan.ts'
 import { getOwnIntentId, listOpen, toRef, update, WAIT, WAIT_FOR_OTHER_CALL } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
 import { findPaid, FREE_PAYMENT_ID, isClosed, isIn, isMerchants } from './state.ts'
@@ -38,7 +38,7 @@ import {
   isLeasedToThisRun,
   withTry,
 } from './tries.ts'
-import { spendUnusedKeys } from './unused-keys.ts'
+import { spendUnusedKeys } from '../recovery/unused-keys.ts'
 
 const DEFAULT_MAX_INTENTS = 10
 /** Checkout Sessions expire by themselves, so they have a daily limit and do not count towards `maxIntents`. */

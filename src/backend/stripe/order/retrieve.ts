@@ -1,13 +1,13 @@
 /** Fetches the current state of a PaymentIntent or a Checkout Session. A session can take several requests. */
 import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
-import { createdBetween, SEARCH_LAG_MS } from '../api.ts'
-import type { IntentRef, StripeApi } from '../api.ts'
+import { createdBetween, SEARCH_LAG_MS } from '../api/api.ts'
+import type { IntentRef, StripeApi } from '../api/api.ts'
 import { INTENTS_PATH, isSessionId, SESSIONS_PATH } from '../entry.ts'
-import { INTENT_METADATA, parseIntent } from '../intent.ts'
-import type { Intent } from '../intent.ts'
-import { applyIntents, isIdle, MAX_SESSION_MS, parseSession } from '../session.ts'
-import type { Session } from '../session.ts'
-import { applySubscription } from '../subscription.ts'
+import { INTENT_METADATA, parseIntent } from '../api/intent.ts'
+import type { Intent } from '../api/intent.ts'
+import { applyIntents, isIdle, MAX_SESSION_MS, parseSession } from '../api/session.ts'
+import type { Session } from '../api/session.ts'
+import { applySubscription } from '../api/subscription.ts'
 
 export type Retrieved = Intent | Unindexed | 'missing' | 'unclear'
 

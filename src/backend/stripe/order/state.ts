@@ -18,9 +18,9 @@ import type { Receipt } from '../../../core/model/verdict.ts'
 import { FREE_PAYMENT_ID } from '../answer.ts'
 import type { NewPayment, PaidSession, Payment } from '../answer.ts'
 import { accountHeaders, getAccount, isSessionId, ORDER_KIND, REGISTRY_ENDPOINT } from '../entry.ts'
-import { INTENT_METADATA } from '../intent.ts'
-import { getString } from '../response.ts'
-import { MAX_SESSION_MS } from '../session.ts'
+import { INTENT_METADATA } from '../api/intent.ts'
+import { getString } from '../api/response.ts'
+import { MAX_SESSION_MS } from '../api/session.ts'
 import { deriveTryId, findSavedCard, offSessionCard, replaceSavedCard } from './card.ts'
 
 export { FREE_PAYMENT_ID }

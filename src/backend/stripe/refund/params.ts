@@ -3,8 +3,8 @@ import { assertKnownOptions, assertObject } from '../../../core/client/option-re
 import { mustBe, throwInvalid } from '../../../core/errors.ts'
 import { findMissingValue, readName } from '../../../core/model/identifiers.ts'
 import { readAmount } from '../../../core/model/money.ts'
-import { readForm } from '../form.ts'
-import type { FormFields } from '../form.ts'
+import { readForm } from '../api/form.ts'
+import type { FormFields } from '../api/form.ts'
 
 /** A refund to be made. */
 export interface RefundParams {

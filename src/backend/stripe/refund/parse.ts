@@ -4,8 +4,8 @@ import { isJsonObject } from '../../../core/model/json.ts'
 import type { JsonValue } from '../../../core/model/json.ts'
 import { isMarkedReplay } from '../../../core/model/reply.ts'
 import type { Reply } from '../../../core/model/reply.ts'
-import { getField, getString, toUnclear } from '../response.ts'
-import type { Unclear } from '../response.ts'
+import { getField, getString, toUnclear } from '../api/response.ts'
+import type { Unclear } from '../api/response.ts'
 import type { Reversal } from './answer.ts'
 
 /** Our metadata on a refund. We find a refund by `key`, and use all three fields to restore a lost entry. */

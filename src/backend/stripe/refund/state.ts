@@ -10,7 +10,7 @@ import type { JournalEntry } from '../../../core/model/entry.ts'
 import { isJsonObject } from '../../../core/model/json.ts'
 import type { JsonObject } from '../../../core/model/json.ts'
 import { REFUNDS_ENDPOINT } from '../entry.ts'
-import { getString } from '../response.ts'
+import { getString } from '../api/response.ts'
 import type { RefundAnswer, Reversal } from './answer.ts'
 
 /** The entry kinds: a refund by `payments.refund`, any other refund, and a dispute. */

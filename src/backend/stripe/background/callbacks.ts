@@ -2,20 +2,20 @@
  * Runs the merchant's callbacks until they succeed. The journal entry of the order or refund shows whether a callback
  * is due, so any process that has the callback can run it.
  */
-import type { WaitUntil } from '../../core/client/options.ts'
-import type { Journal } from '../../core/journal/journal.ts'
-import type { Claim, JournalEntry } from '../../core/model/entry.ts'
-import { raceDeadline } from '../../core/async.ts'
-import { retryUntilDone } from '../../core/retry.ts'
-import { runOrmTransaction } from '../postgres/orm-transaction.ts'
-import type { OrmAdapter } from '../postgres/orm-transaction.ts'
-import { findSqlState } from '../postgres/transaction-query.ts'
-import type { NewPayment } from './answer.ts'
+import type { WaitUntil } from '../../../core/client/options.ts'
+import type { Journal } from '../../../core/journal/journal.ts'
+import type { Claim, JournalEntry } from '../../../core/model/entry.ts'
+import { raceDeadline } from '../../../core/async.ts'
+import { retryUntilDone } from '../../../core/retry.ts'
+import { runOrmTransaction } from '../../postgres/orm-transaction.ts'
+import type { OrmAdapter } from '../../postgres/orm-transaction.ts'
+import { findSqlState } from '../../postgres/transaction-query.ts'
+import type { NewPayment } from '../answer.ts'
 import { CallbackRegistry } from './callback-registry.ts'
-import type { PaymentEvents } from './events.ts'
-import { decodeRevision, encodeRevision, isOrderEntry } from './order/state.ts'
-import { decodeRefund, encodeRefund, isCallbackDue, toReversal } from './refund/state.ts'
-import type { Reversal } from './refund/answer.ts'
+import type { PaymentEvents } from '../events.ts'
+import { decodeRevision, encodeRevision, isOrderEntry } from '../order/state.ts'
+import { decodeRefund, encodeRefund, isCallbackDue, toReversal } from '../refund/state.ts'
+import type { Reversal } from '../refund/answer.ts'
 
 /** The ORM's transaction, the journal's client, or `undefined` if the journal has no transactions. */
 type Db = unknown

@@ -2,11 +2,11 @@
  * Records which callbacks the processes of a scope have. Without the record, a support script that has no `onPaid`
  * would mark a payment as done, and the merchant's `onPaid` would never run for that payment.
  */
-import { Journal } from '../../core/journal/journal.ts'
-import { getEntryBase } from '../../core/model/entry.ts'
-import type { JournalEntry } from '../../core/model/entry.ts'
-import { readOperationId } from '../../core/model/key.ts'
-import { createEntry, REGISTRY_ENDPOINT } from './entry.ts'
+import { Journal } from '../../../core/journal/journal.ts'
+import { getEntryBase } from '../../../core/model/entry.ts'
+import type { JournalEntry } from '../../../core/model/entry.ts'
+import { readOperationId } from '../../../core/model/key.ts'
+import { createEntry, REGISTRY_ENDPOINT } from '../entry.ts'
 
 export class CallbackRegistry {
   readonly #journal: Journal

@@ -6,12 +6,12 @@
  */
 import type { StoredRequest } from '../../../core/model/entry.ts'
 import { INTENTS_PATH } from '../entry.ts'
-import { encodeForm } from '../form.ts'
+import { encodeForm } from '../api/form.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
-import { update } from './situation.ts'
-import type { Situation, Step } from './situation.ts'
-import { isIn, isInAccount, isMerchants } from './state.ts'
-import type { Revision } from './state.ts'
+import { update } from '../order/situation.ts'
+import type { Situation, Step } from '../order/situation.ts'
+import { isIn, isInAccount, isMerchants } from '../order/state.ts'
+import type { Revision } from '../order/state.ts'
 
 /**
  * A PaymentIntent that nobody can pay, because its ID is thrown away. Every real create request has our metadata, so it

@@ -2,13 +2,13 @@
  * Adapts `stripePayments` to serverless hosts, which stop work after the response. core/client/request-isolator.ts
  * explains what workerd needs.
  */
-import type { WaitUntil } from '../../core/client/options.ts'
-import { createWaitUntilError, isWorkerd, RequestIsolator } from '../../core/client/request-isolator.ts'
-import { mustBe } from '../../core/errors.ts'
-import type { JournalStore } from '../../core/journal/store.ts'
-import type { ReportError } from './callbacks.ts'
-import type { StripePaymentsOptions } from './options.ts'
-import type { StartOptions, StripePayments } from './payments.ts'
+import type { WaitUntil } from '../../../core/client/options.ts'
+import { createWaitUntilError, isWorkerd, RequestIsolator } from '../../../core/client/request-isolator.ts'
+import { mustBe } from '../../../core/errors.ts'
+import type { JournalStore } from '../../../core/journal/store.ts'
+import type { ReportError } from '../background/callbacks.ts'
+import type { StripePaymentsOptions } from '../options.ts'
+import type { StartOptions, StripePayments } from '../payments.ts'
 
 type Method = (...args: unknown[]) => Promise<unknown>
 

@@ -2,16 +2,16 @@
  * Checkout Sessions in the mode `subscription`. Such a session names no PaymentIntent, and its subscription and first
  * invoice exist only after the payment (https://docs.stripe.com/changelog/basil/2025-03-31/checkout-legacy-subscription-upgrade).
  */
-import type { JsonValue } from '../../core/model/json.ts'
-import type { OperationName } from '../../core/model/key.ts'
-import { MINUTE_MS } from '../../core/model/time.ts'
-import { SUBSCRIPTION_UNPAID } from './answer.ts'
+import type { JsonValue } from '../../../core/model/json.ts'
+import type { OperationName } from '../../../core/model/key.ts'
+import { MINUTE_MS } from '../../../core/model/time.ts'
+import { SUBSCRIPTION_UNPAID } from '../answer.ts'
 import { createdBetween, SecretKeyError } from './api.ts'
 import type { StripeApi } from './api.ts'
-import { INTENTS_PATH, SESSIONS_PATH } from './entry.ts'
+import { INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
 import { INTENT_METADATA, parseIntent, parseMetadata } from './intent.ts'
 import type { Intent } from './intent.ts'
-import { createOrderName, findRevisionNumber } from './order/new-revision.ts'
+import { createOrderName, findRevisionNumber } from '../order/new-revision.ts'
 import { getField, getId, getString } from './response.ts'
 import { parseSession } from './session.ts'
 import type { Session } from './session.ts'

@@ -7,14 +7,14 @@
  */
 import type { OperationName } from '../../../core/model/key.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
-import { SEARCH_LAG_MS } from '../api.ts'
+import { SEARCH_LAG_MS } from '../api/api.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
-import type { LagLimit } from './retrieve.ts'
-import { MAX_SESSION_MS } from '../session.ts'
-import { getAskedAccount, getAskedCreatedAtMs, listOpen } from './situation.ts'
-import type { Situation, Step } from './situation.ts'
-import { findPaid, isIn, isInAccount, isMerchants } from './state.ts'
-import type { Revision } from './state.ts'
+import type { LagLimit } from '../order/retrieve.ts'
+import { MAX_SESSION_MS } from '../api/session.ts'
+import { getAskedAccount, getAskedCreatedAtMs, listOpen } from '../order/situation.ts'
+import type { Situation, Step } from '../order/situation.ts'
+import { findPaid, isIn, isInAccount, isMerchants } from '../order/state.ts'
+import type { Revision } from '../order/state.ts'
 
 /** For orders without `createdAt`, we assume that a journal younger than this may have replaced a lost journal. */
 const YOUNG_JOURNAL_MS: number = 30 * DAY_MS

@@ -2,9 +2,9 @@
  * Encodes request bodies for Stripe's v1 API: `application/x-www-form-urlencoded`, with nested keys and array indexes
  * in brackets, as the official SDK does (stripe 23.3.0, utils.js).
  */
-import { mustBe } from '../../core/errors.ts'
-import type { JsonValue } from '../../core/model/json.ts'
-import { applyToJson, assertPlainObject, isWellFormed } from '../../core/model/json.ts'
+import { mustBe } from '../../../core/errors.ts'
+import type { JsonValue } from '../../../core/model/json.ts'
+import { applyToJson, assertPlainObject, isWellFormed } from '../../../core/model/json.ts'
 
 export const FORM_CONTENT_TYPE = 'application/x-www-form-urlencoded'
 /** The API version that we request and parse (https://docs.stripe.com/changelog, December 2026). */

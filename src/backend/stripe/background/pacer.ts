@@ -1,7 +1,7 @@
 /** Limits how fast a background run or a restore sends requests to Stripe. */
-import { raceDeadline } from '../../core/async.ts'
-import type { Clock } from '../../core/runtime.ts'
-import type { StripeApi } from './api.ts'
+import { raceDeadline } from '../../../core/async.ts'
+import type { Clock } from '../../../core/runtime.ts'
+import type { StripeApi } from '../api/api.ts'
 
 const MAX_CONCURRENCY = 8
 /** A slow item holds back the next one for this long at most, until `MAX_CONCURRENCY` items are running. */

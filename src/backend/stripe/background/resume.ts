@@ -2,16 +2,16 @@
  * One background run, for `payments.resume()` and `start()`. It stores its progress in each entry, before and after the
  * check, so it may be cut off anywhere: the next run, in any process, goes on with what has waited longest.
  */
-import { WAIT_ENDED } from '../../core/async.ts'
-import type { WaitUntil } from '../../core/client/options.ts'
-import type { Journal } from '../../core/journal/journal.ts'
-import type { JournalEntry } from '../../core/model/entry.ts'
-import { HOUR_MS, MINUTE_MS } from '../../core/model/time.ts'
-import type { StripeApi } from './api.ts'
+import { WAIT_ENDED } from '../../../core/async.ts'
+import type { WaitUntil } from '../../../core/client/options.ts'
+import type { Journal } from '../../../core/journal/journal.ts'
+import type { JournalEntry } from '../../../core/model/entry.ts'
+import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import type { StripeApi } from '../api/api.ts'
 import type { CallbackRunner, ReportError } from './callbacks.ts'
-import { isCallbackRecord } from './order/state.ts'
+import { isCallbackRecord } from '../order/state.ts'
 import { Pacer } from './pacer.ts'
-import type { PaymentsResumeSummary } from './payments.ts'
+import type { PaymentsResumeSummary } from '../payments.ts'
 import { getBystanderTurn, getRetryDelayMs, getTurn, readSchedule, withSchedule } from './schedule.ts'
 import type { Poll, Schedule, Turn, Waiting } from './schedule.ts'
 

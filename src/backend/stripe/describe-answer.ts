@@ -1,0 +1,65 @@
+/** Turns the answer about an order into a sentence for the customer. */
+import { UnreachableError } from '../../core/errors.ts'
+import type { Answer, EmbeddedCheckoutAnswer } from './answer.ts'
+
+/** What a return page shows for an order. */
+export interface AnswerDescription {
+  /** One or two sentences for the customer, in English. */
+  readonly message: string
+  /** When to ask again, because the answer can still change by itself. `undefined` if it cannot. */
+  readonly pollAfterMs: number | undefined
+}
+
+/**
+ * Describes the result of `payments.find` or `payments.checkout` to the customer. It says "not paid" only if that is
+ * certain, and asks the customer not to pay again while a payment may be under way.
+ *
+ * @example
+ * const { message, pollAfterMs } = describeAnswer(await payments.find('order-991'))
+ */
+export function describeAnswer(answer: Answer | EmbeddedCheckoutAnswer | undefined): AnswerDescription {
+  if (answer === undefined) return { message: 'This order has not been paid.', pollAfterMs: undefined }
+  switch (answer.status) {
+    case 'paid': {
+      const result = answer.payment.amount === 0 ? 'Your order is complete.' : 'Your payment has been received.'
+      return { message: `Thank you! ${result}`, pollAfterMs: undefined }
+    }
+    case 'requires-action':
+      // The customer may finish in another tab.
+      return { message: 'The checkout for this order has not been completed yet.', pollAfterMs: 10_000 }
+    case 'processing':
+      return {
+        message: "Your payment is being processed, which can take a few days. Please don't pay again.",
+        pollAfterMs: 30_000,
+      }
+    case 'checking':
+      return {
+        message: "We're checking your payment. Please don't pay again.",
+        pollAfterMs: answer.retryAfterMs ?? 3000,
+      }
+    case 'declined':
+    case 'refused':
+      return { message: describeFailure(answer), pollAfterMs: undefined }
+    default:
+      throw new UnreachableError(answer)
+  }
+}
+
+function describeFailure({ status, code }: { readonly status: 'declined' | 'refused'; readonly code: string }): string {
+  switch (code) {
+    case 'canceled':
+      return 'This order was canceled.'
+    case 'subscription-unpaid':
+      return 'The first payment of your subscription has failed. Please contact us.'
+    case 'other-payment':
+      return 'This order has a payment that does not match it. Please contact us.'
+    case 'too-many-tries':
+      return 'This order has had too many payment attempts. Please try again tomorrow.'
+    case 'price-changed':
+      return 'The price has changed, so you were not charged. Please check your order.'
+    default:
+      return status === 'declined'
+        ? 'This order has not been paid. You can try again.'
+        : "We can't take a payment for this order. Please contact us."
+  }
+}
