@@ -6,45 +6,10 @@ import { repositoryRoot } from '../support/bundle.ts'
 import { mistakesIn } from '../support/compile.ts'
 import { blocksOf, documents, textOf } from './markdown.ts'
 
-/** Globals that the code blocks assume: a client and the application around it. */
-const GIVEN = `
-  import type { BillingClient, ChargeReceipt, Outcome } from 'billonce'
-  import type { EventSource, Inbox } from 'billonce/inbox'
-  import type { Order, StripePayments } from 'billonce/stripe'
-  declare global {
-    const billing: BillingClient
-    const outcome: Outcome<ChargeReceipt>
-    const session: { readonly scope: string; readonly token: string; refresh(): Promise<void> }
-    function redirect(url: string): never
-    function freshToken(): string
-    function showThanks(receiptId: string): void
-    function askTheCustomer(nextAction: unknown): void
-    function showProcessing(): void
-    function askForAnotherCard(code: string | undefined, revision: number): void
-    function showNotYet(reason: string, sendBeforeAtMs: number | undefined): void
-    function showNothingHappened(): void
-    function showWeAreChecking(delivery: 'continues' | 'ended', key: string): void
-    function tellSupport(key: string, reason: string): void
-    const payments: StripePayments
-    const inbox: Inbox
-    const subscriptions: EventSource<{ readonly subscription: string }>
-    const app: import('hono').Hono
-    function accountOf(request: Request): string
-    function fetchSubscription(id: string, signal: AbortSignal): Promise<{ readonly status: string }>
-    const endpoint: (request: Request) => Promise<Response>
-    function findOrder(id: string, request: Request): Order
-    const elements: { submit(): Promise<{ error?: { message?: string } }> }
-    const stripe: {
-      createConfirmationToken(of: object): Promise<{ confirmationToken?: { id: string }; error?: { message?: string } }>
-    }
-    function createToken(): Promise<string | undefined>
-    function PaymentElement(): null
-    function markPaid(id: string, amount: number): Promise<void>
-    const button: HTMLButtonElement
-    const link: HTMLAnchorElement
-    const output: HTMLOutputElement
-  }
-`
+/** Declarations of the globals that the code blocks assume, by file name. */
+const GIVEN = Object.fromEntries(
+  ['client', 'stripe', 'credits'].map((topic) => [`given-${topic}.ts`, textOf(`test/docs/given/${topic}.txt`)]),
+)
 
 test('every TypeScript block compiles, and a deliberately wrong one does not', () => {
   const blocks = [...documents(), 'docs/.vitepress/reference.md'].flatMap((path) =>
@@ -56,7 +21,7 @@ test('every TypeScript block compiles, and a deliberately wrong one does not', (
   )
   expect(blocks.length).toBeGreaterThan(5)
   const wrong = "await billing.charge({ amount: 1, currency: 'eur' }, { operationId: 'a', volatileFields: ['amount'] })"
-  const files = { ...Object.fromEntries(blocks), 'given.ts': GIVEN, 'wrong.ts': wrong }
+  const files = { ...Object.fromEntries(blocks), ...GIVEN, 'wrong.ts': wrong }
   // Inside the repository, so that `billonce` resolves by name.
   const folder = join(repositoryRoot, '.cache/blocks')
   mkdirSync(folder, { recursive: true })
