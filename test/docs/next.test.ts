@@ -25,7 +25,7 @@ const WAIT = { timeout: 30_000 }
 
 /** The code blocks of the manual that start with a file name in a comment, by that name. */
 const blocks = new Map(
-  blocksOf(textOf('docs/frameworks.md'), 'typescript').flatMap(({ code }) => {
+  blocksOf(textOf('docs/nextjs.md'), 'typescript').flatMap(({ code }) => {
     const [, path, rest] = /^\/\/ (\S+\.tsx?)\n(.*)/s.exec(code) ?? []
     return path === undefined ? [] : [[path, `${rest}\n`] as const]
   }),
