@@ -45,6 +45,7 @@ test("sends every field that Stripe's types require", async () => {
   const intentId = intent?.id ?? ''
   const refund = fake.refund(intentId, 100)
   const dispute = await stripe.disputes.retrieve(fake.dispute(intentId).id)
+  const [item] = (await stripe.subscriptions.retrieve(session.subscription ?? '')).items.data
   const objects: [file: string, name: string, object: unknown][] = [
     ['Checkout/Sessions', 'Session', await stripe.checkout.sessions.retrieve(id)],
     ['PaymentIntents', 'PaymentIntent', await stripe.paymentIntents.retrieve(intentId)],
@@ -62,6 +63,11 @@ test("sends every field that Stripe's types require", async () => {
     ['Disputes', 'Dispute.EvidenceDetails', dispute.evidence_details],
     ['Subscriptions', 'Subscription', await stripe.subscriptions.retrieve(session.subscription ?? '')],
     ['Invoices', 'Invoice', await stripe.invoices.retrieve(session.invoice ?? '')],
+    ['SubscriptionItems', 'SubscriptionItem', item],
+    ['Prices', 'Price', item?.price],
+    ['Plans', 'Plan', item?.plan],
+    ['InvoiceLineItems', 'InvoiceLineItem', fake.ledger.invoices[0]?.lines.data[0]],
+    ['BillingPortal/Sessions', 'Session', await stripe.billingPortal.sessions.create({ customer: 'cus_1' })],
     ['InvoicePayments', 'InvoicePayment', (await stripe.invoicePayments.list()).data[0]],
     ['Events', 'EventBase', fake.events[0]],
   ]
@@ -73,6 +79,19 @@ test("sends every field that Stripe's types require", async () => {
       name,
     ).toEqual([])
   }
+})
+
+test('creates a customer once for a key, lists her at once, and finds her a minute later', async () => {
+  const { fake, stripe } = setUp()
+  const ada = { email: 'ada@example.com', metadata: { user: '7' } }
+  const { id } = await stripe.customers.create(ada, { idempotencyKey: 'customer:7' })
+  await stripe.customers.create(ada, { idempotencyKey: 'customer:7' })
+  await stripe.customers.create(ada, { stripeAccount: 'acct_seller' })
+  await stripe.customers.create({ email: 'bob@example.com' })
+  const search = async () => (await stripe.customers.search({ query: 'metadata["user"]:"7"' })).data
+  expect([(await stripe.customers.list({ email: ada.email })).data, await search()]).toMatchObject([[{ id }], []])
+  fake.clock.advance(60_000)
+  expect(await search()).toMatchObject([{ id }])
 })
 
 test('names the missing permission of a restricted key only in the message', async () => {

@@ -66,8 +66,8 @@ test('starts a subscription only after the payment, and never names its intent',
     'invoice_payment.paid',
     'checkout.session.completed',
   ])
-  expectTypeOf<Subscription>().toExtend<Pick<Stripe.Subscription, keyof Subscription>>()
-  expectTypeOf<Invoice>().toExtend<Pick<Stripe.Invoice, keyof Invoice>>()
+  expectTypeOf<Subscription>().toExtend<Pick<Stripe.Subscription, Exclude<keyof Subscription, 'items'>>>()
+  expectTypeOf<Invoice>().toExtend<Pick<Stripe.Invoice, Exclude<keyof Invoice, 'lines'>>>()
 })
 
 test('leads from an invoice to its intent and back', async () => {
@@ -155,6 +155,118 @@ describe('a first debit', () => {
     expect(fake.session(session.id)).toMatchObject({ status: 'complete', payment_status: 'unpaid' })
     expect(listEvents().at(-1)).toBe('checkout.session.async_payment_failed')
   })
+
+  test('that fails can leave the invoice open, so that only its intent shows the failure', async () => {
+    const { fake, stripe, subscribe } = setUp({ invoiceAfterFailedFirstDebit: 'open' })
+    const { id, intentId, invoiceId } = await subscribe(DEBIT)
+    fake.settle(intentId, 'failed')
+    expect([fake.subscription(id).status, fake.invoice(invoiceId).status]).toEqual(['active', 'open'])
+    const { data } = await stripe.invoicePayments.list({ invoice: invoiceId, expand: ['data.payment.payment_intent'] })
+    expect(data).toMatchObject([{ status: 'open', payment: { payment_intent: { status: 'requires_payment_method' } } }])
+  })
+})
+
+describe("a customer's subscriptions", () => {
+  test('are listed by status, newest first and in pages', async () => {
+    const { fake, stripe } = setUp()
+    for (const status of ['canceled', 'incomplete_expired', 'unpaid', 'trialing'] as const)
+      fake.addSubscription({ customer: 'cus_1', price: 'price_pro', status })
+    fake.addSubscription({ customer: 'cus_2', price: 'price_pro' })
+    const list = async (params: Stripe.SubscriptionListParams = {}) => {
+      const pages = stripe.subscriptions.list({ customer: 'cus_1', limit: 1, ...params })
+      return (await pages.autoPagingToArray({ limit: 10 })).map(({ status }) => status)
+    }
+    expect(await list({ status: 'all' })).toEqual(['trialing', 'unpaid', 'incomplete_expired', 'canceled'])
+    expect(await list()).toEqual(['trialing', 'unpaid', 'incomplete_expired'])
+    expect(await list({ status: 'ended' })).toEqual(['incomplete_expired', 'canceled'])
+    expect(await list({ status: 'unpaid' })).toEqual(['unpaid'])
+  })
+
+  test('can include one that Checkout did not start, which can be renewed and canceled', async () => {
+    const { fake, stripe } = setUp()
+    const { id } = fake.addSubscription({ customer: 'cus_1', price: 'price_pro' })
+    expect([fake.events, fake.ledger.sessions, fake.ledger.invoices, fake.ledger.charges]).toEqual([[], [], [], []])
+    expect((await stripe.subscriptions.retrieve(id)).items.data).toMatchObject([
+      { price: { id: 'price_pro', unit_amount: 3100, recurring: { interval: 'month' } }, quantity: 1 },
+    ])
+    expect(fake.renew(id)).toMatchObject({ status: 'paid', amount_paid: 3100 })
+    expect(fake.cancelSubscription(id).status).toBe('canceled')
+    expect(() => fake.addSubscription({ customer: 'cus_1', price: 'price_typo' })).toThrow(/No such price/)
+  })
+})
+
+describe('the lines of an invoice', () => {
+  const formatPeriod = ({ start, end }: Stripe.InvoiceLineItem.Period): string =>
+    [start, end].map((seconds) => new Date(seconds * 1000).toISOString().slice(0, 13)).join(' to ')
+  const setUpOn = (date: string) => {
+    const context = setUp()
+    context.fake.clock.advance(Date.parse(date) - context.fake.clock.nowMs())
+    return context
+  }
+
+  test('have consecutive calendar months, which keep to the day of the sign-up', async () => {
+    const { fake, stripe, subscribe } = setUpOn('2031-01-31T09:00Z')
+    const { id } = await subscribe()
+    fake.renew(id)
+    const invoice = await stripe.invoices.retrieve(fake.renew(id).id)
+    expect(fake.ledger.invoices.flatMap(({ lines }) => lines.data.map(({ period }) => formatPeriod(period)))).toEqual([
+      '2031-01-31T09 to 2031-02-28T09',
+      '2031-02-28T09 to 2031-03-31T09',
+      '2031-03-31T09 to 2031-04-30T09',
+    ])
+    expect(invoice.lines.data).toMatchObject([
+      { amount: 3100, metadata, pricing: { price_details: { price: 'price_pro' } } },
+    ])
+    expect(fake.subscription(id).items.data[0]?.current_period_end).toBe(invoice.lines.data[0]?.period.end)
+  })
+
+  test('have a one-time price first, and the trial as the first period', async () => {
+    const { fake, subscribe } = setUpOn('2031-01-01T00:00Z')
+    const fee = { price_data: { currency: 'eur', product: 'prod_setup', unit_amount: 500 }, quantity: 1 }
+    const { id, invoiceId } = await subscribe(undefined, {
+      line_items: [{ price: 'price_pro', quantity: 1 }, fee],
+      subscription_data: { trial_period_days: 7 },
+    })
+    const lines = [...fake.invoice(invoiceId).lines.data, ...fake.renew(id).lines.data]
+    expect(lines.map(({ amount, period }) => [amount, formatPeriod(period)])).toEqual([
+      [500, '2031-01-01T00 to 2031-01-01T00'],
+      [0, '2031-01-01T00 to 2031-01-08T00'],
+      [3100, '2031-01-08T00 to 2031-02-08T00'],
+    ])
+  })
+})
+
+test('lists the events of subscriptions by type and time, newest first and in pages', async () => {
+  const { fake, stripe, subscribe } = setUp()
+  const { id } = await subscribe()
+  fake.clock.advance(86_400_000)
+  const created = { gte: Math.floor(fake.clock.nowMs() / 1000) }
+  const renewals = [fake.renew(id).id, fake.renew(id).id]
+  fake.cancelSubscription(id)
+  const pages = stripe.events.list({ types: ['invoice.paid', 'customer.subscription.deleted'], created, limit: 2 })
+  expect(await pages.autoPagingToArray({ limit: 10 })).toMatchObject(
+    [...renewals, id].reverse().map((objectId) => ({ data: { object: { id: objectId } } })),
+  )
+})
+
+test("the customer portal cancels only its own customer's subscription, and links back", async () => {
+  const { fake, stripe, subscribe, listEvents } = setUp()
+  const { id } = await subscribe()
+  const other = fake.addSubscription({ customer: 'cus_2', price: 'price_pro' })
+  const { url } = await stripe.billingPortal.sessions.create({ customer: 'cus_1', return_url: 'https://shop.example/' })
+  const readPage = async () => await (await fake.fetch(url)).text()
+  expect(await readPage()).toMatch(/€31.00 every month.*Cancel plan.*href="https:\/\/shop.example\/"/s)
+  for (const cancel of [other.id, id, id]) {
+    const response = await fake.fetch(url, {
+      method: 'POST',
+      body: new URLSearchParams({ cancel }),
+      redirect: 'manual',
+    })
+    expect(response.headers.get('location')).toBe(url)
+  }
+  expect(fake.ledger.subscriptions.map(({ status }) => status)).toEqual(['canceled', 'active'])
+  expect(listEvents().at(-1)).toBe('customer.subscription.deleted')
+  expect(await readPage()).toContain('You have no plan.')
 })
 
 test('a declined renewal is past due until its invoice is paid', async () => {

@@ -4,9 +4,9 @@
  */
 import type { Delivery, IncomingRequest } from '../wire.ts'
 import { ApiError } from './errors.ts'
-import { formatMoney, html, redirect, renderPage, type Html } from './html.ts'
+import { formatMoney, html, redirect, renderBackLink, renderPage, type Html } from './html.ts'
 import { calculateTotals, toRenewal, type Cart } from './pricing.ts'
-import type { CheckoutSession, SubscriptionTerms } from './session-params.ts'
+import type { SubscriptionTerms } from './session-params.ts'
 import type { Sessions } from './sessions.ts'
 
 /** The payment methods that the page offers. One with a `currency` is offered only for sessions in that currency. */
@@ -55,7 +55,7 @@ function showResult(sessions: Sessions, id: string): Delivery {
 
 function showSession(sessions: Sessions, id: string, error?: string): Delivery {
   const { session, cart, terms } = sessions.inspect(id)
-  const backLink = renderBackLink(session)
+  const backLink = renderBackLink(session.cancel_url)
   if (session.status === 'expired') {
     return renderPage(
       200,
@@ -119,9 +119,4 @@ function renderRenewal(cart: Cart, { trialDays, trialEndS }: SubscriptionTerms):
   const interval = cart.items.find((item) => item.interval !== undefined)?.interval ?? ''
   const start = (trialDays ?? trialEndS) === undefined ? 'Then' : 'After the free trial,'
   return html`<p>${start} ${formatMoney(total, cart.currency)} every ${interval}, until you cancel.</p>`
-}
-
-function renderBackLink({ cancel_url: url }: CheckoutSession): Html | false {
-  // Link only to HTTP(S) URLs, because a `javascript:` URL would run in the page.
-  return url !== null && /^https?:/i.test(url) && html`<a class="button" href="${url}">Back to the shop</a>`
 }

@@ -32,6 +32,7 @@ body { margin: 0; padding: 8vh 1rem; background: var(--page) }
 main { max-width: 26rem; margin: auto; padding: 1.75rem; border: 1px solid var(--line); border-radius: 0.75rem;
   background: var(--card); overflow-wrap: anywhere }
 h1 { margin: 0 0 1rem; font-size: 1.5rem; line-height: 1.25 }
+form + table { margin-top: 1.5rem }
 table { width: 100%; margin-bottom: 1.25rem; border-collapse: collapse }
 th, td { padding: 0.3rem 0; font-weight: inherit; text-align: left; vertical-align: top }
 td { padding-left: 1rem; text-align: right; white-space: nowrap; font-variant-numeric: tabular-nums }
@@ -60,6 +61,11 @@ export function renderPage(status: number, title: string, content: Html): Delive
       <footer>A fake Stripe for tests. No money moves.</footer>
     </html>`
   return { how: 'reply', status, headers: { 'content-type': 'text/html; charset=utf-8' }, body }
+}
+
+export function renderBackLink(url: string | null): Html | false {
+  // Link only to HTTP(S) URLs, because a `javascript:` URL would run in the page.
+  return url !== null && /^https?:/i.test(url) && html`<a class="button" href="${url}">Back to the shop</a>`
 }
 
 export function redirect(url: URL): Delivery {

@@ -13,23 +13,27 @@ import { TEST_CARDS, type Card } from './cards.ts'
 import { serveAuthenticationPage } from './authentication-page.ts'
 import { Middleware, parseUrl } from './middleware.ts'
 import { serveCheckoutPage } from './checkout-page.ts'
+import { Customers } from './customers.ts'
 import type { Intent } from './intents.ts'
 import { DEFAULT_ACCOUNT, Payments, type Charge, type StripeEvent } from './payments.ts'
-import type { Coupon, Price } from './pricing.ts'
+import { Portal } from './portal.ts'
+import { readCart, type Coupon, type Price } from './pricing.ts'
 import { Refunds, type Dispute, type Refund } from './refunds.ts'
 import { createRoutes } from './routes.ts'
 import type { CheckoutSession } from './session-params.ts'
 import { Sessions, type SessionInput, type SessionOptions, type SessionResult } from './sessions.ts'
-import { Subscriptions, type Invoice, type Subscription, type SubscriptionOptions } from './subscriptions.ts'
+import { Subscriptions } from './subscriptions.ts'
+import type { ExistingSubscription, Invoice, Subscription, SubscriptionOptions } from './subscriptions.ts'
 import { type MeterEvent, Usage } from './usage.ts'
 import { signWebhook, type WebhookOptions } from './webhook.ts'
 
 export type { AccessOptions, Card, Charge, Dispute, Intent, MeterEvent, Refund, StripeEvent, WebhookOptions }
 export type { CheckoutSession, Coupon, Price, SessionInput, SessionOptions, SessionResult }
-export type { Invoice, Subscription, SubscriptionOptions }
+export type { ExistingSubscription, Invoice, Subscription, SubscriptionOptions }
 export type { Decline } from './cards.ts'
 export type { IntentStatus, MethodOptions } from './intents.ts'
 export type { MethodType } from './methods.ts'
+export type { InvoiceLine, List, Period, SubscriptionItem } from './subscription-items.ts'
 export { TEST_CARDS }
 
 /** Options for the fake Stripe. All have a default. */
@@ -45,7 +49,7 @@ export interface StripeOptions extends AccessOptions, SessionOptions, Subscripti
    * `retrieve-refund`, `list-refunds`, `retrieve-dispute`, `list-disputes`, `events`, `create-session`,
    * `retrieve-session`, `list-sessions`, `expire-session`, `retrieve-subscription`, `list-subscriptions`,
    * `search-subscriptions`, `cancel-subscription`, `retrieve-invoice`, `list-invoices`, `list-invoice-payments`,
-   * `create-customer`, `attach` or `detach`.
+   * `create-customer`, `list-customers`, `search-customers`, `create-portal-session`, `attach` or `detach`.
    */
   readonly faults?: readonly Fault[]
   /** Your own cards by id, in addition to {@link TEST_CARDS}. */
@@ -136,8 +140,16 @@ export interface Stripe {
   /** Returns the current state of a subscription. */
   subscription(id: string): Subscription
   /**
-   * Bills a subscription's next period, and ends its trial. The fake's clock renews nothing. If the card is declined,
-   * the invoice stays `open` and the subscription is `past_due`. For a debit, continue with `settle`.
+   * Gives a customer a subscription that Checkout did not start, such as one from before the shop used billonce. It has
+   * no session, invoice, charge or event. Its period begins now, and a trial lasts 14 days.
+   *
+   * @throws {Error} the price is not one of the fake's recurring `prices`
+   */
+  addSubscription(subscription: ExistingSubscription): Subscription
+  /**
+   * Bills a subscription's next period, which begins where the current one ends, and ends its trial. The fake's clock
+   * renews nothing. If the card is declined, the invoice stays `open` and the subscription is `past_due`. For a debit,
+   * continue with `settle`.
    *
    * @param card default: the payment method of the sign-up
    */
@@ -241,7 +253,7 @@ const TRAFFIC = {
  * Checkout Sessions are hosted or embedded, in mode `payment` or `subscription`. It accepts any secret key and any
  * customer id. `expand` works for intents, subscriptions, invoices and an invoice's `payments`, and is ignored for other
  * objects. After ten failed payment attempts an intent is canceled, as at Stripe. A session whose time is up expires at
- * the next use of the fake.
+ * the next use of the fake. The customer portal has one page, which cancels a subscription at once.
  *
  * @example
  * const fake = createStripe({ faults: [loseResponse({ kind: 'confirm', times: 1 })] })
@@ -283,7 +295,11 @@ export function createStripe(options: StripeOptions = {}): Stripe {
   }
   const refunds = new Refunds(payments, charges, options.refundStatus ?? 'succeeded')
   const meter = new Usage((event) => void usage.push(event))
-  const routes = createRoutes(payments, sessions, subscriptions, refunds, meter, events, nowMs)
+  const [customers, portal] = [new Customers(payments), new Portal(payments, subscriptions)]
+  const routes = createRoutes(
+    { payments, sessions, subscriptions, customers, portal, refunds, usage: meter, events },
+    nowMs,
+  )
   const middleware = new Middleware(routes, clock, faults, new Access(charges, options), options)
   const handle = async (request: IncomingRequest): Promise<Delivery> => {
     const url = parseUrl(request)
@@ -291,6 +307,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     return (
       serveAuthenticationPage(payments, url) ??
       serveCheckoutPage(sessions, request, url) ??
+      portal.servePage(request, url) ??
       middleware.handle(request, url)
     )
   }
@@ -323,6 +340,8 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     paySession: (idOrUrl, card = 'pm_card_visa', input) =>
       afterExpiry(() => sessions.pay(parseSessionId(idOrUrl), card, input)),
     subscription: (id) => subscriptions.find(id),
+    addSubscription: (existing) =>
+      subscriptions.add(existing, readCart({ line_items: { 0: { price: existing.price, quantity: '1' } } }, catalog)),
     renew: (id, card) => subscriptions.renew(id, card),
     cancelSubscription: (id) => subscriptions.cancel(id),
     invoice: (id) => subscriptions.findInvoice(id),

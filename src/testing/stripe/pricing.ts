@@ -27,7 +27,8 @@ export interface Catalog {
 }
 
 export interface Cart {
-  readonly items: readonly (Price & { readonly name: string; readonly quantity: number })[]
+  /** An item has no `id` if its price was given as `price_data`. */
+  readonly items: readonly (Price & { readonly id?: string; readonly name: string; readonly quantity: number })[]
   readonly currency: string
   readonly coupon: Coupon | undefined
   readonly shipping: number
@@ -109,7 +110,7 @@ function readItem(item: Params, index: string, { prices, archivedPrices }: Catal
       })
     }
     const price = prices.get(id)
-    if (price) return { name: id, ...price, quantity }
+    if (price) return { name: id, ...price, id, quantity }
     const message = `No such price: '${id}'. Add it to the fake Stripe's \`prices\`.`
     throw invalid(message, { code: 'resource_missing', param: `${param}[price]` })
   }

@@ -1,8 +1,10 @@
 /** The supported subset of Stripe's API: paths, their parameters, and their handlers. */
 import { paginate } from './search.ts'
+import type { Customers } from './customers.ts'
 import { malformed } from './errors.ts'
-import { readChoice, readMap, readMetadata, readString, requireString, type Params } from './form.ts'
+import { readChoice, readMap, readString, requireString, type Params } from './form.ts'
 import { DEFAULT_ACCOUNT, type Caller, type Payments, type StripeEvent } from './payments.ts'
+import type { Portal } from './portal.ts'
 import type { Refunds } from './refunds.ts'
 import { withRequiredFields } from './required-fields.ts'
 import type { Sessions } from './sessions.ts'
@@ -55,15 +57,20 @@ const MAX_EXPAND_DEPTH = 4
 const splitNames = (...lists: string[]): string[] => lists.flatMap((list) => list.split(' '))
 const lockById = (_params: Params, id: string): string => id
 
-export function createRoutes(
-  payments: Payments,
-  sessions: Sessions,
-  subscriptions: Subscriptions,
-  refunds: Refunds,
-  usage: Usage,
-  events: readonly StripeEvent[],
-  nowMs: () => number,
-): readonly Route[] {
+/** The state that the routes read and change. */
+interface Resources {
+  readonly payments: Payments
+  readonly sessions: Sessions
+  readonly subscriptions: Subscriptions
+  readonly customers: Customers
+  readonly portal: Portal
+  readonly refunds: Refunds
+  readonly usage: Usage
+  readonly events: readonly StripeEvent[]
+}
+
+export function createRoutes(resources: Resources, nowMs: () => number): readonly Route[] {
+  const { payments, sessions, subscriptions, customers, portal, refunds, usage, events } = resources
   const routes: Route[] = [
     {
       kind: 'create',
@@ -234,14 +241,31 @@ export function createRoutes(
       method: 'POST',
       path: /^\/v1\/customers$/,
       names: splitNames('address description email expand metadata name phone preferred_locales shipping'),
-      run: (params) =>
-        withRequiredFields({
-          id: payments.newId('cus'),
-          object: 'customer',
-          created: payments.nowS(),
-          email: readString(params, 'email') ?? null,
-          metadata: readMetadata(params),
-        } as const),
+      run: (params, caller) => customers.create(params, caller),
+    },
+    {
+      kind: 'list-customers',
+      resource: 'customer',
+      method: 'GET',
+      path: /^\/v1\/customers$/,
+      names: splitNames(PAGING, 'email'),
+      run: (params, caller) => customers.list(params, caller),
+    },
+    {
+      kind: 'search-customers',
+      resource: 'customer',
+      method: 'GET',
+      path: /^\/v1\/customers\/search$/,
+      names: splitNames('expand limit page query'),
+      run: (params, caller) => customers.search(params, caller),
+    },
+    {
+      kind: 'create-portal-session',
+      resource: 'customer_portal',
+      method: 'POST',
+      path: /^\/v1\/billing_portal\/sessions$/,
+      names: splitNames('configuration customer expand flow_data locale on_behalf_of return_url'),
+      run: (params, caller) => portal.createSession(params, caller),
     },
     {
       kind: 'attach',

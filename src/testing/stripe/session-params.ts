@@ -223,7 +223,8 @@ export function readIntentParams(params: Params): Params {
   }
 }
 
-function readUrl(params: Params, name: string): string | null {
+/** @throws {ApiError} 400 for a string that is not an absolute URL */
+export function readUrl(params: Params, name: string): string | null {
   const url = readString(params, name) ?? null
   if (url === null || URL.canParse(url)) return url
   throw malformed('Not a valid URL', { code: 'url_invalid', param: name })

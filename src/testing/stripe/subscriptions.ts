@@ -1,18 +1,31 @@
 /**
- * Subscriptions that Checkout has started, and their invoices. An invoice follows the status of its intent. Time does
+ * Subscriptions and their invoices. An invoice follows the status of its intent. Time does
  * not renew a subscription: the test does.
  */
 import type { Card } from './cards.ts'
 import { ApiError, invalid } from './errors.ts'
 import { readChoice, readObject, readString, requireFields, type Params } from './form.ts'
 import type { Intent } from './intents.ts'
-import type { Caller, Payments } from './payments.ts'
+import { DEFAULT_ACCOUNT, type Caller, type Payments } from './payments.ts'
 import { calculateTotals, toRenewal, type Cart } from './pricing.ts'
 import { withRequiredFields } from './required-fields.ts'
 import { paginate, search } from './search.ts'
 import type { SubscriptionTerms } from './session-params.ts'
+import { buildItems, buildLines, getPeriodEnd } from './subscription-items.ts'
+import type { InvoiceLine, List, Period, SubscriptionItem } from './subscription-items.ts'
 
-/** A subscription as Stripe sends it. Times are Unix seconds. Its `items` are empty. */
+const STATUSES = [
+  'active',
+  'canceled',
+  'incomplete',
+  'incomplete_expired',
+  'past_due',
+  'paused',
+  'trialing',
+  'unpaid',
+] as const
+
+/** A subscription as Stripe sends it. Times are Unix seconds. */
 export interface Subscription {
   readonly id: string
   readonly object: 'subscription'
@@ -22,19 +35,19 @@ export interface Subscription {
   readonly currency: string
   readonly customer: string
   readonly ended_at: number | null
-  /** `null` until the first renewal, if a billing anchor without proration left nothing to pay. */
+  /** One item for each recurring price. The items have the current period. */
+  readonly items: List<SubscriptionItem>
+  /** `null` until the first renewal, after `addSubscription` or a billing anchor without proration. */
   readonly latest_invoice: string | null
   readonly metadata: Readonly<Record<string, string>>
   readonly start_date: number
-  readonly status: 'active' | 'canceled' | 'past_due' | 'trialing'
+  /** Only `addSubscription` gives `incomplete`, `incomplete_expired`, `paused` or `unpaid`. */
+  readonly status: (typeof STATUSES)[number]
   readonly trial_end: number | null
   readonly trial_start: number | null
 }
 
-/**
- * An invoice as Stripe sends it. Times are Unix seconds, and amounts are in the smallest unit of the currency. Its
- * `lines` are empty.
- */
+/** An invoice as Stripe sends it. Times are Unix seconds, and amounts are in the smallest unit of the currency. */
 export interface Invoice {
   readonly id: string
   readonly object: 'invoice'
@@ -47,6 +60,8 @@ export interface Invoice {
   readonly created: number
   readonly currency: string
   readonly customer: string
+  /** The period that the invoice pays for is in its lines, not in `period_start` and `period_end`. */
+  readonly lines: List<InvoiceLine>
   readonly parent: {
     readonly type: 'subscription_details'
     readonly quote_details: null
@@ -65,11 +80,29 @@ export interface Invoice {
 /** Behavior of subscriptions that Stripe does not document for Checkout. Test with every setting. */
 export interface SubscriptionOptions {
   /**
-   * The status of a subscription after the debit for its first invoice has failed. With `past_due` the invoice stays
-   * open; otherwise it is voided (https://docs.stripe.com/billing/subscriptions/overview).
+   * The status of a subscription after the debit for its first invoice has failed.
    * @default `active`
    */
   readonly afterFailedFirstDebit?: 'active' | 'canceled' | 'past_due'
+  /**
+   * The status of the first invoice after its debit has failed. If it stays `open`, only its intent shows the failure.
+   * Stripe documents `void` (https://docs.stripe.com/billing/subscriptions/overview), but not for Checkout.
+   * @default `open` if the subscription becomes `past_due`, and otherwise `void`
+   */
+  readonly invoiceAfterFailedFirstDebit?: 'open' | 'void'
+}
+
+/** A subscription that was not started through Checkout, such as one from before the shop used billonce. */
+export interface ExistingSubscription {
+  readonly customer: string
+  /** The ID of one of the fake's recurring `prices`. */
+  readonly price: string
+  /** @default `active` */
+  readonly status?: Subscription['status'] | undefined
+  /** @default none */
+  readonly metadata?: Subscription['metadata'] | undefined
+  /** The connected account. @default the platform's own account */
+  readonly account?: string | undefined
 }
 
 /** What a completed Checkout Session passes on to its subscription. */
@@ -85,6 +118,7 @@ export interface SignUp {
 
 interface SubscriptionRecord extends Pick<SignUp, 'account' | 'cart' | 'card'> {
   subscription: Subscription
+  period: Period
 }
 
 interface InvoiceRecord {
@@ -93,7 +127,7 @@ interface InvoiceRecord {
   invoice: Invoice
 }
 
-const STATUSES = 'active all canceled ended incomplete incomplete_expired past_due paused trialing unpaid'.split(' ')
+const ENDED: readonly string[] = ['canceled', 'incomplete_expired']
 const CLOSED_AT = { paid: 'paid_at', uncollectible: 'marked_uncollectible_at', void: 'voided_at' } as const
 const CLOSED_EVENTS = {
   paid: ['paid', 'payment_succeeded'],
@@ -114,18 +148,49 @@ export class Subscriptions {
   }
 
   /** Creates the subscription and its first invoice. Checkout does that only once the customer has paid. */
-  start({ account, customer, cart, terms, card, intent }: SignUp): Subscription {
-    const created = this.payments.nowS()
+  start(signUp: SignUp): Subscription {
+    const { cart, terms, intent } = signUp
+    const record = this.insert(signUp, terms)
+    if (intent || !terms.isDeferred) this.createInvoice(record, 'subscription_create', cart, intent?.id)
+    this.update(record, {}, 'created')
+    if (intent) this.follow(intent)
+    return record.subscription
+  }
+
+  /** Adds a subscription without an invoice or an event. */
+  add(existing: ExistingSubscription, cart: Cart): Subscription {
+    const { account = DEFAULT_ACCOUNT, customer, metadata = {}, status = 'active' } = existing
+    if (toRenewal(cart).items.length === 0) throw invalid(`The price ${existing.price} needs an \`interval\`.`)
+    const trialDays = status === 'trialing' ? 14 : undefined
+    const record = this.insert({ account, customer, cart, card: {} }, { metadata, trialDays })
+    const nowS = this.payments.nowS()
+    record.subscription = {
+      ...record.subscription,
+      canceled_at: status === 'canceled' ? nowS : null,
+      ended_at: ENDED.includes(status) ? nowS : null,
+      status,
+    }
+    return record.subscription
+  }
+
+  private insert(
+    { account, customer, cart, card }: Omit<SignUp, 'terms' | 'intent'>,
+    terms: Pick<SubscriptionTerms, 'metadata'> & Partial<SubscriptionTerms>,
+  ): SubscriptionRecord {
+    const [id, created] = [this.payments.newId('sub'), this.payments.nowS()]
     const trialEnd = terms.trialDays === undefined ? (terms.trialEndS ?? null) : created + terms.trialDays * 86_400
+    const anchor = terms.anchorS ?? trialEnd ?? created
+    const period = { start: created, end: getPeriodEnd(cart, anchor, created) }
     const subscription = withRequiredFields<Subscription>({
-      id: this.payments.newId('sub'),
+      id,
       object: 'subscription',
-      billing_cycle_anchor: terms.anchorS ?? trialEnd ?? created,
+      billing_cycle_anchor: anchor,
       canceled_at: null,
       created,
       currency: cart.currency,
       customer,
       ended_at: null,
+      items: buildItems({ id, created }, cart, period),
       latest_invoice: null,
       metadata: terms.metadata,
       start_date: created,
@@ -133,19 +198,18 @@ export class Subscriptions {
       trial_end: trialEnd,
       trial_start: trialEnd === null ? null : created,
     })
-    const record = { account, cart, card, subscription }
-    this.subscriptions.set(subscription.id, record)
-    if (intent || !terms.isDeferred) this.createInvoice(record, 'subscription_create', cart, intent?.id)
-    this.update(record, {}, 'created')
-    if (intent) this.follow(intent)
-    return record.subscription
+    const record = { account, cart, card, period, subscription }
+    this.subscriptions.set(id, record)
+    return record
   }
 
   renew(id: string, card?: string | Card): Invoice {
     const record = this.getSubscription(id)
-    const { customer, currency, status } = record.subscription
-    if (status === 'canceled') throw invalid(`The subscription ${id} is canceled, so it cannot be renewed.`)
+    const { billing_cycle_anchor: anchor, customer, currency, status } = record.subscription
+    if (ENDED.includes(status)) throw invalid(`The subscription ${id} is ${status}, so it cannot be renewed.`)
     const cart = toRenewal(record.cart)
+    record.period = { start: record.period.end, end: getPeriodEnd(cart, anchor, record.period.end) }
+    record.subscription = { ...record.subscription, items: buildItems(record.subscription, record.cart, record.period) }
     const { total } = calculateTotals(cart)
     const params = { amount: String(total), currency, customer }
     const intent =
@@ -195,7 +259,8 @@ export class Subscriptions {
       this.payments.publish('invoice.payment_failed', owner.account, invoice)
       const isFirst = invoice.billing_reason === 'subscription_create'
       const next = isFirst ? (this.options.afterFailedFirstDebit ?? 'active') : 'past_due'
-      if (next !== 'past_due') this.closeInvoice(invoice.id, 'void')
+      const chosen = isFirst ? this.options.invoiceAfterFailedFirstDebit : undefined
+      if (chosen ? chosen === 'void' : next !== 'past_due') this.closeInvoice(invoice.id, 'void')
       if (next === 'active' || owner.subscription.status === 'canceled') return
       if (next === 'canceled') this.cancel(owner.subscription.id)
       else this.update(owner, { status: next }, 'updated')
@@ -208,7 +273,8 @@ export class Subscriptions {
    */
   cancel(id: string, caller?: Caller): Subscription {
     const record = this.getSubscription(id, caller?.account)
-    if (record.subscription.status === 'canceled') throw invalid(`The subscription ${id} is already canceled.`)
+    const { status } = record.subscription
+    if (ENDED.includes(status)) throw invalid(`The subscription ${id} is already ${status}.`)
     for (const other of this.invoices.values()) {
       if (other.invoice.customer === record.subscription.customer)
         other.invoice = { ...other.invoice, auto_advance: false }
@@ -238,6 +304,13 @@ export class Subscriptions {
       .map(({ subscription }) => subscription)
   }
 
+  /** The subscriptions of a customer that have not ended, each with the cart of its renewals. */
+  listPlans(account: string, customer: string): { subscription: Subscription; cart: Cart }[] {
+    return this.listAll(account)
+      .filter((subscription) => subscription.customer === customer && !ENDED.includes(subscription.status))
+      .map((subscription) => ({ subscription, cart: toRenewal(this.getSubscription(subscription.id).cart) }))
+  }
+
   /** Oldest first. */
   listAllInvoices(account?: string): Invoice[] {
     return [...this.invoices.values()]
@@ -247,12 +320,12 @@ export class Subscriptions {
 
   /** Without `status`, canceled subscriptions are left out: https://docs.stripe.com/api/subscriptions/list */
   list(params: Params, { account }: Caller): object {
-    const wanted = readChoice(params, 'status', STATUSES)?.replace('ended', 'canceled')
-    const matching = this.listAll(account).filter(
-      ({ customer, status }) =>
-        matches(params, { customer }) &&
-        (wanted === undefined ? status !== 'canceled' : ['all', status].includes(wanted)),
-    )
+    const wanted = readChoice(params, 'status', [...STATUSES, 'all', 'ended'])
+    const matching = this.listAll(account).filter(({ customer, status }) => {
+      if (!matches(params, { customer })) return false
+      if (wanted === undefined) return status !== 'canceled'
+      return wanted === 'ended' ? ENDED.includes(status) : wanted === 'all' || wanted === status
+    })
     return paginate('/v1/subscriptions', matching.reverse(), params)
   }
 
@@ -293,9 +366,9 @@ export class Subscriptions {
   ): string {
     const { id: subscription, currency, customer, metadata } = owner.subscription
     const { subtotal, total } = calculateTotals(cart)
-    const created = this.payments.nowS()
+    const [id, created] = [this.payments.newId('in'), this.payments.nowS()]
     const invoice = withRequiredFields<Invoice>({
-      id: this.payments.newId('in'),
+      id,
       object: 'invoice',
       amount_due: total,
       amount_paid: 0,
@@ -305,6 +378,7 @@ export class Subscriptions {
       created,
       currency,
       customer,
+      lines: buildLines({ id, created }, owner.subscription, cart),
       parent: { type: 'subscription_details', quote_details: null, subscription_details: { subscription, metadata } },
       period_end: created,
       period_start: created,
