@@ -85,6 +85,17 @@ export type EmbeddedCheckoutAnswer =
   | { readonly status: 'requires-action'; readonly clientSecret: string }
   | Exclude<SubscriptionCheckoutAnswer, { readonly status: 'requires-action' }>
 
+/** A subscription at Stripe. */
+export interface Subscription {
+  /** `sub_…` */
+  readonly id: string
+  /** Stripe's status, such as `active`, `trialing` or `past_due`. */
+  readonly status: string
+  /** The IDs of its prices, `price_…`. */
+  readonly prices: readonly string[]
+  readonly metadata: Readonly<Record<string, string>>
+}
+
 /**
  * `payments.cancel` did not close the order, because its subscription is still active although the first payment has
  * failed. billonce never cancels a subscription. Cancel it at Stripe and call `cancel` again, or keep it and pass

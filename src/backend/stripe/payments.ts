@@ -241,7 +241,7 @@ export interface StripePayments {
    * key has no access to an account that only the journal names, or to refunds, disputes or events, `onError` is told
    * and the rest is restored.
    *
-   * @throws {InvalidInputError} an option is invalid; nothing was sent
+   * @throws {InvalidInputError} an option is invalid, or `since` is in the future; nothing was sent
    * @throws {Error} Stripe gave no clear response about a part. The rest is restored: call it again
    * @example
    * await payments.restore({ since: new Date('2026-03-01T00:00:00Z') })

@@ -2,10 +2,12 @@
  * Checkout Sessions in the mode `subscription`. Such a session names no PaymentIntent, and its subscription and first
  * invoice exist only after the payment (https://docs.stripe.com/changelog/basil/2025-03-31/checkout-legacy-subscription-upgrade).
  */
+import { isJsonObject } from '../../../core/model/json.ts'
 import type { JsonValue } from '../../../core/model/json.ts'
 import type { OperationName } from '../../../core/model/key.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'
 import { SUBSCRIPTION_UNPAID } from '../answer.ts'
+import type { Subscription } from '../answer.ts'
 import { createdBetween, SecretKeyError } from './api.ts'
 import type { StripeApi } from './api.ts'
 import { INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
@@ -13,15 +15,15 @@ import { INTENT_METADATA, parseIntent, parseMetadata } from './intent.ts'
 import type { Intent } from './intent.ts'
 import { createOrderName, findRevisionNumber } from '../order/new-revision.ts'
 import { getField, getId, getString } from './response.ts'
-import { parseSession } from './session.ts'
+import { isIdle, parseSession } from './session.ts'
 import type { Session } from './session.ts'
 
-const SUBSCRIPTIONS_PATH = 'v1/subscriptions'
+export const SUBSCRIPTIONS_PATH = 'v1/subscriptions'
 /** Leads from an invoice to its PaymentIntents, and back (https://docs.stripe.com/api/invoice-payment/list). */
 const INVOICE_PAYMENTS_PATH = 'v1/invoice_payments'
 /** The statuses in which a subscription never bills again (https://docs.stripe.com/api/subscriptions/object). */
 const ENDED_STATUSES = ['canceled', 'incomplete_expired']
-const LIVE_INTENT_STATUSES = ['requires_action', 'processing', 'succeeded']
+const PENDING_INTENT_STATUSES = ['requires_action', 'processing']
 
 /**
  * Derives the real status of a session that is no longer open: `succeeded`, `canceled`, `processing`, or
@@ -38,27 +40,38 @@ export async function applySubscription(
     const isAbandoned = session.status === 'expired' && session.isUnpaid && subscriptionId === undefined
     return isAbandoned ? await applyCustomerIntents(stripe, parsed, account) : parsed
   }
-  const invoice = await stripe.retrieve(account, 'v1/invoices', session.invoiceId, createParser('invoice'))
+  const invoice = await stripe.retrieve(account, 'v1/invoices', session.invoiceId, parseInvoice)
   if (typeof invoice === 'string') return 'unclear'
-  if (invoice.status === 'paid') {
-    const payments = await stripe.listAll(account, INVOICE_PAYMENTS_PATH, { invoice: invoice.id }, (item) => item)
-    if (!payments) return 'unclear'
-    const paid = payments.find((payment) => getString(payment, 'status') === 'paid')
-    // An invoice that the customer's balance has paid has no PaymentIntent.
-    const intentId = getId(getField(paid, 'payment'), 'payment_intent') ?? subscriptionId
-    return { ...parsed, status: 'succeeded', session: { ...session, intentId } }
-  }
-  if (invoice.status !== 'void' && invoice.status !== 'uncollectible') return parsed
   // After a failed first debit, Stripe voids the invoice but leaves the subscription active
-  // (https://docs.stripe.com/billing/subscriptions/overview).
-  const subscription = await stripe.retrieve(account, SUBSCRIPTIONS_PATH, subscriptionId, createParser('subscription'))
+  // (https://docs.stripe.com/billing/subscriptions/overview). That is not documented for Checkout, so the invoice may
+  // also stay open, as after a failed renewal. Then only its PaymentIntents show the failure.
+  if (invoice.status !== 'void' && invoice.status !== 'uncollectible') {
+    const payments = await stripe.listAll(account, INVOICE_PAYMENTS_PATH, { invoice: invoice.id }, parseInvoicePayment)
+    if (!payments) return 'unclear'
+    if (invoice.status === 'paid') {
+      // An invoice that the customer's balance has paid has no PaymentIntent.
+      const intentId = payments.find(({ status }) => status === 'paid')?.intentId ?? subscriptionId
+      return { ...parsed, status: 'succeeded', session: { ...session, intentId } }
+    }
+    const intentIds = payments.flatMap(({ intentId }) => intentId ?? [])
+    if (intentIds.length === 0) return parsed
+    for (const intentId of intentIds) {
+      const intent = await stripe.retrieve(account, INTENTS_PATH, intentId, parseIntent)
+      if (typeof intent === 'string') return 'unclear'
+      if (!isIdle(intent)) return parsed
+    }
+  }
+  // Canceling a subscription also stops the collection of its open invoice
+  // (https://docs.stripe.com/api/subscriptions/cancel).
+  const subscription = await stripe.retrieve(account, SUBSCRIPTIONS_PATH, subscriptionId, parseSubscription)
   if (typeof subscription === 'string') return 'unclear'
-  return { ...parsed, status: ENDED_STATUSES.includes(subscription.status) ? 'canceled' : SUBSCRIPTION_UNPAID }
+  return { ...parsed, status: hasEnded(subscription) ? 'canceled' : SUBSCRIPTION_UNPAID }
 }
 
 /**
- * An expired session may still be in 3-D Secure. Its PaymentIntent has none of our metadata, so any payment of the
- * customer from the session's lifetime may be the session's, unless it belongs to an invoice or to another order.
+ * An expired session may still be in 3-D Secure. Its PaymentIntent has none of our metadata, so any pending payment of
+ * the customer from the session's lifetime may be the session's, unless it belongs to an invoice or to another order.
+ * A payment that has succeeded without completing the session paid for something else.
  */
 async function applyCustomerIntents(
   stripe: StripeApi,
@@ -71,8 +84,8 @@ async function applyCustomerIntents(
   // Stripe may reject the filter for a deleted customer, who cannot subscribe any more.
   const intents = listed.kind === 'rejected' ? [] : stripe.parseAll(listed, parseIntent)
   if (!intents) return 'unclear'
-  const live = intents.filter(({ key, status }) => key === '' && LIVE_INTENT_STATUSES.includes(status))
-  for (const intent of live) {
+  const live = intents.filter((intent) => intent.key === '' && !isIdle(intent))
+  for (const intent of live.filter(({ status }) => PENDING_INTENT_STATUSES.includes(status))) {
     const filter = { 'payment[type]': 'payment_intent', 'payment[payment_intent]': intent.id }
     const payments = await stripe.listAll(account, INVOICE_PAYMENTS_PATH, filter, (item) => item)
     if (!payments) return 'unclear'
@@ -84,7 +97,7 @@ async function applyCustomerIntents(
       : { ...parsed, session: { ...session, intentStatus: intent.status } }
   }
   if (live.length === 0) return { ...parsed, status: 'canceled' }
-  // One of those invoices is this session's, if the session has completed since we read it.
+  // One of those payments is this session's, if the session has completed since we read it.
   const current = await stripe.retrieve(account, SESSIONS_PATH, id, parseSession)
   if (typeof current === 'string') return 'unclear'
   if (current.session.checkout.subscription === undefined) return { ...parsed, status: 'canceled' }
@@ -143,7 +156,26 @@ export async function searchSubscriptionSessions(
   return sessions
 }
 
-function createParser(object: string): (json: JsonValue | undefined) => { id: string; status: string } | undefined {
-  return (json) =>
-    getString(json, 'object') === object ? { id: getString(json, 'id'), status: getString(json, 'status') } : undefined
+export function parseSubscription(json: JsonValue | undefined): Subscription | undefined {
+  if (getString(json, 'object') !== 'subscription') return undefined
+  const [metadata, items] = [getField(json, 'metadata'), getField(getField(json, 'items'), 'data')]
+  return {
+    id: getString(json, 'id'),
+    status: getString(json, 'status'),
+    prices: Array.isArray(items) ? items.flatMap((item: JsonValue) => getId(item, 'price') ?? []) : [],
+    metadata: (isJsonObject(metadata) ? metadata : {}) as Subscription['metadata'],
+  }
+}
+
+export function hasEnded({ status }: Subscription): boolean {
+  return ENDED_STATUSES.includes(status)
+}
+
+function parseInvoice(json: JsonValue | undefined): { id: string; status: string } | undefined {
+  if (getString(json, 'object') !== 'invoice') return undefined
+  return { id: getString(json, 'id'), status: getString(json, 'status') }
+}
+
+function parseInvoicePayment(json: JsonValue): { status: string; intentId: string | undefined } {
+  return { status: getString(json, 'status'), intentId: getId(getField(json, 'payment'), 'payment_intent') }
 }

@@ -102,7 +102,9 @@ export class Background {
     if (isBuilding) return
     const nowMs = this.#context.journal.clock.nowMs()
     const sinceMs = since instanceof Date ? since.getTime() : since === 0 ? 0 : (parseCreatedAt(since, nowMs) ?? NaN)
-    mustBe(Number.isFinite(sinceMs), 'since', 'a Date, or a timestamp with a time zone')
+    // The minute allows for the clock of another machine.
+    const rule = 'a time in the past, such as that of the backup: a Date, or a timestamp with a time zone'
+    mustBe(sinceMs <= nowMs + MINUTE_MS, 'since', rule)
     const hasReversals = await this.#context.callbacks.isInScope('onReversed')
     const gaps = await new Restore(this.#context, { ...scope, sinceMs, hasSessions: hasCheckout, hasReversals }).run()
     // An order that the backup has as open may have been paid since, although its PaymentIntent is older than `since`.

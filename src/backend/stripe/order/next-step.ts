@@ -95,7 +95,7 @@ function guard(step: Step, situation: Situation): Step {
   if (step.kind === 'create' && hasJustReleased(situation)) return finish(situation, CHECKING)
   if (step.kind === 'create') return searchBefore('create', situation) ?? spendUnusedKeys(step.draft, situation) ?? step
   // A subscription whose first payment has failed blocks the order as a running payment does, but nothing will arrive.
-  const isUnpaid = listOpen(situation).some(({ subscriptionId }) => subscriptionId !== undefined)
+  const isUnpaid = listOpen(situation).some(({ state, session }) => session && state.phase === 'unpaid')
   return answer?.status === 'processing' && isUnpaid
     ? finish(situation, { status: 'declined', code: SUBSCRIPTION_UNPAID })
     : step

@@ -72,7 +72,9 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
     return closeFirst(revision, situation) ?? update(recordEnd(revision, intent, situation))
   if (intent.status === SUBSCRIPTION_UNPAID) {
     const subscriptionId = intent.session?.checkout.subscription
-    return inPhase('unpaid', { failures: [...failures, SUBSCRIPTION_UNPAID], subscriptionId })
+    // Stripe may retry an open invoice. `onFailed` runs only for the first failure.
+    const isReported = revision.subscriptionId !== undefined
+    return inPhase('unpaid', { failures: isReported ? failures : [...failures, SUBSCRIPTION_UNPAID], subscriptionId })
   }
   // Drop the pending attempts: the processing payment ends in `onPaid` or `onFailed`, which covers all of them.
   if (status === 'processing') return inPhase('processing', dropTries(revision, tries, situation.nowMs))

@@ -2,7 +2,7 @@
 import type { Journal } from '../../../core/journal/journal.ts'
 import { isFinal, OPEN_STATES } from '../../../core/model/entry.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
-import { DAY_MS } from '../../../core/model/time.ts'
+import { DAY_MS, HOUR_MS } from '../../../core/model/time.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
 import type { CheckContext, Checker, CheckResult } from '../background/resume.ts'
 import { getNextPollAtMs } from '../background/schedule.ts'
@@ -16,6 +16,8 @@ import { decodeRevision, getExpiresAtMs, isIn, isOrderEntry } from './state.ts'
 const DORMANT_AFTER_MS = 7 * DAY_MS
 /** After this long, a dormant order is left to webhooks and `find`. */
 const MAX_POLLED_MS = 30 * DAY_MS
+/** Less than a day, so that every run of a daily cron job finds the order due. */
+const MAX_ALERT_POLL_MS = 23 * HOUR_MS
 
 export class OrderChecker implements Checker {
   readonly journal: Journal
@@ -70,6 +72,9 @@ export class OrderChecker implements Checker {
       const nextAtMs = nowMs < lastAtMs ? Math.min(pollAtMs, lastAtMs) : Infinity
       return { kind: 'poll', nextAtMs, isDormant: nowMs - idleSinceMs > DORMANT_AFTER_MS }
     }
+    // The alert about an unpaid subscription asks support to cancel it, and ends only when a poll sees that.
+    if (state.phase === 'unpaid')
+      return { kind: 'poll', nextAtMs: Math.min(pollAtMs, nowMs + MAX_ALERT_POLL_MS), isDormant: false }
     // An abandoned attempt in 3-D Secure is ended when its key window is over.
     let changesAtMs = keyEndsAtMs > nowMs ? keyEndsAtMs : Infinity
     if (session && isWithCustomer) {

@@ -9,6 +9,7 @@ import { describe, expect, test } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, DECLINED, HOUR_MS, ID, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
+import { postToStripe } from '../simulation/traffic.ts'
 import { EXPIRE_SWITCHES, HostedShop, PACK, PLAN } from './hosted-shop.ts'
 
 virtualTime()
@@ -74,7 +75,10 @@ test.each([
 })
 
 describe.each([true, false])('completesAfterExpiry: %s', (completesAfterExpiry) => {
-  test.each(EXPIRE_SWITCHES.filter(({ linksIntentEarly }) => linksIntentEarly))(
+  // Limit: a payment that succeeds after its session has expired, and starts no subscription, looks like any other
+  // payment of the customer.
+  const switches = EXPIRE_SWITCHES.filter((one) => completesAfterExpiry || one.expireDuringPayment !== 'let-finish')
+  test.each(switches.filter(({ linksIntentEarly }) => linksIntentEarly))(
     'another plan during 3-D Secure charges once ($expireDuringPayment)',
     async (switches) => {
       const shop = openPlanShop({ ...switches, completesAfterExpiry })
@@ -103,6 +107,16 @@ test("a declined card, and the customer's other payments, do not block a new ses
   stripe.paySession(await open('other plan', {}))
   const answer = await settled(payments.checkout(ID, { ...shop.defaults, stripe: TWO_SEATS }))
   expect(answer.status).toBe('requires-action')
+})
+
+test('a payment that the shop has made without billonce does not block an abandoned sign-up', async () => {
+  const { payments, stripe, defaults } = openPlanShop()
+  await settled(payments.checkout(ID, defaults))
+  const body = `amount=700&currency=eur&customer=cus_1&payment_method=${VISA}&confirm=true&off_session=true`
+  await settled(postToStripe(stripe, 'payment_intents', body, undefined))
+  await pass(2 * DAY_MS)
+  expect(stripe.ledger.charges).toHaveLength(1)
+  expect(await settled(payments.checkout(ID, defaults))).toMatchObject({ status: 'requires-action' })
 })
 
 describe('a first debit', () => {
@@ -161,12 +175,50 @@ describe('a first debit', () => {
     expect(failures).toEqual([['not-paid', subscription]])
   })
 
-  test('that fails and leaves the invoice open is processing until Stripe collects it', async () => {
-    const { shop } = await fail({ afterFailedFirstDebit: 'past_due' })
-    expect(await shop.checkout()).toEqual({ status: 'processing' })
-    shop.stripe.payInvoice(shop.stripe.ledger.invoices[0]?.id ?? '')
-    await shop.runCron()
-    shop.expectPaidOnce(5000)
+  describe('that fails and leaves the invoice open', () => {
+    const code = 'subscription-unpaid'
+    const getInvoice = ({ stripe }: HostedShop): string => stripe.ledger.invoices[0]?.id ?? ''
+
+    test('runs onFailed, and blocks the order while the subscription is past due', async () => {
+      const { shop, failures, subscription } = await fail({ afterFailedFirstDebit: 'past_due' })
+      expect(await shop.checkout()).toEqual({ status: 'refused', code, subscription })
+      shop.stripe.cancelSubscription(subscription)
+      shop.pay(await shop.open())
+      await shop.runCron()
+      shop.expectPaidOnce(5000)
+      expect(failures).toEqual([[code, subscription]])
+    })
+
+    test('is processing while Stripe retries it, and runs onFailed only once', async () => {
+      const { shop, failures, subscription } = await fail({ afterFailedFirstDebit: 'past_due' })
+      shop.stripe.payInvoice(getInvoice(shop), DEBIT)
+      expect(await shop.checkout()).toEqual({ status: 'processing' })
+      shop.stripe.settle(shop.stripe.invoiceIntent(getInvoice(shop))?.id ?? '', 'failed')
+      await shop.runCron()
+      expect([await shop.find(), failures]).toEqual(['declined', [[code, subscription]]])
+    })
+
+    test('runs onPaid if Stripe collects it later', async () => {
+      const { shop } = await fail({ afterFailedFirstDebit: 'past_due' })
+      shop.stripe.payInvoice(getInvoice(shop), VISA)
+      await shop.runCron()
+      shop.expectPaidOnce(5000)
+    })
+  })
+
+  test('that fails raises an alert, which ends within a day after support has canceled the subscription', async () => {
+    const { shop, subscription } = await fail()
+    const runCron = async (days: number): Promise<void> => {
+      for (let run = 0; run < days * 4; run += 1) {
+        await pass(6 * HOUR_MS)
+        await shop.step(shop.payments.resume({ dueOnly: true }))
+      }
+    }
+    await runCron(20)
+    expect(await findAlerts(shop.journal)).toHaveLength(1)
+    shop.stripe.cancelSubscription(subscription)
+    await runCron(1)
+    expect(await findAlerts(shop.journal)).toEqual([])
   })
 })
 

@@ -326,11 +326,15 @@ test('one payment without a clear response does not hide older ones', async () =
   expect(shop.told).toEqual(['older'])
 })
 
-test.each([undefined, {}, { since: 'yesterday' }, { since: 0, account: 'seller' }, { since: 0, accounts: [] }])(
-  'rejects %o without a request',
-  async (options) => {
-    const { shop } = setUp()
-    await expect(shop.payments.restore(options as never)).rejects.toThrow(InvalidInputError)
-    expect(shop.stripe.ledger.requests).toEqual([])
-  },
-)
+test.each([
+  undefined,
+  {},
+  { since: 'yesterday' },
+  { since: new Date('2100-01-01') },
+  { since: 0, account: 'seller' },
+  { since: 0, accounts: [] },
+])('rejects %o without a request', async (options) => {
+  const { shop } = setUp()
+  await expect(shop.payments.restore(options as never)).rejects.toThrow(InvalidInputError)
+  expect(shop.stripe.ledger.requests).toEqual([])
+})
