@@ -2,6 +2,7 @@
  * `billonce/inbox`: server-side idempotency on your own PostgreSQL database. An incoming request or webhook takes
  * effect once, no matter how often it arrives.
  */
+import { assertObject } from '../../core/client/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
 import { DAY_MS } from '../../core/model/time.ts'
 import { Database } from './database.ts'
@@ -53,6 +54,39 @@ export interface InboxOptions<Tx = unknown> extends PostgresJournalPlace {
   readonly onError?: ((error: unknown) => void) | undefined
 }
 
+/** The webhook endpoint for one sender, from {@link Inbox.events}. */
+export interface EventEndpoint<E> {
+  /**
+   * Verifies a webhook, stores its events, and responds with 200. A failure gets an error response.
+   *
+   * @param options.account whose events these are. An event is a duplicate only within one account
+   */
+  (request: Request, options: { readonly account: string }): Promise<Response>
+
+  /**
+   * Stores events that you have fetched from the sender, to make up for missed webhooks. An event is handled once,
+   * whether it is delivered or fetched first, until {@link Inbox.prune} deletes it. As for a delivered event,
+   * {@link Inbox.start} or {@link Inbox.resume} runs the handler.
+   *
+   * No signature is checked, and the source's `read` is not called, so pass only what the sender's API has returned.
+   * Events are stored 100 at a time. After an error or a crash, repeat the call.
+   *
+   * @param events in the shape that the handler expects. An event's ID is its `id`, unless the source has `getEventId`
+   * @param options.account the same as for the webhooks. With another one, every event is handled again
+   * @returns the number of new events, after all are committed
+   * @throws {InvalidInputError} `events` is not iterable, or `account` is missing. Also if an event has no ID or is not
+   *   plain data; the other events are stored
+   * @throws the error of `events`, after the events before it are stored, or an error of the database
+   * @example
+   * const created = { gte: Math.floor(Date.now() / 1000) - 7 * 86_400 }
+   * await webhook.catchUp(stripe.events.list({ types: ['invoice.paid'], created, limit: 100 }), { account: 'our-shop' })
+   */
+  catchUp(
+    events: Iterable<E | { readonly id: string }> | AsyncIterable<E | { readonly id: string }>,
+    options: { readonly account: string },
+  ): Promise<number>
+}
+
 export interface Inbox<Db = Transaction> {
   /**
    * Applies a request once for each `account` and `Idempotency-Key`. The handler's writes, the key and the response are
@@ -102,6 +136,16 @@ export interface Inbox<Db = Transaction> {
    *   `start()` runs four at a time. To discard an event that can never succeed, return normally.
    * @throws {InvalidInputError} another source has the same name
    */
+  events<E, Endpoint extends EventEndpoint<E> = EventEndpoint<E>>(
+    source: EventSource<E>,
+    work: EventWork<E, Db>,
+  ): Endpoint
+  /**
+   * Calls never select this overload. With it, a mock of `events` may return a plain function without `catchUp`,
+   * because TypeScript ignores the type parameters of overloads when it compares them.
+   *
+   * @hidden
+   */
   events<E>(
     source: EventSource<E>,
     work: EventWork<E, Db>,
@@ -150,7 +194,7 @@ export interface Inbox<Db = Transaction> {
   /**
    * Deletes old keys, responses and finished events. A duplicate that arrives afterwards takes effect again.
    *
-   * @param options.olderThanMs at least 40 days, because senders allow an event to be resent manually for 30 days
+   * @param options.olderThanMs at least 40 days, because senders allow an event to be resent or listed for 30 days
    * @returns the number of deleted rows
    * @throws {InvalidInputError} `olderThanMs` is less than 40 days
    */
@@ -184,10 +228,16 @@ export function createInbox<Tx>(options: InboxOptions<Tx>): Inbox<TransactionOr<
   const inbox: Inbox<unknown> = {
     once: async (request, onceOptions, work) =>
       await respondToErrors(async () => await applyOnce(database, request, onceOptions, work, onError), onError),
-    events(source, work) {
+    events<E>(source: EventSource<E>, work: EventWork<E, unknown>): EventEndpoint<E> {
       events.register(source, work)
-      return async (request, { account }) =>
+      const endpoint: EventEndpoint<E> = async (request, { account }) =>
         await respondToErrors(async () => await events.receive(source, request, account), onError)
+      endpoint.catchUp = async (fetched, catchUpOptions) => {
+        assertObject(catchUpOptions, 'options')
+        // Like the type of a delivered event, that of a fetched one is the user's claim.
+        return await events.catchUp(source, fetched as Iterable<E> | AsyncIterable<E>, catchUpOptions.account)
+      }
+      return endpoint
     },
     start() {
       events.start()

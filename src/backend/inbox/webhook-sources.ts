@@ -3,7 +3,7 @@
  * signatures against the raw bytes, in constant time.
  */
 import type { Bytes } from '../../core/transport/response.ts'
-import { mustBe } from '../../core/errors.ts'
+import { InvalidInputError, mustBe } from '../../core/errors.ts'
 import type { JsonObject, JsonValue } from '../../core/model/json.ts'
 import { parseId } from '../../core/model/parse-json.ts'
 import { readSecret } from '../../core/model/secrets.ts'
@@ -46,6 +46,9 @@ export function stripeEvents<E = JsonObject>(options: { readonly secret: string 
  * timestamp must be within 5 minutes of now
  * (https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-webhooks.md).
  *
+ * An event's ID is its `webhook-id` header. To use `catchUp`, say where a fetched event has that ID:
+ * `{ ...standardWebhooks(options), getEventId }`.
+ *
  * @param options.name identifies the sender, and is stored with each event
  * @param options.secret `whsec_…`, with or without that prefix, or Polar's `polar_whs_…`
  * @throws {InvalidInputError} the secret is not base64
@@ -63,6 +66,11 @@ export function standardWebhooks<E = JsonObject>(options: {
   mustBe(keys.length > 0, 'secret', words)
   return {
     name: options.name,
+    // An `id` in the body need not be the one in the header, and a wrong guess would handle every event twice.
+    getEventId() {
+      const message = 'The ID of a Standard Webhooks event is its webhook-id header. Give the source a getEventId.'
+      throw new InvalidInputError('source.getEventId', message)
+    },
     async read({ headers, bytes, text, explain }) {
       const valueOf = (name: string): string => headers.get(`webhook-${name}`) ?? headers.get(`svix-${name}`) ?? ''
       const [id, time] = [valueOf('id'), valueOf('timestamp')]
@@ -99,6 +107,7 @@ export function sendgrid<E = JsonObject>(options: { readonly publicKey: string }
   mustBe(spki.length > 0, 'publicKey', 'the verification key of SendGrid, in base64')
   return {
     name: 'sendgrid',
+    getEventId: (event) => (isJsonObject(event) ? event['sg_event_id'] : undefined),
     async read({ headers, bytes, text, explain }) {
       const valueOf = (name: string): string => headers.get(`x-twilio-email-event-webhook-${name}`) ?? ''
       const missing = ['signature', 'timestamp'].find((name) => !valueOf(name))

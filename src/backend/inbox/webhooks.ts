@@ -4,7 +4,7 @@
  */
 import type { Bytes } from '../../core/transport/response.ts'
 import { assertObject } from '../../core/client/option-readers.ts'
-import { mustBe } from '../../core/errors.ts'
+import { InvalidInputError, mustBe } from '../../core/errors.ts'
 import { readName } from '../../core/model/identifiers.ts'
 import { parseId } from '../../core/model/parse-json.ts'
 import type { ResultRow } from '../postgres/pool.ts'
@@ -51,6 +51,13 @@ export interface EventSource<E> {
   readonly name: string
   /** Checks the signature and reads the events. */
   read(delivery: Delivery): Promise<Received<E>> | Received<E>
+  /**
+   * Returns the ID of an event that you pass to an endpoint's `catchUp`. It must be the ID that `read` gives the same
+   * event, or the event is handled twice.
+   *
+   * @default the event's `id`
+   */
+  getEventId?(event: E): unknown
 }
 
 /** What an event handler receives. */
@@ -84,6 +91,8 @@ export interface FailingEvent extends EventName {
 /** Kept low, so that the handlers leave pool connections free for incoming requests. */
 const MAX_WORKERS = 4
 const POLL_INTERVAL_MS = 1000
+/** How many fetched events are held in memory, and stored in one transaction. */
+const MAX_PAGE_EVENTS = 100
 /** The due date of an event that must not run. PostgreSQL's `infinity` cannot be converted to a `Date`. */
 const NEVER = "'9999-06-01T00:00:00Z'"
 /**
@@ -116,7 +125,7 @@ export class WebhookQueue {
 
   /** Verifies a webhook and stores its events. Resolves after they are committed. */
   async receive<E>(source: EventSource<E>, request: Request, account: string): Promise<Response> {
-    const quotedAccount = quoteLiteral(readName(account, 'account'))
+    readName(account, 'account')
     const bytes = await readInboxBody(request)
     const { headers, url } = request
     let why = `The source ${source.name} rejected this webhook. Check its secret.`
@@ -144,9 +153,7 @@ export class WebhookQueue {
       throw refusal
     }
     const { rows, unnamed, faults } = await buildEventRows(read, bytes)
-    if (rows.length > 0)
-      await this.#store(rows.map((row) => `(${quoteLiteral(source.name)}, ${quotedAccount}, ${row})`))
-    if (this.#timer) this.#startWorker()
+    await this.#store(source.name, account, rows)
     const total = `of ${read.length} events of ${source.name}`
     if (unnamed.length > 0)
       this.#onError(
@@ -173,18 +180,63 @@ export class WebhookQueue {
     )
   }
 
-  async #store(rows: readonly string[]): Promise<void> {
+  /** Stores events that the user has fetched, a page at a time, and resolves to the number of new ones. */
+  async catchUp<E>(source: EventSource<E>, events: Iterable<E> | AsyncIterable<E>, account: string): Promise<number> {
+    readName(account, 'account')
+    mustBe(
+      typeof events === 'object' && [Symbol.iterator, Symbol.asyncIterator].some((symbol) => symbol in Object(events)),
+      'events',
+      'an iterable or async iterable. Pass stripe.events.list(…) without `await`, so that every page is read',
+    )
+    const page: string[] = []
+    let [added, skipped] = [0, 0]
+    let cause: unknown
+    const storePage = async (): Promise<void> => {
+      added += await this.#store(source.name, account, page.splice(0))
+    }
+    try {
+      for await (const event of events) {
+        try {
+          const id = source.getEventId ? source.getEventId(event) : (event as { readonly id?: unknown }).id
+          page.push(buildEventRow(id, serializeEvent(event)))
+        } catch (error) {
+          // Go on, or this event would keep every run from reaching the ones after it.
+          skipped += 1
+          cause ??= error
+        }
+        if (page.length === MAX_PAGE_EVENTS) await storePage()
+      }
+    } finally {
+      await storePage()
+    }
+    if (skipped === 0) return added
+    const why = cause instanceof Error ? cause.message : String(cause)
+    throw new InvalidInputError(
+      'events',
+      `${skipped} of the fetched events of ${source.name} were not stored. The others are. Each must be plain data, with an \`id\` or an ID from the source's getEventId. The first error: ${why}`,
+    )
+  }
+
+  /**
+   * @param rows from {@link buildEventRow}
+   * @returns how many of the events were new
+   */
+  async #store(source: string, account: string, rows: readonly string[]): Promise<number> {
+    if (rows.length === 0) return 0
     const database = this.#database
+    const values = rows.map((row) => `(${quoteLiteral(source)}, ${quoteLiteral(account)}, ${row})`)
     const insert = `WITH stored AS (
-        INSERT INTO ${database.events} (source, account, id, event, error, next_at) VALUES ${rows.join(', ')}
+        INSERT INTO ${database.events} (source, account, id, event, error, next_at) VALUES ${values.join(', ')}
         ON CONFLICT (source, account, id) DO NOTHING RETURNING 1)
-      SELECT EXISTS (SELECT FROM stored) AS "isNew", ${HAS_STANDBY}`
+      SELECT (SELECT count(*) FROM stored) AS added, ${HAS_STANDBY}`
     for (let tries = 1; ; tries += 1) {
       try {
-        return await database.transaction([insert], ({ rows: found }) => ({
-          result: undefined,
-          statements: found[0]?.['isNew'] === true ? [] : database.buildStandbyWait(found),
-        }))
+        const added = await database.transaction([insert], ({ rows: found }) => {
+          const result = Number(found[0]?.['added'])
+          return { result, statements: result > 0 ? [] : database.buildStandbyWait(found) }
+        })
+        if (this.#timer) this.#startWorker()
+        return added
       } catch (error) {
         // 23505 is a unique violation. `ON CONFLICT` covers the primary key, so the duplicate must be in `nr`, whose
         // sequence is behind the stored rows. Advance the sequence and try again.
@@ -365,15 +417,13 @@ async function buildEventRows(events: readonly ReceivedEvent<unknown>[], message
   for (const [index, { id, event }] of events.entries()) {
     let text: string
     try {
-      text = JSON.stringify(event)
-      if (typeof text !== 'string') throw new TypeError('The event is not JSON.')
-      if (isTooDeep(text)) throw new RangeError('The event is nested too deep.')
+      text = serializeEvent(event)
     } catch (error) {
       faults.push(error)
       continue
     }
     try {
-      rows.push(`${quoteLiteral(readName(parseId(id), 'id'))}, ${quoteLiteral(text)}, NULL, now()`)
+      rows.push(buildEventRow(id, text))
     } catch (error) {
       unnamed.push(error)
       digest ??= new DataView(await crypto.subtle.digest('SHA-256', message)).getBigUint64(0).toString(36)
@@ -381,4 +431,21 @@ async function buildEventRows(events: readonly ReceivedEvent<unknown>[], message
     }
   }
   return { rows, unnamed, faults }
+}
+
+/**
+ * Builds the SQL values of an event that is due now, for the columns `id`, `event`, `error` and `next_at`.
+ *
+ * @throws {InvalidInputError} the ID is invalid
+ */
+function buildEventRow(id: unknown, json: string): string {
+  return `${quoteLiteral(readName(parseId(id), 'id'))}, ${quoteLiteral(json)}, NULL, now()`
+}
+
+/** @throws a `RangeError` if the event is nested too deeply, and a `TypeError` if it is not plain data */
+function serializeEvent(event: unknown): string {
+  const json = JSON.stringify(event)
+  if (typeof json !== 'string') throw new TypeError('The event is not JSON.')
+  if (isTooDeep(json)) throw new RangeError('The event is nested too deep.')
+  return json
 }
