@@ -24,7 +24,7 @@ const GROWTH: Growth = {
     'StripePayments',
     'Tenants',
   ],
-  methods: { StripePayments: ['checkout', 'resume'] },
+  methods: { StripePayments: ['checkout', 'nextOrderId', 'resume'] },
   unions: { BillingEvent: 'type', EntryAlertReason: '', PaymentStepEvent: 'type', Unclear: '', UnknownReason: '' },
   fields: { CheckoutSession: ['customer_creation', 'mode', 'ui_mode'], PaymentStepEvent: ['name'] },
 }

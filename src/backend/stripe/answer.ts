@@ -85,6 +85,21 @@ export type EmbeddedCheckoutAnswer =
   | { readonly status: 'requires-action'; readonly clientSecret: string }
   | Exclude<SubscriptionCheckoutAnswer, { readonly status: 'requires-action' }>
 
+/** The result of `payments.signUp`. For `requires-action`, redirect the customer to `url`. It is never `paid`. */
+export type SignUpAnswer = {
+  /** The order that the answer is about, such as `plan:user-7:2`. Your callbacks get the same ID. */
+  readonly orderId: string
+} & (
+  | Exclude<SubscriptionCheckoutAnswer, { readonly status: 'paid' }>
+  /** The customer has a subscription that has not ended, so nothing was bought. */
+  | { readonly status: 'subscribed'; readonly subscription: Subscription }
+)
+
+/** The result of `payments.signUp` for Stripe's embedded form. Do not store or log `clientSecret`. */
+export type EmbeddedSignUpAnswer =
+  | { readonly orderId: string; readonly status: 'requires-action'; readonly clientSecret: string }
+  | Exclude<SignUpAnswer, { readonly status: 'requires-action' }>
+
 /** A subscription at Stripe. */
 export interface Subscription {
   /** `sub_…` */

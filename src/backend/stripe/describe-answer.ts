@@ -1,8 +1,14 @@
 /** Turns the answer about an order into a sentence for the customer. */
 import { UnreachableError } from '../../core/errors.ts'
-import type { Answer, EmbeddedCheckoutAnswer } from './answer.ts'
+import type {
+  Answer,
+  EmbeddedCheckoutAnswer,
+  EmbeddedSignUpAnswer,
+  SignUpAnswer,
+  SubscriptionCheckoutAnswer,
+} from './answer.ts'
 
-/** What a return page shows for an order. */
+/** What a page shows for an order. */
 export interface AnswerDescription {
   /** One or two sentences for the customer, in English. */
   readonly message: string
@@ -10,9 +16,12 @@ export interface AnswerDescription {
   readonly pollAfterMs: number | undefined
 }
 
+/** `processing` also stands for a voucher that the customer has yet to pay. */
+const PENDING_ADVICE = "If you have a voucher to pay, use that; otherwise, please don't pay again."
+
 /**
- * Describes the result of `payments.find` or `payments.checkout` to the customer. It says "not paid" only if that is
- * certain, and asks the customer not to pay again while a payment may be under way.
+ * Describes the result of `payments.find` on a return page. It says "not paid" only if that is certain, and asks the
+ * customer not to pay again while a payment may be under way. After a click on Buy, use {@link describeCheckout}.
  *
  * @example
  * const { message, pollAfterMs } = describeAnswer(await payments.find('order-991'))
@@ -29,7 +38,7 @@ export function describeAnswer(answer: Answer | EmbeddedCheckoutAnswer | undefin
       return { message: 'The checkout for this order has not been completed yet.', pollAfterMs: 10_000 }
     case 'processing':
       return {
-        message: "Your payment is being processed, which can take a few days. Please don't pay again.",
+        message: `Your payment is pending, which can take a few days. ${PENDING_ADVICE}`,
         pollAfterMs: 30_000,
       }
     case 'checking':
@@ -40,6 +49,40 @@ export function describeAnswer(answer: Answer | EmbeddedCheckoutAnswer | undefin
     case 'declined':
     case 'refused':
       return { message: describeFailure(answer), pollAfterMs: undefined }
+    default:
+      throw new UnreachableError(answer)
+  }
+}
+
+/**
+ * Describes the result of `payments.checkout` or `payments.signUp` to a customer who has just clicked, and gets no
+ * payment page. Such a click has bought nothing, whatever became of earlier ones.
+ *
+ * @example
+ * if (answer.status === 'requires-action') redirect(answer.url)
+ * const { message } = describeCheckout(answer)
+ */
+export function describeCheckout(
+  answer: SubscriptionCheckoutAnswer | EmbeddedCheckoutAnswer | SignUpAnswer | EmbeddedSignUpAnswer,
+): AnswerDescription {
+  const say = (message: string, pollAfterMs?: number): AnswerDescription => ({ message, pollAfterMs })
+  switch (answer.status) {
+    case 'requires-action':
+      return say('Please complete the checkout.')
+    case 'paid':
+      return say('This order is already complete, so nothing new was bought.')
+    case 'subscribed':
+      return ['past_due', 'unpaid', 'incomplete'].includes(answer.subscription.status)
+        ? say('You already have a subscription, so nothing new was bought. It has an unpaid invoice.')
+        : say('You already have a subscription, so nothing new was bought.')
+    case 'processing':
+      return say(`An earlier payment is still pending, so nothing new was bought. ${PENDING_ADVICE}`)
+    case 'checking':
+      return say("We can't take payments just now. Please try again in a moment.", answer.retryAfterMs ?? 3000)
+    case 'refused':
+      return answer.code === 'not-possible'
+        ? say("We can't take this payment, so nothing was bought. Please contact us.")
+        : say(describeFailure(answer))
     default:
       throw new UnreachableError(answer)
   }

@@ -1,12 +1,20 @@
 /** The object that `stripePayments` returns, and the types of its background work. */
 import type { NodeRequest, NodeResponse } from '../node-adapter.ts'
-import type { Answer, CheckoutAnswer, EmbeddedCheckoutAnswer, SubscriptionCheckoutAnswer } from './answer.ts'
+import type {
+  Answer,
+  CheckoutAnswer,
+  EmbeddedCheckoutAnswer,
+  EmbeddedSignUpAnswer,
+  SignUpAnswer,
+  SubscriptionCheckoutAnswer,
+} from './answer.ts'
 import type { PaymentEvent } from './events.ts'
 import type { CheckoutParams, EmbeddedCheckoutParams, SubscriptionCheckoutParams } from './order/checkout-input.ts'
 import type { Order } from './order/input.ts'
 import type { RefundAnswer } from './refund/answer.ts'
 import type { RefundParams } from './refund/params.ts'
-import type { NextOrderOptions } from './order-ids.ts'
+import type { FulfilledOrderOptions, NextOrderOptions } from './order-ids.ts'
+import type { EmbeddedSignUpParams, SignUpParams } from './sign-up.ts'
 
 /** The options of `payments.start`. */
 export interface StartOptions {
@@ -152,6 +160,11 @@ export interface StripePayments {
     operationId: string,
     order: Order & ({ readonly paymentMethod: string } | { readonly amount: 0; readonly paymentMethod?: undefined }),
   ): Promise<Answer>
+  /** Like `checkout`, for a `stripe` of the type `any`. The answer has `url` or `clientSecret`, as `ui_mode` says. */
+  checkout(
+    operationId: string,
+    params: CheckoutParams & { readonly stripe: { readonly ui_mode: never } },
+  ): Promise<CheckoutAnswer & EmbeddedCheckoutAnswer>
   /**
    * Like `checkout` for the hosted page, but returns the client secret of Stripe's embedded form.
    *
@@ -162,7 +175,7 @@ export interface StripePayments {
   checkout(operationId: string, params: EmbeddedCheckoutParams): Promise<EmbeddedCheckoutAnswer>
   /**
    * Like `checkout` for a payment, but starts a subscription. The order is the sign-up, and gets at most one
-   * subscription. `onPaid` runs once, for the first invoice or the start of a trial.
+   * subscription. `onPaid` runs once, for the first invoice or the start of a trial. `signUp` also chooses the order.
    *
    * @example
    * const stripe = { mode: 'subscription', line_items: [{ price: 'price_pro', quantity: 1 }] } as const
@@ -181,6 +194,24 @@ export interface StripePayments {
    * const answer = await payments.checkout('order-991', { stripe: { line_items: [{ price: 'price_1', quantity: 1 }] } })
    */
   checkout(operationId: string, params: CheckoutParams): Promise<CheckoutAnswer>
+  /** Like `signUp` for the hosted page, but returns the client secret of Stripe's embedded form. */
+  signUp(name: string, params: EmbeddedSignUpParams): Promise<EmbeddedSignUpAnswer>
+  /**
+   * Returns the URL of Stripe's hosted page for a subscription, unless the customer has one that has not ended. Stripe's
+   * list of her subscriptions decides, so it needs no table and no webhook. Call it on every click. Needs
+   * `checkout: true`.
+   *
+   * Each sign-up is an order, `name:1`, `name:2` and so on, for which `onPaid` runs once. A click on another plan under
+   * the same name expires the open session.
+   *
+   * @param name the same for all plans of one user, such as `plan:user-7`
+   * @returns `requires-action` with the URL, `subscribed`, or why there is no page now. After `checking`, call again
+   * @throws {InvalidInputError} a parameter is invalid or not covered; nothing was sent
+   * @example
+   * const stripe = { line_items: [{ price: 'price_pro', quantity: 1 }] }
+   * const answer = await payments.signUp('plan:user-7', { stripe, customer: 'cus_1' })
+   */
+  signUp(name: string, params: SignUpParams): Promise<SignUpAnswer>
   /** Like `find(operationId)`, with options. */
   find(operationId: string, options: FindOrderOptions): Promise<Answer | undefined>
   /**
@@ -215,6 +246,13 @@ export interface StripePayments {
    * await payments.refund('order-991', { id: 'return-7', amount: 500 })
    */
   refund(operationId: string, params: RefundParams): Promise<RefundAnswer>
+  /**
+   * Like `nextOrderId` with a list. With `used: 'fulfilled'`, an order counts as used once its `onPaid` has succeeded.
+   *
+   * @example
+   * const id = await payments.nextOrderId('pack:user-7', { used: 'fulfilled' })
+   */
+  nextOrderId(prefix: string, options: FulfilledOrderOptions | NextOrderOptions): Promise<string>
   /**
    * Returns the ID for the next order of something that a customer can buy again: `prefix:1`, `prefix:2` and so on,
    * whichever is the first that is neither `used` nor canceled. Every tab and device gets the same ID until you count it

@@ -34,6 +34,8 @@ import { Refunds } from './refund/refunds.ts'
 import { handleRequest } from './http/routes.ts'
 import { createForHost } from './http/serverless.ts'
 import { findNextOrderId } from './order-ids.ts'
+import { SignUp } from './sign-up.ts'
+import type { SignUpParams } from './sign-up.ts'
 
 export { fastifyPlugin } from '../node-adapter.ts'
 export type { FastifyApp, NodeRequest, NodeResponse } from '../node-adapter.ts'
@@ -43,10 +45,13 @@ export type {
   Answer,
   CheckoutAnswer,
   EmbeddedCheckoutAnswer,
+  EmbeddedSignUpAnswer,
   NewPayment,
   PaidSession,
   Payment,
   RefusalCode,
+  SignUpAnswer,
+  Subscription,
   SubscriptionCheckoutAnswer,
 } from './answer.ts'
 export type { PaymentEvent, PaymentStepEvent } from './events.ts'
@@ -65,9 +70,10 @@ export type {
 } from './payments.ts'
 export type { Refund, RefundAnswer, Reversal } from './refund/answer.ts'
 export type { RefundParams } from './refund/params.ts'
-export { describeAnswer } from './describe-answer.ts'
+export { describeAnswer, describeCheckout } from './describe-answer.ts'
 export type { AnswerDescription } from './describe-answer.ts'
-export type { NextOrderOptions } from './order-ids.ts'
+export type { FulfilledOrderOptions, NextOrderOptions } from './order-ids.ts'
+export type { EmbeddedSignUpParams, SignUpParams } from './sign-up.ts'
 export { stripeUsage } from './usage.ts'
 export type { StripeUsageOptions } from './usage.ts'
 
@@ -97,6 +103,7 @@ export const stripePayments: {
   // TypeScript compares the parameters of methods in both directions, so a wrapper that takes only the full options is
   // a `typeof stripePayments`. They come first for inference, and last for `Parameters<…>`.
   create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
+  create<Tx = unknown>(options: CheckoutOnlyOptions<Tx>): StripePayments
   create<Tx = unknown>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments
   create<Tx = unknown>(
     options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx> | ChargeOnlyOptions<Tx>,
@@ -181,6 +188,9 @@ function createPayments<Tx>(
     onError(error, undefined)
     throw error.withoutStripeMessage()
   }
+  const assertCheckout = (): void => {
+    if (!hasCheckout) throwInvalid('checkout', 'must be true in the options of stripePayments, in every process')
+  }
   const handle: StripePayments['handle'] = async (request, from) =>
     await handleWithCors(request, allowedOrigins, () =>
       handleRequest(request, {
@@ -225,13 +235,17 @@ function createPayments<Tx>(
     // The cast is safe: the answer has a client secret exactly for an embedded form, and a subscription's code only in
     // that mode.
     checkout: (async (operationId: string, params: CheckoutParams) => {
-      if (!hasCheckout) throwInvalid('checkout', 'must be true in the options of stripePayments, in every process')
+      assertCheckout()
       return await orders.checkout(
         operationId,
         checkCheckout(params, returnUrl, clock.nowMs()),
         offeredIds.has(operationId),
       )
     }) as StripePayments['checkout'],
+    signUp: (async (name: string, params: SignUpParams) => {
+      assertCheckout()
+      return await new SignUp({ journal, stripe, orders, returnUrl, onError }, name, params).run()
+    }) as StripePayments['signUp'],
     async find(operationId, more?: FindOrderOptions) {
       return (await orders.run(operationId, { kind: 'find', ...readOrderHints(more) })).answer
     },

@@ -180,6 +180,6 @@ export class Orders {
   }
 }
 
-function getUnpaidSubscription(revisions: readonly Revision[]): string {
+export function getUnpaidSubscription(revisions: readonly Revision[]): string {
   return revisions.find((revision) => isIn(revision, 'open') && revision.subscriptionId)?.subscriptionId ?? ''
 }

@@ -1,0 +1,272 @@
+/** `payments.signUp`, `nextOrderId` without a list, and what the customer reads. The simulation has the races. */
+import { InvalidInputError } from 'billonce'
+import { describeAnswer, describeCheckout } from 'billonce/stripe'
+import type { SignUpAnswer, SignUpParams } from 'billonce/stripe'
+import { loseRequest } from 'billonce/testing'
+import type { StripeOptions } from 'billonce/testing/stripe'
+import { describe, expect, test, vi } from 'vitest'
+import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { DAY_MS, DEBIT, expiredKey, stripeError, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
+import { openShop } from '../shop.ts'
+import { createJournal } from '../simulation/database.ts'
+
+virtualTime()
+
+const item = (price: string) => ({ line_items: [{ price, quantity: 1 }] })
+const PRO = item('price_pro')
+const TEAM = item('price_team')
+
+function openSaas(options?: StripeOptions) {
+  const monthly = { amount: 2000, currency: 'eur', interval: 'month' } as const
+  const prices = { price_pro: monthly, price_team: monthly, price_pack: { amount: 500, currency: 'eur' } }
+  const journal = createJournal(400 * DAY_MS)
+  const shop = openShop({ stripe: { prices, ...options }, backend: { checkout: true }, journal })
+  const { stripe } = shop
+  const createdAt = new Date(Date.now() - DAY_MS)
+  const click = async (params?: Partial<SignUpParams>): Promise<SignUpAnswer> =>
+    await settled(shop.payments.signUp('plan:ada', { stripe: PRO, customer: 'cus_1', createdAt, ...params }))
+  const open = async (params?: Partial<SignUpParams>): Promise<string> => {
+    const answer = await click(params)
+    return answer.status === 'requires-action' ? answer.url : expect.fail(`No page: ${JSON.stringify(answer)}`)
+  }
+  /** Returns the subscription's ID. No webhook is delivered. */
+  const subscribe = async (params?: Partial<SignUpParams>, card = VISA): Promise<string> => {
+    stripe.paySession(await open(params), card)
+    return stripe.ledger.subscriptions.at(-1)?.id ?? ''
+  }
+  const checkout = async (id: string): Promise<string> => {
+    const answer = await settled(
+      shop.payments.checkout(id, { stripe: { ...PRO, mode: 'subscription' }, customer: 'cus_1' }),
+    )
+    return answer.status === 'requires-action' ? answer.url : expect.fail(`No page: ${JSON.stringify(answer)}`)
+  }
+  const loseJournal = (): void => void (shop.payments = shop.newBackend({ journal: createJournal() }))
+  const countRequests = async (work: () => Promise<unknown>): Promise<number> => {
+    const before = stripe.ledger.requests.length
+    await work()
+    return stripe.ledger.requests.length - before
+  }
+  return { shop, stripe, click, open, subscribe, checkout, loseJournal, countRequests }
+}
+
+test('a subscriber gets no page, and signs up again once her subscription has ended', async () => {
+  const { shop, stripe, click, subscribe } = openSaas()
+  const id = await subscribe()
+  const subscription = { id, status: 'active', prices: ['price_pro'] }
+  expect(await click({ stripe: TEAM })).toMatchObject({ orderId: 'plan:ada:1', status: 'subscribed', subscription })
+  stripe.cancelSubscription(id)
+  const returnUrl = (orderId: string): string => `https://saas.example/thanks?order=${orderId}`
+  expect(await click({ returnUrl })).toMatchObject({ orderId: 'plan:ada:2', status: 'requires-action' })
+  expect(stripe.ledger.sessions.at(-1)?.success_url).toBe(returnUrl('plan:ada:2'))
+  expect([shop.told, shop.errors]).toEqual([['plan:ada:1'], []])
+})
+
+test.each([
+  ['past_due', 'subscribed'],
+  ['unpaid', 'subscribed'],
+  ['paused', 'subscribed'],
+  ['incomplete', 'subscribed'],
+  ['incomplete_expired', 'requires-action'],
+  ['canceled', 'requires-action'],
+] as const)('a subscription from before billonce that is %s gives %s', async (status, expected) => {
+  const { stripe, click } = openSaas()
+  stripe.addSubscription({ customer: 'cus_1', price: 'price_pro', status })
+  expect((await click()).status).toBe(expected)
+})
+
+test('expires the open page once another subscription shows up', async () => {
+  const { stripe, click, open } = openSaas()
+  const url = await open()
+  stripe.addSubscription({ customer: 'cus_1', price: 'price_pro' })
+  expect([(await click()).status, stripe.paySession(url).status]).toEqual(['subscribed', 'closed'])
+})
+
+test('`ignore` passes over add-ons, and never over a subscription of this name', async () => {
+  const { stripe, click, subscribe } = openSaas()
+  stripe.addSubscription({ customer: 'cus_1', price: 'price_team', metadata: { kind: 'add-on' } })
+  expect((await click({ ignore: () => Promise.resolve(false) })).status).toBe('subscribed')
+  const id = await subscribe({ ignore: ({ metadata }) => metadata['kind'] === 'add-on' })
+  expect(await click({ ignore: () => true })).toMatchObject({ status: 'subscribed', subscription: { id } })
+})
+
+test('gives the client secret of the embedded form', async () => {
+  const { shop, stripe } = openSaas()
+  const params = { stripe: { ...PRO, ui_mode: 'embedded_page' }, customer: 'cus_1' } as const
+  const answer = await settled(shop.payments.signUp('plan:ada', params))
+  expect(answer.status === 'requires-action' && stripe.paySession(answer.clientSecret).status).toBe('paid')
+})
+
+test('only the first subscription of a name has a trial, also after a lost journal', async () => {
+  const { stripe, subscribe, loseJournal } = openSaas()
+  const params = { stripe: { ...PRO, subscription_data: { trial_period_days: 14, metadata: { user: 'ada' } } } }
+  stripe.addSubscription({ customer: 'cus_1', price: 'price_pro', status: 'canceled' })
+  stripe.cancelSubscription(await subscribe(params))
+  loseJournal()
+  await subscribe(params)
+  expect(stripe.ledger.subscriptions.slice(1)).toMatchObject([
+    { trial_end: expect.any(Number) },
+    { trial_end: null, metadata: { user: 'ada' } },
+  ])
+})
+
+test('a first debit is processing, and after its failure subscription-unpaid until it is canceled', async () => {
+  const { shop, stripe, click, open } = openSaas()
+  const url = await open()
+  stripe.paySession(url, DEBIT)
+  expect(await click()).toEqual({ orderId: 'plan:ada:1', status: 'processing' })
+  stripe.settle(stripe.sessionIntent(url)?.id ?? '', 'failed')
+  const subscription = stripe.ledger.subscriptions[0]?.id ?? ''
+  expect(await click()).toEqual({ orderId: 'plan:ada:1', status: 'refused', code: 'subscription-unpaid', subscription })
+  stripe.cancelSubscription(subscription)
+  await open()
+  expect([shop.failed, shop.told]).toEqual([['plan:ada:1: subscription-unpaid'], []])
+})
+
+describe('after nextOrderId and checkout', () => {
+  test('hands out the session that is open', async () => {
+    const { shop, open, checkout } = openSaas()
+    await settled(shop.payments.cancel('plan:ada:1'))
+    expect(await checkout('plan:ada:2')).toBe(await open())
+  })
+
+  test.each([false, true])('expires the session of an earlier order (journal lost: %s)', async (isLost) => {
+    const { stripe, open, checkout, loseJournal } = openSaas()
+    const [first, second] = [await checkout('plan:ada:1'), await checkout('plan:ada:9')]
+    if (isLost) loseJournal()
+    expect([await open(), stripe.paySession(first).status]).toEqual([second, 'closed'])
+  })
+
+  test('waits for the 3-D Secure of an earlier order', async () => {
+    const { stripe, click, checkout } = openSaas({ expireDuringPayment: 'let-finish', completesAfterExpiry: true })
+    const first = await checkout('plan:ada:1')
+    await checkout('plan:ada:2')
+    stripe.paySession(first, THREE_D_SECURE)
+    for (const _ of [1, 2]) expect(await click()).toEqual({ orderId: 'plan:ada:1', status: 'processing' })
+  })
+
+  test('leaves the sessions of another name alone', async () => {
+    const { stripe, click, checkout } = openSaas()
+    const other = await checkout('add-on:ada:4')
+    expect([(await click()).orderId, stripe.session(other).status]).toEqual(['plan:ada:1', 'open'])
+  })
+})
+
+test('recovers a lost sign-up, and runs its onPaid', async () => {
+  const { shop, stripe, click, subscribe, loseJournal } = openSaas()
+  stripe.cancelSubscription(await subscribe())
+  await subscribe()
+  loseJournal()
+  shop.told.length = 0
+  expect(await click()).toMatchObject({ orderId: 'plan:ada:2', status: 'subscribed' })
+  expect(shop.told).toEqual(['plan:ada:2'])
+})
+
+test('finds the subscription of an earlier customer ID by its metadata', async () => {
+  const { shop, stripe, click, subscribe } = openSaas()
+  const id = await subscribe()
+  await click()
+  // The search is a minute late.
+  expect([(await click({ customer: 'cus_2' })).status, shop.errors.length]).toEqual(['checking', 1])
+  await pass(DAY_MS)
+  expect(await click({ customer: 'cus_2' })).toMatchObject({ status: 'subscribed', subscription: { id } })
+  stripe.cancelSubscription(id)
+  expect(await click({ customer: 'cus_2' })).toMatchObject({ orderId: 'plan:ada:2', status: 'requires-action' })
+})
+
+test.each([false, true])('makes no request for each earlier sign-up (journal lost: %s)', async (isLost) => {
+  const countAfter = async (signUps: number): Promise<number> => {
+    const { stripe, open, subscribe, loseJournal, countRequests } = openSaas()
+    for (let count = 0; count < signUps; count += 1) stripe.cancelSubscription(await subscribe())
+    if (isLost) loseJournal()
+    return await countRequests(open)
+  }
+  expect(await countAfter(6)).toBe(await countAfter(1))
+})
+
+test("a subscriber's click takes two requests", async () => {
+  const { click, subscribe, countRequests } = openSaas()
+  await subscribe()
+  await click()
+  expect(await countRequests(click)).toBe(2)
+})
+
+describe('creates no session', () => {
+  const isList = (path: string) => ({ when: (request: { path: string }) => request.path.includes(path) })
+
+  test.each([
+    ['the list of subscriptions is down', loseRequest(isList('v1/subscriptions')), 'checking', 0],
+    ['the list of sessions is down', loseRequest(isList('v1/checkout/sessions')), 'checking', 0],
+    ['the secret key has expired', expiredKey(), 'checking', 1],
+    ['Stripe does not know the customer', stripeError(400, { param: 'customer' }), 'refused', 1],
+  ])('if %s', async (_, fault, status, errors) => {
+    const { shop, stripe, click } = openSaas()
+    stripe.faults.add(fault)
+    expect([(await click()).status, shop.errors.length, stripe.ledger.sessions]).toEqual([status, errors, []])
+  })
+
+  test.each([{ customer: undefined }, { stripe: { ...PRO, mode: 'payment' } }, { ignore: true }, { plan: 'pro' }])(
+    'and sends nothing for %o',
+    async (params) => {
+      const { stripe, click } = openSaas()
+      await expect(click(params as never)).rejects.toBeInstanceOf(InvalidInputError)
+      expect(stripe.ledger.requests).toEqual([])
+    },
+  )
+})
+
+test('the customer reads what her click has done', async () => {
+  const { shop, stripe, click, subscribe } = openSaas()
+  const read = async (params?: Partial<SignUpParams>): Promise<string> => describeCheckout(await click(params)).message
+  expect(await read({ stripe: item('price_typo') })).toMatch(/nothing was bought. Please contact us/)
+  const id = await subscribe()
+  expect(await read({ stripe: TEAM })).toMatch(/already have a subscription, so nothing new was bought.$/)
+  stripe.renew(id, 'pm_card_chargeDeclined')
+  expect(await read()).toMatch(/unpaid invoice/)
+  const paid = await settled(
+    shop.payments.checkout('plan:ada:1', { stripe: { ...PRO, mode: 'subscription' }, customer: 'cus_1' }),
+  )
+  expect(describeCheckout(paid).message).toMatch(/nothing new was bought/)
+  stripe.faults.add(loseRequest())
+  expect(await read()).toMatch(/can't take payments just now. Please try again/)
+  for (const describe of [describeAnswer, describeCheckout])
+    expect(describe({ status: 'processing' }).message).toMatch(/pending.*voucher/)
+})
+
+describe("nextOrderId with used: 'fulfilled'", () => {
+  function setUp() {
+    const { shop, stripe } = openSaas()
+    const next = (): Promise<string> => shop.payments.nextOrderId('pack:ada', { used: 'fulfilled' })
+    const buy = async (): Promise<void> => {
+      const id = await next()
+      await settled(shop.payments.checkout(id, { stripe: item('price_pack') }))
+      stripe.paySession(stripe.ledger.sessions.at(-1)?.id ?? '')
+      await settled(shop.payments.find(id))
+    }
+    return { shop, next, buy }
+  }
+
+  test('moves on only once onPaid has succeeded', async () => {
+    const { shop, next, buy } = setUp()
+    await buy()
+    const working = shop.payments
+    shop.payments = shop.newBackend({ onPaid: () => Promise.reject(new Error('The database is down.')) })
+    await buy()
+    expect(await next()).toBe('pack:ada:2')
+    await pass(DAY_MS)
+    await settled(working.resume())
+    expect([await next(), shop.told]).toEqual(['pack:ada:3', ['pack:ada:1', 'pack:ada:2']])
+  })
+
+  test('finds the end of any number of orders, and reads few of a thousand', async () => {
+    const { shop, next } = setUp()
+    const close = (number: number): Promise<unknown> =>
+      shop.payments.charge(`pack:ada:${number}`, { amount: 0, currency: 'eur', createdAt: new Date() })
+    for (let number = 1; number <= 1000; number += 1) {
+      await close(number)
+      if (number <= 40) expect(await next()).toBe(`pack:ada:${number + 1}`)
+    }
+    const history = vi.spyOn(shop.journal, 'history')
+    expect(await next()).toBe('pack:ada:1001')
+    expect(history.mock.calls.length).toBeLessThan(30)
+  })
+})
