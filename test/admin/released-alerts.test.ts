@@ -1,4 +1,4 @@
-/** Released versions read what alerts and pruning add to an entry. */
+/** The previous release reads what alerts and pruning add to an entry. */
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { acknowledgeAlert, findAlerts, prune } from 'billonce/admin'
@@ -7,13 +7,13 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { ID, openAdminClient, runJob, saveCard, VISA } from '../backend/stripe/guarantees/actions.ts'
 import { chairs, entryOf, openShop } from '../backend/stripe/shop.ts'
 import type { Shop } from '../backend/stripe/shop.ts'
-import { hasReleases, loadRelease } from '../backend/stripe/simulation/releases.ts'
+import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../backend/stripe/simulation/releases.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { pass, settled, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
-describe.skipIf(!hasReleases()).each(['a7c8308', '532e8e5'] as const)('release %s', { tags: ['long'] }, (commit) => {
+describe.skipIf(!hasReleases()).each([PREVIOUS_RELEASE] as const)('release %s', { tags: ['long'] }, (commit) => {
   let folder = ''
   let release: Awaited<ReturnType<typeof loadRelease>>
   beforeAll(async () => {

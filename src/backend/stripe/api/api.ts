@@ -20,8 +20,6 @@ import type { Card } from '../order/card.ts'
 export const SEARCH_LAG_MS: number = 2 * MINUTE_MS
 /** A list with more pages of 100 than this counts as incomplete. */
 const MAX_PAGES = 300
-/** The most responses that a run keeps for a retry. No ordinary call has more. */
-const MAX_KEPT_READS = 12
 /** API keys, also partly masked ones, signing secrets and client secrets. Stripe quotes them in some messages. */
 const SECRETS = /\b(?:(?:[prs]k|rkcs|whsec)_|(?:pi|seti|cs)_\w+?_secret_)[\w*%+/=-]+/g
 const MAX_MESSAGE_LENGTH = 1000
@@ -106,53 +104,14 @@ interface Connection {
   readonly events: PaymentEvents
 }
 
-interface Read {
-  readonly account: string | undefined
-  readonly path: string
-  readonly reply: Reply
-}
-
-/**
- * The reads of one run of an order. A step may take several, and starts over if one fails. It then gets the earlier
- * responses again, so that a retry costs one request.
- */
-export class ReadLog {
-  /** The reads of the steps that have succeeded, up to `MAX_KEPT_READS` for each. */
-  count = 0
-  #current: Read[] = []
-  #kept: Read[] = []
-
-  async read(account: string | undefined, path: string, send: () => Promise<Reply>): Promise<Reply> {
-    const kept = this.#kept.shift()
-    const isKept = kept?.path === path && kept.account === account
-    if (!isKept) this.#kept = []
-    const reply = isKept ? kept.reply : await send()
-    if (this.#current.length < MAX_KEPT_READS) this.#current.push({ account, path, reply })
-    return reply
-  }
-
-  /**
-   * Keeps the responses before the first error if the step has failed, and otherwise none.
-   *
-   * @returns the {@link describeRejection} of a 400 that the step has failed with
-   */
-  endStep(hasFailed: boolean): string | undefined {
-    const reads = this.#current.splice(0)
-    if (!hasFailed) this.count += reads.length
-    const failed = reads.findIndex(({ reply }) => reply.kind === 'lost' || reply.status !== 200)
-    this.#kept = hasFailed && failed > 0 ? reads.slice(0, failed) : []
-    const last = reads.at(-1)
-    const isRejected = hasFailed && last?.reply.kind === 'http' && last.reply.status === 400
-    return isRejected ? describeRejection({ method: 'GET', path: last.path }, last.reply) : undefined
-  }
-}
+type ReadListener = (path: string, reply: Reply) => void
 
 export class StripeApi {
   /** Whether the secret key moves real money. */
   readonly isLive: boolean
   readonly #connection: Connection
   #rateLimited = { count: 0 }
-  #log: ReadLog | undefined
+  #onRead: ReadListener | undefined
 
   constructor(connection: Connection) {
     // An organization's key need not show its mode (https://docs.stripe.com/keys/organization-api-keys).
@@ -165,11 +124,11 @@ export class StripeApi {
     return this.#rateLimited.count
   }
 
-  /** The same API, with its reads going through `log`. */
-  withLog(log: ReadLog): StripeApi {
+  /** The same API, which passes the response to each `GET` to `onRead`. */
+  withReadListener(onRead: ReadListener): StripeApi {
     const api = new StripeApi(this.#connection)
     api.#rateLimited = this.#rateLimited
-    api.#log = log
+    api.#onRead = onRead
     return api
   }
 
@@ -317,9 +276,9 @@ export class StripeApi {
 
   async get(account: string | undefined, path: string): Promise<Reply> {
     const headers = accountHeaders(account)
-    const send = (): Promise<Reply> =>
-      this.send({ method: 'GET', path, keyHeader: null, contentType: null, headers, body: null })
-    return await (this.#log?.read(account, path, send) ?? send())
+    const reply = await this.send({ method: 'GET', path, keyHeader: null, contentType: null, headers, body: null })
+    this.#onRead?.(path, reply)
+    return reply
   }
 
   /**

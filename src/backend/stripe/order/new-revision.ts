@@ -63,7 +63,6 @@ export function createRevision(situation: Situation, number: number, state: Revi
     subscriptionId: undefined,
     closedByMs: undefined,
     isRecovered: false,
-    unusedKey: undefined,
     lease: null,
     lastTryAtMs: null,
   }

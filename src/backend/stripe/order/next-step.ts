@@ -25,7 +25,7 @@ import { recordCreate, recordIntents, recordPayment } from './observe.ts'
 import { canJournalVouch, findCreatedAtMs, searchBefore } from '../recovery/search-plan.ts'
 import { getOwnIntentId, listOpen, toRef, update, WAIT, WAIT_FOR_OTHER_CALL } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, FREE_PAYMENT_ID, isClosed, isIn, isMerchants } from './state.ts'
+import { findPaid, FREE_PAYMENT_ID, isClosed, isIn, isMerchants, wasCreated } from './state.ts'
 import type { Revision, RevisionIn, Terms } from './state.ts'
 import {
   endRevision,
@@ -38,7 +38,6 @@ import {
   isLeasedToThisRun,
   withTry,
 } from './tries.ts'
-import { spendUnusedKeys } from '../recovery/unused-keys.ts'
 
 const DEFAULT_MAX_INTENTS = 10
 /** Checkout Sessions expire by themselves, so they have a daily limit and do not count towards `maxIntents`. */
@@ -93,7 +92,7 @@ function guard(step: Step, situation: Situation): Step {
   if ((step.kind === 'create' || step.kind === 'confirm' || isHandingOut) && isReleaseDue(situation))
     return finish(situation, CHECKING)
   if (step.kind === 'create' && hasJustReleased(situation)) return finish(situation, CHECKING)
-  if (step.kind === 'create') return searchBefore('create', situation) ?? spendUnusedKeys(step.draft, situation) ?? step
+  if (step.kind === 'create') return searchBefore('create', situation) ?? step
   // A subscription whose first payment has failed blocks the order as a running payment does, but nothing will arrive.
   const isUnpaid = listOpen(situation).some(({ state, session }) => session && state.phase === 'unpaid')
   return answer?.status === 'processing' && isUnpaid
@@ -287,11 +286,6 @@ function fits(revision: Revision, terms: Terms, card: Card): boolean {
   return (
     hasTerms(revision, terms) && !(terms.amount > 0 && isOffSession(card) && isSavingCard(revision.entry.request.body))
   )
-}
-
-/** Whether an unpaid revision has or had a PaymentIntent or Checkout Session at Stripe. */
-function wasCreated({ state }: Revision): boolean {
-  return state.kind === 'open' || (state.kind === 'ended' && state.reason === 'canceled')
 }
 
 function hasUsedAllIntents({ revisions, request: { order } }: Situation): boolean {

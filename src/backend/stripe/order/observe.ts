@@ -14,37 +14,25 @@ import { searchBefore } from '../recovery/search-plan.ts'
 import { update } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
 import { findPaid, isIn, isMerchants, withEndRecord } from './state.ts'
-import type { Phase, Revision, RevisionIn, Try, UnusedKey } from './state.ts'
+import type { Phase, Revision, RevisionIn, Try } from './state.ts'
 import { dropTries, endRevision, hasLegacyTry, isAbandoned } from './tries.ts'
 
 export function recordCreate({ revisions, stripe: { created } }: Situation): Step | undefined {
   const draft = revisions.find(({ entry, state }) => entry.key === created?.key && state.kind === 'draft')
   if (!created || !draft) return undefined
   const { result } = created
-  const endWith = (unusedKey: UnusedKey | undefined, change = (cardTry: Try): Try => cardTry): Step =>
-    update({ ...endRevision(draft, 'not-created'), tries: draft.tries.map(change), unusedKey })
-  // End the revision after any error. Stripe may replay the error for a day, so the next create needs a new key.
-  switch (result.kind) {
-    case 'created': {
-      const phase = draft.session ? 'awaiting-action' : 'unpaid'
-      return update({ ...draft, state: { kind: 'open', intentId: result.intentId, phase } })
-    }
-    case 'card-rejected': {
-      const card = created.savedCard
-      return endWith('rejected', (cardTry) =>
-        card && cardTry.savedCard === card ? { ...cardTry, declineCode: NEW_CARD_NEEDED } : cardTry,
-      )
-    }
-    case 'rejected':
-      return endWith('rejected', (cardTry) => ({ ...cardTry, declineCode: 'not-possible' }))
-    case 'outdated':
-    case 'failed':
-      // Stripe stores a 500 under its key only if the request has begun to execute
-      // (https://docs.stripe.com/api/idempotent_requests).
-      return endWith('rejected')
-    default:
-      return undefined
+  if (result.kind === 'key-conflict' || result.kind === 'unclear') return undefined
+  if (result.kind === 'created') {
+    const phase = draft.session ? 'awaiting-action' : 'unpaid'
+    return update({ ...draft, state: { kind: 'open', intentId: result.intentId, phase } })
   }
+  const withCode = (cardTry: Try): Try => {
+    if (result.kind === 'rejected') return { ...cardTry, declineCode: 'not-possible' }
+    const isItsCard = result.kind === 'card-rejected' && cardTry.savedCard === created.savedCard
+    return isItsCard ? { ...cardTry, declineCode: NEW_CARD_NEEDED } : cardTry
+  }
+  // End the revision after any error. Stripe may replay the error for a day, so the next create needs a new key.
+  return update({ ...endRevision(draft, 'not-created'), tries: draft.tries.map(withCode) })
 }
 
 export function recordIntents(situation: Situation): Step | undefined {

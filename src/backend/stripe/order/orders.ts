@@ -132,7 +132,7 @@ export class Orders {
       await run.release().catch(() => {})
       isCallbackDue = await runCallbacks()
     }
-    return { answer, revisions: run.order.revisions, isCallbackDue, intents: run.intents, reads: run.reads.count }
+    return { answer, revisions: run.order.revisions, isCallbackDue, intents: run.intents, reads: run.reads }
   }
 
   /**

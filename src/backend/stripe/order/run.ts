@@ -7,7 +7,7 @@ import type { Journal } from '../../../core/journal/journal.ts'
 import { findMissingValue, listLookAlikes } from '../../../core/model/identifiers.ts'
 import { isMarkedReplay } from '../../../core/model/reply.ts'
 import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
-import { describeRejection, ReadLog, SecretKeyError } from '../api/api.ts'
+import { describeRejection, SecretKeyError } from '../api/api.ts'
 import type { IntentRef, StripeApi } from '../api/api.ts'
 import type { CallbackRunner, ReportError } from '../background/callbacks.ts'
 import { isSessionId } from '../entry.ts'
@@ -31,7 +31,6 @@ import { isIn, isMerchants } from './state.ts'
 import type { Revision } from './state.ts'
 import { StoredOrder } from './store.ts'
 import type { WriteResult } from './store.ts'
-import { buildSpendRequest } from '../recovery/unused-keys.ts'
 
 export interface RunContext {
   readonly journal: Journal
@@ -50,22 +49,22 @@ const MAX_STEPS = 500
 
 /** While a call waits for another one, it reads the journal in every pass, but asks Stripe only in every fourth. */
 const PASSES_PER_RETRIEVE = 4
-/** A call that has made this many reads only watches the journal while it waits. */
-const MAX_READS_WHILE_WAITING = 6
 
 let runs = 0
 
 export class OrderRun {
   readonly order: StoredOrder
-  readonly reads: ReadLog = new ReadLog()
+  /** How many `GET` requests this run has sent. */
+  reads = 0
   readonly #context: RunContext
   readonly #request: OrderRequest
   readonly #owner: string
-  readonly #startMs: number
   readonly #deadOwners = new Set<string>()
   readonly #unreleasedKeys = new Set<string>()
   #mayRetry = true
   #hasOnExpired = false
+  /** Describes the last read if Stripe has rejected it. It is reported once, and only if its step then fails. */
+  #rejectedRead: string | undefined
   #hasReportedRead = false
   /** How many passes in a row have ended by waiting for another call. */
   #waitingPasses = 0
@@ -75,7 +74,7 @@ export class OrderRun {
     unindexed: new Map(),
     cancels: new Map(),
     failedCreates: 0,
-    spentKeys: new Set(),
+    hasKeyConflict: false,
     refunded: new Map(),
     hasSeenLatest: false,
     isSecretKeyRejected: false,
@@ -84,8 +83,12 @@ export class OrderRun {
 
   constructor(context: RunContext, operationId: string, request: OrderRequest) {
     this.order = new StoredOrder(context.journal, operationId)
-    this.#context = { ...context, stripe: context.stripe.withLog(this.reads) }
-    this.#startMs = context.journal.clock.nowMs()
+    const stripe = context.stripe.withReadListener((path, reply) => {
+      this.reads += 1
+      const isRejected = reply.kind === 'http' && reply.status === 400
+      this.#rejectedRead = isRejected ? describeRejection({ method: 'GET', path }, reply) : undefined
+    })
+    this.#context = { ...context, stripe }
     this.#request = request
     this.#owner = `${context.journal.owner}.${++runs}`
   }
@@ -117,7 +120,7 @@ export class OrderRun {
    */
   #mayRunLate({ kind }: StripeStep): boolean {
     if (this.#context.journal.closing.aborted) return false
-    return this.#request.kind === 'checkout' || ((kind === 'create' || kind === 'spend-key') && !!this.#facts.found)
+    return this.#request.kind === 'checkout' || (kind === 'create' && !!this.#facts.found)
   }
 
   /** Releases this run's leases, so that `resume` and `onExpired` need not wait for them to expire. */
@@ -138,7 +141,7 @@ export class OrderRun {
 
   async #pass(maySend: (step: StripeStep) => boolean): Promise<Pass<OrderAnswer | undefined>> {
     const { order } = this
-    const mayRetrieve = this.#waitingPasses % PASSES_PER_RETRIEVE === 0 && this.reads.count < MAX_READS_WHILE_WAITING
+    const mayRetrieve = this.#waitingPasses % PASSES_PER_RETRIEVE === 0
     if (this.#waitingPasses > 0 && !mayRetrieve && (await this.#isStillWaiting())) {
       this.#waitingPasses += 1
       return { kind: 'unclear' }
@@ -190,10 +193,12 @@ export class OrderRun {
       if (hasUpdate) continue
       if (step.kind === 'wait') this.#waitingPasses = Number(step.on === 'other-call')
       if (step.kind === 'wait' || !maySend(step)) break
+      this.#rejectedRead = undefined
       const isClear = await this.#send(step, situation)
-      const rejection = this.reads.endStep(!isClear)
-      if (rejection !== undefined && !this.#hasReportedRead) this.#report(rejection)
-      this.#hasReportedRead ||= rejection !== undefined
+      if (!isClear && this.#rejectedRead && !this.#hasReportedRead) {
+        this.#report(this.#rejectedRead)
+        this.#hasReportedRead = true
+      }
       hasFailedRetrieve = !isClear && step.kind === 'retrieve'
       if (!isClear) break
       hasWaited = true
@@ -304,8 +309,6 @@ export class OrderRun {
     switch (step.kind) {
       case 'create':
         return await this.#create(step.draft, situation.nowMs)
-      case 'spend-key':
-        return await this.#spendKey(step.ended, step.draft)
       case 'confirm': {
         const { intentId } = step.ref
         const result = await stripe.confirm(step.ref, step.card)
@@ -327,7 +330,6 @@ export class OrderRun {
         facts.cancels.set(intentId, {
           rejections: (before?.rejections ?? 0) + Number(result.kind === 'rejected'),
           detail: result.kind === 'rejected' ? result.detail : before?.detail,
-          hasCanceled: result.kind === 'canceled',
           isCurrent: true,
           hasReplaced: before?.hasReplaced === true || (isOwn && result.kind !== 'rejected'),
         })
@@ -367,9 +369,7 @@ export class OrderRun {
         return refunded !== undefined
       }
       case 'search': {
-        // Plan from the start of the run, so that a retry sends the same requests.
-        const requests = this.reads.count + facts.cancels.size + facts.spentKeys.size
-        const result = await search.find(stripe, planSearch({ ...situation, nowMs: this.#startMs }, requests))
+        const result = await search.find(stripe, planSearch(situation))
         const isSignUp =
           this.#request.kind === 'checkout' && this.#request.checkout.isSubscription && this.#request.isOffered
         for (const id of (isSignUp && result?.laterSignUps) || []) if (await this.#wasLost(id)) facts.lostSignUp = id
@@ -402,47 +402,19 @@ export class OrderRun {
     const isOutdated = (session?.expiresAtMs ?? Infinity) - nowMs < MIN_LIFETIME_MS + 2 * MINUTE_MS
     if (result.kind === 'rejected' && isOutdated) result = { kind: 'outdated' }
     facts.created = { key: entry.key, savedCard, result }
-    if (result.kind === 'key-conflict') this.#noteKeyConflict()
-    // A failed create request shows that Stripe has no later PaymentIntent that the journal could have lost. A
-    // replayed failure does not show that, and neither does a success, which may be a replay too.
-    else if (result.kind !== 'created' && !(reply.kind === 'http' && isMarkedReplay(reply))) facts.hasSeenLatest = true
+    if (result.kind === 'key-conflict') {
+      facts.hasKeyConflict = true
+      // An earlier search of this run was too narrow for a journal that has lost something.
+      facts.found = undefined
+    } else if (result.kind !== 'created' && !(reply.kind === 'http' && isMarkedReplay(reply))) {
+      // The key was new to Stripe, so no later PaymentIntent exists that the journal could have lost. A replayed
+      // failure does not show that, and neither does a success, which may be a replay too.
+      facts.hasSeenLatest = true
+    }
     if (result.kind === 'failed' || result.kind === 'outdated') facts.failedCreates += 1
     if (result.kind === 'rejected')
       this.#report(`${describeOperation(entry)}: ${describeRejection(entry.request, reply)} Nothing was charged.`)
     return true
-  }
-
-  async #spendKey(ended: Revision, draft: Revision): Promise<boolean> {
-    const facts = this.#facts
-    const request = buildSpendRequest(ended, draft)
-    let refusal: string | undefined
-    try {
-      const reply = await this.#context.stripe.send(request)
-      const result = parseCreateResponse(reply, parseIntent)
-      if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
-      // Only the replay of a 500 proves that Stripe has stored it under the key.
-      const isReplay = reply.kind === 'http' && isMarkedReplay(reply)
-      if (result.kind === 'unclear' || (result.kind === 'failed' && !isReplay)) return false
-      if (result.kind === 'key-conflict' && ended.unusedKey === 'rejected') facts.keyConflict ??= 'explained'
-      else if (result.kind === 'key-conflict') this.#noteKeyConflict()
-      else if (result.kind !== 'created' && result.kind !== 'failed') refusal = describeRejection(request, reply)
-    } catch (error) {
-      // A restricted key may be allowed to create Checkout Sessions, but no PaymentIntents.
-      if (!(error instanceof SecretKeyError && error.isForbidden)) throw error
-      refusal = error.message
-    }
-    facts.spentKeys.add(ended.entry.key)
-    if (refusal !== undefined)
-      this.#report(
-        `${describeOperation(ended.entry)}: its unused idempotency key could not be reserved. ${refusal} The order goes on, but if you restore a backup within a day, call payments.restore() before you take payments.`,
-      )
-    return true
-  }
-
-  /** An earlier search of this run was too narrow for a journal that has lost something, so it no longer counts. */
-  #noteKeyConflict(): void {
-    this.#facts.keyConflict = 'unexplained'
-    this.#facts.found = undefined
   }
 
   async #retrieve(ref: IntentRef, limit: LagLimit | undefined): Promise<Retrieved> {

@@ -34,7 +34,8 @@ export type OrderRequest = {
   | { readonly kind: 'reject'; readonly code: 'price-changed' | 'not-possible'; readonly card: Card }
   /** `isOffered`: the order's ID comes from `nextOrderId`, so its number is a place in a sequence. */
   | { readonly kind: 'checkout'; readonly checkout: CheckedCheckout; readonly isOffered: boolean }
-  | { readonly kind: 'find' }
+  /** `mustSearch`: the caller acts on the answer, so it must be right even if a backup has replaced the journal. */
+  | { readonly kind: 'find'; readonly mustSearch?: true }
   | { readonly kind: 'cancel'; readonly force?: Decision | undefined }
   /** `isAlone`: a restore has replayed the order's payments, and has listed no other session of it. */
   | { readonly kind: 'webhook'; readonly found: FoundIntent; readonly isAlone: boolean }
@@ -54,8 +55,6 @@ export interface FoundIntent {
 
 export interface CancelAttempt {
   readonly rejections: number
-  /** Whether Stripe has canceled the PaymentIntent at this request, so that it was not canceled before. */
-  readonly hasCanceled: boolean
   /** Stripe's reason for the last rejection. It may go only to `onError`. */
   readonly detail: string | undefined
   /** Whether this cancel request was sent after the run's last retry delay. If not, the request may be sent again. */
@@ -81,13 +80,8 @@ export interface StripeFacts {
   /** The result of the last create request, with its draft's key and the saved card that the request contained. */
   created?: { readonly key: string; readonly savedCard: string | undefined; readonly result: CreateResult } | undefined
   failedCreates: number
-  /** The idempotency keys of earlier revisions that this run has spent, or found to be in use. */
-  readonly spentKeys: Set<string>
-  /**
-   * Set once Stripe has reported a key as used with other parameters. It is `explained` if Stripe had rejected our own
-   * request under that key, and may have stored the rejection. Otherwise it is a sign of a lost journal.
-   */
-  keyConflict?: 'explained' | 'unexplained' | undefined
+  /** Whether Stripe has reported a key as used with other parameters, which is a sign of a lost journal. */
+  hasKeyConflict: boolean
   /** The refunded amount by PaymentIntent. Only read for an order that was paid more than once. */
   readonly refunded: Map<string, number>
   /** The result of the last confirm request. */
@@ -135,8 +129,6 @@ export interface Situation {
 /** A request to Stripe. */
 export type StripeStep =
   | { readonly kind: 'create'; readonly draft: Revision }
-  /** Makes Stripe store the idempotency key of the revision `ended`, in the account of `draft`. */
-  | { readonly kind: 'spend-key'; readonly ended: Revision; readonly draft: Revision }
   | { readonly kind: 'confirm'; readonly ref: IntentRef; readonly card: Card }
   /** Cancels a PaymentIntent, or expires a Checkout Session. */
   | { readonly kind: 'cancel'; readonly ref: IntentRef }

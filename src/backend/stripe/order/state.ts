@@ -113,9 +113,6 @@ export interface Expiry {
   readonly heldBy: Claim | null
 }
 
-/** Why Stripe may have stored nothing under a revision's idempotency key: what became of its create request. */
-export type UnusedKey = 'rejected' | 'unanswered'
-
 export interface Revision {
   /** The entry as it is stored. Version 0 means that it has not been stored yet. */
   readonly entry: JournalEntry
@@ -139,8 +136,6 @@ export interface Revision {
   readonly closedByMs: number | undefined
   /** Whether this is a subscription's session that the journal had lost. */
   readonly isRecovered: boolean
-  /** Set on an ended draft until its key has been spent. See unused-keys.ts. */
-  readonly unusedKey: UnusedKey | undefined
   /** The lease of a running callback, or of a payment attempt by version 0.1.0 or 0.2.0, which store no `tries`. */
   readonly lease: Claim | null
   readonly lastTryAtMs: number | null
@@ -166,6 +161,11 @@ export function isOrderEntry({ kind }: JournalEntry): boolean {
 export function isMerchants({ state, terms, session, entry }: Revision): boolean {
   // Check the fingerprint too, because pruning removes the terms.
   return state.kind !== 'closed' && !terms && !session && !('amount' in entry.fingerprint)
+}
+
+/** Whether an unpaid revision has or had a PaymentIntent or Checkout Session at Stripe. */
+export function wasCreated({ state }: Revision): boolean {
+  return state.kind === 'open' || (state.kind === 'ended' && state.reason === 'canceled')
 }
 
 /** When the revision's Checkout Session expires, by our clock. */
@@ -265,8 +265,7 @@ export function isChangedByPruning(entry: JournalEntry): boolean {
  */
 type StoredTry = Attempt & { readonly try?: Try }
 
-/** billonce 0.3.0 preserves the notes when it rewrites a revision. */
-type Notes = EntryNotes & { readonly unusedKey?: UnusedKey | undefined; readonly isRecovered?: true }
+type Notes = EntryNotes & { readonly isRecovered?: true }
 
 /** The `receipt.status` of each phase. */
 const PHASE_STATUSES = {
@@ -316,7 +315,6 @@ export function decodeRevision(entry: JournalEntry): Revision {
     subscriptionId: getString(reply, 'unpaidSubscription') || undefined,
     closedByMs: typeof reply['closedByMs'] === 'number' ? reply['closedByMs'] : undefined,
     isRecovered: notes.isRecovered === true,
-    unusedKey: state.kind === 'ended' && state.reason !== 'canceled' ? notes.unusedKey : undefined,
     lease: isTryLease ? null : claim,
     lastTryAtMs: entry.lastAmbiguousAtMs,
   }
@@ -592,15 +590,10 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
   // A new payment attempt or a payment ends the alert about an earlier failure.
   const isRetried = tries.length > 0 || 'payment' in state
   const kept = getEntryBase(isRetried ? withoutUnseen(entry) : entry)
-  const { unusedKey: _stored, ...others }: Notes = kept.notes ?? {}
-  const notes = {
-    ...others,
-    ...(revision.unusedKey && { unusedKey: revision.unusedKey }),
-    ...(revision.isRecovered && { isRecovered: true }),
-  }
+  const notes: Notes | undefined = revision.isRecovered ? { ...kept.notes, isRecovered: true } : kept.notes
   return {
     ...kept,
-    notes: Object.keys(notes).length > 0 ? notes : undefined,
+    notes,
     version: entry.version + 1,
     request: { ...entry.request, headers: accountHeaders(account), body },
     fingerprint: createFingerprint(remembered, Object.keys(remembered)),

@@ -111,10 +111,8 @@ export function failTry(revision: Revision, cardTry: Try, code: string, nowMs: n
   return isIn(next, 'draft') ? endRevision(next, 'not-created') : next
 }
 
-/** Ends the revision. The key of a draft counts as unused, because its create request may never have arrived. */
 export function endRevision(revision: Revision, reason: EndReason): Revision {
-  const unusedKey = isIn(revision, 'draft') ? 'unanswered' : undefined
-  return { ...revision, state: { kind: 'ended', reason }, unusedKey }
+  return { ...revision, state: { kind: 'ended', reason } }
 }
 
 /** Ends the run. Every answer except `checking` also removes the caller's payment attempt. */

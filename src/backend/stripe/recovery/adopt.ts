@@ -46,7 +46,7 @@ export function recover(situation: Situation): Step | undefined {
   const conflictKey = stripe.created?.result.kind === 'key-conflict' && stripe.created.key
   const conflicted = revisions.find(({ entry, state }) => state.kind === 'draft' && entry.key === conflictKey)
   const lost = conflicted ?? (overruled?.state.payment ? undefined : overruled)
-  return lost && update({ ...endRevision(lost, 'not-created'), unusedKey: undefined })
+  return lost && update(endRevision(lost, 'not-created'))
 }
 
 /**
@@ -307,7 +307,6 @@ export function withIntent(revision: Revision, intent: Intent, account: string |
     expiry: undefined,
     subscriptionId: undefined,
     closedByMs: undefined,
-    unusedKey: undefined,
     tries: isSame ? revision.tries : revision.tries.map((cardTry) => ({ ...cardTry, savedCard: undefined })),
     isNamed: intent.order !== '',
   }

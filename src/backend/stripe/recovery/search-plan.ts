@@ -2,8 +2,8 @@
  * Decides when Stripe may know more about an order than the journal does, and how much of Stripe to read then. Both
  * decisions are pure; search.ts sends the requests.
  *
- * An ordinary call makes at most 12 requests, so lists that grow with other customers' traffic get only what its other
- * requests leave. They are read to their end only on a sign of a lost journal.
+ * A list that grows with other customers' traffic gets a fixed number of pages. It is read to its end only on a sign of
+ * a lost journal.
  */
 import type { OperationName } from '../../../core/model/key.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
@@ -13,14 +13,17 @@ import type { LagLimit } from '../order/retrieve.ts'
 import { MAX_SESSION_MS } from '../api/session.ts'
 import { getAskedAccount, getAskedCreatedAtMs, listOpen } from '../order/situation.ts'
 import type { Situation, Step } from '../order/situation.ts'
-import { findPaid, isIn, isInAccount, isMerchants } from '../order/state.ts'
+import { isIn, isInAccount, isMerchants, wasCreated } from '../order/state.ts'
 import type { Revision } from '../order/state.ts'
 
 /** For orders without `createdAt`, we assume that a journal younger than this may have replaced a lost journal. */
 const YOUNG_JOURNAL_MS: number = 30 * DAY_MS
 /** In an outage, Stripe's search index lags by up to an hour (https://docs.stripe.com/search#data-freshness). */
 const MAX_SEARCH_LAG_MS = HOUR_MS
-const MAX_REQUESTS = 12
+/** The pages of 100 that an ordinary call reads of each list that grows with other customers' traffic. */
+const MAX_PAGES = 2
+/** The same for the payments that may belong to a closed session. With more of them, the call waits for the search. */
+const MAX_LAG_PAGES = 3
 
 export interface SearchPlan {
   readonly name: OperationName
@@ -33,12 +36,16 @@ export interface SearchPlan {
   readonly lastUnnamed: number
   /** Whether Stripe has shown that the journal has lost something. */
   readonly isLost: boolean
-  /** The newest PaymentIntents, which the search index may still lack. */
-  readonly recent: { readonly fromMs: number; readonly maxPages: number }
+  /** Whether the order may be older than the journal, which then may have replaced a lost one. */
+  readonly mayPredateJournal: boolean
+  /** The limit for the lists of open sessions and of the newest PaymentIntents. */
+  readonly maxPages: number
+  /** PaymentIntents from this time on are listed, because the search index may still lack them. */
+  readonly unindexedFromMs: number
   /** `unknown`: it may be a subscription. `none`: the scope has no Checkout Sessions. */
   readonly sessions: 'none' | 'payment' | 'subscription' | 'unknown'
   /** When to look for open sessions of other customers and of guests, if at all. */
-  readonly open: { readonly fromMs: number; readonly toMs: number; readonly maxPages: number } | undefined
+  readonly open: { readonly fromMs: number; readonly toMs: number } | undefined
   /** Whether an empty result may be reused for a minute: `always` for a browser that polls an unpaid order. */
   readonly cache: 'always' | 'if-slow' | 'never'
 }
@@ -53,22 +60,16 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
   const { revisions, request, stripe, nowMs } = situation
   const search = { kind: 'search' } as const
   if (stripe.found || stripe.isAccountGone) return undefined
-  if (next === 'adopt' && request.kind === 'webhook' && request.isAlone) return undefined
+  if (isLost(situation)) return search
+  if (next === 'anything') return undefined
   // Later runs assume that a stored open revision is the order's latest, but a later one may already be paid.
-  if (next === 'adopt' || stripe.keyConflict) return search
-  if (next === 'anything') {
-    // If the PaymentIntent was already canceled when this run first saw it, the journal may have lost a later one.
-    // Search before recording the cancellation, because `resume` never revisits a revision that has ended.
-    const latest = revisions.at(-1)
-    const isCanceled = isIn(latest, 'open') && stripe.intents.get(latest.state.intentId)?.status === 'canceled'
-    const hasSeen =
-      stripe.hasSeenLatest ||
-      (isCanceled && isMerchants(latest) && stripe.cancels.get(latest.state.intentId)?.hasCanceled === true)
-    return isLost(situation) || (isCanceled && !hasSeen && !findPaid(revisions)) ? search : undefined
-  }
+  if (next === 'adopt') return request.kind === 'webhook' && request.isAlone ? undefined : search
+  // `find` opens no way to pay, so it trusts a journal that has any PaymentIntent or session of ours.
+  const isKnown = revisions.some((revision) => wasCreated(revision) && !isMerchants(revision))
+  if (request.kind === 'find' && !request.mustSearch && isKnown) return undefined
   // A later PaymentIntent is created only after the open one is canceled. Checkout may not have known the merchant's.
-  if (revisions.some((revision) => isIn(revision, 'open') && !(situation.hasCheckout && isMerchants(revision))))
-    return undefined
+  const open = listOpen(situation).filter(({ state }) => stripe.intents.get(state.intentId)?.status !== 'canceled')
+  if (open.some((revision) => !(situation.hasCheckout && isMerchants(revision)))) return undefined
   if (stripe.hasSeenLatest) return next === 'create' && !canJournalVouch(situation) ? search : undefined
   // Search if the order has earlier revisions, because a journal restored from a backup may lack the later ones. Also
   // search if the caller passed no order, because the order's age is then unknown.
@@ -82,8 +83,7 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
   return isOldAndFree || !canJournalVouch(situation) ? search : undefined
 }
 
-/** @param requests how many requests the call has made so far */
-export function planSearch(situation: Situation, requests: number): SearchPlan {
+export function planSearch(situation: Situation): SearchPlan {
   const { name, request, revisions, stripe, nowMs } = situation
   const asked = request.kind === 'checkout' ? request.checkout : request.order?.terms
   const askedAccount = request.kind === 'webhook' ? request.found.account : getAskedAccount(request)
@@ -120,16 +120,11 @@ export function planSearch(situation: Situation, requests: number): SearchPlan {
   ].filter((terms) => terms !== undefined)
   const isUnknown = modes.length === 0 && !revisions.some(({ terms }) => terms) && !request.order
   const mode = modes.some(({ isSubscription }) => isSubscription) ? 'subscription' : isUnknown ? 'unknown' : 'payment'
-  const isWhole = mayBeLost(situation)
   // `find` opens no way to pay, so the customer's own sessions are enough. A page asks too often to read more.
   const isEnough = request.kind === 'find' && (request.order ?? accounts.every(({ customer }) => customer))
   const open =
     isEnough && !isLost(situation) ? undefined : planOpenSessions(situation, openFromMs, mode === 'subscription')
-  // Before a create request, Stripe's idempotency keys reveal a recent payment too.
-  const recentPages = request.kind === 'pay' || request.kind === 'checkout' ? 1 : 2
-  const lagMs = isLost(situation) ? MAX_SEARCH_LAG_MS : SEARCH_LAG_MS
-  const openPages = isWhole ? Infinity : Math.min(countSpareRequests(situation, accounts) - requests, 2)
-  const isCacheable = !stripe.keyConflict && isFirstTry(situation)
+  const isCacheable = !stripe.hasKeyConflict && isFirstTry(situation)
   return {
     name,
     accounts,
@@ -137,30 +132,19 @@ export function planSearch(situation: Situation, requests: number): SearchPlan {
     isSinceGuessed: createdAtMs === undefined,
     lastUnnamed: revisions.findLast(({ isNamed }) => !isNamed)?.entry.revision ?? 0,
     isLost: isLost(situation),
-    recent: { fromMs: nowMs - lagMs, maxPages: isWhole ? Infinity : recentPages },
+    mayPredateJournal: mayPredateJournal(situation),
+    maxPages: mayBeLost(situation) ? Infinity : MAX_PAGES,
+    unindexedFromMs: nowMs - (isLost(situation) ? MAX_SEARCH_LAG_MS : SEARCH_LAG_MS),
     sessions: situation.hasCheckout || modes.length > 0 ? mode : 'none',
-    open: open && openPages > 0 ? { ...open, maxPages: openPages } : undefined,
+    open,
     cache: isCacheable ? (request.kind === 'find' && request.order ? 'always' : 'if-slow') : 'never',
   }
 }
 
-/** What an ordinary call has left for open sessions, after the other lists and the requests that may follow them. */
-function countSpareRequests({ revisions }: Situation, accounts: SearchPlan['accounts']): number {
-  // Each account has a search, and a list of sessions, of the customer's sessions and of payments.
-  const lists = accounts.length * 3 + accounts.filter(({ customer }) => customer).length
-  const unspent = revisions.filter((revision) => revision.unusedKey ?? isMerchants(revision))
-  // A session whose create got no response may be found, and is then retrieved and replaced.
-  const replace = unspent.some(({ session, unusedKey }) => session && unusedKey === 'unanswered') ? 4 : 0
-  const createConfirmRetrieve = 3
-  return MAX_REQUESTS - lists - unspent.length - replace - createConfirmRetrieve
-}
-
-/** How many pages of the last minutes' payments a retrieve of this session may read: those that no search will need. */
+/** Limits how many of the last minutes' payments a retrieve of this session reads after the first page. */
 export function planLagLimit(sessionId: string, situation: Situation): LagLimit | undefined {
   const revision = listOpen(situation).find(({ state }) => state.intentId === sessionId)
-  if (!revision || mayBeLost(situation)) return undefined
-  const maxPages = situation.stripe.hasSeenLatest ? (canJournalVouch(situation) ? 6 : 3) : 1
-  return { maxPages, closedByMs: revision.closedByMs }
+  return revision && !mayBeLost(situation) ? { maxPages: MAX_LAG_PAGES, closedByMs: revision.closedByMs } : undefined
 }
 
 /** A lost session may belong to a guest, or to an earlier customer of the order, so no filter finds it. */
@@ -191,11 +175,15 @@ export function findCreatedAtMs({ request, revisions }: Situation): number | und
  * journal, and young enough that Stripe still remembers its idempotency keys.
  */
 export function canJournalVouch(situation: Situation): boolean {
+  const { revisions, nowMs } = situation
+  const beganAtMs = Math.min(revisions[0]?.entry.namedAtMs ?? nowMs, findCreatedAtMs(situation) ?? Infinity)
+  return nowMs - beganAtMs <= KEY_WINDOW_MS && !mayPredateJournal(situation)
+}
+
+function mayPredateJournal(situation: Situation): boolean {
   const { revisions, nowMs, journalSinceMs } = situation
   const firstTryAtMs = revisions[0]?.entry.namedAtMs ?? nowMs
-  const createdAtMs = findCreatedAtMs(situation)
-  if (nowMs - Math.min(firstTryAtMs, createdAtMs ?? Infinity) > KEY_WINDOW_MS) return false
-  return createdAtMs === undefined ? firstTryAtMs - journalSinceMs >= YOUNG_JOURNAL_MS : createdAtMs >= journalSinceMs
+  return (findCreatedAtMs(situation) ?? firstTryAtMs - YOUNG_JOURNAL_MS) < journalSinceMs
 }
 
 /** Whether there is any sign of a lost journal that may have known a session which is still open. */
@@ -206,7 +194,7 @@ function mayBeLost(situation: Situation): boolean {
 }
 
 function isLost({ revisions, stripe }: Situation): boolean {
-  return stripe.keyConflict === 'unexplained' || revisions.some((revision) => isIn(revision, 'overruled'))
+  return stripe.hasKeyConflict || revisions.some((revision) => isIn(revision, 'overruled'))
 }
 
 /** Whether the journal has nothing for the order, except perhaps the merchant's PaymentIntent and a first draft. */

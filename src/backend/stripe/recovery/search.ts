@@ -81,15 +81,26 @@ export class IntentSearch {
   }
 
   async #findInAccount(stripe: StripeApi, plan: SearchPlan, place: Place, identify: Identify): Promise<Intents> {
-    const { account } = place
+    const { account, customer } = place
+    // A sign-up always has a customer, whose lists are short and current. So it works while the search is down.
+    if (plan.sessions === 'subscription' && canRelyOnCustomer(plan, place)) {
+      const listed = await stripe.list(account, SESSIONS_PATH, { customer })
+      // Stripe may reject the filter for a deleted customer.
+      if (listed.kind !== 'rejected') {
+        const sessions = stripe.parseAll(listed, parseSession)
+        const query = { customer, ...createdBetween(plan.sinceMs) }
+        const intents = sessions && (await stripe.listAll(account, INTENTS_PATH, query, parseIntent))
+        return intents && [...sessions, ...intents]
+      }
+    }
     const hits = await searchIntents(stripe, plan, account, identify)
     const listed = hits && (await listSessions(stripe, plan, place))
     if (!hits || !listed) return undefined
     // Unlike the search index, a list is up to date at once. A customer can create the PaymentIntent of a lost Checkout
     // Session at any time by paying. So list after the sessions, and share the list only if the order has none.
-    const listRecent = (): Promise<Intents> => listIntents(stripe, account, plan.recent.fromMs, plan.recent.maxPages)
+    const listRecent = (): Promise<Intents> => listIntents(stripe, account, plan.unindexedFromMs, plan.maxPages)
     const mayShare = !plan.isLost && listed.isWhole && !listed.sessions.some((session) => identify(session))
-    const cacheKey = `${account} ${plan.recent.maxPages}`
+    const cacheKey = `${account} ${plan.maxPages}`
     let recent: Intents
     try {
       recent = await (mayShare
@@ -144,10 +155,11 @@ async function listIntents(
 async function listSessions(
   stripe: StripeApi,
   plan: SearchPlan,
-  { account, customer }: Place,
+  place: Place,
 ): Promise<{ sessions: readonly Intent[]; isWhole: boolean } | undefined> {
   if (plan.sessions === 'none') return { sessions: [], isWhole: true }
   const { open, isLost } = plan
+  const { account, customer } = place
   // A subscription can be years old, and its payments have none of our metadata, so `sinceMs` must not hide it.
   const since = plan.sessions === 'payment' ? createdBetween(plan.sinceMs) : {}
   const first = await stripe.list(account, SESSIONS_PATH, since, isLost ? MAX_LOST_PAGES : 1)
@@ -164,12 +176,13 @@ async function listSessions(
     // Times are whole seconds, so only a cursor keeps a burst from being read twice.
     const last = newest.findLast(({ session, createdAtMs }) => session.status === 'open' && createdAtMs <= toMs)
     const query = { status: 'open', ...createdBetween(open.fromMs, toMs), starting_after: last?.id }
-    const result = await stripe.list(account, SESSIONS_PATH, query, open.maxPages)
+    const result = await stripe.list(account, SESSIONS_PATH, query, plan.maxPages)
     const older = stripe.parseAll(acceptCutShort(result), parseSession)
     if (!older) return undefined
     sessions = [...sessions, ...older]
   }
-  if (plan.sessions === 'payment') return { sessions, isWhole: false }
+  if (plan.sessions === 'payment' || (listed?.kind === 'complete' && canRelyOnCustomer(plan, place)))
+    return { sessions, isWhole: false }
   const started = await searchSubscriptionSessions(
     stripe,
     account,
@@ -178,6 +191,11 @@ async function listSessions(
     plan.sessions === 'subscription',
   )
   return started && { sessions: [...sessions, ...started], isWhole: false }
+}
+
+/** Whether the customer's sessions show every subscription of the order. A lost journal may have known another customer. */
+function canRelyOnCustomer({ isLost, mayPredateJournal }: SearchPlan, { customer }: Place): boolean {
+  return customer !== undefined && !isLost && !mayPredateJournal
 }
 
 /** For a list that we have limited on purpose. Whatever an ordinary call misses there is handled as a stray. */

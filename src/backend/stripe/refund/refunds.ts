@@ -65,6 +65,7 @@ export class Refunds {
     const params = checkRefundParams(given)
     const order = await this.#orders.run(readOperationId(operationId), {
       kind: 'find',
+      mustSearch: true,
       account: params.account,
       customer: params.customer,
     })

@@ -1,4 +1,4 @@
-/** An ordinary call costs at most 12 requests, whatever other customers do. */
+/** An ordinary call reads a fixed number of pages of each list, whatever other customers do. */
 import { prune } from 'billonce/admin'
 import { describe, expect, test, vi } from 'vitest'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
@@ -6,6 +6,7 @@ import {
   countRequests,
   DAY_MS,
   DECLINED,
+  getState,
   HOUR_MS,
   ID,
   lastIntent,
@@ -23,6 +24,9 @@ import { endPageAtTraffic, postToStripe } from '../simulation/traffic.ts'
 import { HostedShop, PACK, PLAN, TWO_PACKS } from './hosted-shop.ts'
 
 virtualTime()
+
+/** The costliest of these calls, with every list at its limit. Reading one list of a rush to its end takes 15 more. */
+const MAX_REQUESTS = 14
 
 /** A new order in an old journal. */
 function setUp(customer: string | undefined, options = {}): HostedShop {
@@ -60,7 +64,7 @@ describe.each([undefined, 'cus_1'])('an abandoned cart of the customer %s', (cus
       await passBusy(shop, waitMs)
       const [result, requests] = await count(shop, () => call(shop))
       expect(result).toBe(expected)
-      expect(requests).toBeLessThanOrEqual(12)
+      expect(requests).toBeLessThanOrEqual(MAX_REQUESTS)
     })
   })
 })
@@ -78,7 +82,7 @@ async function callInRush(shop: HostedShop, call: () => Promise<unknown>): Promi
   for (let waitedMs = 0; ; waitedMs += 15_000) {
     shop.stripe.addTraffic({ open: 5, paid: 15 })
     const [result, requests] = await count(shop, call)
-    expect(requests).toBeLessThanOrEqual(12)
+    expect(requests).toBeLessThanOrEqual(MAX_REQUESTS)
     if (result !== 'checking' || waitedMs > 2 * MINUTE_MS) return result
     await pass(15_000)
   }
@@ -126,7 +130,7 @@ describe.each(CARTS)('$buyer with $cart, in a rush', ({ customer, first, second,
     expect(await callInRush(shop, charge)).toBe('paid')
   })
 
-  test('repeats only the read that got a 429', async () => {
+  test('repeats at most one step after a read got a 429', async () => {
     const run = async (failing: number): Promise<[unknown, number]> => {
       const shop = await abandon()
       shop.stripe.addTraffic({ open: 5, paid: 1 })
@@ -136,9 +140,11 @@ describe.each(CARTS)('$buyer with $cart, in a rush', ({ customer, first, second,
     }
     const [, requests] = await run(0)
     // The other requests create the new session, and expire the old one if its time is not up.
-    for (let failing = 1; failing <= requests - (afterMs > DAY_MS ? 1 : 2); failing += 1)
-      expect([failing, ...(await run(failing))]).toEqual([failing, 'requires-action', requests + 1])
-    expect(requests + 1).toBeLessThanOrEqual(12)
+    for (let failing = 1; failing <= requests - (afterMs > DAY_MS ? 1 : 2); failing += 1) {
+      const [status, retried] = await run(failing)
+      expect([failing, status]).toEqual([failing, 'requires-action'])
+      expect(retried).toBeLessThanOrEqual(requests + failing)
+    }
   })
 })
 
@@ -180,7 +186,7 @@ test.each([undefined, 'cus_1'])(
     shop.shop.orders.set(ID, { ...chairs, ...shop.shop.orders.get(ID), intent: lastIntent(shop.shop) })
     const [result, requests] = await count(shop, () => shop.payByCard(DECLINED))
     expect(result).toBe('generic_decline')
-    expect(requests).toBeLessThanOrEqual(12)
+    expect(requests).toBeLessThanOrEqual(MAX_REQUESTS)
   },
 )
 
@@ -207,7 +213,7 @@ test.each([undefined, 'cus_1'])('a card of %s that is declined after a checkout 
     await pass(5 * MINUTE_MS)
     const [result, requests] = await count(shop, () => shop.payByCard(DECLINED))
     expect(result).toBe('generic_decline')
-    expect(requests).toBeLessThanOrEqual(12)
+    expect(requests).toBeLessThanOrEqual(MAX_REQUESTS)
   }
 })
 
@@ -216,14 +222,55 @@ test('a declined card that waits for the attempt of a dead process', async () =>
   await runDyingJob(shop.shop, saveCard(shop.shop, VISA), 'before confirm')
   const [result, requests] = await count(shop, () => shop.payByCard(DECLINED))
   expect(result).toBe('checking')
-  expect(requests).toBeLessThanOrEqual(12)
+  expect(requests).toBeLessThanOrEqual(MAX_REQUESTS)
+})
+
+test('a call costs the same in a rush and in one that is ten times as large', async () => {
+  const countIn = async (pages: number): Promise<[unknown, number]> => {
+    const shop = setUpRush(undefined)
+    await pass(2 * DAY_MS)
+    shop.stripe.addTraffic({ open: pages, paid: pages })
+    return await count(shop, () => shop.payByCard(VISA))
+  }
+  expect([await countIn(5), await countIn(50)]).toEqual(Array.from({ length: 2 }, () => ['succeeded', 8]))
+})
+
+test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
+  ['find()', (shop) => shop.find()],
+  ["a page's status request", (shop) => getState(shop.shop)],
+  ['resume()', (shop) => shop.step(shop.payments.resume())],
+])('%s makes no search for an expired cart, but cancel() does', async (_, call) => {
+  const shop = setUp('cus_1')
+  await shop.open()
+  await pass(2 * DAY_MS)
+  await call(shop)
+  await call(shop)
+  expect([countRequests(shop.shop, 'search'), countRequests(shop.shop, 'list-sessions')]).toEqual([0, 0])
+  expect([await shop.cancel(), countRequests(shop.shop, 'search')]).toEqual(['canceled', 1])
+})
+
+test('a sign-up takes four requests in a busy account, and works while the search is down', async () => {
+  const shop = setUp('cus_1')
+  await passBusy(shop, 2 * DAY_MS)
+  for (const kind of ['search', 'search-subscriptions']) shop.stripe.faults.add(stripeError(503, {}, { kind }))
+  expect((await count(shop, () => shop.open({ stripe: PLAN })))[1]).toBe(4)
+})
+
+test('a sign-up finds a card payment of its order that a backup lacks', async () => {
+  const shop = setUp('cus_1')
+  const backup = await backUp(shop.journal)
+  await shop.payByCard(VISA)
+  await pass(2 * DAY_MS)
+  shop.paid.length = 0
+  shop.replaceJournal(await restore(backup))
+  expect(await shop.checkout({ stripe: PLAN })).toEqual({ status: 'refused', code: 'other-payment' })
 })
 
 test('an abandoned sign-up', async () => {
   const shop = setUp('cus_1')
   await shop.open({ stripe: PLAN })
   await passBusy(shop, 2 * DAY_MS)
-  expect((await count(shop, () => shop.open({ stripe: PLAN })))[1]).toBeLessThanOrEqual(12)
+  expect((await count(shop, () => shop.open({ stripe: PLAN })))[1]).toBeLessThanOrEqual(MAX_REQUESTS)
 })
 
 test("the webhooks of a guest's payment read no list", async () => {

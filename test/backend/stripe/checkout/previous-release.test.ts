@@ -1,29 +1,15 @@
-/** billonce 0.3.0 shares the journal, and must leave every session alone that it does not understand. */
+/** The previous release shares the journal during a deploy. Each version finishes what the other has begun. */
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import type { CheckoutParams, StripePayments } from 'billonce/stripe'
 import { loseResponse } from 'billonce/testing'
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../../../support/bundle.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
-import {
-  DAY_MS,
-  DEBIT,
-  HOUR_MS,
-  ID,
-  lastIntent,
-  MINUTE_MS,
-  postCharge,
-  runJob,
-  saveCard,
-  stripeError,
-  VISA,
-} from '../guarantees/actions.ts'
-import { chairs } from '../shop.ts'
-import { backUp, createJournal, restore } from '../simulation/database.ts'
-import { hasReleases, loadRelease } from '../simulation/releases.ts'
-import { postToStripe } from '../simulation/traffic.ts'
-import { HostedShop, PACK, PLAN, TWO_PACKS } from './hosted-shop.ts'
+import { pass, virtualTime } from '../../../support/world.ts'
+import { DAY_MS, DEBIT, HOUR_MS, ID, listIntents, MINUTE_MS, VISA } from '../guarantees/actions.ts'
+import { createJournal } from '../simulation/database.ts'
+import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../simulation/releases.ts'
+import { HostedShop, PACK, PLAN } from './hosted-shop.ts'
 
 virtualTime()
 
@@ -33,72 +19,34 @@ let folder: string
 beforeAll(async () => {
   mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
   folder = mkdtempSync(join(repositoryRoot, '.cache', 'releases-'))
-  if (isAvailable) createOld = await loadRelease('e76b15c', folder)
+  if (isAvailable) createOld = await loadRelease(PREVIOUS_RELEASE, folder)
 }, 120_000)
 beforeEach(({ skip }) => skip(!isAvailable, 'This clone lacks the released commits.'))
 afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
-function bootOld(shop: HostedShop, calls: string[] = []): StripePayments {
-  return createOld({
+/** Two processes on one journal, which record their callbacks in `calls`. */
+function setUp(params: Partial<CheckoutParams> = {}) {
+  const calls: string[] = []
+  const callbacks = {
+    onPaid: () => calls.push('paid'),
+    onExpired: () => calls.push('expired'),
+    onFailed: () => calls.push('failed'),
+  }
+  const shop = new HostedShop({}, callbacks)
+  shop.replaceJournal(createJournal(40 * DAY_MS))
+  shop.defaults = { ...shop.defaults, createdAt: new Date(), ...params }
+  const previous: StripePayments = createOld({
     scope: 'shop/test',
     secretKey: 'sk_test_1',
-    webhookSecret: 'whsec_test',
     returnUrl: 'https://shop.example/thanks',
     journal: shop.journal,
     fetch: shop.stripe.fetch,
     checkout: true,
     order: () => undefined,
-    onPaid: () => calls.push('onPaid'),
-    onFailed: () => calls.push('onFailed'),
     onError: () => {},
+    ...callbacks,
   })
-}
-
-/** Runs every entry point of 0.3.0, and checks that it has changed nothing at Stripe and run no callback. */
-async function runOldProcess(shop: HostedShop): Promise<void> {
-  const { stripe } = shop
-  const calls: string[] = []
-  const old = bootOld(shop, calls)
-  const paymentMethod = saveCard(shop.shop, VISA)
-  const events = stripe.events.slice()
-  const tries = [
-    () => old.find(ID),
-    () => old.resume(),
-    () => old.checkout(ID, { stripe: PACK, customer: 'cus_1' }),
-    () => old.checkout(ID, { stripe: TWO_PACKS }),
-    () => old.cancel(ID),
-    () => old.charge(ID, { ...chairs, customer: 'cus_1', paymentMethod }),
-    () => old.resume({ since: Date.now() - 2 * HOUR_MS }),
-    ...events.map((event) => async () => await old.handle(await stripe.webhook(event))),
-  ]
-  for (const call of tries) await settled<unknown>(call()).catch(() => {})
-  expect([calls, stripe.events.slice(events.length)]).toEqual([[], []])
-  await old.close()
-}
-
-function setUp(params: Partial<CheckoutParams>) {
-  const state = { isDown: true, calls: [] as string[] }
-  const record = (name: string): void => {
-    if (state.isDown) throw new Error('The warehouse is down.')
-    state.calls.push(name)
-  }
-  const shop = new HostedShop(
-    {},
-    {
-      onPaid: () => record('paid'),
-      onExpired: () => record('expired'),
-      // The old process's own saved card is reported as `not-paid`.
-      onFailed: (_id, code) => code === 'not-paid' || record('failed'),
-    },
-  )
-  shop.defaults = { ...shop.defaults, ...params }
-  const finish = async (): Promise<string[]> => {
-    await runOldProcess(shop)
-    state.isDown = false
-    await shop.runCron()
-    return state.calls
-  }
-  return { shop, finish }
+  return { shop, calls, versions: { previous, current: shop.payments } }
 }
 
 describe.each<[string, Partial<CheckoutParams>]>([
@@ -106,89 +54,67 @@ describe.each<[string, Partial<CheckoutParams>]>([
   ['an embedded form', { stripe: { ...PACK, ui_mode: 'embedded_page' } }],
   ['a session with a lifetime', { lifetimeMs: 30 * MINUTE_MS }],
 ])('%s', (_, params) => {
-  test('as a draft', async () => {
-    const { shop } = setUp(params)
-    shop.stripe.faults.add(loseResponse({ kind: 'create-session' }))
-    await shop.checkout()
-    shop.stripe.faults.clear()
-    await runOldProcess(shop)
-    // The first call only runs `onFailed` for the old process's saved card.
-    await shop.checkout()
-    await shop.open()
-    expect(shop.stripe.ledger.sessions).toHaveLength(1)
-  })
+  describe.each([
+    ['previous', 'current'],
+    ['current', 'previous'],
+  ] as const)('that the %s version has begun', (first, second) => {
+    test('is created once after a lost response, and expires', async () => {
+      const { shop, calls, versions } = setUp(params)
+      shop.stripe.faults.add(loseResponse({ kind: 'create-session' }))
+      await shop.checkout({}, versions[first])
+      shop.stripe.faults.clear()
+      expect(await shop.open({}, versions[second])).toBe(await shop.open({}, versions[first]))
+      await pass(25 * HOUR_MS)
+      await shop.step(versions[first].resume())
+      await shop.step(versions[second].resume())
+      expect([shop.stripe.ledger.sessions.length, calls]).toEqual([1, ['expired']])
+    })
 
-  test('that is open', async () => {
-    const { shop, finish } = setUp(params)
+    test.each([
+      ['succeeded', 'paid'],
+      ['failed', 'failed'],
+    ] as const)('has a debit that has %s', async (result, call) => {
+      const { shop, calls, versions } = setUp(params)
+      const url = await shop.open({}, versions[first])
+      shop.pay(url, DEBIT)
+      await shop.step(versions[first].find(ID))
+      shop.finish(url, result)
+      await shop.step(versions[second].resume())
+      await shop.step(versions[first].resume())
+      expect(calls).toEqual([call])
+    })
+  })
+})
+
+describe('after a create that Stripe has rejected', () => {
+  const ARCHIVED = { line_items: [{ price: 'price_gone', quantity: 1 }] }
+
+  test('the note of the previous release leads to no placeholder payment', async () => {
+    const { shop, calls, versions } = setUp()
+    await shop.checkout({ stripe: ARCHIVED }, versions.previous)
+    expect(JSON.stringify(await shop.journal.list({}, 10))).toContain('unusedKey')
     const url = await shop.open()
-    await runOldProcess(shop)
-    await shop.checkout()
-    expect(await shop.open()).toBe(url)
-    expect(await finish()).toEqual(['expired'])
+    expect(listIntents(shop.shop)).toEqual([])
+    shop.pay(url)
+    await shop.runCron()
+    expect([calls, shop.shop.errors]).toEqual([['paid'], []])
   })
 
-  test.each([false, true])('that is paid (recorded: %s)', async (isRecorded) => {
-    const { shop, finish } = setUp(params)
-    shop.pay(await shop.open())
-    if (isRecorded) await shop.find()
-    expect(await finish()).toEqual(['paid'])
-    await runOldProcess(shop)
-  })
-
-  test('whose debit is processing, and then fails', async () => {
-    const { shop, finish } = setUp(params)
-    const url = await shop.open()
-    shop.pay(url, DEBIT)
-    await shop.find()
-    await runOldProcess(shop)
-    shop.finish(url, 'failed')
-    await shop.find()
-    expect(await finish()).toEqual(['failed'])
-  })
-})
-
-test('an ordinary session for which onExpired is due', async () => {
-  const { shop, finish } = setUp({})
-  await shop.open()
-  await pass(25 * HOUR_MS)
-  await shop.find()
-  expect(await finish()).toEqual(['expired'])
-})
-
-test('a closed order stays closed for 0.3.0 after the shop has named its old intent', async () => {
-  const shop = new HostedShop()
-  await shop.step(postToStripe(shop.stripe, 'payment_intents', 'amount=5000&currency=eur'))
-  await shop.cancel()
-  await shop.checkout({ intent: lastIntent(shop.shop) })
-  expect(await runJob(shop.shop, saveCard(shop.shop, VISA), bootOld(shop))).toEqual({
-    status: 'refused',
-    code: 'canceled',
-  })
-})
-
-test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
-  ['has run onFailed for it', async (shop) => await bootOld(shop).resume()],
-  ['has created the next revision', async (shop) => await bootOld(shop).checkout(ID, shop.defaults)],
-])('spends the key of a revision that it has ended, after 0.3.0 %s', async (_, runOld) => {
-  const shop = new HostedShop()
-  shop.replaceJournal(createJournal(40 * DAY_MS))
-  const backup = await backUp(shop.journal)
-  const order = { ...chairs, customer: 'cus_1', createdAt: new Date() }
-  shop.defaults = { ...shop.defaults, createdAt: order.createdAt }
-  shop.shop.orders.set(ID, order)
-  shop.stripe.faults.add(stripeError(429, {}, { kind: 'create' }))
-  await postCharge(shop.shop, VISA)
-  shop.stripe.faults.clear()
-  shop.shop.orders.set(ID, { ...order, amount: 6000 })
-  const body = JSON.stringify({ operationId: ID, ...chairs, paymentMethod: shop.stripe.token(VISA) })
-  const headers = { 'content-type': 'application/json', 'idempotency-key': 'old-price' }
-  expect((await settled(shop.shop.ask('charges', { method: 'POST', headers, body }))).status).toBe(422)
-  await pass(2 * MINUTE_MS)
-  await settled(runOld(shop))
-  expect(await shop.payByCard(VISA)).toBe('succeeded')
-  await pass(HOUR_MS)
-  shop.paid.length = 0
-  shop.replaceJournal(await restore(backup))
-  await shop.payByCard(VISA)
-  shop.expectPaidOnce(6000)
+  test.each(['kept', 'lost', 'lost and rebuilt'])(
+    'its placeholder payment is left alone if the journal is %s',
+    async (journal) => {
+      const { shop, calls, versions } = setUp()
+      await shop.checkout({ stripe: ARCHIVED }, versions.previous)
+      await shop.checkout({ stripe: ARCHIVED }, versions.previous)
+      const [placeholder = ''] = listIntents(shop.shop)
+      await pass(MINUTE_MS)
+      if (journal !== 'kept') shop.replaceJournal(createJournal())
+      if (journal === 'lost and rebuilt') await shop.step(shop.payments.restore({ since: 0 }))
+      await shop.deliver()
+      expect(await shop.payByCard(VISA)).toBe('succeeded')
+      await shop.runCron()
+      expect(shop.stripe.intent(placeholder)).toMatchObject({ amount: 1000, status: 'requires_payment_method' })
+      expect([shop.stripe.ledger.charges.length, calls, shop.shop.errors]).toEqual([1, ['paid'], []])
+    },
+  )
 })

@@ -284,7 +284,10 @@ describe.each(['lost', 'restored'])('the journal is %s', (loss) => {
         'refused',
       ],
     ])('%s finds a trial of a year ago', async (_call, call, expected) => {
-      expect(await call(await setUp(VISA, 365 * DAY_MS, TRIAL))).toBe(expected)
+      const shop = await setUp(VISA, 365 * DAY_MS, TRIAL)
+      // Limit: if a backup lacks the customer's ID too, only `restore` finds her subscription.
+      if (loss === 'restored' && expected === 'refused') await shop.step(shop.payments.restore({ since: 0 }))
+      expect(await call(shop)).toBe(expected)
     })
 
     test('find() says no "no" about a sign-up in 3-D Secure', async () => {
@@ -366,7 +369,7 @@ test('after a restore, an expired session does not take the 3-D Secure of its lo
   await shop.step(shop.payments.resume())
   shop.finish(url, 'failed')
   await shop.step(shop.payments.resume())
-  expect([shop.shop.failed, shop.pay(url), await shop.find()]).toEqual([[], 'paid', 'paid'])
+  expect([shop.shop.failed, shop.pay(url), (await shop.checkout()).status]).toEqual([[], 'paid', 'paid'])
 })
 
 test('creates no session while the search for subscriptions fails', async () => {

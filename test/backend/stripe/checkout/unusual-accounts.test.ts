@@ -43,9 +43,9 @@ test("does not page through all the account's sessions after a customer's sessio
   await pass(DAY_MS + HOUR_MS)
   await addTraffic(shop.stripe)
   const before = shop.stripe.ledger.requests.length
-  expect(await shop.find()).toBe('declined')
-  // The first page of all sessions, and the customer's own.
-  expect(shop.stripe.ledger.requests.slice(before).filter(({ kind }) => kind === 'list-sessions')).toHaveLength(2)
+  expect(await shop.cancel()).toBe('canceled')
+  // The first page of all sessions, the customer's own, and the open ones.
+  expect(shop.stripe.ledger.requests.slice(before).filter(({ kind }) => kind === 'list-sessions')).toHaveLength(3)
 })
 
 test("expires the order's session when a duplicate session has a bank debit processing", async () => {

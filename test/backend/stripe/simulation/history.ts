@@ -4,7 +4,7 @@ import { seeded } from '../../../support/seeded.ts'
 import { pass, settled } from '../../../support/world.ts'
 import { recover } from './ending.ts'
 import { createRandomFaults } from './faults.ts'
-import { INVARIANTS } from './invariants.ts'
+import { INVARIANTS, KEPT_WITHOUT_RESTORE } from './invariants.ts'
 import {
   addBacklog,
   cancelSubscriptions,
@@ -106,7 +106,7 @@ const SUBSCRIPTION_GROUPS: readonly (readonly Run[])[] = [
   ],
 ]
 
-export function createHistory(seed: number, without: readonly StepKind[] = []): History {
+export function createHistory(seed: number): History {
   const random = seeded(seed)
   const pick = <T>(choices: readonly T[]): T => choices[Math.floor(random() * choices.length)] as T
   const hasCreatedAt = random() < 0.7
@@ -128,15 +128,11 @@ export function createHistory(seed: number, without: readonly StepKind[] = []): 
     ending: pick(['plain', 'killed', 'killed', 'limited', 'start']),
   }
   const runs = [...ALWAYS, ...GROUPS.filter(() => random() < 0.4).flat()]
-  return { seed, setup, steps: drawSteps(runs, without, random) }
+  return { seed, setup, steps: drawSteps(runs, [], random) }
 }
 
 /** A history in which the order can also be paid in Checkout. */
-export function createCheckoutHistory(
-  seed: number,
-  without: readonly StepKind[] = [],
-  isSubscription = false,
-): History {
+export function createCheckoutHistory(seed: number, isSubscription = false): History {
   const random = seeded(seed + 2 ** 30)
   const pick = <T>(choices: readonly T[]): T => choices[Math.floor(random() * choices.length)] as T
   const checkout: CheckoutSetup = {
@@ -158,7 +154,7 @@ export function createCheckoutHistory(
   const groups = [...CHECKOUT_GROUPS, ...(isSubscription ? SUBSCRIPTION_GROUPS : [])]
   const runs = [...CHECKOUT_ALWAYS, ...groups.filter(() => random() < 0.4).flat()]
   // A guest has no saved card.
-  const steps = drawSteps(runs, checkout.isGuest ? [...without, 'job'] : without, random)
+  const steps = drawSteps(runs, checkout.isGuest ? ['job'] : [], random)
   // In a busy account, other sessions push the order's off the first page of the list before the journal is lost.
   const isBusy = random() < 0.3
   const withTraffic = steps.flatMap((step) =>
@@ -172,8 +168,8 @@ export function createCheckoutHistory(
 }
 
 /** A history in which the order is the sign-up for a subscription. */
-export function createSubscriptionHistory(seed: number, without: readonly StepKind[] = []): History {
-  return createCheckoutHistory(seed, without, true)
+export function createSubscriptionHistory(seed: number): History {
+  return createCheckoutHistory(seed, true)
 }
 
 function drawSteps(runs: readonly Run[], without: readonly StepKind[], random: () => number): History['steps'] {
@@ -209,18 +205,19 @@ export async function play({ seed, setup, steps }: History, versions: Versions):
   // An order never mixes a subscription with a card, so it has to be paid as it began.
   if (setup.checkout?.subscription && (last.code === 'not-possible' || last.code === 'other-payment'))
     last = await (last.kind === 'page' ? payOnNewPage(world) : payWithGoodCard(world))
-  // Limit: if a shop has tried both modes for one order and then lost its journal, or has let an older release take
-  // the card, the order needs a new ID.
+  // Limit: if a shop has tried both modes for one order and then lost its journal, the order needs a new ID.
   const isMixed =
     setup.checkout?.subscription &&
     last.code === 'not-possible' &&
-    (world.trace.losses.length > 0 || Object.keys(versions).length > 1) &&
+    world.trace.losses.length > 0 &&
     steps.some(({ kind }) => /page|job/i.test(kind))
   if (!isMixed && last.status !== 'paid' && last.code !== 'canceled' && last.code !== 'too-many-tries')
     violations.set('a good card pays in the end', `${last.status} ${last.code ?? ''}`)
   world.killAll()
   vi.clearAllTimers()
-  return { violations: new Map([...findViolations(world), ...violations]), lines: world.trace.lines }
+  const isPromised = ([name]: [string, string]): boolean =>
+    !world.trace.hasForgottenRestore || KEPT_WITHOUT_RESTORE.includes(name)
+  return { violations: new Map([...findViolations(world), ...violations].filter(isPromised)), lines: world.trace.lines }
 }
 
 /** A call replaces only one intent, and a lost journal can leave several. So the page repeats after `checking`. */
@@ -280,16 +277,11 @@ export async function explain(history: History, invariant: string, versions: Ver
  *
  * @returns for each violated invariant, the failing seeds and the first such history; `''` if all invariants hold
  */
-export async function simulate(
-  histories: readonly History[],
-  versions: Versions,
-  isChecked: (invariant: string) => boolean = () => true,
-): Promise<string> {
+export async function simulate(histories: readonly History[], versions: Versions): Promise<string> {
   const failures = new Map<string, History[]>()
   for (const history of histories) {
     const { violations } = await play(history, versions)
-    for (const name of [...violations.keys()].filter(isChecked))
-      failures.set(name, [...(failures.get(name) ?? []), history])
+    for (const name of violations.keys()) failures.set(name, [...(failures.get(name) ?? []), history])
   }
   const reports: string[] = []
   for (const [name, failed] of failures) {

@@ -6,7 +6,18 @@ import type { Call, IntentEvent, Trace } from './trace.ts'
 
 /** Stripe keeps a key for 24 hours, and billonce relies on 23 of them. */
 export const KEY_WINDOW_MS: number = 23 * 3_600_000
-const MAX_REQUESTS = 12
+/** Every list at its limit of pages. A busy history has 13 pages in each, so a call that reads one to its end has more. */
+const MAX_REQUESTS = 16
+/** What still holds if a backup is restored and the shop forgets `restore`. Answers and callbacks can be out of date. */
+export const KEPT_WITHOUT_RESTORE: readonly string[] = [
+  'one charge an order',
+  'one payable session or intent at a time',
+  'one refund an ID',
+  'no refund is resent after 23 hours',
+  'onPaid runs once, and only for a payment',
+  'only cancel throws',
+  'a good card pays in the end',
+]
 /** The subject of a webhook about an order of the backlog. */
 export const OTHER_ORDER = 'of another order'
 
@@ -216,7 +227,7 @@ export const INVARIANTS = {
     return failed && describe(failed)
   },
 
-  'an ordinary call makes at most 12 requests'(trace) {
+  "a call's requests do not grow with other customers' traffic"(trace) {
     for (const call of trace.calls) {
       const requests = trace.requests.filter(
         ({ sender, tick }) => sender === call.process && call.startTick < tick && tick < call.endTick,
@@ -295,9 +306,7 @@ function isFinalFor(trace: Trace, no: Call, attempt: Call, charge: IntentEvent):
 }
 
 /**
- * Limit: a restored journal keeps its age, so nothing shows that it lacks an intent. Only a request to Stripe reveals
- * that, and two kinds of "no" come without one: a page's poll or old price on the order's first day, and the answer to
- * a try while Stripe rejects the secret key. For an order without `createdAt`, the second also holds in a new journal,
+ * Limit: while Stripe rejects the secret key, a try of an order without `createdAt` gets a "no" even from a new journal,
  * which looks like that of a new shop with a wrong key.
  */
 function cannotKnow(trace: Trace, no: Call, intent: string): boolean {
@@ -311,14 +320,9 @@ function cannotKnow(trace: Trace, no: Call, intent: string): boolean {
   const pages = trace.traffic.filter((tick) => createdTick < tick && tick < no.startTick).length
   const isBuried = first && (first.isSearchable ? pages >= 3 && first.tick > no.startTick : pages > 0)
   if (isBuried && ['find', 'cancel', 'refund'].includes(no.kind) && trace.isLost(createdTick, no.startTick)) return true
-  const isRestored = trace.losses.some(
-    ({ fromTick, tick }) => fromTick > 0 && fromTick < createdTick && createdTick < tick && tick < no.startTick,
-  )
   const isKeyRejected = trace.requests.some(
     ({ tick, status }) => status === 401 && no.startTick < tick && tick < no.endTick,
   )
-  if (no.code === 'not-possible' && isKeyRejected)
-    return isRestored || (no.orderAgeMs === undefined && trace.isLost(createdTick, no.startTick))
-  const isFirstDay = (no.orderAgeMs ?? Infinity) <= KEY_WINDOW_MS
-  return isRestored && isFirstDay && (no.kind === 'poll' || no.code === 'price-changed')
+  const isLost = no.orderAgeMs === undefined && trace.isLost(createdTick, no.startTick)
+  return no.code === 'not-possible' && isKeyRejected && isLost
 }

@@ -1,4 +1,4 @@
-/** Loads `stripePayments` of released versions from the git history, to run it beside the current one. */
+/** Loads `stripePayments` of released versions from the git history, to store entries, or to run beside the current one. */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
@@ -13,7 +13,10 @@ const RELEASES = {
   a7c8308: { stripe: 'src/stripe.ts', codec: 'src/stores/codec.ts' },
   '532e8e5': { stripe: 'src/backend/stripe/stripe.ts', codec: 'src/core/journal/codec.ts' },
   e76b15c: { stripe: 'src/backend/stripe/stripe.ts', codec: 'src/core/journal/codec.ts' },
+  '255db320': { stripe: 'src/backend/stripe/stripe.ts', codec: 'src/core/journal/codec.ts' },
 }
+/** The only release that has to run beside the current version. */
+export const PREVIOUS_RELEASE = '255db320'
 export type Release = keyof typeof RELEASES
 type Codec = Pick<typeof currentCodec, 'decodeEntry' | 'encodeEntry'>
 

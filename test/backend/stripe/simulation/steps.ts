@@ -33,7 +33,7 @@ export const STEPS = {
   /** Stripe rejects the create, and so stores nothing under its key. */
   removedJob: (world) => tryInJob(world, 'removed'),
   paidJob: (world) => tryInJob(world, 'pm_card_visa'),
-  checkout: (world) => void checkOut(world, pickProcess(world, 'current')),
+  checkout: (world) => void checkOut(world, pickProcess(world)),
   hosted(world) {
     const promotionCode = world.pick([
       undefined,
@@ -59,7 +59,7 @@ export const STEPS = {
   async lateSession(world) {
     await settled(world.completeFailedCreates())
   },
-  replay: (world) => replay(world, pickProcess(world, 'current')),
+  replay: (world) => void replay(world, pickProcess(world)),
   repeat: (world) => world.repeatTry?.(),
   poll(world) {
     const process = pickProcess(world)
@@ -74,7 +74,7 @@ export const STEPS = {
   cancel: (world) => cancel(world, pickProcess(world)),
   refund: (world) => refund(world, pickProcess(world)),
   resume: (world) => void resume(world, pickProcess(world)),
-  cron: (world) => void resume(world, pickProcess(world, 'current'), { dueOnly: true }),
+  cron: (world) => void resume(world, pickProcess(world), { dueOnly: true }),
   /** Support runs a script that has no callbacks. */
   script: (world) => void world.pick([find, find, resume, refund])(world, world.boot('script')),
   async webhook(world) {
@@ -116,7 +116,7 @@ export const STEPS = {
     const payment = world.renew(subscription.id, card)
     if (payment && card === 'pm_card_visa') world.pick([() => stripe.refund(payment), () => stripe.dispute(payment)])()
     for (const event of stripe.events.slice(eventsBefore)) {
-      await deliver(world, world.pickServer('current'), event, 'of a renewal')
+      await deliver(world, world.pickServer(), event, 'of a renewal')
       await settled(Promise.all(world.running))
     }
   },
@@ -174,9 +174,9 @@ export const STEPS = {
 export type StepKind = keyof typeof STEPS
 
 /** A server, or a worker that is killed at some point of its work. */
-function pickProcess(world: World, version?: string): Process {
-  if (world.random() < 0.75) return world.pickServer(version)
-  const worker = world.boot('worker', version)
+function pickProcess(world: World): Process {
+  if (world.random() < 0.75) return world.pickServer()
+  const worker = world.boot('worker')
   worker.killAfter(Math.floor(world.random() * 11))
   return worker
 }
@@ -297,8 +297,8 @@ export function resume(world: World, process: Process, options?: PaymentsResumeO
   })
 }
 
-export function replay(world: World, process: Process): void {
-  world.call(process, 'resume', 'restore since the start', async () => {
+export function replay(world: World, process: Process): Call {
+  return world.call(process, 'resume', 'restore since the start', async () => {
     await process.payments.restore({ since: world.startMs, account: world.setup.account })
     return { status: 'done' }
   })
@@ -367,25 +367,35 @@ async function replaceJournal(world: World, backup: World['backup']): Promise<vo
   const tick = world.trace.note(backup ? 'the backup is restored' : 'the journal is lost')
   world.trace.losses.push({ fromTick: backup?.tick ?? 0, tick })
   await pass(world.pick([1000, 90_000, 90_000, 1.05 * DAY_MS]))
-  const needsReplay = backup !== undefined && (await hasUnspendableKey(world))
+  const isForgotten = backup !== undefined && world.random() < 0.5 && !(await hasUnstoredFirstKey(world))
   world.journal = backup ? await restore(backup) : createJournal()
+  world.trace.hasForgottenRestore ||= isForgotten
+  if (backup && !isForgotten) await restoreUntilComplete(world)
   await deploy(world)
-  if (!needsReplay) return
-  replay(world, world.boot('server', 'current'))
-  await settled(Promise.all(world.running))
+}
+
+/** The shop takes no payment before `restore` has resolved, so it waits for Stripe to recover. */
+async function restoreUntilComplete(world: World): Promise<void> {
+  const server = world.boot('server', 'current')
+  for (let isComplete = false, calls = 0; !isComplete && calls < 3; calls += 1) {
+    if (calls > 0) world.stripe.faults.clear()
+    const call = replay(world, server)
+    await settled(Promise.all(world.running))
+    isComplete = call.status === 'done'
+  }
 }
 
 /**
- * Whether the order has moved past a revision whose key billonce could not spend: Stripe rejected the attempt, or the
- * key was past its window. Limit: a restored journal would create an intent under that key without noticing the later
- * ones. Only `restore({ since })` prevents that, as the manual says.
+ * Limit: if Stripe has not stored the first create of an order that is under a day old, a restored journal creates an
+ * intent under that key without noticing the later ones. Only `restore({ since })` prevents that.
  */
-async function hasUnspendableKey({ journal, stripe, trace }: World): Promise<boolean> {
+async function hasUnstoredFirstKey({ journal, stripe, setup, startMs }: World): Promise<boolean> {
+  if (!setup.hasCreatedAt || Date.now() - startMs > KEY_WINDOW_MS) return false
   const revisions = await journal.history({ scope: SCOPE, kind: 'stripe-payment', operationId: ORDER_ID })
-  const lastAtMs = Math.max(...trace.requests.filter(({ kind }) => kind.startsWith('create')).map(({ atMs }) => atMs))
-  return revisions.some(({ key, revision, namedAtMs }) => {
-    const isStored = stripe.ledger.requests.some((one) => one.key === key && ['executed', 'failed'].includes(one.did))
-    const isRejected = trace.requests.some((one) => one.key === key && one.kind === 'spend-key' && one.status === 400)
-    return revision < revisions.length && !isStored && (isRejected || lastAtMs - namedAtMs > KEY_WINDOW_MS)
-  })
+  const own = revisions.filter(({ fingerprint }) => 'amount' in fingerprint || 'checkout' in fingerprint)
+  const [first, second] = own.toSorted((a, b) => a.revision - b.revision)
+  const isStored = stripe.ledger.requests.some(
+    ({ key, did }) => key === first?.key && ['executed', 'failed'].includes(did),
+  )
+  return second !== undefined && !isStored
 }

@@ -84,6 +84,8 @@ export class Trace {
   readonly refunds: MadeRefund[] = []
   readonly callbacks: Callback[] = []
   readonly losses: Loss[] = []
+  /** Whether a backup has replaced the journal, and the shop has not called `restore`. */
+  hasForgottenRestore = false
   /** Whether the shop's old code has begun a debit, which counts as an abandoned try. */
   hasOldDebit = false
   /** When the first session of a subscription was requested. */

@@ -14,7 +14,6 @@ import { endPageAtTraffic, isTraffic, postToStripe, readMetadata } from './traff
 export const ORDER_ID = 'order-991'
 export const SCOPE = 'shop/test'
 export const DAY_MS = 86_400_000
-const HAS_CHECKOUT = ['current', 'e76b15c']
 
 /**
  * `plain`: a cron job of `resume()`. `killed` and `limited`: one with `dueOnly` that ends after a few requests, or at its
@@ -133,11 +132,11 @@ export class World {
     return choices[Math.floor(this.random() * choices.length)] as T
   }
 
-  /** One of two long-running processes. A third runs the calls that need a certain `version`. */
-  pickServer(version?: string): Process {
-    const index = version !== undefined && Object.keys(this.#versions).length > 1 ? 2 : this.pick([0, 1])
+  /** One of two long-running processes. */
+  pickServer(): Process {
+    const index = this.pick([0, 1])
     const server = this.#servers[index]
-    return server && !server.isDead ? server : (this.#servers[index] = this.boot('server', version))
+    return server && !server.isDead ? server : (this.#servers[index] = this.boot('server'))
   }
 
   /** Starts a process. A `script` has no callbacks. */
@@ -168,27 +167,23 @@ export class World {
         webhookSecret: 'whsec_test',
         returnUrl: 'https://shop.example/thanks',
         order: () => this.order,
-        ...(this.setup.checkout && HAS_CHECKOUT.includes(version) && { checkout: true }),
+        ...(this.setup.checkout && { checkout: true }),
         onError: (error) => {
           this.trace.logs.push(String(error))
           if (!process.isDead) this.trace.note(`${name}: onError ${String(error).slice(0, 120)}`)
         },
-        ...(role !== 'script' &&
-          version === 'current' && {
-            onReversed: (_id, reversal) => process.unlessKilled(() => this.trace.reversals.push(reversal)),
-            ...(this.setup.checkout?.releasesStock && {
-              onExpired: (_id, session) => process.unlessKilled(() => record('onExpired', session)),
-            }),
-          }),
         ...(role !== 'script' && {
+          onReversed: (_id, reversal) => process.unlessKilled(() => this.trace.reversals.push(reversal)),
+          ...(this.setup.checkout?.releasesStock && {
+            onExpired: (_id, session) => process.unlessKilled(() => record('onExpired', session)),
+          }),
           onPaid: (id, payment) =>
             process.unlessKilled(() => (id === ORDER_ID ? record('onPaid', payment.id) : void this.othersPaid.add(id))),
           onFailed: (id, code) => process.unlessKilled(() => id === ORDER_ID && record('onFailed', code)),
         }),
       }),
     )
-    if (this.setup.checkout && version === 'current')
-      process.payments.subscribe((event) => void this.trace.logs.push(JSON.stringify(event)))
+    if (this.setup.checkout) process.payments.subscribe((event) => void this.trace.logs.push(JSON.stringify(event)))
     this.#processes.push(process)
     return process
   }
@@ -271,7 +266,7 @@ export class World {
     const request = new Request(input, init)
     const body = await request.text()
     const { pathname } = new URL(request.url)
-    const kind = body.includes('placeholder') ? 'spend-key' : classify(request.method, pathname)
+    const kind = classify(request.method, pathname)
     const params = new URLSearchParams(body)
     const subject = params.get('confirmation_token') ?? params.get('payment_method') ?? params.get('metadata[return]')
     const line = this.trace.lines.length
