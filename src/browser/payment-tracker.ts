@@ -124,7 +124,7 @@ export class PaymentTracker {
       // If the backend rejected the request without checking the order (`behindKey` is false), the request is
       // malformed, so throw. Do not throw for `unknown-order`, which the next status check shows to the customer.
       if (rejection && !rejection.behindKey && rejection.code !== 'unknown-order')
-        throw new Error(`billonce: the backend responded with ${rejection.status}. Its onError says why.`)
+        throw new Error(`billonce: the backend responded with ${rejection.status}. See its onError or log.`)
       await this.#applyResult(session, result)
     } catch (error) {
       console.error(error)

@@ -306,6 +306,50 @@ describe('retries', () => {
   })
 })
 
+describe("a framework's or proxy's own error", () => {
+  const ERRORS: [status: number, body: object][] = [
+    [422, { status: 422, error: 'Unprocessable Entity' }],
+    [422, { error: { code: 'validation_failed', message: 'Invalid body' } }],
+    [402, { error: 'Payment Required' }],
+    [402, { error: { code: 'subscription_required', message: 'Upgrade your plan.' } }],
+    [400, { error: 'Bad Request' }],
+    [404, { error: { code: 'not_found' } }],
+    [409, { error: 'Conflict' }],
+  ]
+
+  test.each(ERRORS)('%i %j after a lost response is no refusal of the paid order', async (status, body) => {
+    const shop = openShop()
+    const tab = await load(shop)
+    tab.network = (request, forward) => {
+      tab.network = respond(body, { status })
+      return loseResponse(request, forward)
+    }
+    void tab.store.pay({ ...chairs, paymentMethod: VISA })
+    await pass(5000)
+    expect(tab.count('POST')).toBeGreaterThan(1)
+    tab.network = online
+    await pass(15_000)
+    expect(tab.codes.slice(tab.codes.indexOf('paying'))).toEqual(['paying', 'confirming', 'paid'])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+  })
+
+  test('ends a first attempt as an error, and lets the customer pay again', async () => {
+    vi.spyOn(console, 'error').mockImplementation(() => {})
+    const tab = await load(openShop(), { network: onPost(respond({ error: 'Invalid token' }, { status: 422 })) })
+    await tab.pay(VISA)
+    await pass(1000)
+    expect(tab.state).toMatchObject({ status: 'error', canPay: true })
+  })
+
+  test("keeps the payment going after a router's 404 during a deploy", async () => {
+    const tab = await load(openShop(), { network: onPost(respond({ error: 'Not Found' }, { status: 404 })) })
+    await tab.pay(VISA)
+    tab.network = online
+    await pass(15_000)
+    expect(tab.state.status).toBe('paid')
+  })
+})
+
 // Earlier versions of the page stored their tries through such a client.
 describe('a journal shared with a backend() client', () => {
   const name = { scope: 'guest', kind: 'charge', operationId: order.operationId }

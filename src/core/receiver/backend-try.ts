@@ -18,6 +18,7 @@ import { isClientError } from '../model/reply.ts'
 import type { HttpReply, Reply } from '../model/reply.ts'
 import { HOUR_MS } from '../model/time.ts'
 import type { Verdict } from '../model/verdict.ts'
+import { isProofOfUnpaid, readErrorField } from './backend-error.ts'
 import { NOT_ACCEPTED_REASONS } from './standard.ts'
 
 /** The verdicts that this backend's responses lead to. */
@@ -169,13 +170,10 @@ export function classifyTry(reply: Reply, order: string): TryVerdict {
   if (status === 409) return { kind: 'busy' }
   const reason = NOT_ACCEPTED_REASONS[status]
   if (reason) return { kind: 'not-accepted', reason }
-  const hasError = !!body?.['error']
-  // A 404 without an error may come from a router during a deploy, so the try stays open.
-  if (!isClientError(reply) || !(hasError || (body && [400, 402, 422].includes(status))))
+  // A 404 without a code may come from a router during a deploy, so the try stays open.
+  if (!isClientError(reply) || !(code || (body && [400, 402, 422].includes(status))))
     return { kind: 'unclear', why: 'not-a-receipt' }
-  // The backend responds with 402 or 422 only after it has checked that the order is unpaid. So these rejections also
-  // prove that no earlier attempt succeeded.
-  const behindKey = hasError && (status === 402 || status === 422)
+  const behindKey = isProofOfUnpaid(status, body)
   const kind = status === 402 ? 'declined' : 'invalid'
   return { kind: 'refused', rejection: { kind, code, status, behindKey, ofOneTry: true } }
 }
@@ -184,11 +182,7 @@ export function classifyTry(reply: Reply, order: string): TryVerdict {
 export function readBackendBody(reply: HttpReply): { readonly body?: JsonObject; readonly code: string } {
   try {
     const body: unknown = JSON.parse(reply.body)
-    if (isJsonObject(body)) {
-      const { error } = body
-      const code = isJsonObject(error) ? error['code'] : error
-      return { body, code: typeof code === 'string' ? code : '' }
-    }
+    if (isJsonObject(body)) return { body, code: readErrorField(body, 'code') }
   } catch {
     // The response is from a proxy or a login page.
   }

@@ -1,5 +1,6 @@
 import { mustBe } from '../errors.ts'
 import { encodeJson } from '../model/operation.ts'
+import { isProofOfUnpaid } from './backend-error.ts'
 import type { Dialect } from './dialect.ts'
 import { readJsonBody } from './json-body.ts'
 import { classify, createLookUp, DEFAULT_DIALECT } from './standard.ts'
@@ -53,7 +54,9 @@ export function backend(): Dialect {
       path: ({ operationId }) => toStatusPath(operationId),
       read(reply, asked) {
         const { key, operationId } = asked
-        if (reply.status !== 200 || operationId === undefined) return lookUp.read(reply, asked)
+        // The backend reports an unpaid order with a 200. A 404 comes from a router, or is about the customer's access.
+        if (reply.status !== 200) return { found: 'unclear' }
+        if (operationId === undefined) return lookUp.read(reply, asked)
         const { id, payment, try: echoedTry } = readJsonBody(reply) ?? {}
         // Check that the response is about our request. `stripePayments` returns `payment` and the order's `id` for a
         // paid order, and echoes our key in `try` for an unpaid one. Other backends send neither `payment` nor `try`,
@@ -81,9 +84,8 @@ function createBackendDialect(): Dialect {
     // Do not compare the receipt with the request: the backend sets the price, and a paid order stays paid.
     repeats: () => [],
     classify(reply, asked) {
-      // The backend responds with 402 or 422 only after it has checked that the order is unpaid. So these rejections
-      // also prove that no earlier attempt succeeded.
-      const verdict = classify(reply, asked, [402, 422], false, asked.statuses ?? {})
+      const recorded = isProofOfUnpaid(reply.status, readJsonBody(reply)) ? [reply.status] : []
+      const verdict = classify(reply, asked, recorded, false, asked.statuses ?? {})
       return verdict.kind === 'refused'
         ? { kind: 'refused', rejection: { ...verdict.rejection, ofOneTry: true } }
         : verdict

@@ -20,14 +20,16 @@ const reply = (status: number, body: object): HttpReply => ({
 
 describe('a rejection by the backend', () => {
   test.each([
-    [402, true],
-    [422, true],
+    [402, true, { code: 'card_declined' }],
+    [402, true, { code: 'new-card-needed', message: 'The card was not charged. Try another one.' }],
+    [422, true, { code: 'price-changed' }],
+    [422, true, { code: 'of-a-newer-backend', message: 'Nothing was charged.' }],
     // A 400 may come from middleware that has not checked the order.
-    [400, false],
-  ])('with status %i applies only to that card (cached under the key: %s)', (status, behindKey) => {
-    expect(dialect.classify(reply(status, { error: { code: 'card_declined' } }), asked)).toMatchObject({
+    [400, false, { code: 'not-possible' }],
+  ])('with status %i applies only to that card (cached under the key: %s)', (status, behindKey, error) => {
+    expect(dialect.classify(reply(status, { error }), asked)).toMatchObject({
       kind: 'refused',
-      rejection: { code: 'card_declined', status, behindKey, ofOneTry: true },
+      rejection: { code: error.code, status, behindKey, ofOneTry: true },
     })
   })
 })
@@ -59,4 +61,20 @@ test('retries a payment automatically for one hour', () => {
 
 test('throws for usage, because it supports only charges', () => {
   expect(() => dialect.encode(usageWrite, {}, 'export-7')).toThrow(expect.objectContaining({ field: 'kind' }))
+})
+
+test.each<[number, object]>([
+  [422, { statusCode: 422, error: 'Unprocessable Entity', message: 'Validation failed' }],
+  [422, { error: { code: 'validation-failed', message: 'Invalid body' } }],
+  [422, { type: 'about:blank', title: 'Unprocessable Content' }],
+  [402, { error: 'Payment Required' }],
+  [402, { error: { code: 'DEPLOYMENT_DISABLED' } }],
+  [402, { error: { code: 'subscription_required', message: 'Upgrade your plan.' } }],
+])("does not take a framework's %i %j for proof that the order is unpaid", (status, body) => {
+  expect(dialect.classify(reply(status, body), asked)).toMatchObject({ rejection: { behindKey: false } })
+})
+
+test("does not take a router's 404 for an unpaid order", () => {
+  const notFound = reply(404, { error: { code: 'not_found' } })
+  expect(dialect.lookUp?.read(notFound, { ...asked, operationId: 'order-7' })).toEqual({ found: 'unclear' })
 })
