@@ -20,6 +20,7 @@ import { addWebhooksCommand } from './commands/webhooks.ts'
 import { EXIT, toCliFailure } from './errors.ts'
 import type { ExitCode } from './errors.ts'
 import { parseDurationArg } from './input/flags.ts'
+import { assertOptionsHaveValues } from './input/missing-values.ts'
 import { printError } from './output/output.ts'
 import type { SetExitCode } from './session.ts'
 
@@ -65,6 +66,7 @@ export async function run(argv: readonly string[]): Promise<ExitCode> {
     exitCode = code
   })
   try {
+    assertOptionsHaveValues(program, argv.slice(2))
     // -v is not registered as a global flag, because then `--operation -v7` would print the version.
     await program.parseAsync(argv[2] === '-v' ? argv.with(2, '--version') : argv)
     return exitCode
