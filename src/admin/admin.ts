@@ -16,6 +16,7 @@ import { throwNoLookUp } from '../core/receiver/receiver.ts'
 import type { LookUpFinding, Receiver } from '../core/receiver/receiver.ts'
 import { readRequestedAmounts } from './amounts.ts'
 import type { Amounts } from './amounts.ts'
+import { assertTakesEvidence, simulateEvidence } from './preview-evidence.ts'
 import { requireEntry } from './source.ts'
 import { mustBe, throwInvalid } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
@@ -39,7 +40,7 @@ export { acknowledgeAlert, findAlerts } from './alerts.ts'
 export type { Alert, AlertOptions, EntryAlert, UnreadableAlert, WebhookAlert } from './alerts.ts'
 export type { EntryAlertReason, RetryObstacle } from './alert-rules.ts'
 /** @internal For the command line. */
-export { isNeverSent } from './alert-rules.ts'
+export { isNeverSent, listRetryObstacles } from './alert-rules.ts'
 /** @internal For the command line. */
 export { findEntryAlert } from './alerts.ts'
 /** @internal For the command line. */
@@ -64,6 +65,8 @@ export type { RetryDecision, RetryOperationOptions, RetryRejectedOptions } from 
 /** @internal For the command line. */
 export { RETRY_OBSTACLE_MESSAGES } from './retry.ts'
 export { retryAll } from './retry-all.ts'
+/** @internal For the command line. */
+export { findRetryCandidates } from './retry-all.ts'
 export type { RetryAllOptions, RetryAllSummary, RetrySum } from './retry-all.ts'
 export type { ReconcileProgress, ReconcileSummary } from '../core/client/internals.ts'
 export type { Attempt, AttemptResult, EntryState } from '../core/model/entry.ts'
@@ -192,16 +195,21 @@ export async function recordEvidence(
   const { calls, journal, receiver } = getInternals(billing)
   calls.assertOpen()
   const entry = await requireEntry(journal, ref)
-  const refund = getRefundFacts(entry)
-  if (refund && ('code' in refund || evidence?.source !== 'decision'))
-    throwInvalid(
-      'evidence',
-      "about a refund must have source: 'decision', and is accepted only while Stripe has given no result",
-    )
+  assertTakesEvidence(entry, evidence)
   return await readOperationOutcome(
     { journal, receiver },
     await applyEvidence({ journal, receiver }, entry, readEvidence(billing, entry, evidence)),
   )
+}
+
+/** @internal For the command line. Returns the entry as {@link recordEvidence} would store it, and changes nothing. */
+export async function previewEvidence(
+  billing: BillingClient,
+  entry: JournalEntry,
+  evidence: EvidenceInput,
+): Promise<JournalEntry> {
+  assertTakesEvidence(entry, evidence)
+  return await simulateEvidence(getInternals(billing), entry, readEvidence(billing, entry, evidence))
 }
 
 /**

@@ -162,6 +162,16 @@ export function listRetryObstacles(
 }
 
 /**
+ * Whether the entry is unbilled usage that has no alert, because its caller saw the rejection. Other kinds do not
+ * count: a customer who was told that a charge failed must not be charged later in bulk.
+ */
+export function isSeenRejection(entry: JournalEntry, revisions: readonly JournalEntry[], nowMs: number): boolean {
+  if (entry.kind !== 'usage' || entry.state !== 'rejected' || entry.notes?.unseen || entry.contradiction) return false
+  const dealtWith: readonly RetryObstacle[] = ['not-retryable', 'replaced', 'acknowledged', 'declined']
+  return !listRetryObstacles(entry, revisions, nowMs).some((obstacle) => dealtWith.includes(obstacle))
+}
+
+/**
  * Whether no request of this entry has left this journal's processes. Orders and refunds record their requests in
  * other ways, and a pruned entry has lost its attempts, so it is `false` for those.
  */

@@ -5,22 +5,30 @@ import type { ClientInternals } from '../core/client/internals.ts'
 import { assertKnownOptions, readMs } from '../core/client/option-readers.ts'
 import { mustBe, RevisionRefusedError } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
+import type { JournalStore } from '../core/journal/store.ts'
 import { isDeliverable } from '../core/model/entry.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
 import { addQuantities } from '../core/model/money.ts'
 import type { Tenants } from '../core/tenants/tenants.ts'
-import { findProblem, RETRY_REASONS } from './alert-rules.ts'
+import { findProblem, isSeenRejection, RETRY_REASONS } from './alert-rules.ts'
 import type { RetryObstacle } from './alert-rules.ts'
 import { findAlerts } from './alerts.ts'
+import type { AlertOptions, EntryAlert } from './alerts.ts'
 import { readRequestedAmounts } from './amounts.ts'
 import { listObstacles, openRetry, readDecision } from './retry.ts'
 import type { RetryDecision, RetryRules } from './retry.ts'
-import { readRevisions, readSource, skipIfUnreadable } from './source.ts'
+import { readRevisions, readSource, scanEntries, skipIfUnreadable } from './source.ts'
 
 /** The options of {@link retryAll}. */
 export interface RetryAllOptions extends RetryDecision {
   /** The alert whose writes are retried. `unknown` takes only those for which no attempt of this journal can have worked. */
   readonly reason: 'expired' | 'rejected' | 'unknown'
+  /**
+   * With the reason `rejected`, `true` also takes usage whose caller saw the rejection, and which so has no alert. That
+   * caller may have billed it in another way, and then the customer is billed twice.
+   * @default `false`
+   */
+  readonly includeSeen?: boolean | undefined
   /** `true`: only returns the counts and sums, and changes nothing. @default `false` */
   readonly dryRun?: boolean | undefined
   /**
@@ -57,6 +65,8 @@ export interface RetryAllSummary {
   readonly sums: readonly RetrySum[]
   /** Entries with this alert that were not retried, including selected ones that changed in the meantime. */
   readonly skipped: readonly { readonly key: string; readonly obstacle: RetryObstacle }[]
+  /** With the reason `rejected`: the usage writes that were left out, because a caller saw the rejection. See `includeSeen`. */
+  readonly leftOut: number
   readonly succeeded: number
   readonly accepted: number
   /** Rejected again. These raise a new alert. */
@@ -73,7 +83,8 @@ export interface RetryAllSummary {
 /**
  * Records a person's decision for all writes with one kind of alert, and sends them again: expired writes, rejections
  * that no caller saw, or writes that passed their key window without being sent. It skips declined cards, acknowledged
- * entries, and everything that may have been billed; {@link RetryObstacle} has the list.
+ * entries, and everything that may have been billed; {@link RetryObstacle} has the list. Rejected usage that a caller
+ * saw is only counted, unless you pass `includeSeen`.
  *
  * It is safe to interrupt, to repeat, and to run in two processes at once. A repeated run also delivers what an
  * earlier one has left waiting.
@@ -91,26 +102,38 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
   const context = readSource(source)
   const { calls, journal, place, settings } = context
   calls.assertOpen()
-  const known = ['by', 'deadlineMs', 'dryRun', 'keys', 'notSentElsewhere', 'onProgress', 'reason', 'signal', 'why']
+  const known = [
+    'by',
+    'deadlineMs',
+    'dryRun',
+    'includeSeen',
+    'keys',
+    'notSentElsewhere',
+    'onProgress',
+    'reason',
+    'signal',
+    'why',
+  ]
   assertKnownOptions(options, known, '')
-  const { reason, dryRun = false, keys, onProgress, signal } = options
+  const { reason, dryRun = false, includeSeen = false, keys, onProgress, signal } = options
   mustBe(RETRY_REASONS.includes(reason), 'reason', "'expired', 'rejected' or 'unknown'")
   mustBe(typeof dryRun === 'boolean', 'dryRun', 'true or false')
+  mustBe(typeof includeSeen === 'boolean', 'includeSeen', 'true or false')
+  mustBe(!includeSeen || reason === 'rejected', 'includeSeen', "left out, unless the reason is 'rejected'")
   const isKeyList = Array.isArray(keys) && keys.every((key) => typeof key === 'string')
   mustBe(keys === undefined || isKeyList, 'keys', 'a list of keys')
   const deadlineMs = readMs(options.deadlineMs, 'deadlineMs', undefined, 1)
   const decision = readDecision(options)
-  const hasAlert = (entry: JournalEntry, revisions: readonly JournalEntry[]): boolean =>
-    findProblem(entry, revisions, journal.clock.nowMs(), 0)?.reason === reason
+  const isSeen = (entry: JournalEntry, revisions: readonly JournalEntry[]): boolean =>
+    reason === 'rejected' && isSeenRejection(entry, revisions, journal.clock.nowMs())
+  const isWanted = (entry: JournalEntry, revisions: readonly JournalEntry[]): boolean =>
+    findProblem(entry, revisions, journal.clock.nowMs(), 0)?.reason === reason ||
+    (includeSeen && isSeen(entry, revisions))
   const findObstacle: RetryRules<RetryObstacle>['findObstacle'] = (entry, revisions) =>
-    listObstacles(context, entry, revisions, decision)[0] ?? (hasAlert(entry, revisions) ? undefined : 'replaced')
+    listObstacles(context, entry, revisions, decision)[0] ?? (isWanted(entry, revisions) ? undefined : 'replaced')
 
-  // The writes that an interrupted run has left waiting are among the undelivered ones.
-  const candidates =
-    keys ??
-    (await findAlerts(journal.store, { ...place, olderThanMs: 0 })).flatMap((alert) =>
-      alert.reason === reason || alert.reason === 'undelivered' ? [alert.key] : [],
-    )
+  const candidates = keys ?? (await findRetryCandidates(journal.store, place, reason)).map(({ key }) => key)
+  let leftOut = 0
   const selected: JournalEntry[] = []
   const skipped: { key: string; obstacle: RetryObstacle }[] = []
   const select = async (key: string): Promise<void> => {
@@ -121,7 +144,8 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
       return
     }
     const revisions = await journal.step('read', (store) => readRevisions(store, entry)).catch(skipIfUnreadable)
-    if (!hasAlert(entry, revisions)) return
+    if (!includeSeen && isSeen(entry, revisions)) leftOut += 1
+    if (!isWanted(entry, revisions)) return
     const obstacle = findObstacle(entry, revisions)
     if (obstacle) skipped.push({ key, obstacle })
     else selected.push(entry)
@@ -152,13 +176,32 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
     keys: selected.map(({ key }) => key),
     sums: sumEntries(selected),
     skipped,
+    leftOut,
     ...counts,
   }
 }
 
+/** Lists the entries that {@link retryAll} has to look at. An entry may be listed twice. */
+export async function findRetryCandidates(
+  store: JournalStore,
+  place: Pick<AlertOptions, 'endpoint' | 'scope'>,
+  reason: RetryAllOptions['reason'],
+): Promise<Pick<EntryAlert, 'endpoint' | 'key' | 'scope'>[]> {
+  // The writes that an interrupted run has left waiting are among the undelivered ones.
+  const found = (await findAlerts(store, { ...place, olderThanMs: 0 })).flatMap((alert) =>
+    alert.reason === reason || alert.reason === 'undelivered'
+      ? [{ endpoint: alert.endpoint, key: alert.key, scope: alert.scope }]
+      : [],
+  )
+  if (reason !== 'rejected') return found
+  for await (const { endpoint, key, scope } of scanEntries(store, { ...place, kind: 'usage', states: ['rejected'] }))
+    found.push({ endpoint, key, scope })
+  return found
+}
+
 type RetryResult =
   | { readonly obstacle: RetryObstacle }
-  | { readonly count: Exclude<keyof RetryAllSummary, 'total' | 'keys' | 'sums' | 'skipped'> }
+  | { readonly count: Exclude<keyof RetryAllSummary, 'total' | 'keys' | 'sums' | 'skipped' | 'leftOut'> }
 
 /** Never rejects. A new rejection is not marked as seen, because a count tells no caller that this money is still owed. */
 async function retryEntry(

@@ -260,6 +260,38 @@ test('leaves a rejection alone that its caller saw', async () => {
   expect(await retry(billing, 'rejected', { notSentElsewhere, keys: [key] })).toMatchObject({ total: 0 })
 })
 
+describe('rejections that a caller saw', () => {
+  const includeSeen = { includeSeen: true, notSentElsewhere }
+
+  test('are counted, and billed once with `includeSeen` if they are usage', async () => {
+    const { billing, receiver } = setUp({ receiver: { faults: [badDeploy(2)] } })
+    await settled(billing.recordUsage(tokens, { operationId: 'op-1' }))
+    await settled(billing.charge(coffee, { operationId: 'op-2' }))
+    const { key } = await settled(billing.charge(coffee, { operationId: 'op-2' }))
+    expect(await retry(billing, 'rejected', { notSentElsewhere })).toMatchObject({ total: 0, leftOut: 1, skipped: [] })
+    expect(await retry(billing, 'rejected', { ...includeSeen, keys: [key] })).toMatchObject({ total: 0 })
+    expect(await retry(billing, 'rejected', { includeSeen: true })).toMatchObject({
+      skipped: [{ obstacle: 'may-be-sent-elsewhere' }],
+    })
+    expect(await retry(billing, 'rejected', includeSeen)).toMatchObject({ total: 1, succeeded: 1, leftOut: 0 })
+    expect(await retry(billing, 'rejected')).toMatchObject({ total: 0, leftOut: 0 })
+    expect(receiver.ledger.effects).toHaveLength(1)
+  })
+
+  test('do not include an alert, whether or not it is acknowledged', async () => {
+    const world = setUp()
+    await CAUSES.rejected(world)
+    expect(await retry(world.billing, 'rejected', { dryRun: true })).toMatchObject({ leftOut: 0 })
+    await acknowledgeAlert(world.journal, (await listAlerts(world))[0]!, note)
+    expect(await retry(world.billing, 'rejected')).toMatchObject({ leftOut: 0 })
+    expect(await retry(world.billing, 'rejected', includeSeen)).toMatchObject({ total: 0, skipped: [] })
+  })
+
+  test('cannot be asked for with another reason', async () => {
+    await expect(retry(setUp().billing, 'expired', includeSeen)).rejects.toMatchObject({ field: 'includeSeen' })
+  })
+})
+
 test('a dry run returns exact sums and changes nothing, and its keys limit the real run', async () => {
   const world = setUp({ receiver: { faults: [badDeploy(4)] } })
   const { billing, journal } = world

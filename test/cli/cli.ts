@@ -25,6 +25,8 @@ export interface RunOptions {
   readonly env?: Readonly<Record<string, string>>
   readonly cwd?: string
   readonly input?: string
+  /** The test has replaced `process.stdin`, so that `-` needs no process of its own. */
+  readonly isStdinMocked?: true
   /** The program to run instead of src/cli/billonce.ts. */
   readonly program?: readonly string[]
 }
@@ -42,8 +44,9 @@ let running: Promise<unknown> = Promise.resolve()
 
 /** Runs a command in this process, which is faster. Spawns a process for stdin, a working directory or a program. */
 export async function billonce(args: readonly string[], options: RunOptions = {}): Promise<CliResult> {
-  const { env, ...ofProcess } = options
-  if (Object.keys(ofProcess).length > 0 || args.includes('-')) return await runAsProcess(args, options)
+  const { env, isStdinMocked, ...ofProcess } = options
+  if (Object.keys(ofProcess).length > 0 || (args.includes('-') && !isStdinMocked))
+    return await runAsProcess(args, options)
   const result = running.then(() => runInProcess(args, env))
   running = result.catch(() => {})
   return await result

@@ -109,6 +109,60 @@ describe.each([['alerts'], ['show', 'op-1']])('the step of `%s` bills', (...sour
   })
 })
 
+describe.each([['alerts'], ['show', 'op-1']])('`%s` names a way to correct the body', (...source) => {
+  test.each(['shared', 'local'] as const)('with %s operation IDs', async (operationIds) => {
+    const world = await setUp()
+    await rejectUsage(world, { operationIds })
+    world.api.faults.add(badDeploy())
+    travel(HOUR_MS)
+    await world.run('retry', 'op-1', '--by', 'Ada', '--why', 'fixed', '--not-sent-elsewhere')
+    travel(HOUR_MS)
+    const step = (await world.run(...source)).stdout
+    const nth = step.match(/(?<=^ {2}billonce ).*/gm)?.findIndex((command) => command.startsWith('evidence')) ?? -1
+    expect(nth >= 0).toBe(operationIds === 'shared')
+    if (nth >= 0) await world.follow('rejected', { source, nth })
+    const revision = Number(/corrected\sparameters.*\(revision:\s(\d+)\)/s.exec(step)?.[1])
+    const outcome = await world.client({ operationIds }).recordUsage({ ...tokens, quantity: 9 }, { ...op, revision })
+    expect(outcome).toMatchObject({ status: 'succeeded', revision: 3 })
+    expect([await world.listAlerts(), world.api.ledger.effects.length]).toEqual([[], 1])
+  })
+})
+
+describe('usage whose caller saw the rejection', () => {
+  const retryAll = ['retry', '--all', 'rejected', '--by', 'Ada', '--why', 'fixed', '--not-sent-elsewhere']
+  async function rejectSeen(): Promise<World> {
+    const world = await setUp()
+    world.api.faults.add(badDeploy())
+    await world.client().recordUsage(tokens, op)
+    return world
+  }
+
+  test('raises no alert, is counted by `retry --all`, and is billed with the flag', async () => {
+    const { api, listAlerts, run } = await rejectSeen()
+    expect(await listAlerts()).toEqual([])
+    expect(await run(...retryAll)).toMatchObject({
+      code: 0,
+      stdout: expect.stringMatching(/^Left out 1 .*--include-seen\.\n$/s),
+    })
+    expect(jsonLines((await run(...retryAll, '--json')).stdout)).toMatchObject([{ total: 0, leftOut: 1 }])
+    expect(api.ledger.effects).toHaveLength(0)
+    expect(await run(...retryAll, '--include-seen')).toMatchObject({
+      code: 0,
+      stderr: expect.stringContaining('Warning'),
+    })
+    expect((await run(...retryAll)).stdout).toBe('Nothing to retry.\n')
+    expect(api.ledger.effects).toHaveLength(1)
+  })
+
+  test('is shown as not billed, with a step that bills it', async () => {
+    const { api, run } = await rejectSeen()
+    const { stdout } = await run('show', 'op-1')
+    expect(stdout).toMatch(/It is not billed.*\(revision:\s2\)/s)
+    expect(await run(...(/^ {2}billonce (.*)/m.exec(stdout)?.[1]?.split(' ') ?? []))).toMatchObject({ code: 0 })
+    expect(api.ledger.effects).toHaveLength(1)
+  })
+})
+
 test('`alerts` and `show` say that a write was never sent', async () => {
   const world = await setUp()
   await strand(world, 'usage', 3 * DAY_MS)

@@ -78,7 +78,7 @@ async function listFailingWebhooks(flags: GlobalFlags): Promise<readonly Failing
 
 /** Prints one step for all alerts that need the same one. If an alert is alone in that, its commands name it. */
 function formatNextSteps(alerts: readonly Alert[], width: number): string {
-  const placeholders = { ref: '<key>', place: '', isBulk: true }
+  const placeholders = { ref: '<key>', place: '', nextRevision: '<revision + 1>', isBulk: true }
   const urgency = Object.keys(ALERT_NEXT_STEPS)
   const byStep = groupBy(
     alerts.toSorted((a, b) => urgency.indexOf(a.reason) - urgency.indexOf(b.reason)),
@@ -93,7 +93,9 @@ function formatNextSteps(alerts: readonly Alert[], width: number): string {
     }
     const ref = 'source' in alert ? `${quote('source')} ${quote('id')} --account ${quote('account')}` : quote('key')
     const place = ['scope', 'endpoint'].map((name) => (quote(name) === `<${name}>` ? '' : ` --${name} ${quote(name)}`))
-    const step = `${alert.reason} (${formatNumber(group.length)}): ${describeStep(alert, { ref, place: place.join(''), isBulk: true })}`
+    const [revision, ...others] = new Set(group.map(forEntry((one) => String(one.revision + 1))))
+    const nextRevision = revision && others.length === 0 ? revision : placeholders.nextRevision
+    const step = `${alert.reason} (${formatNumber(group.length)}): ${describeStep(alert, { ref, place: place.join(''), nextRevision, isBulk: true })}`
     // The table does not show which of several steps for one reason belongs to an entry.
     const isAmbiguous = alerts.filter(({ reason }) => reason === alert.reason).length > group.length
     if (!isAmbiguous || !step.includes('<key>')) return step

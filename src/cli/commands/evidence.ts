@@ -1,19 +1,25 @@
-/** `evidence`: records a decision, a webhook or a look-up result for an entry. Sends nothing. */
-import { isOrderEntry, parseReceived, recordEvidence } from 'billonce/admin'
-import type { EvidenceInput } from 'billonce/admin'
+/** `evidence`: records a decision, a webhook or a look-up result for one entry or many. Sends nothing. */
+import { isOrderEntry, parseReceived, previewEvidence, readEvidence, recordEvidence } from 'billonce/admin'
+import type { EvidenceInput, EvidenceSource } from 'billonce/admin'
+import type { JournalEntry } from 'billonce/extend'
 import type { Command } from 'commander'
-import { usageError } from '../errors.ts'
+import { CliError, EXIT, toCliFailure, usageError } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
 import { createGroupClient, withClient } from '../groups.ts'
 import { readTextFile } from '../input/files.ts'
 import { addRefArgument } from '../input/flags.ts'
 import type { RefOptions } from '../input/flags.ts'
+import { readRefLines } from '../input/ref-lines.ts'
+import type { NamedEntry } from '../input/ref-lines.ts'
 import { resolveRef } from '../journal/find.ts'
-import { printChange } from '../output/print-change.ts'
+import { formatNumber, groupBy, pluralize } from '../output/format.ts'
+import { printError } from '../output/output.ts'
+import { printChange, printChangeLine } from '../output/print-change.ts'
+import { getShownState, isSettled } from '../output/row.ts'
 import { inSession } from '../session.ts'
 import type { Session, SetExitCode } from '../session.ts'
 
-interface EvidenceFlags {
+interface EvidenceFlags extends RefOptions {
   readonly applied?: boolean | undefined
   readonly notApplied?: boolean | undefined
   readonly notFound?: boolean | undefined
@@ -25,11 +31,26 @@ interface EvidenceFlags {
   readonly lookUp?: boolean | undefined
   readonly by?: string | undefined
   readonly why?: string | undefined
+  readonly dryRun?: boolean | undefined
 }
 
+/** What the flags say about every entry. A receipt belongs to one entry, so it is added later. */
+type Finding = Exclude<EvidenceInput, { readonly found: 'applied' }> | (EvidenceSource & { readonly found: 'applied' })
+
+/** An entry with its validated evidence. */
+interface Target {
+  readonly ref: string
+  readonly entry: JournalEntry
+  readonly input: EvidenceInput
+  readonly receiptId: string | undefined
+}
+
+const DRY_RUN_NOTE = 'This was a dry run. Nothing was changed.'
+const ORDER_NOTE = 'The evidence is stored, but the order changes only after stripePayments has checked it with Stripe.'
+
 export function addEvidenceCommand(program: Command, setExitCode: SetExitCode): void {
-  addRefArgument(program.command('evidence'))
-    .description('Record whether an entry took effect. Sends nothing')
+  addRefArgument(program.command('evidence'), '<ref...>')
+    .description('Record whether entries took effect. Sends nothing')
     .option('--applied', 'it took effect; needs the receipt')
     .option('--receipt <json>', `the receipt as the billing API returns it, such as '{"id":"ch_1"}'`)
     .option('--receipt-file <file>', 'the receipt from a file; - for stdin')
@@ -41,6 +62,7 @@ export function addEvidenceCommand(program: Command, setExitCode: SetExitCode): 
     .option('--why <text>', 'for a decision: the reason; one line of up to 255 characters')
     .option('--webhook', 'the source is a webhook with a verified signature, not a decision')
     .option('--look-up', 'the source is a look-up at the billing API, not a decision')
+    .option('--dry-run', 'print what would happen, and change nothing')
     .addHelpText(
       'after',
       `
@@ -48,32 +70,161 @@ A receipt that differs from the request is rejected, and so is --not-applied
 while an attempt may still be running. Evidence against a settled entry is kept,
 and the entry is shown as contradicted until you record a decision.
 
+For many entries, pass several, or - to read one from each line of stdin. A line
+may also be JSON with a "key", as list --json and alerts --json print it. With
+--applied, each line needs its own "receipt". An entry that is not found, refuses
+the evidence or has a conflicting result is reported, and the others are still
+recorded. The exit code is the highest of all entries. It is safe to repeat.
+
 Examples:
   $ billonce evidence charge:order-991 --applied --receipt '{"id":"ch_1"}' \\
       --by ana --why 'found in the dashboard'
   $ billonce evidence 1f0c2a9b --not-applied --by ana --why 'ticket 4711'
-  $ billonce evidence 1f0c2a9b --look-up --applied --receipt-file ch_1.json`,
+  $ billonce evidence 1f0c2a9b --look-up --applied --receipt-file ch_1.json
+  $ billonce list --state unknown --kind usage --json |
+      billonce evidence - --not-applied --by ana --why 'outage' --dry-run
+  $ echo '{"key":"1f0c2a9b","receipt":{"id":"ev_1"}}' |
+      billonce evidence - --applied --look-up`,
     )
     .action(inSession('writes', evidence, setExitCode))
 }
 
-async function evidence(
-  { store, config, out }: Session,
-  flags: RefOptions & EvidenceFlags,
-  [ref = '']: readonly string[],
-): Promise<ExitCode> {
+async function evidence(session: Session, flags: EvidenceFlags, refs: readonly string[]): Promise<ExitCode> {
+  const { store, config, out } = session
+  const [ref = ''] = refs
+  if (refs.length > 1 || ref === '-') return await recordForMany(session, flags, refs)
   const entry = await resolveRef(store, ref, flags)
-  const input = await readEvidenceFlags(flags)
-  await withClient(createGroupClient(entry, store, config), (client) =>
-    recordEvidence(client, { key: entry.key }, input),
-  )
-  const code = await printChange(store, entry, entry.key, out)
-  if (isOrderEntry(entry))
-    out.note('The evidence is stored, but the order changes only after stripePayments has checked it with Stripe.')
+  const finding = readFinding(flags)
+  const input = finding.found === 'applied' ? { ...finding, receipt: await readReceiptFlags(flags) } : finding
+  const code = await withClient(createGroupClient(entry, store, config), async (client) => {
+    if (flags.dryRun)
+      return await printChangeLine(entry, await previewEvidence(client, entry, input), out, { isDryRun: true })
+    await recordEvidence(client, { key: entry.key }, input)
+    return await printChange(store, entry, entry.key, out)
+  })
+  if (flags.dryRun) out.note(DRY_RUN_NOTE)
+  else if (isOrderEntry(entry)) out.note(ORDER_NOTE)
   return code
 }
 
-async function readEvidenceFlags(flags: EvidenceFlags): Promise<EvidenceInput> {
+/** Checks the whole input before it writes. After that, an entry that fails does not stop the others. */
+async function recordForMany(session: Session, flags: EvidenceFlags, refs: readonly string[]): Promise<ExitCode> {
+  const { store, config, out } = session
+  const isDryRun = flags.dryRun === true
+  const requests = await readRequests(flags, refs)
+  let exitCode: ExitCode = EXIT.ok
+  let failed = 0
+  const raiseExitCode = (code: ExitCode): void => {
+    if (code > exitCode) exitCode = code
+  }
+  const reportFailure = (ref: string, error: unknown): void => {
+    const failure = toCliFailure(error)
+    if (!failure || failure.exitCode === EXIT.journal) throw error
+    const message = out.json ? failure.message : `${ref}: ${failure.message}`
+    printError(out.json, { ...failure, message, details: { ...failure.details, ref } })
+    failed += 1
+    raiseExitCode(failure.exitCode)
+  }
+
+  const targets: Target[] = []
+  for (const { ref, endpoint, input } of requests) {
+    try {
+      const entry = await resolveRef(store, ref, { ...flags, endpoint: flags.endpoint ?? endpoint })
+      const read = await withClient(createGroupClient(entry, store, config), async (client) =>
+        readEvidence(client, entry, input),
+      )
+      targets.push({ ref, entry, input, receiptId: read.found === 'applied' ? read.receipt.id : undefined })
+    } catch (error) {
+      reportFailure(ref, error)
+    }
+  }
+
+  const results: JournalEntry[] = []
+  for (const { ref, entry: listed, input } of deduplicate(targets)) {
+    try {
+      // Reload it, because a webhook or a look-up may have settled it while the others were recorded.
+      const entry = (await store.get(listed.endpoint, listed.key)) ?? listed
+      const after = await withClient(createGroupClient(entry, store, config), async (client) => {
+        const preview = await previewEvidence(client, entry, input)
+        assertNotOverruled(entry, preview)
+        if (isDryRun) return preview
+        await recordEvidence(client, { key: entry.key }, input)
+        return (await store.get(entry.endpoint, entry.key)) ?? entry
+      })
+      raiseExitCode(await printChangeLine(entry, after, out, { isDryRun }))
+      results.push(after)
+    } catch (error) {
+      reportFailure(ref, error)
+    }
+  }
+
+  out.note(
+    `${isDryRun ? 'Would record' : 'Recorded'} evidence for ${pluralize(results.length, 'entry')}${failed > 0 ? `, but not for ${formatNumber(failed)} more` : ''}.`,
+  )
+  if (isDryRun) out.note(DRY_RUN_NOTE)
+  else if (results.some(isOrderEntry)) out.note(ORDER_NOTE)
+  if (!isDryRun && results.some(({ state }) => state !== 'succeeded'))
+    out.note('billonce alerts has the next step for the writes that are not billed.')
+  return exitCode
+}
+
+/** Pairs each reference with its evidence. The reference `-` stands for the lines of stdin. */
+async function readRequests(
+  flags: EvidenceFlags,
+  refs: readonly string[],
+): Promise<(NamedEntry & { readonly input: EvidenceInput })[]> {
+  const finding = readFinding(flags)
+  const hasReceiptFlag = (flags.receipt ?? flags.receiptFile) !== undefined
+  const named: NamedEntry[] = [
+    ...refs.filter((ref) => ref !== '-').map((ref) => ({ ref })),
+    ...(refs.includes('-') ? await readRefLines() : []),
+  ]
+  if (finding.found !== 'applied') {
+    if (named.some(({ receipt }) => receipt)) throw usageError('A receipt needs --applied. Nothing was changed.')
+    return named.map((one) => ({ ...one, input: finding }))
+  }
+  const flagReceipt = hasReceiptFlag && named.length === 1 ? await readReceiptFlags(flags) : undefined
+  return named.map(({ receipt, ...one }) => {
+    const own = hasReceiptFlag && receipt ? undefined : (receipt ?? flagReceipt)
+    if (own) return { ...one, input: { ...finding, receipt: own } }
+    throw usageError(
+      'Each entry needs its own receipt. Instead of --receipt or --receipt-file, pass - and one line for each entry on stdin: {"key":"<key>","receipt":{"id":"<id>"}}. Nothing was changed.',
+    )
+  })
+}
+
+/** Drops repeated entries. Throws if the input gives one receipt to two entries, or two receipts to one entry. */
+function deduplicate(targets: readonly Target[]): Target[] {
+  const byEntry = groupBy(targets, ({ entry }) => JSON.stringify([entry.endpoint, entry.key]))
+  const unique = [...byEntry.values()].map(([first, ...repeats]) => {
+    if (repeats.every(({ receiptId }) => receiptId === first.receiptId)) return first
+    throw usageError(`The input has two receipts for ${first.ref}. Nothing was changed.`)
+  })
+  const withReceipt = unique.filter(({ receiptId }) => receiptId !== undefined)
+  const byReceipt = groupBy(withReceipt, ({ entry, receiptId }) =>
+    JSON.stringify([entry.endpoint, entry.scope, entry.kind, receiptId]),
+  )
+  for (const [first, second] of byReceipt.values())
+    if (second)
+      throw usageError(
+        `${first.ref} and ${second.ref} have the same receipt, but each write has its own. Nothing was changed.`,
+      )
+  return unique
+}
+
+/** A list that is out of date or not filtered must not contradict or overrule the results of settled entries. */
+function assertNotOverruled(before: JournalEntry, after: JournalEntry): void {
+  const isOverruled = isSettled(before.state) && after.state !== before.state
+  if (before.contradiction || after.contradiction || isOverruled) {
+    throw new CliError(
+      EXIT.refused,
+      'ERR_EVIDENCE_REFUSED',
+      `It is ${getShownState(before)}, and this evidence conflicts with a recorded result. To record it anyway, pass this entry alone, as an argument.`,
+    )
+  }
+}
+
+function readFinding(flags: EvidenceFlags): Finding {
   const found = [flags.applied && '--applied', flags.notApplied && '--not-applied', flags.notFound && '--not-found']
   if (found.filter(Boolean).length !== 1) {
     throw usageError('Pass exactly one of --applied, --not-applied and --not-found.')
@@ -84,18 +235,13 @@ async function readEvidenceFlags(flags: EvidenceFlags): Promise<EvidenceInput> {
   }
   if (!flags.notApplied && flags.code !== undefined) throw usageError('--code needs --not-applied.')
   if (!flags.notFound && flags.conclusive) throw usageError('--conclusive needs --not-found.')
-  if (flags.applied) return { ...source, found: 'applied', receipt: await readReceiptFlags(flags) }
+  if (flags.applied) return { ...source, found: 'applied' }
   if (flags.notApplied) return { ...source, found: 'not-applied', code: flags.code }
   if (source.source !== 'look-up') throw usageError('--not-found needs --look-up.')
   return { ...source, found: 'nothing', conclusive: flags.conclusive === true }
 }
 
-function readSourceFlags({
-  webhook,
-  lookUp,
-  by,
-  why,
-}: EvidenceFlags): { source: 'webhook' | 'look-up' } | { source: 'decision'; by: string; why: string } {
+function readSourceFlags({ webhook, lookUp, by, why }: EvidenceFlags): EvidenceSource {
   if (webhook && lookUp) throw usageError('Pass --webhook or --look-up, not both.')
   if (webhook || lookUp) {
     if (by !== undefined || why !== undefined) {

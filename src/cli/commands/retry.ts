@@ -1,7 +1,7 @@
 /** `retry`: sends a rejected, expired or never-sent entry again, or all that have one kind of alert. */
 import { createInterface } from 'node:readline/promises'
 import {
-  findAlerts,
+  findRetryCandidates,
   isRefundEntry,
   readRevisions,
   RETRY_OBSTACLE_MESSAGES,
@@ -9,7 +9,7 @@ import {
   retryOperation,
   retryRejected,
 } from 'billonce/admin'
-import type { EntryAlert, RetryAllOptions, RetryAllSummary, RetryDecision, RetrySum } from 'billonce/admin'
+import type { RetryAllOptions, RetryAllSummary, RetryDecision, RetrySum } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
 import { Option } from 'commander'
 import type { Command } from 'commander'
@@ -44,10 +44,14 @@ import type { Session, SetExitCode } from '../session.ts'
 
 interface RetryFlags extends RefOptions, SendFlags, Partial<RetryDecision> {
   readonly all?: RetryAllOptions['reason']
+  readonly includeSeen?: true
   readonly dryRun?: true
   readonly yes?: true
   readonly deadline?: number
 }
+
+const SEEN_WARNING =
+  'Warning: --include-seen takes usage whose callers saw the rejection. If they have billed it in another way, the customer is billed twice.'
 
 export function addRetryCommand(program: Command, setExitCode: SetExitCode): void {
   addSendFlags(addRefArgument(program.command('retry'), '[ref]'))
@@ -62,6 +66,7 @@ export function addRetryCommand(program: Command, setExitCode: SetExitCode): voi
     .option('--by <who>', 'the person who decides')
     .option('--why <text>', 'the reason; one line of up to 255 characters')
     .option('--not-sent-elsewhere', 'state that no other device or lost journal has sent the same operation IDs')
+    .option('--include-seen', 'with --all rejected: also usage whose caller saw the rejection')
     .option('--dry-run', 'with --all: print the counts and sums, and change nothing')
     .option('-y, --yes', 'with --all: do not ask for confirmation in a terminal')
     .option('--deadline <duration>', 'time limit for all attempts of one entry (default: 60s)', parseDurationArg)
@@ -76,6 +81,9 @@ Without them, only a rejection that is known to cover all devices is retried.
 billed. It is safe to interrupt and to repeat. If it is false that no other
 device has sent an ID, --not-sent-elsewhere bills the customer twice.
 
+A rejection that a caller saw has no alert. --all rejected counts such usage, and
+--include-seen sends it. Check first that no caller has billed it in another way.
+
 ${CREDENTIALS_HELP}
 
 Examples:
@@ -89,8 +97,9 @@ Examples:
 }
 
 async function retry(session: Session, flags: RetryFlags, [ref]: readonly string[]): Promise<ExitCode> {
-  const { all, by, why, notSentElsewhere, dryRun } = flags
+  const { all, by, why, notSentElsewhere, includeSeen, dryRun } = flags
   assertRefOrAll(ref, flags)
+  if (includeSeen && all !== 'rejected') throw usageError('--include-seen needs --all rejected.')
   const decision = by === undefined || why === undefined ? undefined : { by, why, notSentElsewhere }
   if (!decision && !dryRun && (all ?? by ?? why ?? notSentElsewhere) !== undefined)
     throw usageError('This retry needs --by (who decides) and --why (the reason). The journal keeps both.')
@@ -100,7 +109,7 @@ async function retry(session: Session, flags: RetryFlags, [ref]: readonly string
     return await retryEntry(session, await resolveRef(session.store, ref ?? '', flags), flags, sending, decision)
   }
   // A dry run stores no decision, so it needs no name.
-  const options = { reason: all, by: by ?? 'dry run', why: why ?? 'dry run', notSentElsewhere }
+  const options = { reason: all, by: by ?? 'dry run', why: why ?? 'dry run', notSentElsewhere, includeSeen }
   return await retryAlerts(session, flags, sending, options)
 }
 
@@ -156,7 +165,13 @@ async function retryAlerts(
     ({ scope, endpoint, plan }) => plan?.sums.map((sum) => ({ scope, endpoint, ...sum })) ?? [],
   )
   const skipped = plans.flatMap(({ plan }) => plan?.skipped ?? [])
-  if (!out.json) await out.print(total === 0 ? 'Nothing to retry.' : formatSums(sums, out))
+  const leftOut = plans.reduce((sum, { plan }) => sum + (plan?.leftOut ?? 0), 0)
+  if (!out.json) {
+    if (total > 0) await out.print(formatSums(sums, out))
+    if (leftOut > 0) await out.print(wrapText(describeLeftOut(leftOut), out.textWidth))
+    if (total + leftOut === 0) await out.print('Nothing to retry.')
+  }
+  if (flags.includeSeen && total > 0) out.warn(wrapText(SEEN_WARNING, out.json ? Infinity : out.textWidth))
   noteSkippedEntries(skipped, out)
   noteSkippedGroups(elsewhere, out)
   const willSend = total > 0 && !flags.dryRun
@@ -174,6 +189,7 @@ async function retryAlerts(
         const {
           keys: _keys,
           sums: _sums,
+          leftOut: _leftOut,
           ...summary
         } = await retryAll(client, {
           ...options,
@@ -187,7 +203,15 @@ async function retryAlerts(
   skipped.push(...skippedLater)
   const counts = { ...sumCounts(results, DELIVERY_COUNTS), total }
   if (out.json)
-    await out.printJson({ dryRun: flags.dryRun === true, ...counts, sums, skipped, isInterrupted, groups: results })
+    await out.printJson({
+      dryRun: flags.dryRun === true,
+      ...counts,
+      leftOut,
+      sums,
+      skipped,
+      isInterrupted,
+      groups: results,
+    })
   else if (willSend) await out.print(`\n${formatSummaryTable(results, DELIVERY_COUNTS, out)}`)
   noteSkippedEntries(skippedLater, out)
   if (flags.dryRun) out.note('This was a dry run. Nothing was changed.')
@@ -197,6 +221,8 @@ async function retryAlerts(
     )
   const failures = counts.rejected + counts.canceled + counts.unknown
   if (failures + skipped.length > 0) out.note('billonce alerts has the next step for the writes that are not billed.')
+  if (flags.includeSeen && skipped.length > 0)
+    out.note('For those without an alert, run billonce list --state rejected, and then billonce show.')
   if (isInterrupted) return EXIT.interrupted
   // Entries that this command never takes, such as declined cards, do not make a run fail that has billed all others.
   const isLeft = ({ obstacle }: RetryAllSummary['skipped'][number]): boolean =>
@@ -213,12 +239,8 @@ async function planRetries(
   options: RetryAllOptions,
 ): Promise<(CountedGroup & { readonly plan: RetryAllSummary | undefined })[]> {
   const { endpoint, scope = sending.owner?.scope } = resolveGroupFilter(flags, config)
-  // The writes that an interrupted run has left waiting are among the undelivered ones.
-  const alerts = (await findAlerts(store, { endpoint, scope, olderThanMs: 0 })).filter(
-    (alert): alert is EntryAlert => alert.reason === options.reason || alert.reason === 'undelivered',
-  )
   const getId = (place: GroupFilter): string => JSON.stringify([place.endpoint, place.scope])
-  const byGroup = groupBy(alerts, getId)
+  const byGroup = groupBy(await findRetryCandidates(store, { endpoint, scope }, options.reason), getId)
   const plans = []
   for (const group of await countGroups(store, { endpoint, scope })) {
     const keys = byGroup.get(getId(group))?.map(({ key }) => key)
@@ -230,6 +252,10 @@ async function planRetries(
     plans.push({ ...group, count: plan?.total ?? 0, plan })
   }
   return plans
+}
+
+function describeLeftOut(count: number): string {
+  return `Left out ${pluralize(count, 'rejected usage write')} that a caller saw. Such usage is not billed and has no alert, but its caller may have billed it in another way. If not, add --include-seen.`
 }
 
 function formatSums(sums: readonly (RetrySum & { readonly scope: string })[], out: Output): string {

@@ -38,6 +38,8 @@ export interface StepTarget {
   readonly ref: string
   /** The flags that select the scope and endpoint, each with a leading space. */
   readonly place: string
+  /** The revision that a call with corrected parameters opens, or a placeholder. */
+  readonly nextRevision: string
   /** Whether to advise `retry --all` where it works. */
   readonly isBulk: boolean
 }
@@ -98,7 +100,8 @@ const BEFORE_EVIDENCE: Readonly<Record<string, string>> = {
   'may-predate-journal': 'A lost journal may have billed it. Search the billing API for the order or job.',
 }
 
-function describeRetry(alert: EntryAlert, { ref, place, isBulk }: StepTarget): string {
+function describeRetry(alert: EntryAlert, target: StepTarget): string {
+  const { ref, place, isBulk } = target
   const has = (...obstacles: RetryObstacle[]): boolean => obstacles.some((one) => alert.retryObstacles?.includes(one))
   const acknowledge = `\n  billonce acknowledge ${ref} ${SIGNED}`
   const neverSent = alert.neverSent ? 'This journal never sent it. ' : ''
@@ -120,7 +123,24 @@ function describeRetry(alert: EntryAlert, { ref, place, isBulk }: StepTarget): s
   if (has('acknowledged'))
     return `${meaning} An earlier alert was acknowledged, so it may be billed in another way.${check} Record that, or send it:${acknowledge}${retryOne}`
   const retryAllOfThem = `\n  billonce retry --all ${alert.reason}${place} ${SIGNED}${flag}`
-  return `${meaning} Fix the cause.${check} Then send it:${isBulk ? retryAllOfThem : `${retryOne}\nOr, to leave it unbilled:${acknowledge}`}`
+  const correct = alert.reason === 'rejected' ? `\n${describeCorrection(target, flag !== '')}` : ''
+  return `${meaning} Fix the cause.${check} Then send it:${isBulk ? retryAllOfThem : `${retryOne}\nOr, to leave it unbilled:${acknowledge}`}${correct}`
+}
+
+/**
+ * The way out for a rejected write whose stored body is wrong, and which a retry would only send again.
+ *
+ * @param needsEvidence the client opens no revision while another device may have succeeded with this one
+ */
+export function describeCorrection(
+  { ref, nextRevision }: Pick<StepTarget, 'ref' | 'nextRevision'>,
+  needsEvidence: boolean,
+): string {
+  // The meter is part of the operation's identity, so a call with another one does not replace this entry.
+  const call = `If the stored body itself is wrong, a retry fails again. Repeat the call in your application with corrected parameters, the same operationId, and the next revision (revision: ${nextRevision}). Another meter makes it another operation, so do not retry this one then, and acknowledge any alert that it has.`
+  return needsEvidence
+    ? `${call} Before that call, record that no other device has billed it:\n  billonce evidence ${ref} --not-applied ${SIGNED}`
+    : call
 }
 
 function listEvidenceCommands(ref: string): string {

@@ -1,11 +1,11 @@
 /** Explains an entry's state in plain English, and suggests the next step. */
-import { findEntryAlert, isNeverSent, isOrderEntry, isRefundEntry } from 'billonce/admin'
+import { findEntryAlert, isNeverSent, isOrderEntry, isRefundEntry, listRetryObstacles } from 'billonce/admin'
 import { explainReceipt } from 'billonce/extend'
 import type { JournalEntry, PendingReason, SendingReason, UnknownReason } from 'billonce/extend'
 import { escapeControls, formatIsoTime, formatRelativeTime, quoteForShell } from '../output/format.ts'
 import { getShownState, readSdkDecline, readSdkProgress } from '../output/row.ts'
 import type { ShownState } from '../output/row.ts'
-import { describeStep, isSdkWrite, ONLY_APPLICATION_SENDS, SIGNED } from './alert.ts'
+import { describeCorrection, describeStep, isSdkWrite, ONLY_APPLICATION_SENDS, SIGNED } from './alert.ts'
 import { explainOrder } from './order.ts'
 import { explainRefund } from './refund.ts'
 
@@ -144,7 +144,7 @@ export function suggestNextStep(entry: JournalEntry, revisions: readonly Journal
   // An acknowledgment ends the alert of an open entry, but the step that settles the entry stays the same.
   const isUnsettled = entry.state === 'unknown' || entry.contradiction !== null
   const alert = findEntryAlert(isUnsettled ? { ...entry, notes: undefined } : entry, revisions, nowMs)
-  const step = alert && describeStep(alert, { ref, place: '', isBulk: false })
+  const step = alert && describeStep(alert, { ref, place: '', nextRevision: String(entry.revision + 1), isBulk: false })
   const urgentReasons = ['contradicted', 'paid-twice', 'payment-failed', 'refund-failed', 'still-processing']
   if (step && urgentReasons.includes(alert.reason)) return step
   if (isRefundEntry(entry)) return explainRefund(entry).nextStep
@@ -173,13 +173,35 @@ export function suggestNextStep(entry: JournalEntry, revisions: readonly Journal
         ? `Let the customer finish the required step. A webhook or billonce reconcile then settles it.`
         : `Wait for the server to finish. A webhook or billonce reconcile settles it.`
     case 'rejected':
-      if (revisions.some(({ revision }) => revision > entry.revision)) return 'Nothing. It has a later revision.'
-      return entry.request.body === null
-        ? 'Nothing. For another try, make a new call with the next revision.'
-        : `Nothing. If the rejection was a mistake, such as after a bad deploy, send it again as the next revision:\n  billonce retry ${ref} ${SIGNED}`
+      return suggestAfterRejection(entry, revisions, ref, nowMs)
     case 'canceled':
       return 'Nothing. If it is needed after all, call it again in the application (with reopen: true if a person canceled it).'
     default:
       return 'Nothing.'
   }
+}
+
+/** The step for a rejection that has no alert, because a caller saw it or a person has dealt with it. */
+function suggestAfterRejection(
+  entry: JournalEntry,
+  revisions: readonly JournalEntry[],
+  ref: string,
+  nowMs: number,
+): string {
+  if (revisions.some(({ revision }) => revision > entry.revision)) return 'Nothing. It has a later revision.'
+  const obstacles = new Set(listRetryObstacles(entry, revisions, nowMs))
+  if (obstacles.has('replaced') || obstacles.has('may-have-worked'))
+    return 'See the earlier revisions. One of them has or may have taken effect.'
+  if (obstacles.has('not-retryable'))
+    return 'It is not billed. For another try, make a new call with the next revision.'
+  const dealtWith = obstacles.has('acknowledged')
+    ? 'Its alert was acknowledged, so someone'
+    : 'It has no alert, because its caller saw the rejection and'
+  const meaning = `It is not billed. ${dealtWith} may have billed it in another way.`
+  if (obstacles.has('too-late')) return `${meaning} The server does not accept an event this old.`
+  const isShared = obstacles.has('may-be-sent-elsewhere')
+  const check = isShared ? ', and no other device or lost journal has sent the same operation ID' : ''
+  const retry = `${meaning} If it is still owed${check}, fix the cause and send it again:\n  billonce retry ${ref} ${SIGNED}${isShared ? ' --not-sent-elsewhere' : ''}`
+  if (obstacles.has('declined')) return retry
+  return `${retry}\n${describeCorrection({ ref, nextRevision: String(entry.revision + 1) }, isShared)}`
 }

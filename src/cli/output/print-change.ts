@@ -8,9 +8,9 @@ import { readJournalClock } from '../journal/open.ts'
 import { paintState } from './entry-table.ts'
 import { escapeControls, wrapText } from './format.ts'
 import type { Output } from './output.ts'
-import { toEntryRow } from './row.ts'
+import { getShownState, toEntryRow } from './row.ts'
 
-/** Prints an entry's state after a change, and returns the exit code for that state. */
+/** Prints an entry's state after a change with the next step, and returns the exit code for that state. */
 export async function printChange(
   store: JournalStore,
   before: JournalEntry,
@@ -18,28 +18,41 @@ export async function printChange(
   out: Output,
 ): Promise<ExitCode> {
   const after = (await store.get(before.endpoint, key)) ?? before
+  const code = await printChangeLine(before, after, out)
+  if (out.json) return code
+  const contradiction = explainContradiction(after)
+  if (contradiction) out.note(wrapText(contradiction, out.textWidth))
+  if (!['succeeded', 'canceled'].includes(getShownState(after))) {
+    const step = suggestNextStep(after, await readRevisions(store, after), readJournalClock(store))
+    out.note(wrapText(`Next: ${step}`, out.textWidth))
+  }
+  return code
+}
+
+/** Prints an entry's state after a change as one line, and returns the exit code for that state. */
+export async function printChangeLine(
+  before: JournalEntry,
+  after: JournalEntry,
+  out: Output,
+  { isDryRun = false } = {},
+): Promise<ExitCode> {
   const row = toEntryRow(after)
-  if (out.json) await out.printJson({ ...row, changed: after.key !== before.key || after.version !== before.version })
+  const changed = after.key !== before.key || after.version !== before.version
+  if (out.json) await out.printJson({ ...row, changed, ...(isDryRun && { dryRun: true }) })
   else {
-    const previousState = toEntryRow(before).state
-    const isSame = after.key === before.key && previousState === row.state
+    const isSame = after.key === before.key && getShownState(before) === row.state
     const receipt = row.receiptId === null ? '' : `, receipt ${escapeControls(row.receiptId)}`
     const reason = row.reason === null ? '' : ` (${escapeControls(row.reason)})`
-    const verb = isSame ? (after.version === before.version ? 'is already' : 'is still') : 'is now'
+    const [stays, becomes] = isDryRun ? ['would stay', 'would become'] : ['is still', 'is now']
+    const verb = changed ? (isSame ? stays : becomes) : 'is already'
     await out.print(
       `${escapeControls(`${row.kind}:${row.operationId}`)} revision ${row.revision} ${verb} ${paintState(row.state, row.state, out)}${reason}${receipt}.`,
     )
-    const contradiction = explainContradiction(after)
-    if (contradiction) out.note(wrapText(contradiction, out.textWidth))
-    if (row.state !== 'succeeded' && row.state !== 'canceled') {
-      const step = suggestNextStep(after, await readRevisions(store, after), readJournalClock(store))
-      out.note(wrapText(`Next: ${step}`, out.textWidth))
-    }
   }
   return isOrderEntry(after) ||
     row.state === 'succeeded' ||
     row.state === 'canceled' ||
-    (row.state === 'rejected' && before.key === key)
+    (row.state === 'rejected' && before.key === after.key)
     ? EXIT.ok
     : EXIT.attention
 }

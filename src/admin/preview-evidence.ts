@@ -1,0 +1,42 @@
+/** Tells what evidence would do to an entry, for a dry run. */
+import { getRefundFacts } from '../backend/stripe/refund/state.ts'
+import type { WriteContext } from '../core/client/internals.ts'
+import { describeOperation, EvidenceRefusedError, throwInvalid } from '../core/errors.ts'
+import { toEntryGlimpse } from '../core/model/entry.ts'
+import type { JournalEntry } from '../core/model/entry.ts'
+import type { Evidence, EvidenceSource } from '../core/model/evidence.ts'
+import { judgeEvidence } from '../core/model/judgement.ts'
+import { advance } from '../core/model/transitions.ts'
+
+/** @throws {InvalidInputError} the entry is a refund, and takes no such evidence */
+export function assertTakesEvidence(entry: JournalEntry, evidence: EvidenceSource | undefined): void {
+  const refund = getRefundFacts(entry)
+  if (refund && ('code' in refund || evidence?.source !== 'decision'))
+    throwInvalid(
+      'evidence',
+      "about a refund must have source: 'decision', and is accepted only while Stripe has given no result",
+    )
+}
+
+/**
+ * Returns the entry as `applyEvidence` would store it. Writes nothing, and emits no event.
+ *
+ * @throws {EvidenceRefusedError} the evidence is not acceptable, or not yet
+ */
+export async function simulateEvidence(
+  { journal, receiver }: WriteContext,
+  entry: JournalEntry,
+  evidence: Evidence,
+): Promise<JournalEntry> {
+  const nowMs = journal.clock.nowMs()
+  const rules = receiver.findDialect(entry)?.lookUp ?? { misses: Infinity, delayMs: Infinity }
+  const claim = (await journal.isHolderGone(entry)) ? null : entry.claim
+  const judgement = judgeEvidence({ ...entry, claim }, evidence, rules, nowMs)
+  if ('refuse' in judgement) {
+    const { refuse: reason, retryAfterMs } = judgement
+    const details = { reason, retryAfterMs, entry: toEntryGlimpse(entry) }
+    throw new EvidenceRefusedError(`${describeOperation(entry)} would not take the evidence: ${reason}.`, details)
+  }
+  const { take } = judgement
+  return take === 'nothing' ? entry : advance(entry, { kind: 'evidence', evidence, take }, nowMs)
+}

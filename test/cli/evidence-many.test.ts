@@ -1,0 +1,141 @@
+/** `evidence` for many entries at once, after an outage has left usage `unknown`. */
+import { Readable } from 'node:stream'
+import { createBillingClient } from 'billonce'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { createFakeApi, savedFailure } from 'billonce/testing'
+import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { BASE_URL, billonce, jsonLines, SCOPE, temporaryFolder } from './cli.ts'
+import type { CliResult, Folder } from './cli.ts'
+
+const signed = ['--by', 'ana', '--why', 'outage']
+const notApplied = ['--not-applied', ...signed]
+const applied = ['--applied', ...signed]
+const UNCHANGED = ['unknown', 'unknown', 'unknown', 'succeeded']
+let folder: Folder
+let keys: string[]
+
+function run(args: readonly string[], input = ''): Promise<CliResult> {
+  vi.spyOn(process, 'stdin', 'get').mockReturnValue(Readable.from([Buffer.from(input)]) as never)
+  return billonce([...args, '--journal', folder.file('journal.sqlite')], { isStdinMocked: true })
+}
+const list = async (...filter: string[]): Promise<string> =>
+  (await run(['list', '--sort', 'oldest', '--json', ...filter])).stdout
+const listStates = async (): Promise<unknown[]> => jsonLines(await list()).map((row) => row['state'])
+const withReceipts = (...lines: [key: string, id: string][]): string =>
+  lines.map(([key, id]) => JSON.stringify({ key, receipt: { id } })).join('\n')
+
+beforeEach(async () => {
+  vi.useFakeTimers({ toFake: ['Date'], shouldAdvanceTime: true, advanceTimeDelta: 5 })
+  folder = temporaryFolder()
+  const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
+  const { fetch } = createFakeApi({
+    faults: [savedFailure(500, { when: ({ body }) => !body.includes('"quantity":2') })],
+  })
+  const billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch, retry: { baseDelayMs: 0 } })
+  keys = []
+  for (const operationId of ['job-1', 'job-2', 'job-3', 'billed']) {
+    keys.push(
+      (await billing.recordUsage({ meter: 'km', quantity: operationId === 'billed' ? 2 : 1 }, { operationId })).key,
+    )
+    vi.setSystemTime(Date.now() + 10)
+  }
+  await billing.close()
+  await journal.close()
+  vi.setSystemTime(Date.now() + 3_600_000)
+})
+afterEach(() => {
+  vi.useRealTimers()
+  vi.restoreAllMocks()
+  folder.remove()
+})
+
+test('records each entry once, however it is named', async () => {
+  const { code, stdout } = await run(['evidence', 'job-1', keys[0]!, '-', ...notApplied], `\r\n${keys[1]}\r\n`)
+  expect([code, stdout]).toEqual([
+    0,
+    'usage:job-1 revision 1 is now rejected (not-applied).\nusage:job-2 revision 1 is now rejected (not-applied).\n',
+  ])
+  expect(await listStates()).toEqual(['rejected', 'rejected', 'unknown', 'succeeded'])
+})
+
+test.each([[['list', '--state', 'unknown']], [['alerts']]])(
+  'reads the JSON of %j, and is safe to repeat',
+  async (source) => {
+    const { stdout: input } = await run([...source, '--json'])
+    const { code, stdout } = await run(['evidence', '-', ...notApplied, '--json'], input)
+    expect([code, jsonLines(stdout)]).toMatchObject([
+      0,
+      Array.from({ length: 3 }, () => ({ state: 'rejected', changed: true })),
+    ])
+    expect(await run(['evidence', '-', ...notApplied], input)).toMatchObject({ code: 0 })
+  },
+)
+
+test('reports an unknown key, and records the others', async () => {
+  const { code, stderr } = await run(['evidence', 'job-1', 'typo', 'job-3', ...notApplied, '--json'])
+  expect([code, jsonLines(stderr)]).toMatchObject([4, [{ error: { code: 'ERR_NOT_FOUND', ref: 'typo' } }]])
+  expect(await listStates()).toEqual(['rejected', 'unknown', 'rejected', 'succeeded'])
+})
+
+test('does not contradict a success in an unfiltered list', async () => {
+  expect(await run(['evidence', '-', ...notApplied], await list())).toMatchObject({ code: 5 })
+  expect(await listStates()).toEqual(['rejected', 'rejected', 'rejected', 'succeeded'])
+})
+
+test('does not overrule a recorded result', async () => {
+  await run(['evidence', 'job-1', ...notApplied])
+  const before = await list()
+  expect(await run(['evidence', '-', ...applied], withReceipts(['job-1', 'ev_1']))).toMatchObject({ code: 5 })
+  expect(await run(['evidence', '-', ...applied], withReceipts(['billed', 'ev_other']))).toMatchObject({ code: 5 })
+  expect(await list()).toBe(before)
+})
+
+test('does not resolve a contradiction', async () => {
+  await run(['evidence', 'billed', '--webhook', '--not-applied'])
+  expect(await run(['evidence', '-', ...notApplied], 'billed')).toMatchObject({ code: 5 })
+  expect(await listStates()).toContain('contradicted')
+})
+
+test('exits with 1 if an entry is still unknown', async () => {
+  expect(await run(['evidence', 'job-1', 'job-2', '--look-up', '--not-found'])).toMatchObject({ code: 1 })
+})
+
+test('gives each entry its own receipt', async () => {
+  const input = withReceipts(['job-1', 'ev_1'], ['job-2', 'ev_2'])
+  expect(await run(['evidence', '-', ...applied], input)).toMatchObject({ code: 0 })
+  expect(await run(['evidence', '-', ...applied], input)).toMatchObject({ code: 0 })
+  expect(jsonLines(await list()).slice(0, 2)).toMatchObject([{ receiptId: 'ev_1' }, { receiptId: 'ev_2' }])
+})
+
+test.each<[string, string[], string]>([
+  ['one --receipt for two entries', ['job-1', 'job-2', ...applied, '--receipt', '{"id":"ev_1"}'], ''],
+  ['one --receipt for an entry and a typo', ['typo', 'job-2', ...applied, '--receipt', '{"id":"ev_1"}'], ''],
+  [
+    'one receipt on two lines',
+    ['-', ...applied],
+    withReceipts(['job-3', 'ev_3'], ['job-1', 'ev_1'], ['job-2', 'ev_1']),
+  ],
+  ['two receipts for one entry', ['-', ...applied], withReceipts(['job-1', 'ev_1'], ['usage:job-1', 'ev_2'])],
+  ['a line without a receipt', ['-', ...applied], `${withReceipts(['job-1', 'ev_1'])}\njob-2`],
+  ['a receipt with --not-applied', ['-', ...notApplied], withReceipts(['job-1', 'ev_1'])],
+  ['a line that was cut off', ['-', ...notApplied], 'job-1\n{"key":"job'],
+])('changes nothing for %s', async (_, args, input) => {
+  expect(await run(['evidence', ...args], input)).toMatchObject({ code: 2 })
+  expect(await listStates()).toEqual(UNCHANGED)
+})
+
+test.each([[['job-1']], [['job-1', 'job-2', 'billed', 'typo']]])(
+  'a dry run for %j predicts the result',
+  async (refs) => {
+    const args = ['evidence', ...refs, ...notApplied]
+    const dry = await run([...args, '--dry-run'])
+    expect(await listStates()).toEqual(UNCHANGED)
+    const real = await run(args)
+    expect([dry.code, dry.stdout]).toEqual([real.code, real.stdout.replaceAll('is now', 'would become')])
+  },
+)
+
+test('a dry run reports evidence that comes too soon', async () => {
+  vi.setSystemTime(Date.now() - 3_590_000)
+  expect(await run(['evidence', 'job-1', ...notApplied, '--dry-run'])).toMatchObject({ code: 5 })
+})
