@@ -4,9 +4,9 @@ import { createRequire } from 'node:module'
 import { dirname, join } from 'node:path'
 import { delay, manualClock, systemClock } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
-import type { StripeOptions } from 'billonce/testing/stripe'
+import type { ElementsOptions, StripeOptions } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
-import { expect, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
 
 const price = { amount: 1000, currency: 'eur' }
 const plan = {
@@ -92,6 +92,83 @@ test('creates a customer once for a key, lists her at once, and finds her a minu
   expect([(await stripe.customers.list({ email: ada.email })).data, await search()]).toMatchObject([[{ id }], []])
   fake.clock.advance(60_000)
   expect(await search()).toMatchObject([{ id }])
+})
+
+describe('a new account', () => {
+  test('rejects a session over Managed Payments, unless it opts out or sells digital goods', async () => {
+    const prices = {
+      price_pro: { ...price, interval: 'month' },
+      price_app: { ...price, taxCode: 'txcd_10103000' },
+    } as const
+    const { fake, stripe } = setUp({ managedPayments: true, prices })
+    const create = (params: Stripe.Checkout.SessionCreateParams) => stripe.checkout.sessions.create(params)
+    const sell = (tax_code: string) => {
+      const price_data = { currency: 'eur', unit_amount: 900, product_data: { name: 'Pack', tax_code } }
+      return {
+        mode: 'payment',
+        line_items: [
+          { price: 'price_app', quantity: 1 },
+          { price_data, quantity: 1 },
+        ],
+      } satisfies Stripe.Checkout.SessionCreateParams
+    }
+    await expect(create(plan)).rejects.toThrow(/line_items\[0\]: the product tax code is missing. Managed Payments/)
+    await expect(create(sell('txcd_99999999'))).rejects.toMatchObject({ statusCode: 400, param: 'line_items[1]' })
+    await expect(create({ ...sell('txcd_10000000'), payment_method_configuration: 'pmc_1' })).rejects.toThrow(/Managed/)
+    await create({ ...plan, managed_payments: { enabled: false } })
+    await create(sell('txcd_10000000'))
+    fake.addTraffic({ open: 1 })
+    expect(fake.ledger.sessions).toHaveLength(3)
+  })
+
+  test.each<[boolean, ElementsOptions | undefined, string]>([
+    [false, undefined, 'succeeded'],
+    [true, undefined, 'requires_payment_method'],
+    [false, {}, 'requires_payment_method'],
+    [false, { setupFutureUsage: 'on_session' }, 'requires_payment_method'],
+    [true, { setupFutureUsage: 'off_session' }, 'succeeded'],
+  ])(
+    'with checksElements %s and Elements %o leaves an intent that saves the card %s',
+    async (checksElements, elements, status) => {
+      const { fake, stripe } = setUp({ checksElements })
+      const { id } = await stripe.paymentIntents.create({
+        ...price,
+        customer: 'cus_1',
+        setup_future_usage: 'off_session',
+      })
+      const params = { confirmation_token: fake.token('pm_card_visa', elements), return_url: 'https://shop.example' }
+      const result = await stripe.paymentIntents.confirm(id, params).then(() => 'accepted', String)
+      expect(result).toMatch(status === 'succeeded' ? 'accepted' : 'does not match the setup_future_usage')
+      expect(fake.intent(id).status).toBe(status)
+    },
+  )
+
+  test('does not check Elements for a saved card', async () => {
+    const { stripe } = setUp({ checksElements: true })
+    const params = { ...price, payment_method: 'pm_card_visa', confirm: true, return_url: 'https://shop.example' }
+    const intent = await stripe.paymentIntents.create({ ...params, setup_future_usage: 'off_session' })
+    expect(intent.status).toBe('succeeded')
+  })
+
+  test('can leave out the param of an error that has no code', async () => {
+    const { stripe } = setUp({ omitsErrorParams: true })
+    const tooNear = stripe.checkout.sessions.create({ ...plan, expires_at: 1 })
+    await expect(tooNear).rejects.toMatchObject({ statusCode: 400, param: undefined })
+    await expect(stripe.paymentIntents.create({ ...price, amount: 1 })).rejects.toMatchObject({ param: 'amount' })
+  })
+})
+
+test('lists events by up to 20 types if it enforces limits', async () => {
+  const types = Array.from({ length: 21 }, (_, index) => `type.${index}`)
+  const { stripe } = setUp({ enforcesLimits: true })
+  await expect(stripe.events.list({ types })).rejects.toMatchObject({ statusCode: 400, param: 'types' })
+  await expect(stripe.events.list({ types: types.slice(1) })).resolves.toMatchObject({ data: [] })
+  await expect(setUp().stripe.events.list({ types })).resolves.toMatchObject({ data: [] })
+})
+
+test('rejects a subscription through the API that is not a trial', async () => {
+  const create = setUp().stripe.subscriptions.create({ customer: 'cus_1', items: [{ price: 'price_pro' }] })
+  await expect(create).rejects.toThrow('only trials')
 })
 
 test('names the missing permission of a restricted key only in the message', async () => {

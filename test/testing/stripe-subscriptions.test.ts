@@ -68,6 +68,9 @@ test('starts a subscription only after the payment, and never names its intent',
   ])
   expectTypeOf<Subscription>().toExtend<Pick<Stripe.Subscription, Exclude<keyof Subscription, 'items'>>>()
   expectTypeOf<Invoice>().toExtend<Pick<Stripe.Invoice, Exclude<keyof Invoice, 'lines'>>>()
+  // Users cast the fake's objects to the types of the SDK.
+  expectTypeOf(subscription as Stripe.Subscription).not.toBeAny()
+  expectTypeOf(fake.ledger.invoices[0] as Stripe.Invoice).not.toBeAny()
 })
 
 test('leads from an invoice to its intent and back', async () => {

@@ -1,5 +1,6 @@
 /** Who may send what, and how often: API keys, the permissions of restricted keys, and rate limits. */
-import { ApiError } from './errors.ts'
+import { ApiError, malformed } from './errors.ts'
+import { readMap, type Params } from './form.ts'
 import type { Charge } from './payments.ts'
 import type { Route } from './routes.ts'
 
@@ -8,20 +9,22 @@ export interface AccessOptions {
   /**
    * The permissions of restricted keys, such as `{ rk_test_1: ['payment_intent_write', 'event_read'] }`. The resources
    * are `payment_intent`, `checkout_session`, `charge` (which includes refunds), `dispute`, `event`, `subscription`,
-   * `invoice`, `customer`, `customer_portal`, `payment_method`, `confirmation_token` and `billing_meter_event`. `_write`
+   * `invoice`, `plan` (prices), `customer`, `customer_portal`, `payment_method`, `confirmation_token` and `billing_meter_event`. `_write`
    * includes `_read`. Any other request with such a key gets a 403.
    * @default every key may do everything
    */
   readonly restrictedKeys?: Readonly<Record<string, readonly string[]>>
   /**
    * Responds with 429 to more than 25 requests a second to one endpoint, and to more reads in 30 days than 500 for each
-   * charge, or 10,000 if that is more (https://docs.stripe.com/rate-limits).
+   * charge, or 10,000 if that is more (https://docs.stripe.com/rate-limits). Responds with 400 to a list of events with
+   * more than 20 `types` (https://docs.stripe.com/api/events/list).
    * @default false
    */
   readonly enforcesLimits?: boolean
 }
 
 const MAX_REQUESTS_PER_SECOND = 25
+const MAX_EVENT_TYPES = 20
 const READS_PER_CHARGE = 500
 const MIN_READ_ALLOWANCE = 10_000
 const READ_WINDOW_MS = 30 * 24 * 3_600_000
@@ -59,9 +62,11 @@ export class Access {
     throw new ApiError(403, { type: 'invalid_request_error', message })
   }
 
-  /** @throws {ApiError} 429 */
-  checkLimits(route: Route, account: string, nowMs: number): void {
+  /** @throws {ApiError} 429, or 400 */
+  checkLimits(route: Route, params: Params, account: string, nowMs: number): void {
     if (!this.options.enforcesLimits || route.kind === 'usage') return
+    if (Object.keys(readMap(params, 'types')).length > MAX_EVENT_TYPES)
+      throw malformed(`You can list up to ${MAX_EVENT_TYPES} types of events.`, { param: 'types' })
     this.count(`${account} ${route.kind}`, nowMs, 1000, MAX_REQUESTS_PER_SECOND, 'endpoint-rate')
     if (route.method !== 'GET') return
     const charges = this.charges.filter((charge) => charge.account === account && charge.atMs > nowMs - READ_WINDOW_MS)

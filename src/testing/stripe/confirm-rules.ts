@@ -6,6 +6,12 @@ import { type Attempt, getOption, type Intent, listUsableTypes } from './intents
 import { getMethod } from './methods.ts'
 import { invalid } from './errors.ts'
 
+/** The options with which the page created Elements, as far as a confirm request has to match them. */
+export interface ElementsOptions {
+  /** It must be the intent's `setup_future_usage`, if the intent has one. @default none */
+  readonly setupFutureUsage?: 'off_session' | 'on_session' | null | undefined
+}
+
 /** The facts about a confirm request that the rules need. */
 export interface Confirm {
   /** The intent with this request's changes applied. */
@@ -17,6 +23,8 @@ export interface Confirm {
   readonly givesMandate: boolean
   /** The saved payment method has a mandate. */
   readonly hasMandate: boolean
+  /** Those of the confirmation token. Absent if there is none, or they are not checked. */
+  readonly elements?: ElementsOptions | undefined
 }
 
 interface Rule {
@@ -89,6 +97,14 @@ export function checkConfirm(confirm: Confirm, payment_intent: Intent): void {
     const { message, page, code, param } = rule
     const more = { ...(code !== undefined && { code }), ...(param !== undefined && { param }) }
     throw invalid(`${message} See ${page}`, { ...more, payment_intent })
+  }
+  const [wanted, given] = [confirm.intent.setup_future_usage, confirm.elements?.setupFutureUsage ?? null]
+  if (confirm.elements && wanted !== null && wanted !== given) {
+    // The message is as in https://github.com/woocommerce/woocommerce-gateway-stripe/pull/3904. Its `param` is a guess.
+    throw invalid(
+      `The provided setup_future_usage (${wanted}) does not match the setup_future_usage from the provided confirmation_token (${given}).`,
+      { param: 'confirmation_token', payment_intent },
+    )
   }
   const { refusal } = confirm.attempt.card
   if (refusal) throw invalid(refusal.message, { ...refusal, payment_intent })

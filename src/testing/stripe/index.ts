@@ -13,6 +13,7 @@ import { TEST_CARDS, type Card } from './cards.ts'
 import { serveAuthenticationPage } from './authentication-page.ts'
 import { Middleware, parseUrl } from './middleware.ts'
 import { serveCheckoutPage } from './checkout-page.ts'
+import type { ElementsOptions } from './confirm-rules.ts'
 import { Customers } from './customers.ts'
 import type { Intent } from './intents.ts'
 import { DEFAULT_ACCOUNT, Payments, type Charge, type StripeEvent } from './payments.ts'
@@ -28,7 +29,7 @@ import { type MeterEvent, Usage } from './usage.ts'
 import { signWebhook, type WebhookOptions } from './webhook.ts'
 
 export type { AccessOptions, Card, Charge, Dispute, Intent, MeterEvent, Refund, StripeEvent, WebhookOptions }
-export type { CheckoutSession, Coupon, Price, SessionInput, SessionOptions, SessionResult }
+export type { CheckoutSession, Coupon, ElementsOptions, Price, SessionInput, SessionOptions, SessionResult }
 export type { ExistingSubscription, Invoice, Subscription, SubscriptionOptions }
 export type { Decline } from './cards.ts'
 export type { IntentStatus, MethodOptions } from './intents.ts'
@@ -49,7 +50,8 @@ export interface StripeOptions extends AccessOptions, SessionOptions, Subscripti
    * `retrieve-refund`, `list-refunds`, `retrieve-dispute`, `list-disputes`, `events`, `create-session`,
    * `retrieve-session`, `list-sessions`, `expire-session`, `retrieve-subscription`, `list-subscriptions`,
    * `search-subscriptions`, `cancel-subscription`, `retrieve-invoice`, `list-invoices`, `list-invoice-payments`,
-   * `create-customer`, `list-customers`, `search-customers`, `create-portal-session`, `attach` or `detach`.
+   * `create-customer`, `list-customers`, `search-customers`, `create-portal-session`, `create-price`
+   * (recurring ones), `create-subscription` (trials), `attach` or `detach`.
    */
   readonly faults?: readonly Fault[]
   /** Your own cards by id, in addition to {@link TEST_CARDS}. */
@@ -64,6 +66,16 @@ export interface StripeOptions extends AccessOptions, SessionOptions, Subscripti
    * allows it only for a limited time, so test with both.
    */
   readonly cancelsDebits?: boolean
+  /**
+   * Whether a token that was made without the options of Elements counts as one without `setupFutureUsage`, so that it
+   * cannot confirm an intent that has `setup_future_usage`. Default false: such a token fits every intent.
+   */
+  readonly checksElements?: boolean
+  /**
+   * Whether an error without a `code` also has no `param`. Default false. Stripe does not document which errors name
+   * their parameter, so test with both.
+   */
+  readonly omitsErrorParams?: boolean
   /** Prices by ID, for the `line_items` of Checkout Sessions. A line item with `price_data` needs no entry here. */
   readonly prices?: Readonly<Record<string, Price>>
   /** Coupons by ID. The ID is also the promotion code that a customer can enter. */
@@ -79,8 +91,8 @@ export interface StripeOptions extends AccessOptions, SessionOptions, Subscripti
   /** Whether a GET also gets a 429 `lock_timeout` while a POST has locked its object. Default false. */
   readonly locksReads?: boolean
   /**
-   * Whether the idempotency key of a create request is stored if its card, price or coupon is rejected. Default false.
-   * Stripe does not document which rejections it stores, so test with both.
+   * Whether the idempotency key of a create request is stored if its card, price, tax code or coupon is rejected.
+   * Default false. Stripe does not document which rejections it stores, so test with both.
    */
   readonly storesRefusedCreates?: boolean
   /** How long keys are remembered, in milliseconds. Default 24 hours. */
@@ -173,8 +185,10 @@ export interface Stripe {
    * debit.
    *
    * @param card the id of a test card, such as `pm_card_visa`, or a `Card` that describes how the charge ends
+   * @param elements the options with which the page created Elements. If they do not match the intent, a confirm
+   *   request gets a 400. Default: see {@link StripeOptions.checksElements}
    */
-  token(card: string | Card): string
+  token(card: string | Card, elements?: ElementsOptions): string
   /**
    * Saves a card for a customer and returns its id. A bank account is saved with a mandate. A confirm request without a
    * payment method uses the customer's first saved card.
@@ -242,6 +256,7 @@ export interface Stripe {
 const TRAFFIC = {
   mode: 'payment',
   line_items: { 0: { price_data: { currency: 'eur', product: 'prod_traffic', unit_amount: '900' }, quantity: '1' } },
+  managed_payments: { enabled: 'false' },
   metadata: { traffic: 'true' },
   payment_intent_data: { metadata: { traffic: 'true' } },
 }
@@ -272,6 +287,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     cards: new Map(Object.entries({ ...TEST_CARDS, ...cards })),
     changesCardInAction: options.changesCardInAction ?? false,
     cancelsDebits: options.cancelsDebits ?? true,
+    checksElements: options.checksElements ?? false,
     hasSearch: options.hasSearch ?? true,
     storesRefusedCreates: options.storesRefusedCreates ?? false,
     nowMs,
@@ -297,7 +313,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
   const meter = new Usage((event) => void usage.push(event))
   const [customers, portal] = [new Customers(payments), new Portal(payments, subscriptions)]
   const routes = createRoutes(
-    { payments, sessions, subscriptions, customers, portal, refunds, usage: meter, events },
+    { payments, sessions, subscriptions, catalog, customers, portal, refunds, usage: meter, events },
     nowMs,
   )
   const middleware = new Middleware(routes, clock, faults, new Access(charges, options), options)
@@ -348,7 +364,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     invoiceIntent: (id) => subscriptions.findInvoiceIntent(id),
     payInvoice: (id, card = 'pm_card_visa') => subscriptions.payInvoice(id, card),
     closeInvoice: (id, status) => subscriptions.closeInvoice(id, status),
-    token: (card) => payments.makeToken(card),
+    token: (card, elements) => payments.makeToken(card, elements),
     saveCard: (card, customer) => payments.saveCard(card, customer),
     detachCard: (id) => payments.detachCard(id),
     archivePrice: (id) => void catalog.archivedPrices.add(id),

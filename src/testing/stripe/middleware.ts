@@ -34,6 +34,7 @@ export class Middleware {
   private readonly access: Access
   private readonly latencyMs: number
   private readonly locksReads: boolean
+  private readonly omitsErrorParams: boolean
   private readonly locks = new Set<string>()
 
   constructor(
@@ -41,13 +42,19 @@ export class Middleware {
     clock: ReceiverClock,
     faults: FaultBook,
     access: Access,
-    options: { readonly latencyMs?: number; readonly locksReads?: boolean; readonly keyRetentionMs?: number },
+    options: {
+      readonly latencyMs?: number
+      readonly locksReads?: boolean
+      readonly keyRetentionMs?: number
+      readonly omitsErrorParams?: boolean
+    },
   ) {
     this.routes = routes
     this.clock = clock
     this.faults = faults
     this.access = access
     this.locksReads = options.locksReads ?? false
+    this.omitsErrorParams = options.omitsErrorParams ?? false
     this.latencyMs = options.latencyMs ?? 0
     this.idempotency = new IdempotencyKeys(options.keyRetentionMs ?? DAY_MS)
   }
@@ -96,7 +103,7 @@ export class Middleware {
       checkNames(params, route.names)
       const { account = DEFAULT_ACCOUNT, key } = entry
       entry.did = 'busy'
-      this.access.checkLimits(route, account, this.clock.nowMs())
+      this.access.checkLimits(route, params, account, this.clock.nowMs())
       if (this.locksReads && route.method === 'GET' && this.locks.has(JSON.stringify([account, id])))
         throw lockTimeout()
       const call = {
@@ -205,7 +212,9 @@ export class Middleware {
   private respondWithError(entry: OpenRequest, error: unknown): Reply {
     if (!(error instanceof ApiError)) throw error
     if (error.body.type === 'idempotency_error') entry.did = 'mismatch'
-    return this.respond(entry, error.status, { error: error.body }, error.headers)
+    const { param: _param, ...withoutParam } = error.body
+    const body = this.omitsErrorParams && error.body.code === undefined ? withoutParam : error.body
+    return this.respond(entry, error.status, { error: body }, error.headers)
   }
 
   private respond(

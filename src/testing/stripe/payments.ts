@@ -28,7 +28,7 @@ import {
 import type { Attempt, Intent, Payment, Step } from './intents.ts'
 import { getMethod, METHODS, type MethodType, TYPE_NAMES } from './methods.ts'
 import { checkAmount, checkCurrency } from './money.ts'
-import { checkConfirm } from './confirm-rules.ts'
+import { checkConfirm, type ElementsOptions } from './confirm-rules.ts'
 import { ApiError, invalid, malformed } from './errors.ts'
 import { withRequiredFields } from './required-fields.ts'
 import { withSettings } from './settings.ts'
@@ -79,6 +79,7 @@ export interface PaymentsOptions {
   readonly cards: ReadonlyMap<string, Card>
   readonly changesCardInAction: boolean
   readonly cancelsDebits: boolean
+  readonly checksElements: boolean
   readonly hasSearch: boolean
   readonly storesRefusedCreates: boolean
   readonly nowMs: () => number
@@ -91,6 +92,8 @@ interface StoredMethod {
   readonly card: Card
   readonly customer?: string
   readonly returnUrl?: string | undefined
+  /** For a token: how Elements was created, if the test says so. */
+  readonly elements?: ElementsOptions | undefined
   /** The customer has authorized debits. */
   hasMandate?: boolean
   /** It was used without a customer, or detached from its customer. Either way it can never pay again. */
@@ -281,7 +284,8 @@ export class Payments {
     }
     // A token carries the mandate that the customer accepted in the browser.
     const isAccepted = givesMandate || (isToken && hasMandate)
-    checkConfirm({ intent, attempt, isOffSession, givesMandate: isAccepted, hasMandate }, payment.intent)
+    const elements = isToken ? (method.elements ?? (this.options.checksElements ? {} : undefined)) : undefined
+    checkConfirm({ intent, attempt, isOffSession, givesMandate: isAccepted, hasMandate, elements }, payment.intent)
     if (isAccepted) method.hasMandate = true
     if (customer === undefined) method.used = true
     if (isToken) this.methods.set(paymentMethod, { ...method, used: true })
@@ -330,8 +334,8 @@ export class Payments {
   }
 
   /** Creates a confirmation token, as Stripe.js does in the browser, where the customer also accepts a mandate. */
-  makeToken(card: string | Card): string {
-    return this.storeMethod('ctoken', { card: this.resolveCard(card), hasMandate: true })
+  makeToken(card: string | Card, elements?: ElementsOptions): string {
+    return this.storeMethod('ctoken', { card: this.resolveCard(card), elements, hasMandate: true })
   }
 
   /**
@@ -340,7 +344,12 @@ export class Payments {
    */
   makeTestToken(params: Params): string {
     const card = isSet(params, 'payment_method_data') ? readNewMethod(params) : requireString(params, 'payment_method')
-    return this.storeMethod('ctoken', { card: this.resolveCard(card), returnUrl: readString(params, 'return_url') })
+    const setupFutureUsage = readChoice(params, 'setup_future_usage', ['off_session', 'on_session'] as const)
+    return this.storeMethod('ctoken', {
+      card: this.resolveCard(card),
+      elements: this.options.checksElements ? { setupFutureUsage } : undefined,
+      returnUrl: readString(params, 'return_url'),
+    })
   }
 
   saveCard(card: string | Card, customer: string): string {

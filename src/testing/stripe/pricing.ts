@@ -14,13 +14,15 @@ export interface Price {
   readonly currencyOptions?: Readonly<Record<string, number>>
   /** Makes the price recurring, for sessions in mode `subscription`. @default a one-time price */
   readonly interval?: 'day' | 'week' | 'month' | 'year' | undefined
+  /** The tax code of the price's product, such as `txcd_10103000`. Only `managedPayments` needs it. @default none */
+  readonly taxCode?: string | undefined
 }
 
 /** A discount. `amountOff` is in the smallest unit of the session's currency. */
 export type Coupon = { readonly percentOff: number } | { readonly amountOff: number }
 
 export interface Catalog {
-  readonly prices: ReadonlyMap<string, Price>
+  readonly prices: Map<string, Price>
   readonly archivedPrices: ReadonlySet<string>
   readonly coupons: ReadonlyMap<string, Coupon>
   readonly taxPercent: number
@@ -114,15 +116,23 @@ function readItem(item: Params, index: string, { prices, archivedPrices }: Catal
     const message = `No such price: '${id}'. Add it to the fake Stripe's \`prices\`.`
     throw invalid(message, { code: 'resource_missing', param: `${param}[price]` })
   }
-  const data = readObject(item, 'price_data')
-  const product = readString(data, 'product')
-  const name = `${param}[price_data]`
+  return { ...readPriceData(readObject(item, 'price_data'), `${param}[price_data]`), quantity }
+}
+
+/**
+ * Reads a line item's `price_data`, or the parameters of a new price.
+ *
+ * @param name the parameter to name in an error
+ * @throws {ApiError} 400
+ */
+export function readPriceData(data: Params, name: string): Price & { readonly name: string } {
+  const [product, productData] = [readString(data, 'product'), readObject(data, 'product_data')]
   requireFields({ [name]: data }, name, `currency unit_amount ${product === undefined ? 'product_data.name' : ''}`)
   return {
-    name: product ?? readString(readObject(data, 'product_data'), 'name') ?? '',
+    name: product ?? readString(productData, 'name') ?? '',
     amount: readInteger(data, 'unit_amount') ?? 0,
     currency: checkCurrency(readString(data, 'currency') ?? ''),
     interval: readChoice(readObject(data, 'recurring'), 'interval', ['day', 'week', 'month', 'year'] as const),
-    quantity,
+    taxCode: readString(productData, 'tax_code'),
   }
 }

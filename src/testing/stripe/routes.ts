@@ -2,12 +2,14 @@
 import { paginate } from './search.ts'
 import type { Customers } from './customers.ts'
 import { malformed } from './errors.ts'
-import { readChoice, readMap, readString, requireString, type Params } from './form.ts'
+import { readChoice, readMap, readObject, readString, requireString, type Params } from './form.ts'
 import { DEFAULT_ACCOUNT, type Caller, type Payments, type StripeEvent } from './payments.ts'
 import type { Portal } from './portal.ts'
+import { readCart, readPriceData, type Catalog } from './pricing.ts'
 import type { Refunds } from './refunds.ts'
 import { withRequiredFields } from './required-fields.ts'
 import type { Sessions } from './sessions.ts'
+import { buildPrice } from './subscription-items.ts'
 import type { Subscriptions } from './subscriptions.ts'
 import type { Usage } from './usage.ts'
 
@@ -62,6 +64,7 @@ interface Resources {
   readonly payments: Payments
   readonly sessions: Sessions
   readonly subscriptions: Subscriptions
+  readonly catalog: Catalog
   readonly customers: Customers
   readonly portal: Portal
   readonly refunds: Refunds
@@ -70,7 +73,7 @@ interface Resources {
 }
 
 export function createRoutes(resources: Resources, nowMs: () => number): readonly Route[] {
-  const { payments, sessions, subscriptions, customers, portal, refunds, usage, events } = resources
+  const { payments, sessions, subscriptions, catalog, customers, portal, refunds, usage, events } = resources
   const routes: Route[] = [
     {
       kind: 'create',
@@ -178,6 +181,34 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       names: splitNames('expand'),
       getLockId: lockById,
       run: (_params, caller, id) => sessions.expire(id, caller),
+    },
+    {
+      kind: 'create-price',
+      resource: 'plan',
+      method: 'POST',
+      path: /^\/v1\/prices$/,
+      names: splitNames('currency expand product product_data recurring unit_amount'),
+      run: (params) => {
+        const { interval, ...price } = readPriceData(params, 'price')
+        if (!interval) throw malformed('The fake Stripe creates only recurring prices.', { param: 'recurring' })
+        const id = payments.newId('price')
+        catalog.prices.set(id, { ...price, interval })
+        return buildPrice(id, { ...price, interval }, payments.nowS())
+      },
+    },
+    {
+      kind: 'create-subscription',
+      resource: 'subscription',
+      method: 'POST',
+      path: /^\/v1\/subscriptions$/,
+      names: splitNames('customer expand items metadata trial_period_days'),
+      run: (params, caller) => {
+        const items = readObject(params, 'items')
+        const line_items = Object.fromEntries(
+          Object.keys(items).map((index) => [index, { quantity: '1', ...readObject(items, index) }]),
+        )
+        return subscriptions.create(params, readCart({ line_items }, catalog), caller)
+      },
     },
     {
       kind: 'list-subscriptions',

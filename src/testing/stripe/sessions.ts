@@ -7,6 +7,7 @@ import type { Card } from './cards.ts'
 import { ApiError, invalid, malformed } from './errors.ts'
 import { readChoice, readMap, readString, type Params } from './form.ts'
 import type { Intent } from './intents.ts'
+import { checkManagedPayments } from './managed-payments.ts'
 import type { Caller, Payments } from './payments.ts'
 import { findCoupon, readCart, type Cart, type Catalog } from './pricing.ts'
 import { paginate } from './search.ts'
@@ -50,6 +51,13 @@ export interface SessionOptions {
    * @default `requires_payment_method`
    */
   readonly statusAfterAsyncFailure?: 'requires_payment_method' | 'canceled'
+  /**
+   * Whether the account has Managed Payments on, as new accounts and sandboxes do. A session is then rejected with 400,
+   * unless it has `managed_payments: { enabled: false }`, or each of its products has a tax code for digital goods. The
+   * fake adds no tax for it.
+   * @default false
+   */
+  readonly managedPayments?: boolean
 }
 
 /** What the customer enters on the hosted page, besides the payment method. */
@@ -116,6 +124,7 @@ export class Sessions {
 
   create(params: Params, { account, origin }: Pick<Caller, 'account' | 'origin'>): CheckoutSession {
     const listed = this.payments.validateCreate(() => readCart(params, this.catalog))
+    if (this.options.managedPayments) this.payments.validateCreate(() => checkManagedPayments(params, listed))
     const terms = readSubscriptionTerms(params, listed, this.payments.nowS())
     const cart = { ...listed, recurringShare: terms?.recurringShare ?? 1 }
     const intentParams = readIntentParams(params)

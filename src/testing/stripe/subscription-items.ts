@@ -77,29 +77,40 @@ export function getPeriodEnd({ items }: Cart, anchorS: number, startS: number): 
   return addPeriods(count)
 }
 
+/** Builds a recurring price as Stripe sends it. */
+export function buildPrice(
+  id: string,
+  { amount, currency, interval }: Price & SubscriptionItem['price']['recurring'],
+  created: number,
+): SubscriptionItem['price'] {
+  return withRequiredFields({
+    id,
+    object: 'price',
+    created,
+    currency,
+    product: getPriceIds(id, id).product,
+    recurring: { interval, interval_count: 1, meter: null, trial_period_days: null, usage_type: 'licensed' },
+    type: 'recurring',
+    unit_amount: amount,
+    unit_amount_decimal: String(amount),
+  })
+}
+
 export function buildItems({ id, created }: Parent, cart: Cart, period: Period): List<SubscriptionItem> {
   const data = cart.items
     .flatMap(({ interval, ...item }) => (interval === undefined ? [] : [{ ...item, interval }]))
     .map(({ amount, currency, interval, quantity, ...item }, index) => {
       const itemId = deriveId('si', id, index)
-      const { price, product } = getPriceIds(item.id, itemId)
-      const recurring = { interval, interval_count: 1, meter: null, trial_period_days: null, usage_type: 'licensed' }
-      const shared = { id: price, created, currency, product }
+      const price = buildPrice(getPriceIds(item.id, itemId).price, { amount, currency, interval }, created)
+      const plan = { ...price.recurring, id: price.id, created, currency, product: price.product }
       return withRequiredFields({
         id: itemId,
         object: 'subscription_item' as const,
         created,
         current_period_end: period.end,
         current_period_start: period.start,
-        plan: withRequiredFields({ ...shared, ...recurring, object: 'plan', amount, amount_decimal: String(amount) }),
-        price: withRequiredFields({
-          ...shared,
-          object: 'price',
-          recurring,
-          type: 'recurring',
-          unit_amount: amount,
-          unit_amount_decimal: String(amount),
-        }),
+        plan: withRequiredFields({ ...plan, object: 'plan', amount, amount_decimal: String(amount) }),
+        price,
         quantity,
         subscription: id,
       })

@@ -3,8 +3,9 @@
  * not renew a subscription: the test does.
  */
 import type { Card } from './cards.ts'
-import { ApiError, invalid } from './errors.ts'
-import { readChoice, readObject, readString, requireFields, type Params } from './form.ts'
+import { ApiError, invalid, malformed } from './errors.ts'
+import { readChoice, readInteger, readMetadata, readObject, readString, requireFields, requireString } from './form.ts'
+import type { Params } from './form.ts'
 import type { Intent } from './intents.ts'
 import { DEFAULT_ACCOUNT, type Caller, type Payments } from './payments.ts'
 import { calculateTotals, toRenewal, type Cart } from './pricing.ts'
@@ -154,6 +155,23 @@ export class Subscriptions {
     if (intent || !terms.isDeferred) this.createInvoice(record, 'subscription_create', cart, intent?.id)
     this.update(record, {}, 'created')
     if (intent) this.follow(intent)
+    return record.subscription
+  }
+
+  /**
+   * Creates a subscription through the API. The fake supports only a trial, which needs no payment.
+   *
+   * @see https://docs.stripe.com/api/subscriptions/create
+   */
+  create(params: Params, cart: Cart, caller: Caller): Subscription {
+    const [customer, trialDays = 0] = [requireString(params, 'customer'), readInteger(params, 'trial_period_days')]
+    if (trialDays < 1 || toRenewal(cart).items.length < cart.items.length) {
+      throw malformed('The fake Stripe creates only trials of recurring prices. Use Checkout, or its addSubscription.')
+    }
+    const terms = { metadata: readMetadata(params), trialDays }
+    const record = this.insert({ account: caller.account, customer, cart, card: {} }, terms)
+    this.createInvoice(record, 'subscription_create', { ...cart, recurringShare: 0 }, undefined)
+    this.update(record, {}, 'created', caller)
     return record.subscription
   }
 
