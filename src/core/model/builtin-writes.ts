@@ -122,7 +122,7 @@ export const creditsWrite: WriteDefinition<CreditsParams, CreditsReceipt, Credit
     echoes: ['amount', 'account'],
     readParams: (params: CreditsParams) =>
       readEach(params, {
-        amount: readAmount,
+        amount: (value, field) => readAmount(value, field, 'credits'),
         account: readOptionalString,
         description: readOptionalString,
         metadata: readMetadata,

@@ -2,15 +2,15 @@
 import { mustBe, throwInvalid } from '../errors.ts'
 
 /**
- * Validates an amount in minor units (1250 is 12.50 EUR and 1250 JPY).
+ * Validates an amount in minor units (1250 is 12.50 EUR and 1250 JPY), or in another `unit`.
  *
  * @throws {InvalidInputError} unless it is an integer from 1 to 2^53 - 1
  */
-export function readAmount(value: unknown, field: string): number {
+export function readAmount(value: unknown, field: string, unit = 'minor units'): number {
   mustBe(
     typeof value === 'number' && Number.isSafeInteger(value) && value >= 1,
     field,
-    'a whole number of minor units from 1 to 2^53 - 1',
+    `a whole number of ${unit} from 1 to 2^53 - 1`,
   )
   return value
 }
