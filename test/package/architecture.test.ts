@@ -145,6 +145,8 @@ test('decision code uses no global clock, randomness, network or storage', () =>
     'admin/retry-all.ts',
     'usage/buildbase.ts',
     'usage/standard-batches.ts',
+    'backend/credits/rules.ts',
+    'backend/credits/state.ts',
     'backend/stripe/usage.ts',
     'backend/stripe/api/form.ts',
     'core/transport/lazy-body',

@@ -8,7 +8,7 @@ import type { OrmAdapter } from '../postgres/orm-transaction.ts'
 import { Connections, createQuery, runAll, withLiveClient } from '../postgres/pool.ts'
 import type { PostgresClient, PostgresPool, Query, ResultRow } from '../postgres/pool.ts'
 import { describeDefaultSchema, warnOnce } from '../postgres/schema-checks.ts'
-import { buildMigrationScript, readTableNames, runMigration } from '../postgres/schema.ts'
+import { buildMigrationScript, qualifyName, readTableNames, runMigration } from '../postgres/schema.ts'
 import { guardTransaction } from '../postgres/transaction-guard.ts'
 import { createTransactionQuery } from '../postgres/transaction-query.ts'
 import type { Migration, PostgresJournalPlace, TableNames } from '../postgres/schema.ts'
@@ -188,10 +188,6 @@ export function inboxSql(place: PostgresJournalPlace = {}): string {
 export function quoteLiteral(text: string): string {
   const escaped = text.replace(/['\\]/g, '$&$&').replaceAll('$', '\\044').replaceAll('?', '\\077')
   return `E'${escaped}'`
-}
-
-function qualifyName({ schema, prefix }: TableNames, name: string): string {
-  return `"${schema}"."${prefix}${name}"`
 }
 
 /**

@@ -4,9 +4,9 @@
  */
 import type { PostgresPool, Query } from './pool.ts'
 
-/** The journal's or the inbox's tables, in one schema. */
+/** The tables of the journal, the inbox or the credit ledger, in one schema. */
 export interface TableSet {
-  readonly subject: 'journal' | 'inbox'
+  readonly subject: 'journal' | 'inbox' | 'ledger'
   readonly schema: string
   /** `true` if the user has not chosen the schema. */
   readonly isDefaultSchema: boolean

@@ -29,7 +29,7 @@ export interface TableNames {
   readonly isDefaultSchema: boolean
 }
 
-/** What creates the journal's or the inbox's tables. */
+/** What creates the tables of the journal, the inbox or the credit ledger. */
 export interface Migration extends TableSet {
   /** The statements that create the tables. */
   readonly ddl: string
@@ -53,6 +53,11 @@ export function readTableNames(place: PostgresJournalPlace): TableNames {
     prefix,
     isDefaultSchema: place.schema === undefined,
   }
+}
+
+/** A table's or an index's name, quoted and schema-qualified. */
+export function qualifyName({ schema, prefix }: TableNames, name: string): string {
+  return `"${schema}"."${prefix}${name}"`
 }
 
 function assertIdentifier(value: unknown, field: string, maxLength: number): void {
@@ -230,7 +235,7 @@ export async function runMigration(
     const { code, message } = (error ?? {}) as ResultRow
     if (code === TABLES_ELSEWHERE) throw postgresJournalError(String(message), 'unavailable')
     if (code !== '42501') throw error
-    const sqlFunction = migration.subject === 'journal' ? 'postgresJournalSql' : 'inboxSql'
+    const sqlFunction = { journal: 'postgresJournalSql', inbox: 'inboxSql', ledger: 'creditsSql' }[migration.subject]
     throw new JournalUnavailableError(
       `The database role has no permission to create tables in the schema ${names.schema}. Grant it CREATE there (since PostgreSQL 15, public needs that too), or run the SQL of ${sqlFunction}() with a role that has it.`,
       { fault: 'unavailable', cause },

@@ -176,7 +176,7 @@ const LIMIT_LOCKS = "set_config('lock_timeout', $1::text, true)"
  * regardless of the session's setting. Lock waits are limited, because they hold up the whole batch.
  */
 const SETUP_CTE = `setup AS MATERIALIZED (SELECT ${WAIT_FOR_DISK} AS synchronous, ${LIMIT_LOCKS} AS lock_timeout)`
-const SETUP_CONDITION = `${WAIT_FOR_DISK} IN ${DURABLE_MODES} AND ${LIMIT_LOCKS} IS NOT NULL`
+export const SETUP_CONDITION: string = `${WAIT_FOR_DISK} IN ${DURABLE_MODES} AND ${LIMIT_LOCKS} IS NOT NULL`
 const IS_SET_UP = `EXISTS (SELECT FROM setup WHERE synchronous IN ${DURABLE_MODES})`
 
 /**

@@ -1,4 +1,4 @@
-/** `move-tables`: moves the PostgreSQL tables of the journal and the inbox to another schema, in one transaction. */
+/** `move-tables`: moves the tables of the journal, the inbox and the credit ledger to another schema, in one transaction. */
 import { postgresJournalSql } from 'billonce/postgres'
 import type { Command } from 'commander'
 import type { PoolClient } from 'pg'
@@ -21,7 +21,7 @@ interface Move {
   readonly prefix: string
 }
 
-const TABLES = ['entries', 'meta', 'requests', 'events']
+const TABLES = ['entries', 'meta', 'requests', 'events', 'credit_accounts', 'credit_operations', 'credit_entries']
 const PROCEDURES = ['insert_one', 'replace_one']
 const STOP_FIRST =
   'Stop every process that uses these tables first. A process of an older billonce version that starts without the new schema option creates an empty journal, and then bills again.'
@@ -75,7 +75,7 @@ async function moveTables(flags: Flags): Promise<ExitCode> {
   if (out.json) await out.printJson({ from, to, tables, changed })
   else if (tables.length === 0) await out.print(`The tables are already in the schema ${to}. Nothing was changed.`)
   else await out.print(`${changed ? 'Moved' : 'This moves'} ${tables.join(', ')} from the schema ${from} to ${to}.`)
-  const setOption = `schema: '${to}' to postgresJournal and createInbox`
+  const setOption = `schema: '${to}' to postgresJournal, createInbox and createCredits`
   if (stopped || tables.length === 0) {
     out.note(wrapText(`Pass ${setOption} before you start your processes.`, out.textWidth))
     return EXIT.ok

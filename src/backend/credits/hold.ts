@@ -1,0 +1,174 @@
+// Declares `Symbol.asyncDispose` for users whose `lib` setting lacks it.
+/// <reference lib="esnext.disposable" preserve="true" />
+/** The object through which a caller reports on its hold and ends it. */
+import { callListener } from '../../core/events.ts'
+import { formatHoldId, readCredits, validate } from './input.ts'
+import type { HoldName } from './input.ts'
+import type { Ledger } from './ledger.ts'
+import type { HoldEnd, NotHeld } from './results.ts'
+
+/** An open hold, which permits the work. End it in a `finally` with {@link Hold.close}, or use `await using`. */
+export interface Hold extends AsyncDisposable {
+  readonly status: 'held'
+  /** Lets another process settle or release this hold. It contains the account and the operation ID. */
+  readonly id: string
+  /** The available credits, without those of this hold. */
+  readonly balance: number
+  /**
+   * The work is done, and costs this. A cost above `max`, or after the timeout, is charged too, and may make the
+   * balance negative. The operation's first settlement decides, and later ones return it.
+   *
+   * @throws {InvalidInputError} the cost is not a whole number from 0. {@link Hold.close} then charges `max`
+   * @throws {JournalUnavailableError} the database failed. {@link Hold.close} then charges this cost
+   */
+  settle(cost: number): Promise<HoldEnd>
+  /**
+   * The work has failed, and costs nothing. The operation can hold again.
+   *
+   * @throws {JournalUnavailableError} the database failed
+   */
+  release(): Promise<HoldEnd>
+  /**
+   * Notes the cost so far, which is charged if the process dies, and restarts the timeout. Call it as often as you
+   * like: it writes in the background, at most every three seconds or three times in a shorter `timeoutMs`. Database
+   * errors go to `onError`.
+   *
+   * @throws {InvalidInputError} the cost is not a whole number from 0. {@link Hold.close} then charges `max`
+   */
+  report(cost: number): void
+  /**
+   * The work broke off: charges the last cost that `report` or a failed `settle` was given, or nothing. The operation
+   * can hold again. Does nothing if the hold was settled, released or closed.
+   *
+   * @throws {JournalUnavailableError} the database failed. The hold then times out at its last stored cost
+   */
+  close(): Promise<HoldEnd>
+  /**
+   * Passes a stream through and reports its cost. Settles when the stream ends, unless you have released the hold, and
+   * closes the hold if it fails or is canceled. Database errors and invalid costs go to `onError`, and do not fail the
+   * stream.
+   *
+   * Do not also close the hold when your function returns, because the stream is still running then.
+   *
+   * @param getCost gets each chunk, and returns the whole cost so far. If it throws, the stream fails
+   */
+  track<Chunk>(stream: ReadableStream<Chunk>, getCost: (chunk: Chunk) => number): ReadableStream<Chunk>
+}
+
+/** Only `held` permits the work. Every result can be declared with `await using`. */
+export type HoldResult = Hold | (NotHeld & AsyncDisposable)
+
+interface HoldSettings extends HoldName {
+  readonly max: number
+  readonly timeoutMs: number
+  readonly balance: number
+  readonly onError: (error: unknown) => void
+}
+
+const REPORT_INTERVAL_MS = 3000
+
+export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
+  const { account, operationId, nr, max, timeoutMs, balance } = settings
+  const onError = (error: unknown): void => callListener(settings.onError, error)
+  let lastCost = 0
+  let end: HoldEnd | undefined
+  let isReleased = false
+  let isReporting = false
+  let hasNewReport = false
+
+  const noteCost = (cost: number): number => {
+    // The work was done at an unknown cost, and the caller has accepted `max` for it.
+    lastCost = max
+    const effect = 'This call took no credits. Unless a valid cost follows, close() charges the whole hold.'
+    lastCost = validate(() => readCredits(cost, 'cost', 0), effect)
+    return lastCost
+  }
+  const finish = async (kind: 'settle' | 'release' | 'close', cost: number): Promise<HoldEnd> =>
+    (end = await ledger.run(account, { kind, operationId, nr, cost }))
+  const writeReports = async (): Promise<void> => {
+    isReporting = true
+    while (hasNewReport) {
+      hasNewReport = false
+      if (end) break
+      await ledger.run(account, { kind: 'report', operationId, nr, cost: lastCost }).catch(onError)
+      await new Promise((resolve) => {
+        const timer = setTimeout(resolve, Math.min(REPORT_INTERVAL_MS, timeoutMs / 3))
+        ;(timer as { unref?: () => void }).unref?.()
+      })
+    }
+    isReporting = false
+  }
+
+  const hold: Hold = {
+    status: 'held',
+    id: formatHoldId(settings),
+    balance,
+    async settle(cost) {
+      isReleased = false
+      return await finish('settle', noteCost(cost))
+    },
+    async release() {
+      isReleased = true
+      return await finish('release', 0)
+    },
+    report(cost) {
+      noteCost(cost)
+      hasNewReport = true
+      if (!isReporting) void writeReports()
+    },
+    async close() {
+      // If a release has failed, the `close` that follows must not charge for the work.
+      if (!end) return await (isReleased ? finish('release', 0) : finish('close', lastCost))
+      return end.status === 'refunded' ? end : { ...end, isRepeat: true }
+    },
+    track: (stream, getCost) =>
+      trackStream(hold, stream, getCost, () => (isReleased ? hold.close() : hold.settle(lastCost)), onError),
+    [Symbol.asyncDispose]: async () => void (await hold.close()),
+  }
+  return hold
+}
+
+function trackStream<Chunk>(
+  hold: Hold,
+  stream: ReadableStream<Chunk>,
+  getCost: (chunk: Chunk) => number,
+  settle: () => Promise<unknown>,
+  onError: (error: unknown) => void,
+): ReadableStream<Chunk> {
+  const reader = stream.getReader()
+  let isBrokenOff = false
+  let hasInvalidCost = false
+  const breakOff = async (reason: unknown): Promise<void> => {
+    isBrokenOff = true
+    // Not awaited: canceling one branch of a teed stream resolves only when the other is canceled too.
+    reader.cancel(reason).catch(() => {})
+    await hold.close().catch(onError)
+  }
+  const report = (cost: number): void => {
+    try {
+      hold.report(cost)
+    } catch (error) {
+      if (!hasInvalidCost) onError(error)
+      hasInvalidCost = true
+    }
+  }
+  const pull = async (controller: ReadableStreamDefaultController<Chunk>): Promise<void> => {
+    try {
+      const next = await reader.read()
+      // A cancel ends the pending read as if the stream were complete.
+      if (isBrokenOff) return
+      if (!next.done) {
+        report(getCost(next.value))
+        return controller.enqueue(next.value)
+      }
+    } catch (error) {
+      await breakOff(error)
+      throw error
+    }
+    // Settle before the stream ends, because a serverless host may freeze the process after the response.
+    await settle().catch(onError)
+    if (!isBrokenOff) controller.close()
+  }
+  // Without a buffer, only chunks that the consumer has asked for are billed.
+  return new ReadableStream({ pull, cancel: breakOff }, { highWaterMark: 0 })
+}

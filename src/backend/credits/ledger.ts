@@ -1,0 +1,222 @@
+/**
+ * Runs calls against the database: reads the account, applies the rules, and writes if the account is unchanged. No
+ * lock is held across a round trip, except in a caller's transaction.
+ */
+import { raceTimeout } from '../../core/async.ts'
+import { JournalUnavailableError } from '../../core/errors.ts'
+import { retryUntilDone } from '../../core/retry.ts'
+import { POOL_WAIT_MS } from '../postgres/database.ts'
+import { staleReadError } from '../postgres/errors.ts'
+import { Connections, openSparePool } from '../postgres/pool.ts'
+import type { PostgresPool, Query } from '../postgres/pool.ts'
+import { QueryScheduler } from '../postgres/query-scheduler.ts'
+import { postgresJournalError, runMigration } from '../postgres/schema.ts'
+import type { TableNames } from '../postgres/schema.ts'
+import type { HistoryPage } from './results.ts'
+import { applyCall, listNeededKeys, NOTHING_CHANGED } from './rules.ts'
+import type { Call, Change, ResultOf } from './rules.ts'
+import { EMPTY_ACCOUNT } from './state.ts'
+import type { Operation, State } from './state.ts'
+import { buildLedgerMigration, FORMAT, Tables } from './tables.ts'
+import type { Read, Snapshot, Write } from './tables.ts'
+
+/** The pool, or a caller's transaction. */
+interface Access {
+  readonly open: () => Promise<void>
+  readonly read: (read: Read) => Promise<Snapshot>
+  readonly write: (write: Write) => Promise<boolean>
+}
+
+interface QueuedCall {
+  readonly call: Call
+  readonly resolve: (result: unknown) => void
+  readonly reject: (error: unknown) => void
+}
+
+/** How many of the pool's connections to use, and how long a statement may take, including its wait for a lock. */
+const SCHEDULING = { connections: 4, timeoutMs: 10_000 }
+/** How long a call tries while other writers keep changing its account. */
+const MAX_CONFLICT_MS = 30_000
+const MAX_CALLS_PER_WRITE = 256
+
+export class Ledger {
+  readonly #pool: PostgresPool
+  readonly #names: TableNames
+  readonly #tables: Tables
+  readonly #scheduler: QueryScheduler
+  readonly #connections: Connections<void>
+  readonly #onPool: Access
+  /** The calls that wait for their account's write in progress. They share the next one instead of competing. */
+  readonly #queues = new Map<string, QueuedCall[]>()
+  #hasTables = false
+
+  constructor(pool: PostgresPool, names: TableNames) {
+    const tables = new Tables(names)
+    const scheduler = new QueryScheduler({ pool, ...SCHEDULING })
+    this.#pool = pool
+    this.#names = names
+    this.#tables = tables
+    this.#scheduler = scheduler
+    this.#connections = new Connections(pool, () => this.#createTables(scheduler))
+    this.#connections.listen()
+    this.#onPool = {
+      open: () => this.#connections.open(),
+      read: (read) => scheduler.runBatched(tables.reads, read),
+      write: (write) =>
+        scheduler.runBatched(tables.writes, write).catch((error: unknown) => {
+          // A response that never comes uses up the whole timeout, so finding out what happened needs another one.
+          if (!write.isInDoubt) throw error
+          return scheduler.runBatched(tables.writes, write)
+        }),
+    }
+  }
+
+  /** @param transaction runs a statement in the caller's transaction */
+  run<C extends Call>(account: string, call: C, transaction?: Query): Promise<ResultOf<C>> {
+    return new Promise((resolve, reject) => {
+      const queued = { call, resolve: resolve as QueuedCall['resolve'], reject }
+      const queue = this.#queues.get(account)
+      // A transaction must not queue: the write in progress may be waiting for its lock.
+      if (transaction) void this.#commit(this.#inTransaction(transaction), account, [queued])
+      else if (queue) queue.push(queued)
+      else void this.#drain(account, [queued])
+    })
+  }
+
+  /** The account as it is now, with the timeouts and expiries that the next call will store. */
+  async preview(account: string): Promise<Change & { readonly result: ResultOf<{ kind: 'balance' }> }> {
+    const call = { kind: 'balance' } as const
+    const snapshot = await load(this.#onPool, account, [call]).catch(throwExplained)
+    return applyCall(snapshot, call, snapshot.nowMs)
+  }
+
+  async listHistory(account: string, limit: number, before: number): Promise<HistoryPage> {
+    const { account: state, entries: unstored } = await this.preview(account)
+    const lastId = Math.min(before - 1, state.entryCount)
+    const firstId = Math.max(1, lastId - limit + 1)
+    const lastStoredId = Math.min(lastId, state.entryCount - unstored.length)
+    const stored = await this.#scheduler
+      .run((query) => this.#tables.listEntries(query, account, firstId, lastStoredId))
+      .catch(throwExplained)
+    const entries = [...unstored.filter(({ id }) => id >= firstId && id <= lastId).toReversed(), ...stored]
+    return { entries, next: firstId > 1 ? firstId : undefined }
+  }
+
+  async #drain(account: string, queue: QueuedCall[]): Promise<void> {
+    this.#queues.set(account, queue)
+    while (queue.length > 0) await this.#commit(this.#onPool, account, queue.splice(0, MAX_CALLS_PER_WRITE))
+    this.#queues.delete(account)
+  }
+
+  /** Applies calls in one write, and then gives each caller its result. Never rejects. */
+  async #commit(access: Access, account: string, queued: readonly QueuedCall[]): Promise<void> {
+    const calls = queued.map(({ call }) => call)
+    const untilMs = performance.now() + MAX_CONFLICT_MS
+    let write: Write | undefined
+    const attempt = async () => {
+      const snapshot = await load(access, account, calls)
+      if (write && snapshot.version === write.version - 1) throw staleReadError()
+      const { change, answer } = applyCalls(snapshot, queued)
+      if (change.account !== snapshot.account) {
+        write = { account, version: snapshot.version + 1, change, id: crypto.randomUUID(), isInDoubt: false }
+        const isStored = await access.write(write)
+        write.isInDoubt = false
+        if (!isStored) return { kind: 'conflict' } as const
+      }
+      answer()
+      return { kind: 'done' } as const
+    }
+    const wait = async (_: unknown, tries: number): Promise<void> => {
+      if (performance.now() > untilMs)
+        throw new JournalUnavailableError('Other calls changed the account again and again.', { fault: 'timeout' })
+      if (tries > 1) await new Promise((resolve) => setTimeout(resolve, Math.random() * Math.min(tries, 10)))
+    }
+    try {
+      await retryUntilDone(attempt, { wait })
+    } catch (error) {
+      for (const { reject } of queued) reject(explainFailure(error, write?.isInDoubt))
+    }
+  }
+
+  #inTransaction(query: Query): Access {
+    return {
+      open: async () => {
+        this.#hasTables ||= await this.#tables.exist(query)
+        if (!this.#hasTables) await this.#createTablesBesideTransaction()
+      },
+      read: async (read) => (await this.#tables.read(query, [read]))[0] as Snapshot,
+      write: async (write) => (await this.#tables.write(query, [write]))[0] === true,
+    }
+  }
+
+  async #createTables(scheduler: QueryScheduler): Promise<void> {
+    await scheduler.run(async (query) => {
+      if (await this.#tables.exist(query)) return
+      await runMigration(query, this.#pool, this.#names, buildLedgerMigration(this.#names))
+    })
+    this.#hasTables = true
+  }
+
+  /** The caller's transaction may roll back, so it cannot create the tables. It may also hold the pool's last connection. */
+  async #createTablesBesideTransaction(): Promise<void> {
+    const opening = this.#connections.open()
+    await raceTimeout(opening, POOL_WAIT_MS)
+    const spare = this.#hasTables ? undefined : openSparePool(this.#pool)
+    if (!spare) return await opening
+    try {
+      await this.#createTables(new QueryScheduler({ pool: spare, ...SCHEDULING }))
+    } finally {
+      spare.end().catch(() => {})
+    }
+  }
+}
+
+/** Reads an account with all that the calls need. That takes one statement, unless a hold or a grant has run out. */
+async function load(access: Access, account: string, calls: readonly Call[]): Promise<Snapshot> {
+  await access.open()
+  const listKeys = (state: State, nowMs: number): string[] =>
+    calls.flatMap((call) => listNeededKeys(state, call, nowMs))
+  const keys = new Set(listKeys({ account: EMPTY_ACCOUNT, operations: new Map() }, 0))
+  for (;;) {
+    const snapshot = await access.read({ account, keys: [...keys] })
+    if (snapshot.format > FORMAT)
+      throw postgresJournalError('A newer billonce has written this account. Update billonce.', 'newer-format')
+    const missing = listKeys(snapshot, snapshot.nowMs).filter((key) => !keys.has(key))
+    if (missing.length === 0) return snapshot
+    for (const key of missing) keys.add(key)
+  }
+}
+
+/** Applies calls in their order. `answer` gives the callers their results, once the change is stored. */
+function applyCalls(snapshot: Snapshot, queued: readonly QueuedCall[]): { change: Change; answer: () => void } {
+  let { account } = snapshot
+  const operations = new Map(snapshot.operations)
+  const changed = new Map<string, Operation>()
+  const entries: Change['entries'][number][] = []
+  const answers = queued.map(({ call, resolve, reject }) => {
+    try {
+      const step = applyCall({ account, operations }, call, snapshot.nowMs)
+      account = step.account
+      entries.push(...step.entries)
+      for (const [key, operation] of step.changed) for (const map of [operations, changed]) map.set(key, operation)
+      return () => resolve(step.result)
+    } catch (error) {
+      return () => reject(error)
+    }
+  })
+  return { change: { account, changed, entries }, answer: () => answers.forEach((answer) => answer()) }
+}
+
+/** Adds to a database error whether credits have changed. */
+function explainFailure(error: unknown, isInDoubt = false): unknown {
+  if (!(error instanceof JournalUnavailableError)) return error
+  const { fault, cause } = error
+  const reason = error.message.replace(/ It is not known whether .*/, '').replaceAll('journal', 'ledger')
+  const effect = isInDoubt ? 'It is not known whether this call took or added credits.' : NOTHING_CHANGED
+  const message = `${reason} ${effect} It is safe to repeat it with the same operation ID.`
+  return new JournalUnavailableError(message, { fault, cause, sentByThisCall: isInDoubt })
+}
+
+function throwExplained(error: unknown): never {
+  throw explainFailure(error)
+}

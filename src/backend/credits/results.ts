@@ -1,0 +1,99 @@
+/** What the calls of `billonce/credits` return. */
+
+interface Change {
+  /** By how many credits the call changed the balance. Never negative. */
+  readonly amount: number
+  /** The available credits right after the change. */
+  readonly balance: number
+  /** `true` if an earlier call made the change. This call changed nothing, and returns that call's result. */
+  readonly isRepeat: boolean
+}
+
+/** The account has too few credits. Nothing was stored, so the same operation ID works after a top-up. */
+export interface Insufficient {
+  readonly status: 'insufficient'
+  /** The available credits. */
+  readonly balance: number
+}
+
+/** The operation ID was refunded, which is final. This call changed nothing. */
+export interface Refunded {
+  readonly status: 'refunded'
+}
+
+/** `expired`: `expiresAt` had passed, so nothing was added. */
+export interface GrantResult extends Change {
+  readonly status: 'granted' | 'expired'
+}
+
+/** Do the paid work only for `consumed`, and remember that a repeat has not paid again. */
+export type ConsumeResult = (Change & { readonly status: 'consumed' }) | Insufficient | Refunded
+
+/** `amount` leaves out credits that had expired unspent, because they were no longer in the balance. */
+export type RevokeResult = (Change & { readonly status: 'revoked' }) | Refunded
+
+/** `amount` includes credits that came back to an expired grant, and so expired at once. */
+export interface RefundResult extends Change {
+  readonly status: 'refunded'
+  /** `true` if the ledger had not seen the operation ID. A deduction that still arrives under it charges nothing. */
+  readonly wasUnknown: boolean
+}
+
+/** Why a call of `hold` does not permit the work. */
+export type NotHeld =
+  | Insufficient
+  | Refunded
+  /** Another hold of this operation is open. It times out in `retryAfterMs`, unless it reports a cost before that. */
+  | { readonly status: 'in-progress'; readonly retryAfterMs: number }
+  /** The work was done before, and cost this much. */
+  | { readonly status: 'settled'; readonly cost: number }
+
+/** How a hold has ended. Once any hold of the operation is settled, every call returns that settlement. */
+export type HoldEnd =
+  | (Omit<Change, 'amount'> & { readonly status: 'settled' | 'released' | 'closed'; readonly cost: number })
+  | Refunded
+
+/** An account's credits at this moment. */
+export interface Balance {
+  /** What can be spent. Negative after a revoke or a cost that the account could not cover. */
+  readonly available: number
+  /** What open holds have taken. It is not part of `available`. */
+  readonly held: number
+  /** The available credits that expire next, if any. */
+  readonly nextExpiry: { readonly amount: number; readonly at: Date } | undefined
+}
+
+/** One change of an account. */
+export interface CreditEntry {
+  /** The entries of an account are numbered from 1. */
+  readonly id: number
+  /** The call that made the entry, or `timeout` for a hold and `expire` for a grant that ran out. */
+  readonly kind:
+    | 'grant'
+    | 'consume'
+    | 'hold'
+    | 'settle'
+    | 'release'
+    | 'close'
+    | 'timeout'
+    | 'refund'
+    | 'revoke'
+    | 'expire'
+  /** The change of the available credits. A hold of 8 that costs 5 has two entries: -8 and 3. */
+  readonly amount: number
+  /** The available credits after this entry. */
+  readonly balance: number
+  /** For `expire`, the grant's. */
+  readonly operationId: string
+  /** For the end of a hold, the hold's. */
+  readonly description: string | undefined
+  readonly at: Date
+}
+
+/** A page of an account's history. */
+export interface HistoryPage {
+  /** Newest first. */
+  readonly entries: readonly CreditEntry[]
+  /** Pass it as `before` to get the next page. `undefined` on the last page. */
+  readonly next: number | undefined
+}
