@@ -48,8 +48,9 @@ export default defineConfig({
     // Voice control needs the link's label to be its text.
     notFound: { linkText: 'Go to the overview', linkLabel: 'Go to the overview' },
     nav: [
-      { text: 'Checkout', link: '/start-checkout' },
-      { text: 'Worker', link: '/start-worker' },
+      { text: 'Stripe', link: '/stripe' },
+      { text: 'Usage', link: '/usage' },
+      { text: 'Credits', link: '/credits' },
       { text: 'Mobile', link: '/offline' },
       { text: 'Reference', link: '/api/' },
     ],
@@ -66,35 +67,39 @@ export default defineConfig({
         ],
       },
       {
-        text: 'Checkout pages',
+        text: 'Stripe',
         items: [
-          { text: 'Stripe payments', link: '/stripe' },
-          { text: 'A checkout page: React, Svelte, Vue', link: '/checkout-page' },
+          { text: 'Card payments', link: '/stripe' },
+          { text: 'The payment page: React, Svelte, Vue', link: '/checkout-page' },
           { text: 'Stripe Checkout', link: '/stripe-checkout' },
           { text: 'Subscriptions', link: '/subscriptions' },
-          { text: 'Frameworks', link: '/frameworks' },
+          { text: 'Saved cards', link: '/saved-cards' },
           { text: 'Refunds and disputes', link: '/refunds' },
+          { text: 'Next.js', link: '/nextjs' },
+          { text: 'Express, Hono, Fastify, NestJS', link: '/frameworks' },
+          { text: 'Stripe reference', link: '/stripe-reference' },
         ],
       },
       {
-        text: 'Backend workers',
+        text: 'Usage and credits',
         items: [
-          { text: 'Usage at volume', link: '/usage' },
+          { text: 'A usage worker', link: '/usage' },
+          { text: 'Credits', link: '/credits' },
+          { text: 'Offline and mobile apps', link: '/offline' },
+          { text: 'Counters and batches', link: '/high-volume' },
           { text: 'Usage providers', link: '/usage-providers' },
-          { text: 'Usage and credits at BuildBase', link: '/buildbase' },
-          { text: 'Official SDKs', link: '/sdks' },
+          { text: 'BuildBase', link: '/buildbase' },
+          { text: 'Many tenants', link: '/tenants' },
+        ],
+      },
+      {
+        text: 'Backend',
+        items: [
           { text: 'PostgreSQL', link: '/postgres' },
           { text: 'ORMs: Drizzle, Prisma, Kysely', link: '/orms' },
-          { text: 'Many tenants', link: '/tenants' },
           { text: 'Serverless', link: '/serverless' },
           { text: 'Webhooks and idempotent endpoints', link: '/webhooks' },
-        ],
-      },
-      {
-        text: 'Mobile apps',
-        items: [
-          { text: 'Offline and mobile apps', link: '/offline' },
-          { text: 'The example app', link: '/examples/mobile/README' },
+          { text: 'Official SDKs', link: '/sdks' },
         ],
       },
       {
@@ -111,18 +116,21 @@ export default defineConfig({
       {
         text: 'In production',
         items: [
+          { text: 'Going live', link: '/going-live' },
           { text: 'Alerts and the command line', link: '/alerts' },
           { text: 'Unknown outcomes', link: '/unknown' },
-          { text: 'Failures', link: '/failures' },
+          { text: 'Recovery', link: '/recovery' },
+          { text: 'Limits', link: '/limits' },
         ],
       },
       {
         text: 'Background',
         items: [
           { text: 'How it works', link: '/how-it-works' },
+          { text: 'Failures', link: '/failures' },
           { text: 'Providers', link: '/providers' },
           { text: 'Comparison', link: '/comparison' },
-          { text: 'Runtimes and costs', link: '/runtimes' },
+          { text: 'Runtimes, costs and versions', link: '/runtimes' },
           { text: 'Benchmarks', link: '/bench/README' },
           { text: 'Changelog', link: '/CHANGELOG' },
           { text: 'Contributing', link: '/CONTRIBUTING' },

@@ -66,6 +66,7 @@ async function runWeek(
       billonce.createBillingClient({ ...options, journal, fetch }),
     createTenants: (options: TenantsOptions) => createTenants({ ...options, fetch }),
     sqliteJournal: () => journal,
+    session: { scope: 'user_7/live', token: 'token', refresh() {} },
     console: { log() {} },
     process: { once() {} },
   }
@@ -99,11 +100,12 @@ test.each([
   expect(result).toEqual({ accepted: 49, billed: 49, duplicates: 0, alerts: [] })
 })
 
+// The README's block records a visit of its own on every launch.
 test.each([
-  ['README.md', 'visitId'],
-  ['docs/offline.md', 'tripId'],
-])('the mobile app of %s bills every write, on a server that keeps keys for 30 days', async (path, marker) => {
+  ['README.md', 'visitId', 72],
+  ['docs/offline.md', 'session.refresh', 48],
+])('the mobile app of %s bills every write, on a server that keeps keys for 30 days', async (path, marker, count) => {
   vi.stubGlobal('location', new URL('https://app.example.com'))
   const result = await runWeek(path, marker, 'billing', PHONE_WEEK, 30 * DAY_MS)
-  expect(result).toEqual({ accepted: 72, billed: 72, duplicates: 0, alerts: [] })
+  expect(result).toEqual({ accepted: count, billed: count, duplicates: 0, alerts: [] })
 })

@@ -69,16 +69,19 @@ test('the diagram in CONTRIBUTING.md names only files that exist', () => {
 })
 
 test('every relative link and anchor resolves', () => {
+  const broken: string[] = []
   for (const path of documents()) {
     const text = textOf(path)
     for (const [, target = ''] of text.matchAll(/\]\(([^)\s]+)\)/g)) {
       if (/^https?:/.test(target)) continue
       const [file = '', anchor] = target.split('#')
       const of = file === '' ? path : join(dirname(path), file)
-      expect(existsSync(join(repositoryRoot, of)), `${path}: ${target}`).toBe(true)
-      if (anchor !== undefined) expect(anchorsOf(textOf(of)), `${path}: ${target}`).toContain(anchor)
+      const exists = existsSync(join(repositoryRoot, of))
+      if (!exists || (anchor !== undefined && !anchorsOf(textOf(of)).includes(anchor)))
+        broken.push(`${path}: ${target}`)
     }
   }
+  expect(broken).toEqual([])
 })
 
 /** Returns the heading anchors that GitHub generates. */

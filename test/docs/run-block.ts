@@ -1,11 +1,24 @@
-/** Runs a code block of the docs in this process. */
+/** Runs code blocks of the docs in this process. */
 import ts from 'typescript'
 import { blocksOf, textOf } from './markdown.ts'
 
-/** Runs the block that contains `marker`, with `scope` in place of its imports, and returns the expression `result`. */
-export async function runBlock<T>(path: string, marker: string, scope: object, result: string): Promise<T> {
-  const block = blocksOf(textOf(path), 'ts').find(({ code }) => code.includes(marker))
-  const code = ts.transpile(block!.code.replace(/^import .*$/gm, ''), { target: ts.ScriptTarget.ES2022 })
+/**
+ * Runs the block that contains `marker`, with `scope` in place of its imports, and returns the expression `result`.
+ * The blocks of several markers run as one module.
+ */
+export async function runBlock<T>(
+  path: string,
+  marker: string | readonly string[],
+  scope: object,
+  result: string,
+): Promise<T> {
+  const blocks = blocksOf(textOf(path), 'ts')
+  const sources = [marker].flat().map((text) => {
+    const block = blocks.find(({ code }) => code.includes(text))
+    if (!block) throw new Error(`${path} has no block with ${text}.`)
+    return block.code.replace(/^(?:import .*$|export )/gm, '')
+  })
+  const code = ts.transpile(sources.join('\n'), { target: ts.ScriptTarget.ES2022 })
   // oxlint-disable-next-line typescript/no-implied-eval -- the code is the manual's
   const run = new Function(...Object.keys(scope), `return (async () => {${code}; return ${result}})()`)
   return (await run(...Object.values(scope))) as T

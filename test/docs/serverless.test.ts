@@ -41,6 +41,7 @@ test(
     const folder = writeProject({
       'worker.js': cloudflare,
       'orders.js': `
+      export const notifyTeam = () => {}
       export const findOrder = () => ({ amount: 1250, currency: 'eur' })
       export const markAsPaid = async (id) => { if (!(await fetch('https://shop.test/' + id)).ok) throw new Error('down') }`,
     })
@@ -93,41 +94,58 @@ test(
 
 test('Durable Object: the alarm delivers what a call has left', { tags: ['long'] }, async () => {
   const receiver = createFakeApi({ faults: [status(429, { times: 2, headers: { 'retry-after': '1' } })] })
-  const script = await bundleWorker(`${durableObject.replaceAll('300_000', '500')}
+  const script = await bundleWorker(`${durableObject.replaceAll('300_000', '500').replace(/^import .*orders.js'/m, '')}
     export default { fetch: (request, env) => env.OBJECTS.getByName('account').fetch(request) }`)
   const worker = await startWorker(script, { outbound: receiver.fetch, durableObject: 'Account' })
   onTestFinished(() => worker.dispose())
   const response = await worker.fetch('/', { method: 'POST', body: JSON.stringify(usage('export-1')) })
-  expect(await response.json()).toBe('deferred')
+  expect(response.status).toBe(202)
   await expect.poll(() => receiver.ledger.effects, { timeout: 20_000 }).toHaveLength(1)
 })
 
-test('Vercel: hands a background write to waitUntil, and guards the cron route', async () => {
+test('Vercel: the cron route needs its secret, runs the inbox, and reports a rejected background write', async () => {
   const receiver = createFakeApi()
+  const database = await newDatabase()
   const folder = writeProject({
     'lib/billing.js': vercelClient.replace('@vercel/functions', './host.js'),
     'lib/host.js': 'export const promises = []; export const waitUntil = (promise) => void promises.push(promise)',
+    'lib/team.js': 'export const told = []; export const notifyTeam = (message) => void told.push(message)',
     'app/api/resume/route.js': vercelRoute,
-    'index.js': ['lib/billing', 'lib/host', 'app/api/resume/route']
+    'index.js': ['lib/billing', 'lib/host', 'lib/team', 'app/api/resume/route']
       .map((name) => `export * from './${name}.js'`)
       .join(';'),
   })
-  vi.stubGlobal('fetch', receiver.fetch)
-    .stubEnv('TURSO_URL', `file:${folder}/turso.db`)
-    .stubEnv('CRON_SECRET', 'secret')
-  onTestFinished(() => void vi.unstubAllGlobals().unstubAllEnvs())
-  const { billing, promises, GET } = (await import(join(folder, 'index.js'))) as {
+  vi.stubGlobal('fetch', receiver.fetch).stubEnv('DATABASE_URL', database.url).stubEnv('CRON_SECRET', 'secret')
+  const { billing, inbox, pool, promises, told, GET } = (await import(join(folder, 'index.js'))) as {
     billing: import('billonce').BillingClient
+    inbox: import('billonce/inbox').Inbox
+    pool: import('pg').Pool
     promises: Promise<unknown>[]
+    told: string[]
     GET: (request: Request) => Promise<Response>
   }
-  await billing.charge({ amount: 450, currency: 'eur' }, { operationId: 'order-1', background: true })
+  onTestFinished(async () => {
+    vi.unstubAllGlobals().unstubAllEnvs()
+    await billing.close()
+    await pool.end()
+    await database.stop()
+  })
+  for (const paymentMethod of ['pm_card', 'pm_declined']) {
+    const charge = { amount: 450, currency: 'eur', paymentMethod }
+    await billing.charge(charge, { operationId: paymentMethod, background: true })
+  }
   await Promise.all(promises)
   expect(receiver.ledger.effects).toHaveLength(1)
+  const handled: unknown[] = []
+  const source = { name: 'mail', read: () => [{ id: 'evt_1', event: 'bounce' }] }
+  const receive = inbox.events(source, ({ event }) => void handled.push(event))
+  await receive(new Request('https://shop.test/', { method: 'POST', body: '{}' }), { account: 'shop' })
+
   const runCron = (authorization: string) => GET(new Request('https://shop.test/', { headers: { authorization } }))
-  expect((await runCron('Bearer wrong')).status).toBe(401)
+  expect([(await runCron('Bearer wrong')).status, handled]).toEqual([401, []])
   expect(await (await runCron('Bearer secret')).json()).toMatchObject({ total: 0 })
-})
+  expect([handled, told]).toEqual([['bounce'], ['1 billing alerts']])
+}, 60_000)
 
 // File permissions do not bind root, so the folder is mounted read-only in a private mount namespace.
 const UNSHARE = process.getuid?.() === 0 ? ['--mount'] : ['--map-root-user', '--mount']

@@ -1,64 +1,188 @@
-/** Runs the batch format and the batch rules that docs/usage.md shows. */
-import { fetchInBatches } from 'billonce/batch'
-import type { BatchRules } from 'billonce/batch'
-import { createFakeApi } from 'billonce/testing'
-import ts from 'typescript'
-import { describe, expect, test } from 'vitest'
-import { blocksOf, textOf } from './markdown.ts'
+/** Takes the workers of docs/usage.md and the README through an ordinary week, and counts what was billed. */
+import { memoryJournal } from 'billonce'
+import type { BillingClient } from 'billonce'
+import { findAlerts, retryAll } from 'billonce/admin'
+import { stripeUsage } from 'billonce/stripe'
+import * as testing from 'billonce/testing'
+import { createStripe } from 'billonce/testing/stripe'
+import { Hono } from 'hono'
+import Stripe from 'stripe'
+import { beforeEach, expect, test, vi } from 'vitest'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../src/core/model/time.ts'
+import { pass, settled, virtualTime } from '../support/world.ts'
+import { createKillable } from './killable.ts'
+import { runBlock } from './run-block.ts'
 
-test('the test kit’s fake server speaks the documented batch format', async () => {
-  const [block] = blocksOf(textOf('docs/usage.md'), 'text')
-  const [request = '', body = '', , , ...responseLines] = block?.code.split('\n') ?? []
-  const { fetch } = createFakeApi()
-  const response = await fetch(`https://api.test/${request.slice('POST '.length)}`, { method: 'POST', body })
-  expect(await response.json()).toMatchObject(JSON.parse(responseLines.join('')) as object)
+const PAGE = 'docs/usage.md'
+const OWN_API = "'https://api.example.com'"
+const STRIPE = 'stripeUsage('
+const env = { STRIPE_SECRET_KEY: 'sk_test_1', STRIPE_METER_WEBHOOK_SECRET: 'whsec_test', BILLING_TOKEN: 'token' }
+const MONTH_ENDS_AT_MS = Date.parse('2027-02-01T00:00:00Z')
+
+virtualTime()
+beforeEach(() => void vi.setSystemTime('2027-01-26T09:00:00Z'))
+
+interface Job {
+  readonly id: string
+  readonly customer: string
+  readonly pages: number
+  readonly endedAt: Date
+}
+
+interface Worker {
+  readonly billing: BillingClient
+  billExport(job: Job): Promise<void>
+  checkBilling(): Promise<void>
+  kill(): void
+}
+
+const createJob = (id: string, pages: number, customer = 'cus_1'): Job => ({ id, pages, customer, endedAt: new Date() })
+const reject = (code: string): Response => Response.json({ error: { code } }, { status: 400 })
+
+/** @param client marks the block that creates the client */
+function setUp(client: string, server: typeof fetch) {
+  const journal = memoryJournal()
+  const told: string[] = []
+  const network = { fetch: server }
+  const startWorker = async (): Promise<Worker> => {
+    const { kill, createBillingClient } = createKillable(journal, (url, init) => network.fetch(url, init))
+    const scope = {
+      createBillingClient,
+      findAlerts,
+      stripeUsage,
+      postgresJournal: () => journal,
+      Pool: Object,
+      process: { env, once() {} },
+      notifyTeam: (message: string) => told.push(message),
+    }
+    const markers = [client, 'billExport', 'checkBilling']
+    return { ...(await runBlock<Worker>(PAGE, markers, scope, '{ billing, billExport, checkBilling }')), kill }
+  }
+  return { told, network, startWorker }
+}
+
+/** Bills 1, 10, 100 and 1,000 pages, all in January, and returns a worker that still runs in February. */
+async function runWeek({ told, network, startWorker }: ReturnType<typeof setUp>): Promise<Worker> {
+  const server = network.fetch
+  const [first, second] = [await startWorker(), await startWorker()]
+
+  // The queue gives one job to both workers.
+  const doubled = createJob('doubled', 1)
+  await settled(Promise.all([first.billExport(doubled), second.billExport(doubled)]))
+  await pass(MINUTE_MS)
+  await settled(second.billing.close())
+
+  // The worker is killed after the server has billed, and its job never runs again.
+  network.fetch = (url, init) => server(url, init).finally(() => first.kill())
+  await settled(first.billExport(createJob('killed', 10)))
+  await pass(MINUTE_MS)
+  network.fetch = server
+  let worker = await startWorker()
+  // Idle days are skipped with no worker running, because their polls would make the test slow.
+  const restartAfter = async (ms: number): Promise<void> => {
+    await settled(worker.billing.close())
+    await pass(ms)
+    worker = await startWorker()
+  }
+  await pass(10 * MINUTE_MS)
+  await settled(worker.checkBilling())
+  expect(told).toEqual([])
+
+  // The API key is wrong for two days, which is longer than the server keeps keys.
+  network.fetch = () => Promise.resolve(Response.json({ error: { type: 'invalid_request_error' } }, { status: 401 }))
+  await settled(worker.billExport(createJob('waiting', 100)))
+  await pass(HOUR_MS)
+  await restartAfter(2 * DAY_MS)
+  await pass(MINUTE_MS)
+  await settled(worker.checkBilling())
+  expect(told.splice(0)).toEqual(['1 billing alerts. Run: npx billonce alerts'])
+  network.fetch = server
+
+  // Support reruns the first job, whose key the server has forgotten.
+  await settled(worker.billExport(doubled))
+  await pass(HOUR_MS)
+
+  // An hour of errors spans the end of the month.
+  await restartAfter(MONTH_ENDS_AT_MS - 45 * MINUTE_MS - Date.now())
+  network.fetch = () => Promise.resolve(new Response(null, { status: 503 }))
+  await settled(worker.billExport(createJob('late', 1000)))
+  await pass(HOUR_MS)
+  network.fetch = server
+  await pass(HOUR_MS)
+  await settled(worker.checkBilling())
+  expect(told).toEqual([])
+  return worker
+}
+
+test('the worker for your own API bills each job once, and reports what was rejected', async () => {
+  const api = testing.createFakeApi()
+  const world = setUp(OWN_API, api.fetch)
+  const worker = await runWeek(world)
+  const billed = () => api.ledger.effects.map(({ params }) => params['quantity'])
+  expect(billed()).toEqual([1, 10, 100, 1000])
+  expect(api.ledger.effects.at(-1)?.params['occurredAt']).toMatch(/^2027-01-31/)
+
+  // A deploy of the server has lost the meter, and one job has a wrong customer. The queue reruns a job.
+  world.network.fetch = () => Promise.resolve(reject('unknown_meter'))
+  const jobs = [createJob('job-6', 6), createJob('job-7', 12, 'cus_typo')]
+  for (const job of [...jobs, ...jobs]) {
+    await settled(worker.billExport(job))
+    await pass(MINUTE_MS)
+  }
+  await settled(worker.checkBilling())
+  expect(world.told.splice(0)).toEqual(['2 billing alerts. Run: npx billonce alerts'])
+
+  world.network.fetch = api.fetch
+  await settled(runBlock(PAGE, 'revision: 2', { billing: worker.billing }, 'undefined'))
+  await pass(MINUTE_MS)
+  await settled(retryAll(worker.billing, { reason: 'rejected', by: 'Ada', why: 'the meter is back' }))
+  await settled(worker.checkBilling())
+  expect([billed(), world.told]).toEqual([[1, 10, 100, 1000, 12, 6], []])
 })
 
-describe('the example batch rules', async () => {
-  const block = blocksOf(textOf('docs/usage.md'), 'ts').find(({ code }) => code.includes('const eventBatches'))
-  const { outputText } = ts.transpileModule(`${block?.code}\nexport default eventBatches`, {
-    compilerOptions: { module: ts.ModuleKind.ESNext, target: ts.ScriptTarget.ES2022 },
-  })
-  const { default: own } = (await import(`data:text/javascript,${encodeURIComponent(outputText)}`)) as {
-    default: BatchRules
+test('the worker for Stripe bills each job once, in the month of its usage', async () => {
+  const stripe = createStripe()
+  await runWeek(setUp(STRIPE, stripe.fetch))
+  const billed = stripe.ledger.usage.map(({ value, timestamp }) => [value, new Date(timestamp * 1000).getUTCMonth()])
+  expect(billed).toEqual([1, 10, 100, 1000].map((pages) => [pages, 0]))
+})
+
+test('the worker for Stripe reports usage that has missed its invoice', async () => {
+  const stripe = createStripe()
+  const { told, startWorker } = setUp(STRIPE, stripe.fetch)
+  const job = createJob('stuck-in-the-queue', 5)
+  vi.setSystemTime(MONTH_ENDS_AT_MS + 2 * HOUR_MS)
+  const worker = await startWorker()
+  await settled(worker.billExport(job))
+  await pass(MINUTE_MS)
+  await settled(worker.checkBilling())
+  expect([stripe.ledger.usage, told.length]).toEqual([[], 1])
+  expect(await findAlerts(worker.billing)).toMatchObject([{ reason: 'expired', quantity: 5 }])
+})
+
+test("the route for Stripe's meter errors tells the team, or makes Stripe send the event again", async () => {
+  const app = new Hono().onError((_error, c) => c.body(null, 500))
+  const notifyTeam = vi.fn<(message: string) => Promise<void>>().mockRejectedValueOnce(new Error('The chat is down.'))
+  await runBlock(PAGE, '/hooks/meters', { app, Stripe, notifyTeam, process: { env } }, 'undefined')
+  const payload = JSON.stringify({ id: 'evt_1', object: 'v2.core.event', type: 'v1.billing.meter.no_meter_found' })
+  const deliver = async (secret: string): Promise<number> => {
+    const headers = { 'stripe-signature': Stripe.webhooks.generateTestHeaderString({ payload, secret }) }
+    return (await app.request('/hooks/meters', { method: 'POST', body: payload, headers })).status
   }
-  /** Sends two events in one batch, and returns the result of each for this server response. */
-  const sendTwo = async (answer: Response) => {
-    const sent: unknown[] = []
-    const inBatches = fetchInBatches(own, {
-      fetch: async (_url, init) => (sent.push(JSON.parse(init?.body as string)), answer),
-    })
-    const post = async (key: string): Promise<string> => {
-      const headers = { 'content-type': 'application/json', 'idempotency-key': key }
-      const asked = inBatches('https://api.test/v1/usage', { method: 'POST', body: '{"n":1}', headers })
-      const reply = await asked.catch(() => undefined)
-      return reply ? `${reply.status} ${reply.headers.get('retry-after') ?? (await reply.text())}` : 'lost'
-    }
-    return { told: await Promise.all([post('a'), post('b')]), sent }
+  expect([await deliver('whsec_other'), await deliver('whsec_test'), await deliver('whsec_test')]).toEqual([
+    500, 500, 204,
+  ])
+  expect(notifyTeam).toHaveBeenCalledTimes(2)
+  expect(notifyTeam).toHaveBeenLastCalledWith('Stripe has dropped usage: v1.billing.meter.no_meter_found, evt_1')
+})
+
+test("the README's worker leaves an alert for a rejected event, however often it runs", async () => {
+  const journal = memoryJournal()
+  const { createBillingClient } = createKillable(journal, () => Promise.resolve(reject('unknown_meter')))
+  const scope = { ...testing, createBillingClient, console: { log() {} } }
+  for (const _ of [1, 2]) {
+    const billing = await settled(runBlock<BillingClient>('README.md', 'export:job-7', scope, 'billing'))
+    await settled(billing.close())
   }
-
-  test('report success when the server accepts the whole batch', async () => {
-    const { told, sent } = await sendTwo(Response.json({ accepted: 2 }))
-    expect(told).toEqual(['200 {"id":"a"}', '200 {"id":"b"}'])
-    const event = (id: string) => ({ transaction_id: id, properties: { n: 1 } })
-    expect(sent).toEqual([{ events: [event('a'), event('b')] }])
-  })
-
-  test.each<[what: string, answer: Response]>([
-    ['a login page', new Response('<h1>Sign in</h1>', { headers: { 'content-type': 'text/html' } })],
-    ['unrelated JSON', Response.json({ ok: true })],
-    ['a count that is less', Response.json({ accepted: 1 })],
-  ])('do not treat %s as success', async (_what, answer) => {
-    expect(await sendTwo(answer)).toMatchObject({ told: ['lost', 'lost'], sent: [{}] })
-  })
-
-  test.each([401, 429])('pass a %i and its Retry-After on to each event', async (status) => {
-    const { told } = await sendTwo(new Response('', { status, headers: { 'retry-after': '30' } }))
-    expect(told).toEqual([`${status} 30`, `${status} 30`])
-  })
-
-  test('treat a 422 as a rejection only if it comes from the billing API itself', () => {
-    const ofTheirs = { status: 422, headers: { 'content-type': 'application/json' }, body: '' }
-    expect([own.refusesWhole(ofTheirs), own.refusesWhole({ ...ofTheirs, headers: {} })]).toEqual([true, false])
-  })
+  expect(await settled(findAlerts(journal))).toMatchObject([{ reason: 'rejected', detail: 'unknown_meter' }])
 })

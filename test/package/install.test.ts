@@ -32,7 +32,7 @@ test('npm installs from a git URL, and the README’s programs print the documen
   const blocks = blocksOf(textOf('README.md'), 'ts').map(({ code }) => code)
   const worker = blocks.find((code) => code.includes('billonce/testing')) ?? ''
   writeFileSync(join(shop, 'worker.mjs'), worker)
-  for (const output of ['succeeded, requests: 2, billed: 1', 'succeeded, requests: 0, billed: 0']) {
+  for (const output of ['requests: 2, billed: 1', 'requests: 0, billed: 0']) {
     expect(run(process.execPath, ['worker.mjs'], shop)).toBe(`${output}\n`)
     expect(worker).toContain(output)
   }
@@ -45,8 +45,8 @@ test('npm installs from a git URL, and the README’s programs print the documen
     globalThis.fetch = api.fetch
     process.on('exit', () => console.log('billed:', api.ledger.effects.length))\n`
   writeFileSync(join(shop, 'charge.mjs'), fake + program)
-  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('succeeded\nbilled: 1\n')
-  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('succeeded\nbilled: 0\n')
+  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('ch_000001\nbilled: 1\n')
+  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('ch_000001\nbilled: 0\n')
   writeFileSync(join(shop, 'mobile.mjs'), `${fake}${mobile}\nawait billing.resume()`)
   expect(run(process.execPath, ['mobile.mjs'], shop)).toBe('billed: 1\n')
 

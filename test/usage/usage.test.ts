@@ -288,6 +288,7 @@ test('runs the Orb example of docs/usage-providers.md', async () => {
       createBillingClient({ ...options, journal: memoryJournal() }),
     fetchInBatches: (rules: BatchDialect['batches']) => fetchInBatches(rules, { fetch }),
   })
-  expect(await settled(running)).toMatchObject({ status: 'succeeded' })
+  expect(await settled(running)).toMatchObject({ status: 'queued' })
+  await pass(60_000)
   expect(ledger).toHaveLength(1)
 })
