@@ -129,6 +129,39 @@ describe('after nextOrderId and checkout', () => {
     expect(await checkout('plan:ada:2')).toBe(await open())
   })
 
+  test('continues after any number of canceled orders', async () => {
+    const { shop, click } = openSaas()
+    for (let number = 1; number <= 20; number += 1) await settled(shop.payments.cancel(`plan:ada:${number}`))
+    expect(await click()).toMatchObject({ orderId: 'plan:ada:21', status: 'requires-action' })
+  })
+
+  test('expires a session that the journal does not know, of an order that it has closed', async () => {
+    const { shop, stripe, open, checkout } = openSaas()
+    await settled(shop.payments.cancel('plan:ada:1'))
+    const { payments } = shop
+    shop.payments = shop.newBackend({ journal: createJournal() })
+    const lost = await checkout('plan:ada:1')
+    shop.payments = payments
+    await open()
+    expect(stripe.paySession(lost).status).toBe('closed')
+  })
+
+  test('runs onPaid for an earlier order that was paid and has ended unseen', async () => {
+    const { shop, stripe, open, checkout } = openSaas()
+    stripe.paySession(await checkout('plan:ada:1'))
+    stripe.cancelSubscription(stripe.ledger.subscriptions[0]?.id ?? '')
+    expect([await checkout('plan:ada:2'), shop.told]).toEqual([await open(), ['plan:ada:1']])
+  })
+
+  test('leaves the sessions of another scope alone', async () => {
+    const { shop, stripe, click, checkout } = openSaas()
+    const { payments } = shop
+    shop.payments = shop.newBackend({ scope: 'other/test' })
+    const other = await checkout('plan:ada:4')
+    shop.payments = payments
+    expect([(await click()).orderId, stripe.session(other).status]).toEqual(['plan:ada:1', 'open'])
+  })
+
   test.each([false, true])('expires the session of an earlier order (journal lost: %s)', async (isLost) => {
     const { stripe, open, checkout, loseJournal } = openSaas()
     const [first, second] = [await checkout('plan:ada:1'), await checkout('plan:ada:9')]
@@ -171,6 +204,28 @@ test('finds the subscription of an earlier customer ID by its metadata', async (
   expect(await click({ customer: 'cus_2' })).toMatchObject({ status: 'subscribed', subscription: { id } })
   stripe.cancelSubscription(id)
   expect(await click({ customer: 'cus_2' })).toMatchObject({ orderId: 'plan:ada:2', status: 'requires-action' })
+})
+
+test('a lost journal and another customer ID still give no second subscription', async () => {
+  const { stripe, click, subscribe, loseJournal } = openSaas()
+  const id = await subscribe()
+  await pass(DAY_MS)
+  loseJournal()
+  expect(await click({ customer: 'cus_2' })).toMatchObject({ status: 'subscribed', subscription: { id } })
+  stripe.faults.add(loseRequest({ kind: 'search-subscriptions' }))
+  expect((await click({ customer: 'cus_2' })).status).toBe('checking')
+})
+
+test('knows a subscription by its session if its metadata was removed', async () => {
+  const { shop, stripe, open, subscribe } = openSaas()
+  stripe.cancelSubscription(await subscribe())
+  const withoutMetadata: typeof fetch = async (input, init) => {
+    const response = await stripe.fetch(input, init)
+    const body = await response.text()
+    return new Response(body.includes('/v1/subscriptions') ? body.replaceAll('billonce_', 'old_') : body, response)
+  }
+  shop.payments = shop.newBackend({ fetch: withoutMetadata })
+  expect(stripe.session(await open()).metadata).toMatchObject({ billonce_order: 'plan:ada:2' })
 })
 
 test.each([false, true])('makes no request for each earlier sign-up (journal lost: %s)', async (isLost) => {
