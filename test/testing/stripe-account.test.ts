@@ -143,6 +143,24 @@ describe('a new account', () => {
     },
   )
 
+  test('can store the rejection over Managed Payments under its key', async () => {
+    const retry = async (storesRefusedCreates: boolean) => {
+      const { sessions } = setUp({ managedPayments: true, storesRefusedCreates }).stripe.checkout
+      const key = { idempotencyKey: 'order-1' }
+      await expect(sessions.create(plan, key)).rejects.toThrow('Managed Payments')
+      return await sessions.create({ ...plan, managed_payments: { enabled: false } }, key)
+    }
+    await expect(retry(false)).resolves.toMatchObject({ status: 'open' })
+    await expect(retry(true)).rejects.toMatchObject({ rawType: 'idempotency_error' })
+  })
+
+  test('accepts any Elements for an intent that does not save the card', async () => {
+    const { fake, stripe } = setUp()
+    const confirmation_token = fake.token('pm_card_visa', { setupFutureUsage: 'off_session' })
+    const params = { ...price, confirmation_token, confirm: true, return_url: 'https://shop.example' }
+    expect((await stripe.paymentIntents.create(params)).status).toBe('succeeded')
+  })
+
   test('does not check Elements for a saved card', async () => {
     const { stripe } = setUp({ checksElements: true })
     const params = { ...price, payment_method: 'pm_card_visa', confirm: true, return_url: 'https://shop.example' }

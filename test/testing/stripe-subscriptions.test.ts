@@ -223,6 +223,16 @@ describe('the lines of an invoice', () => {
     expect(fake.subscription(id).items.data[0]?.current_period_end).toBe(invoice.lines.data[0]?.period.end)
   })
 
+  test.each([
+    ['week', '2032-03-07T09 to 2032-03-14T09'],
+    ['year', '2033-02-28T09 to 2034-02-28T09'],
+  ] as const)('have the second %s after a renewal', async (interval, expected) => {
+    const { fake, subscribe } = setUpOn('2032-02-29T09:00Z')
+    const price_data = { currency: 'eur', product: 'prod_plan', recurring: { interval }, unit_amount: 500 }
+    const { id } = await subscribe(undefined, { line_items: [{ price_data, quantity: 1 }] })
+    expect(fake.renew(id).lines.data.map(({ period }) => formatPeriod(period))).toEqual([expected])
+  })
+
   test('have a one-time price first, and the trial as the first period', async () => {
     const { fake, subscribe } = setUpOn('2031-01-01T00:00Z')
     const fee = { price_data: { currency: 'eur', product: 'prod_setup', unit_amount: 500 }, quantity: 1 }
@@ -273,7 +283,7 @@ test("the customer portal cancels only its own customer's subscription, and link
 })
 
 test('a declined renewal is past due until its invoice is paid', async () => {
-  const { fake, subscribe } = setUp()
+  const { fake, subscribe } = setUp({ invoiceAfterFailedFirstDebit: 'void' })
   const { id } = await subscribe()
   const invoice = fake.renew(id, 'pm_card_chargeDeclined')
   expect([invoice.status, fake.subscription(id).status]).toEqual(['open', 'past_due'])

@@ -78,14 +78,14 @@ test('commits each page before it reads on, so that a run that never ends loses 
   const [endpoint, events] = [inbox.events(mail, countEvent), createEvents(250)]
   const [reached, never] = [gate(), gate()]
   async function* hang() {
-    yield* events.slice(0, 199)
+    yield* events.slice(0, 249)
     reached.open()
     await never.opened
   }
   void endpoint.catchUp(hang(), ada)
   await reached.opened
-  expect(await listStoredIds()).toHaveLength(100)
-  expect(await endpoint.catchUp(events, ada)).toBe(150)
+  expect(await listStoredIds()).toHaveLength(200)
+  expect(await endpoint.catchUp(events, ada)).toBe(50)
 })
 
 test('stores the events before an error of the iterator, and rejects with that error', async () => {
