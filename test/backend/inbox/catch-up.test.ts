@@ -74,18 +74,20 @@ test('counts each event once among concurrent calls, and separately for another 
   expect(await endpoint.catchUp([], ada)).toBe(0)
 })
 
-test('commits each page before it reads on, so that a run that never ends loses nothing', async () => {
+test('commits each page before it reads on, so that the next run finishes one that has stalled', async () => {
   const [endpoint, events] = [inbox.events(mail, countEvent), createEvents(250)]
-  const [reached, never] = [gate(), gate()]
+  const [reached, released] = [gate(), gate()]
   async function* hang() {
     yield* events.slice(0, 249)
     reached.open()
-    await never.opened
+    await released.opened
   }
-  void endpoint.catchUp(hang(), ada)
+  const stalled = endpoint.catchUp(hang(), ada)
   await reached.opened
   expect(await listStoredIds()).toHaveLength(200)
   expect(await endpoint.catchUp(events, ada)).toBe(50)
+  released.open()
+  expect(await stalled).toBe(200)
 })
 
 test('stores the events before an error of the iterator, and rejects with that error', async () => {
