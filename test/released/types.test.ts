@@ -13,6 +13,7 @@ const GROWTH: Growth = {
     'EntryView',
     'Inbox',
     'Intent',
+    'Invoice',
     'JournalHealth',
     'Meter',
     'OnceRequest',
@@ -22,11 +23,16 @@ const GROWTH: Growth = {
     'Stripe',
     'StripeLedger',
     'StripePayments',
+    'Subscription',
     'Tenants',
   ],
   methods: { StripePayments: ['checkout', 'nextOrderId', 'resume'] },
   unions: { BillingEvent: 'type', EntryAlertReason: '', PaymentStepEvent: 'type', Unclear: '', UnknownReason: '' },
-  fields: { CheckoutSession: ['customer_creation', 'mode', 'ui_mode'], PaymentStepEvent: ['name'] },
+  fields: {
+    CheckoutSession: ['customer_creation', 'mode', 'ui_mode'],
+    PaymentStepEvent: ['name'],
+    Subscription: ['status'],
+  },
 }
 
 /**

@@ -103,7 +103,8 @@ export const stripePayments: {
   // TypeScript compares the parameters of methods in both directions, so a wrapper that takes only the full options is
   // a `typeof stripePayments`. They come first for inference, and last for `Parameters<…>`.
   create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
-  create<Tx = unknown>(options: CheckoutOnlyOptions<Tx>): StripePayments
+  // For options that are spread from an object. `Other` counts as `any` in that comparison, and as `never` in a call.
+  create<Tx = unknown, Other = never>(options: CheckoutOnlyOptions<Tx> | NoInfer<Other>): StripePayments
   create<Tx = unknown>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments
   create<Tx = unknown>(
     options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx> | ChargeOnlyOptions<Tx>,
