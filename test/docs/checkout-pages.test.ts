@@ -80,11 +80,9 @@ async function runCheckout(): Promise<void> {
   expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 4800 }])
 }
 
-test.each([
-  ['README.md', 'usd'],
-  ['docs/checkout-page.md', 'eur'],
-])('the React page of %s charges once', async (page, currency) => {
-  shop.orders.set(page, { amount: 4800, currency })
+test("the README's React page charges once", async () => {
+  const page = 'README.md'
+  shop.orders.set(page, { amount: 4800, currency: 'usd' })
   const { Pay } = await load<{ Pay: FunctionComponent<{ order: string; amount: number }> }>(page, 'tsx', 'Pay')
   const root = createRoot(find('main'))
   onTestFinished(() => root.unmount())

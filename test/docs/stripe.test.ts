@@ -1,4 +1,4 @@
-/** Runs the backend examples of the README and docs/stripe.md against the fake Stripe. */
+/** Runs the README's backend, and the short recipes of the Stripe pages, against the fake Stripe. */
 import { createPaymentStore } from 'billonce/browser'
 import type { PaymentState } from 'billonce/browser'
 import type { StripePayments } from 'billonce/stripe'
@@ -7,15 +7,11 @@ import type { Stripe } from 'billonce/testing/stripe'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { Hono } from 'hono'
-import pg from 'pg'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { openShop } from '../backend/stripe/shop.ts'
 import { repositoryRoot } from '../support/bundle.ts'
-import { newDatabase } from '../support/postgres.ts'
 import { blocksOf, textOf } from './markdown.ts'
-
-interface Backend {
-  readonly GET: (request: Request) => Promise<Response>
-}
+import { runModule } from './stripe-guide.ts'
 
 /** Inside the repository, so that `billonce` resolves by name. */
 let folder: string
@@ -36,10 +32,9 @@ afterEach(() => {
   rmSync(folder, { recursive: true })
 })
 
-async function load(name: string, document: string, words: string, given: Readonly<Record<string, string>> = {}) {
+async function load(name: string, document: string, words: string) {
   const path = join(folder, `${name}.ts`)
-  let code = blocksOf(textOf(document), 'ts').find((block) => block.code.includes(words))?.code ?? ''
-  for (const [written, used] of Object.entries(given)) code = code.replace(written, used)
+  const code = blocksOf(textOf(document), 'ts').find((block) => block.code.includes(words))?.code ?? ''
   writeFileSync(path, code)
   return (await import(/* @vite-ignore */ path)) as unknown
 }
@@ -83,38 +78,15 @@ test("the README's backend charges an order once", { timeout: 60_000 }, async ()
   await payments.close()
 })
 
-test('the docs/stripe.md example charges an order once', { timeout: 60_000 }, async () => {
-  const server = await newDatabase()
-  const admin = new pg.Pool({ connectionString: server.url, max: 1 })
-  try {
-    await admin.query(
-      'CREATE TABLE orders (id text, total integer, customer text, secret text, paid integer, created_at timestamptz DEFAULT now())',
-    )
-    await admin.query("INSERT INTO orders VALUES ('order-991', 5000, null, 'abc', 0, now())")
-    // The test server runs with fsync off.
-    const given = {
-      'postgresJournal({ pool': 'postgresJournal({ allowFsyncOff: true, pool',
-      'new Pool()': `new Pool({ connectionString: '${server.url}' })`,
-    }
-    const { GET } = (await load('backend', 'docs/stripe.md', 'stripePayments({', given)) as Backend
-    connect(GET)
-    const pay = createPay('eur')
-
-    expect((await pay('order-991', 5000, 'pm_card_chargeDeclined')).code).toBe('declined')
-    expect((await pay('order-991', 4900, 'pm_card_visa')).code).toBe('price-changed')
-    for (const _ of [1, 2])
-      expect(await pay('order-991', 5000, 'pm_card_visa')).toMatchObject({ status: 'paid', amount: 5000 })
-    expect((await admin.query('SELECT paid FROM orders')).rows).toEqual([{ paid: 5000 }])
-    expect((await pay('order-992', 5000, 'pm_card_visa')).status).toBe('checking')
-    expect(stand.ledger.charges).toMatchObject([{ amount: 5000 }])
-    await admin.query("INSERT INTO orders VALUES ('order-992', 0, null, 'abc', null, now())")
-    expect((await pay('order-992', 0)).status).toBe('paid')
-    expect((await admin.query("SELECT paid FROM orders WHERE id = 'order-992'")).rows).toEqual([{ paid: 0 }])
-
-    await load('usage', 'docs/stripe.md', 'recordUsage')
-    expect(stand.ledger.usage).toMatchObject([{ eventName: 'exports', customer: 'cus_1', value: 3 }])
-  } finally {
-    await admin.end()
-    await server.stop()
-  }
+test('the rent job charges once, and reports a decline', async () => {
+  const { payments, stripe } = openShop()
+  const reportUnpaid = vi.fn()
+  type Job = { chargeRent: (id: string, customer: string, card: string, createdAt: Date) => Promise<void> }
+  const code = blocksOf(textOf('docs/saved-cards.md'), 'ts')[0]?.code ?? ''
+  const { chargeRent } = runModule<Job>(code, {}, { payments, reportUnpaid })
+  const card = stripe.saveCard('pm_card_visa', 'cus_1')
+  for (const _ of [1, 2]) await chargeRent('rent-7:2026-12', 'cus_1', card, new Date())
+  await chargeRent('rent-8:2026-12', 'cus_2', stripe.saveCard('pm_card_chargeDeclined', 'cus_2'), new Date())
+  expect(stripe.ledger.charges).toMatchObject([{ amount: 90_000 }])
+  expect(reportUnpaid.mock.calls).toEqual([['rent-8:2026-12', 'generic_decline']])
 })

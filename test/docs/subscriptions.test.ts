@@ -1,83 +1,146 @@
-/** Runs the SQL and the TypeScript of docs/subscriptions.md against PostgreSQL and the fake Stripe. */
-import { createInbox, stripeEvents } from 'billonce/inbox'
-import type { Inbox } from 'billonce/inbox'
-import { postgresJournal } from 'billonce/postgres'
-import { stripePayments } from 'billonce/stripe'
-import type { StripePayments, StripePaymentsOptions } from 'billonce/stripe'
+/** Takes the blocks of docs/subscriptions.md through ordinary weeks. stripe-checkout.test.ts compiles them. */
+import { status } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
-import { Hono } from 'hono'
-import pg from 'pg'
+import type { StripeOptions } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../src/core/model/time.ts'
 import { newDatabase } from '../support/postgres.ts'
-import { blocksOf, textOf } from './markdown.ts'
-import { runBlock } from './run-block.ts'
+import { virtualTime } from '../support/world.ts'
+import { Guide, joinBlocks } from './stripe-guide.ts'
 
 const PAGE = 'docs/subscriptions.md'
+const SESSION_URL = /^https:\/\/checkout\.stripe\.com\//
 
-interface SignUp {
-  readonly payments: StripePayments
-  readonly subscribe: (user: { customer: string; createdAt: Date }) => Promise<string>
+interface Saas {
+  getPlan(userId: string): Promise<string | undefined>
+  catchUp(): Promise<number>
 }
 
-test('a user has one subscription at a time, and each renewal is recorded once', async () => {
-  const database = await newDatabase()
-  const pool = new pg.Pool({ connectionString: database.url })
-  await pool.query(blocksOf(textOf(PAGE), 'sql')[0]?.code ?? '')
-  const stripe = createStripe({ prices: { price_pro: { amount: 900, currency: 'eur', interval: 'month' } } })
-  const app = new Hono()
-  const env = {
-    STRIPE_SECRET_KEY: 'sk_test_1',
-    STRIPE_WEBHOOK_SECRET: 'whsec_test',
-    STRIPE_RENEWALS_SECRET: 'whsec_test',
-  }
-  const scope = {
-    app,
-    createInbox,
-    postgresJournal,
-    stripeEvents,
-    stripePayments: (options: StripePaymentsOptions) => stripePayments({ ...options, fetch: stripe.fetch }),
-    process: { env, once: () => {} },
-    Pool: function Pool() {
-      return pool
+virtualTime()
+
+async function openSaas(options: StripeOptions = {}) {
+  const monthly = { currency: 'eur', interval: 'month' } as const
+  const prices = { price_pro: { ...monthly, amount: 900 }, price_team: { ...monthly, amount: 2900 } }
+  const fake = createStripe({ prices, ...options })
+  const code = joinBlocks(PAGE, 'typescript')
+  const saas = await Guide.start<Saas>({ database: await newDatabase(), fake, page: PAGE, code })
+  return {
+    fake,
+    saas,
+    click: (user: string, plan = 'pro') => saas.run(saas.visit(user, 'POST', `/subscribe/${plan}`)),
+    readThanks: (user: string, url: string) => saas.run(saas.visit(user, 'GET', fake.session(url).success_url ?? '')),
+    getPlan: (user: string) => saas.exports.getPlan(user),
+    getSubscription: (url: string) => fake.session(url).subscription ?? '',
+    catchUp: async () => {
+      await saas.run(saas.exports.catchUp())
+      await saas.pass(2 * MINUTE_MS)
     },
   }
-  const { payments, subscribe } = await runBlock<SignUp>(PAGE, 'nextOrderId', scope, '{ payments, subscribe }')
-  const { inbox, stop } = await runBlock<{ inbox: Inbox; stop: () => Promise<void> }>(
-    PAGE,
-    'createInbox',
-    scope,
-    '{ inbox, stop }',
-  )
-  const deliverAll = async (): Promise<void> => {
-    for (const event of stripe.events.toReversed()) {
-      for (const path of ['webhook', 'renewals']) {
-        const response = await app.fetch(await stripe.webhook(event, { url: `https://saas.example/billing/${path}` }))
-        expect(response.status).toBe(200)
-      }
-    }
-    await inbox.resume()
-  }
-  const count = async (table: string): Promise<number | null> => (await pool.query(`SELECT FROM ${table}`)).rowCount
+}
 
-  try {
-    const user = { customer: 'cus_1', createdAt: new Date() }
-    for (const url of await Promise.all([subscribe(user), subscribe(user)])) stripe.paySession(url)
-    const [{ id } = { id: '' }] = stripe.ledger.subscriptions
-    stripe.renew(id)
-    await deliverAll()
-    expect(await subscribe(user)).toContain('/thanks?order=')
-    expect(stripe.ledger.subscriptions).toHaveLength(1)
+test('a user has one subscription at a time, has the plan that she pays for, and reads what is true', async () => {
+  const { fake, saas, click, readThanks, getPlan, getSubscription, catchUp } = await openSaas()
 
-    stripe.cancelSubscription(id)
-    await deliverAll()
-    await expect.poll(async () => await count('ended_subscriptions')).toBe(1)
-    stripe.paySession(await subscribe(user))
-    await deliverAll()
-    expect(stripe.ledger.subscriptions.map(({ status }) => status)).toEqual(['canceled', 'active'])
-    expect([await count('signups'), await count('renewals')]).toEqual([2, 1])
-  } finally {
-    await Promise.all([stop(), payments.close()])
-    await pool.end()
-    await database.stop()
+  // A double click, and then an old tab with another plan.
+  const post = (): Promise<string> => saas.visit('anna', 'POST', '/subscribe/pro')
+  const [pro, again] = await saas.run(Promise.all([post(), post()]))
+  expect([pro, again]).toEqual([expect.stringMatching(SESSION_URL), pro])
+  expect(fake.events.filter(({ type }) => type === 'customer.created').length).toBeLessThan(2)
+  fake.paySession(pro)
+  await saas.deliverWebhooks()
+  expect(await getPlan('anna')).toBe('price_pro')
+  expect(await readThanks('anna', pro)).toContain('Your payment has been received')
+  expect(await readThanks('ben', pro)).toBe('404 Not Found')
+  await saas.pass(DAY_MS)
+  expect(await click('anna', 'team')).toMatch(/already/)
+
+  // Two kills. Then the webhooks are lost, and the user never returns.
+  for (const url of [/customers$/, /checkout\/sessions$/]) {
+    saas.killAfter(url)
+    await expect(click('ben')).rejects.toThrow('Failed to fetch')
+    await saas.restart()
   }
+  const bens = await click('ben')
+  fake.paySession(bens)
+  saas.loseWebhooks()
+  await saas.pass(DAY_MS)
+  expect(await getPlan('ben')).toBe('price_pro')
+
+  // An hour of errors, for a new user and for a subscriber.
+  fake.faults.add(status(503))
+  for (const user of ['carl', 'ben']) expect(await click(user)).toMatch(/try again/i)
+  await saas.pass(HOUR_MS)
+  fake.faults.clear()
+
+  // A renewal and a cancellation are lost. The user signs up again before they are caught up.
+  await saas.pass(28 * DAY_MS)
+  fake.renew(getSubscription(pro))
+  fake.cancelSubscription(getSubscription(pro))
+  saas.loseWebhooks()
+  const team = await click('anna', 'team')
+  fake.paySession(team)
+  await saas.deliverWebhooks()
+  await saas.pass(3 * DAY_MS)
+  await catchUp()
+  expect(await saas.query("SELECT status FROM plans WHERE price = 'price_pro' ORDER BY status")).toEqual([
+    { status: 'active' },
+    { status: 'canceled' },
+  ])
+  expect(await getPlan('anna')).toBe('price_team')
+
+  // A failed renewal keeps the plan while Stripe retries.
+  fake.renew(getSubscription(bens), 'pm_card_chargeDeclined')
+  await saas.deliverWebhooks()
+  expect(await getPlan('ben')).toBe('price_pro')
+  fake.cancelSubscription(getSubscription(bens))
+  await saas.deliverWebhooks()
+  expect(await getPlan('ben')).toBeUndefined()
+
+  // A wrong price.
+  fake.archivePrice('price_pro')
+  saas.errors.length = 0
+  expect(await click('carl')).toMatch(/contact us/)
+  expect(saas.errors).toEqual([expect.stringContaining('price')])
+
+  expect(fake.ledger.charges.map(({ amount }) => amount)).toEqual([900, 900, 900, 2900])
+  expect(fake.ledger.subscriptions.map((one) => one.status)).toEqual(['canceled', 'canceled', 'active'])
+})
+
+test.each<StripeOptions>([{}, { afterFailedFirstDebit: 'past_due' }, { invoiceAfterFailedFirstDebit: 'open' }])(
+  'a failed first debit gives no plan, and leaves nothing for Stripe to collect: %o',
+  async (options) => {
+    const { fake, saas, click, readThanks, getPlan, getSubscription } = await openSaas(options)
+    const url = await click('anna')
+    fake.paySession(url, 'pm_sepaDebit_insufficientFunds_de')
+    await saas.deliverWebhooks()
+    expect(await getPlan('anna')).toBeUndefined()
+    expect(await readThanks('anna', url)).not.toContain('Thank you')
+    expect(await click('anna')).not.toMatch(SESSION_URL)
+
+    await saas.pass(4 * DAY_MS)
+    fake.settle(fake.invoiceIntent(fake.ledger.invoices[0]?.id ?? '')?.id ?? '', 'failed')
+    // The process dies in onFailed, which then runs again.
+    saas.killAfter(/subscriptions\/sub_/)
+    await saas.pass(2 * DAY_MS)
+    expect(fake.subscription(getSubscription(url)).status).toBe('canceled')
+    await saas.restart()
+    expect(await getPlan('anna')).toBeUndefined()
+    expect(await readThanks('anna', url)).toContain('has not been paid')
+
+    fake.paySession(await click('anna'))
+    await saas.deliverWebhooks()
+    expect(await getPlan('anna')).toBe('price_pro')
+    expect(fake.ledger.charges).toHaveLength(1)
+    expect(saas.errors.filter((error) => error.includes('canceled'))).toEqual([])
+  },
+)
+
+test('a subscriber from before billonce gets no second subscription, and her renewal gives her the plan', async () => {
+  const { fake, saas, click, getPlan } = await openSaas()
+  const { id } = fake.addSubscription({ customer: 'cus_old', price: 'price_pro' })
+  await saas.query("INSERT INTO customers VALUES ('anna', 'cus_old')")
+  expect(await click('anna')).toMatch(/already/)
+  fake.renew(id)
+  await saas.deliverWebhooks()
+  expect(await getPlan('anna')).toBe('price_pro')
 })
