@@ -51,7 +51,8 @@ afterEach(() => {
 async function load<Exports>(page: string, language: string, name: string): Promise<Exports> {
   const block = blocksOf(textOf(page), language).find(({ code }) => code.includes(`${name}(`))
   const path = join(folder, `${name}.${language}`)
-  writeFileSync(path, block?.code ?? expect.fail(`${page} has no ${name}.`))
+  // Stripe.js would load a script from Stripe, so the tests provide `loadStripe`.
+  writeFileSync(path, block?.code.replace(/^import .*'@stripe\/.*$/gm, '') ?? expect.fail(`${page} has no ${name}.`))
   return (await import(/* @vite-ignore */ path)) as Exports
 }
 
@@ -90,13 +91,17 @@ test("the README's React page charges once", async () => {
   await runCheckout()
 })
 
-test("the README's page without a framework charges once", async () => {
-  shop.orders.set('order-991', { amount: 4800, currency: 'usd' })
+test('the page without a framework charges once', async () => {
+  shop.orders.set('order-991', { amount: 4800, currency: 'eur' })
   find('main').innerHTML = '<button></button><a></a><output></output>'
   vi.stubGlobal('button', find('button'))
   vi.stubGlobal('link', find('a'))
   vi.stubGlobal('output', find('output'))
-  await load('README.md', 'ts', 'createPaymentStore')
+  const mount = vi.fn()
+  const elements = () => ({ ...Reflect.get(globalThis, 'elements'), create: () => ({ mount }) })
+  vi.stubGlobal('loadStripe', () => ({ ...Reflect.get(globalThis, 'stripe'), elements }))
+  await load('docs/checkout-page.md', 'ts', 'loadStripe')
+  expect(mount).toHaveBeenCalledWith('#card')
   await runCheckout()
   expect([find('button').disabled, find('a').hidden]).toEqual([true, true])
 })
@@ -104,7 +109,7 @@ test("the README's page without a framework charges once", async () => {
 test('the Vue composable pays, and follows a change of the order', async () => {
   type Page = { usePayment: (order: () => string) => { state: Ref<PaymentState>; pay: (params: PayParams) => unknown } }
   const { usePayment } = await load<Page>('docs/checkout-page.md', 'ts', 'usePayment')
-  // The README's page never unsubscribes from order-991, and stores of one order share their state.
+  // The page without a framework never unsubscribes from order-991, and stores of one order share their state.
   shop.orders.set('order-993', { amount: 5000, currency: 'eur' })
   const order = ref('order-993')
   const app = createApp({

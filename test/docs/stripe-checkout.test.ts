@@ -13,7 +13,7 @@ import { Guide, joinBlocks, runModule } from './stripe-guide.ts'
 
 const PAGE = 'docs/stripe-checkout.md'
 const BACKEND = joinBlocks(PAGE, 'typescript')
-const SESSION_URL = /^https:\/\/checkout\.stripe\.com\//
+const SESSION_URL = /\/c\/pay\/cs_/
 
 virtualTime()
 

@@ -22,7 +22,7 @@ const VIRTUAL_CLOCK = `
   CREATE SEQUENCE virtual_ms;
   CREATE FUNCTION now() RETURNS timestamptz AS 'SELECT to_timestamp(last_value / 1000.0) FROM virtual_ms' LANGUAGE sql STABLE;
   CREATE FUNCTION clock_timestamp() RETURNS timestamptz AS 'SELECT public.now()' LANGUAGE sql`
-const COUNT_BLOCKED = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+const LIST_BLOCKED = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 
 export function joinBlocks(page: string, language: string): string {
   return blocksOf(textOf(page), language)
@@ -41,6 +41,7 @@ export function runModule<Exports>(code: string, modules: Record<string, object>
   return exports as Exports
 }
 
+const { setTimeout: setRealTimeout } = globalThis
 const hang = (): Promise<never> => new Promise(() => {})
 
 interface GuideOptions {
@@ -200,9 +201,9 @@ export class Guide<Exports = object> {
 
   async runUntil(isDone: () => boolean): Promise<void> {
     await this.#waitUntilIdle()
-    for (let seconds = 0; !isDone(); seconds += 2) {
+    for (let seconds = 0; !isDone(); seconds += 4) {
       if (seconds > 600) expect.fail('It did not happen in ten minutes.')
-      await this.#advance(2000)
+      await this.#advance(4000)
     }
   }
 
@@ -226,13 +227,15 @@ export class Guide<Exports = object> {
 
   /** Waits for all real I/O, because a query would time out if virtual time passed while it ran. */
   async #waitUntilIdle(): Promise<void> {
-    for (let idleRounds = 0; idleRounds < 4; ) {
+    for (let round = 1, idleRounds = 0; idleRounds < 4; round += 1) {
       await crypto.subtle.digest('SHA-256', new Uint8Array())
-      for (let turn = 0; turn < 4; turn += 1) await setImmediate()
+      for (let turn = 0; turn < 3; turn += 1) await setImmediate()
       const busy = [...this.#clients].filter((client) => Reflect.get(client, 'readyForQuery') !== true).length
-      // A query that waits for a lock may need time to pass, if the lock's holder is in a back-off.
-      const isBusy = busy > 0 && busy > (await this.query(COUNT_BLOCKED)).length
-      idleRounds = isBusy ? 0 : idleRounds + 1
+      idleRounds = busy > 0 ? 0 : idleRounds + 1
+      if (busy === 0) continue
+      await new Promise((resolve) => setRealTimeout(resolve, 1))
+      // A query that waits for a lock needs time to pass if the lock's holder is in a back-off.
+      if (round % 100 === 0 && (await this.query(LIST_BLOCKED)).length >= busy) return
     }
   }
 }

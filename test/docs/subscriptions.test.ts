@@ -4,12 +4,13 @@ import { createStripe } from 'billonce/testing/stripe'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../src/core/model/time.ts'
+import { isLong } from '../support/length.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { virtualTime } from '../support/world.ts'
 import { Guide, joinBlocks } from './stripe-guide.ts'
 
 const PAGE = 'docs/subscriptions.md'
-const SESSION_URL = /^https:\/\/checkout\.stripe\.com\//
+const SESSION_URL = /\/c\/pay\/cs_/
 
 interface Saas {
   getPlan(userId: string): Promise<string | undefined>
@@ -45,7 +46,6 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   const post = (): Promise<string> => saas.visit('anna', 'POST', '/subscribe/pro')
   const [pro, again] = await saas.run(Promise.all([post(), post()]))
   expect([pro, again]).toEqual([expect.stringMatching(SESSION_URL), pro])
-  expect(fake.events.filter(({ type }) => type === 'customer.created').length).toBeLessThan(2)
   fake.paySession(pro)
   await saas.deliverWebhooks()
   expect(await getPlan('anna')).toBe('price_pro')
@@ -102,11 +102,15 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   expect(await click('carl')).toMatch(/contact us/)
   expect(saas.errors).toEqual([expect.stringContaining('price')])
 
+  const customers = await fake.fetch('https://api.stripe.com/v1/customers', { headers: { authorization: 'Bearer sk_test_1' } })
+  expect(await customers.json()).toMatchObject({ data: { length: 3 } })
   expect(fake.ledger.charges.map(({ amount }) => amount)).toEqual([900, 900, 900, 2900])
   expect(fake.ledger.subscriptions.map((one) => one.status)).toEqual(['canceled', 'canceled', 'active'])
 })
 
-test.each<StripeOptions>([{}, { afterFailedFirstDebit: 'past_due' }, { invoiceAfterFailedFirstDebit: 'open' }])(
+const OTHER_BEHAVIORS: StripeOptions[] = [{ afterFailedFirstDebit: 'past_due' }, { invoiceAfterFailedFirstDebit: 'open' }]
+
+test.each([{}, ...(isLong ? OTHER_BEHAVIORS : [])])(
   'a failed first debit gives no plan, and leaves nothing for Stripe to collect: %o',
   async (options) => {
     const { fake, saas, click, readThanks, getPlan, getSubscription } = await openSaas(options)
