@@ -22,6 +22,8 @@ await builtinEnvironments.jsdom.setup(globalThis, {})
 const { createRoot } = await import('react-dom/client')
 const reactStripe = await import('@stripe/react-stripe-js')
 
+type Props = { order: string; amount: number }
+
 const PAGE = 'docs/stripe.md'
 
 virtualTime()
@@ -49,7 +51,7 @@ test('each order is charged once, and the page says what is true', async () => {
     createPaymentMethod: noop,
     confirmCardPayment: noop,
   }
-  const { OrderPage } = runModule<{ OrderPage: FunctionComponent<object> }>(joinBlocks(PAGE, 'tsx'), {
+  const { OrderPage } = runModule<{ OrderPage: FunctionComponent<Props> }>(joinBlocks(PAGE, 'tsx'), {
     '@stripe/react-stripe-js': reactStripe,
     '@stripe/stripe-js': { loadStripe: () => Promise.resolve(stripeJs) },
     'billonce/react': billonceReact,
@@ -61,9 +63,12 @@ test('each order is charged once, and the page says what is true', async () => {
     rmSync(folder, { recursive: true })
   })
   const read = (): string => document.querySelector('[role=status]')?.textContent ?? ''
-  const expectText = (text: string): Promise<void> =>
-    shop.runUntil(() => read().includes(text)).catch(() => expect(read()).toContain(text))
-  const show = (order: string, amount: number): void => root.render(createElement(OrderPage, { key: order, order, amount }))
+  const expectText = async (text: string): Promise<void> => {
+    await Promise.allSettled([shop.runUntil(() => read().includes(text))])
+    expect(read()).toContain(text)
+  }
+  const show = (order: string, amount: number): void =>
+    root.render(createElement(OrderPage, { key: order, order, amount }))
   const open = async (order: string, total: number, shown = total): Promise<void> => {
     await shop.pass(DAY_MS)
     await shop.query("INSERT INTO orders VALUES ($1, 'anna', $2)", [order, total])
@@ -89,7 +94,9 @@ test('each order is charged once, and the page says what is true', async () => {
   await open('old-tab', 2000)
   const onPhone = { operationId: 'old-tab', amount: 2000, currency: 'eur', paymentMethod: 'pm_card_visa' }
   const headers = { 'content-type': 'application/json', 'idempotency-key': 'phone' }
-  await shop.run(fetch('https://shop.example/billing/charges', { method: 'POST', headers, body: JSON.stringify(onPhone) }))
+  await shop.run(
+    fetch('https://shop.example/billing/charges', { method: 'POST', headers, body: JSON.stringify(onPhone) }),
+  )
   pay()
   await expectText('€20.00 has been paid')
 
@@ -129,13 +136,17 @@ test('each order is charged once, and the page says what is true', async () => {
 
   const paid = [1000, 2000, 3000, 4000, 6000]
   expect(fake.ledger.charges.map(({ amount }) => amount)).toEqual(paid)
-  expect(await shop.query('SELECT paid FROM orders WHERE paid > 0 ORDER BY paid')).toEqual(paid.map((one) => ({ paid: one })))
+  expect(await shop.query('SELECT paid FROM orders WHERE paid > 0 ORDER BY paid')).toEqual(
+    paid.map((one) => ({ paid: one })),
+  )
 
   // The journal is lost, and Stripe has forgotten the idempotency keys.
   await shop.query('DROP SCHEMA billonce CASCADE')
   await shop.restart()
   await shop.pass(40 * DAY_MS)
   const again = { method: 'POST', headers, body: JSON.stringify(onPhone) }
-  expect(await (await shop.run(fetch('https://shop.example/billing/charges', again))).json()).toMatchObject({ status: 'succeeded' })
+  expect(await (await shop.run(fetch('https://shop.example/billing/charges', again))).json()).toMatchObject({
+    status: 'succeeded',
+  })
   expect(fake.ledger.charges).toHaveLength(paid.length)
 })

@@ -35,8 +35,13 @@ async function openShop(code = BACKEND) {
 }
 
 test('the guides whose blocks form one file compile with nothing but requireUser', () => {
-  const given = 'declare function requireUser(request: Request): Promise<{ id: string; customer?: string; createdAt: Date }>'
-  const files = { 'given.d.ts': given, 'shop.ts': BACKEND, 'saas.ts': joinBlocks('docs/subscriptions.md', 'typescript') }
+  const given =
+    'declare function requireUser(request: Request): Promise<{ id: string; customer?: string; createdAt: Date }>'
+  const files = {
+    'given.d.ts': given,
+    'shop.ts': BACKEND,
+    'saas.ts': joinBlocks('docs/subscriptions.md', 'typescript'),
+  }
   // Inside the repository, so that `billonce` resolves by name.
   const folder = join(repositoryRoot, '.cache/guides')
   mkdirSync(folder, { recursive: true })
@@ -113,7 +118,9 @@ test('the embedded form is mounted while the order is unpaid', async () => {
   const { showForm } = runModule<{ showForm: (id: string, element: object) => Promise<void> }>(
     joinBlocks(PAGE, 'ts'),
     { '@stripe/stripe-js': { loadStripe: () => ({ createEmbeddedCheckoutPage }) } },
-    { fetch: async (url: string, { method }: { method: 'POST' }) => new Response(await shop.visit('anna', method, url)) },
+    {
+      fetch: async (url: string, { method }: { method: 'POST' }) => new Response(await shop.visit('anna', method, url)),
+    },
   )
   const element = { replaceChildren: vi.fn() }
   for (const _ of [1, 2]) await shop.run(showForm('pack:anna:1', element))

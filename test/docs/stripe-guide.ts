@@ -126,7 +126,10 @@ export class Guide<Exports = object> {
       }
     }
     const modules = {
-      'billonce/inbox': { ...inbox, createInbox: (given: inbox.InboxOptions) => inbox.createInbox({ ...given, onError }) },
+      'billonce/inbox': {
+        ...inbox,
+        createInbox: (given: inbox.InboxOptions) => inbox.createInbox({ ...given, onError }),
+      },
       'billonce/postgres': {
         // The test server runs with fsync off.
         postgresJournal: (given: postgres.PostgresJournalOptions) =>
@@ -182,7 +185,9 @@ export class Guide<Exports = object> {
     const events = fake.events.slice(this.#deliveredEvents).toReversed()
     this.loseWebhooks()
     for (const event of [...events, ...events]) {
-      const response = await this.run(this.fetch(await fake.webhook(event, { url: 'https://shop.example/billing/webhook' })))
+      const response = await this.run(
+        this.fetch(await fake.webhook(event, { url: 'https://shop.example/billing/webhook' })),
+      )
       expect(response.status, event.type).toBe(200)
     }
   }

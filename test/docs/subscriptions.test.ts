@@ -102,13 +102,18 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   expect(await click('carl')).toMatch(/contact us/)
   expect(saas.errors).toEqual([expect.stringContaining('price')])
 
-  const customers = await fake.fetch('https://api.stripe.com/v1/customers', { headers: { authorization: 'Bearer sk_test_1' } })
+  const customers = await fake.fetch('https://api.stripe.com/v1/customers', {
+    headers: { authorization: 'Bearer sk_test_1' },
+  })
   expect(await customers.json()).toMatchObject({ data: { length: 3 } })
   expect(fake.ledger.charges.map(({ amount }) => amount)).toEqual([900, 900, 900, 2900])
   expect(fake.ledger.subscriptions.map((one) => one.status)).toEqual(['canceled', 'canceled', 'active'])
 })
 
-const OTHER_BEHAVIORS: StripeOptions[] = [{ afterFailedFirstDebit: 'past_due' }, { invoiceAfterFailedFirstDebit: 'open' }]
+const OTHER_BEHAVIORS: StripeOptions[] = [
+  { afterFailedFirstDebit: 'past_due' },
+  { invoiceAfterFailedFirstDebit: 'open' },
+]
 
 test.each([{}, ...(isLong ? OTHER_BEHAVIORS : [])])(
   'a failed first debit gives no plan, and leaves nothing for Stripe to collect: %o',
