@@ -15,7 +15,7 @@ import { resolveRef } from '../journal/find.ts'
 import { formatNumber, groupBy, pluralize } from '../output/format.ts'
 import { printError } from '../output/output.ts'
 import { printChange, printChangeLine } from '../output/print-change.ts'
-import { getShownState, isSettled } from '../output/row.ts'
+import { getShownState } from '../output/row.ts'
 import { inSession } from '../session.ts'
 import type { Session, SetExitCode } from '../session.ts'
 
@@ -146,7 +146,7 @@ async function recordForMany(session: Session, flags: EvidenceFlags, refs: reado
       const entry = (await store.get(listed.endpoint, listed.key)) ?? listed
       const after = await withClient(createGroupClient(entry, store, config), async (client) => {
         const preview = await previewEvidence(client, entry, input)
-        assertNotOverruled(entry, preview)
+        assertNoConflict(entry, preview)
         if (isDryRun) return preview
         await recordEvidence(client, { key: entry.key }, input)
         return (await store.get(entry.endpoint, entry.key)) ?? entry
@@ -212,10 +212,9 @@ function deduplicate(targets: readonly Target[]): Target[] {
   return unique
 }
 
-/** A list that is out of date or not filtered must not contradict or overrule the results of settled entries. */
-function assertNotOverruled(before: JournalEntry, after: JournalEntry): void {
-  const isOverruled = isSettled(before.state) && after.state !== before.state
-  if (before.contradiction || after.contradiction || isOverruled) {
+/** A list that is out of date or not filtered must not contradict a settled entry, or decide a contradiction. */
+function assertNoConflict(before: JournalEntry, after: JournalEntry): void {
+  if (before.contradiction || after.contradiction) {
     throw new CliError(
       EXIT.refused,
       'ERR_EVIDENCE_REFUSED',
