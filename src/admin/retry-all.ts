@@ -65,8 +65,8 @@ export interface RetryAllSummary {
   readonly sums: readonly RetrySum[]
   /** Entries with this alert that were not retried, including selected ones that changed in the meantime. */
   readonly skipped: readonly { readonly key: string; readonly obstacle: RetryObstacle }[]
-  /** With the reason `rejected`: the usage writes that were left out, because a caller saw the rejection. See `includeSeen`. */
-  readonly leftOut: number
+  /** Only with the reason `rejected`: the usage writes that were left out, because a caller saw the rejection. See `includeSeen`. */
+  readonly leftOut?: number
   readonly succeeded: number
   readonly accepted: number
   /** Rejected again. These raise a new alert. */
@@ -176,7 +176,7 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
     keys: selected.map(({ key }) => key),
     sums: sumEntries(selected),
     skipped,
-    leftOut,
+    ...(reason === 'rejected' && { leftOut }),
     ...counts,
   }
 }
