@@ -80,6 +80,7 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   const team = await click('anna', 'team')
   fake.paySession(team)
   await saas.deliverWebhooks()
+  expect(await getPlan('anna')).toBe('price_team')
   await saas.pass(3 * DAY_MS)
   await catchUp()
   expect(await saas.query("SELECT status FROM plans WHERE price = 'price_pro' ORDER BY status")).toEqual([
