@@ -142,7 +142,9 @@ test('the last seat is sold once, and no failure keeps it forever', async () => 
 
   // A double click takes one seat.
   const buy = await openTab('anna')
-  fake.paySession((await shop.run(Promise.all([buy(), buy()])))[0])
+  const [url, again] = await shop.run(Promise.all([buy(), buy()]))
+  expect(again).toBe(url)
+  fake.paySession(url)
 
   // A click during an outage holds the other seat until Stripe is back.
   fake.faults.add(status(503))

@@ -123,6 +123,11 @@ test.each([{}, ...(isLong ? OTHER_BEHAVIORS : [])])(
     const url = await click('anna')
     fake.paySession(url, 'pm_sepaDebit_insufficientFunds_de')
     await saas.deliverWebhooks()
+    // The subscription changes while its debit is pending.
+    const created = fake.events.find(({ type }) => type === 'customer.subscription.created') ?? expect.fail()
+    const updated = { ...created, id: 'evt_updated', type: 'customer.subscription.updated' }
+    await saas.run(saas.fetch(await fake.webhook(updated, { url: 'https://saas.example/billing/webhook' })))
+    expect(await saas.query('SELECT status FROM plans')).toEqual([{ status: 'active' }])
     expect(await getPlan('anna')).toBeUndefined()
     expect(await readThanks('anna', url)).not.toContain('Thank you')
     expect(await click('anna')).not.toMatch(SESSION_URL)
