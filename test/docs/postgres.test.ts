@@ -1,9 +1,11 @@
-/** Runs the SQL of docs/postgres.md on a real server. readme.test.ts compiles its TypeScript. */
+/** Runs the SQL of docs/postgres.md, and the README's credits, on a real server. */
+import { createCredits } from 'billonce/credits'
 import { postgresJournal, postgresJournalSql } from 'billonce/postgres'
 import pg from 'pg'
-import { expect, test } from 'vitest'
+import { expect, onTestFinished, test } from 'vitest'
 import { newDatabase } from '../support/postgres.ts'
 import { blocksOf, textOf } from './markdown.ts'
+import { runBlock } from './run-block.ts'
 
 const page = textOf('docs/postgres.md')
 
@@ -28,4 +30,22 @@ test('the documented grants are sufficient', async () => {
     await owner.end()
     await server.stop()
   }
+}, 60_000)
+
+test("the README's credits pay for finished work once, and not for failed work", async () => {
+  const server = await newDatabase()
+  const pool = new pg.Pool({ connectionString: server.url })
+  onTestFinished(async () => {
+    await pool.end()
+    await server.stop()
+  })
+  const credits = createCredits({ pool, schema: 'billonce' })
+  const run = (generateImage: () => object) =>
+    runBlock('README.md', 'createCredits(', { createCredits: () => credits, Pool: Object, generateImage }, 'undefined')
+
+  await expect(run(() => Promise.reject(new Error('The model is down.')))).rejects.toThrow('down')
+  expect(await credits.balance('user-7')).toMatchObject({ available: 100, held: 0 })
+  await run(() => ({ cost: 5 }))
+  await expect(run(() => ({ cost: 5 }))).rejects.toThrow('settled')
+  expect(await credits.balance('user-7')).toMatchObject({ available: 95, held: 0 })
 }, 60_000)

@@ -32,7 +32,7 @@ test('npm installs from a git URL, and the README’s programs print the documen
   const blocks = blocksOf(textOf('README.md'), 'ts').map(({ code }) => code)
   const worker = blocks.find((code) => code.includes('billonce/testing')) ?? ''
   writeFileSync(join(shop, 'worker.mjs'), worker)
-  for (const output of ['requests: 2, billed: 1', 'requests: 0, billed: 0']) {
+  for (const output of ['requests: 1, billed: 1', 'requests: 0, billed: 0']) {
     expect(run(process.execPath, ['worker.mjs'], shop)).toBe(`${output}\n`)
     expect(worker).toContain(output)
   }
