@@ -12,10 +12,7 @@ export const SESSIONS_PATH = 'v1/checkout/sessions'
 export const MAX_METADATA_KEYS = 50
 /** The kind of an order's entries. `isOwnedByModule` matches it, so that only Stripe's responses change an order. */
 export const ORDER_KIND = 'stripe-payment'
-/**
- * Refunds and disputes have their own endpoint, because version 0.1.0 reads every entry of the orders' endpoint as an
- * order.
- */
+/** The endpoint of the entries of refunds and disputes. */
 export const REFUNDS_ENDPOINT = 'stripe-refunds'
 /** The endpoint and kind of the entry that records a scope's callbacks. That entry is never sent as a request. */
 export const REGISTRY_ENDPOINT = 'stripe-callbacks'

@@ -101,23 +101,20 @@ describe('runs onPaid once when support records a payment before the backend see
     },
   }
 
-  test.each(Object.entries(ways))(
-    'runs onPaid once when support records the payment with %s while start() is running',
-    async (_name, sayYes) => {
-      const shop = openShop()
-      const answer = await opened(shop)
-      shop.payments.start()
-      await pass(1000)
-      answer('yes')
-      await sayYes(shop)
-      await pass(5 * 60_000)
-      expect(shop.told).toEqual(['order-991'])
-      expect(await settled(shop.payments.find('order-991'))).toMatchObject({ status: 'paid' })
-      await pass(DAY_MS)
-      expect(shop.told).toEqual(['order-991'])
-      await shop.payments.close()
-    },
-  )
+  test('runs onPaid once when support records the payment while start() is running', async () => {
+    const shop = openShop()
+    const answer = await opened(shop)
+    shop.payments.start()
+    await pass(1000)
+    answer('yes')
+    await ways['the current release'](shop)
+    await pass(5 * 60_000)
+    expect(shop.told).toEqual(['order-991'])
+    expect(await settled(shop.payments.find('order-991'))).toMatchObject({ status: 'paid' })
+    await pass(DAY_MS)
+    expect(shop.told).toEqual(['order-991'])
+    await shop.payments.close()
+  })
 
   test.each(Object.entries(ways))(
     'runs onPaid once when support records the payment with %s before the webhook arrives',

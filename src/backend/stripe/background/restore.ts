@@ -25,10 +25,10 @@ import type { Refunds } from '../refund/refunds.ts'
 import { getString } from '../api/response.ts'
 import { parseSession } from '../api/session.ts'
 
-/** The objects of a page that get no clear response are tried again, until this many rounds have restored none. */
-const MAX_FAILED_ROUNDS = 3
-const ROUND_DELAY_MS = 1000
-/** Stripe lists the newest first. This many pages wait in memory for their turn, and older ones are read again. */
+/** The objects of a page that get no clear response are tried again, until this many retries have restored none. */
+const MAX_RETRIES = 3
+const RETRY_DELAY_MS = 1000
+/** Stripe lists the newest first. This many pages are kept in memory, and older ones are read again. */
 const MAX_KEPT_PAGES = 50
 const JOURNAL_PAGE_SIZE = 500
 /** A refund or dispute from just before the backup is not in it if its webhook came later. */
@@ -242,7 +242,7 @@ export class Restore {
     const { journal, onError } = this.#context
     const left = new Set(items)
     const errors: unknown[] = []
-    for (let failedRounds = 0; failedRounds < MAX_FAILED_ROUNDS && left.size > 0 && !this.#pacer.isStopped;) {
+    for (let retries = 0; retries < MAX_RETRIES && left.size > 0 && !this.#pacer.isStopped;) {
       const { size } = left
       errors.length = 0
       await this.#pacer.forEach(new Set([...left].map(({ group }) => group)), async (group) => {
@@ -252,8 +252,8 @@ export class Restore {
         }
       })
       if (left.size < size) continue
-      failedRounds += 1
-      await journal.clock.sleep(ROUND_DELAY_MS, journal.closing)
+      retries += 1
+      await journal.clock.sleep(RETRY_DELAY_MS, journal.closing)
     }
     // One object that keeps failing must not hide the others, unless they would all fail in the same way.
     const fatal = errors.find((error) => error instanceof JournalUnavailableError)

@@ -12,11 +12,11 @@ import type { CallbackRunner, ReportError } from './callbacks.ts'
 import { isCallbackRecord } from '../order/state.ts'
 import { Pacer } from './pacer.ts'
 import type { PaymentsResumeSummary } from '../payments.ts'
-import { getBystanderTurn, getRetryDelayMs, getTurn, readSchedule, withSchedule } from './schedule.ts'
-import type { Poll, Schedule, Turn, Waiting } from './schedule.ts'
+import { getPollOnlyPriority, getRetryDelayMs, getPriority, readSchedule, withSchedule } from './schedule.ts'
+import type { Poll, Priority, Schedule, Waiting } from './schedule.ts'
 
 /** How many orders that were declined long ago one run checks. */
-const MAX_DORMANT_CHECKS = 50
+const MAX_OLD_DECLINE_CHECKS = 50
 /** How long a check that was cut off may run alone. */
 const HEAD_START_MS = 3000
 /** The longest back-off after a check that was cut off. That is mostly the host's doing, and not the entry's fault. */
@@ -64,7 +64,7 @@ export interface ResumeContext {
 }
 
 export interface ResumeSettings {
-  /** `due`: only what is due. `recent`: also everything else, but dormant orders in rotation. `all`: no exceptions. */
+  /** `due`: only what is due. `recent`: also everything else, but old declines in rotation. `all`: no exceptions. */
   readonly checks: 'due' | 'recent' | 'all'
   /** The `since` of `restore`. */
   readonly backupAtMs?: number | undefined
@@ -72,15 +72,15 @@ export interface ResumeSettings {
   readonly signal?: AbortSignal | undefined
 }
 
-interface Job extends Turn {
+interface Job extends Priority {
   readonly checker: Checker
-  readonly isDormant: boolean
+  readonly isOldDecline: boolean
   /** Since when it has been failing, if its last check was cut off. */
   readonly cutOffSinceMs: number | undefined
   /** The latest version that this run has seen. */
   entry: JournalEntry
   result?: CheckResult
-  /** `rate-limited`: it has failed while Stripe responded with 429, and gets another turn after all other jobs. */
+  /** `rate-limited`: it has failed while Stripe responded with 429, and is repeated after all other jobs. */
   outcome: 'waiting' | 'checked' | 'failed' | 'rate-limited' | 'taken'
 }
 
@@ -145,13 +145,13 @@ export class ResumeRun {
     if (signal.aborted) return
     await callbacks.register()
     await this.#list()
-    let dormantLeft = this.#settings.checks === 'all' ? Infinity : MAX_DORMANT_CHECKS
+    let oldDeclinesLeft = this.#settings.checks === 'all' ? Infinity : MAX_OLD_DECLINE_CHECKS
     const queue = this.#jobs
       .toSorted((a, b) => a.rank - b.rank || a.waitingSinceMs - b.waitingSinceMs)
-      .filter(({ isDormant }) => !isDormant || dormantLeft-- > 0)
+      .filter(({ isOldDecline }) => !isOldDecline || oldDeclinesLeft-- > 0)
     const pacer = new Pacer(stripe, journal.clock, signal)
     // Give a head start to one check that was cut off. One of many requests would otherwise lose the race against the
-    // short ones in every run. If it is cut off again, it waits for its ordinary turn.
+    // short ones in every run. If it is cut off again, it keeps its ordinary place.
     const [alone] = queue
       .filter(({ rank, isDue, cutOffSinceMs }) => isDue && cutOffSinceMs !== undefined && rank === queue[0]?.rank)
       .sort((a, b) => Number(a.cutOffSinceMs) - Number(b.cutOffSinceMs))
@@ -178,11 +178,13 @@ export class ResumeRun {
         if (!waiting) continue
         const schedule = readSchedule(entry, nowMs)
         const isForOthers = waiting.kind === 'callback' && this.#context.callbacks.lacksDueCallback(entry)
-        const turn = isForOthers ? getBystanderTurn(schedule, entry, nowMs) : getTurn(schedule, waiting, nowMs)
+        const priority = isForOthers
+          ? getPollOnlyPriority(schedule, entry, nowMs)
+          : getPriority(schedule, waiting, nowMs)
         const cutOffSinceMs = schedule.isCutOff ? schedule.failingSinceMs : undefined
-        const isDormant = waiting.kind === 'poll' && waiting.isDormant
-        if (turn.isDue || this.#settings.checks !== 'due')
-          this.#jobs.push({ ...turn, checker, isDormant, cutOffSinceMs, entry, outcome: 'waiting' })
+        const isOldDecline = waiting.kind === 'poll' && waiting.isOldDecline
+        if (priority.isDue || this.#settings.checks !== 'due')
+          this.#jobs.push({ ...priority, checker, isOldDecline, cutOffSinceMs, entry, outcome: 'waiting' })
       }
     }
     this.#isListed = !this.#ending.signal.aborted
@@ -195,7 +197,7 @@ export class ResumeRun {
     const { signal } = this.#ending
     const nowMs = clock.nowMs()
     const before = readSchedule(job.entry, nowMs)
-    // Keep the times distinct, so that runs in the same millisecond take turns too.
+    // Keep the times distinct, so that runs in the same millisecond rotate too.
     const checkedAtMs = Math.max(nowMs, before.checkedAtMs + 1)
     const failingSinceMs = before.failingSinceMs ?? nowMs
 

@@ -20,9 +20,9 @@ export type Waiting =
   | { readonly kind: 'request'; readonly keyEndsAtMs: number }
   /**
    * The customer or a bank has to act. `nextAtMs` is the time of the poll that follows one made now, or `Infinity`.
-   * `isDormant`: the order was declined long ago, and only a payment outside billonce could change it.
+   * `isOldDecline`: the order was declined long ago, and only a payment outside billonce could change it.
    */
-  | { readonly kind: 'poll'; readonly nextAtMs: number; readonly isDormant: boolean }
+  | { readonly kind: 'poll'; readonly nextAtMs: number; readonly isOldDecline: boolean }
 
 /**
  * The content of `notes.schedule`. No rule about money depends on it: an entry without a valid schedule is due now.
@@ -46,7 +46,7 @@ export interface Schedule {
 type Notes = EntryNotes & { readonly schedule?: Schedule }
 
 /** The entry's place in a background run. */
-export interface Turn {
+export interface Priority {
   readonly isDue: boolean
   /** Lower ranks go first: work that we owe, then what is due, then the rest. */
   readonly rank: 0 | 1 | 2
@@ -75,7 +75,7 @@ export function withSchedule(entry: JournalEntry, times: Omit<Schedule, 'version
   return { ...entry, version, notes }
 }
 
-export function getTurn(schedule: Schedule, waiting: Waiting, nowMs: number): Turn {
+export function getPriority(schedule: Schedule, waiting: Waiting, nowMs: number): Priority {
   const { checkedAtMs, failingSinceMs = nowMs } = schedule
   const dueAtMs = schedule.dueAtMs ?? Infinity
   const isDue = dueAtMs <= nowMs
@@ -86,14 +86,14 @@ export function getTurn(schedule: Schedule, waiting: Waiting, nowMs: number): Tu
 }
 
 /**
- * The turn in a process that lacks the entry's due callback. The entry stays due for the process that has it, and this
+ * The priority in a process that lacks the entry's due callback. The entry stays due for the process that has it, and this
  * one only polls it.
  */
-export function getBystanderTurn(schedule: Schedule, { highestWallMs }: JournalEntry, nowMs: number): Turn {
+export function getPollOnlyPriority(schedule: Schedule, { highestWallMs }: JournalEntry, nowMs: number): Priority {
   const { checkedAtMs } = schedule
   const pollAtMs = getNextPollAtMs(highestWallMs, checkedAtMs, { waitsFor: 'person', reads: 1 })
   const dueAtMs = Math.max(schedule.dueAtMs ?? 0, checkedAtMs < highestWallMs ? 0 : pollAtMs)
-  return getTurn({ ...schedule, dueAtMs }, { kind: 'poll', nextAtMs: pollAtMs, isDormant: false }, nowMs)
+  return getPriority({ ...schedule, dueAtMs }, { kind: 'poll', nextAtMs: pollAtMs, isOldDecline: false }, nowMs)
 }
 
 /** How long to wait before trying again, after checks have failed for `failingMs`. */

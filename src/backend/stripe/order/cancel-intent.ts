@@ -54,17 +54,17 @@ export function cancelIntent(revision: RevisionIn<'open'>, situation: Situation)
  * Cancels what the customer could still complete while another payment of the order is under way. Adopting that payment
  * has tried to, but must not wait for it.
  */
-export function cancelRival(situation: Situation): Step | undefined {
+export function cancelCompeting(situation: Situation): Step | undefined {
   const { request, revisions, stripe, nowMs } = situation
   const live = listOpen(situation).filter(({ state }) => state.phase !== 'unpaid')
   const payable = live.filter(({ state }) => state.phase === 'awaiting-action')
-  const rival = payable.find((revision) => !isMerchants(revision))
-  if (!rival || (request.kind === 'cancel' && request.force)) return undefined
-  if (!findPaid(revisions)) return live.length > 1 ? cancelIntent(rival, situation) : undefined
+  const competing = payable.find((revision) => !isMerchants(revision))
+  if (!competing || (request.kind === 'cancel' && request.force)) return undefined
+  if (!findPaid(revisions)) return live.length > 1 ? cancelIntent(competing, situation) : undefined
   // The caller of a paid order does not wait. A write makes the revision due, so the background work cancels it soon.
-  const isLeftOver = request.kind !== 'resume' && stripe.cancels.has(rival.state.intentId)
-  return isLeftOver && (rival.lastTryAtMs ?? 0) < nowMs - MINUTE_MS
-    ? update({ ...rival, lastTryAtMs: nowMs })
+  const isLeftOver = request.kind !== 'resume' && stripe.cancels.has(competing.state.intentId)
+  return isLeftOver && (competing.lastTryAtMs ?? 0) < nowMs - MINUTE_MS
+    ? update({ ...competing, lastTryAtMs: nowMs })
     : undefined
 }
 

@@ -8,14 +8,14 @@
  */
 import { describeOperation, UnreachableError } from '../../../core/errors.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
-import { SUBSCRIPTION_UNPAID } from '../answer.ts'
+import { FREE_PAYMENT_ID, SUBSCRIPTION_UNPAID } from '../answer.ts'
 import type { Answer } from '../answer.ts'
 import { judgeConfirm, NEW_CARD_NEEDED, toAnswer } from '../api/intent.ts'
 import { failSupersededTry, settleAbandonedTries } from './abandoned-tries.ts'
-import { adoptOwnIntent, hasTerms, recover } from '../recovery/adopt.ts'
+import { adoptOwnIntent, recover } from '../recovery/adopt.ts'
 import { answerPaid } from './answer-paid.ts'
 import { hasJustReleased, isReleaseDue, releaseHeldFailures, tidyUpCallbacks } from './callback-timing.ts'
-import { cancelIntent, cancelRival, giveUpOpen } from './cancel-intent.ts'
+import { cancelIntent, cancelCompeting, giveUpOpen } from './cancel-intent.ts'
 import { deriveTryId, isOffSession, isSavingCard } from './card.ts'
 import type { Card } from './card.ts'
 import type { CheckedCheckout } from './checkout-input.ts'
@@ -25,7 +25,7 @@ import { recordCreate, recordIntents, recordPayment } from './observe.ts'
 import { canJournalVouch, findCreatedAtMs, searchBefore } from '../recovery/search-plan.ts'
 import { getOwnIntentId, listOpen, toRef, update, WAIT, WAIT_FOR_OTHER_CALL } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, FREE_PAYMENT_ID, isClosed, isIn, isMerchants, wasCreated } from './state.ts'
+import { findPaid, hasTerms, isClosed, isIn, isMerchants, wasCreated } from './state.ts'
 import type { Revision, RevisionIn, Terms } from './state.ts'
 import {
   endRevision,
@@ -62,6 +62,15 @@ const CANCELED: Answer = { status: 'refused', code: 'canceled' }
 const NOT_POSSIBLE: Answer = { status: 'refused', code: 'not-possible' }
 const TOO_MANY_TRIES: Answer = { status: 'refused', code: 'too-many-tries' }
 
+/**
+ * The first rule that applies gives the step, and the run asks again after each. So the order of the rules matters:
+ *
+ * 1. `recordCreate` comes first, or `recover` would take the draft's own PaymentIntent for a lost one.
+ * 2. `recover` precedes `recordIntents`, so that no callback becomes due for an old revision while a search or a
+ *    webhook has shown a later one.
+ * 3. `tidyUp` and `tidyUpCallbacks` work on what Stripe has reported, and drop the callbacks that it has made obsolete.
+ * 4. `serve` answers the call last, and can therefore assume that the revisions agree with all responses of this run.
+ */
 export function nextStep(situation: Situation): Step {
   const observed = situation.stripe.isAccountGone
     ? undefined
@@ -87,6 +96,7 @@ function guard(step: Step, situation: Situation): Step {
   const answer = step.kind === 'finish' ? step.answer : undefined
   const isHandingOut = answer?.status === 'requires-action' && situation.request.kind === 'checkout'
   const isOpening = isHandingOut || (step.kind === 'create' && situation.request.kind === 'checkout')
+  // Fail a superseded attempt before the next check, because its `onFailed` may release stock.
   const superseded = isOpening ? failSupersededTry(situation) : undefined
   if (superseded) return superseded
   if ((step.kind === 'create' || step.kind === 'confirm' || isHandingOut) && isReleaseDue(situation))
@@ -107,9 +117,6 @@ function guard(step: Step, situation: Situation): Step {
 function tidyUp(situation: Situation): Step | undefined {
   const { revisions } = situation
   const isPaid = findPaid(revisions) !== undefined
-  // For billonce 0.3.0 and earlier, an order is closed only if its last revision says so.
-  if (!isPaid && isClosed(revisions) && !isIn(revisions.at(-1), 'closed'))
-    return update(createClosingRevision(situation))
   const laterTryIds = new Set<string>()
   for (const revision of revisions.toReversed()) {
     if (isIn(revision, 'draft') && (isPaid || revision !== revisions.at(-1)))
@@ -128,9 +135,11 @@ function tidyUp(situation: Situation): Step | undefined {
 function serve(situation: Situation): Step {
   const { revisions, request } = situation
   const paid = findPaid(revisions)
-  const rival = cancelRival(situation)
-  if (rival) return rival
+  const competing = cancelCompeting(situation)
+  if (competing) return competing
   if (request.kind === 'webhook' || request.kind === 'resume') return checkInBackground(situation, paid !== undefined)
+  // The merchant's own PaymentIntent may have paid the order, or may still be payable beside its payment. So it comes
+  // before any answer. And a payment outranks `cancel` and every refusal, because money has moved.
   const first =
     adoptOwnIntent(situation) ?? (request.kind === 'cancel' && request.force && giveUpOpen(request.force, situation))
   if (first) return first
@@ -141,6 +150,7 @@ function serve(situation: Situation): Step {
   if (refusal) return refusal
   switch (request.kind) {
     case 'pay':
+      // `pay` sends the card, so it comes only after we know that this attempt has no result yet.
       return (
         answerOwnTry(situation, request.card) ??
         answerResentTry(situation, request.card) ??

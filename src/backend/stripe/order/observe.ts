@@ -15,7 +15,7 @@ import { update } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
 import { findPaid, isIn, isMerchants, withEndRecord } from './state.ts'
 import type { Phase, Revision, RevisionIn, Try } from './state.ts'
-import { dropTries, endRevision, hasLegacyTry, isAbandoned } from './tries.ts'
+import { dropTries, endRevision, isAbandoned } from './tries.ts'
 
 export function recordCreate({ revisions, stripe: { created } }: Situation): Step | undefined {
   const draft = revisions.find(({ entry, state }) => entry.key === created?.key && state.kind === 'draft')
@@ -68,21 +68,18 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   if (status === 'processing') return inPhase('processing', dropTries(revision, tries, situation.nowMs))
   if (status === 'requires-action') {
     if (state.phase !== 'processing') return inPhase('awaiting-action')
-    // Stripe has taken the card of a later attempt, so the payment that was processing has failed since we last looked.
+    // Stripe has taken the card of a later attempt, so the payment that was processing has failed since the last check.
     const hasFailed = tries.some(({ isSent }) => isSent)
     return hasVoucherOut(intent) ? undefined : inPhase('awaiting-action', hasFailed ? { failures: withFailure } : {})
   }
   if (state.phase !== 'processing') return inPhase('unpaid')
-  // Do not record a failure while billonce 0.2.0 or earlier holds the lease. Those versions mark a saved-card attempt
-  // as processing before they confirm it.
-  if (hasLegacyTry(revision, situation.nowMs)) return undefined
   const abandoned = tries.filter((cardTry) => isAbandoned(cardTry, situation))
   return inPhase('unpaid', { ...dropTries(revision, abandoned, situation.nowMs), failures: withFailure })
 }
 
 /**
  * A processing payment that `cancel` has ended gets no `onFailed`. So close the order before the end is recorded, or a
- * crash in between would leave an unpaid order that nobody is told about.
+ * crash in between would leave an unpaid order that no callback reports.
  */
 function closeFirst(revision: RevisionIn<'open'>, situation: Situation): Step | undefined {
   const { request, revisions } = situation

@@ -12,9 +12,9 @@ import { MAX_DRAFT_AGE_MS } from './next-step.ts'
 import type { Orders } from './orders.ts'
 import { decodeRevision, getExpiresAtMs, isIn, isOrderEntry } from './state.ts'
 
-/** A declined order counts as dormant after this long without a payment attempt. */
-const DORMANT_AFTER_MS = 7 * DAY_MS
-/** After this long, a dormant order is left to webhooks and `find`. */
+/** After this long without a payment attempt, a declined order is one of those that a run checks only in rotation. */
+const OLD_DECLINE_MS = 7 * DAY_MS
+/** After this long, a declined order is left to webhooks and `find`. */
 const MAX_POLLED_MS = 30 * DAY_MS
 /** Less than a day, so that every run of a daily cron job finds the order due. */
 const MAX_ALERT_POLL_MS = 23 * HOUR_MS
@@ -22,8 +22,6 @@ const MAX_ALERT_POLL_MS = 23 * HOUR_MS
 export class OrderChecker implements Checker {
   readonly journal: Journal
   readonly #orders: Orders
-  /** The keys of the entries that were open in the last run. */
-  #wasOpen = new Set<string>()
 
   constructor(journal: Journal, orders: Orders) {
     this.journal = journal
@@ -31,25 +29,12 @@ export class OrderChecker implements Checker {
   }
 
   async *list(): AsyncGenerator<JournalEntry> {
-    const isOpen = new Set<string>()
-    for await (const entry of this.journal.listEntries(OPEN_STATES)) {
-      if (!isOrderEntry(entry)) continue
-      isOpen.add(entry.key)
-      yield entry
-    }
-    // Recheck entries that were open in the last run and that support has since ended by hand with version 0.1.0.
-    // Stripe may report such an order as paid.
-    for (const key of this.#wasOpen) {
-      const entry = isOpen.has(key) || this.journal.closing.aborted ? undefined : await this.journal.get(key)
-      if (entry) yield entry
-    }
-    this.#wasOpen = isOpen
+    for await (const entry of this.journal.listEntries(OPEN_STATES)) if (isOrderEntry(entry)) yield entry
   }
 
   describe(entry: JournalEntry, nowMs: number, lastPoll?: Poll): Waiting | undefined {
     const revision = decodeRevision(entry)
     const { state, session, tries, failures, lease, lastTryAtMs } = revision
-    if (state.kind === 'overruled') return { kind: 'request', keyEndsAtMs: Infinity }
     if (isFinal(entry)) return undefined
     const keyEndsAtMs = Math.min(...tries.map(({ beganAtMs }) => beganAtMs + KEY_WINDOW_MS))
     // An attempt that waits for the customer is polled. That can take days, and we owe nothing meanwhile.
@@ -58,7 +43,7 @@ export class OrderChecker implements Checker {
     if (state.kind === 'draft') {
       const staleAtMs = entry.namedAtMs + MAX_DRAFT_AGE_MS + 1
       return nowMs < staleAtMs
-        ? { kind: 'poll', nextAtMs: staleAtMs, isDormant: false }
+        ? { kind: 'poll', nextAtMs: staleAtMs, isOldDecline: false }
         : { kind: 'request', keyEndsAtMs }
     }
     if (state.kind !== 'open' || failures.length > 0) return { kind: 'callback' }
@@ -70,11 +55,11 @@ export class OrderChecker implements Checker {
     if (state.phase === 'unpaid' && !session) {
       const lastAtMs = idleSinceMs + MAX_POLLED_MS
       const nextAtMs = nowMs < lastAtMs ? Math.min(pollAtMs, lastAtMs) : Infinity
-      return { kind: 'poll', nextAtMs, isDormant: nowMs - idleSinceMs > DORMANT_AFTER_MS }
+      return { kind: 'poll', nextAtMs, isOldDecline: nowMs - idleSinceMs > OLD_DECLINE_MS }
     }
     // The alert about an unpaid subscription asks support to cancel it, and ends only when a poll sees that.
     if (state.phase === 'unpaid')
-      return { kind: 'poll', nextAtMs: Math.min(pollAtMs, nowMs + MAX_ALERT_POLL_MS), isDormant: false }
+      return { kind: 'poll', nextAtMs: Math.min(pollAtMs, nowMs + MAX_ALERT_POLL_MS), isOldDecline: false }
     // An abandoned attempt in 3-D Secure is ended when its key window is over.
     let changesAtMs = keyEndsAtMs > nowMs ? keyEndsAtMs : Infinity
     if (session && isWithCustomer) {
@@ -82,7 +67,7 @@ export class OrderChecker implements Checker {
       const expiresAtMs = getExpiresAtMs(revision)
       changesAtMs = Math.min(changesAtMs, getNextPollAtMs(expiresAtMs, Math.max(nowMs, expiresAtMs), poll))
     }
-    return { kind: 'poll', nextAtMs: Math.min(pollAtMs, changesAtMs), isDormant: false }
+    return { kind: 'poll', nextAtMs: Math.min(pollAtMs, changesAtMs), isOldDecline: false }
   }
 
   canSchedule(entry: JournalEntry): boolean {

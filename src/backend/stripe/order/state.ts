@@ -2,10 +2,11 @@
  * The state of an order, and its stored form. An order is a list of revisions. Each revision is one journal entry, and
  * stands for one PaymentIntent or one Checkout Session. CONTRIBUTING.md has the state diagram.
  *
- * Only `decodeRevision` and `encodeRevision` know how a state is stored. Earlier versions may work on the same
- * journal during a deploy, so every state is stored in a form that they handle safely.
+ * Only `decodeRevision` and `encodeRevision` know how a state is stored. Whatever any release has stored stays
+ * readable, and the previous release, which shares the journal during a deploy, has to read what this one writes.
  */
 import { UnreachableError } from '../../../core/errors.ts'
+import { toCanonicalJson } from '../../../core/model/canonical-json.ts'
 import { getEntryBase } from '../../../core/model/entry.ts'
 import type { Attempt, Claim, Contradiction, EntryBase, EntryNotes, JournalEntry } from '../../../core/model/entry.ts'
 import { withoutUnseen } from '../../../core/model/transitions.ts'
@@ -136,7 +137,7 @@ export interface Revision {
   readonly closedByMs: number | undefined
   /** Whether this is a subscription's session that the journal had lost. */
   readonly isRecovered: boolean
-  /** The lease of a running callback, or of a payment attempt by version 0.1.0 or 0.2.0, which store no `tries`. */
+  /** The lease of a running callback. */
   readonly lease: Claim | null
   readonly lastTryAtMs: number | null
 }
@@ -161,6 +162,10 @@ export function isOrderEntry({ kind }: JournalEntry): boolean {
 export function isMerchants({ state, terms, session, entry }: Revision): boolean {
   // Check the fingerprint too, because pruning removes the terms.
   return state.kind !== 'closed' && !terms && !session && !('amount' in entry.fingerprint)
+}
+
+export function hasTerms(revision: Revision, terms: Terms): boolean {
+  return toCanonicalJson(revision.terms ?? null) === toCanonicalJson(terms)
 }
 
 /** Whether an unpaid revision has or had a PaymentIntent or Checkout Session at Stripe. */
@@ -204,7 +209,7 @@ export function isClosed(revisions: readonly Revision[]): boolean {
 
 /**
  * Records that a payment attempt, a PaymentIntent or a Checkout Session must never pay the order again. The record is
- * stored as evidence, which earlier versions preserve.
+ * stored as evidence.
  */
 export function withEndRecord(
   revision: Revision,
@@ -249,20 +254,11 @@ export function addUnexpectedPayment(entry: JournalEntry, payment: Payment, nowM
   return { ...entry, version: entry.version + 1, evidence, contradiction: toContradiction(payment, nowMs) }
 }
 
-/**
- * Whether pruning this entry would change the state of an order, as read by this version or by billonce 0.2.0 and
- * earlier.
- */
+/** Whether pruning would remove what shows that support has ended this order's entry by hand. */
 export function isChangedByPruning(entry: JournalEntry): boolean {
-  if (!isOrderEntry(entry)) return false
-  const state = decodeState(entry)
-  return state.kind === 'overruled' || (state.kind === 'ended' && state.reason === 'withdrawn')
+  return isOrderEntry(entry) && decodeState(entry).kind === 'overruled'
 }
 
-/**
- * A payment attempt is stored inside `entry.attempts`, because billonce 0.2.0 and earlier preserve that list when they
- * write.
- */
 type StoredTry = Attempt & { readonly try?: Try }
 
 type Notes = EntryNotes & { readonly isRecovered?: true }
@@ -273,20 +269,10 @@ const PHASE_STATUSES = {
   'awaiting-action': 'requires_action',
   processing: 'processing',
 } as const satisfies Record<Phase, string>
-/**
- * While the entry of a Checkout Session is open, its receipt has the session's ID and a status with this prefix.
- * billonce 0.2.0 and earlier fail to retrieve that ID as a PaymentIntent, so they charge nothing, write nothing, and
- * run no callback.
- */
+/** While the entry of a Checkout Session is open, its receipt has the session's ID and a status with this prefix. */
 const SESSION_STATUS_PREFIX = 'checkout-'
-/**
- * The same protection against billonce 0.3.0, which knows only hosted sessions in the mode `payment`, and no
- * `onExpired`. For any other session, the receipt's ID has this prefix, so that 0.3.0 fails to retrieve it and throws.
- * If 0.3.0 rewrites the entry to store a payment attempt, it keeps the ID, and Stripe tells us the state again.
- */
+/** billonce 0.4.0 writes this before the ID of some sessions, and before `draft` for their drafts. */
 const GUARD_PREFIX = 'needs_newer_billonce_'
-/** Stands in for the session's ID in the guarded receipt of a draft. */
-const DRAFT_ID = 'draft'
 const UNEXPECTED_STATUS = 'unexpected'
 const END_REASONS: readonly EndReason[] = ['canceled', 'not-created', 'abandoned', 'withdrawn']
 /** How long versions 0.1.0 and 0.2.0 lease an entry for a payment attempt. */
@@ -326,7 +312,7 @@ function decodeState(entry: JournalEntry): RevisionState {
       const { id, status, reply } = entry.receipt
       const sessionId = findSessionId(entry)
       if (sessionId !== undefined) return decodeSessionState({ ...entry.receipt, id: sessionId })
-      if (id === GUARD_PREFIX + DRAFT_ID) return { kind: 'draft' }
+      if (id === `${GUARD_PREFIX}draft`) return { kind: 'draft' }
       // The cast is safe: only pruning removes the amount, and open entries are never pruned.
       if (status === 'succeeded') return { kind: 'paid', payment: decodePayment(entry.receipt) as NewPayment }
       const stored = status === 'failed' ? reply['status'] : status
@@ -500,9 +486,7 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
       return { ...settled, state: 'succeeded', receipt, contradiction }
     }
     case 'ended': {
-      // Keep the entry open until the results of its payment attempts are delivered. The extra fields in `expected`
-      // match no order, so billonce 0.2.0 or earlier moves on to the next revision instead of sending this revision's
-      // request.
+      // Keep the entry open until the results of its payment attempts are delivered.
       if (tries.length > 0 || failures.length > 0) {
         const expected = { ...base.expected, ended: state.reason, failures }
         return { ...base, ...pending, expected }
@@ -527,14 +511,9 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
  * session, or its entry need not stay open.
  */
 function encodeSessionReceipt(revision: Revision): Receipt | undefined {
-  const { entry, state, session, tries, failures, expiry, subscriptionId, closedByMs } = revision
-  const isNewKind =
-    Object.values(DIGEST_PREFIXES).some((prefix) => session?.digest.includes(prefix)) ||
-    session?.expiresAtMs !== undefined ||
-    expiry !== undefined
-  const wasGuarded = entry.state === 'accepted' && entry.receipt.id.startsWith(GUARD_PREFIX)
+  const { entry, state, tries, failures, expiry, subscriptionId, closedByMs } = revision
   const receipt = (id: string, status: string, reply: JsonObject): Receipt => ({
-    id: isNewKind || wasGuarded ? GUARD_PREFIX + id : id,
+    id,
     status: SESSION_STATUS_PREFIX + status,
     reply,
   })
@@ -544,7 +523,6 @@ function encodeSessionReceipt(revision: Revision): Receipt | undefined {
     ...(subscriptionId !== undefined && { unpaidSubscription: subscriptionId }),
     ...(closedByMs !== undefined && { closedByMs }),
   }
-  if (state.kind === 'draft') return isNewKind ? receipt(DRAFT_ID, 'draft', {}) : undefined
   if (state.kind === 'open' && isSessionId(state.intentId))
     return receipt(state.intentId, state.phase === 'awaiting-action' ? 'open' : state.phase, due)
   if (state.kind === 'paid' && state.payment.checkout) {
@@ -573,8 +551,7 @@ function encodeExpected({ state, terms, session, account }: Revision): JsonObjec
 function encodeBase(revision: Revision, nowMs: number): EntryBase {
   const { entry, state, account, tries } = revision
   const expected = encodeExpected(revision)
-  // billonce 0.2.0 and earlier charge any saved card that they find in the request body. So keep the card in the body
-  // only while its payment attempt is pending.
+  // `decodeTries` can read a saved card in the request body as a pending attempt, so keep it there only while it is one.
   const dueCard = state.kind === 'open' ? tries.find(isSavedCardDue)?.savedCard : undefined
   const body = state.kind === 'draft' ? entry.request.body : replaceSavedCard(entry.request.body, dueCard)
   // Put the account and the flags into the fingerprint as well, because the fingerprint survives pruning.
@@ -584,8 +561,8 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
     isSubscription: revision.session?.isSubscription || undefined,
   }
   const remembered = { ...expected, account, ...flags } as JsonObject
-  // Store the lease of an unresolved attempt as the entry's lease. billonce 0.2.0 and earlier do not report "not paid"
-  // while an entry is leased.
+  // Store the lease of an unresolved attempt as the entry's lease. Without transactions, that keeps another process
+  // from running a callback meanwhile.
   const tryLease = tries.findLast((cardTry) => cardTry.declineCode === undefined && cardTry.isSent)?.lease
   // A new payment attempt or a payment ends the alert about an earlier failure.
   const isRetried = tries.length > 0 || 'payment' in state

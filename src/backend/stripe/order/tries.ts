@@ -43,19 +43,10 @@ export function listOtherTries(situation: Situation): { readonly revision: Revis
   )
 }
 
-/**
- * Whether version 0.1.0 or 0.2.0 is making a payment attempt, which shows only as a lease on the entry. While
- * `onFailed` is due, the lease belongs to that callback instead.
- */
-export function hasLegacyTry({ state, lease, failures }: Revision, nowMs: number): boolean {
-  return state.kind === 'open' && failures.length === 0 && lease !== null && lease.untilMs > nowMs
-}
-
 /** Whether another call is in the middle of a payment attempt. */
 export function hasRunningTry(situation: Situation): boolean {
-  return (
-    situation.revisions.some((revision) => hasLegacyTry(revision, situation.nowMs)) ||
-    listOtherTries(situation).some(({ cardTry }) => cardTry.declineCode === undefined && isAttended(cardTry, situation))
+  return listOtherTries(situation).some(
+    ({ cardTry }) => cardTry.declineCode === undefined && isAttended(cardTry, situation),
   )
 }
 
@@ -79,8 +70,8 @@ export function withTry(revision: Revision, cardTry: Try): Revision {
 
 export function withoutTry(revision: Revision, { id, savedCard }: Try): Revision {
   const next = { ...revision, tries: revision.tries.filter((cardTry) => cardTry.id !== id) }
-  // End a draft whose request contains this attempt's saved card, because billonce 0.2.0 or earlier would still charge
-  // the card. We cannot remove the card instead: a request must not change under its idempotency key.
+  // End a draft whose request contains this attempt's saved card, because `decodeRevision` reads that card as a pending
+  // attempt. We cannot remove the card instead: a request must not change under its idempotency key.
   const isInDraft = isIn(revision, 'draft') && savedCard && savedCard === findSavedCard(revision.entry.request.body)
   return isInDraft ? endRevision(next, 'not-created') : next
 }

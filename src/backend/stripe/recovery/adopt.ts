@@ -3,7 +3,6 @@
  * and cancels those that must not stay payable.
  */
 import { describeOperation } from '../../../core/errors.ts'
-import { toCanonicalJson } from '../../../core/model/canonical-json.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'
 import { INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
 import { toAnswer, toPayment } from '../api/intent.ts'
@@ -13,7 +12,16 @@ import { createRevision, getNextNumber } from '../order/new-revision.ts'
 import { searchBefore } from './search-plan.ts'
 import { getAskedAccount, getOwnIntentId, listOpen, toRef, update, WAIT } from '../order/situation.ts'
 import type { FoundIntent, Situation, Step } from '../order/situation.ts'
-import { findEndRecord, findGivenUpId, findPaid, isClosed, isIn, isInAccount, isMerchants } from '../order/state.ts'
+import {
+  findEndRecord,
+  findGivenUpId,
+  findPaid,
+  hasTerms,
+  isClosed,
+  isIn,
+  isInAccount,
+  isMerchants,
+} from '../order/state.ts'
 import type { Revision, SessionTerms, Terms } from '../order/state.ts'
 import { endRevision } from '../order/tries.ts'
 
@@ -161,7 +169,7 @@ function noteOtherAccount({ intent: listed, account }: FoundIntent, situation: S
 }
 
 /** Whether the ID belongs to an open revision's PaymentIntent or Checkout Session, or to a stored payment. */
-export function isOnRecord(id: string, revisions: readonly Revision[]): boolean {
+function isOnRecord(id: string, revisions: readonly Revision[]): boolean {
   return revisions.some(({ state }) =>
     state.kind === 'open'
       ? state.intentId === id
@@ -209,8 +217,8 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   const isCreateEvent = request.kind === 'webhook' && !stripe.found && isIn(slot, 'draft')
   if (status === 'idle' && (isSettled || isCreateEvent || (slot && !isIn(slot, 'draft', 'overruled')))) return undefined
   if (!current) return { kind: 'retrieve', ref }
-  const strayStep = current.session && handleStray(current, { account, revisionNumber, isSettled }, situation)
-  if (strayStep) return strayStep === 'skip' ? undefined : strayStep
+  const first = current.session && prepareSession(current, { account, revisionNumber, isSettled }, situation)
+  if (first) return first === 'skip' ? undefined : first
   // For a paid or closed order, store only payments. Cancel whatever the customer could still complete.
   if (isSettled && status !== 'paid')
     return status === 'requires-action' && !stripe.cancels.has(listed.id) ? { kind: 'cancel', ref } : undefined
@@ -248,15 +256,15 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
  *
  * @returns a step to take first, `skip` if the session must not be stored now, or `undefined` if it can be stored
  */
-function handleStray(
-  stray: Intent,
+function prepareSession(
+  intent: Intent,
   found: Omit<FoundIntent, 'intent'> & { readonly isSettled: boolean },
   situation: Situation,
 ): Step | 'skip' | undefined {
   const { revisions, stripe } = situation
-  const status = classify(stray)
+  const status = classify(intent)
   // Skip a free session if the order is already paid. It is not a second payment, unless it has started a subscription.
-  if (status === 'paid' && stray.amount === 0 && !stray.session?.isSubscription && findPaid(revisions)) return 'skip'
+  if (status === 'paid' && intent.amount === 0 && !intent.session?.isSubscription && findPaid(revisions)) return 'skip'
   if (status === 'canceled') return undefined
   const isOpen = status === 'requires-action'
 
@@ -278,8 +286,8 @@ function handleStray(
   const slot = revisions.find(({ entry }) => entry.revision === found.revisionNumber)
   const isLatest = found.revisionNumber >= getNextNumber(situation) || isIn(slot, 'draft', 'overruled')
   if (isLatest && live.length === 0 && !found.isSettled) return undefined
-  const isExpiring = stripe.cancels.get(stray.id)?.isCurrent === true
-  return isExpiring ? WAIT : { kind: 'cancel', ref: { intentId: stray.id, account: found.account } }
+  const isExpiring = stripe.cancels.get(intent.id)?.isCurrent === true
+  return isExpiring ? WAIT : { kind: 'cancel', ref: { intentId: intent.id, account: found.account } }
 }
 
 /**
@@ -321,8 +329,4 @@ function toSessionTerms({ session, checkoutDigest, customer, createdAtMs }: Inte
 
 export function toTerms({ amount, currency, customer }: Intent, account: string | undefined): Terms {
   return { amount, currency, ...(customer !== undefined && { customer }), ...(account !== undefined && { account }) }
-}
-
-export function hasTerms(revision: Revision, terms: Terms): boolean {
-  return toCanonicalJson(revision.terms ?? null) === toCanonicalJson(terms)
 }

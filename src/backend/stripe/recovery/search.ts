@@ -198,7 +198,7 @@ function canRelyOnCustomer({ isLost, mayPredateJournal }: SearchPlan, { customer
   return customer !== undefined && !isLost && !mayPredateJournal
 }
 
-/** For a list that we have limited on purpose. Whatever an ordinary call misses there is handled as a stray. */
+/** For a list that we have limited on purpose. What an ordinary call misses there is adopted from its webhook. */
 function acceptCutShort(result: ListResult): ListResult {
   return result.kind === 'cut-short' ? { ...result, kind: 'complete' } : result
 }

@@ -41,7 +41,11 @@ export class RefundChecker implements Checker {
       return { kind: 'request', keyEndsAtMs: (uncertain?.sinceMs ?? Infinity) + KEY_WINDOW_MS }
     if (isCallbackDue(refund)) return { kind: 'callback' }
     const waitsFor = isOwn && state.kind === 'made' ? 'bank' : 'person'
-    return { kind: 'poll', nextAtMs: getNextPollAtMs(entry.namedAtMs, nowMs, { waitsFor, reads: 1 }), isDormant: false }
+    return {
+      kind: 'poll',
+      nextAtMs: getNextPollAtMs(entry.namedAtMs, nowMs, { waitsFor, reads: 1 }),
+      isOldDecline: false,
+    }
   }
 
   async check(entry: JournalEntry, { maySend }: CheckContext): Promise<CheckResult> {
@@ -74,7 +78,7 @@ export class LateFailureChecker implements Checker {
   }
 
   describe(_: JournalEntry, nowMs: number): Waiting {
-    return { kind: 'poll', nextAtMs: nowMs + LATE_FAILURE_INTERVAL_MS, isDormant: false }
+    return { kind: 'poll', nextAtMs: nowMs + LATE_FAILURE_INTERVAL_MS, isOldDecline: false }
   }
 
   async check({ version }: JournalEntry, { maySend, knownUntilMs }: CheckContext): Promise<CheckResult> {
