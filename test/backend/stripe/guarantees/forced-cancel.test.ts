@@ -8,6 +8,7 @@ import {
   countRequests,
   DAY_MS,
   DEBIT,
+  DECLINED,
   ID,
   lastIntent,
   openAdminClient,
@@ -80,6 +81,14 @@ test('ends a debit only after 21 days', async () => {
   await pass(21 * DAY_MS)
   expect(await forceCancel(shop)).toBe('canceled')
   await expectEnded(shop)
+})
+
+test('does not end the debit of an old order that began today', async () => {
+  const shop = new HostedShop({ cancelsDebits: false })
+  await shop.payByCard(DECLINED)
+  await pass(22 * DAY_MS)
+  expect(await shop.payByCard(DEBIT)).toBe('processing')
+  expect([await forceCancel(shop), shop.shop.failed]).toEqual(['processing', []])
 })
 
 test('tells the backend about a debit that Stripe does cancel', async () => {

@@ -185,6 +185,20 @@ describe('cost', () => {
     expect(failed).toEqual(['return-1'])
   })
 
+  test('a list of events that has failed is read again from where the last one ended', async () => {
+    const failed: string[] = []
+    const shop = openOldShop({ backend: { onRefundFailed: (_, id) => void failed.push(id) } })
+    await postCharge(shop, VISA)
+    await shop.payments.refund(ID, { id: 'return-1' })
+    await runCron(shop, HOUR_MS, HOUR_MS)
+    shop.stripe.settleRefund(shop.stripe.ledger.refunds[0]?.id ?? '', 'failed')
+    shop.stripe.faults.add(status(503))
+    await runCron(shop, 5 * HOUR_MS, HOUR_MS)
+    shop.stripe.faults.clear()
+    await runCron(shop, 2 * HOUR_MS, HOUR_MS)
+    expect(failed).toEqual(['return-1'])
+  })
+
   test('a refund that Stripe forbids for days is tried once a day', async () => {
     const shop = openOldShop()
     await postCharge(shop, VISA)
@@ -488,5 +502,25 @@ test('a poll that fails is repeated soon, and backs off during a long outage', a
   shop.stripe.faults.clear()
   shop.stripe.settle(lastIntent(shop), 'succeeded')
   await runCron(shop, 10 * MINUTE_MS, MINUTE_MS)
+  expect(shop.told).toEqual([ID])
+})
+
+test('an order that changes during a poll does not keep the long wait of that poll', async () => {
+  const shop = openOldShop()
+  await postCharge(shop, DEBIT)
+  await pass(8 * DAY_MS)
+  let isChanged = false
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    const response = await shop.stripe.fetch(input, init)
+    const entry = await entryOf(shop)
+    // The debit succeeds just after the response, and another process writes the entry.
+    if (entry && !isChanged) await shop.journal.replace({ ...entry, version: entry.version + 1 })
+    shop.stripe.settle(lastIntent(shop), 'succeeded')
+    isChanged = true
+    return response
+  }
+  await settled(shop.newBackend({ fetch }).resume({ dueOnly: true }))
+  expect(shop.told).toEqual([])
+  await runCron(shop, MINUTE_MS, MINUTE_MS)
   expect(shop.told).toEqual([ID])
 })
