@@ -4,7 +4,7 @@ import type { PaymentEvent } from 'billonce/stripe'
 import { status } from 'billonce/testing'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
-import { settled, virtualTime } from '../../support/world.ts'
+import { pass, settled, virtualTime } from '../../support/world.ts'
 import { PACK } from './checkout/hosted-shop.ts'
 import {
   DECLINED,
@@ -156,3 +156,42 @@ test("a dispute is not acknowledged after a proxy's 404 for its payment", async 
   const send = (): Promise<number> => sendWebhook(shop, 'charge.dispute.created')
   expect([await send(), await send(), reversals]).toEqual([503, 200, ['dispute']])
 })
+
+test('a session that is rejected over Managed Payments names both ways out, and the first one works', async () => {
+  const { shop, calls } = setUp({ managedPayments: true })
+  expect(await settled(calls.checkout())).toEqual({ status: 'refused', code: 'not-possible' })
+  expect(String(shop.errors)).toMatch(/managed_payments: \{ enabled: false \}.*eligible tax code/)
+  const stripe = { ...PACK, managed_payments: { enabled: false } }
+  expect(await settled(shop.payments.checkout(ID, { stripe }))).toMatchObject({ status: 'requires-action' })
+})
+
+test.each([false, true])(
+  'Elements with other options than the order asks for no other card (omitsErrorParams: %s)',
+  async (omitsErrorParams) => {
+    const { shop } = setUp({ checksElements: true, omitsErrorParams })
+    shop.orders.set(ID, { ...chairs, customer: 'cus_1', stripe: { setup_future_usage: 'off_session' } })
+    expect(await postCharge(shop, VISA)).toBe('not-possible')
+    expect(shop.errors.map(String)).toEqual([expect.stringMatching(/does not match.*setupFutureUsage/)])
+  },
+)
+
+test.each([5, 600])(
+  'a page that waits out an expired secret key pays with its first card, if the key is fixed after %i s',
+  async (seconds) => {
+    const shop = openShop()
+    await postCharge(shop, DECLINED)
+    shop.stripe.faults.add(stripeError(401, { code: 'api_key_expired' }))
+    const paymentMethod = shop.stripe.token(VISA)
+    const headers = { 'content-type': 'application/json', 'idempotency-key': 'k' }
+    const body = JSON.stringify({ operationId: ID, ...chairs, paymentMethod })
+    let response = await settled(shop.ask('charges', { method: 'POST', headers, body }))
+    setTimeout(() => shop.stripe.faults.clear(), seconds * 1000)
+    while (response.status === 503) {
+      // A tab in the background wakes late.
+      await pass(Number(response.headers.get('retry-after')) * 1000 + 60_000)
+      await settled(shop.payments.resume())
+      response = await settled(shop.ask('charges', { method: 'POST', headers, body }))
+    }
+    expect([response.status, shop.told, shop.failed]).toEqual([200, [ID], []])
+  },
+)

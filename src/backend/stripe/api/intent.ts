@@ -222,6 +222,14 @@ const ACCOUNT_CODES =
 /** Some faults of the account have only a message, such as "Your account cannot currently make live charges". */
 const ACCOUNT_MESSAGE = /\byour account\b|business name/i
 
+/**
+ * The page has created Elements with other options than the PaymentIntent has, so no card can work. Such an error may
+ * name the token as its parameter (https://docs.stripe.com/payments/finalize-payments-on-the-server).
+ */
+const ELEMENTS_MESSAGE = /\bElements\b|(?:setup_future_usage|capture_method|currency|amount|on_behalf_of).* not match/
+const ELEMENTS_ADVICE =
+  "Create Elements with the order's amount and currency, and with the options of order.stripe, such as setupFutureUsage for setup_future_usage."
+
 /** @param describe builds the `detail` of a rejection */
 export function parseConfirmResponse(reply: Reply, describe: () => string): ConfirmResult {
   if (reply.kind === 'lost') return toUnclear(reply)
@@ -240,6 +248,8 @@ export function parseConfirmResponse(reply: Reply, describe: () => string): Conf
   if (code === 'payment_intent_unexpected_state' || param === 'off_session') return { kind: 'not-tried' }
   if (reply.status === 402) return { kind: 'declined', code: parseDeclineCode(error) }
   const message = getString(error, 'message')
+  if (ELEMENTS_MESSAGE.test(message) || param === 'setup_future_usage')
+    return { kind: 'rejected', detail: `${describe()} ${ELEMENTS_ADVICE}` }
   const newCard = { kind: 'declined', code: NEW_CARD_NEEDED } as const
   if (param === '' ? REMOVED_CARD_MESSAGE.test(message) : CARD_PARAMS.test(param)) return newCard
   if (param !== '' || ACCOUNT_CODES.test(code) || ACCOUNT_MESSAGE.test(message))

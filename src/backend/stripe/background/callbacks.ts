@@ -2,10 +2,12 @@
  * Runs the merchant's callbacks until they succeed. The journal entry of the order or refund shows whether a callback
  * is due, so any process that has the callback can run it.
  */
+import type { AsyncLocalStorage } from 'node:async_hooks'
 import type { WaitUntil } from '../../../core/client/options.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
 import type { Claim, JournalEntry } from '../../../core/model/entry.ts'
-import { raceDeadline } from '../../../core/async.ts'
+import { InvalidInputError } from '../../../core/errors.ts'
+import { raceDeadline, WAIT_ENDED } from '../../../core/async.ts'
 import { retryUntilDone } from '../../../core/retry.ts'
 import { runOrmTransaction } from '../../postgres/orm-transaction.ts'
 import type { OrmAdapter } from '../../postgres/orm-transaction.ts'
@@ -39,6 +41,20 @@ interface DueCallback {
   readonly markDone: (nowMs: number) => JournalEntry
 }
 
+interface RunningCallback {
+  readonly name: keyof Callbacks
+  readonly scope: string
+  readonly queue: string
+  /** Aborted when the callback has ended. Timers and promises that it has left behind keep its async context. */
+  readonly ended: AbortSignal
+}
+
+/**
+ * Tells a call that a callback makes from a concurrent one. All instances share it, because in workerd each call has its
+ * own. In a runtime without `getBuiltinModule`, every call counts as concurrent.
+ */
+let asyncContext: AsyncLocalStorage<RunningCallback> | undefined
+
 type CallbackAttempt =
   | { readonly kind: 'done'; readonly isComplete: boolean }
   | { readonly kind: 'failed'; readonly error: unknown }
@@ -49,6 +65,8 @@ const MAX_CONCURRENT = 4
 const MAX_RUN_MS = 60_000
 /** How long a response waits for a callback. A slower callback continues in the background. */
 const MAX_WAIT_MS = 5000
+/** How long a call waits for the callback that has made it. A callback that does not await the call may end by then. */
+const MAX_SELF_WAIT_MS = 500
 /** After a deadlock or a serialization failure, a quick retry usually succeeds. */
 const CONFLICT_DELAYS_MS = [250, 1000, 4000]
 
@@ -111,6 +129,26 @@ export class CallbackRunner {
     return this.#journal.store.transaction || !this.#callbacks.onPaid ? null : this.#journal.createClaim()
   }
 
+  /** The running callback of this order, if the current call comes from inside it. */
+  findCaller(operationId: string): RunningCallback | undefined {
+    const caller = this.#getCaller()
+    return caller?.queue === `order ${operationId}` ? caller : undefined
+  }
+
+  /**
+   * Call it before a step that changes the order. A callback's transaction locks the order's entries.
+   *
+   * @throws {InvalidInputError} the current call comes from that callback, and the two would wait for each other
+   */
+  async waitUntilUnlocked(operationId: string): Promise<void> {
+    const { store, clock } = this.#journal
+    const caller = store.transaction && this.findCaller(operationId)
+    if (caller) await clock.sleep(MAX_SELF_WAIT_MS, caller.ended)
+    if (!caller || caller.ended.aborted) return
+    const message = `${operationId} cannot be changed inside its own ${caller.name}, whose transaction locks it. Nothing was charged or canceled. Make this call after ${caller.name} has returned, such as in a job that it queues through db. find() and refund() work here.`
+    throw new InvalidInputError('operationId', message)
+  }
+
   /**
    * Runs the callbacks that are due for these entries, and waits for them for a few seconds. Never rejects.
    *
@@ -122,6 +160,8 @@ export class CallbackRunner {
       return due ? [this.#enqueue(entry, due)] : []
     })
     if (calls.length === 0) return true
+    // A callback that has made this call is ahead of them in the queue, so waiting would only delay it.
+    if (entries.some((entry) => getQueue(entry) === this.#getCaller()?.queue)) return false
     const { clock } = this.#journal
     const results = await raceDeadline(clock, Promise.all(calls), clock.monotonicMs() + MAX_WAIT_MS)
     return results?.every(Boolean) ?? false
@@ -134,8 +174,13 @@ export class CallbackRunner {
     await raceDeadline(clock, Promise.all(queued), clock.monotonicMs() + MAX_RUN_MS, closing)
   }
 
+  #getCaller(): RunningCallback | undefined {
+    const caller = asyncContext?.getStore()
+    return caller?.scope === this.#journal.place.scope && !caller.ended.aborted ? caller : undefined
+  }
+
   #enqueue(entry: JournalEntry, due: DueCallback): Promise<boolean> {
-    const queue = isOrderEntry(entry) ? `order ${entry.operationId}` : entry.key
+    const queue = getQueue(entry)
     const id = `${entry.key} ${due.id}`
     const last = this.#queues.get(queue)
     if (last?.id === id) return last.done
@@ -257,10 +302,19 @@ export class CallbackRunner {
     throw new Error(`${due.name} of ${entry.operationId} did not finish in 60 seconds. It will be called again.`)
   }
 
-  async #invoke({ key }: JournalEntry, { name, run }: DueCallback, db: Db): Promise<true> {
+  async #invoke(entry: JournalEntry, { name, run }: DueCallback, db: Db): Promise<true> {
+    const { key, scope } = entry
+    const hooks = globalThis.process?.getBuiltinModule?.('node:async_hooks')
+    asyncContext ??= hooks && new hooks.AsyncLocalStorage()
     const call = async (): Promise<true> => {
-      await run(this.#callbacks, db)
-      return true
+      const ending = new AbortController()
+      const running = { name, scope, queue: getQueue(entry), ended: ending.signal }
+      try {
+        await (asyncContext ? asyncContext.run(running, run, this.#callbacks, db) : run(this.#callbacks, db))
+        return true
+      } finally {
+        ending.abort(WAIT_ENDED)
+      }
     }
     return await this.#events.time(call, (isDone) => ({
       type: 'callback',
@@ -269,6 +323,10 @@ export class CallbackRunner {
       result: isDone ? 'done' : 'failed',
     }))
   }
+}
+
+function getQueue(entry: JournalEntry): string {
+  return isOrderEntry(entry) ? `order ${entry.operationId}` : entry.key
 }
 
 function findDueCallback(entry: JournalEntry): DueCallback | undefined {

@@ -43,15 +43,16 @@ export function releaseHeldFailures(situation: Situation): Step | undefined {
  * Whether a callback that releases stock has to finish before the order becomes payable again. The caller then gets
  * `checking`, and reserves the stock again before its next call.
  */
-export function isReleaseDue({ revisions, request, hasOnExpired }: Situation): boolean {
-  const releasesOnFailed = hasOnExpired && request.kind === 'checkout'
+export function isReleaseDue({ revisions, request, hasOnFailed }: Situation): boolean {
+  const releasesOnFailed = hasOnFailed && request.kind === 'checkout'
   return revisions.some(({ expiry, failures }) => expiry?.heldBy === null || (releasesOnFailed && failures.length > 0))
 }
 
 /** Whether another process has released the stock during this `checkout`, after its caller had reserved it. */
 export function hasJustReleased({ revisions, hasOnExpired, unreleasedKeys }: Situation): boolean {
   const last = revisions.findLast(({ state }) => state.kind === 'ended' && state.reason === 'canceled')
-  return hasOnExpired && last !== undefined && !last.expiry && unreleasedKeys.has(last.entry.key)
+  const hasRunCallbacks = last !== undefined && !last.expiry && last.failures.length === 0
+  return hasOnExpired && hasRunCallbacks && unreleasedKeys.has(last.entry.key)
 }
 
 /** Returns the next update of a callback that is due, or may become due, now that the order has moved on. */

@@ -53,9 +53,8 @@ export function createRevision(situation: Situation, number: number, state: Revi
     session: undefined,
     isSecondPayment: false,
     account: request.kind === 'checkout' ? request.checkout.account : request.order?.terms.account,
-    // billonce 0.1.0 put only the idempotency key into the metadata, without the scope and the order ID. Keep that
-    // format for orders that 0.1.0 began. If the journal is lost, any version may resend a revision's create request,
-    // and the body under its key must not change.
+    // An order that began with only the key in its metadata keeps that format. After a lost journal, a revision's create
+    // request is built again, and the body under its key must not change.
     isNamed: revisions.length === 0 || revisions.some(({ isNamed }) => isNamed),
     tries: [],
     failures: [],

@@ -48,6 +48,8 @@ const MIN_SESSION_MS = 10 * MINUTE_MS
 const MAX_CREATE_MS = 3000
 /** Each 500 on a create request uses up a revision. After this many in one call, we respond with `checking`. */
 const MAX_FAILED_CREATES = 5
+/** How long a caller should wait before it asks again while Stripe rejects the secret key. */
+const SECRET_KEY_WAIT_MS = MINUTE_MS
 /** A lease with less time left is renewed before we send a confirm request. */
 const MIN_LEASE_MS = 30_000
 /**
@@ -412,12 +414,19 @@ function findAction(situation: Situation): Step | undefined {
  * order, including attempts that the journal may have lost. Otherwise it is `checking`.
  */
 function answerWithoutStripe(situation: Situation): Step {
-  const { revisions, request, stripe } = situation
+  const { revisions, request, stripe, nowMs } = situation
   const isUnpaid =
     revisions.every((revision) => isIn(revision, 'draft', 'ended')) &&
     (stripe.found !== undefined || findCreatedAtMs(situation) === undefined || canJournalVouch(situation))
   const isFinal = isUnpaid && request.kind !== 'find' && !hasRunningTry(situation) && !hasUnresolvedTry(situation)
-  return finish(situation, isFinal ? NOT_POSSIBLE : { status: 'checking', retryAfterMs: 2 * MINUTE_MS })
+  if (isFinal) return finish(situation, NOT_POSSIBLE)
+  // Lease the browser's attempt until well after that wait. Otherwise it would fail as abandoned, with its card untried.
+  for (const revision of revisions) {
+    const own = revision.tries.find((cardTry) => isLeasedToThisRun(cardTry, situation) && !cardTry.savedCard)
+    if (own && own.lease.untilMs < nowMs + 2 * SECRET_KEY_WAIT_MS)
+      return update(withTry(revision, { ...own, lease: { ...own.lease, untilMs: nowMs + 3 * SECRET_KEY_WAIT_MS } }))
+  }
+  return finish(situation, { status: 'checking', retryAfterMs: SECRET_KEY_WAIT_MS })
 }
 
 /** A webhook only refreshes the order. `resume` also finishes abandoned payment attempts and ends stale drafts. */

@@ -98,13 +98,15 @@ function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situ
   const isComplete = intent.session?.status === 'complete'
   // With `onExpired`, only a callback releases the stock.
   const isToldByCancel = request.kind === 'cancel' && !request.force && !situation.hasOnExpired
-  const hasFailed = (state.phase === 'processing' && !isToldByCancel) || isComplete
+  const isExpired = situation.hasOnExpired && intent.session?.status === 'expired'
+  // The next session takes over the stock of one that has expired in 3-D Secure. If there is none, `onExpired` runs.
+  const isTakenOver = isExpired && request.kind === 'checkout'
+  const hasFailed = (state.phase === 'processing' && !isToldByCancel && !isTakenOver) || isComplete
   const isReported = subscriptionId !== undefined
   const withCode = (cardTry: Try): Try =>
     cardTry.isSent && isAbandoned(cardTry, situation)
       ? { ...cardTry, declineCode: cardTry.declineCode ?? intent.declineCode }
       : cardTry
-  const isExpired = situation.hasOnExpired && intent.session?.status === 'expired'
   const heldBy = request.kind === 'checkout' || request.kind === 'pay' ? situation.lease : null
   const ended = {
     ...endRevision(revision, 'canceled'),

@@ -19,6 +19,7 @@ import { retrieve } from './retrieve.ts'
 import type { LagLimit, Retrieved } from './retrieve.ts'
 import { parseSession } from '../api/session.ts'
 import type { ExpiringCache } from './cache.ts'
+import { isReleaseDue } from './callback-timing.ts'
 import { deriveTryId, findSavedCard } from './card.ts'
 import { MIN_LIFETIME_MS } from './checkout-input.ts'
 import { createOrderName } from './new-revision.ts'
@@ -26,7 +27,7 @@ import { nextStep } from './next-step.ts'
 import type { IntentSearch } from '../recovery/search.ts'
 import { planLagLimit, planSearch } from '../recovery/search-plan.ts'
 import { listOpen } from './situation.ts'
-import type { OrderAnswer, OrderRequest, Situation, StripeFacts, StripeStep } from './situation.ts'
+import type { OrderAnswer, OrderRequest, Situation, Step, StripeFacts, StripeStep } from './situation.ts'
 import { isIn, isMerchants } from './state.ts'
 import type { Revision } from './state.ts'
 import { StoredOrder } from './store.ts'
@@ -50,6 +51,12 @@ const MAX_STEPS = 500
 /** While a call waits for another one, it reads the journal in every pass, but asks Stripe only in every fourth. */
 const PASSES_PER_RETRIEVE = 4
 
+/** New Stripe accounts have Managed Payments on (https://github.com/alexmorrisnz/moodle-paygw_stripe/issues/78). */
+const MANAGED_PAYMENTS_ADVICE =
+  ' To sell in your own name, pass `managed_payments: { enabled: false }` in `stripe`. To make Stripe the seller, give each product an eligible tax code.'
+
+const CHANGING_STEPS: readonly Step['kind'][] = ['update', 'create', 'confirm', 'cancel']
+
 let runs = 0
 
 export class OrderRun {
@@ -62,7 +69,7 @@ export class OrderRun {
   readonly #deadOwners = new Set<string>()
   readonly #unreleasedKeys = new Set<string>()
   #mayRetry = true
-  #hasOnExpired = false
+  #inScope = { hasOnExpired: false, hasOnFailed: false }
   /** Describes the last read if Stripe has rejected it. It is reported once, and only if its step then fails. */
   #rejectedRead: string | undefined
   #hasReportedRead = false
@@ -104,13 +111,19 @@ export class OrderRun {
    *   the outcome before the call's time limit
    */
   async run(maySend: (step: StripeStep) => boolean = () => true): Promise<OrderAnswer | undefined> {
-    const { journal } = this.#context
+    const { journal, callbacks } = this.#context
     const { kind } = this.#request
     const result =
       kind === 'pay' || kind === 'checkout' || kind === 'reject' || kind === 'cancel'
         ? await repeatUntilClear(journal, (isTimeUp) => this.#pass((step) => !isTimeUp() || this.#mayRunLate(step)))
         : await this.#pass((step) => !journal.closing.aborted && maySend(step))
-    return result.kind === 'done' ? result.value : { status: 'checking' }
+    const answer = result.kind === 'done' ? result.value : ({ status: 'checking' } as const)
+    const name = answer?.status === 'checking' && callbacks.findCaller(this.order.operationId)?.name
+    if (name && kind !== 'find' && isReleaseDue(this.#describe()))
+      this.#report(
+        `A call inside ${name} got checking: an order becomes payable again only after ${name} has returned, because that releases its stock. Make the call afterwards, such as when the customer comes back.`,
+      )
+    return answer
   }
 
   /**
@@ -125,6 +138,7 @@ export class OrderRun {
 
   /** Releases this run's leases, so that `resume` and `onExpired` need not wait for them to expire. */
   async release(): Promise<void> {
+    if (this.order.isReadOnly) return
     // Drop any unwritten update. If storing the attempt has failed, the caller is told that nothing was sent, so the
     // attempt must not be stored now.
     this.order.discard()
@@ -166,6 +180,8 @@ export class OrderRun {
         written = 'stale'
         continue
       }
+      if (CHANGING_STEPS.includes(step.kind) && !order.isReadOnly)
+        await this.#context.callbacks.waitUntilUnlocked(order.operationId)
       if (step.kind === 'note-unexpected') {
         if (await order.noteUnexpected(step.payment)) for (const error of [...errors, step.error]) this.#report(error)
         written = 'stale'
@@ -242,18 +258,28 @@ export class OrderRun {
   async #load(): Promise<void> {
     const { journal, callbacks, hasCheckout } = this.#context
     await this.order.load()
+    // Inside the order's own callback, a write would wait for that callback's transaction.
+    if (this.#request.kind === 'find' && journal.store.transaction && callbacks.findCaller(this.order.operationId))
+      this.order.isReadOnly = true
     // Forget retrieved statuses unless they are final. Another process may have written a newer status to the journal.
     for (const [id, { status }] of this.#facts.intents)
       if (status !== 'succeeded' && status !== 'canceled') this.#facts.intents.delete(id)
-    for (const { entry, state, session, tries, failures, expiry } of this.order.revisions) {
+    for (const { entry, state, session, tries, failures, expiry, subscriptionId } of this.order.revisions) {
       for (const claim of [...tries.map(({ lease }) => lease), ...(expiry?.heldBy ? [expiry.heldBy] : [])])
         if (await journal.isHolderGone({ ...entry, claim })) this.#deadOwners.add(claim.owner)
       const mayFail = failures.length + tries.length > 0 || (state.kind === 'open' && state.phase === 'processing')
       if ((hasCheckout && mayFail) || (state.kind === 'ended' && this.#unreleasedKeys.has(entry.key)))
-        this.#hasOnExpired ||= await callbacks.isInScope('onExpired')
-      if (this.#request.kind === 'checkout' && session && (state.kind === 'open' || expiry || failures.length > 0))
-        this.#unreleasedKeys.add(entry.key)
+        await this.#lookUpCallbacks()
+      // A subscription whose first payment has failed stays open after its `onFailed` has released the stock.
+      const holdsStock = (state.kind === 'open' && subscriptionId === undefined) || expiry || failures.length > 0
+      if (this.#request.kind === 'checkout' && session && holdsStock) this.#unreleasedKeys.add(entry.key)
     }
+  }
+
+  async #lookUpCallbacks(): Promise<void> {
+    const { callbacks } = this.#context
+    if (this.#inScope.hasOnExpired || !(await callbacks.isInScope('onExpired'))) return
+    this.#inScope = { hasOnExpired: true, hasOnFailed: await callbacks.isInScope('onFailed') }
   }
 
   #describe(): Situation {
@@ -268,7 +294,7 @@ export class OrderRun {
       callbackLease: callbacks.leaseForOnPaid(),
       deadOwners: this.#deadOwners,
       hasCheckout,
-      hasOnExpired: this.#hasOnExpired,
+      ...this.#inScope,
       unreleasedKeys: this.#unreleasedKeys,
       journalSinceMs,
     }
@@ -304,7 +330,7 @@ export class OrderRun {
 
   /** Sends one request to Stripe, and records the result in `#facts`, from which `nextStep` decides. */
   async #ask(step: StripeStep, situation: Situation): Promise<boolean> {
-    const { stripe, search, callbacks } = this.#context
+    const { stripe, search } = this.#context
     const facts = this.#facts
     switch (step.kind) {
       case 'create':
@@ -350,8 +376,7 @@ export class OrderRun {
         if (intent !== 'missing' && 'closedByMs' in intent) facts.unindexed.set(intentId, intent.closedByMs)
         else if (intent !== 'missing') {
           facts.intents.set(intentId, intent).set(intent.id, intent)
-          if (intent.session && intent.status === 'canceled')
-            this.#hasOnExpired ||= await callbacks.isInScope('onExpired')
+          if (intent.session && intent.status === 'canceled') await this.#lookUpCallbacks()
         } else if (step.mayBeMissing || (this.#request.kind === 'cancel' && this.#request.force))
           facts.missing.add(intentId)
         else {
@@ -412,8 +437,10 @@ export class OrderRun {
       facts.hasSeenLatest = true
     }
     if (result.kind === 'failed' || result.kind === 'outdated') facts.failedCreates += 1
-    if (result.kind === 'rejected')
-      this.#report(`${describeOperation(entry)}: ${describeRejection(entry.request, reply)} Nothing was charged.`)
+    if (result.kind !== 'rejected') return true
+    const detail = describeRejection(entry.request, reply)
+    const advice = /managed.payments/i.test(detail) ? MANAGED_PAYMENTS_ADVICE : ''
+    this.#report(`${describeOperation(entry)}: ${detail} Nothing was charged.${advice}`)
     return true
   }
 

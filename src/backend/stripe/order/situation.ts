@@ -120,6 +120,8 @@ export interface Situation {
   readonly hasCheckout: boolean
   /** Whether any process of this scope has `onExpired`. It is only looked up once a session has ended unpaid. */
   readonly hasOnExpired: boolean
+  /** The same for `onFailed`. It is only looked up beside `onExpired`, where it releases stock too. */
+  readonly hasOnFailed: boolean
   /** The keys of the sessions whose stock was not released yet when this run first read them. */
   readonly unreleasedKeys: ReadonlySet<string>
   /** The journal knows every order that was first tried after this time. */

@@ -22,6 +22,8 @@ export class StoredOrder {
   hasWritten = false
   /** `false` until the order is loaded or inserted. Until then, it is only assumed to have no revisions. */
   isVerified = false
+  /** Whether updates are only kept in memory. A later run gets the same responses from Stripe, and stores them. */
+  isReadOnly = false
   readonly #journal: Journal
   readonly #operationId: string
   #entries: readonly JournalEntry[] = []
@@ -72,8 +74,8 @@ export class StoredOrder {
   /** Makes the staged update durable. */
   async flush(): Promise<WriteResult> {
     const revision = this.#staged
-    if (!revision) return 'current'
     this.#staged = undefined
+    if (!revision || this.isReadOnly) return 'current'
     const before = revision.entry
     const next = encodeRevision(revision, this.#journal.clock.nowMs())
     const missing = this.#entries.length === 0 ? findMissingValue(next.operationId) : undefined

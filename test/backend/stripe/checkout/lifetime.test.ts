@@ -182,6 +182,43 @@ test('onFailed for a failed debit finishes before the next session, because it r
   expect([warehouse.expired, shop.shop.failed.length]).toEqual([[], 1])
 })
 
+describe('one click is enough, because no stock is released during it', () => {
+  test.each([
+    ['payment', PACK],
+    ['subscription', PLAN],
+  ])('after a session in the mode %s has expired in a 3-D Secure that then fails', async (_, stripe) => {
+    const { shop, warehouse } = setUp({ expireDuringPayment: 'let-finish' })
+    const url = await shop.open({ stripe })
+    shop.pay(url, THREE_D_SECURE)
+    await pass(HOUR_MS)
+    expect(await shop.checkout({ stripe })).toEqual({ status: 'processing' })
+    shop.finish(url, 'failed')
+    const next = await shop.open({ stripe })
+    expect([warehouse.expired, shop.shop.failed]).toEqual([[], []])
+    await shop.runCron()
+    expect(warehouse.expired).toEqual([shop.stripe.session(next).id])
+  })
+
+  test('after support has canceled a subscription whose first payment had failed', async () => {
+    const { shop } = setUp()
+    const url = await shop.open({ stripe: PLAN })
+    shop.pay(url, DEBIT)
+    shop.finish(url, 'failed')
+    await shop.find()
+    shop.stripe.cancelSubscription(shop.stripe.session(url).subscription ?? '')
+    await shop.open({ stripe: PLAN })
+    expect(shop.shop.failed).toHaveLength(1)
+  })
+
+  test('after a failed debit in a shop without onFailed', async () => {
+    const shop = new HostedShop({}, { onExpired: () => {}, onFailed: undefined })
+    const url = await shop.open()
+    shop.pay(url, DEBIT)
+    shop.finish(url, 'failed')
+    expect(await shop.open()).not.toBe(url)
+  })
+})
+
 describe.each([
   ['never arrived', loseRequest],
   ['did arrive', loseResponse],
