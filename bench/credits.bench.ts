@@ -101,7 +101,10 @@ try {
 
   const balances = await Promise.all([...accounts, 'new', 'old'].map((account) => credits.balance(account)))
   const { rows: debits } = await pool.query<{ count: string }>('SELECT count(*) FROM debits')
-  assert.equal(balances.reduce((sum, { available }) => sum + GRANT - available, Number(debits[0]?.count)), calls)
+  assert.equal(
+    balances.reduce((sum, { available }) => sum + GRANT - available, Number(debits[0]?.count)),
+    calls,
+  )
   const growth = median(ratios(old, fresh))
   report({
     name: 'credits',

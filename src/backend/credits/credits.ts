@@ -28,6 +28,7 @@ export type { Hold, HoldResult } from './hold.ts'
 export type {
   Balance,
   ConsumeResult,
+  CreditChange,
   CreditEntry,
   GrantResult,
   HistoryPage,

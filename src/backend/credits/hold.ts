@@ -70,6 +70,8 @@ const REPORT_INTERVAL_MS = 3000
 export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
   const { account, operationId, nr, max, timeoutMs, balance } = settings
   const onError = (error: unknown): void => callListener(settings.onError, error)
+  const intervalMs = Math.min(REPORT_INTERVAL_MS, timeoutMs / 3)
+  const heldAtMs = performance.now()
   let lastCost = 0
   let end: HoldEnd | undefined
   let isReleased = false
@@ -92,7 +94,7 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
       if (end) break
       await ledger.run(account, { kind: 'report', operationId, nr, cost: lastCost }).catch(onError)
       await new Promise((resolve) => {
-        const timer = setTimeout(resolve, Math.min(REPORT_INTERVAL_MS, timeoutMs / 3))
+        const timer = setTimeout(resolve, intervalMs)
         ;(timer as { unref?: () => void }).unref?.()
       })
     }
@@ -113,6 +115,8 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
     },
     report(cost) {
       noteCost(cost)
+      // A stream often starts with chunks that cost nothing. Writing that would delay the first real cost.
+      if (cost === 0 && !isReporting && performance.now() - heldAtMs < intervalMs) return
       hasNewReport = true
       if (!isReporting) void writeReports()
     },

@@ -1,6 +1,7 @@
 /** What the calls of `billonce/credits` return. */
 
-interface Change {
+/** What every call returns that has changed an account. */
+export interface CreditChange {
   /** By how many credits the call changed the balance. Never negative. */
   readonly amount: number
   /** The available credits right after the change. */
@@ -22,18 +23,18 @@ export interface Refunded {
 }
 
 /** `expired`: `expiresAt` had passed, so nothing was added. */
-export interface GrantResult extends Change {
+export interface GrantResult extends CreditChange {
   readonly status: 'granted' | 'expired'
 }
 
 /** Do the paid work only for `consumed`, and remember that a repeat has not paid again. */
-export type ConsumeResult = (Change & { readonly status: 'consumed' }) | Insufficient | Refunded
+export type ConsumeResult = (CreditChange & { readonly status: 'consumed' }) | Insufficient | Refunded
 
 /** `amount` leaves out credits that had expired unspent, because they were no longer in the balance. */
-export type RevokeResult = (Change & { readonly status: 'revoked' }) | Refunded
+export type RevokeResult = (CreditChange & { readonly status: 'revoked' }) | Refunded
 
 /** `amount` includes credits that came back to an expired grant, and so expired at once. */
-export interface RefundResult extends Change {
+export interface RefundResult extends CreditChange {
   readonly status: 'refunded'
   /** `true` if the ledger had not seen the operation ID. A deduction that still arrives under it charges nothing. */
   readonly wasUnknown: boolean
@@ -50,7 +51,7 @@ export type NotHeld =
 
 /** How a hold has ended. Once any hold of the operation is settled, every call returns that settlement. */
 export type HoldEnd =
-  | (Omit<Change, 'amount'> & { readonly status: 'settled' | 'released' | 'closed'; readonly cost: number })
+  | (Omit<CreditChange, 'amount'> & { readonly status: 'settled' | 'released' | 'closed'; readonly cost: number })
   | Refunded
 
 /** An account's credits at this moment. */

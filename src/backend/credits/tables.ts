@@ -1,4 +1,5 @@
 /** The ledger's tables, and the statements that read and write them. Each statement serves many accounts at once. */
+import { JournalUnavailableError } from '../../core/errors.ts'
 import { classifyDriverError } from '../postgres/errors.ts'
 import type { Query } from '../postgres/pool.ts'
 import type { BatchHandler } from '../postgres/query-scheduler.ts'
@@ -183,7 +184,8 @@ export class Tables {
         ? query(this.#buildWriteSql(`$1::text = ''`), ['', ...values])
         : query(this.#buildWriteSql(SETUP_CONDITION), [String(lockMs), ...values])
     const rows = await sending.catch((error: unknown) => {
-      const { kind, isRefusal } = classifyDriverError(error)
+      // In a caller's transaction, the driver's error arrives wrapped.
+      const { kind, isRefusal } = classifyDriverError(error instanceof JournalUnavailableError ? error.cause : error)
       if (kind === 'busy' || kind === 'other' || isRefusal)
         for (const write of writes) write.isInDoubt = resent.has(write)
       throw error

@@ -26,7 +26,9 @@ test('nothing is overspent, taken twice or stranded', { timeout: 300_000 }, asyn
 
   /** @returns the exit code, or `null` if the process was killed */
   const runSpender = async (url: string, killAfter = Infinity): Promise<unknown> => {
-    const child = spawn(process.execPath, [program, url, schema, String(JOBS)], { stdio: ['ignore', 'pipe', 'inherit'] })
+    const child = spawn(process.execPath, [program, url, schema, String(JOBS)], {
+      stdio: ['ignore', 'pipe', 'inherit'],
+    })
     onTestFinished(() => void child.kill('SIGKILL'))
     let lines = 0
     createInterface(child.stdout).on('line', (line) => {

@@ -25,7 +25,8 @@ async function setUp(timeoutMs?: number) {
   await other.grant(account, 100, { operationId: 'pack' })
   const hold = expectHeld(await credits.hold(account, 8, { ...job, timeoutMs }))
   database.writes = 0
-  const listEnds = async () => (await readHistory(other, account)).slice(2).map(({ kind, balance }) => `${kind} ${balance}`)
+  const listEnds = async () =>
+    (await readHistory(other, account)).slice(2).map(({ kind, balance }) => `${kind} ${balance}`)
   return { other, account, hold, database, errors, listEnds }
 }
 
@@ -91,7 +92,7 @@ test('writes the first report at once and the last one later, on a timer that ke
   const { hold, database, listEnds } = await setUp(1500)
   const timers = vi.spyOn(globalThis, 'setTimeout')
   onTestFinished(() => timers.mockRestore())
-  for (let cost = 1; cost <= 6; cost += 1) hold.report(cost)
+  for (let cost = 0; cost <= 6; cost += 1) hold.report(cost)
   await expect.poll(listEnds, { timeout: 20_000, interval: 250 }).toEqual(['timeout 94'])
   expect(database.writes).toBe(2)
   const pauses = timers.mock.results.filter((_, index) => timers.mock.calls[index]?.[1] === 500)

@@ -2,8 +2,10 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { createBillingClient, memoryJournal } from 'billonce'
 import { createCredits, creditsSql } from 'billonce/credits'
+import { postgresJournal } from 'billonce/postgres'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { findBouncer, newDatabase, startBouncer, startProxy } from '../../support/postgres.ts'
+import { testCreditsInCallbacks } from './callbacks-suite.ts'
 import { expectHeld, readHistory, useLedgers } from './set-up.ts'
 
 const { setUp, openPool, getServer } = useLedgers(newDatabase)
@@ -111,6 +113,11 @@ describe('concurrent calls', () => {
 })
 
 describe('in a transaction', () => {
+  testCreditsInCallbacks(() => {
+    const { pool, schema } = setUp()
+    return { pool, schema, journal: postgresJournal({ pool, schema }) }
+  })
+
   test("rolls back with it, also as the first call on the pool's only connection", async () => {
     const { credits, pool } = setUp({ max: 1 })
     const db = await pool.connect()
@@ -122,6 +129,17 @@ describe('in a transaction', () => {
     await db.query('COMMIT')
     db.release()
     expect((await readHistory(credits, 'ada')).map(({ amount }) => amount)).toEqual([7, -3, -3])
+  })
+
+  test('passes on a serialization failure, which has taken nothing', async () => {
+    const { credits, pool } = setUp()
+    await credits.grant('ada', 10, id('pack'))
+    const db = await pool.connect()
+    await db.query('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1')
+    await credits.consume('ada', 10, id('first'))
+    const error = await credits.consume('ada', 10, { operationId: 'second', db }).catch((thrown: unknown) => thrown)
+    db.release(true)
+    expect(error).toMatchObject({ cause: { code: '40001' }, sentByThisCall: false })
   })
 
   test('makes calls for its account wait, and not those for others', async () => {
@@ -199,10 +217,15 @@ describe('a lost response to the commit', () => {
     expect(await direct.consume('ada', 2, id('job'))).toMatchObject({ isRepeat: true, balance: 98 })
   })
 
-  test('is found out after a response that never comes', { tags: ['long'] }, async () => {
-    const { proxy, credits } = await setUpBehindProxy()
+  test('is found out after a response that never comes', async () => {
+    const { proxy, credits, direct } = await setUpBehindProxy()
+    vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'performance'], shouldAdvanceTime: true })
+    onTestFinished(() => void vi.useRealTimers())
     proxy.swallowAfter(WRITE)
-    expect(await credits.consume('ada', 2, id('job'))).toMatchObject({ isRepeat: false, balance: 98 })
+    const consuming = credits.consume('ada', 2, id('job'))
+    while ((await direct.balance('ada')).available === 100) await sleep(10)
+    vi.advanceTimersByTime(10_000)
+    expect(await consuming).toMatchObject({ isRepeat: false, balance: 98 })
   })
 })
 

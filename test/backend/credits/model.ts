@@ -45,7 +45,10 @@ function bySpendingOrder(one: { coin: Coin }, other: { coin: Coin }): number {
 
 /** `sort` never compares `undefined`, so the coins are wrapped. */
 function sortCoins(coins: readonly Coin[]): Coin[] {
-  return coins.map((coin) => ({ coin })).toSorted(bySpendingOrder).map(({ coin }) => coin)
+  return coins
+    .map((coin) => ({ coin }))
+    .toSorted(bySpendingOrder)
+    .map(({ coin }) => coin)
 }
 
 export class Model {
@@ -127,7 +130,13 @@ export class Model {
       if (open) return { status: 'in-progress', retryAfterMs: open.deadline - this.now }
       if (call.max > this.balance) return { status: 'insufficient', balance: this.balance }
       const timeout = call.timeoutMs
-      const attempt = { status: 'open', coins: this.#spend(call.max), reported: 0, timeout, deadline: this.now + timeout }
+      const attempt = {
+        status: 'open',
+        coins: this.#spend(call.max),
+        reported: 0,
+        timeout,
+        deadline: this.now + timeout,
+      }
       this.#open.push(attempt)
       store({ kind: 'hold', attempts: [...attempts, attempt] })
       return { status: 'held', nr: attempts.length, balance: this.balance }

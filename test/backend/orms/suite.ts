@@ -1,6 +1,7 @@
 /** The behaviour that every ORM must show, on a real PostgreSQL server. */
 import { createBillingClient } from 'billonce'
 import type { BillingClient } from 'billonce'
+import { createCredits } from 'billonce/credits'
 import { createInbox, declined } from 'billonce/inbox'
 import type { Inbox } from 'billonce/inbox'
 import { enqueueIn, postgresJournal } from 'billonce/postgres'
@@ -15,6 +16,7 @@ import { inspect } from 'node:util'
 import pg from 'pg'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { findSqlState } from '../../../src/backend/postgres/transaction-query.ts'
+import { testCreditsInCallbacks } from '../credits/callbacks-suite.ts'
 
 /** An ORM with a pool of one connection, so that a leaked or second connection blocks the test. */
 export interface Orm<T = Tx> {
@@ -315,6 +317,23 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
       wake()
       await expect(lateWrite).rejects.toThrow(/./)
       await expect.poll(() => payments.resume().then(listGrants), { timeout: 10_000 }).toEqual(['order-1'])
+    })
+  })
+
+  describe('credits', () => {
+    testCreditsInCallbacks(() => ({ pool, schema, journal, ormAdapter: orm.adapter }))
+
+    test("spends and revokes in the ORM's transaction", async () => {
+      const credits = createCredits({ pool, schema, ormAdapter: orm.adapter })
+      const text = `$1 ? "a" \\ {b,c} 'd'`
+      await inTransaction(async (db) => {
+        await credits.grant(text, 10, { operationId: text, description: text, db })
+        await credits.consume(text, 4, { operationId: text, db })
+        expect(await credits.revoke(text, { operationId: 'end', grant: text, db })).toMatchObject({ amount: 6 })
+        expect(await credits.balance(text)).toMatchObject({ available: 0 })
+        await credits.refund(text, { operationId: text, db })
+      })
+      expect(await credits.balance(text)).toMatchObject({ available: 4 })
     })
   })
 

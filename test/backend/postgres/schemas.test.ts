@@ -1,4 +1,5 @@
-/** Where the journal and the inbox keep their tables: warnings about `public`, the `schema` option, and `move-tables`. */
+/** Where journal, inbox and ledger keep their tables: warnings about `public`, the `schema` option, and `move-tables`. */
+import { createCredits, creditsSql } from 'billonce/credits'
 import { createInbox, inboxSql } from 'billonce/inbox'
 import {
   drizzleAdapter,
@@ -53,6 +54,9 @@ async function receive(place: PostgresJournalPlace = {}, on = pool): Promise<Res
   return response
 }
 
+const grant = (place: PostgresJournalPlace = {}, on = pool) =>
+  createCredits({ pool: on, ...place }).grant('ada', 5, { operationId: 'pack' })
+
 const listSchemas = async (): Promise<unknown[]> =>
   (
     await pool.query("SELECT DISTINCT schemaname FROM pg_tables WHERE tablename LIKE 'billonce%' ORDER BY 1")
@@ -63,6 +67,7 @@ const run = (...args: string[]) => billonce([...args, '--journal', server.url])
 describe.each([
   ['journal', write, postgresJournalSql],
   ['inbox', receive, inboxSql],
+  ['ledger', grant, creditsSql],
 ])('the %s', (_, use, buildSql) => {
   test('warns once when it creates its tables without a schema', async () => {
     await Promise.all([use({ prefix: 'a_' }), use({ prefix: 'b_' })])
@@ -97,9 +102,9 @@ describe.each([
   test('starts in billonce if the tables in public are empty', async () => {
     await use({ schema: 'public' })
     const { rows } = await pool.query(
-      "SELECT tablename FROM pg_tables WHERE tablename ~ '^billonce_(entries|requests)'",
+      "SELECT tablename FROM pg_tables WHERE tablename ~ '^billonce_(entries|requests|credit_.*)'",
     )
-    await pool.query(`DELETE FROM ${String(rows[0].tablename)}`)
+    for (const { tablename } of rows) await pool.query(`DELETE FROM ${String(tablename)}`)
     await use({ schema: 'billonce' })
     expect([await listSchemas(), warnings]).toEqual([['billonce', 'public'], []])
   })
@@ -114,7 +119,7 @@ describe.each([
   })
 })
 
-test('a journal and an inbox without a schema each warn once about an ORM adapter', async () => {
+test('a journal, an inbox and a ledger without a schema each warn once about an ORM adapter', async () => {
   await migratePostgresJournal(pool, { schema: 'public' })
   await pool.query(inboxSql())
   const db = drizzle(pool)
@@ -123,7 +128,8 @@ test('a journal and an inbox without a schema each warn once about an ORM adapte
     const { billing } = setUp({ journal: postgresJournal({ pool, schema }) })
     await db.transaction((tx) => enqueueIn(billing, ormAdapter.wrap(tx), 'charge', coffee, { operationId: 'order-1' }))
     await createInbox({ pool, schema, ormAdapter }).listFailing()
-    expect(warnings).toEqual(schema ? [] : [expect.stringContaining('journal'), expect.stringContaining('inbox')])
+    createCredits({ pool, schema, ormAdapter })
+    expect(warnings).toEqual(schema ? [] : ['journal', 'inbox', 'ledger'].map((name) => expect.stringContaining(name)))
   }
 })
 
@@ -153,8 +159,9 @@ describe('the command line', () => {
     expect(await listSchemas()).toEqual(['public'])
   })
 
-  test('move-tables keeps the entries, keys, privileges and procedures', async () => {
+  test('move-tables keeps the entries, keys, credits, privileges and procedures', async () => {
     await write()
+    await grant()
     await receive()
     await pool.query(
       `CREATE ROLE ${ROLE}; GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO ${ROLE}`,
@@ -171,6 +178,7 @@ describe('the command line', () => {
     expect(query).toHaveBeenLastCalledWith(expect.stringMatching(/^CALL "billonce"/), expect.anything())
     expect(await journal.knowsSinceMs('charge')).toBe(sinceMs)
     expect((await receive({ schema: 'billonce' }, app)).headers.get('idempotent-replayed')).toBe('true')
+    expect(await grant({ schema: 'billonce' }, app)).toMatchObject({ balance: 5, isRepeat: true })
     await app.end()
     expect((await pool.query("SELECT FROM pg_proc WHERE pronamespace = 'public'::regnamespace")).rows).toEqual([])
   })
@@ -178,8 +186,9 @@ describe('the command line', () => {
   test('after move-tables, a process without the schema option does not start empty', async () => {
     await write()
     await receive()
+    await grant()
     await run('move-tables', '--stopped', '--to', 'other')
-    for (const use of [write, receive]) await expect(use()).rejects.toThrow('was moved out of the schema public')
+    for (const use of [write, receive, grant]) await expect(use()).rejects.toThrow('was moved out of the schema public')
     expect(await listSchemas()).toEqual(['other'])
   })
 

@@ -1,5 +1,6 @@
 /** Works through the same jobs as every other spender, and prints each job for which it got permission. */
 import { writeSync } from 'node:fs'
+import { JournalUnavailableError } from 'billonce'
 import { createCredits } from 'billonce/credits'
 import pg from 'pg'
 
@@ -24,8 +25,8 @@ async function spend(account: string, nr: number): Promise<void> {
 const lanes = ['rich', 'poor'].flatMap((account) =>
   [0, 1, 2].map(async (lane) => {
     for (let nr = lane; nr < Number(jobs); nr += 3) {
-      await spend(account, nr).catch((error: Error) => {
-        if (error.name !== 'JournalUnavailableError') throw error
+      await spend(account, nr).catch((error: unknown) => {
+        if (!(error instanceof JournalUnavailableError)) throw error
       })
     }
   }),

@@ -1,0 +1,64 @@
+/** A grant commits with the callback that makes it, through `pg` and through each ORM. */
+import { createCredits } from 'billonce/credits'
+import { createInbox } from 'billonce/inbox'
+import type { OrmAdapter, postgresJournal } from 'billonce/postgres'
+import { stripePayments } from 'billonce/stripe'
+import { createStripe } from 'billonce/testing/stripe'
+import type pg from 'pg'
+import { expect, onTestFinished, test } from 'vitest'
+
+interface Backend<Tx> {
+  readonly pool: pg.Pool
+  readonly schema: string
+  readonly journal: ReturnType<typeof postgresJournal>
+  readonly ormAdapter?: OrmAdapter<Tx>
+}
+
+export function testCreditsInCallbacks<Tx>(getBackend: () => Backend<Tx>): void {
+  function setUp() {
+    const { journal, ...options } = getBackend() as Backend<unknown>
+    const credits = createCredits(options)
+    const errors: unknown[] = []
+    const grantAndFailOnce = async (operationId: string, db: Parameters<typeof credits.grant>[2]['db']) => {
+      const { isRepeat } = await credits.grant('ada', 100, { operationId, db })
+      if (isRepeat || errors.length === 0) throw new Error('The callback failed.')
+    }
+    const getAvailable = async (): Promise<number> => (await credits.balance('ada')).available
+    return { journal, options, grantAndFailOnce, getAvailable, onError: (error: unknown) => void errors.push(error) }
+  }
+
+  test('a grant in onPaid rolls back and commits with it', async () => {
+    const { journal, options, grantAndFailOnce, getAvailable, onError } = setUp()
+    const stripe = createStripe()
+    const payments = stripePayments({
+      scope: 'shop',
+      secretKey: 'sk_test_1',
+      returnUrl: 'https://shop.example',
+      fetch: stripe.fetch,
+      journal,
+      ormAdapter: options.ormAdapter,
+      order: () => undefined,
+      onPaid: (id, _payment, db) => grantAndFailOnce(id, db),
+      onError,
+    })
+    onTestFinished(() => payments.close())
+    const paymentMethod = stripe.saveCard('pm_card_visa', 'cus_1')
+    await payments.charge('pack-1', { amount: 900, currency: 'eur', customer: 'cus_1', paymentMethod })
+    expect(await getAvailable()).toBe(0)
+    await payments.resume()
+    expect(await getAvailable()).toBe(100)
+  })
+
+  test("a grant in a webhook's handler rolls back and commits with it", async () => {
+    const { options, grantAndFailOnce, getAvailable, onError } = setUp()
+    const inbox = createInbox({ ...options, onError })
+    const source = { name: 'sender', read: () => [{ id: 'evt_1', event: {} }] }
+    const receive = inbox.events(source, ({ id, db }) => grantAndFailOnce(id, db))
+    await receive(new Request('https://shop.example/', { method: 'POST', body: '{}' }), { account: 'shop' })
+    await inbox.resume()
+    expect(await getAvailable()).toBe(0)
+    await inbox.rerun({ source: 'sender', account: 'shop', id: 'evt_1' })
+    await inbox.resume()
+    expect(await getAvailable()).toBe(100)
+  })
+}
