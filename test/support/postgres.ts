@@ -122,7 +122,7 @@ export async function startPostgres(settings: readonly string[] = []): Promise<P
   }
   const crash = async (): Promise<void> => {
     const running = server
-    if (running === undefined || running.exitCode !== null) return
+    if (running === undefined || running.exitCode !== null || running.signalCode !== null) return
     const ended = once(running, 'exit')
     // SIGQUIT to the server: an immediate shutdown, recovered from the log at the next start.
     running.stdin?.end()
