@@ -2,9 +2,10 @@
 CREATE TABLE users (
   id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
   name text NOT NULL UNIQUE,
-  customer text NOT NULL,
+  customer text UNIQUE,
   created_at timestamptz NOT NULL DEFAULT now()
 );
-CREATE TABLE purchases (id text PRIMARY KEY, user_id text NOT NULL, subscription text);
-CREATE INDEX purchases_user_id ON purchases (user_id);
-CREATE TABLE ended_subscriptions (id text PRIMARY KEY);
+CREATE TABLE plans (id text NOT NULL, customer text NOT NULL);
+CREATE INDEX plans_customer ON plans (customer);
+CREATE TABLE ended_plans (id text NOT NULL);
+CREATE INDEX ended_plans_id ON ended_plans (id);

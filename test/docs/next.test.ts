@@ -3,8 +3,11 @@ import { execFile } from 'node:child_process'
 import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
+import { createCredits } from 'billonce/credits'
+import type { Credits } from 'billonce/credits'
 import { loseResponse, status } from 'billonce/testing'
-import type { Stripe } from 'billonce/testing/stripe'
+import type { Stripe, StripeEvent } from 'billonce/testing/stripe'
+import pg from 'pg'
 import { chromium } from 'playwright'
 import type { Browser, Page } from 'playwright'
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest'
@@ -22,6 +25,10 @@ const FORM_ROUTE = 'app/billing/[...path]/route.ts'
 const executablePath = findBrowser('chromium')?.path ?? ''
 const canRun = executablePath !== '' && (!isOurServer || findServer() !== undefined)
 const WAIT = { timeout: 30_000 }
+const PACK = 50_000
+const PLAN = 200_000
+
+type Purchase = 'Buy a pack' | 'Subscribe'
 
 /** The code blocks of the manual that start with a file name in a comment, by that name. */
 const blocks = new Map(
@@ -33,7 +40,7 @@ const blocks = new Map(
 
 test("the manual's Next.js files are those of the example", () => {
   const paths = [...blocks.keys()].filter((path) => path !== FORM_ROUTE)
-  expect(paths).toContain('lib/payments.ts')
+  expect(paths).toContain('lib/billing.ts')
   for (const path of paths) expect(blocks.get(path), path).toBe(textOf(`examples/nextjs/${path}`))
 })
 
@@ -44,12 +51,14 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
   let stripe: Stripe
   let app: AsyncDisposable | undefined
   let browser: Browser
+  let pool: pg.Pool
+  let credits: Credits
+  let takenCount = 0
 
   /** Kills the running server, if there is one, and starts another. */
   async function restart(command: 'start' | 'dev' = 'start'): Promise<void> {
     await app?.[Symbol.asyncDispose]()
     const args = [NEXT, command, '-H', '127.0.0.1', '-p', new URL(url).port]
-    // Wait for a static file, so that no route has loaded lib/payments.ts.
     const options = { url: `${url}/_next/static/none.js`, cwd: folder, env: services.env }
     app = await startApp(args, { ...options, signal: command === 'dev' ? 'SIGTERM' : 'SIGKILL' })
   }
@@ -58,120 +67,269 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     folder = installApp('nextjs', 'examples')
     cpSync(join(repositoryRoot, 'test/apps/next-form'), folder, { recursive: true })
     mkdirSync(dirname(join(folder, FORM_ROUTE)), { recursive: true })
-    writeFileSync(join(folder, FORM_ROUTE), blocks.get(FORM_ROUTE)?.replace('lib/payments', 'lib/card-payments') ?? '')
+    writeFileSync(join(folder, FORM_ROUTE), blocks.get(FORM_ROUTE)?.replace('lib/billing', 'lib/card-payments') ?? '')
     await promisify(execFile)(process.execPath, [NEXT, 'build'], { cwd: folder, env: BUILD_ENV }).catch(
       (error: unknown) => expect.fail(`${String(error)}\n${String(Object(error).stdout)}`),
     )
     url = `http://127.0.0.1:${await findFreePort()}`
     services = await startServices(url)
     stripe = services.stripe
+    pool = new pg.Pool({ connectionString: services.env['DATABASE_URL'] })
+    credits = createCredits({ pool, schema: 'billonce' })
     await restart()
     browser = await chromium.launch({ executablePath, args: [...chromiumArgs] })
   }, 1_200_000)
 
   afterEach(async () => {
     stripe.faults.clear()
+    takeEvents()
     await Promise.all(browser.contexts().map((context) => context.close()))
   })
 
   afterAll(async () => {
     await browser?.close()
     await app?.[Symbol.asyncDispose]()
+    await pool?.end()
     await services?.[Symbol.asyncDispose]()
     if (folder) rmSync(folder, { recursive: true, force: true, maxRetries: 5 })
   }, 120_000)
 
-  /** Opens the account page on a new device. */
+  /** Opens the workspace on a new device. */
   async function signIn(name: string): Promise<Page> {
     const page = await browser.newPage()
     await page.goto(url)
     await page.getByLabel('Name').fill(name)
     await page.getByRole('button', { name: 'Sign in' }).click()
-    await page.getByText(`Hello, ${name}`).waitFor()
+    await page.getByText(`Signed in as ${name}`).waitFor()
+    await page.waitForLoadState('networkidle')
     return page
   }
 
-  /** Clicks a button of the account page, and returns the URL that it leads to. */
-  async function click(page: Page, name: 'Buy a pack' | 'Subscribe'): Promise<string> {
-    await page.getByRole('button', { name }).click()
-    await page.waitForURL(/\/c\/pay\/|\/thanks/)
+  async function reload(page: Page): Promise<void> {
+    await page.goto(url, { waitUntil: 'networkidle' })
+  }
+
+  /** Double-clicks a button that leads to Stripe's payment page, and returns that page's URL. */
+  async function startCheckout(page: Page, name: Purchase): Promise<string> {
+    await page.getByRole('button', { name }).dblclick()
+    await page.waitForURL(/\/c\/pay\//)
     return page.url()
   }
 
-  /** Pays on Stripe's page, and waits for the return page's thanks. */
-  async function pay(page: Page): Promise<void> {
+  /** Pays on Stripe's page, and waits for the thanks. No webhook is sent. */
+  async function buy(page: Page, name: Purchase): Promise<void> {
+    await reload(page)
+    await startCheckout(page, name)
     await page.getByRole('button').click()
     await page.getByText('Thank you!').waitFor()
   }
 
-  async function expectAccount(page: Page, text: string): Promise<void> {
-    await page.goto(url)
-    expect(await page.getByRole('main').innerText()).toContain(text)
+  /** Clicks a button that must not lead to Stripe, and waits for the sentence that says why. */
+  async function expectRefusal(page: Page, name: Purchase, sentence: string): Promise<void> {
+    await page.getByRole('button', { name }).click()
+    await page.getByRole('alert').getByText(sentence).waitFor()
+  }
+
+  async function expectAccount(page: Page, expected: { credits: number; isPro: boolean }): Promise<void> {
+    await reload(page)
+    const shown = await page.getByLabel('Available credits').innerText()
+    const isPro = await page.getByText('Your plan').isVisible()
+    expect({ credits: Number(shown.replaceAll(',', '').replace('−', '-')), isPro }).toEqual(expected)
+  }
+
+  async function write(page: Page, prompt: string): Promise<void> {
+    await page.getByLabel('What are you launching?').fill(prompt)
+    await page.getByRole('button', { name: 'Write' }).dblclick()
   }
 
   async function findUser(name: string) {
-    const { rows } = await services.database.query('SELECT id, customer FROM users WHERE name = $1', [name])
-    const { id, customer } = rows[0] as { id: string; customer: string }
+    const { rows } = await services.database.query('SELECT customer FROM users WHERE name = $1', [name])
+    const { customer } = rows[0] as { customer: string }
+    const listCharges = () => stripe.ledger.charges.filter((charge) => charge.customer === customer)
     return {
-      id,
-      countCharges: () => stripe.ledger.charges.filter((charge) => charge.customer === customer).length,
+      customer,
+      listAmounts: () => listCharges().map(({ amount }) => amount),
+      getLastPayment: () => listCharges().at(-1)?.intent ?? '',
       listSubscriptions: () => stripe.ledger.subscriptions.filter((one) => one.customer === customer),
-      listPurchases: async () =>
-        (await services.database.query('SELECT id FROM purchases WHERE user_id = $1', [id])).rows as { id: string }[],
+      getBalance: () => credits.balance(customer),
     }
   }
 
-  async function deliverLast(type: string, secret?: string): Promise<number> {
-    const event = stripe.events.findLast((one) => one.type === type) ?? expect.fail(`There is no ${type}.`)
-    return (await fetch(await stripe.webhook(event, { url: `${url}/webhook`, ...(secret && { secret }) }))).status
+  async function listCustomers(name: string): Promise<unknown[]> {
+    const headers = { authorization: `Bearer ${services.env['STRIPE_SECRET_KEY']}` }
+    const response = await fetch(`${services.env['STRIPE_URL']}/v1/customers?limit=100`, { headers })
+    return ((await response.json()) as { data: { name: string }[] }).data.filter((one) => one.name === name)
   }
 
-  test('three devices buy one pack without a webhook, and then a second pack', async () => {
-    const [first, second, old] = [await signIn('anna'), await signIn('anna'), await signIn('anna')]
-    const urls = await Promise.all([click(first, 'Buy a pack'), click(second, 'Buy a pack')])
-    expect(urls[1]).toBe(urls[0])
-    await pay(first)
-    await second.getByRole('button').click()
-    await second.getByText('This checkout is complete').waitFor()
-    await click(old, 'Buy a pack')
-    await old.getByText('Thank you!').waitFor()
-    const { countCharges } = await findUser('anna')
-    expect(countCharges()).toBe(1)
-    await expectAccount(first, 'Credits: 100')
-    await click(first, 'Buy a pack')
-    await pay(first)
-    await expectAccount(first, 'Credits: 200')
-    expect(countCharges()).toBe(2)
+  /** Waits for the inbox, whose handler runs after the response. */
+  async function waitForInbox(): Promise<void> {
+    const sql = 'SELECT id, error FROM billonce.billonce_events WHERE done_at IS NULL'
+    await expect.poll(async () => (await services.database.query(sql)).rows, WAIT).toEqual([])
+  }
+
+  /** Takes the events since the last call. Their webhooks are lost unless the caller sends them. */
+  function takeEvents(): StripeEvent[] {
+    const events = stripe.events.slice(takenCount)
+    takenCount += events.length
+    return events
+  }
+
+  /** Sends each webhook twice. */
+  async function sendWebhooks(events = takeEvents()): Promise<void> {
+    for (const event of [...events, ...events])
+      expect((await fetch(await stripe.webhook(event, { url: `${url}/webhook` }))).status, event.type).toBe(200)
+    await waitForInbox()
+  }
+
+  async function runCronJob(): Promise<void> {
+    const headers = { authorization: `Bearer ${services.env['CRON_SECRET']}` }
+    expect((await fetch(`${url}/webhook`, { headers })).status).toBe(200)
+    await waitForInbox()
+  }
+
+  test('a plan grants credits once for each paid invoice, and outlives the late end of the previous one', async () => {
+    const [page, other, old] = [await signIn('anna'), await signIn('anna'), await signIn('anna')]
+    const anna = await findUser('anna')
+    const [session, same] = await Promise.all([startCheckout(page, 'Subscribe'), startCheckout(other, 'Subscribe')])
+    expect(same).toBe(session)
+    stripe.paySession(session)
+    await sendWebhooks()
+    await expectAccount(page, { credits: PLAN, isPro: true })
+    const [first] = anna.listSubscriptions()
+    const expiresAt = new Date((Number(first?.items.data[0]?.current_period_end) + 3 * 86_400) * 1000)
+    expect((await anna.getBalance()).nextExpiry).toEqual({ amount: PLAN, at: expiresAt })
+    await expectRefusal(old, 'Subscribe', 'You already have a subscription')
+
+    stripe.renew(first?.id ?? '')
+    const renewal = takeEvents()
+    await runCronJob()
+    await expectAccount(page, { credits: 2 * PLAN, isPro: true })
+    await runCronJob()
+    await sendWebhooks(renewal)
+    stripe.renew(first?.id ?? '', 'pm_card_chargeDeclined')
+    await sendWebhooks()
+    await expectAccount(page, { credits: 2 * PLAN, isPro: true })
+
+    await page.getByRole('button', { name: 'Manage billing' }).click()
+    await page.getByRole('button', { name: 'Cancel plan' }).click()
+    await page.getByText('You have no plan.').waitFor()
+    const cancellation = takeEvents()
+    await runCronJob()
+    await page.getByRole('link', { name: 'Back to the shop' }).click()
+    await page.getByRole('button', { name: 'Subscribe' }).waitFor()
+    await expectAccount(page, { credits: 2 * PLAN, isPro: false })
+
+    await buy(page, 'Subscribe')
+    await sendWebhooks()
+    // With a new ID, the event gets past the inbox, as one that was not seen before.
+    await sendWebhooks(cancellation.map((event) => ({ ...event, id: `${event.id}_late` })))
+    await expectAccount(page, { credits: 3 * PLAN, isPro: true })
+    expect(anna.listSubscriptions()).toMatchObject([{ status: 'canceled' }, { status: 'active' }])
+    expect(anna.listAmounts()).toEqual([1900, 1900, 1900])
+
+    // A plan's refund takes nothing back. If `onReversed` threw for it, the webhook would fail.
+    stripe.refund(anna.getLastPayment())
+    await sendWebhooks()
   })
 
-  test('two devices start one subscription, and another only after it has ended', async () => {
-    const [first, second] = [await signIn('ben'), await signIn('ben')]
-    for (const session of await Promise.all([click(first, 'Subscribe'), click(second, 'Subscribe')]))
-      stripe.paySession(session)
-    const { listSubscriptions } = await findUser('ben')
-    expect([await deliverLast('checkout.session.completed'), await deliverLast('checkout.session.completed')]).toEqual([
-      200, 200,
-    ])
-    await expectAccount(first, 'Plan: Pro')
-
-    stripe.cancelSubscription(listSubscriptions()[0]?.id ?? '')
-    expect(await deliverLast('customer.subscription.deleted', 'whsec_forged')).toBe(400)
-    await expectAccount(first, 'Plan: Pro')
-    expect(await deliverLast('customer.subscription.deleted')).toBe(200)
-    await expectAccount(first, 'Plan: Free')
-    await click(first, 'Subscribe')
-    await pay(first)
-    expect(listSubscriptions()).toMatchObject([{ status: 'canceled' }, { status: 'active' }])
-
-    await first.goto(url)
-    await first.getByRole('button', { name: 'Cancel the plan' }).click()
-    await first.getByText('Plan: Free').waitFor()
-    expect(listSubscriptions()).toMatchObject([{ status: 'canceled' }, { status: 'canceled' }])
+  test('a first debit that fails grants nothing, and ends its subscription', async () => {
+    const page = await signIn('ben')
+    const ben = await findUser('ben')
+    const session = await startCheckout(page, 'Subscribe')
+    await page.getByLabel('Payment method').selectOption('pm_sepaDebit_successDelayed_de')
+    await page.getByRole('button').click()
+    await page.getByText('Your payment is pending').waitFor()
+    await sendWebhooks()
+    await expectAccount(page, { credits: 0, isPro: false })
+    await expectRefusal(page, 'Subscribe', 'An earlier payment is still pending')
+    stripe.settle(stripe.sessionIntent(session)?.id ?? '', 'failed')
+    await sendWebhooks()
+    expect(ben.listSubscriptions()).toMatchObject([{ status: 'canceled' }])
+    await buy(page, 'Subscribe')
+    await sendWebhooks()
+    await expectAccount(page, { credits: PLAN, isPro: true })
+    expect(ben.listAmounts()).toEqual([1900])
   })
 
-  test('the return page polls while Stripe is down, and never says "not paid"', async () => {
-    const page = await signIn('carl')
-    await click(page, 'Buy a pack')
+  test('a double click, a second device and an old tab buy one pack, without a webhook', async () => {
+    const [page, other, old] = await Promise.all([signIn('carl'), signIn('carl'), signIn('carl')])
+    expect(await listCustomers('carl')).toHaveLength(1)
+    const carl = await findUser('carl')
+    const session = await startCheckout(other, 'Buy a pack')
+    await buy(page, 'Buy a pack')
+    expect(stripe.paySession(session).status).toBe('closed')
+    await expectRefusal(old, 'Buy a pack', 'nothing new was bought')
+    expect(carl.listAmounts()).toEqual([900])
+    expect(await carl.getBalance()).toEqual({ available: PACK, held: 0, nextExpiry: undefined })
+
+    await old.getByLabel('Available credits').getByText('50,000').waitFor()
+    stripe.paySession(await startCheckout(old, 'Buy a pack'))
+    await sendWebhooks()
+    await expectAccount(page, { credits: 2 * PACK, isPro: false })
+    expect(carl.listAmounts()).toEqual([900, 900])
+  })
+
+  test('an answer costs its reported usage, or an estimate if it is stopped', async () => {
+    const page = await signIn('dora')
+    const dora = await findUser('dora')
+    await write(page, 'a kite')
+    await page.getByText('You need 1,000 credits').waitFor()
+    await buy(page, 'Buy a pack')
+    await reload(page)
+
+    const sent = page.waitForRequest('**/answer')
+    await write(page, '<b>a kite</b>')
+    await page.getByRole('cell', { name: 'Answer finished <b>a kite</b>' }).waitFor()
+    const answer = await page.getByRole('log').innerText()
+    expect(answer).toContain('<b>a kite</b>')
+    // The fake model counts the words of the prompt and of the answer.
+    const left = PACK - 2 - answer.split(' ').length
+    expect((await page.request.fetch(await sent)).status()).toBe(409)
+    expect(await dora.getBalance()).toMatchObject({ available: left, held: 0 })
+
+    await write(page, 'a long kite '.repeat(16))
+    await page.getByRole('log').getByText('a long kite').waitFor()
+    await page.getByRole('button', { name: 'Stop' }).click()
+    await page.getByRole('cell', { name: 'Answer stopped' }).waitFor()
+    const { available, held } = await dora.getBalance()
+    expect(held).toBe(0)
+    expect(left - available).toBeGreaterThanOrEqual((await page.getByRole('log').innerText()).length / 4)
+    expect(left - available).toBeLessThan(answer.length / 4 + 40)
+  })
+
+  test("refunds and disputes take a pack's credits back, and a won dispute returns them", async () => {
+    const page = await signIn('emil')
+    const emil = await findUser('emil')
+    const expectCredits = async (expected: number): Promise<void> => {
+      await sendWebhooks()
+      await expectAccount(page, { credits: expected, isPro: false })
+    }
+    await buy(page, 'Buy a pack')
+    stripe.refund(emil.getLastPayment(), 450)
+    await expectCredits(PACK / 2)
+    const rest = stripe.refund(emil.getLastPayment())
+    await expectCredits(0)
+    stripe.settleRefund(rest.id, 'failed')
+    await expectCredits(PACK / 2)
+
+    for (const result of ['lost', 'won'] as const) {
+      await buy(page, 'Buy a pack')
+      const dispute = stripe.dispute(emil.getLastPayment())
+      await expectCredits(PACK / 2)
+      stripe.closeDispute(dispute.id, result)
+      await expectCredits(PACK / 2 + (result === 'won' ? PACK : 0))
+    }
+    await page.getByRole('link', { name: 'Older' }).click()
+    await page.getByRole('link', { name: 'Newest' }).waitFor()
+    expect(await page.getByRole('row').last().innerText()).toContain('+50,000')
+  })
+
+  test('while Stripe is down, the page says so, and never says "not paid"', async () => {
+    const page = await signIn('finn')
+    stripe.faults.add(status(503))
+    await expectRefusal(page, 'Subscribe', "We can't take payments just now.")
+    stripe.faults.clear()
+    await startCheckout(page, 'Buy a pack')
     stripe.faults.add(status(503))
     await page.getByRole('button').click()
     await page.getByText("We're checking your payment.").waitFor()
@@ -179,44 +337,59 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     await page.getByText('Thank you!').waitFor()
   })
 
-  test("the return page works without an order, and does not show another user's", async () => {
-    const [owner, other] = [await signIn('dora'), await signIn('emil')]
-    await click(owner, 'Buy a pack')
-    await pay(owner)
-    for (const path of [owner.url(), `${url}/thanks`, `${url}/thanks?order=`, `${url}/thanks?order=a&order=b`]) {
-      expect((await other.goto(path))?.status()).toBe(200)
-      expect(await other.getByRole('status').innerText()).toBe('Your account shows what you have bought.')
+  test("a user can neither see nor buy another user's order", async () => {
+    const [owner, other] = [await signIn('gita'), await signIn('hugo')]
+    const [gita, hugo] = [await findUser('gita'), await findUser('hugo')]
+    await buy(owner, 'Buy a pack')
+    for (const path of [owner.url(), `${url}/?order=`, `${url}/?order=a&order=b`, `${url}/?before=-1.5`]) {
+      expect((await other.goto(path))?.status(), path).toBe(200)
+      expect(await other.locator('.notice').count()).toBe(0)
     }
+    await reload(other)
+    await other.route(url, (route) => {
+      const postData = route.request().postData()?.replace(`${hugo.customer}:1`, `${gita.customer}:2`)
+      return route.continue(postData === undefined ? {} : { postData })
+    })
+    const before = stripe.ledger.sessions.length
+    const responded = other.waitForResponse((response) => response.request().method() === 'POST')
+    await other.getByRole('button', { name: 'Buy a pack' }).click()
+    await responded
+    expect(stripe.ledger.sessions).toHaveLength(before)
   })
 
-  test('a server that was killed finds the payment at boot, without a request', async () => {
-    const session = await click(await signIn('finn'), 'Buy a pack')
+  test('the webhook and the cron job need their secrets', async () => {
+    const event = stripe.events.at(-1) ?? expect.fail('There is no event.')
+    const forged = await stripe.webhook(event, { url: `${url}/webhook`, secret: 'whsec_forged' })
+    expect((await fetch(forged)).status).toBe(400)
+    expect((await fetch(`${url}/webhook`, { headers: { authorization: 'Bearer undefined' } })).status).toBe(401)
+  })
+
+  test('the cron job finds a pack that was paid while the server was down', async () => {
+    const session = await startCheckout(await signIn('ida'), 'Buy a pack')
     await app?.[Symbol.asyncDispose]()
     stripe.paySession(session)
+    takeEvents()
     await restart()
-    const { id, listPurchases } = await findUser('finn')
-    await expect.poll(listPurchases, WAIT).toEqual([{ id: `pack:${id}:1` }])
+    await runCronJob()
+    await expect.poll((await findUser('ida')).getBalance, WAIT).toMatchObject({ available: PACK })
   })
 
   test('a database that has lost a pack and a plan gets them back without a second payment', async () => {
-    const page = await signIn('gita')
-    for (const name of ['Buy a pack', 'Subscribe'] as const) {
-      await page.goto(url)
-      await click(page, name)
-      await pay(page)
-    }
+    const page = await signIn('jon')
+    await buy(page, 'Buy a pack')
+    await buy(page, 'Subscribe')
+    await sendWebhooks()
+    await page.goto('about:blank')
     await app?.[Symbol.asyncDispose]()
-    await services.database.query('DROP SCHEMA billonce CASCADE; TRUNCATE purchases')
+    await services.database.query('DROP SCHEMA billonce CASCADE; TRUNCATE plans')
     stripe.forgetKeys()
     await restart()
-    for (const name of ['Buy a pack', 'Subscribe'] as const) {
-      await page.goto(url)
-      expect(await click(page, name)).toContain('/thanks')
-    }
-    await expectAccount(page, 'Credits: 100')
-    await expectAccount(page, 'Plan: Pro')
-    const { countCharges, listSubscriptions } = await findUser('gita')
-    expect([countCharges(), listSubscriptions().length]).toEqual([2, 1])
+    await reload(page)
+    await expectRefusal(page, 'Buy a pack', 'nothing new was bought')
+    await expectRefusal(page, 'Subscribe', 'You already have a subscription')
+    await runCronJob()
+    await expectAccount(page, { credits: PACK + PLAN, isPro: true })
+    expect((await findUser('jon')).listAmounts()).toEqual([900, 1900])
   })
 
   test('the route for your own form serves a charge, its state and a webhook', async () => {
@@ -239,20 +412,20 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     expect(errors).toEqual([])
   })
 
-  test('`next dev` runs the latest onPaid in the background after three edits', { timeout: 400_000 }, async () => {
+  test('with start(), `next dev` runs the latest onPaid after three edits', { timeout: 400_000 }, async () => {
+    const file = join(folder, 'lib/billing.ts')
+    const source = `${readFileSync(file, 'utf8')}payments.start({ replace: true })\n`
+    writeFileSync(file, source)
     await restart('dev')
-    const page = await signIn('hugo')
-    const session = await click(page, 'Buy a pack')
-    const file = join(folder, 'lib/payments.ts')
-    const source = readFileSync(file, 'utf8')
-    for (const version of ['v1', 'v2', 'v3']) {
-      const edited = source.replace('values({ id,', `values({ id: '${version}',`)
-      // Put the version into the page too, to see when Next.js has loaded it.
-      writeFileSync(file, edited.replace('`${product}:', `\`${version}-\${product}:`))
+    await fetch(url) // compiles both pages, which can take longer than the browser waits
+    const page = await signIn('kim')
+    const session = await startCheckout(page, 'Buy a pack')
+    for (const size of ['71_000', '72_000', '73_000']) {
+      writeFileSync(file, source.replace('50_000', size))
       const load = async () => await (await page.request.get(url)).text()
-      await expect.poll(load, WAIT).toContain(`${version}-pack:`)
+      await expect.poll(load, WAIT).toContain(size.replace('_', ','))
     }
     stripe.paySession(session)
-    await expect.poll((await findUser('hugo')).listPurchases, { timeout: 240_000 }).toEqual([{ id: 'v3' }])
+    await expect.poll((await findUser('kim')).getBalance, { timeout: 240_000 }).toMatchObject({ available: 73_000 })
   })
 })

@@ -6,6 +6,8 @@ import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
+import { createInterface } from 'node:readline'
+import type { Interface } from 'node:readline'
 import { fileURLToPath } from 'node:url'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
@@ -35,7 +37,7 @@ export interface Services extends AsyncDisposable {
 /** @param url where the example will listen */
 export async function startServices(url: string, options: StripeOptions = {}): Promise<Services> {
   const prices = {
-    price_pack: { name: '100 credits', amount: 900, currency: 'eur' },
+    price_pack: { name: '50,000 credits', amount: 900, currency: 'eur' },
     price_plan: { name: 'Pro', amount: 1900, currency: 'eur', interval: 'month' },
   } as const
   const stripe = createStripe({ prices, ...options })
@@ -51,6 +53,7 @@ export async function startServices(url: string, options: StripeOptions = {}): P
     env: {
       ...BUILD_ENV,
       APP_URL: url,
+      CRON_SECRET: 'cron_test',
       DATABASE_URL: postgres.url,
       STRIPE_SECRET_KEY: 'sk_test_1',
       STRIPE_URL: server.url,
@@ -65,7 +68,7 @@ export async function startServices(url: string, options: StripeOptions = {}): P
 
 /** Installs the example's locked packages once, and billonce as it is in src now. */
 function install(): void {
-  if (!existsSync(join(EXAMPLE, NEXT))) {
+  if (!['next', 'ai'].every((name) => existsSync(join(EXAMPLE, 'node_modules', name)))) {
     console.error("nextjs: installing the example's packages")
     const args = ['ci', '--ignore-scripts', '--prefer-offline', '--no-audit', '--no-fund']
     if (spawnSync('npm', args, { cwd: EXAMPLE, stdio: ['ignore', 2, 2] }).status !== 0) process.exit(1)
@@ -73,6 +76,30 @@ function install(): void {
   console.error('nextjs: building billonce')
   for (const name of ['.next', 'node_modules/billonce']) rmSync(join(EXAMPLE, name), { recursive: true, force: true })
   installPackage(EXAMPLE)
+}
+
+/** Does what only Stripe, a bank or the shop's Dashboard can do. Each command acts on the newest plan or pack. */
+function listenForCommands({ stripe, env }: Services): Interface {
+  const findPack = (): string =>
+    stripe.ledger.sessions.findLast((session) => session.mode === 'payment' && session.payment_status === 'paid')
+      ?.payment_intent ?? 'none'
+  const findPlan = (): string => stripe.ledger.subscriptions.at(-1)?.id ?? 'none'
+  let dispute = 'none'
+  const commands = new Map<string, () => unknown>([
+    ['renew', () => stripe.renew(findPlan())],
+    ['refund', () => stripe.refund(findPack())],
+    ['dispute', () => (dispute = stripe.dispute(findPack()).id)],
+    ['win', () => stripe.closeDispute(dispute, 'won')],
+  ])
+  const help = `Type one of these, and press Enter: ${[...commands.keys()].join(', ')}`
+  console.log(help)
+  return createInterface(process.stdin).on('line', (line) => {
+    try {
+      console.log(commands.get(line.trim())?.() ? `Stripe: done. Reload ${env['APP_URL']}` : help)
+    } catch (error) {
+      console.log(`Stripe: ${error instanceof Error ? error.message : String(error)}`)
+    }
+  })
 }
 
 async function serve(port: string): Promise<void> {
@@ -84,7 +111,7 @@ async function serve(port: string): Promise<void> {
       if (event.type === 'payment_intent.processing')
         setTimeout(() => stripe.settle(String(event.data.object['id'])), DEBIT_MS).unref()
       if (event.type === 'payment_intent.succeeded') console.log(`Stripe: ${stripe.ledger.charges.length} charged`)
-      // A webhook that fails is not sent again. billonce finds the payment without it.
+      // Unlike Stripe, this does not send a failed webhook again.
       stripe
         .webhook(event, { url: `${url}/webhook` })
         .then(fetch)
@@ -92,9 +119,11 @@ async function serve(port: string): Promise<void> {
     },
   })
   const args = [NEXT, 'dev', '--hostname', 'localhost', '--port', port]
-  const next = spawn(process.execPath, args, { cwd: EXAMPLE, env: services.env, stdio: 'inherit' })
+  const next = spawn(process.execPath, args, { cwd: EXAMPLE, env: services.env, stdio: ['ignore', 1, 2] })
+  const commands = listenForCommands(services)
   for (const signal of ['SIGHUP', 'SIGINT', 'SIGTERM']) process.on(signal, () => next.kill())
   const [code] = (await once(next, 'exit')) as [number | null]
+  commands.close()
   await services[Symbol.asyncDispose]()
   process.exitCode = code ?? 1
 }

@@ -1,14 +1,12 @@
 import type { ReactNode } from 'react'
 import './style.css'
 
-export const metadata = { title: 'A small SaaS', icons: 'data:,' }
+export const metadata = { title: 'Launchnote', icons: 'data:,' }
 
 export default function Layout({ children }: { children: ReactNode }) {
   return (
     <html lang="en">
-      <body>
-        <main>{children}</main>
-      </body>
+      <body>{children}</body>
     </html>
   )
 }

@@ -1,55 +1,72 @@
-import { getUser } from '@/lib/auth'
-import { listPurchases } from '@/lib/db'
-import { getOrderId } from '@/lib/payments'
-import { cancelPlan, signIn } from './account-actions'
-import { buy } from './actions'
+import { ActionButton } from '@/components/action-button'
+import { Header } from '@/components/header'
+import { History } from '@/components/history'
+import { Refresh } from '@/components/refresh'
+import { Writer } from '@/components/writer'
+import { requireUser } from '@/lib/auth'
+import { credits, describeOrder, PACK, payments, PLAN } from '@/lib/billing'
+import { hasPlan } from '@/lib/db'
+import { formatDay, formatNumber, formatPrice } from '@/lib/format'
+import { MAX_COST, MAX_PROMPT_LENGTH } from '@/lib/model'
+import { buyPack, openPortal, subscribe } from './actions'
 
-const CREDITS_PER_PACK = 100
-
-export default async function Account() {
-  const user = await getUser()
-  if (!user) return <SignIn />
-  // Read the order IDs first. If a pack is granted in between, the button leads to that paid order, not to a new one.
-  const [planId, packId] = await Promise.all([getOrderId(user, 'plan'), getOrderId(user, 'pack')])
-  const purchases = await listPurchases(user)
-  const plan = purchases.find(({ isActivePlan }) => isActivePlan)?.subscription
-  const credits = purchases.filter(({ subscription }) => subscription === null).length * CREDITS_PER_PACK
+export default async function Home({ searchParams }: PageProps<'/'>) {
+  const [{ name, customer }, { order, portal, before }] = await Promise.all([requireUser(), searchParams])
+  const notice = typeof order === 'string' ? await describeOrder(order, customer) : undefined
+  // Before the balance: if a pack is granted in between, the button leads to that paid order, not to a new one.
+  const packId = await payments.nextOrderId(`pack:${customer}`, { used: 'fulfilled' })
+  const [{ available, held, nextExpiry }, history, isPro] = await Promise.all([
+    credits.balance(customer),
+    credits.history(customer, { limit: 8, before: /^[1-9]\d{0,9}$/.test(String(before)) ? Number(before) : undefined }),
+    hasPlan(customer),
+  ])
   return (
     <>
-      <h1>Hello, {user.name}</h1>
-      <section>
-        <h2>Plan: {plan ? 'Pro' : 'Free'}</h2>
-        <p>Pro costs €19.00 a month.</p>
-        {plan ? (
-          <form action={cancelPlan.bind(null, plan)}>
-            <button className="secondary">Cancel the plan</button>
-          </form>
-        ) : (
-          <form action={buy.bind(null, 'plan', planId)}>
-            <button>Subscribe</button>
-          </form>
+      <Header name={name} />
+      <main className="workspace">
+        {notice && (
+          <p role="status" className="notice">
+            {notice.message}
+          </p>
         )}
-      </section>
-      <section>
-        <h2>Credits: {credits}</h2>
-        <p>A pack of {CREDITS_PER_PACK} credits costs €9.00.</p>
-        <form action={buy.bind(null, 'pack', packId)}>
-          <button>Buy a pack</button>
-        </form>
-      </section>
+        <Writer maxLength={MAX_PROMPT_LENGTH} reserve={formatNumber(MAX_COST)} />
+        <aside aria-label="Billing">
+          <section className="card balance">
+            <h2>Credits</h2>
+            <output aria-label="Available credits">{formatNumber(available)}</output>
+            {held > 0 && <p>Another {formatNumber(held)} are reserved for an answer.</p>}
+            {nextExpiry && (
+              <p>
+                {formatNumber(nextExpiry.amount)} of them expire on {formatDay(nextExpiry.at)}, and are spent first.
+              </p>
+            )}
+          </section>
+          <section className="card">
+            <h2>
+              Pro {isPro && <span className="badge">Your plan</span>}
+              <span className="price">{formatPrice(PLAN.cents)} a month</span>
+            </h2>
+            <p className="muted">
+              {formatNumber(PLAN.credits)} credits for each paid month. They expire {PLAN.graceDays} days after that
+              month.
+            </p>
+            <ActionButton action={subscribe} label="Subscribe" isHidden={isPro} />
+            <ActionButton action={openPortal} label="Manage billing" className={isPro ? 'secondary' : 'link'} />
+          </section>
+          <section className="card">
+            <h2>
+              Pack <span className="price">{formatPrice(PACK.cents)} once</span>
+            </h2>
+            <p className="muted">{formatNumber(PACK.credits)} credits that never expire.</p>
+            <ActionButton action={buyPack.bind(null, packId)} label="Buy a pack" className="secondary" />
+          </section>
+        </aside>
+        <History {...history} isFirstPage={before === undefined} />
+      </main>
+      {notice?.pollAfterMs && <Refresh everyMs={notice.pollAfterMs} />}
+      {held > 0 && <Refresh everyMs={2000} />}
+      {/* The customer can be back from Stripe before its webhook is here. */}
+      {(order ?? portal) !== undefined && <Refresh key={notice?.message} everyMs={2000} times={5} />}
     </>
-  )
-}
-
-function SignIn() {
-  return (
-    <form action={signIn}>
-      <h1>Sign in</h1>
-      <p>Any name works. Use the same name in a second browser to be one customer on two devices.</p>
-      <label>
-        Name <input name="name" required maxLength={40} />
-      </label>
-      <button>Sign in</button>
-    </form>
   )
 }

@@ -1,13 +1,17 @@
-import type Stripe from 'stripe'
-import { db, endedSubscriptions } from '@/lib/db'
-import { payments } from '@/lib/payments'
+import { after } from 'next/server'
+import { isCronJob } from '@/lib/auth'
+import { inbox, payments, stripe, webhook } from '@/lib/billing'
 
 export async function POST(request: Request) {
-  const response = await payments.handle(request.clone()) // checks the signature
-  if (!response.ok) return response
-  const event: Stripe.Event = await request.json()
-  if (event.type === 'customer.subscription.deleted') {
-    await db.insert(endedSubscriptions).values({ id: event.data.object.id }).onConflictDoNothing()
-  }
-  return response
+  after(() => inbox.resume())
+  const stored = await webhook(request.clone(), { account: 'launchnote' })
+  return stored.ok ? await payments.handle(request) : stored
+}
+
+export async function GET(request: Request) {
+  if (!isCronJob(request)) return new Response(null, { status: 401 })
+  after(() => Promise.all([inbox.resume(), payments.resume({ dueOnly: true })]))
+  const created = { gte: Math.floor(Date.now() / 1000) - 7 * 86_400 }
+  const events = stripe.events.list({ types: ['invoice.paid', 'customer.subscription.deleted'], created, limit: 100 })
+  return Response.json(await webhook.catchUp(events, { account: 'launchnote' }))
 }
