@@ -219,7 +219,8 @@ async function simulate(seed: number): Promise<Saas> {
   saas.faultRate = 0
   await saas.drain()
   saas.finishPayments('succeeded')
-  await pass(HOUR_MS)
+  // An order gets ten sessions a day.
+  await pass(DAY_MS + HOUR_MS)
   const answer = await settled(saas.click())
   await settled(saas.boot().payments.resume())
   const [live] = saas.live
