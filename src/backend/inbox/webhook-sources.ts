@@ -26,17 +26,26 @@ const ECDSA = { name: 'ECDSA', hash: 'SHA-256', namedCurve: 'P-256' }
  * (https://docs.stripe.com/webhooks#verify-manually).
  *
  * @param options.secret the endpoint's signing secret, `whsec_…`, or a list if several endpoints share this URL
- * @throws {InvalidInputError} the secret does not start with `whsec_`
+ * @param options.only the event types to store, such as `['invoice.paid']`; by default, all. Others are acknowledged and
+ *   dropped. Pass it if `payments.handle` shares the URL, because its events contain client secrets
+ * @throws {InvalidInputError} the secret does not start with `whsec_`, or `only` is not a list of exact event types
  */
-export function stripeEvents<E = JsonObject>(options: { readonly secret: string | readonly string[] }): EventSource<E> {
+export function stripeEvents<E = JsonObject>(options: {
+  readonly secret: string | readonly string[]
+  readonly only?: readonly string[] | undefined
+}): EventSource<E> {
   const secrets = readSigningSecrets(options.secret, 'secret')
+  const { only } = options
+  const isList = Array.isArray(only) && only.length > 0 && only.every((type) => /^[\w.[\]]+$/.test(type))
+  mustBe(only === undefined || isList, 'only', "a list of event types without wildcards, such as ['invoice.paid']")
   return {
     name: 'stripe',
     async read({ headers, text, explain }) {
       const fault = await checkStripeSignature(text, headers.get('stripe-signature'), secrets, Date.now())
-      return fault
-        ? rejectWebhook(explain, fault.why ?? describeMismatch('secret'))
-        : extractEvents(parseWebhookJson(text), 'id')
+      if (fault) return rejectWebhook(explain, fault.why ?? describeMismatch('secret'))
+      const json = parseWebhookJson(text)
+      const isDropped = only && isJsonObject(json) && !only.some((type) => type === json['type'])
+      return isDropped ? [] : extractEvents(json, 'id')
     },
   }
 }

@@ -43,6 +43,20 @@ test('Stripe: rejects a wrong secret, a changed body and a signature older than 
   expect(() => stripeEvents({ secret: 'sk_test_1' })).toThrow('secret must be')
 })
 
+test('Stripe: with `only`, drops other event types after checking their signature', async () => {
+  const secret = 'whsec_test'
+  const source = stripeEvents({ secret, only: ['invoice.paid'] })
+  const send = (type: string, signedWith = secret) => {
+    const payload = JSON.stringify({ id: 'evt_1', type })
+    const signature = Stripe.webhooks.generateTestHeaderString({ payload, secret: signedWith })
+    return read(source, payload, { 'stripe-signature': signature })
+  }
+  expect(await send('invoice.paid')).toMatchObject([{ id: 'evt_1' }])
+  expect(await send('payment_intent.created')).toEqual([])
+  expect(await send('payment_intent.created', 'whsec_other')).toBeUndefined()
+  for (const only of [[], ['invoice.*']]) expect(() => stripeEvents({ secret, only })).toThrow('only must be')
+})
+
 test('declined() returns an instance of Declined', () => {
   expect(declined('insufficient_credits')).toBeInstanceOf(Declined)
 })
