@@ -14,6 +14,16 @@ const times = <T>(length: number, make: (index: number) => T): T[] => Array.from
 /** Part of the statement that writes. */
 const WRITE = 'WITH won AS'
 
+/** A ledger that awaits `before` ahead of each statement. */
+function interceptLedger(schema: string, before: (text: string) => Promise<unknown> | undefined) {
+  const pool = openPool()
+  const query = async (text: string, values?: unknown[]) => {
+    await before(text)
+    return await pool.query(text, values)
+  }
+  return createCredits({ pool: { connect: () => Promise.resolve({ query, release() {} }) }, schema })
+}
+
 test('grants, consumes, holds, refunds and revokes, and explains each in the history', async () => {
   const { credits } = setUp()
   const expiresAt = new Date(Date.now() + 3_600_000)
@@ -89,6 +99,27 @@ describe('concurrent calls', () => {
     const holds = await Promise.all(times(20, (nr) => ledgers[nr % 5]!.hold('ada', 75, id(`job-${nr}`))))
     expect(holds.filter(({ status }) => status === 'held')).toHaveLength(6)
     expect(await credits.balance('ada')).toMatchObject({ available: 50, held: 450 })
+  })
+
+  test('the history shows a timeout once, although another call stores it meanwhile', async () => {
+    const { credits, schema } = setUp()
+    await credits.grant('ada', 10, id('pack'))
+    await credits.hold('ada', 8, { operationId: 'image', timeoutMs: 1 })
+    await sleep(5)
+    const reader = interceptLedger(schema, (text) => (text.includes('BETWEEN') ? credits.grant('ada', 1, id('more')) : undefined))
+    expect((await reader.history('ada')).entries.map(({ kind }) => kind)).toEqual(['timeout', 'hold', 'grant'])
+  })
+
+  test('a call that loses the race and then fails has taken nothing', async () => {
+    const { credits, schema } = setUp()
+    await credits.grant('ada', 10, id('pack'))
+    let hasLost = false
+    const loser = interceptLedger(schema, (text) => {
+      if (hasLost) return Promise.reject(Object.assign(new Error('out of memory'), { code: '53200' }))
+      hasLost = text.includes(WRITE)
+      return hasLost ? credits.consume('ada', 1, id('first')) : undefined
+    })
+    await expect(loser.consume('ada', 1, id('second'))).rejects.toMatchObject({ sentByThisCall: false })
   })
 
   test('a rejected call does not affect those that share its write', async () => {

@@ -68,10 +68,23 @@ const anyStep = fc.oneof(
   weighted(2, { kind: oneOf('refund'), operationId: fc.oneof(debitId, debitId, holdId) }),
   weighted(4, { kind: oneOf('wait'), ticks: between(1, 4) }),
 )
+/** Without holds, and on one grant, so that revokes often meet their own refunds and expired credits. */
+const revokeStep = fc.oneof(
+  weighted(2, { kind: oneOf('grant'), operationId: grantId, amount: oneOf(15), expiresAtMs: oneOf(null, 2, 5) }),
+  weighted(1, { kind: oneOf('consume'), operationId: debitId, amount: oneOf(7) }),
+  weighted(4, { kind: oneOf('revoke'), operationId: debitId, grant: oneOf('a'), amount: oneOf(undefined, 4, 15) }),
+  weighted(2, { kind: oneOf('refund'), operationId: debitId }),
+  weighted(2, { kind: oneOf('wait'), ticks: between(1, 4) }),
+)
+const EXPIRING: Call = { kind: 'grant', operationId: 'a', amount: 15, expiresAtMs: 2 }
+const anySteps = fc.oneof(
+  { weight: 3, arbitrary: fc.array(anyStep, { maxLength: 70, size: 'max' }) },
+  { weight: 1, arbitrary: fc.array(revokeStep, { maxLength: 40, size: 'max' }).map((steps) => [EXPIRING, ...steps]) },
+)
 
 test('agrees with a second model on any sequence of calls, and the history explains the balance', () => {
   const seen = new Set<string>()
-  const property = fc.property(fc.array(anyStep, { maxLength: 70, size: 'max' }), (steps) => {
+  const property = fc.property(anySteps, (steps) => {
     const [ledger, model] = [new MemoryLedger(), new Model()]
     const [ours, theirs]: [unknown[], unknown[]] = [[], []]
     let shown: string[] = []
@@ -164,6 +177,7 @@ describe('examples', () => {
     ['an expired grant does not pay off a debt', [ten, consume(4), revoke(10), 60, grant('b', 9, 50)], -4],
     ['a revoke takes expired credits first', [tenUntil50, grant('b', 10), consume(4), 60, revoke(10)], 6],
     ['its refund does not revive them', [tenUntil50, consume(4), 60, revoke(6), revoke(4, 'more'), refund('back')], -4],
+    ['but a later revoke finds them again', [tenUntil50, 60, revoke(10), refund('back'), revoke(10, 'more')], 0],
     ['revokes take at most the grant', [ten, grant('b', 10), revoke(7), revoke(7, 'more')], 10],
     ['a revoke without an amount takes what is left', [ten, grant('b', 10), consume(4), revoke()], 10],
   ])('%s', (_, steps, available) => {
