@@ -179,6 +179,7 @@ export class Tables {
     ].map((rows) => JSON.stringify(rows))
     const resent = new Set(writes.filter(({ isInDoubt }) => isInDoubt))
     for (const write of writes) write.isInDoubt = true
+    // $1 is the lock timeout. PostgreSQL rejects an unused parameter, so without a timeout it is compared instead.
     const sending =
       lockMs === undefined
         ? query(this.#buildWriteSql(`$1::text = ''`), ['', ...values])

@@ -106,7 +106,9 @@ describe('concurrent calls', () => {
     await credits.grant('ada', 10, id('pack'))
     await credits.hold('ada', 8, { operationId: 'image', timeoutMs: 1 })
     await sleep(5)
-    const reader = interceptLedger(schema, (text) => (text.includes('BETWEEN') ? credits.grant('ada', 1, id('more')) : undefined))
+    const reader = interceptLedger(schema, (text) =>
+      text.includes('BETWEEN') ? credits.grant('ada', 1, id('more')) : undefined,
+    )
     expect((await reader.history('ada')).entries.map(({ kind }) => kind)).toEqual(['timeout', 'hold', 'grant'])
   })
 
