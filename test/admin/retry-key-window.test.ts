@@ -1,0 +1,26 @@
+/** A retry must not outlast the key that another device may have sent. */
+import { retryOperation } from 'billonce/admin'
+import { expect, test } from 'vitest'
+import { HOUR_MS } from '../../src/core/model/time.ts'
+import { coffee, pass, settled, setUp, virtualTime } from '../support/world.ts'
+
+virtualTime()
+
+test.each([
+  [false, 0],
+  [true, 1],
+])(
+  'with notSentElsewhere: %s, a retry that waits past the first key window sends %i',
+  async (notSentElsewhere, sent) => {
+    const { another, billing, receiver } = setUp()
+    const signedOut = another({ credentials: () => Promise.reject(new Error('Signed out.')) })
+    await settled(signedOut.charge(coffee, { operationId: 'order-1' }))
+    await pass(22.5 * HOUR_MS)
+    expect(await settled(signedOut.resume())).toMatchObject({ canceled: 1 })
+    const decision = { by: 'Ada', why: 'the API is back', notSentElsewhere }
+    await settled(retryOperation(signedOut, { kind: 'charge', operationId: 'order-1' }, decision))
+    await pass(0.75 * HOUR_MS)
+    await settled(billing.resume())
+    expect(receiver.ledger.requests).toHaveLength(sent)
+  },
+)
