@@ -10,9 +10,10 @@
  * work.
  */
 import assert from 'node:assert/strict'
-import { backoffMs } from '../src/core/delivery/retry-schedule.ts'
-import { orderQueue, Throttle } from '../src/core/delivery/throttle.ts'
-import type { QueueItem, ThrottlePolicy } from '../src/core/delivery/throttle.ts'
+import { backgroundDelayMs, backoffMs } from '../src/core/delivery/retry-schedule.ts'
+import { Throttle } from '../src/core/delivery/throttle.ts'
+import type { Lane, ThrottlePolicy } from '../src/core/delivery/throttle.ts'
+import type { Attempt } from '../src/core/model/entry.ts'
 import { readOptions } from '../src/core/client/options.ts'
 import { progress, report } from './report.ts'
 import { sized } from './size.ts'
@@ -21,7 +22,6 @@ const CLIENTS = sized(10_000, 200)
 const DOWN_MS = 60_000
 const LATENCY_MS = 50
 const TIMEOUT_MS = 5000
-const REST_MS = 250
 const SEEDS = sized([1, 2, 3], [1])
 
 interface Scenario {
@@ -42,9 +42,6 @@ const SCENARIOS: readonly Scenario[] = [
 interface Operation {
   readonly bornAtMs: number
   attempts: number
-  lastAttemptAtMs: number | undefined
-  nextAttemptAtMs: number
-  isInFlight: boolean
 }
 
 interface Client {
@@ -57,7 +54,7 @@ interface World {
   readonly random: () => number
   at(ms: number, action: () => void): void
   /** Makes one attempt, and calls back with the result that the client sees. */
-  send(operation: Operation, ended: (isAnswered: boolean) => void): void
+  send(operation: Operation, ended: (isAnswered: boolean, status: number | undefined) => void): void
   giveUp(operation: Operation): void
 }
 
@@ -206,15 +203,12 @@ function simulate(scenario: Scenario, policy: Policy, seed: number): Measured {
         arrivals[second] = (arrivals[second] ?? 0) + 1
       }
       operation.attempts += 1
-      operation.lastAttemptAtMs = now
-      operation.isInFlight = true
       const repliedAtMs = replyAtMs()
       const isInTime = repliedAtMs !== undefined && repliedAtMs - now <= TIMEOUT_MS
       const endAtMs = isInTime ? repliedAtMs : now + (repliedAtMs === undefined ? LATENCY_MS : TIMEOUT_MS)
       agenda.at(endAtMs, () => {
-        operation.isInFlight = false
         if (isInTime) answered(operation)
-        ended(isInTime)
+        ended(isInTime, repliedAtMs === undefined ? 503 : undefined)
       })
     },
     giveUp(operation) {
@@ -232,9 +226,6 @@ function simulate(scenario: Scenario, policy: Policy, seed: number): Measured {
     const operation: Operation = {
       bornAtMs: agenda.nowMs,
       attempts: 0,
-      lastAttemptAtMs: undefined,
-      nextAttemptAtMs: 0,
-      isInFlight: false,
     }
     if (isOfOutage(operation)) {
       openOfOutage += 1
@@ -288,59 +279,49 @@ function perOperation(nextMs: (attempt: number, random: () => number) => number,
 /** Models core/delivery/background.ts, with the real throttle and each entry's back-off. */
 function createPacedPolicy(policy: ThrottlePolicy): Policy {
   return (world) => {
-    const throttle = new Throttle(policy)
-    const open = new Map<string, Operation>()
-    let inFlight = 0
-    let isPausing = false
-    let timer = 0
-    let number = 0
+    const now = (): number => world.now()
+    const throttle = new Throttle(policy, { nowMs: now, monotonicMs: now, random: world.random })
+    const due: Record<Lane, { readonly operation: Operation; readonly attempts: Attempt[] }[]> = {
+      first: [],
+      retry: [],
+    }
+    let lastLane: Lane = 'first'
+    let timerAtMs = 0
 
-    const toQueueItem = ([key, { attempts, lastAttemptAtMs }]: [string, Operation]): QueueItem => ({
-      key,
-      isInDoubt: attempts > 0,
-      sinceMs: lastAttemptAtMs ?? 0,
-    })
-    const lookIn = (ms: number): void => {
-      const timerId = (timer += 1)
-      world.at(world.now() + ms, () => {
-        if (timerId !== timer) return
-        isPausing = false
+    const send = (lane: Lane): void => {
+      const item = lane === 'first' && throttle.isSlow(lane) ? due.first.pop()! : due[lane].shift()!
+      const { operation, attempts } = item
+      const beganAtMs = now()
+      lastLane = lane
+      throttle.begin(lane)
+      world.send(operation, (isAnswered, status) => {
+        throttle.end(lane)
+        if (isAnswered) throttle.recordSuccess(beganAtMs)
+        else {
+          throttle.recordFailure({ beganAtMs, ...(status && { status }) }, attempts.at(-1))
+          attempts.push({ number: attempts.length + 1, beganAtMs, ...(status && { status }) })
+          const entry = { attempts, namedAtMs: operation.bornAtMs }
+          const ms = backgroundDelayMs(entry, now(), throttle.succeededAtMs, defaults.baseDelayMs, world.random)
+          world.at(now() + ms, () => {
+            due.retry.push(item)
+            poll()
+          })
+        }
         poll()
       })
     }
-    const send = (key: string, operation: Operation): void => {
-      inFlight += 1
-      throttle.begin(key, operation.lastAttemptAtMs)
-      world.send(operation, (isAnswered) => {
-        inFlight -= 1
-        if (isAnswered) open.delete(key)
-        else {
-          const failures = throttle.countFailures(key) ?? 0
-          operation.nextAttemptAtMs =
-            failures === 0 ? 0 : world.now() + backoffMs(failures, defaults.baseDelayMs, policy.longestMs, world.random)
-        }
-        throttle.end(key, isAnswered ? 'answered' : 'failed', world.now())
-        const pauseMs = throttle.waitMs(world.random)
-        if (pauseMs === 0) return poll()
-        isPausing = true
-        lookIn(pauseMs)
-      })
-    }
+    const getWaitMs = (lane: Lane): number => (due[lane].length > 0 ? throttle.getWaitMs(lane) : Infinity)
     const poll = (): void => {
-      if (isPausing || inFlight >= throttle.concurrency) return
-      const due = [...open].filter(([, result]) => !result.isInFlight && result.nextAttemptAtMs <= world.now())
-      const freeSlots = throttle.concurrency - inFlight
-      const first = throttle.isSlow
-        ? orderQueue(due.map(toQueueItem), freeSlots).map(({ key }) => key)
-        : due.slice(0, freeSlots).map(([key]) => key)
-      for (const key of first) send(key, open.get(key)!)
-      if (inFlight > 0 || open.size === 0) return
-      const nextAtMs = Math.min(...Array.from(open.values(), (operation) => operation.nextAttemptAtMs))
-      lookIn(Math.max(REST_MS, nextAtMs - world.now()))
+      const [firstMs, retryMs] = [getWaitMs('first'), getWaitMs('retry')]
+      const atMs = now() + Math.ceil(Math.min(firstMs, retryMs))
+      if (atMs === now()) {
+        send(firstMs > 0 || (retryMs === 0 && lastLane === 'first') ? 'retry' : 'first')
+        poll()
+      } else if (atMs < Infinity && atMs !== timerAtMs) world.at((timerAtMs = atMs), poll)
     }
     return {
       born(operation) {
-        open.set(String((number += 1)), operation)
+        due.first.push({ operation, attempts: [] })
         poll()
       },
     }

@@ -64,7 +64,7 @@ export function assembleClient(
   { journal, receiver }: WriteContext,
 ): BillingClient {
   const { keepAlive, policy } = settings
-  const context = { journal, receiver, policy, keepAlive, throttle: new Throttle(settings.throttle) }
+  const context = { journal, receiver, policy, keepAlive, throttle: new Throttle(settings.throttle, receiver.runtime) }
   const deliveries = new DeliveryRegistry(context)
   const background = new BackgroundDelivery(context, deliveries, settings.maxBacklog)
   const calls = new CallRunner(context, deliveries, background)

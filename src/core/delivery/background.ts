@@ -2,26 +2,32 @@
  * Background delivery: sends open entries on `start()`, when the page wakes up or comes online, and when an entry is
  * due. Failures are emitted as events and retried later.
  *
- * The queue is in the journal, not in memory. throttle.ts sets the concurrency and the delays, and send-queue.ts sets
- * the order.
+ * send-queue.ts sets the order, and throttle.ts the concurrency and the delays. Scans of the journal fill the queue,
+ * while attempts go on.
  */
-import { forEachConcurrent, raceDeadline, WAIT_ENDED } from '../async.ts'
-import type { Taking } from '../journal/store.ts'
-import { getNextCheckAtMs, isDeliverable, isHoldReason } from '../model/entry.ts'
+import { raceDeadline, WAIT_ENDED } from '../async.ts'
+import { exponentialMs } from '../backoff.ts'
+import { isDeliverable, isSettledByResponse } from '../model/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import { BacklogLimit } from './backlog-limit.ts'
 import type { WaitBudget } from './waiters.ts'
 import type { DeliveryRegistry } from './delivery-registry.ts'
 import type { DeliveryContext } from './context.ts'
 import { reconcileWithDialects } from './evidence.ts'
+import { isNetworkFailure } from './network-pause.ts'
+import { MAX_BACKGROUND_DELAY_MS } from './retry-schedule.ts'
 import { SendQueue } from './send-queue.ts'
+import type { QueueItem } from './send-queue.ts'
 import { JournalScan } from './journal-scan.ts'
 import { LeftAloneReporter } from './left-alone.ts'
+import type { Lane } from './throttle.ts'
 
 /** Scan the journal this often even if nothing is due, because other processes may have added entries. */
 export const POLL_INTERVAL_MS = 30_000
-/** The minimum time between two scans, unless the throttle sets the delay. */
+/** The minimum time between two scans. */
 const MIN_POLL_INTERVAL_MS = 250
+/** In an outage, an attempt needs a scan that is no older than this, plus the minimum time between scans. */
+const MAX_SCAN_AGE_MS = 1000
 /**
  * How long a serverless host is asked (with `waitUntil`) to keep running, so that a new entry can be retried. This
  * stays below the 30 s after which Cloudflare stops a Worker that has sent its response.
@@ -31,43 +37,42 @@ const KEEP_ALIVE_MS = 25_000
 /** Background delivery makes one attempt at a time per entry, without a deadline. */
 const ONE_ATTEMPT: WaitBudget = { attempts: 1, deadlineAtMs: Infinity, by: 'background' }
 
-/** Without `start()`, a client keeps this many of its own entries in memory. Beyond that, it scans the journal. */
-const MAX_OWN_ENTRIES = 256
-
-/** What background delivery sends while `start()` is not active. It ends when no such entry is left. */
-type Coverage =
-  | { readonly kind: 'nothing' }
-  /** The entries of this client's calls, by key. The journal's other entries are not even read. */
-  | { readonly kind: 'own'; readonly entries: Map<string, DeliverableEntry> }
-  /** The entries that were created since this wall time. */
-  | { readonly kind: 'since'; readonly sinceMs: number }
-
-const NOTHING: Coverage = { kind: 'nothing' }
-
 export class BackgroundDelivery {
   readonly backlog: BacklogLimit
   readonly leftAlone: LeftAloneReporter
   /** The number of `start()` calls that have not been stopped. */
   #starts = 0
-  #coverage: Coverage = NOTHING
-  /** The wall time of the next scan. `Infinity`: at the next regular poll. `undefined`: no open entry is known. */
-  #nextScanAtMs: number | undefined
+  /**
+   * What is sent while `start()` is not active, until none of it is left: the entries of this client's own calls, for
+   * which the journal is never scanned, or all entries.
+   */
+  #coverage: 'nothing' | 'own' | 'all' = 'nothing'
+  /** The wall time of the next scan, if one is needed before the next regular poll. */
+  #nextScanAtMs = Infinity
+  /** The next regular poll, and the earliest time for any scan. Both are in monotonic time. */
+  #nextPollAtMs = 0
+  #noScanBeforeMs = 0
+  #isScanning = false
+  #isSendingUrgent = false
+  #isLookingUp = false
   /** The main loop, while it runs. */
   #running: Promise<void> | undefined
-  /** Set by `start()`, or when the page wakes up or comes online. Cleared before the next scan. */
+  /** Set by `start()`, or when the page wakes up or comes online. */
   #isWoken = false
-  /** The number of the server's responses at the start of the last delay. */
-  #responses = 0
-  /** A round of look-ups is running. */
-  #isLookingUp = false
+  /** Set after a wake-up: the next scan ignores each entry's own back-off. `Retry-After` still applies. */
+  #isEager = false
+  #hasFirstAttemptFailed = false
+  #lastLane: Lane = 'first'
+  /** Set while the scope has no credentials: how often and when they were asked for. `untilMs` is monotonic. */
+  #noCredentials: { readonly count: number; readonly askedAtMs: number; readonly untilMs: number } | undefined
   /** Fires when background delivery stops. */
   #halt = new AbortController()
-  /** Interrupts the current sleep, whose owner then checks whether to go on sleeping. */
-  #interrupt = new AbortController()
+  /** Interrupts the sleep of the main loop and of the scan. Created lazily. */
+  #interrupt: AbortController | undefined
   #stopListening: (() => void) | undefined
   /** The attempts in flight, by idempotency key. */
-  readonly #inFlight = new Map<string, Promise<unknown>>()
-  readonly #queue: SendQueue
+  readonly #inFlight = new Map<string, Promise<void>>()
+  #queue = new SendQueue()
   readonly #context: DeliveryContext
   readonly #deliveries: DeliveryRegistry
 
@@ -76,7 +81,6 @@ export class BackgroundDelivery {
     this.#deliveries = deliveries
     this.backlog = new BacklogLimit(context.journal, maxBacklog)
     this.leftAlone = new LeftAloneReporter(context.journal)
-    this.#queue = new SendQueue(context.journal, context.throttle, this.leftAlone, this.#updateOwn)
     context.journal.closing.addEventListener('abort', () => this.#stopIfInactive())
   }
 
@@ -84,9 +88,9 @@ export class BackgroundDelivery {
   start(): () => void {
     let isStarted = true
     this.#starts += 1
-    this.#coverage = NOTHING
+    this.#coverage = 'nothing'
     this.#isWoken = true
-    this.#scheduleScan(0)
+    this.requestScan()
     return () => {
       if (!isStarted) return
       isStarted = false
@@ -101,24 +105,30 @@ export class BackgroundDelivery {
    * @returns a promise that resolves when the main loop ends
    */
   drain(): Promise<void> | undefined {
-    this.#coverage = { kind: 'since', sinceMs: -Infinity }
-    this.#scheduleScan(0)
+    this.#coverage = 'all'
+    this.requestScan()
     return this.#running
   }
 
   stopDraining(): void {
-    this.#coverage = NOTHING
+    this.#coverage = 'nothing'
     this.#stopIfInactive()
   }
 
-  /** Called when a call leaves its entry open. Background delivery continues it, if it is running. */
+  /**
+   * Called when an entry was left open. Background delivery continues it, if it is running.
+   *
+   * @param entry saves the scan
+   */
   requestScan(entry?: DeliverableEntry): void {
+    const { journal } = this.#context
     if (!this.#isActive) return
-    if (entry) {
-      this.#cover(entry)
-      if (this.#context.throttle.isSlow) this.#queue.watchExpiry(entry)
+    if (entry) this.#queue.add(entry, journal.clock.nowMs())
+    else {
+      this.#nextScanAtMs = 0
+      journal.forgetCount()
     }
-    this.#scheduleScan(0)
+    this.#notify()
   }
 
   /** Accepts an entry from a background call, and sends it at once if the throttle allows. */
@@ -126,223 +136,297 @@ export class BackgroundDelivery {
     const { journal, keepAlive, throttle } = this.#context
     const { clock, closing } = journal
     if (closing.aborted) return
-    this.#cover(entry)
+    if (!this.#isActive) this.#coverage = 'own'
     if (this.#halt.signal.aborted) this.#halt = new AbortController()
-    let attempt: Promise<unknown> | undefined
-    if (throttle.isSlow || this.#inFlight.size >= throttle.concurrency) {
-      this.#queue.add(entry)
-      this.#scheduleScan(0)
-    } else {
-      this.#deliveries.pause.beginRound('turn')
-      attempt = this.#attempt(entry, 0)
-    }
+    this.#queue.add(entry, clock.nowMs())
+    const item = this.#queue.items.get(entry.key)
+    // A new write asks for credentials even while they are missing, because the user may just have signed in.
+    if (item?.attempts === 0 && !throttle.isSlow('first') && throttle.getWaitMs('first') === 0) {
+      this.#deliveries.pause.reset('background')
+      this.#queue.remove(item)
+      // Drops the removed item from its lane.
+      this.#queue.has('first')
+      this.#begin(item, 'new')
+    } else this.#notify()
     // Keep a serverless host running for the first attempt and for any retries. A failed attempt starts the main loop
     // before it resolves, so `#running` is read only after the attempt.
     keepAlive?.(
       raceDeadline(
         clock,
-        Promise.resolve(attempt).then(() => this.#running),
+        Promise.resolve(this.#inFlight.get(entry.key)).then(() => this.#running),
         clock.monotonicMs() + KEEP_ALIVE_MS,
       ),
     )
   }
 
-  /** Makes background delivery send this entry even without `start()`. */
-  #cover(entry: DeliverableEntry): void {
-    if (this.#starts > 0) return
-    const coverage = this.#coverage
-    if (coverage.kind === 'since') {
-      this.#coverage = { kind: 'since', sinceMs: Math.min(coverage.sinceMs, entry.namedAtMs) }
-      return
-    }
-    const entries = (coverage.kind === 'own' ? coverage.entries : new Map<string, DeliverableEntry>()).set(
-      entry.key,
-      entry,
-    )
-    this.#coverage =
-      entries.size <= MAX_OWN_ENTRIES
-        ? { kind: 'own', entries }
-        : { kind: 'since', sinceMs: Math.min(...Array.from(entries.values(), ({ namedAtMs }) => namedAtMs)) }
-  }
-
-  /** Keeps the copy of an own entry up to date. `entry` is absent if the journal no longer has it. */
-  readonly #updateOwn = (key: string, entry: JournalEntry | undefined): void => {
-    if (this.#coverage.kind !== 'own') return
-    const { entries } = this.#coverage
-    if (entry && entry.version < (entries.get(key)?.version ?? Infinity)) return
-    if (entry && isDeliverable(entry)) entries.set(key, entry)
-    else entries.delete(key)
-  }
-
-  /** The main loop: applies the throttle's delay, sends what is due, and sleeps until the next scan. */
+  /** The main loop: starts the scans and attempts that are due, and sleeps until the next one. */
   async #run(): Promise<void> {
-    const { throttle, receiver } = this.#context
-    const { runtime } = receiver
-    let isEager = false
+    const { journal, throttle } = this.#context
+    const { clock } = journal
     // Yield once, so that clients that start in the same tick share one query that counts the open entries.
     await Promise.resolve()
     while (this.#isActive) {
-      await this.#pause()
-      if (!this.#isActive) break
-      if (this.#isWoken) {
-        this.#isWoken = false
-        this.#queue.clear()
-        void this.#runLookUps()
-        // After a start or wake-up, ignore each entry's own back-off. `Retry-After` still applies.
-        isEager = true
-      }
-      const { isSpreading } = throttle
-      this.#deliveries.pause.beginRound('turn')
-      // A failed read is emitted as an event. Try again at the next poll.
-      await this.#sendDue(isEager ? 'not-before' : 'planned').catch(() => this.#scheduleScan(Infinity))
-      isEager &&= isSpreading && throttle.exponent === 0
-      if (this.#queue.isPauseDue && throttle.isSlow) continue
-      if (this.#starts === 0 && this.#nextScanAtMs === undefined && this.#inFlight.size === 0) break
-      // This timer keeps the process alive, so that a short script does not exit before its queue is sent.
-      await runtime.sleep(MIN_POLL_INTERVAL_MS, this.#halt.signal)
-      this.#interrupt = new AbortController()
-      // Idle clients align their polls to the same moment, so that they share one query that counts the open entries.
-      const untilDueMs =
-        this.#nextScanAtMs === undefined
-          ? POLL_INTERVAL_MS - (runtime.monotonicMs() % POLL_INTERVAL_MS)
-          : Math.min(
-              POLL_INTERVAL_MS - MIN_POLL_INTERVAL_MS,
-              Math.min(this.#nextScanAtMs, this.#queue.nextLastChanceMs) - runtime.nowMs(),
-            )
-      if (this.#isActive && !this.#isWoken) await runtime.sleep(untilDueMs, this.#interrupt.signal, 'idle')
+      if (this.#isWoken) await this.#wake()
+      const { signal } = (this.#interrupt ??= new AbortController())
+      const untilScanMs = this.#scanIfDue()
+      if (this.#queue.nextUrgentAtMs <= clock.nowMs() && !this.#isSendingUrgent) void this.#sendUrgent()
+      const untilAttemptMs = this.#sendDue()
+      const { items, nextDueAtMs, nextUrgentAtMs } = this.#queue
+      const hasScanLeft = this.#isScanning || (this.#coverage === 'all' && this.#nextScanAtMs < Infinity)
+      if (!this.#isActive || (this.#starts === 0 && items.size + this.#inFlight.size === 0 && !hasScanLeft)) break
+      const untilDueMs = Math.min(nextDueAtMs, this.#isSendingUrgent ? Infinity : nextUrgentAtMs) - clock.nowMs()
+      const ms = Math.min(untilScanMs, untilAttemptMs, untilDueMs, POLL_INTERVAL_MS)
+      // While the server is healthy, this timer keeps the process alive, so that a short script sends its queue before it
+      // exits. During an outage it lets the process exit.
+      const { first, retry } = throttle.lanes
+      const isHealthy = first.exponent + retry.exponent === 0 && !this.#noCredentials
+      const isNeeded = isHealthy && (untilAttemptMs < Infinity || untilDueMs <= 2 * MIN_POLL_INTERVAL_MS)
+      if (!this.#isWoken) await clock.sleep(Math.max(1, ms), signal, isNeeded ? undefined : 'idle')
     }
     this.#running = undefined
-    this.#coverage = NOTHING
-    this.#queue.clear()
+    this.#coverage = 'nothing'
     this.#stopIfInactive()
   }
 
-  /**
-   * Applies the throttle's delay between attempts, and its random delay after a start or wake-up. A new entry does not
-   * shorten the delay between attempts. A page wake-up does, because the attempts may have failed only because the
-   * device was asleep or offline.
-   */
-  async #pause(): Promise<void> {
-    const { journal, throttle, receiver } = this.#context
-    const { runtime } = receiver
-    // While the server is healthy, this timer keeps the process alive, so that a short script sends its queue before it
-    // exits. During an outage it lets the process exit.
-    const sleep = (ms: number, signal: AbortSignal): Promise<void> =>
-      runtime.sleep(ms, signal, throttle.exponent > 0 ? 'idle' : undefined)
-    const { isPauseDue } = this.#queue
-    this.#queue.isPauseDue = false
-    // If the server responds, the failures may be those of bad entries, with good ones behind them that it has not seen.
-    const mayBeHealthy = this.#deliveries.pause.responses > this.#responses && this.#queue.hasUntried
-    this.#responses = this.#deliveries.pause.responses
-    const untilMs =
-      runtime.monotonicMs() + (isPauseDue && !this.#isWoken ? throttle.waitMs(runtime.random, mayBeHealthy) : 0)
-    while (this.#isActive && !this.#isWoken) {
-      const untilLastChanceMs = this.#queue.nextLastChanceMs - runtime.nowMs()
-      // A failed read is emitted as an event.
-      if (untilLastChanceMs <= 0) await this.#sendExpiring().catch(() => {})
-      else {
-        const leftMs = untilMs - runtime.monotonicMs()
-        this.#interrupt = new AbortController()
-        const { signal } = this.#interrupt
-        await sleep(Math.min(leftMs, untilLastChanceMs), signal)
-        if (!signal.aborted && leftMs <= untilLastChanceMs) break
-      }
-    }
-    if (this.#isWoken && this.#isActive) {
-      // A failed read is emitted as an event, and `#sendDue` reads the journal again.
-      const waiting =
-        this.#coverage.kind === 'own'
-          ? this.#coverage.entries.size
-          : journal.sumCounts(await journal.countOpen(true).catch(() => []), ['pending', 'sending'])
-      await sleep(throttle.wake(waiting, runtime.nowMs(), runtime.random), this.#halt.signal)
-    }
-  }
-
-  /**
-   * Sends the entries that would expire during the throttle's delay. If the server responds to the first, all follow.
-   * Otherwise only those with a `sendBeforeMs` do, because even a failed attempt keeps them from being canceled.
-   */
-  async #sendExpiring(): Promise<void> {
-    const { throttle } = this.#context
-    const [first, ...others] = await this.#queue.takeExpiring()
-    if (!first) return
-    const send = async (entry: DeliverableEntry): Promise<boolean> =>
-      this.#isActive && !this.#inFlight.has(entry.key) && (await this.#attempt(entry, Infinity))
-    this.#deliveries.pause.beginRound('turn')
-    const { responses } = this.#deliveries.pause
-    const isUp = (await send(first)) || this.#deliveries.pause.responses > responses
-    const following = others.filter(
-      ({ state, sendBeforeAtMs }) => isUp || (state === 'pending' && sendBeforeAtMs !== null),
-    )
-    await forEachConcurrent(following, throttle.maxConcurrency, send)
-  }
-
-  /** Sends the due entries within the concurrency limit, until the throttle requires a delay. */
-  async #sendDue(due: Taking['due']): Promise<void> {
-    const { throttle } = this.#context
-    const { isSlow } = throttle
-    const { signal } = this.#halt
-    // A shared journal reserves the entries that it returns, so wait for a free slot before reading.
-    while (this.#inFlight.size >= throttle.concurrency) await Promise.race(this.#inFlight.values())
-    if (signal.aborted || throttle.isSlow !== isSlow) return this.#scheduleScan(0)
-    this.#nextScanAtMs = undefined
-    const coverage = this.#starts > 0 ? NOTHING : this.#coverage
-    const scan = new JournalScan(this.#context, {
-      due,
-      sinceMs: coverage.kind === 'since' ? coverage.sinceMs : -Infinity,
-      only: coverage.kind === 'own' ? [...coverage.entries.values()] : undefined,
-    })
-    const attempts = new Set<Promise<unknown>>()
-    for await (const entry of this.#queue.entries(scan, this.#scheduleScan)) {
-      await this.#deliveries.waitUntilOpened(entry)
-      if (this.#inFlight.has(entry.key)) continue
-      while (this.#inFlight.size >= throttle.concurrency) await Promise.race(this.#inFlight.values())
-      // The server has started to fail, which changes the send order. Scan again.
-      if (signal.aborted || (throttle.isSlow && !isSlow)) return this.#scheduleScan(0)
-      const mayContinue: Promise<boolean> = this.#attempt(entry, Infinity).finally(() => attempts.delete(mayContinue))
-      attempts.add(mayContinue)
-      if (isSlow && !(await mayContinue)) break
-    }
-    await Promise.all(attempts)
-    if (scan.nextAtMs < Infinity) this.#scheduleScan(scan.nextAtMs)
-  }
-
-  /**
-   * Makes one attempt, which counts toward the concurrency limit until it ends. Never rejects.
-   *
-   * @param untriedAtMs when to scan again if the entry is due but cannot be sent (offline, no credentials, leased, or a
-   *   journal failure). A scan passes `Infinity`, to avoid a busy loop
-   * @returns whether to continue with the next entry without a delay
-   */
-  async #attempt(queued: DeliverableEntry, untriedAtMs: number): Promise<boolean> {
+  /** Ends all back-offs, because attempts may have failed only while the device was asleep or offline. */
+  async #wake(): Promise<void> {
     const { journal, throttle } = this.#context
-    throttle.begin(queued.key, queued.attempts.at(-1)?.beganAtMs)
-    const joined = this.#deliveries.getOrStart(queued).join({ ...ONE_ATTEMPT, signal: this.#halt.signal })
-    // Failures are emitted as events.
-    const attempt = joined.catch(() => undefined)
-    this.#inFlight.set(queued.key, attempt)
-    const delivered = await attempt
-    const { entry = queued } = delivered ?? {}
-    // A held entry counts as a failed attempt, so that the throttle paces the tests of the network.
-    const hasSent = delivered !== undefined && (delivered.hasSent || delivered.isHeld === true)
-    this.#inFlight.delete(queued.key)
-    this.#updateOwn(queued.key, entry)
-    const nowMs = journal.clock.nowMs()
-    throttle.end(queued.key, hasSent ? (isDeliverable(entry) ? 'failed' : 'answered') : 'none', nowMs)
-    if (hasSent) this.#queue.trackAttempt(entry)
-    // The queue must not take the pause's attempt for another client's.
-    if (delivered?.isHeld) this.#queue.trackAttempt(this.#deliveries.pause.retried?.entry ?? entry)
-    if (delivered?.hasSent && throttle.isSlow) this.#queue.watchExpiry(entry)
-    this.#queue.isPauseDue ||= hasSent
-    if (!isDeliverable(entry)) {
-      if (throttle.isSlow) this.#scheduleScan(0)
-      else if (!this.#running && this.#inFlight.size === 0) this.#coverage = NOTHING
-      return true
+    const { clock } = journal
+    // A failed read is emitted as an event, and the scan reads the journal again.
+    const backlog = this.#isScanningAllowed
+      ? journal.sumCounts(await journal.countOpen(true).catch(() => []), ['pending', 'sending'])
+      : this.#queue.items.size
+    await clock.sleep(throttle.wake(backlog), this.#halt.signal, throttle.lanes.first.exponent > 0 ? 'idle' : undefined)
+    this.#isWoken = false
+    this.#isEager = true
+    this.#noCredentials = undefined
+    this.#nextScanAtMs = 0
+    this.#deliveries.pause.reset('background')
+    const queue = new SendQueue()
+    for (const item of this.#queue.items.values()) queue.put(clock.nowMs(), { ...item, dueAtMs: item.notBeforeMs })
+    this.#queue = queue
+    void this.#runLookUps()
+  }
+
+  /** @returns how long until the next scan */
+  #scanIfDue(): number {
+    const { clock } = this.#context.journal
+    if (this.#isScanning || !this.#isScanningAllowed) return Infinity
+    const untilWantedMs = Math.min(this.#nextScanAtMs - clock.nowMs(), this.#nextPollAtMs - clock.monotonicMs())
+    const ms = Math.max(untilWantedMs, this.#noScanBeforeMs - clock.monotonicMs())
+    if (ms > 0) return ms
+    void this.#scan()
+    return Infinity
+  }
+
+  /** Adds the journal's deliverable entries to the queue. Never rejects. */
+  async #scan(): Promise<void> {
+    /** A scan that leaves entries in the queue delays the next by this much for each, to bound the cost of a backlog. */
+    const REST_PER_ENTRY_MS = 2
+    const { journal, throttle } = this.#context
+    const { clock } = journal
+    const { first, retry } = throttle.lanes
+    const isEager = this.#isEager
+    const isFailing = (): boolean => first.exponent > 0 || this.#noCredentials !== undefined
+    // A shared journal leases what it returns, which only helps if the entries are sent soon.
+    const mayLease = (): boolean => !isFailing() && retry.exponent === 0
+    const isLeasing = mayLease()
+    const scan = new JournalScan(this.#context)
+    this.#isScanning = true
+    this.#isEager = false
+    this.#nextScanAtMs = Infinity
+    this.#deliveries.pause.reset('background')
+    try {
+      // Scan only if the count shows entries to send. Clients share that count, so an idle one makes no query of its own.
+      const open = await journal.countOpen(true)
+      const taking = { due: isEager ? 'not-before' : 'planned', most: throttle.maxConcurrency } as const
+      if (journal.sumCounts(open, ['pending', 'sending']) > 0)
+        for await (const page of scan.pages(isLeasing ? taking : undefined)) {
+          for (const entry of page) {
+            if (!this.#isScanningAllowed || !scan.canSend(entry) || this.#inFlight.has(entry.key)) continue
+            this.#countOthersAttempt(entry, this.#queue.items.get(entry.key))
+            this.#queue.add(entry, clock.nowMs(), isEager ? entry.notBeforeMs : undefined)
+          }
+          this.#notify()
+          // Read on only when this page's first attempts have begun, so that workers divide a backlog among them.
+          const isWaiting = ({ key }: JournalEntry): boolean => {
+            const item = this.#queue.items.get(key)
+            return item?.attempts === 0 && item.dueAtMs <= clock.nowMs()
+          }
+          while (scan.hasMore && this.#isActive && !isFailing() && page.findLast(isWaiting))
+            await clock.sleep(POLL_INTERVAL_MS, (this.#interrupt ??= new AbortController()).signal, 'idle')
+          if (scan.hasMore && (!this.#isScanningAllowed || (isLeasing && !mayLease()))) {
+            // Start again without leases.
+            this.#nextScanAtMs = 0
+            this.#isEager ||= isEager
+            return
+          }
+        }
+      this.leftAlone.reportScan(scan, open)
+    } catch {
+      // The failure was emitted as an event. Try again at the next poll.
+      this.#isEager ||= isEager
+    } finally {
+      const nowMs = clock.monotonicMs()
+      this.#isScanning = false
+      this.#nextScanAtMs = Math.min(this.#nextScanAtMs, scan.nextAtMs)
+      // Clients align their polls to the same moment, so that they share one query that counts the open entries.
+      this.#nextPollAtMs = nowMs + POLL_INTERVAL_MS - (nowMs % POLL_INTERVAL_MS)
+      this.#noScanBeforeMs =
+        nowMs + MIN_POLL_INTERVAL_MS + REST_PER_ENTRY_MS * Math.min(scan.found, this.#queue.items.size)
+      this.#notify()
     }
-    this.#scheduleScan(hasSent || entry.nextAttemptAtMs > nowMs ? getNextCheckAtMs(entry) : untriedAtMs)
-    // Without a network or credentials, the other entries cannot be sent either. Any other failure does not hold up the
-    // rest of a startup backlog.
-    return throttle.isSpreading && !(delivered && isHoldReason(entry.reason))
+  }
+
+  /**
+   * Begins the attempts that the throttle allows.
+   *
+   * @returns how long until it allows another; `Infinity` if no entry is due or no slot is free
+   */
+  #sendDue(): number {
+    const { journal, throttle } = this.#context
+    const queue = this.#queue
+    const nowMs = journal.clock.nowMs()
+    if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs, throttle.changedAtMs)
+    // Any caller's success shows that there are credentials again.
+    if (throttle.succeededAtMs > (this.#noCredentials?.askedAtMs ?? Infinity)) this.#noCredentials = undefined
+    const getWaitMs = (lane: Lane): number => {
+      if (!this.#isActive || !queue.has(lane) || (this.#noCredentials && this.#inFlight.size > 0)) return Infinity
+      const monotonicMs = journal.clock.monotonicMs()
+      const ms = Math.max(throttle.getWaitMs(lane), (this.#noCredentials?.untilMs ?? 0) - monotonicMs)
+      // In an outage, first see whether another process or tab has just made an attempt, which then counts as ours.
+      const isScanDue = ms === 0 && this.#isScanningAllowed && monotonicMs > this.#noScanBeforeMs + MAX_SCAN_AGE_MS
+      if (!isScanDue || throttle.lanes[lane].exponent === 0) return ms
+      if (!this.#isScanning) void this.#scan()
+      return Infinity
+    }
+    for (;;) {
+      const [firstMs, retryMs] = [getWaitMs('first'), getWaitMs('retry')]
+      if (firstMs > 0 && retryMs > 0) return Math.min(firstMs, retryMs)
+      // The lanes take turns. But a retry may hang, so it gets the only slot only if it has to test a failing server.
+      const mayRetryLead = throttle.maxConcurrency > 1 || throttle.lanes.first.exponent > 0
+      const lane = firstMs > 0 || (retryMs === 0 && this.#lastLane === 'first' && mayRetryLead) ? 'retry' : 'first'
+      this.#lastLane = lane
+      // After a failure the newest write goes next, because its neighbors may be as bad as the one that failed.
+      const isNewestFirst = lane === 'first' && (this.#hasFirstAttemptFailed || throttle.lanes.first.serialLeft > 0)
+      const item = queue.take(lane, isNewestFirst)
+      if (item) this.#begin(item)
+    }
+  }
+
+  /**
+   * Sends the entries that are about to expire, in spite of the throttle. If the server responds to the first, all
+   * follow. Otherwise only those with a `sendBeforeMs` do. Entries that have expired are ended, without a request.
+   */
+  async #sendUrgent(): Promise<void> {
+    const { journal, throttle } = this.#context
+    const { pause } = this.#deliveries
+    const { responses } = pause
+    let isFirst = true
+    this.#isSendingUrgent = true
+    pause.reset('background')
+    for (const item of this.#queue.listUrgent(journal.clock.nowMs(), journal.clock.nowMs() + POLL_INTERVAL_MS / 2)) {
+      while (this.#inFlight.size >= throttle.maxConcurrency) await Promise.race(this.#inFlight.values())
+      const isExpired = item.expiryMs <= journal.clock.nowMs()
+      const isWanted = isFirst || isExpired || item.hasSendDeadline || pause.responses > responses
+      if (!isWanted || !this.#queue.remove(item)) continue
+      this.#begin(item, 'urgent')
+      if (isFirst && !isExpired) await this.#inFlight.get(item.key)
+      isFirst &&= isExpired
+    }
+    this.#isSendingUrgent = false
+    this.#notify()
+  }
+
+  /** Begins one attempt, which counts toward the concurrency limit until it ends. */
+  #begin(item: QueueItem, why?: 'new' | 'urgent'): void {
+    const { throttle } = this.#context
+    const lane = getLane(item)
+    if (this.#inFlight.has(item.key)) return
+    // While the lane is slow, the entry is read again, to see whether another client has sent it.
+    const known = throttle.isSlow(lane) ? undefined : item.entry
+    throttle.begin(lane)
+    const attempt = this.#attempt(item, known, why).then(() => {
+      throttle.end(lane)
+      this.#inFlight.delete(item.key)
+      if (this.#queue.items.size > 0 || this.#isScanning || (this.#running && this.#starts === 0)) this.#notify()
+      else if (!this.#running && this.#inFlight.size === 0) this.#coverage = 'nothing'
+    })
+    this.#inFlight.set(item.key, attempt)
+  }
+
+  /** Makes one attempt, and returns the entry to the queue if it is still open. Never rejects. */
+  async #attempt(item: QueueItem, known: DeliverableEntry | undefined, why?: 'new' | 'urgent'): Promise<void> {
+    const { journal, throttle } = this.#context
+    const { clock } = journal
+    const { pause } = this.#deliveries
+    const { signal } = this.#halt
+    /** Requeues an entry that could not be sent. Without the delay, that would be a busy loop. */
+    const postpone = (ms: number): void => {
+      const queued = this.#queue.items.get(item.key) ?? item
+      const dueAtMs = Math.max(queued.dueAtMs, clock.nowMs() + ms)
+      const urgentAtMs = Math.max(queued.urgentAtMs, clock.nowMs() + POLL_INTERVAL_MS / 2)
+      if (!signal.aborted) this.#queue.put(clock.nowMs(), { ...queued, dueAtMs, urgentAtMs })
+    }
+    const requeue = (entry: JournalEntry): void => {
+      if (isDeliverable(entry) && !signal.aborted) this.#queue.add(entry, clock.nowMs())
+    }
+    try {
+      const before = known ?? (await journal.get(item.key))
+      if (!before) return
+      this.#countOthersAttempt(before, item)
+      if (before.attemptsBegun > item.attempts) return requeue(before)
+      if (!isDeliverable(before)) return
+      if (before.version > item.version && before.nextAttemptAtMs > clock.nowMs()) return requeue(before)
+      if (why !== 'new') await this.#deliveries.waitUntilOpened(before)
+      const beganAtMs = clock.nowMs()
+      const { entry, hasSent, isHeld, lacksCredentials } = await this.#deliveries
+        .getOrStart(before)
+        .join({ ...ONE_ATTEMPT, signal })
+      requeue(entry)
+      if (hasSent) this.#noCredentials = undefined
+      if (hasSent && item.attempts === 0) this.#hasFirstAttemptFailed = !isSettledByResponse(entry)
+      // The delivery has recorded a success itself.
+      if (hasSent && !isSettledByResponse(entry)) this.#recordResult(entry)
+      if (hasSent || !isDeliverable(entry)) return
+      if (isHeld) {
+        // A held entry counts as a failed attempt, so that the throttle paces the tests of the network.
+        throttle.recordFailure({ beganAtMs })
+        pause.reset('background')
+      } else if (lacksCredentials) {
+        const { count = 0, untilMs = 0 } = this.#noCredentials ?? {}
+        const nowMs = clock.monotonicMs()
+        if (untilMs <= nowMs)
+          this.#noCredentials = {
+            count: count + 1,
+            askedAtMs: clock.nowMs(),
+            untilMs: nowMs + exponentialMs(1000, count, MAX_BACKGROUND_DELAY_MS),
+          }
+      }
+      // Otherwise the device is offline, another client has the lease, or the entry is not due.
+      postpone(isHeld || lacksCredentials || entry.nextAttemptAtMs > clock.nowMs() ? 0 : POLL_INTERVAL_MS)
+    } catch {
+      // The failure was emitted as an event.
+      postpone(why === 'new' ? MIN_POLL_INTERVAL_MS : POLL_INTERVAL_MS)
+    }
+  }
+
+  /** Processes and tabs on one journal share the back-off, by counting each other's attempts as their own. */
+  #countOthersAttempt(entry: JournalEntry, item: QueueItem | undefined): void {
+    if (item && entry.attemptsBegun > item.attempts && this.#context.throttle.isSlow(getLane(item)))
+      this.#recordResult(entry)
+  }
+
+  /** Tells the throttle how the entry's last attempt has ended. */
+  #recordResult(entry: JournalEntry): void {
+    const { throttle } = this.#context
+    const attempt = entry.attempts.at(-1)
+    if (attempt?.endedAtMs === undefined) return
+    if (isSettledByResponse(entry)) return throttle.recordSuccess(attempt.beganAtMs)
+    const previous = entry.attempts.at(-2)
+    // A probe has shown that the network works, so a write without a response fails for a reason of its own.
+    if (!previous && isNetworkFailure(attempt) && this.#deliveries.pause.probed === 'server') return
+    throttle.recordFailure(attempt, previous)
   }
 
   /** Asks the server for the status of the `accepted` and `unknown` entries. Never rejects. */
@@ -369,17 +453,20 @@ export class BackgroundDelivery {
   }
 
   get #isActive(): boolean {
-    return !this.#context.journal.closing.aborted && (this.#starts > 0 || this.#coverage.kind !== 'nothing')
+    return !this.#context.journal.closing.aborted && (this.#starts > 0 || this.#coverage !== 'nothing')
   }
 
-  /** Requests a scan no later than this wall time. Starts the loop, or wakes it if it is idle. */
-  readonly #scheduleScan = (atMs: number): void => {
+  get #isScanningAllowed(): boolean {
+    return this.#isActive && (this.#starts > 0 || this.#coverage === 'all')
+  }
+
+  /** Starts the main loop, or wakes it. */
+  #notify(): void {
+    this.#interrupt?.abort(WAIT_ENDED)
+    this.#interrupt = undefined
     if (!this.#isActive) return
-    this.#nextScanAtMs = Math.min(this.#nextScanAtMs ?? Infinity, atMs)
-    this.#context.journal.forgetCount()
     if (this.#halt.signal.aborted) this.#halt = new AbortController()
     this.#stopListening ??= this.#listen()
-    this.#interrupt.abort(WAIT_ENDED)
     this.#running ??= this.#run()
   }
 
@@ -388,10 +475,10 @@ export class BackgroundDelivery {
     const { place, store } = this.#context.journal
     const stopWaking = runtime.onWake(() => {
       this.#isWoken = true
-      this.#interrupt.abort()
+      this.#notify()
     })
     const kinds = (): string[] => [...definitions.keys()]
-    const stopWatching = store.watchDeliverable?.(place, kinds, () => this.#scheduleScan(0))
+    const stopWatching = store.watchDeliverable?.(place, kinds, () => this.requestScan())
     return () => {
       stopWaking()
       stopWatching?.()
@@ -402,7 +489,12 @@ export class BackgroundDelivery {
     if (this.#isActive) return
     this.#stopListening?.()
     this.#stopListening = undefined
+    this.#queue = new SendQueue()
     this.#halt.abort()
-    this.#interrupt.abort()
+    this.#notify()
   }
+}
+
+function getLane({ attempts }: QueueItem): Lane {
+  return attempts > 0 ? 'retry' : 'first'
 }

@@ -16,6 +16,7 @@ import {
   getQuietAtMs,
   isDeliverable,
   isHoldReason,
+  isSettledByResponse,
   isWindowOver,
   toEntryGlimpse,
 } from '../model/entry.ts'
@@ -130,7 +131,7 @@ export class Delivery implements StepDetails {
   /** The pause's decision, once this delivery has asked for it. */
   #admission: boolean | Promise<boolean> | undefined
   /** Why the delivery has stopped short of settling its entry. */
-  #stop: Pick<DeliveryResult, 'isHeld' | 'isBlocked' | 'retryAtMs'> = {}
+  #stop: Pick<DeliveryResult, 'isHeld' | 'isBlocked' | 'lacksCredentials' | 'retryAtMs'> = {}
   /** The number of attempts that this delivery has made. */
   #attemptsMade = 0
   /** The number of `attempt-began` events, including attempts whose request was never sent. */
@@ -223,7 +224,10 @@ export class Delivery implements StepDetails {
       const action = decideNextAction(this.entry, at)
       switch (action.kind) {
         case 'rest':
-          this.#stop = { isBlocked: at.waitMs > 0 }
+          this.#stop = {
+            isBlocked: at.waitMs > 0,
+            lacksCredentials: credentials !== undefined && 'held' in credentials,
+          }
           return NOT_SENT
         case 'change':
           await this.#commit(action.event)
@@ -381,6 +385,8 @@ export class Delivery implements StepDetails {
     const { entry } = this
     this.#pause.recordAttempt(this.#withReceipt ?? entry)
     if (isDeliverable(entry) && !this.#withReceipt) return { kind: 'failed', entry, waitMs }
+    // Every caller's success shows background delivery that the server works.
+    if (isSettledByResponse(entry)) this.#context.throttle.recordSuccess(clock.nowMs() - durationMs)
     if (entry.state === 'unknown' && entry.reason === 'already-exists') {
       // The server knows the operation but did not return its result, so look it up. If that fails, `resume()` tries
       // again.
@@ -424,7 +430,7 @@ export class Delivery implements StepDetails {
       waitMs = mayGoOn ? byCall.nextAttemptAtMs - nowMs : undefined
       return waitMs !== undefined && this.#waiters.canRetry(this.#attemptsMade, waitMs)
         ? setNextAttempt(entry, attempt, byCall, journal.createClaim(byCall.nextAttemptAtMs))
-        : setNextAttempt(entry, attempt, byBackground(throttle.countFailures(begun.key) ?? before.attemptsBegun), null)
+        : setNextAttempt(entry, attempt, byBackground(throttle.succeededAtMs), null)
     }
     try {
       this.entry = await journal.change(this.entry, decide, this)

@@ -3,20 +3,23 @@
  * portal. After a failed attempt we can no longer prove that a write had no effect, and it ends `unknown` once its key
  * expires. A write that was never sent can wait longer.
  *
- * Only the server's response to a write ends the pause, so the pause itself keeps sending writes: an uncertain one,
- * which has nothing left to lose, and from time to time a held one. Calls that wait for their outcome are never held.
+ * The server's response to any write ends the pause. Until then, an uncertain write is retried, which has nothing left
+ * to lose, and a held write is sometimes let through as a test: see `#mayTestOnServer` and `#decideOnDevice`. Calls that
+ * wait for their outcome are never held.
  */
 import { raceDeadline } from '../async.ts'
 import { getExpiryMs, isCertainlyNotDone, isDeliverable, isWindowOver } from '../model/entry.ts'
 import type { Attempt, DeliverableEntry, JournalEntry } from '../model/entry.ts'
-import { DAY_MS, HOUR_MS, MINUTE_MS } from '../model/time.ts'
+import { DAY_MS, MINUTE_MS } from '../model/time.ts'
 import { isDevice } from '../runtime.ts'
 import { OFFLINE_STATUSES, OPAQUE_PING, RESULT_TTL_MS } from '../transport/connectivity.ts'
 import type { WriteContext } from './evidence.ts'
 import type { DeliveryResult } from './waiters.ts'
 
 /** A server process lets a held write through this often, in case the uncertain one fails for a reason of its own. */
-const TRIAL_INTERVAL_MS = 5 * MINUTE_MS
+const TEST_INTERVAL_MS = 5 * MINUTE_MS
+/** Within a minute of the server's last response, a server process pauses only when this many writes have failed. */
+const MAX_FAILED_WRITES = 4
 /**
  * Older failures are ignored, and a device risks a write at least this often. So a server that blocks its probes cannot
  * stop delivery forever.
@@ -28,15 +31,14 @@ const MAX_RETRY_WAIT_MS = 3000
 /** The network failures since the server's last response. All times are wall times. */
 interface Outage {
   readonly firstFailedAtMs: number
-  readonly lastFailedAtMs: number
   /** When the most recent write became uncertain. */
   readonly riskedAtMs: number
-  /** Whether any failed write got a response, such as a portal's page. */
-  readonly hasResponse: boolean
+  /** Whether any failed write got a response that may be a portal's. */
+  readonly hasMetPortal: boolean
 }
 
-/** A delivery that asks whether it may send its entry for the first time. */
-interface Applicant {
+/** A delivery that is about to send its entry for the first time. */
+interface WaitingDelivery {
   readonly entry: JournalEntry
   readonly isOpen: boolean
   readonly sentByThisCall: boolean
@@ -46,8 +48,10 @@ interface Applicant {
 export class NetworkPause {
   /** Counts the server's responses, so that `resume()` can tell whether to try its held entries again. */
   responses = 0
-  /** The result of the retry that the pause has made in this round. */
+  /** The result of the retry that the pause has made since the last `reset`. */
   retried: DeliveryResult | undefined
+  /** What the last probe got: a status that no portal sends, another response, or none. */
+  probed: 'server' | 'unclear' | 'nothing' | undefined
   readonly #context: WriteContext
   readonly #attempt: (entry: DeliverableEntry) => Promise<DeliveryResult>
   readonly #isDevice = isDevice()
@@ -55,15 +59,16 @@ export class NetworkPause {
   /** The key of an uncertain write that can be retried. */
   #uncertainKey: string | undefined
   #respondedAtMs = 0
+  #failedWrites = 0
   /** When a never-sent write was last let through, unless the server has responded since. */
   #letThroughAtMs = -Infinity
   /** Whether the last attempt certainly opened no connection. */
   #isUnreachable = false
-  /** What has been done in this round. */
-  #done = new Set<'read' | 'response' | 'retry' | 'trial'>()
-  #round: 'pass' | 'turn' = 'turn'
+  /** What has been done since the last `reset`. */
+  #done = new Set<'read' | 'response' | 'retry' | 'probe' | 'test'>()
+  #sender: 'resume' | 'background' = 'background'
   #retryWaitMs = MAX_RETRY_WAIT_MS
-  /** Makes applicants wait for each other, and for a write that was let through. */
+  /** Makes deliveries wait for each other's decision, and for the result of a test write. */
   #queue: Promise<unknown> = Promise.resolve()
 
   /** @param attempt makes one attempt of an uncertain entry */
@@ -73,13 +78,12 @@ export class NetworkPause {
   }
 
   /**
-   * Starts a round: a pass of `resume()`, or a turn of background delivery. The network is tested once a round, however
-   * many entries are held.
+   * Lets the pause check the network again. Between two resets it does so once, however many entries are held.
    *
-   * @param limitMs the time that an entry has in this round
+   * @param limitMs the time that the sender has for one entry
    */
-  beginRound(kind: 'pass' | 'turn', limitMs: number = Infinity): void {
-    this.#round = kind
+  reset(sender: 'resume' | 'background', limitMs: number = Infinity): void {
+    this.#sender = sender
     this.#retryWaitMs = Math.min(MAX_RETRY_WAIT_MS, limitMs / 3)
     this.#done.clear()
     this.retried = undefined
@@ -93,14 +97,17 @@ export class NetworkPause {
     if (isNetworkFailure(attempt)) {
       this.observe(entry, attempt)
       if (entry.state === 'sending') this.#done.add('retry')
+      if (entry.attemptsBegun === 1) this.#failedWrites += 1
+      if (this.probed === 'server') this.#done.delete('probe')
       return
     }
     this.responses += 1
     this.#respondedAtMs = this.#context.journal.clock.nowMs()
     this.#letThroughAtMs = -Infinity
     this.#outage = undefined
-    // Another failure in this round is a new outage, with a trial of its own.
-    this.#done.add('response').delete('trial')
+    this.#failedWrites = 0
+    // Another failure is a new outage, with a test of its own.
+    this.#done.add('response').delete('test')
   }
 
   /**
@@ -110,8 +117,8 @@ export class NetworkPause {
    */
   observe(entry: JournalEntry, own?: Attempt): void {
     const nowMs = this.#context.journal.clock.nowMs()
-    const last = entry.attempts.findLast(({ result }) => result !== 'not-sent')
-    if (!last || (!last.result && entry.claim)) return
+    const last = entry.attempts.findLast(({ result }) => (result ? result !== 'not-sent' : !entry.claim))
+    if (!last) return
     if (entry.state === 'sending' && entry.keyed && !isWindowOver(entry, nowMs)) this.#uncertainKey = entry.key
     if (!isNetworkFailure(last) || nowMs - getEndMs(last) > MAX_FAILURE_AGE_MS) return
     const first = entry.attempts.find((attempt) => attempt.result !== 'not-sent' && isNetworkFailure(attempt)) ?? last
@@ -124,9 +131,8 @@ export class NetworkPause {
     const before = this.#outage
     this.#outage = {
       firstFailedAtMs: Math.min(getEndMs(first), before?.firstFailedAtMs ?? Infinity),
-      lastFailedAtMs: Math.max(getEndMs(last), before?.lastFailedAtMs ?? 0),
       riskedAtMs: Math.max(riskedAtMs, before?.riskedAtMs ?? 0),
-      hasResponse: last.status !== undefined || before?.hasResponse === true,
+      hasMetPortal: (last.status !== undefined && mayBePortalStatus(last.status)) || before?.hasMetPortal === true,
     }
   }
 
@@ -135,8 +141,8 @@ export class NetworkPause {
    *
    * @throws {JournalUnavailableError} the journal could not be read
    */
-  admit(applicant: Applicant): true | Promise<boolean> {
-    const { entry } = applicant
+  admit(delivery: WaitingDelivery): true | Promise<boolean> {
+    const { entry } = delivery
     const { clock } = this.#context.journal
     if (entry.state !== 'pending') return true
     if (this.#isDevice) {
@@ -144,25 +150,28 @@ export class NetworkPause {
     } else {
       // Waiting would not extend the time of a write whose clock is running.
       if (entry.window.startAtMs !== null || entry.sendBeforeAtMs !== null) return true
+      if (entry.keyed && this.#failedWrites < MAX_FAILED_WRITES && !this.#isOlderThan(this.#respondedAtMs, MINUTE_MS))
+        return true
       if (!this.#outage) {
         this.#letThroughAtMs = clock.nowMs()
         if (!this.#goesAlone(entry)) return true
       }
     }
-    const deciding = this.#queue.then(async () => (applicant.isOpen ? await this.#decide(entry) : 'hold'))
-    const awaitTrial = async (): Promise<void> => {
-      if ((await deciding) !== 'trial') return
+    const deciding = this.#queue.then(async () => (delivery.isOpen ? await this.#decide(entry) : 'hold'))
+    const awaitTest = async (): Promise<void> => {
+      if ((await deciding) !== 'test') return
       const wasPaused = this.#outage !== undefined
-      await applicant.ended
-      if (wasPaused && this.#outage && applicant.sentByThisCall) this.#letThroughAtMs = clock.nowMs()
+      this.#done.add('test')
+      await delivery.ended
+      if (wasPaused && this.#outage && delivery.sentByThisCall) this.#letThroughAtMs = clock.nowMs()
     }
-    // The applicant gets the error.
-    this.#queue = awaitTrial().catch(() => {})
+    // The delivery gets the error.
+    this.#queue = awaitTest().catch(() => {})
     return deciding.then((decision) => decision !== 'hold')
   }
 
-  /** `trial` lets this write through, while the others wait for its result. */
-  async #decide(entry: JournalEntry): Promise<'send' | 'trial' | 'hold'> {
+  /** `test` lets this write through, while the others wait for its result. */
+  async #decide(entry: JournalEntry): Promise<'send' | 'test' | 'hold'> {
     const { journal } = this.#context
     // A restarted app, another tab and the service worker learn of failures from the journal.
     if (this.#isDevice && !this.#done.has('read')) {
@@ -173,14 +182,13 @@ export class NetworkPause {
       }
       this.#done.add('read')
     }
-    if (this.#outage && !this.#done.has('retry')) await this.#retryUncertain()
+    if (this.#outage && !this.#done.has('retry') && this.probed !== 'server') await this.#retryUncertain()
     const outage = this.#outage
+    if (!outage) return this.#goesAlone(entry) ? 'test' : 'send'
     // An attempt that opens no connection is harmless, and it extends a short `sendBeforeMs`.
-    if (outage ? this.#isUnreachable && entry.sendBeforeAtMs !== null : !this.#goesAlone(entry)) return 'send'
-    if (outage && !(await (this.#isDevice ? this.#decideOnDevice(entry, outage) : this.#decideOnServer(entry, outage))))
-      return 'hold'
-    this.#done.add('trial')
-    return 'trial'
+    if (this.#isUnreachable && entry.sendBeforeAtMs !== null) return 'send'
+    if (this.#isDevice) return await this.#decideOnDevice(entry, outage)
+    return this.#mayTestOnServer(entry, outage) ? 'test' : 'hold'
   }
 
   /**
@@ -188,73 +196,77 @@ export class NetworkPause {
    * cost a device that many writes. A server would lose that many writes without a key in each new process.
    */
   #goesAlone(entry: JournalEntry): boolean {
-    return this.#round === 'pass' && !this.#done.has('response') && (this.#isDevice || !entry.keyed)
+    return this.#sender === 'resume' && !this.#done.has('response') && (this.#isDevice || !entry.keyed)
   }
 
   async #retryUncertain(): Promise<void> {
     this.#done.add('retry')
     const key = this.#uncertainKey
-    // If the attempt fails, `observe` sets the key again.
-    this.#uncertainKey = undefined
     const entry = key === undefined ? undefined : await this.#context.journal.get(key)
     if (entry?.state === 'sending') {
       const { clock } = this.#context.journal
       const retrying = this.#attempt(entry).then((result) => (this.retried = result))
-      if (!(await raceDeadline(clock, retrying, clock.monotonicMs() + this.#retryWaitMs))) this.#uncertainKey ??= key
+      const result = await raceDeadline(clock, retrying, clock.monotonicMs() + this.#retryWaitMs)
+      if (!result || result.entry.state === 'sending') return
     } else if (entry && !isDeliverable(entry) && entry.state !== 'unknown') this.recordAttempt(entry)
+    if (this.#uncertainKey === key) this.#uncertainKey = undefined
   }
 
-  #decideOnServer(entry: JournalEntry, { firstFailedAtMs, riskedAtMs }: Outage): boolean {
-    if (this.#uncertainKey === undefined && !this.#done.has('trial')) {
-      // A trial without a key is lost if it fails, so background delivery makes fewer as the outage goes on.
-      const gapMs = this.#round === 'pass' ? 0 : (this.#letThroughAtMs - firstFailedAtMs) / 2
+  #mayTestOnServer(entry: JournalEntry, { firstFailedAtMs, riskedAtMs }: Outage): boolean {
+    if (this.#uncertainKey === undefined && !this.#done.has('test')) {
+      // A test write without a key is lost if it fails, so background delivery sends fewer as the outage goes on.
+      const gapMs = this.#sender === 'resume' ? 0 : (this.#letThroughAtMs - firstFailedAtMs) / 2
       if (this.#isOlderThan(this.#letThroughAtMs, gapMs)) return true
     }
     // Calls may keep making writes uncertain, so the entry's own age counts too.
-    return this.#isOlderThan(Math.max(this.#letThroughAtMs, Math.min(riskedAtMs, entry.namedAtMs)), TRIAL_INTERVAL_MS)
+    return this.#isOlderThan(Math.max(this.#letThroughAtMs, Math.min(riskedAtMs, entry.namedAtMs)), TEST_INTERVAL_MS)
   }
 
-  async #decideOnDevice(entry: JournalEntry, outage: Outage): Promise<boolean> {
-    const { firstFailedAtMs, hasResponse, lastFailedAtMs, riskedAtMs } = outage
+  /**
+   * A probe with a status that no portal sends releases the write. Any other response to it, or a write that is about to
+   * expire, is worth one test write, and then one a day.
+   */
+  async #decideOnDevice(entry: JournalEntry, outage: Outage): Promise<'send' | 'test' | 'hold'> {
+    /** Long enough for a pass of `resume()` to fall into it. */
+    const EXPIRY_LEAD_MS = 10 * MINUTE_MS
+    const { firstFailedAtMs, hasMetPortal, riskedAtMs } = outage
+    if (!this.#done.has('probe')) await this.#probe(entry)
+    // A portal that has responded to a write may reject probes, too.
+    if (this.probed === 'server' && !hasMetPortal) return 'send'
+    if (this.probed === 'server') return this.#isOlderThan(this.#letThroughAtMs, TEST_INTERVAL_MS) ? 'test' : 'hold'
+    const expiryMs = getExpiryMs(entry)
+    const isExpiring = this.#context.journal.clock.nowMs() >= expiryMs - EXPIRY_LEAD_MS
+    const isFirstTest = riskedAtMs <= firstFailedAtMs
     const isDayOver = this.#isOlderThan(riskedAtMs, DAY_MS)
-    const hasTrialFailed = riskedAtMs > firstFailedAtMs
-    if (this.#isOlderThan(riskedAtMs, MAX_FAILURE_AGE_MS)) return true
-    if (this.#uncertainKey === undefined) {
-      // The server may block probes, so one write is attempted before held ones expire. A write with a key can be
-      // retried, so it goes early: the app may not run again in time.
-      const expiryMs = getExpiryMs(entry)
-      if (isDayOver && entry.keyed && expiryMs < Infinity) return true
-      const lastCallMs = Math.max(entry.namedAtMs, expiryMs - (entry.keyed ? HOUR_MS : 2 * TRIAL_INTERVAL_MS))
-      const nowMs = this.#context.journal.clock.nowMs()
-      if (nowMs >= lastCallMs && lastFailedAtMs <= lastCallMs && this.#letThroughAtMs < lastCallMs) {
-        if (entry.keyed || isDayOver || !hasResponse) return true
-        // A portal has already cost today's write without a key. Send another only if the portal is gone. An API may
-        // respond to a GET with 200 too, so its JSON counts, but only once. Its `baseUrl` may well serve a page.
-        const isPortal = ({ headers, status }: Response): boolean =>
-          mayBePortalStatus(status) && (hasTrialFailed || !headers.get('content-type')?.includes('json'))
-        return !this.#done.has('trial') && !(await this.#probe(entry, isPortal, 'get-only'))
-      }
-    } else {
-      // The uncertain write may fail for a reason of its own. The gap doubles with each trial that fails too.
-      const gapMs = Math.min(Math.max(TRIAL_INTERVAL_MS, riskedAtMs - firstFailedAtMs), DAY_MS)
-      if (!this.#isOlderThan(riskedAtMs, gapMs)) return false
-    }
-    if (this.#done.has('trial') || !this.#isOlderThan(this.#letThroughAtMs, TRIAL_INTERVAL_MS)) return false
-    // A portal responds to every probe. So any response counts only once a day, and the first time after a network that
-    // gave none. Otherwise it has to be a status that portals do not send.
-    const acceptsAny = isDayOver || (!hasResponse && !hasTrialFailed && this.#uncertainKey === undefined)
-    return await this.#probe(entry, ({ status }) => acceptsAny || !mayBePortalStatus(status))
+    const isTestDue =
+      this.#isOlderThan(riskedAtMs, MAX_FAILURE_AGE_MS) ||
+      (isExpiring && (isFirstTest || isDayOver)) ||
+      (this.probed === 'unclear' && ((isFirstTest && !hasMetPortal) || isDayOver))
+    // With no uncertain write to retry, only a held one can show that a server that blocks probes is back. One with a key
+    // goes early, because the app may not run again in time.
+    const isOnlyTest =
+      this.#uncertainKey === undefined &&
+      (entry.keyed
+        ? expiryMs < Infinity
+        : isExpiring && this.probed === 'nothing' && riskedAtMs < Math.max(entry.namedAtMs, expiryMs - EXPIRY_LEAD_MS))
+    return isTestDue || isOnlyTest ? 'test' : 'hold'
   }
 
-  /** Whether a request without side effects gets a response that passes `accept`. */
-  async #probe(entry: JournalEntry, accept: (response: Response) => boolean, how?: 'get-only'): Promise<boolean> {
+  /** Sends requests without side effects, and sets `probed`. */
+  async #probe(entry: JournalEntry): Promise<void> {
     const { receiver } = this.#context
-    this.#done.add('trial')
+    let hasResponse = false
+    const accept = ({ status }: Response): boolean => {
+      hasResponse = true
+      return !mayBePortalStatus(status)
+    }
+    this.#done.add('probe')
     const credentials = await receiver.getCredentials(entry)
     // Even a server that blocks unknown routes or anonymous users responds to an authenticated GET of the write's path.
     const headers = 'headers' in credentials ? credentials.headers : {}
     const get = { method: 'GET', path: entry.request.path, headers, redirect: 'manual', accept } as const
-    return await (how ? receiver.connectivity.ping(get) : receiver.connectivity.ping({ ...OPAQUE_PING, accept }, get))
+    const isServer = await receiver.connectivity.ping({ ...OPAQUE_PING, accept }, get)
+    this.probed = isServer ? 'server' : hasResponse ? 'unclear' : 'nothing'
   }
 
   /** A time in the future, after the clock was set back, counts by its distance too. */
@@ -268,10 +280,9 @@ function getEndMs({ beganAtMs, endedAtMs }: Attempt): number {
 }
 
 /** Whether the attempt got no response, or one that a captive portal or a service worker may have sent. */
-function isNetworkFailure({ result, status }: Attempt): boolean {
-  return (
-    status === undefined || OFFLINE_STATUSES.includes(status) || (result === 'unclear' && mayBePortalStatus(status))
-  )
+export function isNetworkFailure({ result, status }: Attempt): boolean {
+  if (status === undefined) return true
+  return (isDevice() && OFFLINE_STATUSES.includes(status)) || (result === 'unclear' && mayBePortalStatus(status))
 }
 
 /**

@@ -1,13 +1,14 @@
 /**
  * `resume()`: one pass over the open entries. The host may end a pass at any moment, so every entry gets one attempt
- * before any gets a second, and those that have waited longest go first.
+ * before any gets a second. Entries that were never attempted go first, so that entries that keep failing cannot use up
+ * the pass.
  */
 import { forEachConcurrent, raceDeadline } from '../async.ts'
 import { JournalUnavailableError } from '../errors.ts'
 import { callListener } from '../events.ts'
 import type { Journal } from '../journal/journal.ts'
 import type { OpenCount } from '../journal/store.ts'
-import { getWaitingSinceMs, isDeliverable } from '../model/entry.ts'
+import { getExpiryMs, getWaitingSinceMs, isDeliverable } from '../model/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import type { DeliveryContext } from './context.ts'
 import type { DeliveryRegistry } from './delivery-registry.ts'
@@ -15,7 +16,7 @@ import { NO_LOOK_UPS, reconcileWithDialects } from './evidence.ts'
 import type { ReconcileSummary } from './evidence.ts'
 import { JournalScan } from './journal-scan.ts'
 import type { LeftAloneReporter } from './left-alone.ts'
-import { interleave } from './throttle.ts'
+import { interleave } from './send-queue.ts'
 import type { DeliveryResult } from './waiters.ts'
 
 /**
@@ -80,6 +81,7 @@ export interface Waiting {
 interface Item extends Waiting {
   readonly key: string
   readonly attempts: number
+  readonly expiryMs: number
   /** Absent beyond `MAX_KEPT_ENTRIES`. */
   entry: JournalEntry | undefined
   /** How much of the entry's `deadlineMs` is used up. */
@@ -92,6 +94,9 @@ interface Item extends Waiting {
 const MAX_KEPT_ENTRIES = 1000
 /** An attempt that took this long was sent and hung. A host that has cut the run off fails a request at once. */
 const MIN_HANG_MS = 1000
+
+/** After this many failures in a row, a pass stops asking for the scope's credentials. */
+const MAX_CREDENTIAL_FAILURES = 3
 
 /** Call `tryEach`, then `retry`, and then `summarize`. */
 export class Pass {
@@ -109,13 +114,15 @@ export class Pass {
   readonly #lookedUp = new Set<string>()
   #lookUps: ReconcileSummary | undefined
   #done = 0
+  /** How often credentials were missing since the last attempt. */
+  #credentialFailures = 0
   #isScanned = false
 
   constructor(context: DeliveryContext, deliveries: DeliveryRegistry, plan: PassPlan) {
     this.#context = context
     this.#deliveries = deliveries
     this.#plan = plan
-    this.#scan = new JournalScan(context, { due: 'any', sinceMs: -Infinity })
+    this.#scan = new JournalScan(context)
     if (context.receiver.hasLookUps) this.#lookUps = NO_LOOK_UPS
   }
 
@@ -126,13 +133,10 @@ export class Pass {
    */
   async tryEach(): Promise<void> {
     const { deadlineMs, endsAtMs, signal } = this.#plan
-    this.#deliveries.pause.beginRound(
-      'pass',
-      Math.min(deadlineMs, endsAtMs - this.#context.journal.clock.monotonicMs()),
-    )
+    this.#deliveries.pause.reset('resume', Math.min(deadlineMs, endsAtMs - this.#context.journal.clock.monotonicMs()))
     // A pass that always reaches its limit would never get to look-ups that wait for the deliveries.
     const isLimited = endsAtMs < Infinity || signal !== undefined
-    await Promise.all([this.#forEach(this.#listByWaitingTime(), 'first'), isLimited && this.#lookUp()])
+    await Promise.all([this.#forEach(this.#listInSendOrder(), 'first'), isLimited && this.#lookUp()])
     await this.#releaseHeld()
     if (!isLimited || this.#counts.accepted + this.#counts.unknown > 0) await this.#lookUp()
   }
@@ -173,37 +177,45 @@ export class Pass {
   }
 
   /**
-   * Yields the deliverable entries, the longest waiting first. The journal lists them in order of creation, and no entry
-   * has waited since before its creation. So a backlog that was never tried is sent while it is being read.
+   * Yields the deliverable entries. Those that were never attempted are sent while the journal is being read, and so are
+   * those that have waited for longer than they have left. Among the other retries, the entry with the fewest attempts,
+   * which is most likely a good one, alternates with the order of `orderFairly`.
    */
-  async *#listByWaitingTime(): AsyncGenerator<Item> {
+  async *#listInSendOrder(): AsyncGenerator<Item> {
     const { journal } = this.#context
-    let items: Item[] = []
+    const retries: Item[] = []
+    const takeRetries = (): Item[] => {
+      const fair = orderFairly(retries.splice(0).sort((a, b) => a.sinceMs - b.sinceMs || a.attempts - b.attempts))
+      return interleave(
+        fair,
+        [...fair].sort((a, b) => a.attempts - b.attempts),
+      )
+    }
     // If the journal is too slow to be read in time, start with the entries that are known.
     const readUntilMs = (journal.clock.monotonicMs() + this.#plan.endsAtMs) / 2
     for await (const page of this.#scan.pages()) {
+      const ready: Item[] = []
+      const nowMs = journal.clock.nowMs()
       this.#reportProgress(0)
       for (const entry of page) {
-        const isOpenBatch = entry.attemptsBegun === 0 && entry.notBeforeMs > journal.clock.nowMs()
-        if (!this.#scan.accept(entry) || (isOpenBatch && this.#plan.skipOpenBatches)) {
+        const isOpenBatch = entry.attemptsBegun === 0 && entry.notBeforeMs > nowMs
+        if (!this.#scan.canSend(entry) || (isOpenBatch && this.#plan.skipOpenBatches)) {
           this.#finish('waiting')
           continue
         }
         this.#deliveries.pause.observe(entry)
         const { key, attemptsBegun: attempts } = entry
-        const kept = items.length < MAX_KEPT_ENTRIES ? entry : undefined
-        items.push({ key, ...getWaiting(entry), attempts, entry: kept, spentMs: 0 })
+        const kept = retries.length < MAX_KEPT_ENTRIES ? entry : undefined
+        const item = { key, ...getWaiting(entry), attempts, expiryMs: getExpiryMs(entry), entry: kept, spentMs: 0 }
+        if (attempts === 0 || nowMs - item.sinceMs >= item.expiryMs - nowMs) ready.push(item)
+        else retries.push(item)
       }
-      items.sort((a, b) => a.sinceMs - b.sinceMs || a.attempts - b.attempts)
-      const readUpToMs = page.at(-1)?.namedAtMs ?? -Infinity
-      const end = items.findIndex(({ sinceMs, attempts }) => attempts > 0 && sinceMs >= readUpToMs)
-      const ready = end < 0 || journal.clock.monotonicMs() >= readUntilMs ? items : items.slice(0, end)
-      items = items.slice(ready.length)
-      yield* orderFairly(ready)
+      yield* ready
+      if (journal.clock.monotonicMs() >= readUntilMs && this.#scan.hasMore) yield* takeRetries()
       if (this.#isOver) return
     }
     this.#isScanned = !this.#isOver
-    yield* orderFairly(items)
+    yield* takeRetries()
   }
 
   /** Tries the held entries again for as long as the server has responded since they were held back. */
@@ -231,6 +243,9 @@ export class Pass {
     const { clock } = journal
     const { deadlineMs, endsAtMs, signal } = this.#plan
     const { pause } = this.#deliveries
+    // An entry that has expired needs no credentials to end.
+    if (this.#credentialFailures >= MAX_CREDENTIAL_FAILURES && item.expiryMs > clock.nowMs())
+      return this.#finish('waiting')
     const entry = item.entry ?? (await journal.get(item.key))
     if (!entry || !isDeliverable(entry)) return this.#finish(entry?.state ?? 'waiting')
     await this.#deliveries.waitUntilOpened(entry)
@@ -246,6 +261,8 @@ export class Pass {
     } else if (pause.retried?.entry.key === entry.key) result = pause.retried
     else result = await this.#deliveries.getOrStart(entry).join({ attempts: 1, deadlineAtMs, signal, by: 'background' })
     const after = result.entry
+    if (result.hasSent) this.#credentialFailures = 0
+    if (result.lacksCredentials) this.#credentialFailures += 1
     if (!isDeliverable(after)) return this.#finish(after.state)
     item.entry = this.#held.length + this.#later.length < MAX_KEPT_ENTRIES ? after : undefined
     if (result.isHeld) {
@@ -256,8 +273,11 @@ export class Pass {
     item.retryAtMs = result.retryAtMs
     // Workers that share a journal divide its entries, and do not wait for each other.
     const isOfOtherWorker = journal.store.watchDeliverable !== undefined && after.claim !== null
+    // An entry that keeps failing in the same way, through a call and an earlier pass, gets one attempt a pass.
+    const keepsFailing =
+      item.attempts >= 2 * policy.maxAttempts && after.attempts.at(-1)?.status === after.attempts.at(-2)?.status
     const mayGoOn = result.hasSent
-      ? result.retryAtMs !== undefined && policy.maxAttempts > 1
+      ? result.retryAtMs !== undefined && policy.maxAttempts > 1 && !keepsFailing
       : result.isBlocked && !isOfOtherWorker
     if (attempts === 'first' && mayGoOn && item.spentMs < deadlineMs) this.#later.push(item)
     else this.#finish('waiting')

@@ -6,7 +6,7 @@ import type { JournalEntry, Timing } from '../model/entry.ts'
 import { getExpiryMs, getLastChanceMs, isDeliverable } from '../model/entry.ts'
 import { isClientError } from '../model/reply.ts'
 import type { ReplyFacts } from '../model/reply.ts'
-import { DAY_MS } from '../model/time.ts'
+import { DAY_MS, HOUR_MS } from '../model/time.ts'
 import type { Verdict } from '../model/verdict.ts'
 
 export interface RetryPolicy {
@@ -24,7 +24,7 @@ export interface RetryPolicy {
   readonly alsoStatuses: readonly number[]
 }
 
-/** The maximum back-off of background delivery. */
+/** The maximum back-off of background delivery in an outage. */
 export const MAX_BACKGROUND_DELAY_MS = 300_000
 
 /** The first back-off of background delivery is random between 0 and this. */
@@ -59,10 +59,9 @@ export interface RetrySchedule {
   /**
    * The timing of the retry if it is left to background delivery.
    *
-   * @param failures how often this entry failed while others got through; 0 during an outage, when throttle.ts delays all
-   *   entries
+   * @param succeededAtMs when the server last took another write, in wall time
    */
-  readonly byBackground: (failures: number) => Timing
+  readonly byBackground: (succeededAtMs: number) => Timing
 }
 
 /** Decides whether and when to retry after an attempt. A settled entry is never retried. */
@@ -85,16 +84,46 @@ export function scheduleRetry(after: AttemptReport, policy: RetryPolicy, random:
     verdict.kind === 'busy'
       ? busyDelayMs(attemptsMade, policy, random)
       : backoffMs(attemptsMade, policy.baseDelayMs, policy.maxDelayMs, random)
-  const backgroundMs = (failures: number): number =>
-    failures === 0 ? 0 : backoffMs(failures, backgroundBaseMs(policy), MAX_BACKGROUND_DELAY_MS, random)
   return {
     mayGoOn,
     byCall: { nextAttemptAtMs: nowMs + callMs, notBeforeMs: 0 },
-    byBackground: (failures) => ({
-      nextAttemptAtMs: Math.max(Math.min(nowMs + backgroundMs(failures), getLastChanceMs(entry)), quietAtMs),
-      notBeforeMs: quietAtMs,
-    }),
+    byBackground(succeededAtMs) {
+      const atMs = nowMs + backgroundDelayMs(entry, nowMs, succeededAtMs, backgroundBaseMs(policy), random)
+      return {
+        nextAttemptAtMs: Math.max(Math.min(atMs, getLastChanceMs(entry), getExpiryMs(entry)), quietAtMs),
+        notBeforeMs: quietAtMs,
+      }
+    },
   }
+}
+
+/**
+ * Whether one bad write can get this status from a server that takes all others. The exceptions are about the client's
+ * credentials, the server's load, or the network.
+ */
+export function mayBeFaultOfWrite(status = 0): boolean {
+  return status >= 400 && ![401, 407, 408, 429, 503, 511].includes(status)
+}
+
+/**
+ * An entry's own back-off, which triples while it keeps failing in the same way. It gets long only if the server takes
+ * other writes meanwhile. In an outage the throttle limits the traffic, and all entries have to be due when it ends.
+ */
+export function backgroundDelayMs(
+  { attempts, namedAtMs }: Pick<JournalEntry, 'attempts' | 'namedAtMs'>,
+  nowMs: number,
+  succeededAtMs: number,
+  baseMs: number,
+  random: () => number,
+): number {
+  const MAX_OUTAGE_DELAY_MS = 10_000
+  const status = attempts.at(-1)?.status
+  const repeats = attempts.length - 2 - attempts.findLastIndex((attempt) => attempt.status !== status)
+  const isServerUp = status !== 429 && status !== 503 && succeededAtMs > (attempts.at(-2)?.beganAtMs ?? namedAtMs)
+  const capMs = isServerUp ? (mayBeFaultOfWrite(status) ? HOUR_MS : MAX_BACKGROUND_DELAY_MS) : MAX_OUTAGE_DELAY_MS
+  // The limit by age keeps the quick attempts of a call from counting in full.
+  const maxMs = Math.max(baseMs, Math.min(baseMs * 3 ** repeats, 2 * (nowMs - namedAtMs), capMs))
+  return Math.floor((maxMs * (1 + random())) / 2)
 }
 
 /**

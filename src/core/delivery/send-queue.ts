@@ -1,186 +1,139 @@
 /**
- * Picks the entry that background delivery sends next: normally the oldest, and by `orderQueue` while throttled.
- *
- * Processes and tabs on one journal share the throttle without messaging. Each client sees the others' attempts in the
- * entries, counts them as its own, and skips its turn if another client sent first.
+ * The entries that background delivery knows of, and the order in which it sends them. It keeps a few numbers for each
+ * entry, so that a retry needs no scan of the journal. The journal stays the truth: an item may be out of date.
  */
-import type { Journal } from '../journal/journal.ts'
-import { getLastChanceMs, isDeliverable, isInDoubt } from '../model/entry.ts'
-import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
-import { orderQueue } from './throttle.ts'
-import type { QueueItem, Throttle } from './throttle.ts'
-import type { JournalScan } from './journal-scan.ts'
-import type { LeftAloneReporter } from './left-alone.ts'
+import { getClockSetBackMs, getExpiryMs, getLastChanceMs, getWaitingSinceMs } from '../model/entry.ts'
+import type { DeliverableEntry } from '../model/entry.ts'
+import type { Lane } from './throttle.ts'
 
-/** One scan queues this many entries, so that a long backlog is not read again for each attempt. */
-const MAX_QUEUE_LENGTH = 64
-/** In a long outage the queue lasts for hours, so it is refilled after this time, to see other processes' entries. */
-const MAX_QUEUE_AGE_MS = 15 * 60_000
-
-type OnRead = (key: string, entry: JournalEntry | undefined) => void
-
-export class SendQueue {
-  /** Set after an attempt by any client. The throttle's delay then applies before the next one. */
-  isPauseDue = false
-  #items: QueueItem[] = []
-  #filledAtMs = 0
-  /** For each entry that expires, the wall time at which it is attempted in spite of the throttle. */
-  readonly #lastChances = new Map<string, number>()
-  /** No later than the earliest of `#lastChances`. */
-  nextLastChanceMs: number = Infinity
-  /** Wall time of the latest known attempt by any client. */
-  #lastAttemptAtMs = -Infinity
-  /** The `errorDepth` of that attempt. */
-  #errorDepth = 0
-  readonly #journal: Journal
-  readonly #throttle: Throttle
-  readonly #leftAlone: LeftAloneReporter
-  readonly #onRead: OnRead
-
-  /** @param onRead gets each entry that the queue reads by its key */
-  constructor(journal: Journal, throttle: Throttle, leftAlone: LeftAloneReporter, onRead: OnRead) {
-    this.#onRead = onRead
-    this.#journal = journal
-    this.#throttle = throttle
-    this.#leftAlone = leftAlone
-  }
-
-  /**
-   * Yields the due entries, until the throttle requires a delay.
-   *
-   * @param scheduleScan called with the wall time of the next scan if entries remain
-   */
-  async *entries(scan: JournalScan, scheduleScan: (atMs: number) => void): AsyncGenerator<DeliverableEntry> {
-    if (this.#throttle.isSlow) {
-      const isStale = this.#journal.clock.monotonicMs() > this.#filledAtMs + MAX_QUEUE_AGE_MS
-      if (this.#items.length === 0 || isStale) await this.#fill(scan, scheduleScan)
-      else scheduleScan(Infinity)
-      if (this.#items.length === 0) this.#throttle.stopSpreading()
-      for (let entry = await this.#next(); entry; entry = await this.#next()) yield entry
-      if (!this.#throttle.isSlow) scheduleScan(0)
-      return
-    }
-    this.clear()
-    // Scan only if the count shows entries to send. Clients share that count, so an idle one makes no query of its own.
-    const open = scan.filter.only ? undefined : await this.#journal.countOpen(true)
-    if (!open || this.#journal.sumCounts(open, ['pending', 'sending']) > 0)
-      for await (const page of scan.pages(this.#throttle.maxConcurrency))
-        for (const entry of page) if (scan.accept(entry)) yield entry
-    if (open) this.#leftAlone.reportScan(scan, open)
-  }
-
-  /**
-   * Whether a queued entry has not met the server's current failure. It was never attempted, or the latest attempt got
-   * further than its own, which failed at the network, the credentials or a gateway.
-   */
-  get hasUntried(): boolean {
-    return this.#items.some(({ sinceMs, errorDepth = 0 }) => !sinceMs || errorDepth < this.#errorDepth)
-  }
-
-  clear(): void {
-    this.#items = []
-    this.#lastChances.clear()
-    this.nextLastChanceMs = Infinity
-  }
-
-  /** Returns the entries whose last chance has come, uncertain ones first. Each is returned once. */
-  async takeExpiring(): Promise<DeliverableEntry[]> {
-    const nowMs = this.#journal.clock.nowMs()
-    const keys: string[] = []
-    this.nextLastChanceMs = Infinity
-    for (const [key, atMs] of this.#lastChances) {
-      if (atMs > nowMs) this.nextLastChanceMs = Math.min(this.nextLastChanceMs, atMs)
-      else if (this.#lastChances.delete(key)) keys.push(key)
-    }
-    const entries: DeliverableEntry[] = []
-    for (const key of keys) {
-      const entry = await this.#journal.get(key)
-      if (entry && isDeliverable(entry) && getLastChanceMs(entry) <= nowMs) entries.push(entry)
-    }
-    return entries.sort((a, b) => Number(isInDoubt(b)) - Number(isInDoubt(a)))
-  }
-
-  /** Keeps the throttle from delaying an entry until it expires. */
-  watchExpiry(entry: JournalEntry): void {
-    const atMs = isDeliverable(entry) ? getLastChanceMs(entry) : Infinity
-    if (atMs === Infinity) return void this.#lastChances.delete(entry.key)
-    this.#lastChances.set(entry.key, atMs)
-    this.nextLastChanceMs = Math.min(this.nextLastChanceMs, atMs)
-  }
-
-  /**
-   * Adds a new entry to the queue, unless the queue is empty. In that case the next scan finds the entry, together with
-   * any older ones.
-   */
-  add(entry: DeliverableEntry): void {
-    this.watchExpiry(entry)
-    if (this.#items.length > 0) this.#items = orderQueue([...this.#items, toQueueItem(entry)], MAX_QUEUE_LENGTH)
-  }
-
-  /** Remembers the latest attempt of an entry. */
-  trackAttempt(entry: JournalEntry): void {
-    const { errorDepth = 0, sinceMs } = toQueueItem(entry)
-    if (!sinceMs || sinceMs < this.#lastAttemptAtMs) return
-    this.#lastAttemptAtMs = sinceMs
-    this.#errorDepth = errorDepth
-  }
-
-  /** Reads all deliverable entries and keeps the first `MAX_QUEUE_LENGTH` in send order. */
-  async #fill(scan: JournalScan, scheduleScan: (atMs: number) => void): Promise<void> {
-    const knownAtMs = this.#lastAttemptAtMs
-    this.#items = []
-    this.#filledAtMs = this.#journal.clock.monotonicMs()
-    for await (const page of scan.pages()) {
-      for (const entry of page) {
-        this.trackAttempt(entry)
-        if (entry.namedAtMs >= scan.filter.sinceMs) this.watchExpiry(entry)
-        if (!scan.accept(entry)) continue
-        scheduleScan(Infinity)
-        if (!(await this.#journal.isHeldByOther(entry))) this.#items.push(toQueueItem(entry))
-      }
-      this.#items = orderQueue(this.#items, MAX_QUEUE_LENGTH)
-    }
-    // If another client has made an attempt since we last checked, treat it as a failure and skip our turn. This does
-    // not apply while the throttle is pacing the backlog found at startup.
-    if (!this.#throttle.isSpreading && knownAtMs > -Infinity && this.#lastAttemptAtMs > knownAtMs)
-      this.#skipTurn('failed')
-  }
-
-  /** @returns `undefined` if a delay is due, another client sent first, or the queue is empty */
-  async #next(): Promise<DeliverableEntry | undefined> {
-    if (this.isPauseDue) return undefined
-    let result: 'failed' | 'answered' | undefined
-    let isOvertaken = false
-    for (let [item] = this.#items; item && !this.#journal.closing.aborted; [item] = this.#items) {
-      const { key, sinceMs } = item
-      const entry = await this.#journal.get(key)
-      this.#onRead(key, entry)
-      const isTried = entry !== undefined && toQueueItem(entry).sinceMs > sinceMs
-      if (entry && !isTried && isDeliverable(entry) && !(await this.#journal.isHeldByOther(entry))) {
-        if (isOvertaken) break
-        this.#items.shift()
-        return entry
-      }
-      this.#items.shift()
-      if (!isTried) continue
-      // Another client sent this entry first. Count its result as our own.
-      isOvertaken = true
-      this.trackAttempt(entry)
-      if (entry.attempts.at(-1)?.endedAtMs !== undefined && result !== 'answered')
-        result = isDeliverable(entry) ? 'failed' : 'answered'
-    }
-    if (isOvertaken) this.#skipTurn(result)
-    return undefined
-  }
-
-  #skipTurn(result: 'failed' | 'answered' | undefined): void {
-    if (result) this.#throttle.recordResult(result, this.#journal.clock.nowMs())
-    this.isPauseDue = true
-  }
+/** Times are wall times. */
+export interface QueueItem {
+  readonly key: string
+  readonly version: number
+  readonly attempts: number
+  /** Its last attempt, or else its creation. */
+  readonly sinceMs: number
+  readonly notBeforeMs: number
+  readonly expiryMs: number
+  /** Even a failed attempt keeps such an entry from being canceled. */
+  readonly hasSendDeadline: boolean
+  /** Saves a read before the first attempt. Absent beyond `MAX_KEPT_ENTRIES`. */
+  readonly entry: DeliverableEntry | undefined
+  dueAtMs: number
+  /** When it is attempted in spite of the throttle: shortly before it expires, and once more to end it. */
+  urgentAtMs: number
 }
 
-function toQueueItem(entry: JournalEntry): QueueItem {
-  const { beganAtMs = 0, status = 0 } = entry.attempts.at(-1) ?? {}
-  const errorDepth = status < 500 ? 0 : [502, 503, 504].includes(status) ? 1 : 2
-  return { key: entry.key, isInDoubt: isInDoubt(entry), sinceMs: beganAtMs, errorDepth }
+const MAX_KEPT_ENTRIES = 256
+/** Items that have become due are sorted in at most this often. */
+const SORT_INTERVAL_MS = 250
+
+export class SendQueue {
+  /** No later than the earliest `urgentAtMs`. */
+  nextUrgentAtMs: number = Infinity
+  /** When the next item becomes due, or `SORT_INTERVAL_MS` after the last sort. */
+  nextDueAtMs: number = Infinity
+  readonly items: Map<string, QueueItem> = new Map()
+  /** The due items of each lane, in send order. These lists and `#waiting` may still hold items that were removed. */
+  readonly #due: Record<Lane, QueueItem[]> = { first: [], retry: [] }
+  #waiting: QueueItem[] = []
+  #sortedAtMs = 0
+  #sorts = 0
+
+  /**
+   * Adds an entry, unless the queue has this version or a later one.
+   *
+   * @param dueAtMs overrides the end of the entry's own back-off
+   */
+  add(entry: DeliverableEntry, nowMs: number, dueAtMs: number = entry.nextAttemptAtMs): void {
+    const { key, version, attemptsBegun: attempts, notBeforeMs } = entry
+    // After the clock was set back, the entry's times are corrected by its next delivery.
+    if (getClockSetBackMs(entry, nowMs) > 0) dueAtMs = nowMs
+    else if (version <= (this.items.get(key)?.version ?? 0)) return
+    const expiryMs = getExpiryMs(entry)
+    this.put(nowMs, {
+      key,
+      version,
+      attempts,
+      sinceMs: getWaitingSinceMs(entry),
+      notBeforeMs,
+      expiryMs,
+      hasSendDeadline: entry.state === 'pending' && entry.sendBeforeAtMs !== null,
+      entry: attempts === 0 && this.items.size < MAX_KEPT_ENTRIES ? entry : undefined,
+      dueAtMs,
+      urgentAtMs: Math.min(getLastChanceMs(entry), expiryMs),
+    })
+  }
+
+  /** Adds an item, or replaces the one with its key. */
+  put(nowMs: number, item: QueueItem): void {
+    this.items.set(item.key, item)
+    this.nextUrgentAtMs = Math.min(this.nextUrgentAtMs, item.urgentAtMs)
+    if (item.attempts === 0 && item.dueAtMs <= nowMs) return void this.#due.first.push(item)
+    this.#waiting.push(item)
+    const sortAtMs = Math.min(this.#sortedAtMs, nowMs) + SORT_INTERVAL_MS
+    this.nextDueAtMs = Math.min(this.nextDueAtMs, Math.max(item.dueAtMs, sortAtMs))
+  }
+
+  /** Whether the lane has a due item. */
+  has(lane: Lane): boolean {
+    const due = this.#due[lane]
+    while (due[0] && !this.#isCurrent(due[0])) due.shift()
+    return due.length > 0
+  }
+
+  /** Removes the lane's next item, or else its last one. */
+  take(lane: Lane, isLast: boolean): QueueItem | undefined {
+    for (;;) {
+      const item = isLast ? this.#due[lane].pop() : this.#due[lane].shift()
+      if (!item || this.remove(item)) return item
+    }
+  }
+
+  /** @returns whether the item was in the queue */
+  remove(item: QueueItem): boolean {
+    return this.#isCurrent(item) && this.items.delete(item.key)
+  }
+
+  /**
+   * Moves the items that have become due into their lanes.
+   *
+   * Among retries, the entry with the fewest attempts, which is most likely a good one, alternates with the one that has
+   * waited longest. Entries that were attempted since `changedAtMs` go last.
+   */
+  sort(nowMs: number, changedAtMs: number): void {
+    const waiting = this.#waiting.filter(this.#isCurrent)
+    const retries = this.#due.retry.filter(this.#isCurrent)
+    this.#waiting = []
+    this.#sortedAtMs = nowMs
+    this.nextDueAtMs = Infinity
+    for (const item of waiting) {
+      if (item.attempts > 0 && item.dueAtMs <= nowMs) retries.push(item)
+      else this.put(nowMs, item)
+    }
+    const byWaiting = retries.sort((a, b) => a.sinceMs - b.sinceMs)
+    const byAttempts = byWaiting.filter(({ sinceMs }) => sinceMs < changedAtMs).sort((a, b) => a.attempts - b.attempts)
+    this.#due.retry = this.#sorts++ % 2 ? interleave(byWaiting, byAttempts) : interleave(byAttempts, byWaiting)
+  }
+
+  /** Returns the urgent items, those that were attempted first. Any that stay in the queue are urgent again later. */
+  listUrgent(nowMs: number, againAtMs: number): QueueItem[] {
+    const urgent: QueueItem[] = []
+    this.nextUrgentAtMs = Infinity
+    for (const item of this.items.values()) {
+      if (item.urgentAtMs <= nowMs) {
+        urgent.push(item)
+        item.urgentAtMs = againAtMs
+      }
+      this.nextUrgentAtMs = Math.min(this.nextUrgentAtMs, item.urgentAtMs)
+    }
+    return urgent.sort((a, b) => Math.sign(b.attempts) - Math.sign(a.attempts))
+  }
+
+  readonly #isCurrent = (item: QueueItem): boolean => this.items.get(item.key) === item
+}
+
+/** Takes from both lists in turn. An item that is in both keeps its earlier place. */
+export function interleave<T>(first: readonly T[], second: readonly T[]): T[] {
+  return [...new Set([...first.flatMap((item, index) => [item, second[index] ?? item]), ...second])]
 }

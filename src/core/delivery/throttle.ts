@@ -1,16 +1,16 @@
 /**
- * Throttles background delivery while the server is failing. It has no clock or timers; background.ts applies it.
+ * Slows background delivery down while the server is failing. It has no timers; background.ts applies it, and
  * bench/herd.bench.ts simulates ten thousand such clients against a recovering server.
  *
- * A client has one back-off exponent for its server, not one per entry, so a hundred entries cause no more traffic than
- * one. Failures raise the exponent, and clear responses lower it. Above zero, entries are sent one at a time, with a
- * random delay that doubles with the exponent. At zero, they are still sent one at a time until enough clear responses
- * have arrived in a row. After that, each clear response raises the concurrency by one.
- *
- * Many clients may start at the same moment, after a deploy or when a network returns. So each client also spreads its
- * startup backlog over a few seconds.
+ * First attempts and retries have separate lanes, so that entries that keep failing delay only each other. Each lane has
+ * one back-off for all its entries. A series of failures starts it: entries are then sent one at a time, with a random
+ * delay that each failure doubles and each success halves. A success is any response that ends an entry's delivery.
  */
 import { exponentialMs, fullJitterMs } from '../backoff.ts'
+import type { Attempt } from '../model/entry.ts'
+import { HOUR_MS } from '../model/time.ts'
+import type { Runtime } from '../runtime.ts'
+import { mayBeFaultOfWrite } from './retry-schedule.ts'
 
 export interface ThrottlePolicy {
   /** After the first failure, the delay is random between 0 and twice this. It doubles with each further failure. */
@@ -23,252 +23,183 @@ export interface ThrottlePolicy {
   readonly maxConcurrency: number
 }
 
-/** A background attempt in flight. */
-export interface TrackedAttempt {
-  readonly number: number
-  /** Whether the server was considered healthy (back-off exponent 0) when the attempt began. */
-  readonly wasOpen: boolean
-  /** When the previous attempt of this entry began, in wall time. */
-  readonly previousAtMs: number | undefined
-}
+export type Lane = 'first' | 'retry'
+
+type FailedAttempt = Pick<Attempt, 'beganAtMs' | 'status'>
 
 /**
- * After an outage, requests are sent one at a time until enough clear responses have arrived in a row: this many for
- * each step that the back-off exponent rose, so 8, 16 or at most 24. Clients with a short backlog finish before that.
+ * A lane backs off after this many errors in a row that a bad write can cause, or a third as many other failures. If a
+ * fifth of all writes are bad, that happens once in two million writes.
+ */
+const MAX_STRIKES = 9
+/**
+ * After an outage, requests stay serial for this many successes for each doubling of the delay, so 8, 16 or at most 24.
  * Concurrent requests would overload a server that is still working on timed-out ones. In the benchmark, a maximum of
  * 16 was too low.
  */
-const SERIAL_RESPONSES_PER_STEP = 8
-
-/**
- * The error budget: each clear response earns one credit, a failure costs this many, and a client can save up enough
- * for two failures. The back-off starts only when the credit does not cover a failure. So a healthy server can fail
- * about one request in fifty without triggering it, and an outage is detected by its third failure.
- */
-const FAILURE_COST = 10
-
-/**
- * If one entry fails more often than this while others get through, its further failures do not slow the others down.
- */
-const MAX_SHARED_FAILURES = 2
-
+const SERIAL_SUCCESSES_PER_STEP = 8
 /** Once the delay has reached `capMs`, it takes this many failures to double it again. */
 const FAILURES_PER_SLOW_DOUBLING = 12
 
-/** The maximum number of entries whose failures are counted individually. */
-const MAX_TRACKED_ENTRIES = 1000
-
-/** The maximum random delay before the first attempt after a start or wake-up. */
-const MAX_START_DELAY_MS = 2000
-
-/** The maximum random delay between two entries of a startup backlog. */
-const MAX_GAP_MS = 1000
-
-/** The entries found at startup are sent within roughly this time. The more there are, the shorter the gaps. */
-const SPREAD_MS = 10_000
-
-/**
- * A startup backlog with more entries than this indicates a busy worker. It is not spread out; only its first entry is
- * delayed.
- */
-const MAX_SPREAD_ENTRIES = 250
+class LaneState {
+  /** Zero while the server is healthy. */
+  exponent = 0
+  /** The successes that are needed before concurrency may rise above one. */
+  serialLeft = 0
+  /** A new client has not seen the server work, so its first failure starts the back-off. */
+  strikes: number = MAX_STRIKES
+  concurrency = 1
+  inFlight = 0
+  /** This and the following times are monotonic. */
+  notBeforeMs = 0
+  beganAtMs = 0
+  failedAtMs: number = -Infinity
+}
 
 export class Throttle {
-  /**
-   * The back-off exponent: zero while the server is healthy. Each failure adds 1, or only a fraction once the delay has
-   * reached `capMs`.
-   */
-  exponent = 0
   readonly maxConcurrency: number
-  #begun = 0
-  /**
-   * The results of attempts up to this sequence number are ignored. They were already in flight when another attempt
-   * failed, and one outage should count only once.
-   */
-  #ignoreUpTo = 0
-  #streak = 0
-  /** Consecutive clear responses needed before concurrency may rise above one. */
-  #requiredStreak = 0
-  #concurrency = 1
-  /** Earned by clear responses and spent on failures; see `FAILURE_COST`. */
-  #credit = 0
-  #answeredAtMs = -Infinity
-  /** The startup backlog: its remaining entries, the maximum delay between them, and when spreading ends. */
-  #backlog = 0
-  #gapMs = 0
-  #spreadUntilMs = 0
+  readonly lanes: Readonly<Record<Lane, LaneState>> = { first: new LaneState(), retry: new LaneState() }
+  /** The wall time of the last success. */
+  succeededAtMs = 0
+  #changedAtMs = 0
+  #isServerResponding = true
+  /** Until when the startup backlog is spread, in monotonic time, and the maximum delay between its entries. */
+  #spread = { untilMs: 0, gapMs: 0 }
   readonly #policy: ThrottlePolicy
-  /** The back-off exponents at which the delay reaches `capMs` and `longestMs`. */
-  readonly #capExponent: number
-  readonly #maxExponent: number
-  /** For each key, how often that entry failed while others got through. */
-  readonly #failures = new Map<string, number>()
-  readonly #inFlight = new Map<string, TrackedAttempt>()
+  readonly #runtime: Pick<Runtime, 'nowMs' | 'monotonicMs' | 'random'>
 
-  constructor(policy: ThrottlePolicy) {
-    const toExponent = (ms: number): number => Math.max(1, Math.ceil(Math.log2(ms / Math.max(1, policy.baseMs))))
+  constructor(policy: ThrottlePolicy, runtime: Pick<Runtime, 'nowMs' | 'monotonicMs' | 'random'>) {
     this.#policy = policy
+    this.#runtime = runtime
     this.maxConcurrency = policy.maxConcurrency
-    this.#capExponent = toExponent(policy.capMs)
-    this.#maxExponent = Math.max(this.#capExponent, toExponent(policy.longestMs))
-  }
-
-  /** Whether entries are sent one at a time, with a delay between them. */
-  get isSlow(): boolean {
-    return this.#isFailing || this.isSpreading
-  }
-
-  /** Whether a startup backlog is being spread out. */
-  get isSpreading(): boolean {
-    return this.#backlog > 0
-  }
-
-  /** Whether the server is failing or has only just recovered. */
-  get #isFailing(): boolean {
-    return this.exponent > 0 || this.#streak < this.#requiredStreak
-  }
-
-  /** How many attempts may be in flight now. */
-  get concurrency(): number {
-    return this.isSlow ? 1 : this.#concurrency
   }
 
   /**
-   * Starts to spread the backlog after a start or wake-up. While the server is failing, the outage delays apply
-   * instead.
+   * When the server may last have recovered, in wall time: at a wake-up, a success, or its first own error after other
+   * failures, and at most an hour ago. An entry that was not attempted since then may succeed, whatever the others get.
+   */
+  get changedAtMs(): number {
+    return Math.max(this.#changedAtMs, this.#runtime.nowMs() - HOUR_MS)
+  }
+
+  /** Whether the lane's entries are sent with a delay between them. */
+  isSlow(lane: Lane): boolean {
+    return this.lanes[lane].serialLeft > 0 || this.#runtime.monotonicMs() < this.#spread.untilMs
+  }
+
+  /** How long until the lane may begin an attempt; `Infinity` if it has no free slot. */
+  getWaitMs(lane: Lane): number {
+    const MAX_SERIAL_WAIT_MS = 10_000
+    const own = this.lanes[lane]
+    const other = this.lanes[lane === 'first' ? 'retry' : 'first']
+    if (own.inFlight >= own.concurrency || own.inFlight + other.inFlight >= this.maxConcurrency) return Infinity
+    // While both lanes are serial, they also wait for each other, though not for the timeout of a write that hangs.
+    const freeAtMs = own.serialLeft && other.serialLeft && other.inFlight ? other.beganAtMs + MAX_SERIAL_WAIT_MS : 0
+    return Math.max(0, Math.max(own.notBeforeMs, freeAtMs) - this.#runtime.monotonicMs())
+  }
+
+  /**
+   * Ends the current delay after a start or wake-up. Many clients may start at the same moment, after a deploy or when
+   * a network returns, so each spreads its backlog over about ten seconds.
    *
-   * @param waiting the size of the backlog
-   * @returns the delay before the first attempt, in milliseconds
+   * @returns the delay before the first attempt
    */
-  wake(waiting: number, nowMs: number, random: () => number): number {
-    if (waiting === 0) return 0
-    const firstMs = fullJitterMs(MAX_START_DELAY_MS, random)
-    if (this.#isFailing) return firstMs
-    this.#concurrency = 1
-    this.#backlog = waiting > MAX_SPREAD_ENTRIES ? 0 : waiting
-    this.#gapMs = Math.min(MAX_GAP_MS, (2 * SPREAD_MS) / waiting)
-    this.#spreadUntilMs = nowMs + firstMs + SPREAD_MS
-    return firstMs
+  wake(backlog: number): number {
+    const MAX_START_DELAY_MS = 2000
+    /** A longer backlog is that of a busy worker, and is not spread. */
+    const MAX_SPREAD_ENTRIES = 250
+    const delayMs = backlog > 0 ? fullJitterMs(MAX_START_DELAY_MS, this.#runtime.random) : 0
+    const startAtMs = this.#runtime.monotonicMs() + delayMs
+    const gapMs = Math.min(1000, 20_000 / backlog)
+    this.#spread = { untilMs: backlog > MAX_SPREAD_ENTRIES ? 0 : startAtMs + (backlog * gapMs) / 2, gapMs }
+    this.#changedAtMs = this.#runtime.nowMs()
+    for (const state of Object.values(this.lanes)) state.notBeforeMs = startAtMs
+    return delayMs
   }
 
-  /** Called when no entry of the startup backlog is left to send. */
-  stopSpreading(): void {
-    this.#backlog = 0
+  begin(lane: Lane): void {
+    const nowMs = this.#runtime.monotonicMs()
+    this.lanes[lane].inFlight += 1
+    this.lanes[lane].beganAtMs = nowMs
+    if (nowMs >= this.#spread.untilMs) return
+    const atMs = nowMs + fullJitterMs(this.#spread.gapMs, this.#runtime.random)
+    for (const state of Object.values(this.lanes)) state.notBeforeMs = Math.max(state.notBeforeMs, atMs)
   }
 
-  /**
-   * Records the start of an attempt.
-   *
-   * @param previousAtMs when the entry's previous attempt began
-   */
-  begin(key: string, previousAtMs: number | undefined): void {
-    this.#begun += 1
-    this.#inFlight.set(key, { number: this.#begun, wasOpen: this.exponent === 0, previousAtMs })
+  end(lane: Lane): void {
+    this.lanes[lane].inFlight -= 1
   }
 
-  /**
-   * The failure count for the entry's own back-off, assuming that this attempt fails too. Returns 0 during an outage,
-   * when the throttle delays all entries, and `undefined` if this is not a background attempt.
-   */
-  countFailures(key: string): number | undefined {
-    const begun = this.#inFlight.get(key)
-    return begun && (this.#isEntrySpecific(begun) ? (this.#failures.get(key) ?? 0) + 1 : 0)
-  }
-
-  /** Records the end of an attempt. `none` means that no request was sent. */
-  end(key: string, result: 'failed' | 'answered' | 'none', nowMs: number): void {
-    const begun = this.#inFlight.get(key)
-    this.#inFlight.delete(key)
-    if (!begun || result === 'none') return
-    if (result === 'answered') this.#failures.delete(key)
-    else if (this.#isEntrySpecific(begun)) {
-      const failures = (this.#failures.get(key) ?? 0) + 1
-      // Bound the memory use by starting over. The forgotten entries are then retried a little more often.
-      if (this.#failures.size >= MAX_TRACKED_ENTRIES) this.#failures.clear()
-      this.#failures.set(key, failures)
-      if (failures > MAX_SHARED_FAILURES) return
-    }
-    if (begun.number > this.#ignoreUpTo) this.recordResult(result, nowMs)
-  }
-
-  /** Updates the throttle with the result of an attempt by any client on this journal. */
-  recordResult(result: 'failed' | 'answered', nowMs: number): void {
-    if (result === 'failed') {
-      this.#ignoreUpTo = this.#begun
-      if (!this.#isFailing && this.#credit >= FAILURE_COST) {
-        this.#credit -= FAILURE_COST
-        this.#concurrency = Math.ceil(this.#concurrency / 2)
-        return
+  /** @param beganAtMs when the attempt began, in wall time */
+  recordSuccess(beganAtMs: number): void {
+    const { baseMs, capMs } = this.#policy
+    this.#changedAtMs = this.succeededAtMs = this.#runtime.nowMs()
+    this.#isServerResponding = true
+    let chance: number | undefined
+    for (const state of Object.values(this.lanes)) {
+      if (this.#isStale(state, beganAtMs)) continue
+      state.strikes = 0
+      state.exponent = Math.max(0, Math.min(Math.floor(state.exponent), this.#toExponent(capMs)) - 1)
+      if (state.serialLeft > 0) {
+        state.serialLeft -= 1
+        chance ??= this.#runtime.random()
+        this.#delay(state, chance * (state.serialLeft > 0 ? exponentialMs(baseMs, state.exponent, capMs) : 0))
       }
-      this.#backlog = 0
-      this.#credit = 0
-      this.#streak = 0
-      this.#concurrency = 1
-      this.exponent = Math.min(
-        this.#maxExponent,
-        this.exponent + (this.exponent < this.#capExponent ? 1 : 1 / FAILURES_PER_SLOW_DOUBLING),
-      )
-      this.#requiredStreak = Math.max(
-        this.#requiredStreak,
-        SERIAL_RESPONSES_PER_STEP * Math.min(3, Math.ceil(this.exponent)),
-      )
-      return
+      // Retries get half the slots at most, because each may hang until its timeout.
+      const maxConcurrency = state === this.lanes.first ? this.maxConcurrency : Math.max(1, this.maxConcurrency >> 1)
+      if (state.serialLeft === 0) state.concurrency = Math.min(maxConcurrency, state.concurrency + 1)
     }
-    this.#answeredAtMs = nowMs
-    this.exponent = Math.max(0, Math.min(Math.floor(this.exponent), this.#capExponent) - 1)
-    this.#streak += 1
-    this.#backlog = nowMs < this.#spreadUntilMs ? Math.max(0, this.#backlog - 1) : 0
-    if (this.#isFailing) return
-    this.#requiredStreak = 0
-    this.#credit = Math.min(2 * FAILURE_COST, this.#credit + 1)
-    this.#concurrency = Math.min(this.maxConcurrency, this.#concurrency + 1)
   }
 
-  /**
-   * The delay before the next entry, in milliseconds.
-   *
-   * @param isCapped whether to stay within `capMs` even in a long outage
-   */
-  waitMs(random: () => number, isCapped = false): number {
-    if (!this.#isFailing) return this.isSpreading ? fullJitterMs(this.#gapMs, random) : 0
+  /** @param previous the entry's attempt before this one, if there was one */
+  recordFailure({ beganAtMs, status }: FailedAttempt, previous?: FailedAttempt): void {
     const { baseMs, capMs, longestMs } = this.#policy
-    const exponent = Math.floor(this.exponent)
-    const maxMs = exponent > this.#capExponent && !isCapped ? longestMs : capMs
-    return fullJitterMs(exponentialMs(baseMs, exponent, maxMs), random)
+    const { first, retry } = this.lanes
+    const isResponding = mayBeFaultOfWrite(status)
+    if (isResponding && !this.#isServerResponding) this.#changedAtMs = beganAtMs
+    this.#isServerResponding = isResponding
+    // Early in a recovery, an error that a bad write or an overload may cause is more likely a sign of overload.
+    const isRecovering = first.serialLeft > SERIAL_SUCCESSES_PER_STEP
+    const isGatewayBusy =
+      isRecovering && (status === 502 || status === 504) && (!previous || previous.status === status)
+    const mayBeOwn = isResponding && !isGatewayBusy
+    // A retry slows first attempts only if the server asks for that, and is not taking other writes as usual.
+    const isOfAll = previous
+      ? (status === 429 || status === 503) && (isRecovering || previous.beganAtMs >= this.succeededAtMs)
+      : !mayBeOwn
+    // After a change, each entry gets one retry that does not count, so that good ones are found among the bad.
+    const isFree = mayBeOwn && previous !== undefined && previous.beganAtMs < this.changedAtMs
+    // While the server responds, the next write that was never sent may be a good one.
+    const maxMs = isResponding && !previous ? capMs : longestMs
+    const chance = this.#runtime.random()
+    for (const state of isOfAll ? [first, retry] : [previous ? retry : first]) {
+      if (isFree || this.#isStale(state, beganAtMs)) continue
+      if (!mayBeOwn) state.concurrency = Math.ceil(state.concurrency / 2)
+      state.strikes += mayBeOwn ? 1 : state.serialLeft > 0 ? MAX_STRIKES : MAX_STRIKES / 3
+      if (state.strikes < MAX_STRIKES) continue
+      const capExponent = this.#toExponent(capMs)
+      const step = state.exponent < capExponent ? 1 : 1 / FAILURES_PER_SLOW_DOUBLING
+      state.exponent = Math.min(this.#toExponent(maxMs), state.exponent + step)
+      state.serialLeft = Math.max(state.serialLeft, SERIAL_SUCCESSES_PER_STEP * Math.min(3, Math.ceil(state.exponent)))
+      state.concurrency = 1
+      state.failedAtMs = this.#runtime.monotonicMs()
+      const exponent = Math.floor(state.exponent)
+      this.#delay(state, chance * exponentialMs(baseMs, exponent, exponent > capExponent ? maxMs : capMs))
+    }
   }
 
-  /**
-   * Whether the failure is specific to this entry: the server was healthy, or has responded to others since the entry's
-   * last attempt.
-   */
-  #isEntrySpecific({ wasOpen, previousAtMs }: TrackedAttempt): boolean {
-    return wasOpen || (previousAtMs !== undefined && this.#answeredAtMs > previousAtMs)
+  /** Whether the attempt was already in flight at the lane's last failure. One outage should count only once. */
+  #isStale({ failedAtMs }: LaneState, beganAtMs: number): boolean {
+    // One millisecond allows for the rounding of wall times.
+    return this.#runtime.nowMs() - beganAtMs > this.#runtime.monotonicMs() - failedAtMs + 1
   }
-}
 
-export interface QueueItem {
-  readonly key: string
-  /** The entry may have taken effect, so it must be retried before the server forgets its key. */
-  readonly isInDoubt: boolean
-  /** When its last attempt began, in wall time; 0 if there was none. */
-  readonly sinceMs: number
-  /** How far its last attempt got: 2 for the server's own 5xx, 1 for a gateway's (502 to 504), and otherwise 0. */
-  readonly errorDepth?: number
-}
+  #delay(state: LaneState, ms: number): void {
+    state.notBeforeMs = this.#runtime.monotonicMs() + Math.floor(ms)
+  }
 
-/**
- * Returns the first `maxCount` entries in send order. Entries that may already have taken effect (`isInDoubt`) have
- * priority, because they must be retried before their idempotency keys expire. They alternate with the other entries,
- * which would otherwise starve behind entries that always fail. Within each group, the least recently tried entry goes
- * first.
- */
-export function orderQueue(items: readonly QueueItem[], maxCount: number): QueueItem[] {
-  const sorted = [...items].sort((a, b) => Number(b.isInDoubt) - Number(a.isInDoubt) || a.sinceMs - b.sinceMs)
-  const others = sorted.filter(({ isInDoubt }) => !isInDoubt)
-  return interleave(sorted, others).slice(0, maxCount)
-}
-
-/** Takes from both lists in turn. An item that is in both keeps its earlier place. */
-export function interleave<T>(first: readonly T[], second: readonly T[]): T[] {
-  return [...new Set([...first.flatMap((item, index) => [item, second[index] ?? item]), ...second])]
+  /** The back-off exponent at which the delay reaches `ms`. */
+  #toExponent(ms: number): number {
+    return Math.max(1, Math.ceil(Math.log2(ms / this.#policy.baseMs)))
+  }
 }

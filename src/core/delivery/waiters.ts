@@ -34,6 +34,8 @@ export interface DeliveryResult {
   readonly heardReceiver: boolean
   /** The pause for dead networks has held the entry back. */
   readonly isHeld?: boolean
+  /** The scope has no credentials, so nothing was sent. */
+  readonly lacksCredentials?: boolean
   /** The entry had to wait for its due time, another client or the network, and this caller does not wait. */
   readonly isBlocked?: boolean
   /** Set if the last attempt failed in a way that calls retry: when that retry is due, in monotonic time. */

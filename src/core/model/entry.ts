@@ -302,6 +302,11 @@ export function isDeliverable(entry: JournalEntry): entry is DeliverableEntry {
   return entry.state === 'pending' || entry.state === 'sending'
 }
 
+/** Whether delivery has ended with a clear response. A write without a key also ends without one. */
+export function isSettledByResponse(entry: JournalEntry): boolean {
+  return !isDeliverable(entry) && entry.attempts.at(-1)?.result !== 'unclear'
+}
+
 export function isFinal(entry: JournalEntry): entry is SucceededEntry | RejectedEntry | CanceledEntry {
   return entry.state === 'succeeded' || entry.state === 'rejected' || entry.state === 'canceled'
 }

@@ -254,7 +254,7 @@ test('each start() delivers the stored entries, and its returned function stops 
   expect(vi.getTimerCount()).toBe(0)
   receiver.faults.clear()
   const later = billing.start()
-  await pass(1000)
+  await pass(2001)
   expect(receiver.ledger.effects).toHaveLength(1)
   later()
 })

@@ -132,8 +132,8 @@ describe.each([
       await pass(DAY_MS / 4)
     }
     const { pending = 0 } = await device.countStates()
-    // A write without a key that got no response at all cannot be retried, so the next one tests the network.
-    const extra = name.includes('offline page') && !dialect.takesKey('usage') ? 1 : 0
+    // These writes get no response at all, so the first response to a probe is worth a test write.
+    const extra = name.includes('offline page') ? 1 : 0
     expect(16 - pending).toBe(4 + extra)
     device.network = device.working
     await device.use(0)
@@ -153,15 +153,54 @@ describe.each([
   )
 })
 
-test('a write that always fails holds up the others for five minutes', async () => {
+test('a write that always fails does not hold up the others', async () => {
   const device = setUpDevice(failing, { dialect: standard({ keyRetentionMs: 30 * DAY_MS }) })
   const broken = `trip-${trips + 1}`
   await device.use(1)
   const key = (await device.launch().find({ kind: 'usage', operationId: broken }))?.key
   device.network = (input, init) =>
     (new Headers(init.headers).get('idempotency-key') === key ? failing : device.working)(input, init)
-  await device.use(3)
+  await device.use(3, 15_000)
   expect(await device.countStates()).toEqual({ sending: 1, succeeded: 3 })
+})
+
+test.each([
+  ['fails like a dead network', failing],
+  ['gets a 504', DEAD_NETWORKS['a service worker hides behind 504']!],
+])('a meter that always %s delays no other by a minute', async (_name, broken) => {
+  const device = setUpDevice((input, init) =>
+    (JSON.stringify([init.body]).includes('photos') ? broken : device.working)(input, init),
+  )
+  for (let launch = 1; launch <= 3; launch += 1) {
+    const billing = device.launch()
+    billing.start()
+    for (let n = 0; n < 21; n += 1) {
+      const meter = n === 10 ? 'visits' : 'photos'
+      await billing.recordUsage({ meter, quantity: 1 }, { operationId: `${launch}-${n}`, background: true })
+    }
+    await pass(MINUTE_MS)
+    expect(device.ledger.effects).toHaveLength(launch)
+    await settled(billing.close())
+    await pass(8 * HOUR_MS)
+  }
+})
+
+test.each(Object.entries(DEAD_NETWORKS))(
+  'ten launches a day on a network that %s risk one write',
+  async (_, network) => {
+    const device = setUpDevice(network)
+    for (let launch = 0; launch < 10; launch += 1) {
+      await device.use(1, 45_000)
+      await pass(HOUR_MS)
+    }
+    expect(await device.countStates()).toEqual({ sending: 1, pending: 9 })
+  },
+)
+
+test('a portal that responds to probes with 405 costs one write every five minutes at most', async () => {
+  const device = setUpDevice(async (_input, { method }) => portalPage(method === 'POST' ? 200 : 405))
+  await device.use(10, 4 * MINUTE_MS)
+  expect(await device.countStates()).toEqual({ sending: 2, pending: 8 })
 })
 
 describe.each(['device', 'server'])('on a %s, a write that always hangs', (place) => {
@@ -193,10 +232,10 @@ describe('held charges without a key, after a portal page', () => {
     return { device, billing }
   }
 
-  test('end as never sent while the portal is there', async () => {
+  test('end as never sent while the portal is there, except for one test write', async () => {
     const { device, billing } = await setUpHeld()
     await pass(HOUR_MS)
-    expect(await device.countStates()).toEqual({ unknown: 1, canceled: 3 })
+    expect(await device.countStates()).toEqual({ unknown: 2, canceled: 2 })
     await settled(billing.close())
   })
 
@@ -438,6 +477,32 @@ describe('a backend worker', () => {
     }
     device.network = device.working
     expect(await settled(device.launch().resume())).toMatchObject({ succeeded: 11 })
+  })
+
+  test('sends a queued charge after a network failure, because waiting would not extend its deadline', async () => {
+    const device = setUpDevice((input, init) =>
+      ((init.body as string).includes('bad') ? failing : device.working)(input, init),
+    )
+    const billing = device.launch()
+    await settled(billing.recordUsage({ meter: 'bad', quantity: 1 }, { operationId: 'bad' }))
+    await billing.charge(coffee, { operationId: 'order-1', background: true })
+    await pass(5000)
+    expect(device.ledger.effects).toHaveLength(1)
+    await settled(billing.close())
+  })
+
+  test('does not hold writes back after a 504', async () => {
+    const device = setUpDevice(async () => new Response(null, { status: 504 }))
+    await device.use(3, MINUTE_MS)
+    expect(await device.countStates()).toEqual({ sending: 3 })
+  })
+
+  test('holds writes back at the fourth failure if the server has just responded', async () => {
+    const device = setUpDevice((input, init) => (device.requests.length > 1 ? failing : device.working)(input, init))
+    await device.use(11, 2 * MINUTE_MS)
+    const { succeeded, sending = 0 } = await device.countStates()
+    // Two are in flight at first.
+    expect([succeeded, sending >= 4 && sending <= 5]).toEqual([1, true])
   })
 
   test('releases the held writes in the same pass when a retry gets a response', async () => {

@@ -2,7 +2,12 @@
 import { describe, expect, test } from 'vitest'
 import { getKeyWindowMs } from '../../../src/core/receiver/key-window.ts'
 import { standard } from '../../../src/core/receiver/standard.ts'
-import { backoffMs, maxCallDurationMs, scheduleRetry } from '../../../src/core/delivery/retry-schedule.ts'
+import {
+  backgroundDelayMs,
+  backoffMs,
+  maxCallDurationMs,
+  scheduleRetry,
+} from '../../../src/core/delivery/retry-schedule.ts'
 import type { AttemptReport, RetryPolicy, RetrySchedule } from '../../../src/core/delivery/retry-schedule.ts'
 import type { JournalEntry } from '../../../src/core/model/entry.ts'
 import type { Verdict } from '../../../src/core/model/verdict.ts'
@@ -90,11 +95,30 @@ describe('back-off', () => {
     }
   })
 
-  test('grows per attempt within a call, and per stored failure in the background', () => {
+  test('grows per attempt within a call', () => {
     const verdict = unclear()
-    const { byCall, byBackground } = step(verdict, { entry: entryAfter(verdict, 20), attemptsMade: 2 })
+    const { byCall } = step(verdict, { entry: entryAfter(verdict, 20), attemptsMade: 2 })
     expect(byCall).toEqual({ nextAttemptAtMs: NOW_MS + 1000, notBeforeMs: 0 })
-    expect(byBackground(20)).toEqual({ nextAttemptAtMs: NOW_MS + 300_000, notBeforeMs: 0 })
+  })
+})
+
+describe("an entry's own back-off in the background", () => {
+  const repeat = (status: number | undefined, times: number) => Array.from({ length: times }, () => status)
+
+  test.each([
+    ['starts at the base delay', [500], HOUR_MS, true, 500],
+    ['triples with each failure', repeat(500, 4), HOUR_MS, true, 13_500],
+    ['grows to an hour', repeat(500, 20), 5 * HOUR_MS, true, HOUR_MS],
+    ["stays within twice the entry's age", repeat(500, 20), 60_000, true, 120_000],
+    ['starts again after another kind of failure', [...repeat(503, 20), 500], HOUR_MS, true, 500],
+    ['grows to five minutes without a response', repeat(undefined, 20), HOUR_MS, true, 300_000],
+    ['stays short in an outage', repeat(500, 20), HOUR_MS, false, 10_000],
+    ['stays short while the server is overloaded', repeat(503, 20), HOUR_MS, true, 10_000],
+  ])('%s', (_name, statuses, ageMs, isServerUp, maxMs) => {
+    const attempts = statuses.map((status, index) => ({ number: index + 1, beganAtMs: 1, ...(status && { status }) }))
+    const getDelayMs = (chance: number): number =>
+      backgroundDelayMs({ attempts, namedAtMs: 0 }, ageMs, isServerUp ? ageMs : 0, 500, () => chance)
+    expect([getDelayMs(0), getDelayMs(1)]).toEqual([maxMs / 2, maxMs])
   })
 })
 

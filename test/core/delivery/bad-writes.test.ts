@@ -1,0 +1,177 @@
+/** Writes that keep failing, and scopes without credentials, cost only themselves. */
+import { createBillingClient, memoryJournal } from 'billonce'
+import type { BillingClient, BillingClientOptions } from 'billonce'
+import { meter } from 'billonce/meter'
+import { createTenants } from 'billonce/tenants'
+import { stall, status } from 'billonce/testing'
+import { describe, expect, test } from 'vitest'
+import { HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
+import { BASE_URL, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import type { World } from '../../support/world.ts'
+import { interceptJournal } from './fault-injection.ts'
+
+virtualTime()
+
+const isBroken = { when: ({ body }: { body: string }) => body.includes('broken') }
+const unreachable = { retry: { maxAttempts: 1 }, fetch: () => Promise.reject(new TypeError('fetch failed')) }
+const signedOut = { credentials: () => Promise.reject(new Error('Signed out.')) }
+
+let jobs = 0
+async function record(billing: BillingClient, name: string, count: number, background = false): Promise<void> {
+  const calls = Array.from({ length: count }, () =>
+    billing.recordUsage({ meter: name, quantity: 1 }, { operationId: `job-${++jobs}`, background }),
+  )
+  await settled(Promise.all(calls))
+}
+
+/** Leaves entries in the journal, as a process would that has ended. */
+async function leave(world: World, options: Partial<BillingClientOptions>, name: string, count: number): Promise<void> {
+  const billing = world.another(options)
+  await record(billing, name, count)
+  await settled(billing.close())
+  await pass(1000)
+}
+
+describe('with start()', () => {
+  test.each([500, 502, 504])('finds the good writes of an outage among 200 that get a %i', async (code) => {
+    const world = setUp({ receiver: { latencyMs: 50 } })
+    const { billing, receiver } = world
+    for (const name of ['broken', 'good', 'broken']) await leave(world, unreachable, name, name === 'good' ? 3 : 100)
+    receiver.faults.add(status(503))
+    billing.start()
+    await pass(HOUR_MS)
+    receiver.faults.clear()
+    receiver.faults.add(status(code, isBroken))
+    await pass(6 * MINUTE_MS)
+    expect(receiver.ledger.effects).toHaveLength(3)
+  })
+
+  test('retries a good write ahead of many that hang', async () => {
+    const world = setUp({ receiver: { faults: [stall(isBroken)] } })
+    const { billing, receiver } = world
+    await leave(world, { ...unreachable, retry: { maxAttempts: 3 } }, 'broken', 100)
+    billing.start()
+    await pass(5000)
+    receiver.faults.add(status(500, { attempt: 1 }))
+    await record(billing, 'good', 1, true)
+    await pass(80_000)
+    expect(receiver.ledger.requests.filter(({ body }) => body.includes('good'))).toHaveLength(2)
+  })
+
+  test('sends a good write that follows a burst of bad ones', async () => {
+    const { billing, receiver } = setUp({ receiver: { faults: [status(500, isBroken)] } })
+    billing.start()
+    await record(billing, 'broken', 200, true)
+    await pass(20 * MINUTE_MS)
+    await settled(meter(billing, 'good', { flushAt: 1 }).add(1))
+    await pass(31_000)
+    expect(receiver.ledger.effects).toHaveLength(1)
+  })
+
+  test('reads the journal at its polls, and not for each retry', async () => {
+    let lists = 0
+    const journal = interceptJournal(memoryJournal(), ({ method }, run) => {
+      if (method === 'listDeliverable') lists += 1
+      return run()
+    })
+    const { billing } = setUp({ journal, receiver: { faults: [status(500, isBroken)] } })
+    billing.start()
+    for (let second = 0; second < 120; second += 1) {
+      await record(billing, second % 4 ? 'good' : 'broken', 1, true)
+      await pass(1000)
+    }
+    expect(lists).toBeLessThanOrEqual(5)
+  })
+
+  test('retries a write that has backed off for long once more before its key expires', async () => {
+    const { billing, receiver } = setUp({ receiver: { faults: [status(500, isBroken)] } })
+    billing.start()
+    await record(billing, 'broken', 1, true)
+    for (let quarter = 0; quarter < 91; quarter += 1) {
+      await record(billing, 'good', 1)
+      await pass(15 * MINUTE_MS)
+    }
+    await pass(13 * MINUTE_MS)
+    receiver.faults.clear()
+    await pass(2 * MINUTE_MS)
+    expect(receiver.ledger.effects).toHaveLength(92)
+  })
+})
+
+describe('a cron job', () => {
+  test.each([
+    ['get a 500', status(500, isBroken)],
+    ['hang', stall(isBroken)],
+  ])('with time for the new writes sends them ahead of old ones that %s', async (_name, fault) => {
+    const world = setUp({ receiver: { latencyMs: 500, faults: [fault] } })
+    await leave(world, unreachable, 'broken', 100)
+    await leave(world, signedOut, 'good', 24)
+    await settled(world.another().resume({ timeLimitMs: 1800 }))
+    expect(world.receiver.ledger.effects).toHaveLength(24)
+  })
+
+  test('retries a write that is running out of time ahead of a backlog', async () => {
+    const world = setUp({ receiver: { latencyMs: 500 } })
+    await leave(world, unreachable, 'uncertain', 1)
+    await pass(12 * HOUR_MS)
+    await leave(world, signedOut, 'good', 24)
+    await settled(world.another().resume({ timeLimitMs: 800 }))
+    expect(world.receiver.ledger.requests[0]?.body).toContain('uncertain')
+  })
+
+  test('makes one attempt a pass for a write that keeps failing', async () => {
+    const world = setUp({ receiver: { faults: [status(500)] } })
+    await leave(world, { retry: { maxAttempts: 10, baseDelayMs: 0 } }, 'broken', 1)
+    await settled(world.another().resume())
+    expect(world.receiver.ledger.requests).toHaveLength(11)
+  })
+})
+
+describe.each(['client', 'tenants'])('a %s without credentials', (kind) => {
+  async function setUpBacklog() {
+    const world = setUp()
+    await leave(world, signedOut, 'tokens', 100)
+    const provider = { calls: 0, hasKey: false }
+    const options = {
+      baseUrl: BASE_URL,
+      journal: world.journal,
+      fetch: world.receiver.fetch,
+      credentials({ scope }: { scope: string }) {
+        provider.calls += 1
+        if (!provider.hasKey) throw new Error('Unknown tenant.')
+        return { scope, headers: {} }
+      },
+    }
+    const billing = kind === 'client' ? createBillingClient({ ...options, scope: SCOPE }) : createTenants(options)
+    const client = 'client' in billing ? billing.client(SCOPE) : billing
+    return { billing, client, provider, ledger: world.receiver.ledger }
+  }
+
+  test('asks once for all entries, backs off, and sends them within five minutes of getting a key', async () => {
+    const { billing, ledger, provider } = await setUpBacklog()
+    billing.start()
+    await pass(HOUR_MS)
+    expect(provider.calls).toBeLessThan(25)
+    provider.hasKey = true
+    await pass(5 * MINUTE_MS + 15_000)
+    expect(ledger.effects).toHaveLength(100)
+    await settled(billing.close())
+  })
+
+  test.each([true, false])('sends them as soon as a new write finds a key (background: %s)', async (background) => {
+    const { billing, client, ledger, provider } = await setUpBacklog()
+    billing.start()
+    await pass(HOUR_MS)
+    provider.hasKey = true
+    await record(client, 'tokens', 1, background)
+    await pass(45_000)
+    expect(ledger.effects).toHaveLength(101)
+    await settled(billing.close())
+  })
+
+  test('stops asking in a pass of resume()', async () => {
+    const { billing, provider } = await setUpBacklog()
+    expect(await settled(billing.resume())).toMatchObject({ total: 100, waiting: 100 })
+    expect(provider.calls).toBeLessThanOrEqual(10)
+  })
+})
