@@ -11,13 +11,14 @@ export const RUN_EVERY_MS: number = 10 * MINUTE_MS
 const CONCURRENCY = 8
 const SEND_CHARGE_BEFORE_MS = HOUR_MS
 const WINDOW_MARGIN_MS = HOUR_MS
-/** The longest back-off of `start()`, plus a lease and a poll. */
-const MAX_BACKOFF_MS = 8 * MINUTE_MS
+/** How long `start()` may need after an outage: its longest delay, a lease, and the recovery. */
+const MAX_RECOVERY_MS = 10 * MINUTE_MS
 
 /** @returns one sentence per violation; the words before the colon name the invariant */
 export function findViolations(world: World): string[] {
   return [
     ...[...world.writes.values()].flatMap((write) => checkWrite(world, write) ?? []),
+    ...checkDelays(world),
     ...checkPasses(world),
     ...checkOutages(world),
     ...checkCalls(world),
@@ -29,18 +30,50 @@ export function findViolations(world: World): string[] {
  * cannot show that the network works again. That device risks one write a day.
  */
 export function getMaxDelayMs({ plan, writes, periods }: World): { usualMs: number; atWorstMs: number } {
-  const { cut, keyRetentionMs, platform, runner, signsBody, tenants } = plan.setting
-  // A write whose connection is always reset looks like a dead network, and may use up a turn.
-  const resets = [...writes.values()].filter(({ poison }) => poison === 'reset').length
+  const { cut, platform, runner, signsBody, tenants } = plan.setting
   // A kill loses the responses to the requests in flight, and each tenant has its own.
   const perPass = Math.max(4, 20 - CONCURRENCY * tenants)
-  const passes = 2 + resets + (cut ? Math.ceil(writes.size / perPass) : 0)
-  // While attempts fail, `start()` sends one at a time, up to 30 s apart.
-  const queueMs = [...writes.values()].reduce((sum, { poison }) => sum + (poison ? 30_000 : 5000), 0)
-  const usualMs = runner === 'start' ? (1 + resets) * MAX_BACKOFF_MS + queueMs : passes * RUN_EVERY_MS
-  const metPortal = periods.some(({ network }) => network === 'portal' || network === 'redirect')
-  const isBlind = platform === 'device' && (signsBody || metPortal || resets > 0 || keyRetentionMs === 0)
-  return { usualMs, atWorstMs: isBlind ? (1 + resets) * DAY_MS + usualMs : usualMs }
+  const passes = 3 + (cut ? Math.ceil(writes.size / perPass) : 0)
+  // If an outage responds as the bad writes do, nothing shows its end. Then each write is retried once an hour.
+  const isMasked =
+    periods.some(({ network }) => network === 500 || network === 504) &&
+    [...writes.values()].some(({ poison }) => typeof poison === 'number')
+  const usualMs = runner === 'start' ? MAX_RECOVERY_MS + (isMasked ? HOUR_MS : 0) : passes * RUN_EVERY_MS
+  const isBlind = platform === 'device' && signsBody
+  return { usualMs, atWorstMs: isBlind ? DAY_MS + usualMs : usualMs }
+}
+
+export function looksLikeDeadNetwork({ poison }: Write): boolean {
+  return poison === 'reset' || poison === 'hang' || poison === 504
+}
+
+/**
+ * A bad write costs only itself. While everything else works, `start()` bills 99 % of the good writes within a minute,
+ * and all within five. With local IDs, a write that gets no response may hold the others for six.
+ */
+function checkDelays({ plan, writes, periods, line }: World): string[] {
+  const { operationIds, platform, runner, signsBody } = plan.setting
+  if (runner !== 'start' || (platform === 'device' && signsBody)) return []
+  const faults = periods.filter(
+    ({ network, credentials, journalMs, isRunning, fromMs, untilMs }) =>
+      fromMs < untilMs && (network !== 'up' || credentials !== 'valid' || journalMs > 0 || !isRunning),
+  )
+  const all = [...writes.values()]
+  const delays = all.flatMap(({ poison, calledAtMs, billedAtMs, entry }) => {
+    const untilMs = Math.min(billedAtMs ?? line.nowMs, calledAtMs + 7 * MINUTE_MS)
+    const metFault = faults.some((fault) => fault.fromMs < untilMs && fault.untilMs + MAX_RECOVERY_MS > calledAtMs)
+    // Without a key, an error by chance is the end.
+    return poison || metFault || entry?.state === 'unknown' ? [] : [untilMs - calledAtMs]
+  })
+  const mayBeHeld = operationIds === 'local' && all.some(({ poison }) => poison === 'reset' || poison === 'hang')
+  const maxMinutes = mayBeHeld ? 6 : 5
+  const countOver = (minutes: number): number => delays.filter((ms) => ms > minutes * MINUTE_MS).length
+  // One write in a hundred says nothing about a handful.
+  const isSlow = delays.length >= 100 && countOver(1) > delays.length / 100
+  if (!isSlow && countOver(maxMinutes) === 0) return []
+  return [
+    `Delayed: of ${delays.length} good writes, ${countOver(1)} took over a minute, ${countOver(maxMinutes)} over ${maxMinutes}.`,
+  ]
 }
 
 function checkWrite(world: World, write: Write): string | undefined {
@@ -67,9 +100,9 @@ function isExplained(world: World, write: Write): boolean {
   if (keyRetentionMs === 0 && uncertainSinceMs !== undefined) return true
 
   const { usualMs, atWorstMs } = getMaxDelayMs(world)
-  const hasResets = [...world.writes.values()].some(({ poison }) => poison === 'reset')
+  const hasResets = [...world.writes.values()].some(looksLikeDeadNetwork)
   /** Whether the network was in one of these states for long enough, with credentials and a running process. */
-  const hadChance = (untilMs: number, networks: readonly string[], neededMs = atWorstMs): boolean => {
+  const hadChance = (untilMs: number, networks: readonly Period['network'][], neededMs = atWorstMs): boolean => {
     const isGood = ({ network, credentials, isRunning }: Period): boolean =>
       isRunning && networks.includes(network) && (credentials === 'valid' || write.tenant > 0)
     let sinceMs = calledAtMs
@@ -124,7 +157,7 @@ function checkPasses(world: World): string[] {
     const firstRetry = sent.findIndex((write, at) => sent.indexOf(write) < at)
     // Requests that run side by side may overtake each other. A pause may hold back writes that were never sent.
     const late = sent.slice(firstRetry + CONCURRENCY).find((write) => sent.indexOf(write) >= firstRetry + CONCURRENCY)
-    if (isHealthy && firstRetry >= 0 && late && due.includes(late) && !sent.some(({ poison }) => poison === 'reset'))
+    if (isHealthy && firstRetry >= 0 && late && due.includes(late) && !sent.some(looksLikeDeadNetwork))
       broken.push(`Unfair: ${title} retried ${sent[firstRetry]?.id} long before it tried ${late.id}.`)
   }
   return broken
@@ -145,7 +178,9 @@ function checkOutages(world: World): string[] {
     const durationMs = untilMs - noticedAtMs
     const title = `${Math.round(durationMs / MINUTE_MS)} minutes of a ${network} network`
     const calls = [...world.writes.values()].filter(({ calledAtMs }) => calledAtMs >= fromMs && calledAtMs < untilMs)
-    if (runner === 'start' && later.length > tenants * (30 + Math.max(0, durationMs) / MINUTE_MS) + calls.length)
+    // A 500 or 504 may be the write's own, so each write may be tried for it once.
+    const own = network === 500 || network === 504 ? world.writes.size : calls.length
+    if (runner === 'start' && later.length > tenants * (30 + Math.max(0, durationMs) / MINUTE_MS) + own)
       broken.push(`Costly outage: ${later.length} requests in ${title}.`)
 
     // A write with a deadline may be attempted before it ends.
@@ -160,7 +195,7 @@ function checkOutages(world: World): string[] {
     // A server process with no uncertain write to retry lets one through each time.
     const isLimited =
       platform === 'device' ? isAnswered || network !== 'lossy' : keyRetentionMs > 0 && network !== 'refused'
-    if (isLimited && risked.length > Math.max(0, allowed))
+    if (isLimited && typeof network === 'string' && risked.length > Math.max(0, allowed))
       broken.push(`No pause: ${risked.length} new writes were sent in ${title}.`)
   }
   return broken

@@ -13,8 +13,15 @@ export const DAY_MS: number = 24 * HOUR_MS
  * - `silent`: requests time out without reaching the server.
  * - `lossy`: requests arrive, and their responses are lost.
  * - `portal`, `redirect`: something else responds to every request, with a 200 page or a redirect to a login.
+ * - a status: the server or its gateway responds with it to every request.
  */
-export const NETWORK_STATES = ['up', 'refused', 'silent', 'lossy', 'portal', 'redirect'] as const
+export const NETWORK_STATES = ['up', 'refused', 'silent', 'lossy', 'portal', 'redirect', 429, 500, 503, 504] as const
+
+/**
+ * Why a write never succeeds: it gets this status, its connection is reset, it hangs until the timeout, or it belongs
+ * to a tenant of its own, for which the credentials provider hangs.
+ */
+export type Poison = 500 | 502 | 504 | 'reset' | 'hang' | 'no-credentials'
 
 /**
  * How a cron run ends early: the host kills it after `limit` requests or milliseconds, its `fetch` throws after `limit`
@@ -33,6 +40,8 @@ export interface Setting {
   readonly signsBody: boolean
   /** `timer` calls `resume()` in one long-lived process, `cron` in a new process each time. */
   readonly runner: 'start' | 'timer' | 'cron'
+  /** The number of long-lived processes on the journal, which take turns with the writes. The default is 1. */
+  readonly workers?: number
   readonly cut?: { readonly by: (typeof CUTS)[number]; readonly limit: number }
 }
 
@@ -43,9 +52,11 @@ export interface Conditions {
   /** The duration of one journal statement. */
   readonly journalMs: number
   readonly isRunning: boolean
+  /** The share of requests that get a 500, 502 or 504 by chance. */
+  readonly errorRate: number
 }
 
-export const HEALTHY: Conditions = { network: 'up', credentials: 'valid', journalMs: 0, isRunning: true }
+export const HEALTHY: Conditions = { network: 'up', credentials: 'valid', journalMs: 0, isRunning: true, errorRate: 0 }
 
 export interface WriteStep {
   readonly do: 'write'
@@ -53,15 +64,23 @@ export interface WriteStep {
   readonly kind: 'usage' | 'charge'
   readonly tenant: number
   readonly background: boolean
-  /**
-   * Why these writes never succeed: the server responds with 500 or resets the connection, or each belongs to a tenant
-   * of its own, for which the credentials provider hangs.
-   */
-  readonly poison?: '500' | 'reset' | 'no-credentials'
+  readonly poison?: Poison | undefined
+}
+
+/** Usage events at a steady rate. The step ends with the last one. */
+export interface FlowStep {
+  readonly do: 'flow'
+  readonly ms: number
+  readonly everyMs: number
+  readonly background: boolean
+  /** The share of the writes that have the `poison`. */
+  readonly badShare: number
+  readonly poison: Poison
 }
 
 export type Step =
   | WriteStep
+  | FlowStep
   | ({ readonly do: 'set' } & Partial<Conditions>)
   | { readonly do: 'wait'; readonly ms: number }
 
@@ -96,12 +115,13 @@ export function generatePlan(seed: number): Plan {
   const write = (): WriteStep => {
     const poison: WriteStep['poison'] =
       chance(0.25) && setting.keyRetentionMs > 0
-        ? oneOf(['500', 'reset', setting.tenants > 1 ? 'no-credentials' : '500'])
+        ? oneOf([500, 502, 504, 'reset', 'hang', setting.tenants > 1 ? 'no-credentials' : 500])
         : undefined
     const background = chance(0.7)
     return {
       do: 'write',
-      count: poison === 'reset' ? 1 : oneOf(poison ? [1, 24] : background ? [1, 5, 5, 30] : [1, 2]),
+      count:
+        poison === 'reset' || poison === 'hang' ? 1 : oneOf(poison ? [1, 24] : background ? [1, 5, 5, 30] : [1, 2]),
       kind: oneOf(['usage', 'usage', 'charge']),
       tenant: Math.floor(random() * setting.tenants),
       background,
@@ -109,10 +129,16 @@ export function generatePlan(seed: number): Plan {
     }
   }
   const steps: Step[] = []
+  if (runner === 'start' && setting.keyRetentionMs > 0 && !setting.signsBody && chance(0.4)) {
+    const poison = oneOf([500, 502, 504, 'reset', 'hang'])
+    const badShare = typeof poison === 'number' ? 0.2 : 0.02
+    steps.push({ do: 'flow', ms: 3 * MINUTE_MS, everyMs: 1000, background: chance(0.8), badShare, poison })
+    steps.push({ do: 'wait', ms: 6 * MINUTE_MS })
+  }
   for (let phases = oneOf([1, 2, 2, 3]); phases > 0; phases -= 1) {
     const network = chance(0.7) ? oneOf(NETWORK_STATES) : 'up'
     const credentials = network === 'up' || chance(0.1) ? oneOf(['valid', 'expired', 'missing']) : 'valid'
-    steps.push({ do: 'set', network, credentials, journalMs: chance(0.15) ? 300 : 0 })
+    steps.push({ do: 'set', network, credentials, journalMs: chance(0.15) ? 300 : 0, errorRate: oneOf([0, 0, 0.05]) })
     for (let writes = oneOf([0, 1, 2, 2, 3]); writes > 0; writes -= 1)
       steps.push(write(), { do: 'wait', ms: oneOf([1000, 40_000, 3 * MINUTE_MS]) })
     steps.push({ do: 'wait', ms: oneOf([MINUTE_MS, 20 * MINUTE_MS, 45 * MINUTE_MS, 2 * HOUR_MS, 3.5 * HOUR_MS]) })

@@ -11,9 +11,9 @@ import type { Receiver } from 'billonce/testing'
 import { seeded } from '../../support/seeded.ts'
 import { describe } from '../plan.ts'
 import { START_MS, Timeline } from '../timeline.ts'
-import { getMaxDelayMs, RUN_EVERY_MS } from './invariants.ts'
+import { getMaxDelayMs, looksLikeDeadNetwork, RUN_EVERY_MS } from './invariants.ts'
 import { DAY_MS, HEALTHY, MINUTE_MS } from './plan.ts'
-import type { Conditions, Plan, WriteStep } from './plan.ts'
+import type { Conditions, FlowStep, Plan, WriteStep } from './plan.ts'
 import { Process } from './process.ts'
 
 /** How long a serverless host keeps a process that has served a request. */
@@ -29,6 +29,7 @@ export interface Write extends WriteStep {
   /** Since when the journal has said, without a break, that an attempt may have had an effect. */
   uncertainSinceMs?: number | undefined
   billed: number
+  billedAtMs?: number
 }
 
 export interface SentRequest {
@@ -69,8 +70,8 @@ export class World {
   readonly #api: Receiver
   readonly #random: () => number
   readonly #processes: Process[] = []
-  /** The long-lived process, if there is one. */
-  #worker: Process | undefined
+  /** The long-lived processes. */
+  #workers: Process[] = []
   #stopTimer: (() => void) | undefined
 
   constructor(plan: Plan) {
@@ -95,6 +96,7 @@ export class World {
       for (const step of this.plan.steps) {
         if (step.do !== 'wait') this.#note(describe(step))
         if (step.do === 'write') this.#write(step)
+        if (step.do === 'flow') await this.#flow(step)
         if (step.do === 'set') this.#set(step)
         await this.line.pass(step.do === 'wait' ? step.ms : 0)
       }
@@ -128,17 +130,22 @@ export class World {
     this.#note(`${from.name}: ${method} ${write?.id ?? 'probe'}, ${isBlocked ? 'blocked' : network}`)
     const failure = new TypeError('fetch failed')
     if (isBlocked) throw failure
-    if (network === 'silent') await new Promise((resolve) => signal?.addEventListener('abort', resolve))
-    else await this.sleep(20 + Math.floor(this.#random() * 200))
-    if (network === 'silent' || network === 'refused' || write?.poison === 'reset') throw failure
+    const poison = network === 'up' || network === 'lossy' ? write?.poison : undefined
+    const isSilent = network === 'silent' || poison === 'hang'
+    if (isSilent) await new Promise((resolve) => signal?.addEventListener('abort', resolve))
+    else await this.sleep(20 + Math.floor(this.#random() * 60))
+    if (isSilent || network === 'refused' || poison === 'reset') throw failure
     if (network === 'portal') return new Response('Welcome', { headers: { 'content-type': 'text/html' } })
     if (network === 'redirect') return new Response(null, { status: 302, headers: { location: '/login' } })
     const { effects } = this.#api.ledger
     const before = effects.length
-    const reply = write?.poison
-      ? { status: 500, headers: {}, body: '' }
+    const byChance = this.#random() < this.now.errorRate && [500, 502, 504][Math.floor(this.#random() * 3)]
+    const status = [network, poison, byChance].find((fault) => typeof fault === 'number')
+    const reply = status
+      ? { status, headers: {}, body: '' }
       : await this.#api.handle({ method, url, headers: new Headers(init.headers), body })
     if (write) write.billed += this.#api.ledger.effects.length - before
+    if (write?.billed) write.billedAtMs ??= this.line.nowMs
     if (network === 'lossy' || signal?.aborted || !('status' in reply)) throw failure
     return new Response(reply.body, reply)
   }
@@ -158,15 +165,15 @@ export class World {
     this.periods.push({ ...before, ...changes, fromMs: this.line.nowMs })
     before.untilMs = this.line.nowMs
     if (before.isRunning === this.now.isRunning) return
-    const { runner } = this.plan.setting
+    const { runner, workers = 1 } = this.plan.setting
     if (this.now.isRunning) {
-      if (runner !== 'cron') this.#worker = this.#launch('worker')
-      if (runner === 'start') this.#worker?.billing.start()
+      if (runner !== 'cron') this.#workers = Array.from({ length: workers }, () => this.#launch('worker'))
+      if (runner === 'start') for (const worker of this.#workers) worker.billing.start()
       else this.#scheduleRun()
     } else {
       this.#stopTimer?.()
       for (const process of this.#processes) process.kill()
-      this.#worker = undefined
+      this.#workers = []
     }
   }
 
@@ -180,7 +187,8 @@ export class World {
   async #run(): Promise<void> {
     const { cut } = this.plan.setting
     const { nowMs } = this.line
-    const process = this.#worker ?? this.#launch('cron', true)
+    const [worker] = this.#workers
+    const process = worker ?? this.#launch('cron', true)
     const due = [...this.writes.values()].filter((write) => isOpen(write) && (write.entry?.claim?.untilMs ?? 0) < nowMs)
     const pass: Pass = { process, beganAtMs: nowMs, due, before: { rows: process.rows, requests: process.requests } }
     this.passes.push(pass)
@@ -188,7 +196,7 @@ export class World {
     const abort = new AbortController()
     if (cut?.by === 'signal') this.line.after(cut.limit, () => abort.abort())
     // A host does not let a cron run overlap the next one.
-    if (!this.#worker) this.line.after(cut?.by === 'kill-after-ms' ? cut.limit : RUN_EVERY_MS - 1, () => process.kill())
+    if (!worker) this.line.after(cut?.by === 'kill-after-ms' ? cut.limit : RUN_EVERY_MS - 1, () => process.kill())
     const timeLimitMs = cut?.by === 'time-limit' ? cut.limit : undefined
     try {
       await process.billing.resume({ timeLimitMs, signal: cut?.by === 'signal' ? abort.signal : undefined })
@@ -196,12 +204,21 @@ export class World {
       if (process.isAlive && !abort.signal.aborted) pass.error = error
     }
     if (process.isAlive) pass.end = { atMs: this.line.nowMs, rows: process.rows, requests: process.requests }
-    if (process !== this.#worker) process.kill()
+    if (process !== worker) process.kill()
+  }
+
+  async #flow({ ms, everyMs, background, badShare, poison }: FlowStep): Promise<void> {
+    for (let passedMs = 0; passedMs < ms; passedMs += everyMs) {
+      const isBad = this.#random() < badShare
+      this.#write({ do: 'write', count: 1, kind: 'usage', tenant: 0, background, poison: isBad ? poison : undefined })
+      await this.line.pass(everyMs)
+    }
   }
 
   #write(step: WriteStep): void {
-    const process = this.#worker ?? this.#launch('request')
-    if (process !== this.#worker) {
+    const worker = this.#workers[this.writes.size % this.#workers.length]
+    const process = worker ?? this.#launch('request')
+    if (!worker) {
       this.requestProcesses.push(process)
       this.line.after(REQUEST_LIFETIME_MS, () => process.kill())
     }
@@ -235,7 +252,7 @@ export class World {
     // A device whose probes never get a response cannot tell a healthy server from dead Wi-Fi. It risks one write every
     // ten days, which may be one that is always reset.
     const { platform, signsBody } = this.plan.setting
-    const resets = [...this.writes.values()].filter(({ poison }) => poison === 'reset').length
+    const resets = [...this.writes.values()].filter(looksLikeDeadNetwork).length
     for (let turn = 0; platform === 'device' && signsBody && turn <= resets && isWaiting(); turn += 1) {
       this.#set({ isRunning: false })
       await this.line.pass(10 * DAY_MS)
