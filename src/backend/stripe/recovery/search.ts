@@ -88,8 +88,7 @@ export class IntentSearch {
       // Stripe may reject the filter for a deleted customer.
       if (listed.kind !== 'rejected') {
         const sessions = stripe.parseAll(listed, parseSession)
-        const query = { customer, ...createdBetween(plan.sinceMs) }
-        const intents = sessions && (await stripe.listAll(account, INTENTS_PATH, query, parseIntent))
+        const intents = sessions && (await listIntents(stripe, account, plan.sinceMs, Infinity, customer))
         return intents && [...sessions, ...intents]
       }
     }
@@ -144,8 +143,9 @@ async function listIntents(
   account: string | undefined,
   fromMs: number,
   maxPages: number,
+  customer?: string,
 ): Promise<Intents> {
-  const result = await stripe.list(account, INTENTS_PATH, createdBetween(fromMs), maxPages)
+  const result = await stripe.list(account, INTENTS_PATH, { customer, ...createdBetween(fromMs) }, maxPages)
   // In test mode, treat a missing list endpoint as an empty list, because a user's fake Stripe may not implement it.
   const isMissing = result.kind === 'no-list' || result.kind === 'rejected'
   return isMissing && !stripe.isLive ? [] : stripe.parseAll(acceptCutShort(result), parseIntent)

@@ -266,6 +266,21 @@ test('a sign-up finds a card payment of its order that a backup lacks', async ()
   expect(await shop.checkout({ stripe: PLAN })).toEqual({ status: 'refused', code: 'other-payment' })
 })
 
+test("a key conflict makes a sign-up search beyond its customer's lists", async () => {
+  const shop = setUp('cus_1')
+  const backup = await backUp(shop.journal)
+  shop.pay(await shop.open({ stripe: PLAN }))
+  await pass(HOUR_MS)
+  shop.replaceJournal(await restore(backup))
+  expect(await shop.checkout({ stripe: PLAN, customer: 'cus_2' })).toEqual({ status: 'refused', code: 'other-payment' })
+})
+
+test("a sign-up works with a user's fake that has no list of payments", async () => {
+  const shop = setUp('cus_1')
+  shop.stripe.faults.add(stripeError(404, {}, { kind: 'list' }))
+  expect(await shop.checkout({ stripe: PLAN })).toMatchObject({ status: 'requires-action' })
+})
+
 test('an abandoned sign-up', async () => {
   const shop = setUp('cus_1')
   await shop.open({ stripe: PLAN })

@@ -304,3 +304,17 @@ describe('a malformed search response from Stripe', () => {
     },
   )
 })
+
+test('cancel() searches before it closes an order whose debit a backup has as processing', async () => {
+  const shop = openOldShop()
+  await postCharge(shop, DEBIT)
+  const backup = await backUp(shop.journal)
+  shop.stripe.settle(lastIntent(shop), 'failed')
+  setPrice(shop, 6000)
+  await postCharge(shop, VISA)
+  await pass(3 * DAY_MS)
+  const journal = deployOn(shop, await restore(backup))
+  expect(await settled(shop.payments.cancel(ID))).toBe('paid')
+  const entries = await journal.history({ scope: 'shop/test', kind: 'stripe-payment', operationId: ID })
+  expect(entries.map(({ state }) => state)).not.toContain('canceled')
+})
