@@ -103,6 +103,7 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   expect(await click('carl')).toMatch(/contact us/)
   expect(saas.errors).toEqual([expect.stringContaining('price')])
 
+  expect(await saas.query("SELECT FROM billonce.billonce_events WHERE event::text LIKE '%client_secret%'")).toEqual([])
   const customers = await fake.fetch('https://api.stripe.com/v1/customers', {
     headers: { authorization: 'Bearer sk_test_1' },
   })
