@@ -39,9 +39,11 @@ export default defineConfig({
   themeConfig: {
     search: {
       provider: 'local',
-      // Rank the guides above the reference and the changelog, which repeat their words.
+      // Rank the guides above the reference, the examples and the changelog, which repeat their words.
       options: {
-        miniSearch: { searchOptions: { boostDocument: (id: string) => (/^\/(api|CHANGELOG)/.test(id) ? 0.5 : 1) } },
+        miniSearch: {
+          searchOptions: { boostDocument: (id: string) => (/^\/(api|examples|CHANGELOG)/.test(id) ? 0.5 : 1) },
+        },
       },
     },
     outline: [2, 3],
