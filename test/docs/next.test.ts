@@ -187,6 +187,13 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     await waitForInbox()
   }
 
+  test('a user gets one Stripe customer, even if the server died before it stored the ID', async () => {
+    await Promise.all([signIn('abel'), signIn('abel')])
+    await services.database.query("UPDATE users SET customer = NULL WHERE name = 'abel'")
+    await signIn('abel')
+    expect(await listCustomers('abel')).toMatchObject([{ id: (await findUser('abel')).customer }])
+  })
+
   test('a plan grants credits once for each paid invoice, and outlives the late end of the previous one', async () => {
     const [page, other, old] = [await signIn('anna'), await signIn('anna'), await signIn('anna')]
     const anna = await findUser('anna')
@@ -239,12 +246,17 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     await page.getByLabel('Payment method').selectOption('pm_sepaDebit_successDelayed_de')
     await page.getByRole('button').click()
     await page.getByText('Your payment is pending').waitFor()
+    // The page also refreshes in its first ten seconds. After those, only `pollAfterMs` can update it.
+    const backAtMs = Date.now()
+    const other = await signIn('ben')
     await sendWebhooks()
-    await expectAccount(page, { credits: 0, isPro: false })
-    await expectRefusal(page, 'Subscribe', 'An earlier payment is still pending')
+    await expectAccount(other, { credits: 0, isPro: false })
+    await expectRefusal(other, 'Subscribe', 'An earlier payment is still pending')
+    await page.waitForTimeout(Math.max(0, backAtMs + 15_000 - Date.now()))
     stripe.settle(stripe.sessionIntent(session)?.id ?? '', 'failed')
     await sendWebhooks()
     expect(ben.listSubscriptions()).toMatchObject([{ status: 'canceled' }])
+    await page.getByText('This order has not been paid.').waitFor({ timeout: 45_000 })
     await buy(page, 'Subscribe')
     await sendWebhooks()
     await expectAccount(page, { credits: PLAN, isPro: true })
@@ -252,8 +264,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
   })
 
   test('a double click, a second device and an old tab buy one pack, without a webhook', async () => {
-    const [page, other, old] = await Promise.all([signIn('carl'), signIn('carl'), signIn('carl')])
-    expect(await listCustomers('carl')).toHaveLength(1)
+    const [page, other, old] = [await signIn('carl'), await signIn('carl'), await signIn('carl')]
     const carl = await findUser('carl')
     const session = await startCheckout(other, 'Buy a pack')
     await buy(page, 'Buy a pack')
