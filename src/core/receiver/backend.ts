@@ -54,9 +54,7 @@ export function backend(): Dialect {
       path: ({ operationId }) => toStatusPath(operationId),
       read(reply, asked) {
         const { key, operationId } = asked
-        // The backend reports an unpaid order with a 200. A 404 comes from a router, or is about the customer's access.
-        if (reply.status !== 200) return { found: 'unclear' }
-        if (operationId === undefined) return lookUp.read(reply, asked)
+        if (reply.status !== 200 || operationId === undefined) return lookUp.read(reply, asked)
         const { id, payment, try: echoedTry } = readJsonBody(reply) ?? {}
         // Check that the response is about our request. `stripePayments` returns `payment` and the order's `id` for a
         // paid order, and echoes our key in `try` for an unpaid one. Other backends send neither `payment` nor `try`,
