@@ -19,7 +19,7 @@ export interface Hold extends AsyncDisposable {
    * balance negative. The operation's first settlement decides, and later ones return it.
    *
    * @throws {InvalidInputError} the cost is not a whole number from 0. {@link Hold.close} then charges `max`
-   * @throws {JournalUnavailableError} the database failed. {@link Hold.close} then charges this cost
+   * @throws {JournalUnavailableError} the database failed. {@link Hold.close} then settles at this cost
    */
   settle(cost: number): Promise<HoldEnd>
   /**
@@ -37,8 +37,8 @@ export interface Hold extends AsyncDisposable {
    */
   report(cost: number): void
   /**
-   * The work broke off: charges the last cost that `report` or a failed `settle` was given, or nothing. The operation
-   * can hold again. Does nothing if the hold was settled, released or closed.
+   * The work broke off: charges the last cost that `report` was given, or nothing. The operation can hold again. After
+   * a `settle` or `release` that the database has failed, it repeats that call. Does nothing if the hold has ended.
    *
    * @throws {JournalUnavailableError} the database failed. The hold then times out at its last stored cost
    */
@@ -74,7 +74,8 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
   const heldAtMs = performance.now()
   let lastCost = 0
   let end: HoldEnd | undefined
-  let isReleased = false
+  /** What `close` sends. It repeats a settlement or a release that has failed. */
+  let ending: 'settle' | 'release' | 'close' = 'close'
   let isReporting = false
   let hasNewReport = false
 
@@ -85,8 +86,11 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
     lastCost = validate(() => readCredits(cost, 'cost', 0), effect)
     return lastCost
   }
-  const finish = async (kind: 'settle' | 'release' | 'close', cost: number): Promise<HoldEnd> =>
-    (end = await ledger.run(account, { kind, operationId, nr, cost }))
+  const finish = async (kind: typeof ending): Promise<HoldEnd> => {
+    ending = kind
+    end = await ledger.run(account, { kind, operationId, nr, cost: kind === 'release' ? 0 : lastCost })
+    return end
+  }
   const writeReports = async (): Promise<void> => {
     isReporting = true
     while (hasNewReport) {
@@ -106,13 +110,12 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
     id: formatHoldId(settings),
     balance,
     async settle(cost) {
-      isReleased = false
-      return await finish('settle', noteCost(cost))
+      // An invalid cost settles nothing.
+      ending = 'close'
+      noteCost(cost)
+      return await finish('settle')
     },
-    async release() {
-      isReleased = true
-      return await finish('release', 0)
-    },
+    release: () => finish('release'),
     report(cost) {
       noteCost(cost)
       // A stream often starts with chunks that cost nothing. Writing that would delay the first real cost.
@@ -121,12 +124,12 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
       if (!isReporting) void writeReports()
     },
     async close() {
-      // If a release has failed, the `close` that follows must not charge for the work.
-      if (!end) return await (isReleased ? finish('release', 0) : finish('close', lastCost))
+      // To close finished work instead of settling it would make its retry pay again.
+      if (!end) return await finish(ending)
       return end.status === 'refunded' ? end : { ...end, isRepeat: true }
     },
     track: (stream, getCost) =>
-      trackStream(hold, stream, getCost, () => (isReleased ? hold.close() : hold.settle(lastCost)), onError),
+      trackStream(hold, stream, getCost, () => (ending === 'release' ? hold.close() : hold.settle(lastCost)), onError),
     [Symbol.asyncDispose]: async () => void (await hold.close()),
   }
   return hold

@@ -24,7 +24,8 @@ export function validate<T>(read: () => T, effect: string = NOTHING_CHANGED): T 
 /** Reads an account or an operation ID. With `image:undefined`, every job after the first would be a free repeat. */
 export function readId(value: unknown, field: string): string {
   const id = readName(value, field)
-  const missing = findMissingValue(id)
+  // An email address may contain a word such as `null`.
+  const missing = findMissingValue(id.replace(/[^\s:@]+@[^\s:@]+/, 'email'))
   if (missing !== undefined) throwInvalid(field, `contains '${missing}': a value is missing`)
   return id
 }

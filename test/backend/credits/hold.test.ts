@@ -76,7 +76,7 @@ test.each([-1, 0.5, Number.NaN])('after a cost of %s, close charges max', async 
 })
 
 test.each([
-  ['settle', 'close 95'],
+  ['settle', 'settle 95'],
   ['release', 'release 100'],
 ] as const)('close makes up for a failed %s', async (method, end) => {
   const { hold, database, listEnds } = await setUp()

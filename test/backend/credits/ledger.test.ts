@@ -311,6 +311,26 @@ describe('errors', () => {
     expect(await credits.grant('ada', 1, id('a'))).toMatchObject({ isRepeat: false })
   })
 
+  test('close completes a settlement that the database has failed, so that a retry does not pay again', async () => {
+    const { pool, schema } = setUp()
+    let isDown = false
+    const connect = () => (isDown ? Promise.reject(new Error('connect ECONNREFUSED')) : pool.connect())
+    const credits = createCredits({ pool: { connect }, schema })
+    await credits.grant('ada', 100, id('pack'))
+    const hold = expectHeld(await credits.hold('ada', 8, id('image')))
+    isDown = true
+    await expect(hold.settle(5)).rejects.toMatchObject({ name: 'JournalUnavailableError' })
+    isDown = false
+    expect(await hold.close()).toMatchObject({ status: 'settled', cost: 5, balance: 95 })
+    expect(await credits.hold('ada', 8, id('image'))).toEqual({ status: 'settled', cost: 5 })
+  })
+
+  test('an email address is an account, whatever words it has', async () => {
+    const { credits } = setUp()
+    expect(await credits.grant('user:anna.null@example.com', 1, id('pack'))).toMatchObject({ balance: 1 })
+    await expect(credits.balance('user:null')).rejects.toMatchObject({ field: 'account' })
+  })
+
   test('a write that the database rejects has taken nothing', async () => {
     const { credits, pool, schema } = setUp()
     await credits.grant('ada', 10, id('pack'))
