@@ -47,9 +47,8 @@ export class BackgroundDelivery {
    * which the journal is never scanned, or all entries.
    */
   #coverage: 'nothing' | 'own' | 'all' = 'nothing'
-  /** The wall time of the next scan, if one is needed before the next regular poll. */
+  /** When a scan is wanted before the next regular poll, that poll, and the earliest time for any scan. All are monotonic. */
   #nextScanAtMs = Infinity
-  /** The next regular poll, and the earliest time for any scan. Both are in monotonic time. */
   #nextPollAtMs = 0
   #noScanBeforeMs = 0
   #isScanning = false
@@ -63,8 +62,11 @@ export class BackgroundDelivery {
   #isEager = false
   #hasFirstAttemptFailed = false
   #lastLane: Lane = 'first'
-  /** Set while the scope has no credentials: how often and when they were asked for. `untilMs` is monotonic. */
-  #noCredentials: { readonly count: number; readonly askedAtMs: number; readonly untilMs: number } | undefined
+  /** How often in a row the scope had no credentials, and when to ask again, in monotonic time. */
+  #credentialFailures = 0
+  #credentialsAtMs = 0
+  /** The number of the server's responses when credentials were last missing. */
+  #responses = 0
   /** Fires when background delivery stops. */
   #halt = new AbortController()
   /** Interrupts the sleep of the main loop and of the scan. Created lazily. */
@@ -100,19 +102,15 @@ export class BackgroundDelivery {
   }
 
   /**
-   * Delivers all entries until none is left, even if `start()` was not called.
+   * Begins or stops delivering all entries until none is left, even if `start()` was not called.
    *
    * @returns a promise that resolves when the main loop ends
    */
-  drain(): Promise<void> | undefined {
-    this.#coverage = 'all'
+  drain(isDraining: boolean): Promise<void> | undefined {
+    this.#coverage = isDraining ? 'all' : 'nothing'
     this.requestScan()
-    return this.#running
-  }
-
-  stopDraining(): void {
-    this.#coverage = 'nothing'
     this.#stopIfInactive()
+    return this.#running
   }
 
   /**
@@ -139,14 +137,15 @@ export class BackgroundDelivery {
     if (!this.#isActive) this.#coverage = 'own'
     if (this.#halt.signal.aborted) this.#halt = new AbortController()
     this.#queue.add(entry, clock.nowMs())
-    const item = this.#queue.items.get(entry.key)
     // A new write asks for credentials even while they are missing, because the user may just have signed in.
-    if (item?.attempts === 0 && !throttle.isSlow('first') && throttle.getWaitMs('first') === 0) {
-      this.#deliveries.pause.reset('background')
-      this.#queue.remove(item)
-      // Drops the removed item from its lane.
-      this.#queue.has('first')
-      this.#begin(item, 'new')
+    if (
+      entry.attemptsBegun === 0 &&
+      entry.nextAttemptAtMs <= clock.nowMs() &&
+      !throttle.isSlow('first') &&
+      throttle.getWaitMs('first') === 0
+    ) {
+      this.#deliveries.pause.reset()
+      this.#begin(this.#queue.take('first', true), true)
     } else this.#notify()
     // Keep a serverless host running for the first attempt and for any retries. A failed attempt starts the main loop
     // before it resolves, so `#running` is read only after the attempt.
@@ -168,7 +167,14 @@ export class BackgroundDelivery {
     while (this.#isActive) {
       if (this.#isWoken) await this.#wake()
       const { signal } = (this.#interrupt ??= new AbortController())
-      const untilScanMs = this.#scanIfDue()
+      const untilScanMs =
+        this.#isScanning || !this.#isScanningAllowed
+          ? Infinity
+          : Math.max(Math.min(this.#nextScanAtMs, this.#nextPollAtMs), this.#noScanBeforeMs) - clock.monotonicMs()
+      if (untilScanMs <= 0) {
+        void this.#scan()
+        continue
+      }
       if (this.#queue.nextUrgentAtMs <= clock.nowMs() && !this.#isSendingUrgent) void this.#sendUrgent()
       const untilAttemptMs = this.#sendDue()
       const { items, nextDueAtMs, nextUrgentAtMs } = this.#queue
@@ -179,7 +185,7 @@ export class BackgroundDelivery {
       // While the server is healthy, this timer keeps the process alive, so that a short script sends its queue before it
       // exits. During an outage it lets the process exit.
       const { first, retry } = throttle.lanes
-      const isHealthy = first.exponent + retry.exponent === 0 && !this.#noCredentials
+      const isHealthy = first.exponent + retry.exponent + this.#credentialFailures === 0
       const isNeeded = isHealthy && (untilAttemptMs < Infinity || untilDueMs <= 2 * MIN_POLL_INTERVAL_MS)
       if (!this.#isWoken) await clock.sleep(Math.max(1, ms), signal, isNeeded ? undefined : 'idle')
     }
@@ -199,51 +205,39 @@ export class BackgroundDelivery {
     await clock.sleep(throttle.wake(backlog), this.#halt.signal, throttle.lanes.first.exponent > 0 ? 'idle' : undefined)
     this.#isWoken = false
     this.#isEager = true
-    this.#noCredentials = undefined
+    this.#credentialFailures = 0
     this.#nextScanAtMs = 0
-    this.#deliveries.pause.reset('background')
-    const queue = new SendQueue()
-    for (const item of this.#queue.items.values()) queue.put(clock.nowMs(), { ...item, dueAtMs: item.notBeforeMs })
-    this.#queue = queue
+    this.#queue.endBackoffs()
     void this.#runLookUps()
-  }
-
-  /** @returns how long until the next scan */
-  #scanIfDue(): number {
-    const { clock } = this.#context.journal
-    if (this.#isScanning || !this.#isScanningAllowed) return Infinity
-    const untilWantedMs = Math.min(this.#nextScanAtMs - clock.nowMs(), this.#nextPollAtMs - clock.monotonicMs())
-    const ms = Math.max(untilWantedMs, this.#noScanBeforeMs - clock.monotonicMs())
-    if (ms > 0) return ms
-    void this.#scan()
-    return Infinity
   }
 
   /** Adds the journal's deliverable entries to the queue. Never rejects. */
   async #scan(): Promise<void> {
     /** A scan that leaves entries in the queue delays the next by this much for each, to bound the cost of a backlog. */
-    const REST_PER_ENTRY_MS = 2
-    const { journal, throttle } = this.#context
+    const REST_PER_ENTRY_MS = 5
+    const { journal, receiver, throttle } = this.#context
     const { clock } = journal
     const { first, retry } = throttle.lanes
     const isEager = this.#isEager
-    const isFailing = (): boolean => first.exponent > 0 || this.#noCredentials !== undefined
-    // A shared journal leases what it returns, which only helps if the entries are sent soon.
-    const mayLease = (): boolean => !isFailing() && retry.exponent === 0
-    const isLeasing = mayLease()
+    const isFailing = (): boolean => first.exponent > 0 || this.#credentialFailures > 0
     const scan = new JournalScan(this.#context)
     this.#isScanning = true
     this.#isEager = false
     this.#nextScanAtMs = Infinity
-    this.#deliveries.pause.reset('background')
+    this.#deliveries.pause.reset()
     try {
       // Scan only if the count shows entries to send. Clients share that count, so an idle one makes no query of its own.
       const open = await journal.countOpen(true)
-      const taking = { due: isEager ? 'not-before' : 'planned', most: throttle.maxConcurrency } as const
+      // A shared journal leases what it returns, which only helps if the entries are sent soon.
+      const getLease = () =>
+        isFailing() || retry.exponent > 0
+          ? undefined
+          : ({ due: isEager ? 'not-before' : 'planned', most: throttle.maxConcurrency } as const)
       if (journal.sumCounts(open, ['pending', 'sending']) > 0)
-        for await (const page of scan.pages(isLeasing ? taking : undefined)) {
+        for await (const page of scan.pages(getLease)) {
+          if (!this.#isScanningAllowed) break
           for (const entry of page) {
-            if (!this.#isScanningAllowed || !scan.canSend(entry) || this.#inFlight.has(entry.key)) continue
+            if (!receiver.definitions.has(entry.kind) || this.#inFlight.has(entry.key)) continue
             this.#countOthersAttempt(entry, this.#queue.items.get(entry.key))
             this.#queue.add(entry, clock.nowMs(), isEager ? entry.notBeforeMs : undefined)
           }
@@ -253,29 +247,21 @@ export class BackgroundDelivery {
             const item = this.#queue.items.get(key)
             return item?.attempts === 0 && item.dueAtMs <= clock.nowMs()
           }
-          while (scan.hasMore && this.#isActive && !isFailing() && page.findLast(isWaiting))
+          while (this.#isActive && !isFailing() && page.findLast(isWaiting))
             await clock.sleep(POLL_INTERVAL_MS, (this.#interrupt ??= new AbortController()).signal, 'idle')
-          if (scan.hasMore && (!this.#isScanningAllowed || (isLeasing && !mayLease()))) {
-            // Start again without leases.
-            this.#nextScanAtMs = 0
-            this.#isEager ||= isEager
-            return
-          }
         }
       this.leftAlone.reportScan(scan, open)
     } catch {
       // The failure was emitted as an event. Try again at the next poll.
-      this.#isEager ||= isEager
-    } finally {
-      const nowMs = clock.monotonicMs()
-      this.#isScanning = false
-      this.#nextScanAtMs = Math.min(this.#nextScanAtMs, scan.nextAtMs)
-      // Clients align their polls to the same moment, so that they share one query that counts the open entries.
-      this.#nextPollAtMs = nowMs + POLL_INTERVAL_MS - (nowMs % POLL_INTERVAL_MS)
-      this.#noScanBeforeMs =
-        nowMs + MIN_POLL_INTERVAL_MS + REST_PER_ENTRY_MS * Math.min(scan.found, this.#queue.items.size)
-      this.#notify()
     }
+    const nowMs = clock.monotonicMs()
+    this.#isScanning = false
+    this.#nextScanAtMs = Math.min(this.#nextScanAtMs, nowMs + scan.nextAtMs - clock.nowMs())
+    // Clients align their polls to the same moment, so that they share one query that counts the open entries.
+    this.#nextPollAtMs = nowMs + POLL_INTERVAL_MS - (nowMs % POLL_INTERVAL_MS)
+    this.#noScanBeforeMs =
+      nowMs + MIN_POLL_INTERVAL_MS + REST_PER_ENTRY_MS * Math.min(scan.found, this.#queue.items.size)
+    this.#notify()
   }
 
   /**
@@ -288,15 +274,16 @@ export class BackgroundDelivery {
     const queue = this.#queue
     const nowMs = journal.clock.nowMs()
     if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs, throttle.changedAtMs)
-    // Any caller's success shows that there are credentials again.
-    if (throttle.succeededAtMs > (this.#noCredentials?.askedAtMs ?? Infinity)) this.#noCredentials = undefined
+    // Any caller's response shows that there are credentials again.
+    if (this.#responses < this.#deliveries.pause.responses) this.#credentialFailures = 0
     const getWaitMs = (lane: Lane): number => {
-      if (!this.#isActive || !queue.has(lane) || (this.#noCredentials && this.#inFlight.size > 0)) return Infinity
+      const lacksCredentials = this.#credentialFailures > 0
+      if (!this.#isActive || !queue.has(lane) || (lacksCredentials && this.#inFlight.size > 0)) return Infinity
       const monotonicMs = journal.clock.monotonicMs()
-      const ms = Math.max(throttle.getWaitMs(lane), (this.#noCredentials?.untilMs ?? 0) - monotonicMs)
+      const ms = Math.max(throttle.getWaitMs(lane), lacksCredentials ? this.#credentialsAtMs - monotonicMs : 0)
       // In an outage, first see whether another process or tab has just made an attempt, which then counts as ours.
       const isScanDue = ms === 0 && this.#isScanningAllowed && monotonicMs > this.#noScanBeforeMs + MAX_SCAN_AGE_MS
-      if (!isScanDue || throttle.lanes[lane].exponent === 0) return ms
+      if (!isScanDue || throttle.lanes[lane].exponent < 2) return ms
       if (!this.#isScanning) void this.#scan()
       return Infinity
     }
@@ -309,8 +296,7 @@ export class BackgroundDelivery {
       this.#lastLane = lane
       // After a failure the newest write goes next, because its neighbors may be as bad as the one that failed.
       const isNewestFirst = lane === 'first' && (this.#hasFirstAttemptFailed || throttle.lanes.first.serialLeft > 0)
-      const item = queue.take(lane, isNewestFirst)
-      if (item) this.#begin(item)
+      this.#begin(queue.take(lane, isNewestFirst))
     }
   }
 
@@ -324,13 +310,13 @@ export class BackgroundDelivery {
     const { responses } = pause
     let isFirst = true
     this.#isSendingUrgent = true
-    pause.reset('background')
+    pause.reset()
     for (const item of this.#queue.listUrgent(journal.clock.nowMs(), journal.clock.nowMs() + POLL_INTERVAL_MS / 2)) {
       while (this.#inFlight.size >= throttle.maxConcurrency) await Promise.race(this.#inFlight.values())
       const isExpired = item.expiryMs <= journal.clock.nowMs()
       const isWanted = isFirst || isExpired || item.hasSendDeadline || pause.responses > responses
       if (!isWanted || !this.#queue.remove(item)) continue
-      this.#begin(item, 'urgent')
+      this.#begin(item)
       if (isFirst && !isExpired) await this.#inFlight.get(item.key)
       isFirst &&= isExpired
     }
@@ -339,14 +325,14 @@ export class BackgroundDelivery {
   }
 
   /** Begins one attempt, which counts toward the concurrency limit until it ends. */
-  #begin(item: QueueItem, why?: 'new' | 'urgent'): void {
+  #begin(item: QueueItem | undefined, isNew = false): void {
+    if (!item || this.#inFlight.has(item.key)) return
     const { throttle } = this.#context
     const lane = getLane(item)
-    if (this.#inFlight.has(item.key)) return
     // While the lane is slow, the entry is read again, to see whether another client has sent it.
     const known = throttle.isSlow(lane) ? undefined : item.entry
     throttle.begin(lane)
-    const attempt = this.#attempt(item, known, why).then(() => {
+    const attempt = this.#attempt(item, known, isNew).then(() => {
       throttle.end(lane)
       this.#inFlight.delete(item.key)
       if (this.#queue.items.size > 0 || this.#isScanning || (this.#running && this.#starts === 0)) this.#notify()
@@ -356,7 +342,7 @@ export class BackgroundDelivery {
   }
 
   /** Makes one attempt, and returns the entry to the queue if it is still open. Never rejects. */
-  async #attempt(item: QueueItem, known: DeliverableEntry | undefined, why?: 'new' | 'urgent'): Promise<void> {
+  async #attempt(item: QueueItem, known: DeliverableEntry | undefined, isNew: boolean): Promise<void> {
     const { journal, throttle } = this.#context
     const { clock } = journal
     const { pause } = this.#deliveries
@@ -375,39 +361,40 @@ export class BackgroundDelivery {
       const before = known ?? (await journal.get(item.key))
       if (!before) return
       this.#countOthersAttempt(before, item)
-      if (before.attemptsBegun > item.attempts) return requeue(before)
       if (!isDeliverable(before)) return
-      if (before.version > item.version && before.nextAttemptAtMs > clock.nowMs()) return requeue(before)
-      if (why !== 'new') await this.#deliveries.waitUntilOpened(before)
+      // Another client may have attempted the entry, and set a new back-off.
+      const isDelayed = before.version > item.version && before.nextAttemptAtMs > clock.nowMs()
+      if (before.attemptsBegun > item.attempts || isDelayed) return requeue(before)
+      if (!isNew) await this.#deliveries.waitUntilOpened(before)
       const beganAtMs = clock.nowMs()
       const { entry, hasSent, isHeld, lacksCredentials } = await this.#deliveries
         .getOrStart(before)
         .join({ ...ONE_ATTEMPT, signal })
       requeue(entry)
-      if (hasSent) this.#noCredentials = undefined
-      if (hasSent && item.attempts === 0) this.#hasFirstAttemptFailed = !isSettledByResponse(entry)
-      // The delivery has recorded a success itself.
-      if (hasSent && !isSettledByResponse(entry)) this.#recordResult(entry)
-      if (hasSent || !isDeliverable(entry)) return
+      if (hasSent) {
+        const hasFailed = !isSettledByResponse(entry)
+        if (item.attempts === 0) this.#hasFirstAttemptFailed = hasFailed
+        // The delivery has recorded a success itself.
+        if (hasFailed) this.#recordResult(entry)
+        return
+      }
+      if (!isDeliverable(entry)) return
       if (isHeld) {
         // A held entry counts as a failed attempt, so that the throttle paces the tests of the network.
-        throttle.recordFailure({ beganAtMs })
-        pause.reset('background')
+        throttle.recordFailure({ beganAtMs }, undefined, true)
+        pause.reset()
       } else if (lacksCredentials) {
-        const { count = 0, untilMs = 0 } = this.#noCredentials ?? {}
-        const nowMs = clock.monotonicMs()
-        if (untilMs <= nowMs)
-          this.#noCredentials = {
-            count: count + 1,
-            askedAtMs: clock.nowMs(),
-            untilMs: nowMs + exponentialMs(1000, count, MAX_BACKGROUND_DELAY_MS),
-          }
+        this.#responses = pause.responses
+        // Concurrent requests for credentials count once.
+        if (this.#credentialsAtMs <= clock.monotonicMs() || this.#credentialFailures === 0)
+          this.#credentialsAtMs =
+            clock.monotonicMs() + exponentialMs(1000, this.#credentialFailures++, MAX_BACKGROUND_DELAY_MS)
       }
       // Otherwise the device is offline, another client has the lease, or the entry is not due.
       postpone(isHeld || lacksCredentials || entry.nextAttemptAtMs > clock.nowMs() ? 0 : POLL_INTERVAL_MS)
     } catch {
       // The failure was emitted as an event.
-      postpone(why === 'new' ? MIN_POLL_INTERVAL_MS : POLL_INTERVAL_MS)
+      postpone(isNew ? MIN_POLL_INTERVAL_MS : POLL_INTERVAL_MS)
     }
   }
 

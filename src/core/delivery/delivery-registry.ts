@@ -20,10 +20,7 @@ export class DeliveryRegistry {
 
   constructor(context: DeliveryContext) {
     this.#context = context
-    this.pause = new NetworkPause(context, (entry) => {
-      const deadlineAtMs = context.journal.clock.monotonicMs() + context.policy.deadlineMs
-      return this.getOrStart(entry).join({ attempts: 1, deadlineAtMs, by: 'background' })
-    })
+    this.pause = new NetworkPause(context)
   }
 
   /**

@@ -12,8 +12,6 @@ export class JournalScan {
   /** The earliest wall time at which an entry that a shared journal has left out becomes due. */
   nextAtMs: number = Infinity
   unknownKinds = 0
-  /** Whether another page follows. */
-  hasMore = true
   readonly #context: WriteContext
 
   constructor(context: WriteContext) {
@@ -23,35 +21,31 @@ export class JournalScan {
   /**
    * Yields the deliverable entries page by page.
    *
-   * @param lease set if the caller sends each page immediately. A shared journal then returns only due entries, and
+   * @param getLease returns a value if the caller will send the next page immediately. A shared journal then returns only due entries, and
    *   leases them to this client
    * @throws {JournalUnavailableError} the journal could not be listed
    */
-  async *pages(lease?: Pick<Taking, 'due' | 'most'>): AsyncGenerator<readonly DeliverableEntry[]> {
+  async *pages(getLease?: () => Pick<Taking, 'due' | 'most'> | undefined): AsyncGenerator<readonly DeliverableEntry[]> {
     const { journal, receiver } = this.#context
     const kinds = [...receiver.definitions.keys()]
-    const taking = lease && {
-      ...lease,
-      sinceMs: -Infinity,
-      owner: journal.owner,
-      holdMs: journal.settings.leaseMs,
-      kinds,
+    const read = (after?: string): Promise<Page> => {
+      const lease = getLease?.()
+      const taking = lease && {
+        ...lease,
+        sinceMs: -Infinity,
+        owner: journal.owner,
+        holdMs: journal.settings.leaseMs,
+        kinds,
+      }
+      return journal.store.listDeliverable(journal.place, getPageSize(this.found), after, taking)
     }
-    const read = (after?: string): Promise<Page> =>
-      journal.store.listDeliverable(journal.place, getPageSize(this.found), after, taking)
-    for await (const { entries, left, next, unreadable } of journal.listPages('list', read)) {
+    for await (const { entries, left, unreadable } of journal.listPages('list', read)) {
       this.unknownKinds += (left?.strange ?? 0) + entries.filter(({ kind }) => !kinds.includes(kind)).length
       this.nextAtMs = Math.min(this.nextAtMs, left?.nextAtMs ?? Infinity)
       this.unreadable += unreadable
-      this.hasMore = next !== undefined
       this.found += entries.length
       yield entries.filter(isDeliverable)
       if (journal.closing.aborted) return
     }
-  }
-
-  /** Whether this client is open, and has the entry's write definition. */
-  canSend({ kind }: DeliverableEntry): boolean {
-    return this.#context.receiver.definitions.has(kind) && !this.#context.journal.closing.aborted
   }
 }

@@ -3,18 +3,16 @@
  * portal. After a failed attempt we can no longer prove that a write had no effect, and it ends `unknown` once its key
  * expires. A write that was never sent can wait longer.
  *
- * The server's response to any write ends the pause. Until then, an uncertain write is retried, which has nothing left
- * to lose, and a held write is sometimes let through as a test: see `#mayTestOnServer` and `#decideOnDevice`. Calls that
- * wait for their outcome are never held.
+ * The server's response to any write ends the pause. Until then, uncertain writes are retried as usual, because they
+ * have nothing left to lose, and a held write is sometimes let through as a test: see `#mayTestOnServer` and
+ * `#decideOnDevice`. Calls that wait for their outcome are never held.
  */
-import { raceDeadline } from '../async.ts'
-import { getExpiryMs, isCertainlyNotDone, isDeliverable, isWindowOver } from '../model/entry.ts'
-import type { Attempt, DeliverableEntry, JournalEntry } from '../model/entry.ts'
+import { getExpiryMs, isCertainlyNotDone } from '../model/entry.ts'
+import type { Attempt, JournalEntry } from '../model/entry.ts'
 import { DAY_MS, MINUTE_MS } from '../model/time.ts'
 import { isDevice } from '../runtime.ts'
 import { OFFLINE_STATUSES, OPAQUE_PING, RESULT_TTL_MS } from '../transport/connectivity.ts'
 import type { WriteContext } from './evidence.ts'
-import type { DeliveryResult } from './waiters.ts'
 
 /** A server process lets a held write through this often, in case the uncertain one fails for a reason of its own. */
 const TEST_INTERVAL_MS = 5 * MINUTE_MS
@@ -25,8 +23,6 @@ const MAX_FAILED_WRITES = 4
  * stop delivery forever.
  */
 const MAX_FAILURE_AGE_MS = 10 * DAY_MS
-/** Held writes wait this long for the retry of an uncertain one. If it always hung, it would use up every pass. */
-const MAX_RETRY_WAIT_MS = 3000
 
 /** The network failures since the server's last response. All times are wall times. */
 interface Outage {
@@ -48,55 +44,39 @@ interface WaitingDelivery {
 export class NetworkPause {
   /** Counts the server's responses, so that `resume()` can tell whether to try its held entries again. */
   responses = 0
-  /** The result of the retry that the pause has made since the last `reset`. */
-  retried: DeliveryResult | undefined
   /** What the last probe got: a status that no portal sends, another response, or none. */
   probed: 'server' | 'unclear' | 'nothing' | undefined
   readonly #context: WriteContext
-  readonly #attempt: (entry: DeliverableEntry) => Promise<DeliveryResult>
-  readonly #isDevice = isDevice()
   #outage: Outage | undefined
-  /** The key of an uncertain write that can be retried. */
-  #uncertainKey: string | undefined
+  /** Until this wall time there is an uncertain write, whose retries test the network. */
+  #retryUntilMs = 0
   #respondedAtMs = 0
   #failedWrites = 0
   /** When a never-sent write was last let through, unless the server has responded since. */
   #letThroughAtMs = -Infinity
-  /** Whether the last attempt certainly opened no connection. */
-  #isUnreachable = false
   /** What has been done since the last `reset`. */
-  #done = new Set<'read' | 'response' | 'retry' | 'probe' | 'test'>()
-  #sender: 'resume' | 'background' = 'background'
-  #retryWaitMs = MAX_RETRY_WAIT_MS
+  #done = new Set<'read' | 'response' | 'probe' | 'test'>()
+  /** Whether a pass of `resume()` is sending, and not background delivery. */
+  #isPass = false
   /** Makes deliveries wait for each other's decision, and for the result of a test write. */
   #queue: Promise<unknown> = Promise.resolve()
 
-  /** @param attempt makes one attempt of an uncertain entry */
-  constructor(context: WriteContext, attempt: (entry: DeliverableEntry) => Promise<DeliveryResult>) {
+  constructor(context: WriteContext) {
     this.#context = context
-    this.#attempt = attempt
   }
 
-  /**
-   * Lets the pause check the network again. Between two resets it does so once, however many entries are held.
-   *
-   * @param limitMs the time that the sender has for one entry
-   */
-  reset(sender: 'resume' | 'background', limitMs: number = Infinity): void {
-    this.#sender = sender
-    this.#retryWaitMs = Math.min(MAX_RETRY_WAIT_MS, limitMs / 3)
+  /** Lets the pause check the network again. Between two resets it does so once, however many entries are held. */
+  reset(isPass = false): void {
+    this.#isPass = isPass
     this.#done.clear()
-    this.retried = undefined
   }
 
   /** Call it with the entry after each of this client's attempts. */
   recordAttempt(entry: JournalEntry): void {
     const attempt = entry.attempts.at(-1)
     if (!attempt) return
-    this.#isUnreachable = attempt.result === 'not-sent'
     if (isNetworkFailure(attempt)) {
       this.observe(entry, attempt)
-      if (entry.state === 'sending') this.#done.add('retry')
       if (entry.attemptsBegun === 1) this.#failedWrites += 1
       if (this.probed === 'server') this.#done.delete('probe')
       return
@@ -105,7 +85,7 @@ export class NetworkPause {
     this.#respondedAtMs = this.#context.journal.clock.nowMs()
     this.#letThroughAtMs = -Infinity
     this.#outage = undefined
-    this.#failedWrites = 0
+    this.#failedWrites = this.#retryUntilMs = 0
     // Another failure is a new outage, with a test of its own.
     this.#done.add('response').delete('test')
   }
@@ -119,7 +99,7 @@ export class NetworkPause {
     const nowMs = this.#context.journal.clock.nowMs()
     const last = entry.attempts.findLast(({ result }) => (result ? result !== 'not-sent' : !entry.claim))
     if (!last) return
-    if (entry.state === 'sending' && entry.keyed && !isWindowOver(entry, nowMs)) this.#uncertainKey = entry.key
+    if (entry.state === 'sending' && entry.keyed) this.#retryUntilMs = Math.max(this.#retryUntilMs, getExpiryMs(entry))
     if (!isNetworkFailure(last) || nowMs - getEndMs(last) > MAX_FAILURE_AGE_MS) return
     const first = entry.attempts.find((attempt) => attempt.result !== 'not-sent' && isNetworkFailure(attempt)) ?? last
     // If the server has responded to other writes since this one first failed, the cause is likely the write itself.
@@ -145,7 +125,7 @@ export class NetworkPause {
     const { entry } = delivery
     const { clock } = this.#context.journal
     if (entry.state !== 'pending') return true
-    if (this.#isDevice) {
+    if (isDevice()) {
       if (!this.#outage && !this.#isOlderThan(this.#respondedAtMs, RESULT_TTL_MS)) return true
     } else {
       // Waiting would not extend the time of a write whose clock is running.
@@ -160,10 +140,9 @@ export class NetworkPause {
     const deciding = this.#queue.then(async () => (delivery.isOpen ? await this.#decide(entry) : 'hold'))
     const awaitTest = async (): Promise<void> => {
       if ((await deciding) !== 'test') return
-      const wasPaused = this.#outage !== undefined
       this.#done.add('test')
       await delivery.ended
-      if (wasPaused && this.#outage && delivery.sentByThisCall) this.#letThroughAtMs = clock.nowMs()
+      if (this.#outage && delivery.sentByThisCall) this.#letThroughAtMs = clock.nowMs()
     }
     // The delivery gets the error.
     this.#queue = awaitTest().catch(() => {})
@@ -174,7 +153,7 @@ export class NetworkPause {
   async #decide(entry: JournalEntry): Promise<'send' | 'test' | 'hold'> {
     const { journal } = this.#context
     // A restarted app, another tab and the service worker learn of failures from the journal.
-    if (this.#isDevice && !this.#done.has('read')) {
+    if (isDevice() && !this.#done.has('read')) {
       for await (const other of journal.listEntries(['sending', 'unknown'])) {
         // An attempt without a result counts as failed once its process has ended, for example while the request hung.
         const isInFlight = other.claim?.owner === journal.owner || (await journal.isHeldByOther(other))
@@ -182,12 +161,9 @@ export class NetworkPause {
       }
       this.#done.add('read')
     }
-    if (this.#outage && !this.#done.has('retry') && this.probed !== 'server') await this.#retryUncertain()
     const outage = this.#outage
     if (!outage) return this.#goesAlone(entry) ? 'test' : 'send'
-    // An attempt that opens no connection is harmless, and it extends a short `sendBeforeMs`.
-    if (this.#isUnreachable && entry.sendBeforeAtMs !== null) return 'send'
-    if (this.#isDevice) return await this.#decideOnDevice(entry, outage)
+    if (isDevice()) return await this.#decideOnDevice(entry, outage)
     return this.#mayTestOnServer(entry, outage) ? 'test' : 'hold'
   }
 
@@ -196,26 +172,17 @@ export class NetworkPause {
    * cost a device that many writes. A server would lose that many writes without a key in each new process.
    */
   #goesAlone(entry: JournalEntry): boolean {
-    return this.#sender === 'resume' && !this.#done.has('response') && (this.#isDevice || !entry.keyed)
+    return this.#isPass && !this.#done.has('response') && (isDevice() || !entry.keyed)
   }
 
-  async #retryUncertain(): Promise<void> {
-    this.#done.add('retry')
-    const key = this.#uncertainKey
-    const entry = key === undefined ? undefined : await this.#context.journal.get(key)
-    if (entry?.state === 'sending') {
-      const { clock } = this.#context.journal
-      const retrying = this.#attempt(entry).then((result) => (this.retried = result))
-      const result = await raceDeadline(clock, retrying, clock.monotonicMs() + this.#retryWaitMs)
-      if (!result || result.entry.state === 'sending') return
-    } else if (entry && !isDeliverable(entry) && entry.state !== 'unknown') this.recordAttempt(entry)
-    if (this.#uncertainKey === key) this.#uncertainKey = undefined
+  get #hasNothingToRetry(): boolean {
+    return this.#retryUntilMs <= this.#context.journal.clock.nowMs()
   }
 
   #mayTestOnServer(entry: JournalEntry, { firstFailedAtMs, riskedAtMs }: Outage): boolean {
-    if (this.#uncertainKey === undefined && !this.#done.has('test')) {
+    if (this.#hasNothingToRetry && !this.#done.has('test')) {
       // A test write without a key is lost if it fails, so background delivery sends fewer as the outage goes on.
-      const gapMs = this.#sender === 'resume' ? 0 : (this.#letThroughAtMs - firstFailedAtMs) / 2
+      const gapMs = this.#isPass ? 0 : (this.#letThroughAtMs - firstFailedAtMs) / 2
       if (this.#isOlderThan(this.#letThroughAtMs, gapMs)) return true
     }
     // Calls may keep making writes uncertain, so the entry's own age counts too.
@@ -232,8 +199,8 @@ export class NetworkPause {
     const { firstFailedAtMs, hasMetPortal, riskedAtMs } = outage
     if (!this.#done.has('probe')) await this.#probe(entry)
     // A portal that has responded to a write may reject probes, too.
-    if (this.probed === 'server' && !hasMetPortal) return 'send'
-    if (this.probed === 'server') return this.#isOlderThan(this.#letThroughAtMs, TEST_INTERVAL_MS) ? 'test' : 'hold'
+    if (this.probed === 'server')
+      return hasMetPortal ? (this.#isOlderThan(this.#letThroughAtMs, TEST_INTERVAL_MS) ? 'test' : 'hold') : 'send'
     const expiryMs = getExpiryMs(entry)
     const isExpiring = this.#context.journal.clock.nowMs() >= expiryMs - EXPIRY_LEAD_MS
     const isFirstTest = riskedAtMs <= firstFailedAtMs
@@ -245,7 +212,7 @@ export class NetworkPause {
     // With no uncertain write to retry, only a held one can show that a server that blocks probes is back. One with a key
     // goes early, because the app may not run again in time.
     const isOnlyTest =
-      this.#uncertainKey === undefined &&
+      this.#hasNothingToRetry &&
       (entry.keyed
         ? expiryMs < Infinity
         : isExpiring && this.probed === 'nothing' && riskedAtMs < Math.max(entry.namedAtMs, expiryMs - EXPIRY_LEAD_MS))

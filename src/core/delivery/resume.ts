@@ -17,7 +17,6 @@ import type { ReconcileSummary } from './evidence.ts'
 import { JournalScan } from './journal-scan.ts'
 import type { LeftAloneReporter } from './left-alone.ts'
 import { interleave } from './send-queue.ts'
-import type { DeliveryResult } from './waiters.ts'
 
 /**
  * The result of `resume()`. The fields from `total` to `failed` count the entries that were waiting to be sent or
@@ -109,8 +108,8 @@ export class Pass {
   readonly #later: Item[] = []
   /** Entries that the pause for dead networks has held back. */
   readonly #held: Item[] = []
-  /** The pause's count of responses when the first of `#held` was held back. */
-  #heldAtResponses = 0
+  /** The pause's count of responses when first attempts were last begun. */
+  #responses = 0
   readonly #lookedUp = new Set<string>()
   #lookUps: ReconcileSummary | undefined
   #done = 0
@@ -132,11 +131,11 @@ export class Pass {
    * @throws {JournalUnavailableError} the journal could not be listed
    */
   async tryEach(): Promise<void> {
-    const { deadlineMs, endsAtMs, signal } = this.#plan
-    this.#deliveries.pause.reset('resume', Math.min(deadlineMs, endsAtMs - this.#context.journal.clock.monotonicMs()))
+    const { endsAtMs, signal } = this.#plan
+    this.#deliveries.pause.reset(true)
     // A pass that always reaches its limit would never get to look-ups that wait for the deliveries.
     const isLimited = endsAtMs < Infinity || signal !== undefined
-    await Promise.all([this.#forEach(this.#listInSendOrder(), 'first'), isLimited && this.#lookUp()])
+    await Promise.all([this.#forEach(this.#listInSendOrder(), true), isLimited && this.#lookUp()])
     await this.#releaseHeld()
     if (!isLimited || this.#counts.accepted + this.#counts.unknown > 0) await this.#lookUp()
   }
@@ -145,7 +144,7 @@ export class Pass {
   async retry(): Promise<void> {
     const needingEvidence = this.#counts.accepted + this.#counts.unknown
     while (this.#later.length > 0 && !this.#isOver) {
-      await this.#forEach(this.#later.splice(0), 'rest')
+      await this.#forEach(this.#later.splice(0), false)
       await this.#releaseHeld()
     }
     if (this.#counts.accepted + this.#counts.unknown > needingEvidence) await this.#lookUp()
@@ -182,10 +181,10 @@ export class Pass {
    * which is most likely a good one, alternates with the order of `orderFairly`.
    */
   async *#listInSendOrder(): AsyncGenerator<Item> {
-    const { journal } = this.#context
+    const { journal, receiver } = this.#context
     const retries: Item[] = []
     const takeRetries = (): Item[] => {
-      const fair = orderFairly(retries.splice(0).sort((a, b) => a.sinceMs - b.sinceMs || a.attempts - b.attempts))
+      const fair = orderFairly(retries.splice(0).sort((a, b) => a.sinceMs - b.sinceMs))
       return interleave(
         fair,
         [...fair].sort((a, b) => a.attempts - b.attempts),
@@ -199,7 +198,7 @@ export class Pass {
       this.#reportProgress(0)
       for (const entry of page) {
         const isOpenBatch = entry.attemptsBegun === 0 && entry.notBeforeMs > nowMs
-        if (!this.#scan.canSend(entry) || (isOpenBatch && this.#plan.skipOpenBatches)) {
+        if (!receiver.definitions.has(entry.kind) || (isOpenBatch && this.#plan.skipOpenBatches)) {
           this.#finish('waiting')
           continue
         }
@@ -211,7 +210,7 @@ export class Pass {
         else retries.push(item)
       }
       yield* ready
-      if (journal.clock.monotonicMs() >= readUntilMs && this.#scan.hasMore) yield* takeRetries()
+      if (journal.clock.monotonicMs() >= readUntilMs) yield* takeRetries()
       if (this.#isOver) return
     }
     this.#isScanned = !this.#isOver
@@ -220,15 +219,17 @@ export class Pass {
 
   /** Tries the held entries again for as long as the server has responded since they were held back. */
   async #releaseHeld(): Promise<void> {
-    while (this.#held.length > 0 && this.#deliveries.pause.responses > this.#heldAtResponses && !this.#isOver)
-      await this.#forEach(this.#held.splice(0), 'first')
+    while (this.#held.length > 0 && this.#deliveries.pause.responses > this.#responses && !this.#isOver)
+      await this.#forEach(this.#held.splice(0), true)
   }
 
-  async #forEach(items: AsyncIterable<Item> | readonly Item[], attempts: 'first' | 'rest'): Promise<void> {
+  /** @param isFirst whether to make one attempt of each entry, or all that it has left */
+  async #forEach(items: AsyncIterable<Item> | readonly Item[], isFirst: boolean): Promise<void> {
     const { journal, throttle } = this.#context
+    if (isFirst) this.#responses = this.#deliveries.pause.responses
     const deliver = async (item: Item): Promise<void> => {
       try {
-        if (!this.#isOver) await this.#deliver(item, attempts)
+        if (!this.#isOver) await this.#deliver(item, isFirst)
       } catch {
         // The failure was emitted as an event. Continue with the other entries.
         if (!this.#isOver) this.#finish('failed')
@@ -238,11 +239,10 @@ export class Pass {
     await raceDeadline(journal.clock, delivering, this.#plan.endsAtMs, this.#plan.signal)
   }
 
-  async #deliver(item: Item, attempts: 'first' | 'rest'): Promise<void> {
+  async #deliver(item: Item, isFirst: boolean): Promise<void> {
     const { journal, policy } = this.#context
     const { clock } = journal
     const { deadlineMs, endsAtMs, signal } = this.#plan
-    const { pause } = this.#deliveries
     // An entry that has expired needs no credentials to end.
     if (this.#credentialFailures >= MAX_CREDENTIAL_FAILURES && item.expiryMs > clock.nowMs())
       return this.#finish('waiting')
@@ -250,25 +250,18 @@ export class Pass {
     if (!entry || !isDeliverable(entry)) return this.#finish(entry?.state ?? 'waiting')
     await this.#deliveries.waitUntilOpened(entry)
     const beganAtMs = clock.monotonicMs()
-    const { responses } = pause
     const deadlineAtMs = Math.min(endsAtMs, beganAtMs + deadlineMs - item.spentMs)
-    let result: DeliveryResult
-    if (attempts === 'rest') {
-      const { retryAtMs } = item
-      const left = policy.maxAttempts - (retryAtMs === undefined ? 0 : 1)
-      const delivery = this.#deliveries.getOrStart(entry, { retryAtMs })
-      result = await delivery.join({ attempts: left, deadlineAtMs, signal, by: 'resume' })
-    } else if (pause.retried?.entry.key === entry.key) result = pause.retried
-    else result = await this.#deliveries.getOrStart(entry).join({ attempts: 1, deadlineAtMs, signal, by: 'background' })
+    const { retryAtMs } = item
+    const left = isFirst ? 1 : policy.maxAttempts - (retryAtMs === undefined ? 0 : 1)
+    const result = await this.#deliveries
+      .getOrStart(entry, { retryAtMs })
+      .join({ attempts: left, deadlineAtMs, signal, by: isFirst ? 'background' : 'resume' })
     const after = result.entry
     if (result.hasSent) this.#credentialFailures = 0
     if (result.lacksCredentials) this.#credentialFailures += 1
     if (!isDeliverable(after)) return this.#finish(after.state)
     item.entry = this.#held.length + this.#later.length < MAX_KEPT_ENTRIES ? after : undefined
-    if (result.isHeld) {
-      this.#heldAtResponses = this.#held.length > 0 ? Math.min(this.#heldAtResponses, responses) : responses
-      return void this.#held.push(item)
-    }
+    if (result.isHeld) return void this.#held.push(item)
     item.spentMs += clock.monotonicMs() - beganAtMs
     item.retryAtMs = result.retryAtMs
     // Workers that share a journal divide its entries, and do not wait for each other.
@@ -279,7 +272,7 @@ export class Pass {
     const mayGoOn = result.hasSent
       ? result.retryAtMs !== undefined && policy.maxAttempts > 1 && !keepsFailing
       : result.isBlocked && !isOfOtherWorker
-    if (attempts === 'first' && mayGoOn && item.spentMs < deadlineMs) this.#later.push(item)
+    if (isFirst && mayGoOn && item.spentMs < deadlineMs) this.#later.push(item)
     else this.#finish('waiting')
   }
 

@@ -31,13 +31,12 @@ const SORT_INTERVAL_MS = 250
 export class SendQueue {
   /** No later than the earliest `urgentAtMs`. */
   nextUrgentAtMs: number = Infinity
-  /** When the next item becomes due, or `SORT_INTERVAL_MS` after the last sort. */
+  /** When the next item becomes due, but at least `SORT_INTERVAL_MS` after it was added or last sorted. */
   nextDueAtMs: number = Infinity
   readonly items: Map<string, QueueItem> = new Map()
   /** The due items of each lane, in send order. These lists and `#waiting` may still hold items that were removed. */
   readonly #due: Record<Lane, QueueItem[]> = { first: [], retry: [] }
   #waiting: QueueItem[] = []
-  #sortedAtMs = 0
   #sorts = 0
 
   /**
@@ -71,8 +70,14 @@ export class SendQueue {
     this.nextUrgentAtMs = Math.min(this.nextUrgentAtMs, item.urgentAtMs)
     if (item.attempts === 0 && item.dueAtMs <= nowMs) return void this.#due.first.push(item)
     this.#waiting.push(item)
-    const sortAtMs = Math.min(this.#sortedAtMs, nowMs) + SORT_INTERVAL_MS
+    const sortAtMs = nowMs + SORT_INTERVAL_MS
     this.nextDueAtMs = Math.min(this.nextDueAtMs, Math.max(item.dueAtMs, sortAtMs))
+  }
+
+  /** Makes every item due, unless the server has asked for a delay. */
+  endBackoffs(): void {
+    for (const item of this.#waiting) item.dueAtMs = item.notBeforeMs
+    this.nextDueAtMs = 0
   }
 
   /** Whether the lane has a due item. */
@@ -105,7 +110,6 @@ export class SendQueue {
     const waiting = this.#waiting.filter(this.#isCurrent)
     const retries = this.#due.retry.filter(this.#isCurrent)
     this.#waiting = []
-    this.#sortedAtMs = nowMs
     this.nextDueAtMs = Infinity
     for (const item of waiting) {
       if (item.attempts > 0 && item.dueAtMs <= nowMs) retries.push(item)

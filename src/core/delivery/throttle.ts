@@ -64,7 +64,8 @@ export class Throttle {
   #changedAtMs = 0
   #isServerResponding = true
   /** Until when the startup backlog is spread, in monotonic time, and the maximum delay between its entries. */
-  #spread = { untilMs: 0, gapMs: 0 }
+  #spreadUntilMs = 0
+  #gapMs = 0
   readonly #policy: ThrottlePolicy
   readonly #runtime: Pick<Runtime, 'nowMs' | 'monotonicMs' | 'random'>
 
@@ -84,7 +85,7 @@ export class Throttle {
 
   /** Whether the lane's entries are sent with a delay between them. */
   isSlow(lane: Lane): boolean {
-    return this.lanes[lane].serialLeft > 0 || this.#runtime.monotonicMs() < this.#spread.untilMs
+    return this.lanes[lane].serialLeft > 0 || this.#runtime.monotonicMs() < this.#spreadUntilMs
   }
 
   /** How long until the lane may begin an attempt; `Infinity` if it has no free slot. */
@@ -110,8 +111,8 @@ export class Throttle {
     const MAX_SPREAD_ENTRIES = 250
     const delayMs = backlog > 0 ? fullJitterMs(MAX_START_DELAY_MS, this.#runtime.random) : 0
     const startAtMs = this.#runtime.monotonicMs() + delayMs
-    const gapMs = Math.min(1000, 20_000 / backlog)
-    this.#spread = { untilMs: backlog > MAX_SPREAD_ENTRIES ? 0 : startAtMs + (backlog * gapMs) / 2, gapMs }
+    this.#gapMs = Math.min(1000, 20_000 / backlog)
+    this.#spreadUntilMs = backlog > MAX_SPREAD_ENTRIES ? 0 : startAtMs + (backlog * this.#gapMs) / 2
     this.#changedAtMs = this.#runtime.nowMs()
     for (const state of Object.values(this.lanes)) state.notBeforeMs = startAtMs
     return delayMs
@@ -121,8 +122,8 @@ export class Throttle {
     const nowMs = this.#runtime.monotonicMs()
     this.lanes[lane].inFlight += 1
     this.lanes[lane].beganAtMs = nowMs
-    if (nowMs >= this.#spread.untilMs) return
-    const atMs = nowMs + fullJitterMs(this.#spread.gapMs, this.#runtime.random)
+    if (nowMs >= this.#spreadUntilMs) return
+    const atMs = nowMs + fullJitterMs(this.#gapMs, this.#runtime.random)
     for (const state of Object.values(this.lanes)) state.notBeforeMs = Math.max(state.notBeforeMs, atMs)
   }
 
@@ -135,24 +136,24 @@ export class Throttle {
     const { baseMs, capMs } = this.#policy
     this.#changedAtMs = this.succeededAtMs = this.#runtime.nowMs()
     this.#isServerResponding = true
-    let chance: number | undefined
+    const chance = this.#runtime.random()
     for (const state of Object.values(this.lanes)) {
       if (this.#isStale(state, beganAtMs)) continue
       state.strikes = 0
       state.exponent = Math.max(0, Math.min(Math.floor(state.exponent), this.#toExponent(capMs)) - 1)
-      if (state.serialLeft > 0) {
-        state.serialLeft -= 1
-        chance ??= this.#runtime.random()
-        this.#delay(state, chance * (state.serialLeft > 0 ? exponentialMs(baseMs, state.exponent, capMs) : 0))
-      }
+      if (state.serialLeft > 0)
+        this.#delay(state, --state.serialLeft > 0 ? chance * exponentialMs(baseMs, state.exponent, capMs) : 0)
       // Retries get half the slots at most, because each may hang until its timeout.
       const maxConcurrency = state === this.lanes.first ? this.maxConcurrency : Math.max(1, this.maxConcurrency >> 1)
       if (state.serialLeft === 0) state.concurrency = Math.min(maxConcurrency, state.concurrency + 1)
     }
   }
 
-  /** @param previous the entry's attempt before this one, if there was one */
-  recordFailure({ beganAtMs, status }: FailedAttempt, previous?: FailedAttempt): void {
+  /**
+   * @param previous the entry's attempt before this one, if there was one
+   * @param isHeld the entry was held back instead of sent, which must not delay the retries that test the network
+   */
+  recordFailure({ beganAtMs, status }: FailedAttempt, previous?: FailedAttempt, isHeld = false): void {
     const { baseMs, capMs, longestMs } = this.#policy
     const { first, retry } = this.lanes
     const isResponding = mayBeFaultOfWrite(status)
@@ -166,7 +167,7 @@ export class Throttle {
     // A retry slows first attempts only if the server asks for that, and is not taking other writes as usual.
     const isOfAll = previous
       ? (status === 429 || status === 503) && (isRecovering || previous.beganAtMs >= this.succeededAtMs)
-      : !mayBeOwn
+      : !mayBeOwn && !isHeld
     // After a change, each entry gets one retry that does not count, so that good ones are found among the bad.
     const isFree = mayBeOwn && previous !== undefined && previous.beganAtMs < this.changedAtMs
     // While the server responds, the next write that was never sent may be a good one.
@@ -174,7 +175,6 @@ export class Throttle {
     const chance = this.#runtime.random()
     for (const state of isOfAll ? [first, retry] : [previous ? retry : first]) {
       if (isFree || this.#isStale(state, beganAtMs)) continue
-      if (!mayBeOwn) state.concurrency = Math.ceil(state.concurrency / 2)
       state.strikes += mayBeOwn ? 1 : state.serialLeft > 0 ? MAX_STRIKES : MAX_STRIKES / 3
       if (state.strikes < MAX_STRIKES) continue
       const capExponent = this.#toExponent(capMs)

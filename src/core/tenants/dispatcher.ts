@@ -52,12 +52,12 @@ export class Dispatcher {
   stop(): void {
     this.#halt.abort()
     this.#stopWatching?.()
-    for (const { background } of this.#active.values()) background.stopDraining()
+    for (const { background } of this.#active.values()) void background.drain(false)
   }
 
   async #deliver(scope: string): Promise<void> {
     const { background } = getInternals(this.#clients.get(scope))
-    const running = background.drain()
+    const running = background.drain(true)
     if (this.#active.get(scope)?.running === running) return
     this.#active.set(scope, { background, running })
     await running
