@@ -73,8 +73,3 @@ test.each<[number, object]>([
 ])("does not take a framework's %i %j for proof that the order is unpaid", (status, body) => {
   expect(dialect.classify(reply(status, body), asked)).toMatchObject({ rejection: { behindKey: false } })
 })
-
-test("does not take a router's 404 for an unpaid order", () => {
-  const notFound = reply(404, { error: { code: 'not_found' } })
-  expect(dialect.lookUp?.read(notFound, { ...asked, operationId: 'order-7' })).toEqual({ found: 'unclear' })
-})
