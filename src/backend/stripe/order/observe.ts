@@ -64,6 +64,9 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
     const isReported = revision.subscriptionId !== undefined
     return inPhase('unpaid', { failures: isReported ? failures : [...failures, SUBSCRIPTION_UNPAID], subscriptionId })
   }
+  // Stripe retries the invoice before `onFailed` has succeeded. That callback would cancel a plan that is being paid.
+  if (status === 'processing' && failures.includes(SUBSCRIPTION_UNPAID))
+    return inPhase('processing', { failures: [], subscriptionId: undefined })
   // Drop the pending attempts: the processing payment ends in `onPaid` or `onFailed`, which covers all of them.
   if (status === 'processing') return inPhase('processing', dropTries(revision, tries, situation.nowMs))
   if (status === 'requires-action') {

@@ -198,6 +198,23 @@ describe('a first debit', () => {
       expect([await shop.find(), failures]).toEqual(['declined', [[code, subscription]]])
     })
 
+    test('does not repeat a failed onFailed while Stripe retries it, because that would cancel a paying plan', async () => {
+      let calls = 0
+      const onFailed = (): void => void (++calls === 1 && expect.fail('Stripe is down.'))
+      const shop = openPlanShop({ afterFailedFirstDebit: 'past_due' }, { onFailed })
+      const url = await shop.open()
+      shop.pay(url, DEBIT)
+      shop.finish(url, 'failed')
+      await shop.find()
+      shop.stripe.payInvoice(getInvoice(shop), DEBIT)
+      await shop.find()
+      await shop.runCron()
+      expect(calls).toBe(1)
+      shop.finish(url, 'failed')
+      await shop.runCron()
+      expect(calls).toBe(2)
+    })
+
     test('runs onPaid if Stripe collects it later', async () => {
       const { shop } = await fail({ afterFailedFirstDebit: 'past_due' })
       shop.stripe.payInvoice(getInvoice(shop), VISA)
