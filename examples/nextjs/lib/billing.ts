@@ -44,7 +44,8 @@ export const payments = stripePayments({
   },
 })
 
-export const webhook = inbox.events(stripeEvents<Stripe.Event>({ secret }), async ({ event, db }) => {
+export const types = ['invoice.paid', 'customer.subscription.deleted']
+export const webhook = inbox.events(stripeEvents<Stripe.Event>({ secret, only: types }), async ({ event, db }) => {
   if (event.type === 'customer.subscription.deleted') await db.insert(endedPlans).values({ id: event.data.object.id })
   if (event.type !== 'invoice.paid') return
   const { id, customer, billing_reason: reason, lines } = await stripe.invoices.retrieve(event.data.object.id)
