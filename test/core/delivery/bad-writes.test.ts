@@ -47,15 +47,20 @@ describe('with start()', () => {
   })
 
   test('retries a good write ahead of many that hang', async () => {
-    const world = setUp({ receiver: { faults: [stall(isBroken)] } })
-    const { billing, receiver } = world
+    const world = setUp({ receiver: { faults: [status(500, { request: 1 })] } })
+    const { receiver } = world
     await leave(world, { ...unreachable, retry: { maxAttempts: 3 } }, 'broken', 100)
+    const billing = world.another({
+      fetch: (input, init) =>
+        isBroken.when({ body: init?.body as string }) ? new Promise(() => {}) : receiver.fetch(input, init),
+    })
     billing.start()
-    await pass(5000)
-    receiver.faults.add(status(500, { attempt: 1 }))
-    await record(billing, 'good', 1, true)
-    await pass(80_000)
-    expect(receiver.ledger.requests.filter(({ body }) => body.includes('good'))).toHaveLength(2)
+    await pass(15_000)
+    for (let n = 0; n < 20; n += 1) {
+      await record(billing, 'good', 1, true)
+      await pass(4000)
+    }
+    expect(receiver.ledger.effects).toHaveLength(20)
   })
 
   test('sends a good write that follows a burst of bad ones', async () => {

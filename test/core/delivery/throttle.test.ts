@@ -116,6 +116,15 @@ test('does not count the retry of an entry that has waited for an hour', () => {
   expect(throttle.isSlow('retry')).toBe(false)
 })
 
+test("does not count retries that get the server's own error for the first time after an outage", () => {
+  const { failRetry, now, throttle, waits } = createThrottle()
+  failRetry(503, 100)
+  const previous = { beganAtMs: now() - 1000, status: 503 }
+  throttle.lanes.retry.notBeforeMs = 0
+  throttle.recordFailure({ beganAtMs: now(), status: 500 }, previous)
+  expect(waits()[1]).toBe(0)
+})
+
 test('does not count the first retry of each entry after a success', () => {
   const { failRetry, succeed, throttle } = createThrottle()
   succeed()
