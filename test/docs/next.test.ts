@@ -5,7 +5,7 @@ import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { createCredits } from 'billonce/credits'
 import type { Credits } from 'billonce/credits'
-import { loseResponse, status } from 'billonce/testing'
+import { delay, loseResponse, status } from 'billonce/testing'
 import type { Stripe, StripeEvent } from 'billonce/testing/stripe'
 import pg from 'pg'
 import { chromium } from 'playwright'
@@ -187,10 +187,9 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     await waitForInbox()
   }
 
-  test('a user gets one Stripe customer, even if the server died before it stored the ID', async () => {
+  test('two devices that sign in at once get one Stripe customer', async () => {
+    stripe.faults.add(delay(4000, { kind: 'create-customer' }))
     await Promise.all([signIn('abel'), signIn('abel')])
-    await services.database.query("UPDATE users SET customer = NULL WHERE name = 'abel'")
-    await signIn('abel')
     expect(await listCustomers('abel')).toMatchObject([{ id: (await findUser('abel')).customer }])
   })
 

@@ -1,5 +1,5 @@
 /** Anyone can sign in under any name. Replace this with your own authentication, and keep how the customer is made. */
-import { and, eq, isNull } from 'drizzle-orm'
+import { eq } from 'drizzle-orm'
 import { cookies } from 'next/headers'
 import { redirect } from 'next/navigation'
 import { stripe } from './billing'
@@ -13,13 +13,13 @@ export async function requireUser() {
 
 export async function signInAs(name: string) {
   await db.insert(users).values({ name }).onConflictDoNothing()
-  const [{ id, customer }] = await db.select().from(users).where(eq(users.name, name))
-  if (!customer) {
-    // With this key, two tabs get the same customer. A stored one is never replaced.
-    const created = await stripe.customers.create({ name }, { idempotencyKey: `customer:${id}` })
-    const hasNone = and(eq(users.id, id), isNull(users.customer))
-    await db.update(users).set({ customer: created.id }).where(hasNone)
-  }
+  await db.transaction(async (tx) => {
+    // The lock makes a second tab wait for this customer. An idempotency key would replay an error of Stripe for a day.
+    const [user] = await tx.select().from(users).where(eq(users.name, name)).for('update')
+    if (user.customer) return
+    const { id } = await stripe.customers.create({ name }, { timeout: 10_000 })
+    await tx.update(users).set({ customer: id }).where(eq(users.id, user.id))
+  })
   const jar = await cookies()
   jar.set('user', name, { httpOnly: true, sameSite: 'lax' })
 }

@@ -2,7 +2,7 @@ import { createTextStreamResponse, streamText, toTextStream, type TextStreamPart
 import { fakeModel } from './fake-model'
 
 export const MAX_PROMPT_LENGTH = 200
-/** In credits, one a token. It covers the answer, the instructions, and three tokens for each character of a prompt. */
+/** In credits, one for each token. It covers the answer, the instructions and the longest prompt. */
 export const MAX_COST = 1000
 
 export function generate(prompt: string, abortSignal: AbortSignal) {

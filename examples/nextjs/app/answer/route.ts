@@ -10,7 +10,7 @@ export async function POST(request: Request) {
   let tokens = 0
   const stream = hold.track(generate(prompt, request.signal), (part) => {
     if (part.type === 'error' || part.type === 'abort') throw new Error('The answer broke off.')
-    if (part.type === 'text-delta') tokens += part.text.length / 4 // an estimate, for an answer that breaks off
+    if (part.type === 'text-delta' || part.type === 'reasoning-delta') tokens += part.text.length / 4 // an estimate
     if (part.type === 'finish') tokens = part.totalUsage.totalTokens ?? tokens
     return Math.ceil(tokens)
   })
