@@ -73,7 +73,7 @@ export interface Waiting {
   /** Its last attempt, or else its creation. */
   readonly sinceMs: number
   /** Its last attempt that got a response or waited for one, or else its creation. */
-  readonly turnAtMs: number
+  readonly triedAtMs: number
 }
 
 /** An entry that the pass has not finished. */
@@ -89,7 +89,7 @@ interface Item extends Waiting {
   retryAtMs?: number | undefined
 }
 
-/** Beyond this many waiting entries, the pass keeps only keys in memory, and reads each entry again at its turn. */
+/** Beyond this many waiting entries, the pass keeps only keys in memory, and reads each entry again before sending it. */
 const MAX_KEPT_ENTRIES = 1000
 /** An attempt that took this long was sent and hung. A host that has cut the run off fails a request at once. */
 const MIN_HANG_MS = 1000
@@ -345,10 +345,10 @@ export class ResumeRunner {
 }
 
 export function getWaiting(entry: JournalEntry): Waiting {
-  const turn = entry.attempts.findLast(
+  const real = entry.attempts.findLast(
     ({ status, beganAtMs, endedAtMs = beganAtMs }) => status !== undefined || endedAtMs - beganAtMs >= MIN_HANG_MS,
   )
-  return { sinceMs: getWaitingSinceMs(entry), turnAtMs: turn?.beganAtMs ?? entry.namedAtMs }
+  return { sinceMs: getWaitingSinceMs(entry), triedAtMs: real?.beganAtMs ?? entry.namedAtMs }
 }
 
 /**
@@ -359,8 +359,8 @@ export function getWaiting(entry: JournalEntry): Waiting {
  * @param items sorted by `sinceMs`
  */
 export function orderFairly<T extends Waiting>(items: readonly T[]): T[] {
-  const byTurn = [...items].sort((a, b) => a.turnAtMs - b.turnAtMs)
-  return interleave(items, byTurn)
+  const byRealAttempt = [...items].sort((a, b) => a.triedAtMs - b.triedAtMs)
+  return interleave(items, byRealAttempt)
 }
 
 export function isPassOver({ clock, closing }: Journal, { endsAtMs, signal }: PassPlan): boolean {

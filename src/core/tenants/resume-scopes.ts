@@ -107,7 +107,7 @@ async function orderScopes(root: ClientInternals, scopes: readonly string[], pla
       waiting.set(entry.scope, {
         scope: entry.scope,
         sinceMs: Math.min(own.sinceMs, before.sinceMs),
-        turnAtMs: Math.min(own.turnAtMs, before.turnAtMs),
+        triedAtMs: Math.min(own.triedAtMs, before.triedAtMs),
       })
     }
   }
