@@ -38,9 +38,9 @@ export const payments = stripePayments({
   async onReversed(order, { id: operationId, paymentId, amount, status }, db) {
     const paid = order.startsWith('pack:') ? await payments.find(order) : undefined
     if (paid?.status !== 'paid' || paid.payment.id !== paymentId || status.startsWith('warning_')) return
-    const share = Math.ceil((PACK.credits * amount) / (paid.payment.amount ?? amount))
-    if (['won', 'failed', 'canceled'].includes(status)) await credits.refund(getOwner(order), { operationId, db })
-    else await credits.revoke(getOwner(order), { operationId, grant: order, amount: share, db })
+    const [owner, share] = [getOwner(order), Math.ceil((PACK.credits * amount) / (paid.payment.amount ?? amount))]
+    if (['won', 'prevented', 'failed', 'canceled'].includes(status)) await credits.refund(owner, { operationId, db })
+    else await credits.revoke(owner, { operationId, grant: order, amount: share, db })
   },
 })
 
