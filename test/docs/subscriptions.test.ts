@@ -1,5 +1,5 @@
 /** Takes the blocks of docs/subscriptions.md through ordinary weeks. stripe-checkout.test.ts compiles them. */
-import { status } from 'billonce/testing'
+import { savedFailure, status } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
@@ -66,11 +66,14 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   await saas.pass(DAY_MS)
   expect(await getPlan('ben')).toBe('price_pro')
 
-  // An hour of errors, for a new user and for a subscriber.
+  // An hour of errors, for a new user and for a subscriber. Stripe stores the first under its idempotency key.
+  fake.faults.add(savedFailure(500, { kind: 'create-customer', times: 1 }))
+  expect(await click('carl')).toMatch(/try again/i)
   fake.faults.add(status(503))
   for (const user of ['carl', 'ben']) expect(await click(user)).toMatch(/try again/i)
   await saas.pass(HOUR_MS)
   fake.faults.clear()
+  expect(await click('carl')).toMatch(SESSION_URL)
 
   // A renewal and a cancellation are lost. The user signs up again before they are caught up.
   await saas.pass(28 * DAY_MS)
@@ -104,10 +107,7 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   expect(saas.errors).toEqual([expect.stringContaining('price')])
 
   expect(await saas.query("SELECT FROM billonce.billonce_events WHERE event::text LIKE '%client_secret%'")).toEqual([])
-  const customers = await fake.fetch('https://api.stripe.com/v1/customers', {
-    headers: { authorization: 'Bearer sk_test_1' },
-  })
-  expect(await customers.json()).toMatchObject({ data: { length: 3 } })
+  expect(new Set(fake.ledger.sessions.map(({ customer }) => customer)).size).toBe(3)
   expect(fake.ledger.charges.map(({ amount }) => amount)).toEqual([900, 900, 900, 2900])
   expect(fake.ledger.subscriptions.map((one) => one.status)).toEqual(['canceled', 'canceled', 'active'])
 })
