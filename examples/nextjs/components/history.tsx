@@ -15,7 +15,11 @@ const LABELS: Record<CreditEntry['kind'], string> = {
   expire: 'Credits expired',
 }
 
-export function History({ entries, next, isFirstPage }: HistoryPage & { isFirstPage: boolean }) {
+interface Props extends HistoryPage {
+  isFirstPage: boolean
+}
+
+export function History({ entries, next, isFirstPage }: Props) {
   return (
     <section className="card history">
       <h2>History</h2>
