@@ -26,8 +26,6 @@ import type { Lane } from './throttle.ts'
 export const POLL_INTERVAL_MS = 30_000
 /** The minimum time between two scans. */
 const MIN_POLL_INTERVAL_MS = 250
-/** In an outage, an attempt needs a scan that is no older than this, plus the minimum time between scans. */
-const MAX_SCAN_AGE_MS = 1000
 /**
  * How long a serverless host is asked (with `waitUntil`) to keep running, so that a new entry can be retried. This
  * stays below the 30 s after which Cloudflare stops a Worker that has sent its response.
@@ -60,7 +58,6 @@ export class BackgroundDelivery {
   #isWoken = false
   /** Set after a wake-up: the next scan ignores each entry's own back-off. `Retry-After` still applies. */
   #isEager = false
-  #hasFirstAttemptFailed = false
   #lastLane: Lane = 'first'
   /** How often in a row the scope had no credentials, and when to ask again, in monotonic time. */
   #credentialFailures = 0
@@ -215,6 +212,7 @@ export class BackgroundDelivery {
   async #scan(): Promise<void> {
     /** A scan that leaves entries in the queue delays the next by this much for each, to bound the cost of a backlog. */
     const REST_PER_ENTRY_MS = 5
+    const MAX_REREAD_ENTRIES = 64
     const { journal, receiver, throttle } = this.#context
     const { clock } = journal
     const { first, retry } = throttle.lanes
@@ -233,7 +231,10 @@ export class BackgroundDelivery {
         isFailing() || retry.exponent > 0
           ? undefined
           : ({ due: isEager ? 'not-before' : 'planned', most: throttle.maxConcurrency } as const)
-      if (journal.sumCounts(open, ['pending', 'sending']) > 0)
+      // While attempts fail, a long backlog is read again only if it has entries that the queue lacks. A short one is
+      // always read, to see the attempts of other processes and tabs.
+      const known = this.#queue.items.size + this.#inFlight.size
+      if (journal.sumCounts(open, ['pending', 'sending']) > (known > MAX_REREAD_ENTRIES && !getLease() ? known : 0))
         for await (const page of scan.pages(getLease)) {
           if (!this.#isScanningAllowed) break
           for (const entry of page) {
@@ -279,13 +280,10 @@ export class BackgroundDelivery {
     const getWaitMs = (lane: Lane): number => {
       const lacksCredentials = this.#credentialFailures > 0
       if (!this.#isActive || !queue.has(lane) || (lacksCredentials && this.#inFlight.size > 0)) return Infinity
-      const monotonicMs = journal.clock.monotonicMs()
-      const ms = Math.max(throttle.getWaitMs(lane), lacksCredentials ? this.#credentialsAtMs - monotonicMs : 0)
-      // In an outage, first see whether another process or tab has just made an attempt, which then counts as ours.
-      const isScanDue = ms === 0 && this.#isScanningAllowed && monotonicMs > this.#noScanBeforeMs + MAX_SCAN_AGE_MS
-      if (!isScanDue || throttle.lanes[lane].exponent < 2) return ms
-      if (!this.#isScanning) void this.#scan()
-      return Infinity
+      return Math.max(
+        throttle.getWaitMs(lane),
+        lacksCredentials ? this.#credentialsAtMs - journal.clock.monotonicMs() : 0,
+      )
     }
     for (;;) {
       const [firstMs, retryMs] = [getWaitMs('first'), getWaitMs('retry')]
@@ -294,9 +292,8 @@ export class BackgroundDelivery {
       const mayRetryLead = throttle.maxConcurrency > 1 || throttle.lanes.first.exponent > 0
       const lane = firstMs > 0 || (retryMs === 0 && this.#lastLane === 'first' && mayRetryLead) ? 'retry' : 'first'
       this.#lastLane = lane
-      // After a failure the newest write goes next, because its neighbors may be as bad as the one that failed.
-      const isNewestFirst = lane === 'first' && (this.#hasFirstAttemptFailed || throttle.lanes.first.serialLeft > 0)
-      this.#begin(queue.take(lane, isNewestFirst))
+      // While the lane backs off, the newest write goes next, because older ones may be as bad as those that failed.
+      this.#begin(queue.take(lane, lane === 'first' && throttle.lanes.first.serialLeft > 0))
     }
   }
 
@@ -335,8 +332,8 @@ export class BackgroundDelivery {
     const attempt = this.#attempt(item, known, isNew).then(() => {
       throttle.end(lane)
       this.#inFlight.delete(item.key)
-      if (this.#queue.items.size > 0 || this.#isScanning || (this.#running && this.#starts === 0)) this.#notify()
-      else if (!this.#running && this.#inFlight.size === 0) this.#coverage = 'nothing'
+      if (this.#running || this.#queue.items.size > 0) this.#notify()
+      else if (this.#inFlight.size === 0) this.#coverage = 'nothing'
     })
     this.#inFlight.set(item.key, attempt)
   }
@@ -365,20 +362,15 @@ export class BackgroundDelivery {
       // Another client may have attempted the entry, and set a new back-off.
       const isDelayed = before.version > item.version && before.nextAttemptAtMs > clock.nowMs()
       if (before.attemptsBegun > item.attempts || isDelayed) return requeue(before)
-      if (!isNew) await this.#deliveries.waitUntilOpened(before)
+      await this.#deliveries.waitUntilOpened(before)
       const beganAtMs = clock.nowMs()
       const { entry, hasSent, isHeld, lacksCredentials } = await this.#deliveries
         .getOrStart(before)
         .join({ ...ONE_ATTEMPT, signal })
       requeue(entry)
-      if (hasSent) {
-        const hasFailed = !isSettledByResponse(entry)
-        if (item.attempts === 0) this.#hasFirstAttemptFailed = hasFailed
-        // The delivery has recorded a success itself.
-        if (hasFailed) this.#recordResult(entry)
-        return
-      }
-      if (!isDeliverable(entry)) return
+      // The delivery has recorded a success itself.
+      if (hasSent && !isSettledByResponse(entry)) this.#recordResult(entry)
+      if (hasSent || !isDeliverable(entry)) return
       if (isHeld) {
         // A held entry counts as a failed attempt, so that the throttle paces the tests of the network.
         throttle.recordFailure({ beganAtMs }, undefined, true)
@@ -411,8 +403,13 @@ export class BackgroundDelivery {
     if (attempt?.endedAtMs === undefined) return
     if (isSettledByResponse(entry)) return throttle.recordSuccess(attempt.beganAtMs)
     const previous = entry.attempts.at(-2)
-    // A probe has shown that the network works, so a write without a response fails for a reason of its own.
-    if (!previous && isNetworkFailure(attempt) && this.#deliveries.pause.probed === 'server') return
+    // A first attempt has probably failed for a reason of its own if a probe shows that the network works, or if it gets
+    // a 500 soon after the server may have worked. Trying each write once then finds the good ones in a run of bad ones.
+    // A write without a key is lost if it fails, so its 500 always counts.
+    const isOwnFault = isNetworkFailure(attempt)
+      ? this.#deliveries.pause.probed === 'server'
+      : attempt.status === 500 && entry.keyed && attempt.beganAtMs < throttle.changedAtMs + MAX_BACKGROUND_DELAY_MS
+    if (!previous && isOwnFault) return
     throttle.recordFailure(attempt, previous)
   }
 

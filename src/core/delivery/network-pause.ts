@@ -18,6 +18,8 @@ import type { WriteContext } from './evidence.ts'
 const TEST_INTERVAL_MS = 5 * MINUTE_MS
 /** Within a minute of the server's last response, a server process pauses only when this many writes have failed. */
 const MAX_FAILED_WRITES = 4
+/** A single failed write, or those of an earlier process, may just be bad ones, so the first test comes this soon. */
+const EARLY_TEST_INTERVAL_MS = 20_000
 /**
  * Older failures are ignored, and a device risks a write at least this often. So a server that blocks its probes cannot
  * stop delivery forever.
@@ -112,7 +114,7 @@ export class NetworkPause {
     this.#outage = {
       firstFailedAtMs: Math.min(getEndMs(first), before?.firstFailedAtMs ?? Infinity),
       riskedAtMs: Math.max(riskedAtMs, before?.riskedAtMs ?? 0),
-      hasMetPortal: (last.status !== undefined && mayBePortalStatus(last.status)) || before?.hasMetPortal === true,
+      hasMetPortal: before?.hasMetPortal || (last.status !== undefined && mayBePortalStatus(last.status)),
     }
   }
 
@@ -185,8 +187,9 @@ export class NetworkPause {
       const gapMs = this.#isPass ? 0 : (this.#letThroughAtMs - firstFailedAtMs) / 2
       if (this.#isOlderThan(this.#letThroughAtMs, gapMs)) return true
     }
+    const intervalMs = this.#failedWrites < 2 ? EARLY_TEST_INTERVAL_MS : TEST_INTERVAL_MS
     // Calls may keep making writes uncertain, so the entry's own age counts too.
-    return this.#isOlderThan(Math.max(this.#letThroughAtMs, Math.min(riskedAtMs, entry.namedAtMs)), TEST_INTERVAL_MS)
+    return this.#isOlderThan(Math.max(this.#letThroughAtMs, Math.min(riskedAtMs, entry.namedAtMs)), intervalMs)
   }
 
   /**

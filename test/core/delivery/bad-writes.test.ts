@@ -1,5 +1,5 @@
 /** Writes that keep failing, and scopes without credentials, cost only themselves. */
-import { createBillingClient, memoryJournal } from 'billonce'
+import { createBillingClient, memoryJournal, standard } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { meter } from 'billonce/meter'
 import { createTenants } from 'billonce/tenants'
@@ -64,13 +64,64 @@ describe('with start()', () => {
   })
 
   test('sends a good write that follows a burst of bad ones', async () => {
-    const { billing, receiver } = setUp({ receiver: { faults: [status(500, isBroken)] } })
+    const { billing, receiver } = setUp({ receiver: { faults: [status(502, isBroken)] } })
     billing.start()
     await record(billing, 'broken', 200, true)
     await pass(20 * MINUTE_MS)
     await settled(meter(billing, 'good', { flushAt: 1 }).add(1))
     await pass(31_000)
     expect(receiver.ledger.effects).toHaveLength(1)
+  })
+
+  test('sends good writes that stand between two runs of bad ones', async () => {
+    const { billing, receiver } = setUp({ receiver: { latencyMs: 50, faults: [status(500, isBroken)] } })
+    billing.start()
+    await pass(1000)
+    for (const name of ['broken', 'good', 'broken']) await record(billing, name, name === 'good' ? 5 : 100, true)
+    await pass(MINUTE_MS)
+    expect(receiver.ledger.effects).toHaveLength(5)
+  })
+
+  test('does not try every write without a key while the server responds with 500', async () => {
+    const { billing, receiver } = setUp({
+      client: { dialect: standard({ withoutKey: ['usage'] }) },
+      receiver: { requiresKey: false, faults: [status(500)] },
+    })
+    billing.start()
+    await pass(1000)
+    await record(billing, 'good', 50, true)
+    await pass(MINUTE_MS)
+    expect(receiver.ledger.requests.length).toBeLessThan(20)
+  })
+
+  test('does not read a long backlog again during an outage, but finds new entries', async () => {
+    let lists = 0
+    const journal = interceptJournal(memoryJournal(), ({ method }, run) => {
+      if (method === 'listDeliverable') lists += 1
+      return run()
+    })
+    const world = setUp({ journal, receiver: { faults: [status(503, isBroken)] } })
+    await leave(world, signedOut, 'broken', 100)
+    world.billing.start()
+    await pass(10 * MINUTE_MS)
+    expect(lists).toBe(1)
+    await leave(world, signedOut, 'good', 1)
+    await pass(10 * MINUTE_MS)
+    expect(world.receiver.ledger.effects).toHaveLength(1)
+  })
+
+  test('with local IDs, a first write that is reset holds a new process for a minute at most', async () => {
+    const { another, receiver } = setUp()
+    const billing = another({
+      operationIds: 'local',
+      fetch: (input, init) =>
+        isBroken.when({ body: init?.body as string }) ? unreachable.fetch() : receiver.fetch(input, init),
+    })
+    billing.start()
+    await record(billing, 'broken', 1, true)
+    await record(billing, 'good', 3, true)
+    await pass(MINUTE_MS)
+    expect(receiver.ledger.effects).toHaveLength(3)
   })
 
   test('reads the journal at its polls, and not for each retry', async () => {
@@ -113,6 +164,16 @@ describe('a cron job', () => {
     await leave(world, signedOut, 'good', 24)
     await settled(world.another().resume({ timeLimitMs: 1800 }))
     expect(world.receiver.ledger.effects).toHaveLength(24)
+  })
+
+  test('with local IDs is not held by writes that an earlier run saw reset', async () => {
+    const world = setUp({ client: { operationIds: 'local' } })
+    await leave(world, unreachable, 'broken', 3)
+    await pass(MINUTE_MS)
+    await leave(world, signedOut, 'good', 5)
+    const fetch: typeof globalThis.fetch = (input, init) =>
+      isBroken.when({ body: init?.body as string }) ? unreachable.fetch() : world.receiver.fetch(input, init)
+    expect(await settled(world.another({ fetch }).resume({ timeLimitMs: 5000 }))).toMatchObject({ succeeded: 5 })
   })
 
   test('retries a write that is running out of time ahead of a backlog', async () => {

@@ -567,7 +567,8 @@ describe('a backend worker', () => {
 
   test('sends held writes at once if no uncertain write can be retried', async () => {
     const device = setUpDevice(failing)
-    await device.use(3)
+    // The first write fails, and the second is the test.
+    await device.use(4)
     await pass(2 * DAY_MS)
     device.network = device.working
     device.requests.length = 0
