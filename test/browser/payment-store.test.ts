@@ -329,7 +329,8 @@ describe("a framework's or proxy's own error", () => {
     expect(tab.count('POST')).toBeGreaterThan(1)
     tab.network = online
     await pass(15_000)
-    expect(tab.codes.slice(tab.codes.indexOf('paying'))).toEqual(['paying', 'confirming', 'paid'])
+    // A code repeats when only `canPay` changes.
+    expect([...new Set(tab.codes.slice(tab.codes.indexOf('paying')))]).toEqual(['paying', 'confirming', 'paid'])
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
