@@ -247,7 +247,7 @@ export function assertRetriesFitKeyWindow(kind: string, dialect: Dialect, policy
     // The field is `retry` for compatibility with billonce 0.2.0 and earlier.
     throw new InvalidInputError(
       'retry',
-      `keyRetentionMs of ${kind} (${windowMs + marginMs} ms) must be longer than the margin (${marginMs} ms). Lower windowMarginMs or longestRequestMs, whichever is larger.`,
+      `keyRetentionMs of ${kind} (${windowMs + marginMs} ms) must be longer than the margin (${marginMs} ms). Lower the larger of windowMarginMs and longestRequestMs.`,
     )
   }
   const neededMs = Math.max(maxCallDurationMs(policy), MAX_BACKGROUND_DELAY_MS)

@@ -70,8 +70,7 @@ export class SendQueue {
     this.nextUrgentAtMs = Math.min(this.nextUrgentAtMs, item.urgentAtMs)
     if (item.attempts === 0 && item.dueAtMs <= nowMs) return void this.#due.first.push(item)
     this.#waiting.push(item)
-    const sortAtMs = nowMs + SORT_INTERVAL_MS
-    this.nextDueAtMs = Math.min(this.nextDueAtMs, Math.max(item.dueAtMs, sortAtMs))
+    this.nextDueAtMs = Math.min(this.nextDueAtMs, Math.max(item.dueAtMs, nowMs + SORT_INTERVAL_MS))
   }
 
   /** Makes every item due, unless the server has asked for a delay. */

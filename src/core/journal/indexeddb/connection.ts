@@ -183,7 +183,7 @@ export function withFreezeSafeTimeout<T>(
 type Fault = Exclude<JournalFault, 'damaged' | 'closed'>
 const MESSAGES: Readonly<Record<Fault, string>> = {
   unavailable:
-    'IndexedDB is missing or blocked (private mode, a policy, a full disk, a server). Allow this site to store data, or choose another journal.',
+    'IndexedDB is missing or blocked, as in private mode or on a server. Allow this site to store data, or choose another journal.',
   timeout: 'IndexedDB timed out. Call again, or restart the browser.',
   blocked: 'Another tab uses another version of the database. Reload the other tabs, then call again.',
   full: 'The browser has no space left for this site. Free some, then call again.',
