@@ -24,10 +24,12 @@ globalThis.runApp = async (network, database) => {
     .catch((error) => error.code)
 
   network.fail('all')
-  const held = new Promise((resolve) => billing.subscribe(({ type }) => type === 'held' && resolve()))
-  for (const quantity of [1, 2])
-    await billing.recordUsage({ meter: 'km', quantity }, { operationId: randomOperationId(), background: true })
-  await held
+  // The second write is held only once the first has failed.
+  for (const awaited of ['delivery-ended', 'held']) {
+    const emitted = new Promise((resolve) => billing.subscribe(({ type }) => type === awaited && resolve()))
+    await billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: randomOperationId(), background: true })
+    await emitted
+  }
   const { open } = await journalHealth(billing)
   await billing.close()
 
