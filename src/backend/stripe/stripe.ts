@@ -103,8 +103,10 @@ export const stripePayments: {
   // TypeScript compares the parameters of methods in both directions, so a wrapper that takes only the full options is
   // a `typeof stripePayments`. They come first for inference, and last for `Parameters<…>`.
   create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
-  // For options that are spread from an object. `Other` counts as `any` in that comparison, and as `never` in a call.
-  create<Tx = unknown, Other = never>(options: CheckoutOnlyOptions<Tx> | NoInfer<Other>): StripePayments
+  // For options that are spread from an object. Only in that comparison is `Tx` `any`, so that the wrapper fits here too.
+  create<Tx = unknown>(
+    options: CheckoutOnlyOptions<Tx> | (0 extends 1 & Tx ? Omit<StripePaymentsOptions<Tx>, 'onPaid'> : never),
+  ): StripePayments
   create<Tx = unknown>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments
   create<Tx = unknown>(
     options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx> | ChargeOnlyOptions<Tx>,
