@@ -120,10 +120,11 @@ export class Tables {
         ELSE (SELECT state::text FROM ${operations} WHERE account = wanted.account AND key = wanted.key) END AS state
       FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS wanted(account, key, nr) ORDER BY nr`
     // If the version differs, ON CONFLICT still locks the row. So in a caller's transaction the second try succeeds.
+    // The parameters appear in their order, because an adapter for Knex replaces each with `?`.
     this.#buildWriteSql = (condition) => `WITH won AS (
         INSERT INTO ${accounts} AS stored (account, version, state)
-        SELECT * FROM json_to_recordset($2::text::json) AS given(account text, version int8, state json)
-        WHERE ${condition}
+        SELECT given.* FROM (SELECT WHERE ${condition}) AS ready,
+          json_to_recordset($2::text::json) AS given(account text, version int8, state json)
         ON CONFLICT (account) DO UPDATE SET version = excluded.version, state = excluded.state
         WHERE stored.version = excluded.version - 1 RETURNING account
       ), operations AS (
