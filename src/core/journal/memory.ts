@@ -12,6 +12,8 @@ interface Row {
   readonly number: number
   version: number
   text: string
+  /** A decoded copy for filters and counts, which never leaves the store. */
+  copy?: JournalEntry | undefined
 }
 
 /**
@@ -38,6 +40,7 @@ export function memoryJournal(): JournalStore {
   }
   const keep = (id: string, row: Row, entry: JournalEntry): void => {
     row.text = encodeEntry(entry)
+    row.copy = undefined
     row.version = entry.version
     if (isOpen(entry)) open.set(id, row)
     else open.delete(id)
@@ -55,10 +58,9 @@ export function memoryJournal(): JournalStore {
     // Sort by row number, because an entry that was final and is reopened moves to the end of the `open` map.
     for (const row of [...candidates].sort((a, b) => a.number - b.number)) {
       if (after !== undefined && row.number <= Number(after)) continue
-      const entry = decodeEntry(row.text)
-      if (!isWanted(entry)) continue
+      if (!isWanted(getCopy(row))) continue
       if (entries.length === limit) return { entries, unreadable: 0, ...(last === undefined ? {} : { next: last }) }
-      entries.push(entry)
+      entries.push(decodeEntry(row.text))
       last = String(row.number)
     }
     return { entries, unreadable: 0 }
@@ -96,7 +98,7 @@ export function memoryJournal(): JournalStore {
         const row = rows.get(toEntryId({ endpoint, key }))
         return row && decodeEntry(row.text)
       }),
-    getByKey: (key) => call(() => decodeRows(rows.values()).filter((entry) => entry.key === key)),
+    getByKey: (key) => call(() => decodeRows([...rows.values()].filter((row) => getCopy(row).key === key))),
     history: (name) => call(() => decodeRows(families.get(toHistoryId(name)) ?? [])),
     listDeliverable: (group, limit, after) =>
       call(() =>
@@ -110,7 +112,8 @@ export function memoryJournal(): JournalStore {
     countOpen: () =>
       call(() => {
         const counts = new Map<string, OpenCount>()
-        for (const entry of decodeRows(open.values())) {
+        for (const row of open.values()) {
+          const entry = getCopy(row)
           if (!isOpen(entry)) continue
           const { endpoint, scope, state } = entry
           const id = JSON.stringify([endpoint, scope, state])
@@ -143,6 +146,10 @@ export function memoryJournal(): JournalStore {
       isClosed = true
     },
   }
+}
+
+function getCopy(row: Row): JournalEntry {
+  return (row.copy ??= decodeEntry(row.text))
 }
 
 function toEntryId({ endpoint, key }: { readonly endpoint: string; readonly key: string }): string {
