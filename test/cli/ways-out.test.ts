@@ -286,6 +286,26 @@ test.each<readonly [reason: string, cause: (world: World) => Promise<unknown>]>(
   await world.expectEndedBy('acknowledged')
 })
 
+test('a refund that stays checking is made once, by the steps of the manual', async () => {
+  const { expectEndedBy, journal, run } = await setUp()
+  const { payments, stripe } = openShop({ journal })
+  await payments.charge('order-991', { ...chairs, paymentMethod: 'pm_card_visa' })
+  stripe.faults.add(savedFailure(500, { kind: 'refund', afterEffect: false, times: 1 }))
+  expect(await payments.refund('order-991', { id: 'return-7', amount: 500 })).toEqual({ status: 'checking' })
+  travel(DAY_MS)
+
+  const key = /^(\w+) +stripe-refund +return-7/m.exec((await run('show', 'order-991')).stdout)?.[1] ?? ''
+  const { stdout } = await run('show', key)
+  expect(stdout).toContain(stripe.ledger.requests.find(({ kind }) => kind === 'refund')?.key)
+  expect(stdout).not.toContain('key window')
+  const person = ['--by', signed.by, '--why', signed.why]
+  expect(await run('evidence', key, '--not-applied', ...person)).toMatchObject({ code: 0 })
+  expect(await payments.refund('order-991', { id: 'return-8', amount: 500 })).toMatchObject({ status: 'refunded' })
+  expect(await run('acknowledge', key, ...person)).toMatchObject({ code: 0 })
+  await expectEndedBy('acknowledged')
+  expect(stripe.ledger.refunds).toHaveLength(1)
+})
+
 describe('a stuck order is closed by a named person', () => {
   async function closeOrder(world: World, { stripe }: Shop, reason: string): Promise<void> {
     const server = await startServer(stripe)

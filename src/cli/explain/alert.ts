@@ -13,7 +13,8 @@ export const ALERT_NEXT_STEPS: Readonly<Record<Alert['reason'], string>> = {
   'payment-failed': 'No caller saw the payment fail, and no process has onFailed. Ask the customer to pay again.',
   'action-required': 'No caller got the 3-D Secure link. Repeat the call without background: true, and pass it on.',
   expired: 'It was not sent in time, so this journal has not billed it.',
-  'refund-failed': 'The customer did not get the money. Return it in another way.',
+  'refund-failed':
+    'The customer did not get this refund. Unless a later refund has replaced it, return the money in another way.',
   undelivered: 'It has no result yet. Check the credentials and the URL, and that a process runs start() or resume().',
   'callback-due':
     'The callback keeps failing, or no process runs it. Fix the error that onError reports, then run payments.start() or payments.resume() in your backend.',

@@ -12,7 +12,7 @@ export interface NamedEntry {
 }
 
 /**
- * Reads one entry from each line that is not blank. A line is a `<ref>`, or a JSON object with `key` as `list --json`
+ * Reads one entry from each non-empty line. A line is a `<ref>`, or a JSON object with `key` as `list --json`
  * and `alerts --json` print it, which may also have a `receipt`. Throws a usage error if a line of JSON is malformed.
  */
 export async function readRefLines(): Promise<NamedEntry[]> {

@@ -96,11 +96,16 @@ export function getReceiptId(entry: JournalEntry): string | null {
   return 'receipt' in entry && entry.receipt ? entry.receipt.id : null
 }
 
-/** When the idempotency key may expire at the server. `null` for settled entries, which are never sent again. */
-function getWindowEndMs(entry: JournalEntry): number | null {
-  return isSettled(entry.state) || entry.window.startAtMs === null
+/**
+ * When the idempotency key may expire at the server. `null` for settled entries, which are never sent again, and for a
+ * window without an end.
+ */
+function getWindowEndMs({ state, window }: JournalEntry): number | null {
+  /** Entries store a window without an end as a century or more. */
+  const ENDLESS_MS = 50 * 365 * 86_400_000
+  return isSettled(state) || window.startAtMs === null || window.lengthMs > ENDLESS_MS
     ? null
-    : entry.window.startAtMs + entry.window.lengthMs
+    : window.startAtMs + window.lengthMs
 }
 
 export function isSettled(state: ShownState): boolean {
