@@ -10,6 +10,7 @@ import { parseArgs } from 'node:util'
 import { playwright } from '@vitest/browser-playwright'
 import { msw } from 'msw/vite'
 import { defineConfig } from 'vitest/config'
+import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { chromiumArgs, type Engine, explainUnavailable, findBrowser } from './test/support/browsers.ts'
 import { isLong } from './test/support/length.ts'
 import { lacksPostgres, missingMessage } from './test/support/postgres.ts'
@@ -109,9 +110,18 @@ const inNode = {
 // For code that Node loads without Vite: worker threads, and child processes that inherit the flags.
 const execArgv = ['--conditions=billonce-source']
 
+/** Without timings from an earlier run, vitest starts the largest files first. These small files take the longest. */
+class SimulationsFirst extends BaseSequencer {
+  override async sort(files: TestSpecification[]): Promise<TestSpecification[]> {
+    const rank = ({ moduleId }: TestSpecification): number => (moduleId.includes('/simulation/') ? 0 : 1)
+    return (await super.sort(files)).toSorted((a, b) => rank(a) - rank(b))
+  }
+}
+
 export default defineConfig({
   test: {
     tags,
+    sequence: { sequencer: SimulationsFirst },
     projects: [
       {
         ...inNode,
@@ -125,7 +135,7 @@ export default defineConfig({
           setupFiles: 'test/support/clean-slate.ts',
           execArgv,
           // Timing tests use virtual time. This allows for real processes and disks on a busy machine. The long run has
-          // five times as many random cases.
+          // ten times as many random cases.
           testTimeout: isLong ? 600_000 : 180_000,
           // Some hooks run the compiler or start a database server.
           hookTimeout: 60_000,

@@ -3,17 +3,44 @@ import { spawnSync } from 'node:child_process'
 import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterAll, beforeAll, expect, test } from 'vitest'
+import { afterAll, expect, test } from 'vitest'
 import { blocksOf, textOf } from '../docs/markdown.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { installPackage } from '../support/installed-package.ts'
 
 // `npm test` passes this repository's .npmrc on as variables, and a user's project does not have those settings.
 const { npm_config_strict_allow_scripts: _strict, npm_config_workspaces: _workspaces, ...env } = process.env
 const folder = mkdtempSync(join(tmpdir(), 'billonce-install-'))
-const clone = join(folder, 'clone')
 
-/** Commits the current working tree to a separate repository. */
-beforeAll(() => {
+afterAll(() => rmSync(folder, { recursive: true, force: true }))
+
+test('the README’s programs print the documented output', () => {
+  const shop = newProject('packed')
+  installPackage(shop)
+  runReadmePrograms(shop)
+})
+
+test('npm installs from a git URL', { tags: 'long' }, () => {
+  const shop = newProject('shop')
+  run('npm', ['install', `git+file://${commitWorkingTree('for-git')}`], shop)
+  expect(run('npx', ['billonce', '--version'], shop)).toMatch(/^\d+\.\d+\.\d+\n$/)
+  runReadmePrograms(shop)
+})
+
+test('installing an unbuilt clone fails with instructions instead of giving an empty package', { tags: 'long' }, () => {
+  const clone = commitWorkingTree('for-link')
+  const { status, stderr } = spawnSync('npm', ['install', '--install-links', clone], {
+    cwd: newProject('unbuilt'),
+    env,
+    encoding: 'utf8',
+  })
+  expect(status).not.toBe(0)
+  expect(stderr).toContain(`billonce is not built yet. Run \`npm ci\` in ${clone}`)
+})
+
+/** Commits the current working tree to a separate repository, and returns its path. */
+function commitWorkingTree(name: string): string {
+  const clone = join(folder, name)
   const listed = run('git', ['ls-files', '--cached', '--others', '--exclude-standard'], repositoryRoot)
   for (const file of listed.trimEnd().split('\n')) {
     if (existsSync(join(repositoryRoot, file))) cpSync(join(repositoryRoot, file), join(clone, file))
@@ -21,14 +48,10 @@ beforeAll(() => {
   run('git', ['init', '--quiet'], clone)
   run('git', ['add', '--all'], clone)
   run('git', ['-c', 'user.name=a', '-c', 'user.email=a@shop.example', 'commit', '--quiet', '--message=all'], clone)
-})
-afterAll(() => rmSync(folder, { recursive: true, force: true }))
+  return clone
+}
 
-test('npm installs from a git URL, and the README’s programs print the documented output', () => {
-  const shop = newProject('shop')
-  run('npm', ['install', `git+file://${clone}`], shop)
-  expect(run('npx', ['billonce', '--version'], shop)).toMatch(/^\d+\.\d+\.\d+\n$/)
-
+function runReadmePrograms(shop: string): void {
   const blocks = blocksOf(textOf('README.md'), 'ts').map(({ code }) => code)
   const worker = blocks.find((code) => code.includes('billonce/testing')) ?? ''
   writeFileSync(join(shop, 'worker.mjs'), worker)
@@ -57,18 +80,7 @@ test('npm installs from a git URL, and the README’s programs print the documen
     ['--noEmit', '--module', 'nodenext', '--strict', 'charge.mts'],
     shop,
   )
-}, 300_000)
-
-test('installing an unbuilt clone fails with instructions instead of giving an empty package', () => {
-  const shop = newProject('unbuilt')
-  const { status, stderr } = spawnSync('npm', ['install', '--install-links', clone], {
-    cwd: shop,
-    env,
-    encoding: 'utf8',
-  })
-  expect(status).not.toBe(0)
-  expect(stderr).toContain(`billonce is not built yet. Run \`npm ci\` in ${clone}`)
-})
+}
 
 function newProject(name: string): string {
   const path = join(folder, name)

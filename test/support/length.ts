@@ -4,7 +4,7 @@ export const isLong: boolean = process.env['BILLONCE_TEST_LONG'] === '1'
 /** The first seed of random histories and properties. */
 export const SEED: number = Number(process.env['BILLONCE_TEST_SEED'] ?? 1)
 
-/** The number of cases to run: a fifth in the short run. */
+/** The number of cases to run: a tenth in the short run. */
 export function shareOf(all: number): number {
-  return isLong ? all : Math.ceil(all / 5)
+  return isLong ? all : Math.ceil(all / 10)
 }

@@ -28,7 +28,7 @@ function run(...args: string[]): { status: number | null; output: string } {
   return { status, output: stdout + stderr }
 }
 
-test('Vitest: gives each test file its own journal, and registers the matchers', () => {
+test('Vitest: gives each test file its own journal, and registers the matchers', { tags: 'long' }, () => {
   for (const _run of ['first', 'second']) {
     const { status, output } = run(
       'node_modules/vitest/vitest.mjs',
@@ -55,7 +55,7 @@ test('registers the matchers on a global expect, as in Jest', () => {
   expect(run('-e', program).output).toContain('toHaveOneEffect,toHaveNoEffect')
 })
 
-test("without the setup file, a second test file sees the first file's order in the journal", () => {
+test("without the setup file, a second test file sees the first file's order in the journal", { tags: 'long' }, () => {
   const { status, output } = run('--test', '--test-concurrency=1', ...files)
   expect(status).toBe(1)
   expect(output).toContain('0 !== 1')

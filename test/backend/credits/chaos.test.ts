@@ -12,7 +12,7 @@ import { readHistory, useLedgers } from './set-up.ts'
 
 const { setUp, getServer } = useLedgers(newDatabase)
 const JOBS = shareOf(400)
-const KILLS_EACH = shareOf(10)
+const KILLS_EACH = Math.max(2, shareOf(10))
 
 test('nothing is overspent, taken twice or stranded', { timeout: 300_000 }, async () => {
   const { credits, schema } = setUp()

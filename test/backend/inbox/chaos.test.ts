@@ -14,12 +14,13 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import ky from 'ky'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
-import { nodeArguments } from '../../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../../support/node-program.ts'
 import { startPostgres } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { seeded } from '../../support/seeded.ts'
 import { createBalances } from './shop.ts'
 
+const program = await bundleProgram(join(import.meta.dirname, 'programs/backend.ts'))
 const CLIENTS = 20
 const EACH = 25
 const accounts = Array.from({ length: CLIENTS }, (_, index) => `client-${index}`)
@@ -52,7 +53,6 @@ async function startBackend(): Promise<Backend> {
   ended.signal.throwIfAborted()
   const database = new URL(postgres.url)
   database.searchParams.set('options', '-c idle_in_transaction_session_timeout=500')
-  const program = join(import.meta.dirname, 'programs/backend.ts')
   const args = [...nodeArguments, program, database.href, '0', 'never']
   const child = spawn(process.execPath, args, { stdio: ['ignore', 'pipe', 'inherit'] })
   processes.push(child)

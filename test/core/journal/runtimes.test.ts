@@ -5,7 +5,7 @@ import { isInstalled, runIn } from '../../support/runtimes.ts'
 for (const name of ['deno', 'bun'] as const) {
   test.runIf(isInstalled(name))(
     `the SQLite journal passes the store suite in ${name}`,
-    { timeout: 120_000 },
+    { timeout: 120_000, tags: 'long' },
     async () => {
       expect(await runIn(name, 'test/core/journal/programs/suite.ts')).toEqual({
         passed: expect.any(Number),

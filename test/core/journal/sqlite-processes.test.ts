@@ -77,7 +77,7 @@ test('two competing processes never lease the same entry', async () => {
 })
 
 test('sixteen processes can create the same journal concurrently', async () => {
-  const rounds = shareOf(10)
+  const rounds = Math.max(2, shareOf(10))
   const programs = Array.from({ length: 16 }, (_, index) => startProgram(['open', folder, rounds, `p${index}`]))
   await Promise.all(programs.map((program) => program.printed(1)))
   for (let round = 0; round < rounds; round++) {

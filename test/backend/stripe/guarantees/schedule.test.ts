@@ -83,6 +83,9 @@ async function runUntilKilled(
     shop.newBackend({ ...own, onError: () => {} }),
   )
   await settled(Promise.race([resume(process.payments).catch(() => {}), process.killed]))
+  // The timers of a killed process would fire four times a second from now on. Clearing them also resets the clock.
+  const nowMs = Date.now()
+  if (process.isDead) vi.clearAllTimers().setSystemTime(nowMs)
 }
 
 const MODES: Record<string, (payments: StripePayments) => Promise<unknown>> = {
