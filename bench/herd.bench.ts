@@ -301,7 +301,7 @@ function createPacedPolicy(policy: ThrottlePolicy): Policy {
           throttle.recordFailure({ beganAtMs, ...(status && { status }) }, attempts.at(-1))
           attempts.push({ number: attempts.length + 1, beganAtMs, ...(status && { status }) })
           const entry = { attempts, namedAtMs: operation.bornAtMs }
-          const ms = backgroundDelayMs(entry, now(), throttle.succeededAtMs, defaults.baseDelayMs, world.random)
+          const ms = backgroundDelayMs(entry, now(), throttle, defaults.baseDelayMs, world.random)
           world.at(now() + ms, () => {
             due.retry.push(item)
             poll()

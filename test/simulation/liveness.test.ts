@@ -54,6 +54,16 @@ const HISTORIES: Readonly<Record<string, readonly [Partial<Setting>, readonly St
     [set({ network: 'refused' }), write(60, { poison: 500 })[0]!, ...write(5), wait(4 * HOUR_MS)],
     5,
   ],
+  'a write from an outage, beside twelve that have long been reset': [
+    { operationIds: 'shared' },
+    [...write(12, { poison: 'reset' }), wait(2 * HOUR_MS), set({ network: 'refused' }), ...write(1), wait(MINUTE_MS)],
+    1,
+  ],
+  'the writes of an outage, beside many that have long got a 504': [
+    { operationIds: 'shared' },
+    [...write(60, { poison: 504 }), wait(HOUR_MS), set({ network: 'refused' }), ...write(40), wait(40 * MINUTE_MS)],
+    40,
+  ],
   'the charges of a device on which one write is always reset': [
     { platform: 'device' },
     [...write(1, { poison: 'reset' }), wait(10 * MINUTE_MS), ...write(3, { kind: 'charge' }), wait(HOUR_MS)],

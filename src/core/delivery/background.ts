@@ -181,7 +181,7 @@ export class BackgroundDelivery {
       const ms = Math.min(untilScanMs, untilAttemptMs, untilDueMs, POLL_INTERVAL_MS)
       // While the server is healthy, this timer keeps the process alive, so that a short script sends its queue before it
       // exits. During an outage it lets the process exit.
-      const { first, retry } = throttle.lanes
+      const { first, retry } = throttle
       const isHealthy = first.exponent + retry.exponent + this.#credentialFailures === 0
       const isNeeded = isHealthy && (untilAttemptMs < Infinity || untilDueMs <= 2 * MIN_POLL_INTERVAL_MS)
       if (!this.#isWoken) await clock.sleep(Math.max(1, ms), signal, isNeeded ? undefined : 'idle')
@@ -199,7 +199,7 @@ export class BackgroundDelivery {
     const backlog = this.#isScanningAllowed
       ? journal.sumCounts(await journal.countOpen(true).catch(() => []), ['pending', 'sending'])
       : this.#queue.items.size
-    await clock.sleep(throttle.wake(backlog), this.#halt.signal, throttle.lanes.first.exponent > 0 ? 'idle' : undefined)
+    await clock.sleep(throttle.wake(backlog), this.#halt.signal, throttle.first.exponent > 0 ? 'idle' : undefined)
     this.#isWoken = false
     this.#isEager = true
     this.#credentialFailures = 0
@@ -215,7 +215,7 @@ export class BackgroundDelivery {
     const MAX_REREAD_ENTRIES = 64
     const { journal, receiver, throttle } = this.#context
     const { clock } = journal
-    const { first, retry } = throttle.lanes
+    const { first, retry } = throttle
     const isEager = this.#isEager
     const isFailing = (): boolean => first.exponent > 0 || this.#credentialFailures > 0
     const scan = new JournalScan(this.#context)
@@ -289,11 +289,11 @@ export class BackgroundDelivery {
       const [firstMs, retryMs] = [getWaitMs('first'), getWaitMs('retry')]
       if (firstMs > 0 && retryMs > 0) return Math.min(firstMs, retryMs)
       // The lanes take turns. But a retry may hang, so it gets the only slot only if it has to test a failing server.
-      const mayRetryLead = throttle.maxConcurrency > 1 || throttle.lanes.first.exponent > 0
+      const mayRetryLead = throttle.maxConcurrency > 1 || throttle.first.exponent > 0
       const lane = firstMs > 0 || (retryMs === 0 && this.#lastLane === 'first' && mayRetryLead) ? 'retry' : 'first'
       this.#lastLane = lane
       // While the lane backs off, the newest write goes next, because older ones may be as bad as those that failed.
-      this.#begin(queue.take(lane, lane === 'first' && throttle.lanes.first.serialLeft > 0))
+      this.#begin(queue.take(lane, lane === 'first' && throttle.first.serialLeft > 0))
     }
   }
 

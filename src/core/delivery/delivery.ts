@@ -430,7 +430,7 @@ export class Delivery implements StepDetails {
       waitMs = mayGoOn ? byCall.nextAttemptAtMs - nowMs : undefined
       return waitMs !== undefined && this.#waiters.canRetry(this.#attemptsMade, waitMs)
         ? setNextAttempt(entry, attempt, byCall, journal.createClaim(byCall.nextAttemptAtMs))
-        : setNextAttempt(entry, attempt, byBackground(throttle.succeededAtMs), null)
+        : setNextAttempt(entry, attempt, byBackground(throttle), null)
     }
     try {
       this.entry = await journal.change(this.entry, decide, this)

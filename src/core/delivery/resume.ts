@@ -16,7 +16,6 @@ import { NO_LOOK_UPS, reconcileWithDialects } from './evidence.ts'
 import type { ReconcileSummary } from './evidence.ts'
 import { JournalScan } from './journal-scan.ts'
 import type { LeftAloneReporter } from './left-alone.ts'
-import { interleave } from './send-queue.ts'
 
 /**
  * The result of `resume()`. The fields from `total` to `failed` count the entries that were waiting to be sent or
@@ -400,4 +399,9 @@ export function addUp<Field extends string>(
   const sums: Record<Field, number> = { ...start }
   for (const field in start) for (const count of counts) sums[field] += count[field]
   return sums
+}
+
+/** Takes from both lists in turn. An item that is in both keeps its earlier place. */
+export function interleave<T>(first: readonly T[], second: readonly T[]): T[] {
+  return [...new Set([...first.flatMap((item, index) => [item, second[index] ?? item]), ...second])]
 }

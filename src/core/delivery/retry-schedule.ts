@@ -51,17 +51,21 @@ export interface AttemptReport {
   readonly quietAtMs?: number
 }
 
+/** What this client's other writes have shown. */
+export interface ServerHealth {
+  /** When the server last took a write, in wall time. */
+  readonly succeededAtMs: number
+  /** For how long before that it took writes without a break or a series of failures. */
+  readonly steadyForMs: number
+}
+
 export interface RetrySchedule {
   /** Whether the result is retryable within a call, if a caller has attempts and time left. */
   readonly mayGoOn: boolean
   /** The timing of the retry if the call makes it. */
   readonly byCall: Timing
-  /**
-   * The timing of the retry if it is left to background delivery.
-   *
-   * @param succeededAtMs when the server last took another write, in wall time
-   */
-  readonly byBackground: (succeededAtMs: number) => Timing
+  /** The timing of the retry if it is left to background delivery. */
+  readonly byBackground: (health: ServerHealth) => Timing
 }
 
 /** Decides whether and when to retry after an attempt. A settled entry is never retried. */
@@ -87,8 +91,8 @@ export function scheduleRetry(after: AttemptReport, policy: RetryPolicy, random:
   return {
     mayGoOn,
     byCall: { nextAttemptAtMs: nowMs + callMs, notBeforeMs: 0 },
-    byBackground(succeededAtMs) {
-      const atMs = nowMs + backgroundDelayMs(entry, nowMs, succeededAtMs, backgroundBaseMs(policy), random)
+    byBackground(health) {
+      const atMs = nowMs + backgroundDelayMs(entry, nowMs, health, backgroundBaseMs(policy), random)
       return {
         nextAttemptAtMs: Math.max(Math.min(atMs, getLastChanceMs(entry), getExpiryMs(entry)), quietAtMs),
         notBeforeMs: quietAtMs,
@@ -112,7 +116,7 @@ export function mayBeFaultOfWrite(status = 0): boolean {
 export function backgroundDelayMs(
   { attempts, namedAtMs }: Pick<JournalEntry, 'attempts' | 'namedAtMs'>,
   nowMs: number,
-  succeededAtMs: number,
+  { succeededAtMs, steadyForMs }: ServerHealth,
   baseMs: number,
   random: () => number,
 ): number {
@@ -120,7 +124,9 @@ export function backgroundDelayMs(
   const status = attempts.at(-1)?.status
   const repeats = attempts.length - 2 - attempts.findLastIndex((attempt) => attempt.status !== status)
   const isServerUp = status !== 429 && status !== 503 && succeededAtMs > (attempts.at(-2)?.beganAtMs ?? namedAtMs)
-  const capMs = isServerUp ? (mayBeFaultOfWrite(status) ? HOUR_MS : MAX_BACKGROUND_DELAY_MS) : MAX_OUTAGE_DELAY_MS
+  // A network that comes and goes also fails a good write again and again, so only a steady one puts the blame on it.
+  const isOwnFault = mayBeFaultOfWrite(status) || steadyForMs > MAX_BACKGROUND_DELAY_MS
+  const capMs = isServerUp ? (isOwnFault ? HOUR_MS : MAX_BACKGROUND_DELAY_MS) : MAX_OUTAGE_DELAY_MS
   // The limit by age keeps the quick attempts of a call from counting in full.
   const maxMs = Math.max(baseMs, Math.min(baseMs * 3 ** repeats, 2 * (nowMs - namedAtMs), capMs))
   return Math.floor((maxMs * (1 + random())) / 2)

@@ -68,6 +68,10 @@ export class SendQueue {
   put(nowMs: number, item: QueueItem): void {
     this.items.set(item.key, item)
     this.nextUrgentAtMs = Math.min(this.nextUrgentAtMs, item.urgentAtMs)
+    this.#place(nowMs, item)
+  }
+
+  #place(nowMs: number, item: QueueItem): void {
     if (item.attempts === 0 && item.dueAtMs <= nowMs) return void this.#due.first.push(item)
     this.#waiting.push(item)
     this.nextDueAtMs = Math.min(this.nextDueAtMs, Math.max(item.dueAtMs, nowMs + SORT_INTERVAL_MS))
@@ -102,21 +106,22 @@ export class SendQueue {
   /**
    * Moves the items that have become due into their lanes.
    *
-   * Among retries, the entry with the fewest attempts, which is most likely a good one, alternates with the one that has
-   * waited longest. Entries that were attempted since `changedAtMs` go last.
+   * Among retries, those with the fewest attempts go first, because they are most likely good ones. Entries that were
+   * attempted since `changedAtMs` go last. So that none starves, the one that has waited longest leads every other time.
    */
   sort(nowMs: number, changedAtMs: number): void {
-    const waiting = this.#waiting.filter(this.#isCurrent)
+    const waiting = this.#waiting
     const retries = this.#due.retry.filter(this.#isCurrent)
     this.#waiting = []
     this.nextDueAtMs = Infinity
     for (const item of waiting) {
+      if (!this.#isCurrent(item)) continue
       if (item.attempts > 0 && item.dueAtMs <= nowMs) retries.push(item)
-      else this.put(nowMs, item)
+      else this.#place(nowMs, item)
     }
-    const byWaiting = retries.sort((a, b) => a.sinceMs - b.sinceMs)
-    const byAttempts = byWaiting.filter(({ sinceMs }) => sinceMs < changedAtMs).sort((a, b) => a.attempts - b.attempts)
-    this.#due.retry = this.#sorts++ % 2 ? interleave(byWaiting, byAttempts) : interleave(byAttempts, byWaiting)
+    const oldest = retries.sort((a, b) => a.sinceMs - b.sinceMs).slice(0, this.#sorts++ % 2)
+    const untested = retries.sort((a, b) => a.attempts - b.attempts).filter(({ sinceMs }) => sinceMs < changedAtMs)
+    this.#due.retry = [...new Set([...oldest, ...untested, ...retries])]
   }
 
   /** Returns the urgent items, those that were attempted first. Any that stay in the queue are urgent again later. */
@@ -134,9 +139,4 @@ export class SendQueue {
   }
 
   readonly #isCurrent = (item: QueueItem): boolean => this.items.get(item.key) === item
-}
-
-/** Takes from both lists in turn. An item that is in both keeps its earlier place. */
-export function interleave<T>(first: readonly T[], second: readonly T[]): T[] {
-  return [...new Set([...first.flatMap((item, index) => [item, second[index] ?? item]), ...second])]
 }

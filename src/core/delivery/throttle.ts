@@ -8,9 +8,10 @@
  */
 import { exponentialMs, fullJitterMs } from '../backoff.ts'
 import type { Attempt } from '../model/entry.ts'
-import { HOUR_MS } from '../model/time.ts'
+import { HOUR_MS, MINUTE_MS } from '../model/time.ts'
 import type { Runtime } from '../runtime.ts'
 import { mayBeFaultOfWrite } from './retry-schedule.ts'
+import type { ServerHealth } from './retry-schedule.ts'
 
 export interface ThrottlePolicy {
   /** After the first failure, the delay is random between 0 and twice this. It doubles with each further failure. */
@@ -56,11 +57,12 @@ class LaneState {
   failedAtMs: number = -Infinity
 }
 
-export class Throttle {
+export class Throttle implements ServerHealth {
   readonly maxConcurrency: number
-  readonly lanes: Readonly<Record<Lane, LaneState>> = { first: new LaneState(), retry: new LaneState() }
-  /** The wall time of the last success. */
+  readonly first: LaneState = new LaneState()
+  readonly retry: LaneState = new LaneState()
   succeededAtMs = 0
+  steadyForMs = 0
   #changedAtMs = 0
   #isServerResponding = true
   /** Until when the startup backlog is spread, in monotonic time, and the maximum delay between its entries. */
@@ -85,14 +87,14 @@ export class Throttle {
 
   /** Whether the lane's entries are sent with a delay between them. */
   isSlow(lane: Lane): boolean {
-    return this.lanes[lane].serialLeft > 0 || this.#runtime.monotonicMs() < this.#spreadUntilMs
+    return this[lane].serialLeft > 0 || this.#runtime.monotonicMs() < this.#spreadUntilMs
   }
 
   /** How long until the lane may begin an attempt; `Infinity` if it has no free slot. */
   getWaitMs(lane: Lane): number {
     const MAX_SERIAL_WAIT_MS = 10_000
-    const own = this.lanes[lane]
-    const other = this.lanes[lane === 'first' ? 'retry' : 'first']
+    const own = this[lane]
+    const other = this[lane === 'first' ? 'retry' : 'first']
     if (own.inFlight >= own.concurrency || own.inFlight + other.inFlight >= this.maxConcurrency) return Infinity
     // While both lanes are serial, they also wait for each other, though not for the timeout of a write that hangs.
     const freeAtMs = own.serialLeft && other.serialLeft && other.inFlight ? other.beganAtMs + MAX_SERIAL_WAIT_MS : 0
@@ -114,37 +116,39 @@ export class Throttle {
     this.#gapMs = Math.min(1000, 20_000 / backlog)
     this.#spreadUntilMs = backlog > MAX_SPREAD_ENTRIES ? 0 : startAtMs + (backlog * this.#gapMs) / 2
     this.#changedAtMs = this.#runtime.nowMs()
-    for (const state of Object.values(this.lanes)) state.notBeforeMs = startAtMs
+    for (const state of [this.first, this.retry]) state.notBeforeMs = startAtMs
     return delayMs
   }
 
   begin(lane: Lane): void {
     const nowMs = this.#runtime.monotonicMs()
-    this.lanes[lane].inFlight += 1
-    this.lanes[lane].beganAtMs = nowMs
+    this[lane].inFlight += 1
+    this[lane].beganAtMs = nowMs
     if (nowMs >= this.#spreadUntilMs) return
     const atMs = nowMs + fullJitterMs(this.#gapMs, this.#runtime.random)
-    for (const state of Object.values(this.lanes)) state.notBeforeMs = Math.max(state.notBeforeMs, atMs)
+    for (const state of [this.first, this.retry]) state.notBeforeMs = Math.max(state.notBeforeMs, atMs)
   }
 
   end(lane: Lane): void {
-    this.lanes[lane].inFlight -= 1
+    this[lane].inFlight -= 1
   }
 
   /** @param beganAtMs when the attempt began, in wall time */
   recordSuccess(beganAtMs: number): void {
     const { baseMs, capMs } = this.#policy
+    const gapMs = this.#runtime.nowMs() - this.succeededAtMs
+    this.steadyForMs = gapMs > MINUTE_MS || this.first.serialLeft > 0 ? 0 : this.steadyForMs + gapMs
     this.#changedAtMs = this.succeededAtMs = this.#runtime.nowMs()
     this.#isServerResponding = true
     const chance = this.#runtime.random()
-    for (const state of Object.values(this.lanes)) {
+    for (const state of [this.first, this.retry]) {
       if (this.#isStale(state, beganAtMs)) continue
       state.strikes = 0
       state.exponent = Math.max(0, Math.min(Math.floor(state.exponent), this.#toExponent(capMs)) - 1)
       if (state.serialLeft > 0)
         this.#delay(state, --state.serialLeft > 0 ? chance * exponentialMs(baseMs, state.exponent, capMs) : 0)
       // Retries get half the slots at most, because each may hang until its timeout.
-      const maxConcurrency = state === this.lanes.first ? this.maxConcurrency : Math.max(1, this.maxConcurrency >> 1)
+      const maxConcurrency = state === this.first ? this.maxConcurrency : Math.max(1, this.maxConcurrency >> 1)
       if (state.serialLeft === 0) state.concurrency = Math.min(maxConcurrency, state.concurrency + 1)
     }
   }
@@ -155,7 +159,7 @@ export class Throttle {
    */
   recordFailure({ beganAtMs, status }: FailedAttempt, previous?: FailedAttempt, isHeld = false): void {
     const { baseMs, capMs, longestMs } = this.#policy
-    const { first, retry } = this.lanes
+    const { first, retry } = this
     const isResponding = mayBeFaultOfWrite(status)
     if (isResponding && !this.#isServerResponding) this.#changedAtMs = beganAtMs
     this.#isServerResponding = isResponding

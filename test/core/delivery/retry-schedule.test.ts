@@ -16,6 +16,7 @@ import { after, began, HOUR_MS, named, NAMED_AT_MS, replied, verdicts } from '..
 import type { VerdictName } from '../model/fixtures.ts'
 import { seeded } from '../../support/seeded.ts'
 
+const HEALTH = { succeededAtMs: 1, steadyForMs: 300_000 }
 const policy: RetryPolicy = {
   maxAttempts: 5,
   attemptTimeoutMs: 30_000,
@@ -117,8 +118,20 @@ describe("an entry's own back-off in the background", () => {
   ])('%s', (_name, statuses, ageMs, isServerUp, maxMs) => {
     const attempts = statuses.map((status, index) => ({ number: index + 1, beganAtMs: 1, ...(status && { status }) }))
     const getDelayMs = (chance: number): number =>
-      backgroundDelayMs({ attempts, namedAtMs: 0 }, ageMs, isServerUp ? ageMs : 0, 500, () => chance)
+      backgroundDelayMs(
+        { attempts, namedAtMs: 0 },
+        ageMs,
+        { ...HEALTH, succeededAtMs: isServerUp ? ageMs : 0 },
+        500,
+        () => chance,
+      )
     expect([getDelayMs(0), getDelayMs(1)]).toEqual([maxMs / 2, maxMs])
+  })
+
+  test('grows to an hour without a response, if the server has taken other writes steadily', () => {
+    const attempts = Array.from({ length: 20 }, (_, index) => ({ number: index + 1, beganAtMs: 1 }))
+    const health = { succeededAtMs: HOUR_MS, steadyForMs: 301_000 }
+    expect(backgroundDelayMs({ attempts, namedAtMs: 0 }, HOUR_MS, health, 500, () => 1)).toBe(HOUR_MS)
   })
 })
 
@@ -167,7 +180,7 @@ describe('Retry-After', () => {
       const verdict = { ...verdicts[kind as VerdictName], retryAfterMs: 2000 } as Verdict
       const { byCall, byBackground } = step(verdict, {}, () => 0)
       expect(byCall).toEqual({ nextAttemptAtMs: NOW_MS + 2000, notBeforeMs: NOW_MS + 2000 })
-      expect(byBackground(1)).toEqual(byCall)
+      expect(byBackground(HEALTH)).toEqual(byCall)
     },
   )
 
@@ -184,7 +197,7 @@ describe('Retry-After', () => {
   test.each([2_147_483_000, 2_147_484_000, 9_999_999_999_000, Number.MAX_SAFE_INTEGER])(
     '%i ms is clamped to a quarter of the remaining time, so that several attempts still fit',
     (retryAfterMs) => {
-      for (const timing of [step(unclear(retryAfterMs)).byCall, step(unclear(retryAfterMs)).byBackground(1)]) {
+      for (const timing of [step(unclear(retryAfterMs)).byCall, step(unclear(retryAfterMs)).byBackground(HEALTH)]) {
         expect(timing.notBeforeMs - NOW_MS).toBeGreaterThan(5 * HOUR_MS)
         expect(timing.nextAttemptAtMs - NOW_MS).toBeLessThanOrEqual((23 / 4) * HOUR_MS + policy.baseDelayMs)
       }
@@ -194,10 +207,10 @@ describe('Retry-After', () => {
   test('is clamped so that a pending charge is retried before it expires', () => {
     const entry = after(named({ sendBeforeAtMs: NOW_MS + HOUR_MS }), began, replied(1, 'not-accepted'))
     const refusal = { kind: 'not-accepted', reason: 'rate-limited', retryAfterMs: 24 * HOUR_MS } as const
-    expect(step(refusal, { entry }).byBackground(1).notBeforeMs).toBe(NOW_MS + HOUR_MS / 4)
+    expect(step(refusal, { entry }).byBackground(HEALTH).notBeforeMs).toBe(NOW_MS + HOUR_MS / 4)
     // Likewise, usage is retried before the server would reject it as too old.
     const usage = { ...entry, sendBeforeAtMs: null, acceptUntilAtMs: NOW_MS + 2 * HOUR_MS }
-    expect(step(refusal, { entry: usage }).byBackground(1).notBeforeMs).toBe(NOW_MS + HOUR_MS / 2)
+    expect(step(refusal, { entry: usage }).byBackground(HEALTH).notBeforeMs).toBe(NOW_MS + HOUR_MS / 2)
   })
 
   test('is at most a day, even if the operation has longer', () => {
@@ -217,7 +230,7 @@ describe('Retry-After', () => {
     const entry = entryAfter(unclear(0), 5)
     const { byCall, byBackground } = step(unclear(0), { entry, attemptsMade: 5 })
     expect(byCall.nextAttemptAtMs).toBeGreaterThan(NOW_MS)
-    expect(byBackground(1).nextAttemptAtMs).toBeGreaterThan(NOW_MS)
+    expect(byBackground(HEALTH).nextAttemptAtMs).toBeGreaterThan(NOW_MS)
   })
 
   test('never gives a delay that overflows a timer', () => {
@@ -236,7 +249,7 @@ describe('Retry-After', () => {
             () => chance,
             of,
           )
-          for (const { nextAttemptAtMs, notBeforeMs } of [byCall, byBackground(1)]) {
+          for (const { nextAttemptAtMs, notBeforeMs } of [byCall, byBackground(HEALTH)]) {
             expect(Number.isSafeInteger(nextAttemptAtMs)).toBe(true)
             expect(nextAttemptAtMs).toBeGreaterThanOrEqual(NOW_MS)
             expect(nextAttemptAtMs - NOW_MS).toBeLessThanOrEqual(2 ** 31 - 1)

@@ -61,7 +61,7 @@ test('counts concurrent failures once', () => {
 
 test('after an outage, sends serially for 24 successes, and then gives retries half the slots', () => {
   const { fail, succeed, throttle, waits } = createThrottle()
-  const { first, retry } = throttle.lanes
+  const { first, retry } = throttle
   fail(503, 5)
   succeed(23)
   expect([first.concurrency, ...waits()]).toEqual([1, 1, 1])
@@ -120,7 +120,7 @@ test("does not count retries that get the server's own error for the first time 
   const { failRetry, now, throttle, waits } = createThrottle()
   failRetry(503, 100)
   const previous = { beganAtMs: now() - 1000, status: 503 }
-  throttle.lanes.retry.notBeforeMs = 0
+  throttle.retry.notBeforeMs = 0
   throttle.recordFailure({ beganAtMs: now(), status: 500 }, previous)
   expect(waits()[1]).toBe(0)
 })
@@ -141,6 +141,18 @@ test.each([
   succeed(3)
   fail(status)
   expect(waits()).toEqual([seconds, seconds])
+})
+
+test('measures for how long writes have succeeded without a break or a series of failures', () => {
+  let nowMs = 1_000_000
+  const throttle = new Throttle(policy, { nowMs: () => nowMs, monotonicMs: () => nowMs, random: () => 0 })
+  const succeedAfter = (ms: number): number => (throttle.recordSuccess((nowMs += ms)), throttle.steadyForMs)
+  const fail = (): void => throttle.recordFailure({ beganAtMs: (nowMs += 10) })
+  expect([0, 60_000, 1000, 61_000, 1000].map(succeedAfter)).toEqual([0, 60_000, 61_000, 0, 1000])
+  fail()
+  expect(succeedAfter(990)).toBe(2000)
+  for (let count = 0; count < 3; count += 1) fail()
+  expect(succeedAfter(1000)).toBe(0)
 })
 
 describe('after a start or a wake-up', () => {
