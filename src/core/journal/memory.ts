@@ -12,7 +12,9 @@ interface Row {
   readonly number: number
   version: number
   text: string
-  /** A decoded copy for filters and counts, which never leaves the store. */
+  /** Where an open entry is counted. */
+  group?: Omit<OpenCount, 'count'> | undefined
+  /** A decoded copy for filters, which never leaves the store. */
   copy?: JournalEntry | undefined
 }
 
@@ -28,6 +30,8 @@ export function memoryJournal(): JournalStore {
   const families = new Map<string, Row[]>()
   /** An index of the open entries, so that listing them does not scan the final ones. */
   const open = new Map<string, Row>()
+  /** The number of open entries for each endpoint, scope and state. */
+  const counts = new Map<string, OpenCount>()
   /** For each kind, the creation time (`namedAtMs`) of the newest entry that was removed. */
   const removed = new Map<string, number>()
   let lastNumber = 0
@@ -38,8 +42,18 @@ export function memoryJournal(): JournalStore {
     if (isClosed) throw new JournalUnavailableError('The journal was closed.', { fault: 'closed' })
     return await Promise.resolve(work())
   }
+  const addToCount = ({ group }: Row, change: number): void => {
+    if (!group) return
+    const id = JSON.stringify(group)
+    const count = (counts.get(id)?.count ?? 0) + change
+    if (count > 0) counts.set(id, { ...group, count })
+    else counts.delete(id)
+  }
   const keep = (id: string, row: Row, entry: JournalEntry): void => {
     row.text = encodeEntry(entry)
+    addToCount(row, -1)
+    row.group = isOpen(entry) ? { endpoint: entry.endpoint, scope: entry.scope, state: entry.state } : undefined
+    addToCount(row, 1)
     row.copy = undefined
     row.version = entry.version
     if (isOpen(entry)) open.set(id, row)
@@ -109,18 +123,7 @@ export function memoryJournal(): JournalStore {
           (entry) => isDeliverable(entry) && entry.endpoint === group.endpoint && entry.scope === group.scope,
         ),
       ),
-    countOpen: () =>
-      call(() => {
-        const counts = new Map<string, OpenCount>()
-        for (const row of open.values()) {
-          const entry = getCopy(row)
-          if (!isOpen(entry)) continue
-          const { endpoint, scope, state } = entry
-          const id = JSON.stringify([endpoint, scope, state])
-          counts.set(id, { endpoint, scope, state, count: (counts.get(id)?.count ?? 0) + 1 })
-        }
-        return [...counts.values()]
-      }),
+    countOpen: () => call(() => Array.from(counts.values(), (count) => ({ ...count }))),
     list: (filter, limit, after) =>
       call(() => page(rows.values(), limit, after, (entry) => matchesFilter(entry, filter))),
     remove: (entries) =>
@@ -133,6 +136,7 @@ export function memoryJournal(): JournalStore {
             toHistoryId(entry),
             (families.get(toHistoryId(entry)) ?? []).filter((b) => b !== row),
           )
+          if (row) addToCount(row, -1)
           rows.delete(id)
           open.delete(id)
           removed.set(entry.kind, Math.max(removed.get(entry.kind) ?? 0, entry.namedAtMs))

@@ -108,6 +108,8 @@ const PAYS_LATER = /_display_details$|^display_bank_transfer_instructions$/
 
 export class Sessions {
   private readonly records = new Map<string, SessionRecord>()
+  /** An index, because restoring a journal looks up the session of each intent. */
+  private readonly byIntent = new Map<string, SessionRecord>()
   private readonly payments: Payments
   private readonly subscriptions: Subscriptions
   private readonly catalog: Catalog
@@ -149,8 +151,9 @@ export class Sessions {
     readChoice(params, 'status', ['complete', 'expired', 'open'])
     const names = (['customer', 'payment_intent', 'status', 'subscription'] as const).filter((name) => name in params)
     const filters = names.map((name) => ({ name, value: readString(params, name) }))
+    const ofIntent = this.byIntent.get(readString(params, 'payment_intent') ?? '')
     const matching: CheckoutSession[] = []
-    for (const record of this.records.values())
+    for (const record of ofIntent ? [ofIntent] : this.records.values())
       if (record.account === account && filters.every(({ name, value }) => record.session[name] === value))
         matching.push(record.session)
     return paginate('/v1/checkout/sessions', matching.reverse(), params)
@@ -254,6 +257,7 @@ export class Sessions {
       (intent) => this.follow(record, intent),
     ).id
     const linksEarly = !record.terms && (this.options.linksIntentEarly ?? true)
+    this.byIntent.set(record.intentId, record)
     if (linksEarly) record.session = { ...record.session, payment_intent: record.intentId }
     const terms = { amount, currency, returnUrl: record.pageUrl }
     record.isSlow = isSlow
