@@ -1,0 +1,4 @@
+/** Writes that always fail do not delay the others when two workers share a journal. */
+import { testFlowsWith } from './liveness/flows.ts'
+
+testFlowsWith(2)
