@@ -55,8 +55,8 @@ export interface AttemptReport {
 export interface ServerHealth {
   /** When the server last took a write, in wall time. */
   readonly succeededAtMs: number
-  /** For how long before that it took writes without a break or a series of failures. */
-  readonly steadyForMs: number
+  /** Since when it had taken writes without a break or a series of failures. */
+  readonly steadySinceMs: number
 }
 
 export interface RetrySchedule {
@@ -116,7 +116,7 @@ export function mayBeFaultOfWrite(status = 0): boolean {
 export function backgroundDelayMs(
   { attempts, namedAtMs }: Pick<JournalEntry, 'attempts' | 'namedAtMs'>,
   nowMs: number,
-  { succeededAtMs, steadyForMs }: ServerHealth,
+  { succeededAtMs, steadySinceMs }: ServerHealth,
   baseMs: number,
   random: () => number,
 ): number {
@@ -124,11 +124,11 @@ export function backgroundDelayMs(
   const status = attempts.at(-1)?.status
   const repeats = attempts.length - 2 - attempts.findLastIndex((attempt) => attempt.status !== status)
   const isServerUp = status !== 429 && status !== 503 && succeededAtMs > (attempts.at(-2)?.beganAtMs ?? namedAtMs)
-  // A network that comes and goes also fails a good write again and again, so only a steady one puts the blame on it.
-  const isOwnFault = mayBeFaultOfWrite(status) || steadyForMs > MAX_BACKGROUND_DELAY_MS
-  const capMs = isServerUp ? (isOwnFault ? HOUR_MS : MAX_BACKGROUND_DELAY_MS) : MAX_OUTAGE_DELAY_MS
+  // A broken network or shard gives other failures to good writes too, which should not wait long once it is repaired.
+  const ownMs = mayBeFaultOfWrite(status) ? HOUR_MS : (nowMs - Math.max(namedAtMs, steadySinceMs)) / 6
+  const capMs = isServerUp ? Math.max(MAX_BACKGROUND_DELAY_MS, ownMs) : MAX_OUTAGE_DELAY_MS
   // The limit by age keeps the quick attempts of a call from counting in full.
-  const maxMs = Math.max(baseMs, Math.min(baseMs * 3 ** repeats, 2 * (nowMs - namedAtMs), capMs))
+  const maxMs = Math.max(baseMs, Math.min(baseMs * 3 ** repeats, 2 * (nowMs - namedAtMs), capMs, HOUR_MS))
   return Math.floor((maxMs * (1 + random())) / 2)
 }
 

@@ -37,7 +37,9 @@ export class SendQueue {
   /** The due items of each lane, in send order. These lists and `#waiting` may still hold items that were removed. */
   readonly #due: Record<Lane, QueueItem[]> = { first: [], retry: [] }
   #waiting: QueueItem[] = []
-  #sorts = 0
+  /** The due retries in their other order, and whether it is that order's turn. See `sort`. */
+  #byWaiting: QueueItem[] = []
+  #isByWaiting = false
 
   /**
    * Adds an entry, unless the queue has this version or a later one.
@@ -49,6 +51,7 @@ export class SendQueue {
     // After the clock was set back, the entry's times are corrected by its next delivery.
     if (getClockSetBackMs(entry, nowMs) > 0) dueAtMs = nowMs
     else if (version <= (this.items.get(key)?.version ?? 0)) return
+    if (attempts > 1) this.#isByWaiting = !this.#isByWaiting
     const expiryMs = getExpiryMs(entry)
     this.put(nowMs, {
       key,
@@ -92,8 +95,9 @@ export class SendQueue {
 
   /** Removes the lane's next item, or else its last one. */
   take(lane: Lane, isLast: boolean): QueueItem | undefined {
+    const due = lane === 'retry' && this.#isByWaiting ? this.#byWaiting : this.#due[lane]
     for (;;) {
-      const item = isLast ? this.#due[lane].pop() : this.#due[lane].shift()
+      const item = isLast ? due.pop() : due.shift()
       if (!item || this.remove(item)) return item
     }
   }
@@ -106,22 +110,22 @@ export class SendQueue {
   /**
    * Moves the items that have become due into their lanes.
    *
-   * Among retries, those with the fewest attempts go first, because they are most likely good ones. Entries that were
-   * attempted since `changedAtMs` go last. So that none starves, the one that has waited longest leads every other time.
+   * Retries have two orders, and each is followed until a retry fails. One is by the time that they have waited. In the
+   * other, the fewest attempts go first, as most likely good, and entries attempted since `changedAtMs` go last.
    */
   sort(nowMs: number, changedAtMs: number): void {
-    const waiting = this.#waiting
+    const waiting = this.#waiting.filter(this.#isCurrent)
     const retries = this.#due.retry.filter(this.#isCurrent)
     this.#waiting = []
     this.nextDueAtMs = Infinity
     for (const item of waiting) {
-      if (!this.#isCurrent(item)) continue
       if (item.attempts > 0 && item.dueAtMs <= nowMs) retries.push(item)
       else this.#place(nowMs, item)
     }
-    const oldest = retries.sort((a, b) => a.sinceMs - b.sinceMs).slice(0, this.#sorts++ % 2)
-    const untested = retries.sort((a, b) => a.attempts - b.attempts).filter(({ sinceMs }) => sinceMs < changedAtMs)
-    this.#due.retry = [...new Set([...oldest, ...untested, ...retries])]
+    this.#byWaiting = retries.sort((a, b) => a.sinceMs - b.sinceMs)
+    this.#due.retry = [...retries]
+      .sort((a, b) => a.attempts - b.attempts)
+      .sort((a, b) => +(b.sinceMs < changedAtMs) - +(a.sinceMs < changedAtMs))
   }
 
   /** Returns the urgent items, those that were attempted first. Any that stay in the queue are urgent again later. */

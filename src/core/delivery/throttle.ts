@@ -62,9 +62,10 @@ export class Throttle implements ServerHealth {
   readonly first: LaneState = new LaneState()
   readonly retry: LaneState = new LaneState()
   succeededAtMs = 0
-  steadyForMs = 0
+  steadySinceMs = 0
   #changedAtMs = 0
-  #isServerResponding = true
+  /** The wall time of the last failure that no bad write can cause. */
+  #downAtMs = 0
   /** Until when the startup backlog is spread, in monotonic time, and the maximum delay between its entries. */
   #spreadUntilMs = 0
   #gapMs = 0
@@ -136,10 +137,9 @@ export class Throttle implements ServerHealth {
   /** @param beganAtMs when the attempt began, in wall time */
   recordSuccess(beganAtMs: number): void {
     const { baseMs, capMs } = this.#policy
-    const gapMs = this.#runtime.nowMs() - this.succeededAtMs
-    this.steadyForMs = gapMs > MINUTE_MS || this.first.serialLeft > 0 ? 0 : this.steadyForMs + gapMs
-    this.#changedAtMs = this.succeededAtMs = this.#runtime.nowMs()
-    this.#isServerResponding = true
+    const nowMs = this.#runtime.nowMs()
+    if (this.first.serialLeft > 0 || nowMs - this.succeededAtMs > MINUTE_MS) this.steadySinceMs = nowMs
+    this.#changedAtMs = this.succeededAtMs = nowMs
     const chance = this.#runtime.random()
     for (const state of [this.first, this.retry]) {
       if (this.#isStale(state, beganAtMs)) continue
@@ -161,12 +161,13 @@ export class Throttle implements ServerHealth {
     const { baseMs, capMs, longestMs } = this.#policy
     const { first, retry } = this
     const isResponding = mayBeFaultOfWrite(status)
-    if (isResponding && !this.#isServerResponding) this.#changedAtMs = beganAtMs
-    this.#isServerResponding = isResponding
-    // Early in a recovery, an error that a bad write or an overload may cause is more likely a sign of overload.
+    if (!isResponding) this.#downAtMs = beganAtMs
+    else if (this.#downAtMs > this.#changedAtMs) this.#changedAtMs = beganAtMs
+    // Early in a recovery, an error that a bad write or an overload may cause is more likely a sign of overload. But
+    // each write that has waited through an outage of another kind may show once that it is a bad one.
     const isRecovering = first.serialLeft > SERIAL_SUCCESSES_PER_STEP
     const isGatewayBusy =
-      isRecovering && (status === 502 || status === 504) && (!previous || previous.status === status)
+      isRecovering && (status === 502 || status === 504) && (!previous || previous.beganAtMs > this.#downAtMs)
     const mayBeOwn = isResponding && !isGatewayBusy
     // A retry slows first attempts only if the server asks for that, and is not taking other writes as usual.
     const isOfAll = previous

@@ -16,7 +16,7 @@ import { after, began, HOUR_MS, named, NAMED_AT_MS, replied, verdicts } from '..
 import type { VerdictName } from '../model/fixtures.ts'
 import { seeded } from '../../support/seeded.ts'
 
-const HEALTH = { succeededAtMs: 1, steadyForMs: 300_000 }
+const HEALTH = { succeededAtMs: 1, steadySinceMs: 1 }
 const policy: RetryPolicy = {
   maxAttempts: 5,
   attemptTimeoutMs: 30_000,
@@ -121,17 +121,21 @@ describe("an entry's own back-off in the background", () => {
       backgroundDelayMs(
         { attempts, namedAtMs: 0 },
         ageMs,
-        { ...HEALTH, succeededAtMs: isServerUp ? ageMs : 0 },
+        { succeededAtMs: isServerUp ? ageMs : 0, steadySinceMs: ageMs },
         500,
         () => chance,
       )
     expect([getDelayMs(0), getDelayMs(1)]).toEqual([maxMs / 2, maxMs])
   })
 
-  test('grows to an hour without a response, if the server has taken other writes steadily', () => {
+  test.each([
+    ['a sixth of its age', HOUR_MS, 9 * HOUR_MS, HOUR_MS / 6],
+    ['a sixth of the time in which they did', 9 * HOUR_MS, 2 * HOUR_MS, HOUR_MS / 3],
+    ['an hour', 9 * HOUR_MS, 9 * HOUR_MS, HOUR_MS],
+  ])('without a response, while other writes succeed steadily, grows to %s', (_name, ageMs, steadyForMs, maxMs) => {
     const attempts = Array.from({ length: 20 }, (_, index) => ({ number: index + 1, beganAtMs: 1 }))
-    const health = { succeededAtMs: HOUR_MS, steadyForMs: 301_000 }
-    expect(backgroundDelayMs({ attempts, namedAtMs: 0 }, HOUR_MS, health, 500, () => 1)).toBe(HOUR_MS)
+    const health = { succeededAtMs: ageMs, steadySinceMs: ageMs - steadyForMs }
+    expect(backgroundDelayMs({ attempts, namedAtMs: 0 }, ageMs, health, 500, () => 1)).toBe(maxMs)
   })
 })
 

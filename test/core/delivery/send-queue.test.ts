@@ -1,24 +1,40 @@
 /** The order in which background delivery retries. */
 import { expect, test } from 'vitest'
 import { SendQueue } from '../../../src/core/delivery/send-queue.ts'
+import { isDeliverable } from '../../../src/core/model/entry.ts'
+import { named, NAMED_AT_MS } from '../model/fixtures.ts'
 
-const NOW_MS = 1000
+const NOW_MS = NAMED_AT_MS + 1000
 
-/** The order of the retries after a number of sorts. Each retry has its attempts, and the time of its last one. */
-function getOrder(retries: Record<string, [number, number]>, sorts: number, changedAtMs = NOW_MS): string[] {
+/** @param retries for each key, its attempts and the time of the last one */
+function fill(retries: Record<string, [number, number]>, changedAtMs = NOW_MS) {
   const queue = new SendQueue()
   const rest = { version: 1, notBeforeMs: 0, dueAtMs: 0, expiryMs: Infinity, urgentAtMs: Infinity }
   for (const [key, [attempts, sinceMs]] of Object.entries(retries))
     queue.put(NOW_MS, { ...rest, key, attempts, sinceMs, hasSendDeadline: false, entry: undefined })
-  for (let count = 0; count < sorts; count += 1) queue.sort(NOW_MS, changedAtMs)
-  return Object.keys(retries).map(() => queue.take('retry', false)!.key)
+  queue.sort(NOW_MS, changedAtMs)
+  let version = 0
+  return {
+    take: (count: number) => Array.from({ length: count }, () => queue.take('retry', false)?.key).join(''),
+    /** Another entry comes back from its nth attempt. */
+    fail(attemptsBegun: number): void {
+      const entry = { ...named(), attemptsBegun, version: (version += 1) }
+      if (isDeliverable(entry)) queue.add(entry, NOW_MS, Infinity)
+    },
+  }
 }
 
-test('the fewest attempts go first, and every other time the longest wait gets one place', () => {
-  const retries = { a: [9, 1], b: [8, 2], c: [2, 3], d: [1, 5], e: [1, 4] } satisfies Record<string, [number, number]>
-  expect([1, 2, 3].map((sorts) => getOrder(retries, sorts).join(''))).toEqual(['edcba', 'aedcb', 'edcba'])
+test('follows the fewest attempts until a retry fails, then the longest wait until the next one fails', () => {
+  const { take, fail } = fill({ a: [8, 2], b: [9, 1], c: [7, 3], d: [3, 4], e: [2, 5], f: [1, 7], g: [1, 6] })
+  expect(take(2)).toBe('gf')
+  fail(1)
+  expect(take(1)).toBe('e')
+  fail(2)
+  expect(take(2)).toBe('ba')
+  fail(5)
+  expect(take(3)).toBe('dc')
 })
 
 test('entries that were attempted since the server may have recovered go last, also by their attempts', () => {
-  expect(getOrder({ a: [9, 1], b: [8, 20], c: [1, 30] }, 1, 10)).toEqual(['a', 'c', 'b'])
+  expect(fill({ a: [9, 1], b: [8, 20], c: [1, 30] }, 10).take(3)).toBe('acb')
 })

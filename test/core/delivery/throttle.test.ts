@@ -143,10 +143,22 @@ test.each([
   expect(waits()).toEqual([seconds, seconds])
 })
 
+test('a retry that gets its 502 again slows a recovery, unless an outage of another kind came between', () => {
+  const getWaits = (previousAgoMs: number): number[] => {
+    const { fail, failRetry, now, succeed, waits } = createThrottle()
+    fail(503, 3)
+    succeed(3)
+    failRetry(502, 1, now() - previousAgoMs)
+    return waits()
+  }
+  expect(getWaits(1000)).toEqual([0, 2])
+  expect(getWaits(3_600_000)).toEqual([0, 0])
+})
+
 test('measures for how long writes have succeeded without a break or a series of failures', () => {
   let nowMs = 1_000_000
   const throttle = new Throttle(policy, { nowMs: () => nowMs, monotonicMs: () => nowMs, random: () => 0 })
-  const succeedAfter = (ms: number): number => (throttle.recordSuccess((nowMs += ms)), throttle.steadyForMs)
+  const succeedAfter = (ms: number): number => (throttle.recordSuccess((nowMs += ms)), nowMs - throttle.steadySinceMs)
   const fail = (): void => throttle.recordFailure({ beganAtMs: (nowMs += 10) })
   expect([0, 60_000, 1000, 61_000, 1000].map(succeedAfter)).toEqual([0, 60_000, 61_000, 0, 1000])
   fail()
