@@ -17,7 +17,7 @@ function fill(retries: Record<string, [number, number]>, changedAtMs = NOW_MS) {
   return {
     take: (count: number) => Array.from({ length: count }, () => queue.take('retry', false)?.key).join(''),
     /** Another entry comes back from its nth attempt. */
-    fail(attemptsBegun: number): void {
+    fail: (attemptsBegun: number): void => {
       const entry = { ...named(), attemptsBegun, version: (version += 1) }
       if (isDeliverable(entry)) queue.add(entry, NOW_MS, Infinity)
     },
