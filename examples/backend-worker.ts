@@ -5,7 +5,7 @@
  *
  * It resumes what an earlier run left open, then bills each event in its list and prints the outcome.
  * Run it again: finished events are answered from the journal, without a request. It sends to BILLING_URL, or else
- * to a fake server that loses responses and declines one card.
+ * to a fake server that loses responses and declines one card. It exits with 1 while an event is unbilled, as that one is.
  */
 import { createBillingClient, OperationConflictError } from 'billonce'
 import type { Outcome } from 'billonce'
@@ -24,7 +24,13 @@ type BusinessEvent =
       /** Stored with the invoice, and incremented when the customer enters another card after a decline. */
       readonly tries: number
     }
-  | { readonly kind: 'export-finished'; readonly job: string; readonly customer: string; readonly rows: number }
+  | {
+      readonly kind: 'export-finished'
+      readonly job: string
+      readonly customer: string
+      readonly rows: number
+      readonly endedAt: Date
+    }
   | { readonly kind: 'image-rendered'; readonly image: string; readonly customer: string; readonly credits: number }
 
 // A table in your database. No value may depend on the current time, or a second run would send other parameters.
@@ -56,8 +62,8 @@ const events: readonly BusinessEvent[] = [
     card: 'pm_requires_action',
     tries: 1,
   },
-  { kind: 'export-finished', job: 'job-7', customer: 'cus_ada', rows: 1200 },
-  { kind: 'export-finished', job: 'job-8', customer: 'cus_ben', rows: 31 },
+  { kind: 'export-finished', job: 'job-7', customer: 'cus_ada', rows: 1200, endedAt: new Date('2026-01-15T09:30:00Z') },
+  { kind: 'export-finished', job: 'job-8', customer: 'cus_ben', rows: 31, endedAt: new Date('2026-01-15T09:45:00Z') },
   { kind: 'image-rendered', image: 'img-55', customer: 'cus_ada', credits: 4 },
 ]
 
@@ -69,6 +75,7 @@ const billing = createBillingClient({
   // The fake server's URL changes on each run. A fixed endpoint ID lets later runs find the same journal entries.
   endpoint: 'billing',
   scope: 'acme/test',
+  operationIds: 'local', // only this journal sends these IDs
   credentials: { authorization: `Bearer ${process.env['BILLING_KEY'] ?? 'sk_test_acme'}` },
 })
 
@@ -84,7 +91,10 @@ try {
   for (const event of events) {
     if (stopping.signal.aborted) break
     try {
-      console.log(`${getOperationId(event)}: ${describeOutcome(await bill(event))}`)
+      const outcome = await bill(event)
+      console.log(`${getOperationId(event)}: ${describeOutcome(outcome)}`)
+      // A rejection that a call returns raises no alert, so only the failed run tells your team of the unbilled event.
+      if (outcome.status !== 'succeeded' && outcome.status !== 'accepted') process.exitCode = 1
     } catch (error) {
       // The same operation ID with other parameters is a bug in our data, and must not block the other events. Any other
       // error (no journal, aborted) ends the run, because the next event would fail too.
@@ -126,7 +136,10 @@ function bill(event: BusinessEvent): Promise<Outcome> {
       return billing.charge({ amount, currency, customer, paymentMethod }, { ...options, revision })
     }
     case 'export-finished':
-      return billing.recordUsage({ meter: 'exported_rows', quantity: event.rows, customer }, options)
+      return billing.recordUsage(
+        { meter: 'exported_rows', quantity: event.rows, customer, occurredAt: event.endedAt },
+        options,
+      )
     case 'image-rendered':
       return billing.consumeCredits({ amount: event.credits, account: customer }, options)
   }

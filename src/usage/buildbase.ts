@@ -40,7 +40,8 @@ const MAX_ITEMS = 100
  *   credentials: { 'x-session-id': sessionId },
  *   dialect: buildbase(),
  * })
- * await billing.consumeCredits({ amount: 5, account: workspaceId }, { operationId: 'image:job-7' })
+ * const outcome = await billing.consumeCredits({ amount: 5, account: workspaceId }, { operationId: 'image:job-7' })
+ * unwrap(outcome) // throws unless the credits were taken
  */
 export function buildbase(): Dialect {
   const base = standard({

@@ -243,7 +243,9 @@ export interface StripePayments {
    * nothing
    * @throws {JournalUnavailableError} the refund may have been made: call it again
    * @example
-   * await payments.refund('order-991', { id: 'return-7', amount: 500 })
+   * const answer = await payments.refund('order-991', { id: 'return-7', amount: 500 })
+   * if (answer.status === 'checking') throw new Error('No clear response from Stripe. Retry the job.')
+   * if (answer.status === 'refused' || answer.status === 'failed') tellSupport('return-7', answer.code)
    */
   refund(operationId: string, params: RefundParams): Promise<RefundAnswer>
   /**

@@ -55,7 +55,9 @@ const MAX_DIGITS = 15
  *   dialect: stripeUsage(),
  *   operationIds: 'local',
  * })
- * await billing.recordUsage({ meter: 'exports', quantity: 1, customer: 'cus_1' }, { operationId: 'export:job-7' })
+ * billing.start()
+ * const usage = { meter: 'exports', quantity: 1, customer: 'cus_1', occurredAt: job.endedAt }
+ * await billing.recordUsage(usage, { operationId: `export:${job.id}`, background: true })
  */
 export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
   const { customerField = 'stripe_customer_id', valueField = 'value', usefulUntil, ...others } = options

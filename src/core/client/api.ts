@@ -130,7 +130,7 @@ export interface BillingClient {
    *
    * @example
    * const outcome = await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-991' })
-   * if (outcome.status === 'succeeded') console.log(outcome.receipt.id)
+   * console.log(unwrap(outcome).id) // throws unless it succeeded
    *
    * @param params `amount` is in minor units (1250 is 12.50 EUR), an integer from 1 to 2^53 - 1
    * @param options `operationId` is the business event, such as an order number; 1 to 255 characters
@@ -153,10 +153,11 @@ export interface BillingClient {
    * Records usage of a meter once, however often it is called with the same `operationId` and meter.
    *
    * The request is stored in the journal before it is sent. After a crash, the next call, `resume()` or `start()`
-   * continues.
+   * continues. Pass `background: true`, or act on the outcome: a rejection that the call returns raises no alert.
    *
    * @example
-   * await billing.recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'export:job-7' })
+   * const usage = { meter: 'exports', quantity: 3, occurredAt: job.endedAt }
+   * await billing.recordUsage(usage, { operationId: `export:${job.id}`, background: true })
    *
    * @param params `quantity` is an integer or a decimal string, such as '0.25'
    * @param options `operationId` is the event that was metered, such as a job; 1 to 255 characters
@@ -175,7 +176,8 @@ export interface BillingClient {
    * continues.
    *
    * @example
-   * await billing.consumeCredits({ amount: 4, account: 'cus_1' }, { operationId: 'image:img-55' })
+   * const outcome = await billing.consumeCredits({ amount: 4, account: 'cus_1' }, { operationId: 'image:img-55' })
+   * unwrap(outcome) // throws unless the credits were taken
    *
    * @param params `amount` is an integer of credits
    * @param options `operationId` is what the credits are spent on; 1 to 255 characters

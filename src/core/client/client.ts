@@ -33,11 +33,11 @@ const CLOSE_SLACK_MS = 5000
  *
  * @example
  * ```ts
- * import { createBillingClient } from 'billonce'
+ * import { createBillingClient, unwrap } from 'billonce'
  *
  * const billing = createBillingClient({ baseUrl: 'https://api.example.com', scope: 'org_42' })
  * const outcome = await billing.charge({ amount: 4800, currency: 'usd' }, { operationId: 'order-991' })
- * if (outcome.status === 'succeeded') console.log(outcome.receipt.id)
+ * console.log(unwrap(outcome).id) // throws unless it succeeded
  * ```
  *
  * @throws {InvalidInputError} if an option is invalid. The error names the option.

@@ -82,7 +82,8 @@ export interface Tenants {
  *   credentials: ({ scope }) => ({ scope, headers: { authorization: `Bearer ${process.env[`KEY_${scope}`]}` } }),
  * })
  * tenants.start()
- * await tenants.client('org_42').recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'export:job-7' })
+ * const usage = { meter: 'exports', quantity: 1, occurredAt: job.endedAt }
+ * await tenants.client('org_42').recordUsage(usage, { operationId: `export:${job.id}`, background: true })
  */
 export function createTenants(options: TenantsOptions): Tenants {
   assertObject(options, 'options')

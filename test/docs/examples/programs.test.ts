@@ -67,14 +67,23 @@ test('sdk-refund: killed, started the next day, one refund', async () => {
   expect(lines.slice(-2)).toEqual([expect.stringMatching(/^worker {2}re_\w+ succeeded$/), 'Stripe  refunds made: 1'])
 })
 
-test('backend-worker: bills each event once, and nothing on a second run', async () => {
+test('backend-worker: bills each event once, and fails every run while one is rejected', async () => {
   const first = await run('backend-worker.ts')
-  expect(first.code, first.lines.join('\n')).toBe(0)
+  expect(first.code, first.lines.join('\n')).toBe(1)
   expect(first.lines.at(-1)).toMatch(/^fake server: requests: \d+, effects: 5, duplicates: 0$/)
   const second = await run('backend-worker.ts')
-  expect(second.code, second.lines.join('\n')).toBe(0)
+  expect(second.code, second.lines.join('\n')).toBe(1)
   expect(second.lines).toContain('export:job-7: done before (us_000004)')
   expect(second.lines.at(-1)).toBe('fake server: requests: 0, effects: 0, duplicates: 0')
+})
+
+test('backend-worker: dates its usage, and succeeds if the server takes every event', async () => {
+  const api = createFakeApi()
+  await using server = await startServer({
+    handle: (request) => api.handle({ ...request, body: request.body.replace('pm_declined', 'pm_card') }),
+  })
+  expect(await run('backend-worker.ts', { BILLING_URL: server.url })).toMatchObject({ code: 0 })
+  expect(api.ledger.requests.filter(({ body }) => body.includes('"occurredAt":"2026-01-15'))).toHaveLength(2)
 })
 
 test('backend-worker: prints each outcome, and resumes on the next run', { tags: 'long' }, async () => {
