@@ -34,6 +34,7 @@ const PACK = 100_000
 const DAY_MS = 86_400_000
 
 interface Guide {
+  readonly app: Hono
   readonly credits: Credits
   readonly payments: StripePayments
   readonly getPackOrderId: (user: string) => Promise<string>
@@ -67,7 +68,6 @@ async function setUp() {
   const stripe = createStripe({ prices })
   const world = { aheadMs: 0, isLedgerDown: false, work: () => Promise.resolve({ cost: 5000 }), images: 0 }
   const errors: unknown[] = []
-  const app = new Hono()
   const model = new MockLanguageModelV4()
   // Moves the database's clock for the ledger's own statements.
   const query = (text: string, values?: unknown[]) =>
@@ -76,7 +76,7 @@ async function setUp() {
       : pool.query(text.replaceAll('clock_timestamp()', `(now() + interval '${world.aheadMs} ms')`), values)
   const ledgerPool = { connect: () => Promise.resolve({ query, release() {} }) }
   const scope = {
-    app,
+    Hono,
     model,
     declined,
     describeCheckout,
@@ -107,14 +107,14 @@ async function setUp() {
     PAGE,
     markers,
     scope,
-    `{ credits, payments, getPackOrderId, ${functions.join()} }`,
+    `{ app, credits, payments, getPackOrderId, ${functions.join()} }`,
   )
   onTestFinished(() => guide.payments.close())
 
   /** Sends every event again, newest first. */
   const deliverWebhooks = async (): Promise<void> => {
     for (const event of stripe.events.toReversed())
-      await app.fetch(await stripe.webhook(event, { url: 'https://saas.example/billing/webhook' }))
+      await guide.app.fetch(await stripe.webhook(event, { url: 'https://saas.example/billing/webhook' }))
   }
   /** @returns the ID of the payment */
   const payPack = async (): Promise<string> => {
@@ -125,7 +125,7 @@ async function setUp() {
   }
   const getAvailable = async (): Promise<number> => (await readHistory(guide.credits, user.id)).at(-1)?.balance ?? 0
   const grant = (amount: number) => guide.credits.grant(user.id, amount, { operationId: `gift-${amount}` })
-  return { ...guide, user, stripe, world, errors, app, model, deliverWebhooks, payPack, getAvailable, grant }
+  return { ...guide, user, stripe, world, errors, model, deliverWebhooks, payPack, getAvailable, grant }
 }
 
 test('a week of packs and images ends with the right credits', async () => {

@@ -12,6 +12,7 @@ import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../src/core/model/time.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { pass, settled, virtualTime } from '../support/world.ts'
 import { createKillable } from './killable.ts'
+import { blocksOf, textOf } from './markdown.ts'
 import { runBlock } from './run-block.ts'
 
 const PAGE = 'docs/offline.md'
@@ -135,17 +136,16 @@ test('the endpoint stores a trip once after a lost response, and declines a wron
     await pool.end()
     await database.stop()
   })
-  await pool.query('CREATE TABLE trips (account text, km numeric, started_at timestamptz)')
-  const app = new Hono()
+  await pool.query(blocksOf(textOf(PAGE), 'sql')[0]!.code)
   const scope = {
-    app,
+    Hono,
     cors,
     declined,
     Pool: Object,
     createInbox: (options: object) => createInbox({ ...options, pool }),
     authenticate: (request: Request) => (request.headers.has('authorization') ? 'user_7' : undefined),
   }
-  await runBlock(PAGE, 'inbox.once', scope, 'undefined')
+  const app = await runBlock<Hono>(PAGE, 'inbox.once', scope, 'app')
   const server: typeof fetch = async (url, init) => await app.fetch(new Request(url, init))
   const probe = { baseUrl: 'https://api.example.com', origin: 'https://app.example.com', fetch: server }
   expect(await billonce.probeServer(probe)).toMatchObject({ ok: true })

@@ -3,6 +3,7 @@
  * database, so call `virtualTime()` in the test file.
  */
 import { setImmediate } from 'node:timers/promises'
+import * as credits from 'billonce/credits'
 import * as inbox from 'billonce/inbox'
 import * as postgres from 'billonce/postgres'
 import * as billonceStripe from 'billonce/stripe'
@@ -126,6 +127,7 @@ export class Guide<Exports = object> {
       }
     }
     const modules = {
+      'billonce/credits': credits,
       'billonce/inbox': {
         ...inbox,
         createInbox: (given: inbox.InboxOptions) => inbox.createInbox({ ...given, onError }),

@@ -161,9 +161,9 @@ test('the worker for Stripe reports usage that has missed its invoice', async ()
 })
 
 test("the route for Stripe's meter errors tells the team, or makes Stripe send the event again", async () => {
-  const app = new Hono().onError((_error, c) => c.body(null, 500))
   const notifyTeam = vi.fn<(message: string) => Promise<void>>().mockRejectedValueOnce(new Error('The chat is down.'))
-  await runBlock(PAGE, '/hooks/meters', { app, Stripe, notifyTeam, process: { env } }, 'undefined')
+  const app = await runBlock<Hono>(PAGE, '/hooks/meters', { Hono, Stripe, notifyTeam, process: { env } }, 'app')
+  app.onError((_error, c) => c.body(null, 500))
   const payload = JSON.stringify({ id: 'evt_1', object: 'v2.core.event', type: 'v1.billing.meter.no_meter_found' })
   const deliver = async (secret: string): Promise<number> => {
     const headers = { 'stripe-signature': Stripe.webhooks.generateTestHeaderString({ payload, secret }) }
