@@ -64,6 +64,19 @@ const HISTORIES: Readonly<Record<string, readonly [Partial<Setting>, readonly St
     [...write(60, { poison: 504 }), wait(HOUR_MS), set({ network: 'refused' }), ...write(40), wait(40 * MINUTE_MS)],
     40,
   ],
+  'the writes that a device holds through two hours of 504s, without a flood of retries': [
+    { platform: 'device' },
+    [
+      set({ network: 503 }),
+      ...write(10),
+      wait(HOUR_MS),
+      set({ network: 504 }),
+      wait(10 * MINUTE_MS),
+      ...write(5),
+      wait(2 * HOUR_MS),
+    ],
+    15,
+  ],
   'the charges of a device on which one write is always reset': [
     { platform: 'device' },
     [...write(1, { poison: 'reset' }), wait(10 * MINUTE_MS), ...write(3, { kind: 'charge' }), wait(HOUR_MS)],

@@ -161,8 +161,9 @@ export class Throttle implements ServerHealth {
     const { baseMs, capMs, longestMs } = this.#policy
     const { first, retry } = this
     const isResponding = mayBeFaultOfWrite(status)
-    if (!isResponding) this.#downAtMs = beganAtMs
-    else if (this.#downAtMs > this.#changedAtMs) this.#changedAtMs = beganAtMs
+    if (isResponding && this.#downAtMs > this.#changedAtMs) this.#changedAtMs = beganAtMs
+    // A held entry was not sent, so it shows nothing about the server.
+    if (!isResponding && !isHeld) this.#downAtMs = beganAtMs
     // Early in a recovery, an error that a bad write or an overload may cause is more likely a sign of overload. But
     // each write that has waited through an outage of another kind may show once that it is a bad one.
     const isRecovering = first.serialLeft > SERIAL_SUCCESSES_PER_STEP
