@@ -185,7 +185,15 @@ function checkOutages(world: World): string[] {
 
     // A write with a deadline may be attempted before it ends.
     const hasDeadline = ({ kind }: Write): boolean => kind === 'charge' || operationIds === 'shared'
-    const risked = later.filter((sent) => firstRequests.get(sent.write) === sent && !hasDeadline(sent.write!))
+    // Each tenant notices a dead network by itself, and not from a write that got no response before the outage either.
+    const isKnownBad = (write: Write): boolean =>
+      (write.poison === 'reset' || write.poison === 'hang') && firstRequests.get(write)!.atMs < fromMs
+    const getPausedAtMs = ({ tenant }: Write): number =>
+      (during.find(({ write }) => write?.tenant === tenant && !isKnownBad(write))?.atMs ?? Infinity) + MINUTE_MS
+    const risked = later.filter(
+      (sent) =>
+        firstRequests.get(sent.write) === sent && !hasDeadline(sent.write!) && sent.atMs > getPausedAtMs(sent.write!),
+    )
     const isAnswered = network === 'portal' || network === 'redirect'
     // Once the key of the uncertain write has expired, another write takes its place.
     const everyMs =
