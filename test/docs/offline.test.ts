@@ -52,7 +52,9 @@ function setUpPhone(server: typeof fetch) {
       session,
       document: { addEventListener: (_type: string, listener: typeof show) => (show = listener) },
       showTrips: (shown: typeof labels) => (labels = shown),
-      notifyTeam: (message: string) => told.push(message),
+      // The app has to launch even if the report fails.
+      notifyTeam: (message: string) => (told.push(message), Promise.reject(new TypeError('Failed to fetch'))),
+      console: { error() {} },
     }
     const markers = ['session.refresh', 'endTrip', 'LABELS', 'findAlerts']
     const app = await runBlock<Tab>(PAGE, markers, scope, '{ billing, startTrip, endTrip }')
@@ -120,11 +122,11 @@ describe('in virtual time', () => {
 
     // The server does not know the meter.
     network.fetch = () => Promise.resolve(Response.json({ error: { code: 'invalid_usage' } }, { status: 402 }))
-    await drive(tab, 7)
+    await drive(tab, 7.125)
     expect(tab.screen().at(-1)).toBe('Not accepted')
     await settled(tab.billing.close())
     await settled((await settled(open())).billing.close())
-    expect(told).toEqual([expect.stringMatching(/^Unbilled usage: .*"rejected".*"quantity":7/)])
+    expect(told).toEqual([expect.stringMatching(/^Unbilled usage: .*"rejected".*"quantity":"7.125"/)])
     expect(billed()).toHaveLength(6)
   })
 })
@@ -164,5 +166,5 @@ test('the endpoint stores a trip once after a lost response, and declines a wron
   await tab.endTrip(tab.startTrip(), 0)
   await expect.poll(() => tab.screen(), { timeout: 20_000 }).toEqual(['Recorded', 'Not accepted'])
   const { rows } = await pool.query('SELECT * FROM trips')
-  expect(rows).toEqual([{ account: 'user_7', km: '3', started_at: new Date(trip.startedAt) }])
+  expect(rows).toEqual([{ account: 'user_7', km: '3.000', started_at: new Date(trip.startedAt) }])
 }, 60_000)

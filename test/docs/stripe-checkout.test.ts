@@ -130,8 +130,8 @@ test('the embedded form is mounted while the order is unpaid', async () => {
 })
 
 test('the last seat is sold once, and no failure keeps it forever', async () => {
-  const call = 'const answer = await payments.checkout('
-  const code = BACKEND.replaceAll(call, `${joinBlocks(PAGE, 'js')}\n${call}`)
+  const [before, after] = joinBlocks(PAGE, 'js').split('\n')
+  const code = BACKEND.replaceAll(/const answer = await payments\.checkout\(.*?\n {2}\}\)/gs, `${before}\n$&\n${after}`)
   const { fake, shop, openTab, listPurchases } = await openShop(code)
   await shop.query('INSERT INTO seats VALUES (1), (2)')
   const click = async (user: string): Promise<string> => await shop.run((await openTab(user))())
@@ -155,12 +155,17 @@ test('the last seat is sold once, and no failure keeps it forever', async () => 
   await passDeadline()
 
   // An abandoned page can no longer be paid.
-  const abandoned = await click('carl')
+  const oldTab = await openTab('carl')
+  const abandoned = await shop.run(oldTab())
   await shop.pass(10 * MINUTE_MS)
   await shop.run(shop.exports.releaseOverdue())
   expect(await click('dora')).toBe('Sold out.')
   await passDeadline()
   expect(fake.session(abandoned).status).toBe('expired')
+
+  // A click on its old button holds no seat.
+  expect(await shop.run(oldTab())).toMatch(/canceled/)
+  expect(await shop.query('SELECT id FROM seats WHERE order_id IS NULL')).toHaveLength(1)
 
   // A debit keeps the seat until it fails.
   const debited = await click('dora')
