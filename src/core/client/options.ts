@@ -224,12 +224,7 @@ export function readOptions(options: BillingClientOptions): Settings {
     hasChosenNames: names !== undefined,
     concurrency,
     // bench/herd.bench.ts measures these values with many clients that recover from an outage at once.
-    throttle: {
-      baseMs: 2 * backgroundBaseMs(policy),
-      capMs: 30_000,
-      longestMs: MAX_BACKGROUND_DELAY_MS,
-      maxConcurrency: concurrency,
-    },
+    throttle: { baseMs: 2 * backgroundBaseMs(policy), maxConcurrency: concurrency },
     maxBacklog:
       options.maxBacklog === undefined || options.maxBacklog === Infinity
         ? options.maxBacklog

@@ -426,8 +426,8 @@ export class Delivery implements StepDetails {
       // could succeed. Delay the next attempt until no earlier one can still arrive.
       const quietMs = verdict.kind === 'refused' && freesKey ? getQuietAtMs(before, attempt) : 0
       const after = { entry, verdict, facts, attemptsMade: this.#attemptsMade, nowMs, quietAtMs: quietMs }
-      const { mayGoOn, byCall, byBackground } = scheduleRetry(after, policy, receiver.runtime.random)
-      waitMs = mayGoOn ? byCall.nextAttemptAtMs - nowMs : undefined
+      const { canRetry, byCall, byBackground } = scheduleRetry(after, policy, receiver.runtime.random)
+      waitMs = canRetry ? byCall.nextAttemptAtMs - nowMs : undefined
       return waitMs !== undefined && this.#waiters.canRetry(this.#attemptsMade, waitMs)
         ? setNextAttempt(entry, attempt, byCall, journal.createClaim(byCall.nextAttemptAtMs))
         : setNextAttempt(entry, attempt, byBackground(throttle), null)

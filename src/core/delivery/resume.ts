@@ -268,10 +268,10 @@ export class Pass {
     // An entry that keeps failing in the same way, through a call and an earlier pass, gets one attempt a pass.
     const keepsFailing =
       item.attempts >= 2 * policy.maxAttempts && after.attempts.at(-1)?.status === after.attempts.at(-2)?.status
-    const mayGoOn = result.hasSent
+    const canRetry = result.hasSent
       ? result.retryAtMs !== undefined && policy.maxAttempts > 1 && !keepsFailing
       : result.isBlocked && !isOfOtherWorker
-    if (isFirst && mayGoOn && item.spentMs < deadlineMs) this.#later.push(item)
+    if (isFirst && canRetry && item.spentMs < deadlineMs) this.#later.push(item)
     else this.#finish('waiting')
   }
 

@@ -61,7 +61,7 @@ export interface ServerHealth {
 
 export interface RetrySchedule {
   /** Whether the result is retryable within a call, if a caller has attempts and time left. */
-  readonly mayGoOn: boolean
+  readonly canRetry: boolean
   /** The timing of the retry if the call makes it. */
   readonly byCall: Timing
   /** The timing of the retry if it is left to background delivery. */
@@ -74,7 +74,7 @@ export function scheduleRetry(after: AttemptReport, policy: RetryPolicy, random:
   // A 4xx that the dialect cannot interpret leaves the outcome open, but an immediate retry would get the same
   // response.
   const isTransient = verdict.kind === 'busy' || (verdict.kind === 'unclear' && !isClientError(facts))
-  const mayGoOn = isDeliverable(entry) && (isTransient || policy.alsoStatuses.includes(facts.status ?? 0))
+  const canRetry = isDeliverable(entry) && (isTransient || policy.alsoStatuses.includes(facts.status ?? 0))
   // Ignore a `Retry-After` of zero or in the past and back off as usual. Otherwise all clients would come back at once.
   if ('retryAfterMs' in verdict && verdict.retryAfterMs !== undefined && verdict.retryAfterMs > 0) {
     const askedMs = Math.min(verdict.retryAfterMs, MAX_RETRY_AFTER_MS, maxRetryAfterMs(entry, nowMs))
@@ -82,14 +82,14 @@ export function scheduleRetry(after: AttemptReport, policy: RetryPolicy, random:
     // Add jitter, so that clients that got the same `Retry-After` do not all retry at once.
     const nextAttemptAtMs = notBeforeMs + Math.floor(random() * Math.min(askedMs, policy.baseDelayMs))
     const timing = { nextAttemptAtMs, notBeforeMs }
-    return { mayGoOn, byCall: timing, byBackground: () => timing }
+    return { canRetry, byCall: timing, byBackground: () => timing }
   }
   const callMs =
     verdict.kind === 'busy'
       ? busyDelayMs(attemptsMade, policy, random)
       : backoffMs(attemptsMade, policy.baseDelayMs, policy.maxDelayMs, random)
   return {
-    mayGoOn,
+    canRetry,
     byCall: { nextAttemptAtMs: nowMs + callMs, notBeforeMs: 0 },
     byBackground(health) {
       const atMs = nowMs + backgroundDelayMs(entry, nowMs, health, backgroundBaseMs(policy), random)

@@ -10,16 +10,12 @@ import { exponentialMs, fullJitterMs } from '../backoff.ts'
 import type { Attempt } from '../model/entry.ts'
 import { HOUR_MS, MINUTE_MS } from '../model/time.ts'
 import type { Runtime } from '../runtime.ts'
-import { mayBeFaultOfWrite } from './retry-schedule.ts'
+import { MAX_BACKGROUND_DELAY_MS, mayBeFaultOfWrite } from './retry-schedule.ts'
 import type { ServerHealth } from './retry-schedule.ts'
 
 export interface ThrottlePolicy {
   /** After the first failure, the delay is random between 0 and twice this. It doubles with each further failure. */
   readonly baseMs: number
-  /** The maximum delay, unless the outage is long. */
-  readonly capMs: number
-  /** The maximum delay in a long outage. */
-  readonly longestMs: number
   /** The maximum number of concurrent attempts. */
   readonly maxConcurrency: number
 }
@@ -39,7 +35,9 @@ const MAX_STRIKES = 9
  * 16 was too low.
  */
 const SERIAL_SUCCESSES_PER_STEP = 8
-/** Once the delay has reached `capMs`, it takes this many failures to double it again. */
+/** The maximum delay, unless the outage is long. */
+const MAX_DELAY_MS = 30_000
+/** Once the delay has reached `MAX_DELAY_MS`, it takes this many failures to double it again. */
 const FAILURES_PER_SLOW_DOUBLING = 12
 
 class LaneState {
@@ -69,11 +67,11 @@ export class Throttle implements ServerHealth {
   /** Until when the startup backlog is spread, in monotonic time, and the maximum delay between its entries. */
   #spreadUntilMs = 0
   #gapMs = 0
-  readonly #policy: ThrottlePolicy
+  readonly #baseMs: number
   readonly #runtime: Pick<Runtime, 'nowMs' | 'monotonicMs' | 'random'>
 
   constructor(policy: ThrottlePolicy, runtime: Pick<Runtime, 'nowMs' | 'monotonicMs' | 'random'>) {
-    this.#policy = policy
+    this.#baseMs = policy.baseMs
     this.#runtime = runtime
     this.maxConcurrency = policy.maxConcurrency
   }
@@ -136,7 +134,6 @@ export class Throttle implements ServerHealth {
 
   /** @param beganAtMs when the attempt began, in wall time */
   recordSuccess(beganAtMs: number): void {
-    const { baseMs, capMs } = this.#policy
     const nowMs = this.#runtime.nowMs()
     if (this.first.serialLeft > 0 || nowMs - this.succeededAtMs > MINUTE_MS) this.steadySinceMs = nowMs
     this.#changedAtMs = this.succeededAtMs = nowMs
@@ -144,9 +141,12 @@ export class Throttle implements ServerHealth {
     for (const state of [this.first, this.retry]) {
       if (this.#isStale(state, beganAtMs)) continue
       state.strikes = 0
-      state.exponent = Math.max(0, Math.min(Math.floor(state.exponent), this.#toExponent(capMs)) - 1)
+      state.exponent = Math.max(0, Math.min(Math.floor(state.exponent), this.#toExponent(MAX_DELAY_MS)) - 1)
       if (state.serialLeft > 0)
-        this.#delay(state, --state.serialLeft > 0 ? chance * exponentialMs(baseMs, state.exponent, capMs) : 0)
+        this.#delay(
+          state,
+          --state.serialLeft > 0 ? chance * exponentialMs(this.#baseMs, state.exponent, MAX_DELAY_MS) : 0,
+        )
       // Retries get half the slots at most, because each may hang until its timeout.
       const maxConcurrency = state === this.first ? this.maxConcurrency : Math.max(1, this.maxConcurrency >> 1)
       if (state.serialLeft === 0) state.concurrency = Math.min(maxConcurrency, state.concurrency + 1)
@@ -158,7 +158,6 @@ export class Throttle implements ServerHealth {
    * @param isHeld the entry was held back instead of sent, which must not delay the retries that test the network
    */
   recordFailure({ beganAtMs, status }: FailedAttempt, previous?: FailedAttempt, isHeld = false): void {
-    const { baseMs, capMs, longestMs } = this.#policy
     const { first, retry } = this
     const isResponding = mayBeFaultOfWrite(status)
     if (isResponding && this.#downAtMs > this.#changedAtMs) this.#changedAtMs = beganAtMs
@@ -177,20 +176,20 @@ export class Throttle implements ServerHealth {
     // After a change, each entry gets one retry that does not count, so that good ones are found among the bad.
     const isFree = mayBeOwn && previous !== undefined && previous.beganAtMs < this.changedAtMs
     // While the server responds, the next write that was never sent may be a good one.
-    const maxMs = isResponding && !previous ? capMs : longestMs
+    const maxMs = isResponding && !previous ? MAX_DELAY_MS : MAX_BACKGROUND_DELAY_MS
     const chance = this.#runtime.random()
     for (const state of isOfAll ? [first, retry] : [previous ? retry : first]) {
       if (isFree || this.#isStale(state, beganAtMs)) continue
       state.strikes += mayBeOwn ? 1 : state.serialLeft > 0 ? MAX_STRIKES : MAX_STRIKES / 3
       if (state.strikes < MAX_STRIKES) continue
-      const capExponent = this.#toExponent(capMs)
+      const capExponent = this.#toExponent(MAX_DELAY_MS)
       const step = state.exponent < capExponent ? 1 : 1 / FAILURES_PER_SLOW_DOUBLING
       state.exponent = Math.min(this.#toExponent(maxMs), state.exponent + step)
       state.serialLeft = Math.max(state.serialLeft, SERIAL_SUCCESSES_PER_STEP * Math.min(3, Math.ceil(state.exponent)))
       state.concurrency = 1
       state.failedAtMs = this.#runtime.monotonicMs()
       const exponent = Math.floor(state.exponent)
-      this.#delay(state, chance * exponentialMs(baseMs, exponent, exponent > capExponent ? maxMs : capMs))
+      this.#delay(state, chance * exponentialMs(this.#baseMs, exponent, exponent > capExponent ? maxMs : MAX_DELAY_MS))
     }
   }
 
@@ -206,6 +205,6 @@ export class Throttle implements ServerHealth {
 
   /** The back-off exponent at which the delay reaches `ms`. */
   #toExponent(ms: number): number {
-    return Math.max(1, Math.ceil(Math.log2(ms / this.#policy.baseMs)))
+    return Math.max(1, Math.ceil(Math.log2(ms / this.#baseMs)))
   }
 }

@@ -40,7 +40,7 @@ test('applies the documented defaults', () => {
     ownsStore: false,
     names: 'shared',
     concurrency: 8,
-    throttle: { baseMs: 1000, capMs: 30_000, longestMs: 300_000, maxConcurrency: 8 },
+    throttle: { baseMs: 1000, maxConcurrency: 8 },
     fetch: undefined,
     policy: {
       maxAttempts: 5,

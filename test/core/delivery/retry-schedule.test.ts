@@ -151,20 +151,20 @@ describe('whether a call retries', () => {
     ['receipt-differs', false],
     ['succeeded', false],
     ['accepted', false],
-  ])('after %s: %s', (verdict, mayGoOn) => {
-    expect(step(verdicts[verdict]).mayGoOn).toBe(mayGoOn)
+  ])('after %s: %s', (verdict, canRetry) => {
+    expect(step(verdicts[verdict]).canRetry).toBe(canRetry)
   })
 
   test('does not retry an inconclusive rejection within the call', () => {
     const entry = after(named(), began, replied(1, 'unclear'), began, replied(2, 'refused'))
     expect(entry.state).toBe('sending')
-    expect(step(verdicts.refused, { entry, facts: { status: 422 } }).mayGoOn).toBe(false)
+    expect(step(verdicts.refused, { entry, facts: { status: 422 } }).canRetry).toBe(false)
   })
 
   test('retries the statuses in alsoStatuses, unless the entry is final', () => {
     const also = { ...policy, alsoStatuses: [429, 422] }
     const goesOn = (verdict: VerdictName, status: number): boolean =>
-      step(verdicts[verdict], { facts: { status } }, undefined, also).mayGoOn
+      step(verdicts[verdict], { facts: { status } }, undefined, also).canRetry
     expect(goesOn('not-accepted', 429)).toBe(true)
     expect(goesOn('not-accepted', 401)).toBe(false)
     expect(goesOn('refused', 422)).toBe(false)
@@ -173,7 +173,7 @@ describe('whether a call retries', () => {
 
   test('does not retry a write without a key after a lost response', () => {
     const entry = after(named({ keyed: false }), began, replied(1, 'unclear'))
-    expect(step(verdicts.unclear, { entry }).mayGoOn).toBe(false)
+    expect(step(verdicts.unclear, { entry }).canRetry).toBe(false)
   })
 })
 

@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import { Throttle } from '../../../src/core/delivery/throttle.ts'
 
-const policy = { baseMs: 1000, capMs: 30_000, longestMs: 300_000, maxConcurrency: 8 } as const
+const policy = { baseMs: 1000, maxConcurrency: 8 } as const
 
 /** A throttle whose random delays are always the longest. */
 function createThrottle() {
