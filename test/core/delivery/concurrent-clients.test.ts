@@ -70,8 +70,8 @@ test('with slow journals and credentials: takes effect once, never reports a fal
       const background = act === 'background'
       const said = await client.charge(coffee, { ...order, deadlineMs, signal: controller.signal, background })
       const [effect] = receiver.ledger.effects
-      // Another client may start an attempt at the very moment when this call returns.
-      const isFalse = said.status === 'deferred' && effect && Date.now() - effect.atMs > 600
+      // Another client may start an attempt at the very moment of this call's last read, or while its result travels.
+      const isFalse = said.status === 'deferred' && effect && (journal.readAtMs.get(Date.now()) ?? Date.now()) - effect.atMs > 600
       if (isFalse || said.status === 'rejected' || said.status === 'canceled') wrong.push({ seed, said: said.status })
     }
     const visits = Array.from({ length: oneOf(2, 3, 4, 5, 6) }, async () => {
@@ -135,17 +135,21 @@ test('with a card that is declined and later accepted: rejections have no effect
 function troubled(
   inner: JournalStore,
   { isSlow, isFailing, oneOf, is }: { isSlow: boolean; isFailing: boolean } & ReturnType<typeof chanceOf>,
-): { store: JournalStore; heal: () => void } {
+): { store: JournalStore; heal: () => void; readAtMs: ReadonlyMap<number, number> } {
+  /** When a slow `get` read its entry, by the time at which it returned. */
+  const readAtMs = new Map<number, number>()
   let isIll = true
   const trouble = async (): Promise<void> => {
     if (isIll && isSlow && is(0.15)) await sleep(oneOf(20, 300, 4000))
     if (isIll && isFailing && is(0.05)) throw createJournalError()
   }
-  const store = interceptJournal(inner, async (_call, run) => {
+  const store = interceptJournal(inner, async ({ method }, run) => {
     await trouble()
     const result = await run()
+    const ranAtMs = Date.now()
     await trouble()
+    if (method === 'get' && ranAtMs < Date.now()) readAtMs.set(Date.now(), ranAtMs)
     return result
   })
-  return { store, heal: () => void (isIll = false) }
+  return { store, readAtMs, heal: () => void (isIll = false) }
 }
