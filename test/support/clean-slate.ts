@@ -27,7 +27,18 @@ const track = <Start extends typeof setTimeout | typeof setInterval>(start: Star
       return timer
     },
   })
-Object.assign(globalThis, { setTimeout: track(setTimeout), setInterval: track(setInterval) })
+/** Each call sets and clears timers. Keeping those would look like a leak to the tests that measure memory. */
+const clearAndForget = new Proxy(clearTimeout, {
+  apply(clear, _self, [timer]: [NodeJS.Timeout]) {
+    timers.delete(timer)
+    clear(timer)
+  },
+})
+Object.assign(globalThis, {
+  setTimeout: track(setTimeout),
+  setInterval: track(setInterval),
+  clearTimeout: clearAndForget,
+})
 
 afterAll(() => {
   vi.useRealTimers()

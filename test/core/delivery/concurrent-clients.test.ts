@@ -71,7 +71,8 @@ test('with slow journals and credentials: takes effect once, never reports a fal
       const said = await client.charge(coffee, { ...order, deadlineMs, signal: controller.signal, background })
       const [effect] = receiver.ledger.effects
       // Another client may start an attempt at the very moment of this call's last read, or while its result travels.
-      const isFalse = said.status === 'deferred' && effect && (journal.readAtMs.get(Date.now()) ?? Date.now()) - effect.atMs > 600
+      const isFalse =
+        said.status === 'deferred' && effect && (journal.readAtMs.get(Date.now()) ?? Date.now()) - effect.atMs > 600
       if (isFalse || said.status === 'rejected' || said.status === 'canceled') wrong.push({ seed, said: said.status })
     }
     const visits = Array.from({ length: oneOf(2, 3, 4, 5, 6) }, async () => {
