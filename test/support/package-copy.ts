@@ -3,6 +3,7 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { repositoryRoot } from './bundle.ts'
+import { loadBundled } from './load-bundled.ts'
 
 /** The last release that recognized clients and `declined()` by object identity alone. */
 const OLD_RELEASE = '532e8e5'
@@ -41,12 +42,10 @@ export async function loadCopy(
     const { exports } = JSON.parse(readFileSync(join(folder, 'package.json'), 'utf8')) as {
       exports: Record<string, { default: string }>
     }
-    const copy = {}
-    for (const subpath of ['./desk', './fetch', './inbox', './meter', './postgres', '.']) {
-      const source = exports[subpath]?.default.replace(/dist\/(.*)\.js$/, 'src/$1.ts') ?? ''
-      Object.assign(copy, await import(join(folder, source)))
-    }
-    return copy as PackageCopy
+    const sources = ['./desk', './fetch', './inbox', './meter', './postgres', '.'].map((subpath) =>
+      join(folder, exports[subpath]?.default.replace(/dist\/(.*)\.js$/, 'src/$1.ts') ?? ''),
+    )
+    return await loadBundled<PackageCopy>(...sources)
   } finally {
     rmSync(folder, { recursive: true })
   }

@@ -1,11 +1,16 @@
 /** Steady flows of writes, some of which always fail. */
+import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { isLong, SEED } from '../../support/length.ts'
-import { runLivenessPlan } from '../run-plan.ts'
+import { loadBundled } from '../../support/load-bundled.ts'
 import { HOUR_MS, MINUTE_MS } from './plan.ts'
 import type { FlowStep, Setting, Step } from './plan.ts'
 import { SERVER } from './steps.ts'
 import type { World } from './world.ts'
+
+const { runLivenessPlan } = await loadBundled<typeof import('../run-plan.ts')>(
+  join(import.meta.dirname, '../run-plan.ts'),
+)
 
 export const flow = (ms: number, poison: FlowStep['poison'], badShare: number, more: Partial<FlowStep> = {}): Step => ({
   do: 'flow',

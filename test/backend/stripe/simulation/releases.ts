@@ -6,6 +6,7 @@ import type { JournalEntry, JournalStore } from 'billonce/extend'
 import type { StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import * as currentCodec from '../../../../src/core/journal/codec.ts'
 import { repositoryRoot } from '../../../support/bundle.ts'
+import { loadBundled } from '../../../support/load-bundled.ts'
 
 type CreatePayments = (options: StripePaymentsOptions) => StripePayments
 
@@ -42,11 +43,12 @@ export async function loadRelease(commit: Release, parent: string): Promise<Crea
     maxBuffer: 2 ** 26,
   })
   execFileSync('tar', ['-x', '-C', folder], { input })
-  const release = (await import(join(folder, RELEASES[commit].stripe))) as { stripePayments: CreatePayments }
-  const codec = (await import(join(folder, RELEASES[commit].codec))) as Codec
+  const release = await loadBundled<Codec & { stripePayments: CreatePayments }>(
+    ...Object.values(RELEASES[commit]).map((path) => join(folder, path)),
+  )
   return ({ journal, ...options }) => ({
     ...MISSING,
-    ...release.stripePayments({ ...options, journal: journal && withCodec(journal, codec) }),
+    ...release.stripePayments({ ...options, journal: journal && withCodec(journal, release) }),
   })
 }
 

@@ -1,0 +1,31 @@
+/** Loads sources as one bundle, which loads and runs faster than the modules that vitest transforms one by one. */
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { createRequire } from 'node:module'
+import { join } from 'node:path'
+import { build } from 'esbuild'
+
+/** Returns the exports of all these files. Each call gives a new copy of them, and of the sources that they import. */
+export async function loadBundled<Exports>(...paths: string[]): Promise<Exports> {
+  // Inside the repository, so that the bundle finds the dependencies.
+  const cache = join(import.meta.dirname, '../../.cache')
+  mkdirSync(cache, { recursive: true })
+  const folder = mkdtempSync(join(cache, 'bundle-'))
+  const outfile = join(folder, 'bundle.mjs')
+  try {
+    await build({
+      stdin: { contents: paths.map((path) => `export * from ${JSON.stringify(path)}`).join('\n'), resolveDir: folder },
+      outfile,
+      bundle: true,
+      platform: 'node',
+      format: 'esm',
+      target: 'node22',
+      // The first two releases name the condition `source`.
+      conditions: ['billonce-source', 'source'],
+      external: ['ky', 'p-retry', 'pg', 'uuid'],
+    })
+    // vitest would intercept `import()`.
+    return createRequire(import.meta.url)(outfile) as Exports
+  } finally {
+    rmSync(folder, { recursive: true })
+  }
+}
