@@ -184,3 +184,16 @@ describe('after a start or a wake-up', () => {
     expect(waits()).toEqual([2, 2])
   })
 })
+
+test("only the server's first own error after an outage is a sign that it has recovered", () => {
+  const { throttle, now, fail, succeed } = createThrottle()
+  succeed()
+  const succeededAtMs = now()
+  fail(503, 2)
+  expect(throttle.changedAtMs).toBe(succeededAtMs)
+  fail(500)
+  const respondedAtMs = now()
+  throttle.recordFailure({ beganAtMs: respondedAtMs + 1 }, undefined, true)
+  fail(500)
+  expect(throttle.changedAtMs).toBe(respondedAtMs)
+})
