@@ -2,7 +2,7 @@
 import { assertKnownOptions, readMs } from '../../../core/client/option-readers.ts'
 import { mustBe } from '../../../core/errors.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'
-import type { Callbacks } from './callbacks.ts'
+import type { Callbacks } from '../callbacks/runner.ts'
 import { parseCreatedAt } from '../order/input.ts'
 import { OrderChecker } from '../order/resume.ts'
 import type { PaymentsResumeSummary, RestoreOptions, StartOptions } from '../payments.ts'

@@ -8,12 +8,12 @@ import type { Journal } from '../../../core/journal/journal.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
 import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import type { StripeApi } from '../api/api.ts'
-import type { CallbackRunner, ReportError } from './callbacks.ts'
+import type { CallbackRunner, ReportError } from '../callbacks/runner.ts'
 import { isCallbackRecord } from '../order/state.ts'
 import { Pacer } from './pacer.ts'
 import type { PaymentsResumeSummary } from '../payments.ts'
-import { getPollOnlyPriority, getRetryDelayMs, getPriority, readSchedule, withSchedule } from './schedule.ts'
-import type { Poll, Priority, Schedule, Waiting } from './schedule.ts'
+import { getPollOnlyPriority, getRetryDelayMs, getPriority, readSchedule, withSchedule } from '../schedule.ts'
+import type { Poll, Priority, Schedule, Waiting } from '../schedule.ts'
 
 /** How many orders that were declined long ago one run checks. */
 const MAX_OLD_DECLINE_CHECKS = 50
