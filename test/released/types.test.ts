@@ -10,7 +10,9 @@ const GROWTH: Growth = {
   objects: [
     'BillingClient',
     'CheckoutSession',
+    'Credits',
     'EntryView',
+    'Hold',
     'Inbox',
     'Intent',
     'Invoice',

@@ -14,18 +14,23 @@ import { HostedShop, PACK, PLAN } from './hosted-shop.ts'
 virtualTime()
 
 const isAvailable = hasReleases()
-let createOld: Awaited<ReturnType<typeof loadRelease>>
+type CreatePayments = Awaited<ReturnType<typeof loadRelease>>
+let createPrevious: CreatePayments
+/** The last release that made placeholder payments. */
+let createWithPlaceholders: CreatePayments
 let folder: string
 beforeAll(async () => {
   mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
   folder = mkdtempSync(join(repositoryRoot, '.cache', 'releases-'))
-  if (isAvailable) createOld = await loadRelease(PREVIOUS_RELEASE, folder)
+  if (!isAvailable) return
+  createPrevious = await loadRelease(PREVIOUS_RELEASE, folder)
+  createWithPlaceholders = await loadRelease('255db320', folder)
 }, 120_000)
 beforeEach(({ skip }) => skip(!isAvailable, 'This clone lacks the released commits.'))
 afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
 /** Two processes on one journal, which record their callbacks in `calls`. */
-function setUp(params: Partial<CheckoutParams> = {}) {
+function setUp(params: Partial<CheckoutParams> = {}, createOld = createPrevious) {
   const calls: string[] = []
   const callbacks = {
     onPaid: () => calls.push('paid'),
@@ -89,8 +94,8 @@ describe.each<[string, Partial<CheckoutParams>]>([
 describe('after a create that Stripe has rejected', () => {
   const ARCHIVED = { line_items: [{ price: 'price_gone', quantity: 1 }] }
 
-  test('the note of the previous release leads to no placeholder payment', async () => {
-    const { shop, calls, versions } = setUp()
+  test('the note of the release 255db320 leads to no placeholder payment', async () => {
+    const { shop, calls, versions } = setUp({}, createWithPlaceholders)
     await shop.checkout({ stripe: ARCHIVED }, versions.previous)
     expect(JSON.stringify(await shop.journal.list({}, 10))).toContain('unusedKey')
     const url = await shop.open()
@@ -103,7 +108,7 @@ describe('after a create that Stripe has rejected', () => {
   test.each(['kept', 'lost', 'lost and rebuilt'])(
     'its placeholder payment is left alone if the journal is %s',
     async (journal) => {
-      const { shop, calls, versions } = setUp()
+      const { shop, calls, versions } = setUp({}, createWithPlaceholders)
       await shop.checkout({ stripe: ARCHIVED }, versions.previous)
       await shop.checkout({ stripe: ARCHIVED }, versions.previous)
       const [placeholder = ''] = listIntents(shop.shop)

@@ -18,7 +18,7 @@ import type { Release } from './releases.ts'
 virtualTime()
 
 const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(300))
-const COMMITS = ['a7c8308', '532e8e5', 'e76b15c', PREVIOUS_RELEASE] as const
+const COMMITS = ['a7c8308', '532e8e5', 'e76b15c', '255db320', PREVIOUS_RELEASE] as const
 const isAvailable = hasReleases()
 const releases = {} as Record<Release, Awaited<ReturnType<typeof loadRelease>>>
 let folder: string

@@ -15,9 +15,10 @@ const RELEASES = {
   '532e8e5': { stripe: 'src/backend/stripe/stripe.ts', codec: 'src/core/journal/codec.ts' },
   e76b15c: { stripe: 'src/backend/stripe/stripe.ts', codec: 'src/core/journal/codec.ts' },
   '255db320': { stripe: 'src/backend/stripe/stripe.ts', codec: 'src/core/journal/codec.ts' },
+  '5e981c05': { stripe: 'src/backend/stripe/stripe.ts', codec: 'src/core/journal/codec.ts' },
 }
 /** The only release that has to run beside the current version. */
-export const PREVIOUS_RELEASE = '255db320'
+export const PREVIOUS_RELEASE = '5e981c05'
 export type Release = keyof typeof RELEASES
 type Codec = Pick<typeof currentCodec, 'decodeEntry' | 'encodeEntry'>
 
