@@ -12,6 +12,8 @@ import { createTransactionQuery } from '../postgres/transaction-query.ts'
 import { createHold } from './hold.ts'
 import type { HoldResult } from './hold.ts'
 import { parseHoldId, readCredits, readDescription, readExpiryMs, readId, validate } from './input.ts'
+import { attachLedgerInternals } from './internals.ts'
+import type { TransactionLedger } from './internals.ts'
 import { Ledger } from './ledger.ts'
 import type {
   Balance,
@@ -23,6 +25,8 @@ import type {
   RevokeResult,
 } from './results.ts'
 import type { Call, ResultOf } from './rules.ts'
+import { toDebitKey, toGrantKey } from './state.ts'
+import type { Grant } from './state.ts'
 
 export type { Hold, HoldResult } from './hold.ts'
 export type {
@@ -74,7 +78,12 @@ export interface CreditCallOptions<Db = PostgresClient> {
 }
 
 export interface GrantOptions<Db = PostgresClient> extends CreditCallOptions<Db> {
-  /** When the unspent rest expires, by the database's clock. @default never */
+  /**
+   * When the unspent rest expires, by the database's clock. At run time, `null` and an ISO string with a time zone work
+   * too. A `Date` that was made from Unix seconds throws.
+   *
+   * @default never
+   */
   readonly expiresAt?: Date | undefined
 }
 
@@ -98,7 +107,8 @@ export interface HistoryOptions {
 }
 
 /**
- * A ledger of credits. An account is any string of 1 to 255 characters, and begins at 0. Amounts are whole numbers.
+ * A ledger of credits. An account is any string of 1 to 255 characters, and begins at 0. Amounts are whole numbers
+ * from 0, and an amount of 0 is never `insufficient`. At run time, a `bigint` or a string of digits counts as its number.
  *
  * Every call throws `InvalidInputError` for bad input, and `JournalUnavailableError` if the database fails. No credits
  * have changed then, unless `sentByThisCall` is `true`. Either way, it is safe to repeat the call.
@@ -177,7 +187,29 @@ export function createCredits<Tx = unknown>(options: CreditsOptions<Tx>): Credit
   const ormAdapter = readOrmAdapter(options.ormAdapter)
   if (ormAdapter && names.isDefaultSchema) warnOnce(pool, describeDefaultSchema({ subject: 'ledger' }))
   const ledger = new Ledger(pool, names)
+  const withoutAdapter = createCalls(ledger, undefined, onError)
+  const within = (db: PostgresClient): TransactionLedger => {
+    const find = async (account: string, operationId: string, toKey: typeof toGrantKey) =>
+      await validate(() => {
+        const key = toKey(readId(operationId, 'operationId'))
+        return ledger.findOperation(readId(account, 'account'), key, createTransactionQuery(db))
+      })
+    return {
+      grant: (account, amount, given) => withoutAdapter.grant(account, amount, { ...given, db }),
+      revoke: (account, given) => withoutAdapter.revoke(account, { ...given, db }),
+      refund: (account, given) => withoutAdapter.refund(account, { ...given, db }),
+      findGrant: (account, operationId) => find(account, operationId, toGrantKey) as Promise<Grant | undefined>,
+      findDebit: (account, operationId) => find(account, operationId, toDebitKey),
+    }
+  }
+  return attachLedgerInternals(createCalls(ledger, ormAdapter, onError), { pool, within })
+}
 
+function createCalls(
+  ledger: Ledger,
+  ormAdapter: OrmAdapter<unknown> | undefined,
+  onError: (error: unknown) => void,
+): Credits<unknown> {
   const readTransaction = (db: unknown): Query => {
     const client = (ormAdapter ? ormAdapter.wrap(db) : db) as Partial<PostgresClient> | null
     mustBe(typeof client?.query === 'function', 'db', "a client of pg. For an ORM's transaction, set ormAdapter")
@@ -202,7 +234,7 @@ export function createCredits<Tx = unknown>(options: CreditsOptions<Tx>): Credit
   const endHold = async (kind: 'settle' | 'release', holdId: string, cost: number): Promise<HoldEnd> =>
     await validate(() => {
       const { account, ...name } = parseHoldId(holdId)
-      return ledger.run(account, { kind, ...name, cost: readCredits(cost, 'cost', 0) })
+      return ledger.run(account, { kind, ...name, cost: readCredits(cost, 'cost') })
     })
 
   return {
@@ -222,7 +254,14 @@ export function createCredits<Tx = unknown>(options: CreditsOptions<Tx>): Credit
         return { kind: 'hold', ...shared, max: readCredits(max, 'max'), timeoutMs }
       })
       if (result.status === 'held')
-        return createHold(ledger, { ...result, account, operationId: given.operationId, max, timeoutMs, onError })
+        return createHold(ledger, {
+          ...result,
+          account,
+          operationId: given.operationId,
+          max: Number(max),
+          timeoutMs,
+          onError,
+        })
       // Not enumerable, so that the result stays plain data.
       return Object.defineProperty(result, Symbol.asyncDispose, { value: async () => {} }) as HoldResult
     },

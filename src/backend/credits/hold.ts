@@ -79,12 +79,11 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
   let isReporting = false
   let hasNewReport = false
 
-  const noteCost = (cost: number): number => {
+  const noteCost = (cost: number): void => {
     // The work was done at an unknown cost, and the caller has accepted `max` for it.
     lastCost = max
     const effect = 'This call took no credits. Unless a valid cost follows, close() charges the whole hold.'
-    lastCost = validate(() => readCredits(cost, 'cost', 0), effect)
-    return lastCost
+    lastCost = validate(() => readCredits(cost, 'cost'), effect)
   }
   const finish = async (kind: typeof ending): Promise<HoldEnd> => {
     ending = kind
@@ -119,7 +118,7 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
     report(cost) {
       noteCost(cost)
       // A stream often starts with chunks that cost nothing. Writing that would delay the first real cost.
-      if (cost === 0 && !isReporting && performance.now() - heldAtMs < intervalMs) return
+      if (lastCost === 0 && !isReporting && performance.now() - heldAtMs < intervalMs) return
       hasNewReport = true
       if (!isReporting) void writeReports()
     },

@@ -1,6 +1,7 @@
 /** Validates the input of the ledger's calls. Each error says that no credits have changed. */
 import { InvalidInputError, mustBe, throwInvalid } from '../../core/errors.ts'
 import { findMissingValue, readName } from '../../core/model/identifiers.ts'
+import { readTimeMs } from '../../core/model/timestamp.ts'
 import { NOTHING_CHANGED } from './rules.ts'
 
 /** Names one hold: the `nr`th of an operation. */
@@ -30,22 +31,31 @@ export function readId(value: unknown, field: string): string {
   return id
 }
 
-export function readCredits(value: unknown, field: string, min: 0 | 1 = 1): number {
-  const isValid = typeof value === 'number' && Number.isSafeInteger(value) && value >= min
-  mustBe(isValid, field, `a whole number of credits from ${min} to 2^53 - 1`)
+/** Also takes digits in a string and a `bigint`, because drivers and ORMs return a `bigint` column as those. */
+export function readCredits(value: unknown, field: string): number {
+  const amount = typeof value === 'bigint' || (typeof value === 'string' && /^\d+$/.test(value)) ? Number(value) : value
+  const isValid = typeof amount === 'number' && Number.isSafeInteger(amount) && amount >= 0
+  mustBe(isValid, field, 'a whole number of credits from 0 to 2^53 - 1')
   // Turns -0, as from Math.ceil(-0.2), into 0.
-  return value + 0
+  return amount + 0
 }
 
+/** @returns `null` if the grant never expires */
 export function readExpiryMs(value: unknown): number | null {
-  if (value === undefined) return null
-  mustBe(value instanceof Date && !Number.isNaN(value.getTime()), 'expiresAt', 'a valid Date')
-  return value.getTime()
+  // Many schemas store "never" as the last day of the year 9999.
+  if (value === undefined || value === null || (typeof value === 'string' && value.startsWith('9999-12-31')))
+    return null
+  const atMs = value instanceof Date ? value.getTime() : readTimeMs(value, 'expiresAt', -Infinity)
+  mustBe(!Number.isNaN(atMs), 'expiresAt', 'a valid Date')
+  // Such a grant would arrive expired, and use up its operation ID.
+  if (atMs >= 1e9 && atMs <= 1e10)
+    throwInvalid('expiresAt', 'is in 1970, as if made from Unix seconds; pass new Date(seconds * 1000)')
+  return atMs
 }
 
 /** A description is often a user's text, so it is cut and cleaned for PostgreSQL instead of rejected. */
 export function readDescription(value: unknown): string | undefined {
-  mustBe(value === undefined || typeof value === 'string', 'description', 'a string')
+  mustBe(value === undefined || value === null || typeof value === 'string', 'description', 'a string')
   return value?.slice(0, MAX_DESCRIPTION_LENGTH).replaceAll(/[\0\p{Surrogate}]/gu, '\uFFFD')
 }
 

@@ -90,6 +90,12 @@ export class Ledger {
     return applyCall(snapshot, call, snapshot.nowMs)
   }
 
+  /** Reads one stored operation in a caller's transaction. */
+  async findOperation(account: string, key: string, transaction: Query): Promise<Operation | undefined> {
+    const { operations } = await load(this.#inTransaction(transaction), account, [], [key]).catch(throwExplained)
+    return operations.get(key)
+  }
+
   async listHistory(account: string, limit: number, before: number): Promise<HistoryPage> {
     const { account: state, entries: unstored } = await this.preview(account)
     const lastId = Math.min(before - 1, state.entryCount)
@@ -172,11 +178,16 @@ export class Ledger {
 }
 
 /** Reads an account with all that the calls need. That takes one statement, unless a hold or a grant has run out. */
-async function load(access: Access, account: string, calls: readonly Call[]): Promise<Snapshot> {
+async function load(
+  access: Access,
+  account: string,
+  calls: readonly Call[],
+  otherKeys: readonly string[] = [],
+): Promise<Snapshot> {
   await access.open()
   const listKeys = (state: State, nowMs: number): string[] =>
     calls.flatMap((call) => listNeededKeys(state, call, nowMs))
-  const keys = new Set(listKeys({ account: EMPTY_ACCOUNT, operations: new Map() }, 0))
+  const keys = new Set([...otherKeys, ...listKeys({ account: EMPTY_ACCOUNT, operations: new Map() }, 0)])
   for (;;) {
     const snapshot = await access.read({ account, keys: [...keys] })
     if (snapshot.format > FORMAT)

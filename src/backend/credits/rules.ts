@@ -120,11 +120,12 @@ function grant(draft: Draft, call: CallOf<'grant'>, nowMs: number): GrantResult 
     if (stored.amount !== amount) throw createConflictError('amount')
     return { ...stored.result, isRepeat: true }
   }
-  const expired = hasExpired(call, nowMs) ? amount : 0
-  if (!expired) draft.add([{ grant: operationId, amount, expiresAtMs, nr: draft.account.entryCount + 1 }])
+  const isExpired = hasExpired(call, nowMs)
+  const expired = isExpired ? amount : 0
+  if (!isExpired) draft.add([{ grant: operationId, amount, expiresAtMs, nr: draft.account.entryCount + 1 }])
   const balance = draft.record('grant', operationId, call.description)
   const result = {
-    status: expired ? 'expired' : 'granted',
+    status: isExpired ? 'expired' : 'granted',
     amount: amount - expired,
     balance,
     isRepeat: false,
@@ -140,7 +141,7 @@ function consume(draft: Draft, call: CallOf<'consume'>, stored: Operation | unde
     if (sumLots(stored.taken) !== amount) throw createConflictError('amount')
     return { status: 'consumed', amount, balance: stored.balance, isRepeat: true }
   }
-  if (draft.balance < amount) return { status: 'insufficient', balance: draft.balance }
+  if (!canAfford(draft, amount)) return { status: 'insufficient', balance: draft.balance }
   const taken = draft.take(amount)
   const balance = draft.record('consume', operationId, call.description)
   draft.changed.set(toDebitKey(operationId), { kind: 'consume', taken, balance })
@@ -190,7 +191,7 @@ function openHold(draft: Draft, call: CallOf<'hold'>, stored: Operation | undefi
   if (settled) return { status: 'settled', cost: sumLots(settled.taken) }
   const open = draft.account.holds.find((hold) => hold.operationId === operationId)
   if (open) return { status: 'in-progress', retryAfterMs: open.timesOutAtMs - nowMs }
-  if (draft.balance < max) return { status: 'insufficient', balance: draft.balance }
+  if (!canAfford(draft, max)) return { status: 'insufficient', balance: draft.balance }
   if (draft.account.holds.length >= MAX_OPEN_HOLDS)
     throw new BackpressureError(
       `The account has ${MAX_OPEN_HOLDS} open holds. ${NOTHING_CHANGED} Call again when one has ended.`,
@@ -244,6 +245,11 @@ function chargeHold(draft: Draft, kind: keyof typeof ENDED_BY, operationId: stri
   const ended = { ...hold, status: ENDED_BY[kind], taken, balance }
   draft.changed.set(toDebitKey(operationId), { kind: 'hold', holds: holds.with(nr, ended) })
   return balance
+}
+
+/** What is free stays available to an account that is in debt. */
+function canAfford({ balance }: Draft, amount: number): boolean {
+  return amount === 0 || amount <= balance
 }
 
 function listHolds(draft: Draft, operationId: string): readonly StoredHold[] {

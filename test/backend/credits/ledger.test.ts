@@ -4,6 +4,7 @@ import { createBillingClient, memoryJournal } from 'billonce'
 import { createCredits, creditsSql } from 'billonce/credits'
 import { postgresJournal } from 'billonce/postgres'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { getLedgerInternals } from '../../../src/backend/credits/internals.ts'
 import { findBouncer, newDatabase, startBouncer, startProxy } from '../../support/postgres.ts'
 import { testCreditsInCallbacks } from './callbacks-suite.ts'
 import { expectHeld, readHistory, useLedgers } from './set-up.ts'
@@ -77,6 +78,23 @@ test("goes by the database's clock", async () => {
   vi.useFakeTimers({ toFake: ['Date'], now: Date.now() + 86_400_000 })
   onTestFinished(() => void vi.useRealTimers())
   expect(await credits.grant('ada', 5, { operationId: 'plan', expiresAt })).toMatchObject({ status: 'granted' })
+})
+
+test('takes values as databases return them', async () => {
+  const { credits } = setUp()
+  const grant = (operationId: string, amount: unknown, expiresAt: unknown) =>
+    credits.grant('ada', amount as number, { operationId, expiresAt, description: null } as never)
+  await grant('pack', '100', null)
+  await grant('gift', 1, '9999-12-31T23:59:59Z')
+  await grant('plan', 50n, '2099-01-01 01:00:00.123456+01')
+  expect(await grant('old', 5, new Date(0))).toMatchObject({ status: 'expired' })
+  expect(await grant('pack', 100, null)).toMatchObject({ isRepeat: true })
+  expect(await credits.consume('ada', 0, id('free'))).toMatchObject({ status: 'consumed', amount: 0 })
+  expect(await expectHeld(await credits.hold('ada', 8, id('a'))).settle('5' as never)).toMatchObject({ cost: 5 })
+  const hold = expectHeld(await credits.hold('ada', 8n as never, id('b')))
+  expect(() => hold.report(-1)).toThrow('cost')
+  expect(await hold.close()).toMatchObject({ cost: 8, balance: 138 })
+  expect((await credits.balance('ada')).nextExpiry).toEqual({ amount: 37, at: new Date('2099-01-01T00:00:00.123Z') })
 })
 
 test('keeps any text as text', async () => {
@@ -162,6 +180,28 @@ describe('in a transaction', () => {
     await db.query('COMMIT')
     db.release()
     expect((await readHistory(credits, 'ada')).map(({ amount }) => amount)).toEqual([7, -3, -3])
+  })
+
+  test("the internals take a plain client, whatever the ledger's adapter", async () => {
+    const { pool, schema } = setUp()
+    const credits = createCredits({
+      pool,
+      schema,
+      ormAdapter: { transaction: () => expect.fail(), wrap: () => expect.fail() },
+    })
+    expect([{}, null].map(getLedgerInternals)).toEqual([undefined, undefined])
+    const db = await pool.connect()
+    onTestFinished(() => db.release())
+    await db.query('BEGIN')
+    const ledger = getLedgerInternals({ ...credits })!.within(db)
+    expect(await ledger.findGrant('ada', 'pack')).toBeUndefined()
+    await ledger.grant('ada', 10, id('pack'))
+    await ledger.revoke('ada', { operationId: 'dispute', grant: 'pack', amount: 4 })
+    expect(await ledger.findGrant('ada', 'pack')).toMatchObject({ amount: 10, revoked: 4 })
+    await ledger.refund('ada', id('dispute'))
+    expect(await ledger.findDebit('ada', 'dispute')).toMatchObject({ kind: 'refund' })
+    await db.query('ROLLBACK')
+    expect(await readHistory(credits, 'ada')).toEqual([])
   })
 
   test('passes on a serialization failure, which has taken nothing', async () => {
@@ -269,17 +309,23 @@ describe('errors', () => {
     const { credits } = setUp()
     await credits.grant('ada', Number.MAX_SAFE_INTEGER, id('pack'))
     const cases: [field: string, call: Promise<unknown>][] = [
-      ...[-1, 0, 1.5, Number.NaN, 2 ** 53, '1' as never].flatMap((amount): typeof cases => [
-        ['amount', credits.grant('bob', amount, id('a'))],
-        ['amount', credits.consume('ada', amount, id('a'))],
-        ['max', credits.hold('ada', amount, id('a'))],
-        ['amount', credits.revoke('ada', { operationId: 'a', grant: 'pack', amount })],
-      ]),
+      ...([-1, 1.5, Number.NaN, 2 ** 53, '', ' 1', '1e3', '-1', '1.5', 2n ** 53n, null] as number[]).flatMap(
+        (amount): typeof cases => [
+          ['amount', credits.grant('bob', amount, id('a'))],
+          ['amount', credits.consume('ada', amount, id('a'))],
+          ['max', credits.hold('ada', amount, id('a'))],
+          ['amount', credits.revoke('ada', { operationId: 'a', grant: 'pack', amount })],
+        ],
+      ),
       ['amount', credits.grant('ada', 1, id('too-much'))],
       ['account', credits.consume('', 1, id('a'))],
       ['account', credits.balance('')],
       ['operationId', credits.consume('ada', 1, id('image:undefined'))],
       ['expiresAt', credits.grant('bob', 1, { operationId: 'a', expiresAt: new Date(Number.NaN) })],
+      ...([new Date(1_800_000_000), '2099-01-01T00:00:00', 4e12] as Date[]).map((expiresAt): (typeof cases)[0] => [
+        'expiresAt',
+        credits.grant('bob', 1, { operationId: 'a', expiresAt }),
+      ]),
       ['expires', credits.grant('bob', 1, { operationId: 'a', expires: new Date() } as never)],
       ['db', credits.hold('ada', 1, { operationId: 'a', db: {} } as never)],
       ['db', credits.consume('ada', 1, { operationId: 'a', db: {} as never })],

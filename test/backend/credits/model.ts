@@ -111,7 +111,7 @@ export class Model {
       const terms = `${call.kind} ${call.amount} ${'grant' in call ? call.grant : ''}`
       if (debit) return debit.terms === terms ? { ...debit.first, isRepeat: true } : CONFLICT
       if (call.kind === 'consume') {
-        if (call.amount > this.balance) return { status: 'insufficient', balance: this.balance }
+        if (call.amount > this.#wallet.length) return { status: 'insufficient', balance: this.balance }
         const coins = this.#spend(call.amount)
         return store({ kind: 'consume', terms, coins, first: done('consumed', call.amount) })
       }
@@ -128,7 +128,7 @@ export class Model {
       if (debit && debit.kind !== 'hold') return CONFLICT
       if (settled) return { status: 'settled', cost: settled.coins.length }
       if (open) return { status: 'in-progress', retryAfterMs: open.deadline - this.now }
-      if (call.max > this.balance) return { status: 'insufficient', balance: this.balance }
+      if (call.max > this.#wallet.length) return { status: 'insufficient', balance: this.balance }
       const timeout = call.timeoutMs
       const attempt = {
         status: 'open',
