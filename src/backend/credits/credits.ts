@@ -1,5 +1,5 @@
 /** `billonce/credits`: a ledger of prepaid credits in your own PostgreSQL database. */
-import { assertKnownOptions, readInteger, readMs } from '../../core/client/option-readers.ts'
+import { assertKnownOptions, readMs } from '../../core/client/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
 import { DAY_MS } from '../../core/model/time.ts'
 import { readOrmAdapter } from '../postgres/orm-transaction.ts'
@@ -11,11 +11,22 @@ import type { PostgresJournalPlace } from '../postgres/schema.ts'
 import { createTransactionQuery } from '../postgres/transaction-query.ts'
 import { createHold } from './hold.ts'
 import type { HoldResult } from './hold.ts'
-import { parseHoldId, readCredits, readDescription, readExpiryMs, readId, validate } from './input.ts'
-import { attachLedgerInternals } from './internals.ts'
+import {
+  parseHoldId,
+  readCredits,
+  readDescription,
+  readExpiryMs,
+  readHistoryOptions,
+  readId,
+  validate,
+} from './input.ts'
+import { attachLedgerInternals, getLedgerInternals } from './internals.ts'
 import type { TransactionLedger } from './internals.ts'
 import { Ledger } from './ledger.ts'
+import { readAccountsPage, readActivityPage } from './listings.ts'
 import type {
+  AccountsPage,
+  ActivityPage,
   Balance,
   ConsumeResult,
   GrantResult,
@@ -30,6 +41,9 @@ import type { Grant } from './state.ts'
 
 export type { Hold, HoldResult } from './hold.ts'
 export type {
+  AccountsPage,
+  ActivityPage,
+  ActivityRow,
   Balance,
   ConsumeResult,
   CreditChange,
@@ -104,6 +118,14 @@ export interface HistoryOptions {
   readonly limit?: number | undefined
   /** The `next` of the previous page. @default the page starts with the newest entry */
   readonly before?: number | undefined
+}
+
+/** Options of {@link listAccounts}. */
+export interface AccountsOptions {
+  /** The size of the page, up to 1,000. @default 100 */
+  readonly limit?: number | undefined
+  /** The `next` of the previous page. @default the page starts with the first account */
+  readonly after?: string | undefined
 }
 
 /**
@@ -202,7 +224,7 @@ export function createCredits<Tx = unknown>(options: CreditsOptions<Tx>): Credit
       findDebit: (account, operationId) => find(account, operationId, toDebitKey),
     }
   }
-  return attachLedgerInternals(createCalls(ledger, ormAdapter, onError), { pool, within })
+  return attachLedgerInternals(createCalls(ledger, ormAdapter, onError), { pool, ledger, within })
 }
 
 function createCalls(
@@ -275,12 +297,47 @@ function createCalls(
         grant: readId(given.grant, 'grant'),
         amount: given.amount === undefined ? undefined : readCredits(given.amount, 'amount'),
       })),
-    balance: async (account) => (await ledger.preview(validate(() => readId(account, 'account')))).result,
+    balance: async (account) => (await ledger.preview(validate(() => readId(account, 'account')))).balance,
     history: async (account, given = {}) =>
       await validate(() => {
-        assertKnownOptions(given, ['limit', 'before'], '')
-        const before = readInteger(given.before, 'before', Infinity, 1, Number.MAX_SAFE_INTEGER)
-        return ledger.listHistory(readId(account, 'account'), readInteger(given.limit, 'limit', 50, 1, 1000), before)
+        const { limit, before } = readHistoryOptions(given)
+        return ledger.listHistory(readId(account, 'account'), limit, before)
       }),
   }
+}
+
+/**
+ * Lists what a customer expects to see: one row for each job with its cost, and the grants, refunds, revokes and
+ * expiries. The rows of all pages add up to the available credits. It writes nothing.
+ *
+ * @throws {InvalidInputError} an argument is invalid
+ * @throws {JournalUnavailableError} the database failed
+ * @example
+ * const { rows, next } = await listActivity(credits, 'user-7', { limit: 20 })
+ */
+export async function listActivity<Db>(
+  credits: Credits<Db>,
+  account: string,
+  options: HistoryOptions = {},
+): Promise<ActivityPage> {
+  return await readActivityPage(getLedger(credits), account, options)
+}
+
+/**
+ * Lists all accounts that have a history, with their balances. Use it instead of SQL on the tables, which lack the
+ * expiries and timeouts since an account's last change. It writes nothing, and is not a snapshot of one moment.
+ *
+ * @throws {InvalidInputError} an argument is invalid
+ * @throws {JournalUnavailableError} the database failed
+ * @example
+ * const { accounts, next } = await listAccounts(credits, { limit: 1000 })
+ */
+export async function listAccounts<Db>(credits: Credits<Db>, options: AccountsOptions = {}): Promise<AccountsPage> {
+  return await readAccountsPage(getLedger(credits), options)
+}
+
+function getLedger(credits: unknown): Ledger {
+  const internals = getLedgerInternals(credits)
+  mustBe(internals, 'credits', 'the result of createCredits')
+  return internals.ledger
 }

@@ -1,4 +1,5 @@
 /** Validates the input of the ledger's calls. Each error says that no credits have changed. */
+import { assertKnownOptions, readInteger } from '../../core/client/option-readers.ts'
 import { InvalidInputError, mustBe, throwInvalid } from '../../core/errors.ts'
 import { findMissingValue, readName } from '../../core/model/identifiers.ts'
 import { readTimeMs } from '../../core/model/timestamp.ts'
@@ -57,6 +58,17 @@ export function readExpiryMs(value: unknown): number | null {
 export function readDescription(value: unknown): string | undefined {
   mustBe(value === undefined || value === null || typeof value === 'string', 'description', 'a string')
   return value?.slice(0, MAX_DESCRIPTION_LENGTH).replaceAll(/[\0\p{Surrogate}]/gu, '\uFFFD')
+}
+
+export function readHistoryOptions(options: { readonly limit?: unknown; readonly before?: unknown }): {
+  limit: number
+  before: number
+} {
+  assertKnownOptions(options, ['limit', 'before'], '')
+  return {
+    limit: readInteger(options.limit, 'limit', 50, 1, 1000),
+    before: readInteger(options.before, 'before', Infinity, 1, Number.MAX_SAFE_INTEGER),
+  }
 }
 
 export function formatHoldId({ account, operationId, nr }: HoldName): string {

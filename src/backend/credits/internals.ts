@@ -1,5 +1,6 @@
 /** Gives other modules access to a ledger's internals. It imports only types, so they do not load the ledger. */
 import type { PostgresClient, PostgresPool } from '../postgres/pool.ts'
+import type { Ledger } from './ledger.ts'
 import type { GrantResult, RefundResult, RevokeResult } from './results.ts'
 import type { Grant, Operation } from './state.ts'
 
@@ -21,6 +22,7 @@ export interface TransactionLedger {
 
 export interface LedgerInternals {
   readonly pool: PostgresPool
+  readonly ledger: Ledger
   /** @param client a client like `pg`'s with an open transaction, also if the ledger has an `ormAdapter` */
   within(client: PostgresClient): TransactionLedger
 }

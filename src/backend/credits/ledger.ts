@@ -12,7 +12,7 @@ import type { PostgresPool, Query } from '../postgres/pool.ts'
 import { QueryScheduler } from '../postgres/query-scheduler.ts'
 import { postgresJournalError, runMigration } from '../postgres/schema.ts'
 import type { TableNames } from '../postgres/schema.ts'
-import type { HistoryPage } from './results.ts'
+import type { Balance, CreditEntry, HistoryPage } from './results.ts'
 import { applyCall, listNeededKeys, NOTHING_CHANGED } from './rules.ts'
 import type { Call, Change, ResultOf } from './rules.ts'
 import { EMPTY_ACCOUNT } from './state.ts'
@@ -25,6 +25,12 @@ interface Access {
   readonly open: () => Promise<void>
   readonly read: (read: Read) => Promise<Snapshot>
   readonly write: (write: Write) => Promise<boolean>
+}
+
+/** An account as it is now, with the timeouts and expiries that the next call will store. */
+interface Preview extends State {
+  readonly balance: Balance
+  readonly unstored: readonly CreditEntry[]
 }
 
 interface QueuedCall {
@@ -83,11 +89,17 @@ export class Ledger {
     })
   }
 
-  /** The account as it is now, with the timeouts and expiries that the next call will store. */
-  async preview(account: string): Promise<Change & { readonly result: ResultOf<{ kind: 'balance' }> }> {
+  /** @param keys the operations to read with the account */
+  async preview(account: string, keys: readonly string[] = []): Promise<Preview> {
     const call = { kind: 'balance' } as const
-    const snapshot = await load(this.#onPool, account, [call]).catch(throwExplained)
-    return applyCall(snapshot, call, snapshot.nowMs)
+    const snapshot = await load(this.#onPool, account, [call], keys).catch(throwExplained)
+    const { account: state, changed, entries, result } = applyCall(snapshot, call, snapshot.nowMs)
+    return {
+      account: state,
+      operations: new Map([...snapshot.operations, ...changed]),
+      unstored: entries,
+      balance: result,
+    }
   }
 
   /** Reads one stored operation in a caller's transaction. */
@@ -97,15 +109,28 @@ export class Ledger {
   }
 
   async listHistory(account: string, limit: number, before: number): Promise<HistoryPage> {
-    const { account: state, entries: unstored } = await this.preview(account)
+    const { account: state, unstored } = await this.preview(account)
     const lastId = Math.min(before - 1, state.entryCount)
     const firstId = Math.max(1, lastId - limit + 1)
     const lastStoredId = Math.min(lastId, state.entryCount - unstored.length)
-    const stored = await this.#scheduler
-      .run((query) => this.#tables.listEntries(query, account, firstId, lastStoredId))
-      .catch(throwExplained)
+    const stored = await this.#select((query) => this.#tables.listEntries(query, account, firstId, lastStoredId))
     const entries = [...unstored.filter(({ id }) => id >= firstId && id <= lastId).toReversed(), ...stored]
     return { entries, next: firstId > 1 ? firstId : undefined }
+  }
+
+  async listAccountNames(after: string, limit: number): Promise<string[]> {
+    return await this.#select((query) => this.#tables.listAccountNames(query, after, limit))
+  }
+
+  /** Finds the ID of each operation's first `hold` entry. This scans the account's whole history. */
+  async searchFirstHolds(account: string, operationIds: readonly string[]): Promise<Map<string, number>> {
+    if (operationIds.length === 0) return new Map()
+    return await this.#select((query) => this.#tables.searchFirstHolds(query, account, operationIds))
+  }
+
+  async #select<T>(read: (query: Query) => Promise<T>): Promise<T> {
+    await this.#connections.open().catch(throwExplained)
+    return await this.#scheduler.run(read).catch(throwExplained)
   }
 
   async #drain(account: string, queue: QueuedCall[]): Promise<void> {

@@ -98,3 +98,29 @@ export interface HistoryPage {
   /** Pass it as `before` to get the next page. `undefined` on the last page. */
   readonly next: number | undefined
 }
+
+/** One row of an account's activity. Its `id`, `description` and `at` are those of its first entry in the history. */
+export interface ActivityRow extends Pick<CreditEntry, 'id' | 'operationId' | 'description' | 'at'> {
+  /** A `job` is a `consume`, or all holds under one operation ID. */
+  readonly kind: 'job' | 'grant' | 'refund' | 'revoke' | 'expire'
+  /** The change of the available credits: -58 for a job that cost 58. For an `open` job, it includes the whole hold. */
+  readonly amount: number
+  /** Only a job has one. A `consume` is `settled`. A `refunded` job keeps its cost, and the refund has its own row. */
+  readonly status: 'open' | 'settled' | 'released' | 'closed' | 'timed-out' | 'refunded' | undefined
+}
+
+/** A page of an account's activity. */
+export interface ActivityPage {
+  /** Newest first. */
+  readonly rows: readonly ActivityRow[]
+  /** Pass it as `before` to get the next page. `undefined` on the last page. */
+  readonly next: number | undefined
+}
+
+/** A page of a ledger's accounts. */
+export interface AccountsPage {
+  /** Sorted by the bytes of `account`. */
+  readonly accounts: readonly (Balance & { readonly account: string })[]
+  /** Pass it as `after` to get the next page. `undefined` on the last page. */
+  readonly next: string | undefined
+}

@@ -10,7 +10,7 @@ import type {
   RefundResult,
   RevokeResult,
 } from './results.ts'
-import { Draft, hasExpired, splitLots, sumLots, toDebitKey, toGrantKey } from './state.ts'
+import { Draft, findFirstHoldId, hasExpired, splitLots, sumLots, toDebitKey, toGrantKey } from './state.ts'
 import type { Account, Lot, Operation, State, StoredHold } from './state.ts'
 
 interface Described {
@@ -179,7 +179,7 @@ function refund(draft: Draft, call: CallOf<'refund'>, stored: Operation | undefi
   draft.add(taken)
   const balance = draft.record('refund', call.operationId, call.description)
   const result = { status: 'refunded', amount, balance, isRepeat: false, wasUnknown: !stored } as const
-  draft.changed.set(toDebitKey(call.operationId), { kind: 'refund', result })
+  draft.changed.set(toDebitKey(call.operationId), { kind: 'refund', result, firstHoldId: findFirstHoldId(stored) })
   return result
 }
 
@@ -200,8 +200,9 @@ function openHold(draft: Draft, call: CallOf<'hold'>, stored: Operation | undefi
   const taken = draft.take(max)
   const opened = { operationId, max, reportedCost: 0, timeoutMs, timesOutAtMs: nowMs + timeoutMs }
   draft.account = { ...draft.account, holds: [...draft.account.holds, opened] }
+  const entryId = draft.account.entryCount + 1
   const balance = draft.record('hold', operationId, description)
-  const hold = { status: 'open', taken, balance, description } as const
+  const hold = { status: 'open', taken, balance, description, entryId } as const
   draft.changed.set(toDebitKey(operationId), { kind: 'hold', holds: [...holds, hold] })
   return { status: 'held', nr: holds.length, balance }
 }

@@ -34,6 +34,8 @@ export interface StoredHold {
   /** The balance after its last entry. */
   readonly balance: number
   readonly description: string | undefined
+  /** The ID of the entry that opened it. billonce 0.5.0 does not store it. */
+  readonly entryId?: number
 }
 
 export interface Grant {
@@ -59,7 +61,7 @@ export type Operation =
       readonly expired: number
       readonly balance: number
     }
-  | { readonly kind: 'refund'; readonly result: RefundResult }
+  | { readonly kind: 'refund'; readonly result: RefundResult; readonly firstHoldId?: number | undefined }
 
 /** An account, and some of its operations by key. `undefined` means that the operation does not exist. */
 export interface State {
@@ -76,6 +78,12 @@ export function toGrantKey(operationId: string): string {
 
 export function toDebitKey(operationId: string): string {
   return `debit:${operationId}`
+}
+
+/** The ID of an operation's first `hold` entry, if that was stored with it. */
+export function findFirstHoldId(operation: Operation | undefined): number | undefined {
+  if (operation?.kind === 'refund') return operation.firstHoldId
+  return operation?.kind === 'hold' ? operation.holds[0]?.entryId : undefined
 }
 
 export function sumLots(lots: readonly Lot[]): number {

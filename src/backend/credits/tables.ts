@@ -206,6 +206,24 @@ export class Tables {
     return (await query(sql, [account, change.entries[0]?.id ?? 0, id])).length > 0
   }
 
+  async listAccountNames(query: Query, after: string, limit: number): Promise<string[]> {
+    const accounts = qualifyName(this.#names, 'credit_accounts')
+    const rows = await query(`SELECT account FROM ${accounts} WHERE account > $1 ORDER BY account LIMIT $2`, [
+      after,
+      limit,
+    ])
+    return rows.map((row) => String(row['account']))
+  }
+
+  async searchFirstHolds(query: Query, account: string, operationIds: readonly string[]): Promise<Map<string, number>> {
+    const rows = await query(
+      `SELECT operation_id, min(id)::text AS id FROM ${this.#entries}
+      WHERE account = $1 AND kind = 'hold' AND operation_id = ANY ($2::text[]) GROUP BY operation_id`,
+      [account, operationIds],
+    )
+    return new Map(rows.map((row) => [String(row['operation_id']), Number(row['id'])]))
+  }
+
   /** The entries from `firstId` to `lastId`, newest first. */
   async listEntries(query: Query, account: string, firstId: number, lastId: number): Promise<CreditEntry[]> {
     const rows = await query(
