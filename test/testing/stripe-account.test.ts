@@ -65,6 +65,7 @@ test("sends every field that Stripe's types require", async () => {
     ['Invoices', 'Invoice', await stripe.invoices.retrieve(session.invoice ?? '')],
     ['SubscriptionItems', 'SubscriptionItem', item],
     ['Prices', 'Price', item?.price],
+    ['LineItems', 'LineItem', (await stripe.checkout.sessions.listLineItems(id)).data[0]],
     ['Plans', 'Plan', item?.plan],
     ['InvoiceLineItems', 'InvoiceLineItem', fake.ledger.invoices[0]?.lines.data[0]],
     ['BillingPortal/Sessions', 'Session', await stripe.billingPortal.sessions.create({ customer: 'cus_1' })],
@@ -267,4 +268,80 @@ test("sends a thin event that Stripe's SDK can verify and follow", async () => {
   )
   if (event.type !== 'v1.checkout.session.expired') expect.fail(event.type)
   expect(await event.fetchRelatedObject()).toMatchObject({ id, status: 'expired' })
+})
+
+test('two fakes share no ID with uniqueIds', async () => {
+  const listIds = async (options: StripeOptions) => {
+    const { fake, stripe } = setUp(options)
+    const { session } = fake.paySession((await stripe.checkout.sessions.create(plan)).url ?? '')
+    return [session.id, session.customer, session.invoice, fake.ledger.charges[0]?.id, fake.events[0]?.id]
+  }
+  expect(await listIds({})).toEqual(await listIds({}))
+  expect(new Set([...(await listIds({ uniqueIds: true })), ...(await listIds({ uniqueIds: true }))]).size).toBe(10)
+})
+
+test("reads a session's line items, and the customer and prices that Checkout has created", async () => {
+  const { fake, stripe } = setUp({ coupons: { OFF: { amountOff: 101 } } })
+  const fee = { price_data: { currency: 'eur', product: 'prod_setup', unit_amount: 500 }, quantity: 2 }
+  const params = { ...plan, line_items: [...plan.line_items, fee], discounts: [{ coupon: 'OFF' }] }
+  const { id, customer } = fake.paySession((await stripe.checkout.sessions.create(params)).id).session
+  const { data } = await stripe.checkout.sessions.listLineItems(id)
+  expect(data).toMatchObject([
+    { amount_subtotal: 1000, amount_total: 949, price: { id: 'price_pro' }, quantity: 1 },
+    { amount_subtotal: 1000, amount_total: 950, price: { type: 'one_time' }, quantity: 2 },
+  ])
+  expect((await stripe.checkout.sessions.retrieve(id, { expand: ['line_items'] })).line_items?.data).toEqual(data)
+  const feeId = fake.ledger.invoices[0]?.lines.data[0]?.pricing.price_details.price ?? ''
+  expect(await stripe.prices.retrieve(feeId)).toMatchObject({ active: true, recurring: null, unit_amount: 500 })
+  expect(await stripe.customers.retrieve(customer ?? '')).toMatchObject({ id: customer, metadata: {} })
+  await expect(stripe.prices.retrieve('price_typo')).rejects.toMatchObject({ code: 'resource_missing' })
+  await expect(stripe.customers.retrieve('cus_typo')).rejects.toMatchObject({ code: 'resource_missing' })
+})
+
+test('an inquiry allows refunds until it becomes a dispute', async () => {
+  const { fake, stripe } = setUp()
+  const intentId = fake.paySession((await stripe.checkout.sessions.create(plan)).id).intent?.id ?? ''
+  fake.closeInquiry(fake.openInquiry(intentId).id)
+  const { id } = fake.openInquiry(intentId)
+  expect(fake.refund(intentId, 100).status).toBe('succeeded')
+  fake.dispute(intentId)
+  expect((await stripe.disputes.list()).data).toMatchObject([
+    { id, status: 'needs_response' },
+    { status: 'warning_closed' },
+  ])
+  expect(() => fake.refund(intentId, 100)).toThrow(/disputed/)
+})
+
+describe('the event list', () => {
+  const types = ['payment_intent.created', 'checkout.session.completed']
+  const listTypes = async (stripe: Stripe) =>
+    (await stripe.events.list({ types })).data.map(({ type }) => type).reverse()
+
+  test('can show an event later than a newer one', async () => {
+    const { fake, stripe } = setUp({ eventListDelayMs: ({ type }) => (type === types[0] ? 5000 : 0) })
+    fake.addTraffic({ paid: 1 })
+    fake.clock.advance(4999)
+    expect(await listTypes(stripe)).toEqual(types.slice(1))
+    fake.clock.advance(1)
+    expect(await listTypes(stripe)).toEqual(types)
+  })
+
+  test.each([false, true])('omits what a restricted key may not read: %s', async (omitsUnreadableEvents) => {
+    const restrictedKeys = { rk_test_1: ['event_read', 'checkout_session_write'] }
+    const { fake, stripe } = setUp({ omitsUnreadableEvents, restrictedKeys }, 'rk_test_1')
+    fake.addTraffic({ paid: 1 })
+    expect(await listTypes(stripe)).toEqual(omitsUnreadableEvents ? types.slice(1) : types)
+  })
+
+  test('rejects a cursor after 30 days, and has wildcards only in `type`', async () => {
+    const { fake, stripe } = setUp({ enforcesLimits: true })
+    fake.addTraffic({ paid: 1 })
+    expect((await stripe.events.list({ types: ['checkout.*'] })).data).toEqual([])
+    const query = { type: 'checkout.*', ending_before: fake.events.at(-1)?.id ?? '' }
+    fake.addTraffic({ paid: 1 })
+    expect((await stripe.events.list(query)).data).toHaveLength(1)
+    await expect(stripe.events.list({ ...query, types })).rejects.toMatchObject({ statusCode: 400 })
+    fake.clock.advance(30 * 86_400_000)
+    await expect(stripe.events.list(query)).rejects.toMatchObject({ statusCode: 400, param: 'ending_before' })
+  })
 })

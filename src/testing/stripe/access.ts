@@ -1,6 +1,5 @@
 /** Who may send what, and how often: API keys, the permissions of restricted keys, and rate limits. */
-import { ApiError, malformed } from './errors.ts'
-import { readMap, type Params } from './form.ts'
+import { ApiError } from './errors.ts'
 import type { Charge } from './payments.ts'
 import type { Route } from './routes.ts'
 
@@ -17,14 +16,14 @@ export interface AccessOptions {
   /**
    * Responds with 429 to more than 25 requests a second to one endpoint, and to more reads in 30 days than 500 for each
    * charge, or 10,000 if that is more (https://docs.stripe.com/rate-limits). Responds with 400 to a list of events with
-   * more than 20 `types` (https://docs.stripe.com/api/events/list).
+   * more than 20 `types`, with both `type` and `types`, or with a cursor that is older than 30 days. A wildcard then
+   * works only in `type` (https://docs.stripe.com/api/events/list).
    * @default false
    */
   readonly enforcesLimits?: boolean
 }
 
 const MAX_REQUESTS_PER_SECOND = 25
-const MAX_EVENT_TYPES = 20
 const READS_PER_CHARGE = 500
 const MIN_READ_ALLOWANCE = 10_000
 const READ_WINDOW_MS = 30 * 24 * 3_600_000
@@ -43,9 +42,10 @@ export class Access {
   /**
    * Accepts Bearer or Basic authentication with any secret, restricted or sandbox key.
    *
+   * @returns the permissions of a restricted key
    * @throws {ApiError} 401, or 403 if a restricted key may not use the route
    */
-  checkKey(headers: Headers, route: Route | undefined): void {
+  checkKey(headers: Headers, route: Route | undefined): readonly string[] | undefined {
     const [scheme = '', value = ''] = (headers.get('authorization') ?? '').split(' ')
     const key = scheme.toLowerCase() === 'basic' ? atob(value).replace(/:.*/s, '') : value
     if (!/^(?:[sr]k|rkcs)_/.test(key)) {
@@ -53,20 +53,18 @@ export class Access {
       throw new ApiError(401, { type: 'invalid_request_error', message })
     }
     const granted = this.options.restrictedKeys?.[key]
-    if (!granted || !route) return
+    if (!granted || !route) return granted
     const needed = `${route.resource}_${route.method === 'GET' ? 'read' : 'write'}`
-    if (granted.includes(needed) || granted.includes(`${route.resource}_write`)) return
+    if (granted.includes(needed) || granted.includes(`${route.resource}_write`)) return granted
     // As at Stripe, only the message names the permission, and it quotes the end of the key.
     const shown = `${key.slice(0, 8)}********${key.slice(8).slice(-4)}`
     const message = `The provided key '${shown}' lacks the permission 'rak_${needed}', which this endpoint requires.`
     throw new ApiError(403, { type: 'invalid_request_error', message })
   }
 
-  /** @throws {ApiError} 429, or 400 */
-  checkLimits(route: Route, params: Params, account: string, nowMs: number): void {
+  /** @throws {ApiError} 429 */
+  checkLimits(route: Route, account: string, nowMs: number): void {
     if (!this.options.enforcesLimits || route.kind === 'usage') return
-    if (Object.keys(readMap(params, 'types')).length > MAX_EVENT_TYPES)
-      throw malformed(`You can list up to ${MAX_EVENT_TYPES} types of events.`, { param: 'types' })
     this.count(`${account} ${route.kind}`, nowMs, 1000, MAX_REQUESTS_PER_SECOND, 'endpoint-rate')
     if (route.method !== 'GET') return
     const charges = this.charges.filter((charge) => charge.account === account && charge.atMs > nowMs - READ_WINDOW_MS)

@@ -1,4 +1,5 @@
 /** The customers that were created through the API. Other endpoints accept any customer ID. */
+import { notFound } from './errors.ts'
 import { readMetadata, readString, type Params } from './form.ts'
 import type { Caller, Payments } from './payments.ts'
 import { withRequiredFields } from './required-fields.ts'
@@ -22,16 +23,21 @@ export class Customers {
   }
 
   create(params: Params, { account }: Caller): Customer {
-    const customer = withRequiredFields<Customer>({
-      id: this.payments.newId('cus'),
-      object: 'customer',
-      created: this.payments.nowS(),
-      email: readString(params, 'email') ?? null,
-      metadata: readMetadata(params),
-      name: readString(params, 'name') ?? null,
-    })
+    const customer = buildCustomer(this.payments.newId('cus'), this.payments.nowS(), params)
     this.records.push({ account, customer })
     return customer
+  }
+
+  /**
+   * @param purchases a customer whom only one of these names also exists, without any details
+   * @throws {ApiError} 404 `resource_missing`
+   */
+  find(id: string, account: string, purchases: readonly { customer: string | null; created: number }[]): Customer {
+    const found = this.listNewestFirst(account).find((customer) => customer.id === id)
+    if (found) return found
+    const purchase = purchases.find(({ customer }) => customer === id)
+    if (purchase) return buildCustomer(id, purchase.created, {})
+    throw notFound('customer', id)
   }
 
   /** @see https://docs.stripe.com/api/customers/list */
@@ -51,4 +57,15 @@ export class Customers {
   private listNewestFirst(account: string): Customer[] {
     return this.records.flatMap((record) => (record.account === account ? [record.customer] : [])).reverse()
   }
+}
+
+function buildCustomer(id: string, created: number, params: Params): Customer {
+  return withRequiredFields<Customer>({
+    id,
+    object: 'customer',
+    created,
+    email: readString(params, 'email') ?? null,
+    metadata: readMetadata(params),
+    name: readString(params, 'name') ?? null,
+  })
 }

@@ -24,6 +24,12 @@ export class ApiError extends Error {
   }
 }
 
+/** A 404 for an ID in the path. */
+export function notFound(type: string, id: string): ApiError {
+  const message = `No such ${type}: '${id}'`
+  return new ApiError(404, { type: 'invalid_request_error', code: 'resource_missing', message, param: 'id' })
+}
+
 /** A 400 for an invalid request. */
 export function invalid(
   message: string,

@@ -15,30 +15,33 @@ import { Middleware, parseUrl } from './middleware.ts'
 import { serveCheckoutPage } from './checkout-page.ts'
 import type { ElementsOptions } from './confirm-rules.ts'
 import { Customers } from './customers.ts'
+import { Events, type EventListOptions } from './events.ts'
 import type { Intent } from './intents.ts'
+import type { Invoice } from './invoices.ts'
 import { DEFAULT_ACCOUNT, Payments, type Charge, type StripeEvent } from './payments.ts'
 import { Portal } from './portal.ts'
 import { readCart, type Coupon, type Price } from './pricing.ts'
-import { Refunds, type Dispute, type Refund } from './refunds.ts'
+import { Refunds, type Dispute, type Inquiry, type Refund } from './refunds.ts'
 import { createRoutes } from './routes.ts'
 import type { CheckoutSession } from './session-params.ts'
 import { Sessions, type SessionInput, type SessionOptions, type SessionResult } from './sessions.ts'
 import { Subscriptions } from './subscriptions.ts'
-import type { ExistingSubscription, Invoice, Subscription, SubscriptionOptions } from './subscriptions.ts'
+import type { ExistingSubscription, Subscription, SubscriptionOptions } from './subscriptions.ts'
 import { type MeterEvent, Usage } from './usage.ts'
 import { signWebhook, type WebhookOptions } from './webhook.ts'
 
 export type { AccessOptions, Card, Charge, Dispute, Intent, MeterEvent, Refund, StripeEvent, WebhookOptions }
 export type { CheckoutSession, Coupon, ElementsOptions, Price, SessionInput, SessionOptions, SessionResult }
-export type { ExistingSubscription, Invoice, Subscription, SubscriptionOptions }
+export type { ExistingSubscription, Inquiry, Invoice, Subscription, SubscriptionOptions }
 export type { Decline } from './cards.ts'
 export type { IntentStatus, MethodOptions } from './intents.ts'
 export type { MethodType } from './methods.ts'
-export type { InvoiceLine, List, Period, SubscriptionItem } from './subscription-items.ts'
+export type { InvoiceLine } from './invoice-lines.ts'
+export type { List, Period, SubscriptionItem } from './subscription-items.ts'
 export { TEST_CARDS }
 
 /** Options for the fake Stripe. All have a default. */
-export interface StripeOptions extends AccessOptions, SessionOptions, SubscriptionOptions {
+export interface StripeOptions extends AccessOptions, EventListOptions, SessionOptions, SubscriptionOptions {
   /**
    * The fake's clock. Default {@link systemClock}, which works with fake timers. `manualClock()` stands still until a
    * test advances it.
@@ -51,7 +54,8 @@ export interface StripeOptions extends AccessOptions, SessionOptions, Subscripti
    * `retrieve-session`, `list-sessions`, `expire-session`, `retrieve-subscription`, `list-subscriptions`,
    * `search-subscriptions`, `cancel-subscription`, `retrieve-invoice`, `list-invoices`, `list-invoice-payments`,
    * `create-customer`, `list-customers`, `search-customers`, `create-portal-session`, `create-price`
-   * (recurring ones), `create-subscription` (trials), `attach` or `detach`.
+   * (recurring ones), `create-subscription` (trials), `update-subscription`, `list-subscription-items`,
+   * `list-invoice-lines`, `list-line-items`, `retrieve-price`, `retrieve-customer`, `attach` or `detach`.
    */
   readonly faults?: readonly Fault[]
   /** Your own cards by id, in addition to {@link TEST_CARDS}. */
@@ -97,6 +101,11 @@ export interface StripeOptions extends AccessOptions, SessionOptions, Subscripti
   readonly storesRefusedCreates?: boolean
   /** How long keys are remembered, in milliseconds. Default 24 hours. */
   readonly keyRetentionMs?: number
+  /**
+   * Whether IDs have a random part. Set it if your database outlives the fake. Default false: every fake counts from 1,
+   * so a new customer or invoice gets the ID of an old one.
+   */
+  readonly uniqueIds?: boolean
   /** The secret that signs webhooks. Default `whsec_test`. */
   readonly webhookSecret?: string
   /** Called as soon as each event is created, for example to send the webhook. */
@@ -161,9 +170,10 @@ export interface Stripe {
   /**
    * Bills a subscription's next period, which begins where the current one ends, and ends its trial. The fake's clock
    * renews nothing. If the card is declined, the invoice stays `open` and the subscription is `past_due`. For a debit,
-   * continue with `settle`.
+   * continue with `settle`. The invoice includes pending prorations.
    *
-   * @param card default: the payment method of the sign-up
+   * @param card default: the subscription's payment method
+   * @throws {Error} the subscription has ended, or is scheduled to end by then: call `cancelSubscription` instead
    */
   renew(subscriptionId: string, card?: string | Card): Invoice
   /** Cancels a subscription at once, as a Dashboard user would. */
@@ -243,6 +253,10 @@ export interface Stripe {
   dispute(intentId: string, reason?: string): Dispute
   /** Closes a dispute with the bank's decision. */
   closeDispute(disputeId: string, result: 'won' | 'lost'): Dispute
+  /** Opens an inquiry, which withdraws no money. Calling `dispute` for the same intent escalates it. */
+  openInquiry(intentId: string): Inquiry
+  /** Closes an inquiry that was not escalated. */
+  closeInquiry(inquiryId: string): Inquiry
   /** Expires all idempotency keys early. */
   forgetKeys(): void
   /**
@@ -266,9 +280,11 @@ const TRAFFIC = {
  *
  * It supports the requests that are listed under {@link StripeOptions.faults}, and responds to others with 404.
  * Checkout Sessions are hosted or embedded, in mode `payment` or `subscription`. It accepts any secret key and any
- * customer id. `expand` works for intents, subscriptions, invoices and an invoice's `payments`, and is ignored for other
- * objects. After ten failed payment attempts an intent is canceled, as at Stripe. A session whose time is up expires at
- * the next use of the fake. The customer portal has one page, which cancels a subscription at once.
+ * customer id. `expand` works for intents, subscriptions, invoices, an invoice's `payments` and a session's
+ * `line_items`, and is ignored for other objects. After ten failed payment attempts an intent is canceled, as at Stripe.
+ * A session whose time is up expires at the next use of the fake. The customer portal has one page, which cancels a
+ * subscription at once. To change a plan or end a trial, call `stripe.subscriptions.update`. A coupon applies to one
+ * invoice, and a scheduled cancellation is never prorated.
  *
  * @example
  * const fake = createStripe({ faults: [loseResponse({ kind: 'confirm', times: 1 })] })
@@ -282,7 +298,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
   const faults = createFaults(options.faults)
   const charges: Charge[] = []
   const usage: MeterEvent[] = []
-  const events: StripeEvent[] = []
+  const events = new Events(options)
   const payments = new Payments({
     cards: new Map(Object.entries({ ...TEST_CARDS, ...cards })),
     changesCardInAction: options.changesCardInAction ?? false,
@@ -290,10 +306,11 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     checksElements: options.checksElements ?? false,
     hasSearch: options.hasSearch ?? true,
     storesRefusedCreates: options.storesRefusedCreates ?? false,
+    idInfix: options.uniqueIds ? crypto.randomUUID().slice(-12) : '',
     nowMs,
     onCharge: (charge) => void charges.push(charge),
     onEvent: (event) => {
-      events.push(event)
+      events.all.push(event)
       options.onEvent?.(event)
     },
   })
@@ -303,7 +320,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     coupons: new Map(Object.entries(options.coupons ?? {})),
     taxPercent: options.taxPercent ?? 20,
   }
-  const subscriptions = new Subscriptions(payments, options)
+  const subscriptions = new Subscriptions(payments, catalog, options)
   const sessions = new Sessions(payments, subscriptions, catalog, options)
   const afterExpiry = <T>(work: () => T): T => {
     sessions.expireOverdue()
@@ -348,7 +365,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     faults,
     clock,
     get events() {
-      return afterExpiry(() => events)
+      return afterExpiry(() => events.all)
     },
     intent: (id) => afterExpiry(() => payments.find(id)),
     session: (idOrUrl) => afterExpiry(() => sessions.inspect(parseSessionId(idOrUrl)).session),
@@ -382,6 +399,8 @@ export function createStripe(options: StripeOptions = {}): Stripe {
     settleRefund: (id, status, reason) => refunds.settle(id, status, reason),
     dispute: (id, reason) => refunds.dispute(id, reason),
     closeDispute: (id, result) => refunds.closeDispute(id, result),
+    openInquiry: (id) => refunds.openInquiry(id),
+    closeInquiry: (id) => refunds.closeInquiry(id),
     forgetKeys: () => middleware.idempotency.forget(),
     webhook: (
       event,

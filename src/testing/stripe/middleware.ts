@@ -92,7 +92,7 @@ export class Middleware {
   ): Promise<Reply | 'crashed'> {
     try {
       entry.did = 'invalid'
-      this.access.checkKey(headers, found?.[0])
+      const permissions = this.access.checkKey(headers, found?.[0])
       if ((entry.key ?? '').length > 255) throw invalid('Idempotency keys can have up to 255 characters.')
       if (!found) {
         const message = `Unrecognized request URL (${entry.method}: ${entry.path}).`
@@ -103,14 +103,14 @@ export class Middleware {
       checkNames(params, route.names)
       const { account = DEFAULT_ACCOUNT, key } = entry
       entry.did = 'busy'
-      this.access.checkLimits(route, params, account, this.clock.nowMs())
+      this.access.checkLimits(route, account, this.clock.nowMs())
       if (this.locksReads && route.method === 'GET' && this.locks.has(JSON.stringify([account, id])))
         throw lockTimeout()
       const call = {
         route,
         params,
         id,
-        caller: { account, key, requestId: formatRequestId(entry), origin: url.origin },
+        caller: { account, key, permissions, requestId: formatRequestId(entry), origin: url.origin },
       }
       return await this.runIdempotently(entry, call, inside)
     } catch (error) {

@@ -50,6 +50,10 @@ export function checkCurrency(text: string): string {
   throw malformed(`Invalid currency: ${currency}. Stripe does not support it: ${PAGE}`, { param: 'currency' })
 }
 
+export function isBelowMinimum(amount: number, currency: string): boolean {
+  return amount < (least.get(currency) ?? 0)
+}
+
 /** @throws {ApiError} 400 for an amount that cannot be charged in this currency */
 export function checkAmount(amount: number, currency: string): number {
   const [smallest = 0, longest = 8] = [least.get(currency), digits.get(currency)]

@@ -71,6 +71,8 @@ export interface Caller {
   readonly account: string
   readonly requestId: string
   readonly key: string | undefined
+  /** `undefined` unless the API key is restricted. */
+  readonly permissions: readonly string[] | undefined
   /** The origin of the request URL. The 3-D Secure page is served from the same origin. */
   readonly origin: string
 }
@@ -82,6 +84,8 @@ export interface PaymentsOptions {
   readonly checksElements: boolean
   readonly hasSearch: boolean
   readonly storesRefusedCreates: boolean
+  /** Comes before the counter in every ID. */
+  readonly idInfix: string
   readonly nowMs: () => number
   readonly onCharge: (charge: Charge) => void
   readonly onEvent: (event: StripeEvent) => void
@@ -512,6 +516,11 @@ export class Payments {
     throw new ApiError(404, { type: 'invalid_request_error', code: 'resource_missing', message, param: 'intent' })
   }
 
+  /** Finds a saved payment method or a test card. */
+  findCard(id: string): Card {
+    return this.methods.get(id)?.card ?? this.resolveCard(id)
+  }
+
   resolveCard(card: string | Card): Card {
     if (typeof card !== 'string') return card
     const known = this.options.cards.get(card)
@@ -528,7 +537,7 @@ export class Payments {
   }
 
   newId(prefix: string): string {
-    return `${prefix}_${String(++this.lastId).padStart(6, '0')}`
+    return `${prefix}_${this.options.idInfix}${String(++this.lastId).padStart(6, '0')}`
   }
 
   nowS(): number {

@@ -52,25 +52,32 @@ export interface Totals {
 /** @throws {ApiError} 400 for missing line items, or an unknown price or coupon */
 export function readCart(params: Params, catalog: Catalog): Cart {
   const lineItems = readObject(params, 'line_items')
-  const items = Object.keys(lineItems).map((index) => readItem(readObject(lineItems, index), index, catalog))
+  const items = Object.keys(lineItems).map((index) =>
+    readItem(readObject(lineItems, index), `line_items[${index}]`, catalog),
+  )
   const [first] = items
   if (!first) throw malformed('Missing required param: line_items.', { code: 'parameter_missing', param: 'line_items' })
   if ('discounts' in params && 'allow_promotion_codes' in params) {
     const message = 'You may only specify one of these parameters: allow_promotion_codes, discounts.'
     throw malformed(message, { code: 'parameters_exclusive', param: 'allow_promotion_codes' })
   }
-  const discount = readObject(readObject(params, 'discounts'), '0')
-  const couponId = readString(discount, 'coupon') ?? readString(discount, 'promotion_code')
   // Checkout preselects the first shipping option.
   const shipping = ['shipping_options', '0', 'shipping_rate_data', 'fixed_amount'].reduce(readObject, params)
   return {
     items,
     currency: checkCurrency(readString(params, 'currency') ?? first.currency),
-    coupon: couponId === undefined ? undefined : findCoupon(couponId, catalog),
+    coupon: readCoupon(params, catalog),
     shipping: readInteger(shipping, 'amount') ?? 0,
     taxPercent: readBoolean(readObject(params, 'automatic_tax'), 'enabled') ? catalog.taxPercent : 0,
     recurringShare: 1,
   }
+}
+
+/** Reads the first of a request's `discounts`. */
+export function readCoupon(params: Params, catalog: Catalog): Coupon | undefined {
+  const discount = readObject(readObject(params, 'discounts'), '0')
+  const couponId = readString(discount, 'coupon') ?? readString(discount, 'promotion_code')
+  return couponId === undefined ? undefined : findCoupon(couponId, catalog)
 }
 
 /** @throws {ApiError} 400 for an unknown coupon */
@@ -88,10 +95,14 @@ export function calculateTotals({ items, currency, coupon, shipping, taxPercent,
     return { name, quantity, amount: Math.round(unitAmount * quantity * (price.interval ? recurringShare : 1)) }
   })
   const subtotal = lines.reduce((sum, { amount }) => sum + amount, 0)
-  const off = coupon && ('percentOff' in coupon ? Math.round((subtotal * coupon.percentOff) / 100) : coupon.amountOff)
-  const discount = Math.min(off ?? 0, subtotal)
+  const discount = calculateDiscount(coupon, subtotal)
   const tax = Math.round(((subtotal - discount) * taxPercent) / 100)
   return { lines, subtotal, discount, shipping, tax, total: subtotal - discount + shipping + tax }
+}
+
+export function calculateDiscount(coupon: Coupon | undefined, subtotal: number): number {
+  const off = coupon && ('percentOff' in coupon ? Math.round((subtotal * coupon.percentOff) / 100) : coupon.amountOff)
+  return Math.min(off ?? 0, subtotal)
 }
 
 /** The cart of a subscription's later periods. The coupon and one-time prices apply only to the first invoice. */
@@ -100,8 +111,8 @@ export function toRenewal(cart: Cart): Cart {
   return { ...cart, items, coupon: undefined, recurringShare: 1 }
 }
 
-function readItem(item: Params, index: string, { prices, archivedPrices }: Catalog): Cart['items'][number] {
-  const param = `line_items[${index}]`
+/** @param param the parameter to name in an error */
+export function readItem(item: Params, param: string, { prices, archivedPrices }: Catalog): Cart['items'][number] {
   const quantity = readInteger(item, 'quantity') ?? 0
   if (quantity < 1) throw malformed('Quantity is required, and must be at least 1.', { param: `${param}[quantity]` })
   const id = readString(item, 'price')

@@ -2,7 +2,7 @@
 import { paginate } from './search.ts'
 import { readChoice, readInteger, readMetadata, readString, type Params } from './form.ts'
 import type { Caller, Charge, Payments } from './payments.ts'
-import { ApiError, invalid, malformed } from './errors.ts'
+import { invalid, malformed, notFound } from './errors.ts'
 import { withRequiredFields } from './required-fields.ts'
 
 /** The fields that refunds and disputes share. */
@@ -32,12 +32,17 @@ export interface Dispute extends ChargeChild {
   readonly status: 'needs_response' | 'won' | 'lost'
 }
 
+/** A dispute that has not withdrawn any money: https://docs.stripe.com/disputes/how-disputes-work#inquiries */
+export interface Inquiry extends Omit<Dispute, 'status'> {
+  readonly status: 'warning_needs_response' | 'warning_closed'
+}
+
 const REASONS = ['duplicate', 'fraudulent', 'requested_by_customer']
 
 export class Refunds {
   /** All refunds, oldest first, each in its current state. */
   readonly refunds: Refund[] = []
-  readonly disputes: Dispute[] = []
+  readonly disputes: (Dispute | Inquiry)[] = []
   private readonly payments: Payments
   private readonly charges: readonly Charge[]
   private readonly firstStatus: Refund['status']
@@ -58,7 +63,7 @@ export class Refunds {
       throw malformed('Invalid positive integer', { code: 'parameter_invalid_integer', param: 'amount' })
     const more = { metadata: readMetadata(params), reason: readChoice(params, 'reason', REASONS) ?? null }
     const charge = this.findCharge(params, caller?.account)
-    if (this.disputes.some((item) => item.charge === charge.id && item.status !== 'won'))
+    if (this.disputes.some((item) => item.charge === charge.id && ['needs_response', 'lost'].includes(item.status)))
       throw invalid(`Charge ${charge.id} is disputed and cannot be refunded.`, { code: 'charge_disputed' })
     const left = this.refunds
       .filter((item) => item.charge === charge.id && item.status !== 'failed' && item.status !== 'canceled')
@@ -83,6 +88,13 @@ export class Refunds {
   }
 
   dispute(intent: string, reason: string = 'fraudulent'): Dispute {
+    const inquiry = this.disputes.find(
+      (item) => item.payment_intent === intent && item.status === 'warning_needs_response',
+    )
+    if (inquiry) {
+      const escalated: Dispute = { ...inquiry, status: 'needs_response' }
+      return this.store(this.disputes, escalated, ['charge.dispute.updated', 'charge.dispute.funds_withdrawn'])
+    }
     const part = this.buildCommonFields('du', this.findCharge({ payment_intent: intent }))
     const dispute: Dispute = { ...part, object: 'dispute', reason, status: 'needs_response' }
     return this.store(this.disputes, withRequiredFields(dispute), ['charge.dispute.created'])
@@ -92,12 +104,23 @@ export class Refunds {
     return this.store(this.disputes, { ...this.find(this.disputes, id), status }, ['charge.dispute.closed'])
   }
 
+  openInquiry(intent: string): Inquiry {
+    const part = this.buildCommonFields('du', this.findCharge({ payment_intent: intent }))
+    const inquiry: Inquiry = { ...part, object: 'dispute', reason: 'fraudulent', status: 'warning_needs_response' }
+    return this.store(this.disputes, withRequiredFields(inquiry), ['charge.dispute.created'])
+  }
+
+  closeInquiry(id: string): Inquiry {
+    const inquiry = this.find(this.disputes, id)
+    if (inquiry.status !== 'warning_needs_response') throw invalid(`The dispute ${id} is not an open inquiry.`)
+    return this.store(this.disputes, { ...inquiry, status: 'warning_closed' }, ['charge.dispute.closed'])
+  }
+
   /** @throws {ApiError} 404 `resource_missing` */
   find<T extends ChargeChild>(all: readonly T[], id: string, account?: string): T {
     const found = all.find((item) => item.id === id)
     if (found && (account === undefined || account === this.findCharge({ charge: found.charge }).account)) return found
-    const message = `No such object: '${id}'`
-    throw new ApiError(404, { type: 'invalid_request_error', code: 'resource_missing', message, param: 'id' })
+    throw notFound('object', id)
   }
 
   list(kind: 'refunds' | 'disputes', params: Params, { account }: Caller): object {
@@ -127,7 +150,7 @@ export class Refunds {
     return { id, amount, charge, created, currency, metadata: {}, payment_intent: intent }
   }
 
-  private store<T extends ChargeChild>(all: T[], item: T, events: readonly string[], caller?: Caller): T {
+  private store<T extends ChargeChild>(all: ChargeChild[], item: T, events: readonly string[], caller?: Caller): T {
     const place = all.findIndex(({ id }) => id === item.id)
     all[place < 0 ? all.length : place] = item
     for (const type of events) this.payments.emit(type, item.payment_intent, caller, item)

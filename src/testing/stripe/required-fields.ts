@@ -79,7 +79,7 @@ const UNUSED_FIELDS: Readonly<Record<string, object>> = {
   },
   subscription: {
     ...nulls(
-      'application application_fee_percent billing_cycle_anchor_config billing_thresholds cancel_at customer_account ' +
+      'application application_fee_percent billing_cycle_anchor_config billing_thresholds customer_account ' +
         'cancellation_details days_until_due default_payment_method default_source description managed_payments ' +
         'next_pending_invoice_item_invoice on_behalf_of pause_collection payment_settings pending_setup_intent ' +
         'pending_invoice_item_interval pending_update schedule test_clock transfer_data trial_settings',
@@ -87,7 +87,6 @@ const UNUSED_FIELDS: Readonly<Record<string, object>> = {
     automatic_tax: { enabled: false, ...nulls('disabled_reason liability') },
     billing_mode: { flexible: null, type: 'flexible' },
     billing_schedules: [],
-    cancel_at_period_end: false,
     collection_method: 'charge_automatically',
     discounts: [],
     invoice_settings: { ...nulls('account_tax_ids custom_fields description footer'), issuer: ISSUER },
@@ -111,7 +110,6 @@ const UNUSED_FIELDS: Readonly<Record<string, object>> = {
   },
   line_item: {
     discount_amounts: [],
-    discountable: true,
     discounts: [],
     livemode: false,
     pretax_credit_amounts: [],
@@ -126,7 +124,7 @@ const UNUSED_FIELDS: Readonly<Record<string, object>> = {
     ...nulls(
       'account_country account_name account_tax_ids application automatically_finalizes_at custom_fields description ' +
         'customer_account customer_address customer_email customer_name customer_phone customer_shipping due_date ' +
-        'customer_tax_exempt default_payment_method default_source effective_at ending_balance footer from_invoice ' +
+        'customer_tax_exempt default_payment_method default_source effective_at footer from_invoice ' +
         'last_finalization_error latest_revision next_payment_attempt number on_behalf_of receipt_number rendering ' +
         'shipping_cost shipping_details statement_descriptor subtotal_excluding_tax test_clock total_discount_amounts ' +
         'total_excluding_tax total_pretax_credit_amounts total_taxes webhooks_delivered_at',
@@ -145,7 +143,6 @@ const UNUSED_FIELDS: Readonly<Record<string, object>> = {
     payment_settings: nulls('default_mandate payment_method_options payment_method_types'),
     post_payment_credit_notes_amount: 0,
     pre_payment_credit_notes_amount: 0,
-    starting_balance: 0,
   },
 }
 

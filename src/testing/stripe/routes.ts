@@ -1,9 +1,9 @@
 /** The supported subset of Stripe's API: paths, their parameters, and their handlers. */
-import { paginate } from './search.ts'
 import type { Customers } from './customers.ts'
-import { malformed } from './errors.ts'
+import { malformed, notFound } from './errors.ts'
+import type { Events } from './events.ts'
 import { readChoice, readMap, readObject, readString, requireString, type Params } from './form.ts'
-import { DEFAULT_ACCOUNT, type Caller, type Payments, type StripeEvent } from './payments.ts'
+import type { Caller, Payments } from './payments.ts'
 import type { Portal } from './portal.ts'
 import { readCart, readPriceData, type Catalog } from './pricing.ts'
 import type { Refunds } from './refunds.ts'
@@ -50,9 +50,8 @@ const SESSION =
   'phone_number_collection redirect_on_completion return_url saved_payment_method_options setup_intent_data ' +
   'shipping_address_collection shipping_options submit_type subscription_data success_url tax_id_collection ui_mode ' +
   'wallet_options'
-const PAGING = 'created ending_before expand limit starting_after'
-/** Events are listed for 30 days: https://docs.stripe.com/api/events/list */
-const EVENTS_MS = 30 * 24 * 3_600_000
+const CURSORS = 'ending_before expand limit starting_after'
+const PAGING = `created ${CURSORS}`
 
 const MAX_EXPAND_DEPTH = 4
 
@@ -69,11 +68,12 @@ interface Resources {
   readonly portal: Portal
   readonly refunds: Refunds
   readonly usage: Usage
-  readonly events: readonly StripeEvent[]
+  readonly events: Events
 }
 
 export function createRoutes(resources: Resources, nowMs: () => number): readonly Route[] {
   const { payments, sessions, subscriptions, catalog, customers, portal, refunds, usage, events } = resources
+  const startedS = payments.nowS()
   const routes: Route[] = [
     {
       kind: 'create',
@@ -174,6 +174,14 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       run: (_params, caller, id) => sessions.retrieve(id, caller),
     },
     {
+      kind: 'list-line-items',
+      resource: 'checkout_session',
+      method: 'GET',
+      path: /^\/v1\/checkout\/sessions\/(\w+)\/line_items$/,
+      names: splitNames(CURSORS),
+      run: (params, { account }, id) => sessions.listLineItems(id, params, account),
+    },
+    {
       kind: 'expire-session',
       resource: 'checkout_session',
       method: 'POST',
@@ -194,6 +202,18 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
         const id = payments.newId('price')
         catalog.prices.set(id, { ...price, interval })
         return buildPrice(id, { ...price, interval }, payments.nowS())
+      },
+    },
+    {
+      kind: 'retrieve-price',
+      resource: 'plan',
+      method: 'GET',
+      path: /^\/v1\/prices\/(\w+)$/,
+      names: splitNames('expand'),
+      run: (_params, _caller, id) => {
+        const price = catalog.prices.get(id)
+        if (!price) throw notFound('price', id)
+        return { ...buildPrice(id, price, startedS), active: !catalog.archivedPrices.has(id) }
       },
     },
     {
@@ -235,6 +255,26 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       run: (_params, { account }, id) => subscriptions.find(id, account),
     },
     {
+      kind: 'update-subscription',
+      resource: 'subscription',
+      method: 'POST',
+      path: /^\/v1\/subscriptions\/(\w+)$/,
+      names: splitNames(
+        'add_invoice_items billing_cycle_anchor cancel_at cancel_at_period_end default_payment_method discounts expand',
+        'items metadata proration_behavior proration_date trial_end',
+      ),
+      getLockId: lockById,
+      run: (params, caller, id) => subscriptions.change(id, params, caller),
+    },
+    {
+      kind: 'list-subscription-items',
+      resource: 'subscription',
+      method: 'GET',
+      path: /^\/v1\/subscription_items$/,
+      names: splitNames(CURSORS, 'subscription'),
+      run: (params, caller) => subscriptions.listItems(params, caller),
+    },
+    {
       kind: 'cancel-subscription',
       resource: 'subscription',
       method: 'DELETE',
@@ -257,6 +297,14 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       path: /^\/v1\/invoices\/(\w+)$/,
       names: splitNames('expand'),
       run: (_params, { account }, id) => subscriptions.findInvoice(id, account),
+    },
+    {
+      kind: 'list-invoice-lines',
+      resource: 'invoice',
+      method: 'GET',
+      path: /^\/v1\/invoices\/(\w+)\/lines$/,
+      names: splitNames(CURSORS),
+      run: (params, caller, id) => subscriptions.listLines(id, params, caller),
     },
     {
       kind: 'list-invoice-payments',
@@ -289,6 +337,15 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       path: /^\/v1\/customers\/search$/,
       names: splitNames('expand limit page query'),
       run: (params, caller) => customers.search(params, caller),
+    },
+    {
+      kind: 'retrieve-customer',
+      resource: 'customer',
+      method: 'GET',
+      path: /^\/v1\/customers\/(\w+)$/,
+      names: splitNames('expand'),
+      run: (_params, { account }, id) =>
+        customers.find(id, account, [...sessions.listAll(account), ...subscriptions.listAll(account)]),
     },
     {
       kind: 'create-portal-session',
@@ -366,16 +423,7 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       method: 'GET',
       path: /^\/v1\/events$/,
       names: splitNames(PAGING, 'type types'),
-      run: (params, caller) => {
-        const types = 'types' in params ? Object.values(readMap(params, 'types')) : [readString(params, 'type') ?? '*']
-        const matching = events.filter(
-          ({ account = DEFAULT_ACCOUNT, created, type }) =>
-            account === caller.account &&
-            created * 1000 > nowMs() - EVENTS_MS &&
-            types.some((item) => (item.endsWith('*') ? type.startsWith(item.slice(0, -1)) : type === item)),
-        )
-        return paginate('/v1/events', matching.toReversed(), params)
-      },
+      run: (params, caller) => events.list(params, caller, nowMs()),
     },
     {
       kind: 'token',
@@ -412,6 +460,8 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
     let field = fields[name]
     if (name === 'payments' && fields['object'] === 'invoice') {
       field ??= subscriptions.listInvoicePayments({ invoice: String(fields['id']) }, { account })
+    } else if (name === 'line_items' && fields['object'] === 'checkout.session') {
+      field ??= sessions.listLineItems(String(fields['id']), {}, account)
     } else if (typeof field === 'string') {
       if (name === 'payment_intent') field = payments.find(field)
       else if (name === 'subscription') field = subscriptions.find(field)

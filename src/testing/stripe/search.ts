@@ -31,6 +31,11 @@ export function paginate(
       item.created < (lt ?? Infinity) &&
       item.created <= (lte ?? Infinity),
   )
+  return slicePage(url, matching, params)
+}
+
+/** Returns the page that `limit`, `starting_after` and `ending_before` select. */
+export function slicePage(url: string, matching: readonly { readonly id: string }[], params: Params): object {
   const place = (name: string): number => matching.findIndex(({ id }) => id === readString(params, name))
   const limit = readLimit(params)
   const before = place('ending_before')

@@ -5,6 +5,7 @@ import type { Params } from './form.ts'
 import { checkAmount } from './money.ts'
 import { calculateTotals, type Cart } from './pricing.ts'
 import { withRequiredFields } from './required-fields.ts'
+import { buildPrice, deriveId, getPriceIds } from './subscription-items.ts'
 
 /** A Checkout Session as Stripe sends it. */
 export interface CheckoutSession {
@@ -207,6 +208,31 @@ export function calculateAmounts(
     currency: cart.currency,
     total_details: { amount_discount: discount, amount_shipping: shipping, amount_tax: tax },
   }
+}
+
+/** Spreads the session's discount and tax over its line items, so that their totals add up. */
+export function buildLineItems(session: CheckoutSession, cart: Cart): { readonly id: string }[] {
+  const sumFirst = (count: number): number => calculateTotals({ ...cart, items: cart.items.slice(0, count) }).subtotal
+  return cart.items.map((item, index) => {
+    const id = deriveId('li', session.id, index)
+    const [from, to, whole] = [sumFirst(index), sumFirst(index + 1), session.amount_subtotal || 1]
+    const spread = (amount: number): number => Math.round((amount * to) / whole) - Math.round((amount * from) / whole)
+    const [discount, tax] = [spread(session.total_details.amount_discount), spread(session.total_details.amount_tax)]
+    return {
+      id,
+      object: 'item',
+      adjustable_quantity: null,
+      amount_discount: discount,
+      amount_subtotal: to - from,
+      amount_tax: tax,
+      amount_total: to - from - discount + tax,
+      currency: cart.currency,
+      description: item.name,
+      metadata: {},
+      price: buildPrice(getPriceIds(item.id, id).price, item, session.created),
+      quantity: item.quantity,
+    }
+  })
 }
 
 /** Returns the parameters of the session's intent. The intent does not inherit the session's `metadata`. */

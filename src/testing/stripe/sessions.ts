@@ -10,8 +10,14 @@ import type { Intent } from './intents.ts'
 import { checkManagedPayments } from './managed-payments.ts'
 import type { Caller, Payments } from './payments.ts'
 import { findCoupon, readCart, type Cart, type Catalog } from './pricing.ts'
-import { paginate } from './search.ts'
-import { buildSession, calculateAmounts, readIntentParams, readSubscriptionTerms } from './session-params.ts'
+import { paginate, slicePage } from './search.ts'
+import {
+  buildLineItems,
+  buildSession,
+  calculateAmounts,
+  readIntentParams,
+  readSubscriptionTerms,
+} from './session-params.ts'
 import type { CheckoutSession, SubscriptionTerms } from './session-params.ts'
 import type { Subscriptions } from './subscriptions.ts'
 
@@ -142,6 +148,12 @@ export class Sessions {
 
   retrieve(id: string, { account }: Caller): object {
     return this.getRecord(id, account).session
+  }
+
+  /** @see https://docs.stripe.com/api/checkout/sessions/line_items */
+  listLineItems(id: string, params: Params, account: string): object {
+    const { session, cart } = this.getRecord(id, account)
+    return slicePage(`/v1/checkout/sessions/${id}/line_items`, buildLineItems(session, cart), params)
   }
 
   /** @see https://docs.stripe.com/api/checkout/sessions/list */

@@ -107,6 +107,6 @@ function pickStrings(params: Params): Record<string, string> {
 }
 
 /** Removes keys with an empty value. */
-function withoutEmpty(metadata: Record<string, string>): Record<string, string> {
+export function withoutEmpty(metadata: Record<string, string>): Record<string, string> {
   return Object.fromEntries(Object.entries(metadata).filter(([, value]) => value !== ''))
 }

@@ -3,17 +3,21 @@
  * not renew a subscription: the test does.
  */
 import type { Card } from './cards.ts'
-import { ApiError, invalid, malformed } from './errors.ts'
+import { invalid, malformed, notFound } from './errors.ts'
 import { readChoice, readInteger, readMetadata, readObject, readString, requireFields, requireString } from './form.ts'
 import type { Params } from './form.ts'
 import type { Intent } from './intents.ts'
+import { billLines, draftLines, type InvoiceLine, type LineDraft, type ProrationOptions } from './invoice-lines.ts'
+import { buildInvoice, calculateInvoice, listPayments, type BillingReason, type Invoice } from './invoices.ts'
 import { DEFAULT_ACCOUNT, type Caller, type Payments } from './payments.ts'
-import { calculateTotals, toRenewal, type Cart } from './pricing.ts'
+import { Plan } from './plan.ts'
+import { toRenewal, type Cart, type Catalog } from './pricing.ts'
 import { withRequiredFields } from './required-fields.ts'
-import { paginate, search } from './search.ts'
+import { paginate, search, slicePage } from './search.ts'
 import type { SubscriptionTerms } from './session-params.ts'
-import { buildItems, buildLines, getPeriodEnd } from './subscription-items.ts'
-import type { InvoiceLine, List, Period, SubscriptionItem } from './subscription-items.ts'
+import { withoutEmpty } from './settings.ts'
+import { buildItems, embedList, toPlanItems, type List, type SubscriptionItem } from './subscription-items.ts'
+import { readUpdate } from './subscription-params.ts'
 
 const STATUSES = [
   'active',
@@ -48,38 +52,8 @@ export interface Subscription {
   readonly trial_start: number | null
 }
 
-/** An invoice as Stripe sends it. Times are Unix seconds, and amounts are in the smallest unit of the currency. */
-export interface Invoice {
-  readonly id: string
-  readonly object: 'invoice'
-  readonly amount_due: number
-  readonly amount_paid: number
-  readonly amount_remaining: number
-  /** Whether Stripe still collects the invoice. Canceling the subscription stops that. */
-  readonly auto_advance: boolean
-  readonly billing_reason: 'subscription_create' | 'subscription_cycle'
-  readonly created: number
-  readonly currency: string
-  readonly customer: string
-  /** The period that the invoice pays for is in its lines, not in `period_start` and `period_end`. */
-  readonly lines: List<InvoiceLine>
-  readonly parent: {
-    readonly type: 'subscription_details'
-    readonly quote_details: null
-    readonly subscription_details: { readonly subscription: string; readonly metadata: Subscription['metadata'] }
-  }
-  readonly period_end: number
-  readonly period_start: number
-  readonly status: 'open' | 'paid' | 'uncollectible' | 'void'
-  readonly status_transitions: Readonly<
-    Record<'finalized_at' | 'marked_uncollectible_at' | 'paid_at' | 'voided_at', number | null>
-  >
-  readonly subtotal: number
-  readonly total: number
-}
-
-/** Behavior of subscriptions that Stripe does not document for Checkout. Test with every setting. */
-export interface SubscriptionOptions {
+/** Behavior of subscriptions that Stripe does not document. Test with every setting. */
+export interface SubscriptionOptions extends ProrationOptions {
   /**
    * The status of a subscription after the debit for its first invoice has failed.
    * @default `active`
@@ -91,6 +65,17 @@ export interface SubscriptionOptions {
    * @default `open` if the subscription becomes `past_due`, and otherwise `void`
    */
   readonly invoiceAfterFailedFirstDebit?: 'open' | 'void'
+  /**
+   * Whether a change of interval, such as from monthly to yearly, starts a full period and invoices it at once, as in
+   * Stripe's classic billing mode. If false, the time up to the new billing date is a proration like any other.
+   * @default false
+   */
+  readonly resetsAnchorWithInterval?: boolean
+  /**
+   * How many `lines` an invoice embeds, and how many `items` a subscription.
+   * @default ten lines if an update of the subscription has added any, and otherwise all
+   */
+  readonly embeddedListLimit?: number
 }
 
 /** A subscription that was not started through Checkout, such as one from before the shop used billonce. */
@@ -117,17 +102,27 @@ export interface SignUp {
   readonly intent: Intent | undefined
 }
 
-interface SubscriptionRecord extends Pick<SignUp, 'account' | 'cart' | 'card'> {
-  subscription: Subscription
-  period: Period
+interface StoredSubscription extends Subscription {
+  readonly cancel_at: number | null
+  readonly cancel_at_period_end: boolean
+}
+
+interface SubscriptionRecord {
+  readonly account: string
+  readonly plan: Plan
+  card: Card
+  subscription: StoredSubscription
 }
 
 interface InvoiceRecord {
   readonly owner: SubscriptionRecord
   readonly intentId: string | undefined
+  readonly lines: readonly InvoiceLine[]
   invoice: Invoice
 }
 
+/** https://github.com/stripe/stripe-dotnet/issues/381 */
+const MAX_EMBEDDED_LINES = 10
 const ENDED: readonly string[] = ['canceled', 'incomplete_expired']
 const CLOSED_AT = { paid: 'paid_at', uncollectible: 'marked_uncollectible_at', void: 'voided_at' } as const
 const CLOSED_EVENTS = {
@@ -140,10 +135,14 @@ export class Subscriptions {
   private readonly subscriptions = new Map<string, SubscriptionRecord>()
   private readonly invoices = new Map<string, InvoiceRecord>()
   private readonly invoicesByIntent = new Map<string, InvoiceRecord>()
+  /** By customer ID. A negative balance is a credit for later invoices. */
+  private readonly balances = new Map<string, number>()
+  private readonly catalog: Catalog
   private readonly payments: Payments
   private readonly options: SubscriptionOptions
 
-  constructor(payments: Payments, options: SubscriptionOptions) {
+  constructor(payments: Payments, catalog: Catalog, options: SubscriptionOptions) {
+    this.catalog = catalog
     this.payments = payments
     this.options = options
   }
@@ -152,7 +151,17 @@ export class Subscriptions {
   start(signUp: SignUp): Subscription {
     const { cart, terms, intent } = signUp
     const record = this.insert(signUp, terms)
-    if (intent || !terms.isDeferred) this.createInvoice(record, 'subscription_create', cart, intent?.id)
+    const {
+      plan,
+      subscription: { created },
+    } = record
+    // As at Stripe, the lines of one-time prices come first: https://docs.stripe.com/api/invoices/object
+    const oneTime = draftLines(cart, plan.period, created).filter(({ kind }) => kind === 'one-time')
+    const lines = [...oneTime, ...plan.startPeriod(created, cart.recurringShare)]
+    if (intent || !terms.isDeferred) {
+      plan.coupon = cart.coupon
+      this.createInvoice(record, 'subscription_create', lines, intent?.id)
+    }
     this.update(record, {}, 'created')
     if (intent) this.follow(intent)
     return record.subscription
@@ -170,7 +179,7 @@ export class Subscriptions {
     }
     const terms = { metadata: readMetadata(params), trialDays }
     const record = this.insert({ account: caller.account, customer, cart, card: {} }, terms)
-    this.createInvoice(record, 'subscription_create', { ...cart, recurringShare: 0 }, undefined)
+    this.createInvoice(record, 'subscription_create', record.plan.startPeriod(record.subscription.created, 0))
     this.update(record, {}, 'created', caller)
     return record.subscription
   }
@@ -181,7 +190,8 @@ export class Subscriptions {
     if (toRenewal(cart).items.length === 0) throw invalid(`The price ${existing.price} needs an \`interval\`.`)
     const trialDays = status === 'trialing' ? 14 : undefined
     const record = this.insert({ account, customer, cart, card: {} }, { metadata, trialDays })
-    const nowS = this.payments.nowS()
+    const nowS = record.subscription.created
+    record.plan.startPeriod(nowS)
     record.subscription = {
       ...record.subscription,
       canceled_at: status === 'canceled' ? nowS : null,
@@ -198,17 +208,20 @@ export class Subscriptions {
     const [id, created] = [this.payments.newId('sub'), this.payments.nowS()]
     const trialEnd = terms.trialDays === undefined ? (terms.trialEndS ?? null) : created + terms.trialDays * 86_400
     const anchor = terms.anchorS ?? trialEnd ?? created
-    const period = { start: created, end: getPeriodEnd(cart, anchor, created) }
-    const subscription = withRequiredFields<Subscription>({
+    const plan = new Plan({ ...toRenewal(cart), items: toPlanItems(id, cart) }, anchor, created)
+    for (const item of plan.cart.items) this.keepPrice(item.id, item)
+    const subscription = withRequiredFields<StoredSubscription>({
       id,
       object: 'subscription',
       billing_cycle_anchor: anchor,
+      cancel_at: null,
+      cancel_at_period_end: false,
       canceled_at: null,
       created,
       currency: cart.currency,
       customer,
       ended_at: null,
-      items: buildItems({ id, created }, cart, period),
+      items: this.embedItems({ id, created }, plan),
       latest_invoice: null,
       metadata: terms.metadata,
       start_date: created,
@@ -216,25 +229,64 @@ export class Subscriptions {
       trial_end: trialEnd,
       trial_start: trialEnd === null ? null : created,
     })
-    const record = { account, cart, card, period, subscription }
+    const record = { account, card, plan, subscription }
     this.subscriptions.set(id, record)
     return record
   }
 
   renew(id: string, card?: string | Card): Invoice {
     const record = this.getSubscription(id)
-    const { billing_cycle_anchor: anchor, customer, currency, status } = record.subscription
+    const { plan, subscription } = record
+    const { status } = subscription
     if (ENDED.includes(status)) throw invalid(`The subscription ${id} is ${status}, so it cannot be renewed.`)
-    const cart = toRenewal(record.cart)
-    record.period = { start: record.period.end, end: getPeriodEnd(cart, anchor, record.period.end) }
-    record.subscription = { ...record.subscription, items: buildItems(record.subscription, record.cart, record.period) }
-    const { total } = calculateTotals(cart)
-    const params = { amount: String(total), currency, customer }
-    const intent =
-      total === 0 ? undefined : this.payments.createForCheckout(params, record.account, (now) => this.follow(now))
-    const invoiceId = this.createInvoice(record, 'subscription_cycle', cart, intent?.id)
+    if ((subscription.cancel_at ?? Infinity) <= plan.period.end) {
+      throw invalid(`The subscription ${id} is scheduled to end before its next period. Call cancelSubscription.`)
+    }
+    const lines = plan.startPeriod(plan.period.end)
+    record.subscription = { ...subscription, items: this.embedItems(subscription, plan) }
+    const invoice = this.createInvoice(record, 'subscription_cycle', lines)
     this.update(record, { status: status === 'trialing' ? 'active' : status }, 'updated')
-    return intent ? this.payInvoice(invoiceId, card ?? record.card) : this.findInvoice(invoiceId)
+    return invoice.status === 'open' ? this.payInvoice(invoice.id, card ?? record.card) : invoice
+  }
+
+  /** @see https://docs.stripe.com/api/subscriptions/update */
+  change(id: string, params: Params, caller: Caller): Subscription {
+    const record = this.getSubscription(id, caller.account)
+    const { plan, subscription: before } = record
+    if (ENDED.includes(before.status)) throw invalid(`The subscription ${id} is ${before.status}, so it cannot change.`)
+    const { items, proration, cancellation, ...update } = readUpdate(params, plan, this.catalog, this.payments)
+    const isTrial = before.status === 'trialing'
+    const endsTrial = isTrial && update.endsTrial
+    if (isTrial && !endsTrial && update.resetsAnchor) {
+      throw invalid('The billing anchor cannot be before the end of the trial. Also set trial_end=now.')
+    }
+    const resetsByItself = this.options.resetsAnchorWithInterval === true && plan.changesInterval(items)
+    const lines = plan.change({
+      items,
+      atS: update.prorationDateS,
+      prorates: !isTrial && proration !== 'none',
+      resetsAnchor: isTrial ? endsTrial : update.resetsAnchor || resetsByItself,
+    })
+    plan.pending.unshift(...update.oneTimeLines)
+    plan.coupon = update.coupon
+    record.card = update.card ?? record.card
+    const followsPeriod = cancellation?.followsPeriod ?? before.cancel_at_period_end
+    const cancelAt = cancellation ? cancellation.at : before.cancel_at
+    record.subscription = {
+      ...before,
+      billing_cycle_anchor: plan.anchorS,
+      cancel_at: followsPeriod || cancelAt === 'period-end' ? plan.period.end : cancelAt,
+      cancel_at_period_end: followsPeriod,
+      ...(cancellation && { canceled_at: cancelAt === null ? null : this.payments.nowS() }),
+      items: this.embedItems(before, plan),
+      metadata: params['metadata'] === '' ? {} : withoutEmpty({ ...before.metadata, ...update.metadata }),
+      ...(endsTrial && { status: 'active', trial_end: plan.anchorS }),
+    }
+    const isDue = lines.length > 0 || (proration === 'always_invoice' && plan.pending.length > 0)
+    const invoice = isDue ? this.createInvoice(record, 'subscription_update', lines) : undefined
+    this.update(record, {}, 'updated', caller)
+    if (invoice?.status === 'open') this.payInvoice(invoice.id, record.card)
+    return record.subscription
   }
 
   /** Charges an open invoice off-session, so without 3-D Secure. */
@@ -326,7 +378,7 @@ export class Subscriptions {
   listPlans(account: string, customer: string): { subscription: Subscription; cart: Cart }[] {
     return this.listAll(account)
       .filter((subscription) => subscription.customer === customer && !ENDED.includes(subscription.status))
-      .map((subscription) => ({ subscription, cart: toRenewal(this.getSubscription(subscription.id).cart) }))
+      .map((subscription) => ({ subscription, cart: this.getSubscription(subscription.id).plan.cart }))
   }
 
   /** Oldest first. */
@@ -354,6 +406,17 @@ export class Subscriptions {
     return search('/v1/subscriptions/search', indexed.reverse(), ['status'], params)
   }
 
+  /** @see https://docs.stripe.com/api/subscription_items/list */
+  listItems(params: Params, { account }: Caller): object {
+    const { subscription, plan } = this.getSubscription(requireString(params, 'subscription'), account)
+    return slicePage('/v1/subscription_items', buildItems(subscription, plan.cart.items, plan.period), params)
+  }
+
+  /** @see https://docs.stripe.com/api/invoice-line-item/retrieve */
+  listLines(id: string, params: Params, { account }: Caller): object {
+    return slicePage(`/v1/invoices/${id}/lines`, this.getInvoice(id, account).lines, params)
+  }
+
   /** @see https://docs.stripe.com/api/invoices/list */
   listInvoices(params: Params, { account }: Caller): object {
     const matching = this.listAllInvoices(account).filter(({ customer, parent, status }) =>
@@ -375,43 +438,54 @@ export class Subscriptions {
     return paginate('/v1/invoice_payments', matching.reverse(), params)
   }
 
-  /** @returns the invoice's ID. An invoice without an intent has nothing to pay, so it is paid at once */
+  /**
+   * Bills the pending lines and `periodLines`. An invoice with nothing to pay has no intent, and is paid at once.
+   *
+   * @param checkoutIntentId the intent with which Checkout has collected a first invoice
+   */
   private createInvoice(
     owner: SubscriptionRecord,
-    reason: Invoice['billing_reason'],
-    cart: Cart,
-    intentId: string | undefined,
-  ): string {
-    const { id: subscription, currency, customer, metadata } = owner.subscription
-    const { subtotal, total } = calculateTotals(cart)
+    reason: BillingReason,
+    periodLines: readonly LineDraft[],
+    checkoutIntentId?: string,
+  ): Invoice {
+    const { account, plan, subscription } = owner
+    const { currency, customer } = subscription
+    const limit = this.options.embeddedListLimit ?? (plan.pending.length > 0 ? MAX_EMBEDDED_LINES : Infinity)
+    const drafts = [...plan.pending.splice(0), ...periodLines]
+    // The fake's Checkout charges the whole total, so a first invoice leaves the balance alone.
+    const isFirst = reason === 'subscription_create'
+    const balance = isFirst ? 0 : (this.balances.get(customer) ?? 0)
+    const { discount, ...amounts } = calculateInvoice(drafts, { ...plan.cart, coupon: plan.coupon }, balance)
+    plan.coupon = undefined
+    if (!isFirst) this.balances.set(customer, amounts.ending_balance)
+    const params = { amount: String(amounts.amount_due), currency, customer }
+    const intentId =
+      isFirst || amounts.amount_due === 0
+        ? checkoutIntentId
+        : this.payments.createForCheckout(params, account, (intent) => this.follow(intent)).id
     const [id, created] = [this.payments.newId('in'), this.payments.nowS()]
-    const invoice = withRequiredFields<Invoice>({
-      id,
-      object: 'invoice',
-      amount_due: total,
-      amount_paid: 0,
-      amount_remaining: total,
-      auto_advance: true,
-      billing_reason: reason,
-      created,
-      currency,
-      customer,
-      lines: buildLines({ id, created }, owner.subscription, cart),
-      parent: { type: 'subscription_details', quote_details: null, subscription_details: { subscription, metadata } },
-      period_end: created,
-      period_start: created,
-      status: 'open',
-      status_transitions: { finalized_at: created, marked_uncollectible_at: null, paid_at: null, voided_at: null },
-      subtotal,
-      total,
-    })
-    const record = { owner, intentId, invoice }
+    const lines = billLines(drafts, { id, discount }, subscription, this.options)
+    for (const [index, { item }] of drafts.entries()) this.keepPrice(lines[index]?.pricing.price_details.price, item)
+    const embedded = embedList(`/v1/invoices/${id}/lines`, lines, limit)
+    const invoice = buildInvoice({ id, created, lines: embedded, ...amounts }, reason, subscription)
+    const record = { owner, intentId, lines, invoice }
     this.invoices.set(invoice.id, record)
     if (intentId !== undefined) this.invoicesByIntent.set(intentId, record)
     owner.subscription = { ...owner.subscription, latest_invoice: invoice.id }
     for (const type of ['created', 'finalized']) this.payments.publish(`invoice.${type}`, owner.account, invoice)
     if (intentId === undefined) this.closeInvoice(invoice.id, 'paid')
-    return invoice.id
+    return record.invoice
+  }
+
+  /** Makes a price that was given as `price_data` readable by its ID. */
+  private keepPrice(id: string | undefined, item: Cart['items'][number]): void {
+    if (id !== undefined && !this.catalog.prices.has(id)) this.catalog.prices.set(id, item)
+  }
+
+  private embedItems(owner: Pick<Subscription, 'id' | 'created'>, { cart, period }: Plan): Subscription['items'] {
+    const items = buildItems(owner, cart.items, period)
+    return embedList(`/v1/subscription_items?subscription=${owner.id}`, items, this.options.embeddedListLimit)
   }
 
   private update(record: SubscriptionRecord, changes: Partial<Subscription>, event: string, caller?: Caller): void {
@@ -432,43 +506,7 @@ export class Subscriptions {
   }
 }
 
-/** The link between an invoice and its intent: https://docs.stripe.com/api/invoice-payment/object */
-interface InvoicePayment {
-  readonly id: string
-  readonly created: number
-  readonly invoice: string
-  readonly payment: { readonly type: 'payment_intent'; readonly payment_intent: string }
-  readonly status: string
-  readonly [more: string]: unknown
-}
-
-function listPayments({ invoice, intentId }: InvoiceRecord): InvoicePayment[] {
-  if (intentId === undefined) return []
-  const { id, amount_due, amount_paid, created, currency, status, status_transitions: times } = invoice
-  return [
-    {
-      id: id.replace('in_', 'inpay_'),
-      object: 'invoice_payment',
-      amount_paid: status === 'paid' ? amount_paid : null,
-      amount_requested: amount_due,
-      created,
-      currency,
-      invoice: id,
-      is_default: true,
-      livemode: false,
-      payment: { type: 'payment_intent', payment_intent: intentId },
-      status: status === 'paid' ? 'paid' : status === 'void' ? 'canceled' : 'open',
-      status_transitions: { canceled_at: times.voided_at, paid_at: times.paid_at },
-    },
-  ]
-}
-
 /** Whether each of the fields equals the filter of the same name, if the request has one. */
 function matches(filters: Params, fields: Readonly<Record<string, string>>): boolean {
   return Object.entries(fields).every(([name, value]) => (readString(filters, name) ?? value) === value)
-}
-
-function notFound(type: string, id: string): ApiError {
-  const message = `No such ${type}: '${id}'`
-  return new ApiError(404, { type: 'invalid_request_error', code: 'resource_missing', message, param: 'id' })
 }

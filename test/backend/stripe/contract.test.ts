@@ -39,8 +39,12 @@ const RESOURCES =
 /** What users report about new accounts, and the other choice wherever Stripe's docs leave one. */
 const NEW_ACCOUNT: StripeOptions = {
   checksElements: true,
+  eventListDelayMs: 3000,
   managedPayments: true,
+  namesCreditedItems: 'always',
   omitsErrorParams: true,
+  prorationParent: 'invoice_item_details',
+  resetsAnchorWithInterval: true,
   restrictedKeys: { [UNCLAIMED_KEY]: RESOURCES.split(' ').map((resource) => `${resource}_write`) },
   retrievesClientSecret: false,
   storesRefusedCreates: true,
@@ -498,6 +502,112 @@ describe.for(accounts)('%s', ([accountName, secretKey, fake]) => {
       const events = await waitForItems(listOurs)
       expect(events.data.map(({ type }) => type)).toEqual(['customer.subscription.deleted', 'invoice.paid'])
       expect(getIds(await listOurs())).toEqual(getIds(events))
+    })
+  })
+
+  describe('a paid plan', () => {
+    const AT_ONCE = { proration_behavior: 'always_invoice' } as const
+    const createPrice = async (interval: 'month' | 'year', unit_amount: number): Promise<string> =>
+      (await stripe.prices.create({ ...priceData, unit_amount, recurring: { interval } })).id
+    const getDetails = ({ parent }: Stripe.InvoiceLineItem) =>
+      parent?.subscription_item_details ?? parent?.invoice_item_details
+
+    /** Ends a trial early, which charges a card without the hosted page. */
+    async function setUp() {
+      const { customer, payment_method } = await saveCard('pm_card_visa')
+      const priceId = await createPrice('month', 1000)
+      const { id, items } = await subscriptions.create({
+        customer,
+        items: [{ price: priceId, quantity: 2 }],
+        trial_period_days: 7,
+      })
+      onTestFinished(async () => {
+        if (forbidden === undefined) await subscriptions.cancel(id)
+      })
+      /** Returns the latest invoice. */
+      const change = async (item: Stripe.SubscriptionUpdateParams.Item, params: Stripe.SubscriptionUpdateParams) => {
+        await wait(1)
+        const changed = await subscriptions.update(id, { items: [{ id: items.data[0]?.id ?? '', ...item }], ...params })
+        return await stripe.invoices.retrieve(changed.latest_invoice as string)
+      }
+      const first = await change({}, { default_payment_method: payment_method, trial_end: 'now' })
+      return { id, priceId, change, first }
+    }
+
+    test('bills a full period when its trial ends early, and the intent leads to that invoice', async () => {
+      const { first, priceId } = await setUp()
+      expect(first).toMatchObject({ status: 'paid', total: 2000, status_transitions: { paid_at: expect.any(Number) } })
+      const charged = first.lines.data.filter(({ amount }) => amount !== 0)
+      expect(charged).toMatchObject([{ quantity: 2, pricing: { price_details: { price: priceId } } }])
+      expect(charged.map(getDetails)).toMatchObject([{ proration: false }])
+      note(`${first.billing_reason}, with ${first.lines.data.length - 1} lines of amount 0`)
+      const [payment_intent = ''] = getIds(await intents.list({ customer: first.customer as string }))
+      const { data } = await stripe.invoicePayments.list({ payment: { type: 'payment_intent', payment_intent } })
+      expect(data).toMatchObject([{ invoice: first.id }])
+    })
+
+    test('credits all old seats and charges all new ones, and a negative total counts as paid', async () => {
+      const { change, first } = await setUp()
+      const invoice = await change({ quantity: 1 }, AT_ONCE)
+      expect(invoice).toMatchObject({ status: 'paid', total: -1000, amount_paid: 0 })
+      const lines = invoice.lines.data.toSorted((a, b) => a.amount - b.amount)
+      expect(lines).toMatchObject([
+        { amount: -2000, quantity: 2 },
+        { amount: 1000, quantity: 1 },
+      ])
+      expect(lines.map(getDetails)).toMatchObject([
+        { proration: true, proration_details: { credited_items: { invoice: first.id } } },
+        { proration: true },
+      ])
+      note(`the parent of a proration is ${lines[0]?.parent?.type}`)
+    })
+
+    test('embeds ten lines, and lists all. Undocumented: what unused time of an unbilled proration names', async () => {
+      const { change, first } = await setUp()
+      for (const quantity of [3, 4, 5, 6, 7]) expect((await change({ quantity }, {})).id).toBe(first.id)
+      const { id, lines } = await change({ quantity: 8 }, AT_ONCE)
+      const { data } = await stripe.invoices.listLineItems(id, { limit: 100 })
+      expect([lines.data.length, lines.has_more, data.length]).toEqual([10, true, 12])
+      const named = data
+        .filter(({ amount, quantity }) => amount < 0 && quantity !== 2)
+        .map((line) => getDetails(line)?.proration_details?.credited_items?.invoice)
+      expect([[id], [undefined]]).toContainEqual([...new Set(named)])
+      note(named[0] === id ? 'its own invoice' : 'no invoice')
+    })
+
+    test.each(['always_invoice', 'create_prorations', 'none'] as const)(
+      'becomes yearly with %s. Undocumented: when and how the year is billed',
+      async (proration_behavior) => {
+        const { id, change } = await setUp()
+        const yearly = await createPrice('year', 10_000)
+        const { lines } = await change({ price: yearly }, { proration_behavior })
+        const [item] = (await stripe.subscriptionItems.list({ subscription: id })).data
+        expect(item).toMatchObject({ price: { id: yearly }, quantity: 1 })
+        const line = lines.data.find(({ pricing }) => pricing?.price_details?.price === yearly)
+        if (!line && proration_behavior !== 'always_invoice') return note('not at once')
+        expect(line).toMatchObject({ amount: 10_000, period: { end: item?.current_period_end } })
+        note(line && getDetails(line)?.proration ? 'at once, as a proration' : 'at once, as a full period')
+      },
+    )
+
+    test('has cancel_at if it ends with its period', async () => {
+      const { cancel_at, items, status } = await subscriptions.update((await setUp()).id, {
+        cancel_at_period_end: true,
+      })
+      expect([status, cancel_at]).toEqual(['active', items.data[0]?.current_period_end])
+    })
+
+    test("has a price that can be read by ID, and in a session's line items", async () => {
+      const id = await createPrice('year', 10_000)
+      const expected = {
+        id,
+        billing_scheme: 'per_unit',
+        recurring: { interval: 'year', interval_count: 1 },
+        unit_amount: 10_000,
+      }
+      expect(await stripe.prices.retrieve(id)).toMatchObject(expected)
+      const session = await createSession({ mode: 'subscription', line_items: [{ price: id, quantity: 3 }] })
+      expect((await sessions.listLineItems(session.id)).data).toMatchObject([{ price: expected, quantity: 3 }])
     })
   })
 
