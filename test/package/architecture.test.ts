@@ -26,6 +26,7 @@ const ALLOWED_IMPORTERS: Record<string, string[]> = {
   undici: ['core/transport/undici'],
   react: ['browser/react'],
   '@opentelemetry/api': ['telemetry/'],
+  ai: ['backend/ai/'],
   commander: ['cli/'],
   'cli-progress': ['cli/'],
   'csv-stringify': ['cli/'],
@@ -110,6 +111,11 @@ test('each package is imported only where it is allowed', () => {
     return importers ? isIn(from, importers) : to.startsWith('node:') && (typesOnly || isIn(from, NODE_ONLY))
   }
   expect(imports.filter((one) => !isOurs(one.to) && !isAllowed(one))).toEqual([])
+})
+
+test('the middleware imports only types from the AI SDK and from the ledger', () => {
+  const loaded = imports.filter(({ from, typesOnly }) => from.startsWith('backend/ai/') && !typesOnly)
+  expect(loaded.filter(({ to }) => !isIn(to, ['backend/ai/', 'core/']))).toEqual([])
 })
 
 test('there are no import cycles, not even of types', () => {

@@ -97,7 +97,7 @@ test('the types avoid the generic `Uint8Array`, which TypeScript before 5.7 lack
 })
 
 /** Subpaths that are Node-only, or whose peer dependency needs Node's types. */
-const OF_NODE = ['./stores/sqlite', './testing/server', './testing/msw', './undici']
+const OF_NODE = ['./ai', './stores/sqlite', './testing/server', './testing/msw', './undici']
 
 test('subpaths for other runtimes compile without @types/node', () => {
   const code = importsOf(subpaths.filter((name) => !OF_NODE.includes(name)))

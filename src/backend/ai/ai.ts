@@ -1,0 +1,145 @@
+/** `billonce/ai`: a middleware for the AI SDK that bills each call of a model to a ledger of credits. */
+import type { LanguageModelMiddleware } from 'ai'
+import { assertKnownOptions, readInteger } from '../../core/client/option-readers.ts'
+import type { WaitUntil } from '../../core/client/options.ts'
+import { BillingError, mustBe } from '../../core/errors.ts'
+import type { Credits } from '../credits/credits.ts'
+import { billStream, HOLD_TIMEOUT_MS, startCall } from './call.ts'
+import { estimateInputTokens, priceTokens } from './cost.ts'
+import type { CallParams, TokenPrice } from './cost.ts'
+
+export type { TokenPrice } from './cost.ts'
+
+/** The options of {@link creditsMiddleware}. */
+export interface CreditsMiddlewareOptions {
+  /** The ledger, from `createCredits`. */
+  readonly credits: Pick<Credits, 'hold' | 'balance'>
+  /** The account that pays. */
+  readonly account: string
+  /** Credits for one token. */
+  readonly price: TokenPrice
+  /** Shown in the history. @default the model's ID */
+  readonly description?: string | undefined
+  /** The shortest answer that is worth starting when credits are short. Raise it for a reasoning model. @default 256 */
+  readonly minOutputTokens?: number | undefined
+  /** The `waitUntil` of a serverless host, or `after` of Next.js. It lets a stopped call settle. @default none */
+  readonly waitUntil?: WaitUntil | undefined
+  /**
+   * Called for each failed attempt to settle, which never fails the model's call. After 30 seconds of attempts, the
+   * hold is left to time out at its last stored estimate.
+   *
+   * @default console.error
+   */
+  readonly onError?: ((error: unknown) => void) | undefined
+}
+
+/** The account cannot pay for the input and `minOutputTokens`. This call was not sent to the provider, and is free. */
+export class InsufficientCreditsError extends BillingError {
+  /** @internal */
+  static readonly code: string = 'ERR_INSUFFICIENT_CREDITS'
+  override readonly name = 'InsufficientCreditsError'
+  readonly code = 'ERR_INSUFFICIENT_CREDITS'
+  /** The available credits, without those that running calls hold. */
+  readonly balance: number
+  /** The balance with which the call would have started. */
+  readonly required: number
+
+  constructor(balance: number, required: number) {
+    super(`The call needs ${required} credits, and ${balance} are available. The model was not called. Add credits.`)
+    this.balance = balance
+    this.required = required
+  }
+}
+
+/** A hold needs a limit, and providers reject one that is above their model's own. */
+const DEFAULT_MAX_OUTPUT_TOKENS = 4096
+const OPTIONS = ['credits', 'account', 'price', 'description', 'minOutputTokens', 'waitUntil', 'onError']
+
+/**
+ * Holds credits before each call of the provider, and settles its reported usage. A call that the provider refuses is
+ * free, and one that is stopped or breaks costs an estimate. Needs `ai` 6 or later.
+ *
+ * A call without `maxOutputTokens` gets 4,096, and the limit is lowered if credits are short. A call fails before the
+ * provider is called with {@link InsufficientCreditsError}, or with `JournalUnavailableError` if the ledger is down.
+ *
+ * @throws {InvalidInputError} an option is invalid
+ * @example
+ * const middleware = creditsMiddleware({ credits, account: 'user-7', price: { input: 1, output: 4 } })
+ * const billed = wrapLanguageModel({ model, middleware })
+ */
+export function creditsMiddleware(options: CreditsMiddlewareOptions): LanguageModelMiddleware {
+  assertKnownOptions(options, OPTIONS, '')
+  const { credits, account, price, waitUntil, onError = (error) => console.error('billonce/ai:', error) } = options
+  mustBe(typeof credits?.hold === 'function', 'credits', 'the result of createCredits()')
+  mustBe(typeof account === 'string', 'account', 'a string')
+  mustBe(waitUntil === undefined || typeof waitUntil === 'function', 'waitUntil', 'a function')
+  mustBe(typeof onError === 'function', 'onError', 'a function')
+  assertKnownOptions(price, ['input', 'output', 'cacheRead', 'cacheWrite'], 'price.')
+  const { input, output, cacheRead = 0, cacheWrite = 0 } = price
+  for (const [name, value] of Object.entries({ input, output, cacheRead, cacheWrite }))
+    mustBe(Number.isFinite(value) && value >= 0, `price.${name}`, 'a number of credits from 0')
+  const minOutputTokens = readInteger(options.minOutputTokens, 'minOutputTokens', 256, 1, 1_000_000)
+
+  async function holdCredits(inputTokens: number, limit: number | undefined, description: string) {
+    const most = limit ?? DEFAULT_MAX_OUTPUT_TOKENS
+    const least = Math.min(minOutputTokens, limit ?? Infinity)
+    const priceOutput = (tokens: number): number => priceTokens(price, { input: inputTokens, output: tokens })
+    // Leave half of the balance to a parallel call, such as a chat's title or a tool's own call.
+    const fitOutput = (balance: number): number =>
+      Math.max(least, Math.min(most, output === 0 ? most : Math.floor((balance / 2 - priceOutput(0)) / output)))
+    // Random, because the provider also bills a repeated step or a regenerated answer.
+    const holdOptions = { operationId: `ai:${crypto.randomUUID()}`, description, timeoutMs: HOLD_TIMEOUT_MS }
+    let maxOutputTokens = limit ?? fitOutput((await credits.balance(account)).available)
+    for (;;) {
+      const hold = await credits.hold(account, priceOutput(maxOutputTokens), holdOptions)
+      if (hold.status === 'held') return { hold, maxOutputTokens }
+      if (hold.status !== 'insufficient') throw new Error(`The ledger says that a new operation is ${hold.status}.`)
+      if (hold.balance < priceOutput(least)) throw new InsufficientCreditsError(hold.balance, priceOutput(least))
+      maxOutputTokens = fitOutput(hold.balance)
+    }
+  }
+
+  /** Ends the call if `send` throws. Otherwise the caller has to. */
+  async function callProvider<Result>(
+    model: { readonly modelId: string; readonly specificationVersion: string },
+    params: CallParams,
+    send: (params: CallParams) => PromiseLike<Result>,
+  ) {
+    // Older models report usage in another shape, so every call would cost only the estimate.
+    mustBe(!['v1', 'v2'].includes(model.specificationVersion), 'model', 'a model for version 6 or later of the AI SDK')
+    const inputTokens = estimateInputTokens(params)
+    const description = options.description ?? model.modelId
+    const { hold, maxOutputTokens } = await holdCredits(inputTokens, params.maxOutputTokens, description)
+    const call = startCall(hold, inputTokens, { price, waitUntil, onError })
+    if (params.abortSignal?.aborted) {
+      await call.release()
+      throw params.abortSignal.reason
+    }
+    try {
+      return { call, result: await send({ ...params, maxOutputTokens }) }
+    } catch (error) {
+      // An `APICallError` has status 200 if the provider accepted the call, and its response then broke.
+      const hasStarted = params.abortSignal?.aborted || (error as { statusCode?: unknown } | null)?.statusCode === 200
+      await (hasStarted ? call.settle() : call.release())
+      throw error
+    }
+  }
+
+  return {
+    // `ai` 6 requires this value, and `ai` 7 accepts any.
+    specificationVersion: 'v3',
+    async wrapGenerate({ model, params }) {
+      const { call, result } = await callProvider(model, params, (limited) => model.doGenerate(limited))
+      for (const part of result.content) {
+        if ('text' in part) call.addOutput(part.text)
+        if (part.type === 'tool-call') call.addOutput(part.input)
+      }
+      await call.settle(result)
+      return result
+    },
+    async wrapStream({ model, params }) {
+      const { call, result } = await callProvider(model, params, (limited) => model.doStream(limited))
+      return { ...result, stream: billStream(call, result.stream, params.abortSignal) }
+    },
+  }
+}

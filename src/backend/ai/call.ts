@@ -1,0 +1,125 @@
+/** One call of a provider, from its hold to its settlement. */
+import { exponentialMs } from '../../core/backoff.ts'
+import type { WaitUntil } from '../../core/client/options.ts'
+import { JournalUnavailableError } from '../../core/errors.ts'
+import { callListener } from '../../core/events.ts'
+import type { Hold } from '../credits/hold.ts'
+import { estimateTokens, priceCall } from './cost.ts'
+import type { Finish, StreamPart, TokenPrice } from './cost.ts'
+
+export const HOLD_TIMEOUT_MS = 60_000
+const HEARTBEAT_MS = 15_000
+const MAX_SETTLING_MS = 30_000
+
+interface CallSettings {
+  readonly price: TokenPrice
+  readonly waitUntil: WaitUntil | undefined
+  readonly onError: (error: unknown) => void
+}
+
+/** `settle` and `release` never reject, and only the first of them counts. */
+export interface BilledCall {
+  addOutput(text: string): void
+  settle(finish?: Finish): Promise<void>
+  release(): Promise<void>
+}
+
+export function startCall(hold: Hold, inputTokens: number, { price, waitUntil, onError }: CallSettings): BilledCall {
+  const estimate = { input: inputTokens, output: 0 }
+  // The last report is what the call costs if this process dies.
+  const report = (): void => hold.report(priceCall(price, estimate))
+  report()
+  const heartbeat = setInterval(report, HEARTBEAT_MS)
+  ;(heartbeat as { unref?: () => void }).unref?.()
+
+  let endWith: (write: () => Promise<unknown>) => void
+  const ended = new Promise<() => Promise<unknown>>((resolve) => (endWith = resolve)).then((write) => {
+    clearInterval(heartbeat)
+    return retryDuringOutage(write, onError)
+  })
+  try {
+    waitUntil?.(ended)
+  } catch (error) {
+    callListener(onError, error)
+  }
+  return {
+    addOutput(text) {
+      estimate.output += estimateTokens(text)
+      report()
+    },
+    settle(finish) {
+      endWith(() => hold.settle(priceCall(price, estimate, finish)))
+      return ended
+    },
+    release() {
+      endWith(() => hold.release())
+      return ended
+    },
+  }
+}
+
+async function retryDuringOutage(write: () => Promise<unknown>, onError: CallSettings['onError']): Promise<void> {
+  const untilMs = performance.now() + MAX_SETTLING_MS
+  for (let retry = 0; ; retry += 1) {
+    try {
+      return void (await write())
+    } catch (error) {
+      callListener(onError, error)
+      if (!(error instanceof JournalUnavailableError) || performance.now() >= untilMs) return
+    }
+    await new Promise((resolve) => setTimeout(resolve, exponentialMs(250, retry, 4000)))
+  }
+}
+
+/**
+ * Passes a provider's stream on, and ends the call with it. Unlike `hold.track`, it reads ahead of its consumer, because
+ * the provider bills an answer that is never read. `maxOutputTokens` bounds the buffer.
+ */
+export function billStream(
+  call: BilledCall,
+  source: ReadableStream<StreamPart>,
+  signal: AbortSignal | undefined,
+): ReadableStream<StreamPart> {
+  const reader = source.getReader()
+  const { readable, writable } = new TransformStream<StreamPart, StreamPart>()
+  const writer = writable.getWriter()
+  const stop = (): void => void reader.cancel(signal?.reason).catch(() => {})
+  writer.closed.catch(stop)
+  signal?.addEventListener('abort', stop)
+  if (signal?.aborted) stop()
+
+  const streamedToolCalls = new Set<string>()
+  let hasOutput = false
+  let hasError = false
+  let lastWrite: Promise<void> | undefined
+  // A provider can also refuse a call with status 200 and an error event, such as when it is overloaded.
+  const end = (finish?: Finish): Promise<void> =>
+    hasError && !hasOutput && !finish?.usage?.outputTokens?.total ? call.release() : call.settle(finish)
+
+  const pump = async (): Promise<void> => {
+    try {
+      for (let next = await reader.read(); !next.done; next = await reader.read()) {
+        const part = next.value
+        let text = 'delta' in part ? part.delta : ''
+        if (part.type === 'tool-input-delta') streamedToolCalls.add(part.id)
+        if (part.type === 'tool-call' && !streamedToolCalls.has(part.toolCallId)) text = part.input
+        if (text) call.addOutput(text)
+        hasOutput ||= Boolean(text)
+        hasError ||= part.type === 'error'
+        // Settle first, so that the next step and `onFinish` see the true balance.
+        if (part.type === 'finish') await end(part)
+        lastWrite = writer.write(part).catch(() => {})
+      }
+      signal?.throwIfAborted()
+    } finally {
+      signal?.removeEventListener('abort', stop)
+      await end()
+      // Failing the stream would drop the parts that are billed but not read yet.
+      await lastWrite
+    }
+  }
+  pump()
+    .then(() => writer.close())
+    .catch((error: unknown) => writer.abort(error))
+  return readable
+}
