@@ -1,5 +1,6 @@
 // A typedoc plugin that arranges the API reference. docs/.vitepress/modules.json lists its modules by group.
-import { Comment, CommentTag, Converter, ReflectionKind } from 'typedoc'
+import { readFileSync } from 'node:fs'
+import { Comment, CommentTag, Converter, PageEvent, ReflectionKind } from 'typedoc'
 import groups from '../docs/.vitepress/modules.json' with { type: 'json' }
 import manifest from '../package.json' with { type: 'json' }
 
@@ -9,7 +10,10 @@ const modules = Object.entries(groups).flatMap(([group, summaries]) =>
     return { group, name, summary, source }
   }),
 )
-const CLIENT_GROUP = ['createBillingClient', 'BillingClient', 'BillingClientOptions', 'RetryOptions', 'WriteOptions']
+const MAIN_GROUP = 'Main exports'
+// What the reference's first page links to comes first on its module's page.
+const overview = readFileSync(new URL('../docs/.vitepress/reference.md', import.meta.url), 'utf8')
+const mainExports = [...overview.matchAll(/\{@link (\S+)/g)].map(([, target]) => target)
 
 export function load(app) {
   app.on('bootstrapEnd', () => {
@@ -17,7 +21,7 @@ export function load(app) {
       'entryPoints',
       modules.map(({ source }) => source),
     )
-    app.options.setValue('groupOrder', [...Object.keys(groups), 'Client', 'Functions', 'Classes', '*', 'Errors'])
+    app.options.setValue('groupOrder', [...Object.keys(groups), MAIN_GROUP, 'Functions', 'Classes', '*', 'Errors'])
   })
   app.converter.on(Converter.EVENT_RESOLVE_BEGIN, ({ project }) => {
     removeDeprecated(project)
@@ -31,6 +35,18 @@ export function load(app) {
   })
   // A negative priority runs this after typedoc has built and sorted the groups.
   app.converter.on(Converter.EVENT_RESOLVE_END, ({ project }) => sortGroups(project), -1000)
+  app.renderer.on(PageEvent.END, (page) => {
+    if (page.model.isProject()) page.contents = foldOtherModules(page.contents)
+  })
+}
+
+function foldOtherModules(markdown) {
+  const start = markdown.indexOf(`\n## ${Object.keys(groups)[1]}\n`)
+  if (start < 0) throw new Error("The reference's first page has no heading for the second group of modules.")
+  // As headings, the folded groups would be links in the page's outline that lead nowhere.
+  const others = markdown.slice(start).replaceAll(/^## (.*)$/gm, '**$1**')
+  const opening = '<details class="details custom-block"><summary>All other modules</summary>'
+  return `${markdown.slice(0, start)}\n${opening}\n${others}\n</details>\n`
 }
 
 /** The reference shows one name for each thing. Editors lead from an old name to the new one. */
@@ -43,10 +59,11 @@ function removeDeprecated(project) {
 }
 
 function sortGroups(project) {
-  const order = [...modules.map(({ name }) => name), ...CLIENT_GROUP]
-  const clientGroup = project.getChildByName('billonce').groups.find(({ title }) => title === 'Client')
-  for (const { children } of [...project.groups, clientGroup]) {
-    children.sort((a, b) => order.indexOf(a.name) - order.indexOf(b.name))
+  const order = modules.map(({ name }) => name)
+  for (const { children } of project.groups) children.sort((a, b) => order.indexOf(a.name) - order.indexOf(b.name))
+  for (const module of project.children) {
+    const getRank = ({ name }) => mainExports.indexOf(`${module.name}!${name}`)
+    module.groups?.find(({ title }) => title === MAIN_GROUP)?.children.sort((a, b) => getRank(a) - getRank(b))
   }
 }
 
@@ -58,7 +75,7 @@ function arrangeModule(module) {
   addTag(module, '@group', group)
   module.comment.summary.unshift({ kind: 'text', text: `${summary}\n\n` })
   for (const member of module.children ?? []) {
-    if (CLIENT_GROUP.includes(member.name)) addTag(member, '@group', 'Client')
+    if (mainExports.includes(`${name}!${member.name}`)) addTag(member, '@group', MAIN_GROUP)
     if (member.kindOf(ReflectionKind.Class) && member.name.endsWith('Error')) addTag(member, '@group', 'Errors')
   }
 }

@@ -8,8 +8,9 @@ import modules from './modules.json' with { type: 'json' }
 
 const root = fileURLToPath(new URL('../../', import.meta.url))
 
-const reference = Object.entries(modules).map(([group, summaries]) => ({
+const reference = Object.entries(modules).map(([group, summaries], index) => ({
   text: group,
+  collapsed: index > 0,
   items: Object.keys(summaries).map((name) => ({ text: name, link: `/api/${name}` })),
 }))
 
@@ -50,10 +51,10 @@ export default defineConfig({
     // Voice control needs the link's label to be its text.
     notFound: { linkText: 'Go to the overview', linkLabel: 'Go to the overview' },
     nav: [
+      { text: 'Client', link: '/client' },
       { text: 'Stripe', link: '/stripe' },
-      { text: 'Usage', link: '/usage' },
       { text: 'Credits', link: '/credits' },
-      { text: 'Mobile', link: '/offline' },
+      { text: 'Limits', link: '/limits' },
       { text: 'Reference', link: '/api/' },
     ],
     sidebar: [
@@ -61,20 +62,59 @@ export default defineConfig({
         text: 'Start',
         items: [
           { text: 'Overview and install', link: '/index' },
-          { text: 'A checkout in five minutes', link: '/start-checkout' },
-          { text: 'A worker in five minutes', link: '/start-worker' },
-          { text: 'Your first test in five minutes', link: '/start-test' },
-          { text: 'Moving to billonce', link: '/moving' },
-          { text: 'Examples', link: '/examples/README' },
+          { text: 'The client', link: '/client' },
+          { text: 'Operation IDs', link: '/operation-ids' },
+          { text: 'Failures and retries', link: '/failures' },
         ],
       },
       {
-        text: 'Stripe',
+        text: 'Guides',
         items: [
+          { text: 'A usage worker', link: '/usage' },
+          { text: 'Offline and mobile apps', link: '/offline' },
           { text: 'Card payments', link: '/stripe' },
-          { text: 'The payment page: React, Svelte, Vue', link: '/checkout-page' },
           { text: 'Stripe Checkout', link: '/stripe-checkout' },
           { text: 'Subscriptions', link: '/subscriptions' },
+          { text: 'Credits', link: '/credits' },
+        ],
+      },
+      {
+        text: 'Tutorials',
+        collapsed: true,
+        items: [
+          { text: 'A worker in five minutes', link: '/start-worker' },
+          { text: 'A checkout in five minutes', link: '/start-checkout' },
+          { text: 'Your first test in five minutes', link: '/start-test' },
+          { text: 'Examples', link: '/examples/README' },
+          { text: 'Moving to billonce', link: '/moving' },
+        ],
+      },
+      {
+        text: 'More on the client',
+        collapsed: true,
+        items: [
+          { text: 'Journals', link: '/journals' },
+          { text: 'Your own billing API', link: '/your-own-api' },
+          { text: 'Testing', link: '/testing' },
+          { text: 'Official SDKs', link: '/sdks' },
+          { text: 'Glossary and errors', link: '/glossary' },
+        ],
+      },
+      {
+        text: 'More on usage',
+        collapsed: true,
+        items: [
+          { text: 'Counters and batches', link: '/high-volume' },
+          { text: 'Usage providers', link: '/usage-providers' },
+          { text: 'BuildBase', link: '/buildbase' },
+          { text: 'Many tenants', link: '/tenants' },
+        ],
+      },
+      {
+        text: 'More on Stripe',
+        collapsed: true,
+        items: [
+          { text: 'The payment page: React, Svelte, Vue', link: '/checkout-page' },
           { text: 'Saved cards', link: '/saved-cards' },
           { text: 'Refunds and disputes', link: '/refunds' },
           { text: 'Next.js', link: '/nextjs' },
@@ -83,40 +123,18 @@ export default defineConfig({
         ],
       },
       {
-        text: 'Usage and credits',
-        items: [
-          { text: 'A usage worker', link: '/usage' },
-          { text: 'Credits', link: '/credits' },
-          { text: 'Offline and mobile apps', link: '/offline' },
-          { text: 'Counters and batches', link: '/high-volume' },
-          { text: 'Usage providers', link: '/usage-providers' },
-          { text: 'BuildBase', link: '/buildbase' },
-          { text: 'Many tenants', link: '/tenants' },
-        ],
-      },
-      {
         text: 'Backend',
+        collapsed: true,
         items: [
           { text: 'PostgreSQL', link: '/postgres' },
           { text: 'ORMs: Drizzle, Prisma, Kysely', link: '/orms' },
           { text: 'Serverless', link: '/serverless' },
           { text: 'Webhooks and idempotent endpoints', link: '/webhooks' },
-          { text: 'Official SDKs', link: '/sdks' },
-        ],
-      },
-      {
-        text: 'Basics',
-        items: [
-          { text: 'The client', link: '/client' },
-          { text: 'Operation IDs', link: '/operation-ids' },
-          { text: 'Journals', link: '/journals' },
-          { text: 'Your own billing API', link: '/your-own-api' },
-          { text: 'Testing', link: '/testing' },
-          { text: 'Glossary and errors', link: '/glossary' },
         ],
       },
       {
         text: 'In production',
+        collapsed: true,
         items: [
           { text: 'Going live', link: '/going-live' },
           { text: 'Alerts and the command line', link: '/alerts' },
@@ -127,9 +145,9 @@ export default defineConfig({
       },
       {
         text: 'Background',
+        collapsed: true,
         items: [
           { text: 'How it works', link: '/how-it-works' },
-          { text: 'Failures', link: '/failures' },
           { text: 'Providers', link: '/providers' },
           { text: 'Comparison', link: '/comparison' },
           { text: 'Runtimes, costs and versions', link: '/runtimes' },

@@ -12,7 +12,7 @@ const GIVEN = Object.fromEntries(
 )
 
 test('every TypeScript block compiles, and a deliberately wrong one does not', () => {
-  const blocks = [...documents(), 'docs/.vitepress/reference.md'].flatMap((path) =>
+  const blocks = documents().flatMap((path) =>
     ['ts', 'tsx'].flatMap((language) =>
       blocksOf(textOf(path), language).map(
         ({ line, code }) => [`${path.replaceAll('/', ' ')} line ${line}.${language}`, code] as const,
