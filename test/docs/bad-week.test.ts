@@ -102,10 +102,27 @@ test.each([
 
 // The README's block records a visit of its own on every launch.
 test.each([
-  ['README.md', 'visitId', 72],
+  ['README.md', 'visit.id', 72],
   ['docs/offline.md', 'session.refresh', 48],
 ])('the mobile app of %s bills every write, on a server that keeps keys for 30 days', async (path, marker, count) => {
   vi.stubGlobal('location', new URL('https://app.example.com'))
   const result = await runWeek(path, marker, 'billing', PHONE_WEEK, 30 * DAY_MS)
   expect(result).toEqual({ accepted: count, billed: count, duplicates: 0, alerts: [] })
+})
+
+// The table in docs/client.md.
+test.each([
+  ['shared', 1],
+  ['local', 2],
+] as const)('with %s IDs, a late rerun on a lost journal leaves %i effects', async (operationIds, count) => {
+  const api = testing.createFakeApi()
+  const options = { baseUrl: 'https://api.example.com', scope: 'shop/live', operationIds, fetch: api.fetch }
+  const usage = { meter: 'm', quantity: 1, occurredAt: new Date() }
+  for (const _ of [1, 2]) {
+    const billing = billonce.createBillingClient({ ...options, journal: billonce.memoryJournal() })
+    await settled(billing.recordUsage(usage, { operationId: 'job-7' }))
+    await settled(billing.close())
+    await pass(2 * DAY_MS)
+  }
+  expect(api.ledger.effects).toHaveLength(count)
 })

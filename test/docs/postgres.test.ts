@@ -46,6 +46,6 @@ test("the README's credits pay for finished work once, and not for failed work",
   await expect(run(() => Promise.reject(new Error('The model is down.')))).rejects.toThrow('down')
   expect(await credits.balance('user-7')).toMatchObject({ available: 100, held: 0 })
   await run(() => ({ cost: 5 }))
-  await expect(run(() => ({ cost: 5 }))).rejects.toThrow('settled')
+  await run(() => expect.fail('A rerun must not repeat the work.'))
   expect(await credits.balance('user-7')).toMatchObject({ available: 95, held: 0 })
 }, 60_000)

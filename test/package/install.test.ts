@@ -68,8 +68,8 @@ function runReadmePrograms(shop: string): void {
     globalThis.fetch = api.fetch
     process.on('exit', () => console.log('billed:', api.ledger.effects.length))\n`
   writeFileSync(join(shop, 'charge.mjs'), fake + program)
-  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('ch_000001\nbilled: 1\n')
-  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('ch_000001\nbilled: 0\n')
+  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('billed: 3\n')
+  expect(run(process.execPath, ['charge.mjs'], shop)).toBe('billed: 0\n')
   writeFileSync(join(shop, 'mobile.mjs'), `${fake}${mobile}\nawait billing.resume()`)
   expect(run(process.execPath, ['mobile.mjs'], shop)).toBe('billed: 1\n')
 
