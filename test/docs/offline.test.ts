@@ -38,11 +38,12 @@ interface Tab {
 function setUpPhone(server: typeof fetch) {
   const journal = billonce.memoryJournal()
   const told: string[] = []
+  const redrawn = new Set<string>()
   const network = { fetch: server }
   const session = { scope: 'user_7/live', token: 'first', refresh: () => void (session.token = 'fresh') }
   const open = async (): Promise<Tab> => {
     const { kill, createBillingClient } = createKillable(journal, (url, init) => network.fetch(url, init))
-    let labels = new Map<string, string>()
+    const labels = new Map<string, string>()
     let show = (): Promise<unknown> => Promise.resolve()
     const scope = {
       ...billonce,
@@ -51,7 +52,7 @@ function setUpPhone(server: typeof fetch) {
       listEntries,
       session,
       document: { addEventListener: (_type: string, listener: typeof show) => (show = listener) },
-      showTrips: (shown: typeof labels) => (labels = shown),
+      showTrip: (id: string, label: string) => (redrawn.add(id), labels.set(id, label)),
       // The app has to launch even if the report fails.
       notifyTeam: (message: string) => (told.push(message), Promise.reject(new TypeError('Failed to fetch'))),
       console: { error() {} },
@@ -60,7 +61,7 @@ function setUpPhone(server: typeof fetch) {
     const app = await runBlock<Tab>(PAGE, markers, scope, '{ billing, startTrip, endTrip }')
     return { ...app, kill, show, screen: () => [...labels.values()] }
   }
-  return { told, network, open }
+  return { told, redrawn, network, open }
 }
 
 describe('in virtual time', () => {
@@ -70,7 +71,7 @@ describe('in virtual time', () => {
     vi.stubGlobal('location', new URL('https://app.example.com')).stubGlobal('navigator', { onLine: true })
     const api = createFakeApi({ keyRetentionMs: 30 * DAY_MS })
     const billed = () => api.ledger.effects.map(({ params }) => Number(params['quantity'])).toSorted((a, b) => a - b)
-    const { told, network, open } = setUpPhone(api.fetch)
+    const { told, redrawn, network, open } = setUpPhone(api.fetch)
     const drive = async (tab: Tab, km: number): Promise<void> => {
       await settled(tab.endTrip(tab.startTrip(), km))
       await pass(MINUTE_MS)
@@ -122,7 +123,9 @@ describe('in virtual time', () => {
 
     // The server does not know the meter.
     network.fetch = () => Promise.resolve(Response.json({ error: { code: 'invalid_usage' } }, { status: 402 }))
+    redrawn.clear()
     await drive(tab, 7.125)
+    expect(redrawn.size).toBe(1)
     expect(tab.screen().at(-1)).toBe('Not accepted')
     await settled(tab.billing.close())
     await settled((await settled(open())).billing.close())

@@ -108,7 +108,10 @@ test('Vercel: the cron route needs its secret, runs the inbox, and reports a rej
   const database = await newDatabase()
   const folder = writeProject({
     'lib/billing.js': vercelClient.replace('@vercel/functions', './host.js'),
-    'lib/host.js': 'export const promises = []; export const waitUntil = (promise) => void promises.push(promise)',
+    'lib/host.js': `
+      export const promises = []
+      export const waitUntil = (promise) => void promises.push(promise)
+      export const attachDatabasePool = (pool) => void pool.on('release', () => {})`,
     'lib/team.js': 'export const told = []; export const notifyTeam = (message) => void told.push(message)',
     'app/api/resume/route.js': vercelRoute,
     'index.js': ['lib/billing', 'lib/host', 'lib/team', 'app/api/resume/route']
