@@ -3,6 +3,7 @@
  * failed writes, prune old data and report health. They are a separate entry point, so that browser bundles stay small.
  */
 import { getRefundFacts } from '../backend/stripe/refund/state.ts'
+import { isRenewalEntry } from '../backend/stripe/renewals/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import {
   applyEvidence,
@@ -238,7 +239,7 @@ export async function reconcile(
     { journal, receiver },
     {
       lookUp: async (entry) => {
-        if (getRefundFacts(entry)) return { found: 'unclear' }
+        if (getRefundFacts(entry) || isRenewalEntry(entry)) return { found: 'unclear' }
         return await (lookUp ? runUserLookUp(billing, entry, lookUp) : receiver.lookUp(entry))
       },
       concurrency: settings.concurrency,

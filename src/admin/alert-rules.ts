@@ -1,6 +1,7 @@
 /** Decides whether an entry needs manual action. alerts.ts applies these rules to a whole journal. */
 import { decodeRevision, findPaid, FREE_PAYMENT_ID, isOrderEntry } from '../backend/stripe/order/state.ts'
 import { decodeRefund, isCallbackDue, isRefundEntry } from '../backend/stripe/refund/state.ts'
+import { isRenewalEntry, listRenewalProblems } from '../backend/stripe/renewals/state.ts'
 import { isDeliverable, isInDoubt, isWindowOver } from '../core/model/entry.ts'
 import type { Acknowledgment, Contradiction, JournalEntry } from '../core/model/entry.ts'
 import { DAY_MS } from '../core/model/time.ts'
@@ -17,8 +18,9 @@ import { DAY_MS } from '../core/model/time.ts'
  *   the first payment of a subscription failed, and the subscription, whose ID is in `detail`, is still active.
  * - `expired`: it was canceled, because it could not be sent in time.
  * - `refund-failed`: the customer did not get a refund.
- * - `undelivered`: a write, a payment attempt, a refund or an expired Checkout Session still has no result.
- * - `callback-due`: `onPaid`, `onFailed`, `onExpired`, `onRefundFailed` or `onReversed` has not succeeded.
+ * - `undelivered`: a write, a payment attempt, a refund or an expired Checkout Session still has no result. Or a
+ *   subscription, an invoice or Stripe's list of events could not be read.
+ * - `callback-due`: a callback of `stripePayments`, such as `onPaid`, or its `grants` has not succeeded.
  * - `still-processing`: the provider accepted it three weeks ago, and no result was recorded.
  */
 export type EntryAlertReason =
@@ -176,8 +178,8 @@ export function isSeenRejection(entry: JournalEntry, revisions: readonly Journal
  * other ways, and a pruned entry has lost its attempts, so it is `false` for those.
  */
 export function isNeverSent(entry: JournalEntry): boolean {
-  if (isOrderEntry(entry) || isRefundEntry(entry) || (entry.request.body === null && entry.attemptsBegun > 0))
-    return false
+  if (isOrderEntry(entry) || isRefundEntry(entry) || isRenewalEntry(entry)) return false
+  if (entry.request.body === null && entry.attemptsBegun > 0) return false
   return entry.droppedInDoubt === 0 && entry.attempts.every(({ result }) => result === 'not-sent')
 }
 
@@ -189,6 +191,7 @@ function isReplaced(entry: JournalEntry, revisions: readonly JournalEntry[]): bo
 /** Lists the problems of an entry, however young they are, and whether or not they are acknowledged. */
 export function listProblems(entry: JournalEntry, revisions: readonly JournalEntry[]): readonly Problem[] {
   const { contradiction, namedAtMs } = entry
+  if (isRenewalEntry(entry)) return listRenewalProblems(entry)
   if (contradiction) return listContradictions(entry, contradiction)
   if (entry.state === 'unknown') return [{ reason: 'unknown', detail: entry.reason, sinceMs: namedAtMs }]
   if (entry.state === 'succeeded') return listSecondPayments(entry, revisions)

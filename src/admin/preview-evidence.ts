@@ -1,5 +1,6 @@
 /** Tells what evidence would do to an entry, for a dry run. */
 import { getRefundFacts } from '../backend/stripe/refund/state.ts'
+import { isRenewalEntry } from '../backend/stripe/renewals/state.ts'
 import type { WriteContext } from '../core/client/internals.ts'
 import { describeOperation, EvidenceRefusedError, throwInvalid } from '../core/errors.ts'
 import { toEntryGlimpse } from '../core/model/entry.ts'
@@ -8,8 +9,10 @@ import type { Evidence, EvidenceSource } from '../core/model/evidence.ts'
 import { judgeEvidence } from '../core/model/judgement.ts'
 import { advance } from '../core/model/transitions.ts'
 
-/** @throws {InvalidInputError} the entry is a refund, and takes no such evidence */
+/** @throws {InvalidInputError} the entry is a refund or belongs to a renewal, and takes no such evidence */
 export function assertTakesEvidence(entry: JournalEntry, evidence: EvidenceSource | undefined): void {
+  if (isRenewalEntry(entry))
+    throwInvalid('evidence', 'does not apply to this entry, which only Stripe decides. Run payments.resume()')
   const refund = getRefundFacts(entry)
   if (refund && ('code' in refund || evidence?.source !== 'decision'))
     throwInvalid(

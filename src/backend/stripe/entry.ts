@@ -14,7 +14,7 @@ export const MAX_METADATA_KEYS = 50
 export const ORDER_KIND = 'stripe-payment'
 /** The endpoint of the entries of refunds and disputes. */
 export const REFUNDS_ENDPOINT = 'stripe-refunds'
-/** The endpoint and kind of the entry that records a scope's callbacks. That entry is never sent as a request. */
+/** The endpoint and kind of the entries in records.ts. They are never sent as requests. */
 export const REGISTRY_ENDPOINT = 'stripe-callbacks'
 
 export function isSessionId(id: string): boolean {

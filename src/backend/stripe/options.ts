@@ -6,6 +6,7 @@ import type { OrmAdapter, TransactionOr } from '../postgres/orm-transaction.ts'
 import type { NewPayment, PaidSession } from './answer.ts'
 import type { Order } from './order/input.ts'
 import type { Reversal } from './refund/answer.ts'
+import type { GrantsOptions, PaidInvoice, SubscriptionState } from './renewals/types.ts'
 
 /** The last argument of the callbacks: your ORM's transaction, or else the journal's client. */
 type Db<Tx> = TransactionOr<Tx, PostgresClient | undefined>
@@ -72,7 +73,7 @@ export interface StripePaymentsOptions<Tx = unknown> {
    * is your ORM's transaction. With other journals `db` is `undefined`, and `onPaid` may be called twice after a crash.
    *
    * Once any process of the scope has had this callback, a process without it leaves the call to the others. The same
-   * holds for `onFailed`, `onExpired` and `onRefundFailed`. To retire a callback, pass an empty function.
+   * holds for the other callbacks. To retire a callback, pass an empty function.
    */
   readonly onPaid?: ((operationId: string, payment: NewPayment, db: Db<Tx>) => unknown) | undefined
   /**
@@ -103,6 +104,34 @@ export interface StripePaymentsOptions<Tx = unknown> {
    * `db` is the same as for `onPaid`.
    */
   readonly onReversed?: ((operationId: string, reversal: Reversal, db: Db<Tx>) => unknown) | undefined
+  /**
+   * With `'all'`, `onReversed` also gets your own refunds, and the refunds and disputes of subscriptions' invoices. It
+   * then runs after the callbacks of the payment, and needs no webhooks. For a renewal, its ID is the invoice's.
+   *
+   * @default only the reversals of orders that `refund()` did not make
+   */
+  readonly reversals?: 'all' | undefined
+  /**
+   * Called with a subscription's current state whenever that has changed, and retried until it succeeds. It may skip a
+   * state, but never goes back to an older one. `db` is the same as for `onPaid`.
+   *
+   * `start()` and `resume()` look for changes once an hour. The webhooks `customer.subscription.*` and `invoice.paid`
+   * make it faster. `restore` delivers the subscribers that you had before.
+   */
+  readonly onSubscription?: ((subscription: SubscriptionState, db: Db<Tx>) => unknown) | undefined
+  /**
+   * Called once for each paid invoice of a subscription, the first included, and retried until it succeeds. Invoices can
+   * arrive in any order. Without the webhook `invoice.paid`, it takes up to an hour. `db` is the same as for `onPaid`.
+   */
+  readonly onInvoicePaid?: ((invoice: PaidInvoice, db: Db<Tx>) => unknown) | undefined
+  /**
+   * Grants credits for paid packs and plans, and revokes them for unused time, refunds and disputes. It needs a
+   * `postgresJournal` in the ledger's database. A pack is granted in the transaction of `onPaid`, so if you have both,
+   * give both to every process that has either.
+   *
+   * @default none
+   */
+  readonly grants?: GrantsOptions<TransactionOr<Tx, PostgresClient>> | undefined
   /**
    * Called with rejected requests, failed callbacks, and anything else that needs a person.
    *
@@ -150,16 +179,20 @@ export const OPTION_NAMES: readonly (keyof StripePaymentsOptions)[] = [
   'baseUrl',
   'checkout',
   'fetch',
+  'grants',
   'journal',
   'onError',
   'onExpired',
   'onFailed',
+  'onInvoicePaid',
   'onPaid',
   'onRefundFailed',
   'onReversed',
+  'onSubscription',
   'order',
   'ormAdapter',
   'returnUrl',
+  'reversals',
   'scope',
   'secretKey',
   'waitUntil',

@@ -17,7 +17,9 @@ import { readSigningSecrets } from '../signature.ts'
 import { SecretKeyError, StripeApi } from './api/api.ts'
 import { Background } from './background/background.ts'
 import { CallbackRunner } from './callbacks/runner.ts'
-import type { Callbacks, ReportError } from './callbacks/runner.ts'
+import type { ReportError } from './callbacks/runner.ts'
+import { PaymentCallbacks } from './callbacks/due.ts'
+import type { Callbacks } from './callbacks/due.ts'
 import { handleWithCors, readAllowedOrigins } from './http/cors.ts'
 import { PaymentEvents } from './events.ts'
 import { OPTION_NAMES } from './options.ts'
@@ -31,6 +33,10 @@ import { Orders } from './order/orders.ts'
 import type { CancelOrderOptions, FindOrderOptions, StartOptions, StripePayments } from './payments.ts'
 import { readOrderHints } from './refund/params.ts'
 import { Refunds } from './refund/refunds.ts'
+import { readRenewalSettings, RenewalCallbacks } from './renewals/callbacks.ts'
+import type { RenewalOptions } from './renewals/callbacks.ts'
+import { Renewals } from './renewals/renewals.ts'
+import { RenewalStore } from './renewals/store.ts'
 import { handleRequest } from './http/routes.ts'
 import { createForHost } from './http/serverless.ts'
 import { findNextOrderId } from './order-ids.ts'
@@ -70,6 +76,7 @@ export type {
 } from './payments.ts'
 export type { Refund, RefundAnswer, Reversal } from './refund/answer.ts'
 export type { RefundParams } from './refund/params.ts'
+export type { Buyer, GrantsOptions, PaidInvoice, SubscriptionState } from './renewals/types.ts'
 export { describeAnswer, describeCheckout } from './describe-answer.ts'
 export type { AnswerDescription } from './describe-answer.ts'
 export type { FulfilledOrderOptions, NextOrderOptions } from './order-ids.ts'
@@ -151,6 +158,7 @@ function createPayments<Tx>(
   const canJoin = options.journal?.within !== undefined && options.journal.transaction !== undefined
   mustBe(!ormAdapter || canJoin, 'journal', "a postgresJournal in your ORM's database if you pass ormAdapter")
   const allowedOrigins = readAllowedOrigins(options.allowedOrigins)
+  const settings = readRenewalSettings(options as RenewalOptions, isBuilding)
   const client = createBillingClient({
     baseUrl: options.baseUrl ?? 'https://api.stripe.com',
     endpoint: ORDERS_ENDPOINT,
@@ -178,11 +186,19 @@ function createPayments<Tx>(
   }
   const callbacks = { ...(options as Callbacks), onError }
   const stripe = new StripeApi({ receiver, secretKey, returnUrl, events })
-  const runner = new CallbackRunner(journal, callbacks, onError, events, keepAlive, ormAdapter)
+  const renewal = settings && { settings, store: new RenewalStore(journal) }
+  const base = new PaymentCallbacks(journal, stripe, callbacks)
+  const source = renewal ? new RenewalCallbacks(base, renewal.store, stripe, renewal.settings) : base
+  const runner = new CallbackRunner(journal, source, onError, events, keepAlive, ormAdapter)
   const orders = new Orders({ journal, stripe, callbacks: runner, onError, hasCheckout }, events)
   const refunds = new Refunds(journal, stripe, orders, runner, callbacks)
+  const renewals = renewal && new Renewals({ ...renewal, stripe, orders, refunds, callbacks: runner, onError })
+  if (renewals) {
+    orders.onSignedUp = (session, account) => renewals.handleSignUp(session, account)
+    refunds.onMade = (id, account) => renewals.refreshEarly('refund', id, account)
+  }
   const background = new Background(
-    { journal, stripe, orders, refunds, callbacks: runner, onError, keepAlive },
+    { journal, stripe, orders, refunds, renewals, callbacks: runner, onError, keepAlive },
     { ...callbacks, hasCheckout, isBuilding },
   )
   /** Only `onError` gets Stripe's message, because a caller may pass an error on to a page. */
@@ -199,6 +215,7 @@ function createPayments<Tx>(
       handleRequest(request, {
         orders,
         refunds,
+        renewals,
         stripe,
         returnUrl,
         webhookSecrets,

@@ -1,6 +1,8 @@
 /** Says what an alert means, and which step ends it. Each command is on an indented line of its own. */
 import type { Alert, EntryAlert, RetryObstacle } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
+import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
+import { formatIsoTime } from '../output/format.ts'
 
 /** What each kind of alert means, and what to do outside billonce. The most urgent comes first. */
 export const ALERT_NEXT_STEPS: Readonly<Record<Alert['reason'], string>> = {
@@ -80,6 +82,10 @@ export function describeStep(alert: Alert, target: StepTarget): string {
         ? `${meaning} payments.resume() records the result. If you have returned the money in another way:${acknowledge}`
         : `${meaning} Then record the result:${listEvidenceCommands(ref)}`
     case 'undelivered':
+      if (alert.detail === 'lost-events')
+        return `Stripe has dropped events before they were read. In your backend, call payments.restore({ since: '${formatIsoTime(alert.sinceMs)}' }).`
+      if (isRenewalEntry(alert))
+        return `Renewals or refunds could not be read from Stripe. Check that your backend runs payments.start() or payments.resume(), and fix the error that onError reports. If you no longer need them:${acknowledge}`
       if (isOrder) return `${meaning} ${closeOrder}`
       if (isSdkWrite(alert)) return `It has no result yet. ${ONLY_APPLICATION_SENDS}`
       return alert.kind === 'stripe-refund' ? meaning : `${meaning} To send it now:\n  billonce resume${place}`

@@ -2,15 +2,18 @@
 import { findEntryAlert, isNeverSent, isOrderEntry, isRefundEntry, listRetryObstacles } from 'billonce/admin'
 import { explainReceipt } from 'billonce/extend'
 import type { JournalEntry, PendingReason, SendingReason, UnknownReason } from 'billonce/extend'
+import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
 import { escapeControls, formatIsoTime, formatRelativeTime, quoteForShell } from '../output/format.ts'
 import { getShownState, readSdkDecline, readSdkProgress } from '../output/row.ts'
 import type { ShownState } from '../output/row.ts'
 import { describeCorrection, describeStep, isSdkWrite, ONLY_APPLICATION_SENDS, SIGNED } from './alert.ts'
 import { explainOrder } from './order.ts'
 import { explainRefund } from './refund.ts'
+import { explainRenewal } from './renewal.ts'
 
 /** Says whether the entry has taken effect. */
 export function explainState(entry: JournalEntry): string {
+  if (isRenewalEntry(entry)) return explainRenewal(entry)
   if (findUnexpectedPayment(entry)) return explainOrder(entry).meaning
   if (isRefundEntry(entry) && !entry.contradiction) return explainRefund(entry).meaning
   if (isSdkWrite(entry) && getShownState(entry) === 'canceled')
@@ -42,7 +45,7 @@ const MEANINGS: Readonly<Record<ShownState, string>> = {
 
 /** Says why the entry is in its state. */
 export function explainReason(entry: JournalEntry): string | undefined {
-  if (entry.contradiction || isOrderEntry(entry) || isRefundEntry(entry)) return undefined
+  if (entry.contradiction || isOrderEntry(entry) || isRefundEntry(entry) || isRenewalEntry(entry)) return undefined
   const cause = explainReceipt(entry)
   return cause ? `${describeReason(entry)} ${escapeControls(cause)}` : describeReason(entry)
 }
@@ -147,6 +150,7 @@ export function suggestNextStep(entry: JournalEntry, revisions: readonly Journal
   const step = alert && describeStep(alert, { ref, place: '', nextRevision: String(entry.revision + 1), isBulk: false })
   const urgentReasons = ['contradicted', 'paid-twice', 'payment-failed', 'refund-failed', 'still-processing']
   if (step && urgentReasons.includes(alert.reason)) return step
+  if (isRenewalEntry(entry)) return step ?? 'Nothing.'
   if (isRefundEntry(entry)) return explainRefund(entry).nextStep
   if (isOrderEntry(entry)) return explainOrder(entry).nextStep
   // Some providers report a decline with a 2xx status. Repeating the call with the same key would only replay that

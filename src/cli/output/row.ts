@@ -3,6 +3,7 @@ import { parseReceived, readAmounts } from 'billonce/admin'
 import type { Amounts, EntryState } from 'billonce/admin'
 import type { JournalEntry, JsonObject } from 'billonce/extend'
 import { adyenApi, dodoApi, paypalApi, squareApi } from 'billonce/fetch'
+import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
 
 /** The stored state, or `contradicted` while the entry has an unresolved contradiction. */
 export type ShownState = EntryState | 'contradicted'
@@ -80,7 +81,8 @@ function getShownReason(entry: JournalEntry): string | null {
     case 'unknown':
       return entry.reason
     case 'accepted':
-      return entry.progress
+      // A renewal waits for us, and never for the customer.
+      return isRenewalEntry(entry) ? 'processing' : entry.progress
     case 'rejected':
       return entry.rejection.code ?? entry.rejection.kind
     case 'canceled':

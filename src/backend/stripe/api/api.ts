@@ -297,7 +297,7 @@ export class StripeApi {
         path: `/${request.path}`
           .replace(/\?.*/s, '')
           .replace(
-            /(?<=\/(?:payment_intents|sessions|refunds|disputes|invoices|subscriptions)\/)(?!search$)[^/]+/,
+            /(?<=\/(?:payment_intents|sessions|refunds|disputes|invoices|subscriptions|prices)\/)(?!search$)[^/]+/,
             '*',
           ),
         status: typeof ended === 'object' && ended.kind === 'http' ? ended.status : undefined,

@@ -2,16 +2,17 @@
 import { assertKnownOptions, readMs } from '../../../core/client/option-readers.ts'
 import { mustBe } from '../../../core/errors.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'
-import type { Callbacks } from '../callbacks/runner.ts'
+import type { Callbacks } from '../callbacks/due.ts'
 import { parseCreatedAt } from '../order/input.ts'
 import { OrderChecker } from '../order/resume.ts'
 import type { PaymentsResumeSummary, RestoreOptions, StartOptions } from '../payments.ts'
 import { checkAccount } from '../refund/params.ts'
-import { LateFailureChecker, RefundChecker } from '../refund/resume.ts'
+import { RefundChecker } from '../refund/resume.ts'
 import { Restore } from './restore.ts'
 import type { RestoreContext, RestoreSettings } from './restore.ts'
 import { ResumeRun } from './resume.ts'
-import type { ResumeContext, ResumeSettings } from './resume.ts'
+import type { Checker, ResumeContext, ResumeSettings } from './resume.ts'
+import { EventSweep, LateFailureChecker, RenewalChecker } from './sweep.ts'
 
 /** An error names this many parts of an incomplete restore. A platform may have thousands of accounts. */
 const MAX_LISTED_GAPS = 5
@@ -33,12 +34,10 @@ export class Background {
   readonly #settings: Settings
 
   constructor(context: Omit<Context, 'checkers'>, settings: Settings) {
-    const { journal, orders, refunds, callbacks } = context
-    const checkers = [
-      new OrderChecker(journal, orders),
-      new RefundChecker(refunds.context, callbacks),
-      ...(settings.onRefundFailed ? [new LateFailureChecker(refunds)] : []),
-    ]
+    const { journal, orders, refunds, renewals, callbacks } = context
+    const checkers: Checker[] = [new OrderChecker(journal, orders), new RefundChecker(refunds.context, callbacks)]
+    if (renewals) checkers.push(new RenewalChecker(renewals), new EventSweep(renewals))
+    else if (settings.onRefundFailed) checkers.push(new LateFailureChecker(refunds))
     this.#context = { ...context, checkers }
     this.#settings = settings
   }
@@ -111,7 +110,7 @@ export class Background {
     const run = new ResumeRun(this.#context, { checks: 'all', backupAtMs: scope.isBackup ? sinceMs : undefined })
     const { isComplete } = await run.run()
     if (!isComplete || run.hasUnclear) gaps.push('Some open orders or refunds could not be checked at Stripe.')
-    if (gaps.length === 0) return
+    if (gaps.length === 0) return await this.#context.renewals?.context.store.noteRestored(sinceMs)
     const more = gaps.length > MAX_LISTED_GAPS ? [`${gaps.length - MAX_LISTED_GAPS} more lists are incomplete.`] : []
     const listed = [...gaps.slice(0, MAX_LISTED_GAPS), ...more].join(' ')
     throw new Error(`The restore is incomplete. ${listed} What was restored is kept. Call restore({ since }) again.`)

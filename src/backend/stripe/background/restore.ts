@@ -7,7 +7,7 @@
 import { JournalUnavailableError } from '../../../core/errors.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
 import type { JsonValue } from '../../../core/model/json.ts'
-import { MINUTE_MS } from '../../../core/model/time.ts'
+import { DAY_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import { createdBetween, SecretKeyError } from '../api/api.ts'
 import type { StripeApi } from '../api/api.ts'
 import type { ReportError } from '../callbacks/runner.ts'
@@ -24,6 +24,11 @@ import type { StripeReversal } from '../refund/parse.ts'
 import type { Refunds } from '../refund/refunds.ts'
 import { getString } from '../api/response.ts'
 import { parseSession } from '../api/session.ts'
+import { SUBSCRIPTIONS_PATH } from '../api/subscription.ts'
+import { getPaidAtMs, getTimeMs, INVOICES_PATH } from '../renewals/read.ts'
+import { isNeeded } from '../renewals/renewals.ts'
+import type { InScope, Renewals } from '../renewals/renewals.ts'
+import type { Ref } from '../renewals/state.ts'
 
 /** The objects of a page that get no clear response are tried again, until this many retries have restored none. */
 const MAX_RETRIES = 3
@@ -33,12 +38,15 @@ const MAX_KEPT_PAGES = 50
 const JOURNAL_PAGE_SIZE = 500
 /** A refund or dispute from just before the backup is not in it if its webhook came later. */
 const WEBHOOK_DELAY_MS = 10 * MINUTE_MS
+/** Invoices can be listed only by their creation, and one may stay open for months before it is paid. */
+const MAX_UNPAID_MS = 366 * DAY_MS
 
 export interface RestoreContext {
   readonly journal: Journal
   readonly stripe: StripeApi
   readonly orders: Orders
   readonly refunds: Refunds
+  readonly renewals: Renewals | undefined
   readonly onError: ReportError
 }
 
@@ -64,7 +72,8 @@ interface Item {
 
 interface List {
   readonly path: string
-  readonly type?: string
+  /** Adds to the filter by creation time, or replaces it. */
+  readonly query?: Parameters<StripeApi['list']>[2]
   /** A restricted key or a user's fake may lack this list, because payments work without it. */
   readonly isOptional?: true
   /** @returns `skip` if the object needs no entry, and `undefined` if it is unreadable */
@@ -90,8 +99,9 @@ export class Restore {
     const required = new Set([...(hasKnownAccounts ? [undefined] : []), ...accounts])
     const known = hasKnownAccounts ? await scanJournal(journal) : { accounts: [], hasSessions, givenUp: [] }
     const all = new Set([...required, ...known.accounts])
+    const inScope = (await this.#context.renewals?.listInScope()) ?? new Set()
     for (const account of all) {
-      for (const list of this.#chooseLists(account, hasSessions || known.hasSessions)) {
+      for (const list of this.#chooseLists(account, hasSessions || known.hasSessions, inScope)) {
         const part = describeList(list, account)
         try {
           let unclear = 0
@@ -131,9 +141,9 @@ export class Restore {
     return [...this.#gaps]
   }
 
-  #chooseLists(account: string | undefined, hasSessions: boolean): List[] {
-    const { stripe, orders, refunds } = this.#context
-    const { hasRefunds, hasReversals } = this.#settings
+  #chooseLists(account: string | undefined, hasSessions: boolean, inScope: InScope): List[] {
+    const { stripe, orders, refunds, renewals } = this.#context
+    const { sinceMs, hasRefunds, hasReversals } = this.#settings
     // The ID of each order's only session, or `null` if it has several. Such a session needs no search, which would take
     // three requests for every abandoned cart. A list is read to its end before its first item is replayed.
     const onlySessions = new Map<string, string | null>()
@@ -168,23 +178,43 @@ export class Restore {
         },
       }
     }
+    const renew = async (type: Ref['type'], id: string): Promise<boolean> =>
+      !isNeeded(type, inScope) || (await renewals?.refresh({ type, id, account }, inScope)) !== 'unclear'
+    const toRenewal = (type: Ref['type'], json: JsonValue, atMs: number): Item | 'skip' =>
+      // Stripe's times have whole seconds.
+      atMs + 1000 <= sinceMs
+        ? 'skip'
+        : { group: getString(json, 'customer'), replay: () => renew(type, getString(json, 'id')) }
     const toReversal = (reversal: StripeReversal | undefined): Item | undefined =>
       reversal && {
         group: reversal.paymentId,
-        replay: async () => (await refunds.refresh(reversal, account, hasReversals)) !== 'unclear',
+        replay: async () =>
+          (await renew(reversal.kind, reversal.id)) &&
+          (await refunds.refresh(reversal, account, hasReversals)) !== 'unclear',
       }
     const reversals = { isOptional: true, toItem: (json: JsonValue) => toReversal(parseReversal(json)) } as const
-    // PaymentIntents come first, because a session's is created when the customer pays. So their order is that of the
-    // payments, and `onPaid` runs before the callback of a refund or dispute.
+    // Subscriptions come first, so that `onSubscription` can store a lost customer ID before `grants` needs it.
+    // PaymentIntents come before sessions, because a session's is created when the customer pays. So their order is that
+    // of the payments, and `onPaid` runs before the callback of a refund or dispute.
     const lists: (List | false)[] = [
+      isNeeded('subscription', inScope) && {
+        path: SUBSCRIPTIONS_PATH,
+        query: { status: 'all', 'created[gte]': undefined },
+        toItem: (json) => toRenewal('subscription', json, getTimeMs(json, 'ended_at') ?? Infinity),
+      },
       { path: INTENTS_PATH, toItem: (json) => toPayment(parseIntent(json)) },
       hasSessions && { path: SESSIONS_PATH, toItem: (json) => toPayment(parseSession(json)) },
-      hasRefunds && { path: 'v1/refunds', ...reversals },
-      hasReversals && { path: 'v1/disputes', ...reversals },
+      isNeeded('invoice', inScope) && {
+        path: INVOICES_PATH,
+        query: { status: 'paid', ...createdBetween(sinceMs - MAX_UNPAID_MS) },
+        toItem: (json) => toRenewal('invoice', json, getPaidAtMs(json) ?? -Infinity),
+      },
+      (hasRefunds || isNeeded('refund', inScope)) && { path: 'v1/refunds', ...reversals },
+      (hasReversals || isNeeded('dispute', inScope)) && { path: 'v1/disputes', ...reversals },
       // A refund that the backup has as succeeded may have failed since.
       hasRefunds && {
         path: 'v1/events',
-        type: 'refund.failed',
+        query: { type: 'refund.failed' },
         isOptional: true,
         toItem: (json) => toReversal(parseRefundEvent(json)),
       },
@@ -212,11 +242,11 @@ export class Restore {
     after: string | undefined,
   ): Promise<{ items: Item[]; next?: string | undefined }> {
     const { journal, stripe } = this.#context
-    const { path, type, isOptional, toItem } = list
+    const { path, isOptional, toItem } = list
     const addGap = (why: string): void => void this.#gaps.add(`${describeList(list, account)}: ${why}.`)
     const query = {
       ...createdBetween(this.#settings.sinceMs - (isOptional ? WEBHOOK_DELAY_MS : 0)),
-      type,
+      ...list.query,
       starting_after: after,
     }
     const pass = await repeatUntilClear(journal, async () => {

@@ -2,11 +2,10 @@
  * Records which callbacks the processes of a scope have. Without the record, a support script that has no `onPaid`
  * would mark a payment as done, and the merchant's `onPaid` would never run for that payment.
  */
-import { Journal } from '../../../core/journal/journal.ts'
-import { getEntryBase } from '../../../core/model/entry.ts'
+import type { Journal } from '../../../core/journal/journal.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
-import { readOperationId } from '../../../core/model/key.ts'
-import { createEntry, REGISTRY_ENDPOINT } from '../entry.ts'
+import { REGISTRY_ENDPOINT } from '../entry.ts'
+import { encodeRecord, loadRecord, openEndpoint, trySave } from '../records.ts'
 
 export class CallbackRegistry {
   readonly #journal: Journal
@@ -16,8 +15,7 @@ export class CallbackRegistry {
 
   /** @param own the names of this process's callbacks */
   constructor(journal: Journal, own: readonly string[]) {
-    const place = { ...journal.place, endpoint: REGISTRY_ENDPOINT }
-    this.#journal = new Journal(journal.store, journal.events, { ...journal.settings, place })
+    this.#journal = openEndpoint(journal, REGISTRY_ENDPOINT)
     this.#own = own
   }
 
@@ -28,15 +26,7 @@ export class CallbackRegistry {
       const entry = await this.#read()
       if (isRecorded()) return
       const callbacks = [...new Set([...this.#recorded, ...this.#own])]
-      // Store the record as a canceled entry without a body, so that no version sends it, counts it as money, or prunes
-      // it.
-      const final = { state: 'canceled', by: 'caller', settledAtMs: entry.namedAtMs } as const
-      const next = { ...getEntryBase(entry), ...final, version: entry.version + 1, expected: { callbacks } }
-      const isWritten =
-        entry.version === 0
-          ? (await this.#journal.insert(next, [])).inserted
-          : (await this.#journal.tryChange(entry, next)) === next
-      if (isWritten) this.#recorded = callbacks
+      if (await trySave(this.#journal, entry, encodeRecord(entry, { callbacks }))) this.#recorded = callbacks
     }
   }
 
@@ -46,16 +36,13 @@ export class CallbackRegistry {
     return this.#recorded.includes(name)
   }
 
+  async list(): Promise<readonly string[]> {
+    await this.#read()
+    return this.#recorded
+  }
+
   async #read(): Promise<JournalEntry> {
-    const { place, clock } = this.#journal
-    const name = {
-      scope: place.scope,
-      kind: REGISTRY_ENDPOINT,
-      subject: null,
-      operationId: readOperationId('callbacks'),
-    }
-    const empty = createEntry({ name, endpoint: REGISTRY_ENDPOINT, path: 'none' }, clock.nowMs())
-    const entry = (await this.#journal.get(empty.key)) ?? empty
+    const entry = await loadRecord(this.#journal, 'callbacks')
     const { callbacks } = entry.expected
     if (Array.isArray(callbacks)) this.#recorded = callbacks.map(String)
     return entry

@@ -1,5 +1,5 @@
 /**
- * Runs the merchant's callbacks until they succeed. The journal entry of the order or refund shows whether a callback
+ * Runs the merchant's callbacks until they succeed. A journal entry shows whether a callback
  * is due, so any process that has the callback can run it.
  */
 import type { AsyncLocalStorage } from 'node:async_hooks'
@@ -12,37 +12,17 @@ import { retryUntilDone } from '../../../core/retry.ts'
 import { runOrmTransaction } from '../../postgres/orm-transaction.ts'
 import type { OrmAdapter } from '../../postgres/orm-transaction.ts'
 import { findSqlState } from '../../postgres/transaction-query.ts'
-import type { NewPayment } from '../answer.ts'
-import { CallbackRegistry } from './registry.ts'
+import type { PostgresClient } from '../../postgres/pool.ts'
 import type { PaymentEvents } from '../events.ts'
-import { decodeRevision, encodeRevision, isOrderEntry } from '../order/state.ts'
-import { decodeRefund, encodeRefund, isCallbackDue, toReversal } from '../refund/state.ts'
-import type { Reversal } from '../refund/answer.ts'
-
-/** The ORM's transaction, the journal's client, or `undefined` if the journal has no transactions. */
-type Db = unknown
-
-export interface Callbacks {
-  readonly onPaid?: ((operationId: string, payment: NewPayment, db: Db) => unknown) | undefined
-  readonly onFailed?: ((operationId: string, code: string, db: Db, subscription?: string) => unknown) | undefined
-  readonly onExpired?: ((operationId: string, sessionId: string, db: Db) => unknown) | undefined
-  readonly onRefundFailed?: ((operationId: string, id: string, code: string, db: Db) => unknown) | undefined
-  readonly onReversed?: ((operationId: string, reversal: Reversal, db: Db) => unknown) | undefined
-}
+import { isOrderEntry } from '../order/state.ts'
+import { CALLBACK_NAMES } from './due.ts'
+import type { Callbacks, CallbackSource, DueCallback, RunCallback } from './due.ts'
+import { CallbackRegistry } from './registry.ts'
 
 export type ReportError = (error: unknown, operationId: string | undefined) => void
 
-interface DueCallback {
-  readonly name: keyof Callbacks
-  /** Distinguishes this call from a later call that becomes due on the same entry. */
-  readonly id: string
-  readonly run: (callbacks: Callbacks, db: Db) => unknown
-  /** The next version of the entry, with the callback marked as done and without a lease. */
-  readonly markDone: (nowMs: number) => JournalEntry
-}
-
 interface RunningCallback {
-  readonly name: keyof Callbacks
+  readonly name: string
   readonly scope: string
   readonly queue: string
   /** Aborted when the callback has ended. Timers and promises that it has left behind keep its async context. */
@@ -66,17 +46,17 @@ const MAX_RUN_MS = 60_000
 /** How long a response waits for a callback. A slower callback continues in the background. */
 const MAX_WAIT_MS = 5000
 /** How long a call waits for the callback that has made it. A callback that does not await the call may end by then. */
-const MAX_SELF_WAIT_MS = 500
+const MAX_SELF_WAIT_MS = 10_000
 /** After a deadlock or a serialization failure, a quick retry usually succeeds. */
 const CONFLICT_DELAYS_MS = [250, 1000, 4000]
 
 export class CallbackRunner {
   readonly #journal: Journal
-  readonly #callbacks: Callbacks
+  readonly #source: CallbackSource
   readonly #onError: ReportError
   readonly #events: PaymentEvents
   readonly #keepAlive: WaitUntil
-  readonly #ormAdapter: OrmAdapter<Db> | undefined
+  readonly #ormAdapter: OrmAdapter<unknown> | undefined
   readonly #registry: CallbackRegistry
   /** The last queued call for each order or refund, so that the callbacks of one order or refund never overlap. */
   readonly #queues = new Map<string, { readonly id: string; readonly done: Promise<boolean> }>()
@@ -84,22 +64,19 @@ export class CallbackRunner {
 
   constructor(
     journal: Journal,
-    callbacks: Callbacks,
+    source: CallbackSource,
     onError: ReportError,
     events: PaymentEvents,
     keepAlive: WaitUntil,
-    ormAdapter?: OrmAdapter<Db>,
+    ormAdapter?: OrmAdapter<unknown>,
   ) {
     this.#journal = journal
-    this.#callbacks = callbacks
+    this.#source = source
     this.#onError = onError
     this.#events = events
     this.#keepAlive = keepAlive
     this.#ormAdapter = ormAdapter
-    const names = (['onPaid', 'onFailed', 'onExpired', 'onRefundFailed', 'onReversed'] as const).filter(
-      (name) => callbacks[name],
-    )
-    this.#registry = new CallbackRegistry(journal, names)
+    this.#registry = new CallbackRegistry(journal, source.names)
   }
 
   /**
@@ -108,17 +85,22 @@ export class CallbackRunner {
    */
   async register(): Promise<void> {
     await this.#registry.register()
+    await this.#source.register?.()
   }
 
   /** Whether this process or any other of the scope has the callback. */
   async isInScope(name: keyof Callbacks): Promise<boolean> {
-    return this.#callbacks[name] !== undefined || (await this.#registry.has(name))
+    return this.#source.names.includes(name) || (await this.#registry.has(name))
+  }
+
+  /** The callbacks that any process of the scope has registered. */
+  async listInScope(): Promise<readonly string[]> {
+    return await this.#registry.list()
   }
 
   /** Whether a callback is due for the entry that this process does not have. */
   lacksDueCallback(entry: JournalEntry): boolean {
-    const due = findDueCallback(entry)
-    return due !== undefined && this.#callbacks[due.name] === undefined
+    return this.#source.findDue(entry)?.isOwn === false
   }
 
   /**
@@ -126,7 +108,9 @@ export class CallbackRunner {
    * needs no lease.
    */
   leaseForOnPaid(): Claim | null {
-    return this.#journal.store.transaction || !this.#callbacks.onPaid ? null : this.#journal.createClaim()
+    return this.#journal.store.transaction || !this.#source.names.includes('onPaid')
+      ? null
+      : this.#journal.createClaim()
   }
 
   /** The running callback of this order, if the current call comes from inside it. */
@@ -156,7 +140,7 @@ export class CallbackRunner {
    */
   async runDue(entries: readonly JournalEntry[]): Promise<boolean> {
     const calls = entries.flatMap((entry) => {
-      const due = findDueCallback(entry)
+      const due = this.#source.findDue(entry)
       return due ? [this.#enqueue(entry, due)] : []
     })
     if (calls.length === 0) return true
@@ -223,18 +207,18 @@ export class CallbackRunner {
   /** Runs the entry's due callbacks in order. Several calls of `onFailed` can be due on one entry. */
   async #runAll(first: JournalEntry): Promise<boolean> {
     const journal = this.#journal
-    for (let entry = first, due = findDueCallback(entry); due; due = findDueCallback(entry)) {
-      if (!this.#callbacks[due.name]) {
-        // Leave the call due if another process has this callback. For `onReversed` that is certain without the
-        // registry, because the entry of a reversal is created only for that callback.
-        if (due.name === 'onReversed' || (await this.#registry.has(due.name))) return true
-      }
+    for (let entry = first, due = this.#source.findDue(entry); due; due = this.#source.findDue(entry)) {
+      // Leave the call due if another process has this callback.
+      if (!due.isOwn && (due.isRequired || (await this.#registry.has(due.name)))) return true
+      if (!journal.store.transaction && (await journal.isHeldByOther(entry))) return false
       const { version } = entry
-      const hasCallback = this.#callbacks[due.name] !== undefined
-      if (hasCallback && journal.store.transaction) entry = await this.#runInTransaction(entry, due)
-      else if (!journal.store.transaction && (await journal.isHeldByOther(entry))) return false
-      else if (hasCallback) entry = await this.#runWithLease(entry, due)
-      else {
+      if (due.isOwn) {
+        const run = await due.prepare()
+        if (run === 'wait') return false
+        entry = await (journal.store.transaction
+          ? this.#runInTransaction(entry, due, run)
+          : this.#runWithLease(entry, due, run))
+      } else {
         // No process has this callback, so mark it as done without a transaction or a lease. Nothing else would report
         // a failed payment, so flag it for an alert.
         const done = due.markDone(journal.clock.nowMs())
@@ -250,19 +234,19 @@ export class CallbackRunner {
    * Writes the "done" mark and runs the callback in one transaction. Only the process whose write wins runs the
    * callback, and a failing callback rolls the mark back.
    */
-  async #runInTransaction(entry: JournalEntry, due: DueCallback): Promise<JournalEntry> {
+  async #runInTransaction(entry: JournalEntry, due: DueCallback, run: RunCallback): Promise<JournalEntry> {
     const done = due.markDone(this.#journal.clock.nowMs())
     const { store } = this.#journal
     const hasRun = this.#ormAdapter
       ? await runOrmTransaction(this.#ormAdapter, async (db, client) => {
           const within = await store.within?.(client)
-          if (!(await within?.replace(done))) return false
+          if (!within || !(await within.replace(done))) return false
           // Skip the timeout in `#call`: only `runOrmTransaction` can stop a callback that has timed out from writing.
-          return await this.#invoke(entry, due, db)
+          return await this.#invoke(entry, due, () => run(db, { client, store: within }))
         })
       : await store.transaction?.(async (db, within) => {
           if (!(await within.replace(done))) return false
-          await this.#call(entry, due, db)
+          await this.#call(entry, due, () => run(db, { client: db as PostgresClient, store: within }))
           return true
         })
     if (!hasRun) return await this.#journal.reread(entry)
@@ -273,7 +257,7 @@ export class CallbackRunner {
   /**
    * Without transactions, a lease keeps other processes from running the same callback, unless this process crashes.
    */
-  async #runWithLease(entry: JournalEntry, due: DueCallback): Promise<JournalEntry> {
+  async #runWithLease(entry: JournalEntry, due: DueCallback, run: RunCallback): Promise<JournalEntry> {
     const journal = this.#journal
     const lease = { owner: journal.owner, untilMs: journal.clock.nowMs() + MAX_RUN_MS }
     const hasLease = entry.claim?.owner === lease.owner && entry.claim.untilMs >= lease.untilMs
@@ -283,7 +267,7 @@ export class CallbackRunner {
     const release = (now: JournalEntry): JournalEntry =>
       now.claim?.owner === lease.owner ? { ...now, version: now.version + 1, claim: null } : now
     try {
-      await this.#call(entry, due, undefined)
+      await this.#call(entry, due, () => run(undefined, undefined))
     } catch (error) {
       await journal.change(leased, release)
       throw error
@@ -291,18 +275,18 @@ export class CallbackRunner {
     // Mark the call as done only if it is still due. The entry may have changed, for example because another card has
     // paid.
     return await journal.change(leased, (now, nowMs) => {
-      const stillDue = findDueCallback(now)
+      const stillDue = this.#source.findDue(now)
       return stillDue?.id === due.id ? stillDue.markDone(nowMs) : release(now)
     })
   }
 
-  async #call(entry: JournalEntry, due: DueCallback, db: Db): Promise<void> {
+  async #call(entry: JournalEntry, due: DueCallback, run: () => unknown): Promise<void> {
     const { clock } = this.#journal
-    if (await raceDeadline(clock, this.#invoke(entry, due, db), clock.monotonicMs() + MAX_RUN_MS)) return
+    if (await raceDeadline(clock, this.#invoke(entry, due, run), clock.monotonicMs() + MAX_RUN_MS)) return
     throw new Error(`${due.name} of ${entry.operationId} did not finish in 60 seconds. It will be called again.`)
   }
 
-  async #invoke(entry: JournalEntry, { name, run }: DueCallback, db: Db): Promise<true> {
+  async #invoke(entry: JournalEntry, { name }: DueCallback, run: () => unknown): Promise<true> {
     const { key, scope } = entry
     const hooks = globalThis.process?.getBuiltinModule?.('node:async_hooks')
     asyncContext ??= hooks && new hooks.AsyncLocalStorage()
@@ -310,15 +294,18 @@ export class CallbackRunner {
       const ending = new AbortController()
       const running = { name, scope, queue: getQueue(entry), ended: ending.signal }
       try {
-        await (asyncContext ? asyncContext.run(running, run, this.#callbacks, db) : run(this.#callbacks, db))
+        await (asyncContext ? asyncContext.run(running, run) : run())
         return true
       } finally {
         ending.abort(WAIT_ENDED)
       }
     }
+    // The names in the event's type are frozen, so the callbacks of renewals emit none.
+    const eventName = CALLBACK_NAMES.find((one) => one === name)
+    if (!eventName) return await call()
     return await this.#events.time(call, (isDone) => ({
       type: 'callback',
-      name,
+      name: eventName,
       key,
       result: isDone ? 'done' : 'failed',
     }))
@@ -327,63 +314,6 @@ export class CallbackRunner {
 
 function getQueue(entry: JournalEntry): string {
   return isOrderEntry(entry) ? `order ${entry.operationId}` : entry.key
-}
-
-function findDueCallback(entry: JournalEntry): DueCallback | undefined {
-  const { operationId } = entry
-  if (isOrderEntry(entry)) {
-    const revision = { ...decodeRevision(entry), lease: null }
-    const { state, expiry, subscriptionId } = revision
-    const [code, ...failures] = revision.failures
-    if (state.kind === 'paid') {
-      return {
-        name: 'onPaid',
-        id: 'paid',
-        run: ({ onPaid }, db) => onPaid?.(operationId, state.payment, db),
-        markDone: (nowMs) => encodeRevision({ ...revision, state: { ...state, kind: 'fulfilled' } }, nowMs),
-      }
-    }
-    if (code === undefined) {
-      if (!expiry || expiry.heldBy) return undefined
-      return {
-        name: 'onExpired',
-        id: 'expired',
-        run: ({ onExpired }, db) => onExpired?.(operationId, expiry.sessionId, db),
-        markDone: (nowMs) => encodeRevision({ ...revision, expiry: undefined }, nowMs),
-      }
-    }
-    return {
-      name: 'onFailed',
-      id: `failed ${code}`,
-      run: ({ onFailed }, db) =>
-        subscriptionId === undefined
-          ? onFailed?.(operationId, code, db)
-          : onFailed?.(operationId, code, db, subscriptionId),
-      markDone: (nowMs) => encodeRevision({ ...revision, failures }, nowMs),
-    }
-  }
-  const refund = decodeRefund(entry)
-  const { state } = refund
-  if (entry.state !== 'accepted' || !isCallbackDue(refund) || !('status' in state)) return undefined
-  const markDone = (nowMs: number): JournalEntry => ({
-    ...encodeRefund({ ...refund, reportedStatus: state.status }, nowMs),
-    claim: null,
-  })
-  if (state.kind === 'made' && !refund.isOwn) {
-    const reversal = toReversal(entry, state)
-    return {
-      name: 'onReversed',
-      id: state.status,
-      run: (all, db) => all.onReversed?.(operationId, reversal, db),
-      markDone,
-    }
-  }
-  return {
-    name: 'onRefundFailed',
-    id: state.status,
-    run: (all, db) => all.onRefundFailed?.(operationId, entry.subject ?? '', state.code || state.status, db),
-    markDone,
-  }
 }
 
 /** SQLSTATE class 40: PostgreSQL rolled the transaction back and asks for a retry. */

@@ -18,11 +18,13 @@ import type { Order } from '../order/input.ts'
 import type { Orders } from '../order/orders.ts'
 import { parseReversal } from '../refund/parse.ts'
 import type { Refunds, WebhookResult } from '../refund/refunds.ts'
+import type { Renewals } from '../renewals/renewals.ts'
 import { parseSession } from '../api/session.ts'
 
 export interface RouteContext {
   readonly orders: Orders
   readonly refunds: Refunds
+  readonly renewals: Renewals | undefined
   readonly stripe: StripeApi
   readonly returnUrl: string
   readonly webhookSecrets: readonly string[]
@@ -155,7 +157,9 @@ async function handleWebhook(request: Request, context: RouteContext): Promise<R
   const object = await loadEventObject(event, account, context.stripe)
   // An event only says which object to retrieve, because events arrive late, twice and out of order.
   const [intent, reversal] = [parseIntent(object) ?? parseSession(object), parseReversal(object)]
+  const renewed = (await context.renewals?.handleEvent(event, account)) ?? 'done'
   let result: WebhookResult = reversal ? await refunds.refresh(reversal, account) : 'done'
+  if (result !== 'unclear' && renewed !== 'done') result = renewed
   const order = intent && (await orders.refresh(intent, account))
   if (order?.answer?.status === 'checking') result = 'unclear'
   else if (order?.isCallbackDue) result = 'callback-due'
@@ -163,7 +167,7 @@ async function handleWebhook(request: Request, context: RouteContext): Promise<R
   // event.
   if (result === 'done' || (result === 'callback-due' && context.isStarted)) return ok({ received: true })
   const cause = result === 'unclear' ? 'Stripe gave no clear response about' : 'A callback has failed for'
-  const message = `${cause} this ${reversal?.kind ?? 'payment'}. Send the event again.`
+  const message = `${cause} this ${reversal?.kind ?? (intent ? 'payment' : 'event')}. Send the event again.`
   throw new HttpError(503, 'checking', message)
 }
 

@@ -38,6 +38,8 @@ export interface OrderResult {
 type OrdersContext = Pick<RunContext, 'journal' | 'stripe' | 'callbacks' | 'onError' | 'hasCheckout'>
 
 export class Orders {
+  /** Called when a run finds a subscription's session paid, before its caller gets the answer. It must not reject. */
+  onSignedUp: ((session: Intent, account: string | undefined) => Promise<void>) | undefined
   readonly #events: PaymentEvents
   readonly #context: Omit<RunContext, 'journalSinceMs'>
   readonly #warned = new Set<string>()
@@ -132,7 +134,13 @@ export class Orders {
       await run.release().catch(() => {})
       isCallbackDue = await runCallbacks()
     }
-    return { answer, revisions: run.order.revisions, isCallbackDue, intents: run.intents, reads: run.reads }
+    const { revisions, hasWritten, isReadOnly } = run.order
+    // A `find` that has lost the write to a webhook still shows its customer "Thank you".
+    if (this.onSignedUp && !isReadOnly && (hasWritten || request.kind === 'find'))
+      for (const intent of run.intents.values())
+        if (intent.session?.isSubscription && intent.status === 'succeeded')
+          await this.onSignedUp(intent, revisions.findLast(({ session }) => session)?.account)
+    return { answer, revisions, isCallbackDue, intents: run.intents, reads: run.reads }
   }
 
   /**

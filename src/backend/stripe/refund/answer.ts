@@ -27,15 +27,12 @@ export type RefundAnswer =
   /** Not known yet. Call again with the same `id`, and do not refund in another way. */
   | { readonly status: 'checking' }
 
-/** Money of an order that goes back without `payments.refund`: a refund in the Dashboard, or a dispute. */
+/** Money that goes back: a refund or a dispute. */
 export interface Reversal {
   readonly kind: 'refund' | 'dispute'
   /** Stripe's ID of the refund or the dispute. */
   readonly id: string
-  /**
-   * The payment whose money goes back, `pi_…`. If an order was paid twice, it stays paid after the extra payment is
-   * refunded, so compare this with the `payment.id` that `onPaid` got.
-   */
+  /** The payment whose money goes back, `pi_…`. */
   readonly paymentId: string
   /** In minor units. */
   readonly amount: number
@@ -46,4 +43,10 @@ export interface Reversal {
    * a dispute.
    */
   readonly status: string
+  /** The amount of that payment, in minor units. */
+  readonly paidAmount?: number | undefined
+  /** `true` if the order was paid twice, and this is not the payment that `onPaid` got. The order then stays paid. */
+  readonly isSecondPayment?: boolean | undefined
+  /** With `reversals: 'all'`: the subscription's invoice that the payment was for. */
+  readonly invoice?: { readonly id: string; readonly subscription: string; readonly customer: string } | undefined
 }

@@ -1,6 +1,6 @@
 /** The entry points for refunds and disputes: `payments.refund` and webhooks. */
 import { describeOperation, mustBe, OperationConflictError } from '../../../core/errors.ts'
-import { Journal } from '../../../core/journal/journal.ts'
+import type { Journal } from '../../../core/journal/journal.ts'
 import { toEntryGlimpse } from '../../../core/model/entry.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
 import { createFingerprint } from '../../../core/model/fingerprint.ts'
@@ -10,14 +10,16 @@ import { MINUTE_MS } from '../../../core/model/time.ts'
 import { isJsonObject } from '../../../core/model/json.ts'
 import { SecretKeyError } from '../api/api.ts'
 import type { StripeApi } from '../api/api.ts'
-import type { CallbackRunner, Callbacks, ReportError } from '../callbacks/runner.ts'
-import { createEntry, INTENTS_PATH, REFUNDS_ENDPOINT } from '../entry.ts'
+import type { Callbacks } from '../callbacks/due.ts'
+import type { CallbackRunner, ReportError } from '../callbacks/runner.ts'
+import { createEntry, getAccount, INTENTS_PATH, REFUNDS_ENDPOINT } from '../entry.ts'
 import { encodeForm } from '../api/form.ts'
 import { parseIntent } from '../api/intent.ts'
 import type { Orders } from '../order/orders.ts'
 import { findPaid } from '../order/state.ts'
 import type { Revision } from '../order/state.ts'
 import { repeatUntilClear } from '../polling.ts'
+import { openEndpoint } from '../records.ts'
 import type { RefundAnswer } from './answer.ts'
 import { checkRefundParams } from './params.ts'
 import type { RefundParams } from './params.ts'
@@ -40,6 +42,8 @@ type Paid = NonNullable<ReturnType<typeof findPaid>>
 
 export class Refunds {
   readonly context: RefundContext
+  /** Called when `refund` has a refund at Stripe, before its caller gets the answer. It must not reject. */
+  onMade: ((refundId: string, account: string | undefined) => Promise<void>) | undefined
   readonly #orders: Orders
   readonly #runner: CallbackRunner
   readonly #callbacks: Callbacks
@@ -52,9 +56,7 @@ export class Refunds {
     runner: CallbackRunner,
     callbacks: Callbacks & { readonly onError: ReportError },
   ) {
-    const place = { ...journal.place, endpoint: REFUNDS_ENDPOINT }
-    const own = new Journal(journal.store, journal.events, { ...journal.settings, place })
-    this.context = { journal: own, stripe, onError: callbacks.onError }
+    this.context = { journal: openEndpoint(journal, REFUNDS_ENDPOINT), stripe, onError: callbacks.onError }
     this.#orders = orders
     this.#runner = runner
     this.#callbacks = callbacks
@@ -105,6 +107,7 @@ export class Refunds {
     // Check the amount again: Stripe may have returned an earlier refund with this `id` that the journal had lost.
     assertSameAmount(after, asked)
     await this.#runner.runDue([after.entry])
+    if (after.state.kind === 'made') await this.onMade?.(after.state.id, getAccount(stored))
     return toRefundAnswer(after)
   }
 
@@ -118,14 +121,24 @@ export class Refunds {
     account: string | undefined,
     hasReversals: boolean = this.#callbacks.onReversed !== undefined,
   ): Promise<WebhookResult> {
+    const entry = await this.record(reversal, account, hasReversals)
+    if (entry === 'not-ours') return 'done'
+    if (entry === 'unclear') return entry
+    return (await this.#runner.runDue([entry])) ? 'done' : 'callback-due'
+  }
+
+  /** Like `refresh`, but returns the entry instead of running its callback. */
+  async record(
+    reversal: StripeReversal,
+    account: string | undefined,
+    hasReversals: boolean,
+  ): Promise<JournalEntry | 'not-ours' | 'unclear'> {
     const { journal } = this.context
     await this.#runner.register()
     const entry = await this.#findOrInsert(reversal, account, hasReversals)
-    if (entry === 'not-ours') return 'done'
-    if (entry === 'unclear') return entry
+    if (typeof entry === 'string') return entry
     const pass = await repeatUntilClear(journal, () => runRefundPass(this.context, entry, { knownId: reversal.id }))
-    if (pass.kind === 'unclear') return 'unclear'
-    return (await this.#runner.runDue([await journal.reread(entry)])) ? 'done' : 'callback-due'
+    return pass.kind === 'unclear' ? 'unclear' : await journal.reread(entry)
   }
 
   /**

@@ -71,7 +71,7 @@ type StoredFacts = {
  * Stripe's statuses in which the money did not go back to the customer. `RETURNED` has those in which it did (stripe
  * 23.1.0, Refunds.d.ts, Disputes.d.ts).
  */
-const NOT_RETURNED = ['refused', 'failed', 'canceled', 'won', 'warning_closed', 'prevented']
+export const NOT_RETURNED: readonly string[] = ['refused', 'failed', 'canceled', 'won', 'warning_closed', 'prevented']
 const RETURNED = ['succeeded', 'lost']
 
 export function isRefundEntry({ endpoint, kind }: JournalEntry): boolean {

@@ -1,0 +1,214 @@
+/** Reads Stripe's list of events once an hour, for what webhooks have missed, and retries the entries of renewals. */
+import type { Journal } from '../../../core/journal/journal.ts'
+import type { JournalEntry } from '../../../core/model/entry.ts'
+import type { JsonValue } from '../../../core/model/json.ts'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import { createdBetween } from '../api/api.ts'
+import type { ListResult, StripeApi } from '../api/api.ts'
+import { getString } from '../api/response.ts'
+import { getAccount, REGISTRY_ENDPOINT } from '../entry.ts'
+import { openEndpoint } from '../records.ts'
+import { parseRefundEvent } from '../refund/parse.ts'
+import type { Refunds } from '../refund/refunds.ts'
+import { isNeeded, parseEventRef } from '../renewals/renewals.ts'
+import type { InScope, Renewals } from '../renewals/renewals.ts'
+import { decodeSweep, decodeTracked, isTrackedEntry, RENEWAL_KINDS } from '../renewals/state.ts'
+import type { Ref, SweepState } from '../renewals/state.ts'
+import type { Waiting } from '../schedule.ts'
+import { Pacer } from './pacer.ts'
+import type { CheckContext, Checker, CheckResult } from './resume.ts'
+
+/** Each read overlaps with the last, because clocks differ and an event may be listed late. */
+const OVERLAP_MS = HOUR_MS
+/** A little under an hour, so that an hourly cron job finds the sweep due in every run. */
+const INTERVAL_MS = HOUR_MS - 20_000
+/** How long other processes leave a page of events to the one that reads it. It is also the delay after a failure. */
+const LEASE_MS = 2 * MINUTE_MS
+const SLICE_MS = DAY_MS
+/** https://docs.stripe.com/api/events/list, which also allows 20 types in a request. */
+const RETENTION_MS = 30 * DAY_MS
+/** A refund can fail weeks after it has succeeded (https://docs.stripe.com/api/refunds). */
+const REFUND_FAILED = 'refund.failed'
+const SWEPT_TYPES: Readonly<Record<Ref['type'], readonly string[]>> = {
+  subscription: ['created', 'updated', 'deleted', 'paused', 'resumed'].map((end) => `customer.subscription.${end}`),
+  invoice: ['invoice.paid'],
+  refund: ['refund.created', 'refund.updated', REFUND_FAILED],
+  dispute: ['created', 'updated', 'closed'].map((end) => `charge.dispute.${end}`),
+}
+const OBJECT_TYPES = Object.keys(RENEWAL_KINDS) as Ref['type'][]
+
+async function listEvents(
+  stripe: StripeApi,
+  types: readonly string[],
+  query: Parameters<StripeApi['list']>[2],
+  maxPages?: number,
+): Promise<ListResult> {
+  const filter = types.map((type, index) => [types.length === 1 ? 'type' : `types[${index}]`, type] as const)
+  return await stripe.list(undefined, 'v1/events', { ...Object.fromEntries(filter), ...query }, maxPages)
+}
+
+/** The sweep of a shop with renewals. It finds late failures of refunds too, so that one request an hour serves both. */
+export class EventSweep implements Checker {
+  readonly journal: Journal
+  readonly #renewals: Renewals
+
+  constructor(renewals: Renewals) {
+    this.journal = renewals.context.store.records
+    this.#renewals = renewals
+  }
+
+  async *list(): AsyncGenerator<JournalEntry> {
+    const entry = await this.#renewals.context.store.loadSweep()
+    const waitMs = decodeSweep(entry).nextAtMs - this.journal.clock.nowMs()
+    // A longer wait was left behind by a wrong clock.
+    if (waitMs <= 0 || waitMs > 2 * INTERVAL_MS) yield entry
+  }
+
+  describe(entry: JournalEntry): Waiting {
+    return { kind: 'poll', nextAtMs: decodeSweep(entry).nextAtMs, isOldDecline: false }
+  }
+
+  /** It keeps its own time, which also holds for a `resume()` that checks everything else. */
+  canSchedule(): boolean {
+    return false
+  }
+
+  async check(listed: JournalEntry, { maySend }: CheckContext): Promise<CheckResult> {
+    const { store, stripe } = this.#renewals.context
+    const { clock } = this.journal
+    const nowMs = clock.nowMs()
+    const inScope = await this.#renewals.listInScope()
+    const types = new Set(OBJECT_TYPES.flatMap((type) => (isNeeded(type, inScope) ? SWEPT_TYPES[type] : [])))
+    if (inScope.has('onRefundFailed')) types.add(REFUND_FAILED)
+
+    let state = skipDroppedEvents(decodeSweep(listed), nowMs)
+    let entry: JournalEntry | undefined = listed
+    /** @returns `false` if another process has taken over */
+    const save = async (nextAtMs: number): Promise<boolean> => {
+      entry &&= await store.saveSweep(entry, { ...state, nextAtMs })
+      return entry !== undefined
+    }
+    const end = async (isClear: boolean, nextAtMs: number): Promise<CheckResult> => {
+      await save(nextAtMs)
+      return { isClear, isCallbackDue: false, version: undefined }
+    }
+
+    while (await save(clock.nowMs() + LEASE_MS)) {
+      if (!maySend()) return await end(false, nowMs)
+      const { toMs, after } = state.slice ?? { toMs: Math.min(nowMs, state.untilMs + SLICE_MS), after: undefined }
+      const range = createdBetween(Math.max(state.startMs, state.untilMs - OVERLAP_MS), toMs)
+      let page: ListResult
+      try {
+        page = await listEvents(stripe, [...types], { ...range, starting_after: after }, 1)
+        if (page.kind === 'rejected') throw new Error(page.detail)
+      } catch (error) {
+        // A missing permission is not fixed within minutes. Stripe also rejects a cursor whose event it has dropped.
+        state = { ...state, slice: undefined }
+        await save(nowMs + INTERVAL_MS)
+        throw error
+      }
+      if (!('items' in page)) return await end(false, nowMs + LEASE_MS)
+      if (!(await this.#storeEvents(page.items, inScope, maySend))) return await end(false, nowMs)
+      if (page.kind === 'cut-short') state = { ...state, slice: { toMs, after: getString(page.items.at(-1), 'id') } }
+      else state = { ...state, untilMs: toMs, slice: undefined }
+      if (!state.slice && toMs >= nowMs) break
+    }
+    return await end(true, nowMs + INTERVAL_MS)
+  }
+
+  /** @returns whether every event is in the journal. One whose object cannot be read is stored too, and retried alone */
+  async #storeEvents(events: readonly JsonValue[], inScope: InScope, maySend: () => boolean): Promise<boolean> {
+    const { store, stripe, onError } = this.#renewals.context
+    const objects = new Map<string, { readonly ref: Ref; readonly ids: readonly string[] }>()
+    for (const event of events.toReversed()) {
+      const ref = parseEventRef(event, undefined)
+      if (ref) objects.set(ref.id, { ref, ids: [...(objects.get(ref.id)?.ids ?? []), getString(event, 'id')] })
+    }
+    let stored = 0
+    await new Pacer(stripe, this.journal.clock, this.journal.closing).forEach(
+      objects.values(),
+      async ({ ref, ids }) => {
+        if (!maySend()) return
+        try {
+          const { eventIds } = decodeTracked(await store.load(ref))
+          if (ids.some((id) => !eventIds.includes(id))) await this.#renewals.refresh(ref, inScope, ids)
+          stored += 1
+        } catch (error) {
+          if (!this.journal.closing.aborted) onError(error, ref.id)
+        }
+      },
+    )
+    return stored === objects.size
+  }
+}
+
+function skipDroppedEvents(state: SweepState, nowMs: number): SweepState {
+  const oldestMs = nowMs - RETENTION_MS
+  if (state.untilMs >= oldestMs) return { ...state, untilMs: Math.min(state.untilMs, nowMs) }
+  return { ...state, untilMs: oldestMs, slice: undefined, lostSinceMs: state.lostSinceMs ?? state.untilMs }
+}
+
+/**
+ * The sweep of a shop without renewals, which finds only refunds that failed after they had succeeded. Its schedule is
+ * stored in the entry that records the scope's callbacks, so that all processes share one request an hour.
+ */
+export class LateFailureChecker implements Checker {
+  readonly journal: Journal
+  readonly #refunds: Refunds
+
+  constructor(refunds: Refunds) {
+    this.journal = openEndpoint(refunds.context.journal, REGISTRY_ENDPOINT)
+    this.#refunds = refunds
+  }
+
+  async *list(): AsyncGenerator<JournalEntry> {
+    yield* await this.journal.findRevisions({ kind: REGISTRY_ENDPOINT, operationId: 'callbacks' })
+  }
+
+  describe(_: JournalEntry, nowMs: number): Waiting {
+    return { kind: 'poll', nextAtMs: nowMs + HOUR_MS, isOldDecline: false }
+  }
+
+  async check({ version }: JournalEntry, { maySend, knownUntilMs }: CheckContext): Promise<CheckResult> {
+    const { journal, stripe } = this.#refunds.context
+    const range = knownUntilMs > 0 ? createdBetween(knownUntilMs - OVERLAP_MS) : {}
+    const events = await listEvents(stripe, [REFUND_FAILED], range)
+    let isClear = events.kind !== 'unclear'
+    for (const event of 'items' in events ? events.items : []) {
+      const refund = parseRefundEvent(event)
+      if (!refund?.key || (await journal.get(refund.key))?.state !== 'succeeded') continue
+      if (!maySend() || (await this.#refunds.refresh(refund, undefined)) === 'unclear') isClear = false
+    }
+    return { isClear, isCallbackDue: false, version }
+  }
+}
+
+/** Reads the objects again whose read has failed, and runs the callbacks that are due. */
+export class RenewalChecker implements Checker {
+  readonly journal: Journal
+  readonly #renewals: Renewals
+
+  constructor(renewals: Renewals) {
+    this.journal = renewals.context.store.tracked
+    this.#renewals = renewals
+  }
+
+  list(): AsyncIterable<JournalEntry> {
+    return this.journal.listEntries(['accepted'])
+  }
+
+  describe(entry: JournalEntry): Waiting | undefined {
+    if (entry.state !== 'accepted' || !isTrackedEntry(entry)) return undefined
+    return decodeTracked(entry).isStale ? { kind: 'request', keyEndsAtMs: Infinity } : { kind: 'callback' }
+  }
+
+  async check(entry: JournalEntry): Promise<CheckResult> {
+    const renewals = this.#renewals
+    const type = OBJECT_TYPES.find((one) => RENEWAL_KINDS[one] === entry.kind) as Ref['type']
+    const ref = { type, id: entry.operationId, account: getAccount(entry) }
+    const result = decodeTracked(entry).isStale
+      ? await renewals.refresh(ref, await renewals.listInScope())
+      : await renewals.runCallbacks(entry)
+    return { isClear: result !== 'unclear', isCallbackDue: result === 'callback-due', version: undefined }
+  }
+}

@@ -1,0 +1,222 @@
+/**
+ * What to grant and revoke: one pure function from stored tallies and a payment or reversal to calls of the ledger.
+ *
+ * A tally notes what one payment has granted, and every reason to take some of that back. The revokes are then made to
+ * match it. So the result is the same in whichever order an invoice, its unused time and its refunds arrive.
+ */
+import type { Grant, Operation } from '../../credits/state.ts'
+import { isUnusedTime } from './lines.ts'
+import type { ListedLine } from './lines.ts'
+import type { Invoice, Line } from './read.ts'
+
+export interface PlannedGrant {
+  readonly id: string
+  readonly amount: number
+  readonly expiresAtMs?: number | undefined
+  readonly description: string
+}
+
+/** What an invoice or a pack buys. */
+export interface Purchase {
+  /** The invoice's or the order's ID, which is also the ID of the first grant. */
+  readonly id: string
+  /** In minor units. */
+  readonly total: number
+  readonly grants: readonly PlannedGrant[]
+  /** Nothing was paid for it, so no refund takes it back. */
+  readonly trial?: PlannedGrant | undefined
+  /** The lines that the first grant is for. */
+  readonly periods: readonly (Line & { readonly credits: number })[]
+  /** The lines that give back unused time of earlier invoices. */
+  readonly unused: readonly Line[]
+}
+
+/** The stored record of one payment. */
+export interface Tally {
+  /** Not set until the payment is handled. It has no grants if nothing listed was bought. */
+  readonly granted?: (Purchase & { readonly account: string }) | undefined
+  /** What the payment's own unused time is worth in earlier invoices. Its net credits are less by that. */
+  readonly deducted: number
+  /** The lines of later invoices that give back time of this one. */
+  readonly unused: readonly Line[]
+  /** The refunds and disputes that have taken money. `credits` is set if the shop has revoked that many itself. */
+  readonly reversals: readonly { readonly id: string; readonly amount: number; readonly credits?: number }[]
+  /** `amount` is 0 once a revoke is refunded. Its ID can then never be used again. */
+  readonly revokes: readonly Revoke[]
+}
+
+interface Revoke {
+  readonly id: string
+  readonly grant: string
+  readonly amount: number
+}
+
+export const EMPTY_TALLY: Tally = { deducted: 0, unused: [], reversals: [], revokes: [] }
+
+export type GrantEvent =
+  | { readonly kind: 'paid'; readonly account: string; readonly purchase: Purchase }
+  | {
+      readonly kind: 'reversed'
+      readonly payment: string
+      readonly id: string
+      /** In minor units. */
+      readonly amount: number
+      /** Whether the dispute was won, or the refund has failed. */
+      readonly isUndone: boolean
+      readonly description: string
+      /** What the ledger has under `id`. */
+      readonly debit: Operation | undefined
+    }
+
+export type LedgerCall = { readonly account: string; readonly description: string } & (
+  | ({ readonly kind: 'grant' } & PlannedGrant)
+  | ({ readonly kind: 'revoke' } & Revoke)
+  | { readonly kind: 'refund'; readonly id: string }
+)
+
+/** Why credits are taken back. A revoke gets the first ID, and further ones append the second. */
+interface Cause {
+  readonly ids: readonly [string, string]
+  readonly description: string
+}
+
+/** @param before by payment. It must have the event's payment, and the invoices that its unused time names */
+export function applyGrantEvent(
+  before: ReadonlyMap<string, Tally>,
+  event: GrantEvent,
+): { readonly tallies: ReadonlyMap<string, Tally>; readonly calls: readonly LedgerCall[] } {
+  const tallies = new Map(before)
+  const calls: LedgerCall[] = []
+  const get = (id: string | undefined): Tally => tallies.get(id ?? '') ?? EMPTY_TALLY
+  const sumDeducted = (purchase: Purchase | undefined): number =>
+    sum(purchase?.unused ?? [], (line) => countUnused(get(line.credited?.invoice), line))
+
+  if (event.kind === 'reversed') {
+    const { payment, id, description } = event
+    const tally = { ...noteReversal(get(payment), event), deducted: sumDeducted(get(payment).granted) }
+    tallies.set(payment, matchRevokes(tally, { ids: [id, 'rest'], description }, calls))
+    return { tallies, calls }
+  }
+
+  const { account, purchase } = event
+  for (const grant of [...purchase.grants, purchase.trial]) if (grant) calls.push({ ...grant, kind: 'grant', account })
+  const own = { ...get(purchase.id), granted: { ...purchase, account }, deducted: sumDeducted(purchase) }
+  // A bank debit can be paid after a later invoice has already given back some of its time.
+  const late = { ids: [`${purchase.id}:late`, 'rest'], description: 'Adjustment' } as const
+  tallies.set(purchase.id, matchRevokes(own, late, calls))
+  for (const line of purchase.unused) {
+    const id = String(line.credited?.invoice)
+    const earlier = { ...get(id), unused: [...get(id).unused, line] }
+    tallies.set(id, matchRevokes(earlier, { ids: [purchase.id, line.id], description: 'Unused time' }, calls))
+  }
+  return { tallies, calls }
+}
+
+export function planInvoice(
+  { id, total, subscription, paidAtMs = 0, lines }: Invoice,
+  listed: readonly ListedLine[],
+  { graceMs, trialCredits }: { readonly graceMs: number; readonly trialCredits: number },
+): Purchase {
+  const select = (kind: ListedLine['kind']): ListedLine[] => listed.filter((line) => line.kind === kind)
+  const getExpiry = (of: readonly Line[]): number => Math.max(paidAtMs, ...of.map(({ endMs }) => endMs)) + graceMs
+  const namesEarlier = ({ credited }: Line): boolean => credited !== undefined && credited.invoice !== id
+  const [periods, trials] = [select('period'), select('trial')]
+  const reduction = sum(select('unused'), (line) => (namesEarlier(line) ? 0 : line.credits))
+  const amount = sum(periods, ({ credits }) => credits) - reduction
+  const grants: PlannedGrant[] =
+    amount > 0 ? [{ id, amount, expiresAtMs: getExpiry(periods), description: 'Plan' }] : []
+  for (const line of select('one-time').filter(({ credits }) => credits > 0))
+    grants.push({ id: grants.length === 0 ? id : `${id}:${line.id}`, amount: line.credits, description: 'Pack' })
+  const trial = { id: subscription, amount: trialCredits, expiresAtMs: getExpiry(trials), description: 'Trial' }
+  return {
+    id,
+    total,
+    grants,
+    trial: trials.length > 0 && trialCredits > 0 ? trial : undefined,
+    periods: amount > 0 ? periods : [],
+    // Whatever their price: it may have been listed when the earlier invoice was paid.
+    unused: lines.filter((line) => isUnusedTime(line) && namesEarlier(line)),
+  }
+}
+
+/** The purchase, with a grant that the shop's own code has made under its ID in place of the first one. */
+export function withExistingGrant(purchase: Purchase, { amount }: Grant): Purchase {
+  const [first, ...others] = purchase.grants
+  if (first?.amount === amount) return purchase
+  const planned = sum(purchase.periods, ({ credits }) => credits) || 1
+  const periods = purchase.periods.map((line) => ({ ...line, credits: Math.floor((line.credits / planned) * amount) }))
+  return { ...purchase, periods, grants: [{ id: purchase.id, amount, description: '' }, ...others] }
+}
+
+function noteReversal(tally: Tally, event: GrantEvent & { kind: 'reversed' }): Tally {
+  const { id, amount, isUndone, debit } = event
+  const isShops = debit?.kind === 'revoke' && !tally.revokes.some((revoke) => revoke.id === id)
+  const credits = isShops ? debit.expired + sum(debit.taken, (lot) => lot.amount) : undefined
+  const reversal = tally.reversals.find((one) => one.id === id) ?? { id, amount }
+  const others = tally.reversals.filter((one) => one !== reversal)
+  return {
+    ...tally,
+    reversals: isUndone ? others : [...others, { ...reversal, ...(credits !== undefined && { credits }) }],
+    revokes: credits === undefined ? tally.revokes : [...tally.revokes, { id, grant: event.payment, amount: credits }],
+  }
+}
+
+/** The credits that an invoice has granted for the time and the quantity that `unused` gives back. */
+function countUnused({ granted }: Tally, unused: Line): number {
+  const overlapping = (granted?.periods ?? []).filter(({ endMs, startMs }) => endMs > Math.max(startMs, unused.startMs))
+  const named = overlapping.filter(({ id }) => unused.credited?.lines.includes(id))
+  const lines = named.length > 0 ? named : overlapping.filter(({ price }) => price === unused.price)
+  const forTime = sum(lines, ({ credits, startMs, endMs }) => {
+    const overlapMs = Math.max(0, Math.min(endMs, unused.endMs) - Math.max(startMs, unused.startMs))
+    return (credits * (overlapMs / 1000)) / ((endMs - startMs) / 1000)
+  })
+  const quantity = sum(lines, (line) => line.quantity)
+  return Math.ceil(unused.quantity < quantity ? (forTime * unused.quantity) / quantity : forTime)
+}
+
+/** How many credits each grant of the payment has to lose. */
+function listLosses(tally: Tally, { grants, total }: Purchase): { grant: string; amount: number }[] {
+  let { deducted } = tally
+  return grants.map(({ id, amount }, index) => {
+    const net = Math.max(0, amount - deducted)
+    deducted -= amount - net
+    const isFirst = index === 0
+    const byShop = isFirst ? sum(tally.reversals, ({ credits = 0 }) => credits) : 0
+    const byShare = sum(tally.reversals, (one) =>
+      one.credits === undefined ? Math.ceil((net * one.amount) / Math.max(total, one.amount, 1)) : 0,
+    )
+    const unused = isFirst ? sum(tally.unused, (line) => countUnused(tally, line)) : 0
+    // The larger share, and not the sum: a refund after a downgrade usually pays out that very unused time.
+    return { grant: id, amount: Math.min(amount, Math.max(unused, byShop + Math.min(net, byShare))) }
+  })
+}
+
+/** Adds the calls that make the revokes of each grant equal its loss. */
+function matchRevokes(tally: Tally, { ids, description }: Cause, calls: LedgerCall[]): Tally {
+  if (!tally.granted) return tally
+  const { account } = tally.granted
+  let { revokes } = tally
+  const isUsed = (id: string): boolean =>
+    [...revokes, ...calls.filter(({ kind }) => kind === 'revoke')].some((one) => one.id === id)
+  for (const { grant, amount: loss } of listLosses(tally, tally.granted)) {
+    const live = revokes.filter((revoke) => revoke.grant === grant && revoke.amount > 0)
+    let missing = loss - sum(live, ({ amount }) => amount)
+    // The ledger refunds only whole revokes. Begin with the cause's own, and revoke again what is then missing.
+    const own = live.filter(({ id }) => id === ids[0] || id.startsWith(`${ids[0]}:`))
+    for (const revoke of new Set([...own, ...live.toReversed()])) {
+      if (missing >= 0) break
+      missing += revoke.amount
+      revokes = revokes.map((one) => (one === revoke ? { ...one, amount: 0 } : one))
+      calls.push({ kind: 'refund', id: revoke.id, account, description })
+    }
+    if (missing === 0) continue
+    const id = [ids[0], ids.join(':')].find((one) => !isUsed(one)) ?? [...ids, revokes.length].join(':')
+    revokes = [...revokes, { id, grant, amount: missing }]
+    calls.push({ kind: 'revoke', id, grant, amount: missing, account, description })
+  }
+  return { ...tally, revokes }
+}
+
+function sum<T>(items: readonly T[], getAmount: (item: T) => number): number {
+  return items.reduce((total, item) => total + getAmount(item), 0)
+}

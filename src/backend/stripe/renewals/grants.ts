@@ -1,0 +1,231 @@
+/**
+ * Carries out grant-rules.ts. Each `prepare…` reads from Stripe, and returns the part that runs in the callback's
+ * transaction. That part uses no other connection, so it works with a pool of one.
+ */
+import { assertKnownOptions, assertObject, readInteger, readMs } from '../../../core/client/option-readers.ts'
+import { mustBe } from '../../../core/errors.ts'
+import type { Journal } from '../../../core/journal/journal.ts'
+import type { JournalEntry } from '../../../core/model/entry.ts'
+import { DAY_MS } from '../../../core/model/time.ts'
+import { getLedgerInternals } from '../../credits/internals.ts'
+import type { LedgerInternals, TransactionLedger } from '../../credits/internals.ts'
+import type { NewPayment, PaidSession } from '../answer.ts'
+import type { StripeApi } from '../api/api.ts'
+import { parseSession } from '../api/session.ts'
+import type { RunCallback } from '../callbacks/due.ts'
+import { getAccount, ORDER_KIND, SESSIONS_PATH } from '../entry.ts'
+import { createRecord, encodeRecord, loadRecord } from '../records.ts'
+import { NOT_RETURNED } from '../refund/state.ts'
+import { applyGrantEvent, EMPTY_TALLY, planInvoice, withExistingGrant } from './grant-rules.ts'
+import type { GrantEvent, LedgerCall, Purchase, Tally } from './grant-rules.ts'
+import { isUnusedTime, LineClassifier } from './lines.ts'
+import { createBuyer, Reader } from './read.ts'
+import type { Invoice } from './read.ts'
+import { toJson } from './state.ts'
+import type { ReversalPayload } from './state.ts'
+import type { Buyer, GrantsOptions } from './types.ts'
+
+export interface GrantSettings extends Pick<GrantsOptions<unknown>, 'getAccount'> {
+  readonly ledger: LedgerInternals
+  readonly prices: ReadonlyMap<string, number>
+  readonly trialCredits: number
+  readonly graceMs: number
+  readonly sinceMs: number
+}
+
+/** A payment that `grants` has not handled, but for which the shop's own code may have made a grant. */
+interface OldPayment {
+  readonly buyer: Buyer
+  readonly purchase: Purchase
+}
+
+interface Transaction {
+  readonly db: unknown
+  readonly ledger: TransactionLedger
+  readonly loadTally: (payment: string) => Promise<Tally>
+}
+
+/** The `subject` of the tallies' records. Their `operationId` is the payment's ID. */
+const TALLY_SUBJECT = 'grants'
+const DO_NOTHING: RunCallback = () => {}
+
+/** @throws {InvalidInputError} naming the invalid option */
+export function readGrantSettings(options: GrantsOptions<unknown>, isBuilding: boolean): GrantSettings {
+  assertKnownOptions(options, ['credits', 'getAccount', 'graceMs', 'prices', 'since', 'trialCredits'], 'grants.')
+  const { prices, since = new Date(0) } = options
+  const ledger = getLedgerInternals(options.credits)
+  mustBe(ledger !== undefined, 'grants.credits', 'a ledger from createCredits')
+  mustBe(typeof options.getAccount === 'function', 'grants.getAccount', 'a function')
+  mustBe(since instanceof Date && !Number.isNaN(since.getTime()), 'grants.since', 'a valid Date')
+  assertObject(prices, 'grants.prices')
+  mustBe(!(Symbol.iterator in prices), 'grants.prices', 'a plain object, such as { price_123: 500 }')
+  for (const [id, credits] of isBuilding ? [] : Object.entries(prices)) {
+    // A product's ID or an unset environment variable would match no line, and paying customers would get nothing.
+    const isPriceId = /^\S(?:.*\S)?$/.test(id) && !/^(?:undefined$|null$|prod_)/.test(id)
+    mustBe(isPriceId, 'grants.prices', `keyed by the IDs of prices, and not by ${JSON.stringify(id)}`)
+    mustBe(Number.isSafeInteger(credits) && credits >= 0, `grants.prices.${id}`, 'a whole number of credits from 0')
+  }
+  return {
+    ledger,
+    prices: new Map(Object.entries(prices)),
+    getAccount: (buyer, db) => options.getAccount(buyer, db),
+    trialCredits: readInteger(options.trialCredits, 'grants.trialCredits', 0, 0, Number.MAX_SAFE_INTEGER),
+    graceMs: readMs(options.graceMs, 'grants.graceMs', 10 * DAY_MS, 0, 36_525 * DAY_MS),
+    sinceMs: since.getTime(),
+  }
+}
+
+export class Grants {
+  readonly #records: Journal
+  readonly #stripe: StripeApi
+  readonly #settings: GrantSettings
+  readonly #classifier: LineClassifier
+
+  constructor(records: Journal, stripe: StripeApi, settings: GrantSettings) {
+    this.#records = records
+    this.#stripe = stripe
+    this.#settings = settings
+    this.#classifier = new LineClassifier(stripe, settings.prices)
+  }
+
+  /** @param order the entry whose `onPaid` is due */
+  async preparePack(order: JournalEntry, { amount: total }: NewPayment, session: PaidSession): Promise<RunCallback> {
+    const { operationId: id, namedAtMs, highestWallMs } = order
+    const { prices, sinceMs } = this.#settings
+    if (namedAtMs < sinceMs) {
+      // Go by the time at which the payment was recorded, because a debit may have been pending at `since`. An order
+      // that is older than the journal is recorded for the second time.
+      const journalSinceMs = await this.#records.step('read', (store) => store.knowsSinceMs(ORDER_KIND))
+      if (highestWallMs < sinceMs || namedAtMs < journalSinceMs) return DO_NOTHING
+    }
+    const items = await new Reader(this.#stripe, getAccount(order)).listSessionItems(session.id)
+    const amount = items.reduce((sum, { price, quantity }) => sum + (prices.get(price) ?? 0) * quantity, 0)
+    const grants = amount > 0 ? [{ id, amount, description: 'Pack' }] : []
+    const buyer = createBuyer(session.customer, id, session.metadata)
+    return this.#grant(buyer, { id, total, grants, periods: [], unused: [] }, [])
+  }
+
+  async prepareInvoice(invoice: Invoice, account: string | undefined): Promise<RunCallback> {
+    if (Number(invoice.paidAtMs) < this.#settings.sinceMs) return DO_NOTHING
+    const reader = new Reader(this.#stripe, account)
+    const purchase = planInvoice(invoice, await this.#classifier.classify(reader, invoice), this.#settings)
+    const old: OldPayment[] = []
+    for (const id of listCredited(purchase)) old.push(...(await this.#readOldInvoice(reader, id)))
+    return this.#grant(invoice.buyer, purchase, old)
+  }
+
+  async prepareReversal(payload: ReversalPayload, account: string | undefined): Promise<RunCallback> {
+    const { id, kind, amount, status, invoice, paymentId } = payload.reversal
+    // An inquiry moves no money (https://docs.stripe.com/disputes/how-disputes-work#inquiries).
+    if (status.startsWith('warning_')) return DO_NOTHING
+    const isUndone = NOT_RETURNED.includes(status)
+    // An old dispute that is won now still returns what the shop had revoked under its ID.
+    if (payload.createdAtMs < this.#settings.sinceMs && !isUndone) return DO_NOTHING
+    const reader = new Reader(this.#stripe, account)
+    const payment = invoice?.id ?? String(payload.orderId)
+    const old = await (invoice ? this.#readOldInvoice(reader, payment) : this.#readOldPack(reader, payment, paymentId))
+    const [taken, undone] = kind === 'refund' ? ['Refund', 'Failed refund'] : ['Dispute', 'Closed dispute']
+    return this.#inTransaction(old, async ({ ledger, loadTally }) => {
+      const { granted } = await loadTally(payment)
+      for (const earlier of granted ? listCredited(granted) : []) await loadTally(earlier)
+      const debit = granted?.grants.length ? await ledger.findDebit(granted.account, id) : undefined
+      return { kind: 'reversed', payment, id, amount, isUndone, debit, description: isUndone ? undone : taken }
+    })
+  }
+
+  #grant(buyer: Buyer, purchase: Purchase, old: readonly OldPayment[]): RunCallback {
+    return this.#inTransaction(old, async ({ db, ledger, loadTally }) => {
+      for (const id of [purchase.id, ...listCredited(purchase)]) await loadTally(id)
+      if (purchase.grants.length === 0 && !purchase.trial) return { kind: 'paid', account: '', purchase }
+      const account = await this.#settings.getAccount(buyer, db)
+      if (!account)
+        throw new Error('grants.getAccount found no account for a payment. Its credits are granted once it finds one.')
+      const existing = await ledger.findGrant(account, purchase.id)
+      return { kind: 'paid', account, purchase: existing ? withExistingGrant(purchase, existing) : purchase }
+    })
+  }
+
+  /** Loads the tallies, applies the event that `describe` builds, and writes tallies and ledger. */
+  #inTransaction(old: readonly OldPayment[], describe: (transaction: Transaction) => Promise<GrantEvent>): RunCallback {
+    return async (db, transaction) => {
+      if (!transaction) throw new Error('grants needs a journal with transactions. This is a bug.')
+      const { client, store } = transaction
+      const ledger = this.#settings.ledger.within(client)
+      const entries = new Map<string, JournalEntry>()
+      const loaded = new Map<string, Tally>()
+      const loadTally = async (payment: string): Promise<Tally> => {
+        const empty = createRecord(this.#records, payment, TALLY_SUBJECT)
+        const entry = (await store.get(empty.endpoint, empty.key)) ?? empty
+        const stored = decodeTally(entry)
+        const candidate = old.find(({ purchase }) => purchase.id === payment)
+        const granted = stored.granted ?? (candidate && (await this.#findOldGrant(candidate, ledger, db)))
+        entries.set(payment, entry)
+        loaded.set(payment, { ...stored, granted })
+        return { ...stored, granted }
+      }
+      const { tallies, calls } = applyGrantEvent(loaded, await describe({ db, ledger, loadTally }))
+      for (const [payment, entry] of entries) {
+        const next = encodeRecord(entry, { tally: toJson(tallies.get(payment) ?? EMPTY_TALLY) })
+        if (entry.version === 0 ? (await store.insert(next, [])).inserted : await store.replace(next)) continue
+        // With the SQLSTATE of a serialization failure, the callback is retried at once.
+        throw Object.assign(new Error("Another callback has changed this payment's credits."), { code: '40001' })
+      }
+      for (const call of calls) await callLedger(ledger, call)
+    }
+  }
+
+  async #findOldGrant(old: OldPayment, ledger: TransactionLedger, db: unknown): Promise<Tally['granted']> {
+    const account = await this.#settings.getAccount(old.buyer, db)
+    if (!account) return undefined
+    const existing = await ledger.findGrant(account, old.purchase.id)
+    return existing && { ...withExistingGrant(old.purchase, existing), account }
+  }
+
+  async #readOldInvoice(reader: Reader, id: string): Promise<OldPayment[]> {
+    const invoice = (await this.#isHandled(id)) ? undefined : await reader.findInvoice(id)
+    if (!invoice) return []
+    const { buyer, total, lines } = invoice
+    // The ledger does not say which lines the grant was for. Divide it by their amounts, among the listed ones if any are.
+    const bought = lines.filter((line) => !isUnusedTime(line) && line.endMs > line.startMs)
+    const listed = bought.filter(({ price }) => this.#settings.prices.has(price))
+    const periods = (listed.length > 0 ? listed : bought).map((line) => ({
+      ...line,
+      credits: Math.max(0, line.amount),
+    }))
+    return [{ buyer, purchase: { id, total, grants: [], periods, unused: [] } }]
+  }
+
+  async #readOldPack(reader: Reader, id: string, paymentId: string): Promise<OldPayment[]> {
+    if (await this.#isHandled(id)) return []
+    const paid = parseSession((await reader.list(SESSIONS_PATH, { payment_intent: paymentId }))[0])
+    if (!paid) return []
+    const { customer, metadata } = paid.session.checkout
+    const purchase = { id, total: paid.amount, grants: [], periods: [], unused: [] }
+    return [{ buyer: createBuyer(customer, id, metadata), purchase }]
+  }
+
+  async #isHandled(payment: string): Promise<boolean> {
+    return decodeTally(await loadRecord(this.#records, payment, TALLY_SUBJECT)).granted !== undefined
+  }
+}
+
+function decodeTally({ expected }: JournalEntry): Tally {
+  return (expected['tally'] as Tally | undefined) ?? EMPTY_TALLY
+}
+
+function listCredited({ unused }: Purchase): Set<string> {
+  return new Set(unused.flatMap(({ credited }) => credited?.invoice ?? []))
+}
+
+/** A grant or revoke that exists counts as done, even with another amount. The shop's own code may have made it. */
+async function callLedger(ledger: TransactionLedger, call: LedgerCall): Promise<void> {
+  const { account, id: operationId, description } = call
+  if (call.kind === 'refund') await ledger.refund(account, { operationId, description })
+  else if (call.kind === 'revoke') {
+    if (await ledger.findDebit(account, operationId)) return
+    await ledger.revoke(account, { operationId, description, grant: call.grant, amount: call.amount })
+  } else if (!(await ledger.findGrant(account, operationId))) {
+    const expiresAt = call.expiresAtMs === undefined ? undefined : new Date(call.expiresAtMs)
+    await ledger.grant(account, call.amount, { operationId, description, expiresAt })
+  }
+}

@@ -1,0 +1,106 @@
+/** Tells what each line of an invoice has bought. A line does not say whether its price recurs, so that takes the price. */
+import type { JsonValue } from '../../../core/model/json.ts'
+import { parseReceived } from '../../../core/model/parse-json.ts'
+import { DAY_MS } from '../../../core/model/time.ts'
+import type { StripeApi } from '../api/api.ts'
+import { getField, getString } from '../api/response.ts'
+import { SUBSCRIPTIONS_PATH } from '../api/subscription.ts'
+import { getTimeMs, UnclearReadError } from './read.ts'
+import type { Invoice, Line, Reader } from './read.ts'
+
+const PRICES_PATH = 'v1/prices'
+
+/** A line with a listed price. */
+export interface ListedLine extends Line {
+  readonly kind: 'period' | 'unused' | 'trial' | 'one-time'
+  /** The credits for its quantity, and for its share of the price's interval. Never negative. */
+  readonly credits: number
+}
+
+export function isUnusedTime({ isProration, amount, credited }: Line): boolean {
+  return isProration && (amount < 0 || credited !== undefined)
+}
+
+export class LineClassifier {
+  readonly #stripe: StripeApi
+  readonly #credits: ReadonlyMap<string, number>
+  /** A price's amount and interval cannot be changed (https://docs.stripe.com/api/prices/update). */
+  readonly #prices = new Map<string, JsonValue>()
+
+  /** @param credits the listed prices */
+  constructor(stripe: StripeApi, credits: ReadonlyMap<string, number>) {
+    this.#stripe = stripe
+    this.#credits = credits
+  }
+
+  /** Leaves out the lines whose price is not listed. */
+  async classify(reader: Reader, { lines, subscription }: Invoice): Promise<ListedLine[]> {
+    const listed: ListedLine[] = []
+    let plan: JsonValue | undefined
+    for (const line of lines.filter(({ price }) => this.#credits.has(price))) {
+      const price = await this.#getPrice(reader, line.price)
+      const recurring = getField(price, 'recurring')
+      const credits = Number(this.#credits.get(line.price)) * line.quantity
+      if (!recurring) listed.push({ ...line, kind: 'one-time', credits })
+      else if (!line.isProration) {
+        const isTrial = line.amount === 0 && (await this.#wouldCharge(reader, price, line.quantity))
+        listed.push({ ...line, kind: isTrial ? 'trial' : 'period', credits })
+      } else {
+        if (isLastDayOfMonth(line.endMs)) plan ??= await reader.find(SUBSCRIPTIONS_PATH, subscription)
+        const intervalMs = getIntervalMs(recurring, line.endMs, getTimeMs(plan, 'billing_cycle_anchor'))
+        const share = (credits * ((line.endMs - line.startMs) / 1000)) / (intervalMs / 1000)
+        // Round against the customer, so that switching back and forth creates no credits.
+        if (isUnusedTime(line)) listed.push({ ...line, kind: 'unused', credits: Math.ceil(share) })
+        else listed.push({ ...line, kind: 'period', credits: Math.floor(share) })
+      }
+    }
+    return listed
+  }
+
+  async #getPrice(reader: Reader, id: string): Promise<JsonValue> {
+    const key = `${reader.account} ${id}`
+    const price = this.#prices.get(key) ?? (await reader.find(PRICES_PATH, id))
+    if (!price) throw new UnclearReadError(id)
+    this.#prices.set(key, price)
+    return price
+  }
+
+  /** Tells a trial from a free plan or a free tier (https://docs.stripe.com/api/prices/object). */
+  async #wouldCharge({ account }: Reader, price: JsonValue, quantity: number): Promise<boolean> {
+    if (getString(price, 'billing_scheme') !== 'tiered') {
+      const transform = getField(price, 'transform_quantity')
+      const minQuantity = getString(transform, 'round') === 'down' ? Number(getField(transform, 'divide_by')) : 1
+      return quantity >= minQuantity && hasAmount(price, 'unit_amount')
+    }
+    const id = getString(price, 'id')
+    const reply = await this.#stripe.get(account, `${PRICES_PATH}/${encodeURIComponent(id)}?expand[]=tiers`)
+    const found = reply.kind === 'http' ? getField(parseReceived(reply.body), 'tiers') : undefined
+    if (!Array.isArray(found)) throw new UnclearReadError(id)
+    const tiers = found as JsonValue[]
+    const last = tiers.findIndex((tier) => quantity <= Number(getField(tier, 'up_to') ?? Infinity))
+    const used = tiers.slice(getString(price, 'tiers_mode') === 'volume' ? last : 0, last + 1)
+    return used.some((tier) => hasAmount(tier, 'unit_amount') || hasAmount(tier, 'flat_amount'))
+  }
+}
+
+function hasAmount(json: JsonValue, name: string): boolean {
+  return Number(getField(json, `${name}_decimal`) ?? getField(json, name)) > 0
+}
+
+function isLastDayOfMonth(atMs: number): boolean {
+  return new Date(atMs + DAY_MS).getUTCDate() === 1
+}
+
+/**
+ * The length of the price's interval that ends at `endMs`. A month that ends on 28 February may have begun on any day
+ * from 28 to 31 January, and only the billing anchor says which (https://docs.stripe.com/billing/subscriptions/billing-cycle).
+ */
+function getIntervalMs(recurring: JsonValue, endMs: number, anchorMs: number = endMs): number {
+  const [unit, count] = [getString(recurring, 'interval'), Number(getField(recurring, 'interval_count') ?? 1)]
+  if (unit === 'day' || unit === 'week') return count * (unit === 'week' ? 7 : 1) * DAY_MS
+  const end = new Date(endMs)
+  const [year, month] = [end.getUTCFullYear(), end.getUTCMonth() - count * (unit === 'year' ? 12 : 1)]
+  const day = Math.max(end.getUTCDate(), isLastDayOfMonth(endMs) ? new Date(anchorMs).getUTCDate() : 0)
+  const startDayMs = Math.min(Date.UTC(year, month, day), Date.UTC(year, month + 1, 0))
+  return endMs - (endMs % DAY_MS) - startDayMs
+}

@@ -1,0 +1,16 @@
+/** Explains the entry of a subscription, an invoice, a reversal or the sweep, from the journal. Changes nothing. */
+import type { JournalEntry } from 'billonce/extend'
+import { decodeSweep, decodeTracked, isSweepEntry, toOptionName } from '../../backend/stripe/renewals/state.ts'
+import { escapeControls, formatIsoTime } from '../output/format.ts'
+
+export function explainRenewal(entry: JournalEntry): string {
+  if (isSweepEntry(entry)) return `Stripe's events were read up to ${formatIsoTime(decodeSweep(entry).untilMs)}.`
+  const { status, due, done, isStale } = decodeTracked(entry)
+  const sentences = [
+    status !== '' && `Stripe said: ${escapeControls(status)}.`,
+    isStale && 'Its current state could not be read from Stripe.',
+    done.length > 0 && `Done: ${done.map(toOptionName).join(', ')}.`,
+    due.length > 0 && `Still due: ${due.map(toOptionName).join(', ')}.`,
+  ]
+  return sentences.filter(Boolean).join(' ') || 'It does not concern this scope.'
+}
