@@ -193,3 +193,34 @@ test.each<[Stripe.SubscriptionUpdateParams.Item, RegExp]>([
   await expect(update({ items: [{ price: 'pro' }, item] })).rejects.toThrow(message)
   expect(fake.renew(id).total).toBe(3100)
 })
+
+test('a new anchor credits unchanged items too, and moves a cancellation at the end of the period', async () => {
+  const { update, describeLines } = await setUp()
+  await update({ cancel_at_period_end: true })
+  expect((await update({ billing_cycle_anchor: { type: 'now' } })).cancel_at).toBe(START_S + 41 * DAY_S)
+  expect(await describeLines()).toEqual(['-2100 for 1 basic, days 10-31, prorated', '3100 for 1 basic, days 10-41'])
+})
+
+test('prorates the whole period if the test has renewed ahead of the clock', async () => {
+  const { fake, id, change, describeLines } = await setUp()
+  fake.renew(id)
+  await change({ price: 'pro' }, AT_ONCE)
+  expect(await describeLines()).toEqual([
+    '6200 for 1 pro, days 31-59, prorated',
+    '-3100 for 1 basic, days 31-59, prorated',
+  ])
+})
+
+test('a subscriber may keep an archived price, but not move to one', async () => {
+  const { fake, change } = await setUp()
+  for (const price of ['basic', 'pro']) fake.archivePrice(price)
+  expect((await change({ quantity: 2 })).items.data).toMatchObject([{ quantity: 2 }])
+  await expect(change({ price: 'pro' })).rejects.toThrow(/inactive/)
+})
+
+test('never credits the same time twice', async () => {
+  const { fake, change } = await setUp({}, { line_items: [{ price: 'yearly', quantity: 1 }] })
+  await change({ price: 'basic' }, { proration_behavior: 'none' })
+  for (const quantity of [2, 3]) await change({ quantity }, { ...AT_ONCE, proration_date: START_S + 31 * DAY_S })
+  expect(fake.ledger.invoices.map(({ total }) => total)).toEqual([36_500, -33_400])
+})
