@@ -3,7 +3,8 @@ import { InvalidInputError, memoryJournal } from 'billonce'
 import { postgresJournal } from 'billonce/postgres'
 import type { StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import pg from 'pg'
-import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { Clock } from '../../../../src/core/runtime.ts'
 import { newDatabase } from '../../../support/postgres.ts'
 import type { PostgresServer } from '../../../support/postgres.ts'
 import { PACK, PLAN } from '../checkout/hosted-shop.ts'
@@ -64,12 +65,22 @@ const cancel = (payments: StripePayments): Promise<string> => payments.cancel(ID
 const checkout = (payments: StripePayments): Promise<unknown> =>
   payments.checkout(ID, { stripe: PACK, customer: 'cus_1' })
 
+/** Lets the ten seconds that a call waits for its own callback pass at once. The database's timeouts stay real. */
+function skipSelfWait(): void {
+  const sleep: Clock['sleep'] = Reflect.get(Clock.prototype, 'sleep')
+  const spy = vi.spyOn(Clock.prototype, 'sleep').mockImplementation(function (this: Clock, ms, ...rest) {
+    return sleep.call(this, ms === 10_000 ? 0 : ms, ...rest)
+  })
+  onTestFinished(() => spy.mockRestore())
+}
+
 describe('on PostgreSQL', () => {
   test.each([
     ['cancel', 'onExpired', cancel],
     ['cancel', 'onFailed', cancel],
     ['checkout', 'onFailed', checkout],
   ] as const)('%s in %s throws, says where to call it, and works there', async (_, name, call) => {
+    skipSelfWait()
     const { shop, results, trigger } = setUp('postgres', name, call)
     await trigger()
     expect(results).toEqual([expect.any(InvalidInputError)])
@@ -95,11 +106,11 @@ describe('on PostgreSQL', () => {
     expect([await cancel(shop.payments), shop.errors]).toEqual(['canceled', []])
   })
 
-  test('a cancel that the callback does not await goes through', async () => {
+  test('a cancel that the callback does not await goes through, even if the callback works on', async () => {
     let canceling: Promise<string> | undefined
     const { trigger } = setUp('postgres', 'onExpired', async (payments) => {
       canceling = cancel(payments)
-      await payments.find(ID)
+      await new Promise((resolve) => setTimeout(resolve, 1200))
     })
     await trigger()
     expect(await canceling).toBe('canceled')

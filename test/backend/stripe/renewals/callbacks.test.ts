@@ -1,0 +1,301 @@
+/** `onSubscription`, `onInvoicePaid`, `reversals` and the sweep. */
+import { memoryJournal } from 'billonce'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import type { PaidInvoice, Reversal, SubscriptionState } from 'billonce/stripe'
+import type { StripeOptions } from 'billonce/testing/stripe'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { billonce, temporaryFolder } from '../../../cli/cli.ts'
+import { DEBIT } from '../guarantees/actions.ts'
+import { DAY_MS, HOUR_MS, openSaas, START_MS, wait } from './saas.ts'
+import type { Options } from './saas.ts'
+
+function setUp(more: Options = {}, stripeOptions?: StripeOptions) {
+  const plans: SubscriptionState[] = []
+  const invoices: PaidInvoice[] = []
+  const reversals: (Reversal & { of: string })[] = []
+  /** The callbacks throw for these IDs. */
+  const failing = new Set<string>()
+  const check = (id: string): void => {
+    if (failing.has(id)) throw new Error('The callback failed.')
+  }
+  const options: Options = {
+    onPaid: check,
+    onSubscription: (plan) => [check(plan.id), plans.push(plan)],
+    onInvoicePaid: (invoice) => [check(invoice.id), invoices.push(invoice)],
+    onReversed: (of, reversal) => reversals.push({ ...reversal, of }),
+    reversals: 'all',
+    ...more,
+  }
+  const saas = openSaas(options, stripeOptions)
+  const addOld = (metadata = {}) => saas.fake.addSubscription({ customer: 'cus_old', price: 'basic', metadata }).id
+  const breakReads = (part: string, status = 502): void => {
+    saas.network.intercept = (url, response) => (url.includes(part) ? new Response('', { status }) : response)
+  }
+  const repair = (): void => void (saas.network.intercept = (_, response) => response)
+  return { ...saas, options, plans, invoices, reversals, failing, addOld, breakReads, repair }
+}
+
+describe('subscriptions and invoices', () => {
+  test('are delivered when the customer returns, without a webhook, and only once', async () => {
+    const { payments, subscribe, plans, invoices, deliver, sweep, errors } = setUp({}, { embeddedListLimit: 1 })
+    const items = [
+      { price: 'support', quantity: 1 },
+      { price: 'basic', quantity: 3 },
+    ]
+    const stripe = { line_items: items, subscription_data: { metadata: { user: 'ada' } } }
+    const { id, invoice } = await subscribe({ stripe })
+    await payments.find('plan:ada:1')
+    const buyer = { customer: 'cus_ada', name: 'plan:ada', orderId: 'plan:ada:1', metadata: { user: 'ada' } }
+    const period = { start: new Date(START_MS), end: new Date(START_MS + 31 * DAY_MS) }
+    expect(plans).toEqual([{ ...buyer, id, status: 'active', isActive: true, items, periodEnd: period.end }])
+    const lines = items.map((item, index) => ({ ...item, amount: [1000, 9300][index], period, isProration: false }))
+    expect(invoices).toMatchObject([{ ...buyer, id: invoice, subscription: id, total: 10_300, lines }])
+    await deliver()
+    await sweep()
+    expect([plans.length, invoices.length, errors]).toEqual([1, 1, []])
+  })
+
+  test('a plan is active from its first paid invoice until it ends, and shows a scheduled end', async () => {
+    const { fake, sdk, addOld, plans, deliver, getIntent } = setUp({ onInvoicePaid: undefined })
+    const id = addOld()
+    const invoice = fake.renew(id, DEBIT)
+    const steps = [
+      () => {},
+      () => fake.settle(getIntent(invoice.id)),
+      () => fake.renew(id, 'pm_card_chargeDeclined'),
+      () => sdk.subscriptions.update(id, { cancel_at_period_end: true }),
+      () => fake.cancelSubscription(id),
+    ]
+    for (const step of steps) await Promise.resolve(step()).then(() => deliver())
+    expect(plans.map(({ status, isActive }) => `${status} ${isActive}`).join()).toBe(
+      'active false,active true,past_due true,past_due true,canceled false',
+    )
+    expect([plans[2]?.cancelAt, plans[3]?.cancelAt]).toEqual([undefined, plans[3]?.periodEnd])
+  })
+
+  test('a slow read does not store a state that has been undone since', async () => {
+    const { subscribe, change, network, deliver, plans, open, options } = setUp()
+    const { id } = await subscribe()
+    await deliver()
+    await change(id, { quantity: 2 }, {})
+    network.intercept = async (_, stale) => {
+      network.intercept = (__, response) => response
+      await change(id, { quantity: 1 }, {})
+      await deliver(open(options))
+      return stale
+    }
+    await deliver()
+    expect(plans.map(({ items }) => items[0]?.quantity)).toEqual([1])
+  })
+
+  test("skips another scope's, with their refunds", async () => {
+    const { fake, addOld, plans, invoices, reversals, deliver, getIntent } = setUp()
+    fake.refund(getIntent(fake.renew(addOld({ billonce_scope: 'other/test' })).id))
+    expect(new Set(await deliver())).toEqual(new Set([200]))
+    expect([plans, invoices, reversals]).toEqual([[], [], []])
+  })
+
+  test('a process stores them for a callback that only another process has', async () => {
+    const { fake, payments, addOld, invoices, open, sweep } = setUp()
+    await payments.resume()
+    fake.renew(addOld())
+    await sweep(open({ onSubscription: () => {} }))
+    expect(invoices).toHaveLength(0)
+    await payments.resume()
+    expect(invoices).toHaveLength(1)
+  })
+
+  test('without the options, they cause no request', async () => {
+    const { fake, requests, deliver, sweep } = openSaas({})
+    fake.renew(fake.addSubscription({ customer: 'cus_old', price: 'basic' }).id)
+    await deliver()
+    await sweep()
+    expect(requests).toEqual([])
+  })
+})
+
+describe('reversals', () => {
+  test.each(['deliver', 'sweep'] as const)('each status is heard once (%s)', async (way) => {
+    const saas = setUp()
+    const { fake, payments, reversals } = saas
+    const { id, intent, invoice } = await saas.subscribe()
+    await saas.buy('pack:ada:1')
+    const renewal = fake.renew(id).id
+    await payments.refund('pack:ada:1', { id: 'own', amount: 400 })
+    expect(reversals).toMatchObject([{ of: 'pack:ada:1', amount: 400, paidAmount: 1000, isSecondPayment: false }])
+    const refund = fake.refund(intent, 100)
+    await saas[way]()
+    const dispute = fake.dispute(saas.getIntent(renewal))
+    await saas[way]()
+    fake.closeDispute(dispute.id, 'won')
+    await saas[way]()
+    fake.settleRefund(refund.id, 'failed')
+    await saas[way]()
+    expect(reversals.slice(1)).toMatchObject([
+      { of: 'plan:ada:1', status: 'succeeded', paidAmount: 3100, invoice: { id: invoice } },
+      { of: renewal, status: 'needs_response', invoice: { id: renewal, subscription: id, customer: 'cus_ada' } },
+      { of: renewal, status: 'won' },
+      { of: 'plan:ada:1', status: 'failed' },
+    ])
+    await saas.deliver()
+    await saas.sweep()
+    expect([reversals.length, saas.errors]).toEqual([5, []])
+  })
+
+  test('wait for the callback of their payment', async () => {
+    const { fake, subscribe, buy, failing, reversals, deliver, sweep, getIntent, loseWebhooks } = setUp()
+    const { id, invoice } = await subscribe()
+    const [pack, renewal] = [await buy('pack:ada:1'), fake.renew(id).id]
+    for (const one of ['pack:ada:1', invoice, renewal]) failing.add(one)
+    loseWebhooks()
+    for (const intent of [pack, getIntent(invoice), getIntent(renewal)]) fake.refund(intent)
+    expect(await deliver()).toContain(503)
+    expect(reversals).toEqual([])
+    failing.clear()
+    await sweep()
+    await sweep()
+    expect(reversals).toHaveLength(3)
+  })
+})
+
+describe('the sweep', () => {
+  test('costs two idle processes at most 750 reads a month, and also finds a refund that fails late', async () => {
+    const failed: string[] = []
+    const saas = setUp({ reversals: undefined, onRefundFailed: (id) => failed.push(id) })
+    const { fake, payments, requests } = saas
+    const other = saas.open(saas.options)
+    for (; Date.now() < START_MS + 31 * DAY_MS; wait(HOUR_MS / 2))
+      await Promise.all([payments.resume(), other.resume({ dueOnly: true })])
+    expect(requests).toHaveLength(744)
+    await saas.buy('pack:ada:1')
+    await payments.refund('pack:ada:1', { id: 'own' })
+    fake.settleRefund(fake.ledger.refunds[0]?.id ?? '', 'failed')
+    await saas.sweep()
+    expect(failed).toEqual(['pack:ada:1'])
+  })
+
+  test('begins with the first call, and finds an event that is listed late', async () => {
+    const { fake, payments, addOld, invoices, sweep, getIntent } = setUp({}, { eventListDelayMs: 50 * 60_000 })
+    const id = addOld()
+    const earlier = fake.renew(id)
+    wait(60_000)
+    await payments.find('order-1')
+    wait(60_000)
+    fake.refund(getIntent(earlier.id))
+    const later = fake.renew(id)
+    wait(45 * 60_000)
+    await payments.resume()
+    expect(invoices).toEqual([])
+    await sweep()
+    expect(invoices).toMatchObject([{ id: later.id }])
+  })
+
+  test('gets through a backlog in runs that are cut off', async () => {
+    const { fake, payments, addOld, invoices, network, requests } = setUp({ onSubscription: undefined })
+    await payments.resume()
+    for (const count of [130, 5, 5]) {
+      for (let made = 0; made < count; made += 1) fake.renew(addOld())
+      wait(2 * DAY_MS)
+    }
+    for (let run = 0; run < 8; run += 1) {
+      const [host, limit] = [new AbortController(), requests.length + 30]
+      network.intercept = (_, response) => {
+        if (requests.length >= limit) host.abort()
+        return response
+      }
+      await payments.resume({ signal: host.signal })
+      await new Promise(setImmediate)
+      wait(5 * 60_000)
+    }
+    expect([invoices.length, new Set(invoices.map(({ id }) => id)).size]).toEqual([140, 140])
+    expect(requests.length).toBeLessThan(170)
+  })
+
+  test('a failing read or callback holds up no other, raises an alert, and is retried', async () => {
+    const { fake, payments, addOld, invoices, failing, breakReads, repair, sweep, listAlerts } = setUp()
+    await payments.resume()
+    const [unreadable = '', throwing = '', good] = [1, 2, 3].map(() => fake.renew(addOld()).id)
+    breakReads(unreadable)
+    failing.add(throwing)
+    for (let hour = 0; hour < 4; hour += 1) await sweep()
+    expect(invoices).toMatchObject([{ id: good }])
+    expect((await listAlerts()).toSorted()).toEqual(['callback-due: onInvoicePaid', 'undelivered: checking'])
+    repair()
+    failing.clear()
+    await sweep()
+    expect([invoices.length, await listAlerts()]).toEqual([3, []])
+  })
+
+  test('reports a 403, raises an alert after three days, and catches up', async () => {
+    const { fake, payments, addOld, invoices, breakReads, repair, sweep, listAlerts, errors } = setUp()
+    await payments.resume()
+    fake.renew(addOld())
+    breakReads('/events', 403)
+    wait(2 * DAY_MS)
+    await sweep()
+    expect([errors, await listAlerts()]).toEqual([[expect.stringContaining('403')], []])
+    wait(DAY_MS)
+    expect(await listAlerts()).toEqual(['undelivered: event-sweep'])
+    repair()
+    await sweep()
+    expect([invoices.length, await listAlerts()]).toEqual([1, []])
+  })
+
+  test('asks for a restore once Stripe has dropped unread events', async () => {
+    const { fake, payments, addOld, invoices, sweep, listAlerts } = setUp()
+    await payments.resume()
+    fake.renew(addOld())
+    wait(40 * DAY_MS)
+    await sweep()
+    await payments.restore({ since: new Date() })
+    expect([invoices.length, await listAlerts()]).toEqual([0, ['undelivered: lost-events']])
+    await payments.restore({ since: new Date(START_MS) })
+    expect([invoices.length, await listAlerts()]).toEqual([1, []])
+  })
+})
+
+test('restore delivers live subscriptions, and what has ended, was paid or was reversed since', async () => {
+  const { fake, addOld, plans, invoices, reversals, getIntent, open, options } = setUp()
+  const [live, endedBefore, endedAfter] = [addOld(), addOld(), addOld()]
+  const [early, late] = [fake.renew(live), fake.renew(endedAfter, DEBIT)]
+  fake.cancelSubscription(endedBefore)
+  wait(5 * DAY_MS)
+  fake.settle(getIntent(late.id))
+  fake.cancelSubscription(endedAfter)
+  fake.dispute(getIntent(early.id))
+  wait(DAY_MS)
+  const restored = open({ ...options, journal: memoryJournal() })
+  for (const _ of [1, 2]) await restored.restore({ since: new Date(START_MS + DAY_MS) })
+  expect(plans).toMatchObject([
+    { id: live, isActive: true },
+    { id: endedAfter, isActive: false },
+  ])
+  expect([invoices, reversals]).toMatchObject([[{ id: late.id }], [{ of: early.id }]])
+})
+
+test('the command line lists and explains the entries, and prune makes no callback run again', async () => {
+  const folder = temporaryFolder()
+  const path = folder.file('journal.sqlite')
+  const journal = sqliteJournal({ path })
+  onTestFinished(() => journal.close().then(() => folder.remove()))
+  const { fake, payments, subscribe, failing, deliver, invoices, plans, reversals } = setUp({ journal })
+  const run = async (...args: string[]): Promise<string> => {
+    const { stdout, stderr } = await billonce([...args, '-j', path])
+    return (stdout + stderr).replaceAll(/\s+/g, ' ')
+  }
+  const { id, intent } = await subscribe()
+  const stuck = fake.renew(id).id
+  failing.add(stuck)
+  await deliver()
+  wait(100 * DAY_MS)
+  expect(await run('list')).toContain(stuck)
+  expect(await run('show', id)).toContain('Stripe said: active. Done: onSubscription.')
+  expect(await run('show', stuck)).toContain('Still due: onInvoicePaid.')
+  expect(await run('alerts')).toMatch(/(?=.*onInvoicePaid)(?=.*could not be read from Stripe)/)
+  expect(await run('evidence', stuck, '--not-applied', '--by', 'Ada', '--why', 'test')).toContain('only Stripe')
+  expect(await run('prune')).toMatch(/\b1\b/)
+  fake.refund(intent, 100)
+  await payments.restore({ since: new Date(START_MS) })
+  expect([plans.length, invoices.length]).toEqual([1, 1])
+  expect(reversals).toMatchObject([{ amount: 100, paidAmount: 3100 }])
+})

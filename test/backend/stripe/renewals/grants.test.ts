@@ -1,0 +1,364 @@
+/** `grants` on PostgreSQL. In January, `basic` is worth 100 credits a day, `pro` 200 and `yearly` 100. */
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { memoryJournal } from 'billonce'
+import { createCredits } from 'billonce/credits'
+import { drizzleAdapter, postgresJournal } from 'billonce/postgres'
+import type { OrmAdapter } from 'billonce/postgres'
+import type { Buyer } from 'billonce/stripe'
+import type { StripeOptions } from 'billonce/testing/stripe'
+import { sql } from 'drizzle-orm'
+import { drizzle } from 'drizzle-orm/node-postgres'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { repositoryRoot } from '../../../support/bundle.ts'
+import { newDatabase } from '../../../support/postgres.ts'
+import { useLedgers } from '../../credits/set-up.ts'
+import { DEBIT } from '../guarantees/actions.ts'
+import { hasReleases, loadRelease } from '../simulation/releases.ts'
+import { AT_ONCE, DAY_MS, openSaas, START_MS, wait } from './saas.ts'
+import type { Options } from './saas.ts'
+
+const ledgers = useLedgers(() => newDatabase())
+const prices = { basic: 3100, pro: 6200, yearly: 36_500, free: 10, pack: 500 }
+const TRIAL = { subscription_data: { trial_period_days: 14 } }
+
+interface Settings {
+  readonly kind?: 'pg' | 'a pool of one' | 'Drizzle'
+  readonly grants?: Partial<Options['grants']>
+  readonly more?: Options
+  readonly stripe?: StripeOptions
+}
+
+function setUp({ kind = 'pg', grants: own, more, stripe }: Settings = {}) {
+  const { pool, schema } = ledgers.setUp({ max: kind === 'a pool of one' ? 1 : 6 })
+  const ormAdapter = kind === 'Drizzle' ? (drizzleAdapter(drizzle(pool), sql) as OrmAdapter<unknown>) : undefined
+  const credits = createCredits({ pool, schema })
+  // Without the database's clock, the journal follows the faked one.
+  const { clock: _, ...journal } = postgresJournal({ pool, schema, allowFsyncOff: true })
+  const grants = { credits, prices, getAccount: ({ customer }: Buyer) => customer, ...own }
+  const saas = openSaas({ journal, ormAdapter, grants, ...more }, stripe)
+  const getBalance = async (): Promise<number> => (await credits.balance('cus_ada')).available
+  /** Lets the shop catch up. With Drizzle, all webhooks are lost. */
+  const expectBalance = async (expected: number): Promise<void> => {
+    await (kind === 'Drizzle' ? saas.sweep() : saas.deliver())
+    expect([await getBalance(), saas.errors]).toEqual([expected, []])
+  }
+  const getExpiryDay = async (): Promise<number> =>
+    (Number((await credits.balance('cus_ada')).nextExpiry?.at) - START_MS) / DAY_MS
+  const spend = (amount: number) => credits.consume('cus_ada', amount, { operationId: crypto.randomUUID() })
+  return { ...saas, credits, grants, getBalance, expectBalance, getExpiryDay, spend }
+}
+
+const goToDay = (day: number): void => wait(START_MS + day * DAY_MS - Date.now())
+
+describe.each(['pg', 'a pool of one', 'Drizzle'] as const)('with %s', (kind) => {
+  test('a switch to yearly grants the rest of the year, and revokes the unused month', async () => {
+    const { payments, subscribe, change, getBalance, expectBalance, spend, getExpiryDay } = setUp({ kind })
+    const { id } = await subscribe()
+    await payments.find('plan:ada:1')
+    expect([await getBalance(), await getExpiryDay()]).toEqual([3100, 41])
+    await spend(1000)
+    goToDay(10)
+    await change(id, { price: 'yearly' }, AT_ONCE)
+    await expectBalance(35_500)
+    expect(await getExpiryDay()).toBe(375)
+  })
+
+  test('a trial grants nothing, and its early end grants the month', async () => {
+    const { sdk, subscribe, expectBalance } = setUp({ kind })
+    const { id } = await subscribe({ stripe: TRIAL })
+    await expectBalance(0)
+    await sdk.subscriptions.update(id, { trial_end: 'now' })
+    await expectBalance(3100)
+  })
+
+  test('an old subscriber gets credits, which last until her next debit is paid', async () => {
+    const { fake, payments, expectBalance, getExpiryDay, getIntent } = setUp({ kind })
+    await payments.resume()
+    const { id } = fake.addSubscription({ customer: 'cus_ada', price: 'basic' })
+    const invoice = fake.renew(id, DEBIT)
+    await expectBalance(0)
+    fake.settle(getIntent(invoice.id))
+    await expectBalance(3100)
+    expect(await getExpiryDay()).toBe(59 + 10)
+  })
+
+  test('after five changes of seats, all eleven lines count', async () => {
+    const { fake, subscribe, change, expectBalance, spend, getExpiryDay } = setUp({ kind })
+    const { id } = await subscribe()
+    await expectBalance(3100)
+    for (const quantity of [2, 3, 4, 5, 6]) {
+      goToDay(quantity)
+      await change(id, { quantity }, {})
+    }
+    fake.renew(id)
+    await expectBalance(3100 + (29 + 28 + 27 + 26 + 25) * 100 + 6 * 3100)
+    await spend(200)
+    expect(await getExpiryDay()).toBe(69)
+  })
+
+  test('refunds and disputes revoke their share of plans and packs, until they fail', async () => {
+    const heard: string[] = []
+    const saas = setUp({ kind, more: { onReversed: (id) => heard.push(id) } })
+    const { fake, payments, expectBalance } = saas
+    const { id } = await saas.subscribe()
+    await saas.buy('pack:ada:1', { quantity: 2 })
+    const renewal = saas.getIntent(fake.renew(id).id)
+    await expectBalance(7200)
+    await payments.refund('pack:ada:1', { id: 'half', amount: 1000 })
+    expect(await saas.getBalance()).toBe(6700)
+    fake.openInquiry(renewal)
+    await expectBalance(6700)
+    const dispute = fake.dispute(renewal)
+    await expectBalance(3600)
+    fake.closeDispute(dispute.id, 'won')
+    fake.settleRefund(fake.ledger.refunds[0]?.id ?? '', 'failed')
+    fake.cancelSubscription(id)
+    await expectBalance(7200)
+    expect(heard).toEqual([])
+  })
+
+  test("a grant rolls back with the shop's own callback", async () => {
+    let isBroken = true
+    const fail = () => (isBroken ? Promise.reject(new Error('The callback failed.')) : undefined)
+    const { subscribe, buy, sweep, getBalance } = setUp({ kind, more: { onPaid: fail, onInvoicePaid: fail } })
+    await subscribe()
+    await buy('pack:ada:1')
+    await sweep()
+    expect(await getBalance()).toBe(0)
+    isBroken = false
+    await sweep()
+    expect(await getBalance()).toBe(3600)
+  })
+})
+
+test.each(['earlier', 'always'] as const)('switching back and forth creates no credits (%s)', async (names) => {
+  const { fake, subscribe, change, deliver, getBalance } = setUp({ stripe: { namesCreditedItems: names } })
+  const { id } = await subscribe()
+  wait(10 * DAY_MS + 777_000)
+  for (const how of [AT_ONCE, AT_ONCE, {}, {}]) for (const price of ['pro', 'basic']) await change(id, { price }, how)
+  fake.renew(id)
+  await deliver()
+  expect(await getBalance()).toSatisfy((balance: number) => balance <= 6200 && balance >= 6192)
+})
+
+test('an invoice loses the larger of its unused and its refunded share, and an upgrade its net credits', async () => {
+  const { fake, subscribe, change, expectBalance, getIntent } = setUp()
+  const { id, intent } = await subscribe()
+  const first = fake.refund(intent, 1500)
+  await expectBalance(1600)
+  goToDay(10)
+  const upgrade = await change(id, { price: 'pro' }, AT_ONCE)
+  await expectBalance(1000 + 4200)
+  fake.refund(intent, 1000)
+  await expectBalance(600 + 4200)
+  fake.settleRefund(first.id, 'failed')
+  await expectBalance(1000 + 4200)
+  fake.refund(getIntent(upgrade))
+  await expectBalance(3100)
+})
+
+test('unused time is revoked from a debit that is paid later', async () => {
+  const { fake, subscribe, change, expectBalance } = setUp()
+  const { id, intent } = await subscribe({ card: DEBIT })
+  goToDay(2)
+  await change(id, { price: 'pro' }, { ...AT_ONCE, default_payment_method: 'pm_card_visa' })
+  await expectBalance(5800)
+  fake.settle(intent)
+  await expectBalance(6000)
+})
+
+test('a month that began on the 31st is prorated by its real length', async () => {
+  const { subscribe, change, expectBalance } = setUp()
+  goToDay(30)
+  const { id } = await subscribe()
+  goToDay(44)
+  await change(id, { price: 'pro' }, AT_ONCE)
+  await expectBalance(1550 + 3100)
+})
+
+test('an invoice that is paid after its period has the whole grace', async () => {
+  const { fake, subscribe, expectBalance, getExpiryDay } = setUp({ grants: { graceMs: 2 * DAY_MS } })
+  const { intent } = await subscribe({ card: DEBIT })
+  goToDay(50)
+  fake.settle(intent)
+  await expectBalance(3100)
+  expect(await getExpiryDay()).toBe(52)
+})
+
+test('a discount changes nothing, a one-time price does not expire, and a refund takes from both', async () => {
+  const { fake, credits, subscribe, expectBalance } = setUp()
+  const line_items = ['basic', 'support', 'pack'].map((price) => ({ price, quantity: 1 }))
+  const { intent } = await subscribe({ stripe: { line_items, discounts: [{ coupon: 'HALF' }] } })
+  await expectBalance(3600)
+  fake.refund(intent, 1275)
+  await expectBalance(1800)
+  expect((await credits.balance('cus_ada')).nextExpiry?.amount).toBe(1550)
+})
+
+test.each([
+  ['a trial grants trialCredits', { stripe: TRIAL }, 50],
+  ['a free plan is no trial', { price: 'free' }, 10],
+])('%s', async (_, params, expected) => {
+  const { subscribe, expectBalance } = setUp({ grants: { trialCredits: 50 } })
+  await subscribe(params)
+  await expectBalance(expected)
+})
+
+test.each([
+  ['graduated', 100, 0, 0],
+  ['volume', 100, 0, 6200],
+  ['graduated', 0, 0, 6200],
+])('tells a trial from a free tier (%s, %i, %i)', async (mode, first, second, expected) => {
+  const { subscribe, expectBalance, network } = setUp()
+  const tiers = [first, second, 900].map((amount, index) => ({ unit_amount: amount, up_to: [1, 2, null][index] }))
+  const price = { id: 'basic', recurring: { interval: 'month' }, billing_scheme: 'tiered', tiers_mode: mode }
+  network.intercept = (url, response) =>
+    url.includes('/prices/') ? Response.json(url.includes('expand') ? { ...price, tiers } : price) : response
+  await subscribe({ stripe: { ...TRIAL, line_items: [{ price: 'basic', quantity: 2 }] } })
+  await expectBalance(expected)
+})
+
+test('a missing account raises an alert, but only for a listed price', async () => {
+  const accounts = new Map<string | undefined, string>()
+  const saas = setUp({ grants: { getAccount: ({ name }) => accounts.get(name) } })
+  saas.fake.refund(await saas.buy('mug:ada:1', { price: 'mug' }))
+  await saas.expectBalance(0)
+  await saas.buy('pack:ada:1')
+  await saas.subscribe()
+  await saas.deliver()
+  await saas.sweep()
+  expect((await saas.listAlerts()).toSorted()).toEqual(['callback-due: grants', 'callback-due: onPaid'])
+  accounts.set('pack:ada', 'cus_ada').set('plan:ada', 'cus_ada')
+  await saas.sweep()
+  expect([await saas.getBalance(), await saas.listAlerts()]).toEqual([3600, []])
+  wait(4 * DAY_MS)
+  expect(await saas.listAlerts()).toEqual(['undelivered: event-sweep'])
+})
+
+test('a script without callbacks leaves a pack to the process that has grants', async () => {
+  const { buy, open, expectBalance } = setUp()
+  await buy('pack:ada:1')
+  await open({}).find('pack:ada:1')
+  await expectBalance(500)
+})
+
+test('concurrent refunds go by what was granted, and not by the current prices', async () => {
+  const { fake, buy, open, grants, expectBalance, getBalance } = setUp()
+  const intent = await buy('pack:ada:1')
+  await expectBalance(500)
+  for (const amount of [100, 200, 300]) fake.refund(intent, amount)
+  const events = fake.events.filter(({ type }) => type === 'refund.created')
+  const options = { grants: { ...grants, prices: {} } }
+  await Promise.all(events.map(async (event) => await open(options).handle(await fake.webhook(event))))
+  expect(await getBalance()).toBe(200)
+  for (const { id } of fake.ledger.refunds) fake.settleRefund(id, 'failed')
+  await expectBalance(500)
+})
+
+test.each([0, 1])('a pack that was paid twice keeps its credits if payment %i is refunded', async (index) => {
+  const seconds: unknown[] = []
+  const saas = setUp({ more: { onReversed: (_, { isSecondPayment }) => seconds.push(isSecondPayment) } })
+  const { fake, sdk, deliver } = saas
+  const first = await saas.buy('pack:ada:1')
+  await deliver()
+  const metadata = fake.ledger.sessions[0]?.metadata ?? {}
+  const params = { line_items: [{ price: 'pack', quantity: 1 }], metadata, payment_intent_data: { metadata } }
+  const stray = await sdk.checkout.sessions.create({ ...params, mode: 'payment', customer: 'cus_ada' })
+  const second = fake.paySession(stray.id).intent?.id ?? ''
+  await deliver()
+  fake.refund(index === 0 ? first : second)
+  await deliver()
+  expect([await saas.getBalance(), seconds]).toEqual([500, [index === 1]])
+})
+
+test('a plain renewal takes a new process three requests, beside the hourly list', async () => {
+  const more = { onSubscription: () => {}, onInvoicePaid: () => {} }
+  const { fake, subscribe, deliver, sweep, requests, open, grants, getBalance } = setUp({ more })
+  const { id } = await subscribe()
+  await deliver()
+  requests.length = 0
+  fake.renew(id)
+  await deliver(open({ ...more, grants }))
+  for (const _ of [1, 2]) await sweep()
+  expect([requests.filter((url) => !url.includes('/events')).length, await getBalance()]).toEqual([3, 6200])
+})
+
+describe('a shop that has granted by itself', () => {
+  test('keeps its grants, and new reversals and unused time go by them', async () => {
+    const saas = setUp({ grants: { since: new Date(START_MS + DAY_MS) } })
+    const { fake, credits, expectBalance } = saas
+    const via = saas.open({})
+    const { id, invoice } = await saas.subscribe({ via })
+    const [kept, disputed] = [await saas.buy('pack:ada:1', { via }), await saas.buy('pack:ada:2', { via })]
+    const pending = await saas.buy('pack:ada:3', { via, card: DEBIT })
+    for (const operationId of [invoice, 'pack:ada:1', 'pack:ada:2'])
+      await credits.grant('cus_ada', 310, { operationId })
+    const dispute = fake.dispute(disputed)
+    await credits.revoke('cus_ada', { operationId: dispute.id, grant: 'pack:ada:2', amount: 300 })
+    // The shop has dealt with these two in some other way.
+    fake.refund(kept, 100)
+    fake.renew(fake.addSubscription({ customer: 'cus_ada', price: 'basic' }).id)
+    await saas.deliver(via)
+    goToDay(10)
+    await saas.payments.restore({ since: new Date(START_MS) })
+    await expectBalance(630)
+    fake.closeDispute(dispute.id, 'won')
+    fake.refund(kept, 500)
+    fake.settle(pending)
+    await expectBalance(930 - 155 + 500)
+    await saas.change(id, { price: 'pro' }, AT_ONCE)
+    await expectBalance(1275 - 210 + 4200)
+    const renewal = fake.renew(id).id
+    await credits.grant('cus_ada', 100, { operationId: renewal })
+    fake.refund(saas.getIntent(renewal), 3100)
+    await expectBalance(5265 + 50)
+  })
+
+  test.runIf(hasReleases())('can run 0.5.0 with its own callbacks beside grants', async () => {
+    mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
+    const folder = mkdtempSync(join(repositoryRoot, '.cache/release-'))
+    onTestFinished(() => rmSync(folder, { recursive: true }))
+    const release = await loadRelease('5e981c05', folder)
+    const { fake, payments, credits, open, buy, deliver, sweep, getBalance, errors, listAlerts } = setUp()
+    const recipe: Options = {
+      onPaid: (operationId, _, db) => credits.grant('cus_ada', 500, { operationId, db }),
+      onReversed: (grant, { id: operationId, amount }, db) =>
+        credits.revoke('cus_ada', { operationId, grant, amount: Math.ceil(amount / 2), db }),
+    }
+    const old = open(recipe, release)
+    const orders = [
+      [old, payments],
+      [payments, old],
+    ]
+    for (const [index, processes] of orders.entries()) {
+      fake.refund(await buy(`pack:ada:${index + 1}`), 333)
+      await deliver(...processes)
+      for (const one of processes) await sweep(one)
+    }
+    expect([await getBalance(), errors, await listAlerts()]).toEqual([2 * (500 - 167), [], []])
+  })
+})
+
+test('rejects bad options when the object is created', () => {
+  const { open, grants } = setUp()
+  const cases: [string, object][] = [
+    ['onSubscription', { onSubscription: true }],
+    ['onInvoicePaid', { onInvoicePaid: 'yes' }],
+    ['reversals', { reversals: true }],
+    ['onReversed', { reversals: 'all' }],
+    ['journal', { grants, journal: memoryJournal() }],
+  ]
+  const values = {
+    credits: [{}],
+    getAccount: [undefined],
+    prices: [undefined, new Map(), { prod_1: 5 }, { undefined: 5 }, { '': 5 }, { pack: 0.5 }, { pack: -1 }],
+    graceMs: [-1, '10d'],
+    trialCredits: [1.5],
+    since: ['today', new Date(NaN)],
+    grace: [5],
+  }
+  for (const [name, bad] of Object.entries(values))
+    for (const value of bad) cases.push([`grants.${name}`, { grants: { ...grants, [name]: value } }])
+  for (const [field, options] of cases) expect(() => open(options)).toThrow(field)
+})
