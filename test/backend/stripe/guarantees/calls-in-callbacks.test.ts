@@ -3,8 +3,7 @@ import { InvalidInputError, memoryJournal } from 'billonce'
 import { postgresJournal } from 'billonce/postgres'
 import type { StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import pg from 'pg'
-import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { Clock } from '../../../../src/core/runtime.ts'
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import { newDatabase } from '../../../support/postgres.ts'
 import type { PostgresServer } from '../../../support/postgres.ts'
 import { PACK, PLAN } from '../checkout/hosted-shop.ts'
@@ -18,7 +17,7 @@ let pool: pg.Pool
 let scopes = 0
 beforeAll(async () => {
   server = await newDatabase()
-  pool = new pg.Pool({ connectionString: server.url, max: 4 })
+  pool = new pg.Pool({ connectionString: server.url, max: 8 })
 })
 afterAll(async () => {
   await pool.end()
@@ -65,22 +64,13 @@ const cancel = (payments: StripePayments): Promise<string> => payments.cancel(ID
 const checkout = (payments: StripePayments): Promise<unknown> =>
   payments.checkout(ID, { stripe: PACK, customer: 'cus_1' })
 
-/** Lets the ten seconds that a call waits for its own callback pass at once. The database's timeouts stay real. */
-function skipSelfWait(): void {
-  const sleep: Clock['sleep'] = Reflect.get(Clock.prototype, 'sleep')
-  const spy = vi.spyOn(Clock.prototype, 'sleep').mockImplementation(function (this: Clock, ms, ...rest) {
-    return sleep.call(this, ms === 10_000 ? 0 : ms, ...rest)
-  })
-  onTestFinished(() => spy.mockRestore())
-}
-
 describe('on PostgreSQL', () => {
-  test.each([
+  // Each takes ten real seconds, which the callback's transaction has to survive.
+  test.concurrent.each([
     ['cancel', 'onExpired', cancel],
     ['cancel', 'onFailed', cancel],
     ['checkout', 'onFailed', checkout],
   ] as const)('%s in %s throws, says where to call it, and works there', async (_, name, call) => {
-    skipSelfWait()
     const { shop, results, trigger } = setUp('postgres', name, call)
     await trigger()
     expect(results).toEqual([expect.any(InvalidInputError)])
