@@ -1,6 +1,7 @@
 /** The options of `stripePayments`. */
 import type { WaitUntil } from '../../core/client/options.ts'
 import type { JournalStore } from '../../core/journal/store.ts'
+import type { Transaction } from '../inbox/inbox.ts'
 import type { PostgresClient } from '../postgres/journal.ts'
 import type { OrmAdapter, TransactionOr } from '../postgres/orm-transaction.ts'
 import type { NewPayment, PaidSession } from './answer.ts'
@@ -131,7 +132,7 @@ export interface StripePaymentsOptions<Tx = unknown> {
    *
    * @default none
    */
-  readonly grants?: GrantsOptions<TransactionOr<Tx, PostgresClient>> | undefined
+  readonly grants?: GrantsOptions<TransactionOr<Tx, Transaction>> | undefined
   /**
    * Called with rejected requests, failed callbacks, and anything else that needs a person.
    *

@@ -38,8 +38,8 @@ const MAX_KEPT_PAGES = 50
 const JOURNAL_PAGE_SIZE = 500
 /** A refund or dispute from just before the backup is not in it if its webhook came later. */
 const WEBHOOK_DELAY_MS = 10 * MINUTE_MS
-/** Invoices can be listed only by their creation, and one may stay open for months before it is paid. */
-const MAX_UNPAID_MS = 366 * DAY_MS
+/** Invoices and disputes can be listed only by their creation, and may stay open for months. */
+const MAX_OPEN_MS = 366 * DAY_MS
 
 export interface RestoreContext {
   readonly journal: Journal
@@ -206,11 +206,22 @@ export class Restore {
       hasSessions && { path: SESSIONS_PATH, toItem: (json) => toPayment(parseSession(json)) },
       isNeeded('invoice', inScope) && {
         path: INVOICES_PATH,
-        query: { status: 'paid', ...createdBetween(sinceMs - MAX_UNPAID_MS) },
+        query: { status: 'paid', ...createdBetween(sinceMs - MAX_OPEN_MS) },
         toItem: (json) => toRenewal('invoice', json, getPaidAtMs(json) ?? -Infinity),
       },
       (hasRefunds || isNeeded('refund', inScope)) && { path: 'v1/refunds', ...reversals },
       (hasReversals || isNeeded('dispute', inScope)) && { path: 'v1/disputes', ...reversals },
+      // A dispute that the backup has as open may have been won since. Only an event would tell, and only for 30 days.
+      isNeeded('dispute', inScope) && {
+        path: 'v1/disputes',
+        isOptional: true,
+        query: createdBetween(sinceMs - MAX_OPEN_MS, sinceMs),
+        toItem(json) {
+          const ref = { type: 'dispute', id: getString(json, 'id'), account } as const
+          const isUnknown = async (): Promise<boolean> => (await renewals?.context.store.load(ref))?.version === 0
+          return { group: ref.id, replay: async () => (await isUnknown()) || (await renew(ref.type, ref.id)) }
+        },
+      },
       // A refund that the backup has as succeeded may have failed since.
       hasRefunds && {
         path: 'v1/events',

@@ -10,11 +10,13 @@ import { getAccount, INTENTS_PATH, ORDER_KIND } from '../entry.ts'
 import { decodeRevision, encodeRevision, isOrderEntry, listPaid } from '../order/state.ts'
 import type { Reversal } from '../refund/answer.ts'
 import { decodeRefund, encodeRefund, isCallbackDue, toReversal } from '../refund/state.ts'
+import { CallbackRegistry } from './registry.ts'
 
 /** The ORM's transaction, the journal's client, or `undefined` if the journal has no transactions. */
 type Db = unknown
 
 export interface Callbacks {
+  readonly grants?: unknown
   readonly onPaid?: ((operationId: string, payment: NewPayment, db: Db) => unknown) | undefined
   readonly onFailed?: ((operationId: string, code: string, db: Db, subscription?: string) => unknown) | undefined
   readonly onExpired?: ((operationId: string, sessionId: string, db: Db) => unknown) | undefined
@@ -87,7 +89,10 @@ export class PaymentCallbacks implements CallbackSource {
       return {
         name: 'onPaid',
         id: 'paid',
-        prepare: () => (db) => onPaid?.(operationId, state.payment, db),
+        prepare: async () => {
+          if (state.payment.checkout && !state.payment.checkout.subscription) await this.#assertNoGrantIsSkipped()
+          return (db) => onPaid?.(operationId, state.payment, db)
+        },
         markDone: (nowMs) => encodeRevision({ ...revision, state: { ...state, kind: 'fulfilled' } }, nowMs),
       }
     }
@@ -134,6 +139,15 @@ export class PaymentCallbacks implements CallbackSource {
       prepare: () => (db) => callbacks.onRefundFailed?.(operationId, subject ?? '', state.code || state.status, db),
       markDone,
     }
+  }
+
+  /** A pack is granted in the transaction of `onPaid`. Without `grants`, it would be marked done with no credits. */
+  async #assertNoGrantIsSkipped(): Promise<void> {
+    if (this.#callbacks.grants || !this.#journal.store.transaction) return
+    if (!(await new CallbackRegistry(this.#journal, []).has('grants'))) return
+    throw new Error(
+      'onPaid is left to a process that has grants. Pass grants wherever you pass onPaid. To stop granting, pass it with prices: {}.',
+    )
   }
 
   async #describePayment(entry: JournalEntry): Promise<Pick<Reversal, 'paidAmount' | 'isSecondPayment'>> {

@@ -213,6 +213,6 @@ function applyObserved(before: Tracked, observed: Observed | undefined, inScope:
   if (!observed) return { ...before, isStale: false }
   const { listeners, ...state } = observed
   const done = state.stateId === before.stateId ? before.done : []
-  const due = listeners.filter((name) => inScope.has(name) && !done.includes(name))
+  const due = listeners.filter((name) => (inScope.has(name) || before.due.includes(name)) && !done.includes(name))
   return { ...before, ...state, done, due, isStale: false }
 }

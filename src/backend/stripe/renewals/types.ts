@@ -1,5 +1,6 @@
 /** What `onSubscription`, `onInvoicePaid` and `grants` get and take. */
 import type { Credits } from '../../credits/credits.ts'
+import type { Transaction } from '../../inbox/inbox.ts'
 
 /** Who has bought a subscription or a pack. */
 export interface Buyer {
@@ -64,7 +65,7 @@ export interface PaidInvoice extends Buyer {
 }
 
 /** The `grants` option of `stripePayments`. `Db` is a `pg` client, or your ORM's transaction. */
-export interface GrantsOptions<Db> {
+export interface GrantsOptions<Db = Transaction> {
   /** Your ledger from `createCredits`. It has to be in the journal's database. */
   readonly credits: Credits<never>
   /**
@@ -73,8 +74,8 @@ export interface GrantsOptions<Db> {
    */
   readonly prices: Readonly<Record<string, number>>
   /**
-   * Returns the buyer's account in the ledger. It runs in the grant's transaction, so query through `db`. If it finds no
-   * account for a listed price, the grant is retried, and raises an alert.
+   * Returns the buyer's account in the ledger. It runs in the grant's transaction, so query through `db`. Return
+   * `undefined` for a buyer without one: a grant is then retried and raises an alert, and a refund revokes nothing.
    */
   readonly getAccount: (buyer: Buyer, db: Db) => PromiseLike<string | null | undefined> | string | null | undefined
   /** The credits for a trial of a listed price, once for each subscription. @default 0 */

@@ -243,6 +243,25 @@ test('a script without callbacks leaves a pack to the process that has grants', 
   await expectBalance(500)
 })
 
+test('a process with onPaid but without grants leaves a pack due, and says why', async () => {
+  const { buy, open, errors, expectBalance } = setUp()
+  await buy('pack:ada:1')
+  await open({ onPaid: () => {} }).find('pack:ada:1')
+  expect(errors.splice(0)).toEqual([expect.stringContaining('Pass grants wherever')])
+  await expectBalance(500)
+})
+
+test('restore returns the credits of an older dispute that was won while nothing ran', async () => {
+  const { fake, payments, subscribe, expectBalance, getBalance } = setUp()
+  const dispute = fake.dispute((await subscribe()).intent)
+  await expectBalance(0)
+  goToDay(10)
+  fake.closeDispute(dispute.id, 'won')
+  goToDay(50)
+  await payments.restore({ since: new Date(START_MS + DAY_MS) })
+  expect(await getBalance()).toBe(3100)
+})
+
 test('concurrent refunds go by what was granted, and not by the current prices', async () => {
   const { fake, buy, open, grants, expectBalance, getBalance } = setUp()
   const intent = await buy('pack:ada:1')
