@@ -1,27 +1,23 @@
 /** Runs the blocks of docs/credits.md through an ordinary week, against PostgreSQL, the fake Stripe and the AI SDK. */
-import { spawn } from 'node:child_process'
-import { once } from 'node:events'
 import * as ai from 'ai'
-import { MockLanguageModelV4 } from 'ai/test'
 import { createBillingClient, defineWrite, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions, Outcome } from 'billonce'
+import { creditsMiddleware, InsufficientCreditsError } from 'billonce/ai'
 import { createOperationStore } from 'billonce/browser'
-import { createCredits } from 'billonce/credits'
+import { createCredits, listAccounts } from 'billonce/credits'
 import type { Credits } from 'billonce/credits'
-import { createInbox, declined, stripeEvents } from 'billonce/inbox'
-import type { Transaction } from 'billonce/inbox'
+import { createInbox, declined } from 'billonce/inbox'
 import { postgresJournal } from 'billonce/postgres'
 import { describeCheckout, stripePayments } from 'billonce/stripe'
-import type { CheckoutOnlyOptions, Reversal, StripePayments } from 'billonce/stripe'
+import type { CheckoutOnlyOptions, StripePayments } from 'billonce/stripe'
 import { status } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { Hono } from 'hono'
 import pg from 'pg'
 import ts from 'typescript'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
+import * as models from '../backend/ai/models.ts'
 import { readHistory } from '../backend/credits/set-up.ts'
-import { repositoryRoot } from '../support/bundle.ts'
-import { nodeArguments } from '../support/node-program.ts'
 import { newDatabase } from '../support/postgres.ts'
 import type { PostgresServer } from '../support/postgres.ts'
 import { blocksOf, textOf } from './markdown.ts'
@@ -40,9 +36,12 @@ interface Guide {
   readonly getPackOrderId: (user: string) => Promise<string>
   readonly buyPack: (user: { id: string; createdAt: Date }, id: string) => Promise<{ url?: string; message?: string }>
   readonly createImage: (user: string, jobId: string) => Promise<{ status: string }>
-  readonly streamAnswer: (user: string, id: string, prompt: string, signal: AbortSignal) => Promise<Response>
-  readonly grantPlanCredits: (invoice: unknown, db: Transaction) => Promise<void>
-  readonly onReversed: (id: string, reversal: Reversal, db: unknown) => Promise<unknown>
+  readonly chat: (user: string, messages: ai.UIMessage[], signal: AbortSignal) => Promise<Response>
+  readonly summarize: (user: string, jobId: string, prompt: string) => Promise<object>
+  readonly grantGoodwill: (user: string, ticket: string) => Promise<unknown>
+  readonly grantFreeCredits: (user: string, now?: Date) => Promise<unknown>
+  readonly importBalances: () => Promise<void>
+  readonly sumOutstanding: () => Promise<number>
 }
 
 let server: PostgresServer
@@ -61,14 +60,11 @@ afterAll(async () => {
 /** Starts the guide's backend for a new user. `world` is what the test controls. */
 async function setUp() {
   const user = { id: `user-${++users}`, createdAt: new Date() }
-  const prices = {
-    price_pack: { amount: 1000, currency: 'eur' },
-    price_pro: { amount: 2000, currency: 'eur', interval: 'month' },
-  } as const
-  const stripe = createStripe({ prices })
+  const stripe = createStripe({ prices: { price_pack: { amount: 1000, currency: 'eur' } } })
   const world = { aheadMs: 0, isLedgerDown: false, work: () => Promise.resolve({ cost: 5000 }), images: 0 }
   const errors: unknown[] = []
-  const model = new MockLanguageModelV4()
+  const model = models.streaming([...models.text, models.finish(130, 7)])
+  model.doGenerate = models.generating(models.finish(130, 7)).doGenerate
   // Moves the database's clock for the ledger's own statements.
   const query = (text: string, values?: unknown[]) =>
     world.isLedgerDown
@@ -76,6 +72,7 @@ async function setUp() {
       : pool.query(text.replaceAll('clock_timestamp()', `(now() + interval '${world.aheadMs} ms')`), values)
   const ledgerPool = { connect: () => Promise.resolve({ query, release() {} }) }
   const scope = {
+    ...ai,
     Hono,
     model,
     declined,
@@ -83,8 +80,9 @@ async function setUp() {
     postgresJournal,
     createInbox,
     streamText: (options: Parameters<typeof ai.streamText>[0]) => ai.streamText({ ...options, onError() {} }),
-    toTextStream: ai.toTextStream,
-    createTextStreamResponse: ai.createTextStreamResponse,
+    creditsMiddleware,
+    InsufficientCreditsError,
+    listAccounts: (credits: Credits, options: object) => listAccounts(credits, { ...options, limit: 2 }),
     accountOf: () => user.id,
     generateImage: () => ((world.images += 1), world.work()),
     createCredits: (options: object) => createCredits({ ...options, pool: ledgerPool }),
@@ -93,7 +91,6 @@ async function setUp() {
         ...options,
         scope: user.id,
         fetch: stripe.fetch,
-        onReversed: (...args) => guide.onReversed(...args),
         onError: (error) => void errors.push(error),
       }),
     process: { env: { STRIPE_SECRET_KEY: 'sk_test_1', STRIPE_WEBHOOK_SECRET: 'whsec_test' } },
@@ -101,13 +98,13 @@ async function setUp() {
       return pool
     },
   }
-  const functions = ['buyPack', 'createImage', 'streamAnswer', 'grantPlanCredits', 'onReversed']
+  const functions = ['buyPack', 'createImage', 'chat', 'summarize', 'sumOutstanding']
   const markers = [...functions.map((name) => `function ${name}`), 'createInbox']
   const guide: Guide = await runBlock(
     PAGE,
     markers,
     scope,
-    `{ app, credits, payments, getPackOrderId, ${functions.join()} }`,
+    `{ app, credits, payments, getPackOrderId, grantGoodwill, grantFreeCredits, importBalances, ${functions.join()} }`,
   )
   onTestFinished(() => guide.payments.close())
 
@@ -125,7 +122,7 @@ async function setUp() {
   }
   const getAvailable = async (): Promise<number> => (await readHistory(guide.credits, user.id)).at(-1)?.balance ?? 0
   const grant = (amount: number) => guide.credits.grant(user.id, amount, { operationId: `gift-${amount}` })
-  return { ...guide, user, stripe, world, errors, model, deliverWebhooks, payPack, getAvailable, grant }
+  return { ...guide, user, stripe, world, errors, deliverWebhooks, payPack, getAvailable, grant }
 }
 
 test('a week of packs and images ends with the right credits', async () => {
@@ -148,6 +145,7 @@ test('a week of packs and images ends with the right credits', async () => {
   expect(await createImage(user.id, 'mon')).toEqual(settled)
   expect(await buyPack(user, oldTab)).toMatchObject({ message: expect.stringMatching(/already/) })
   await expect(buyPack({ ...user, id: 'other' }, oldTab)).rejects.toThrow('another user')
+  await expect(buyPack(user, `pack:${user.id}:02`)).rejects.toThrow('another user')
   expect([world.images, await getAvailable()]).toEqual([1, PACK - 5000])
 
   // Wednesday: the process is killed during the work, which therefore never returns.
@@ -219,149 +217,54 @@ describe('a reversed pack', () => {
     await expect.poll(getAvailable).toBe(available)
   })
 
-  test('keeps its credits after an inquiry, or the refund of a second payment', async () => {
-    const { user, payPack, onReversed, getAvailable } = await setUp()
-    const reversal = { kind: 'refund', id: 're_1', paymentId: await payPack(), amount: 1000, currency: 'eur' } as const
-    await onReversed(`pack:${user.id}:1`, { ...reversal, status: 'warning_needs_response' }, undefined)
-    await onReversed(`pack:${user.id}:1`, { ...reversal, status: 'succeeded', paymentId: 'pi_other' }, undefined)
+  test('keeps its credits during an inquiry', async () => {
+    const { stripe, payPack, deliverWebhooks, getAvailable } = await setUp()
+    stripe.openInquiry(await payPack())
+    await deliverWebhooks()
     expect(await getAvailable()).toBe(PACK)
   })
 })
 
-test("a plan's credits come once for each invoice, and last three days beyond its period", async () => {
-  const { user, stripe, world, payments, credits, grantPlanCredits, getAvailable } = await setUp()
-  const inbox = createInbox({ pool, schema: 'billonce' })
-  const source = stripeEvents<{ type: string; data: { object: unknown } }>({ secret: 'whsec_test' })
-  const receive = inbox.events(
-    source,
-    ({ event, db }) => event.type === 'invoice.paid' && grantPlanCredits(event.data.object, db),
-  )
-  const answer = await payments.signUp(`plan:${user.id}`, {
-    stripe: { line_items: [{ price: 'price_pro', quantity: 1 }], subscription_data: { metadata: { user: user.id } } },
-    customer: 'cus_1',
-  })
-  stripe.paySession(answer.status === 'requires-action' ? answer.url : '')
-  await payments.find(answer.orderId)
-  const renewal = stripe.renew(stripe.ledger.subscriptions[0]?.id ?? '')
-  // Under a second account, the inbox runs the handler again.
-  for (const account of ['saas', 'again'])
-    for (const event of stripe.events) await receive(await stripe.webhook(event), { account })
-  await inbox.resume()
-  await grantPlanCredits({ ...renewal, id: 'in_upgrade', billing_reason: 'subscription_update' }, pool)
-  expect(await getAvailable()).toBe(1_000_000)
+describe('a call of the AI SDK', () => {
+  const COST = 130 + 4 * 7
+  const messages: ai.UIMessage[] = [{ id: '1', role: 'user', parts: [{ type: 'text', text: 'Hi' }] }]
 
-  const firstEndMs = Number(renewal.lines.data[0]?.period.start) * 1000
-  expect((await credits.balance(user.id)).nextExpiry).toEqual({
-    amount: 500_000,
-    at: new Date(firstEndMs + 3 * DAY_MS),
+  test('tells a user without credits why it fails, and bills each answer', async () => {
+    const { user, chat, grant, getAvailable } = await setUp()
+    const ask = async () => (await chat(user.id, messages, new AbortController().signal)).text()
+    expect(await ask()).toContain('You have only 0 credits.')
+    await grant(5000)
+    for (const answers of [1, 2]) {
+      expect(await ask()).toContain(models.ANSWER)
+      expect(await getAvailable()).toBe(5000 - answers * COST)
+    }
   })
-  world.aheadMs = firstEndMs + 4 * DAY_MS - Date.now()
-  expect(await getAvailable()).toBe(500_000)
+
+  test('runs once inside a hold of 0', async () => {
+    const { user, summarize, grant, getAvailable } = await setUp()
+    const click = () => summarize(user.id, '1', 'Hi')
+    await expect(click()).rejects.toThrow(InsufficientCreditsError)
+    await grant(5000)
+    expect(await Promise.all([click(), click()])).toMatchObject([{ text: models.ANSWER }, { status: 'in-progress' }])
+    expect(await click()).toMatchObject({ status: 'settled' })
+    expect(await getAvailable()).toBe(5000 - COST)
+  })
 })
 
-describe('a streamed answer', () => {
-  type Part = Awaited<ReturnType<MockLanguageModelV4['doStream']>>['stream'] extends ReadableStream<infer P> ? P : never
-  const PROMPT = 'p'.repeat(20)
-  const TEXT = 't'.repeat(40)
-  const ESTIMATE = 15
-  const START: Part[] = [
-    { type: 'text-start', id: '1' },
-    { type: 'text-delta', id: '1', delta: TEXT },
-  ]
-  const FINISH: Part = {
-    type: 'finish',
-    finishReason: { unified: 'stop', raw: 'stop' },
-    usage: {
-      inputTokens: { total: 7, noCache: 7, cacheRead: 0, cacheWrite: 0 },
-      outputTokens: { total: 30, text: 30, reasoning: 0 },
-    },
+test('goodwill, free and imported credits come once, and the total leaves out what has expired', async () => {
+  const { user, world, grantGoodwill, grantFreeCredits, importBalances, sumOutstanding } = await setUp()
+  await pool.query('CREATE TABLE users (id int, balance bigint); INSERT INTO users VALUES (1, 300), (2, 40), (3, -5)')
+  const before = await sumOutstanding()
+  for (let run = 0; run < 2; run += 1) {
+    await grantGoodwill(user.id, 'ticket-1')
+    await grantFreeCredits(user.id)
+    await importBalances()
   }
-
-  /** Starts an answer, and reads its first text. */
-  async function startAnswer() {
-    const shop = await setUp()
-    await shop.grant(5000)
-    let provider!: ReadableStreamDefaultController<Part>
-    shop.model.doStream = ({ abortSignal }) => {
-      const stream = new ReadableStream<Part>({ start: (controller) => void (provider = controller) })
-      for (const part of START) provider.enqueue(part)
-      abortSignal?.addEventListener('abort', () => provider.error(abortSignal.reason))
-      return Promise.resolve({ stream })
-    }
-    const request = new AbortController()
-    const ask = (signal = new AbortController().signal) => shop.streamAnswer(shop.user.id, 'm1', PROMPT, signal)
-    const reader = (await ask(request.signal)).body!.pipeThrough(new TextDecoderStream()).getReader()
-    expect((await reader.read()).value).toBe(TEXT)
-    return { ...shop, provider, request, reader, ask }
-  }
-
-  test('that is read to the end costs its reported usage, once', async () => {
-    const { provider, reader, ask, getAvailable } = await startAnswer()
-    const doubleClick = await ask()
-    expect([doubleClick.status, await doubleClick.json()]).toMatchObject([409, { status: 'in-progress' }])
-    provider.enqueue(FINISH)
-    provider.close()
-    expect((await reader.read()).done).toBe(true)
-    expect(await getAvailable()).toBe(5000 - 37)
-    expect(await (await ask()).json()).toEqual({ status: 'settled', cost: 37 })
-  })
-
-  test.each<[string, (answer: Awaited<ReturnType<typeof startAnswer>>) => unknown]>([
-    ['is aborted', ({ request }) => request.abort()],
-    ['is left by its client', ({ reader }) => reader.cancel()],
-    ['loses its connection to the provider', ({ provider }) => provider.error(new Error('reset'))],
-    ['gets an error from the provider', ({ provider }) => provider.enqueue({ type: 'error', error: 'overloaded' })],
-  ])('that %s costs the estimate, and can be retried', async (name, breakOff) => {
-    const answer = await startAnswer()
-    await breakOff(answer)
-    const told = await answer.reader.read().then(
-      () => 'ended',
-      () => 'failed',
-    )
-    expect(told).toBe(name.includes('client') ? 'ended' : 'failed')
-    const getBalance = () => answer.credits.balance(answer.user.id)
-    await expect.poll(getBalance, { timeout: 20_000 }).toMatchObject({ available: 5000 - ESTIMATE, held: 0 })
-    const retry = await answer.ask()
-    expect(retry.status).toBe(200)
-    await retry.body?.cancel()
-    await expect.poll(getBalance, { timeout: 20_000 }).toMatchObject({ held: 0 })
-  })
-
-  test('costs nothing if the provider fails before any text, and is refused without credits', async () => {
-    const { user, model, grant, streamAnswer, getAvailable } = await setUp()
-    const ask = () => streamAnswer(user.id, 'm1', PROMPT, new AbortController().signal)
-    expect((await ask()).status).toBe(402)
-    await grant(5000)
-    model.doStream = () => Promise.reject(new Error('The key is wrong.'))
-    await expect((await ask()).text()).rejects.toThrow('broke off')
-    expect(await getAvailable()).toBe(5000)
-  })
-
-  test('whose process is killed costs the estimate after the timeout', async () => {
-    const { user, world, grant, getAvailable } = await setUp()
-    await grant(5000)
-    const block = blocksOf(textOf(PAGE), 'ts').find(({ code }) => code.includes('function streamAnswer'))
-    const program = `${ts.transpile(block?.code ?? '', { target: ts.ScriptTarget.ES2022 })}
-      import { MockLanguageModelV4 } from 'ai/test'
-      import { createCredits } from 'billonce/credits'
-      import pg from 'pg'
-      const credits = createCredits({ pool: new pg.Pool({ connectionString: '${server.url}' }), schema: 'billonce' })
-      const stream = new ReadableStream({ start: (to) => ${JSON.stringify(START)}.forEach((part) => to.enqueue(part)) })
-      const model = new MockLanguageModelV4({ doStream: { stream } })
-      setInterval(() => {}, 1000)
-      await (await streamAnswer('${user.id}', 'm1', '${PROMPT}')).text()`
-    const args = [...nodeArguments, '--input-type=module', '--eval', program]
-    const child = spawn(process.execPath, args, { cwd: repositoryRoot, stdio: 'inherit' })
-    onTestFinished(() => void child.kill('SIGKILL'))
-    const sql = `SELECT FROM billonce.billonce_credit_accounts WHERE account = $1 AND version = 3`
-    // The third write, after the grant and the hold, is the first report.
-    await expect.poll(async () => (await pool.query(sql, [user.id])).rowCount, { timeout: 50_000 }).toBe(1)
-    child.kill('SIGKILL')
-    await once(child, 'exit')
-    expect(await getAvailable()).toBe(5000 - 1020)
-    world.aheadMs = 5 * 60_000
-    expect(await getAvailable()).toBe(5000 - ESTIMATE)
-  })
+  expect(await sumOutstanding()).toBe(before + 7340)
+  world.aheadMs = 32 * DAY_MS
+  expect(await sumOutstanding()).toBe(before + 2340)
+  await grantFreeCredits(user.id, new Date(Date.now() + world.aheadMs))
+  expect(await sumOutstanding()).toBe(before + 7340)
 })
 
 describe('from a page', () => {
