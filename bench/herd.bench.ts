@@ -12,7 +12,8 @@
 import assert from 'node:assert/strict'
 import { backgroundDelayMs, backoffMs } from '../src/core/delivery/retry-schedule.ts'
 import { Throttle } from '../src/core/delivery/throttle.ts'
-import type { Lane, ThrottlePolicy } from '../src/core/delivery/throttle.ts'
+import type { Lane } from '../src/core/delivery/failure-kinds.ts'
+import type { ThrottlePolicy } from '../src/core/delivery/throttle.ts'
 import type { Attempt } from '../src/core/model/entry.ts'
 import { readOptions } from '../src/core/client/options.ts'
 import { progress, report } from './report.ts'
@@ -298,8 +299,9 @@ function createPacedPolicy(policy: ThrottlePolicy): Policy {
         throttle.end(lane)
         if (isAnswered) throttle.recordSuccess(beganAtMs)
         else {
-          throttle.recordFailure({ beganAtMs, ...(status && { status }) }, attempts.at(-1))
-          attempts.push({ number: attempts.length + 1, beganAtMs, ...(status && { status }) })
+          const attempt = { number: attempts.length + 1, beganAtMs, ...(status ? { status } : { why: 'timeout' }) }
+          throttle.recordFailure(attempt, attempts.at(-1))
+          attempts.push(attempt)
           const entry = { attempts, namedAtMs: operation.bornAtMs }
           const ms = backgroundDelayMs(entry, now(), throttle, defaults.baseDelayMs, world.random)
           world.at(now() + ms, () => {

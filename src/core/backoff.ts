@@ -12,3 +12,8 @@ export function exponentialMs(baseMs: number, exponent: number, capMs: number = 
 export function fullJitterMs(maxMs: number, random: () => number): number {
   return Math.floor(random() * (maxMs + 1))
 }
+
+/** A random whole number from half of `maxMs` to `maxMs`, for a delay that is useless if it is very short. */
+export function equalJitterMs(maxMs: number, random: () => number): number {
+  return Math.floor((maxMs * (1 + random())) / 2)
+}

@@ -407,3 +407,10 @@ test('throws for the same operationId with other parameters', async () => {
   expect(error).toMatchObject({ fields: ['amount'], sentByThisCall: false })
   expect(receiver.ledger.requests).toHaveLength(1)
 })
+
+test.each([
+  [[500, 502, 504, 409, 503, 408], 2],
+  [[429, 401, 407, 403], 1],
+])('after one of %j, a call has made %i attempts', async (codes, attempts) => {
+  for (const code of codes) expect((await chargeWith(status(code, { attempt: 1 }))).outcome).toMatchObject({ attempts })
+})

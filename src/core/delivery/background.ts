@@ -7,8 +7,10 @@
  */
 import { raceDeadline, WAIT_ENDED } from '../async.ts'
 import { exponentialMs } from '../backoff.ts'
+import type { Cursor } from '../journal/store.ts'
 import { isDeliverable, isSettledByResponse } from '../model/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
+import { HOUR_MS } from '../model/time.ts'
 import { BacklogLimit } from './backlog-limit.ts'
 import type { WaitBudget } from './waiters.ts'
 import type { DeliveryRegistry } from './delivery-registry.ts'
@@ -20,7 +22,7 @@ import { SendQueue } from './send-queue.ts'
 import type { QueueItem } from './send-queue.ts'
 import { JournalScan } from './journal-scan.ts'
 import { LeftAloneReporter } from './left-alone.ts'
-import type { Lane } from './throttle.ts'
+import type { Lane } from './failure-kinds.ts'
 
 /** Scan the journal this often even if nothing is due, because other processes may have added entries. */
 export const POLL_INTERVAL_MS = 30_000
@@ -49,6 +51,9 @@ export class BackgroundDelivery {
   #nextScanAtMs = Infinity
   #nextPollAtMs = 0
   #noScanBeforeMs = 0
+  /** Where scans of a long backlog start, and from when they read all of it again, in monotonic time. */
+  #lastPage: Cursor | undefined
+  #fullScanAtMs = 0
   #isScanning = false
   #isSendingUrgent = false
   #isLookingUp = false
@@ -231,15 +236,20 @@ export class BackgroundDelivery {
         isFailing() || retry.exponent > 0
           ? undefined
           : ({ due: isEager ? 'not-before' : 'planned', most: throttle.maxConcurrency } as const)
-      // While attempts fail, a long backlog is read again only if it has entries that the queue lacks. A short one is
-      // always read, to see the attempts of other processes and tabs.
-      const known = this.#queue.items.size + this.#inFlight.size
-      if (journal.sumCounts(open, ['pending', 'sending']) > (known > MAX_REREAD_ENTRIES && !getLease() ? known : 0))
-        for await (const page of scan.pages(getLease)) {
+      const waiting = journal.sumCounts(open, ['pending', 'sending'])
+      let known = this.#queue.items.size + this.#inFlight.size
+      // Of a long backlog, only the end is read again, where new entries appear. A short one is read whole, to see the
+      // attempts of other processes and tabs. A shared journal that leases returns only what is due anyway.
+      const isLong = known > MAX_REREAD_ENTRIES && !(journal.store.watchDeliverable && getLease())
+      const from = isLong && clock.monotonicMs() < this.#fullScanAtMs ? this.#lastPage : undefined
+      if (waiting > (isLong && isFailing() ? known : 0)) {
+        for await (const page of scan.pages(getLease, from)) {
           if (!this.#isScanningAllowed) break
           for (const entry of page) {
             if (!receiver.definitions.has(entry.kind) || this.#inFlight.has(entry.key)) continue
-            this.#countOthersAttempt(entry, this.#queue.items.get(entry.key))
+            const item = this.#queue.items.get(entry.key)
+            if (!item) known += 1
+            this.#countOthersAttempt(entry, item)
             this.#queue.add(entry, clock.nowMs(), isEager ? entry.notBeforeMs : undefined)
           }
           this.#notify()
@@ -251,15 +261,19 @@ export class BackgroundDelivery {
           while (this.#isActive && !isFailing() && page.findLast(isWaiting))
             await clock.sleep(POLL_INTERVAL_MS, (this.#interrupt ??= new AbortController()).signal, 'idle')
         }
-      this.leftAlone.reportScan(scan, open)
+        this.#lastPage = scan.lastPage
+        // The count shows if an older entry was reopened, unless another process has also settled one of the queue.
+        if (!from) this.#fullScanAtMs = clock.monotonicMs() + HOUR_MS
+        else if (waiting > known) this.#fullScanAtMs = this.#nextScanAtMs = 0
+      }
+      if (!from || waiting <= known) this.leftAlone.reportScan(scan, open)
     } catch {
       // The failure was emitted as an event. Try again at the next poll.
     }
     const nowMs = clock.monotonicMs()
     this.#isScanning = false
     this.#nextScanAtMs = Math.min(this.#nextScanAtMs, nowMs + scan.nextAtMs - clock.nowMs())
-    // Clients align their polls to the same moment, so that they share one query that counts the open entries.
-    this.#nextPollAtMs = nowMs + POLL_INTERVAL_MS - (nowMs % POLL_INTERVAL_MS)
+    this.#nextPollAtMs = getNextPollMs(nowMs)
     this.#noScanBeforeMs =
       nowMs + MIN_POLL_INTERVAL_MS + REST_PER_ENTRY_MS * Math.min(scan.found, this.#queue.items.size)
     this.#notify()
@@ -272,6 +286,7 @@ export class BackgroundDelivery {
    */
   #sendDue(): number {
     const { journal, throttle } = this.#context
+    const { first, retry } = throttle
     const queue = this.#queue
     const nowMs = journal.clock.nowMs()
     if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs, throttle.changedAtMs)
@@ -288,12 +303,13 @@ export class BackgroundDelivery {
     for (;;) {
       const [firstMs, retryMs] = [getWaitMs('first'), getWaitMs('retry')]
       if (firstMs > 0 && retryMs > 0) return Math.min(firstMs, retryMs)
-      // The lanes take turns. But a retry may hang, so it gets the only slot only if it has to test a failing server.
-      const mayRetryLead = throttle.maxConcurrency > 1 || throttle.first.exponent > 0
+      // The lanes take turns. But a retry may hang, so while first attempts wait, retries get one slot, and not the only
+      // one, unless they have to test a failing server.
+      const mayRetryLead = (throttle.maxConcurrency > 1 && retry.inFlight === 0) || first.exponent > 0
       const lane = firstMs > 0 || (retryMs === 0 && this.#lastLane === 'first' && mayRetryLead) ? 'retry' : 'first'
       this.#lastLane = lane
-      // While the lane backs off, the newest write goes next, because older ones may be as bad as those that failed.
-      this.#begin(queue.take(lane, lane === 'first' && throttle.first.serialLeft > 0))
+      // In a back-off or after a timeout, the newest write goes next, because older ones may be as bad as the failed ones.
+      this.#begin(queue.take(lane, lane === 'first' && (first.serialLeft > 0 || first.failure === 'timeout')))
     }
   }
 
@@ -373,14 +389,16 @@ export class BackgroundDelivery {
       if (hasSent || !isDeliverable(entry)) return
       if (isHeld) {
         // A held entry counts as a failed attempt, so that the throttle paces the tests of the network.
-        throttle.recordFailure({ beganAtMs }, undefined, true)
+        throttle.recordFailure({ beganAtMs, why: 'held' })
         pause.reset()
       } else if (lacksCredentials) {
         this.#responses = pause.responses
-        // Concurrent requests for credentials count once.
+        // Concurrent requests for credentials count once. Every poll asks again, because the user may have signed in.
         if (this.#credentialsAtMs <= clock.monotonicMs() || this.#credentialFailures === 0)
-          this.#credentialsAtMs =
-            clock.monotonicMs() + exponentialMs(1000, this.#credentialFailures++, MAX_BACKGROUND_DELAY_MS)
+          this.#credentialsAtMs = Math.min(
+            clock.monotonicMs() + exponentialMs(1000, this.#credentialFailures++),
+            getNextPollMs(clock.monotonicMs()),
+          )
       }
       // Otherwise the device is offline, another client has the lease, or the entry is not due.
       postpone(isHeld || lacksCredentials || entry.nextAttemptAtMs > clock.nowMs() ? 0 : POLL_INTERVAL_MS)
@@ -477,6 +495,11 @@ export class BackgroundDelivery {
     this.#halt.abort()
     this.#notify()
   }
+}
+
+/** Clients align their polls to the same moment, so that they share one query that counts the open entries. */
+function getNextPollMs(nowMs: number): number {
+  return nowMs + POLL_INTERVAL_MS - (nowMs % POLL_INTERVAL_MS)
 }
 
 function getLane({ attempts }: QueueItem): Lane {

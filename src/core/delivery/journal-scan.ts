@@ -1,9 +1,12 @@
 /** One scan of the deliverable entries, oldest first, for `resume()` and background delivery. It sends nothing. */
 import { getPageSize } from '../journal/journal.ts'
-import type { Page, Taking } from '../journal/store.ts'
+import type { Cursor, Page, Taking } from '../journal/store.ts'
 import { isDeliverable } from '../model/entry.ts'
 import type { DeliverableEntry } from '../model/entry.ts'
 import type { WriteContext } from './evidence.ts'
+
+/** A scan from `lastPage` starts with a page this small, because the next one reads its last page again. */
+const TAIL_PAGE_SIZE = 16
 
 export class JournalScan {
   /** The number of deliverable entries read so far, whether due or not. */
@@ -12,6 +15,8 @@ export class JournalScan {
   /** The earliest wall time at which an entry that a shared journal has left out becomes due. */
   nextAtMs: number = Infinity
   unknownKinds = 0
+  /** Where the last page began. A scan that starts there finds the entries that were added since. */
+  lastPage: Cursor | undefined
   readonly #context: WriteContext
 
   constructor(context: WriteContext) {
@@ -23,12 +28,17 @@ export class JournalScan {
    *
    * @param getLease returns a value if the caller will send the next page immediately. A shared journal then returns only due entries, and
    *   leases them to this client
+   * @param from the `lastPage` of an earlier scan
    * @throws {JournalUnavailableError} the journal could not be listed
    */
-  async *pages(getLease?: () => Pick<Taking, 'due' | 'most'> | undefined): AsyncGenerator<readonly DeliverableEntry[]> {
+  async *pages(
+    getLease?: () => Pick<Taking, 'due' | 'most'> | undefined,
+    from?: Cursor,
+  ): AsyncGenerator<readonly DeliverableEntry[]> {
     const { journal, receiver } = this.#context
     const kinds = [...receiver.definitions.keys()]
-    const read = (after?: string): Promise<Page> => {
+    const read = (after = from): Promise<Page> => {
+      this.lastPage = after
       const lease = getLease?.()
       const taking = lease && {
         ...lease,
@@ -37,7 +47,8 @@ export class JournalScan {
         holdMs: journal.settings.leaseMs,
         kinds,
       }
-      return journal.store.listDeliverable(journal.place, getPageSize(this.found), after, taking)
+      const limit = Math.min(getPageSize(this.found), from ? TAIL_PAGE_SIZE + this.found : Infinity)
+      return journal.store.listDeliverable(journal.place, limit, after, taking)
     }
     for await (const { entries, left, unreadable } of journal.listPages('list', read)) {
       this.unknownKinds += (left?.strange ?? 0) + entries.filter(({ kind }) => !kinds.includes(kind)).length

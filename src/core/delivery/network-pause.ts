@@ -79,7 +79,9 @@ export class NetworkPause {
     if (!attempt) return
     if (isNetworkFailure(attempt)) {
       this.observe(entry, attempt)
-      if (entry.attemptsBegun === 1) this.#failedWrites += 1
+      // Soon after a response, a timeout is more likely the write's own, as when one customer's row is locked.
+      const isOwnFault = attempt.why === 'timeout' && !this.#isOlderThan(this.#respondedAtMs, TEST_INTERVAL_MS)
+      if (entry.attemptsBegun === 1 && !isOwnFault) this.#failedWrites += 1
       if (this.probed === 'server') this.#done.delete('probe')
       return
     }

@@ -1,13 +1,15 @@
 /**
  * Decides whether and when to try again. Pure; delivery.ts does the waiting.
  */
-import { exponentialMs, fullJitterMs } from '../backoff.ts'
+import { equalJitterMs, exponentialMs, fullJitterMs } from '../backoff.ts'
 import type { JournalEntry, Timing } from '../model/entry.ts'
 import { getExpiryMs, getLastChanceMs, isDeliverable } from '../model/entry.ts'
 import { isClientError } from '../model/reply.ts'
 import type { ReplyFacts } from '../model/reply.ts'
 import { DAY_MS, HOUR_MS } from '../model/time.ts'
 import type { Verdict } from '../model/verdict.ts'
+import { classifyFailure } from './failure-kinds.ts'
+import type { FailedAttempt, FailureKind } from './failure-kinds.ts'
 
 export interface RetryPolicy {
   /** The maximum number of attempts per call, including the first. */
@@ -36,8 +38,6 @@ export function backgroundBaseMs({ baseDelayMs }: RetryPolicy): number {
   const MIN_BACKGROUND_BASE_MS = 100
   return Math.max(baseDelayMs, MIN_BACKGROUND_BASE_MS)
 }
-/** A longer `Retry-After` is clamped to this. */
-const MAX_RETRY_AFTER_MS = DAY_MS
 
 export interface AttemptReport {
   /** The entry with the verdict applied. */
@@ -77,16 +77,19 @@ export function scheduleRetry(after: AttemptReport, policy: RetryPolicy, random:
   const canRetry = isDeliverable(entry) && (isTransient || policy.alsoStatuses.includes(facts.status ?? 0))
   // Ignore a `Retry-After` of zero or in the past and back off as usual. Otherwise all clients would come back at once.
   if ('retryAfterMs' in verdict && verdict.retryAfterMs !== undefined && verdict.retryAfterMs > 0) {
-    const askedMs = Math.min(verdict.retryAfterMs, MAX_RETRY_AFTER_MS, maxRetryAfterMs(entry, nowMs))
+    // Several attempts have to fit in before the entry's key or send deadline expires.
+    const maxMs = Math.max((getExpiryMs(entry) - nowMs) / 4, MAX_BACKGROUND_DELAY_MS)
+    const askedMs = Math.min(verdict.retryAfterMs, maxMs, DAY_MS)
     const notBeforeMs = nowMs + Math.ceil(askedMs)
     // Add jitter, so that clients that got the same `Retry-After` do not all retry at once.
     const nextAttemptAtMs = notBeforeMs + Math.floor(random() * Math.min(askedMs, policy.baseDelayMs))
     const timing = { nextAttemptAtMs, notBeforeMs }
     return { canRetry, byCall: timing, byBackground: () => timing }
   }
+  // A server that is still processing this key gets longer, because a retry before it has finished wastes an attempt.
   const callMs =
     verdict.kind === 'busy'
-      ? busyDelayMs(attemptsMade, policy, random)
+      ? equalJitterMs(exponentialMs(policy.baseDelayMs, attemptsMade + 2, policy.maxDelayMs), random)
       : backoffMs(attemptsMade, policy.baseDelayMs, policy.maxDelayMs, random)
   return {
     canRetry,
@@ -102,14 +105,6 @@ export function scheduleRetry(after: AttemptReport, policy: RetryPolicy, random:
 }
 
 /**
- * Whether one bad write can get this status from a server that takes all others. The exceptions are about the client's
- * credentials, the server's load, or the network.
- */
-export function mayBeFaultOfWrite(status = 0): boolean {
-  return status >= 400 && ![401, 407, 408, 429, 503, 511].includes(status)
-}
-
-/**
  * An entry's own back-off, which triples while it keeps failing in the same way. It gets long only if the server takes
  * other writes meanwhile. In an outage the throttle limits the traffic, and all entries have to be due when it ends.
  */
@@ -121,32 +116,24 @@ export function backgroundDelayMs(
   random: () => number,
 ): number {
   const MAX_OUTAGE_DELAY_MS = 10_000
-  const status = attempts.at(-1)?.status
-  const repeats = attempts.length - 2 - attempts.findLastIndex((attempt) => attempt.status !== status)
-  const isServerUp = status !== 429 && status !== 503 && succeededAtMs > (attempts.at(-2)?.beganAtMs ?? namedAtMs)
-  // A broken network or shard gives other failures to good writes too, which should not wait long once it is repaired.
-  const ownMs = mayBeFaultOfWrite(status) ? HOUR_MS : (nowMs - Math.max(namedAtMs, steadySinceMs)) / 6
-  const capMs = isServerUp ? Math.max(MAX_BACKGROUND_DELAY_MS, ownMs) : MAX_OUTAGE_DELAY_MS
+  const last: FailedAttempt = attempts.at(-1) ?? { beganAtMs: nowMs }
+  const repeats = attempts.length - 2 - attempts.findLastIndex((attempt) => attempt.status !== last.status)
+  // A broken network or shard fails good writes too, which should not wait long once it is repaired.
+  const networkMs = Math.max(MAX_BACKGROUND_DELAY_MS, (nowMs - Math.max(namedAtMs, steadySinceMs)) / 6)
+  const capsMs: Record<FailureKind, number> = {
+    error: HOUR_MS,
+    // Short at first, so that the last writes of a backlog do not wait while the limit is unused.
+    'rate-limited': Math.min(MAX_OUTAGE_DELAY_MS, 2000 + (nowMs - namedAtMs) / 10),
+    overloaded: MAX_OUTAGE_DELAY_MS,
+    timeout: networkMs,
+    unreachable: networkMs,
+    held: 0,
+  }
+  const isServerUp = succeededAtMs > (attempts.at(-2)?.beganAtMs ?? namedAtMs)
+  const capMs = isServerUp ? capsMs[classifyFailure(last, succeededAtMs)] : MAX_OUTAGE_DELAY_MS
   // The limit by age keeps the quick attempts of a call from counting in full.
   const maxMs = Math.max(baseMs, Math.min(baseMs * 3 ** repeats, 2 * (nowMs - namedAtMs), capMs, HOUR_MS))
-  return Math.floor((maxMs * (1 + random())) / 2)
-}
-
-/**
- * The delay after the server reported that it is still processing a request with this key. It is longer than the usual
- * back-off, because a retry before the server has finished wastes an attempt.
- */
-function busyDelayMs(attemptsMade: number, policy: RetryPolicy, random: () => number): number {
-  const maxMs = exponentialMs(policy.baseDelayMs, attemptsMade + 2, policy.maxDelayMs)
-  return Math.floor((maxMs * (1 + random())) / 2)
-}
-
-/**
- * The longest `Retry-After` that we honor. It is a quarter of the time left until the entry's key or send deadline
- * expires, so that several attempts still fit, but at least `MAX_BACKGROUND_DELAY_MS`.
- */
-function maxRetryAfterMs(entry: JournalEntry, nowMs: number): number {
-  return Math.max((getExpiryMs(entry) - nowMs) / 4, MAX_BACKGROUND_DELAY_MS)
+  return equalJitterMs(maxMs, random)
 }
 
 /**

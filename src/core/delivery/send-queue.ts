@@ -4,7 +4,7 @@
  */
 import { getClockSetBackMs, getExpiryMs, getLastChanceMs, getWaitingSinceMs } from '../model/entry.ts'
 import type { DeliverableEntry } from '../model/entry.ts'
-import type { Lane } from './throttle.ts'
+import type { Lane } from './failure-kinds.ts'
 
 /** Times are wall times. */
 export interface QueueItem {

@@ -2,15 +2,16 @@
  * Slows background delivery down while the server is failing. It has no timers; background.ts applies it, and
  * bench/herd.bench.ts simulates ten thousand such clients against a recovering server.
  *
- * First attempts and retries have separate lanes, so that entries that keep failing delay only each other. Each lane has
- * one back-off for all its entries. A series of failures starts it: entries are then sent one at a time, with a random
- * delay that each failure doubles and each success halves. A success is any response that ends an entry's delivery.
+ * Each lane has one back-off for all its entries. A series of failures starts it (failure-kinds.ts says which): entries
+ * are then sent one at a time, with a random delay that each failure doubles and each success halves. A success is any
+ * response that ends an entry's delivery.
  */
-import { exponentialMs, fullJitterMs } from '../backoff.ts'
-import type { Attempt } from '../model/entry.ts'
+import { equalJitterMs, exponentialMs, fullJitterMs } from '../backoff.ts'
 import { HOUR_MS, MINUTE_MS } from '../model/time.ts'
 import type { Runtime } from '../runtime.ts'
-import { MAX_BACKGROUND_DELAY_MS, mayBeFaultOfWrite } from './retry-schedule.ts'
+import { classifyFailure, FAILURE_RULES, MAX_STRIKES } from './failure-kinds.ts'
+import type { FailedAttempt, FailureKind, Lane } from './failure-kinds.ts'
+import { MAX_BACKGROUND_DELAY_MS } from './retry-schedule.ts'
 import type { ServerHealth } from './retry-schedule.ts'
 
 export interface ThrottlePolicy {
@@ -20,15 +21,6 @@ export interface ThrottlePolicy {
   readonly maxConcurrency: number
 }
 
-export type Lane = 'first' | 'retry'
-
-type FailedAttempt = Pick<Attempt, 'beganAtMs' | 'status'>
-
-/**
- * A lane backs off after this many errors in a row that a bad write can cause, or a third as many other failures. If a
- * fifth of all writes are bad, that happens once in two million writes.
- */
-const MAX_STRIKES = 9
 /**
  * After an outage, requests stay serial for this many successes for each doubling of the delay, so 8, 16 or at most 24.
  * Concurrent requests would overload a server that is still working on timed-out ones. In the benchmark, a maximum of
@@ -40,6 +32,17 @@ const MAX_DELAY_MS = 30_000
 /** Once the delay has reached `MAX_DELAY_MS`, it takes this many failures to double it again. */
 const FAILURES_PER_SLOW_DOUBLING = 12
 
+/**
+ * Each 429 lengthens the pause of a rate-limited lane, and each success shortens it by a little more. So at any limit, it
+ * settles where there is about one pause for each success.
+ */
+const PAUSE_GROWTH = 1.4
+const PAUSE_DECAY = 0.68
+const PAUSE_STEP_MS = 25
+/** With a longer pause, one request at a time already exceeds the limit, so concurrency does not rise. */
+const MAX_CONCURRENT_PAUSE_MS = 50
+const MAX_PAUSE_MS = 15_000
+
 class LaneState {
   /** Zero while the server is healthy. */
   exponent = 0
@@ -49,6 +52,10 @@ class LaneState {
   strikes: number = MAX_STRIKES
   concurrency = 1
   inFlight = 0
+  /** The pause after a `rate-limited` attempt. */
+  pauseMs = 0
+  /** The kind of the lane's last failure, unless a write has succeeded since. */
+  failure: FailureKind | undefined
   /** This and the following times are monotonic. */
   notBeforeMs = 0
   beganAtMs = 0
@@ -59,7 +66,7 @@ export class Throttle implements ServerHealth {
   readonly maxConcurrency: number
   readonly first: LaneState = new LaneState()
   readonly retry: LaneState = new LaneState()
-  succeededAtMs = 0
+  succeededAtMs: number = -Infinity
   steadySinceMs = 0
   #changedAtMs = 0
   /** The wall time of the last failure that no bad write can cause. */
@@ -141,6 +148,8 @@ export class Throttle implements ServerHealth {
     for (const state of [this.first, this.retry]) {
       if (this.#isStale(state, beganAtMs)) continue
       state.strikes = 0
+      state.failure = undefined
+      state.pauseMs *= PAUSE_DECAY
       state.exponent = Math.max(0, Math.min(Math.floor(state.exponent), this.#toExponent(MAX_DELAY_MS)) - 1)
       if (state.serialLeft > 0)
         this.#delay(
@@ -149,48 +158,69 @@ export class Throttle implements ServerHealth {
         )
       // Retries get half the slots at most, because each may hang until its timeout.
       const maxConcurrency = state === this.first ? this.maxConcurrency : Math.max(1, this.maxConcurrency >> 1)
-      if (state.serialLeft === 0) state.concurrency = Math.min(maxConcurrency, state.concurrency + 1)
+      if (state.serialLeft === 0 && state.pauseMs < MAX_CONCURRENT_PAUSE_MS)
+        state.concurrency = Math.min(maxConcurrency, state.concurrency + 1)
     }
   }
 
-  /**
-   * @param previous the entry's attempt before this one, if there was one
-   * @param isHeld the entry was held back instead of sent, which must not delay the retries that test the network
-   */
-  recordFailure({ beganAtMs, status }: FailedAttempt, previous?: FailedAttempt, isHeld = false): void {
-    const { first, retry } = this
-    const isResponding = mayBeFaultOfWrite(status)
-    if (isResponding && this.#downAtMs > this.#changedAtMs) this.#changedAtMs = beganAtMs
-    // A held entry was not sent, so it shows nothing about the server.
-    if (!isResponding && !isHeld) this.#downAtMs = beganAtMs
-    // Early in a recovery, an error that a bad write or an overload may cause is more likely a sign of overload. But
-    // each write that has waited through an outage of another kind may show once that it is a bad one.
-    const isRecovering = first.serialLeft > SERIAL_SUCCESSES_PER_STEP
-    const isGatewayBusy =
-      isRecovering && (status === 502 || status === 504) && (!previous || previous.beganAtMs > this.#downAtMs)
-    const mayBeOwn = isResponding && !isGatewayBusy
-    // A retry slows first attempts only if the server asks for that, and is not taking other writes as usual.
-    const isOfAll = previous
-      ? (status === 429 || status === 503) && (isRecovering || previous.beganAtMs >= this.succeededAtMs)
-      : !mayBeOwn && !isHeld
+  /** @param previous the entry's attempt before this one, if there was one */
+  recordFailure(attempt: FailedAttempt, previous?: FailedAttempt): void {
+    const { beganAtMs } = attempt
+    const lane = previous ? 'retry' : 'first'
+    const kind = (this[lane].failure = this.#classify(attempt, previous))
+    if (kind === 'rate-limited') return this.#slowDown(this[lane])
+    const isResponding = classifyFailure(attempt) === 'error'
+    if (isResponding) {
+      if (this.#downAtMs > this.#changedAtMs) this.#changedAtMs = beganAtMs
+    } else if (kind !== 'held') this.#downAtMs = beganAtMs
     // After a change, each entry gets one retry that does not count, so that good ones are found among the bad.
-    const isFree = mayBeOwn && previous !== undefined && previous.beganAtMs < this.changedAtMs
+    if (kind === 'error' && previous && previous.beganAtMs < this.changedAtMs) return
     // While the server responds, the next write that was never sent may be a good one.
     const maxMs = isResponding && !previous ? MAX_DELAY_MS : MAX_BACKGROUND_DELAY_MS
     const chance = this.#runtime.random()
-    for (const state of isOfAll ? [first, retry] : [previous ? retry : first]) {
-      if (isFree || this.#isStale(state, beganAtMs)) continue
-      state.strikes += mayBeOwn ? 1 : state.serialLeft > 0 ? MAX_STRIKES : MAX_STRIKES / 3
-      if (state.strikes < MAX_STRIKES) continue
-      const capExponent = this.#toExponent(MAX_DELAY_MS)
-      const step = state.exponent < capExponent ? 1 : 1 / FAILURES_PER_SLOW_DOUBLING
-      state.exponent = Math.min(this.#toExponent(maxMs), state.exponent + step)
-      state.serialLeft = Math.max(state.serialLeft, SERIAL_SUCCESSES_PER_STEP * Math.min(3, Math.ceil(state.exponent)))
-      state.concurrency = 1
-      state.failedAtMs = this.#runtime.monotonicMs()
-      const exponent = Math.floor(state.exponent)
-      this.#delay(state, chance * exponentialMs(this.#baseMs, exponent, exponent > capExponent ? maxMs : MAX_DELAY_MS))
+    const rule = FAILURE_RULES[kind]
+    for (const struck of rule[lane]) {
+      const state = this[struck]
+      if (this.#isStale(state, beganAtMs)) continue
+      // A lane that is still serial backs off again at the first sign of an outage.
+      state.strikes += state.serialLeft > 0 && kind !== 'error' ? MAX_STRIKES : rule.strikes
+      if (state.strikes >= MAX_STRIKES) this.#backOff(state, maxMs, chance)
     }
+  }
+
+  /** Corrects the kind of a failure by what the scope's other attempts have shown. */
+  #classify(attempt: FailedAttempt, previous: FailedAttempt | undefined): FailureKind {
+    const kind = classifyFailure(attempt, this.succeededAtMs)
+    const previousAtMs = previous?.beganAtMs ?? Infinity
+    if (this.first.serialLeft > SERIAL_SUCCESSES_PER_STEP) {
+      // Early in a recovery, a 429, 502 or 504 is more likely a sign of overload.
+      if (kind === 'rate-limited') return 'overloaded'
+      // Each write that has waited through an outage of another kind may show once that it is a bad one.
+      const isGatewayBusy = (attempt.status === 502 || attempt.status === 504) && previousAtMs > this.#downAtMs
+      return isGatewayBusy ? 'unreachable' : kind
+    }
+    // If the server has taken other writes since this one last failed, only a part of it is down.
+    return kind === 'overloaded' && previousAtMs < this.succeededAtMs ? 'unreachable' : kind
+  }
+
+  /** Adapts the lane to a rate limit. Concurrent 429s share one pause. */
+  #slowDown(state: LaneState): void {
+    state.concurrency = Math.max(1, state.concurrency >> 1)
+    if (state.notBeforeMs > this.#runtime.monotonicMs()) return
+    state.pauseMs = Math.min(MAX_PAUSE_MS, state.pauseMs * PAUSE_GROWTH + PAUSE_STEP_MS)
+    this.#delay(state, equalJitterMs(state.pauseMs, this.#runtime.random))
+  }
+
+  /** Makes the lane serial, and raises its delay. `chance` is the jitter, from 0 to 1. */
+  #backOff(state: LaneState, maxMs: number, chance: number): void {
+    const capExponent = this.#toExponent(MAX_DELAY_MS)
+    const step = state.exponent < capExponent ? 1 : 1 / FAILURES_PER_SLOW_DOUBLING
+    state.exponent = Math.min(this.#toExponent(maxMs), state.exponent + step)
+    state.serialLeft = Math.max(state.serialLeft, SERIAL_SUCCESSES_PER_STEP * Math.min(3, Math.ceil(state.exponent)))
+    state.concurrency = 1
+    state.failedAtMs = this.#runtime.monotonicMs()
+    const exponent = Math.floor(state.exponent)
+    this.#delay(state, chance * exponentialMs(this.#baseMs, exponent, exponent > capExponent ? maxMs : MAX_DELAY_MS))
   }
 
   /** Whether the attempt was already in flight at the lane's last failure. One outage should count only once. */

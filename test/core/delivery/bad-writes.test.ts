@@ -213,13 +213,15 @@ describe.each(['client', 'tenants'])('a %s without credentials', (kind) => {
     return { billing, client, provider, ledger: world.receiver.ledger }
   }
 
-  test('asks once for all entries, backs off, and sends them within five minutes of getting a key', async () => {
+  test('asks once in every poll for all entries, and sends them at the first poll that finds a key', async () => {
     const { billing, ledger, provider } = await setUpBacklog()
     billing.start()
     await pass(HOUR_MS)
-    expect(provider.calls).toBeLessThan(25)
+    provider.calls = 0
+    await pass(10 * MINUTE_MS)
+    expect(provider.calls).toBe(20)
     provider.hasKey = true
-    await pass(5 * MINUTE_MS + 15_000)
+    await pass(31_000)
     expect(ledger.effects).toHaveLength(100)
     await settled(billing.close())
   })
@@ -239,5 +241,45 @@ describe.each(['client', 'tenants'])('a %s without credentials', (kind) => {
     const { billing, provider } = await setUpBacklog()
     expect(await settled(billing.resume())).toMatchObject({ total: 100, waiting: 100 })
     expect(provider.calls).toBeLessThanOrEqual(10)
+  })
+})
+
+test('scattered credential failures do not end a pass of resume()', async () => {
+  const world = setUp()
+  await leave(world, signedOut, 'tokens', 20)
+  let calls = 0
+  const billing = world.another({
+    concurrency: 1,
+    credentials: ({ scope }) => (++calls % 4 === 0 ? signedOut.credentials() : { scope, headers: {} }),
+  })
+  expect(await settled(billing.resume())).toMatchObject({ succeeded: 15, waiting: 5 })
+})
+
+describe('a long backlog that another process changes', () => {
+  const usage = { meter: 'good', quantity: 1 }
+
+  /** The worker's queue has 300 entries that are not due for hours. An older entry is canceled. */
+  async function setUpBacklog() {
+    const world = setUp({ receiver: { faults: [status(429, { ...isBroken, headers: { 'retry-after': '10000' } })] } })
+    const other = world.another(signedOut)
+    await settled(other.recordUsage(usage, { operationId: 'old' }))
+    await settled(other.cancel({ kind: 'usage', operationId: 'old' }))
+    await pass(1000)
+    await leave(world, {}, 'broken', 300)
+    world.billing.start()
+    await pass(2 * MINUTE_MS)
+    return { other, ledger: world.receiver.ledger }
+  }
+
+  test.each([
+    ['a new entry at the next poll, although the count is the same', 'new', true, 31_000],
+    ['a reopened entry at the next poll', 'old', false, 32_000],
+    ['a reopened entry within an hour if the count is the same', 'old', true, HOUR_MS],
+  ])('shows %s', async (_, operationId, cancelsOne, ms) => {
+    const { other, ledger } = await setUpBacklog()
+    if (cancelsOne) await settled(other.cancel({ kind: 'usage', operationId: `job-${jobs}` }))
+    await settled(other.recordUsage(usage, { operationId, reopen: true }))
+    await pass(ms)
+    expect(ledger.effects).toHaveLength(1)
   })
 })

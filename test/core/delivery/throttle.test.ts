@@ -193,7 +193,36 @@ test("only the server's first own error after an outage is a sign that it has re
   expect(throttle.changedAtMs).toBe(succeededAtMs)
   fail(500)
   const respondedAtMs = now()
-  throttle.recordFailure({ beganAtMs: respondedAtMs + 1 }, undefined, true)
+  throttle.recordFailure({ beganAtMs: respondedAtMs + 1, why: 'held' })
   fail(500)
   expect(throttle.changedAtMs).toBe(respondedAtMs)
+})
+
+describe('a 429 soon after a success', () => {
+  test('halves the concurrency of its lane, and shares one pause with concurrent ones', () => {
+    const { now, succeed, throttle } = createThrottle()
+    succeed(10)
+    for (let count = 0; count < 2; count += 1) throttle.recordFailure({ beganAtMs: now(), status: 429 })
+    expect([throttle.first.concurrency, throttle.getWaitMs('first'), throttle.isSlow('first')]).toEqual([2, 25, false])
+    expect([throttle.retry.concurrency, throttle.getWaitMs('retry')]).toEqual([4, 0])
+  })
+
+  test('counts as overload early in a recovery', () => {
+    const { fail, now, succeed, throttle, waits } = createThrottle()
+    fail(503, 3)
+    succeed(3)
+    throttle.recordFailure({ beganAtMs: now(), status: 429 })
+    expect(waits()).toEqual([2, 2])
+  })
+})
+
+test.each([
+  ['timeout', 59_000, false],
+  ['timeout', 60_000, true],
+  ['network', 0, true],
+])('a series of failures (%s) %i ms after a success slows first attempts: %s', (why, ms, isSlow) => {
+  const { now, succeed, throttle } = createThrottle()
+  succeed()
+  for (let count = 0; count < 10; count += 1) throttle.recordFailure({ beganAtMs: now() + ms, why })
+  expect(throttle.isSlow('first')).toBe(isSlow)
 })

@@ -22,9 +22,14 @@ export const flow = (ms: number, poison: FlowStep['poison'], badShare: number, m
   ...more,
 })
 
-export async function expectAllBilled(setting: Partial<Setting>, steps: readonly Step[]): Promise<World> {
+/** @param waived an invariant that the history cannot keep, and that the caller replaces with a bound of its own */
+export async function expectAllBilled(
+  setting: Partial<Setting>,
+  steps: readonly Step[],
+  waived?: 'Delayed',
+): Promise<World> {
   const { world, broken } = await runLivenessPlan({ seed: SEED, setting: { ...SERVER, ...setting }, steps })
-  expect(broken).toEqual([])
+  expect(broken.filter((violation) => violation.split(':')[0] !== waived)).toEqual([])
   expect([...world.writes.values()].filter(({ poison, billed }) => billed !== (poison ? 0 : 1))).toEqual([])
   return world
 }

@@ -42,6 +42,10 @@ export interface Setting {
   readonly runner: 'start' | 'timer' | 'cron'
   /** The number of long-lived processes on the journal, which take turns with the writes. The default is 1. */
   readonly workers?: number
+  /** The server responds with 429 beyond this many requests a second, or while it works for the same customer. */
+  readonly rateLimit?: number | 'per-customer'
+  /** The `Retry-After` of that 429. */
+  readonly retryAfterSeconds?: number
   readonly cut?: { readonly by: (typeof CUTS)[number]; readonly limit: number }
 }
 
@@ -73,6 +77,8 @@ export interface FlowStep {
   readonly ms: number
   readonly everyMs: number
   readonly background: boolean
+  /** The number of writes that one customer makes each time. The default is 1. */
+  readonly burst?: number
   /** The share of the writes that have the `poison`. */
   readonly badShare: number
   readonly poison: Poison

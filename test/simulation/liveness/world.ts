@@ -15,6 +15,7 @@ import { getMaxDelayMs, looksLikeDeadNetwork, RUN_EVERY_MS } from './invariants.
 import { DAY_MS, HEALTHY, MINUTE_MS } from './plan.ts'
 import type { Conditions, FlowStep, Plan, WriteStep } from './plan.ts'
 import { Process } from './process.ts'
+import { RateLimiter } from './rate-limiter.ts'
 
 /** How long a serverless host keeps a process that has served a request. */
 const REQUEST_LIFETIME_MS = 30_000
@@ -35,6 +36,8 @@ export interface Write extends WriteStep {
 export interface SentRequest {
   readonly from: Process
   readonly atMs: number
+  /** The journal rows that the sender had read by then. */
+  readonly rows: number
   /** `undefined` for a probe. */
   readonly write: Write | undefined
 }
@@ -72,10 +75,12 @@ export class World {
   readonly #processes: Process[] = []
   /** The long-lived processes. */
   #workers: Process[] = []
+  readonly #limiter: RateLimiter
   #stopTimer: (() => void) | undefined
 
   constructor(plan: Plan) {
     this.plan = plan
+    this.#limiter = new RateLimiter(plan.setting)
     this.#random = seeded(plan.seed + 1)
     this.#api = createFakeApi({
       keyRetentionMs: plan.setting.keyRetentionMs || 1,
@@ -125,7 +130,7 @@ export class World {
     const { method = 'GET', signal } = init
     const body = typeof init.body === 'string' ? init.body : ''
     const write = this.writes.get(/"customer":"([^"]*)"/.exec(body)?.[1] ?? '')
-    this.requests.push({ from, atMs: this.line.nowMs, write })
+    this.requests.push({ from, atMs: this.line.nowMs, rows: from.rows, write })
     const { network } = this.now
     this.#note(`${from.name}: ${method} ${write?.id ?? 'probe'}, ${isBlocked ? 'blocked' : network}`)
     const failure = new TypeError('fetch failed')
@@ -137,6 +142,9 @@ export class World {
     if (isSilent || network === 'refused' || poison === 'reset') throw failure
     if (network === 'portal') return new Response('Welcome', { headers: { 'content-type': 'text/html' } })
     if (network === 'redirect') return new Response(null, { status: 302, headers: { location: '/login' } })
+    // The writes of one burst are one customer's.
+    const rejection = write && this.#limiter.check(write.calledAtMs, this.line.nowMs)
+    if (rejection) return rejection
     const { effects } = this.#api.ledger
     const before = effects.length
     const byChance = this.#random() < this.now.errorRate && [500, 502, 504][Math.floor(this.#random() * 3)]
@@ -207,10 +215,17 @@ export class World {
     if (process !== worker) process.kill()
   }
 
-  async #flow({ ms, everyMs, background, badShare, poison }: FlowStep): Promise<void> {
+  async #flow({ ms, everyMs, background, badShare, poison, burst = 1 }: FlowStep): Promise<void> {
     for (let passedMs = 0; passedMs < ms; passedMs += everyMs) {
       const isBad = this.#random() < badShare
-      this.#write({ do: 'write', count: 1, kind: 'usage', tenant: 0, background, poison: isBad ? poison : undefined })
+      this.#write({
+        do: 'write',
+        count: burst,
+        kind: 'usage',
+        tenant: 0,
+        background,
+        poison: isBad ? poison : undefined,
+      })
       await this.line.pass(everyMs)
     }
   }
