@@ -283,3 +283,31 @@ describe('a long backlog that another process changes', () => {
     expect(ledger.effects).toHaveLength(1)
   })
 })
+
+describe('while the requests of one customer hang', () => {
+  /** A worker with local IDs that has reached its full concurrency. */
+  async function startWorker(): Promise<World> {
+    const world = setUp({ client: { operationIds: 'local' }, receiver: { faults: [stall(isBroken)] } })
+    world.billing.start()
+    await pass(1000)
+    await record(world.billing, 'good', 10)
+    return world
+  }
+
+  test('a new write overtakes the rest of her burst at the first timeout', async () => {
+    const { billing, receiver } = await startWorker()
+    await record(billing, 'broken', 40, true)
+    await record(billing, 'good', 1, true)
+    await pass(31_000)
+    expect(receiver.ledger.requests.filter((request) => !isBroken.when(request))).toHaveLength(11)
+  })
+
+  test('her retries get one slot while first attempts wait', async () => {
+    const { billing, events } = await startWorker()
+    await record(billing, 'broken', 40, true)
+    await pass(45_000)
+    await record(billing, 'good', 10)
+    await pass(20_000)
+    expect(events.filter((event) => event.type === 'attempt-began' && event.attempt > 1)).toHaveLength(1)
+  })
+})

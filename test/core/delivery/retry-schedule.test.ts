@@ -284,3 +284,12 @@ describe('time limits', () => {
     expect(maxCallDurationMs({ ...policy, ...changes })).toBe(ms)
   })
 })
+
+test.each([
+  [10_000, 3000],
+  [600_000, 10_000],
+])('a rate-limited write that is %i ms old waits up to %i ms', (nowMs, maxMs) => {
+  const attempts = [1, 2, 3, 4, 5].map((number) => ({ number, beganAtMs: number, status: 429 }))
+  const health = { succeededAtMs: nowMs, steadySinceMs: 0 }
+  expect(backgroundDelayMs({ attempts, namedAtMs: 0 }, nowMs, health, 500, () => LAST)).toBe(maxMs)
+})
