@@ -1,5 +1,6 @@
 /** Finds the journal and the entries behind what an admin function is given: a client, `tenants` or a journal. */
 import { isCallbackRecord } from '../backend/stripe/order/state.ts'
+import { isSweepEntry, isTrackedEntry } from '../backend/stripe/renewals/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import { readRef } from '../core/client/call-options.ts'
 import { findEntry, getInternals } from '../core/client/internals.ts'
@@ -111,6 +112,12 @@ export async function* scanEntries(
 ): AsyncGenerator<JournalEntry> {
   for await (const { entries, unreadable } of scanPages(store, filter, options)) {
     if (stats) stats.unreadable += unreadable
-    yield* entries.filter((entry) => !isCallbackRecord(entry))
+    yield* entries.filter((entry) => isListed(entry, filter))
   }
+}
+
+/** Omits Stripe's internal records and other scopes' objects. An alert can name the sweep, so a search finds that. */
+function isListed(entry: JournalEntry, { keyPrefix, operationId }: NewestFilter): boolean {
+  if (isSweepEntry(entry)) return (keyPrefix ?? operationId) !== undefined
+  return !isCallbackRecord(entry) && !(isTrackedEntry(entry) && entry.state === 'canceled')
 }

@@ -4,6 +4,7 @@
 import { isNeverSent, isOrderEntry, readRevisions, skipIfUnreadable } from 'billonce/admin'
 import type { Attempt, EvidenceRecord } from 'billonce/admin'
 import type { Acknowledgment, Contradiction, JournalEntry } from 'billonce/extend'
+import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
 import type { Command } from 'commander'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
@@ -166,7 +167,7 @@ function formatDetails(
       ? undefined
       : [row.windowEndsAtMs > nowMs ? 'key window ends' : 'key window ended', time(row.windowEndsAtMs)],
     isNeverSent(entry) ? ['sent', 'never sent by this journal'] : undefined,
-    ['request', escapeControls(`${entry.request.method} ${entry.request.path}`)],
+    isRenewalEntry(entry) ? undefined : ['request', escapeControls(`${entry.request.method} ${entry.request.path}`)],
     ['dialect', escapeControls(`${entry.dialect.name} ${entry.dialect.version}`)],
     hasActiveLease(entry, nowMs) ? ['being sent', 'a process holds its lease'] : undefined,
   ]

@@ -94,12 +94,13 @@ export class Restore {
 
   /** @returns what could not be restored, one sentence each. Everything else is restored all the same */
   async run(): Promise<string[]> {
-    const { journal, orders, onError } = this.#context
+    const { journal, orders, renewals, onError } = this.#context
     const { accounts, hasKnownAccounts, hasSessions } = this.#settings
     const required = new Set([...(hasKnownAccounts ? [undefined] : []), ...accounts])
     const known = hasKnownAccounts ? await scanJournal(journal) : { accounts: [], hasSessions, givenUp: [] }
-    const all = new Set([...required, ...known.accounts])
-    const inScope = (await this.#context.renewals?.listInScope()) ?? new Set()
+    const renewed = hasKnownAccounts && renewals ? (await scanJournal(renewals.context.store.tracked)).accounts : []
+    const all = new Set([...required, ...known.accounts, ...renewed])
+    const inScope = (await renewals?.listInScope()) ?? new Set()
     for (const account of all) {
       for (const list of this.#chooseLists(account, hasSessions || known.hasSessions, inScope)) {
         const part = describeList(list, account)

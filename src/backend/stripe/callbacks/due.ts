@@ -26,6 +26,9 @@ export interface Callbacks {
 
 export const CALLBACK_NAMES = ['onPaid', 'onFailed', 'onExpired', 'onRefundFailed', 'onReversed'] as const
 
+/** Recorded by a process that has both. `onPaid` alone may be left from the code that `grants` has replaced. */
+const ON_PAID_WITH_GRANTS = 'onPaid with grants'
+
 /** The transaction that holds the "done" mark, for writes of our own. */
 export interface CallbackTransaction {
   readonly client: PostgresClient
@@ -68,7 +71,10 @@ export class PaymentCallbacks implements CallbackSource {
 
   /** @param journal the journal of the orders */
   constructor(journal: Journal, stripe: StripeApi, callbacks: Callbacks) {
-    this.names = CALLBACK_NAMES.filter((name) => callbacks[name])
+    this.names = [
+      ...CALLBACK_NAMES.filter((name) => callbacks[name]),
+      ...(callbacks.grants && callbacks.onPaid ? [ON_PAID_WITH_GRANTS] : []),
+    ]
     this.#journal = journal
     this.#stripe = stripe
     this.#callbacks = callbacks
@@ -90,7 +96,7 @@ export class PaymentCallbacks implements CallbackSource {
         name: 'onPaid',
         id: 'paid',
         prepare: async () => {
-          if (state.payment.checkout && !state.payment.checkout.subscription) await this.#assertNoGrantIsSkipped()
+          await this.#assertNothingIsSkipped(state.payment)
           return (db) => onPaid?.(operationId, state.payment, db)
         },
         markDone: (nowMs) => encodeRevision({ ...revision, state: { ...state, kind: 'fulfilled' } }, nowMs),
@@ -141,12 +147,14 @@ export class PaymentCallbacks implements CallbackSource {
     }
   }
 
-  /** A pack is granted in the transaction of `onPaid`. Without `grants`, it would be marked done with no credits. */
-  async #assertNoGrantIsSkipped(): Promise<void> {
-    if (this.#callbacks.grants || !this.#journal.store.transaction) return
-    if (!(await new CallbackRegistry(this.#journal, []).has('grants'))) return
+  /** `grants` and `onPaid` share one "done" mark, so a process that has only one of them would skip the other. */
+  async #assertNothingIsSkipped({ checkout }: NewPayment): Promise<void> {
+    const { grants, onPaid } = this.#callbacks
+    const mayBePack = checkout && !checkout.subscription && this.#journal.store.transaction
+    if (grants ? onPaid : !mayBePack) return
+    if (!(await new CallbackRegistry(this.#journal, []).has(grants ? ON_PAID_WITH_GRANTS : 'grants'))) return
     throw new Error(
-      'onPaid is left to a process that has grants. Pass grants wherever you pass onPaid. To stop granting, pass it with prices: {}.',
+      'This order is left to another process. Pass both grants and onPaid wherever you pass either. To retire one, pass prices: {} or an empty function.',
     )
   }
 

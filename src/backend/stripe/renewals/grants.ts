@@ -90,13 +90,13 @@ export class Grants {
 
   /** @param order the entry whose `onPaid` is due */
   async preparePack(order: JournalEntry, { amount: total }: NewPayment, session: PaidSession): Promise<RunCallback> {
-    const { operationId: id, namedAtMs, highestWallMs } = order
+    const { operationId: id, namedAtMs } = order
     const { prices, sinceMs } = this.#settings
     if (namedAtMs < sinceMs) {
-      // Go by the time at which the payment was recorded, because a debit may have been pending at `since`. An order
-      // that is older than the journal is recorded for the second time.
+      // While `onPaid` is due, the shop has not granted the pack itself: its debit may have been pending at `since`. But
+      // an order that is older than the journal is recorded for the second time.
       const journalSinceMs = await this.#records.step('read', (store) => store.knowsSinceMs(ORDER_KIND))
-      if (highestWallMs < sinceMs || namedAtMs < journalSinceMs) return DO_NOTHING
+      if (this.#records.clock.nowMs() < sinceMs || namedAtMs < journalSinceMs) return DO_NOTHING
     }
     const items = await new Reader(this.#stripe, getAccount(order)).listSessionItems(session.id)
     const amount = items.reduce((sum, { price, quantity }) => sum + (prices.get(price) ?? 0) * quantity, 0)

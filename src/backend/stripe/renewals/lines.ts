@@ -50,7 +50,8 @@ export class LineClassifier {
         const intervalMs = getIntervalMs(recurring, line.endMs, getTimeMs(plan, 'billing_cycle_anchor'))
         const share = (credits * ((line.endMs - line.startMs) / 1000)) / (intervalMs / 1000)
         // Round against the customer, so that switching back and forth creates no credits.
-        if (isUnusedTime(line)) listed.push({ ...line, kind: 'unused', credits: Math.ceil(share) })
+        if (isUnusedTime(line) || undoesFreeProration(line, lines))
+          listed.push({ ...line, kind: 'unused', credits: Math.ceil(share) })
         else listed.push({ ...line, kind: 'period', credits: Math.floor(share) })
       }
     }
@@ -81,6 +82,20 @@ export class LineClassifier {
     const used = tiers.slice(getString(price, 'tiers_mode') === 'volume' ? last : 0, last + 1)
     return used.some((tier) => hasAmount(tier, 'unit_amount') || hasAmount(tier, 'flat_amount'))
   }
+}
+
+/**
+ * With a free price or a full discount, the sign of a proration does not show its direction. And the unused time of a
+ * proration that was still pending names no invoice. So of such lines for one price, every second one undoes the last.
+ */
+function undoesFreeProration(line: Line, lines: readonly Line[]): boolean {
+  const same = lines.filter(
+    ({ isProration, amount, price, quantity, endMs }) =>
+      isProration && amount === 0 && price === line.price && quantity === line.quantity && endMs === line.endMs,
+  )
+  const named = same.flatMap(({ credited }) => credited?.lines ?? [])
+  const unnamed = same.filter(({ id, credited }) => !credited && !named.includes(id))
+  return unnamed.toSorted((a, b) => a.startMs - b.startMs).indexOf(line) % 2 === 1
 }
 
 function hasAmount(json: JsonValue, name: string): boolean {

@@ -127,7 +127,8 @@ export class Renewals {
         // One lost response is not worth a report.
         if (before.isStale || !(error instanceof UnclearReadError)) onError(error, ref.id)
       }
-      if (entry.version === 0 && after.status === '' && !after.isStale) return 'done'
+      // Remember even a foreign object's events. Otherwise a sweep in short runs could spend each run on fetching those.
+      if (entry.version === 0 && after.status === '' && !after.isStale && eventIds.length === 0) return 'done'
       // Write even if nothing has changed, so that a slower call cannot store a state that lay in between.
       const seen = [...new Set([...before.eventIds, ...eventIds])].slice(-MAX_EVENT_IDS)
       const next = encodeTracked(entry, { ...after, eventIds: seen }, journal.clock.nowMs())

@@ -193,7 +193,8 @@ describe('the sweep', () => {
   test('gets through a backlog in runs that are cut off', async () => {
     const { fake, payments, addOld, invoices, network, requests } = setUp({ onSubscription: undefined })
     await payments.resume()
-    for (const count of [130, 5, 5]) {
+    for (let made = 0; made < 40; made += 1) fake.renew(addOld({ billonce_scope: 'other/test' }))
+    for (const count of [90, 5, 5]) {
       for (let made = 0; made < count; made += 1) fake.renew(addOld())
       wait(2 * DAY_MS)
     }
@@ -207,7 +208,7 @@ describe('the sweep', () => {
       await new Promise(setImmediate)
       wait(5 * 60_000)
     }
-    expect([invoices.length, new Set(invoices.map(({ id }) => id)).size]).toEqual([140, 140])
+    expect([invoices.length, new Set(invoices.map(({ id }) => id)).size]).toEqual([100, 100])
     expect(requests.length).toBeLessThan(170)
   })
 
@@ -273,6 +274,16 @@ test('restore delivers live subscriptions, and what has ended, was paid or was r
   expect([invoices, reversals]).toMatchObject([[{ id: late.id }], [{ of: early.id }]])
 })
 
+test('a connected account is read by its webhooks, and by a restore that does not name it', async () => {
+  const { fake, payments, invoices, deliver } = setUp()
+  const { id } = fake.addSubscription({ customer: 'cus_old', price: 'basic', account: 'acct_1' })
+  fake.renew(id)
+  await deliver()
+  fake.renew(id)
+  await payments.restore({ since: new Date(START_MS) })
+  expect(invoices.map(({ account }) => account)).toEqual(['acct_1', 'acct_1'])
+})
+
 test('the command line lists and explains the entries, and prune makes no callback run again', async () => {
   const folder = temporaryFolder()
   const path = folder.file('journal.sqlite')
@@ -290,6 +301,7 @@ test('the command line lists and explains the entries, and prune makes no callba
   wait(100 * DAY_MS)
   expect(await run('list')).toContain(stuck)
   expect(await run('show', id)).toContain('Stripe said: active. Done: onSubscription.')
+  expect(await run('show', 'event-sweep')).toContain('events were read up to')
   expect(await run('show', stuck)).toContain('Still due: onInvoicePaid.')
   expect(await run('alerts')).toMatch(/(?=.*onInvoicePaid)(?=.*could not be read from Stripe)/)
   expect(await run('evidence', stuck, '--not-applied', '--by', 'Ada', '--why', 'test')).toContain('only Stripe')

@@ -247,8 +247,30 @@ test('a process with onPaid but without grants leaves a pack due, and says why',
   const { buy, open, errors, expectBalance } = setUp()
   await buy('pack:ada:1')
   await open({ onPaid: () => {} }).find('pack:ada:1')
-  expect(errors.splice(0)).toEqual([expect.stringContaining('Pass grants wherever')])
+  expect(errors.splice(0)).toEqual([expect.stringContaining('Pass both grants and onPaid')])
   await expectBalance(500)
+})
+
+test('a process with grants but without onPaid leaves a pack to one that has both', async () => {
+  const paid: string[] = []
+  const { buy, open, grants, errors, expectBalance } = setUp({ more: { onPaid: (id) => paid.push(id) } })
+  await buy('pack:ada:1')
+  await open({ grants }).find('pack:ada:1')
+  expect(errors.splice(0)).toHaveLength(1)
+  await expectBalance(500)
+  expect(paid).toEqual(['pack:ada:1'])
+})
+
+test.each(['earlier', 'always'] as const)('visits to a free plan create no credits (%s)', async (names) => {
+  const settings = { grants: { prices: { ...prices, free: 310 } }, stripe: { namesCreditedItems: names } }
+  const { fake, subscribe, change, expectBalance } = setUp(settings)
+  const { id } = await subscribe()
+  for (const price of ['free', 'basic', 'free', 'basic']) {
+    wait(DAY_MS)
+    await change(id, { price }, {})
+  }
+  fake.renew(id)
+  await expectBalance(6200 - 2 * 90)
 })
 
 test('restore returns the credits of an older dispute that was won while nothing ran', async () => {
@@ -332,6 +354,19 @@ describe('a shop that has granted by itself', () => {
     await credits.grant('cus_ada', 100, { operationId: renewal })
     fake.refund(saas.getIntent(renewal), 3100)
     await expectBalance(5265 + 50)
+  })
+
+  test.each([
+    ['gets a pack whose onPaid was still due', START_MS, 500],
+    ['does not get an old pack again after its journal was lost', START_MS + DAY_MS, 0],
+  ])('%s', async (_, journalSinceMs, expected) => {
+    const { buy, open, journal, grants, getBalance } = setUp({ grants: { since: new Date(START_MS + DAY_MS) } })
+    const via = open({ onPaid: () => Promise.reject(new Error('The callback failed.')) })
+    await buy('pack:ada:1', { via })
+    await via.resume()
+    goToDay(2)
+    await open({ grants, journal: { ...journal, knowsSinceMs: () => Promise.resolve(journalSinceMs) } }).resume()
+    expect(await getBalance()).toBe(expected)
   })
 
   test.runIf(hasReleases())('can run 0.5.0 with its own callbacks beside grants', async () => {
