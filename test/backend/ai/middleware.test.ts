@@ -37,6 +37,7 @@ describe('a finished call', () => {
     }
   })
 
+  const unusual = { unified: 'other', raw: 'eos' } as const
   const cached = finish(1000, 10, 'stop', { cacheRead: 600, cacheWrite: 300 })
   test.each([
     ['cache reads and writes', { ...PRICE, cacheRead: 0.1, cacheWrite: 1.25 }, cached, 100 + 60 + 375 + 40],
@@ -45,6 +46,7 @@ describe('a finished call', () => {
     ['fractions, rounded up once', { input: 0.1, output: 0.1 }, finish(11, 11), 3],
     ['fractions without floating-point error', { input: 0.07, output: 0 }, finish(100, 5), 7],
     ['usage above the hold', PRICE, finish(200_000, 1), 200_004],
+    ['usage with an unusual finish reason', PRICE, { ...finish(130, 7), finishReason: unusual }, 158],
     ['missing usage by the estimate', PRICE, finish(), 140],
     ['usage of zero by the estimate', PRICE, finish(0, 0), 140],
     ['invalid usage by the estimate', PRICE, finish(NaN, -1), 140],
@@ -53,6 +55,13 @@ describe('a finished call', () => {
     const { bill, getSpent } = await setUp(undefined, { price })
     await generateText({ model: bill(generating(end)), prompt })
     expect(await getSpent()).toBe(cost)
+  })
+
+  test('without usage pays for its tool input', async () => {
+    const { bill, getSpent } = await setUp()
+    const model = new MockLanguageModelV4({ doGenerate: { ...finish(), content: [toolCall], warnings: [] } })
+    await bill(model).doGenerate(params)
+    expect(await getSpent()).toBe(112)
   })
 
   test('of a free model needs no credits', async () => {
