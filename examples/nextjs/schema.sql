@@ -5,7 +5,13 @@ CREATE TABLE users (
   customer text UNIQUE,
   created_at timestamptz NOT NULL DEFAULT now()
 );
-CREATE TABLE plans (id text NOT NULL, customer text NOT NULL);
-CREATE INDEX plans_customer ON plans (customer);
-CREATE TABLE ended_plans (id text NOT NULL);
-CREATE INDEX ended_plans_id ON ended_plans (id);
+CREATE TABLE subscriptions (
+  id text PRIMARY KEY,
+  customer text NOT NULL,
+  price text,
+  status text NOT NULL,
+  is_active boolean NOT NULL,
+  period_end timestamptz NOT NULL,
+  cancel_at timestamptz
+);
+CREATE INDEX subscriptions_customer ON subscriptions (customer);

@@ -1,6 +1,6 @@
 /** Runs examples/nextjs with `next build`, `next start` and `next dev`, PostgreSQL and Chromium. */
 import { execFile } from 'node:child_process'
-import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { appendFileSync, cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { createCredits } from 'billonce/credits'
@@ -27,8 +27,11 @@ const canRun = executablePath !== '' && (!isOurServer || findServer() !== undefi
 const WAIT = { timeout: 30_000 }
 const PACK = 50_000
 const PLAN = 200_000
+const GIFT = 2000
+const MONTHLY = 'Subscribe for €19 a month'
+const YEARLY = 'Subscribe for €190 a year'
 
-type Purchase = 'Buy a pack' | 'Subscribe'
+type Purchase = 'Buy a pack' | typeof MONTHLY | typeof YEARLY
 
 /** The code blocks of the manual that start with a file name in a comment, by that name. */
 const blocks = new Map(
@@ -130,11 +133,11 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     await page.getByRole('alert').getByText(sentence).waitFor()
   }
 
-  async function expectAccount(page: Page, expected: { credits: number; isPro: boolean }): Promise<void> {
+  async function expectAccount(page: Page, expected: { bought: number; isPro: boolean }): Promise<void> {
     await reload(page)
     const shown = await page.getByLabel('Available credits').innerText()
     const isPro = await page.getByText('Your plan').isVisible()
-    expect({ credits: Number(shown.replaceAll(',', '').replace('−', '-')), isPro }).toEqual(expected)
+    expect({ bought: Number(shown.replaceAll(',', '').replace('−', '-')) - GIFT, isPro }).toEqual(expected)
   }
 
   async function write(page: Page, prompt: string): Promise<void> {
@@ -161,10 +164,11 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     return ((await response.json()) as { data: { name: string }[] }).data.filter((one) => one.name === name)
   }
 
-  /** Waits for the inbox, whose handler runs after the response. */
-  async function waitForInbox(): Promise<void> {
-    const sql = 'SELECT id, error FROM billonce.billonce_events WHERE done_at IS NULL'
-    await expect.poll(async () => (await services.database.query(sql)).rows, WAIT).toEqual([])
+  /** Moves a time in the stored state of the hourly sweep into the past. */
+  async function backdateSweep(field: 'nextAtMs' | 'untilMs', ms: number): Promise<void> {
+    const sql = `UPDATE billonce.billonce_entries SET entry = regexp_replace(entry, $1, $2) WHERE entry LIKE '%"sweep":%'`
+    const { rowCount } = await services.database.query(sql, [`"${field}":[0-9.]+`, `"${field}":${Date.now() - ms}`])
+    expect(rowCount).toBe(1)
   }
 
   /** Takes the events since the last call. Their webhooks are lost unless the caller sends them. */
@@ -178,46 +182,44 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
   async function sendWebhooks(events = takeEvents()): Promise<void> {
     for (const event of [...events, ...events])
       expect((await fetch(await stripe.webhook(event, { url: `${url}/webhook` }))).status, event.type).toBe(200)
-    await waitForInbox()
   }
 
-  async function runCronJob(): Promise<void> {
+  async function runCronJob(alerts = 0): Promise<void> {
+    await backdateSweep('nextAtMs', 1000)
     const headers = { authorization: `Bearer ${services.env['CRON_SECRET']}` }
-    expect((await fetch(`${url}/webhook`, { headers })).status).toBe(200)
-    await waitForInbox()
+    expect(await (await fetch(`${url}/cron`, { headers })).json()).toMatchObject({ alerts })
   }
 
-  test('two devices that sign in at once get one Stripe customer', async () => {
+  test('two devices that sign in at once get one Stripe customer and one gift', async () => {
     stripe.faults.add(delay(4000, { kind: 'create-customer' }))
     await Promise.all([signIn('abel'), signIn('abel')])
     expect(await listCustomers('abel')).toMatchObject([{ id: (await findUser('abel')).customer }])
+    await expectAccount(await signIn('abel'), { bought: 0, isPro: false })
   })
 
   test('a plan grants credits once for each paid invoice, and outlives the late end of the previous one', async () => {
     const [page, other, old] = [await signIn('anna'), await signIn('anna'), await signIn('anna')]
     const anna = await findUser('anna')
-    const [session, same] = await Promise.all([startCheckout(page, 'Subscribe'), startCheckout(other, 'Subscribe')])
+    const [session, same] = await Promise.all([startCheckout(page, MONTHLY), startCheckout(other, MONTHLY)])
     expect(same).toBe(session)
     stripe.paySession(session)
     await sendWebhooks()
-    await expectAccount(page, { credits: PLAN, isPro: true })
-    // Other events contain client secrets.
-    const stored = await services.database.query("SELECT event::json ->> 'type' AS type FROM billonce.billonce_events")
-    expect(stored.rows).toEqual([{ type: 'invoice.paid' }])
+    await expectAccount(page, { bought: PLAN, isPro: true })
     const [first] = anna.listSubscriptions()
-    const expiresAt = new Date((Number(first?.items.data[0]?.current_period_end) + 3 * 86_400) * 1000)
+    const expiresAt = new Date((Number(first?.items.data[0]?.current_period_end) + 10 * 86_400) * 1000)
     expect((await anna.getBalance()).nextExpiry).toEqual({ amount: PLAN, at: expiresAt })
-    await expectRefusal(old, 'Subscribe', 'You already have a subscription')
+    await expectRefusal(old, MONTHLY, 'You already have a subscription')
 
     stripe.renew(first?.id ?? '')
     const renewal = takeEvents()
     await runCronJob()
-    await expectAccount(page, { credits: 2 * PLAN, isPro: true })
+    await expectAccount(page, { bought: 2 * PLAN, isPro: true })
     await runCronJob()
     await sendWebhooks(renewal)
     stripe.renew(first?.id ?? '', 'pm_card_chargeDeclined')
     await sendWebhooks()
-    await expectAccount(page, { credits: 2 * PLAN, isPro: true })
+    await expectAccount(page, { bought: 2 * PLAN, isPro: true })
+    await page.getByText('Your last payment failed.').waitFor()
 
     await page.getByRole('button', { name: 'Manage billing' }).click()
     await page.getByRole('button', { name: 'Cancel plan' }).click()
@@ -225,26 +227,53 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     const cancellation = takeEvents()
     await runCronJob()
     await page.getByRole('link', { name: 'Back to the shop' }).click()
-    await page.getByRole('button', { name: 'Subscribe' }).waitFor()
-    await expectAccount(page, { credits: 2 * PLAN, isPro: false })
+    await page.getByRole('button', { name: MONTHLY }).waitFor()
+    await expectAccount(page, { bought: 2 * PLAN, isPro: false })
 
-    await buy(page, 'Subscribe')
+    await buy(page, MONTHLY)
     await sendWebhooks()
-    // With a new ID, the event gets past the inbox, as one that was not seen before.
-    await sendWebhooks(cancellation.map((event) => ({ ...event, id: `${event.id}_late` })))
-    await expectAccount(page, { credits: 3 * PLAN, isPro: true })
+    await sendWebhooks(cancellation)
+    await expectAccount(page, { bought: 3 * PLAN, isPro: true })
     expect(anna.listSubscriptions()).toMatchObject([{ status: 'canceled' }, { status: 'active' }])
     expect(anna.listAmounts()).toEqual([1900, 1900, 1900])
 
-    // A plan's refund takes nothing back. If `onReversed` threw for it, the webhook would fail.
     stripe.refund(anna.getLastPayment())
-    await sendWebhooks()
+    await runCronJob()
+    await expectAccount(page, { bought: 2 * PLAN, isPro: true })
+  })
+
+  test('the thanks for a yearly plan come with the plan and its credits, without a webhook', async () => {
+    const [page, other] = [await signIn('yara'), await signIn('yara')]
+    const monthly = await startCheckout(other, MONTHLY)
+    await buy(page, YEARLY)
+    const shown = await page.getByRole('main').innerText()
+    for (const text of ['2,402,000', 'Your plan', '€190 a year', 'Renews on']) expect(shown).toContain(text)
+    expect(stripe.paySession(monthly).status).toBe('closed')
+    expect((await findUser('yara')).listAmounts()).toEqual([19_000])
+  })
+
+  test('the page follows a scheduled cancellation, its withdrawal and a change of plan', async () => {
+    const page = await signIn('zoe')
+    await buy(page, MONTHLY)
+    const [plan] = (await findUser('zoe')).listSubscriptions()
+    const headers = { authorization: `Bearer ${services.env['STRIPE_SECRET_KEY']}` }
+    for (const [change, text] of [
+      ['cancel_at_period_end=true', 'Ends on'],
+      ['cancel_at_period_end=false', 'Renews on'],
+      [`items[0][id]=${plan?.items.data[0]?.id}&items[0][price]=price_yearly`, 'for each paid year'],
+    ]) {
+      const body = new URLSearchParams(change)
+      await fetch(`${services.env['STRIPE_URL']}/v1/subscriptions/${plan?.id}`, { method: 'POST', headers, body })
+      await sendWebhooks()
+      await reload(page)
+      expect(await page.getByRole('main').innerText()).toContain(text)
+    }
   })
 
   test('a first debit that fails grants nothing, and ends its subscription', async () => {
     const page = await signIn('ben')
     const ben = await findUser('ben')
-    const session = await startCheckout(page, 'Subscribe')
+    const session = await startCheckout(page, MONTHLY)
     await page.getByLabel('Payment method').selectOption('pm_sepaDebit_successDelayed_de')
     await page.getByRole('button').click()
     await page.getByText('Your payment is pending').waitFor()
@@ -252,16 +281,16 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     const backAtMs = Date.now()
     const other = await signIn('ben')
     await sendWebhooks()
-    await expectAccount(other, { credits: 0, isPro: false })
-    await expectRefusal(other, 'Subscribe', 'An earlier payment is still pending')
+    await expectAccount(other, { bought: 0, isPro: false })
+    await expectRefusal(other, MONTHLY, 'An earlier payment is still pending')
     await page.waitForTimeout(Math.max(0, backAtMs + 15_000 - Date.now()))
     stripe.settle(stripe.sessionIntent(session)?.id ?? '', 'failed')
     await sendWebhooks()
     expect(ben.listSubscriptions()).toMatchObject([{ status: 'canceled' }])
     await page.getByText('This order has not been paid.').waitFor({ timeout: 45_000 })
-    await buy(page, 'Subscribe')
+    await buy(page, MONTHLY)
     await sendWebhooks()
-    await expectAccount(page, { credits: PLAN, isPro: true })
+    await expectAccount(page, { bought: PLAN, isPro: true })
     expect(ben.listAmounts()).toEqual([1900])
   })
 
@@ -273,41 +302,41 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     expect(stripe.paySession(session).status).toBe('closed')
     await expectRefusal(old, 'Buy a pack', 'nothing new was bought')
     expect(carl.listAmounts()).toEqual([900])
-    expect(await carl.getBalance()).toEqual({ available: PACK, held: 0, nextExpiry: undefined })
+    expect(await carl.getBalance()).toEqual({ available: GIFT + PACK, held: 0, nextExpiry: undefined })
 
-    await old.getByLabel('Available credits').getByText('50,000').waitFor()
+    await old.getByLabel('Available credits').getByText('52,000').waitFor()
     stripe.paySession(await startCheckout(old, 'Buy a pack'))
     await sendWebhooks()
-    await expectAccount(page, { credits: 2 * PACK, isPro: false })
+    await expectAccount(page, { bought: 2 * PACK, isPro: false })
     expect(carl.listAmounts()).toEqual([900, 900])
   })
 
   test('an answer costs its reported usage, or an estimate if it is stopped', async () => {
     const page = await signIn('dora')
     const dora = await findUser('dora')
-    await write(page, 'a kite')
-    await page.getByText('You need 1,000 credits').waitFor()
-    await buy(page, 'Buy a pack')
-    await reload(page)
-
-    const sent = page.waitForRequest('**/answer')
     await write(page, '<b>a kite</b>')
-    await page.getByRole('cell', { name: 'Answer finished <b>a kite</b>' }).waitFor()
+    await page.getByRole('cell', { name: 'Answer <b>a kite</b>', exact: true }).waitFor()
     const answer = await page.getByRole('log').innerText()
     expect(answer).toContain('<b>a kite</b>')
-    // The fake model counts the words of the prompt and of the answer.
-    const left = PACK - 2 - answer.split(' ').length
-    expect((await page.request.fetch(await sent)).status()).toBe(409)
+    // The fake model counts three characters as a token. The instructions and the prompt have 87.
+    const cost = 87 / 3 + 4 * Math.ceil(answer.length / 3)
+    const left = GIFT - cost
+    expect(await page.locator('td:last-child').allInnerTexts()).toEqual([`−${cost}`, '+2,000'])
     expect(await dora.getBalance()).toMatchObject({ available: left, held: 0 })
 
     await write(page, 'a long kite '.repeat(16))
     await page.getByRole('log').getByText('a long kite').waitFor()
     await page.getByRole('button', { name: 'Stop' }).click()
-    await page.getByRole('cell', { name: 'Answer stopped' }).waitFor()
+    await page.getByRole('cell', { name: /^Answer a long kite/ }).waitFor()
     const { available, held } = await dora.getBalance()
     expect(held).toBe(0)
-    expect(left - available).toBeGreaterThanOrEqual((await page.getByRole('log').innerText()).length / 4)
-    expect(left - available).toBeLessThan(answer.length / 4 + 40)
+    // The input is estimated at 66.5 tokens, and each character of output at one credit.
+    expect(left - available - 67).toBeGreaterThanOrEqual((await page.getByRole('log').innerText()).length)
+    expect(left - available - 67).toBeLessThan(answer.length + 160)
+
+    await credits.consume(dora.customer, available, { operationId: 'rest' })
+    await write(page, 'a kite')
+    await page.getByText('You need 1,044 credits').waitFor()
   })
 
   test("refunds and disputes take a pack's credits back, and a won dispute returns them", async () => {
@@ -315,7 +344,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     const emil = await findUser('emil')
     const expectCredits = async (expected: number): Promise<void> => {
       await sendWebhooks()
-      await expectAccount(page, { credits: expected, isPro: false })
+      await expectAccount(page, { bought: expected, isPro: false })
     }
     await buy(page, 'Buy a pack')
     stripe.refund(emil.getLastPayment(), 450)
@@ -334,13 +363,13 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     }
     await page.getByRole('link', { name: 'Older' }).click()
     await page.getByRole('link', { name: 'Newest' }).waitFor()
-    expect(await page.getByRole('row').last().innerText()).toContain('+50,000')
+    expect(await page.getByRole('row').last().innerText()).toContain('+2,000')
   })
 
   test('while Stripe is down, the page says so, and never says "not paid"', async () => {
     const page = await signIn('finn')
     stripe.faults.add(status(503))
-    await expectRefusal(page, 'Subscribe', "We can't take payments just now.")
+    await expectRefusal(page, MONTHLY, "We can't take payments just now.")
     stripe.faults.clear()
     await startCheckout(page, 'Buy a pack')
     stripe.faults.add(status(503))
@@ -374,7 +403,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     const event = stripe.events.at(-1) ?? expect.fail('There is no event.')
     const forged = await stripe.webhook(event, { url: `${url}/webhook`, secret: 'whsec_forged' })
     expect((await fetch(forged)).status).toBe(400)
-    expect((await fetch(`${url}/webhook`, { headers: { authorization: 'Bearer undefined' } })).status).toBe(401)
+    expect((await fetch(`${url}/cron`, { headers: { authorization: 'Bearer undefined' } })).status).toBe(401)
   })
 
   test('the cron job finds a pack that was paid while the server was down', async () => {
@@ -384,24 +413,27 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     takeEvents()
     await restart()
     await runCronJob()
-    await expect.poll((await findUser('ida')).getBalance, WAIT).toMatchObject({ available: PACK })
+    await expect.poll((await findUser('ida')).getBalance, WAIT).toMatchObject({ available: GIFT + PACK })
   })
 
   test('a database that has lost a pack and a plan gets them back without a second payment', async () => {
     const page = await signIn('jon')
     await buy(page, 'Buy a pack')
-    await buy(page, 'Subscribe')
+    await buy(page, MONTHLY)
     await sendWebhooks()
     await page.goto('about:blank')
     await app?.[Symbol.asyncDispose]()
-    await services.database.query('DROP SCHEMA billonce CASCADE; TRUNCATE plans')
+    await services.database.query('DROP SCHEMA billonce CASCADE; TRUNCATE subscriptions')
+    await createCredits({ pool, schema: 'billonce' }).grant((await findUser('jon')).customer, GIFT, {
+      operationId: 'welcome',
+    })
     stripe.forgetKeys()
     await restart()
     await reload(page)
     await expectRefusal(page, 'Buy a pack', 'nothing new was bought')
-    await expectRefusal(page, 'Subscribe', 'You already have a subscription')
+    await expectRefusal(page, MONTHLY, 'You already have a subscription')
     await runCronJob()
-    await expectAccount(page, { credits: PACK + PLAN, isPro: true })
+    await expectAccount(page, { bought: PACK + PLAN, isPro: true })
     expect((await findUser('jon')).listAmounts()).toEqual([900, 1900])
   })
 
@@ -425,10 +457,10 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     expect(errors).toEqual([])
   })
 
-  test('with start(), `next dev` runs the latest onPaid after three edits', { timeout: 400_000 }, async () => {
-    const file = join(folder, 'lib/billing.ts')
-    const source = `${readFileSync(file, 'utf8')}payments.start({ replace: true })\n`
-    writeFileSync(file, source)
+  test('with start(), `next dev` uses the latest grants after three edits', { timeout: 400_000 }, async () => {
+    appendFileSync(join(folder, 'lib/billing.ts'), 'payments.start({ replace: true })\n')
+    const file = join(folder, 'lib/products.ts')
+    const source = readFileSync(file, 'utf8')
     await restart('dev')
     await fetch(url) // compiles both pages, which can take longer than the browser waits
     const page = await signIn('kim')
@@ -439,6 +471,8 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
       await expect.poll(load, WAIT).toContain(size.replace('_', ','))
     }
     stripe.paySession(session)
-    await expect.poll((await findUser('kim')).getBalance, { timeout: 240_000 }).toMatchObject({ available: 73_000 })
+    await expect
+      .poll((await findUser('kim')).getBalance, { timeout: 240_000 })
+      .toMatchObject({ available: GIFT + 73_000 })
   })
 })

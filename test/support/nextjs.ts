@@ -38,9 +38,10 @@ export interface Services extends AsyncDisposable {
 export async function startServices(url: string, options: StripeOptions = {}): Promise<Services> {
   const prices = {
     price_pack: { name: '50,000 credits', amount: 900, currency: 'eur' },
-    price_plan: { name: 'Pro', amount: 1900, currency: 'eur', interval: 'month' },
+    price_yearly: { name: 'Pro', amount: 19_000, currency: 'eur', interval: 'year' },
+    price_monthly: { name: 'Pro', amount: 1900, currency: 'eur', interval: 'month' },
   } as const
-  const stripe = createStripe({ prices, ...options })
+  const stripe = createStripe({ prices, uniqueIds: true, ...options })
   const [postgres, server] = [await newDatabase(), await startServer(stripe)]
   const database = new pg.Client(postgres.url)
   // Ctrl-C reaches PostgreSQL too, which may end this connection first.
@@ -68,7 +69,7 @@ export async function startServices(url: string, options: StripeOptions = {}): P
 
 /** Installs the example's locked packages once, and billonce as it is in src now. */
 function install(): void {
-  if (!['next', 'ai'].every((name) => existsSync(join(EXAMPLE, 'node_modules', name)))) {
+  if (!['next', 'ai', '@vercel/functions'].every((name) => existsSync(join(EXAMPLE, 'node_modules', name)))) {
     console.error("nextjs: installing the example's packages")
     const args = ['ci', '--ignore-scripts', '--prefer-offline', '--no-audit', '--no-fund']
     if (spawnSync('npm', args, { cwd: EXAMPLE, stdio: ['ignore', 2, 2] }).status !== 0) process.exit(1)
@@ -78,17 +79,15 @@ function install(): void {
   installPackage(EXAMPLE)
 }
 
-/** Does what only Stripe, a bank or the shop's Dashboard can do. Each command acts on the newest plan or pack. */
+/** Does what only Stripe, a bank or the shop's Dashboard can do. Each command acts on the newest plan or payment. */
 function listenForCommands({ stripe, env }: Services): Interface {
-  const findPack = (): string =>
-    stripe.ledger.sessions.findLast((session) => session.mode === 'payment' && session.payment_status === 'paid')
-      ?.payment_intent ?? 'none'
+  const findPayment = (): string => stripe.ledger.charges.at(-1)?.intent ?? 'none'
   const findPlan = (): string => stripe.ledger.subscriptions.at(-1)?.id ?? 'none'
   let dispute = 'none'
   const commands = new Map<string, () => unknown>([
     ['renew', () => stripe.renew(findPlan())],
-    ['refund', () => stripe.refund(findPack())],
-    ['dispute', () => (dispute = stripe.dispute(findPack()).id)],
+    ['refund', () => stripe.refund(findPayment())],
+    ['dispute', () => (dispute = stripe.dispute(findPayment()).id)],
     ['win', () => stripe.closeDispute(dispute, 'won')],
   ])
   const help = `Type one of these, and press Enter: ${[...commands.keys()].join(', ')}`

@@ -2,25 +2,41 @@
 import { describeCheckout } from 'billonce/stripe'
 import { redirect } from 'next/navigation'
 import { requireUser } from '@/lib/auth'
-import { APP_URL, PACK, payments, PLAN, stripe } from '@/lib/billing'
+import { APP_URL, payments } from '@/lib/billing'
+import { findPlan, PACK } from '@/lib/products'
+import { stripe } from '@/lib/stripe'
 
-const sell = ({ price }: { price: string }) => ({ line_items: [{ price, quantity: 1 }], cancel_url: APP_URL })
-const returnUrl = (order: string) => `${APP_URL}/?order=${encodeURIComponent(order)}`
+const getReturnUrl = (orderId: string) => `${APP_URL}/?order=${encodeURIComponent(orderId)}`
 
-export async function buyPack(id: string) {
+export async function buyPack(orderId: string) {
   const { customer, createdAt } = await requireUser()
-  if (!id.startsWith(`pack:${customer}:`)) redirect('/') // the ID comes from the browser
-  const answer = await payments.checkout(id, { stripe: sell(PACK), customer, createdAt, returnUrl: returnUrl(id) })
-  return answer.status === 'requires-action' ? redirect(answer.url) : describeCheckout(answer).message
+  if (!orderId.startsWith(`pack:${customer}:`)) redirect('/') // arguments come from the browser
+  const answer = await payments.checkout(orderId, {
+    stripe: { line_items: [{ price: PACK.price, quantity: 1 }], cancel_url: APP_URL },
+    customer,
+    createdAt,
+    returnUrl: getReturnUrl(orderId),
+  })
+  if (answer.status === 'requires-action') redirect(answer.url)
+  return describeCheckout(answer).message
 }
 
-export async function subscribe() {
+export async function subscribe(price: string) {
   const { customer, createdAt } = await requireUser()
-  const answer = await payments.signUp(`plan:${customer}`, { stripe: sell(PLAN), customer, createdAt, returnUrl })
-  return answer.status === 'requires-action' ? redirect(answer.url) : describeCheckout(answer).message
+  if (!findPlan(price)) redirect('/')
+  // All plans share one name, so that two tabs cannot buy both.
+  const answer = await payments.signUp(`plan:${customer}`, {
+    stripe: { line_items: [{ price, quantity: 1 }], cancel_url: APP_URL },
+    customer,
+    createdAt,
+    returnUrl: getReturnUrl,
+  })
+  if (answer.status === 'requires-action') redirect(answer.url)
+  return describeCheckout(answer).message
 }
 
 export async function openPortal() {
   const { customer } = await requireUser()
-  return redirect((await stripe.billingPortal.sessions.create({ customer, return_url: `${APP_URL}/?portal` })).url)
+  const portal = await stripe.billingPortal.sessions.create({ customer, return_url: `${APP_URL}/?portal` })
+  return redirect(portal.url)
 }

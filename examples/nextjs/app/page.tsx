@@ -1,25 +1,31 @@
-import { ActionButton } from '@/components/action-button'
+import { listActivity } from 'billonce/credits'
+import { describeAnswer } from 'billonce/stripe'
+import { BalanceCard, PackCard, PlanCard } from '@/components/cards'
 import { Header } from '@/components/header'
 import { History } from '@/components/history'
 import { Refresh } from '@/components/refresh'
 import { Writer } from '@/components/writer'
 import { requireUser } from '@/lib/auth'
-import { credits, describeOrder, PACK, payments, PLAN } from '@/lib/billing'
-import { hasPlan } from '@/lib/db'
-import { formatDay, formatNumber, formatPrice } from '@/lib/format'
-import { MAX_COST, MAX_PROMPT_LENGTH } from '@/lib/model'
-import { buyPack, openPortal, subscribe } from './actions'
+import { credits, payments } from '@/lib/billing'
+import { findActiveSubscription } from '@/lib/db'
 
 export default async function Home({ searchParams }: PageProps<'/'>) {
-  const [{ name, customer }, { order, portal, before }] = await Promise.all([requireUser(), searchParams])
-  const notice = typeof order === 'string' ? await describeOrder(order, customer) : undefined
+  const { name, customer } = await requireUser()
+  const query = await searchParams
+  const before = /^[1-9]\d{0,9}$/.test(String(query.before)) ? Number(query.before) : undefined
+
+  // This comes first, because finding an order paid also grants its credits and saves its plan.
+  const notice = typeof query.order === 'string' ? await describeOrder(query.order, customer) : undefined
   // Before the balance: if a pack is granted in between, the button leads to that paid order, not to a new one.
-  const packId = await payments.nextOrderId(`pack:${customer}`, { used: 'fulfilled' })
-  const [{ available, held, nextExpiry }, history, isPro] = await Promise.all([
+  const packOrderId = await payments.nextOrderId(`pack:${customer}`, { used: 'fulfilled' })
+  const [balance, activity, subscription] = await Promise.all([
     credits.balance(customer),
-    credits.history(customer, { limit: 8, before: /^[1-9]\d{0,9}$/.test(String(before)) ? Number(before) : undefined }),
-    hasPlan(customer),
+    listActivity(credits, customer, { limit: 8, before }),
+    findActiveSubscription(customer),
   ])
+  const isAnswerRunning = balance.held > 0 || activity.rows.some((row) => row.status === 'open')
+  const isBackFromStripe = 'order' in query || 'portal' in query
+
   return (
     <>
       <Header name={name} />
@@ -29,44 +35,23 @@ export default async function Home({ searchParams }: PageProps<'/'>) {
             {notice.message}
           </p>
         )}
-        <Writer maxLength={MAX_PROMPT_LENGTH} reserve={formatNumber(MAX_COST)} />
+        <Writer />
         <aside aria-label="Billing">
-          <section className="card balance">
-            <h2>Credits</h2>
-            <output aria-label="Available credits">{formatNumber(available)}</output>
-            {held > 0 && <p>Another {formatNumber(held)} are reserved for an answer.</p>}
-            {nextExpiry && (
-              <p>
-                {formatNumber(nextExpiry.amount)} of them expire on {formatDay(nextExpiry.at)}, and are spent first.
-              </p>
-            )}
-          </section>
-          <section className="card">
-            <h2>
-              Pro {isPro && <span className="badge">Your plan</span>}
-              <span className="price">{formatPrice(PLAN.cents)} a month</span>
-            </h2>
-            <p className="muted">
-              {formatNumber(PLAN.credits)} credits for each paid month. They expire {PLAN.graceDays} days after that
-              month.
-            </p>
-            <ActionButton action={subscribe} label="Subscribe" isHidden={isPro} />
-            <ActionButton action={openPortal} label="Manage billing" className={isPro ? 'secondary' : 'link'} />
-          </section>
-          <section className="card">
-            <h2>
-              Pack <span className="price">{formatPrice(PACK.cents)} once</span>
-            </h2>
-            <p className="muted">{formatNumber(PACK.credits)} credits that never expire.</p>
-            <ActionButton action={buyPack.bind(null, packId)} label="Buy a pack" className="secondary" />
-          </section>
+          <BalanceCard {...balance} />
+          <PlanCard subscription={subscription} />
+          <PackCard orderId={packOrderId} />
         </aside>
-        <History {...history} isFirstPage={before === undefined} />
+        <History {...activity} isFirstPage={before === undefined} />
       </main>
       {notice?.pollAfterMs && <Refresh everyMs={notice.pollAfterMs} />}
-      {held > 0 && <Refresh everyMs={2000} />}
-      {/* The customer can be back from Stripe before its webhook is here. */}
-      {(order ?? portal) !== undefined && <Refresh key={notice?.message} everyMs={2000} times={5} />}
+      {isAnswerRunning && <Refresh everyMs={2000} />}
+      {/* The webhook for a change in the portal, or a slow callback, can be later than the customer. */}
+      {isBackFromStripe && <Refresh key={notice?.message} everyMs={2000} times={5} />}
     </>
   )
+}
+
+async function describeOrder(orderId: string, customer: string) {
+  const [, owner] = orderId.split(':') // such as pack:cus_7:1 or plan:cus_7:1
+  return owner === customer ? describeAnswer(await payments.find(orderId)) : undefined
 }

@@ -1,29 +1,24 @@
-import type { CreditEntry, HistoryPage } from 'billonce/credits'
+import type { ActivityPage, ActivityRow } from 'billonce/credits'
 import Link from 'next/link'
-import { formatChange, formatNumber, formatTime } from '@/lib/format'
+import { formatChange, formatTime } from '@/lib/format'
 
-const LABELS: Record<CreditEntry['kind'], string> = {
+const LABELS: Record<ActivityRow['kind'], string> = {
   grant: 'Credits added',
-  consume: 'Credits spent',
-  hold: 'Reserved for an answer',
-  settle: 'Answer finished',
-  close: 'Answer stopped',
-  timeout: 'Answer stopped',
-  release: 'Answer failed',
-  revoke: 'Pack refunded or disputed',
-  refund: 'Pack credits returned',
+  job: 'Answer',
+  revoke: 'Credits taken back',
+  refund: 'Credits returned',
   expire: 'Credits expired',
 }
 
-interface Props extends HistoryPage {
+interface Props extends ActivityPage {
   isFirstPage: boolean
 }
 
-export function History({ entries, next, isFirstPage }: Props) {
+export function History({ rows, next, isFirstPage }: Props) {
   return (
     <section className="card history">
       <h2>History</h2>
-      {entries.length === 0 ? (
+      {rows.length === 0 ? (
         <p className="muted">Every change of your credits will be listed here.</p>
       ) : (
         <table>
@@ -31,19 +26,18 @@ export function History({ entries, next, isFirstPage }: Props) {
             <tr>
               <th scope="col">Event</th>
               <th scope="col">Time</th>
-              <th scope="col">Change</th>
-              <th scope="col">Balance</th>
+              <th scope="col">Credits</th>
             </tr>
           </thead>
           <tbody>
-            {entries.map(({ id, kind, description, at, amount, balance }) => (
+            {rows.map(({ id, kind, description, at, amount, status }) => (
               <tr key={id}>
                 <td>
-                  {LABELS[kind]} <bdi className="muted">{description}</bdi>
+                  {status === 'open' ? 'Reserved for an answer' : LABELS[kind]}{' '}
+                  <bdi className="muted">{description}</bdi>
                 </td>
                 <td className="muted">{formatTime(at)}</td>
                 <td className={amount > 0 ? 'gain' : undefined}>{formatChange(amount)}</td>
-                <td>{formatNumber(balance)}</td>
               </tr>
             ))}
           </tbody>

@@ -1,8 +1,10 @@
 'use client'
+import { parseJsonEventStream, uiMessageChunkSchema } from 'ai'
 import { useRouter } from 'next/navigation'
 import { useRef, useState, type SubmitEvent } from 'react'
+import { MAX_PROMPT_LENGTH, TOKEN_PRICE } from '@/lib/products'
 
-export function Writer({ maxLength, reserve }: { maxLength: number; reserve: string }) {
+export function Writer() {
   const router = useRouter()
   const [prompt, setPrompt] = useState('')
   const [text, setText] = useState('')
@@ -18,23 +20,26 @@ export function Writer({ maxLength, reserve }: { maxLength: number; reserve: str
     setText('')
     setProblem('')
     try {
-      // If the browser or a proxy sends this request again, its ID keeps it from being billed twice.
-      const body = JSON.stringify({ id: crypto.randomUUID(), prompt })
-      const response = await fetch('/answer', { method: 'POST', body, signal: request.current.signal })
+      const response = await fetch('/answer', { method: 'POST', body: prompt, signal: request.current.signal })
       if (response.redirected) return router.push('/sign-in')
-      if (response.status === 402) return setProblem(`You need ${reserve} credits to start. Subscribe, or buy a pack.`)
       if (!response.ok || !response.body) throw new Error(`The server responded with ${response.status}.`)
-      router.refresh()
-      const reader = response.body.pipeThrough(new TextDecoderStream()).getReader()
-      for (let next = await reader.read(); !next.done; next = await reader.read()) {
-        const { value } = next
-        setText((written) => written + value)
-      }
+      await showAnswer(response.body)
     } catch {
       setProblem('The answer stopped early. The history shows what it has cost.')
     } finally {
       setIsWriting(false)
       router.refresh()
+    }
+  }
+
+  async function showAnswer(stream: ReadableStream<Uint8Array>) {
+    const reader = parseJsonEventStream({ stream, schema: uiMessageChunkSchema }).getReader()
+    for (let next = await reader.read(); !next.done; next = await reader.read()) {
+      if (!next.value.success) throw next.value.error
+      const chunk = next.value.value
+      if (chunk.type === 'text-start') router.refresh() // shows the reserved credits
+      if (chunk.type === 'text-delta') setText((written) => written + chunk.delta)
+      if (chunk.type === 'error') setProblem(chunk.errorText)
     }
   }
 
@@ -50,7 +55,7 @@ export function Writer({ maxLength, reserve }: { maxLength: number; reserve: str
             onChange={(event) => setPrompt(event.target.value)}
             placeholder="a bike repair app"
             autoComplete="off"
-            maxLength={maxLength}
+            maxLength={MAX_PROMPT_LENGTH}
             required
           />
           {/* Not `disabled`, which would take the keyboard's focus away. */}
@@ -63,7 +68,7 @@ export function Writer({ maxLength, reserve }: { maxLength: number; reserve: str
       <p role="alert">{problem}</p>
       <div className="row">
         <p className="muted">
-          A token costs one credit. Each answer reserves {reserve}, and returns what it does not use.
+          Credits per token: {TOKEN_PRICE.input} for the prompt, and {TOKEN_PRICE.output} for the answer.
         </p>
         <button className="secondary" hidden={!isWriting} onClick={() => request.current?.abort()}>
           Stop

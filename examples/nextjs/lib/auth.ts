@@ -2,8 +2,10 @@
 import { eq } from 'drizzle-orm'
 import { cookies } from 'next/headers'
 import { redirect } from 'next/navigation'
-import { stripe } from './billing'
+import { credits } from './billing'
 import { db, users } from './db'
+import { WELCOME_CREDITS } from './products'
+import { stripe } from './stripe'
 
 export async function requireUser() {
   const name = (await cookies()).get('user')?.value
@@ -19,6 +21,7 @@ export async function signInAs(name: string) {
     if (user.customer) return
     const { id } = await stripe.customers.create({ name }, { timeout: 10_000 })
     await tx.update(users).set({ customer: id }).where(eq(users.id, user.id))
+    await credits.grant(id, WELCOME_CREDITS, { operationId: 'welcome', description: 'Welcome gift', db: tx })
   })
   const jar = await cookies()
   jar.set('user', name, { httpOnly: true, sameSite: 'lax' })

@@ -1,6 +1,7 @@
-import { and, eq, isNull } from 'drizzle-orm'
+import { attachDatabasePool } from '@vercel/functions'
+import { and, eq, isNotNull } from 'drizzle-orm'
 import { drizzle } from 'drizzle-orm/node-postgres'
-import { index, pgTable, text, timestamp, uuid } from 'drizzle-orm/pg-core'
+import { boolean, index, pgTable, text, timestamp, uuid } from 'drizzle-orm/pg-core'
 import { Pool } from 'pg'
 
 export const users = pgTable('users', {
@@ -11,25 +12,32 @@ export const users = pgTable('users', {
   createdAt: timestamp('created_at', { withTimezone: true }).notNull().defaultNow(),
 })
 
-/** The subscriptions whose first invoice was paid. `id` is no key, because `onPaid` can run again after a restore. */
-export const plans = pgTable('plans', { id: text().notNull(), customer: text().notNull() }, (table) => [
-  index('plans_customer').on(table.customer),
-])
-
-/** A table of its own, because a subscription's end can arrive before `onPaid` has run. */
-export const endedPlans = pgTable('ended_plans', { id: text().notNull() }, (table) => [
-  index('ended_plans_id').on(table.id),
-])
+/** One row for each subscription. In a row for each user, the late end of an old plan would end her new one. */
+export const subscriptions = pgTable(
+  'subscriptions',
+  {
+    id: text().primaryKey(),
+    customer: text().notNull(),
+    /** `null` if the subscription is for none of our plans. */
+    price: text(),
+    status: text().notNull(),
+    isActive: boolean('is_active').notNull(),
+    periodEnd: timestamp('period_end', { withTimezone: true }).notNull(),
+    cancelAt: timestamp('cancel_at', { withTimezone: true }),
+  },
+  (table) => [index('subscriptions_customer').on(table.customer)],
+)
+export type Subscription = typeof subscriptions.$inferSelect
 
 export const pool = new Pool({ connectionString: process.env['DATABASE_URL'] })
 pool.on('error', (error) => console.error('An idle database connection was lost:', error.message))
+attachDatabasePool(pool) // closes idle connections before Vercel suspends the function
 export const db = drizzle(pool)
 
-export async function hasPlan(customer: string) {
-  const live = await db
+export async function findActiveSubscription(customer: string) {
+  const rows = await db
     .select()
-    .from(plans)
-    .leftJoin(endedPlans, eq(endedPlans.id, plans.id))
-    .where(and(eq(plans.customer, customer), isNull(endedPlans.id)))
-  return live.length > 0
+    .from(subscriptions)
+    .where(and(eq(subscriptions.customer, customer), eq(subscriptions.isActive, true), isNotNull(subscriptions.price)))
+  return rows.at(0)
 }

@@ -1,20 +1,22 @@
 import { simulateReadableStream } from 'ai'
 import { MockLanguageModelV4 } from 'ai/test'
 
-/** Puts the prompt into a fixed text, and streams that. It counts each word as one token. */
+/** Puts the prompt into a fixed text, and streams that. It counts three characters as one token. */
 export const fakeModel = new MockLanguageModelV4({
   async doStream({ prompt }) {
     const parts = prompt.flatMap((message) => (message.role === 'user' ? message.content : []))
     const product = parts.map((part) => (part.type === 'text' ? part.text : '')).join('')
-    const words = write(product).split(/(?<= )/)
+    const instructions = prompt.map((message) => (message.role === 'system' ? message.content : '')).join('')
+    const answer = write(product)
+    const words = answer.split(/(?<= )/)
     const usage = {
       inputTokens: {
-        total: product.split(' ').length,
+        total: Math.ceil((instructions + product).length / 3),
         noCache: undefined,
         cacheRead: undefined,
         cacheWrite: undefined,
       },
-      outputTokens: { total: words.length, text: undefined, reasoning: undefined },
+      outputTokens: { total: Math.ceil(answer.length / 3), text: undefined, reasoning: undefined },
     }
     const chunks = [
       { type: 'text-start', id: '1' } as const,

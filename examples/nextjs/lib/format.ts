@@ -1,5 +1,5 @@
 const number = new Intl.NumberFormat('en')
-const change = new Intl.NumberFormat('en', { signDisplay: 'always' })
+const change = new Intl.NumberFormat('en', { signDisplay: 'exceptZero' })
 const price = new Intl.NumberFormat('en', { style: 'currency', currency: 'EUR', trailingZeroDisplay: 'stripIfInteger' })
 const day = new Intl.DateTimeFormat('en', { dateStyle: 'medium', timeZone: 'UTC' })
 const time = new Intl.DateTimeFormat('en', {
