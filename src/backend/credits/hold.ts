@@ -6,6 +6,7 @@ import { formatHoldId, readCredits, validate } from './input.ts'
 import type { HoldName } from './input.ts'
 import type { Ledger } from './ledger.ts'
 import type { HoldEnd, NotHeld } from './results.ts'
+import { startBackgroundTimer, trackStream } from './tracked-stream.ts'
 
 /** An open hold, which permits the work. End it in a `finally` with {@link Hold.close}, or use `await using`. */
 export interface Hold extends AsyncDisposable {
@@ -48,6 +49,9 @@ export interface Hold extends AsyncDisposable {
    * closes the hold if it fails or is canceled. Database errors and invalid costs go to `onError`, and do not fail the
    * stream.
    *
+   * The hold does not time out while the consumer waits for a silent source. If the database is down at the end, the
+   * settlement is retried for a minute, and the end of the stream waits for up to ten seconds of that.
+   *
    * Do not also close the hold when your function returns, because the stream is still running then.
    *
    * @param getCost gets each chunk, and returns the whole cost so far. If it throws, the stream fails
@@ -72,6 +76,7 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
   const onError = (error: unknown): void => callListener(settings.onError, error)
   const intervalMs = Math.min(REPORT_INTERVAL_MS, timeoutMs / 3)
   const heldAtMs = performance.now()
+  let reportedAtMs = heldAtMs
   let lastCost = 0
   let end: HoldEnd | undefined
   /** What `close` sends. It repeats a settlement or a release that has failed. */
@@ -96,12 +101,25 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
       hasNewReport = false
       if (end) break
       await ledger.run(account, { kind: 'report', operationId, nr, cost: lastCost }).catch(onError)
-      await new Promise((resolve) => {
-        const timer = setTimeout(resolve, intervalMs)
-        ;(timer as { unref?: () => void }).unref?.()
-      })
+      await new Promise<void>((resolve) => void startBackgroundTimer(resolve, intervalMs))
     }
     isReporting = false
+  }
+  const queueReport = (): void => {
+    reportedAtMs = performance.now()
+    hasNewReport = true
+    if (!isReporting) void writeReports()
+  }
+  const keepAlive = (): (() => void) => {
+    // Renews after a third of the timeout, so that the hold survives one failed write.
+    const schedule = () => startBackgroundTimer(renew, Math.max(0, reportedAtMs + timeoutMs / 3 - performance.now()))
+    const renew = (): void => {
+      if (end) return
+      queueReport()
+      stop = schedule()
+    }
+    let stop = schedule()
+    return () => stop()
   }
 
   const hold: Hold = {
@@ -119,62 +137,20 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
       noteCost(cost)
       // A stream often starts with chunks that cost nothing. Writing that would delay the first real cost.
       if (lastCost === 0 && !isReporting && performance.now() - heldAtMs < intervalMs) return
-      hasNewReport = true
-      if (!isReporting) void writeReports()
+      queueReport()
     },
     async close() {
       // To close finished work instead of settling it would make its retry pay again.
       if (!end) return await finish(ending)
       return end.status === 'refunded' ? end : { ...end, isRepeat: true }
     },
-    track: (stream, getCost) =>
-      trackStream(hold, stream, getCost, () => (ending === 'release' ? hold.close() : hold.settle(lastCost)), onError),
+    track(stream, getCost) {
+      const report = (cost: number) => hold.report(cost)
+      const close = () => hold.close()
+      const settle = () => (ending === 'release' ? close() : hold.settle(lastCost))
+      return trackStream({ report, keepAlive, settle, close, onError }, stream, getCost)
+    },
     [Symbol.asyncDispose]: async () => void (await hold.close()),
   }
   return hold
-}
-
-function trackStream<Chunk>(
-  hold: Hold,
-  stream: ReadableStream<Chunk>,
-  getCost: (chunk: Chunk) => number,
-  settle: () => Promise<unknown>,
-  onError: (error: unknown) => void,
-): ReadableStream<Chunk> {
-  const reader = stream.getReader()
-  let isBrokenOff = false
-  let hasInvalidCost = false
-  const breakOff = async (reason: unknown): Promise<void> => {
-    isBrokenOff = true
-    // Not awaited: canceling one branch of a teed stream resolves only when the other is canceled too.
-    reader.cancel(reason).catch(() => {})
-    await hold.close().catch(onError)
-  }
-  const report = (cost: number): void => {
-    try {
-      hold.report(cost)
-    } catch (error) {
-      if (!hasInvalidCost) onError(error)
-      hasInvalidCost = true
-    }
-  }
-  const pull = async (controller: ReadableStreamDefaultController<Chunk>): Promise<void> => {
-    try {
-      const next = await reader.read()
-      // A cancel ends the pending read as if the stream were complete.
-      if (isBrokenOff) return
-      if (!next.done) {
-        report(getCost(next.value))
-        return controller.enqueue(next.value)
-      }
-    } catch (error) {
-      await breakOff(error)
-      throw error
-    }
-    // Settle before the stream ends, because a serverless host may freeze the process after the response.
-    await settle().catch(onError)
-    if (!isBrokenOff) controller.close()
-  }
-  // Without a buffer, only chunks that the consumer has asked for are billed.
-  return new ReadableStream({ pull, cancel: breakOff }, { highWaterMark: 0 })
 }

@@ -1,46 +1,14 @@
 /** The ledger's pure function, against a second model and in examples. */
 import { describe, expect, test } from 'vitest'
-import type { CreditEntry } from '../../../src/backend/credits/results.ts'
-import { applyCall, listNeededKeys } from '../../../src/backend/credits/rules.ts'
+import { applyCall } from '../../../src/backend/credits/rules.ts'
 import type { Call } from '../../../src/backend/credits/rules.ts'
 import { EMPTY_ACCOUNT } from '../../../src/backend/credits/state.ts'
-import type { Operation } from '../../../src/backend/credits/state.ts'
 import { fc } from '../../support/fast-check.ts'
 import { shareOf } from '../../support/length.ts'
+import { MemoryLedger } from './memory-ledger.ts'
 import { Model } from './model.ts'
 
 const BALANCE = { kind: 'balance' } as const
-
-/** Stores JSON like the tables, and gives a call only the operations that it asks for. */
-class MemoryLedger {
-  nowMs = 0
-  readonly entries: CreditEntry[] = []
-  #account = JSON.stringify(EMPTY_ACCOUNT)
-  readonly #operations = new Map<string, string>()
-
-  preview<C extends Call>(call: C) {
-    const operations = new Map<string, Operation | undefined>()
-    const state = { account: JSON.parse(this.#account) as typeof EMPTY_ACCOUNT, operations }
-    for (let size = -1; size < operations.size;) {
-      size = operations.size
-      for (const key of listNeededKeys(state, call, this.nowMs))
-        operations.set(key, (JSON.parse(this.#operations.get(key) ?? 'null') as Operation | null) ?? undefined)
-    }
-    return applyCall(state, call, this.nowMs)
-  }
-
-  call(call: Call): unknown {
-    try {
-      const { account, changed, entries, result } = this.preview(call)
-      this.#account = JSON.stringify(account)
-      for (const [key, operation] of changed) this.#operations.set(key, JSON.stringify(operation))
-      this.entries.push(...entries)
-      return result
-    } catch (error) {
-      return { error: (error as Error).name }
-    }
-  }
-}
 
 const between = (min: number, max: number) => fc.noBias(fc.integer({ min, max }))
 const oneOf = <const T>(...values: T[]) => fc.noBias(fc.constantFrom(...values))
