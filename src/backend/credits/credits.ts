@@ -57,7 +57,7 @@ export type {
   RefundResult,
   RevokeResult,
 } from './results.ts'
-export { creditsSql } from './tables.ts'
+export { creditsSql } from './schema.ts'
 
 export interface CreditsOptions<Tx = unknown> extends PostgresJournalPlace {
   /** Your `pg` pool. The ledger uses up to four of its connections, and never closes it. */
@@ -85,6 +85,7 @@ export interface CreditCallOptions<Db = PostgresClient> {
   /**
    * Your open transaction, such as the `db` of `onPaid`. The call commits or rolls back with it, and other changes of
    * the account wait until then. So pass it to every call that you make for this account in that transaction.
+   * If it ends while the call is running, the call throws and changes nothing.
    *
    * @default the call commits by itself
    */

@@ -7,17 +7,19 @@ import { JournalUnavailableError } from '../../core/errors.ts'
 import { retryUntilDone } from '../../core/retry.ts'
 import { POOL_WAIT_MS } from '../postgres/database.ts'
 import { staleReadError } from '../postgres/errors.ts'
-import { Connections, openSparePool } from '../postgres/pool.ts'
+import { Connections, isExhausted, openSparePool } from '../postgres/pool.ts'
 import type { PostgresPool, Query } from '../postgres/pool.ts'
 import { QueryScheduler } from '../postgres/query-scheduler.ts'
-import { postgresJournalError, runMigration } from '../postgres/schema.ts'
+import { migrateInTransaction, postgresJournalError, runMigration } from '../postgres/schema.ts'
 import type { TableNames } from '../postgres/schema.ts'
+import { assertStillOpen, markTransaction, NO_MARK } from '../postgres/transaction-mark.ts'
 import type { Balance, CreditEntry, HistoryPage } from './results.ts'
 import { applyCall, listNeededKeys, NOTHING_CHANGED } from './rules.ts'
 import type { Call, Change, ResultOf } from './rules.ts'
+import { buildLedgerMigration } from './schema.ts'
 import { EMPTY_ACCOUNT } from './state.ts'
 import type { Operation, State } from './state.ts'
-import { buildLedgerMigration, FORMAT, Tables } from './tables.ts'
+import { FORMAT, Tables } from './tables.ts'
 import type { Read, Snapshot, Write } from './tables.ts'
 
 /** The pool, or a caller's transaction. */
@@ -54,7 +56,11 @@ export class Ledger {
   readonly #onPool: Access
   /** The calls that wait for their account's write in progress. They share the next one instead of competing. */
   readonly #queues = new Map<string, QueuedCall[]>()
+  /** The latest running call, by transaction and account. */
+  readonly #latestCalls = new Map<string, Promise<void>>()
   #hasTables = false
+  /** If so, the tables that a transaction sees may still be rolled back. */
+  #hasMigratedInTransaction = false
 
   constructor(pool: PostgresPool, names: TableNames) {
     const tables = new Tables(names)
@@ -63,7 +69,7 @@ export class Ledger {
     this.#names = names
     this.#tables = tables
     this.#scheduler = scheduler
-    this.#connections = new Connections(pool, () => this.#createTables(scheduler))
+    this.#connections = new Connections(pool, () => this.#prepare())
     this.#connections.listen()
     this.#onPool = {
       open: () => this.#connections.open(),
@@ -82,8 +88,8 @@ export class Ledger {
     return new Promise((resolve, reject) => {
       const queued = { call, resolve: resolve as QueuedCall['resolve'], reject }
       const queue = this.#queues.get(account)
-      // A transaction must not queue: the write in progress may be waiting for its lock.
-      if (transaction) void this.#commit(this.#inTransaction(transaction), account, [queued])
+      // A transaction has its own queue, because the pool's write in progress may be waiting for its lock.
+      if (transaction) this.#commitInTransaction(transaction, account, queued).catch(reject)
       else if (queue) queue.push(queued)
       else void this.#drain(account, [queued])
     })
@@ -104,7 +110,9 @@ export class Ledger {
 
   /** Reads one stored operation in a caller's transaction. */
   async findOperation(account: string, key: string, transaction: Query): Promise<Operation | undefined> {
-    const { operations } = await load(this.#inTransaction(transaction), account, [], [key]).catch(throwExplained)
+    const { operations } = await load(this.#inTransaction(transaction, NO_MARK), account, [], [key]).catch(
+      throwExplained,
+    )
     return operations.get(key)
   }
 
@@ -169,15 +177,48 @@ export class Ledger {
     }
   }
 
-  #inTransaction(query: Query): Access {
+  /**
+   * Concurrent calls of one transaction take turns, instead of competing for the account. The database says which those
+   * are, because one `db` object can stand for many transactions, as with `AsyncLocalStorage`.
+   */
+  async #commitInTransaction(query: Query, account: string, queued: QueuedCall): Promise<void> {
+    // Nothing may be awaited before this, because the caller's next statement may be ROLLBACK.
+    const { mark, first } = await markTransaction(query).catch(throwExplained)
+    const key = `${first}:${account}`
+    const earlier = this.#latestCalls.get(key) ?? Promise.resolve()
+    const running = earlier.then(() => this.#commit(this.#inTransaction(query, mark), account, [queued]))
+    if (mark !== NO_MARK) this.#latestCalls.set(key, running)
+    await running
+    if (this.#latestCalls.get(key) === running) this.#latestCalls.delete(key)
+  }
+
+  #inTransaction(query: Query, mark: string): Access {
     return {
       open: async () => {
-        this.#hasTables ||= await this.#tables.exist(query)
-        if (!this.#hasTables) await this.#createTablesBesideTransaction()
+        if (this.#hasTables) return
+        if (await this.#tables.exist(query)) this.#hasTables ||= !this.#hasMigratedInTransaction
+        else await this.#createTablesBesideTransaction(query)
       },
       read: async (read) => (await this.#tables.read(query, [read]))[0] as Snapshot,
-      write: async (write) => (await this.#tables.write(query, [write]))[0] === true,
+      write: async (write) => {
+        const [isStored = false] = await this.#tables.write(query, [write], { mark })
+        write.isInDoubt = false
+        if (!isStored) await assertStillOpen(query, mark)
+        return isStored
+      },
     }
+  }
+
+  async #prepare(): Promise<void> {
+    await this.#createTables(this.#scheduler)
+    if (await this.#scheduler.run((query) => this.#tables.loadProcedures(query))) return
+    // The tables of billonce 0.5.0 have no procedures. Calls work without them, so a failure here must not stop any.
+    const addProcedures = async (query: Query): Promise<void> => {
+      if (!(await this.#tables.mayCreateProcedures(query))) return
+      await runMigration(query, this.#pool, this.#names, buildLedgerMigration(this.#names))
+      await this.#tables.loadProcedures(query)
+    }
+    await this.#scheduler.run(addProcedures).catch(() => {})
   }
 
   async #createTables(scheduler: QueryScheduler): Promise<void> {
@@ -188,12 +229,18 @@ export class Ledger {
     this.#hasTables = true
   }
 
-  /** The caller's transaction may roll back, so it cannot create the tables. It may also hold the pool's last connection. */
-  async #createTablesBesideTransaction(): Promise<void> {
+  /** The caller's transaction may roll back, so it is the last resort. But it may hold the pool's last connection. */
+  async #createTablesBesideTransaction(transaction: Query): Promise<void> {
     const opening = this.#connections.open()
-    await raceTimeout(opening, POOL_WAIT_MS)
-    const spare = this.#hasTables ? undefined : openSparePool(this.#pool)
-    if (!spare) return await opening
+    do {
+      await raceTimeout(opening, POOL_WAIT_MS)
+      if (this.#hasTables) return
+    } while (!isExhausted(this.#pool))
+    const spare = openSparePool(this.#pool)
+    if (!spare) {
+      this.#hasMigratedInTransaction = true
+      return await migrateInTransaction(transaction, this.#names, buildLedgerMigration(this.#names))
+    }
     try {
       await this.#createTables(new QueryScheduler({ pool: spare, ...SCHEDULING }))
     } finally {

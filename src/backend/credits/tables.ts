@@ -1,13 +1,15 @@
-/** The ledger's tables, and the statements that read and write them. Each statement serves many accounts at once. */
+/** Reads and writes the ledger's tables. */
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { classifyDriverError } from '../postgres/errors.ts'
 import type { Query } from '../postgres/pool.ts'
 import type { BatchHandler } from '../postgres/query-scheduler.ts'
-import { buildMigrationScript, qualifyName, readTableNames } from '../postgres/schema.ts'
-import type { Migration, PostgresJournalPlace, TableNames } from '../postgres/schema.ts'
-import { NOW_MS, SETUP_CONDITION } from '../postgres/statements.ts'
+import { findProcedureCalls, runPreferringProcedure } from '../postgres/procedures.ts'
+import { qualifyName } from '../postgres/schema.ts'
+import type { TableNames } from '../postgres/schema.ts'
 import type { CreditEntry } from './results.ts'
 import type { Change } from './rules.ts'
+import { buildLedgerStatements, defineLedgerProcedures } from './schema.ts'
+import type { LedgerStatements } from './schema.ts'
 import { EMPTY_ACCOUNT } from './state.ts'
 import type { Account, Operation, State } from './state.ts'
 
@@ -36,54 +38,14 @@ export interface Write {
 
 /** The format of an account's and its operations' JSON. An account with a higher one is rejected. */
 export const FORMAT = 1
-const TABLES = ['credit_accounts', 'credit_operations', 'credit_entries']
 
-/**
- * Returns the SQL that creates the ledger's tables, for your own migration tool. Run it in one transaction. It is
- * idempotent and safe to run concurrently. If you do not run it, the first call creates the tables.
- *
- * @throws {InvalidInputError} the schema or prefix is invalid
- */
-export function creditsSql(place: PostgresJournalPlace = {}): string {
-  const names = readTableNames(place)
-  return `${buildMigrationScript(names, buildLedgerMigration(names)).trim().replaceAll(/^ {4}/gm, '')}\n`
-}
-
-/** The collation is "C", because an index with a locale's collation breaks when an OS update changes the sort order. */
-export function buildLedgerMigration(names: TableNames): Migration {
-  const [accounts, operations, entries] = TABLES.map((table) => qualifyName(names, table))
-  const ddl = `
-    CREATE TABLE IF NOT EXISTS ${accounts} (
-      account text COLLATE "C" PRIMARY KEY,
-      version bigint NOT NULL,
-      state json NOT NULL
-    ) WITH (fillfactor = 70);
-    CREATE TABLE IF NOT EXISTS ${operations} (
-      account text COLLATE "C" NOT NULL,
-      key text COLLATE "C" NOT NULL,
-      state json NOT NULL,
-      PRIMARY KEY (account, key)
-    );
-    CREATE TABLE IF NOT EXISTS ${entries} (
-      account text COLLATE "C" NOT NULL,
-      id bigint NOT NULL,
-      kind text NOT NULL,
-      amount bigint NOT NULL,
-      balance bigint NOT NULL,
-      operation_id text COLLATE "C" NOT NULL,
-      description text,
-      at timestamptz NOT NULL,
-      write_id uuid NOT NULL,
-      PRIMARY KEY (account, id)
-    );`
-  return { ...names, subject: 'ledger', dataTables: TABLES.map((table) => names.prefix + table), ddl }
-}
+type AccountRow = readonly [version: number, state: Account & { readonly format: number }]
 
 export class Tables {
   readonly #names: TableNames
   readonly #entries: string
-  readonly #readSql: string
-  readonly #buildWriteSql: (condition: string) => string
+  readonly #sql: LedgerStatements
+  #calls = new Map<string, string>()
 
   readonly reads: BatchHandler<Read, Snapshot> = {
     kind: 'read',
@@ -92,7 +54,7 @@ export class Tables {
     sizeOf: ({ keys }) => keys.length * 100,
     run: (query, asks) =>
       this.read(
-        query,
+        this.#preferProcedures(query),
         asks.map(({ ask }) => ask),
       ),
   }
@@ -104,40 +66,35 @@ export class Tables {
     sizeOf: ({ change }) => (change.entries.length + change.account.lots.length + change.account.holds.length) * 200,
     run: (query, asks, lockMs) =>
       this.write(
-        query,
+        this.#preferProcedures(query),
         asks.map(({ ask }) => ask),
-        lockMs,
+        { lockMs },
       ),
   }
 
   constructor(names: TableNames) {
-    const [accounts, operations, entries] = TABLES.map((table) => qualifyName(names, table))
     this.#names = names
-    this.#entries = String(entries)
-    // The empty key stands for the account's own row.
-    this.#readSql = `SELECT floor(${NOW_MS})::int8::text AS now, CASE key
-        WHEN '' THEN (SELECT version || ' ' || state::text FROM ${accounts} WHERE account = wanted.account)
-        ELSE (SELECT state::text FROM ${operations} WHERE account = wanted.account AND key = wanted.key) END AS state
-      FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS wanted(account, key, nr) ORDER BY nr`
-    // If the version differs, ON CONFLICT still locks the row. So in a caller's transaction the second try succeeds.
-    // The parameters appear in their order, because an adapter for Knex replaces each with `?`.
-    this.#buildWriteSql = (condition) => `WITH won AS (
-        INSERT INTO ${accounts} AS stored (account, version, state)
-        SELECT given.* FROM (SELECT WHERE ${condition}) AS ready,
-          json_to_recordset($2::text::json) AS given(account text, version int8, state json)
-        ON CONFLICT (account) DO UPDATE SET version = excluded.version, state = excluded.state
-        WHERE stored.version = excluded.version - 1 RETURNING account
-      ), operations AS (
-        INSERT INTO ${operations} (account, key, state)
-        SELECT * FROM json_to_recordset($3::text::json) AS given(account text, key text, state json)
-        WHERE account = ANY (ARRAY(SELECT account FROM won))
-        ON CONFLICT (account, key) DO UPDATE SET state = excluded.state
-      ), entries AS (
-        INSERT INTO ${entries} (account, id, kind, amount, balance, operation_id, description, at, write_id)
-        SELECT * FROM json_to_recordset($4::text::json) AS given(account text, id int8, kind text, amount int8,
-          balance int8, "operationId" text, description text, at timestamptz, "writeId" uuid)
-        WHERE account = ANY (ARRAY(SELECT account FROM won))
-      ) SELECT account FROM won`
+    this.#entries = qualifyName(names, 'credit_entries')
+    this.#sql = buildLedgerStatements(names)
+  }
+
+  /** Makes `reads` and `writes` use the stored procedures, and returns whether all of them exist. */
+  async loadProcedures(query: Query): Promise<boolean> {
+    const procedures = defineLedgerProcedures(this.#names)
+    this.#calls = await findProcedureCalls(query, this.#entries, procedures)
+    return this.#calls.size === procedures.length
+  }
+
+  /** Whether this session may create procedures, and owns the tables, without which no ledger would trust them. */
+  async mayCreateProcedures(query: Query): Promise<boolean> {
+    const found = await query(`SELECT 1 AS found FROM pg_catalog.pg_class
+      WHERE oid = to_regclass('${this.#entries}') AND pg_get_userbyid(relowner) = current_user
+        AND has_schema_privilege(relnamespace, 'CREATE') AND current_setting('transaction_read_only') = 'off'`)
+    return found.length > 0
+  }
+
+  #preferProcedures(query: Query): Query {
+    return (text, values) => runPreferringProcedure(query, this.#calls, text, values)
   }
 
   /** Reads the catalog as a table, because `to_regclass` would make the session cache that the schema is missing. */
@@ -149,24 +106,26 @@ export class Tables {
   }
 
   async read(query: Query, reads: readonly Read[]): Promise<Snapshot[]> {
-    const wanted = reads.flatMap(({ account, keys }) => ['', ...keys].map((key) => ({ account, key })))
-    const rows = await query(this.#readSql, [wanted.map(({ account }) => account), wanted.map(({ key }) => key)])
+    const wanted = reads.flatMap(({ account, keys }) => ['', ...keys].map((key) => [account, key]))
+    const [row] = await query(this.#sql.read, [JSON.stringify(wanted)])
+    const [nowMs, states] = JSON.parse(String(row?.['result'])) as [number, unknown[]]
     let index = 0
-    const nextState = (): string | undefined => (rows[index++]?.['state'] as string | null) ?? undefined
     return reads.map(({ keys }) => ({
-      nowMs: Number(rows[0]?.['now']),
-      ...parseAccount(nextState()),
-      operations: new Map(
-        keys.map((key) => [key, (JSON.parse(nextState() ?? 'null') as Operation | null) ?? undefined]),
-      ),
+      nowMs,
+      ...parseAccount(states[index++] as AccountRow | null),
+      operations: new Map(keys.map((key) => [key, (states[index++] as Operation | null) ?? undefined])),
     }))
   }
 
   /**
-   * @param lockMs omit it in a caller's transaction, whose settings must stay as they are
+   * @param guard the lock timeout on the pool, or the mark of a caller's transaction
    * @returns for each write, whether it is stored, by this statement or by an earlier one whose response was lost
    */
-  async write(query: Query, writes: readonly Write[], lockMs?: number): Promise<boolean[]> {
+  async write(
+    query: Query,
+    writes: readonly Write[],
+    guard: { lockMs: number } | { mark: string },
+  ): Promise<boolean[]> {
     // Sorted, so that two statements lock their accounts in the same order.
     const sorted = writes.toSorted((one, other) => (one.account < other.account ? -1 : 1))
     const values = [
@@ -180,19 +139,18 @@ export class Tables {
     ].map((rows) => JSON.stringify(rows))
     const resent = new Set(writes.filter(({ isInDoubt }) => isInDoubt))
     for (const write of writes) write.isInDoubt = true
-    // $1 is the lock timeout. PostgreSQL rejects an unused parameter, so without a timeout it is compared instead.
     const sending =
-      lockMs === undefined
-        ? query(this.#buildWriteSql(`$1::text = ''`), ['', ...values])
-        : query(this.#buildWriteSql(SETUP_CONDITION), [String(lockMs), ...values])
-    const rows = await sending.catch((error: unknown) => {
+      'mark' in guard
+        ? query(this.#sql.writeInTransaction, [guard.mark, ...values])
+        : query(this.#sql.write, [String(guard.lockMs), ...values])
+    const [row] = await sending.catch((error: unknown) => {
       // In a caller's transaction, the driver's error arrives wrapped.
       const { kind, isRefusal } = classifyDriverError(error instanceof JournalUnavailableError ? error.cause : error)
       if (kind === 'busy' || kind === 'other' || isRefusal)
         for (const write of writes) write.isInDoubt = resent.has(write)
       throw error
     })
-    const won = new Set(rows.map((row) => row['account']))
+    const won = new Set(JSON.parse(String(row?.['result'])) as string[])
     const results: boolean[] = []
     // The version has moved on, so an earlier statement that is still under way can no longer store the write.
     for (const write of writes)
@@ -244,9 +202,8 @@ export class Tables {
   }
 }
 
-/** @param text the version, a space, and the JSON */
-function parseAccount(text: string | undefined): Pick<Snapshot, 'account' | 'format' | 'version'> {
-  if (text === undefined) return { account: EMPTY_ACCOUNT, format: FORMAT, version: 0 }
-  const { format, ...account } = JSON.parse(text.slice(text.indexOf(' '))) as Account & { format: number }
-  return { account, format, version: Number.parseInt(text, 10) }
+function parseAccount(row: AccountRow | null): Pick<Snapshot, 'account' | 'format' | 'version'> {
+  if (row === null) return { account: EMPTY_ACCOUNT, format: FORMAT, version: 0 }
+  const [version, { format, ...account }] = row
+  return { account, format, version }
 }

@@ -8,6 +8,7 @@ import type { Change, Row, Statements } from './statements.ts'
 import type { Database } from './database.ts'
 import type { InsertInput, RemoveInput } from './store-methods.ts'
 import type { Query, ResultRow } from './pool.ts'
+import { runPreferringProcedure } from './procedures.ts'
 import type { BatchHandler } from './query-scheduler.ts'
 
 export interface BatchHandlers {
@@ -18,22 +19,10 @@ export interface BatchHandlers {
   readonly history: BatchHandler<string, readonly ResultRow[]>
 }
 
-/**
- * SQLSTATE codes for a missing stored procedure and for a role that may not call it (PostgreSQL manual, Appendix A). In
- * both cases nothing was written.
- */
-const NOT_CALLABLE: readonly unknown[] = ['42883', '42501']
-
 export function createBatchHandlers(sql: Statements, database: Pick<Database, 'calls' | 'clock'>): BatchHandlers {
   const write: Write = async (query, text, lockMs, lists) => {
     const sentAtMs = Date.now()
-    const values = [String(lockMs), ...lists]
-    const call = database.calls.get(text)
-    const [row] = await query(call ?? text, values).catch((error: unknown) => {
-      if (!call || !NOT_CALLABLE.includes(Object(error).code)) throw error
-      database.calls.delete(text)
-      return query(text, values)
-    })
+    const [row] = await runPreferringProcedure(query, database.calls, text, [String(lockMs), ...lists])
     if (!row || row['now_ms'] === null) return undefined
     if ('synchronous' in row && !['on', 'remote_apply'].includes(String(row['synchronous'])))
       throw postgresJournalError(

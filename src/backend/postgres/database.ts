@@ -3,10 +3,10 @@ import { raceTimeout } from '../../core/async.ts'
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { ServerClock } from './clock.ts'
 import { staleReadError } from './errors.ts'
-import { Connections, openSparePool } from './pool.ts'
-import { buildJournalMigration, findProcedureCalls } from './procedures.ts'
+import { Connections, isExhausted, openSparePool } from './pool.ts'
+import { buildJournalMigration, defineJournalProcedures, findProcedureCalls } from './procedures.ts'
 import { describeDefaultSchema, warnOnce } from './schema-checks.ts'
-import { inspectDatabase, postgresJournalError, runMigration } from './schema.ts'
+import { inspectDatabase, migrateInTransaction, postgresJournalError, runMigration } from './schema.ts'
 import type { TableNames } from './schema.ts'
 import { QueryScheduler } from './query-scheduler.ts'
 import type { PostgresPool, PostgresPoolClient, Query } from './pool.ts'
@@ -70,19 +70,22 @@ export class Database {
 
   /**
    * Like `open`, for a caller that holds a connection of the pool. If such callers hold all of them, the tables are
-   * created on a connection outside the pool. The caller's own transaction would not do: it may roll back, or be in
-   * another database.
+   * created on a connection outside the pool. The caller's own transaction is the last resort: it may roll back, or be
+   * in another database.
    */
-  async openBesideTransaction(): Promise<void> {
+  async openBesideTransaction(transaction: Query): Promise<void> {
+    const { names, pool, migrate } = this.#settings
     const opening = this.open().then(() => true)
     while (!(await raceTimeout(opening, POOL_WAIT_MS))) {
-      const spare = this.#openingOnSpare ? undefined : openSparePool(this.#settings.pool)
+      const spare = this.#openingOnSpare ? undefined : openSparePool(pool)
       if (spare) {
         this.#openingOnSpare = this.#openTables(new QueryScheduler({ ...this.#settings, pool: spare })).finally(() => {
           this.#openingOnSpare = undefined
           spare.end().catch(() => {})
         })
       }
+      if (!this.#openingOnSpare && migrate && isExhausted(pool))
+        return await migrateInTransaction(transaction, names, buildJournalMigration(names))
       await this.#openingOnSpare
       if (this.bornAtMs !== undefined) return
     }
@@ -127,7 +130,9 @@ export class Database {
 
   async #prepare(): Promise<void> {
     await this.#openTables(this.#scheduler)
-    this.calls = await this.#scheduler.run((query) => findProcedureCalls(query, this.names))
+    this.calls = await this.#scheduler.run((query) =>
+      findProcedureCalls(query, this.names.entries, defineJournalProcedures(this.names)),
+    )
   }
 
   async #openTables(scheduler: QueryScheduler): Promise<void> {

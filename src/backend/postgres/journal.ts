@@ -124,7 +124,7 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
         async (client) =>
           await work(
             guardTransaction(client, 'savepoint'),
-            bindJournal(createTransactionQuery(client), database, 'ours'),
+            bindJournal(createTransactionQuery(client), database, { client: 'ours' }),
           ),
       ),
     // oxlint-disable-next-line typescript/require-await -- async turns a throw into a rejection

@@ -68,7 +68,8 @@ export interface OwnWrites {
  * @throws {InvalidInputError} a parameter is invalid, the journal is in another database, or no transaction is open
  * @throws {OperationConflictError} the operation exists with other parameters
  * @throws {RevisionRefusedError} the next revision may not be opened now
- * @throws {JournalUnavailableError} the database failed; roll the transaction back
+ * @throws {JournalUnavailableError} the database failed; roll the transaction back. Or the transaction ended while this
+ *   call was running, and nothing was written
  * @throws {ClientClosedError} the client is closed, and nothing was written
  * @example
  * await transaction.query('INSERT INTO orders (id) VALUES ($1)', ['order-991'])

@@ -209,6 +209,11 @@ export function countIdleConnections(pool: PostgresPool): number {
   return typeof idleCount === 'number' ? idleCount : USUAL_POOL_SIZE
 }
 
+/** Whether the pool says that callers are waiting for a connection. */
+export function isExhausted(pool: PostgresPool): boolean {
+  return Boolean((pool as { readonly waitingCount?: number }).waitingCount)
+}
+
 /**
  * Opens one connection beside a pool of `pg` for which callers are waiting, with the same settings and `connect`
  * listeners.
@@ -216,9 +221,9 @@ export function countIdleConnections(pool: PostgresPool): number {
  * @returns `undefined` if no caller is waiting, or the pool is of another kind
  */
 export function openSparePool(pool: PostgresPool): (PostgresPool & { end(): Promise<void> }) | undefined {
-  type PgPool = PostgresPool & EventEmitter & { options?: object; waitingCount?: number; end(): Promise<void> }
-  const { options, waitingCount, constructor } = pool as PgPool
-  if (!options || !waitingCount || constructor === Object) return undefined
+  type PgPool = PostgresPool & EventEmitter & { options?: object; end(): Promise<void> }
+  const { options, constructor } = pool as PgPool
+  if (!options || !isExhausted(pool) || constructor === Object) return undefined
   // Name the password, because `pg` makes that property non-enumerable.
   const { password } = options as { readonly password?: unknown }
   const spare = new (constructor as new (options: object) => PgPool)({ ...options, password, min: 0, max: 1 })

@@ -1,42 +1,62 @@
 /**
- * Stored procedures for single-entry inserts and updates. Planning those statements takes longer than running them, and
- * PostgreSQL caches a procedure's plans (manual, PL/pgSQL, "Plan Caching"). Unlike prepared statements, this works
- * behind a pooler. They are only an optimization: without them, the journal sends the plain statements.
+ * Stored procedures for the most frequent statements. Planning those takes longer than running them, and PostgreSQL
+ * caches a procedure's plans (manual, PL/pgSQL, "Plan Caching"). Unlike prepared statements, this works behind a
+ * pooler. They are only an optimization: without them, the journal and the ledger send the plain statements.
  */
-import type { Query } from './pool.ts'
-import { buildTablesDdl } from './schema.ts'
+import type { Query, ResultRow } from './pool.ts'
+import { buildTablesDdl, qualifyName } from './schema.ts'
 import type { Migration, TableNames } from './schema.ts'
 import { buildStatements } from './statements.ts'
 
-/** A procedure takes its statement's parameters, and returns the server's time, or null if it wrote nothing. */
-interface Procedure {
+/** A procedure takes its statement's parameters, and returns its one column, or null if there is no row. */
+export interface Procedure {
   readonly statement: string
   /** Quoted and schema-qualified. */
   readonly name: string
-  /**
-   * The parameter types, which are all `text`. PostgreSQL prefers that type when it resolves a call, so it never picks
-   * another overload (manual, "Type Conversion").
-   */
-  readonly types: readonly string[]
-  /** On one line, so that migration tools do not alter its whitespace. */
-  readonly body: string
+  /** The statement's column, and the SQL expression that a call passes for it. */
+  readonly output: { readonly name: string; readonly type: string; readonly argument: string }
 }
 
-/** Creates the tables and procedures. If the role may not replace the procedures, they are left as they are. */
+/**
+ * The SQLSTATEs of a procedure that was dropped, or that the role may not execute. In both cases nothing was written.
+ */
+const NOT_CALLABLE: readonly unknown[] = ['42883', '42501']
+
+/** Creates the journal's tables and procedures. */
 export function buildJournalMigration(names: TableNames): Migration {
+  return {
+    ...names,
+    subject: 'journal',
+    dataTables: [`${names.prefix}entries`],
+    ddl: buildTablesDdl(names),
+    proceduresDdl: buildProceduresDdl(defineJournalProcedures(names)),
+  }
+}
+
+/** The inserts and updates of a single entry. They return the server's time if they have written it. */
+export function defineJournalProcedures(names: TableNames): readonly Procedure[] {
+  const { insertOne, replaceOne } = buildStatements(names, true)
+  const output = { name: 'now_ms', type: 'float8', argument: 'NULL' }
+  return [
+    { statement: insertOne, name: qualifyName(names, 'insert_one'), output },
+    { statement: replaceOne, name: qualifyName(names, 'replace_one'), output },
+  ]
+}
+
+/** If the role may not create or replace the procedures, they are left as they are. */
+export function buildProceduresDdl(procedures: readonly Procedure[]): string {
   // Disable sequential scans, or a plan that was cached while the table was small would keep scanning it as it grows.
-  const creations = defineProcedures(names).map(
-    ({ name, types, body }) => `
-      CREATE OR REPLACE PROCEDURE ${name}(${types.join(', ')}, INOUT now_ms float8)
-        LANGUAGE plpgsql SET enable_seqscan = off AS $body$${body}$body$;`,
+  const creations = procedures.map(
+    (one) => `
+      CREATE OR REPLACE PROCEDURE ${one.name}(${listTypes(one).join(', ')}, INOUT ${one.output.name} ${one.output.type})
+        LANGUAGE plpgsql SET enable_seqscan = off AS $body$${buildBody(one)}$body$;`,
   )
-  const ddl = `${buildTablesDdl(names)}
+  return `
     DO $billonce$
     BEGIN${creations.join('')}
     EXCEPTION WHEN insufficient_privilege THEN NULL;
     END
     $billonce$;`
-  return { ...names, subject: 'journal', dataTables: [`${names.prefix}entries`], ddl }
 }
 
 /**
@@ -46,33 +66,58 @@ export function buildJournalMigration(names: TableNames): Migration {
  *
  * @returns a map from each statement to the call that replaces it
  */
-export async function findProcedureCalls(query: Query, names: TableNames): Promise<Map<string, string>> {
-  const procedures = defineProcedures(names)
+export async function findProcedureCalls(
+  query: Query,
+  table: string,
+  procedures: readonly Procedure[],
+): Promise<Map<string, string>> {
   const rows = await query(
     `SELECT body FROM unnest($2::text[], $3::text[]) AS ours(signature, body)
       JOIN pg_proc p ON p.oid = to_regprocedure(signature) AND p.prosrc = body
       JOIN pg_class t ON t.oid = to_regclass($1) AND t.relowner = p.proowner`,
     [
-      names.entries,
-      procedures.map(({ name, types }) => `${name}(${types.join(', ')}, float8)`),
-      procedures.map(({ body }) => body),
+      table,
+      procedures.map((one) => `${one.name}(${listTypes(one).join(', ')}, ${one.output.type})`),
+      procedures.map(buildBody),
     ],
   )
   const calls = new Map<string, string>()
-  for (const { statement, name, types, body } of procedures) {
-    const marks = types.map((_type, index) => `$${index + 1}`)
-    if (rows.some((row) => row['body'] === body))
-      calls.set(statement, `CALL ${name}(${marks.join(', ')}, NULL::float8)`)
+  for (const procedure of procedures) {
+    const { statement, name, output } = procedure
+    const marks = listTypes(procedure).map((_type, index) => `$${index + 1}`)
+    if (rows.some((row) => row['body'] === buildBody(procedure)))
+      calls.set(statement, `CALL ${name}(${marks.join(', ')}, ${output.argument}::${output.type})`)
   }
   return calls
 }
 
-function defineProcedures(names: TableNames): readonly Procedure[] {
-  const { insertOne, replaceOne } = buildStatements(names, true)
-  return Object.entries({ insert_one: insertOne, replace_one: replaceOne }).map(([name, statement]) => ({
-    statement,
-    name: `"${names.schema}"."${names.prefix}${name}"`,
-    types: Array.from(new Set(statement.match(/\$\d+/g)), () => 'text'),
-    body: `BEGIN ${statement.replaceAll(/\s+/g, ' ')} INTO now_ms; END`,
-  }))
+/**
+ * Runs a statement through its procedure, if `calls` has one. One that cannot be called is removed from `calls`. Do not
+ * use this in a transaction, which the failed call would abort.
+ */
+export function runPreferringProcedure(
+  query: Query,
+  calls: Map<string, string>,
+  statement: string,
+  values?: unknown[],
+): Promise<readonly ResultRow[]> {
+  const call = calls.get(statement)
+  return query(call ?? statement, values).catch((error: unknown) => {
+    if (!call || !NOT_CALLABLE.includes(Object(error).code)) throw error
+    calls.delete(statement)
+    return query(statement, values)
+  })
+}
+
+/**
+ * All parameters are `text`. PostgreSQL prefers that type when it resolves a call, so it never picks another overload
+ * (manual, "Type Conversion").
+ */
+function listTypes({ statement }: Procedure): string[] {
+  return Array.from(new Set(statement.match(/\$\d+/g)), () => 'text')
+}
+
+/** On one line, so that migration tools do not alter its whitespace. */
+function buildBody({ statement, output }: Procedure): string {
+  return `BEGIN ${statement.replaceAll(/\s+/g, ' ')} INTO ${output.name}; END`
 }

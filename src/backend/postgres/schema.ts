@@ -33,6 +33,8 @@ export interface TableNames {
 export interface Migration extends TableSet {
   /** The statements that create the tables. */
   readonly ddl: string
+  /** The statements that create the optional procedures. */
+  readonly proceduresDdl?: string | undefined
 }
 
 /** The format version of the tables. Tables with a higher version are rejected. */
@@ -215,7 +217,7 @@ export function buildMigrationScript(names: TableNames, migration: Migration): s
         CREATE SCHEMA "${schema}";
       END IF;
     END
-    $billonce$;${migration.ddl}`
+    $billonce$;${migration.ddl}${migration.proceduresDdl ?? ''}`
 }
 
 /** Creates the tables if they do not exist, and warns if they are in a place where they may get lost. */
@@ -242,6 +244,15 @@ export async function runMigration(
     )
   }
   for (const warning of warnings) warnOnce(pool, warning)
+}
+
+/**
+ * Creates the tables in a caller's transaction, as a last resort if no other connection can be had. They roll back with
+ * it. An ORM takes only one statement, and would mistake the `$1` in a procedure's body for a parameter.
+ */
+export async function migrateInTransaction(query: Query, names: TableNames, migration: Migration): Promise<void> {
+  const script = buildMigrationScript(names, { ...migration, proceduresDdl: undefined })
+  await query(`DO $migration$ BEGIN EXECUTE $script$${script}$script$; END $migration$`)
 }
 
 /**

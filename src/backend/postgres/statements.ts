@@ -10,6 +10,7 @@ import { hashToUuid } from '../../core/model/key.ts'
 import { encodeEntry } from '../../core/journal/codec.ts'
 import { IS_DELIVERABLE, IS_PRUNABLE, IS_WAITING } from './schema.ts'
 import type { TableNames } from './schema.ts'
+import { HAS_MARK } from './transaction-mark.ts'
 import { getPrunableFromMs } from '../../core/journal/store.ts'
 import type { Seen } from '../../core/journal/store.ts'
 
@@ -157,10 +158,13 @@ export function toColumnArrays(rows: readonly Row[], columns: readonly Column[] 
 export const toChangeArrays = (rows: readonly Change[]): Value[][] =>
   MUTABLE_COLUMNS.map((column) => rows.map((row) => row[column]))
 
+/** A write's values start at `$2`, after the parameter of {@link buildSetup}. */
+const FIRST_VALUE = 2
+
 /** `unnest($2::uuid[], …) WITH ORDINALITY AS i(key_id, …, n)` */
-function unnest(first: number, columns: readonly Column[], more: readonly string[] = []): string {
-  const lists = columns.map((column, index) => `$${first + index}::${COLUMN_TYPES[column]}[]`)
-  const others = more.map((_, index) => `$${first + columns.length + index}::text[]`)
+function unnest(columns: readonly Column[], more: readonly string[] = []): string {
+  const lists = columns.map((column, index) => `$${FIRST_VALUE + index}::${COLUMN_TYPES[column]}[]`)
+  const others = more.map((_, index) => `$${FIRST_VALUE + columns.length + index}::text[]`)
   return `unnest(${[...lists, ...others].join(', ')}) WITH ORDINALITY AS i(${[...columns, ...more, 'n'].join(', ')})`
 }
 
@@ -181,12 +185,13 @@ const IS_SET_UP = `EXISTS (SELECT FROM setup WHERE synchronous IN ${DURABLE_MODE
 
 /**
  * Returns the SQL fragments that set `synchronous_commit` and `lock_timeout`. Inside a caller's transaction (`isOwn` is
- * `false`) they set nothing, so that the caller's settings apply.
+ * `false`) they set nothing, so that the caller's settings apply, and `$1` is the transaction's mark instead of the
+ * lock timeout.
  */
-const buildSetup = (isOwn: boolean): { setup: string; isSetUp: string; first: number; synchronous: string } =>
+const buildSetup = (isOwn: boolean): { setup: string; isSetUp: string; synchronous: string } =>
   isOwn
-    ? { setup: `${SETUP_CTE},`, isSetUp: IS_SET_UP, first: 2, synchronous: '(SELECT synchronous FROM setup)' }
-    : { setup: '', isSetUp: 'true', first: 1, synchronous: 'NULL' }
+    ? { setup: `${SETUP_CTE},`, isSetUp: IS_SET_UP, synchronous: '(SELECT synchronous FROM setup)' }
+    : { setup: `setup AS (SELECT WHERE ${HAS_MARK}),`, isSetUp: 'EXISTS (SELECT FROM setup)', synchronous: 'NULL' }
 
 export interface Statements {
   readonly insert: string
@@ -219,11 +224,11 @@ export interface Statements {
  * @param isOwn `true` if each statement is its own transaction, `false` if they run in the caller's transaction
  */
 export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): Statements {
-  const { setup, isSetUp, first, synchronous } = buildSetup(isOwn)
+  const { setup, isSetUp, synchronous } = buildSetup(isOwn)
   const answer = (list: string): string => `SELECT ${synchronous} AS synchronous, ${NOW_MS} AS now_ms, ${list}`
   const toPlaceholder = (column: Column, columns: readonly Column[]): string =>
-    `$${columns.indexOf(column) + first}::${COLUMN_TYPES[column]}`
-  const setupCondition = isOwn ? SETUP_CONDITION : 'true'
+    `$${columns.indexOf(column) + FIRST_VALUE}::${COLUMN_TYPES[column]}`
+  const setupCondition = isOwn ? SETUP_CONDITION : HAS_MARK
   const stored = joinColumns(STORED_COLUMNS, 'e.')
   const given = joinColumns(MUTABLE_COLUMNS.filter((column) => column !== 'key_id'))
   // Caches and routers take a statement with this prefix for a write, and pass it to the primary. It changes nothing.
@@ -240,7 +245,7 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
     // exist yet cannot be locked. But two concurrent first inserts have the same `nth` or key, so a unique index stops
     // one of them.
     insert: `WITH ${setup}
-      input AS MATERIALIZED (SELECT * FROM ${unnest(first, ALL_COLUMNS, ['seen'])} WHERE ${isSetUp}),
+      input AS MATERIALIZED (SELECT * FROM ${unnest(ALL_COLUMNS, ['seen'])} WHERE ${isSetUp}),
       ids AS MATERIALIZED (
         SELECT i.n, e.id FROM input i JOIN ${entries} e ON e.key_id = i.key_id
         UNION
@@ -260,7 +265,7 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
       ${answer("(SELECT string_agg(key_id::text, ',') FROM done) AS keys")}`,
 
     replace: `WITH ${setup}
-      input AS MATERIALIZED (SELECT * FROM ${unnest(first, MUTABLE_COLUMNS)} WHERE ${isSetUp}),
+      input AS MATERIALIZED (SELECT * FROM ${unnest(MUTABLE_COLUMNS)} WHERE ${isSetUp}),
       done AS (
         UPDATE ${entries} e SET (${given}) = ROW(${joinColumns(
           MUTABLE_COLUMNS.filter((column) => column !== 'key_id'),
@@ -286,7 +291,7 @@ export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): 
     // version and its kind ID.
     remove: `WITH ${setup}
       input AS MATERIALIZED (
-        SELECT * FROM unnest($${first}::int4[], $${first + 1}::uuid[], $${first + 2}::int8[], $${first + 3}::text[])
+        SELECT * FROM unnest($2::int4[], $3::uuid[], $4::int8[], $5::text[])
           AS i(task, key_id, version, kind_id) WHERE ${isSetUp}),
       held AS MATERIALIZED (
         SELECT i.task, i.kind_id, e.id, e.named_at_ms FROM input i JOIN ${entries} e ON e.key_id = i.key_id AND e.version = i.version

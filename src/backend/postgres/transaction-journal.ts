@@ -12,10 +12,11 @@ import type { Executor } from './store-methods.ts'
 import { buildMetaQuery, postgresJournalError, readFormat } from './schema.ts'
 import { NOW_MS, toChangeArrays, toColumnArrays } from './statements.ts'
 import type { Query, ResultRow } from './pool.ts'
+import { ADD_MARK, assertStillOpen, createMark, HAS_MARK, NO_MARK } from './transaction-mark.ts'
 import { createTransactionQuery } from './transaction-query.ts'
 
-/** Selects the transaction's start time. Two statements return the same value if they share a transaction. */
-const BEGAN_AT = 'transaction_timestamp()::text AS began_at'
+/** A transaction that the journal began and ends itself, or a caller's, which may end at any moment. */
+type Binding = { readonly client: 'ours' } | { readonly client: 'theirs'; readonly mark: string }
 
 /**
  * Binds the journal to a transaction. Conflicts with stored entries never raise an SQL error, which would abort it.
@@ -24,19 +25,19 @@ const BEGAN_AT = 'transaction_timestamp()::text AS began_at'
  */
 export async function createTransactionJournal(transaction: object, database: Database): Promise<JournalStore> {
   const query = createTransactionQuery(transaction)
-  await assertUsable(query, database)
+  const mark = await joinTransaction(query, database)
   if (ormClients.has(transaction)) database.warnIfSchemaIsDefault()
-  return bindJournal(query, database, 'theirs')
+  return bindJournal(query, database, { client: 'theirs', mark })
 }
 
 /**
  * Binds the journal to a transaction without validating it. The transaction must be open and in the journal's database,
  * as one that the journal began on its own pool always is.
  */
-export function bindJournal(query: Query, database: Database, client: 'ours' | 'theirs'): JournalStore {
+export function bindJournal(query: Query, database: Database, binding: Binding): JournalStore {
   const { names, clock } = database
   return {
-    ...createStoreMethods(names, database.transactionStatements, createTransactionExecutor(query, database, client)),
+    ...createStoreMethods(names, database.transactionStatements, createTransactionExecutor(query, database, binding)),
     durable: true,
     clock: { atMs: (localMs) => clock.atMs(localMs), look: async () => {} },
     // oxlint-disable-next-line typescript/require-await -- the contract's promise
@@ -48,63 +49,64 @@ export function bindJournal(query: Query, database: Database, client: 'ours' | '
   }
 }
 
-async function assertUsable(query: Query, database: Database): Promise<void> {
+/** Checks the transaction, and returns its mark. Must not wait before its first statement: a `ROLLBACK` may follow. */
+async function joinTransaction(query: Query, database: Database): Promise<string> {
   const { names, clock } = database
   const sentAtMs = Date.now()
-  // Check that the caller ran BEGIN. Without it, a statement sent with the simple query protocol is its own
-  // transaction, so the two timestamps are equal.
   const [row] = await query(
-    `SELECT transaction_timestamp() = statement_timestamp() AS alone, ${BEGAN_AT},
-      to_regclass('${names.meta}') IS NOT NULL AS there, ${NOW_MS}::text AS now_ms`,
+    `SELECT ${ADD_MARK} AS mark, to_regclass('${names.meta}') IS NOT NULL AS there, ${NOW_MS}::text AS now_ms`,
+    [createMark()],
   )
-  if (String(row?.['alone']) === 'true') throw createNoTransactionError()
+  const mark = String(row?.['mark'])
   clock.adjust(row?.['now_ms'], sentAtMs)
-  if (String(row?.['there']) !== 'true') await database.openBesideTransaction()
+  if (String(row?.['there']) !== 'true') await database.openBesideTransaction(query)
   // Opening via the pool is the only way to learn which database the journal is in, and whether it is durable.
   else if (database.bornAtMs === undefined) await raceTimeout(database.open(), POOL_WAIT_MS)
-  const meta = await query(`SELECT *, ${BEGAN_AT} FROM (${buildMetaQuery(names)}) meta`)
+  const meta = await query(`SELECT *, ${HAS_MARK} AS marked FROM (${buildMetaQuery(names)}) meta`, [mark])
   if (meta.length === 0) {
     throw postgresJournalError(
       'The tables of the journal were created after this transaction took its snapshot. Roll it back and run it again.',
       'unavailable',
     )
   }
-  // If an ORM prepares every statement, the timestamp check above passes even without BEGIN. So also check that both
-  // queries ran in the same transaction.
-  if (meta[0]?.['began_at'] !== row?.['began_at']) throw createNoTransactionError()
+  // Without BEGIN, the mark has ended with its statement.
+  if (String(meta[0]?.['marked']) !== 'true') throw createNoTransactionError()
   const bornAtMs = readFormat(meta, names)
   if (bornAtMs !== (database.bornAtMs ?? bornAtMs))
     throw new InvalidInputError(
       'transaction',
       'The transaction is in another database than the journal. Use a client of the same database.',
     )
+  return mark
 }
 
 function createNoTransactionError(): InvalidInputError {
   return new InvalidInputError(
     'transaction',
-    "No transaction is open on this client. Run BEGIN on it first, and pass the client, not the pool. With an ORM, wrap the transaction that its callback gets, not the ORM's root object.",
+    "No transaction is open on this client. Run BEGIN on it first, await this call before the transaction ends, and pass the client, not the pool. With an ORM, wrap the transaction that its callback gets, not the ORM's root object.",
   )
 }
 
-function createTransactionExecutor(
-  query: Query,
-  { transactionStatements: sql }: Database,
-  client: 'ours' | 'theirs',
-): Executor {
+function createTransactionExecutor(query: Query, { transactionStatements: sql }: Database, binding: Binding): Executor {
   const selectRows = async (text: string, id: string): Promise<readonly ResultRow[]> =>
     (await selectRowsById(query, text, [id])).get(id) ?? []
+  const mark = binding.client === 'ours' ? NO_MARK : binding.mark
+  const write = async (text: string, keyId: string, values: readonly unknown[]): Promise<boolean> => {
+    const [written] = await query(text, [mark, ...values])
+    if (written?.['keys'] === keyId) return true
+    await assertStillOpen(query, mark)
+    return false
+  }
   return {
     async insert({ row, seen }) {
-      const [written] = await query(sql.insert, [...toColumnArrays([row]), [seen]])
-      if (written?.['keys'] === row.key_id) return null
+      if (await write(sql.insert, row.key_id, [...toColumnArrays([row]), [seen]])) return null
       return (await selectConflicts(query, sql, [row])).get(row.key_id) ?? []
     },
     async replace(row) {
-      if (client === 'ours') return (await query(sql.replaceOne, toChangeArrays([row]).flat())).length > 0
+      if (binding.client === 'ours')
+        return (await query(sql.replaceOne, [mark, ...toChangeArrays([row]).flat()])).length > 0
       // A wrapper for Knex turns each `$n` into `?`, so it needs a statement that uses each parameter once, in order.
-      const [written] = await query(sql.replace, toChangeArrays([row]))
-      return written?.['keys'] === row.key_id
+      return await write(sql.replace, row.key_id, toChangeArrays([row]))
     },
     remove: () =>
       Promise.reject(

@@ -1,4 +1,5 @@
 /** `move-tables`: moves the tables of the journal, the inbox and the credit ledger to another schema, in one transaction. */
+import { creditsSql } from 'billonce/credits'
 import { postgresJournalSql } from 'billonce/postgres'
 import type { Command } from 'commander'
 import type { PoolClient } from 'pg'
@@ -22,7 +23,11 @@ interface Move {
 }
 
 const TABLES = ['entries', 'meta', 'requests', 'events', 'credit_accounts', 'credit_operations', 'credit_entries']
-const PROCEDURES = ['insert_one', 'replace_one']
+/** The procedures that move with a table, and the migration that defines them. */
+const PROCEDURES = [
+  { table: 'entries', names: ['insert_one', 'replace_one'], buildSql: postgresJournalSql },
+  { table: 'credit_entries', names: ['credit_read', 'credit_write'], buildSql: creditsSql },
+]
 const STOP_FIRST =
   'Stop every process that uses these tables first. A process of an older billonce version that starts without the new schema option creates an empty journal, and then bills again.'
 
@@ -125,13 +130,15 @@ async function moveToSchema(client: PoolClient, { from, to, prefix }: Move, tabl
     await client.query(`ALTER TABLE "${from}"."${table}" SET SCHEMA "${to}";
       COMMENT ON TABLE "${to}"."${table}" IS 'billonce moved this table here from the schema ${from}.'`)
   }
-  if (!tables.includes(`${prefix}entries`)) return
-  const procedures = await ask(
-    'SELECT oid::regprocedure::text AS name FROM pg_catalog.pg_proc WHERE pronamespace = $1::regnamespace AND proname = ANY($2::text[])',
-    `"${from}"`,
-    PROCEDURES.map((name) => prefix + name),
-  )
-  for (const procedure of procedures) await client.query(`ALTER PROCEDURE ${procedure} SET SCHEMA "${to}"`)
-  // The migration points the procedures to the moved table, and adds the indexes of this version.
-  await client.query(postgresJournalSql({ schema: to, prefix }))
+  for (const { table, names, buildSql } of PROCEDURES) {
+    if (!tables.includes(prefix + table)) continue
+    const procedures = await ask(
+      'SELECT oid::regprocedure::text AS name FROM pg_catalog.pg_proc WHERE pronamespace = $1::regnamespace AND proname = ANY($2::text[])',
+      `"${from}"`,
+      names.map((name) => prefix + name),
+    )
+    for (const procedure of procedures) await client.query(`ALTER PROCEDURE ${procedure} SET SCHEMA "${to}"`)
+    // The migration points the procedures to the moved table, and adds the indexes of this version.
+    await client.query(buildSql({ schema: to, prefix }))
+  }
 }

@@ -1,14 +1,13 @@
 /** A grant commits with the callback that makes it, through `pg` and through each ORM. */
 import { createCredits } from 'billonce/credits'
 import { createInbox } from 'billonce/inbox'
-import type { OrmAdapter, postgresJournal } from 'billonce/postgres'
+import type { OrmAdapter, postgresJournal, PostgresPool } from 'billonce/postgres'
 import { stripePayments } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
-import type pg from 'pg'
 import { expect, onTestFinished, test } from 'vitest'
 
 interface Backend<Tx> {
-  readonly pool: pg.Pool
+  readonly pool: PostgresPool
   readonly schema: string
   readonly journal: ReturnType<typeof postgresJournal>
   readonly ormAdapter?: OrmAdapter<Tx>
@@ -47,6 +46,25 @@ export function testCreditsInCallbacks<Tx>(getBackend: () => Backend<Tx>): void 
     expect(await getAvailable()).toBe(0)
     await payments.resume()
     expect(await getAvailable()).toBe(100)
+  })
+
+  test('a grant that is still running when its handler throws adds nothing', async () => {
+    const { options, getAvailable, onError } = setUp()
+    const [inbox, credits] = [createInbox({ ...options, onError }), createCredits(options)]
+    await credits.balance('ada')
+    let granting: Promise<unknown> | undefined
+    const request = new Request('https://shop.example/', {
+      method: 'POST',
+      body: '{}',
+      headers: { 'idempotency-key': 'key-1' },
+    })
+    const handling = inbox.once(request, { account: 'ada' }, ({ db }) => {
+      granting = credits.grant('ada', 100, { operationId: 'pack', db })
+      return Promise.all([granting, Promise.reject(new Error('The handler failed.'))])
+    })
+    await Promise.allSettled([handling])
+    await expect(granting).rejects.toBeInstanceOf(Error)
+    expect(await getAvailable()).toBe(0)
   })
 
   test("a grant in a webhook's handler rolls back and commits with it", async () => {

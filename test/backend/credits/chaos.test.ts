@@ -8,7 +8,7 @@ import { SEED, shareOf } from '../../support/length.ts'
 import { bundleProgram } from '../../support/node-program.ts'
 import { newDatabase, startProxy } from '../../support/postgres.ts'
 import { seeded } from '../../support/seeded.ts'
-import { readHistory, useLedgers } from './set-up.ts'
+import { readHistory, useLedgers, WRITE } from './set-up.ts'
 
 const { setUp, getServer } = useLedgers(newDatabase)
 const JOBS = shareOf(400)
@@ -33,7 +33,7 @@ test('nothing is overspent, taken twice or stranded', { timeout: 300_000 }, asyn
     let lines = 0
     createInterface(child.stdout).on('line', (line) => {
       permitted.push(line)
-      if (random() < 0.3) proxy.cutAfter('WITH won AS')
+      if (random() < 0.3) proxy.cutAfter(WRITE)
       if (++lines >= killAfter) child.kill('SIGKILL')
     })
     return (await once(child, 'close'))[0]

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { createCredits } from 'billonce/credits'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { newDatabase } from '../../support/postgres.ts'
-import { expectHeld, readHistory, useLedgers } from './set-up.ts'
+import { expectHeld, readHistory, useLedgers, WRITE } from './set-up.ts'
 
 const ledgers = useLedgers(newDatabase)
 const job = { operationId: 'job' }
@@ -16,7 +16,7 @@ async function setUp(timeoutMs?: number) {
   const query = async (text: string, values?: unknown[]) => {
     if (database.isDown) throw Object.assign(new Error('The disk is full.'), { code: '53100' })
     const result = await pool.query(text, values)
-    if (text.includes('WITH won AS')) database.writes += 1
+    if (text.includes(WRITE)) database.writes += 1
     return result
   }
   const connect = () => Promise.resolve({ query, release() {} })

@@ -7,13 +7,11 @@ import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { getLedgerInternals } from '../../../src/backend/credits/internals.ts'
 import { findBouncer, newDatabase, startBouncer, startProxy } from '../../support/postgres.ts'
 import { testCreditsInCallbacks } from './callbacks-suite.ts'
-import { expectHeld, readHistory, useLedgers } from './set-up.ts'
+import { expectHeld, readHistory, useLedgers, WRITE } from './set-up.ts'
 
 const { setUp, openPool, getServer } = useLedgers(newDatabase)
 const id = (operationId: string) => ({ operationId })
 const times = <T>(length: number, make: (index: number) => T): T[] => Array.from({ length }, (_, index) => make(index))
-/** Part of the statement that writes. */
-const WRITE = 'WITH won AS'
 
 /** A ledger that awaits `before` ahead of each statement. */
 function interceptLedger(schema: string, before: (text: string) => Promise<unknown> | undefined) {
@@ -407,6 +405,13 @@ describe('hosting', () => {
     expect(await credits.grant('ada', 1, id('a'))).toMatchObject({ balance: 1 })
   })
 
+  test('keeps working after its procedures were dropped', async () => {
+    const { credits, pool, schema } = setUp()
+    await credits.grant('ada', 1, id('a'))
+    await pool.query(`DROP PROCEDURE ${schema}.billonce_credit_read, ${schema}.billonce_credit_write`)
+    expect(await credits.grant('ada', 1, id('b'))).toMatchObject({ balance: 2, isRepeat: false })
+  })
+
   test('commits durably although the session does not', async () => {
     const { credits, pool, schema } = setUp({ options: '-c synchronous_commit=off' })
     await credits.balance('ada')
@@ -426,8 +431,8 @@ describe('hosting', () => {
 
   // Hyperdrive caches a read unless it calls a function such as now().
   test.each([
-    ['is not answered by a cache like Hyperdrive', /now\(\)|INSERT /, { status: 'fulfilled' }],
-    ['names stale reads as the cause', /INSERT /, { reason: { message: expect.stringContaining('stale reads') } }],
+    ['is not answered by a cache like Hyperdrive', /now\(\)/, { status: 'fulfilled' }],
+    ['names stale reads as the cause', /credit_write/, { reason: { message: expect.stringContaining('stale reads') } }],
   ])('%s', async (_, uncached, outcome) => {
     const { pool, schema } = setUp()
     await pool.query(creditsSql({ schema }))

@@ -56,6 +56,25 @@ test('imports balances once, as the database returns them', async () => {
   expect((await listAccounts(credits)).accounts).toMatchObject([{ available: 70 }, { available: 0 }])
 })
 
+test('goodwill and monthly free credits are granted once, and count as outstanding while held', async () => {
+  const { credits } = setUp()
+  const now = new Date()
+  const expiresAt = new Date(Date.UTC(now.getUTCFullYear(), now.getUTCMonth() + 1))
+  for (const user of ['ada', 'ada', 'bob']) {
+    await credits.grant(user, 200, { operationId: 'goodwill:7', description: 'Sorry for the outage' })
+    await credits.grant(user, 50, { operationId: `free:${now.toISOString().slice(0, 7)}`, expiresAt })
+  }
+  await credits.hold('ada', 8, { operationId: 'job' })
+  let outstanding = 0
+  let after: string | undefined
+  do {
+    const page = await listAccounts(credits, { after, limit: 1 })
+    for (const { available, held } of page.accounts) outstanding += Math.max(0, available + held)
+    after = page.next
+  } while (after !== undefined)
+  expect(outstanding).toBe(500)
+})
+
 test('bad input names its field', async () => {
   const { credits } = setUp()
   await expect(listAccounts({} as never)).rejects.toMatchObject({ name: 'InvalidInputError', field: 'credits' })

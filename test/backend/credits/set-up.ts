@@ -5,6 +5,9 @@ import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, vi } from 'vitest'
 import type { PostgresServer } from '../../support/postgres.ts'
 
+/** Part of the statement that writes on the pool. */
+export const WRITE = 'credit_write"($1'
+
 export function useLedgers(createDatabase: () => Promise<PostgresServer>) {
   vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
   let server: PostgresServer

@@ -445,3 +445,32 @@ test('resume() counts entries that other workers have leased as waiting', async 
   for (const entry of page.entries) await store.replace({ ...entry, claim, version: entry.version + 1 })
   expect(await billing.resume()).toMatchObject({ total: 3, succeeded: 1, waiting: 2 })
 })
+
+test.each(['ROLLBACK', 'ROLLBACK; BEGIN', 'ROLLBACK TO nested'])(
+  'enqueueIn stores nothing if %s comes between any two of its statements',
+  async (rollback) => {
+    await migratePostgresJournal(pool, { schema })
+    const billing = client()
+    let position = 0
+    for (let isOvertaken = true; isOvertaken;) {
+      position += 1
+      const transaction = await begin()
+      await transaction.query('SAVEPOINT nested')
+      let sent = 0
+      const query = async (text: string, values?: unknown[]) => {
+        if (sent++ === position) await transaction.query(rollback)
+        return await transaction.query(text, values)
+      }
+      const result = await enqueueIn(billing, { query }, 'charge', coffee, { operationId: 'order-1' }).catch(
+        (error: unknown) => error,
+      )
+      isOvertaken = sent > position
+      await end(transaction, isOvertaken ? 'COMMIT' : 'ROLLBACK')
+      expect(result).toMatchObject(
+        isOvertaken ? { message: expect.stringContaining('transaction end') } : { status: 'queued' },
+      )
+    }
+    expect(position).toBeGreaterThan(2)
+    expect((await pool.query(`SELECT FROM ${schema}.billonce_entries`)).rows).toEqual([])
+  },
+)

@@ -179,6 +179,7 @@ describe('the command line', () => {
     expect(await journal.knowsSinceMs('charge')).toBe(sinceMs)
     expect((await receive({ schema: 'billonce' }, app)).headers.get('idempotent-replayed')).toBe('true')
     expect(await grant({ schema: 'billonce' }, app)).toMatchObject({ balance: 5, isRepeat: true })
+    expect(query).toHaveBeenLastCalledWith(expect.stringMatching(/^CALL "billonce".*credit_read/), expect.anything())
     await app.end()
     expect((await pool.query("SELECT FROM pg_proc WHERE pronamespace = 'public'::regnamespace")).rows).toEqual([])
   })
