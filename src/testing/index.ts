@@ -48,3 +48,5 @@ export type { EffectFields, EffectMatcher, EffectMatchers, MatcherResult } from 
 export type { Delivery, IncomingRequest, Reply } from './wire.ts'
 export { SAMPLE_STATES, sampleEntry, storeSuite } from './store-suite.ts'
 export type { Sample, StorePlace, SuiteCase } from './store-suite.ts'
+export { pglitePool } from './pglite.ts'
+export type { PgliteDatabase, PglitePool } from './pglite.ts'
