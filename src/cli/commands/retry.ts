@@ -233,7 +233,7 @@ async function retryAlerts(
 
 /** Makes a dry run for each group that has such alerts. `count` is the number of writes that would be sent. */
 async function planRetries(
-  { store, config }: Session,
+  { store, config, out }: Session,
   flags: RetryFlags,
   sending: SendSettings,
   options: RetryAllOptions,
@@ -251,7 +251,20 @@ async function planRetries(
       ))
     plans.push({ ...group, count: plan?.total ?? 0, plan })
   }
+  // Not an error, because a scheduled job may run before its scope has a first entry.
+  if (plans.length === 0 && (scope ?? endpoint) !== undefined)
+    out.warn(describeMissingGroup({ endpoint, scope }, await countGroups(store, {})))
   return plans
+}
+
+function describeMissingGroup(asked: GroupFilter, groups: readonly CountedGroup[]): string {
+  const describe = ({ scope, endpoint }: GroupFilter): string =>
+    escapeControls([scope && `scope ${scope}`, endpoint && `endpoint ${endpoint}`].filter(Boolean).join(' and '))
+  const problem = `The journal has no entry with ${describe(asked)}.`
+  if (groups.length === 0) return `${problem} It is empty, so check --journal.`
+  const lines = groups.slice(0, 10).map(describe)
+  if (groups.length > lines.length) lines.push(`and ${formatNumber(groups.length - lines.length)} more`)
+  return [`${problem} Check --scope, --endpoint and --journal. It has:`, ...lines].join('\n  ')
 }
 
 function describeLeftOut(count: number): string {
