@@ -71,6 +71,58 @@ test.each([[['list', '--state', 'unknown']], [['alerts']]])(
   },
 )
 
+test.each(['list', 'list --wide', 'export', 'export --bom', 'export --json'])(
+  'reads the output of %s',
+  async (command) => {
+    const { stdout: input } = await run([...command.split(' '), '--state', 'unknown'])
+    expect(await run(['evidence', '-', ...notApplied], input)).toMatchObject({ code: 0 })
+    expect(await listStates()).toEqual(['rejected', 'rejected', 'rejected', 'succeeded'])
+  },
+)
+
+const withKeys = (input: string): string => input.replace('$1', keys[0]!).replace('$2', keys[1]!)
+
+test.each([
+  ['quoted keys', `"$1",\n'$2'`],
+  ['a header', '"Key"\r$1\r$2'],
+  ['a column of operation IDs', 'operation_id\njob-1\njob-2'],
+  ['a spreadsheet with semicolons', 'sep=;\r\nNote;Key\r\n"a;""b"";c";$1\r\n;\r\njob-3;"$2"\r\n'],
+  ['two tables with tabs and empty cells', 'n\tkey\tnote\n\t$1\t\nn\tkey\tnote\n5"\t$2\tok'],
+])('reads %s', async (_, input) => {
+  expect(await run(['evidence', '-', ...notApplied], withKeys(input))).toMatchObject({ code: 0 })
+  expect(await listStates()).toEqual(['rejected', 'rejected', 'unknown', 'succeeded'])
+})
+
+test.each([
+  ['$1\n\n$2,450', 'Line 3 of stdin has more than a key'],
+  ['Outage\nkey;amount\n$1;450', 'Line 3 of stdin has more than a key'],
+  ['note,key\na,$1\nb,job-3,$2', "Line 3 of stdin does not have the header's 2 columns"],
+  ['note,key\na,$1\ntotal,', 'Line 3 of stdin has no key'],
+  ['STATE  KIND  KEY\nunknown  usage  $1\n50 of 60 entries.', 'Line 3 of stdin is not a row'],
+  ['[\n"$1",\n"$2"\n]', 'Line 1 of stdin starts a JSON array'],
+])('names the malformed line of %j before it records anything', async (input, cause) => {
+  const { code, stderr } = await run(['evidence', '-', ...notApplied], withKeys(input))
+  expect([code, stderr, await listStates()]).toEqual([2, expect.stringContaining(cause), UNCHANGED])
+})
+
+test('does not apply a row to the same key at another endpoint', async () => {
+  const input = withKeys('key,endpoint\n$1,other')
+  expect(await run(['evidence', '-', ...notApplied], input)).toMatchObject({ code: 4 })
+})
+
+test('takes an operation ID that looks like a header, a row or a quoted ID as it is', async () => {
+  const ids = ['key', 'job-1,job-2', '"job-3"']
+  const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
+  const { fetch } = createFakeApi({ faults: [savedFailure(500, { when: () => true })] })
+  const billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch, retry: { baseDelayMs: 0 } })
+  for (const operationId of ids) await billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId })
+  await billing.close()
+  await journal.close()
+  vi.setSystemTime(Date.now() + 3_600_000)
+  await run(['evidence', '-', ...notApplied], ids.join('\n'))
+  expect(await listStates()).toEqual([...UNCHANGED, 'rejected', 'rejected', 'rejected'])
+})
+
 test('reports an unknown key, and records the others', async () => {
   const { code, stderr } = await run(['evidence', 'job-1', 'typo', 'job-3', ...notApplied, '--json'])
   expect([code, jsonLines(stderr)]).toMatchObject([4, [{ error: { code: 'ERR_NOT_FOUND', ref: 'typo' } }]])

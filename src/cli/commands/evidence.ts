@@ -1,7 +1,7 @@
 /** `evidence`: records a decision, a webhook or a look-up result for one entry or many. Sends nothing. */
 import { isOrderEntry, parseReceived, previewEvidence, readEvidence, recordEvidence } from 'billonce/admin'
 import type { EvidenceInput, EvidenceSource } from 'billonce/admin'
-import type { JournalEntry } from 'billonce/extend'
+import type { JournalEntry, JournalStore } from 'billonce/extend'
 import type { Command } from 'commander'
 import { CliError, EXIT, toCliFailure, usageError } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
@@ -70,9 +70,10 @@ A receipt that differs from the request is rejected, and so is --not-applied
 while an attempt may still be running. Evidence against a settled entry is kept,
 and the entry is shown as contradicted until you record a decision.
 
-For many entries, pass several, or - to read one from each line of stdin. A line
-may also be JSON with a "key", as list --json and alerts --json print it. With
---applied, each line needs its own "receipt". An entry that is not found, refuses
+For many entries, pass several, or - to read stdin: one on each line, the table
+of list, CSV with a "key" column as export writes it, or lines of JSON with a
+"key", as list --json and alerts --json print them. Only JSON works with
+--applied: each line needs its own "receipt". An entry that is not found, refuses
 the evidence or has a conflicting result is reported, and the others are still
 recorded. The exit code is the highest of all entries. It is safe to repeat.
 
@@ -111,7 +112,7 @@ async function evidence(session: Session, flags: EvidenceFlags, refs: readonly s
 async function recordForMany(session: Session, flags: EvidenceFlags, refs: readonly string[]): Promise<ExitCode> {
   const { store, config, out } = session
   const isDryRun = flags.dryRun === true
-  const requests = await readRequests(flags, refs)
+  const requests = await readRequests(store, flags, refs)
   let exitCode: ExitCode = EXIT.ok
   let failed = 0
   const raiseExitCode = (code: ExitCode): void => {
@@ -170,6 +171,7 @@ async function recordForMany(session: Session, flags: EvidenceFlags, refs: reado
 
 /** Pairs each reference with its evidence. The reference `-` stands for the lines of stdin. */
 async function readRequests(
+  store: JournalStore,
   flags: EvidenceFlags,
   refs: readonly string[],
 ): Promise<(NamedEntry & { readonly input: EvidenceInput })[]> {
@@ -177,7 +179,7 @@ async function readRequests(
   const hasReceiptFlag = (flags.receipt ?? flags.receiptFile) !== undefined
   const named: NamedEntry[] = [
     ...refs.filter((ref) => ref !== '-').map((ref) => ({ ref })),
-    ...(refs.includes('-') ? await readRefLines() : []),
+    ...(refs.includes('-') ? await readRefLines((ref) => hasEntry(store, ref)) : []),
   ]
   if (finding.found !== 'applied') {
     if (named.some(({ receipt }) => receipt)) throw usageError('A receipt needs --applied. Nothing was changed.')
@@ -191,6 +193,17 @@ async function readRequests(
       'Each entry needs its own receipt. Instead of --receipt or --receipt-file, pass - and one line for each entry on stdin: {"key":"<key>","receipt":{"id":"<id>"}}. Nothing was changed.',
     )
   })
+}
+
+/** Whether the reference matches at least one entry, in any scope. */
+async function hasEntry(store: JournalStore, ref: string): Promise<boolean> {
+  try {
+    await resolveRef(store, ref, {})
+    return true
+  } catch (error) {
+    if (!(error instanceof CliError)) throw error
+    return error.exitCode !== EXIT.notFound
+  }
 }
 
 /** Drops repeated entries. Throws if the input gives one receipt to two entries, or two receipts to one entry. */
