@@ -63,13 +63,15 @@ export interface EventEndpoint<E> {
    */
   (request: Request, options: { readonly account: string }): Promise<Response>
 
+  // `T` works as in `EventSource.getEventId`, so that endpoints for different events fit into one list.
   /**
    * Stores events that you have fetched from the sender, to make up for missed webhooks. An event is handled once,
    * whether it is delivered or fetched first, until {@link Inbox.prune} deletes it. As for a delivered event,
    * {@link Inbox.start} or {@link Inbox.resume} runs the handler.
    *
    * No signature is checked, and the source's `read` is not called, so pass only what the sender's API has returned.
-   * Events are stored 100 at a time. After an error or a crash, repeat the call.
+   * The `only` of {@link stripeEvents} applies. Events are stored 100 at a time. After an error or a crash, repeat the
+   * call.
    *
    * @param events in the shape that the handler expects. An event's ID is its `id`, unless the source has `getEventId`
    * @param options.account the same as for the webhooks. With another one, every event is handled again
@@ -81,8 +83,8 @@ export interface EventEndpoint<E> {
    * const created = { gte: Math.floor(Date.now() / 1000) - 7 * 86_400 }
    * await webhook.catchUp(stripe.events.list({ types: ['invoice.paid'], created, limit: 100 }), { account: 'our-shop' })
    */
-  catchUp(
-    events: Iterable<E | { readonly id: string }> | AsyncIterable<E | { readonly id: string }>,
+  catchUp<T extends never>(
+    events: Iterable<E | T | { readonly id: string }> | AsyncIterable<E | T | { readonly id: string }>,
     options: { readonly account: string },
   ): Promise<number>
 }
@@ -133,7 +135,7 @@ export interface Inbox<Db = Transaction> {
    *
    * @param source verifies the signature and extracts the events
    * @param work the handler. It must write only through `db`, leave the transaction open, and finish within 60 seconds.
-   *   `start()` runs four at a time. To discard an event that can never succeed, return normally.
+   *   Four run at a time. To discard an event that can never succeed, return normally.
    * @throws {InvalidInputError} another source has the same name
    */
   events<E, Endpoint extends EventEndpoint<E> = EventEndpoint<E>>(
@@ -142,11 +144,12 @@ export interface Inbox<Db = Transaction> {
   ): Endpoint
   /**
    * Calls never select this overload. With it, a mock of `events` may return a plain function without `catchUp`,
-   * because TypeScript ignores the type parameters of overloads when it compares them.
+   * because TypeScript ignores the type parameters of overloads when it compares them. Both overloads need the same
+   * type parameters, or the parameters of a wrapper are not inferred.
    *
    * @hidden
    */
-  events<E>(
+  events<E, _Endpoint extends EventEndpoint<E> = EventEndpoint<E>>(
     source: EventSource<E>,
     work: EventWork<E, Db>,
   ): (request: Request, options: { readonly account: string }) => Promise<Response>
@@ -158,7 +161,10 @@ export interface Inbox<Db = Transaction> {
    */
   start(): () => Promise<void>
 
-  /** Processes all events that are due. If you have no long-running process, call it every minute. */
+  /**
+   * Processes all events that are due. If you have no long-running process, call it every minute. Concurrent calls and
+   * {@link Inbox.start} together run at most four handlers at a time.
+   */
   resume(): Promise<void>
 
   /**

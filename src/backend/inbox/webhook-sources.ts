@@ -15,7 +15,8 @@ import {
   describeMissingHeader,
   readSigningSecrets,
 } from '../signature.ts'
-import type { Delivery, EventSource, ReceivedEvent } from './webhooks.ts'
+import { IS_UNWANTED } from './webhooks.ts'
+import type { Delivery, EventSource, FilteringSource, ReceivedEvent } from './webhooks.ts'
 import { parseWebhookJson } from './read-request.ts'
 
 const HMAC = { name: 'HMAC', hash: 'SHA-256' }
@@ -27,7 +28,7 @@ const ECDSA = { name: 'ECDSA', hash: 'SHA-256', namedCurve: 'P-256' }
  *
  * @param options.secret the endpoint's signing secret, `whsec_…`, or a list if several endpoints share this URL
  * @param options.only the event types to store, such as `['invoice.paid']`; by default, all. Others are acknowledged and
- *   dropped. Pass it if `payments.handle` shares the URL, because its events contain client secrets
+ *   dropped, also by `catchUp`. Pass it if `payments.handle` shares the URL, because its events contain client secrets
  * @throws {InvalidInputError} the secret does not start with `whsec_`, or `only` is not a list of exact event types
  */
 export function stripeEvents<E = JsonObject>(options: {
@@ -38,7 +39,7 @@ export function stripeEvents<E = JsonObject>(options: {
   const { only } = options
   const isList = Array.isArray(only) && only.length > 0 && only.every((type) => /^[\w.[\]]+$/.test(type))
   mustBe(only === undefined || isList, 'only', "a list of event types without wildcards, such as ['invoice.paid']")
-  return {
+  const source: FilteringSource<E> = {
     name: 'stripe',
     async read({ headers, text, explain }) {
       const fault = await checkStripeSignature(text, headers.get('stripe-signature'), secrets, Date.now())
@@ -47,7 +48,14 @@ export function stripeEvents<E = JsonObject>(options: {
       const isDropped = only && isJsonObject(json) && !only.some((type) => type === json['type'])
       return isDropped ? [] : extractEvents(json, 'id')
     },
+    [IS_UNWANTED](event) {
+      if (!only || !isJsonObject(event) || typeof event['type'] !== 'string') return false
+      // A copy of the source with its own `read` may reshape the events, so that `type` is no longer Stripe's.
+      const isStripeEvent = this.read === source.read || event['object'] === 'event'
+      return isStripeEvent && !only.includes(event['type'])
+    },
   }
+  return source
 }
 
 /**

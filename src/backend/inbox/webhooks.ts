@@ -51,13 +51,23 @@ export interface EventSource<E> {
   readonly name: string
   /** Checks the signature and reads the events. */
   read(delivery: Delivery): Promise<Received<E>> | Received<E>
+  // `T` adds nothing to the event's type, but TypeScript erases it to `any` when it compares two sources. So a source
+  // can be spread into one with other events. `event: unknown` would break implementations that read the event.
   /**
    * Returns the ID of an event that you pass to an endpoint's `catchUp`. It must be the ID that `read` gives the same
    * event, or the event is handled twice.
    *
    * @default the event's `id`
    */
-  getEventId?(event: E): unknown
+  getEventId?<T extends never>(event: E | T): unknown
+}
+
+/** A symbol is copied when a user spreads the source, and cannot collide with a field of theirs. */
+export const IS_UNWANTED: unique symbol = Symbol.for('billonce.inbox.isUnwanted')
+
+/** A built-in source whose `read` drops some events. `catchUp` does not call `read`, so it needs the filter itself. */
+export interface FilteringSource<E> extends EventSource<E> {
+  [IS_UNWANTED]?(event: E): boolean
 }
 
 /** What an event handler receives. */
@@ -108,6 +118,9 @@ export class WebhookQueue {
   readonly #onError: (error: unknown) => void
   readonly #handlers = new Map<string, EventWork<unknown, unknown>>()
   readonly #workers = new Set<Promise<void>>()
+  /** The workers of `start` and of all `resume` calls take turns in these slots. */
+  #freeSlots = MAX_WORKERS
+  readonly #waitingForSlot: (() => void)[] = []
   #timer: ReturnType<typeof setInterval> | undefined
   #claimCount = 0
 
@@ -181,7 +194,11 @@ export class WebhookQueue {
   }
 
   /** Stores events that the user has fetched, a page at a time, and resolves to the number of new ones. */
-  async catchUp<E>(source: EventSource<E>, events: Iterable<E> | AsyncIterable<E>, account: string): Promise<number> {
+  async catchUp<E>(
+    source: FilteringSource<E>,
+    events: Iterable<E> | AsyncIterable<E>,
+    account: string,
+  ): Promise<number> {
     readName(account, 'account')
     mustBe(
       typeof events === 'object' && [Symbol.iterator, Symbol.asyncIterator].some((symbol) => symbol in Object(events)),
@@ -196,6 +213,7 @@ export class WebhookQueue {
     }
     try {
       for await (const event of events) {
+        if (source[IS_UNWANTED]?.(event)) continue
         try {
           const id = source.getEventId ? source.getEventId(event) : (event as { readonly id?: unknown }).id
           page.push(buildEventRow(id, serializeEvent(event)))
@@ -329,9 +347,17 @@ export class WebhookQueue {
 
   async #drain(isStopped: () => boolean): Promise<void> {
     while (!isStopped()) {
-      const claimed = await this.#claim()
-      if (!claimed) return
-      await this.#process(claimed)
+      if (this.#freeSlots > 0) this.#freeSlots -= 1
+      else await new Promise<void>((resolve) => this.#waitingForSlot.push(resolve))
+      try {
+        const claimed = isStopped() ? undefined : await this.#claim()
+        if (!claimed) return
+        await this.#process(claimed)
+      } finally {
+        const wakeNext = this.#waitingForSlot.shift()
+        if (wakeNext) wakeNext()
+        else this.#freeSlots += 1
+      }
     }
   }
 

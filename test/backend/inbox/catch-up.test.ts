@@ -175,6 +175,52 @@ test("takes an event's ID from where its source says, and does not guess that of
   expect(await listStoredIds()).toEqual(['msg_1', 'sg_1'])
 })
 
+test('stores only the types in `only`, also for a copy of the source', async () => {
+  const source = stripeEvents({ secret: 'whsec_test', only: ['invoice.paid'] })
+  const events = [
+    { id: 'wanted', type: 'invoice.paid' },
+    { id: 'secret', type: 'payment_intent.created' },
+  ]
+  for (const one of [source, { ...source, name: 'connect' }])
+    expect(await inbox.events(one, () => {}).catchUp(events, ada)).toBe(1)
+  const reshaping = inbox.events({ ...source, name: 'own', read: () => [] }, () => {})
+  await reshaping.catchUp(
+    [
+      { id: 'reshaped', type: 'renewal' },
+      { ...events[1]!, object: 'event' },
+    ],
+    ada,
+  )
+  expect(await listStoredIds()).toEqual(['reshaped', 'wanted', 'wanted'])
+})
+
+test('start() and concurrent resume() calls share four workers, so that handlers can use the pool', async () => {
+  let [running, mostRunning] = [0, 0]
+  const { opened, open } = gate()
+  const endpoint = inbox.events(mail, async (due) => {
+    mostRunning = Math.max(mostRunning, ++running)
+    if (running === 4) open()
+    await opened
+    if (running <= 4) await pool.query('SELECT 1')
+    await countEvent(due)
+    running -= 1
+  })
+  await endpoint.catchUp(createEvents(40), ada)
+  const stop = inbox.start()
+  await Promise.all(Array.from({ length: 20 }, () => inbox.resume()))
+  await stop()
+  expect([mostRunning, (await listMails()).length, errors]).toEqual([4, 40, []])
+})
+
+test('resume() works again after every worker has failed', async () => {
+  await deliver(inbox.events(mail, countEvent), 'due')
+  await pool.query('ALTER TABLE billonce_events RENAME attempts TO hidden')
+  await expect(inbox.resume()).rejects.toThrow('attempts')
+  await pool.query('ALTER TABLE billonce_events RENAME hidden TO attempts')
+  await inbox.resume()
+  await expect.poll(listMails).toEqual(['due'])
+})
+
 test('types a mock of `events` that returns a plain function, and a list of the SDK for any event type', () => {
   type PlainEndpoint = (request: Request, options: { readonly account: string }) => Promise<Response>
   expectTypeOf<{ events: () => PlainEndpoint }>().toExtend<Pick<Inbox, 'events'>>()
