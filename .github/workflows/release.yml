@@ -17,6 +17,7 @@ jobs:
         with:
           node-version: 24
       - run: test "v$(node -p 'require("./package.json").version')" = "$GITHUB_REF_NAME"
+      - run: ./dev check
       - run: ./dev test --long
       - run: npm run build
       # For provenance, npm requires `repository.url` to match the repository that runs the build.

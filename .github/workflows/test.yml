@@ -14,4 +14,6 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 24
+      - run: ./dev check
       - run: ./dev test
+        if: ${{ !cancelled() }}

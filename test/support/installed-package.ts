@@ -65,7 +65,7 @@ function pack(): string {
     if (!stale.startsWith(tarball)) rmSync(stale, { force: true })
   }
 
-  // Build in a separate folder, because `./dev` builds dist at the same time.
+  // Build in a separate folder, because another test file or `./dev check` may build at the same time.
   const source = mkdtempSync(join(tmpdir(), 'billonce-pack-'))
   try {
     for (const name of INPUTS) cpSync(join(repositoryRoot, name), join(source, name), { recursive: true })
