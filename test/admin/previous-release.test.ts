@@ -10,6 +10,7 @@ import { status } from 'billonce/testing'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { hasReleases } from '../backend/stripe/simulation/releases.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { loadBundled } from '../support/load-bundled.ts'
 import { BASE_URL, coffee, pass, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
@@ -33,10 +34,7 @@ describe.runIf(hasReleases())('beside e76b15c', () => {
     const options = { cwd: repositoryRoot, maxBuffer: 2 ** 26 }
     const input = execFileSync('git', ['archive', 'e76b15c', 'package.json', 'src'], options)
     execFileSync('tar', ['-x', '-C', folder], { input })
-    previous = {
-      ...(await import(join(folder, 'src/index.ts'))),
-      ...(await import(join(folder, 'src/admin/admin.ts'))),
-    }
+    previous = await loadBundled(join(folder, 'src/index.ts'), join(folder, 'src/admin/admin.ts'))
   })
   afterAll(() => rmSync(folder, { recursive: true, force: true }))
 

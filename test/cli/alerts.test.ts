@@ -12,8 +12,11 @@ import { chairs, entryOf, openShop } from '../backend/stripe/shop.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { coffee, setUp } from '../support/world.ts'
 import type { World } from '../support/world.ts'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, jsonLines, temporaryFolder } from './cli.ts'
 import type { CliResult } from './cli.ts'
+
+inlineSqliteThread()
 
 vi.setConfig({ testTimeout: 60_000 })
 

@@ -10,8 +10,11 @@ import type { Receiver } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { resolveRef } from '../../src/cli/journal/find.ts'
 import { createOutput } from '../../src/cli/output/output.ts'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { BASE_URL, billonce, jsonLines, SCOPE, temporaryFolder } from './cli.ts'
 import type { CliResult, Folder } from './cli.ts'
+
+inlineSqliteThread()
 
 const coffee = { amount: 450, currency: 'eur' }
 const clients: BillingClient[] = []

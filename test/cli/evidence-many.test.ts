@@ -4,8 +4,11 @@ import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi, savedFailure } from 'billonce/testing'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { BASE_URL, billonce, jsonLines, SCOPE, temporaryFolder } from './cli.ts'
 import type { CliResult, Folder } from './cli.ts'
+
+inlineSqliteThread()
 
 const signed = ['--by', 'ana', '--why', 'outage']
 const notApplied = ['--not-applied', ...signed]

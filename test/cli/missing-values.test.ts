@@ -1,7 +1,10 @@
 /** An option whose value is missing must not take the next flag for it. */
 import { afterAll, beforeAll, expect, test } from 'vitest'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, jsonLines, makeJournal, temporaryFolder } from './cli.ts'
 import type { CliResult } from './cli.ts'
+
+inlineSqliteThread()
 
 const folder = temporaryFolder()
 const run = (line: string, ...more: string[]): Promise<CliResult> =>

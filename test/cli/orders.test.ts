@@ -3,7 +3,10 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { startServer } from 'billonce/testing/server'
 import { expect, onTestFinished, test } from 'vitest'
 import { chairs, openShop } from '../backend/stripe/shop.ts'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, temporaryFolder } from './cli.ts'
+
+inlineSqliteThread()
 
 test("`show` explains an order's stored status, its live status and the next step", async () => {
   const folder = temporaryFolder()

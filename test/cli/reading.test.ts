@@ -6,6 +6,7 @@ import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi } from 'billonce/testing'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import {
   BASE_URL,
   billonce,
@@ -17,6 +18,8 @@ import {
   SECRETS,
   temporaryFolder,
 } from './cli.ts'
+
+inlineSqliteThread()
 
 const folder = temporaryFolder()
 const journal = folder.file('journal.sqlite')

@@ -4,7 +4,10 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, onTestFinished, test } from 'vitest'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, makeJournal, SCOPE, temporaryFolder } from './cli.ts'
+
+inlineSqliteThread()
 
 test('credentials without a scope need --scope, even if only one of two scopes has open entries', async () => {
   const folder = temporaryFolder()

@@ -2,7 +2,10 @@
 import { adyenApi, journaledFetch, stripeApi } from 'billonce/fetch'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { expect, onTestFinished, test } from 'vitest'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, temporaryFolder } from './cli.ts'
+
+inlineSqliteThread()
 
 test('`show`, `resume` and `retry` explain that only the application sends SDK requests', async () => {
   const folder = temporaryFolder()

@@ -14,8 +14,11 @@ import { startServer } from 'billonce/testing/server'
 import type { RunningServer } from 'billonce/testing/server'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, createEnvironment, fromSource, jsonLines, temporaryFolder } from './cli.ts'
 import type { CliResult, Folder } from './cli.ts'
+
+inlineSqliteThread()
 
 const TOKEN = 'sk_live_credential'
 let folder: Folder

@@ -16,8 +16,11 @@ import { chairs, openShop } from '../backend/stripe/shop.ts'
 import type { Shop } from '../backend/stripe/shop.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { coffee } from '../support/world.ts'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, jsonLines, temporaryFolder } from './cli.ts'
 import type { CliResult } from './cli.ts'
+
+inlineSqliteThread()
 
 const HOUR_MS = 3_600_000
 const DAY_MS = 86_400_000

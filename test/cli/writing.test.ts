@@ -1,8 +1,11 @@
 /** `evidence`, `cancel` and `prune`: the commands that change the journal without sending. */
 import { writeFileSync } from 'node:fs'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, copyFolder, jsonLines, makeJournal, temporaryFolder } from './cli.ts'
 import type { CliResult, Folder } from './cli.ts'
+
+inlineSqliteThread()
 
 const original = temporaryFolder()
 let folder: Folder
