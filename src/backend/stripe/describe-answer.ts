@@ -10,7 +10,7 @@ import type {
 
 /** What a page shows for an order. */
 export interface AnswerDescription {
-  /** One or two sentences for the customer, in English. */
+  /** A few sentences for the customer, in English. */
   readonly message: string
   /** When to ask again, because the answer can still change by itself. `undefined` if it cannot. */
   readonly pollAfterMs: number | undefined
@@ -72,9 +72,7 @@ export function describeCheckout(
     case 'paid':
       return say('This order is already complete, so nothing new was bought.')
     case 'subscribed':
-      return ['past_due', 'unpaid', 'incomplete'].includes(answer.subscription.status)
-        ? say('You already have a subscription, so nothing new was bought. It has an unpaid invoice.')
-        : say('You already have a subscription, so nothing new was bought.')
+      return say(describeSubscribed(answer.subscription.status))
     case 'processing':
       return say(`An earlier payment is still pending, so nothing new was bought. ${PENDING_ADVICE}`)
     case 'checking':
@@ -86,6 +84,17 @@ export function describeCheckout(
     default:
       throw new UnreachableError(answer)
   }
+}
+
+function describeSubscribed(status: string): string {
+  const message = 'You already have a subscription, so nothing new was bought.'
+  // A subscription is paused if its trial has ended without a payment method
+  // (https://docs.stripe.com/api/subscriptions/object#subscription_object-status).
+  if (status === 'paused')
+    return `${message} It is paused. To resume it, add a payment method in your billing settings, or contact us.`
+  if (['past_due', 'unpaid', 'incomplete'].includes(status))
+    return `${message} It has an unpaid invoice. Please pay that in your billing settings, or contact us.`
+  return message
 }
 
 function describeFailure({ status, code }: { readonly status: 'declined' | 'refused'; readonly code: string }): string {
