@@ -166,7 +166,12 @@ export class SignUp {
     const open = sessions.find(isOpen)
     // `cancel` looks for no sessions of an order that is already paid or closed.
     if (open && isFinished({ revisions })) return await orders.refresh(open, account).then(() => AGAIN)
-    const { answer, revisions: current } = await orders.run(id, { kind: 'cancel', account, customer })
+    const { answer, revisions: current } = await orders.run(id, {
+      kind: 'cancel',
+      account,
+      customer,
+      isForSignUp: true,
+    })
     if (answer?.status === 'processing') return this.#answer(answer, id)
     if (answer?.status !== 'declined') return AGAIN
     return this.#answer(

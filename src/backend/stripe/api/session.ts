@@ -4,7 +4,7 @@
  */
 import { isJsonObject } from '../../../core/model/json.ts'
 import type { JsonValue } from '../../../core/model/json.ts'
-import { DAY_MS } from '../../../core/model/time.ts'
+import { DAY_MS, HOUR_MS } from '../../../core/model/time.ts'
 import { FREE_PAYMENT_ID } from '../answer.ts'
 import { INTENT_METADATA, parseMetadata } from './intent.ts'
 import type { Intent, SessionDetails } from './intent.ts'
@@ -14,6 +14,13 @@ export type Session = Intent & { readonly session: SessionDetails }
 
 /** The longest that a session can be open (https://docs.stripe.com/api/checkout/sessions/create), and its default. */
 export const MAX_SESSION_MS: number = DAY_MS
+
+/**
+ * How long after its session has expired a PaymentIntent in 3-D Secure still blocks the order. Stripe says that an
+ * expired session cannot be completed (https://docs.stripe.com/api/checkout/sessions/expire), and a challenge lasts
+ * about ten minutes.
+ */
+export const MAX_AUTHENTICATION_MS: number = HOUR_MS
 
 const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
 
@@ -84,10 +91,21 @@ export function applyIntents(parsed: Session, intents: readonly Intent[]): Sessi
     const { amount, currency } = paid.id === session.intentId && session.status === 'complete' ? parsed : paid
     return { ...parsed, status: 'succeeded', amount, currency, session: { ...session, intentId: paid.id } }
   }
-  const live = intents.find((intent) => !isIdle(intent))
+  const live = listLive(intents)[0]
   if (live) return { ...parsed, session: { ...session, intentStatus: live.status } }
   const isDead = (session.status === 'expired' || session.status === 'complete') && session.isUnpaid
   return isDead ? { ...parsed, status: 'canceled', declineCode: intents[0]?.declineCode } : parsed
+}
+
+/** The PaymentIntents that are not idle. Those in 3-D Secure come last, because they block an order only for a while. */
+export function listLive(intents: readonly Intent[]): Intent[] {
+  const rank = ({ status }: Intent): number => Number(status === 'requires_action')
+  return intents.filter((intent) => !isIdle(intent)).toSorted((a, b) => rank(a) - rank(b))
+}
+
+/** Whether the session has expired, and Stripe has left its PaymentIntent in 3-D Secure. We cannot cancel that one. */
+export function isExpiredInAuthentication({ session }: Intent): boolean {
+  return session?.status === 'expired' && session.intentStatus === 'requires_action'
 }
 
 /** Whether a session's PaymentIntent moves no money unless the customer confirms it again on the session's page. */

@@ -15,7 +15,7 @@ import { INTENT_METADATA, parseIntent, parseMetadata } from './intent.ts'
 import type { Intent } from './intent.ts'
 import { createOrderName, findRevisionNumber } from '../order/new-revision.ts'
 import { getField, getId, getString } from './response.ts'
-import { isIdle, parseSession } from './session.ts'
+import { isIdle, listLive, parseSession } from './session.ts'
 import type { Session } from './session.ts'
 
 export const SUBSCRIPTIONS_PATH = 'v1/subscriptions'
@@ -84,7 +84,7 @@ async function applyCustomerIntents(
   // Stripe may reject the filter for a deleted customer, who cannot subscribe any more.
   const intents = listed.kind === 'rejected' ? [] : stripe.parseAll(listed, parseIntent)
   if (!intents) return 'unclear'
-  const live = intents.filter((intent) => intent.key === '' && !isIdle(intent))
+  const live = listLive(intents).filter((intent) => intent.key === '')
   for (const intent of live.filter(({ status }) => PENDING_INTENT_STATUSES.includes(status))) {
     const filter = { 'payment[type]': 'payment_intent', 'payment[payment_intent]': intent.id }
     const payments = await stripe.listAll(account, INVOICE_PAYMENTS_PATH, filter, (item) => item)

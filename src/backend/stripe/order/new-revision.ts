@@ -61,6 +61,7 @@ export function createRevision(situation: Situation, number: number, state: Revi
     expiry: undefined,
     subscriptionId: undefined,
     closedByMs: undefined,
+    expiredByMs: undefined,
     isRecovered: false,
     lease: null,
     lastTryAtMs: null,

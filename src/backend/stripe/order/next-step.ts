@@ -3,7 +3,8 @@
  * responses. Three rules ensure that an order is charged only once:
  *
  * 1. The ID is stored before we confirm a PaymentIntent or hand out the URL of a Checkout Session.
- * 2. A new PaymentIntent or session is created only after Stripe has reported that the old one can never be paid.
+ * 2. A new PaymentIntent or session is created only after Stripe has reported that the old one can never be paid. The
+ *    one exception is a 3-D Secure that is still unfinished an hour after its session has expired.
  * 3. "Not paid" is reported only when no payment attempt can move money any more.
  */
 import { describeOperation, UnreachableError } from '../../../core/errors.ts'

@@ -8,6 +8,7 @@ import { SUBSCRIPTION_UNPAID } from '../answer.ts'
 import type { NewPayment } from '../answer.ts'
 import { hasVoucherOut, NEW_CARD_NEEDED, toAnswer, toPayment } from '../api/intent.ts'
 import type { Intent } from '../api/intent.ts'
+import { isExpiredInAuthentication, MAX_AUTHENTICATION_MS } from '../api/session.ts'
 import { withIntent } from '../recovery/adopt.ts'
 import { createClosingRevision } from './new-revision.ts'
 import { searchBefore } from '../recovery/search-plan.ts'
@@ -56,7 +57,9 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   // PaymentIntent instead, if billonce 0.2.0 or earlier restored it after the journal was lost.
   if (intent.id !== state.intentId) return update(withIntent(revision, intent, revision.account))
   if (status === 'paid') return recordPayment(revision, toPayment(intent), situation)
-  if (intent.status === 'canceled')
+  if (isExpiredInAuthentication(intent) && revision.expiredByMs === undefined)
+    return update({ ...revision, expiredByMs: Math.min(situation.nowMs, intent.session?.expiresAtMs ?? Infinity) })
+  if (intent.status === 'canceled' || canAbandonAuthentication(revision, intent, situation))
     return closeFirst(revision, situation) ?? update(recordEnd(revision, intent, situation))
   if (intent.status === SUBSCRIPTION_UNPAID) {
     const subscriptionId = intent.session?.checkout.subscription
@@ -78,6 +81,16 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   if (state.phase !== 'processing') return inPhase('unpaid')
   const abandoned = tries.filter((cardTry) => isAbandoned(cardTry, situation))
   return inPhase('unpaid', { ...dropTries(revision, abandoned, situation.nowMs), failures: withFailure })
+}
+
+/**
+ * Only a customer who wants to pay again ends an abandoned 3-D Secure. Stripe has not canceled its PaymentIntent, so
+ * `cancel` and `find` cannot promise that no money will arrive.
+ */
+function canAbandonAuthentication({ expiredByMs = Infinity }: Revision, intent: Intent, situation: Situation): boolean {
+  const { request, nowMs } = situation
+  const isPayingAgain = request.kind === 'checkout' || request.kind === 'pay' || 'isForSignUp' in request
+  return isPayingAgain && isExpiredInAuthentication(intent) && nowMs >= expiredByMs + MAX_AUTHENTICATION_MS
 }
 
 /**
@@ -118,9 +131,10 @@ function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situ
     expiry: isExpired ? { sessionId: intent.id, heldBy } : undefined,
     subscriptionId: intent.session?.checkout.subscription,
   }
-  // Remember the IDs that we will meet again without their final status: a failed session in a list, and the merchant's
-  // own PaymentIntent in every call. Each would otherwise cost more requests.
-  return isComplete || isMerchants(revision) ? withEndRecord(ended, intent.id, { atMs: nowMs }) : ended
+  // Remember the IDs that we will meet again without their final status: a failed or abandoned session in a list, and
+  // the merchant's own PaymentIntent in every call. Each would otherwise cost more requests, or be adopted again.
+  const willReappear = isComplete || isExpiredInAuthentication(intent) || isMerchants(revision)
+  return willReappear ? withEndRecord(ended, intent.id, { atMs: nowMs }) : ended
 }
 
 /** Records a payment. Pending attempts and due `onFailed` calls are dropped, because the order is now paid. */

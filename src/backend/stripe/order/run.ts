@@ -17,7 +17,7 @@ import { repeatUntilClear } from '../polling.ts'
 import type { Pass } from '../polling.ts'
 import { retrieve } from './retrieve.ts'
 import type { LagLimit, Retrieved } from './retrieve.ts'
-import { parseSession } from '../api/session.ts'
+import { isExpiredInAuthentication, parseSession } from '../api/session.ts'
 import type { ExpiringCache } from './cache.ts'
 import { isReleaseDue } from './callback-timing.ts'
 import { deriveTryId, findSavedCard } from './card.ts'
@@ -376,7 +376,8 @@ export class OrderRun {
         if (intent !== 'missing' && 'closedByMs' in intent) facts.unindexed.set(intentId, intent.closedByMs)
         else if (intent !== 'missing') {
           facts.intents.set(intentId, intent).set(intent.id, intent)
-          if (intent.session && intent.status === 'canceled') await this.#lookUpCallbacks()
+          if ((intent.session && intent.status === 'canceled') || isExpiredInAuthentication(intent))
+            await this.#lookUpCallbacks()
         } else if (step.mayBeMissing || (this.#request.kind === 'cancel' && this.#request.force))
           facts.missing.add(intentId)
         else {

@@ -36,7 +36,8 @@ export type OrderRequest = {
   | { readonly kind: 'checkout'; readonly checkout: CheckedCheckout; readonly isOffered: boolean }
   /** `mustSearch`: the caller acts on the answer, so it must be right even if a backup has replaced the journal. */
   | { readonly kind: 'find'; readonly mustSearch?: true }
-  | { readonly kind: 'cancel'; readonly force?: Decision | undefined }
+  /** `isForSignUp`: `signUp` closes this order, because another order or subscription replaces it. */
+  | { readonly kind: 'cancel'; readonly force?: Decision | undefined; readonly isForSignUp?: true }
   /** `isAlone`: a restore has replayed the order's payments, and has listed no other session of it. */
   | { readonly kind: 'webhook'; readonly found: FoundIntent; readonly isAlone: boolean }
   /** `backupAtMs` is set in a restore. The journal may have lost a `cancel` since. */

@@ -135,6 +135,8 @@ export interface Revision {
   readonly subscriptionId: string | undefined
   /** Set while the session has closed, and we wait for the search to show whether it has a payment. See retrieve.ts. */
   readonly closedByMs: number | undefined
+  /** When we first saw the session expired in 3-D Secure. `expires_at` does not show an early expiry. */
+  readonly expiredByMs: number | undefined
   /** Whether this is a subscription's session that the journal had lost. */
   readonly isRecovered: boolean
   /** The lease of a running callback. */
@@ -300,6 +302,7 @@ export function decodeRevision(entry: JournalEntry): Revision {
     expiry: decodeExpiry(reply['expiry']),
     subscriptionId: getString(reply, 'unpaidSubscription') || undefined,
     closedByMs: typeof reply['closedByMs'] === 'number' ? reply['closedByMs'] : undefined,
+    expiredByMs: typeof reply['expiredByMs'] === 'number' ? reply['expiredByMs'] : undefined,
     isRecovered: notes.isRecovered === true,
     lease: isTryLease ? null : claim,
     lastTryAtMs: entry.lastAmbiguousAtMs,
@@ -511,7 +514,7 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
  * session, or its entry need not stay open.
  */
 function encodeSessionReceipt(revision: Revision): Receipt | undefined {
-  const { entry, state, tries, failures, expiry, subscriptionId, closedByMs } = revision
+  const { entry, state, tries, failures, expiry, subscriptionId, closedByMs, expiredByMs } = revision
   const receipt = (id: string, status: string, reply: JsonObject): Receipt => ({
     id,
     status: SESSION_STATUS_PREFIX + status,
@@ -522,6 +525,7 @@ function encodeSessionReceipt(revision: Revision): Receipt | undefined {
     ...(expiry && { expiry: { sessionId: expiry.sessionId, ...expiry.heldBy } }),
     ...(subscriptionId !== undefined && { unpaidSubscription: subscriptionId }),
     ...(closedByMs !== undefined && { closedByMs }),
+    ...(expiredByMs !== undefined && { expiredByMs }),
   }
   if (state.kind === 'open' && isSessionId(state.intentId))
     return receipt(state.intentId, state.phase === 'awaiting-action' ? 'open' : state.phase, due)

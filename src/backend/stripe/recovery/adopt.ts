@@ -7,7 +7,7 @@ import { MINUTE_MS } from '../../../core/model/time.ts'
 import { INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
 import { toAnswer, toPayment } from '../api/intent.ts'
 import type { Intent } from '../api/intent.ts'
-import { MAX_SESSION_MS } from '../api/session.ts'
+import { isExpiredInAuthentication, MAX_AUTHENTICATION_MS, MAX_SESSION_MS } from '../api/session.ts'
 import { createRevision, getNextNumber } from '../order/new-revision.ts'
 import { searchBefore } from './search-plan.ts'
 import { getAskedAccount, getOwnIntentId, listOpen, toRef, update, WAIT } from '../order/situation.ts'
@@ -128,17 +128,25 @@ function adoptFound(situation: Situation): Step | undefined {
  */
 function resolve(candidate: FoundIntent, candidates: readonly FoundIntent[], situation: Situation): FoundIntent {
   const { intent, revisionNumber } = candidate
-  const current = situation.stripe.intents.get(intent.id)
-  if (current?.session) return { ...candidate, intent: current }
+  const { revisions, stripe, nowMs } = situation
+  const current = stripe.intents.get(intent.id)
+  const markDead = (dead: Intent): FoundIntent => ({ ...candidate, intent: { ...dead, status: 'canceled' } })
   // Treat an expired session as canceled if its revision has ended or has a successor. Both happen only after we have
-  // verified that the session can never be paid.
-  const slot = situation.revisions.find(({ entry }) => entry.revision === revisionNumber)
+  // verified that the session can never be paid, or have given up on its 3-D Secure.
+  const slot = revisions.find(({ entry }) => entry.revision === revisionNumber)
   const hasEnded = isIn(slot, 'ended') && slot.state.reason === 'canceled'
+  const isReplaced = hasEnded || candidates.some((other) => other.revisionNumber > revisionNumber)
+  if (current?.session) {
+    // Without a record, the journal was lost. We cannot have given up on a session that is new, or was open just now.
+    const isOld = nowMs - current.createdAtMs >= MAX_AUTHENTICATION_MS && !stripe.cancels.has(current.id)
+    const isAbandoned = findEndRecord(revisions, current.id) !== undefined || (isReplaced && isOld)
+    return isExpiredInAuthentication(current) && isAbandoned ? markDead(current) : { ...candidate, intent: current }
+  }
   const isDead =
     intent.session?.status === 'expired'
-      ? hasEnded || candidates.some((other) => other.revisionNumber > revisionNumber)
-      : intent.session?.isUnpaid === true && findEndRecord(situation.revisions, intent.id) !== undefined
-  return isDead ? { ...candidate, intent: { ...intent, status: 'canceled' } } : candidate
+      ? isReplaced
+      : intent.session?.isUnpaid === true && findEndRecord(revisions, intent.id) !== undefined
+  return isDead ? markDead(intent) : candidate
 }
 
 function classify(intent: Intent): Status {
@@ -202,7 +210,7 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
   const givenUpId = isOfSession && isIn(slot, 'ended') ? findGivenUpId(slot) : undefined
   const recheck = slot && givenUpId && recheckGivenUp(slot, givenUpId, situation)
   if (recheck) return recheck
-  const current = stripe.intents.get(listed.id) ?? (listed.status === 'canceled' ? listed : undefined)
+  const current = listed.status === 'canceled' ? listed : stripe.intents.get(listed.id)
   const status = classify(current ?? listed)
   const ref = { intentId: listed.id, account }
   // Retrieving a PaymentIntent of a Checkout Session returns the session, which we then adopt instead.
@@ -315,6 +323,7 @@ export function withIntent(revision: Revision, intent: Intent, account: string |
     expiry: undefined,
     subscriptionId: undefined,
     closedByMs: undefined,
+    expiredByMs: undefined,
     tries: isSame ? revision.tries : revision.tries.map((cardTry) => ({ ...cardTry, savedCard: undefined })),
     isNamed: intent.order !== '',
   }

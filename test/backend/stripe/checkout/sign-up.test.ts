@@ -74,6 +74,36 @@ test.each([
   expect((await click()).status).toBe(expected)
 })
 
+test.each([
+  ['paused', /add a payment method/],
+  ['unpaid', /unpaid invoice. Please pay/],
+] as const)('tells a subscriber who is %s what to do', async (status, advice) => {
+  const { stripe, click } = openSaas()
+  stripe.addSubscription({ customer: 'cus_1', price: 'price_pro', status })
+  expect(describeCheckout(await click()).message).toMatch(advice)
+})
+
+test('reads the sessions and subscriptions of the connected account', async () => {
+  const { stripe, click, subscribe, loseJournal } = openSaas()
+  const id = await subscribe({ account: 'acct_1' })
+  loseJournal()
+  expect(await click({ account: 'acct_1' })).toMatchObject({ status: 'subscribed', subscription: { id } })
+  await pass(DAY_MS)
+  expect(await click({ account: 'acct_1', customer: 'cus_2' })).toMatchObject({ status: 'subscribed' })
+  expect(new Set(stripe.ledger.requests.map(({ account }) => account))).toEqual(new Set(['acct_1']))
+})
+
+test.each(['the same order', 'a later order'])('an abandoned 3-D Secure stops blocking %s', async (which) => {
+  const { stripe, click, open, checkout } = openSaas({ expireDuringPayment: 'let-finish' })
+  stripe.paySession(await open(), THREE_D_SECURE)
+  await pass(DAY_MS + 59 * 60_000)
+  if (which === 'a later order') await checkout('plan:ada:2')
+  expect((await click()).status).toBe('processing')
+  await pass(60_000)
+  stripe.paySession(await open())
+  expect([(await click()).status, stripe.ledger.subscriptions.length]).toEqual(['subscribed', 1])
+})
+
 test('expires the open page once another subscription shows up', async () => {
   const { stripe, click, open } = openSaas()
   const url = await open()

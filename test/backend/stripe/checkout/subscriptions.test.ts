@@ -175,6 +175,19 @@ describe('a first debit', () => {
     expect(failures).toEqual([['not-paid', subscription]])
   })
 
+  test.each(['invoices/', 'invoice_payments', 'payment_intents/'])(
+    'does not count as failed while reads of %s fail',
+    async (path) => {
+      const shop = openPlanShop()
+      const url = await shop.open()
+      shop.pay(url, DEBIT)
+      shop.stripe.faults.add(loseRequest({ when: (request) => request.path.includes(path) }))
+      expect([await shop.find(), shop.shop.failed]).toEqual(['checking', []])
+      shop.stripe.faults.clear()
+      expect(await shop.find()).toBe('processing')
+    },
+  )
+
   describe('that fails and leaves the invoice open', () => {
     const code = 'subscription-unpaid'
     const getInvoice = ({ stripe }: HostedShop): string => stripe.ledger.invoices[0]?.id ?? ''
@@ -352,7 +365,7 @@ describe.each(['lost', 'restored'])('the journal is %s', (loss) => {
     test.each([
       ['is open', undefined, 0, 'requires-action'],
       ['is paid', VISA, 0, 'paid'],
-      ['has expired in 3-D Secure', THREE_D_SECURE, 2 * DAY_MS, 'processing'],
+      ['has expired in 3-D Secure', THREE_D_SECURE, DAY_MS + HOUR_MS / 2, 'processing'],
     ])('two tabs get from a canceled sign-up to its successor, which %s', async (_state, card, waitMs, status) => {
       const { shop, click } = await loseSignUps(1, card, waitMs)
       expect(await shop.step(Promise.all([click(), click()]))).toEqual(['plan:ada:1 refused', 'plan:ada:1 refused'])

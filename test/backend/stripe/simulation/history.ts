@@ -172,6 +172,13 @@ export function createSubscriptionHistory(seed: number): History {
   return createCheckoutHistory(seed, true)
 }
 
+/** A history that begins with an abandoned 3-D Secure, which Stripe leaves in `requires_action`. */
+export function createAbandonedHistory(seed: number): History {
+  const { setup, steps } = createCheckoutHistory(seed, seed % 2 === 0)
+  const checkout = { ...setup.checkout!, expireDuringPayment: 'let-finish' } as const
+  return { seed, setup: { ...setup, checkout }, steps: [{ kind: 'abandon', seed }, ...steps] }
+}
+
 function drawSteps(runs: readonly Run[], without: readonly StepKind[], random: () => number): History['steps'] {
   return Array.from({ length: RUNS_PER_HISTORY }, () => runs[Math.floor(random() * runs.length)] ?? [])
     .flat()

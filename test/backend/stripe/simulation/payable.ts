@@ -22,8 +22,22 @@ export function listPayable(
   const intents = stripe.events
     .filter(({ type, data }) => type === 'payment_intent.created' && isOfOrder(data.object))
     .map(({ data }) => stripe.intent(String(data.object['id'])))
-    .filter(({ id, status }) => LIVE.has(status) && !counted.has(id))
+    .filter(({ id, status }) => LIVE.has(status) && !counted.has(id) && !hasTimedOut(stripe, id))
   return [...sessions, ...intents].map(({ id }) => id)
+}
+
+/**
+ * Whether the intent is still in 3-D Secure an hour after its session has expired. Limit: billonce assumes that such a
+ * challenge cannot be passed any more, so simulated customers do not pass it. abandoned-authentication.test.ts does.
+ */
+export function hasTimedOut(stripe: Stripe, intentId: string): boolean {
+  if (stripe.intent(intentId).status !== 'requires_action') return false
+  return stripe.events.some(
+    ({ type, created, data: { object } }) =>
+      type === 'checkout.session.expired' &&
+      Date.now() / 1000 >= Math.min(created, Number(object['expires_at'])) + 3600 &&
+      stripe.sessionIntent(String(object['id']))?.id === intentId,
+  )
 }
 
 /** Whether the session has completed without a payment: for free, or as the start of a trial. */

@@ -11,7 +11,13 @@ import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DECLINED, ID, postCharge, runCron, runJob, saveCard, VISA } from '../guarantees/actions.ts'
 import { openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
-import { createCheckoutHistory, createHistory, createSubscriptionHistory, simulate } from './history.ts'
+import {
+  createAbandonedHistory,
+  createCheckoutHistory,
+  createHistory,
+  createSubscriptionHistory,
+  simulate,
+} from './history.ts'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from './releases.ts'
 import type { Release } from './releases.ts'
 
@@ -83,6 +89,7 @@ test.for([
   ['cards', createHistory, HISTORIES],
   ['sessions and cards', createCheckoutHistory, Math.ceil(HISTORIES / 4)],
   ['subscriptions', createSubscriptionHistory, Math.ceil(HISTORIES / 4)],
+  ['an abandoned 3-D Secure', createAbandonedHistory, Math.ceil(HISTORIES / 4)],
 ] as const)(
   'the order invariants hold beside the previous release, with %s',
   { timeout: 120_000 + HISTORIES * 500 },

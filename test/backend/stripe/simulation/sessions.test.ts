@@ -3,7 +3,7 @@ import { stripePayments } from 'billonce/stripe'
 import { expect, test } from 'vitest'
 import { SEED, shareOf } from '../../../support/length.ts'
 import { virtualTime } from '../../../support/world.ts'
-import { createCheckoutHistory, simulate } from './history.ts'
+import { createAbandonedHistory, createCheckoutHistory, simulate } from './history.ts'
 
 virtualTime()
 
@@ -18,3 +18,9 @@ test(
     expect(report === '', report).toBe(true)
   },
 )
+
+test('the order invariants hold after an abandoned 3-D Secure', { timeout: 120_000 + HISTORIES * 500 }, async () => {
+  const histories = Array.from({ length: Math.ceil(HISTORIES / 4) }, (_, index) => createAbandonedHistory(SEED + index))
+  const report = await simulate(histories, { current: stripePayments })
+  expect(report === '', report).toBe(true)
+})

@@ -16,6 +16,7 @@ import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, DECLINED, HOUR_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { backUp, createJournal, restore } from './database.ts'
 import type { Backup } from './database.ts'
+import { hasTimedOut } from './payable.ts'
 import { Process } from './process.ts'
 
 virtualTime()
@@ -66,8 +67,11 @@ class Saas {
 
   /** The sessions that the customer can still turn into a subscription. */
   get payable(): string[] {
-    const isPayable = (page: string): boolean =>
-      this.stripe.session(page).status === 'open' || this.stripe.sessionIntent(page)?.status === 'requires_action'
+    const isPayable = (page: string): boolean => {
+      if (this.stripe.session(page).status === 'open') return true
+      const intent = this.stripe.sessionIntent(page)
+      return intent?.status === 'requires_action' && !hasTimedOut(this.stripe, intent.id)
+    }
     return [...new Set(this.pages.filter(isPayable).map((page) => this.stripe.session(page).id))]
   }
 
@@ -119,7 +123,7 @@ class Saas {
   /** Ends every 3-D Secure and debit. */
   finishPayments(result: 'succeeded' | 'failed'): void {
     for (const { id } of this.pages.flatMap((page) => this.stripe.sessionIntent(page) ?? [])) {
-      this.stripe.answerCheck(id, result === 'succeeded' ? 'yes' : 'no')
+      this.stripe.answerCheck(id, result === 'succeeded' && !hasTimedOut(this.stripe, id) ? 'yes' : 'no')
       this.stripe.settle(id, result)
     }
   }

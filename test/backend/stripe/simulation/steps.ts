@@ -43,6 +43,13 @@ export const STEPS = {
     ])
     payOnHostedPage(world, world.pick([...CARDS, pickSlowMethod(world)]), { promotionCode })
   },
+  /** The customer leaves a new page during 3-D Secure, and returns more than an hour after it has expired. */
+  async abandon(world) {
+    checkOut(world, pickProcess(world))
+    await settled(Promise.all(world.running))
+    payOnHostedPage(world, THREE_D_SECURE)
+    await pass(1.05 * DAY_MS)
+  },
   /** A payment on the hosted page whose result comes later. */
   slowHosted(world) {
     const card = world.pick([THREE_D_SECURE, THREE_D_SECURE, pickSlowMethod(world), 'pm_card_visa'])

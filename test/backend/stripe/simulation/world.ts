@@ -5,7 +5,7 @@ import { createStripe } from 'billonce/testing/stripe'
 import type { SessionOptions, Stripe, StripeEvent, StripeOptions } from 'billonce/testing/stripe'
 import { createJournal } from './database.ts'
 import type { Backup } from './database.ts'
-import { isFree, listPayable } from './payable.ts'
+import { hasTimedOut, isFree, listPayable } from './payable.ts'
 import { Process } from './process.ts'
 import { Trace } from './trace.ts'
 import type { Call, Callback, SentRequest } from './trace.ts'
@@ -145,6 +145,7 @@ export class World {
     if (!create) throw new RangeError(`There is no version ${version}.`)
     const name = `${role}-${++this.#booted}${Object.keys(this.#versions).length > 1 ? `@${version}` : ''}`
     const record = (callback: Callback['name'], detail: string): void => {
+      if (callback === 'onFailed') this.#noteTimeouts()
       const payable = callback === 'onExpired' ? this.#listPayable() : []
       const run = {
         tick: this.trace.note(`${name}: ${callback} ${detail}`),
@@ -235,7 +236,10 @@ export class World {
 
   /** The customer completes or abandons 3-D Secure, or pays a voucher or lets it expire. */
   finishActions(): void {
-    for (const id of this.findIntents('requires_action')) this.stripe.answerCheck(id, this.pick(['yes', 'no']))
+    for (const id of this.findIntents('requires_action')) {
+      const answer = this.pick(['yes', 'no'] as const)
+      this.stripe.answerCheck(id, hasTimedOut(this.stripe, id) ? 'no' : answer)
+    }
   }
 
   /** Stripe bills the next period of a subscription. Returns the ID of the payment, if there is one. */
@@ -329,7 +333,7 @@ export class World {
     if (!type.startsWith('payment_intent.') && !isFreeSession) return
     const session = isFreeSession ? intent : this.#findSession(intent)
     if (session && type === 'payment_intent.payment_failed' && this.stripe.session(session).status === 'expired')
-      this.trace.failedSessions.push({ tick, id: session, isExpired: true })
+      this.#noteExpiredFailure(session, tick)
     const cause = this.stripe.ledger.requests.findLast(({ key }) => key === request?.idempotency_key)
     if (request && cause?.kind === 'confirm') {
       const params = new URLSearchParams(cause.body)
@@ -355,6 +359,24 @@ export class World {
   #recordOverlap(): void {
     const payable = this.urls.size > 0 ? this.#listPayable() : []
     if (payable.length > 1) this.trace.overlaps.push(payable)
+  }
+
+  /** A 3-D Secure that has timed out is a failure without an event. */
+  #noteTimeouts(): void {
+    for (const intent of this.findIntents('requires_action')) {
+      const session = hasTimedOut(this.stripe, intent) && this.#findSession(intent)
+      if (session) this.#noteExpiredFailure(session, this.trace.note(`    Stripe: ${intent} has timed out`))
+    }
+  }
+
+  #noteExpiredFailure(id: string, tick: number): void {
+    const { failedSessions, requests } = this.trace
+    const last = failedSessions.findLast((failure) => failure.id === id)
+    // Limit: 0.5.0 reopens a session whose 3-D Secure has timed out if its search finds it, so it can fail again.
+    const isReopened = requests.some(
+      (one) => last && one.tick > last.tick && one.kind === 'search' && one.sender.endsWith('@previous'),
+    )
+    if (!last || isReopened) failedSessions.push({ tick, id, isExpired: true })
   }
 
   #listPayable(): string[] {
