@@ -168,6 +168,28 @@ test('unused time is revoked from a debit that is paid later', async () => {
   await expectBalance(6000)
 })
 
+test('a switch from yearly to monthly is rounded down, and expires with its month', async () => {
+  const { subscribe, change, expectBalance, getExpiryDay } = setUp()
+  const { id } = await subscribe({ price: 'yearly' })
+  wait(10 * DAY_MS + 60_000)
+  await change(id, { price: 'basic' }, AT_ONCE)
+  await expectBalance(1000 + 2099)
+  expect(await getExpiryDay()).toBe(41)
+})
+
+test('unused time goes by the line that it names, and by its own quantity', async () => {
+  const { subscribe, change, expectBalance, network } = setUp()
+  const { id } = await subscribe({ stripe: { line_items: [{ price: 'basic', quantity: 4 }] } })
+  goToDay(10)
+  const upgrade = await change(id, { price: 'pro' }, AT_ONCE)
+  // After a change without proration, the line may have another price and quantity than those that were paid.
+  network.intercept = async (url, response) =>
+    url.includes(upgrade)
+      ? new Response((await response.text()).replace('"basic"', '"support"').replace(/"quantity": ?4/, '"quantity":1'))
+      : response
+  await expectBalance(12_400 - 2100 + 4200)
+})
+
 test('a month that began on the 31st is prorated by its real length', async () => {
   const { subscribe, change, expectBalance } = setUp()
   goToDay(30)
@@ -367,6 +389,12 @@ describe('a shop that has granted by itself', () => {
     goToDay(2)
     await open({ grants, journal: { ...journal, knowsSinceMs: () => Promise.resolve(journalSinceMs) } }).resume()
     expect(await getBalance()).toBe(expected)
+  })
+
+  test('keeps the credits that it gave for a trial', async () => {
+    const { credits, subscribe, expectBalance } = setUp({ grants: { trialCredits: 50 } })
+    await credits.grant('cus_ada', 20, { operationId: (await subscribe({ stripe: TRIAL })).id })
+    await expectBalance(20)
   })
 
   test.runIf(hasReleases())('can run 0.5.0 with its own callbacks beside grants', async () => {
