@@ -4,7 +4,7 @@ import { isLong } from '../support/length.ts'
 import { expectAllBilled, flow } from './liveness/flows.ts'
 import { MINUTE_MS } from './liveness/plan.ts'
 import type { Setting } from './liveness/plan.ts'
-import { write } from './liveness/steps.ts'
+import { set, write } from './liveness/steps.ts'
 import type { World } from './liveness/world.ts'
 
 /** The time within which this share of the good writes was billed. */
@@ -46,6 +46,11 @@ describe('background delivery', { timeout: 900_000 }, () => {
   ])('bills the good writes while %d hang, in bursts of %i, at %d a second', async (share, burst, perSecond) => {
     const steps = [flow(30 * MINUTE_MS, 'hang', share, { burst, everyMs: Math.round((burst * 1000) / perSecond) })]
     expect(getDelayMs(await expectAllBilled({}, steps, 'Delayed'))).toBeLessThan(6 * MINUTE_MS)
+  })
+
+  test.each([5, 20])('still holds new writes when all requests time out for %i minutes', async (minutes) => {
+    const outage = [set({ network: 'silent' }), flow(minutes * MINUTE_MS, 500, 0, { everyMs: 5000 })]
+    await expectAllBilled({}, [flow(MINUTE_MS, 500, 0), ...outage])
   })
 
   test.each([1, 2])('reads what is due, and not all bad writes (%i workers)', async (workers) => {

@@ -54,6 +54,9 @@ export class NetworkPause {
   #retryUntilMs = 0
   #respondedAtMs = 0
   #failedWrites = 0
+  /** When the last write that timed out without counting as failed was created. */
+  #hungAtMs = 0
+  #testKey: string | undefined
   /** When a never-sent write was last let through, unless the server has responded since. */
   #letThroughAtMs = -Infinity
   /** What has been done since the last `reset`. */
@@ -79,9 +82,14 @@ export class NetworkPause {
     if (!attempt) return
     if (isNetworkFailure(attempt)) {
       this.observe(entry, attempt)
-      // Soon after a response, a timeout is more likely the write's own, as when one customer's row is locked.
-      const isOwnFault = attempt.why === 'timeout' && !this.#isOlderThan(this.#respondedAtMs, TEST_INTERVAL_MS)
-      if (entry.attemptsBegun === 1 && !isOwnFault) this.#failedWrites += 1
+      // Soon after a response, a timeout is more likely the write's own, as when one customer's row is locked. That of a
+      // test write counts, so that a network that drops all requests is still noticed.
+      const isTest = entry.key === this.#testKey
+      if (entry.attemptsBegun === 1) {
+        if (attempt.why === 'timeout' && !isTest && !this.#isOlderThan(this.#respondedAtMs, TEST_INTERVAL_MS))
+          this.#hungAtMs = entry.namedAtMs
+        else this.#failedWrites += 1
+      }
       if (this.probed === 'server') this.#done.delete('probe')
       return
     }
@@ -145,6 +153,7 @@ export class NetworkPause {
     const awaitTest = async (): Promise<void> => {
       if ((await deciding) !== 'test') return
       this.#done.add('test')
+      this.#testKey = entry.key
       await delivery.ended
       if (this.#outage && delivery.sentByThisCall) this.#letThroughAtMs = clock.nowMs()
     }
@@ -189,7 +198,9 @@ export class NetworkPause {
       const gapMs = this.#isPass ? 0 : (this.#letThroughAtMs - firstFailedAtMs) / 2
       if (this.#isOlderThan(this.#letThroughAtMs, gapMs)) return true
     }
-    const intervalMs = this.#failedWrites < 2 ? EARLY_TEST_INTERVAL_MS : TEST_INTERVAL_MS
+    // The early tests are not spent on the rest of a burst that hangs.
+    const isSameBurst = Math.abs(entry.namedAtMs - this.#hungAtMs) < 1000
+    const intervalMs = this.#failedWrites < 2 && !isSameBurst ? EARLY_TEST_INTERVAL_MS : TEST_INTERVAL_MS
     // Calls may keep making writes uncertain, so the entry's own age counts too.
     return this.#isOlderThan(Math.max(this.#letThroughAtMs, Math.min(riskedAtMs, entry.namedAtMs)), intervalMs)
   }
