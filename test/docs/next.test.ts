@@ -416,6 +416,14 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     await expect.poll((await findUser('ida')).getBalance, WAIT).toMatchObject({ available: GIFT + PACK })
   })
 
+  test('the cron job reports an alert until it has caught up', async () => {
+    await backdateSweep('untilMs', 4 * 86_400_000)
+    stripe.faults.add(status(503, { kind: 'events' }))
+    await runCronJob(1)
+    stripe.faults.clear()
+    await runCronJob(0)
+  })
+
   test('a database that has lost a pack and a plan gets them back without a second payment', async () => {
     const page = await signIn('jon')
     await buy(page, 'Buy a pack')
