@@ -1,0 +1,36 @@
+// Shortens the names of internal properties in dist/core, which a user's minifier cannot do safely. This
+// keeps the source readable and the browser bundle small. Run it as the last step of the build.
+import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { transform } from 'esbuild'
+
+const FOLDER = join('dist', 'core')
+// Never list a name that is stored, public, or read through a string.
+const NAMES = `
+  abortRequests attemptsMade begunWith byBackground byCall canRetry connectivity createPass endBackoffs expiryMs
+  exponent failedAtMs firstFailedAtMs forgetCount freesKey getWaitMs hasAny hasCall hasChosenNames hasFixedCredentials
+  hasForeground hasMetPortal hasNew hasSendDeadline heardReceiver interrupt interruptWait isBlocked isClaimVoid isHeld
+  isOnRecord isWanted lacksCredentials lastPage leftAlone letGo listUrgent lookedUp markNotSent maxConcurrency
+  mayBeFree mayBeOfTwo maySendTwice nextDueAtMs nextUrgentAtMs notifyChanged ownsStore probed quietAtMs recordAttempt
+  recordFailure recordSuccess reportScan resuming retryAtMs riskedAtMs serialLeft sinceMonotonicMs spentMs statusesOf
+  steadySinceMs strikes succeededAtMs sumCounts throttle touches triedAtMs unknownKinds urgentAtMs waitForLastStep
+  warnAboutSharedNames pauseMs endsAtMs`
+  .trim()
+  .split(/\s+/)
+const mangleProps = new RegExp(`^(${NAMES.join('|')})$`)
+const anyName = new RegExp(`\\b(${NAMES.join('|')})\\b`)
+
+let mangleCache = {}
+for (const name of readdirSync('dist', { recursive: true }).sort()) {
+  const file = join('dist', name)
+  const source = file.endsWith('.js') ? readFileSync(file, 'utf8') : ''
+  if (!anyName.test(source)) continue
+  if (file.startsWith(FOLDER)) {
+    const result = await transform(source, { mangleProps, mangleCache })
+    mangleCache = result.mangleCache
+    writeFileSync(file, result.code)
+  } else {
+    const [used] = Object.keys((await transform(source, { mangleProps, mangleCache: {} })).mangleCache)
+    if (used) throw new Error(`${file} uses the property ${used}. Remove it from scripts/shorten-names.mjs.`)
+  }
+}
