@@ -47,7 +47,7 @@ export class LineClassifier {
         listed.push({ ...line, kind: isTrial ? 'trial' : 'period', credits })
       } else {
         if (isLastDayOfMonth(line.endMs)) plan ??= await reader.find(SUBSCRIPTIONS_PATH, subscription)
-        const intervalMs = getIntervalMs(recurring, line.endMs, getTimeMs(plan, 'billing_cycle_anchor'))
+        const intervalMs = getIntervalMs(recurring, line.endMs, findAnchorMs(plan, line))
         const share = (credits * ((line.endMs - line.startMs) / 1000)) / (intervalMs / 1000)
         // Round against the customer, so that switching back and forth creates no credits.
         if (isUnusedTime(line) || undoesFreeProration(line, lines))
@@ -100,6 +100,13 @@ function undoesFreeProration(line: Line, lines: readonly Line[]): boolean {
 
 function hasAmount(json: JsonValue, name: string): boolean {
   return Number(getField(json, `${name}_decimal`) ?? getField(json, name)) > 0
+}
+
+/** The billing anchor of a line's period. If it was reset within that period, the subscription's start is the best guess. */
+function findAnchorMs(plan: JsonValue | undefined, line: Line): number | undefined {
+  const anchorMs = getTimeMs(plan, 'billing_cycle_anchor') ?? line.endMs
+  const isAfterStart = anchorMs > line.startMs || (anchorMs === line.startMs && isUnusedTime(line))
+  return isAfterStart && anchorMs < line.endMs ? getTimeMs(plan, 'created') : anchorMs
 }
 
 function isLastDayOfMonth(atMs: number): boolean {

@@ -32,7 +32,7 @@ export interface SubscriptionState extends Buyer {
   readonly items: readonly { readonly price: string; readonly quantity: number }[]
   /** When the current period ends. If the items have different intervals, it is the earliest end. */
   readonly periodEnd: Date
-  /** When a scheduled cancellation takes effect. */
+  /** When a scheduled cancellation takes effect. Store `cancelAt ?? null`, because an ORM's update skips `undefined`. */
   readonly cancelAt: Date | undefined
 }
 
