@@ -21,7 +21,7 @@ const mangleProps = new RegExp(`^(${NAMES.join('|')})$`)
 const anyName = new RegExp(`\\b(${NAMES.join('|')})\\b`)
 
 let mangleCache = {}
-for (const name of readdirSync('dist', { recursive: true }).sort()) {
+for (const name of readdirSync('dist', { recursive: true, encoding: 'utf8' }).sort()) {
   const file = join('dist', name)
   const source = file.endsWith('.js') ? readFileSync(file, 'utf8') : ''
   if (!anyName.test(source)) continue
