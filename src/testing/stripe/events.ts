@@ -3,7 +3,6 @@
  *
  * @see https://docs.stripe.com/api/events/list
  */
-import type { AccessOptions } from './access.ts'
 import { invalid, malformed } from './errors.ts'
 import { readMap, readString, type Params } from './form.ts'
 import { DEFAULT_ACCOUNT, type Caller, type StripeEvent } from './payments.ts'
@@ -24,6 +23,8 @@ export interface EventListOptions {
   readonly omitsUnreadableEvents?: boolean
 }
 
+type Options = EventListOptions & { readonly enforcesLimits?: boolean }
+
 const RETENTION_MS = 30 * 24 * 3_600_000
 const MAX_TYPES = 20
 /** The objects whose permission has another name. */
@@ -36,9 +37,9 @@ const RESOURCES: Readonly<Record<string, string>> = {
 export class Events {
   /** Oldest first. */
   readonly all: StripeEvent[] = []
-  private readonly options: AccessOptions & EventListOptions
+  private readonly options: Options
 
-  constructor(options: AccessOptions & EventListOptions) {
+  constructor(options: Options) {
     this.options = options
   }
 
