@@ -57,8 +57,11 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   // PaymentIntent instead, if billonce 0.2.0 or earlier restored it after the journal was lost.
   if (intent.id !== state.intentId) return update(withIntent(revision, intent, revision.account))
   if (status === 'paid') return recordPayment(revision, toPayment(intent), situation)
-  if (isExpiredInAuthentication(intent) && revision.expiredByMs === undefined)
-    return update({ ...revision, expiredByMs: Math.min(situation.nowMs, intent.session?.expiresAtMs ?? Infinity) })
+  if (isExpiredInAuthentication(intent) && revision.expiredByMs === undefined) {
+    // An order that an earlier release has stored as processing keeps that answer at first, so its hour begins now.
+    const expiresAtMs = state.phase === 'processing' ? undefined : intent.session?.expiresAtMs
+    return update({ ...revision, expiredByMs: Math.min(situation.nowMs, expiresAtMs ?? Infinity) })
+  }
   if (intent.status === 'canceled' || canAbandonAuthentication(revision, intent, situation))
     return closeFirst(revision, situation) ?? update(recordEnd(revision, intent, situation))
   if (intent.status === SUBSCRIPTION_UNPAID) {
