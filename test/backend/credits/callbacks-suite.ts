@@ -71,10 +71,16 @@ export function testCreditsInCallbacks<Tx>(getBackend: () => Backend<Tx>): void 
     const { options, grantAndFailOnce, getAvailable, onError } = setUp()
     const inbox = createInbox({ ...options, onError })
     const source = { name: 'sender', read: () => [{ id: 'evt_1', event: {} }] }
-    const receive = inbox.events(source, ({ id, db }) => grantAndFailOnce(id, db))
+    // If creating the tables takes over a second, the same `resume()` already retries the handler.
+    let isRepaired = false
+    const receive = inbox.events(source, async ({ id, db }) => {
+      await grantAndFailOnce(id, db)
+      if (!isRepaired) throw new Error('The handler failed.')
+    })
     await receive(new Request('https://shop.example/', { method: 'POST', body: '{}' }), { account: 'shop' })
     await inbox.resume()
     expect(await getAvailable()).toBe(0)
+    isRepaired = true
     await inbox.rerun({ source: 'sender', account: 'shop', id: 'evt_1' })
     await inbox.resume()
     expect(await getAvailable()).toBe(100)
