@@ -102,11 +102,12 @@ function hasAmount(json: JsonValue, name: string): boolean {
   return Number(getField(json, `${name}_decimal`) ?? getField(json, name)) > 0
 }
 
-/** The billing anchor of a line's period. If it was reset within that period, the subscription's start is the best guess. */
+/** The billing anchor of a line's period. If it was reset within that period, its first anchor is the best guess. */
 function findAnchorMs(plan: JsonValue | undefined, line: Line): number | undefined {
   const anchorMs = getTimeMs(plan, 'billing_cycle_anchor') ?? line.endMs
   const isAfterStart = anchorMs > line.startMs || (anchorMs === line.startMs && isUnusedTime(line))
-  return isAfterStart && anchorMs < line.endMs ? getTimeMs(plan, 'created') : anchorMs
+  if (!isAfterStart || anchorMs >= line.endMs) return anchorMs
+  return getTimeMs(plan, 'trial_end') ?? getTimeMs(plan, 'created')
 }
 
 function isLastDayOfMonth(atMs: number): boolean {
