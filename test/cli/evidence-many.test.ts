@@ -91,6 +91,10 @@ test.each([
   ['a column of operation IDs', 'operation_id\njob-1\njob-2'],
   ['a spreadsheet with semicolons', 'sep=;\r\nNote;Key\r\n"a;""b"";c";$1\r\n;\r\njob-3;"$2"\r\n'],
   ['two tables with tabs and empty cells', 'n\tkey\tnote\n\t$1\t\nn\tkey\tnote\n5"\t$2\tok'],
+  ['a note of several lines', 'key,note\n$1,"unlike\njob-3, which was billed"\n$2,"ok\n"'],
+  ['two exports with byte order marks', '\uFEFFkind,key\nusage,$1\n\uFEFFkind,key\nusage,$2'],
+  ['two tables of list', 'STATE  KIND  KEY\nunknown  usage  $1\nSTATE  KIND  AGE  KEY\nunknown  usage  1h  $2'],
+  ['a table copied from a chat', '```text\nSTATE \u00A0KIND \u00A0KEY\nunknown \u00A0$1\nunknown\u00A0 $2\n```'],
 ])('reads %s', async (_, input) => {
   expect(await run(['evidence', '-', ...notApplied], withKeys(input))).toMatchObject({ code: 0 })
   expect(await listStates()).toEqual(['rejected', 'rejected', 'unknown', 'succeeded'])
@@ -100,6 +104,7 @@ test.each([
   ['$1\n\n$2,450', 'Line 3 of stdin has more than a key'],
   ['Outage\nkey;amount\n$1;450', 'Line 3 of stdin has more than a key'],
   ['note,key\na,$1\nb,job-3,$2', "Line 3 of stdin does not have the header's 2 columns"],
+  ['key,note\n$1,"open\n$2,ok', 'Line 2 of stdin opens a quote'],
   ['note,key\na,$1\ntotal,', 'Line 3 of stdin has no key'],
   ['STATE  KIND  KEY\nunknown  usage  $1\n50 of 60 entries.', 'Line 3 of stdin is not a row'],
   ['[\n"$1",\n"$2"\n]', 'Line 1 of stdin starts a JSON array'],

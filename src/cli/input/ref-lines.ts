@@ -23,9 +23,10 @@ const DELIMITERS = [',', ';', '\t', '|']
 const KEY_HEADER = /^(?:idempotency[ _-]?)?keys?$/i
 /** The header of a single column, which may also hold operation IDs. */
 const REF_HEADER = /^(?:(?:idempotency[ _-]?)?key|operation(?:[ _-]?id)?|id|ref)s?$/i
-const LIST_HEADER = /^STATE {2}.* {2}KEY$/
-/** An empty row of a spreadsheet, or Excel's hint at the delimiter. */
-const EMPTY_LINE = /^(?:[\s,;|"]*|sep=.)$/
+const LIST_HEADER = /^\s*STATE\s{2}.*\s{2}KEY\s*$/
+/** An empty row of a spreadsheet, Excel's hint at the delimiter, or a Markdown code fence. */
+const EMPTY_LINE = /^(?:[\s,;|"]*|sep=.|```\w*)$/
+const OPEN_QUOTE = /^\s*"(?:[^"]|"")*$/
 
 /**
  * Reads the table of `list`, CSV with a `key` column, or one entry from each line: a `<ref>`, which may be quoted, or a
@@ -35,20 +36,21 @@ const EMPTY_LINE = /^(?:[\s,;|"]*|sep=.)$/
  */
 export async function readRefLines(hasEntry: HasEntry): Promise<NamedEntry[]> {
   const input = stripVTControlCharacters(await readTextFile('list', '-'))
-  const lines = input
-    .split(/\r*\n|\r/)
-    .map((text, index) => ({ text, number: index + 1 }))
-    .filter(({ text }) => !EMPTY_LINE.test(text))
+  const allLines = input.split(/\r*\n|\r/).map((text, index) => ({ text, number: index + 1 }))
+  const lines = allLines.filter(({ text }) => !EMPTY_LINE.test(text))
   const [first, ...rest] = lines
   if (first && !isJsonLine(first) && !(await hasEntry(first.text.trim()))) {
     if (Array.isArray(parseReceived(input))) throw lineError(first, "starts a JSON array. Pipe it through jq -c '.[]'")
     // Concatenated files repeat their header.
-    const rows = rest.filter(({ text }) => text !== first.text)
-    if (LIST_HEADER.test(first.text.trim())) return rows.map(parseListRow)
-    if (REF_HEADER.test(unquote(first.text))) return await parseLines(rows, hasEntry)
+    const isRow = ({ text }: Line): boolean =>
+      !EMPTY_LINE.test(text) && !LIST_HEADER.test(text) && text.trim() !== first.text.trim()
+    if (LIST_HEADER.test(first.text)) return rest.filter(isRow).map(parseListRow)
+    if (REF_HEADER.test(unquote(first.text))) return await parseLines(rest.filter(isRow), hasEntry)
     for (const delimiter of DELIMITERS) {
-      const header = splitCells(first.text, delimiter)
-      if (header.some((name) => KEY_HEADER.test(name))) return rows.map((row) => parseCsvRow(row, header, delimiter))
+      const header = splitCells(first.text, delimiter).map(unquote)
+      if (!header.some((name) => KEY_HEADER.test(name))) continue
+      const rows = joinQuotedLines(allLines.slice(first.number), delimiter)
+      return rows.filter(isRow).map((row) => parseCsvRow(row, header, delimiter))
     }
   }
   return await parseLines(lines, hasEntry)
@@ -91,15 +93,29 @@ async function parseRefLine(line: Line, hasEntry: HasEntry): Promise<NamedEntry>
 }
 
 function parseListRow(line: Line): NamedEntry {
-  const ref = / {2}(\S+)$/.exec(line.text.trim())?.[1]
+  const ref = /\s{2}(\S+)$/.exec(line.text.trim())?.[1]
   if (ref === undefined) throw lineError(line, 'is not a row of the table above it. Remove it, or use list --json')
   return { ref }
 }
 
+/** A quoted cell can have several lines. Read as a row, a line of a note could name another entry. */
+function joinQuotedLines(lines: readonly Line[], delimiter: string): Line[] {
+  const rows: Line[] = []
+  let unfinished: Line | undefined
+  for (const line of lines) {
+    const row: Line = unfinished ? { ...unfinished, text: `${unfinished.text} ${line.text}` } : line
+    const lastCell: string = splitCells(unfinished ? `"${line.text}` : line.text, delimiter).at(-1) ?? ''
+    unfinished = OPEN_QUOTE.test(lastCell) ? row : undefined
+    if (!unfinished) rows.push(row)
+  }
+  if (unfinished) throw lineError(unfinished, 'opens a quote that is never closed. Close it, or remove it')
+  return rows
+}
+
 function parseCsvRow(line: Line, header: readonly string[], delimiter: string): NamedEntry {
-  const cells = splitCells(line.text, delimiter)
+  const cells = splitCells(line.text, delimiter).map(unquote)
   if (cells.length !== header.length)
-    throw lineError(line, `does not have the header's ${header.length} columns. Put each row on one line, or remove it`)
+    throw lineError(line, `does not have the header's ${header.length} columns. Correct the row, or remove it`)
   const getCell = (column: RegExp): string | undefined => cells[header.findIndex((name) => column.test(name))]
   const ref = getCell(KEY_HEADER)
   if (!ref) throw lineError(line, 'has no key. Add it, or remove the row')
@@ -110,10 +126,10 @@ function parseCsvRow(line: Line, header: readonly string[], delimiter: string): 
 function splitCells(text: string, delimiter: string): string[] {
   const cells: string[] = []
   for (const part of text.split(delimiter)) {
-    const isInQuotes = /^\s*"(?:[^"]|"")*$/.test(cells.at(-1) ?? '')
+    const isInQuotes = OPEN_QUOTE.test(cells.at(-1) ?? '')
     cells.push(isInQuotes ? `${cells.pop()}${delimiter}${part}` : part)
   }
-  return cells.map(unquote)
+  return cells
 }
 
 function unquote(cell: string): string {
