@@ -19,6 +19,7 @@ const MAX_RETRY_MS = 60_000
 const MAX_WAIT_MS = 10_000
 const FIRST_PAUSE_MS = 250
 const MAX_PAUSE_MS = 2000
+const OUTAGE_FAULTS = new Set(['unavailable', 'timeout', 'full'])
 
 export function trackStream<Chunk>(
   hold: TrackedHold,
@@ -73,7 +74,7 @@ async function endWithRetries(end: () => Promise<unknown>, onError: TrackedHold[
     try {
       await end()
     } catch (error) {
-      const isOutage = error instanceof JournalUnavailableError && ['unavailable', 'timeout'].includes(error.fault)
+      const isOutage = error instanceof JournalUnavailableError && OUTAGE_FAULTS.has(error.fault)
       if (isOutage && performance.now() < untilMs) return { kind: 'outage', error } as const
       onError(error)
     }

@@ -12,12 +12,12 @@ const pass = (ms: number) => vi.advanceTimersByTimeAsync(ms)
 beforeEach(() => void vi.useFakeTimers({ now: 0 }))
 afterEach(() => void vi.useRealTimers())
 
-function setUp() {
+function setUp(fault: JournalUnavailableError['fault'] = 'unavailable') {
   const ledger = new MemoryLedger()
   const database = { isDown: false, calls: 0 }
   const run = (_account: string, call: Call): Promise<unknown> => {
     database.calls += 1
-    if (database.isDown) return Promise.reject(new JournalUnavailableError('Down.', { fault: 'unavailable' }))
+    if (database.isDown) return Promise.reject(new JournalUnavailableError('Down.', { fault }))
     ledger.nowMs = Date.now()
     return Promise.resolve(ledger.call(call))
   }
@@ -84,6 +84,21 @@ test.each(['close', 'error', 'cancel'] as const)(
     expect(await balance).toMatchObject({ available: 100, held: 0 })
   },
 )
+
+test.each([
+  ['timeout', 0],
+  ['full', 0],
+  ['damaged', 1000],
+] as const)('a settlement that fails briefly with the fault %s leaves %i credits held', async (fault, held) => {
+  const { source, reader, database, getBalance } = setUp(fault)
+  database.isDown = true
+  source.close()
+  void reader.read()
+  await pass(1000)
+  database.isDown = false
+  await pass(2000)
+  expect(await getBalance()).toMatchObject({ held })
+})
 
 test.each([
   [50_000, { available: 100, held: 0 }, 1],
