@@ -3,6 +3,7 @@ import { exponentialMs } from '../../core/backoff.ts'
 import type { WaitUntil } from '../../core/client/options.ts'
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { callListener } from '../../core/events.ts'
+import { retryUntilDone } from '../../core/retry.ts'
 import type { Hold } from '../credits/hold.ts'
 import { estimateTokens, priceCall } from './cost.ts'
 import type { Finish, StreamPart, TokenPrice } from './cost.ts'
@@ -58,17 +59,21 @@ export function startCall(hold: Hold, inputTokens: number, { price, waitUntil, o
   }
 }
 
+/** Unlike the background retries of `hold.track`, these keep the process alive, because the answer waits for them. */
 async function retryDuringOutage(write: () => Promise<unknown>, onError: CallSettings['onError']): Promise<void> {
   const untilMs = performance.now() + MAX_SETTLING_MS
-  for (let retry = 0; ; retry += 1) {
+  const attempt = async () => {
     try {
-      return void (await write())
+      await write()
     } catch (error) {
       callListener(onError, error)
-      if (!(error instanceof JournalUnavailableError) || performance.now() >= untilMs) return
+      if (error instanceof JournalUnavailableError && performance.now() < untilMs) return { kind: 'outage' } as const
     }
-    await new Promise((resolve) => setTimeout(resolve, exponentialMs(250, retry, 4000)))
+    return { kind: 'done' } as const
   }
+  await retryUntilDone(attempt, {
+    wait: (_, tries) => new Promise((resolve) => setTimeout(resolve, exponentialMs(250, tries - 1, 4000))),
+  })
 }
 
 /**

@@ -3,16 +3,13 @@ import { PGlite } from '@electric-sql/pglite'
 import { generateText, streamText } from 'ai'
 import { JournalUnavailableError } from 'billonce'
 import { createCredits } from 'billonce/credits'
+import { pglitePool } from 'billonce/testing'
 import { afterAll, afterEach, beforeAll, expect, test, vi } from 'vitest'
 import { ANSWER, finish, generating, prompt, streaming, text } from './models.ts'
 import { openAccount, readAll } from './set-up.ts'
 
 const pglite = new PGlite()
-const query = async (sql: string, values?: unknown[]) => {
-  const result = values?.length ? await pglite.query<never>(sql, values) : (await pglite.exec(sql)).at(-1)!
-  return { rows: result.rows, rowCount: result.affectedRows || result.rows.length }
-}
-const pool = { connect: () => Promise.resolve({ query, release() {} }) }
+const pool = pglitePool(pglite)
 beforeAll(() => pglite.waitReady, 60_000)
 afterEach(() => void vi.useRealTimers())
 afterAll(() => pglite.close())
