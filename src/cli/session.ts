@@ -4,6 +4,8 @@ import type { Command } from 'commander'
 import type { ExitCode } from './errors.ts'
 import { loadConfig } from './input/files.ts'
 import type { Config } from './input/files.ts'
+import type { GroupFilter } from './input/flags.ts'
+import { warnIfGroupIsMissing } from './journal/missing-group.ts'
 import { openJournal, readJournalClock } from './journal/open.ts'
 import type { Access } from './journal/postgres.ts'
 import { createOutput } from './output/output.ts'
@@ -24,6 +26,11 @@ export interface Session {
   readonly config: Config
   readonly out: Output
   readonly nowMs: number
+  /**
+   * Warns if the journal lacks this scope or endpoint. A command that has defaults for them calls this. For all others,
+   * the session checks `--scope` and `--endpoint`.
+   */
+  readonly checkGroup: (filter: GroupFilter) => Promise<void>
 }
 
 export type SetExitCode = (code: ExitCode) => void
@@ -37,7 +44,7 @@ export function inSession<Flags>(
   return async (...args) => {
     // Commander passes the arguments, the options and the command.
     const command = args.at(-1) as Command
-    const flags = command.optsWithGlobals<GlobalFlags & Flags>()
+    const flags = command.optsWithGlobals<GlobalFlags & GroupFilter & Flags>()
     const access = typeof needs === 'string' ? needs : needs(flags)
     const out = createOutput(flags.json === true)
     const config = await loadConfig(flags.config)
@@ -50,8 +57,12 @@ export function inSession<Flags>(
       out,
     )
     try {
-      const nowMs = readJournalClock(journal.store)
-      setExitCode(await handler({ store: journal.store, config, out, nowMs }, flags, command.args))
+      const { store } = journal
+      const nowMs = readJournalClock(store)
+      let groupCheck: Promise<void> | undefined
+      const checkGroup: Session['checkGroup'] = (filter) => (groupCheck ??= warnIfGroupIsMissing(store, filter, out))
+      setExitCode(await handler({ store, config, out, nowMs, checkGroup }, flags, command.args))
+      await checkGroup(flags)
     } finally {
       await journal.close()
     }

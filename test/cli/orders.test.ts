@@ -63,6 +63,7 @@ test("`show` lists an order's refunds, and `evidence` and `retry` cannot change 
   await shop.payments.refund('order-991', { id: 'return-7', amount: 500 })
   expect(await run('evidence stripe-refund:order-991 --not-applied --by ann --why guess')).toContain('given no result')
   expect(await run('retry stripe-refund:order-991')).toContain('Only your backend sends a refund.')
+  expect(await run('retry order-991')).toContain('Only your backend charges an order. Next: Nothing.')
   expect(await run('show order-991')).toMatch(/it is paid.*return-7 500 eur Stripe said: succeeded\./)
   expect(JSON.parse(await run('show order-991 --json')).refunds).toMatchObject([{ amount: 500, state: 'succeeded' }])
 })

@@ -1,11 +1,12 @@
 /** Commands on a journal with several scopes, which must never charge one account for another's entries. */
+import { writeFileSync } from 'node:fs'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
-import { expect, onTestFinished, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
-import { billonce, makeJournal, SCOPE, temporaryFolder } from './cli.ts'
+import { billonce, jsonLines, makeJournal, temporaryFolder } from './cli.ts'
 
 inlineSqliteThread()
 
@@ -39,15 +40,37 @@ test('credentials without a scope need --scope, even if only one of two scopes h
   expect(receiver.ledger.effects).toMatchObject([{ account: 'ada' }, { account: 'bob' }])
 })
 
-test('retry names a scope that the journal lacks, and those that it has', async () => {
+describe('a scope or endpoint that the journal lacks', () => {
   const folder = temporaryFolder()
-  onTestFinished(() => folder.remove())
   const path = folder.file('journal.sqlite')
-  await makeJournal(path)
-  const retry = ['retry', '--all', 'expired', '--by', 'ana', '--why', 'outage', '--journal', path, '--scope']
-  for (const format of [[], ['--json']]) {
-    const { code, stderr } = await billonce([...retry, 'org_24/live', ...format])
-    expect([code, stderr]).toEqual([0, expect.stringMatching(/no entry with scope org_24.*org_42.*org_7/s)])
-  }
-  expect(await billonce([...retry, SCOPE])).toEqual({ code: 0, stdout: 'Nothing to retry.\n', stderr: '' })
+  const config = folder.file('config.mjs')
+  const run = (line: string, ...more: string[]) => billonce([...line.split(' '), '--journal', path, ...more])
+  const warning = { warning: expect.stringMatching(/no entry with scope org_24.*org_42.*org_7/s) }
+  const withDefaults = ['resume', 'reconcile', 'prune', 'retry --all expired --by ana --why outage']
+  const others = ['list', 'stats', 'alerts', 'export', 'acknowledge --all expired --by ana --why outage']
+  beforeAll(async () => {
+    await makeJournal(path)
+    writeFileSync(config, "export default { scope: 'org_24/test', lookUp: () => ({ found: 'unclear' }) }")
+  })
+  afterAll(() => folder.remove())
+
+  test.each([...withDefaults, ...others])('%s warns once, and names the scopes that exist', async (command) => {
+    const { code, stderr } = await run(`${command} --json --scope org_24/live`, '--config', config)
+    expect([code, jsonLines(stderr)]).toEqual([0, [warning]])
+    expect(await run(`${command} --json --scope org_7/live`, '--config', config)).toMatchObject({ stderr: '' })
+  })
+
+  test.each([...withDefaults, 'list'])("%s checks the config module's scope only if it uses it", async (command) => {
+    const { stderr } = await run(`${command} --json`, '--config', config)
+    expect(jsonLines(stderr)).toEqual(command === 'list' ? [] : [warning])
+  })
+
+  test('an endpoint is checked too', async () => {
+    expect((await run('alerts --endpoint paymnets')).stderr).toContain('no entry with endpoint paymnets.')
+  })
+
+  test('a command for one entry points to the scope in its error', async () => {
+    const { code, stderr } = await run('show order-991 --json --scope org_24/live')
+    expect([code, JSON.parse(stderr).error.message]).toEqual([4, expect.stringContaining('check the scope')])
+  })
 })

@@ -41,11 +41,13 @@ Examples:
     .action(inSession('writes', prune, setExitCode))
 }
 
-async function prune({ store, config, out }: Session, flags: PruneFlags): Promise<ExitCode> {
+async function prune({ store, config, out, checkGroup }: Session, flags: PruneFlags): Promise<ExitCode> {
   const { dryRun, finalDays, usageDays } = flags
   const bodiesAfterMs = finalDays === undefined ? undefined : finalDays * DAY_MS
   const entriesAfterMs = usageDays === undefined ? undefined : { usage: usageDays * DAY_MS }
-  const all = await countGroups(store, resolveGroupFilter(flags, config), ['succeeded', 'rejected', 'canceled'])
+  const filter = resolveGroupFilter(flags, config)
+  await checkGroup(filter)
+  const all = await countGroups(store, filter, ['succeeded', 'rejected', 'canceled'])
   const groups = all.filter(({ count }) => count > 0)
   const { results, isInterrupted } = await forEachGroup(groups, 'pruning', out, (group, signal, report) =>
     withClient(createGroupClient(group, store, config), (client) => {

@@ -42,7 +42,10 @@ Example:
     .action(inSession('sends', reconcile, setExitCode))
 }
 
-async function reconcile({ store, config, out }: Session, flags: SendFlags & GroupFilter): Promise<ExitCode> {
+async function reconcile(
+  { store, config, out, checkGroup }: Session,
+  flags: SendFlags & GroupFilter,
+): Promise<ExitCode> {
   const sending = await readSendSettings(flags, config)
   const { lookUp } = config
   const hasDialectLookUp = [config.options.dialect ?? []].flat().some((dialect) => dialect.lookUp)
@@ -51,7 +54,9 @@ async function reconcile({ store, config, out }: Session, flags: SendFlags & Gro
       'No look-up is configured. In a config module, export `lookUp` or set a dialect with a look-up (billonce reconcile --help shows both). If you look an entry up yourself, record the result with billonce evidence.',
     )
   }
-  const groups = await countGroups(store, resolveGroupFilter(flags, config), ['unknown', 'accepted'])
+  const filter = resolveGroupFilter(flags, config)
+  await checkGroup(filter)
+  const groups = await countGroups(store, filter, ['unknown', 'accepted'])
   // A custom `lookUp` brings its own URL and credentials.
   const { selected, skipped } = lookUp
     ? { selected: selectGroupsToLookUp(groups), skipped: [] }
@@ -68,7 +73,7 @@ async function reconcile({ store, config, out }: Session, flags: SendFlags & Gro
     }),
   )
   const sum = sumCounts(results, RECONCILE_COUNTS)
-  const attentionRows = (await listNeedingAttention(store, resolveGroupFilter(flags, config))).map(toEntryRow)
+  const attentionRows = (await listNeedingAttention(store, filter)).map(toEntryRow)
   if (out.json) {
     await out.printJson({ ...sum, needAttention: attentionRows.length, isInterrupted, troubles, groups: results })
   } else {

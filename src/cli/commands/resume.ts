@@ -53,9 +53,11 @@ Examples:
     .action(inSession('sends', resume, setExitCode))
 }
 
-async function resume({ store, config, out }: Session, flags: ResumeFlags): Promise<ExitCode> {
+async function resume({ store, config, out, checkGroup }: Session, flags: ResumeFlags): Promise<ExitCode> {
   const sending = await readSendSettings(flags, config)
-  const groups = await countGroups(store, resolveGroupFilter(flags, config), ['pending', 'sending'])
+  const filter = resolveGroupFilter(flags, config)
+  await checkGroup(filter)
+  const groups = await countGroups(store, filter, ['pending', 'sending'])
   const { selected, skipped } = selectGroupsToSend(
     groups.filter((group) => !isSdkWrite(group)),
     sending,
@@ -101,7 +103,7 @@ async function resume({ store, config, out }: Session, flags: ResumeFlags): Prom
     sum.total += count
     sum.waiting += count
   }
-  const attentionCount = (await listNeedingAttention(store, resolveGroupFilter(flags, config))).length
+  const attentionCount = (await listNeedingAttention(store, filter)).length
   if (out.json) await out.printJson({ ...sum, needAttention: attentionCount, isInterrupted, groups: results })
   else if (sum.total === 0)
     await out.print(`Nothing to send: no entry is ${sum.collecting + sdkCount > 0 ? 'due' : 'pending or sending'}.`)

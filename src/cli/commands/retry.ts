@@ -2,6 +2,7 @@
 import { createInterface } from 'node:readline/promises'
 import {
   findRetryCandidates,
+  isOrderEntry,
   isRefundEntry,
   readRevisions,
   RETRY_OBSTACLE_MESSAGES,
@@ -13,12 +14,15 @@ import type { RetryAllOptions, RetryAllSummary, RetryDecision, RetrySum } from '
 import type { JournalEntry } from 'billonce/extend'
 import { Option } from 'commander'
 import type { Command } from 'commander'
+import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
 import { CliError, EXIT, toCliFailure, usageError } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
 import { isSdkWrite, ONLY_APPLICATION_SENDS } from '../explain/alert.ts'
 import { suggestNextStep } from '../explain/entry.ts'
+import { explainOrder } from '../explain/order.ts'
 import { explainRefund } from '../explain/refund.ts'
-import { countGroups, createGroupClient, resolveGroupFilter, withClient } from '../groups.ts'
+import { explainRenewal, ONLY_BACKEND_RENEWS } from '../explain/renewal.ts'
+import { countGroups, createGroupClient, findBaseUrl, resolveGroupFilter, withClient } from '../groups.ts'
 import type { CountedGroup } from '../groups.ts'
 import { addSendFlags, CREDENTIALS_HELP, readSendSettings } from '../input/credentials.ts'
 import type { SendFlags, SendSettings } from '../input/credentials.ts'
@@ -122,6 +126,10 @@ async function retryEntry(
 ): Promise<ExitCode> {
   if (isSdkWrite(entry)) throw new CliError(EXIT.refused, 'ERR_REVISION_REFUSED', ONLY_APPLICATION_SENDS)
   if (isRefundEntry(entry)) throw usageError(`Only your backend sends a refund. Next: ${explainRefund(entry).nextStep}`)
+  if (isRenewalEntry(entry)) throw usageError(`${explainRenewal(entry)} ${ONLY_BACKEND_RENEWS}`)
+  // Do not ask for a URL, with which the retry would only be refused.
+  if (isOrderEntry(entry) && findBaseUrl(entry, sending, config) === undefined)
+    throw usageError(`Only your backend charges an order. Next: ${explainOrder(entry).nextStep}`)
   const groups = await countGroups(store, { endpoint: flags.endpoint, scope: entry.scope })
   const group = selectGroupsToSend(groups, sending, config).selected.find(({ endpoint }) => endpoint === entry.endpoint)
   if (!group) {
@@ -233,12 +241,13 @@ async function retryAlerts(
 
 /** Makes a dry run for each group that has such alerts. `count` is the number of writes that would be sent. */
 async function planRetries(
-  { store, config, out }: Session,
+  { store, config, checkGroup }: Session,
   flags: RetryFlags,
   sending: SendSettings,
   options: RetryAllOptions,
 ): Promise<(CountedGroup & { readonly plan: RetryAllSummary | undefined })[]> {
   const { endpoint, scope = sending.owner?.scope } = resolveGroupFilter(flags, config)
+  await checkGroup({ endpoint, scope })
   const getId = (place: GroupFilter): string => JSON.stringify([place.endpoint, place.scope])
   const byGroup = groupBy(await findRetryCandidates(store, { endpoint, scope }, options.reason), getId)
   const plans = []
@@ -251,20 +260,7 @@ async function planRetries(
       ))
     plans.push({ ...group, count: plan?.total ?? 0, plan })
   }
-  // Not an error, because a scheduled job may run before its scope has a first entry.
-  if (plans.length === 0 && (scope ?? endpoint) !== undefined)
-    out.warn(describeMissingGroup({ endpoint, scope }, await countGroups(store, {})))
   return plans
-}
-
-function describeMissingGroup(asked: GroupFilter, groups: readonly CountedGroup[]): string {
-  const describe = ({ scope, endpoint }: GroupFilter): string =>
-    escapeControls([scope && `scope ${scope}`, endpoint && `endpoint ${endpoint}`].filter(Boolean).join(' and '))
-  const problem = `The journal has no entry with ${describe(asked)}.`
-  if (groups.length === 0) return `${problem} It is empty, so check --journal.`
-  const lines = groups.slice(0, 10).map(describe)
-  if (groups.length > lines.length) lines.push(`and ${formatNumber(groups.length - lines.length)} more`)
-  return [`${problem} Check --scope, --endpoint and --journal. It has:`, ...lines].join('\n  ')
 }
 
 function describeLeftOut(count: number): string {

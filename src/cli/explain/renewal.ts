@@ -3,6 +3,9 @@ import type { JournalEntry } from 'billonce/extend'
 import { decodeSweep, decodeTracked, isSweepEntry, toOptionName } from '../../backend/stripe/renewals/state.ts'
 import { escapeControls, formatIsoTime } from '../output/format.ts'
 
+export const ONLY_BACKEND_RENEWS =
+  'Only your backend reads renewals and runs their callbacks. If one is due, fix the error that onError reports, and call payments.resume().'
+
 export function explainRenewal(entry: JournalEntry): string {
   if (isSweepEntry(entry)) return `Stripe's events were read up to ${formatIsoTime(decodeSweep(entry).untilMs)}.`
   const { status, due, done, isStale } = decodeTracked(entry)

@@ -42,10 +42,12 @@ export async function resolveRef(store: JournalStore, ref: string, options: RefO
   // Refunds share their order's operation ID. Without a kind, prefer the order.
   const others = found.filter((entry) => !isRefundEntry(entry))
   if (found.length > 0) return requireSingleMatch(keepLatestRevisions(others.length > 0 ? others : found))
+  const limits = (['scope', 'endpoint', 'subject', 'revision'] as const).filter((name) => options[name] !== undefined)
+  const hint = limits.length > 0 ? ` Also check the ${limits.join(' and the ')} that you passed.` : ''
   throw new CliError(
     EXIT.notFound,
     'ERR_NOT_FOUND',
-    `The journal has no such entry. Use a key, at least its first ${SHORT_KEY_LENGTH} characters, or the operationId, such as order-991 or charge:order-991.`,
+    `The journal has no such entry. Use a key, at least its first ${SHORT_KEY_LENGTH} characters, or the operationId, such as order-991 or charge:order-991.${hint}`,
   )
 }
 

@@ -305,6 +305,7 @@ test('the command line lists and explains the entries, and prune makes no callba
   expect(await run('show', stuck)).toContain('Still due: onInvoicePaid.')
   expect(await run('alerts')).toMatch(/(?=.*onInvoicePaid)(?=.*could not be read from Stripe)/)
   expect(await run('evidence', stuck, '--not-applied', '--by', 'Ada', '--why', 'test')).toContain('only Stripe')
+  expect(await run('retry', stuck)).toMatch(/Still due: onInvoicePaid.*payments\.resume\(\)/)
   expect(await run('prune')).toMatch(/\b1\b/)
   fake.refund(intent, 100)
   await payments.restore({ since: new Date(START_MS) })

@@ -1,0 +1,54 @@
+/** Warns about a mistyped scope or endpoint, whose result would otherwise look like "nothing to do". */
+import { JournalUnavailableError } from 'billonce'
+import { scanEntries } from 'billonce/admin'
+import type { JournalStore } from 'billonce/extend'
+import type { GroupFilter } from '../input/flags.ts'
+import { escapeControls } from '../output/format.ts'
+import type { Output } from '../output/output.ts'
+
+const MAX_EXAMPLES = 10
+const MAX_SCANNED_ENTRIES = 1000
+
+/** It is not an error, because a scheduled job may run before its scope has a first entry. */
+export async function warnIfGroupIsMissing(store: JournalStore, filter: GroupFilter, out: Output): Promise<void> {
+  const { scope, endpoint } = filter
+  try {
+    if ((scope ?? endpoint) === undefined || (await hasRows(store, { scope, endpoint }))) return
+    const examples = await listRecentGroups(store)
+    const advice =
+      examples.length === 0
+        ? 'It is empty, so check --journal.'
+        : 'Check --scope, --endpoint and --journal. billonce stats lists what it has, such as:'
+    out.warn([`The journal has no entry with ${describeGroup(filter)}. ${advice}`, ...examples].join('\n  '))
+  } catch (error) {
+    // A hint must not fail a command that has done its work.
+    if (!(error instanceof JournalUnavailableError)) throw error
+  }
+}
+
+/** Unlike `scanEntries`, this counts unreadable rows and Stripe's internal records, which show that the name is right. */
+async function hasRows(store: JournalStore, filter: GroupFilter): Promise<boolean> {
+  let after: string | undefined
+  do {
+    const { entries, unreadable, next } = await store.list(filter, 1, after)
+    if (entries.length + unreadable > 0) return true
+    after = next
+  } while (after !== undefined)
+  return false
+}
+
+async function listRecentGroups(store: JournalStore): Promise<string[]> {
+  const groups = new Set<string>()
+  let scanned = 0
+  for await (const entry of scanEntries(store, {}, undefined, { isNewestFirst: true })) {
+    groups.add(describeGroup(entry))
+    scanned += 1
+    if (groups.size === MAX_EXAMPLES || scanned === MAX_SCANNED_ENTRIES) break
+  }
+  return [...groups].toSorted()
+}
+
+function describeGroup({ scope, endpoint }: GroupFilter): string {
+  const given = Object.entries({ scope, endpoint }).filter(([, value]) => value !== undefined)
+  return escapeControls(given.map(([name, value]) => `${name} ${value || "''"}`).join(' and '))
+}
