@@ -95,6 +95,8 @@ test.each([
   ['two exports with byte order marks', '\uFEFFkind,key\nusage,$1\n\uFEFFkind,key\nusage,$2'],
   ['two tables of list', 'STATE  KIND  KEY\nunknown  usage  $1\nSTATE  KIND  AGE  KEY\nunknown  usage  1h  $2'],
   ['a table copied from a chat', '```text\nSTATE \u00A0KIND \u00A0KEY\nunknown \u00A0$1\nunknown\u00A0 $2\n```'],
+  ['keys that grep has coloured', '\u001B[31m$1\u001B[0m\n$2'],
+  ['rows without an endpoint', 'key,endpoint\n$1,\n$2,'],
 ])('reads %s', async (_, input) => {
   expect(await run(['evidence', '-', ...notApplied], withKeys(input))).toMatchObject({ code: 0 })
   expect(await listStates()).toEqual(['rejected', 'rejected', 'unknown', 'succeeded'])
@@ -124,11 +126,12 @@ test('takes an operation ID that looks like a header, a row or a quoted ID as it
   const { fetch } = createFakeApi({ faults: [savedFailure(500, { when: () => true })] })
   const billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch, retry: { baseDelayMs: 0 } })
   for (const operationId of ids) await billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId })
+  await billing.recordUsage({ meter: 'hours', quantity: 1 }, { operationId: 'key' })
   await billing.close()
   await journal.close()
   vi.setSystemTime(Date.now() + 3_600_000)
-  await run(['evidence', '-', ...notApplied], ids.join('\n'))
-  expect(await listStates()).toEqual([...UNCHANGED, 'rejected', 'rejected', 'rejected'])
+  await run(['evidence', '-', ...notApplied, '--subject', 'km'], ids.join('\n'))
+  expect(await listStates()).toEqual([...UNCHANGED, 'rejected', 'rejected', 'rejected', 'unknown'])
 })
 
 test('reports an unknown key, and records the others', async () => {

@@ -194,6 +194,29 @@ test('stores only the types in `only`, also for a copy of the source', async () 
   expect(await listStoredIds()).toEqual(['reshaped', 'wanted', 'wanted'])
 })
 
+test('`only` does not drop a fetched event that has no type', async () => {
+  const endpoint = inbox.events(stripeEvents({ secret: 'whsec_test', only: ['invoice.paid'] }), () => {})
+  expect(await endpoint.catchUp([{ id: 'evt_1' }], ada)).toBe(1)
+})
+
+test('a worker that is stopped while it waits for its turn takes no event', async () => {
+  const [first, others] = [gate(), gate()]
+  let started = 0
+  await inbox.events(mail, () => (++started === 1 ? first : others).opened).catchUp(createEvents(5), ada)
+  const resuming = inbox.resume()
+  onTestFinished(async () => {
+    others.open()
+    await resuming
+  })
+  await expect.poll(() => started).toBe(4)
+  const onStopped = vi.fn<() => void>()
+  const stop = inbox.start()
+  void stop().then(onStopped)
+  first.open()
+  await expect.poll(() => started).toBe(5)
+  expect(onStopped).toHaveBeenCalled()
+})
+
 test('start() and concurrent resume() calls share four workers, so that handlers can use the pool', async () => {
   let [running, mostRunning] = [0, 0]
   const { opened, open } = gate()
