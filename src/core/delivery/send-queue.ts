@@ -27,6 +27,8 @@ export interface QueueItem {
 const MAX_KEPT_ENTRIES = 256
 /** Items that have become due are sorted in at most this often. */
 const SORT_INTERVAL_MS = 250
+/** A sort visits every item, so a long queue is sorted less often. */
+const SORT_INTERVAL_PER_ITEM_MS = 0.1
 
 export class SendQueue {
   /** No later than the earliest `urgentAtMs`. */
@@ -77,7 +79,8 @@ export class SendQueue {
   #place(nowMs: number, item: QueueItem): void {
     if (item.attempts === 0 && item.dueAtMs <= nowMs) return void this.#due.first.push(item)
     this.#waiting.push(item)
-    this.nextDueAtMs = Math.min(this.nextDueAtMs, Math.max(item.dueAtMs, nowMs + SORT_INTERVAL_MS))
+    const intervalMs = Math.max(SORT_INTERVAL_MS, SORT_INTERVAL_PER_ITEM_MS * this.items.size)
+    this.nextDueAtMs = Math.min(this.nextDueAtMs, Math.max(item.dueAtMs, nowMs + intervalMs))
   }
 
   /** Makes every item due, unless the server has asked for a delay. */

@@ -15,11 +15,12 @@ function fill(retries: Record<string, [number, number]>, changedAtMs = NOW_MS) {
   queue.sort(NOW_MS, changedAtMs)
   let version = 0
   return {
+    queue,
     take: (count: number) => Array.from({ length: count }, () => queue.take('retry', false)?.key).join(''),
     /** Another entry comes back from its nth attempt. */
-    fail: (attemptsBegun: number): void => {
+    fail: (attemptsBegun: number, dueAtMs = Infinity): void => {
       const entry = { ...named(), attemptsBegun, version: (version += 1) }
-      if (isDeliverable(entry)) queue.add(entry, NOW_MS, Infinity)
+      if (isDeliverable(entry)) queue.add(entry, NOW_MS, dueAtMs)
     },
   }
 }
@@ -37,4 +38,13 @@ test('follows the fewest attempts until a retry fails, then the longest wait unt
 
 test('entries that were attempted since the server may have recovered go last, also by their attempts', () => {
   expect(fill({ a: [9, 1], b: [8, 20], c: [1, 30] }, 10).take(3)).toBe('acb')
+})
+
+test.each([
+  [2500, 250],
+  [48_000, 4800],
+])('a queue of %i retries is sorted at most every %i ms', (count, intervalMs) => {
+  const { queue, fail } = fill(Object.fromEntries(Array.from({ length: count - 1 }, (_, key) => [key, [1, 1]])))
+  fail(1, NOW_MS + 1)
+  expect(queue.nextDueAtMs).toBe(NOW_MS + intervalMs)
 })
