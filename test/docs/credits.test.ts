@@ -267,6 +267,17 @@ test('goodwill, free and imported credits come once, and the total leaves out wh
   expect(await sumOutstanding()).toBe(before + 7340)
 })
 
+test('an order with another kind of ID is reported, instead of credited to a wrong account', async () => {
+  const { credits, payments, stripe, errors, deliverWebhooks } = await setUp()
+  const answer = await payments.checkout('order:992', {
+    stripe: { line_items: [{ price: 'price_pack', quantity: 1 }] },
+  })
+  if (answer.status === 'requires-action') stripe.paySession(answer.url)
+  await deliverWebhooks()
+  expect(await credits.balance('order')).toMatchObject({ available: 0 })
+  expect(String(errors[0])).toContain('found no account')
+})
+
 describe('from a page', () => {
   interface Rendered {
     readonly text: string
