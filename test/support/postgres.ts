@@ -16,12 +16,13 @@ import {
   rmSync,
   writeFileSync,
 } from 'node:fs'
+import { createRequire } from 'node:module'
 import { connect, createServer } from 'node:net'
 import type { AddressInfo, Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { delimiter, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import pg from 'pg'
+import type { Client } from 'pg'
 
 /** The URL of an external server, if any. */
 const ELSEWHERE = process.env['BILLONCE_TEST_POSTGRES']
@@ -145,7 +146,7 @@ export async function startPostgres(settings: readonly string[] = []): Promise<P
 async function databaseElsewhere(url: string): Promise<PostgresServer> {
   const name = `billonce_test_${crypto.randomUUID().replaceAll('-', '')}`
   const run = async (text: string): Promise<void> => {
-    const client = new pg.Client({ connectionString: url })
+    const client = createClient(url)
     await client.connect()
     try {
       await client.query(text)
@@ -272,6 +273,12 @@ export async function startProxy(server: PostgresServer): Promise<Proxy> {
   }
 }
 
+/** Loads pg only now, because ./dev runs this file while npm is still installing. */
+function createClient(connectionString: string): Client {
+  const pg = createRequire(import.meta.url)('pg') as typeof import('pg')
+  return new pg.Client({ connectionString })
+}
+
 function temporaryFolder(prefix: string): string {
   const folder = mkdtempSync(join(tmpdir(), prefix))
   const { uid } = asUser()
@@ -290,7 +297,7 @@ async function freePort(): Promise<number> {
 async function answering(url: string, why: () => string): Promise<void> {
   const untilMs = performance.now() + 60_000
   for (;;) {
-    const client = new pg.Client({ connectionString: url })
+    const client = createClient(url)
     client.on('error', () => {})
     try {
       await client.connect()
