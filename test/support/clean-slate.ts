@@ -1,14 +1,19 @@
 /**
- * Runs before each Node test file. The files share worker processes, because a new process for each file would cost
- * minutes. So each file gets its own copy of our modules, and whatever it has left in the process is undone.
+ * Runs before each Node test file. The files share worker processes and modules, because loading and optimizing the
+ * library again for each file would cost minutes. So whatever a file has left in the process is undone.
  *
- * Packages are loaded only once. A file that changes one permanently, or uses `vi.mock`, needs a process of its own. It gets
- * one through environment options that no other file has, as test/docs/checkout-pages.test.ts does.
+ * Packages are loaded only once. A file that changes one permanently needs a process of its own. It gets one
+ * through environment options that no other file has, as test/docs/checkout-pages.test.ts does.
  */
+import { readFileSync } from 'node:fs'
 import { getCallSites } from 'node:util'
-import { afterAll, vi } from 'vitest'
+import { afterAll, expect, vi } from 'vitest'
 
-vi.resetModules()
+// A file gets its own copy of our modules if it replaces or reloads some, or tests what a module remembers: the
+// keepalive quota, and the warnings that are emitted once.
+const source = readFileSync(expect.getState().testPath!, 'utf8')
+const needsOwnModules = /vi\.(?:mock|doMock|resetModules)\(|keepalive|emitWarning/.test(source)
+if (needsOwnModules) vi.resetModules()
 
 const env = { ...process.env }
 const cwd = process.cwd()
@@ -41,6 +46,7 @@ Object.assign(globalThis, {
 })
 
 afterAll(() => {
+  if (needsOwnModules) vi.resetModules()
   vi.useRealTimers()
   vi.restoreAllMocks()
   vi.unstubAllGlobals()
