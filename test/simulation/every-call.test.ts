@@ -5,7 +5,7 @@
 import { expect, test, vi } from 'vitest'
 import { JOURNAL_FAULTS } from './journal.ts'
 import { NETWORK_FAULTS, SERVER_FAULTS } from './network.ts'
-import { runPlan } from './run-plan.ts'
+import { runPlan } from './bundled.ts'
 import type { Plan, Step, UserStep } from './plan.ts'
 import type { World } from './world.ts'
 

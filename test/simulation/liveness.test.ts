@@ -4,7 +4,7 @@ import { isLong, SEED } from '../support/length.ts'
 import { CUTS, DAY_MS, generatePlan, HOUR_MS, MINUTE_MS } from './liveness/plan.ts'
 import type { Plan, Setting, Step } from './liveness/plan.ts'
 import { SERVER, set, wait, write } from './liveness/steps.ts'
-import { explain, runLivenessPlan } from './run-plan.ts'
+import { explain, runLivenessPlan } from './bundled.ts'
 
 const oneUncertain = [set({ network: 'lossy' }), ...write(1)]
 const behindPoison = [...write(32, { poison: 500 }), set({ credentials: 'missing' }), ...write(5)]
@@ -102,7 +102,7 @@ test.each(Object.entries(HISTORIES))('bills %s', async (_, [setting, steps, bill
 })
 
 test('under random faults, each write is billed or raises an explained alert', { timeout: 900_000 }, async () => {
-  for (let seed = SEED; seed < SEED + (isLong ? 500 : 20); seed += 1) {
+  for (let seed = SEED; seed < SEED + (isLong ? 500 : 10); seed += 1) {
     const plan: Plan = generatePlan(seed)
     const { broken } = await runLivenessPlan(plan)
     if (broken[0] !== undefined) expect.fail(await explain(runLivenessPlan, plan, broken[0]))

@@ -1,7 +1,7 @@
 /** Thousands of operations in a deterministic simulation. `./dev simulate` runs more. */
 import { expect, test } from 'vitest'
 import { SEED, shareOf } from '../support/length.ts'
-import { explain, runPlan } from './run-plan.ts'
+import { explain, runPlan } from './bundled.ts'
 import { generatePlan } from './plan.ts'
 import { Coverage } from './coverage.ts'
 

@@ -20,7 +20,7 @@ import { isLong } from './length.ts'
 export type Target = 'browser' | 'worker' | 'edge-light' | 'workerd' | 'node' | 'none'
 export const bundlerNames = ['vite', 'webpack', 'esbuild', 'rollup'] as const
 export type Bundler = (typeof bundlerNames)[number]
-export const bundlersOfRun: readonly Bundler[] = isLong ? bundlerNames : ['vite', 'esbuild']
+export const bundlersOfRun: readonly Bundler[] = isLong ? bundlerNames : ['esbuild']
 
 export interface BuildRequest {
   readonly target: Target

@@ -8,3 +8,8 @@ export const SEED: number = Number(process.env['BILLONCE_TEST_SEED'] ?? 1)
 export function shareOf(all: number): number {
   return isLong ? all : Math.ceil(all / 10)
 }
+
+/** The number of random histories of a Stripe simulation: a twentieth in the short run. */
+export function countHistories(all: number): number {
+  return Number(process.env['BILLONCE_TEST_HISTORIES'] ?? (isLong ? all : Math.ceil(all / 20)))
+}

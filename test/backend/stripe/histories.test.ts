@@ -7,7 +7,7 @@ import { reconcile } from 'billonce/admin'
 import type { StripePayments } from 'billonce/stripe'
 import { chaos, loseRequest, loseResponse, savedFailure, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { SEED, shareOf } from '../../support/length.ts'
+import { countHistories, SEED } from '../../support/length.ts'
 import { seeded } from '../../support/seeded.ts'
 import { pass, settled, virtualTime } from '../../support/world.ts'
 import { chairs, endAsFirstVersion, entryOf, openShop, order } from './shop.ts'
@@ -23,7 +23,7 @@ const CARDS = [
   'saved',
   'saved-checked',
 ]
-const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(750))
+const HISTORIES = countHistories(750)
 
 const NOT_APPLIED = { kind: 'not-applied', status: 0, behindKey: true } as const
 

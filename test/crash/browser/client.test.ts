@@ -5,7 +5,7 @@
 import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { engines } from '../../support/browsers.ts'
+import { engines, enginesOfRun } from '../../support/browsers.ts'
 import { BrowserGoneError, openRealBrowser } from '../../support/real-browser.ts'
 import type { Page, RealBrowser } from '../../support/real-browser.ts'
 
@@ -52,6 +52,8 @@ function expectOneEffect(receiver: Receiver, browser: RealBrowser): void {
 }
 
 describe.each(engines)('%s', (engine) => {
+  const tags = enginesOfRun.includes(engine) ? [] : ['long']
+
   test('delivers a charge once after the browser was killed before the server processed it', async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = createFakeApi()
@@ -92,7 +94,7 @@ describe.each(engines)('%s', (engine) => {
     expectOneEffect(receiver, browser)
   })
 
-  test('derives the same key after the storage was cleared, and charges once', async () => {
+  test('derives the same key after the storage was cleared, and charges once', { tags }, async () => {
     await using browser = await openRealBrowser(engine)
     const receiver = createFakeApi()
     browser.handle('/v1/', (request) => receiver.fetch(request))

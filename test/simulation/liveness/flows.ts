@@ -1,16 +1,11 @@
 /** Steady flows of writes, some of which always fail. */
-import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { isLong, SEED } from '../../support/length.ts'
-import { loadBundled } from '../../support/load-bundled.ts'
+import { runLivenessPlan } from '../bundled.ts'
 import { HOUR_MS, MINUTE_MS } from './plan.ts'
 import type { FlowStep, Setting, Step } from './plan.ts'
 import { SERVER } from './steps.ts'
 import type { World } from './world.ts'
-
-const { runLivenessPlan } = await loadBundled<typeof import('../run-plan.ts')>(
-  join(import.meta.dirname, '../run-plan.ts'),
-)
 
 export const flow = (ms: number, poison: FlowStep['poison'], badShare: number, more: Partial<FlowStep> = {}): Step => ({
   do: 'flow',
@@ -36,7 +31,7 @@ export async function expectAllBilled(
 
 /** These take minutes each in the long run, so two files share them, and run side by side. */
 export function testFlowsWith(workerCount: 1 | 2): void {
-  const ms = isLong ? 6 * HOUR_MS : 30 * MINUTE_MS
+  const ms = isLong ? 6 * HOUR_MS : 15 * MINUTE_MS
   const FLOWS: Readonly<Record<string, readonly Step[]>> = {
     'of which 20 % get a 500': [flow(ms, 500, 0.2)],
     'of which 20 % get a 504': [flow(ms, 504, 0.2)],

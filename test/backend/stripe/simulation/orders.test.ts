@@ -4,13 +4,13 @@
  */
 import { stripePayments } from 'billonce/stripe'
 import { expect, test } from 'vitest'
-import { SEED, shareOf } from '../../../support/length.ts'
+import { countHistories, SEED } from '../../../support/length.ts'
 import { virtualTime } from '../../../support/world.ts'
 import { createHistory, simulate } from './history.ts'
 
 virtualTime()
 
-const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(1500))
+const HISTORIES = countHistories(1500)
 
 test(`the order invariants hold in ${HISTORIES} random scenarios`, { timeout: 120_000 + HISTORIES * 500 }, async () => {
   const histories = Array.from({ length: HISTORIES }, (_, index) => createHistory(SEED + index))

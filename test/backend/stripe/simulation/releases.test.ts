@@ -6,7 +6,7 @@ import type { StripePayments } from 'billonce/stripe'
 import { loseRequest } from 'billonce/testing'
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../../../support/bundle.ts'
-import { SEED, shareOf } from '../../../support/length.ts'
+import { countHistories, SEED } from '../../../support/length.ts'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DECLINED, ID, postCharge, runCron, runJob, saveCard, VISA } from '../guarantees/actions.ts'
 import { openShop } from '../shop.ts'
@@ -23,7 +23,7 @@ import type { Release } from './releases.ts'
 
 virtualTime()
 
-const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(300))
+const HISTORIES = countHistories(300)
 const COMMITS = ['a7c8308', '532e8e5', 'e76b15c', '255db320', PREVIOUS_RELEASE] as const
 const isAvailable = hasReleases()
 const releases = {} as Record<Release, Awaited<ReturnType<typeof loadRelease>>>

@@ -1,13 +1,13 @@
 /** Random histories of an order that can be paid on the hosted page, under every setting of the fake Stripe. */
 import { stripePayments } from 'billonce/stripe'
 import { expect, test } from 'vitest'
-import { SEED, shareOf } from '../../../support/length.ts'
+import { countHistories, SEED } from '../../../support/length.ts'
 import { virtualTime } from '../../../support/world.ts'
 import { createAbandonedHistory, createCheckoutHistory, simulate } from './history.ts'
 
 virtualTime()
 
-const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(500))
+const HISTORIES = countHistories(500)
 
 test(
   `the order invariants hold in ${HISTORIES} random scenarios with Checkout Sessions`,

@@ -10,7 +10,7 @@ import { loseRequest, loseResponse, savedFailure } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
-import { SEED, shareOf } from '../../../support/length.ts'
+import { countHistories, SEED } from '../../../support/length.ts'
 import { seeded } from '../../../support/seeded.ts'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, DECLINED, HOUR_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
@@ -21,7 +21,7 @@ import { Process } from './process.ts'
 
 virtualTime()
 
-const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(200))
+const HISTORIES = countHistories(200)
 const SCOPE = 'saas/test'
 const NAME = 'plan:ada'
 

@@ -1,13 +1,13 @@
 /** Random histories of the sign-up for a subscription, under every setting of the fake Stripe. */
 import { stripePayments } from 'billonce/stripe'
 import { expect, test } from 'vitest'
-import { SEED, shareOf } from '../../../support/length.ts'
+import { countHistories, SEED } from '../../../support/length.ts'
 import { virtualTime } from '../../../support/world.ts'
 import { createSubscriptionHistory, simulate } from './history.ts'
 
 virtualTime()
 
-const HISTORIES = Number(process.env.BILLONCE_TEST_HISTORIES ?? shareOf(400))
+const HISTORIES = countHistories(400)
 
 test(
   `the order invariants hold in ${HISTORIES} random scenarios with subscriptions`,
