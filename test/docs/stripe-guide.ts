@@ -86,7 +86,8 @@ export class Guide<Exports = object> {
   }
 
   get #connection(): pg.PoolConfig {
-    const options = '-c search_path=public,pg_catalog'
+    // billonce's procedures make a sequential scan look so costly that each read of the clock would be JIT-compiled.
+    const options = '-c search_path=public,pg_catalog -c jit=off'
     return { connectionString: this.#options.database.url, options, idleTimeoutMillis: 0 }
   }
 
