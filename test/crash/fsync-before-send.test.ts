@@ -37,6 +37,7 @@ test.skipIf(!canTrace)('syncs the journal to disk before each request is sent', 
     const trace = join(folder, 'trace')
     await promisify(execFile)('strace', [
       '-f',
+      '--seccomp-bpf',
       '-s',
       '40',
       '-e',

@@ -23,7 +23,12 @@ function run(...args: string[]): { status: number | null; output: string } {
   const { status, stdout, stderr } = spawnSync(process.execPath, [...nodeArguments, ...args], {
     cwd: repositoryRoot,
     encoding: 'utf8',
-    env: { PATH: process.env['PATH'], TMPDIR: folder, BILLONCE_JOURNAL: join(folder, 'shared.sqlite') },
+    env: {
+      PATH: process.env['PATH'],
+      NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'],
+      TMPDIR: folder,
+      BILLONCE_JOURNAL: join(folder, 'shared.sqlite'),
+    },
   })
   return { status, output: stdout + stderr }
 }

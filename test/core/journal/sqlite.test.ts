@@ -98,7 +98,7 @@ describe("settle: 'lazy'", () => {
       for (const settle of ['flushed', 'lazy'] as const) {
         const trace = join(folder, `${settle}.trace`)
         const traced = [...nodeArguments, program('lazy'), join(folder, `${settle}.sqlite`), settle]
-        const calls = ['-f', '-s', '400', '-e', 'trace=fsync,fdatasync,write', '-o', trace]
+        const calls = ['-f', '--seccomp-bpf', '-s', '400', '-e', 'trace=fsync,fdatasync,write', '-o', trace]
         await promisify(execFile)('strace', [...calls, process.execPath, ...traced])
         // Count the fsyncs between two marks.
         const lines = readFileSync(trace, 'utf8').split('\n')
