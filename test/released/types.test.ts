@@ -96,7 +96,7 @@ beforeAll(() => {
   writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify(config))
   // TS2842 is about the names in a declared function's destructured parameters, which mean nothing to a caller.
   errors = runCompiler(folder).filter((error) => !error.includes('error TS2842'))
-}, 180_000)
+})
 afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
 test.each(releases)('every export of %s works as argument, as result and as typeof', (release) => {
