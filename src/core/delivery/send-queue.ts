@@ -11,6 +11,8 @@ export interface QueueItem {
   readonly key: string
   readonly version: number
   readonly attempts: number
+  /** Its attempts, which weigh more if the last one timed out. */
+  readonly weight: number
   /** Its last attempt, or else its creation. */
   readonly sinceMs: number
   readonly notBeforeMs: number
@@ -25,6 +27,8 @@ export interface QueueItem {
 }
 
 const MAX_KEPT_ENTRIES = 256
+/** Retries that hang can fill all slots of their lane. A write that got a few errors by chance should go before them. */
+const TIMEOUT_WEIGHT = 3
 /** Items that have become due are sorted in at most this often. */
 const SORT_INTERVAL_MS = 250
 /** A sort visits every item, so a long queue is sorted less often. */
@@ -59,6 +63,7 @@ export class SendQueue {
       key,
       version,
       attempts,
+      weight: attempts * (entry.attempts.at(-1)?.why === 'timeout' ? TIMEOUT_WEIGHT : 1),
       sinceMs: getWaitingSinceMs(entry),
       notBeforeMs,
       expiryMs,
@@ -114,7 +119,7 @@ export class SendQueue {
    * Moves the items that have become due into their lanes.
    *
    * Retries have two orders, and each is followed until a retry fails. One is by the time that they have waited. In the
-   * other, the fewest attempts go first, as most likely good, and entries attempted since `changedAtMs` go last.
+   * other, the lowest weight goes first, as most likely good, and entries attempted since `changedAtMs` go last.
    */
   sort(nowMs: number, changedAtMs: number): void {
     const waiting = this.#waiting.filter(this.#isCurrent)
@@ -127,7 +132,7 @@ export class SendQueue {
     }
     this.#byWaiting = retries.sort((a, b) => a.sinceMs - b.sinceMs)
     this.#due.retry = [...retries]
-      .sort((a, b) => a.attempts - b.attempts)
+      .sort((a, b) => a.weight - b.weight)
       .sort((a, b) => +(b.sinceMs < changedAtMs) - +(a.sinceMs < changedAtMs))
   }
 

@@ -2,7 +2,8 @@
 import { expect, test } from 'vitest'
 import { SendQueue } from '../../../src/core/delivery/send-queue.ts'
 import { isDeliverable } from '../../../src/core/model/entry.ts'
-import { named, NAMED_AT_MS } from '../model/fixtures.ts'
+import type { DeliverableEntry } from '../../../src/core/model/entry.ts'
+import { after, began, named, NAMED_AT_MS, replied } from '../model/fixtures.ts'
 
 const NOW_MS = NAMED_AT_MS + 1000
 
@@ -11,7 +12,7 @@ function fill(retries: Record<string, [number, number]>, changedAtMs = NOW_MS) {
   const queue = new SendQueue()
   const rest = { version: 1, notBeforeMs: 0, dueAtMs: 0, expiryMs: Infinity, urgentAtMs: Infinity }
   for (const [key, [attempts, sinceMs]] of Object.entries(retries))
-    queue.put(NOW_MS, { ...rest, key, attempts, sinceMs, hasSendDeadline: false, entry: undefined })
+    queue.put(NOW_MS, { ...rest, key, attempts, weight: attempts, sinceMs, hasSendDeadline: false, entry: undefined })
   queue.sort(NOW_MS, changedAtMs)
   let version = 0
   return {
@@ -38,6 +39,20 @@ test('follows the fewest attempts until a retry fails, then the longest wait unt
 
 test('entries that were attempted since the server may have recovered go last, also by their attempts', () => {
   expect(fill({ a: [9, 1], b: [8, 20], c: [1, 30] }, 10).take(3)).toBe('acb')
+})
+
+test('a write that got four errors goes before one that timed out twice', () => {
+  const queue = new SendQueue()
+  const failed = after(named(), began, replied(1, 'unclear'))
+  for (const [key, attemptsBegun, why] of [
+    ['hangs', 2, 'timeout'],
+    ['unlucky', 4, undefined],
+  ] as const) {
+    const entry = { ...failed, key, attemptsBegun, attempts: [{ ...failed.attempts[0]!, why }] }
+    queue.add(entry as DeliverableEntry, NOW_MS, 0)
+  }
+  queue.sort(NOW_MS, NOW_MS)
+  expect(queue.take('retry', false)?.key).toBe('unlucky')
 })
 
 test.each([
