@@ -193,11 +193,11 @@ export class Throttle implements ServerHealth {
     const kind = classifyFailure(attempt, this.succeededAtMs)
     const previousAtMs = previous?.beganAtMs ?? Infinity
     if (this.first.serialLeft > SERIAL_SUCCESSES_PER_STEP) {
-      // Early in a recovery, a 429, 502 or 504 is more likely a sign of overload.
+      // Early in a recovery, a timeout, 429, 502 or 504 is more likely a sign of overload.
       if (kind === 'rate-limited') return 'overloaded'
       // Each write that has waited through an outage of another kind may show once that it is a bad one.
       const isGatewayBusy = (attempt.status === 502 || attempt.status === 504) && previousAtMs > this.#downAtMs
-      return isGatewayBusy ? 'unreachable' : kind
+      return kind === 'timeout' || isGatewayBusy ? 'unreachable' : kind
     }
     // If the server has taken other writes since this one last failed, only a part of it is down.
     return kind === 'overloaded' && previousAtMs < this.succeededAtMs ? 'unreachable' : kind

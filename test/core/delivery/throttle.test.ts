@@ -143,6 +143,14 @@ test.each([
   expect(waits()).toEqual([seconds, seconds])
 })
 
+test('early in a recovery, one timeout renews the back-off, although a write has just succeeded', () => {
+  const { fail, now, succeed, throttle, waits } = createThrottle()
+  fail(503, 3)
+  succeed(3)
+  throttle.recordFailure({ beganAtMs: now(), why: 'timeout' })
+  expect(waits()).toEqual([2, 2])
+})
+
 test('a retry that gets its 502 again slows a recovery, unless an outage of another kind came between', () => {
   const getWaits = (previousAgoMs: number): number[] => {
     const { fail, failRetry, now, succeed, waits } = createThrottle()
