@@ -39,6 +39,8 @@ export class Saas {
   readonly payments: Map<string, Payment> = new Map()
   /** The IDs of the invoices that were paid before billonce first started. */
   readonly oldInvoices: Set<string> = new Set()
+  /** By when billonce has to poll the packs whose debits have ended, in case their webhooks are lost. */
+  pollDueAtMs = 0
   hasFaults = false
   kills = 0
   /** Separate from `random`, because the number of draws depends on how real queries interleave. */

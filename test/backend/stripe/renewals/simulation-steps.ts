@@ -128,9 +128,13 @@ export async function runStripe(saas: Saas): Promise<void> {
     ...fake.ledger.invoices.filter(({ status }) => status === 'open').map(({ id }) => fake.invoiceIntent(id)),
     ...[...saas.orders.keys()].map((id) => fake.intent(id)),
   ]
-  for (const intent of intents)
-    if (intent?.status === 'processing' && random() < 0.5)
-      fake.settle(intent.id, random() < 0.8 ? 'succeeded' : 'failed')
+  for (const intent of intents) {
+    if (intent?.status !== 'processing' || random() >= 0.5) continue
+    fake.settle(intent.id, random() < 0.8 ? 'succeeded' : 'failed')
+    // The sweep does not cover packs. A debit is polled after a quarter of its age (docs/stripe-reference.md).
+    const ageMs = Date.now() - intent.created * 1000
+    if (saas.orders.has(intent.id)) saas.pollDueAtMs = Math.max(saas.pollDueAtMs, Date.now() + ageMs / 4)
+  }
   for (const { id, status } of fake.ledger.invoices) {
     if (status !== 'open' || fake.invoiceIntent(id)?.status !== 'requires_payment_method' || random() < 0.5) continue
     if (random() < 0.8) fake.payInvoice(id)

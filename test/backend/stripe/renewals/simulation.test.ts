@@ -108,9 +108,10 @@ async function checkBalance(saas: Saas, customer: string, payments: Payment[], r
   expect.fail(report.join('\n'))
 }
 
-/** Gives billonce a day without faults, and compares. */
+/** Gives billonce a day without faults after its polls are due, and compares. */
 async function checkAll(saas: Saas): Promise<void> {
   saas.hasFaults = false
+  vi.advanceTimersByTime(Math.max(0, saas.pollDueAtMs - Date.now()))
   for (const hours of [20, 2, 2]) {
     saas.errors.length = 0
     vi.advanceTimersByTime(hours * HOUR_MS)
