@@ -7,14 +7,15 @@ import { transform } from 'esbuild'
 const FOLDER = join('dist', 'core')
 // Never list a name that is stored, public, or read through a string.
 const NAMES = `
-  abortRequests attemptsMade baseMs begunWith byBackground byCall canRetry connectivity countWaiting createPass
-  endBackoffs endsAtMs expiryMs exponent failedAtMs firstFailedAtMs forgetCount freesKey getWaitMs hasAny hasCall
-  hasChosenNames hasFixedCredentials hasForeground hasMetPortal hasNew hasSendDeadline heardReceiver interrupt
-  interruptWait isBlocked isClaimVoid isHeld isOnRecord isPage isWanted lacksCredentials lastPage leaseMs leftAlone
-  letGo listUrgent lookedUp markNotSent maxConcurrency mayBeFree mayBeOfTwo maySendTwice nextDueAtMs nextUrgentAtMs
-  notifyChanged ownsStore pauseMs policy probed quietAtMs recordAttempt recordFailure recordSuccess reportScan
-  resuming retryAtMs riskedAtMs serialLeft sinceMonotonicMs spentMs statusesOf steadySinceMs strikes succeededAtMs
-  sumCounts throttle touches triedAtMs unknownKinds urgentAtMs waitForLastStep warnAboutSharedNames weight`
+  abortRequests attemptsMade baseMs begunWith byBackground byCall calledAtMs canRetry connectivity countWaiting
+  createPass endBackoffs endsAtMs expiryMs exponent failedAtMs firstFailedAtMs forgetCount freesKey getWaitMs hasAny
+  hasCall hasChosenNames hasFixedCredentials hasForeground hasMetPortal hasNew hasSendDeadline heardReceiver interrupt
+  interruptWait isBlocked isClaimVoid isHeld isOnRecord isPage isWanted joined lacksCredentials lastPage leaseMs
+  leftAlone letGo listUrgent lookedUp markNotSent maxConcurrency mayBeFree mayBeOfTwo maySendTwice nextDueAtMs
+  nextUrgentAtMs notifyChanged observe opened others ownsStore pauseMs ping policy probed quietAtMs recordAttempt
+  recordFailure recordSuccess reportScan responses resuming retryAtMs riskedAtMs serialLeft sinceMonotonicMs spentMs
+  statusesOf steadySinceMs strikes succeededAtMs sumCounts summarize throttle timing touches triedAtMs unknownKinds
+  until urgentAtMs waitForLastStep warnAboutSharedNames weight`
   .trim()
   .split(/\s+/)
 const mangleProps = new RegExp(`^(${NAMES.join('|')})$`)

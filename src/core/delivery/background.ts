@@ -428,7 +428,8 @@ export class BackgroundDelivery {
       ? this.#deliveries.pause.probed === 'server'
       : attempt.status === 500 && entry.keyed && attempt.beganAtMs < throttle.changedAtMs + MAX_BACKGROUND_DELAY_MS
     if (!previous && isOwnFault) return
-    throttle.recordFailure(attempt, previous)
+    // For the same reason, its timeout counts as `unreachable`.
+    throttle.recordFailure(entry.keyed ? attempt : { ...attempt, why: 'network' }, previous)
   }
 
   /** Asks the server for the status of the `accepted` and `unknown` entries. Never rejects. */

@@ -94,6 +94,20 @@ describe('with start()', () => {
     expect(receiver.ledger.requests.length).toBeLessThan(20)
   })
 
+  test('sends writes without a key one at a time once they time out, even right after successes', async () => {
+    const { billing, receiver } = setUp({
+      client: { dialect: standard({ withoutKey: ['usage'] }) },
+      receiver: { requiresKey: false },
+    })
+    billing.start()
+    await record(billing, 'good', 10)
+    await pass(1000)
+    receiver.faults.add(stall())
+    await record(billing, 'good', 50, true)
+    await pass(80_000)
+    expect(receiver.ledger.requests.length - 10).toBeLessThanOrEqual(12)
+  })
+
   test('does not read a long backlog again during an outage, but finds new entries', async () => {
     let lists = 0
     const journal = interceptJournal(memoryJournal(), ({ method }, run) => {
