@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import { SendQueue } from '../../../src/core/delivery/send-queue.ts'
 import { isDeliverable } from '../../../src/core/model/entry.ts'
-import type { DeliverableEntry } from '../../../src/core/model/entry.ts'
+import type { IdempotencyKey } from '../../../src/core/model/key.ts'
 import { after, began, named, NAMED_AT_MS, replied } from '../model/fixtures.ts'
 
 const NOW_MS = NAMED_AT_MS + 1000
@@ -46,13 +46,14 @@ test('a write that got four errors goes before one that timed out twice', () => 
   const failed = after(named(), began, replied(1, 'unclear'))
   for (const [key, attemptsBegun, why] of [
     ['hangs', 2, 'timeout'],
-    ['unlucky', 4, undefined],
+    ['unlucky', 4, 'server-error'],
   ] as const) {
-    const entry = { ...failed, key, attemptsBegun, attempts: [{ ...failed.attempts[0]!, why }] }
-    queue.add(entry as DeliverableEntry, NOW_MS, 0)
+    const entry = { ...failed, key: key as IdempotencyKey, attemptsBegun, attempts: [{ ...failed.attempts[0]!, why }] }
+    if (isDeliverable(entry)) queue.add(entry, NOW_MS, 0)
   }
   queue.sort(NOW_MS, NOW_MS)
   expect(queue.take('retry', false)?.key).toBe('unlucky')
+  expect(queue.take('retry', false)?.key).toBe('hangs')
 })
 
 test.each([
