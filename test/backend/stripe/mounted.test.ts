@@ -126,6 +126,20 @@ describe('when the framework has already read the body', () => {
     expect(shop.stripe.ledger.requests).toHaveLength(0)
   })
 
+  test('takes a clone of a webhook on the application’s own route', async () => {
+    const shop = openShop()
+    await shop.payments.handle(new Request('https://shop.example/billing/charges', pay(shop)))
+    const { headers, body } = await shop.stripe.webhook(shop.stripe.events[0]!)
+    const init = { method: 'POST', headers, body: await new Response(body).text() }
+    const request = new Request('https://shop.example/api/webhooks/stripe', init)
+    const copy = request.clone()
+    await request.text()
+    expect((await shop.payments.handle(copy)).status).toBe(200)
+    expect(shop.errors).toEqual([])
+    expect((await shop.payments.handle(request)).status).toBe(500)
+    expect(String(shop.errors[0])).toContain('request.clone()')
+  })
+
   const keepers: Record<string, Express> = {
     'express.raw()': express().use(express.raw({ type: '*/*' })),
     'express.text()': express().use(express.text({ type: '*/*' })),

@@ -51,7 +51,8 @@ const WHERE_TO_MOUNT = `
 Stripe signs the exact bytes of the body. Mount the handler before any body parser:
   app.use('/billing', payments.handleNode)
   app.use(express.json())
-In a route of Next.js or Hono, call payments.handle(request) without request.json() or request.text() before it.`
+In a route of Next.js or Hono, call payments.handle(request) without request.json() or request.text() before it.
+If your route needs the body too, pass a request.clone() that you made before reading it.`
 
 /** Handles one request. Never rejects: errors go to `onError`, and the browser gets an error response and retries. */
 export async function handleRequest(request: Request, context: RouteContext): Promise<Response> {

@@ -137,7 +137,7 @@ export class Grants {
     return this.#inTransaction(old, async ({ db, ledger, loadTally }) => {
       for (const id of [purchase.id, ...listCredited(purchase)]) await loadTally(id)
       if (purchase.grants.length === 0 && !purchase.trial) return { kind: 'paid', account: '', purchase }
-      const account = await this.#settings.getAccount(buyer, db)
+      const account = await this.#findAccount(buyer, db)
       if (!account)
         throw new Error('grants.getAccount found no account for a payment. Its credits are granted once it finds one.')
       const existing = await ledger.findGrant(account, purchase.id)
@@ -174,8 +174,16 @@ export class Grants {
     }
   }
 
+  async #findAccount(buyer: Buyer, db: unknown): Promise<string | undefined> {
+    const account: unknown = (await this.#settings.getAccount(buyer, db)) ?? undefined
+    // Database rows are untyped, so an integer column gets past the compiler.
+    const expected = 'a function that returns a string or undefined. Convert a numeric ID with String()'
+    mustBe(account === undefined || typeof account === 'string', 'grants.getAccount', expected)
+    return account
+  }
+
   async #findOldGrant(old: OldPayment, ledger: TransactionLedger, db: unknown): Promise<Tally['granted']> {
-    const account = await this.#settings.getAccount(old.buyer, db)
+    const account = await this.#findAccount(old.buyer, db)
     if (!account) return undefined
     const existing = await ledger.findGrant(account, old.purchase.id)
     return existing && { ...withExistingGrant(old.purchase, existing), account }

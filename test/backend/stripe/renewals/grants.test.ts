@@ -258,6 +258,17 @@ test('a missing account raises an alert, but only for a listed price', async () 
   expect(await saas.listAlerts()).toEqual(['undelivered: event-sweep'])
 })
 
+test('names getAccount if it returns a number, and grants once it returns a string', async () => {
+  let account: unknown = 7
+  const { buy, deliver, sweep, credits, errors } = setUp({ grants: { getAccount: () => account as string } })
+  await buy('pack:ada:1')
+  await deliver()
+  expect(String(errors[0])).toContain('grants.getAccount must be a function that returns a string')
+  account = '7'
+  await sweep()
+  expect((await credits.balance('7')).available).toBe(500)
+})
+
 test('a script without callbacks leaves a pack to the process that has grants', async () => {
   const { buy, open, expectBalance } = setUp()
   await buy('pack:ada:1')
@@ -376,6 +387,16 @@ describe('a shop that has granted by itself', () => {
     await credits.grant('cus_ada', 100, { operationId: renewal })
     fake.refund(saas.getIntent(renewal), 3100)
     await expectBalance(5265 + 50)
+  })
+
+  test.each([2000, 3100])('imports a plan in full, so that an upgrade counts the %i credits spent', async (spent) => {
+    const saas = setUp({ grants: { since: new Date(START_MS + DAY_MS) } })
+    const { id, invoice } = await saas.subscribe({ via: saas.open({}) })
+    goToDay(10)
+    await saas.credits.grant('cus_ada', 3100, { operationId: invoice, expiresAt: new Date(START_MS + 41 * DAY_MS) })
+    await saas.spend(spent)
+    await saas.change(id, { price: 'pro' }, AT_ONCE)
+    await saas.expectBalance(3100 - spent - 2100 + 4200)
   })
 
   test.each([
