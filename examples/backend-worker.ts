@@ -75,7 +75,7 @@ const billing = createBillingClient({
   // The fake server's URL changes on each run. A fixed endpoint ID lets later runs find the same journal entries.
   endpoint: 'billing',
   scope: 'acme/test',
-  operationIds: 'local', // only this journal sends these IDs
+  operationIds: 'local', // only this journal sends these IDs; if it is lost, a rerun can bill twice
   credentials: { authorization: `Bearer ${process.env['BILLING_KEY'] ?? 'sk_test_acme'}` },
 })
 

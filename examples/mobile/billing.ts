@@ -9,7 +9,8 @@ export function createBilling(scope: string): BillingClient {
     baseUrl: new URL('billing', location.href).href,
     endpoint: 'rounds-api',
     scope,
-    // Only this phone creates these operation IDs, so a key ages from its first attempt, and a visit can wait offline for weeks.
+    // Only this phone creates these operation IDs, so a key ages from its first attempt, and a visit can wait
+    // offline for weeks. After a lost journal, sending an ID again can bill twice.
     operationIds: 'local',
     dialect: standard({
       // A visit that was sent into dead Wi-Fi is retried for this long. The API has to keep keys at least as long, or

@@ -66,7 +66,7 @@ const DEFAULT_DEADLINE_MS = 60_000
  *   return createBillingClient({
  *     baseUrl: 'https://api.example.com',
  *     scope: login.scope,
- *     operationIds: 'local',
+ *     operationIds: 'local', // as in the page; a lost journal can bill twice
  *     credentials: () => ({ scope: login.scope, headers }),
  *   })
  * })

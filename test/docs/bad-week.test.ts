@@ -74,7 +74,7 @@ async function runWeek(
   for (condition of week.flat()) {
     if (week === PHONE_WEEK) vi.stubGlobal('navigator', { onLine: condition !== 'offline' })
     const made = await settled(runBlock<BillingClient | Tenants>(path, marker, scope, name))
-    const billing = 'client' in made ? made.client('org_42') : made
+    const billing = 'client' in made ? made.client('org_42/test') : made
     launches += 1
     for (const job of ['a', 'b']) {
       await billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: `${job}-${launches}`, background: true })

@@ -18,7 +18,7 @@ interface Program {
   placeOrder(id: string, amount: number): Promise<void>
 }
 
-test('the Drizzle program charges an order and grants a payment', { tags: ['long'] }, async () => {
+test('the Drizzle program charges an order and fulfills a payment', { tags: ['long'] }, async () => {
   const server = await newDatabase()
   const stripe = createStripe()
   vi.stubEnv('DATABASE_URL', server.url).stubEnv('STRIPE_SECRET_KEY', 'sk_test_1')
@@ -38,7 +38,7 @@ test('the Drizzle program charges an order and grants a payment', { tags: ['long
     await pool.end()
     await server.stop()
   })
-  await pool.query('CREATE TABLE orders (id text PRIMARY KEY); CREATE TABLE grants (id text NOT NULL)')
+  await pool.query('CREATE TABLE orders (id text PRIMARY KEY); CREATE TABLE purchases (id text PRIMARY KEY)')
 
   await program.placeOrder('order-1', 900)
   await billing.resume()
@@ -47,5 +47,5 @@ test('the Drizzle program charges an order and grants a payment', { tags: ['long
   const paymentMethod = stripe.saveCard('pm_card_visa', 'cus_1')
   await payments.charge('order-2', { amount: 900, currency: 'eur', customer: 'cus_1', paymentMethod })
   await payments.resume()
-  expect((await pool.query('SELECT id FROM grants')).rows).toEqual([{ id: 'order-2' }])
+  expect((await pool.query('SELECT id FROM purchases')).rows).toEqual([{ id: 'order-2' }])
 })

@@ -53,7 +53,7 @@ const MAX_DIGITS = 15
  *   scope: 'shop-eu/live',
  *   credentials: { authorization: `Bearer ${secretKey}` },
  *   dialect: stripeUsage(),
- *   operationIds: 'local',
+ *   operationIds: 'local', // a lost journal can bill twice, even with occurredAt
  * })
  * billing.start()
  * const usage = { meter: 'exports', quantity: 1, customer: 'cus_1', occurredAt: job.endedAt }

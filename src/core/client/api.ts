@@ -39,7 +39,10 @@ export interface WriteOptions<V extends string = string> {
    * @default the latest revision in the journal, or else 1
    */
   readonly revision?: number | undefined
-  /** When the event happened, as a Unix time in milliseconds. The age of the idempotency key counts from it. */
+  /**
+   * When the event happened, as a Unix time in milliseconds. The age of the idempotency key counts from it, unless
+   * `operationIds` is `'local'`.
+   */
   readonly eventAtMs?: number | undefined
   /**
    * Fields that may differ when the call is repeated, such as a card token after a reload. billonce sends the value

@@ -93,8 +93,8 @@ export interface BillingClientOptions {
    * Whether other devices or journals may use the same operation IDs. With `shared` they may, so the age of an
    * idempotency key counts from the event time or the first call. With `local` they may not, so the age counts from the
    * first attempt, and a write can wait offline indefinitely. Use `local` only for IDs that this journal alone gets: if
-   * another device or a lost journal has sent the same ID, a late attempt bills it twice. In a browser or app, billonce
-   * logs a warning if writes are queued and this option is not set.
+   * another device or a lost journal has sent the same ID, a late attempt bills it twice, even with `eventAtMs` or
+   * `occurredAt`. In a browser or app, billonce logs a warning if writes are queued and this option is not set.
    * @default `'shared'`, or `'local'` with `backend()`
    */
   readonly operationIds?: 'shared' | 'local' | undefined
