@@ -77,6 +77,11 @@ const HISTORIES: Readonly<Record<string, readonly [Partial<Setting>, readonly St
     ],
     15,
   ],
+  'the writes of a device that has left a portal, between others that always get a 504': [
+    { platform: 'device' },
+    [set({ network: 'portal' }), ...write(4, { poison: 504 }), ...write(5), ...write(4, { poison: 504 })],
+    5,
+  ],
   'the charges of a device on which one write is always reset': [
     { platform: 'device' },
     [...write(1, { poison: 'reset' }), wait(10 * MINUTE_MS), ...write(3, { kind: 'charge' }), wait(HOUR_MS)],

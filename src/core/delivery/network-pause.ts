@@ -31,7 +31,7 @@ interface Outage {
   readonly firstFailedAtMs: number
   /** When the most recent write became uncertain. */
   readonly riskedAtMs: number
-  /** Whether any failed write got a response that may be a portal's. */
+  /** Whether a failed write got a response that may be a portal's, and this client has got no other one since. */
   readonly hasMetPortal: boolean
 }
 
@@ -124,7 +124,7 @@ export class NetworkPause {
     this.#outage = {
       firstFailedAtMs: Math.min(getEndMs(first), before?.firstFailedAtMs ?? Infinity),
       riskedAtMs: Math.max(riskedAtMs, before?.riskedAtMs ?? 0),
-      hasMetPortal: before?.hasMetPortal || (last.status !== undefined && mayBePortalStatus(last.status)),
+      hasMetPortal: (!own?.status && before?.hasMetPortal) || (last.status !== undefined && mayBePortalStatus(last.status)),
     }
   }
 
