@@ -124,7 +124,8 @@ export class NetworkPause {
     this.#outage = {
       firstFailedAtMs: Math.min(getEndMs(first), before?.firstFailedAtMs ?? Infinity),
       riskedAtMs: Math.max(riskedAtMs, before?.riskedAtMs ?? 0),
-      hasMetPortal: (!own?.status && before?.hasMetPortal) || (last.status !== undefined && mayBePortalStatus(last.status)),
+      hasMetPortal:
+        (!own?.status && before?.hasMetPortal) || (last.status !== undefined && mayBePortalStatus(last.status)),
     }
   }
 
