@@ -158,6 +158,16 @@ test('an invoice loses the larger of its unused and its refunded share, and an u
   await expectBalance(3100)
 })
 
+test("unused time beyond an invoice's plan also lowers the net credits of its pack", async () => {
+  const { fake, subscribe, change, expectBalance, getIntent } = setUp()
+  const { id } = await subscribe({ price: 'pro' })
+  goToDay(28)
+  const downgrade = await change(id, { price: 'basic' }, { ...AT_ONCE, add_invoice_items: [{ price: 'pack' }] })
+  await expectBalance(6200 - 600 + 300 + 500)
+  fake.refund(getIntent(downgrade))
+  await expectBalance(6200)
+})
+
 test('unused time is revoked from a debit that is paid later', async () => {
   const { fake, subscribe, change, expectBalance } = setUp()
   const { id, intent } = await subscribe({ card: DEBIT })

@@ -83,15 +83,17 @@ export function expectCredits(payments: readonly Payment[], reversals: readonly 
 
     const gone = reversals.filter((one) => one.payment_intent === intent && MONEY_IS_GONE.has(one.status ?? ''))
     const reversedShare = total > 0 ? Math.min(1, sum(gone.map(({ amount }) => amount)) / total) : 0
-    const net = Math.max(0, plan - sum(listed.filter(namesEarlierInvoice).map(countUnused)))
+    const givenBack = sum(listed.filter(namesEarlierInvoice).map(countUnused))
+    const netPlan = Math.max(0, plan - givenBack)
+    const netPacks = Math.max(0, plan + packs - givenBack) - netPlan
     const unused = sum(
       allLines.filter((line) => namesEarlierInvoice(line) && getCredited(line)?.invoice === id).map(countUnused),
     )
-    const left = Math.max(0, plan - Math.max(unused, net * reversedShare))
+    const left = Math.max(0, plan - Math.max(unused, netPlan * reversedShare))
 
     const trial = periods.some(isTrial) ? terms.trialCredits : 0
     const expiresAtMs = Math.max(paidAtS, ...periods.map(({ period }) => period.end)) * 1000 + terms.graceMs
-    return packs * (1 - reversedShare) + (expiresAtMs > Date.now() ? left + trial : 0)
+    return packs - netPacks * reversedShare + (expiresAtMs > Date.now() ? left + trial : 0)
   })
 }
 

@@ -41,6 +41,8 @@ export class Saas {
   readonly oldInvoices: Set<string> = new Set()
   /** By when billonce has to poll the packs whose debits have ended, in case their webhooks are lost. */
   pollDueAtMs = 0
+  /** The `since` of the first import. */
+  openedAtMs = 0
   hasFaults = false
   kills = 0
   /** Separate from `random`, because the number of draws depends on how real queries interleave. */
@@ -88,7 +90,8 @@ export class Saas {
     for (const { id } of this.fake.ledger.invoices) this.oldInvoices.add(id)
     await this.#pool.query(`CREATE SCHEMA ${this.place.schema};
       CREATE TABLE ${this.place.schema}.calls (nr serial, callback text, id text, data json)`)
-    await runToEnd(this.call(0, (payments) => payments.restore({ since: Date.now() - 1000 })))
+    this.openedAtMs = Date.now() - 1000
+    await runToEnd(this.call(0, (payments) => payments.restore({ since: this.openedAtMs })))
     await this.work()
   }
 

@@ -5,8 +5,9 @@
  * Real queries interleave differently in each run, so a seed may not repeat a failure. Its message has the history.
  */
 import { createBillingClient } from 'billonce'
-import { prune } from 'billonce/admin'
+import { findAlerts, prune } from 'billonce/admin'
 import { createCredits } from 'billonce/credits'
+import type { JournalStore } from 'billonce/extend'
 import { postgresJournal } from 'billonce/postgres'
 import pg from 'pg'
 import type Stripe from 'stripe'
@@ -108,14 +109,23 @@ async function checkBalance(saas: Saas, customer: string, payments: Payment[], r
   expect.fail(report.join('\n'))
 }
 
+/** Kills can stall the sweep for longer than Stripe keeps events. An operator then follows docs/alerts.md. */
+async function restoreLostEvents(saas: Saas, journal: JournalStore): Promise<void> {
+  const alerts = await runToEnd(findAlerts(journal))
+  if (!alerts.some((alert) => 'detail' in alert && alert.detail === 'lost-events')) return
+  saas.log.push(`${new Date().toISOString()} restore after lost events`)
+  await runToEnd(saas.call(0, (payments) => payments.restore({ since: saas.openedAtMs })))
+}
+
 /** Gives billonce a day without faults after its polls are due, and compares. */
-async function checkAll(saas: Saas): Promise<void> {
+async function checkAll(saas: Saas, journal: JournalStore): Promise<void> {
   saas.hasFaults = false
   vi.advanceTimersByTime(Math.max(0, saas.pollDueAtMs - Date.now()))
   for (const hours of [20, 2, 2]) {
     saas.errors.length = 0
     vi.advanceTimersByTime(hours * HOUR_MS)
     await saas.work()
+    await restoreLostEvents(saas, journal)
   }
   expect(saas.errors).toEqual([])
   const payments = await readPayments(saas)
@@ -175,7 +185,7 @@ test.for(histories)(
     for (const endMs = Date.now() + 365 * DAY_MS; Date.now() < endMs;) {
       await runMonth(saas)
       if (saas.random() < 0.3) await runToEnd(prune(admin, { bodiesAfterMs: 0 }))
-      await checkAll(saas)
+      await checkAll(saas, journal)
     }
     expect(saas.kills).toBeGreaterThan(5)
     expect(saas.payments.size).toBeGreaterThan(20)
