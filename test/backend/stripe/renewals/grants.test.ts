@@ -209,6 +209,15 @@ test('a month that began on the 31st is prorated by its real length', async () =
   await expectBalance(1550 + 3100)
 })
 
+test('a month that began on the 31st keeps its length when the billing date is reset', async () => {
+  const { subscribe, change, expectBalance } = setUp({ stripe: { namesCreditedItems: 'never' } })
+  goToDay(30)
+  const { id } = await subscribe()
+  goToDay(44)
+  await change(id, { price: 'pro' }, { ...AT_ONCE, billing_cycle_anchor: { type: 'now' } })
+  await expectBalance(1550 + 6200)
+})
+
 test('an invoice that is paid after its period has the whole grace', async () => {
   const { fake, subscribe, expectBalance, getExpiryDay } = setUp({ grants: { graceMs: 2 * DAY_MS } })
   const { intent } = await subscribe({ card: DEBIT })

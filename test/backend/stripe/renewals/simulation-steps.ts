@@ -2,7 +2,7 @@
 import type { Subscription } from 'billonce/testing/stripe'
 import type Stripe from 'stripe'
 import { DAY_MS, DEBIT, DECLINED, VISA } from '../guarantees/actions.ts'
-import { sum } from './simulation-oracle.ts'
+import { PRICES, sum } from './simulation-oracle.ts'
 import { runToEnd } from './simulation-process.ts'
 import type { Saas } from './simulation-saas.ts'
 
@@ -44,6 +44,13 @@ const buyPack: Step = async (saas, customer) => {
   return [id, session.id]
 }
 
+/** Prorations are only estimated if a plan that may renew on a month's last day gets another date (docs/limits.md). */
+function mayMoveLateDate(plan: Subscription, price: string, params: Stripe.SubscriptionUpdateParams): boolean {
+  const changesInterval = PRICES[params.items?.[0]?.price ?? price]?.interval !== PRICES[price]?.interval
+  const isLateDate = new Date(plan.billing_cycle_anchor * 1000).getUTCDate() >= 28
+  return isLateDate && (changesInterval || params.billing_cycle_anchor !== undefined)
+}
+
 /** A customer without a plan signs up instead. */
 function update(
   build: (saas: Saas, id: string, items: Stripe.SubscriptionItem[]) => Stripe.SubscriptionUpdateParams[],
@@ -57,6 +64,7 @@ function update(
       ...saas.pick([{}, {}, { trial_end: 'now' }, { trial_end: 'now', billing_cycle_anchor: { type: 'now' } }]),
     }
     const updates = build(saas, data[0]?.id ?? '', data).map((params) => ({ ...common, ...params }))
+    if (updates.some((params) => mayMoveLateDate(plan, data[0]?.price.id ?? '', params))) return false
     for (const params of updates) await saas.stripe.subscriptions.update(plan.id, params)
     return [saas.fake.subscription(plan.id).latest_invoice, updates.at(-1)]
   }
