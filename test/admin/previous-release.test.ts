@@ -1,16 +1,11 @@
 /** During a deploy, `retryAll` shares the journal with processes of the previous release. */
-import { execFileSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
 import type * as Billonce from 'billonce'
 import { findAlerts, retryAll } from 'billonce/admin'
 import type * as Admin from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { status } from 'billonce/testing'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { hasReleases } from '../backend/stripe/simulation/releases.ts'
-import { repositoryRoot } from '../support/bundle.ts'
-import { loadBundled } from '../support/load-bundled.ts'
+import { beforeAll, describe, expect, test } from 'vitest'
+import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../support/releases.ts'
 import { BASE_URL, coffee, pass, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
@@ -23,20 +18,12 @@ const credentials = { authorization: 'Bearer sk_test' }
 const tokens = { meter: 'tokens', quantity: 900 }
 const op = { operationId: 'op-1' }
 
-describe.runIf(hasReleases())('beside e76b15c', () => {
-  let folder: string
+describe.runIf(hasReleases())('beside the previous release', () => {
   let previous: typeof Billonce & typeof Admin
 
   beforeAll(async () => {
-    // Inside the repository, so that the release finds its dependencies.
-    mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
-    folder = mkdtempSync(join(repositoryRoot, '.cache/release-'))
-    const options = { cwd: repositoryRoot, maxBuffer: 2 ** 26 }
-    const input = execFileSync('git', ['archive', 'e76b15c', 'package.json', 'src'], options)
-    execFileSync('tar', ['-x', '-C', folder], { input })
-    previous = await loadBundled(join(folder, 'src/index.ts'), join(folder, 'src/admin/admin.ts'))
+    previous = await loadRelease(PREVIOUS_RELEASE, 'billonce', 'billonce/admin')
   })
-  afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
   /** The previous release gives one write the alert. */
   async function fail(reason: Admin.RetryAllOptions['reason']) {

@@ -1,27 +1,22 @@
 /** The previous release reads what alerts and pruning add to an entry. */
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
 import { acknowledgeAlert, findAlerts, prune } from 'billonce/admin'
 import type { EntryAlert } from 'billonce/admin'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { beforeAll, describe, expect, test } from 'vitest'
 import { ID, openAdminClient, runJob, saveCard, VISA } from '../backend/stripe/guarantees/actions.ts'
 import { chairs, entryOf, openShop } from '../backend/stripe/shop.ts'
 import type { Shop } from '../backend/stripe/shop.ts'
-import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../backend/stripe/simulation/releases.ts'
-import { repositoryRoot } from '../support/bundle.ts'
+import { loadPayments } from '../backend/stripe/simulation/releases.ts'
+import type { CreatePayments } from '../backend/stripe/simulation/releases.ts'
+import { hasReleases, PREVIOUS_RELEASE } from '../support/releases.ts'
 import { pass, settled, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
-describe.skipIf(!hasReleases()).each([PREVIOUS_RELEASE] as const)('release %s', { tags: ['long'] }, (commit) => {
-  let folder = ''
-  let release: Awaited<ReturnType<typeof loadRelease>>
+describe.runIf(hasReleases())('the previous release', { tags: ['long'] }, () => {
+  let release: CreatePayments
   beforeAll(async () => {
-    mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
-    folder = mkdtempSync(join(repositoryRoot, '.cache', 'releases-'))
-    release = await loadRelease(commit, folder)
-  }, 120_000)
-  afterAll(() => rmSync(folder, { recursive: true }))
+    release = await loadPayments(PREVIOUS_RELEASE)
+  })
 
   /** Repeats the charge, and lets the release work in the background for a while. */
   const chargeWithRelease = async (shop: Shop): Promise<unknown> => {

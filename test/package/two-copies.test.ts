@@ -13,7 +13,8 @@ import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { VERSION } from '../../src/core/client/internals.ts'
 import { repositoryRoot } from '../support/bundle.ts'
-import { hasOldRelease, loadCopy } from '../support/package-copy.ts'
+import { loadCopy } from '../support/package-copy.ts'
+import { hasReleases } from '../support/releases.ts'
 import type { PackageCopy } from '../support/package-copy.ts'
 import { newDatabase } from '../support/postgres.ts'
 import type { PostgresServer } from '../support/postgres.ts'
@@ -22,7 +23,7 @@ import { BASE_URL, coffee, SCOPE, setUp } from '../support/world.ts'
 const order = { operationId: 'order-1' }
 const same = await loadCopy('same')
 const newer = await loadCopy('9.0.0')
-const old = hasOldRelease ? await loadCopy('old-release') : undefined
+const old = hasReleases() ? await loadCopy('old-release') : undefined
 const copies: [string, PackageCopy][] = [
   ['the same version', same],
   ['a newer version', newer],

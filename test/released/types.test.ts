@@ -1,9 +1,10 @@
 /** Programs that compiled against a release still compile: each export is compared as argument, result and `typeof`. */
-import { cpSync, mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
-import { basename, join } from 'node:path'
+import { cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { afterAll, beforeAll, expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { runCompiler } from '../support/compile.ts'
+import { ALL_RELEASES } from '../support/releases.ts'
 import { type Comparison, type Growth, writeComparisons } from './type-comparison.ts'
 
 const GROWTH: Growth = {
@@ -42,7 +43,7 @@ const GROWTH: Growth = {
  * later release. Never add the latest release here: fix the type instead.
  */
 const SUPERSEDED: Record<string, readonly string[]> = {
-  a7c8308: [
+  '0.1.0': [
     'OpenOperationsFilter as result', // `states` accepts final states
     'Answer as result', // the code `other-payment`
     'EvidenceInput as result', // a receipt may be a string
@@ -56,14 +57,13 @@ const SUPERSEDED: Record<string, readonly string[]> = {
     'readEvidence as result',
     'readEvidence as typeof',
   ],
-  '532e8e5': [
+  '0.2.0': [
     'OpenOperationsFilter as result', // `states` accepts final states
     'Order as result', // `createdAt` may be a number
   ],
 }
 
 const archives = join(import.meta.dirname, 'data/declarations')
-const releases = readdirSync(archives).map((name) => basename(name, '.tgz'))
 // Inside the repository, so that the declarations find their dependencies.
 mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
 const folder = mkdtempSync(join(repositoryRoot, '.cache/types-'))
@@ -84,14 +84,14 @@ beforeAll(() => {
   ]
   expect(runCompiler(repositoryRoot, emit)).toEqual([])
   comparisons = new Map(
-    releases.flatMap((release) => [
+    ALL_RELEASES.flatMap((release) => [
       ...writeComparisons(join(archives, `${release}.tgz`), join(folder, release), GROWTH),
     ]),
   )
   const config = {
     extends: '../../tsconfig.json',
     compilerOptions: { customConditions: [], verbatimModuleSyntax: false },
-    include: releases,
+    include: ALL_RELEASES.map((release) => `${release}/**/*`),
   }
   writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify(config))
   // TS2842 is about the names in a declared function's destructured parameters, which mean nothing to a caller.
@@ -99,8 +99,8 @@ beforeAll(() => {
 })
 afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
-test.each(releases)('every export of %s works as argument, as result and as typeof', (release) => {
-  const others = releases.filter((one) => one !== release)
+test.each(ALL_RELEASES)('every export of %s works as argument, as result and as typeof', (release) => {
+  const others = ALL_RELEASES.filter((one) => one !== release)
   const broken = errors
     .filter((error) => !others.some((other) => error.startsWith(other)))
     .map((error) => {

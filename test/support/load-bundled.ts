@@ -6,14 +6,26 @@ import { build } from 'esbuild'
 
 /** Returns the exports of all these files. Each call gives a new copy of them, and of the sources that they import. */
 export async function loadBundled<Exports>(...paths: string[]): Promise<Exports> {
+  return await loadPackage(() => {}, paths)
+}
+
+/**
+ * Like `loadBundled`, for another version of billonce.
+ *
+ * @param write puts that version's `package.json` and `src` into an empty folder
+ * @param modules public names such as `billonce/credits`, or paths such as `./src/index.ts`
+ */
+export async function loadPackage<Exports>(write: (folder: string) => void, modules: string[]): Promise<Exports> {
   // Inside the repository, so that the bundle finds the dependencies.
   const cache = join(import.meta.dirname, '../../.cache')
   mkdirSync(cache, { recursive: true })
   const folder = mkdtempSync(join(cache, 'bundle-'))
+  const contents = modules.map((module) => `export * from ${JSON.stringify(module)}`).join('\n')
   const outfile = join(folder, 'bundle.mjs')
   try {
+    write(folder)
     await build({
-      stdin: { contents: paths.map((path) => `export * from ${JSON.stringify(path)}`).join('\n'), resolveDir: folder },
+      stdin: { contents, resolveDir: folder },
       outfile,
       bundle: true,
       platform: 'node',

@@ -1,16 +1,11 @@
 /** Loads another copy of the package, with its own classes and module state, as a second bundle or installation has. */
-import { execFileSync, spawnSync } from 'node:child_process'
-import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { repositoryRoot } from './bundle.ts'
-import { loadBundled } from './load-bundled.ts'
+import { loadPackage } from './load-bundled.ts'
+import { loadRelease } from './releases.ts'
 
-/** The last release that recognized clients and `declined()` by object identity alone. */
-const OLD_RELEASE = '532e8e5'
-
-/** `false` in a shallow clone. */
-export const hasOldRelease: boolean =
-  spawnSync('git', ['cat-file', '-e', OLD_RELEASE], { cwd: repositoryRoot }).status === 0
+const MODULES = ['billonce/desk', 'billonce/fetch', 'billonce/inbox', 'billonce/meter', 'billonce/postgres', 'billonce']
 
 export type PackageCopy = typeof import('billonce') &
   Pick<typeof import('billonce/desk'), 'listEntries' | 'journalHealth'> &
@@ -22,31 +17,14 @@ export type PackageCopy = typeof import('billonce') &
 export async function loadCopy(
   version: 'same' | 'old-release' | `${number}.${number}.${number}`,
 ): Promise<PackageCopy> {
-  // Inside the repository, so that the copy finds the dependencies.
-  const cache = join(repositoryRoot, '.cache')
-  mkdirSync(cache, { recursive: true })
-  const folder = mkdtempSync(join(cache, 'copy-'))
-  try {
-    if (version === 'old-release') {
-      const archive = join(folder, 'release.tar')
-      execFileSync('git', ['archive', '-o', archive, OLD_RELEASE, 'src', 'package.json'], { cwd: repositoryRoot })
-      execFileSync('tar', ['-xf', archive], { cwd: folder })
-    } else {
-      for (const name of ['src', 'package.json'])
-        cpSync(join(repositoryRoot, name), join(folder, name), { recursive: true })
+  // The last release that recognized clients and `declined()` by object identity alone.
+  if (version === 'old-release') return await loadRelease('0.2.0', ...MODULES)
+  return await loadPackage((folder) => {
+    for (const name of ['src', 'package.json']) {
+      cpSync(join(repositoryRoot, name), join(folder, name), { recursive: true })
     }
-    if (version !== 'same' && version !== 'old-release') {
-      const file = join(folder, 'src/core/client/internals.ts')
-      writeFileSync(file, readFileSync(file, 'utf8').replace(/VERSION = '.*'/, `VERSION = '${version}'`))
-    }
-    const { exports } = JSON.parse(readFileSync(join(folder, 'package.json'), 'utf8')) as {
-      exports: Record<string, { default: string }>
-    }
-    const sources = ['./desk', './fetch', './inbox', './meter', './postgres', '.'].map((subpath) =>
-      join(folder, exports[subpath]?.default.replace(/dist\/(.*)\.js$/, 'src/$1.ts') ?? ''),
-    )
-    return await loadBundled<PackageCopy>(...sources)
-  } finally {
-    rmSync(folder, { recursive: true })
-  }
+    if (version === 'same') return
+    const file = join(folder, 'src/core/client/internals.ts')
+    writeFileSync(file, readFileSync(file, 'utf8').replace(/VERSION = '.*'/, `VERSION = '${version}'`))
+  }, MODULES)
 }

@@ -1,14 +1,9 @@
 /** billonce 0.5.0, loaded from the git history, shares the ledger's tables with this version. */
-import { execFileSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
 import type * as current from 'billonce/credits'
 import pg from 'pg'
 import { beforeAll, beforeEach, expect, onTestFinished, test, vi } from 'vitest'
-import { repositoryRoot } from '../../support/bundle.ts'
-import { loadBundled } from '../../support/load-bundled.ts'
 import { newDatabase } from '../../support/postgres.ts'
-import { hasReleases } from '../stripe/simulation/releases.ts'
+import { hasReleases, loadRelease } from '../../support/releases.ts'
 import { expectHeld, readActivity, readHistory, runEveryKindOfJob, useLedgers, WRITE } from './set-up.ts'
 
 const ledgers = useLedgers(newDatabase)
@@ -16,19 +11,7 @@ const isAvailable = hasReleases()
 let release: Pick<typeof current, 'createCredits' | 'creditsSql'>
 
 beforeAll(async () => {
-  if (!isAvailable) return
-  mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
-  const folder = mkdtempSync(join(repositoryRoot, '.cache', 'releases-'))
-  try {
-    const input = execFileSync('git', ['archive', '5e981c05', 'package.json', 'src'], {
-      cwd: repositoryRoot,
-      maxBuffer: 2 ** 26,
-    })
-    execFileSync('tar', ['-x', '-C', folder], { input })
-    release = await loadBundled(join(folder, 'src/backend/credits/credits.ts'))
-  } finally {
-    rmSync(folder, { recursive: true })
-  }
+  if (isAvailable) release = await loadRelease('0.5.0', 'billonce/credits')
 })
 beforeEach(({ skip }) => skip(!isAvailable, 'This clone lacks the released commits.'))
 

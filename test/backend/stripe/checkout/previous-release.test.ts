@@ -1,33 +1,27 @@
 /** The previous release shares the journal during a deploy. Each version finishes what the other has begun. */
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
 import type { CheckoutParams, StripePayments } from 'billonce/stripe'
 import { loseResponse } from 'billonce/testing'
-import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
-import { repositoryRoot } from '../../../support/bundle.ts'
+import { beforeAll, beforeEach, describe, expect, test } from 'vitest'
+import { hasReleases, PREVIOUS_RELEASE } from '../../../support/releases.ts'
 import { pass, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, HOUR_MS, ID, listIntents, MINUTE_MS, VISA } from '../guarantees/actions.ts'
 import { createJournal } from '../simulation/database.ts'
-import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../simulation/releases.ts'
+import { loadPayments } from '../simulation/releases.ts'
+import type { CreatePayments } from '../simulation/releases.ts'
 import { HostedShop, PACK, PLAN } from './hosted-shop.ts'
 
 virtualTime()
 
 const isAvailable = hasReleases()
-type CreatePayments = Awaited<ReturnType<typeof loadRelease>>
 let createPrevious: CreatePayments
 /** The last release that made placeholder payments. */
 let createWithPlaceholders: CreatePayments
-let folder: string
 beforeAll(async () => {
-  mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
-  folder = mkdtempSync(join(repositoryRoot, '.cache', 'releases-'))
   if (!isAvailable) return
-  createPrevious = await loadRelease(PREVIOUS_RELEASE, folder)
-  createWithPlaceholders = await loadRelease('255db320', folder)
+  createPrevious = await loadPayments(PREVIOUS_RELEASE)
+  createWithPlaceholders = await loadPayments('0.4.0')
 }, 120_000)
 beforeEach(({ skip }) => skip(!isAvailable, 'This clone lacks the released commits.'))
-afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
 /** Two processes on one journal, which record their callbacks in `calls`. */
 function setUp(params: Partial<CheckoutParams> = {}, createOld = createPrevious) {
@@ -94,7 +88,7 @@ describe.each<[string, Partial<CheckoutParams>]>([
 describe('after a create that Stripe has rejected', () => {
   const ARCHIVED = { line_items: [{ price: 'price_gone', quantity: 1 }] }
 
-  test('the note of the release 255db320 leads to no placeholder payment', async () => {
+  test('the note of the release 0.4.0 leads to no placeholder payment', async () => {
     const { shop, calls, versions } = setUp({}, createWithPlaceholders)
     await shop.checkout({ stripe: ARCHIVED }, versions.previous)
     expect(JSON.stringify(await shop.journal.list({}, 10))).toContain('unusedKey')

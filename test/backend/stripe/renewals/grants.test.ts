@@ -1,6 +1,4 @@
 /** `grants` on PostgreSQL. In January, `basic` is worth 100 credits a day, `pro` 200 and `yearly` 100. */
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
 import { memoryJournal } from 'billonce'
 import { createCredits } from 'billonce/credits'
 import { drizzleAdapter, postgresJournal } from 'billonce/postgres'
@@ -9,12 +7,12 @@ import type { Buyer } from 'billonce/stripe'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { sql } from 'drizzle-orm'
 import { drizzle } from 'drizzle-orm/node-postgres'
-import { describe, expect, onTestFinished, test } from 'vitest'
-import { repositoryRoot } from '../../../support/bundle.ts'
+import { describe, expect, test } from 'vitest'
 import { newDatabase } from '../../../support/postgres.ts'
+import { hasReleases } from '../../../support/releases.ts'
 import { useLedgers } from '../../credits/set-up.ts'
 import { DEBIT } from '../guarantees/actions.ts'
-import { hasReleases, loadRelease } from '../simulation/releases.ts'
+import { loadPayments } from '../simulation/releases.ts'
 import { AT_ONCE, DAY_MS, openSaas, START_MS, wait } from './saas.ts'
 import type { Options } from './saas.ts'
 
@@ -438,10 +436,7 @@ describe('a shop that has granted by itself', () => {
   })
 
   test.runIf(hasReleases())('can run 0.5.0 with its own callbacks beside grants', async () => {
-    mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
-    const folder = mkdtempSync(join(repositoryRoot, '.cache/release-'))
-    onTestFinished(() => rmSync(folder, { recursive: true }))
-    const release = await loadRelease('5e981c05', folder)
+    const release = await loadPayments('0.5.0')
     const { fake, payments, credits, open, buy, deliver, sweep, getBalance, errors, listAlerts } = setUp()
     const recipe: Options = {
       onPaid: (operationId, _, db) => credits.grant('cus_ada', 500, { operationId, db }),

@@ -1,12 +1,11 @@
 /** The current version finishes what any release has stored, and shares a journal with the previous one. */
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
-import { join } from 'node:path'
 import { stripePayments } from 'billonce/stripe'
 import type { StripePayments } from 'billonce/stripe'
 import { loseRequest } from 'billonce/testing'
-import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
-import { repositoryRoot } from '../../../support/bundle.ts'
+import { beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { countHistories, SEED } from '../../../support/length.ts'
+import { ALL_RELEASES, hasReleases, PREVIOUS_RELEASE } from '../../../support/releases.ts'
+import type { Release } from '../../../support/releases.ts'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DECLINED, ID, postCharge, runCron, runJob, saveCard, VISA } from '../guarantees/actions.ts'
 import { openShop } from '../shop.ts'
@@ -18,27 +17,22 @@ import {
   createSubscriptionHistory,
   simulate,
 } from './history.ts'
-import { hasReleases, loadRelease, PREVIOUS_RELEASE } from './releases.ts'
-import type { Release } from './releases.ts'
+import { loadPayments } from './releases.ts'
+import type { CreatePayments } from './releases.ts'
 
 virtualTime()
 
 const HISTORIES = countHistories(300)
-const COMMITS = ['a7c8308', '532e8e5', 'e76b15c', '255db320', PREVIOUS_RELEASE] as const
 const isAvailable = hasReleases()
-const releases = {} as Record<Release, Awaited<ReturnType<typeof loadRelease>>>
-let folder: string
+const releases = {} as Record<Release, CreatePayments>
 
 beforeAll(async () => {
-  mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
-  folder = mkdtempSync(join(repositoryRoot, '.cache', 'releases-'))
-  if (isAvailable) for (const commit of COMMITS) releases[commit] = await loadRelease(commit, folder)
+  if (isAvailable) for (const version of ALL_RELEASES) releases[version] = await loadPayments(version)
 }, 120_000)
-beforeEach(({ skip }) => skip(!isAvailable, `This clone lacks the released commits ${COMMITS.join(', ')}.`))
-afterAll(() => rmSync(folder, { recursive: true }))
+beforeEach(({ skip }) => skip(!isAvailable, 'This clone lacks the released commits.'))
 
-function openRelease(commit: Release, shop: Shop): StripePayments {
-  return releases[commit]({
+function openRelease(version: Release, shop: Shop): StripePayments {
+  return releases[version]({
     scope: 'shop/test',
     secretKey: 'sk_test_1',
     returnUrl: 'https://shop.example/thanks',
@@ -51,12 +45,12 @@ function openRelease(commit: Release, shop: Shop): StripePayments {
   })
 }
 
-describe.each(COMMITS)('what the release %s has stored', (commit) => {
+describe.each(ALL_RELEASES)('what the release %s has stored', (version) => {
   test.each(['create', 'confirm'])(
     'the current version finishes a payment whose %s request the old release lost',
     async (kind) => {
       const shop = openShop({ stripe: { faults: [loseRequest({ kind })] } })
-      expect(await runJob(shop, saveCard(shop, VISA), openRelease(commit, shop))).toMatchObject({ status: 'checking' })
+      expect(await runJob(shop, saveCard(shop, VISA), openRelease(version, shop))).toMatchObject({ status: 'checking' })
       shop.stripe.faults.clear()
       await runCron(shop)
       expect([shop.stripe.ledger.charges.length, shop.told, shop.failed]).toEqual([1, [ID], []])
@@ -65,7 +59,7 @@ describe.each(COMMITS)('what the release %s has stored', (commit) => {
 
   test('the current version neither retries nor reports a decline from the old release', async () => {
     const shop = openShop()
-    expect(await runJob(shop, saveCard(shop, DECLINED), openRelease(commit, shop))).toMatchObject({
+    expect(await runJob(shop, saveCard(shop, DECLINED), openRelease(version, shop))).toMatchObject({
       status: 'declined',
     })
     await runCron(shop)
@@ -73,11 +67,11 @@ describe.each(COMMITS)('what the release %s has stored', (commit) => {
   })
 })
 
-test('does not resend an unanswered refund from the earlier release 532e8e5 after 23 hours', async () => {
+test('does not resend an unanswered refund from the earlier release 0.2.0 after 23 hours', async () => {
   const shop = openShop({ stripe: { faults: [loseRequest({ kind: 'refund' })] } })
   const refund = { id: 'return-7', amount: 500 }
   await postCharge(shop, VISA)
-  expect(await settled(openRelease('532e8e5', shop).refund(ID, refund))).toEqual({ status: 'checking' })
+  expect(await settled(openRelease('0.2.0', shop).refund(ID, refund))).toEqual({ status: 'checking' })
   shop.stripe.faults.clear()
   await pass(DAY_MS)
   await runCron(shop)

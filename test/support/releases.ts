@@ -1,0 +1,42 @@
+/** The released versions, which tests load from the git history to run them beside the current one. */
+import { execFileSync, spawnSync } from 'node:child_process'
+import { join } from 'node:path'
+import { loadPackage } from './load-bundled.ts'
+
+/** The commit of each release, oldest first. */
+export const RELEASES = {
+  '0.1.0': 'a7c8308',
+  '0.2.0': '532e8e5',
+  '0.3.0': 'e76b15c',
+  '0.4.0': '255db320',
+  '0.5.0': '5e981c05',
+  '0.6.0': 'cdc5f5bf',
+}
+export type Release = keyof typeof RELEASES
+export const ALL_RELEASES = Object.keys(RELEASES) as Release[]
+/** The only release that has to run beside the current version. Of the others, the stored data has to stay readable. */
+export const PREVIOUS_RELEASE = ALL_RELEASES.at(-1)!
+
+const cwd = join(import.meta.dirname, '../..')
+
+/** A shallow clone or a source archive does not have the commits. */
+export function hasReleases(): boolean {
+  return Object.values(RELEASES).every(
+    (commit) => spawnSync('git', ['cat-file', '-e', `${commit}^{commit}`], { cwd }).status === 0,
+  )
+}
+
+/** Writes these files and folders of a release into `folder`. */
+export function extractRelease(release: Release, folder: string, paths: string[]): void {
+  const input = execFileSync('git', ['archive', RELEASES[release], ...paths], { cwd, maxBuffer: 2 ** 26 })
+  execFileSync('tar', ['-x', '-C', folder], { input })
+}
+
+/**
+ * Returns the exports of these modules of a release. Each call gives a new copy.
+ *
+ * @param modules public names such as `billonce/credits`, or paths such as `./src/core/journal/codec.ts`
+ */
+export async function loadRelease<Exports>(release: Release, ...modules: string[]): Promise<Exports> {
+  return await loadPackage((folder) => extractRelease(release, folder, ['package.json', 'src']), modules)
+}
