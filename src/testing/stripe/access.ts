@@ -8,8 +8,8 @@ export interface AccessOptions {
   /**
    * The permissions of restricted keys, such as `{ rk_test_1: ['payment_intent_write', 'event_read'] }`. The resources
    * are `payment_intent`, `checkout_session`, `charge` (which includes refunds), `dispute`, `event`, `subscription`,
-   * `invoice`, `plan` (prices), `customer`, `customer_portal`, `payment_method`, `confirmation_token` and `billing_meter_event`. `_write`
-   * includes `_read`. Any other request with such a key gets a 403.
+   * `invoice`, `plan` (prices), `product`, `customer`, `customer_portal`, `payment_method`, `confirmation_token` and
+   * `billing_meter_event`. `_write` includes `_read`. Any other request with such a key gets a 403.
    * @default every key may do everything
    */
   readonly restrictedKeys?: Readonly<Record<string, readonly string[]>>

@@ -5,7 +5,7 @@
 import type { Delivery, IncomingRequest } from '../wire.ts'
 import { ApiError } from './errors.ts'
 import { formatMoney, html, redirect, renderBackLink, renderPage, type Html } from './html.ts'
-import { calculateTotals, toRenewal, type Cart } from './pricing.ts'
+import { calculateTotals, formatInterval, toRenewal, type Cart } from './pricing.ts'
 import type { SubscriptionTerms } from './session-params.ts'
 import type { Sessions } from './sessions.ts'
 
@@ -116,7 +116,7 @@ function renderCart(cart: Cart): Html {
 
 function renderRenewal(cart: Cart, { trialDays, trialEndS }: SubscriptionTerms): Html {
   const { total } = calculateTotals(toRenewal(cart))
-  const interval = cart.items.find((item) => item.interval !== undefined)?.interval ?? ''
+  const interval = formatInterval(toRenewal(cart).items[0])
   const start = (trialDays ?? trialEndS) === undefined ? 'Then' : 'After the free trial,'
   return html`<p>${start} ${formatMoney(total, cart.currency)} every ${interval}, until you cancel.</p>`
 }

@@ -143,3 +143,8 @@ export function readMetadata(params: Params): Record<string, string> {
   }
   return metadata
 }
+
+/** Whether each of the fields equals the filter of the same name, if the request has one. */
+export function matchesFilters(filters: Params, fields: Readonly<Record<string, string>>): boolean {
+  return Object.entries(fields).every(([name, value]) => (readString(filters, name) ?? value) === value)
+}

@@ -55,7 +55,8 @@ export interface StripeOptions extends AccessOptions, EventListOptions, SessionO
    * `search-subscriptions`, `cancel-subscription`, `retrieve-invoice`, `list-invoices`, `list-invoice-payments`,
    * `create-customer`, `list-customers`, `search-customers`, `create-portal-session`, `create-price`
    * (recurring ones), `create-subscription` (trials), `update-subscription`, `list-subscription-items`,
-   * `list-invoice-lines`, `list-line-items`, `retrieve-price`, `retrieve-customer`, `attach` or `detach`.
+   * `list-invoice-lines`, `list-line-items`, `retrieve-price`, `list-prices`, `retrieve-product`, `list-products`,
+   * `retrieve-customer`, `attach` or `detach`.
    */
   readonly faults?: readonly Fault[]
   /** Your own cards by id, in addition to {@link TEST_CARDS}. */
@@ -375,7 +376,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
       afterExpiry(() => sessions.pay(parseSessionId(idOrUrl), card, input)),
     subscription: (id) => subscriptions.find(id),
     addSubscription: (existing) =>
-      subscriptions.add(existing, readCart({ line_items: { 0: { price: existing.price, quantity: '1' } } }, catalog)),
+      subscriptions.add(existing, readCart({ line_items: { 0: { price: existing.price } } }, catalog, 1)),
     renew: (id, card) => subscriptions.renew(id, card),
     cancelSubscription: (id) => subscriptions.cancel(id),
     invoice: (id) => subscriptions.findInvoice(id),

@@ -2,6 +2,7 @@
 import { calculateTotals, type Cart } from './pricing.ts'
 import { withRequiredFields } from './required-fields.ts'
 import { deriveId, getPriceIds, type Period } from './subscription-items.ts'
+import { splitByTier } from './tiers.ts'
 
 /** One line of an invoice, as Stripe sends it. */
 export interface InvoiceLine {
@@ -44,7 +45,7 @@ export interface LineDraft {
   /** For unused time: the line that charged for that time. */
   readonly credited?: LineDraft
   /** Set once the line is on an invoice. */
-  billed?: { readonly invoice: string; readonly line: string; readonly discount: number }
+  billed?: { readonly invoice: string; readonly lines: readonly string[]; readonly discount: number }
 }
 
 /** Drafts a line for each item of a cart. */
@@ -63,6 +64,11 @@ export function sumDiscountable(drafts: readonly LineDraft[]): number {
   return drafts.reduce((sum, { kind, amount }) => sum + (kind === 'proration' ? 0 : amount), 0)
 }
 
+/** Only a full period that is charged is shown by tier. A trial and a proration have one line. */
+function splitDraft({ kind, item: { tiers, quantity }, amount }: LineDraft): { quantity: number; amount: number }[] {
+  return tiers && kind === 'period' && amount > 0 ? splitByTier(tiers, quantity) : [{ quantity, amount }]
+}
+
 /** Marks the drafts as billed, and returns them as Stripe sends them. */
 export function billLines(
   drafts: readonly LineDraft[],
@@ -71,11 +77,12 @@ export function billLines(
   { namesCreditedItems = 'earlier', prorationParent = 'subscription_item_details' }: ProrationOptions,
 ): InvoiceLine[] {
   const discountRate = invoice.discount === 0 ? 0 : invoice.discount / sumDiscountable(drafts)
-  for (const [index, draft] of drafts.entries()) {
-    const discount = sumDiscountable([draft]) * discountRate
-    draft.billed = { invoice: invoice.id, line: deriveId('il', invoice.id, index), discount }
+  const lines = drafts.flatMap((draft) => splitDraft(draft).map((part) => ({ ...draft, ...part, draft })))
+  for (const draft of drafts) {
+    const ids = lines.flatMap((line, index) => (line.draft === draft ? [deriveId('il', invoice.id, index)] : []))
+    draft.billed = { invoice: invoice.id, lines: ids, discount: sumDiscountable([draft]) * discountRate }
   }
-  return drafts.map(({ kind, item, amount, period, credited }, index) => {
+  return lines.map(({ kind, item, amount, quantity, period, credited }, index) => {
     const id = deriveId('il', invoice.id, index)
     const source = credited?.billed
     const isNamed = namesCreditedItems === 'earlier' ? source?.invoice !== invoice.id : namesCreditedItems === 'always'
@@ -83,7 +90,7 @@ export function billLines(
       invoice_item: kind === 'one-time' || kind === 'proration' ? deriveId('ii', invoice.id, index) : null,
       proration: kind === 'partial-period' || kind === 'proration',
       proration_details: {
-        credited_items: source && isNamed ? { invoice: source.invoice, invoice_line_items: [source.line] } : null,
+        credited_items: source && isNamed ? { invoice: source.invoice, invoice_line_items: source.lines } : null,
       },
       subscription: owner.id,
     }
@@ -94,7 +101,7 @@ export function billLines(
       object: 'line_item' as const,
       amount,
       currency: owner.currency,
-      description: `${prefix}${item.quantity} × ${item.name}`,
+      description: `${prefix}${quantity} × ${item.name}`,
       discountable: kind !== 'proration',
       invoice: invoice.id,
       metadata: isInvoiceItem ? {} : owner.metadata,
@@ -106,11 +113,11 @@ export function billLines(
       period,
       pricing: {
         type: 'price_details',
-        price_details: getPriceIds(item.id, id),
-        unit_amount_decimal: String(amount / item.quantity),
+        price_details: getPriceIds(item, id),
+        unit_amount_decimal: quantity === 0 ? null : String(amount / quantity),
       },
-      quantity: item.quantity,
-      quantity_decimal: String(item.quantity),
+      quantity,
+      quantity_decimal: String(quantity),
       subscription: owner.id,
       subtotal: amount,
     })

@@ -5,7 +5,7 @@
  * @see https://docs.stripe.com/billing/subscriptions/billing-mode/compare
  */
 import { draftLines, type LineDraft } from './invoice-lines.ts'
-import type { Cart, Coupon } from './pricing.ts'
+import { formatInterval, type Cart, type Coupon } from './pricing.ts'
 import { findPeriod, type Period, type PlanItem } from './subscription-items.ts'
 
 export interface PlanChange {
@@ -44,7 +44,7 @@ export class Plan {
   }
 
   changesInterval(items: readonly PlanItem[]): boolean {
-    return items[0]?.interval !== this.cart.items[0]?.interval
+    return formatInterval(items[0]) !== formatInterval(this.cart.items[0])
   }
 
   /** Adds the prorations of a change to `pending`. Returns the lines of the new period, if the change starts one. */

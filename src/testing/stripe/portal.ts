@@ -3,7 +3,7 @@ import type { Delivery, IncomingRequest } from '../wire.ts'
 import { requireString, type Params } from './form.ts'
 import { formatMoney, html, redirect, renderBackLink, renderPage } from './html.ts'
 import type { Caller, Payments } from './payments.ts'
-import { calculateTotals } from './pricing.ts'
+import { calculateTotals, formatInterval } from './pricing.ts'
 import { withRequiredFields } from './required-fields.ts'
 import { readUrl } from './session-params.ts'
 import type { Subscriptions } from './subscriptions.ts'
@@ -57,7 +57,7 @@ export class Portal {
         ({ name, amount }, index) =>
           html`<tr>
             <th scope="row">${name}</th>
-            <td>${formatMoney(amount, cart.currency)} every ${cart.items[index]?.interval ?? ''}</td>
+            <td>${formatMoney(amount, cart.currency)} every ${formatInterval(cart.items[index])}</td>
           </tr>`,
       )
       return html`<table>

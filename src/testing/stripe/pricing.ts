@@ -2,6 +2,7 @@
 import { invalid, malformed } from './errors.ts'
 import { readBoolean, readChoice, readInteger, readObject, readString, requireFields, type Params } from './form.ts'
 import { checkCurrency } from './money.ts'
+import { readTiers, splitByTier, type Tiers } from './tiers.ts'
 
 /** A price that line items can name by its ID. */
 export interface Price {
@@ -18,11 +19,23 @@ export interface Price {
   readonly taxCode?: string | undefined
 }
 
+/** A price with the fields that only a request can set. */
+export interface CatalogPrice extends Price {
+  readonly product?: string | undefined
+  readonly intervalCount?: number | undefined
+  /** It has no quantity. The fake bills no usage for it. */
+  readonly isMetered?: boolean
+  /** They replace `amount`. */
+  readonly tiers?: Tiers | undefined
+  /** It was given as `price_data`. */
+  readonly isInline?: boolean
+}
+
 /** A discount. `amountOff` is in the smallest unit of the session's currency. */
 export type Coupon = { readonly percentOff: number } | { readonly amountOff: number }
 
 export interface Catalog {
-  readonly prices: Map<string, Price>
+  readonly prices: Map<string, CatalogPrice>
   readonly archivedPrices: ReadonlySet<string>
   readonly coupons: ReadonlyMap<string, Coupon>
   readonly taxPercent: number
@@ -30,7 +43,7 @@ export interface Catalog {
 
 export interface Cart {
   /** An item has no `id` if its price was given as `price_data`. */
-  readonly items: readonly (Price & { readonly id?: string; readonly name: string; readonly quantity: number })[]
+  readonly items: readonly (CatalogPrice & { readonly id?: string; readonly name: string; readonly quantity: number })[]
   readonly currency: string
   readonly coupon: Coupon | undefined
   readonly shipping: number
@@ -50,10 +63,10 @@ export interface Totals {
 }
 
 /** @throws {ApiError} 400 for missing line items, or an unknown price or coupon */
-export function readCart(params: Params, catalog: Catalog): Cart {
+export function readCart(params: Params, catalog: Catalog, defaultQuantity?: number): Cart {
   const lineItems = readObject(params, 'line_items')
   const items = Object.keys(lineItems).map((index) =>
-    readItem(readObject(lineItems, index), `line_items[${index}]`, catalog),
+    readItem(readObject(lineItems, index), `line_items[${index}]`, catalog, defaultQuantity),
   )
   const [first] = items
   if (!first) throw malformed('Missing required param: line_items.', { code: 'parameter_missing', param: 'line_items' })
@@ -92,7 +105,10 @@ export function calculateTotals({ items, currency, coupon, shipping, taxPercent,
   const lines = items.map(({ name, quantity, ...price }) => {
     const unitAmount = price.currency === currency ? price.amount : price.currencyOptions?.[currency]
     if (unitAmount === undefined) throw invalid(`${name} has no price in ${currency}.`, { param: 'line_items' })
-    return { name, quantity, amount: Math.round(unitAmount * quantity * (price.interval ? recurringShare : 1)) }
+    const full = price.tiers
+      ? splitByTier(price.tiers, quantity).reduce((sum, { amount }) => sum + amount, 0)
+      : unitAmount * quantity
+    return { name, quantity, amount: Math.round(full * (price.interval ? recurringShare : 1)) }
   })
   const subtotal = lines.reduce((sum, { amount }) => sum + amount, 0)
   const discount = calculateDiscount(coupon, subtotal)
@@ -111,11 +127,25 @@ export function toRenewal(cart: Cart): Cart {
   return { ...cart, items, coupon: undefined, recurringShare: 1 }
 }
 
+/** Such as `month` or `3 months`. It is empty for a one-time price. */
+export function formatInterval(price: CatalogPrice | undefined): string {
+  const { interval = '', intervalCount = 1 } = price ?? {}
+  return intervalCount === 1 ? interval : `${intervalCount} ${interval}s`
+}
+
 /** @param param the parameter to name in an error */
-export function readItem(item: Params, param: string, { prices, archivedPrices }: Catalog): Cart['items'][number] {
-  const quantity = readInteger(item, 'quantity') ?? 0
-  if (quantity < 1) throw malformed('Quantity is required, and must be at least 1.', { param: `${param}[quantity]` })
+export function readItem(
+  item: Params,
+  param: string,
+  { prices, archivedPrices }: Catalog,
+  defaultQuantity: number = 0,
+): Cart['items'][number] {
   const id = readString(item, 'price')
+  const isMetered = prices.get(id ?? '')?.isMetered
+  const quantity = isMetered ? 0 : (readInteger(item, 'quantity') ?? defaultQuantity)
+  const details = { param: `${param}[quantity]` }
+  if (isMetered && 'quantity' in item) throw malformed('A metered price takes no quantity.', details)
+  if (!isMetered && quantity < 1) throw malformed('Quantity is required, and must be at least 1.', details)
   if (id !== undefined) {
     if (archivedPrices.has(id)) {
       throw invalid('The price specified is inactive. This field only accepts active prices.', {
@@ -136,14 +166,22 @@ export function readItem(item: Params, param: string, { prices, archivedPrices }
  * @param name the parameter to name in an error
  * @throws {ApiError} 400
  */
-export function readPriceData(data: Params, name: string): Price & { readonly name: string } {
+export function readPriceData(data: Params, name: string): CatalogPrice & { readonly name: string } {
   const [product, productData] = [readString(data, 'product'), readObject(data, 'product_data')]
-  requireFields({ [name]: data }, name, `currency unit_amount ${product === undefined ? 'product_data.name' : ''}`)
+  const [recurring, tiers] = [readObject(data, 'recurring'), readTiers(data)]
+  requireFields({ [name]: data }, name, tiers ? 'currency' : 'currency unit_amount')
+  if (product === undefined) requireFields({ [name]: data }, name, 'product_data.name')
+  const intervalCount = readInteger(recurring, 'interval_count') ?? 1
+  if (intervalCount < 1) throw malformed('interval_count must be at least 1.', { param: `${name}[recurring]` })
   return {
+    product,
     name: product ?? readString(productData, 'name') ?? '',
     amount: readInteger(data, 'unit_amount') ?? 0,
     currency: checkCurrency(readString(data, 'currency') ?? ''),
-    interval: readChoice(readObject(data, 'recurring'), 'interval', ['day', 'week', 'month', 'year'] as const),
+    interval: readChoice(recurring, 'interval', ['day', 'week', 'month', 'year'] as const),
+    intervalCount,
+    isMetered: readChoice(recurring, 'usage_type', ['licensed', 'metered']) === 'metered',
+    tiers,
     taxCode: readString(productData, 'tax_code'),
   }
 }

@@ -101,6 +101,15 @@ const UNUSED_FIELDS: Readonly<Record<string, object>> = {
     metadata: {},
     tax_behavior: 'unspecified',
   },
+  product: {
+    ...nulls('description package_dimensions shippable url'),
+    active: true,
+    images: [],
+    livemode: false,
+    marketing_features: [],
+    metadata: {},
+    type: 'service',
+  },
   plan: {
     ...nulls('nickname tiers_mode transform_usage'),
     active: true,

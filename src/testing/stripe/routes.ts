@@ -1,15 +1,15 @@
 /** The supported subset of Stripe's API: paths, their parameters, and their handlers. */
 import type { Customers } from './customers.ts'
-import { malformed, notFound } from './errors.ts'
+import { malformed } from './errors.ts'
 import type { Events } from './events.ts'
 import { readChoice, readMap, readObject, readString, requireString, type Params } from './form.ts'
 import type { Caller, Payments } from './payments.ts'
 import type { Portal } from './portal.ts'
-import { readCart, readPriceData, type Catalog } from './pricing.ts'
+import { readCart, type Catalog } from './pricing.ts'
+import { Products } from './products.ts'
 import type { Refunds } from './refunds.ts'
 import { withRequiredFields } from './required-fields.ts'
 import type { Sessions } from './sessions.ts'
-import { buildPrice } from './subscription-items.ts'
 import type { Subscriptions } from './subscriptions.ts'
 import type { Usage } from './usage.ts'
 
@@ -73,7 +73,7 @@ interface Resources {
 
 export function createRoutes(resources: Resources, nowMs: () => number): readonly Route[] {
   const { payments, sessions, subscriptions, catalog, customers, portal, refunds, usage, events } = resources
-  const startedS = payments.nowS()
+  const products = new Products(payments, catalog)
   const routes: Route[] = [
     {
       kind: 'create',
@@ -195,14 +195,8 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       resource: 'plan',
       method: 'POST',
       path: /^\/v1\/prices$/,
-      names: splitNames('currency expand product product_data recurring unit_amount'),
-      run: (params) => {
-        const { interval, ...price } = readPriceData(params, 'price')
-        if (!interval) throw malformed('The fake Stripe creates only recurring prices.', { param: 'recurring' })
-        const id = payments.newId('price')
-        catalog.prices.set(id, { ...price, interval })
-        return buildPrice(id, { ...price, interval }, payments.nowS())
-      },
+      names: splitNames('billing_scheme currency expand product product_data recurring tiers tiers_mode unit_amount'),
+      run: (params) => products.createPrice(params),
     },
     {
       kind: 'retrieve-price',
@@ -210,11 +204,31 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       method: 'GET',
       path: /^\/v1\/prices\/(\w+)$/,
       names: splitNames('expand'),
-      run: (_params, _caller, id) => {
-        const price = catalog.prices.get(id)
-        if (!price) throw notFound('price', id)
-        return { ...buildPrice(id, price, startedS), active: !catalog.archivedPrices.has(id) }
-      },
+      run: (_params, _caller, id) => products.findPrice(id),
+    },
+    {
+      kind: 'list-prices',
+      resource: 'plan',
+      method: 'GET',
+      path: /^\/v1\/prices$/,
+      names: splitNames(CURSORS, 'active currency product recurring type'),
+      run: (params) => products.listPrices(params),
+    },
+    {
+      kind: 'retrieve-product',
+      resource: 'product',
+      method: 'GET',
+      path: /^\/v1\/products\/(\w+)$/,
+      names: splitNames('expand'),
+      run: (_params, _caller, id) => products.find(id),
+    },
+    {
+      kind: 'list-products',
+      resource: 'product',
+      method: 'GET',
+      path: /^\/v1\/products$/,
+      names: splitNames(CURSORS, 'active ids'),
+      run: (params) => products.list(params),
     },
     {
       kind: 'create-subscription',
@@ -223,11 +237,8 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       path: /^\/v1\/subscriptions$/,
       names: splitNames('customer expand items metadata trial_period_days'),
       run: (params, caller) => {
-        const items = readObject(params, 'items')
-        const line_items = Object.fromEntries(
-          Object.keys(items).map((index) => [index, { quantity: '1', ...readObject(items, index) }]),
-        )
-        return subscriptions.create(params, readCart({ line_items }, catalog), caller)
+        const cart = readCart({ line_items: readObject(params, 'items') }, catalog, 1)
+        return subscriptions.create(params, cart, caller)
       },
     },
     {
@@ -451,7 +462,7 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
     },
   ]
 
-  /** Replaces the IDs of intents, subscriptions and invoices along a path: https://docs.stripe.com/expand */
+  /** Replaces the IDs along a path with their objects: https://docs.stripe.com/expand */
   const expand = (value: unknown, path: readonly string[], account: string): unknown => {
     if (Array.isArray(value)) return value.map((item) => expand(item, path, account))
     const [name, ...rest] = path
@@ -462,8 +473,12 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       field ??= subscriptions.listInvoicePayments({ invoice: String(fields['id']) }, { account })
     } else if (name === 'line_items' && fields['object'] === 'checkout.session') {
       field ??= sessions.listLineItems(String(fields['id']), {}, account)
+    } else if (name === 'tiers' && fields['object'] === 'price') {
+      field = products.listTiers(String(fields['id']))
     } else if (typeof field === 'string') {
       if (name === 'payment_intent') field = payments.find(field)
+      else if (name === 'default_price') field = products.findPrice(field)
+      else if (name === 'product') field = products.tryFind(field) ?? field
       else if (name === 'subscription') field = subscriptions.find(field)
       else if (name === 'invoice' || name === 'latest_invoice') field = subscriptions.findInvoice(field)
     }

@@ -59,7 +59,7 @@ export interface SubscriptionTerms {
   readonly trialDays: number | undefined
   readonly trialEndS: number | undefined
   readonly anchorS: number | undefined
-  /** A billing anchor without proration: the first period is free, and has no invoice. */
+  /** A billing anchor without proration, or only metered prices: the subscription starts without an invoice. */
   readonly isDeferred: boolean
   /** See `Cart`. */
   readonly recurringShare: number
@@ -173,7 +173,7 @@ export function buildSession(
  * @throws {ApiError} 400
  */
 export function readSubscriptionTerms(params: Params, cart: Cart, nowS: number): SubscriptionTerms | undefined {
-  const interval = cart.items.find((item) => item.interval !== undefined)?.interval
+  const { interval, intervalCount = 1 } = cart.items.find((item) => item.interval !== undefined) ?? {}
   if ((readString(params, 'mode') === 'subscription') !== (interval !== undefined)) {
     throw malformed('Mode `subscription` needs a recurring price, and no other mode accepts one.', { param: 'mode' })
   }
@@ -187,12 +187,13 @@ export function readSubscriptionTerms(params: Params, cart: Cart, nowS: number):
     if (!isValid) throw malformed(`${name} must be ${rule}.`, { param: `subscription_data[${name}]` })
   }
   const hasTrial = (trialDays ?? trialEndS) !== undefined
-  const share = anchorS === undefined ? 1 : (anchorS - nowS) / (INTERVAL_DAYS[interval] * DAY_S)
+  const share = anchorS === undefined ? 1 : (anchorS - nowS) / (intervalCount * INTERVAL_DAYS[interval] * DAY_S)
   check((trialDays ?? 1) >= 1, 'trial_period_days', 'at least 1')
   check((trialEndS ?? Infinity) >= nowS + 2 * DAY_S, 'trial_end', 'at least 48 hours in the future')
   check(share > 0 && share <= 1, 'billing_cycle_anchor', 'in the future, and within the first period')
   check(!hasTrial || anchorS === undefined, 'billing_cycle_anchor', 'left out in a trial')
-  const isDeferred = anchorS !== undefined && readString(data, 'proration_behavior') === 'none'
+  const isOnlyMetered = !hasTrial && cart.items.every(({ isMetered }) => isMetered)
+  const isDeferred = isOnlyMetered || (anchorS !== undefined && readString(data, 'proration_behavior') === 'none')
   const recurringShare = hasTrial || isDeferred ? 0 : share
   return { metadata: readMetadata(data), trialDays, trialEndS, anchorS, isDeferred, recurringShare }
 }
@@ -229,7 +230,7 @@ export function buildLineItems(session: CheckoutSession, cart: Cart): { readonly
       currency: cart.currency,
       description: item.name,
       metadata: {},
-      price: buildPrice(getPriceIds(item.id, id).price, item, session.created),
+      price: buildPrice(getPriceIds(item, id).price, item, session.created),
       quantity: item.quantity,
     }
   })

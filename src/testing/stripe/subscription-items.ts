@@ -1,5 +1,5 @@
 /** The items of a subscription, their prices, and their billing periods. */
-import type { Cart, Price } from './pricing.ts'
+import type { Cart, CatalogPrice, Price } from './pricing.ts'
 import { withRequiredFields } from './required-fields.ts'
 
 /** A list within another object. If it `has_more`, its `url` lists all of it. */
@@ -39,7 +39,6 @@ export type PlanItem = Cart['items'][number] &
   SubscriptionItem['price']['recurring'] & { readonly id: string; readonly itemId: string }
 
 const DAY_S = 86_400
-const RECURRING = { interval_count: 1, meter: null, trial_period_days: null, usage_type: 'licensed' }
 
 /**
  * Returns the full period up to the first billing date after `startS`. A month that lacks the anchor's day is
@@ -48,9 +47,10 @@ const RECURRING = { interval_count: 1, meter: null, trial_period_days: null, usa
  * @see https://docs.stripe.com/billing/subscriptions/billing-cycle
  */
 export function findPeriod({ items }: Cart, anchorS: number, startS: number): Period {
-  const interval = items.find((item) => item.interval !== undefined)?.interval
+  const { interval, intervalCount = 1 } = items.find((item) => item.interval !== undefined) ?? {}
   const anchor = new Date(anchorS * 1000)
-  const addPeriods = (count: number): number => {
+  const addPeriods = (periods: number): number => {
+    const count = periods * intervalCount
     if (interval === 'day' || interval === 'week') return anchorS + count * (interval === 'day' ? 1 : 7) * DAY_S
     const [year, month] = [anchor.getUTCFullYear(), anchor.getUTCMonth() + count * (interval === 'year' ? 12 : 1)]
     const dayMs = Math.min(Date.UTC(year, month, anchor.getUTCDate()), Date.UTC(year, month + 1, 0))
@@ -64,20 +64,34 @@ export function findPeriod({ items }: Cart, anchorS: number, startS: number): Pe
 /** Builds a price as Stripe sends it. */
 export function buildPrice(
   id: string,
-  { amount, currency, interval }: Price,
+  price: CatalogPrice,
   created: number,
 ): Omit<SubscriptionItem['price'], 'recurring'> {
+  const { amount, currency, interval, product, tiers } = price
+  // The public type omits the nulls of a tiered price, for compatibility.
+  const tiered: object | undefined = tiers && {
+    billing_scheme: 'tiered',
+    tiers_mode: tiers.mode,
+    unit_amount: null,
+    unit_amount_decimal: null,
+  }
   return withRequiredFields({
     id,
     object: 'price',
     created,
     currency,
-    product: getPriceIds(id, id).product,
-    recurring: interval ? { ...RECURRING, interval } : null,
+    product: getPriceIds({ id, product }, id).product,
+    recurring: interval ? { ...buildRecurring(price), interval } : null,
     type: interval ? 'recurring' : 'one_time',
     unit_amount: amount,
     unit_amount_decimal: String(amount),
+    ...tiered,
   })
+}
+
+function buildRecurring({ intervalCount = 1, isMetered }: CatalogPrice): object {
+  const usage_type = isMetered ? 'metered' : 'licensed'
+  return { interval_count: intervalCount, meter: null, trial_period_days: null, usage_type }
 }
 
 /** Gives IDs to the recurring items of a new subscription's cart. */
@@ -86,7 +100,7 @@ export function toPlanItems(subscriptionId: string, { items }: Cart): PlanItem[]
     .flatMap(({ interval, ...item }) => (interval === undefined ? [] : [{ ...item, interval }]))
     .map((item, index) => {
       const itemId = deriveId('si', subscriptionId, index)
-      return { ...item, id: getPriceIds(item.id, itemId).price, itemId }
+      return { ...item, id: getPriceIds(item, itemId).price, itemId }
     })
 }
 
@@ -97,7 +111,7 @@ export function buildItems(
 ): SubscriptionItem[] {
   return items.map((item) => {
     const { amount, currency, interval, quantity } = item
-    const price = { ...buildPrice(item.id, item, created), recurring: { ...RECURRING, interval } }
+    const price = { ...buildPrice(item.id, item, created), recurring: { ...buildRecurring(item), interval } }
     const plan = { ...price.recurring, id: price.id, created, currency, product: price.product }
     return withRequiredFields({
       id: item.itemId,
@@ -107,7 +121,8 @@ export function buildItems(
       current_period_start: period.start,
       plan: withRequiredFields({ ...plan, object: 'plan', amount, amount_decimal: String(amount) }),
       price,
-      quantity,
+      // Stripe omits it for a metered price.
+      quantity: (item.isMetered ? undefined : quantity) as number,
       subscription: id,
     })
   })
@@ -121,8 +136,11 @@ export function deriveId(prefix: string, parentId: string, index: number): strin
   return `${parentId.replace(/^[a-z]+/, prefix)}_${index}`
 }
 
-/** @param priceId `undefined` for `price_data`, whose price is then named after the item or line that uses it */
-export function getPriceIds(priceId: string | undefined, ownerId: string): { price: string; product: string } {
-  const price = priceId ?? `price_${ownerId}`
-  return { price, product: `prod_${price.replace(/^price_/, '')}` }
+/** `price_data` has no `id`, so its price is named after the item or line that uses it. */
+export function getPriceIds(
+  { id, product }: Pick<Cart['items'][number], 'id' | 'product'>,
+  ownerId: string,
+): { price: string; product: string } {
+  const price = id ?? `price_${ownerId}`
+  return { price, product: product ?? `prod_${price.replace(/^price_/, '')}` }
 }

@@ -10,7 +10,7 @@ import type { Params } from './form.ts'
 import { draftLines, type LineDraft } from './invoice-lines.ts'
 import type { Payments } from './payments.ts'
 import type { Plan } from './plan.ts'
-import { calculateTotals, readCoupon, readItem, type Catalog, type Coupon } from './pricing.ts'
+import { calculateTotals, formatInterval, readCoupon, readItem, type Catalog, type Coupon } from './pricing.ts'
 import type { PlanItem } from './subscription-items.ts'
 
 const PRORATIONS = ['always_invoice', 'create_prorations', 'none'] as const
@@ -33,7 +33,7 @@ export interface SubscriptionUpdate {
 export function readUpdate(params: Params, plan: Plan, catalog: Catalog, payments: Payments): SubscriptionUpdate {
   const added = readObject(params, 'add_invoice_items')
   const oneTime = Object.keys(added).map((index) =>
-    readItem({ quantity: '1', ...readObject(added, index) }, `add_invoice_items[${index}]`, catalog),
+    readItem(readObject(added, index), `add_invoice_items[${index}]`, catalog, 1),
   )
   if (oneTime.some(({ interval }) => interval !== undefined)) {
     throw invalid('add_invoice_items accepts only one-time prices.', { param: 'add_invoice_items' })
@@ -74,10 +74,11 @@ function readItems(entries: Params, { cart }: Plan, catalog: Catalog, payments: 
     const id = readString(entry, 'price') ?? before?.id ?? ''
     const keepsPrice = before?.id === id
     const { interval, ...item } = readItem(
-      { quantity: String(keepsPrice ? before.quantity : 1), ...entry, price: id },
+      { ...entry, price: id },
       param,
       // A subscriber may stay on a price that was archived.
       keepsPrice ? { ...catalog, archivedPrices: new Set() } : catalog,
+      keepsPrice ? before.quantity : 1,
     )
     if (!interval) throw invalid(`The price ${id} is not recurring.`, { param: `${param}[price]` })
     byId.set(itemId, { ...item, id, interval, itemId })
@@ -87,7 +88,7 @@ function readItems(entries: Params, { cart }: Plan, catalog: Catalog, payments: 
   if (new Set(items.map(({ id }) => id)).size < items.length) {
     throw invalid('A subscription cannot have two items with the same price.', { param: 'items' })
   }
-  if (new Set(items.map(({ interval }) => interval)).size !== 1) {
+  if (new Set(items.map(formatInterval)).size !== 1) {
     throw malformed('The fake Stripe needs at least one item, and the same interval for all.', { param: 'items' })
   }
   // Throws for a price in another currency.

@@ -4,7 +4,15 @@
  */
 import type { Card } from './cards.ts'
 import { invalid, malformed, notFound } from './errors.ts'
-import { readChoice, readInteger, readMetadata, readObject, readString, requireFields, requireString } from './form.ts'
+import {
+  matchesFilters,
+  readChoice,
+  readInteger,
+  readMetadata,
+  readObject,
+  requireFields,
+  requireString,
+} from './form.ts'
 import type { Params } from './form.ts'
 import type { Intent } from './intents.ts'
 import { billLines, draftLines, type InvoiceLine, type LineDraft, type ProrationOptions } from './invoice-lines.ts'
@@ -16,7 +24,14 @@ import { withRequiredFields } from './required-fields.ts'
 import { paginate, search, slicePage } from './search.ts'
 import type { SubscriptionTerms } from './session-params.ts'
 import { withoutEmpty } from './settings.ts'
-import { buildItems, embedList, toPlanItems, type List, type SubscriptionItem } from './subscription-items.ts'
+import {
+  buildItems,
+  embedList,
+  getPriceIds,
+  toPlanItems,
+  type List,
+  type SubscriptionItem,
+} from './subscription-items.ts'
 import { readUpdate } from './subscription-params.ts'
 
 const STATUSES = [
@@ -42,7 +57,7 @@ export interface Subscription {
   readonly ended_at: number | null
   /** One item for each recurring price. The items have the current period. */
   readonly items: List<SubscriptionItem>
-  /** `null` until the first renewal, after `addSubscription` or a billing anchor without proration. */
+  /** `null` until the first renewal, after `addSubscription`, an anchor without proration, or only metered prices. */
   readonly latest_invoice: string | null
   readonly metadata: Readonly<Record<string, string>>
   readonly start_date: number
@@ -392,7 +407,7 @@ export class Subscriptions {
   list(params: Params, { account }: Caller): object {
     const wanted = readChoice(params, 'status', [...STATUSES, 'all', 'ended'])
     const matching = this.listAll(account).filter(({ customer, status }) => {
-      if (!matches(params, { customer })) return false
+      if (!matchesFilters(params, { customer })) return false
       if (wanted === undefined) return status !== 'canceled'
       return wanted === 'ended' ? ENDED.includes(status) : wanted === 'all' || wanted === status
     })
@@ -420,7 +435,7 @@ export class Subscriptions {
   /** @see https://docs.stripe.com/api/invoices/list */
   listInvoices(params: Params, { account }: Caller): object {
     const matching = this.listAllInvoices(account).filter(({ customer, parent, status }) =>
-      matches(params, { customer, status, subscription: parent.subscription_details.subscription }),
+      matchesFilters(params, { customer, status, subscription: parent.subscription_details.subscription }),
     )
     return paginate('/v1/invoices', matching.reverse(), params)
   }
@@ -433,7 +448,7 @@ export class Subscriptions {
       .flatMap(listPayments)
       .filter(
         ({ invoice, payment, status }) =>
-          matches(params, { invoice, status }) && matches(readObject(params, 'payment'), payment),
+          matchesFilters(params, { invoice, status }) && matchesFilters(readObject(params, 'payment'), payment),
       )
     return paginate('/v1/invoice_payments', matching.reverse(), params)
   }
@@ -466,7 +481,7 @@ export class Subscriptions {
         : this.payments.createForCheckout(params, account, (intent) => this.follow(intent)).id
     const [id, created] = [this.payments.newId('in'), this.payments.nowS()]
     const lines = billLines(drafts, { id, discount }, subscription, this.options)
-    for (const [index, { item }] of drafts.entries()) this.keepPrice(lines[index]?.pricing.price_details.price, item)
+    for (const { item, billed } of drafts) this.keepPrice(getPriceIds(item, String(billed?.lines[0])).price, item)
     const embedded = embedList(`/v1/invoices/${id}/lines`, lines, limit)
     const invoice = buildInvoice({ id, created, lines: embedded, ...amounts }, reason, subscription)
     const record = { owner, intentId, lines, invoice }
@@ -479,8 +494,8 @@ export class Subscriptions {
   }
 
   /** Makes a price that was given as `price_data` readable by its ID. */
-  private keepPrice(id: string | undefined, item: Cart['items'][number]): void {
-    if (id !== undefined && !this.catalog.prices.has(id)) this.catalog.prices.set(id, item)
+  private keepPrice(id: string, item: Cart['items'][number]): void {
+    if (!this.catalog.prices.has(id)) this.catalog.prices.set(id, { ...item, isInline: true })
   }
 
   private embedItems(owner: Pick<Subscription, 'id' | 'created'>, { cart, period }: Plan): Subscription['items'] {
@@ -504,9 +519,4 @@ export class Subscriptions {
     if (record && (account === undefined || account === record.owner.account)) return record
     throw notFound('invoice', id)
   }
-}
-
-/** Whether each of the fields equals the filter of the same name, if the request has one. */
-function matches(filters: Params, fields: Readonly<Record<string, string>>): boolean {
-  return Object.entries(fields).every(([name, value]) => (readString(filters, name) ?? value) === value)
 }
