@@ -199,6 +199,15 @@ test('`only` does not drop a fetched event that has no type', async () => {
   expect(await endpoint.catchUp([{ id: 'evt_1' }], ada)).toBe(1)
 })
 
+test('goes on after an event that the source does not want', async () => {
+  const endpoint = inbox.events(stripeEvents({ secret: 'whsec_test', only: ['invoice.paid'] }), () => {})
+  await endpoint.catchUp(
+    ['invoice.created', 'invoice.paid'].map((type) => ({ id: type, type })),
+    ada,
+  )
+  expect(await listStoredIds()).toEqual(['invoice.paid'])
+})
+
 test('a worker that is stopped while it waits for its turn takes no event', async () => {
   const [first, others] = [gate(), gate()]
   let started = 0
