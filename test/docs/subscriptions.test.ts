@@ -100,6 +100,18 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   expect(fake.ledger.subscriptions.map((one) => one.status)).toEqual(['canceled', 'canceled', 'active'])
 })
 
+test("the cancellation of an erased user's plan creates no row", async () => {
+  const { fake, saas, click, getSubscription } = await openSaas()
+  const url = await click('anna')
+  fake.paySession(url)
+  await saas.deliverWebhooks()
+  fake.cancelSubscription(getSubscription(url))
+  await saas.query('TRUNCATE customers, subscriptions')
+  await saas.deliverWebhooks()
+  const rows = await saas.query('SELECT customer FROM customers UNION SELECT customer FROM subscriptions')
+  expect([rows, saas.errors]).toEqual([[], []])
+})
+
 const OTHER_BEHAVIORS: StripeOptions[] = [
   { afterFailedFirstDebit: 'past_due' },
   { invoiceAfterFailedFirstDebit: 'open' },
