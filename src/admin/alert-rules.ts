@@ -20,7 +20,8 @@ import { DAY_MS } from '../core/model/time.ts'
  * - `refund-failed`: the customer did not get a refund.
  * - `undelivered`: a write, a payment attempt, a refund or an expired Checkout Session still has no result. Or a
  *   subscription, an invoice or Stripe's list of events could not be read.
- * - `callback-due`: a callback of `stripePayments`, such as `onPaid`, or its `grants` has not succeeded.
+ * - `callback-due`: a callback of `stripePayments`, such as `onPaid`, or its `grants` has not succeeded. Or a grant
+ *   waits for a price that `grants.prices` lacks, and `detail` is `unlisted price_…`.
  * - `still-processing`: the provider accepted it three weeks ago, and no result was recorded.
  */
 export type EntryAlertReason =

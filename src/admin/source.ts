@@ -1,6 +1,7 @@
 /** Finds the journal and the entries behind what an admin function is given: a client, `tenants` or a journal. */
 import { isCallbackRecord } from '../backend/stripe/order/state.ts'
 import { isSweepEntry, isTrackedEntry } from '../backend/stripe/renewals/state.ts'
+import { isWaitingGrantEntry } from '../backend/stripe/renewals/waiting-grant-state.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import { readRef } from '../core/client/call-options.ts'
 import { findEntry, getInternals } from '../core/client/internals.ts'
@@ -117,7 +118,9 @@ export async function* scanEntries(
 }
 
 /** Omits Stripe's internal records and other scopes' objects. An alert can name the sweep, so a search finds that. */
-function isListed(entry: JournalEntry, { keyPrefix, operationId }: NewestFilter): boolean {
+function isListed(entry: JournalEntry, { keyPrefix, kind, operationId }: NewestFilter): boolean {
   if (isSweepEntry(entry)) return (keyPrefix ?? operationId) !== undefined
+  // A waiting grant has its payment's ID, which without a kind has to find only the payment.
+  if (isWaitingGrantEntry(entry)) return (keyPrefix ?? kind) !== undefined
   return !isCallbackRecord(entry) && !(isTrackedEntry(entry) && entry.state === 'canceled')
 }

@@ -2,7 +2,7 @@
 import { Journal } from '../../core/journal/journal.ts'
 import { getEntryBase } from '../../core/model/entry.ts'
 import type { JournalEntry } from '../../core/model/entry.ts'
-import type { JsonObject } from '../../core/model/json.ts'
+import type { JsonObject, JsonValue } from '../../core/model/json.ts'
 import { readOperationId } from '../../core/model/key.ts'
 import { createEntry, REGISTRY_ENDPOINT } from './entry.ts'
 
@@ -33,4 +33,9 @@ export function encodeRecord(entry: JournalEntry, expected: JsonObject): Journal
 export async function trySave(journal: Journal, before: JournalEntry, next: JournalEntry): Promise<boolean> {
   if (before.version === 0) return (await journal.insert(next, [])).inserted
   return (await journal.tryChange(before, next)) === next
+}
+
+/** Drops the fields that are `undefined`, which an entry cannot hold. */
+export function toJson(value: object): JsonValue {
+  return JSON.parse(JSON.stringify(value)) as JsonValue
 }

@@ -2,6 +2,7 @@
 import type { Alert, EntryAlert, RetryObstacle } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
 import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
+import { isWaitingGrantEntry } from '../../backend/stripe/renewals/waiting-grant-state.ts'
 import { formatIsoTime } from '../output/format.ts'
 
 /** What each kind of alert means, and what to do outside billonce. The most urgent comes first. */
@@ -71,7 +72,9 @@ export function describeStep(alert: Alert, target: StepTarget): string {
     case 'action-required':
       return `${meaning} Or, to leave it unbilled:${acknowledge}`
     case 'callback-due':
-      return meaning
+      return isWaitingGrantEntry(alert)
+        ? `A customer has paid for a price that grants.prices lacks. Add it, with 0 if it buys no credits. payments.start() or payments.resume() then makes the grant, or reports to onError why it cannot. If the price was given as price_data, and no credits are owed:${acknowledge}`
+        : meaning
     case 'contradicted':
       return isOrder
         ? `Stripe has a payment that did not pay this order. Refund it if it is not owed. Then record that:${acknowledge}`

@@ -1,6 +1,7 @@
-/** Explains the entry of a subscription, an invoice, a reversal or the sweep, from the journal. Changes nothing. */
+/** Explains the entry of a subscription, an invoice, a reversal, a waiting grant or the sweep. Changes nothing. */
 import type { JournalEntry } from 'billonce/extend'
 import { decodeSweep, decodeTracked, isSweepEntry, toOptionName } from '../../backend/stripe/renewals/state.ts'
+import { decodeWaitingGrant, isWaitingGrantEntry } from '../../backend/stripe/renewals/waiting-grant-state.ts'
 import { escapeControls, formatIsoTime } from '../output/format.ts'
 
 export const ONLY_BACKEND_RENEWS =
@@ -8,6 +9,12 @@ export const ONLY_BACKEND_RENEWS =
 
 export function explainRenewal(entry: JournalEntry): string {
   if (isSweepEntry(entry)) return `Stripe's events were read up to ${formatIsoTime(decodeSweep(entry).untilMs)}.`
+  if (isWaitingGrantEntry(entry)) {
+    const prices = decodeWaitingGrant(entry)?.prices.join(', ')
+    return prices
+      ? `Its grant waits until grants.prices lists ${escapeControls(prices)}.`
+      : 'Its price has been listed.'
+  }
   const { status, due, done, isStale } = decodeTracked(entry)
   const sentences = [
     status !== '' && `Stripe said: ${escapeControls(status)}.`,

@@ -13,6 +13,7 @@ import type { RestoreContext, RestoreSettings } from './restore.ts'
 import { ResumeRun } from './resume.ts'
 import type { Checker, ResumeContext, ResumeSettings } from './resume.ts'
 import { EventSweep, LateFailureChecker, RenewalChecker } from './sweep.ts'
+import { WaitingGrantChecker } from './waiting-grants.ts'
 
 /** An error names this many parts of an incomplete restore. A platform may have thousands of accounts. */
 const MAX_LISTED_GAPS = 5
@@ -38,6 +39,8 @@ export class Background {
     const checkers: Checker[] = [new OrderChecker(journal, orders), new RefundChecker(refunds.context, callbacks)]
     if (renewals) checkers.push(new RenewalChecker(renewals), new EventSweep(renewals))
     else if (settings.onRefundFailed) checkers.push(new LateFailureChecker(refunds))
+    if (renewals?.context.settings.grants)
+      checkers.push(new WaitingGrantChecker(renewals.context.store.records, callbacks))
     this.#context = { ...context, checkers }
     this.#settings = settings
   }

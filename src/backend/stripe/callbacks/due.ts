@@ -154,7 +154,7 @@ export class PaymentCallbacks implements CallbackSource {
     if (grants ? onPaid : !mayBePack) return
     if (!(await new CallbackRegistry(this.#journal, []).has(grants ? ON_PAID_WITH_GRANTS : 'grants'))) return
     throw new Error(
-      'This order is left to another process. Pass both grants and onPaid wherever you pass either. To retire one, pass prices: {} or an empty function.',
+      'This order is left to another process. Pass both grants and onPaid wherever you pass either. To retire onPaid, pass an empty function. To retire grants, pass prices: {} and a getAccount that returns undefined.',
     )
   }
 

@@ -2,6 +2,7 @@
 import { mustBe } from '../../../core/errors.ts'
 import type { JournalStore } from '../../../core/journal/store.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
+import type { OrmAdapter } from '../../postgres/orm-transaction.ts'
 import type { StripeApi } from '../api/api.ts'
 import type { Callbacks, CallbackSource, DueCallback, RunCallback } from '../callbacks/due.ts'
 import { getAccount } from '../entry.ts'
@@ -15,9 +16,11 @@ import { decodeTracked, encodeTracked, isTrackedEntry, toOptionName } from './st
 import type { Listener, Payload } from './state.ts'
 import type { RenewalStore } from './store.ts'
 import type { GrantsOptions, PaidInvoice, SubscriptionState } from './types.ts'
+import { decodeWaitingGrant, endWaitingGrant, isWaitingGrantEntry } from './waiting-grant-state.ts'
 
 export interface RenewalOptions extends Callbacks {
   readonly journal?: JournalStore | undefined
+  readonly ormAdapter?: OrmAdapter<unknown> | undefined
   readonly onSubscription?: ((subscription: SubscriptionState, db: unknown) => unknown) | undefined
   readonly onInvoicePaid?: ((invoice: PaidInvoice, db: unknown) => unknown) | undefined
   readonly reversals?: 'all' | undefined
@@ -59,7 +62,7 @@ export class RenewalCallbacks implements CallbackSource {
     this.#base = base
     this.#store = store
     this.#settings = settings
-    this.#grants = settings.grants && new Grants(store.records, stripe, settings.grants)
+    this.#grants = settings.grants && new Grants(store.records, stripe, settings.grants, settings.ormAdapter)
     // Packs are granted in `onPaid`, so a script without callbacks has to leave that due.
     this.names = [...base.names, ...LISTENERS.filter((name) => settings[name]), ...(settings.grants ? ['onPaid'] : [])]
   }
@@ -72,6 +75,7 @@ export class RenewalCallbacks implements CallbackSource {
 
   findDue(entry: JournalEntry): DueCallback | undefined {
     if (isTrackedEntry(entry)) return this.#findDueListeners(entry)
+    if (isWaitingGrantEntry(entry)) return this.#findDueGrant(entry)
     const due = this.#base.findDue(entry)
     const grants = this.#grants
     if (due?.name === 'onPaid' && grants) {
@@ -92,6 +96,21 @@ export class RenewalCallbacks implements CallbackSource {
       return (await this.#isPaymentDue(entry.operationId, invoice?.id)) ? 'wait' : await due.prepare({ invoice })
     }
     return { ...due, prepare }
+  }
+
+  #findDueGrant(entry: JournalEntry): DueCallback | undefined {
+    const waiting = decodeWaitingGrant(entry)
+    const grants = this.#grants
+    if (!waiting || !grants) return undefined
+    return {
+      name: 'grants',
+      id: waiting.prices.join(),
+      isOwn: waiting.prices.some((price) => this.#settings.grants?.prices.has(price)),
+      isRequired: true,
+      // If the sale still has to wait for another price, the same transaction opens the record again.
+      markDone: () => endWaitingGrant(entry),
+      prepare: () => grants.prepareSale(waiting.sale),
+    }
   }
 
   #findDueListeners(entry: JournalEntry): DueCallback | undefined {

@@ -8,6 +8,7 @@ import type { Grant, Operation } from '../../credits/state.ts'
 import { isUnusedTime } from './lines.ts'
 import type { ListedLine } from './lines.ts'
 import type { Invoice, Line } from './read.ts'
+import type { Sale } from './waiting-grant-state.ts'
 
 export interface PlannedGrant {
   readonly id: string
@@ -80,7 +81,10 @@ interface Cause {
   readonly description: string
 }
 
-/** @param before by payment. It must have the event's payment, and the invoices that its unused time names */
+/**
+ * @param before by payment. It must have the event's payment, and the invoices that its unused time names. If it has a
+ *   later invoice that names the payment, it must also have the others which that one names
+ */
 export function applyGrantEvent(
   before: ReadonlyMap<string, Tally>,
   event: GrantEvent,
@@ -106,10 +110,34 @@ export function applyGrantEvent(
   tallies.set(purchase.id, matchRevokes(own, late, calls))
   for (const line of purchase.unused) {
     const id = String(line.credited?.invoice)
+    // A grant that has waited for its price gets here a second time.
+    if (get(id).unused.some((noted) => noted.id === line.id)) continue
     const earlier = { ...get(id), unused: [...get(id).unused, line] }
     tallies.set(id, matchRevokes(earlier, { ids: [purchase.id, line.id], description: 'Unused time' }, calls))
   }
+  // A later invoice that was reversed before this grant has lost more than its net credits.
+  for (const [id, later] of before) {
+    if (!listCredited(later.granted).has(purchase.id)) continue
+    const cause = { ...late, ids: [`${id}:late:${purchase.id}`, 'rest'] } as const
+    tallies.set(id, matchRevokes({ ...later, deducted: sumDeducted(later.granted) }, cause, calls))
+  }
   return { tallies, calls }
+}
+
+/** The earlier invoices whose unused time a purchase gives back. */
+export function listCredited(purchase: Purchase | undefined): Set<string> {
+  return new Set(purchase?.unused.flatMap(({ credited }) => credited?.invoice ?? []))
+}
+
+export function planPack({ id, total, items }: Sale & { kind: 'pack' }, prices: ReadonlyMap<string, number>): Purchase {
+  const amount = sum(items, ({ price, quantity }) => (prices.get(price) ?? 0) * quantity)
+  return { id, total, grants: amount > 0 ? [{ id, amount, description: 'Pack' }] : [], periods: [], unused: [] }
+}
+
+/** The unlisted prices that a sale pays for. A trial, a free price and unused time pay for nothing. */
+export function listUnlisted(sale: Sale, prices: ReadonlyMap<string, number>): string[] {
+  const paid = (sale.kind === 'pack' ? sale.items : sale.lines).filter(({ amount }) => amount > 0)
+  return [...new Set(paid.map(({ price }) => price))].filter((price) => price !== '' && !prices.has(price))
 }
 
 export function planInvoice(

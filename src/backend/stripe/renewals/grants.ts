@@ -2,28 +2,42 @@
  * Carries out grant-rules.ts. Each `prepare…` reads from Stripe, and returns the part that runs in the callback's
  * transaction. That part uses no other connection, so it works with a pool of one.
  */
+import { raceTimeout } from '../../../core/async.ts'
 import { assertKnownOptions, assertObject, readInteger, readMs } from '../../../core/client/option-readers.ts'
 import { mustBe } from '../../../core/errors.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
+import type { JournalStore } from '../../../core/journal/store.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
 import { DAY_MS } from '../../../core/model/time.ts'
 import { getLedgerInternals } from '../../credits/internals.ts'
 import type { LedgerInternals, TransactionLedger } from '../../credits/internals.ts'
+import { MAX_TRANSACTION_MS, runOrmTransaction } from '../../postgres/orm-transaction.ts'
+import type { OrmAdapter } from '../../postgres/orm-transaction.ts'
 import type { NewPayment, PaidSession } from '../answer.ts'
 import type { StripeApi } from '../api/api.ts'
+import { getString } from '../api/response.ts'
 import { parseSession } from '../api/session.ts'
 import type { RunCallback } from '../callbacks/due.ts'
 import { getAccount, ORDER_KIND, SESSIONS_PATH } from '../entry.ts'
-import { createRecord, encodeRecord, loadRecord } from '../records.ts'
+import { createRecord, encodeRecord, loadRecord, toJson } from '../records.ts'
 import { NOT_RETURNED } from '../refund/state.ts'
-import { applyGrantEvent, EMPTY_TALLY, planInvoice, withExistingGrant } from './grant-rules.ts'
+import {
+  applyGrantEvent,
+  EMPTY_TALLY,
+  listCredited,
+  listUnlisted,
+  planInvoice,
+  planPack,
+  withExistingGrant,
+} from './grant-rules.ts'
 import type { GrantEvent, LedgerCall, Purchase, Tally } from './grant-rules.ts'
 import { isUnusedTime, LineClassifier } from './lines.ts'
-import { createBuyer, Reader } from './read.ts'
+import { createBuyer, INVOICES_PATH, Reader } from './read.ts'
 import type { Invoice } from './read.ts'
-import { toJson } from './state.ts'
 import type { ReversalPayload } from './state.ts'
 import type { Buyer, GrantsOptions } from './types.ts'
+import { encodeWaitingGrant, WAITING_SUBJECT } from './waiting-grant-state.ts'
+import type { Sale } from './waiting-grant-state.ts'
 
 export interface GrantSettings extends Pick<GrantsOptions<unknown>, 'getAccount'> {
   readonly ledger: LedgerInternals
@@ -41,6 +55,7 @@ interface OldPayment {
 
 interface Transaction {
   readonly db: unknown
+  readonly store: JournalStore
   readonly ledger: TransactionLedger
   readonly loadTally: (payment: string) => Promise<Tally>
 }
@@ -80,18 +95,25 @@ export class Grants {
   readonly #stripe: StripeApi
   readonly #settings: GrantSettings
   readonly #classifier: LineClassifier
+  readonly #ormAdapter: OrmAdapter<unknown> | undefined
 
-  constructor(records: Journal, stripe: StripeApi, settings: GrantSettings) {
+  constructor(
+    records: Journal,
+    stripe: StripeApi,
+    settings: GrantSettings,
+    ormAdapter: OrmAdapter<unknown> | undefined,
+  ) {
     this.#records = records
     this.#stripe = stripe
     this.#settings = settings
+    this.#ormAdapter = ormAdapter
     this.#classifier = new LineClassifier(stripe, settings.prices)
   }
 
   /** @param order the entry whose `onPaid` is due */
   async preparePack(order: JournalEntry, { amount: total }: NewPayment, session: PaidSession): Promise<RunCallback> {
     const { operationId: id, namedAtMs } = order
-    const { prices, sinceMs } = this.#settings
+    const { sinceMs } = this.#settings
     if (namedAtMs < sinceMs) {
       // While `onPaid` is due, the shop has not granted the pack itself: its debit may have been pending at `since`. But
       // an order that is older than the journal is recorded for the second time.
@@ -99,19 +121,23 @@ export class Grants {
       if (this.#records.clock.nowMs() < sinceMs || namedAtMs < journalSinceMs) return DO_NOTHING
     }
     const items = await new Reader(this.#stripe, getAccount(order)).listSessionItems(session.id)
-    const amount = items.reduce((sum, { price, quantity }) => sum + (prices.get(price) ?? 0) * quantity, 0)
-    const grants = amount > 0 ? [{ id, amount, description: 'Pack' }] : []
     const buyer = createBuyer(session.customer, id, session.metadata)
-    return this.#grant(buyer, { id, total, grants, periods: [], unused: [] }, [])
+    return await this.prepareSale({ kind: 'pack', id, buyer, total, items })
   }
 
   async prepareInvoice(invoice: Invoice, account: string | undefined): Promise<RunCallback> {
     if (Number(invoice.paidAtMs) < this.#settings.sinceMs) return DO_NOTHING
-    const reader = new Reader(this.#stripe, account)
-    const purchase = planInvoice(invoice, await this.#classifier.classify(reader, invoice), this.#settings)
+    return await this.prepareSale({ ...invoice, kind: 'invoice', account })
+  }
+
+  /** Grants by this process's prices, also for a sale that has waited. */
+  async prepareSale(sale: Sale): Promise<RunCallback> {
+    if (sale.kind === 'pack') return await this.#prepareGrant(sale, planPack(sale, this.#settings.prices), [], [])
+    const reader = new Reader(this.#stripe, sale.account)
+    const purchase = planInvoice(sale, await this.#classifier.classify(reader, sale), this.#settings)
     const old: OldPayment[] = []
     for (const id of listCredited(purchase)) old.push(...(await this.#readOldInvoice(reader, id)))
-    return this.#grant(invoice.buyer, purchase, old)
+    return await this.#prepareGrant(sale, purchase, old, await this.#listLaterPurchases(reader, sale))
   }
 
   async prepareReversal(payload: ReversalPayload, account: string | undefined): Promise<RunCallback> {
@@ -127,15 +153,28 @@ export class Grants {
     const [taken, undone] = kind === 'refund' ? ['Refund', 'Failed refund'] : ['Dispute', 'Closed dispute']
     return this.#inTransaction(old, async ({ ledger, loadTally }) => {
       const { granted } = await loadTally(payment)
-      for (const earlier of granted ? listCredited(granted) : []) await loadTally(earlier)
+      for (const earlier of listCredited(granted)) await loadTally(earlier)
       const debit = granted?.grants.length ? await ledger.findDebit(granted.account, id) : undefined
       return { kind: 'reversed', payment, id, amount, isUndone, debit, description: isUndone ? undone : taken }
     })
   }
 
-  #grant(buyer: Buyer, purchase: Purchase, old: readonly OldPayment[]): RunCallback {
-    return this.#inTransaction(old, async ({ db, ledger, loadTally }) => {
-      for (const id of [purchase.id, ...listCredited(purchase)]) await loadTally(id)
+  async #prepareGrant(
+    sale: Sale,
+    purchase: Purchase,
+    old: readonly OldPayment[],
+    later: readonly Purchase[],
+  ): Promise<RunCallback> {
+    const { buyer } = sale
+    const unlisted = listUnlisted(sale, this.#settings.prices)
+    const mustWait = purchase.grants.length === 0 && unlisted.length > 0 && (await this.#mayHaveAccount(buyer))
+    const related = new Set([purchase, ...later].flatMap((one) => [one.id, ...listCredited(one)]))
+    return this.#inTransaction(old, async ({ db, store, ledger, loadTally }) => {
+      for (const id of related) await loadTally(id)
+      if (mustWait) {
+        const entry = await this.#loadWithin(store, sale.id, WAITING_SUBJECT)
+        await saveWithin(store, encodeWaitingGrant(entry, { prices: unlisted, sale }))
+      }
       if (purchase.grants.length === 0 && !purchase.trial) return { kind: 'paid', account: '', purchase }
       const account = await this.#findAccount(buyer, db)
       if (!account)
@@ -154,8 +193,7 @@ export class Grants {
       const entries = new Map<string, JournalEntry>()
       const loaded = new Map<string, Tally>()
       const loadTally = async (payment: string): Promise<Tally> => {
-        const empty = createRecord(this.#records, payment, TALLY_SUBJECT)
-        const entry = (await store.get(empty.endpoint, empty.key)) ?? empty
+        const entry = await this.#loadWithin(store, payment, TALLY_SUBJECT)
         const stored = decodeTally(entry)
         const candidate = old.find(({ purchase }) => purchase.id === payment)
         const granted = stored.granted ?? (candidate && (await this.#findOldGrant(candidate, ledger, db)))
@@ -163,14 +201,37 @@ export class Grants {
         loaded.set(payment, { ...stored, granted })
         return { ...stored, granted }
       }
-      const { tallies, calls } = applyGrantEvent(loaded, await describe({ db, ledger, loadTally }))
-      for (const [payment, entry] of entries) {
-        const next = encodeRecord(entry, { tally: toJson(tallies.get(payment) ?? EMPTY_TALLY) })
-        if (entry.version === 0 ? (await store.insert(next, [])).inserted : await store.replace(next)) continue
-        // With the SQLSTATE of a serialization failure, the callback is retried at once.
-        throw Object.assign(new Error("Another callback has changed this payment's credits."), { code: '40001' })
-      }
+      const { tallies, calls } = applyGrantEvent(loaded, await describe({ db, store, ledger, loadTally }))
+      for (const [payment, entry] of entries)
+        await saveWithin(store, encodeRecord(entry, { tally: toJson(tallies.get(payment) ?? EMPTY_TALLY) }))
       for (const call of calls) await callLedger(ledger, call)
+    }
+  }
+
+  async #loadWithin(store: JournalStore, payment: string, subject: string): Promise<JournalEntry> {
+    const empty = createRecord(this.#records, payment, subject)
+    return (await store.get(empty.endpoint, empty.key)) ?? empty
+  }
+
+  /**
+   * `getAccount` may not expect the buyer of an unlisted price, and its error must not hold up the payment's callbacks.
+   * So it gets a transaction of its own. A `SAVEPOINT` is not enough: postgres.js fails a transaction in which any query
+   * has failed (`scope` in https://github.com/porsager/postgres/blob/master/src/index.js).
+   */
+  async #mayHaveAccount(buyer: Buyer): Promise<boolean> {
+    const find = async (db: unknown): Promise<boolean> => Boolean(await this.#findAccount(buyer, db))
+    try {
+      if (this.#ormAdapter) return await runOrmTransaction(this.#ormAdapter, find)
+      const hasAccount = await this.#records.store.transaction?.(async (db) => {
+        const result = await raceTimeout(find(db), MAX_TRANSACTION_MS)
+        // Only an error closes the connection that `getAccount` may still be using.
+        if (result === undefined) throw new Error('grants.getAccount did not finish in 60 seconds.')
+        return result
+      })
+      return hasAccount === true
+    } catch {
+      // The error may be transient. A needless alert is better than credits that are lost silently.
+      return true
     }
   }
 
@@ -190,7 +251,7 @@ export class Grants {
   }
 
   async #readOldInvoice(reader: Reader, id: string): Promise<OldPayment[]> {
-    const invoice = (await this.#isHandled(id)) ? undefined : await reader.findInvoice(id)
+    const invoice = (await this.#readTally(id)).granted ? undefined : await reader.findInvoice(id)
     if (!invoice) return []
     const { buyer, total, lines } = invoice
     // The ledger does not say which lines the grant was for. Divide it by their amounts, among the listed ones if any are.
@@ -204,7 +265,7 @@ export class Grants {
   }
 
   async #readOldPack(reader: Reader, id: string, paymentId: string): Promise<OldPayment[]> {
-    if (await this.#isHandled(id)) return []
+    if ((await this.#readTally(id)).granted) return []
     const paid = parseSession((await reader.list(SESSIONS_PATH, { payment_intent: paymentId }))[0])
     if (!paid) return []
     const { customer, metadata } = paid.session.checkout
@@ -212,8 +273,16 @@ export class Grants {
     return [{ buyer: createBuyer(customer, id, metadata), purchase }]
   }
 
-  async #isHandled(payment: string): Promise<boolean> {
-    return decodeTally(await loadRecord(this.#records, payment, TALLY_SUBJECT)).granted !== undefined
+  /** The invoices that have given back time of this one before its grant. Its tally has their lines, but not their IDs. */
+  async #listLaterPurchases(reader: Reader, { id, subscription }: Invoice): Promise<Purchase[]> {
+    if ((await this.#readTally(id)).unused.length === 0) return []
+    const invoices = await reader.list(INVOICES_PATH, { subscription, status: 'paid' })
+    const tallies = await Promise.all(invoices.map((invoice) => this.#readTally(getString(invoice, 'id'))))
+    return tallies.flatMap(({ granted }) => (granted && listCredited(granted).has(id) ? [granted] : []))
+  }
+
+  async #readTally(payment: string): Promise<Tally> {
+    return decodeTally(await loadRecord(this.#records, payment, TALLY_SUBJECT))
   }
 }
 
@@ -221,16 +290,22 @@ function decodeTally({ expected }: JournalEntry): Tally {
   return (expected['tally'] as Tally | undefined) ?? EMPTY_TALLY
 }
 
-function listCredited({ unused }: Purchase): Set<string> {
-  return new Set(unused.flatMap(({ credited }) => credited?.invoice ?? []))
+async function saveWithin(store: JournalStore, next: JournalEntry): Promise<void> {
+  if (next.version === 1 ? (await store.insert(next, [])).inserted : await store.replace(next)) return
+  // With the SQLSTATE of a serialization failure, the callback is retried at once.
+  throw Object.assign(new Error("Another callback has changed this payment's credits."), { code: '40001' })
 }
 
-/** A grant or revoke that exists counts as done, even with another amount. The shop's own code may have made it. */
+/**
+ * A grant or revoke that exists counts as done, even with another amount. The shop's own code may have made it. If the
+ * shop has erased the user, a revoke would fail forever, and a refund would create her account again.
+ */
 async function callLedger(ledger: TransactionLedger, call: LedgerCall): Promise<void> {
   const { account, id: operationId, description } = call
-  if (call.kind === 'refund') await ledger.refund(account, { operationId, description })
-  else if (call.kind === 'revoke') {
-    if (await ledger.findDebit(account, operationId)) return
+  if (call.kind === 'refund') {
+    if (await ledger.findDebit(account, operationId)) await ledger.refund(account, { operationId, description })
+  } else if (call.kind === 'revoke') {
+    if ((await ledger.findDebit(account, operationId)) || !(await ledger.findGrant(account, call.grant))) return
     await ledger.revoke(account, { operationId, description, grant: call.grant, amount: call.amount })
   } else if (!(await ledger.findGrant(account, operationId))) {
     const expiresAt = call.expiresAtMs === undefined ? undefined : new Date(call.expiresAtMs)

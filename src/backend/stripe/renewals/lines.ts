@@ -43,7 +43,11 @@ export class LineClassifier {
       const credits = Number(this.#credits.get(line.price)) * line.quantity
       if (!recurring) listed.push({ ...line, kind: 'one-time', credits })
       else if (!line.isProration) {
-        const isTrial = line.amount === 0 && (await this.#wouldCharge(reader, price, line.quantity))
+        // A tiered price has a line for each tier, and one of quantity 0 for each flat fee. So paid units can cost 0.
+        const ofPrice = lines.filter((other) => other.price === line.price && !other.isProration)
+        const quantity = ofPrice.reduce((sum, other) => sum + other.quantity, 0)
+        const isTrial =
+          ofPrice.every(({ amount }) => amount === 0) && (await this.#wouldCharge(reader, price, quantity))
         listed.push({ ...line, kind: isTrial ? 'trial' : 'period', credits })
       } else {
         if (isLastDayOfMonth(line.endMs)) plan ??= await reader.find(SUBSCRIPTIONS_PATH, subscription)

@@ -15,6 +15,11 @@ export interface Item {
   readonly quantity: number
 }
 
+export interface SessionItem extends Item {
+  /** Before discounts. */
+  readonly amount: number
+}
+
 export interface Line extends Item {
   readonly id: string
   readonly amount: number
@@ -101,6 +106,15 @@ export class Reader {
     return (await this.list(INVOICES_PATH, { subscription, status: 'paid' }, 1)).length > 0
   }
 
+  /**
+   * A metered plan, or a billing anchor without proration, gets its first invoice only with the first renewal
+   * (https://docs.stripe.com/billing/subscriptions/billing-mode/compare).
+   */
+  async hasBegunWithoutInvoice(subscription: string): Promise<boolean> {
+    const invoices = await this.list(INVOICES_PATH, { subscription })
+    return invoices.every((invoice) => getString(invoice, 'billing_reason') !== 'subscription_create')
+  }
+
   /** @returns `undefined` unless it is an invoice of a subscription */
   async findInvoice(id: string): Promise<Invoice | undefined> {
     const json = await this.find(INVOICES_PATH, id)
@@ -130,8 +144,9 @@ export class Reader {
   }
 
   /** What was bought, with the quantities that the customer chose (https://docs.stripe.com/api/checkout/sessions/line_items). */
-  async listSessionItems(id: string): Promise<Item[]> {
-    return (await this.list(`${SESSIONS_PATH}/${encodeURIComponent(id)}/line_items`)).map(parseItem)
+  async listSessionItems(id: string): Promise<SessionItem[]> {
+    const items = await this.list(`${SESSIONS_PATH}/${encodeURIComponent(id)}/line_items`)
+    return items.map((item) => ({ ...parseItem(item), amount: Number(getField(item, 'amount_subtotal') ?? 0) }))
   }
 }
 

@@ -163,7 +163,8 @@ export class Renewals {
     const plan = await reader.findPlan(id)
     if (!plan || this.#isForeign(plan)) return undefined
     const { status } = plan
-    const hasPaid = before.hasPaid === true || (await reader.hasPaidInvoice(id))
+    const hasPaid =
+      before.hasPaid === true || (await reader.hasPaidInvoice(id)) || (await reader.hasBegunWithoutInvoice(id))
     const payload = { type: 'subscription', plan, isActive: hasPaid && ACTIVE_STATUSES.includes(status) } as const
     return { status, stateId: digest(JSON.stringify(payload)), payload, hasPaid, listeners: ['onSubscription'] }
   }

@@ -6,11 +6,12 @@
  */
 import { getEntryBase } from '../../../core/model/entry.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
-import type { JsonValue } from '../../../core/model/json.ts'
 import { DAY_MS } from '../../../core/model/time.ts'
 import { REGISTRY_ENDPOINT } from '../entry.ts'
+import { toJson } from '../records.ts'
 import type { Reversal } from '../refund/answer.ts'
 import type { Invoice, Plan } from './read.ts'
+import { decodeWaitingGrant, isWaitingGrantEntry } from './waiting-grant-state.ts'
 
 export const RENEWALS_ENDPOINT = 'stripe-renewals'
 /** The kind of each object's entry. Its `operationId` is Stripe's ID. */
@@ -60,7 +61,7 @@ export interface Tracked {
   readonly isStale: boolean
   /** The latest events that were handled. The sweep skips them. */
   readonly eventIds: readonly string[]
-  /** For a subscription: an invoice of it was paid. */
+  /** For a subscription: an invoice of it was paid, or it began without one. */
   readonly hasPaid?: boolean | undefined
   /** For a reversal: the invoice whose money goes back. */
   readonly invoice?: Reversal['invoice']
@@ -93,7 +94,7 @@ export function isSweepEntry({ endpoint, operationId, subject }: EntryName): boo
 }
 
 export function isRenewalEntry(entry: EntryName): boolean {
-  return isTrackedEntry(entry) || isSweepEntry(entry)
+  return isTrackedEntry(entry) || isSweepEntry(entry) || isWaitingGrantEntry(entry)
 }
 
 export function decodeTracked({ expected }: JournalEntry): Tracked {
@@ -131,6 +132,9 @@ export function listRenewalProblems(
     const behind = { reason: 'undelivered', detail: SWEEP_ID, sinceMs: untilMs + MAX_SWEEP_LAG_MS } as const
     return lostSinceMs === undefined ? [behind] : [{ ...behind, detail: 'lost-events', sinceMs: lostSinceMs }, behind]
   }
+  const waiting = decodeWaitingGrant(entry)
+  if (waiting)
+    return [{ reason: 'callback-due', detail: `unlisted ${waiting.prices.join(', ')}`, sinceMs: entry.namedAtMs }]
   const { due, isStale } = decodeTracked(entry)
   const sinceMs = entry.highestWallMs
   if (due.length > 0) return [{ reason: 'callback-due', detail: due.map(toOptionName).join(', '), sinceMs }]
@@ -139,9 +143,4 @@ export function listRenewalProblems(
 
 export function toOptionName(listener: Listener): Exclude<Listener, 'reversals'> | 'onReversed' {
   return listener === 'reversals' ? 'onReversed' : listener
-}
-
-/** Drops the fields that are `undefined`, which an entry cannot hold. */
-export function toJson(value: object): JsonValue {
-  return JSON.parse(JSON.stringify(value)) as JsonValue
 }

@@ -3,8 +3,8 @@ import type { Journal } from '../../../core/journal/journal.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
 import { readOperationId } from '../../../core/model/key.ts'
 import { createEntry, REGISTRY_ENDPOINT } from '../entry.ts'
-import { encodeRecord, loadRecord, openEndpoint, trySave } from '../records.ts'
-import { decodeSweep, RENEWAL_KINDS, RENEWALS_ENDPOINT, SWEEP_ID, toJson } from './state.ts'
+import { encodeRecord, loadRecord, openEndpoint, toJson, trySave } from '../records.ts'
+import { decodeSweep, RENEWAL_KINDS, RENEWALS_ENDPOINT, SWEEP_ID } from './state.ts'
 import type { Ref, SweepState } from './state.ts'
 
 export class RenewalStore {

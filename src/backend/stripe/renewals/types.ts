@@ -24,8 +24,9 @@ export interface SubscriptionState extends Buyer {
   /** Stripe's status, such as `active` or `canceled`. */
   readonly status: string
   /**
-   * Whether the customer should have the plan: the status is `trialing`, `active` or `past_due`, and an invoice was paid.
-   * Stripe's status alone is `active` even while a first bank debit is pending, or after it has failed.
+   * Whether the customer should have the plan: the status is `trialing`, `active` or `past_due`, and an invoice was paid
+   * or it began without one, as a metered plan does. Stripe's status alone is `active` even while a first bank debit is
+   * pending, or after it has failed. `pause_collection` changes neither.
    */
   readonly isActive: boolean
   /** All items, add-ons included. Do not rely on their order. A metered price has the quantity 0. */
@@ -69,13 +70,16 @@ export interface GrantsOptions<Db = Transaction> {
   /** Your ledger from `createCredits`. It has to be in the journal's database. */
   readonly credits: Credits<never>
   /**
-   * The credits for one unit of each price: for a pack, or for a plan's whole interval. Other prices grant nothing, so
-   * keep a price listed for as long as it has subscribers.
+   * The credits for one unit of each price: for a pack, or for a plan's whole interval. Keep a price listed for as
+   * long as it has subscribers, and list one that buys no credits with 0. If a payment for an unlisted price buys no
+   * credits, its grant waits until the price is listed, and raises an alert.
    */
   readonly prices: Readonly<Record<string, number>>
   /**
    * Returns the buyer's account in the ledger. It runs in the grant's transaction, so query through `db`. Return
    * `undefined` for a buyer without one: a grant is then retried and raises an alert, and a refund revokes nothing.
+   *
+   * It is also called for an unlisted price, in a transaction of its own. `undefined` then skips the payment.
    */
   readonly getAccount: (buyer: Buyer, db: Db) => PromiseLike<string | null | undefined> | string | null | undefined
   /** The credits for a trial of a listed price, once for each subscription. @default 0 */

@@ -56,12 +56,15 @@ describe('subscriptions and invoices', () => {
   })
 
   test('a plan is active from its first paid invoice until it ends, and shows a scheduled end', async () => {
-    const { fake, sdk, addOld, plans, deliver, getIntent } = setUp({ onInvoicePaid: undefined })
-    const id = addOld()
-    const invoice = fake.renew(id, DEBIT)
+    const { fake, sdk, plans, deliver, getIntent } = setUp({ onInvoicePaid: undefined })
+    const session = await sdk.checkout.sessions.create({
+      mode: 'subscription',
+      line_items: [{ price: 'basic', quantity: 1 }],
+    })
+    const id = fake.paySession(session.id, DEBIT).session.subscription ?? ''
     const steps = [
       () => {},
-      () => fake.settle(getIntent(invoice.id)),
+      () => fake.settle(getIntent(fake.subscription(id).latest_invoice ?? '')),
       () => fake.renew(id, 'pm_card_chargeDeclined'),
       () => sdk.subscriptions.update(id, { cancel_at_period_end: true }),
       () => fake.cancelSubscription(id),
@@ -71,6 +74,24 @@ describe('subscriptions and invoices', () => {
       'active false,active true,past_due true,past_due true,canceled false',
     )
     expect([plans[2]?.cancelAt, plans[3]?.cancelAt]).toEqual([undefined, plans[3]?.periodEnd])
+  })
+
+  test('a metered plan is active at once, although it has no invoice', async () => {
+    const { sdk, payments, subscribe, plans } = setUp()
+    const recurring = { interval: 'month', usage_type: 'metered' } as const
+    const { id: price } = await sdk.prices.create({ currency: 'eur', product: 'prod_1', unit_amount: 2, recurring })
+    await subscribe({ stripe: { line_items: [{ price }] } })
+    await payments.find('plan:ada:1')
+    expect(plans).toMatchObject([{ isActive: true, items: [{ price, quantity: 0 }] }])
+  })
+
+  test('while its first renewal is pending, an unpaid plan is active only if it began without an invoice', async () => {
+    const { fake, subscribe, addOld, plans, deliver } = setUp()
+    const failed = await subscribe({ card: DEBIT })
+    fake.settle(failed.intent, 'failed')
+    for (const id of [failed.id, addOld()]) fake.renew(id, DEBIT)
+    await deliver()
+    expect(plans.map(({ status, isActive }) => `${status} ${isActive}`)).toEqual(['active false', 'active true'])
   })
 
   test('a slow read does not store a state that has been undone since', async () => {
@@ -188,6 +209,14 @@ describe('the sweep', () => {
     expect(invoices).toEqual([])
     await sweep()
     expect(invoices).toMatchObject([{ id: later.id }])
+  })
+
+  test('reads every page of a busy hour', async () => {
+    const { fake, payments, addOld, invoices, sweep } = setUp({ onSubscription: undefined })
+    await payments.resume()
+    for (let made = 0; made < 101; made += 1) fake.renew(addOld())
+    await sweep()
+    expect(invoices).toHaveLength(101)
   })
 
   test('gets through a backlog in runs that are cut off', async () => {

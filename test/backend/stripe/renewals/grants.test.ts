@@ -18,6 +18,7 @@ import type { Options } from './saas.ts'
 
 const ledgers = useLedgers(() => newDatabase())
 const prices = { basic: 3100, pro: 6200, yearly: 36_500, free: 10, pack: 500 }
+const MONTHLY = { currency: 'eur', product: 'prod_1', recurring: { interval: 'month' } } as const
 const TRIAL = { subscription_data: { trial_period_days: 14 } }
 
 interface Settings {
@@ -44,7 +45,7 @@ function setUp({ kind = 'pg', grants: own, more, stripe }: Settings = {}) {
   const getExpiryDay = async (): Promise<number> =>
     (Number((await credits.balance('cus_ada')).nextExpiry?.at) - START_MS) / DAY_MS
   const spend = (amount: number) => credits.consume('cus_ada', amount, { operationId: crypto.randomUUID() })
-  return { ...saas, credits, grants, getBalance, expectBalance, getExpiryDay, spend }
+  return { ...saas, pool, schema, credits, grants, getBalance, expectBalance, getExpiryDay, spend }
 }
 
 const goToDay = (day: number): void => wait(START_MS + day * DAY_MS - Date.now())
@@ -156,6 +157,17 @@ test('an invoice loses the larger of its unused and its refunded share, and an u
   await expectBalance(3100)
 })
 
+test('after both invoices of a changed plan are refunded, a revoke without an amount takes what remains', async () => {
+  const { fake, credits, subscribe, change, expectBalance, getIntent } = setUp()
+  const { id, intent } = await subscribe()
+  goToDay(10)
+  const upgrade = await change(id, { price: 'pro' }, AT_ONCE)
+  for (const paid of [intent, getIntent(upgrade)]) fake.refund(paid)
+  await expectBalance(2100)
+  await credits.revoke('cus_ada', { operationId: `rest:${upgrade}`, grant: upgrade })
+  await expectBalance(0)
+})
+
 test("unused time beyond an invoice's plan also lowers the net credits of its pack", async () => {
   const { fake, subscribe, change, expectBalance, getIntent } = setUp()
   const { id } = await subscribe({ price: 'pro' })
@@ -256,6 +268,66 @@ test.each([
     url.includes('/prices/') ? Response.json(url.includes('expand') ? { ...price, tiers } : price) : response
   await subscribe({ stripe: { ...TRIAL, line_items: [{ price: 'basic', quantity: 2 }] } })
   await expectBalance(expected)
+})
+
+test.each([
+  ['a paid plan with a flat tier is no trial', {}, 700],
+  ['a trial of a plan with a flat tier grants nothing', TRIAL, 0],
+])('%s', async (_, terms, expected) => {
+  const { sdk, subscribe, deliver, open, grants, getBalance } = setUp()
+  const tiers = [
+    { up_to: 5, flat_amount: 2000 },
+    { up_to: 'inf' as const, unit_amount: 300 },
+  ]
+  const { id: price } = await sdk.prices.create({
+    ...MONTHLY,
+    billing_scheme: 'tiered',
+    tiers_mode: 'graduated',
+    tiers,
+  })
+  await subscribe({
+    stripe: {
+      ...terms,
+      line_items: [
+        { price, quantity: 7 },
+        { price: 'mug', quantity: 1 },
+      ],
+    },
+  })
+  await deliver(open({ grants: { ...grants, prices: { [price]: 100 } } }))
+  expect(await getBalance()).toBe(expected)
+})
+
+test.each([
+  ['month', 3, 8000],
+  ['week', 2, 2571],
+] as const)('prorates by interval_count (%s, %i)', async (interval, interval_count, added) => {
+  const { sdk, subscribe, change, deliver, open, grants, getBalance } = setUp()
+  const { id: price } = await sdk.prices.create({
+    ...MONTHLY,
+    unit_amount: 900,
+    recurring: { interval, interval_count },
+  })
+  const { id } = await subscribe({ price })
+  goToDay(10)
+  await change(id, { quantity: 2 }, AT_ONCE)
+  await deliver(open({ grants: { ...grants, prices: { [price]: 9000 } } }))
+  expect(9000 + added - (await getBalance())).toBeOneOf([0, 1])
+})
+
+test('refunds of an erased user succeed, and do not create her account again', async () => {
+  const { fake, pool, schema, buy, expectBalance, sweep, listAlerts } = setUp()
+  const intent = await buy('pack:ada:1')
+  const first = fake.refund(intent, 200)
+  await expectBalance(400)
+  for (const table of ['entries', 'operations', 'accounts'])
+    await pool.query(`DELETE FROM ${schema}.billonce_credit_${table}`)
+  fake.refund(intent, 300)
+  fake.settleRefund(first.id, 'failed')
+  await expectBalance(0)
+  await sweep()
+  const { rows } = await pool.query(`SELECT FROM ${schema}.billonce_credit_accounts`)
+  expect([rows, await listAlerts()]).toEqual([[], []])
 })
 
 test('a missing account raises an alert, but only for a listed price', async () => {

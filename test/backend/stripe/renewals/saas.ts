@@ -71,7 +71,7 @@ export function openSaas(options: Options, stripeOptions: StripeOptions = {}) {
       const params = { line_items: [{ price, quantity: 1 }], ...stripe }
       await via.signUp('plan:ada', { stripe: params, customer: 'cus_ada' })
       const { subscription, invoice } = pay(card).session
-      return { id: subscription ?? '', invoice: invoice ?? '', intent: getIntent(invoice ?? '') }
+      return { id: subscription ?? '', invoice: invoice ?? '', intent: invoice ? getIntent(invoice) : '' }
     },
     buy: async (id: string, { price = 'pack', quantity = 1, card = 'pm_card_visa', via = payments } = {}) => {
       await via.checkout(id, { stripe: { line_items: [{ price, quantity }] }, customer: 'cus_ada' })
