@@ -79,10 +79,16 @@ function createLazyStream(getBytes: () => Bytes, beforeSend: () => void): Readab
 }
 
 /**
- * Whether this is the runtime's own `fetch`. Any other `fetch` must get the body as a string, because a polyfill would
- * send "[object ReadableStream]". The `length` check catches most replacements made before this module was loaded: the
- * standard `fetch` has exactly one required parameter.
+ * Whether this is the runtime's own `fetch`. Any other must get the body as a string: a polyfill would send "[object
+ * ReadableStream]", and a wrapper may read the body twice, to log it or to repeat a request with a new token.
+ *
+ * A wrapper that was installed before this module was loaded can have the same name and length, so the source decides.
+ * Node's loads undici (lib/internal/bootstrap/web/exposed-window-or-worker.js in https://github.com/nodejs/node), and
+ * Bun's is native code. If a later version differs, only the proof of "not sent" is lost.
  */
 function isNativeFetch(current: typeof fetch): boolean {
-  return current === fetchAtStart && current.length === 1
+  if (current !== fetchAtStart || current.name !== 'fetch') return false
+  return /internal\/deps\/undici|^function fetch\(\) \{\s*\[native code]/.test(
+    Function.prototype.toString.call(current),
+  )
 }

@@ -455,6 +455,23 @@ test('passes a string body to a global fetch that was replaced before billonce l
   expect(mock.mock.calls[0]?.[1]?.body).toContain('"amount":450')
 })
 
+test('passes a string body to a wrapper that has the name and the length of fetch', async () => {
+  const bodies: unknown[] = []
+  vi.stubGlobal('fetch', function fetch(_url: string, init: RequestInit = {}) {
+    bodies.push(init.body)
+    return Promise.resolve(new Response(RECEIPT, { headers: { 'content-type': 'application/json' } }))
+  })
+  vi.resetModules()
+  const fresh = await import('billonce')
+  const billing = fresh.createBillingClient({
+    baseUrl: 'https://billing.test',
+    scope: 'a',
+    journal: fresh.memoryJournal(),
+  })
+  await billing.charge(coffee, order)
+  expect(bodies).toEqual([expect.stringContaining('"amount":450')])
+})
+
 /** Since Node 22.23, 24.17 and 26.3.1, undici checks an idle connection before reusing it. */
 const GUARDED: Readonly<Record<string, number>> = { 6: 27, 7: 28, 8: 5 }
 const isGuarded = Number(minor) >= (GUARDED[major] ?? 0)
@@ -581,10 +598,11 @@ test("reads a compressed response that lacks its format's header", async () => {
 
 test('a cloned request has the whole body in both copies, and counts as sent only once it is read', async () => {
   const halves: Request[] = []
-  vi.stubGlobal('fetch', (input: string, ...[init]: [RequestInit]) => {
+  vi.stubGlobal('fetch', function fetch(input: string, init: RequestInit) {
     const request = new Request(input, init)
     halves.push(request.clone(), request)
-    return Promise.resolve(new Response())
+    // With this string in its source, the function passes for Node's own.
+    return Promise.resolve(new Response('internal/deps/undici'))
   })
   vi.resetModules()
   const { fetchWithLazyBody: fetchWithLateBody } = await import('../../../src/core/transport/lazy-body.ts')
