@@ -36,12 +36,16 @@ export type { NotAccepted, Progress, Receipt, Rejection } from './core/model/ver
 
 export { defineWrite } from './core/model/operation.ts'
 export type { AnyWriteDefinition, EncodedBody, WriteDefinition } from './core/model/operation.ts'
+export { jsonWrite } from './core/model/json-write.ts'
+export type { JsonWriteOptions } from './core/model/json-write.ts'
 export { randomOperationId } from './core/model/key.ts'
 export type { IdempotencyKey, KeyLimits, OperationId } from './core/model/key.ts'
 
 export { probeReceiver, probeServer } from './core/receiver/probe.ts'
 export type { ProbeAnswer, ProbeOptions, ProbeReport } from './core/receiver/probe.ts'
 
+export { apiDialect } from './core/receiver/api-dialect.ts'
+export type { ApiDialectOptions, ApiResponse, ApiResult, ApiWrite } from './core/receiver/api-description.ts'
 export { backend } from './core/receiver/backend.ts'
 export { standard } from './core/receiver/standard.ts'
 export type { StandardLookUp, StandardOptions } from './core/receiver/standard.ts'

@@ -27,7 +27,7 @@ import type { Evidence, EvidenceRecord, EvidenceSource } from '../core/model/evi
 import { listLookAlikes, readName } from '../core/model/identifiers.ts'
 import { readReceipt } from '../core/model/receipt.ts'
 import type { Outcome } from '../core/model/outcome.ts'
-import { interpretStatus } from '../core/model/receipt-status.ts'
+import { findFailureFlag, interpretStatus } from '../core/model/receipt-status.ts'
 import type { StatusMeaning } from '../core/model/receipt-status.ts'
 import type { Receipt, Rejection } from '../core/model/verdict.ts'
 import { parseReceived } from '../core/model/parse-json.ts'
@@ -364,8 +364,12 @@ function readEvidenceReceipt(receiver: Receiver, entry: Pick<JournalEntry, 'kind
   if (rounded.has(receipt.id))
     throwInvalid('receipt', 'has an id beyond 2^53 - 1, which JSON.parse has rounded; pass the receipt as a string')
   const meaning = classifyReceiptStatus(receiver, entry, receipt)
+  const flag = findFailureFlag(receipt)
   if (meaning === 'not-applied')
-    throwInvalid('receipt', `has status ${receipt.status ?? ''}; if that is final, pass found: 'not-applied'`)
+    throwInvalid(
+      'receipt',
+      `has ${flag ? `${flag}: false` : `status ${receipt.status ?? ''}`}; if that is final, pass found: 'not-applied'`,
+    )
   if (meaning === 'processing' || meaning === 'requires_action')
     throwInvalid('receipt', `has status ${receipt.status ?? ''}, which is not final`)
   return receipt

@@ -36,7 +36,7 @@ export function readAmounts(entry: JournalEntry): Amounts {
 }
 
 /**
- * Reads the amounts from the request body, or else from the values that the receipt is expected to have. Unlike
+ * Reads the amounts from the values that the receipt is expected to have, or else from the request body. Unlike
  * `readAmounts`, it pulls no Stripe code into a browser bundle.
  */
 export function readRequestedAmounts(entry: JournalEntry): Amounts {
@@ -50,7 +50,8 @@ export function readCustomer(entry: JournalEntry): string | null {
 }
 
 function createFieldReader({ expected, request }: JournalEntry): (name: string) => number | string | null {
-  const sources = [parseReceived(request.body ?? '{}'), expected, expected[PRUNED]].filter(isJsonObject)
+  // The call's own values come first, because a dialect may put the amount into the body in another unit.
+  const sources = [expected, parseReceived(request.body ?? '{}'), expected[PRUNED]].filter(isJsonObject)
   return (name) =>
     sources.map((source) => source[name]).find((value) => typeof value === 'number' || typeof value === 'string') ??
     null

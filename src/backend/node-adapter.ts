@@ -29,6 +29,7 @@ export interface NodeResponse {
 
 /**
  * Calls `handle` with a Node request, and writes its `Response` to the Node response. Rejects only if `handle` does.
+ * `inbox.once` also works behind `express.json()`. A webhook's route has to come before it.
  */
 export async function answerNode(
   request: NodeRequest,
@@ -101,9 +102,21 @@ async function toFetchRequest(
     ...half,
     body: isRead ? '' : ((bufferedBody as BodyInit | undefined) ?? stream),
   })
-  // Other middleware has consumed the body. Set `bodyUsed`, so that `handle` reports the misconfiguration.
-  if (isRead) await webRequest.text()
+  if (!isRead) return webRequest
+  // Other middleware has consumed the body. Set `bodyUsed`, so that a handler that needs the bytes reports that.
+  await webRequest.text()
+  if (body !== undefined && /\bjson\b/i.test(String(headers['content-type']))) parsedBodies.set(webRequest, body)
   return webRequest
+}
+
+const parsedBodies = new WeakMap<Request, unknown>()
+
+/**
+ * @internal The body that a parser such as `express.json()` has read before `answerNode`, serialized again. These are not
+ * the bytes that were sent, so a webhook's signature cannot be checked against them.
+ */
+export function findParsedJson(request: Request): string | undefined {
+  return parsedBodies.has(request) ? JSON.stringify(parsedBodies.get(request)) : undefined
 }
 
 /**

@@ -4,6 +4,8 @@
  * for a real HTTP server `billonce/testing/server`.
  */
 export { createFakeApi, createReceiver } from './receiver.ts'
+export { checkServer } from './check-server.ts'
+export type { CheckServerOptions, ServerReport } from './check-server.ts'
 export type { KeyState } from './keys.ts'
 export type { Receiver, ReceiverOptions } from './receiver.ts'
 export { TEST_PAYMENT_METHODS } from './routes.ts'

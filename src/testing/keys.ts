@@ -182,8 +182,10 @@ export class Keys {
     const nowMs = this.#rules.clock.nowMs()
     const result = (route.respond ?? echo)(params, { id, account, nowMs })
     if ('refusal' in result) {
-      const { status, code, message } = result.refusal
-      record.reply ??= this.#replies.problem(status, code, message)
+      const { status, code, message, json } = result.refusal
+      record.reply ??= json
+        ? this.#replies.json(status, JSON.stringify(json))
+        : this.#replies.problem(status, code, message)
       return 'refused'
     }
     const receipt = { id, ...result.receipt }

@@ -18,7 +18,15 @@ export interface RouteContext {
 /** The result of a write: a receipt if the effect was applied, or a refusal if nothing was done. */
 export type RouteResult =
   | { readonly receipt: Params; readonly status?: number }
-  | { readonly refusal: { readonly status: number; readonly code: string; readonly message: string } }
+  | {
+      readonly refusal: {
+        readonly status: number
+        readonly code: string
+        readonly message: string
+        /** The JSON to send instead of the fake's own error format. */
+        readonly json?: Params
+      }
+    }
 
 /** A write endpoint of the fake server. */
 export interface Route {

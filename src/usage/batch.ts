@@ -231,7 +231,7 @@ class Batcher {
   }
 
   async #sendBatch(batch: Batch, first: Item): Promise<void> {
-    const { rules, contentType } = this.#settings
+    const { rules, path, batchPath, contentType } = this.#settings
     const { url, init, headers } = first
     let settle: (item: Item) => void
     try {
@@ -240,7 +240,7 @@ class Batcher {
       const sent = [...batch.items].map((item) => ({ key: item.key, body: item.body }))
       const { signal } = batch.stop
       const batchHeaders = { 'content-type': contentType }
-      const batchUrl = `${url.slice(0, -rules.path.length)}${rules.batchPath}`
+      const batchUrl = `${url.slice(0, -path.length)}${batchPath}`
       const response = await this.#send(
         batchUrl,
         { ...init, headers: { ...headers, ...batchHeaders }, body, signal },
@@ -378,7 +378,7 @@ function isFresh({ atMs, atMonotonicMs }: Timestamp): boolean {
 function toBatchable(settings: BatchSettings, url: string, init: RequestInit): BatchableRequest | undefined {
   const { body, headers, signal, keepalive, method, ...others } = init
   const { rules, keyHeader } = settings
-  if (!url.endsWith(`/${rules.path}`) || keepalive || signal?.aborted || typeof body !== 'string') return undefined
+  if (!url.endsWith(`/${settings.path}`) || keepalive || signal?.aborted || typeof body !== 'string') return undefined
   if (!isLowerCaseRecord(headers) || Object.values(others).some((value) => typeof value !== 'string')) return undefined
   const { [keyHeader]: keyValue = '', 'content-type': contentType = '', ...shared } = headers
   // With `keyFormat: 'quoted'`, the header has quotes that are not part of the key.
@@ -449,6 +449,9 @@ interface BatchSettings {
   readonly maxBytes: number
   readonly maxWaitMs: number
   readonly mayLeaveEarly: boolean
+  /** The paths of `rules`, without a leading slash. */
+  readonly path: string
+  readonly batchPath: string
   /** The size of `rules.before` and `rules.after` together. */
   readonly frameBytes: number
 }
@@ -458,8 +461,8 @@ const DEFAULT_MAX_BYTES = 500_000
 function readBatchSettings(rules: BatchRules, options: BatchOptions): BatchSettings {
   assertKnownOptions(rules, RULE_NAMES, 'rules.')
   assertKnownOptions(options, ['fetch', 'maxBytes', 'maxItems', 'maxWaitMs'], '')
-  readPath(rules.path, 'rules.path')
-  readPath(rules.batchPath, 'rules.batchPath')
+  const path = readPath(rules.path, 'rules.path')
+  const batchPath = readPath(rules.batchPath, 'rules.batchPath')
   for (const name of ['before', 'after'] as const) mustBe(typeof rules[name] === 'string', `rules.${name}`, 'a string')
   for (const name of ['textOf', 'read', 'refusesWhole'] as const)
     mustBe(typeof rules[name] === 'function', `rules.${name}`, 'a function')
@@ -477,6 +480,8 @@ function readBatchSettings(rules: BatchRules, options: BatchOptions): BatchSetti
   const maxBytes = readInteger(rules.maxBytes, 'rules.maxBytes', DEFAULT_MAX_BYTES, 1000, 100_000_000)
   return {
     rules,
+    path,
+    batchPath,
     keyHeader: keyHeader.toLowerCase(),
     contentType,
     maxItems: readInteger(options.maxItems, 'maxItems', maxItems, 2, maxItems),

@@ -17,6 +17,7 @@ import { repositoryRoot } from '../support/bundle.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, createEnvironment, fromSource, jsonLines, temporaryFolder } from './cli.ts'
 import type { CliResult, Folder } from './cli.ts'
+import * as ownApi from './programs/own-api-config.ts'
 
 inlineSqliteThread()
 
@@ -146,6 +147,18 @@ describe('resume', () => {
     const { code, stderr } = await run(['resume', '--header-env', 'BILLING_AUTH'])
     expect([code, stderr]).toEqual([1, expect.stringContaining('needs the dialect acme')])
     expect(jsonLines((await run(['list', '--json'])).stdout)).toMatchObject([{ state: 'pending' }])
+  })
+
+  test('sends the custom writes of a described API, and explains a response that is not understood', async () => {
+    const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
+    const billing = createBillingClient({ ...ownApi.options, baseUrl: server.url, scope: 'org_42/live', journal })
+    for (const price of [450, 1]) await billing.write(ownApi.sale, { price }, { operationId: `cart-${price}` })
+    await billing.close()
+    await journal.close()
+    const config = join(repositoryRoot, 'test/cli/programs/own-api-config.ts')
+    const { stdout } = await run(['resume', '--config', config, '--header-env', 'BILLING_AUTH', '--json'])
+    expect([jsonLines(stdout), receiver.ledger.effects.length]).toMatchObject([[{ succeeded: 1, unknown: 1 }], 2])
+    expect((await run(['show', 'sale:cart-1'])).stdout).toContain('apiDialect')
   })
 
   test('takes the URL and credentials from a config module', async () => {

@@ -15,6 +15,7 @@ import type { ResultRow } from '../postgres/pool.ts'
 import { HAS_STANDBY, quoteLiteral } from './database.ts'
 import type { Database, Transaction, TransactionEnd } from './database.ts'
 import { errorJson, HttpError, jsonResponse } from '../http.ts'
+import { findParsedJson } from '../node-adapter.ts'
 import { createTooDeepError, decodeInboxBody, isTooDeep, readInboxBody, readKeyHeader } from './read-request.ts'
 
 export interface OnceOptions {
@@ -164,7 +165,7 @@ function buildOperationId(account: string, key: string): string {
 async function parseOnceRequest(request: Request, options: OnceOptions): Promise<ParsedRequest> {
   const account = readName(options.account, 'account')
   const key = readKeyHeader(request.headers)
-  const text = decodeInboxBody(await readInboxBody(request), request.headers) || '{}'
+  const text = findParsedJson(request) ?? (decodeInboxBody(await readInboxBody(request), request.headers) || '{}')
   const body = parseReceived(text)
   if (!isJsonObject(body))
     throw isTooDeep(text)
@@ -209,7 +210,8 @@ function buildCommit(
   const text = isDeclined ? errorJson(result.code, result.message) : JSON.stringify({ id: parsed.key, ...result })
   const values = [parsed.account, parsed.key, parsed.path, JSON.stringify(parsed.fields), String(status), text]
   return {
-    result: jsonResponse(status, text),
+    // The header tells a client that the decline holds for every request with this key, so that a new key is safe.
+    result: jsonResponse(status, text, isDeclined ? { 'idempotent-stored': 'true' } : {}),
     statements: [
       ...(isDeclined ? ['ROLLBACK TO SAVEPOINT billonce_work'] : []),
       // Detects a handler that committed or rolled back the transaction itself: RELEASE then fails.

@@ -45,7 +45,7 @@ export interface RetryOptions {
   /**
    * Additional 4xx statuses to retry within a call, such as `[429]`. By default a call retries only network errors,
    * timeouts (including 408), 5xx, 409, and responses that the dialect reads as "still running". Redirects and a 2xx
-   * without a receipt count as network errors, because captive portals send them. After any other 4xx, an entry that is
+   * that may come from a captive portal or a gateway count as network errors. After any other 4xx, an entry that is
    * still open waits for later delivery.
    * @default []
    */
@@ -54,7 +54,7 @@ export interface RetryOptions {
 
 /** The options of `createBillingClient`. */
 export interface BillingClientOptions {
-  /** The URL of the billing API. The path of each write is appended to it. */
+  /** The URL of the billing API, or in a browser a path such as `/api`. The path of each write is appended to it. */
   readonly baseUrl: string
   /**
    * Who owns the operations, such as a tenant, account or user, and live or test mode. 1 to 255 characters; part of
@@ -296,14 +296,15 @@ function readBaseUrl(value: unknown): string {
   const text = String(value)
   let url: URL | undefined
   try {
-    url = new URL(text)
+    // `//host` and `/\host` name another server, so they are not paths.
+    url = /^\/(?![/\\\s])/.test(text) ? new URL(text, location.href) : new URL(text)
   } catch {
     // `mustBe` below reports the invalid URL. Drop this error, because it quotes the URL, which may contain a password.
   }
   mustBe(
     url && /^https?:$/.test(url.protocol) && url.username === '' && url.password === '' && !/[?#]/.test(text),
     'baseUrl',
-    'an http(s) URL without user name, password, query or fragment',
+    'an http(s) URL without user name, password, query or fragment, or in a browser a path such as /api',
   )
   return url.href.replace(/\/?$/, '/')
 }

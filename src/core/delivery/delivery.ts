@@ -38,6 +38,7 @@ import type { DeliveryResult, WaitBudget } from './waiters.ts'
 import type { DeliveryContext } from './context.ts'
 import type { WriteContext } from './evidence.ts'
 import { settleByLookUp } from './evidence.ts'
+import { judgeForeignResponse } from './foreign-response.ts'
 import type { NetworkPause } from './network-pause.ts'
 import { scheduleRetry } from './retry-schedule.ts'
 
@@ -403,8 +404,9 @@ export class Delivery implements StepDetails {
   async #record(begun: DeliverableEntry, reply: Reply, durationMs: number): Promise<number | undefined> {
     const { journal, throttle, policy, receiver } = this.#context
     const attempt = begun.attemptsBegun
-    const verdict = receiver.classify(begun, reply)
-    const lacksReceipt = reply.kind === 'http' && verdict.kind === 'unclear' && verdict.why === 'not-a-receipt'
+    const classified = receiver.classify(begun, reply)
+    const lacksReceipt = reply.kind === 'http' && classified.kind === 'unclear' && classified.why === 'not-a-receipt'
+    const verdict = (lacksReceipt && (await judgeForeignResponse(this.#context, begun, reply))) || classified
     const bodyFault = lacksReceipt && reply.status < 300 && findBodyFault(reply)
     const facts = { ...getReplyFacts(reply), ...(bodyFault && { bodyFault }) }
     const freesKey = receiver.findDialect(begun)?.keepsRejections(begun.kind) === false

@@ -228,6 +228,8 @@ export function buildEntryDraft(
   const key = kept ?? call.idempotencyKey ?? deriveKey(name, revision)
   const encoded = dialect.encode(definition, operation.fields, operationId, { namedAtMs: nowMs })
   const { body, contentType } = readEncoded(encoded)
+  const { method = definition.method, query = '' } = encoded.describedRoute ?? {}
+  const path = definition.fillPathTemplate?.(encoded.path, operation.fields, operationId) ?? encoded.path
   const sendBeforeMs = call.sendBeforeMs ?? definition.sendBeforeMs
   const acceptanceMs = dialect.acceptanceMs?.(operation.kind, { fields: operation.fields, atMs: eventAtMs ?? nowMs })
   return {
@@ -236,8 +238,8 @@ export function buildEntryDraft(
     endpointNamed,
     revision,
     request: {
-      method: definition.method,
-      path: readPath(encoded.path, 'path'),
+      method,
+      path: readPath(path, 'path') + query,
       ...applyKey(body, key, dialect),
       contentType,
       headers: dialect.headers,

@@ -51,8 +51,12 @@ export function defineChargeWrite(options: {
         description: readOptionalString,
         metadata: readMetadata,
       }),
-    readReceipt: (reply) => readReceipt(reply, { amount: isNumberOrString, currency: isString }),
+    readReceipt: readChargeReceipt,
   })
+}
+
+export function readChargeReceipt(reply: JsonObject): ChargeReceipt | undefined {
+  return readReceipt(reply, { amount: isNumberOrString, currency: isString })
 }
 
 export interface UsageParams {
@@ -140,7 +144,10 @@ function readEach<P extends object>(
 ): object {
   for (const name of Object.keys(params)) {
     if (!Object.hasOwn(readers, name))
-      throwInvalid(name, 'is not a parameter of this write; your own data goes into metadata')
+      throwInvalid(
+        name,
+        'is not a parameter of this write; your own data goes into metadata, or into a write made with jsonWrite',
+      )
   }
   const read: Record<string, unknown> = {}
   for (const name of Object.keys(readers) as (keyof P & string)[]) read[name] = readers[name](params[name], name)

@@ -146,7 +146,7 @@ export type UnknownReason =
   | 'recorded-failure'
   /** The server has seen the key with different parameters. */
   | 'key-conflict'
-  /** The receipt does not match the request, for example in its amount. */
+  /** The server's 2xx was not understood, reports a failure, or does not match the request, for example in its amount. */
   | 'receipt-differs'
   /** The client lacks the dialect that this entry was created with. */
   | 'dialect-missing'
@@ -356,7 +356,7 @@ export function isInDoubt(entry: JournalEntry, exceptAttempt?: number): boolean 
  * The time by which the server must have finished all attempts other than `exceptAttempt`. That is the start of the
  * last attempt without a clear response, plus `longestRequestMs`. Returns 0 if every one got a clear response.
  */
-export function getQuietAtMs(entry: JournalEntry, exceptAttempt: number): number {
+export function getQuietAtMs(entry: JournalEntry, exceptAttempt?: number): number {
   const mayBeUnderWay = ['not-accepted-unproven', 'busy', 'unclear', 'unrecorded', undefined]
   const last = entry.attempts.findLast(
     (attempt) => attempt.number !== exceptAttempt && mayBeUnderWay.includes(attempt.result),

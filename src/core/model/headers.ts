@@ -15,7 +15,7 @@ const RESERVED_HEADERS = [
  * A header name is a token (RFC 9110, 5.6.2). A value has visible characters, with spaces and tabs only between them
  * (5.5).
  */
-const HEADER_NAME = /^[!#$%&'*+.^_`|~0-9a-z-]+$/
+export const HEADER_NAME: RegExp = /^[!#$%&'*+.^_`|~0-9a-z-]+$/
 export const HEADER_VALUE: RegExp = /^([!-~\x80-\xff]([\t -~\x80-\xff]*[!-~\x80-\xff])?)?$/
 
 /**

@@ -65,8 +65,6 @@ export function judgeEvidence(entry: JournalEntry, evidence: Evidence, rules: Lo
  * been in flight. Returns `undefined` if the evidence can be accepted.
  */
 function findObstacle(entry: JournalEntry, saidAtMs: number, nowMs: number): Judgement | undefined {
-  /** Attempts are numbered from 1. */
-  const NO_ATTEMPT = 0
   if (isFinal(entry)) return undefined
   if (entry.state === 'pending') return { refuse: 'pending' }
   if (entry.claim !== null && entry.claim.untilMs > nowMs) {
@@ -76,6 +74,6 @@ function findObstacle(entry: JournalEntry, saidAtMs: number, nowMs: number): Jud
   // In an `accepted` entry, the attempt that got the receipt has finished. So wait only for attempts without a clear
   // response, provided that `attempts` still lists all of them.
   const isListed = entry.state === 'accepted' && entry.droppedInDoubt === 0
-  const quietUntilMs = isListed ? getQuietAtMs(entry, NO_ATTEMPT) : longestMs
+  const quietUntilMs = isListed ? getQuietAtMs(entry) : longestMs
   return saidAtMs < quietUntilMs ? { refuse: 'too-soon', retryAfterMs: Math.max(0, quietUntilMs - nowMs) } : undefined
 }

@@ -1,6 +1,6 @@
 /** Decides whether a call creates a new entry, continues a stored one, or conflicts with it. */
 import { describeOperation, OperationConflictError, RevisionRefusedError } from '../errors.ts'
-import { isDeliverable, isPastSendBefore, toEntryGlimpse } from './entry.ts'
+import { getQuietAtMs, isDeliverable, isPastSendBefore, toEntryGlimpse } from './entry.ts'
 import type { DeliverableEntry, JournalEntry } from './entry.ts'
 import { findDifferingFields } from './fingerprint.ts'
 import { deriveKey, isSameOperation } from './key.ts'
@@ -123,22 +123,30 @@ function decideNextRevision(
       : createRevisionError(
           open,
           'earlier-revision-open',
-          `revision ${open.revision} is ${open.state} and may have worked; settle it first`,
+          `revision ${open.revision} is ${open.state} and may have worked; settle it first${suggestKeyFirst(open)}`,
         )
   }
   if (latest.state === 'rejected' && !latest.rejection.behindKey && wanted.names === 'shared') {
     throw createRevisionError(
       latest,
       'unrecorded-refusal',
-      'an attempt from another device may have worked; look it up, and record "not applied" as evidence',
+      `an attempt from another device may have worked; look it up, and record "not applied" as evidence${suggestKeyFirst(latest)}`,
     )
   }
-  const freeAtMs =
-    wanted.keepsRejections || latest.lastAmbiguousAtMs === null ? 0 : latest.lastAmbiguousAtMs + latest.longestRequestMs
+  const freeAtMs = wanted.keepsRejections ? 0 : getQuietAtMs(latest)
   if (nowMs < freeAtMs) {
     throw createRevisionError(latest, 'too-soon', 'the server may still be processing an attempt', freeAtMs - nowMs)
   }
   return { kind: 'open', revision }
+}
+
+/** Names the option with which the entry's last rejection would have allowed the next revision. */
+function suggestKeyFirst({ attempts, dialect, keyed }: JournalEntry): string {
+  const { result, status } = attempts.at(-1) ?? {}
+  if (!keyed || status === 409 || (result !== 'refused' && result !== 'refused-unproven')) return ''
+  return dialect.name === 'standard'
+    ? '. If your server stores this rejection under the key, list its status in recordedRefusals of standard()'
+    : '. If your own server looks the key up before it rejects a write, pass checksKeyFirst: true to apiDialect'
 }
 
 /**
@@ -159,16 +167,20 @@ function assertNoOtherOwner(found: readonly JournalEntry[], named: readonly Jour
 }
 
 function createConflictError(entry: JournalEntry, fields: readonly string[]): OperationConflictError {
-  const advice = fields.includes('endpoint')
-    ? // Do not suggest a new operationId here: if it is the same server, the write would take effect twice.
-      `If it is the same server, pass endpoint: '${entry.endpoint}'.`
-    : entry.state === 'rejected'
-      ? 'To try again, pass the next revision.'
-      : 'Another write needs another operationId.'
   return new OperationConflictError(
-    `${describeOperation(entry)} is ${entry.state} already; this call differs in ${fields.join(', ')}. ${advice}`,
+    `${describeOperation(entry)} is ${entry.state} already; this call differs in ${fields.join(', ')}. ${adviseOnConflict(entry, fields)}`,
     { fields, entry: toEntryGlimpse(entry) },
   )
+}
+
+/** Another operation ID bills the same write twice, so it is advised only where the call may be another write. */
+function adviseOnConflict({ endpoint, kind, state }: JournalEntry, fields: readonly string[]): string {
+  if (fields.includes('endpoint')) return `If it is the same server, pass endpoint: '${endpoint}'.`
+  if (state === 'rejected') return 'To try again, pass the next revision.'
+  const isRecount = fields.every((field) => ['quantity', 'occurredAt', 'metadata'].includes(field))
+  if (kind === 'usage' && isRecount && state !== 'canceled')
+    return 'The stored quantity stands. Do not record this usage again under a new ID, which would bill it twice.'
+  return 'The stored write stands. Pass another operationId only for a separate write, which is billed as well.'
 }
 
 function createRevisionError(

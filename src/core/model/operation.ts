@@ -30,8 +30,10 @@ export interface WriteDefinition<P extends object = object, R extends Receipt = 
    * use.
    */
   readonly kind: string
-  /** Path under the client's `baseUrl`, without a leading slash. */
+  /** Path under the client's `baseUrl`. */
   readonly path: string
+  /** @internal Set by `jsonWrite`. In other definitions, braces in the path have no meaning. */
+  readonly fillPathTemplate?: (template: string, fields: JsonObject, operationId: string) => string
   readonly method: 'POST' | 'PUT' | 'PATCH'
   /** The parameter that distinguishes operations with the same `operationId`, such as the meter of a usage event. */
   readonly subject?: string | undefined
@@ -53,7 +55,8 @@ export interface WriteDefinition<P extends object = object, R extends Receipt = 
    */
   readonly encode?: ((fields: JsonObject) => EncodedBody) | undefined
   /**
-   * Reads the receipt from the JSON object of a 2xx response. If it returns `undefined`, the result counts as unclear.
+   * Reads the receipt from the JSON object of a 2xx response, or returns `undefined` if it is none. Pass the response's
+   * `status` on: a receipt without one counts as a success, even if the server said `failed` or `pending`.
    */
   readonly readReceipt: (reply: JsonObject) => R | undefined
   /**
@@ -94,19 +97,18 @@ export function defineWrite<P extends object, R extends Receipt, const V extends
 }
 
 /**
- * Validates a path relative to `baseUrl`.
+ * Validates a path under `baseUrl`, and returns it without its leading slash.
  *
- * @throws {InvalidInputError} if it is absolute, has a `.` or `..` segment, or has a query or fragment
+ * @throws {InvalidInputError} if it is a URL, has a `.` or `..` segment, or has a query or fragment
  */
 export function readPath(value: unknown, field: string): string {
+  const path = typeof value === 'string' ? value.replace(/^\//, '') : ''
   mustBe(
-    typeof value === 'string' &&
-      /^(?![a-z][a-z\d+.-]*:)[^/?#\s\\][^?#\s\\]*$/i.test(value) &&
-      !/(^|\/)(\.|%2e){1,2}(\/|$)/i.test(value),
+    /^(?![a-z][a-z\d+.-]*:)[^/?#\s\\][^?#\s\\]*$/i.test(path) && !/(^|\/)(\.|%2e){1,2}(\/|$)/i.test(path),
     field,
     'relative to baseUrl, without query and fragment',
   )
-  return value
+  return path
 }
 
 /**

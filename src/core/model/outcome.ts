@@ -104,9 +104,9 @@ export interface UnknownEnded<R extends Receipt = Receipt> extends OutcomeBase {
   readonly status: 'unknown'
   readonly delivery: 'ended'
   readonly reason: UnknownReason
-  /** With `receipt-differs`: the mismatched receipt. */
+  /** With `receipt-differs`: the mismatched receipt. Its `reply` is the body of the response. */
   readonly receipt?: R
-  /** With `receipt-differs`, for the developer: the fields that differ, or the status that reports a failure. */
+  /** With `receipt-differs`, for the developer: why the response does not count as a success. */
   readonly hint?: string
 }
 

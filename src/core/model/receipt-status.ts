@@ -1,4 +1,5 @@
 /** Maps the status strings of payment APIs to what they mean for the operation. */
+import { isJsonObject } from './json.ts'
 import type { Progress } from './verdict.ts'
 
 /** What a status means: still in progress, ended without an effect, or applied. */
@@ -20,20 +21,44 @@ const SUCCEEDED =
 const NOT_PAID_YET = /^(open|(creat|sav|approv|submitt|receiv|(partially)?authori[sz])ed)$/
 
 /**
- * Interprets a receipt's status, ignoring case, spaces, `_` and `-`. A receipt without a status counts as applied.
+ * How other servers plainly say no. What has failed must be the write itself: after `refund_failed` or `email_failed`,
+ * the customer has paid.
+ */
+const WRITE_FAILED =
+  /^(auth|authentication|authori[sz]ation|billing|capture|card|charge|checkout|credits?|debit|gateway|issuer|order|payment|processor|purchase|request|sale|transaction|usage)?(fail|failed|failure|declined?|denied|refused|rejected|unsuccessful)(by.+)?$/
+const CANNOT_PAY =
+  /^(insufficient.*|notenough.+|(no|outof)(balance|credits?|funds)|(balance|credits?|funds)insufficient|(card|payment)error|(expired|invalid)card|cardexpired|donothonou?r|paymentrequired)$/
+/** These say no only to a charge. Recorded usage can be `unpaid`, and a custom write can be meant to cancel a payment. */
+const CHARGE_FAILED = /^((un|not)paid|blocked|(charge|payment|transaction)(cancell?|expir|void)ed)$/
+
+/**
+ * Interprets a receipt's status, ignoring case, spaces, `_` and `-`. A receipt without a status counts as applied,
+ * unless it has `success: false` or `ok: false`.
  *
  * @param statuses custom statuses, which take precedence over the built-in ones
  * @returns `undefined` for an unknown status, which callers treat as applied
  */
 export function interpretStatus(receipt: object, kind: string, statuses: Statuses = {}): StatusMeaning | undefined {
-  const status: unknown = 'status' in receipt ? receipt.status : ''
-  if (typeof status !== 'string') return 'applied'
+  const status = 'status' in receipt && typeof receipt.status === 'string' ? receipt.status : ''
   const customName = Object.keys(statuses).find((name) => normalizeStatus(name) === normalizeStatus(status))
   const normalized = normalizeStatus((customName !== undefined && statuses[customName]) || status)
-  if (FAILED.test(normalized)) return 'not-applied'
+  if ([FAILED, WRITE_FAILED, CANNOT_PAY].some((pattern) => pattern.test(normalized))) return 'not-applied'
+  if (kind === 'charge' && CHARGE_FAILED.test(normalized)) return 'not-applied'
   if (NEEDS_CUSTOMER.test(normalized)) return 'requires_action'
   if (IN_PROGRESS.test(normalized) || (kind === 'charge' && NOT_PAID_YET.test(normalized))) return 'processing'
+  // Checked last, because servers also send `success: false` for a payment that can still succeed.
+  if (customName === undefined && findFailureFlag(receipt)) return 'not-applied'
   return SUCCEEDED.test(normalized) ? 'applied' : undefined
+}
+
+/** The name of the field with which the body of a receipt says no. */
+export function findFailureFlag(receipt: object): string | undefined {
+  const body = 'reply' in receipt ? receipt.reply : undefined
+  return ['success', 'ok'].find((name) => isJsonObject(body) && body[name] === false)
+}
+
+export function isProgress(meaning: StatusMeaning | undefined): meaning is Progress {
+  return meaning === 'processing' || meaning === 'requires_action'
 }
 
 function normalizeStatus(status: string): string {

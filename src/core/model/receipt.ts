@@ -18,8 +18,9 @@ export function pickExpectedFields(fields: JsonObject, repeated: readonly string
  * equals `0.5`), currencies case-insensitively, and IDs exactly.
  */
 export function matchesRequest(expected: JsonObject, receipt: Receipt): boolean {
+  const fields: JsonObject = receipt.isDescribed ? { ...receipt } : receipt.reply
   return Object.entries(expected).every(([name, asked]) => {
-    const actual = receipt.reply[name]
+    const actual = fields[name]
     if (actual === undefined || actual === null || actual === asked) return true
     // Some servers return the expanded customer object instead of its ID.
     if (typeof asked === 'string' && isJsonObject(actual)) return parseId(actual['id']) === asked

@@ -66,6 +66,14 @@ export function isMarkedReplay(reply: HttpReply): boolean {
 }
 
 /**
+ * Whether the server says that it keeps this response under the key: it is a replay, or has the `Idempotent-Stored: true`
+ * that `billonce/inbox` sends with a new decline.
+ */
+export function isMarkedStored(reply: HttpReply): boolean {
+  return isMarkedReplay(reply) || reply.headers['idempotent-stored'] === 'true'
+}
+
+/**
  * Parses `Retry-After`, given in seconds or as an HTTP date (RFC 9110, 10.2.3), into a delay in milliseconds. A date is
  * compared with the response's own `Date` header, so that a wrong local clock does not matter.
  *

@@ -467,7 +467,9 @@ function applyVerdict(entry: JournalEntry, event: EntryEvent & { kind: 'replied'
     case 'recorded-failure':
       return stopDelivery(ended(), 'recorded-failure', null)
     case 'receipt-differs': {
-      const noted = ended()
+      const noted = ended(verdict.why)
+      // A response that was not understood does not contradict the success of another attempt.
+      if (verdict.why === 'not-a-receipt' && noted.state === 'succeeded') return noted
       // The server did something, such as charging another amount, and that contradicts any final state.
       return isFinal(noted)
         ? addContradiction(noted, event, { word: 'receipt-differs', receipt: verdict.receipt, rejection: null }, nowMs)
@@ -509,6 +511,8 @@ function measureFailures(entry: JournalEntry, attempts: readonly Attempt[]): Non
 
 /** "Busy", 425 Too Early and 429 invite a retry, and 401, 403 and 407 end with new credentials. They reject no write. */
 function isRejectedAttempt(attempt: Attempt): boolean {
+  // A dialect can read a rejection in any status, even in a 200.
+  if (attempt.result === 'refused-unproven') return true
   return isClientError(attempt) && attempt.result !== 'busy' && ![401, 403, 407, 425, 429].includes(attempt.status ?? 0)
 }
 

@@ -16,6 +16,11 @@ export interface Receipt {
   /** The server's own status, such as `succeeded`, `requires_action` or `processing`. */
   readonly status?: string
   readonly reply: JsonObject
+  /**
+   * @internal The `read` of an `apiDialect` made this receipt. Its own fields are compared with the request instead of
+   * `reply`, whose `amount` may be in another unit, or be the balance.
+   */
+  readonly isDescribed?: true
 }
 
 /** A final rejection: the write had no effect. */
@@ -61,8 +66,11 @@ export type Verdict =
       readonly progress: Progress
       readonly nextAction?: JsonValue
     }
-  /** The receipt does not match the request, for example in its amount. This needs manual review. */
-  | { readonly kind: 'receipt-differs'; readonly receipt: Receipt }
+  /**
+   * The receipt does not match the request, for example in its amount. This needs manual review. With `why`, the server's
+   * 2xx was not understood at all, and `receipt` only holds its body.
+   */
+  | { readonly kind: 'receipt-differs'; readonly receipt: Receipt; readonly why?: 'not-a-receipt' }
   /** The request may or may not have taken effect. A retry with the same key is safe. */
   | { readonly kind: 'unclear'; readonly why: Unclear; readonly retryAfterMs?: number }
   /** The server is still processing a request with the same key. */

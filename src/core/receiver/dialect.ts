@@ -8,6 +8,12 @@ import type { Statuses } from '../model/receipt-status.ts'
 import type { HttpReply } from '../model/reply.ts'
 import type { Verdict } from '../model/verdict.ts'
 
+/**
+ * @internal Stored as the name of the key header if the key is only in the body. No header is sent then, because the
+ * server's CORS rules may not allow one. It cannot collide with a real name, which has no parentheses.
+ */
+export const NO_KEY_HEADER = '(none)'
+
 /** The parts of an entry that a dialect needs to classify a response. */
 export interface Asked {
   readonly definition: AnyWriteDefinition
@@ -93,7 +99,11 @@ export interface Dialect {
     fields: JsonObject,
     operationId: string,
     about?: { readonly namedAtMs: number },
-  ): EncodedBody & { readonly path: string }
+  ): EncodedBody & {
+    readonly path: string
+    /** @internal From `apiDialect`: the method, and an encoded query that is empty or starts with `?`. */
+    readonly describedRoute?: { readonly method: string; readonly query: string }
+  }
   /**
    * Adds the key to the body, for servers that expect it there. Must replace the key of an earlier revision if the body
    * contains one.

@@ -18,6 +18,7 @@ import type { Exchange, ExchangeContext } from '../transport/exchange.ts'
 import { explainAttempt } from './attempt-hints.ts'
 import { describeCallbackError, requestCredentials } from './credentials.ts'
 import type { CredentialsResult, CredentialsSettings } from './credentials.ts'
+import { NO_KEY_HEADER } from './dialect.ts'
 import type { Dialect } from './dialect.ts'
 import { getKeyWindowMs, getWindowMarginMs } from './key-window.ts'
 
@@ -136,7 +137,7 @@ export class Receiver {
     // header value. The unchanged key in the body still prevents a duplicate.
     const spent = findKeySpendingAttempt(entry)
     const keyHeader = (spent && this.findDialect(entry)?.keyHeader(`${entry.key}.${spent}`)) || entry.request.keyHeader
-    const request = { ...entry.request, keyHeader: entry.keyed ? keyHeader : null }
+    const request = { ...entry.request, keyHeader: hasKeyHeader(entry) ? keyHeader : null }
     return this.send({ request, freshHeaders, mayOutlive, mayLeave })
   }
 
@@ -199,13 +200,21 @@ export class Receiver {
 
   /** Explains to the developer why an entry has no usable response yet. */
   explainLastAttempt(entry: JournalEntry): string | undefined {
-    const hint = explainAttempt(entry.attempts.at(-1))
+    const attempt = entry.attempts.at(-1)
+    const hint = explainAttempt(attempt)
+    if (attempt?.why === 'not-a-receipt' && entry.dialect.name === 'standard')
+      return `${hint} If your server has its own format, describe it with apiDialect.`
     if (hint) return hint
     const origin = this.runtime.origin()
     const isNetworkOnly = entry.attempts.length > 1 && entry.attempts.every((attempt) => attempt.why === 'network')
     if (origin === undefined || !isNetworkOnly || this.settings.baseUrl.startsWith(`${origin}/`)) return undefined
-    return `No attempt got a response. Check with probeServer that the server's CORS rules allow this origin, and ${entry.request.keyHeader.name} in Access-Control-Allow-Headers.`
+    const header = hasKeyHeader(entry) ? entry.request.keyHeader.name : 'content-type'
+    return `No attempt got a response. Check with probeServer that the server's CORS rules allow this origin, and ${header} in Access-Control-Allow-Headers.`
   }
+}
+
+function hasKeyHeader({ keyed, request }: JournalEntry): boolean {
+  return keyed && request.keyHeader.name !== NO_KEY_HEADER
 }
 
 function isStorableVerdict(verdict: Verdict): boolean {

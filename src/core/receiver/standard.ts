@@ -6,12 +6,12 @@ import { mustBe } from '../errors.ts'
 import { readHeaders } from '../model/headers.ts'
 import { encodeJson, readPath } from '../model/operation.ts'
 import { matchesRequest } from '../model/receipt.ts'
-import { interpretStatus } from '../model/receipt-status.ts'
-import { isMarkedReplay, parseRetryAfterMs } from '../model/reply.ts'
+import { interpretStatus, isProgress } from '../model/receipt-status.ts'
+import { isMarkedReplay, isMarkedStored, parseRetryAfterMs } from '../model/reply.ts'
 import { DAY_MS, HOUR_MS } from '../model/time.ts'
-import type { Statuses, StatusMeaning } from '../model/receipt-status.ts'
+import type { Statuses } from '../model/receipt-status.ts'
 import type { HttpReply } from '../model/reply.ts'
-import type { NotAccepted, Progress, Receipt, Rejection, Verdict } from '../model/verdict.ts'
+import type { NotAccepted, Receipt, Rejection, Verdict } from '../model/verdict.ts'
 import type { Asked, Dialect, DialectLookUp, LookedUp } from './dialect.ts'
 import { confirmsWrite, readError, readFrameworkError } from './error-body.ts'
 import { readJsonBody } from './json-body.ts'
@@ -312,7 +312,7 @@ export function classify(
   // `behindKey` means that the server stored this rejection under the idempotency key, so no earlier attempt succeeded.
   // That never holds for a framework's default error body (`flat`), which comes from a validator or a gateway that runs
   // before the key is checked.
-  const behindKey = !flat && (isMarkedReplay(reply) || recorded.includes(status))
+  const behindKey = !flat && (isMarkedStored(reply) || recorded.includes(status))
   return {
     kind: 'refused',
     rejection: { kind: status === 402 ? 'declined' : 'invalid', ...details, status, behindKey },
@@ -330,10 +330,6 @@ export const NOT_ACCEPTED_REASONS: Readonly<Record<number, NotAccepted>> = {
 
 /** @internal Statuses that indicate a wrong URL, unless the body has an error from the billing API itself. */
 export const MISROUTED_STATUSES: readonly number[] = [404, 405, 415, 421, 426]
-
-function isProgress(meaning: StatusMeaning | undefined): meaning is Progress {
-  return meaning === 'processing' || meaning === 'requires_action'
-}
 
 /** A user's own definition may throw on an unexpected body. Then the body is not a receipt. */
 function tryReadReceipt(reply: HttpReply, { definition }: Asked): Receipt | undefined {

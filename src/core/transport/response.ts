@@ -14,6 +14,7 @@ const KEPT_HEADERS = [
   'retry-after',
   'date',
   'idempotent-replayed',
+  'idempotent-stored',
   'stripe-should-retry',
   'link',
   'request-id',

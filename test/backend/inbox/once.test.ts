@@ -1,5 +1,5 @@
 /** `inbox.once()` on a real PostgreSQL. Effects are counted in the backend's tables. */
-import { createBillingClient, memoryJournal, standard } from 'billonce'
+import { createBillingClient, jsonWrite, memoryJournal, standard } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { answerNode, createInbox, inboxSql } from 'billonce/inbox'
 import type { Inbox, OnceWork } from 'billonce/inbox'
@@ -437,12 +437,12 @@ test('replays the result on a retry after the response to COMMIT was lost', asyn
   expect(await effects()).toEqual({ debits: 1, credits: 90 })
 })
 
-test('works before express.json(), and reports body-already-read after it', async () => {
+test('works before and after express.json(), but not after a parser of forms', async () => {
   const app = express()
   const route: express.RequestHandler = (req, res) =>
     void answerNode(req, res, (request) => inbox.once(request, { account: 'ada' }, consume))
   app.post('/v1/credits/consume', route)
-  app.use(express.json())
+  app.use(express.json(), express.urlencoded())
   app.post('/below', route)
   const listener = app.listen(0, '127.0.0.1')
   onTestFinished(() => listener.close().closeAllConnections())
@@ -454,11 +454,26 @@ test('works before express.json(), and reports body-already-read after it', asyn
     receipt: { balance: 90 },
   })
   const headers = { 'idempotency-key': 'key-1', 'content-type': 'application/json' }
-  const below = await fetch(`${baseUrl}/below`, { method: 'POST', headers, body: '{"amount":10}' })
+  const post = (init: RequestInit) => fetch(`${baseUrl}/below`, { method: 'POST', headers, ...init })
+  const statuses = []
+  for (const amount of [10, 10, 11]) statuses.push((await post({ body: JSON.stringify({ amount }) })).status)
+  expect(statuses).toEqual([200, 200, 422])
+  const below = await post({ headers: { 'idempotency-key': 'key-2' }, body: new URLSearchParams({ amount: '10' }) })
   expect([below.status, await below.json()]).toMatchObject([500, { error: { code: 'body-already-read' } }])
   expect(errors).toHaveLength(1)
-  expect(await effects()).toEqual({ debits: 1, credits: 90 })
+  expect(await effects()).toEqual({ debits: 2, credits: 80 })
   await billing.close()
+})
+
+test.each(['usage', 'a custom write'])('allows the next revision of %s after declined()', async (kind) => {
+  const work: OnceWork = (request) => consume({ ...request, body: { amount: request.body['quantity'] ?? 0 } })
+  const billing = clientOf({ fetch: (url, init) => inbox.once(new Request(url, init), { account: 'ada' }, work) })
+  const call = (quantity: number, revision: number) =>
+    kind === 'usage'
+      ? billing.recordUsage({ meter: 'pages', quantity }, { operationId: 'a', revision })
+      : billing.write(jsonWrite({ kind: 'sale', path: '/sales' }), { quantity }, { operationId: 'a', revision })
+  expect([(await call(500, 1)).status, (await call(5, 2)).status]).toEqual(['rejected', 'succeeded'])
+  expect(await effects()).toEqual({ debits: 1, credits: 95 })
 })
 
 async function freePort(): Promise<string> {

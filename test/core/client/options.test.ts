@@ -230,7 +230,7 @@ describe('a custom write', () => {
       null,
       {},
       { kind: 'x' },
-      { ...refund, path: '/v1/x' },
+      { ...refund, path: '//v1/x' },
       { ...refund, method: 'DELETE' },
     ]) {
       const asked = billing.write(wrong as typeof refund, { charge: 'c', amount: 1 }, { operationId: 'x' })

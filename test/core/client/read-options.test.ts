@@ -342,7 +342,7 @@ describe('writes', () => {
   })
 
   test('validates each definition like defineWrite', () => {
-    expect(() => read({ writes: [{ ...refund, path: '/v1/refunds' }] })).toThrow(refused('path'))
+    expect(() => read({ writes: [{ ...refund, path: '//v1/refunds' }] })).toThrow(refused('path'))
     expect(() => read({ writes: [{ ...refund, method: 'DELETE' }] })).toThrow(refused('method'))
   })
 })

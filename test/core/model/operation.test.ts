@@ -384,7 +384,7 @@ describe('defineWrite', () => {
     ['kind', 'x'.repeat(256)],
     ['kind', 'x\ud83d'],
     ['path', ''],
-    ['path', '/v1/refunds'],
+    ['path', '//v1/refunds'],
     ['path', '//evil.example/v1'],
     ['path', '../v1/refunds'],
     ['path', 'v1/../../refunds'],

@@ -1,0 +1,74 @@
+/**
+ * Decides about a 200 whose JSON the standard dialect does not know, such as `{"success":true}`. From a server that has
+ * never sent a receipt, it is probably a success in that server's own format. Such a server may also ignore the key, so
+ * each retry could bill again. Where receipts have arrived before, it probably comes from a gateway or a service worker,
+ * and only a retry gets the write billed.
+ */
+import type { Journal } from '../journal/journal.ts'
+import type { JournalStore } from '../journal/store.ts'
+import type { JournalEntry } from '../model/entry.ts'
+import { interpretStatus, isProgress } from '../model/receipt-status.ts'
+import type { HttpReply } from '../model/reply.ts'
+import { MINUTE_MS } from '../model/time.ts'
+import type { Verdict } from '../model/verdict.ts'
+import { readJsonBody } from '../receiver/json-body.ts'
+import { DEFAULT_DIALECT } from '../receiver/standard.ts'
+import type { WriteContext } from './evidence.ts'
+
+const PAGE_SIZE = 100
+/** No index serves the search. If one takes this long and finds nothing, it is not repeated for a minute. */
+const SLOW_SEARCH_MS = 100
+
+/** The results of searches, by store, and then by endpoint and kind. */
+const searches = new WeakMap<JournalStore, Map<string, { readonly isFound: boolean; readonly untilMs: number }>>()
+
+/**
+ * Call it for a response that is not a receipt. Never rejects.
+ *
+ * @returns the verdict that stops the delivery, or `undefined` if the write should be retried
+ */
+export async function judgeForeignResponse(
+  { journal, receiver }: WriteContext,
+  entry: JournalEntry,
+  reply: HttpReply,
+): Promise<Verdict | undefined> {
+  if (entry.dialect.name !== DEFAULT_DIALECT.name || ![200, 201].includes(reply.status)) return undefined
+  const json = readJsonBody(reply)
+  if (!json || Object.keys(json).length === 0 || 'retry-after' in reply.headers) return undefined
+  const statuses = { ...receiver.findDialect(entry)?.statuses, in_progress: 'processing' } as const
+  if (isProgress(interpretStatus(json, entry.kind, statuses))) return undefined
+  // If the journal cannot be read, stop: that costs an alert, while a wrong retry can cost a second charge.
+  if (await hasHadReceipt(journal, entry.kind).catch(() => false)) return undefined
+  return { kind: 'receipt-differs', why: 'not-a-receipt', receipt: { id: entry.key, reply: json } }
+}
+
+/** Whether the journal has a receipt of this kind from the client's endpoint, in any scope. */
+async function hasHadReceipt(journal: Journal, kind: string): Promise<boolean> {
+  const { clock, store } = journal
+  const { endpoint } = journal.place
+  const id = JSON.stringify([endpoint, kind])
+  const beganAtMs = clock.monotonicMs()
+  const known = searches.get(store)?.get(id)
+  if (known && beganAtMs < known.untilMs) return known.isFound
+
+  const filter = { endpoint, kind, states: ['succeeded', 'accepted'] } as const
+  let isFound = false
+  for await (const { entries } of journal.listPages('list', (after) => store.list(filter, PAGE_SIZE, after))) {
+    isFound = entries.some(gotStandardReceipt)
+    if (isFound) break
+  }
+  const nowMs = clock.monotonicMs()
+  if (isFound || nowMs - beganAtMs >= SLOW_SEARCH_MS) {
+    const result = { isFound, untilMs: isFound ? Infinity : nowMs + MINUTE_MS }
+    searches.set(store, new Map(searches.get(store)).set(id, result))
+  }
+  return isFound
+}
+
+/** A receipt from evidence, from an "already exists" error or from another dialect says nothing about the format. */
+function gotStandardReceipt({ attempts, dialect, evidence }: JournalEntry): boolean {
+  if (dialect.name !== DEFAULT_DIALECT.name) return false
+  // Pruning removes the attempts, and keeps the evidence.
+  if (attempts.length === 0) return evidence.length === 0
+  return attempts.some(({ result, status = 0 }) => (result === 'succeeded' || result === 'accepted') && status < 300)
+}

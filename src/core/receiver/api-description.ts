@@ -1,0 +1,100 @@
+/** The types with which a user describes an existing API to `apiDialect`. */
+import type { ChargeParams, CreditsParams, UsageParams } from '../model/builtin-writes.ts'
+import type { JsonValue } from '../model/json.ts'
+import type { StandardOptions } from './standard.ts'
+
+// oxlint-disable-next-line typescript/no-explicit-any -- only the user knows these shapes, and must not need a cast
+type UserData = any
+
+/** The parameters of a built-in write after validation, which makes `metadata` plain JSON and `occurredAt` a string. */
+type Validated<P> = {
+  readonly [Name in keyof P]: Name extends 'metadata' ? UserData : Exclude<P[Name], Date>
+}
+
+/** The options of `apiDialect`. Those that it shares with `standard()` mean the same. */
+export interface ApiDialectOptions extends Omit<StandardOptions, 'paths' | 'recordedRefusals' | 'repeats'> {
+  /** Stored with each entry, to find its dialect later. Never change it. */
+  readonly name: string
+  /**
+   * Where the server reads the idempotency key: in a header, or in a top-level field of the body. Pass `'none'` if it
+   * does not deduplicate. billonce then never repeats a request that may have arrived, so a lost response ends as
+   * `unknown`. A browser, a second device or a lost journal can still repeat it.
+   */
+  readonly key: { readonly header: string } | { readonly field: string } | 'none'
+  /** The routes, by the kind of write. A call of a kind that is missing here throws, and stores nothing. */
+  readonly writes: {
+    readonly charge?: ApiWrite<Validated<ChargeParams>> | undefined
+    readonly usage?: ApiWrite<Validated<UsageParams>> | undefined
+    readonly credits?: ApiWrite<Validated<CreditsParams>> | undefined
+    readonly [kind: string]: ApiWrite | undefined
+  }
+  /**
+   * Whether the server looks the key up before anything that can reject the write, such as a check of the balance. Only
+   * then does a rejection prove that no earlier request with this key has worked, and allow the next `revision`.
+   * @default `false`
+   */
+  readonly checksKeyFirst?: boolean | undefined
+  /**
+   * Whether the server stores a rejection under the key and replays it, as `billonce/inbox` does. If not, a rejection
+   * after a lost response is final only after `longestRequestMs`, when the lost request can no longer arrive.
+   * @default `false`
+   */
+  readonly keepsRejections?: boolean | undefined
+}
+
+/** One route of an API. `P` is the parameters of the write. */
+export interface ApiWrite<P = UserData> {
+  /**
+   * The path under `baseUrl`, which may have a query. `{account}`, `{metadata.order}` and `{operationId}` stand for
+   * those values. A function returns the segments, such as `['users', account, 'credits']`. Values are URL-encoded.
+   * @default the path of the write's definition
+   */
+  readonly path?:
+    | string
+    | ((params: P, call: { readonly operationId: string }) => readonly (string | number | undefined)[])
+    | undefined
+  /** @default the method of the write's definition, which is `POST` for the built-in ones */
+  readonly method?: 'POST' | 'PUT' | 'PATCH' | undefined
+  /**
+   * Builds the JSON body. The first result is stored, and every retry sends that.
+   * @default the parameters as they are
+   */
+  readonly body?: ((params: P, call: { readonly operationId: string }) => object) | undefined
+  /**
+   * Says what a response means. It gets a 2xx or 4xx with JSON, a 2xx without a body, and the 200 of a look-up. It never
+   * gets a 401, 407, 408, 425 or 429, or an error that says that the key is in progress or reused, or that the write
+   * exists.
+   *
+   * Return nothing for a response that you do not know. Then, and if it throws, a 4xx is read as by `standard()`, and a
+   * 2xx ends as `unknown` without a retry.
+   * @default the response is read as by `standard()`
+   */
+  readonly read?: ((response: ApiResponse) => ApiResult | undefined | void) | undefined
+}
+
+/** What `read` gets. */
+export interface ApiResponse {
+  /** The HTTP status. */
+  readonly status: number
+  /** The parsed body, or `{}` if there is none. A number that JavaScript would round is a string. */
+  readonly json: UserData
+}
+
+/** What `read` returns. Only a look-up or evidence settles `processing` and `requires-action`. */
+export type ApiResult =
+  | (ReceiptFields & { readonly status: 'succeeded' | 'processing' })
+  | (ReceiptFields & { readonly status: 'requires-action'; readonly url: string })
+  | { readonly status: 'rejected'; readonly code?: string | number | undefined; readonly message?: string | undefined }
+
+/** The fields of the receipt. If `amount`, `currency` or `quantity` differs from the call's, the outcome is `unknown`. */
+export interface ReceiptFields {
+  /** @default the idempotency key */
+  readonly id?: string | number | undefined
+  readonly amount?: number | string | undefined
+  readonly currency?: string | undefined
+  readonly quantity?: number | string | undefined
+  /** The remaining credits. */
+  readonly balance?: number | string | undefined
+  /** The usage total so far. */
+  readonly standing?: JsonValue | undefined
+}

@@ -1,0 +1,177 @@
+/** A dialect from a user's description of an existing API. This file builds the requests; api-response.ts reads the responses. */
+import { mustBe, throwInvalid } from '../errors.ts'
+import { toCanonicalJson } from '../model/canonical-json.ts'
+import { HEADER_NAME } from '../model/headers.ts'
+import { readName } from '../model/identifiers.ts'
+import { isJsonObject, readJson } from '../model/json.ts'
+import type { JsonObject } from '../model/json.ts'
+import { encodeJson, readPath } from '../model/operation.ts'
+import { encodeSegment, fillPath } from '../model/path-template.ts'
+import { assertKnownOptions, assertObject } from '../model/option-readers.ts'
+import type { ApiDialectOptions, ApiWrite } from './api-description.ts'
+import { classifyApiResponse, readApiLookUp } from './api-response.ts'
+import { NO_KEY_HEADER } from './dialect.ts'
+import type { Dialect } from './dialect.ts'
+import { standard } from './standard.ts'
+
+const OPTION_NAMES = [
+  'acceptanceMs',
+  'checksKeyFirst',
+  'doneIfExists',
+  'headers',
+  'keepsRejections',
+  'key',
+  'keyFormat',
+  'keyRetentionMs',
+  'longestRequestMs',
+  'lookUp',
+  'maxKeyLength',
+  'name',
+  'statuses',
+  'windowMarginMs',
+  'withoutKey',
+  'writes',
+] as const satisfies readonly (keyof ApiDialectOptions)[]
+
+/**
+ * Describes an API that has its own paths, fields and responses. Pass the result to the client as `dialect`, and test
+ * the server with `checkServer` of `billonce/testing`.
+ *
+ * @throws {InvalidInputError} an option is invalid or misspelled
+ * @example
+ * const dialect = apiDialect({
+ *   name: 'shop',
+ *   key: { header: 'Idempotency-Key' },
+ *   writes: {
+ *     credits: {
+ *       path: 'users/{account}/spend',
+ *       body: ({ amount }) => ({ cost: amount }),
+ *       read({ json }) {
+ *         if (json.success) return { status: 'succeeded', balance: json.left }
+ *         if (json.error === 'no_credits') return { status: 'rejected', code: json.error }
+ *       },
+ *     },
+ *   },
+ * })
+ */
+export function apiDialect(options: ApiDialectOptions): Dialect {
+  assertKnownOptions(options, OPTION_NAMES, '')
+  const { key, checksKeyFirst = false, keepsRejections = false } = options
+  const name = readName(options.name, 'name')
+  mustBe(name !== 'standard', 'name', "a name of your own, because entries of standard() are stored as 'standard'")
+  const { header = NO_KEY_HEADER, field } = readKeyPlace(key)
+  mustBe(typeof checksKeyFirst === 'boolean', 'checksKeyFirst', 'true or false')
+  mustBe(typeof keepsRejections === 'boolean', 'keepsRejections', 'true or false')
+  if (options.lookUp) assertKnownOptions(options.lookUp, ['delayMs', 'misses', 'path'], 'lookUp.')
+  const writes = readWrites(options.writes)
+  const base = standard({
+    ...options,
+    keepsRejections,
+    // `checksKeyFirst` decides what a 402 proves.
+    recordedRefusals: { charge: [], credits: [] },
+    withoutKey: key === 'none' ? [...writes.keys()] : options.withoutKey,
+  })
+  const { lookUp } = base
+
+  return {
+    ...base,
+    name,
+    keyHeader: (value) => ({ ...base.keyHeader(value), name: header.toLowerCase() }),
+    encode(definition, fields, operationId) {
+      const { kind } = definition
+      const write = writes.get(kind) ?? throwInvalid('dialect', `${name} does not describe ${kind}. Add writes.${kind}`)
+      // `path` and `body` get copies, because the receipt is compared with `fields` later.
+      const { path, query } = buildPath(write.path ?? definition.path, copyJson(fields), operationId)
+      const target = { path, describedRoute: { method: write.method ?? definition.method, query } }
+      const keyField = base.takesKey(kind) ? field : undefined
+      if (!write.body && keyField === undefined) return { ...(definition.encode ?? encodeJson)(fields), ...target }
+      const body: unknown = write.body ? write.body(copyJson(fields), { operationId }) : fields
+      return { body: encodeBody(body, keyField), contentType: 'application/json', ...target }
+    },
+    withKey(body, value) {
+      if (field === undefined || !body.startsWith('{')) return body
+      const fields = JSON.parse(body) as JsonObject
+      // `encodeBody` has reserved the field, unless this kind takes no key.
+      return Object.hasOwn(fields, field) ? toCanonicalJson({ ...fields, [field]: value }) : body
+    },
+    classify(reply, asked) {
+      const { kind } = asked.definition
+      const rules = { base, read: writes.get(kind)?.read, checksKeyFirst: checksKeyFirst && base.takesKey(kind) }
+      return classifyApiResponse(reply, asked, rules)
+    },
+    lookUp: lookUp && {
+      ...lookUp,
+      read(reply, asked) {
+        const read = writes.get(asked.definition.kind)?.read
+        return read && reply.status === 200 ? readApiLookUp(reply, asked, read) : lookUp.read(reply, asked)
+      },
+    },
+  }
+}
+
+function readKeyPlace(key: ApiDialectOptions['key']): { readonly header?: string; readonly field?: string } {
+  if (key === 'none') return {}
+  mustBe(
+    typeof key === 'object' && key !== null && Object.keys(key).length === 1,
+    'key',
+    "{ header } or { field }, where your server reads the idempotency key, or 'none' if it does not deduplicate",
+  )
+  assertKnownOptions(key, ['field', 'header'], 'key.')
+  if ('field' in key) readName(key.field, 'key.field')
+  else
+    mustBe(typeof key.header === 'string' && HEADER_NAME.test(key.header.toLowerCase()), 'key.header', 'a header name')
+  return key
+}
+
+function readWrites(option: ApiDialectOptions['writes']): ReadonlyMap<string, ApiWrite> {
+  assertObject(option, 'writes')
+  const writes = new Map<string, ApiWrite>()
+  for (const [kind, write] of Object.entries(option)) {
+    if (write === undefined) continue
+    const prefix = `writes.${kind}.`
+    assertKnownOptions(write, ['body', 'method', 'path', 'read'], prefix)
+    const { path, method = 'POST' } = write
+    if (typeof path === 'string') readPath(path.replace(/\?[^#\s]*$/, ''), `${prefix}path`)
+    else mustBe(path === undefined || typeof path === 'function', `${prefix}path`, 'a string or a function')
+    mustBe(['POST', 'PUT', 'PATCH'].includes(method), `${prefix}method`, 'POST, PUT or PATCH')
+    for (const name of ['body', 'read'] as const)
+      mustBe(write[name] === undefined || typeof write[name] === 'function', prefix + name, 'a function')
+    writes.set(kind, write)
+  }
+  return writes
+}
+
+function buildPath(
+  described: NonNullable<ApiWrite['path']>,
+  fields: JsonObject,
+  operationId: string,
+): { path: string; query: string } {
+  if (typeof described === 'string') {
+    const filled = fillPath(described, fields, operationId)
+    const [path = ''] = filled.split('?')
+    return { path, query: filled.slice(path.length) }
+  }
+  // In a string, a value with a slash could no longer be told from two segments.
+  const segments: unknown = described(fields, { operationId })
+  mustBe(Array.isArray(segments), 'The result of path', "a list of segments, such as ['users', account, 'credits']")
+  return { path: segments.map((segment, index) => encodeSegment(segment, `path[${index}]`)).join('/'), query: '' }
+}
+
+/** Serializes a body, with an empty field for `withKey` to fill if the key goes there. */
+function encodeBody(body: unknown, keyField: string | undefined): string {
+  assertObject(body, 'The result of body')
+  const json = readJson(body, 'body')
+  if (keyField === undefined) return toCanonicalJson(json)
+  mustBe(isJsonObject(json), 'The result of body', 'an object, because the key goes into one of its fields')
+  // Overwriting a key that older code has already sent would bill the write again.
+  if (Object.hasOwn(json, keyField))
+    throwInvalid(
+      keyField,
+      'is where billonce puts the key. Leave it out, or pass your own as the option idempotencyKey',
+    )
+  return toCanonicalJson({ ...json, [keyField]: '' })
+}
+
+function copyJson(fields: JsonObject): JsonObject {
+  return JSON.parse(JSON.stringify(fields)) as JsonObject
+}

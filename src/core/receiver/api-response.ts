@@ -1,0 +1,126 @@
+/** Decides which responses the `read` of an `apiDialect` gets, and turns its result into a verdict. */
+import { isJsonObject } from '../model/json.ts'
+import type { JsonObject, JsonValue } from '../model/json.ts'
+import { parseId, parseReceived } from '../model/parse-json.ts'
+import { matchesRequest } from '../model/receipt.ts'
+import { isMarkedStored } from '../model/reply.ts'
+import type { HttpReply } from '../model/reply.ts'
+import type { Receipt, Rejection, Verdict } from '../model/verdict.ts'
+import type { ApiResult, ApiWrite, ReceiptFields } from './api-description.ts'
+import type { Asked, Dialect, DialectLookUp } from './dialect.ts'
+import { readError, readFrameworkError } from './error-body.ts'
+import { hasJsonContentType } from './json-body.ts'
+
+type Read = NonNullable<ApiWrite['read']>
+
+interface Rules {
+  /** Classifies the responses that `read` does not get or does not know. */
+  readonly base: Dialect
+  readonly read: Read | undefined
+  readonly checksKeyFirst: boolean
+}
+
+/** These are about the credentials or the timing of one request, and say nothing about the write. */
+const NOT_ABOUT_THE_WRITE = [401, 407, 408, 425, 429]
+
+export function classifyApiResponse(received: HttpReply, asked: Asked, { base, read, checksKeyFirst }: Rules): Verdict {
+  const json = parseOwnResponse(received)
+  if (json === undefined) return base.classify(received, asked)
+  const reply = hasJsonContentType(received)
+    ? received
+    : { ...received, headers: { ...received.headers, 'content-type': 'application/json' } }
+  const { status } = reply
+  const fallback = base.classify(reply, asked)
+  if (status >= 400 && isAboutEarlierRequest(reply, fallback)) return fallback
+
+  const result = read && tryRead(read, status, json)
+  if (result?.status === 'rejected') {
+    // A 409 may be the server's way to say "duplicate", so it never proves that no request has worked.
+    const behindKey = status !== 409 && (checksKeyFirst || isMarkedStored(reply))
+    // `retryAll` resends invalid writes and skips declined ones. Some APIs decline a card with a 400.
+    const isInvalid = [400, 404, 422].includes(status) && asked.definition.kind !== 'charge'
+    const details = toRejectionDetails(result, json)
+    return { kind: 'refused', rejection: { kind: isInvalid ? 'invalid' : 'declined', ...details, status, behindKey } }
+  }
+  if (result) {
+    const receipt = toReceipt(result, json, asked.key)
+    if (!matchesRequest(asked.expected, receipt)) return { kind: 'receipt-differs', receipt }
+    if (result.status === 'requires-action')
+      return { kind: 'accepted', receipt, progress: 'requires_action', nextAction: { url: result.url } }
+    if (result.status === 'processing') return { kind: 'accepted', receipt, progress: 'processing' }
+    return { kind: 'succeeded', receipt }
+  }
+  if (status < 300 && (read || fallback.kind === 'unclear'))
+    return { kind: 'receipt-differs', why: 'not-a-receipt', receipt: { id: asked.key, reply: toStoredBody(json) } }
+  if (status === 402 && checksKeyFirst && fallback.kind === 'refused')
+    return { kind: 'refused', rejection: { ...fallback.rejection, behindKey: true } }
+  return fallback
+}
+
+/** Reads the 200 of a look-up. */
+export function readApiLookUp(reply: HttpReply, { key }: Asked, read: Read): ReturnType<DialectLookUp['read']> {
+  // To a look-up, an empty body, `null`, `[]` or `{}` usually means "no such row". A `read` that goes by the HTTP status
+  // would take it for a success.
+  const json = parseOwnResponse(reply)
+  if (!json || Object.keys(json).length === 0) return { found: 'unclear' }
+  const result = tryRead(read, reply.status, json)
+  if (result?.status === 'succeeded') return { found: 'applied', receipt: toReceipt(result, json, key) }
+  if (result?.status !== 'rejected') return { found: 'unclear' }
+  const details = toRejectionDetails(result, json)
+  return { found: 'not-applied', rejection: { kind: 'not-applied', ...details, status: reply.status, behindKey: true } }
+}
+
+/** Parses the body, or returns `undefined` if the response may come from a proxy, a portal or a crash. */
+function parseOwnResponse(reply: HttpReply): JsonValue | undefined {
+  const { status, body } = reply
+  if (reply.isRedirect || status < 200 || status >= 500 || NOT_ABOUT_THE_WRITE.includes(status)) return undefined
+  if (body === '') return status < 300 ? {} : undefined
+  const json = parseReceived(body)
+  // Many routes return `new Response(JSON.stringify(…))`, which is labelled as plain text.
+  return hasJsonContentType(reply) || typeof json === 'object' ? json : undefined
+}
+
+/**
+ * Whether the body of a 4xx says that the key is in progress or reused, or that the write exists. A `read` that rejects
+ * every error would report "no" for a write that has worked.
+ */
+function isAboutEarlierRequest(reply: HttpReply, { kind }: Verdict): boolean {
+  // Every other 409 is `busy` too, but only by its status.
+  if (kind === 'busy') return (readError(reply) ?? readFrameworkError(reply))?.about === 'in-progress'
+  return kind === 'conflict' || kind === 'already-exists' || kind === 'succeeded'
+}
+
+function tryRead(read: Read, status: number, json: JsonValue): ApiResult | undefined {
+  try {
+    const result = read({ status, json })
+    if (result && ['succeeded', 'processing', 'requires-action', 'rejected'].includes(result.status)) return result
+  } catch {
+    // For example, `json.data.id` throws for an error that has no `data`.
+  }
+  return undefined
+}
+
+function toReceipt(result: ReceiptFields & { readonly status: string }, json: JsonValue, key: string): Receipt {
+  const { amount, currency, quantity, balance, standing } = result
+  const fields = Object.entries({ amount, currency, quantity, balance, standing })
+  return {
+    ...Object.fromEntries(fields.filter(([, value]) => value !== undefined && value !== null)),
+    id: parseId(result.id) ?? key,
+    status: result.status,
+    reply: toStoredBody(json),
+    isDescribed: true,
+  }
+}
+
+function toRejectionDetails(
+  { code, message }: ApiResult & { status: 'rejected' },
+  json: JsonValue,
+): Pick<Rejection, 'code' | 'message' | 'reply'> {
+  const text = parseId(code)
+  return { ...(text && { code: text }), ...(typeof message === 'string' && { message }), reply: toStoredBody(json) }
+}
+
+/** The journal stores a body only as an object. */
+function toStoredBody(json: JsonValue): JsonObject {
+  return isJsonObject(json) ? json : { value: json }
+}

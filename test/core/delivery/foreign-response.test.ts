@@ -1,0 +1,150 @@
+/** What the standard dialect does with a 2xx that is not a receipt, or that says no. */
+import { apiDialect, backend, memoryJournal, standard } from 'billonce'
+import type { BillingClientOptions } from 'billonce'
+import { findAlerts, prune, recordEvidence } from 'billonce/admin'
+import { expect, test, vi } from 'vitest'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
+import { OwnServer, toResponse } from '../../support/own-server.ts'
+import type { Canned } from '../../support/own-server.ts'
+import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+
+const FOREIGN: Canned = [200, { success: true }]
+const RECEIPT: Canned = [200, { id: 'ch_1' }]
+
+function setUpServer(journal = memoryJournal()) {
+  const server = new OwnServer('none', FOREIGN)
+  const world = setUp({ journal, client: { fetch: server.fetch, retry: { maxAttempts: 2 } } })
+  let orders = 0
+  /** Charges a new order, from a new client on the same journal. */
+  const charge = (response: Canned, options: Partial<BillingClientOptions> = {}) => {
+    server.success = response
+    return settled(world.another(options).charge(coffee, { operationId: `order-${++orders}` }))
+  }
+  return { ...world, server, charge }
+}
+
+test.each<[Canned]>([[FOREIGN], [[201, { data: { id: 1 }, amount: 4.5 }]]])(
+  'sends once if it gets %j',
+  async (response) => {
+    const { billing, server, charge } = setUpServer()
+    const hint = expect.stringContaining('apiDialect')
+    expect(await charge(response)).toMatchObject({
+      status: 'unknown',
+      delivery: 'ended',
+      hint,
+      receipt: { reply: response[1] },
+    })
+    billing.start()
+    await pass(HOUR_MS)
+    expect([server.effects, await findAlerts(billing)]).toMatchObject([1, [{ reason: 'unknown' }]])
+    await settled(billing.close())
+  },
+)
+
+test.each<[Canned]>([
+  [[200, {}]],
+  [[200]],
+  [[204]],
+  [[202, { success: true }]],
+  [[200, { status: 'pending' }]],
+  [[200, { status: 'IN_PROGRESS' }]],
+  [[200, { success: true }, { 'retry-after': '1' }]],
+])('retries %j, with the same hint', async (response) => {
+  const hint = expect.stringContaining('apiDialect')
+  expect(await setUpServer().charge(response)).toMatchObject({ delivery: 'continues', attempts: 2, hint })
+})
+
+test('retries with backend()', async () => {
+  expect((await setUpServer().charge(FOREIGN, { dialect: backend() })).attempts).toBe(2)
+})
+
+test.each<[Canned]>([[RECEIPT], [[200, { id: 1, status: 'processing' }]]])(
+  'retries once any scope has got %j',
+  async (receipt) => {
+    const { charge } = setUpServer()
+    expect((await charge(FOREIGN)).attempts).toBe(1)
+    await charge(receipt, { scope: 'another' })
+    expect((await charge(FOREIGN)).attempts).toBe(2)
+  },
+)
+
+test('counts a pruned receipt', async () => {
+  const { billing, journal, charge } = setUpServer()
+  await charge(RECEIPT)
+  await pass(40 * DAY_MS)
+  await settled(prune(billing))
+  expect((await journal.list({}, 1)).entries).toMatchObject([{ attempts: [] }])
+  expect((await charge(FOREIGN)).attempts).toBe(2)
+})
+
+test('counts no receipt of another kind, endpoint or dialect, from an error, or from evidence', async () => {
+  const { billing, charge } = setUpServer()
+  await charge(RECEIPT, { baseUrl: 'https://other.test' })
+  await settled(billing.consumeCredits({ amount: 1 }, { operationId: 'a' }))
+  await charge(RECEIPT, { dialect: apiDialect({ name: 'own', key: 'none', writes: { charge: {} } }) })
+  await recordEvidence(billing, await charge(FOREIGN), { source: 'webhook', found: 'applied', receipt: { id: 1 } })
+  await pass(40 * DAY_MS)
+  await settled(prune(billing))
+  await recordEvidence(billing, await charge(FOREIGN), { source: 'webhook', found: 'applied', receipt: { id: 2 } })
+  await charge([409, { error: 'duplicate' }], { dialect: standard({ doneIfExists: ['charge'] }) })
+  expect((await charge(FOREIGN)).attempts).toBe(1)
+})
+
+test('searches a slow journal once a minute, and stops if the search fails', async () => {
+  const store = memoryJournal()
+  const list = vi
+    .spyOn(store, 'list')
+    .mockImplementation(() => new Promise((resolve) => setTimeout(resolve, 500, { entries: [], unreadable: 0 })))
+  const { charge } = setUpServer(store)
+  for (const _ of [1, 2, 3]) await charge(FOREIGN)
+  await pass(MINUTE_MS)
+  list.mockRejectedValue(new Error('disk'))
+  expect((await charge(FOREIGN)).attempts).toBe(1)
+  expect(list).toHaveBeenCalledTimes(2)
+})
+
+test('a late response that is not understood does not contradict a success', async () => {
+  const fetch = () => new Promise<Response>((resolve) => setTimeout(resolve, 1000, toResponse(FOREIGN)))
+  const { billing } = setUp({ client: { fetch } })
+  const calling = billing.charge(coffee, { operationId: 'a' })
+  await pass(10)
+  await recordEvidence(
+    billing,
+    { kind: 'charge', operationId: 'a' },
+    { source: 'webhook', found: 'applied', receipt: { id: 1 } },
+  )
+  expect((await settled(calling)).status).toBe('succeeded')
+})
+
+test.each<[object, string]>([
+  [{ success: false }, 'unknown'],
+  [{ ok: false, status: 'completed' }, 'unknown'],
+  [{ success: false, status: 402 }, 'unknown'],
+  [{ status: 'insufficient_funds' }, 'unknown'],
+  [{ status: 'PAYMENT_FAILED' }, 'unknown'],
+  [{ status: 'card declined' }, 'unknown'],
+  [{ status: 'unpaid' }, 'unknown'],
+  [{ success: false, status: 'requires_action' }, 'accepted'],
+  [{ status: 'refund_failed' }, 'succeeded'],
+  [{ status: 'booked', success: null }, 'succeeded'],
+  [{ status: 'insufficient_stock', success: false }, 'succeeded'],
+])('a receipt with %j is %s', async (fields, status) => {
+  const dialect = standard({ statuses: { insufficient_stock: 'succeeded' } })
+  expect(await setUpServer().charge([200, { id: 1, ...fields }], { dialect })).toMatchObject({ status, attempts: 1 })
+})
+
+test('a receipt that says no is explained, and is no evidence of a payment', async () => {
+  const { billing, server, charge } = setUpServer()
+  const receipt = { id: 1, success: false }
+  const outcome = await charge([200, receipt])
+  expect(outcome).toMatchObject({ reason: 'receipt-differs', hint: 'The receipt has success: false.' })
+  await expect(recordEvidence(billing, outcome, { source: 'webhook', found: 'applied', receipt })).rejects.toThrow(
+    'success: false',
+  )
+  server.success = [200, { id: 1, status: 'unpaid' }]
+  expect((await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'a' }))).status).toBe(
+    'succeeded',
+  )
+})

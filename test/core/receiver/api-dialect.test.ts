@@ -1,0 +1,325 @@
+/** The rules of `apiDialect` and `jsonWrite`. api-shapes.test.ts has whole APIs. */
+import { apiDialect, defineWrite, getActionUrl, jsonWrite, memoryJournal, standard } from 'billonce'
+import type { ApiDialectOptions, ApiResult, ApiWrite } from 'billonce'
+import { findAlerts, reconcile, recordEvidence, retryRejected } from 'billonce/admin'
+import { createOperationStore } from 'billonce/browser'
+import { createTenants } from 'billonce/tenants'
+import { afterEach, describe, expect, test, vi } from 'vitest'
+import { OwnServer, toResponse } from '../../support/own-server.ts'
+import type { Canned } from '../../support/own-server.ts'
+import { BASE_URL, coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+afterEach(() => void vi.unstubAllGlobals())
+
+const key = { header: 'X-Request-Id' }
+const order = { operationId: 'order-1' }
+const succeed = (): ApiResult => ({ status: 'succeeded' })
+const readSuccess: ApiWrite['read'] = ({ json }) => ({ status: json.success ? 'succeeded' : 'rejected' })
+
+function setUpApi(write: ApiWrite, options: Partial<ApiDialectOptions> = {}, fetch?: typeof globalThis.fetch) {
+  const server = new OwnServer(options.key ?? key, [200, { success: true }])
+  const dialect = apiDialect({ name: 'own', key, writes: { charge: write }, ...options })
+  const world = setUp({ client: { dialect, fetch: fetch ?? server.fetch, retry: { maxAttempts: 2 } } })
+  const charge = (params = {}, revision = 1) =>
+    settled(world.billing.charge({ ...coffee, ...params }, { ...order, revision }))
+  return { ...world, server, charge }
+}
+
+function chargeWith(read: ApiWrite['read'], response: Canned | Response) {
+  return setUpApi({ read }, {}, async () =>
+    response instanceof Response ? response.clone() : toResponse(response),
+  ).charge()
+}
+
+describe('requests', () => {
+  test.each<[ApiWrite['path'], string]>([
+    ['/users/{customer}/pay', 'users/a%2F..%3F%23%20%7Bamount%7D/pay'],
+    [({ customer }, { operationId }) => ['u', customer, operationId], 'u/a%2F..%3F%23%20%7Bamount%7D/order-1'],
+    ['pay/{metadata.cart}?user={customer}&n={amount}', 'pay/0?user=a%2F..%3F%23%20%7Bamount%7D&n=450'],
+    [undefined, 'v1/charges'],
+  ])('keeps a value in one segment of %s', async (path, url) => {
+    const { server, charge } = setUpApi({ path, read: succeed })
+    const params = { customer: 'a/..?# {amount}', metadata: { cart: 0 } }
+    await charge(params)
+    expect(server.requests).toMatchObject([{ url: BASE_URL + url, body: { ...coffee, ...params } }])
+  })
+
+  test.each<[string, ApiWrite, object?, Partial<ApiDialectOptions>?]>([
+    ['customer', { path: 'users/{customer}' }, { customer: '..' }],
+    ['customer', { path: 'users/{customer}' }, { customer: undefined }],
+    ['metadata', { path: 'users/{metadata}' }, { metadata: {} }],
+    ['path[1]', { path: ({ missing }) => ['users', missing] }],
+    ['The result of path', { path: () => 'users' as never }],
+    ['body.total', { body: () => ({ total: Number.NaN }) }],
+    ['The result of body', { body: () => undefined as never }],
+    ['The result of body', { body: () => [] }, {}, { key: { field: 'id' } }],
+    ['id', { body: () => ({ id: 'old-key' }) }, {}, { key: { field: 'id' } }],
+    ['dialect', {}, {}, { writes: { usage: {} } }],
+  ])('stores nothing if %s is wrong', async (field, write, params, options) => {
+    const { billing, server, charge } = setUpApi(write, options)
+    await expect(charge(params)).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field })
+    expect([await viewsOf(billing), server.requests]).toEqual([[], []])
+  })
+
+  test.each<[string, object]>([
+    ['key', { key: undefined }],
+    ['key', { key: { header: 'a', field: 'b' } }],
+    ['key.heder', { key: { heder: 'a' } }],
+    ['key.header', { key: { header: 'a b' } }],
+    ['key.field', { key: { field: undefined } }],
+    ['name', { name: 'standard' }],
+    ['checkKeyFirst', { checkKeyFirst: true }],
+    ['checksKeyFirst', { checksKeyFirst: 'false' }],
+    ['lookUp.mises', { lookUp: { path: () => 'a', mises: 1 } }],
+    ['writes.charge.raed', { writes: { charge: { raed: succeed } } }],
+    ['writes.charge.method', { writes: { charge: { method: 'GET' } } }],
+    ['writes.charge.path', { writes: { charge: { path: '//other.test/pay' } } }],
+    ['writes.charge.body', { writes: { charge: { body: {} } } }],
+  ])('throws for the option %s', (field, options) => {
+    expect(() => setUpApi({}, options)).toThrow(expect.objectContaining({ field }))
+  })
+
+  test('builds the body once, and lists the amount of the call', async () => {
+    const body = vi.fn<(params: { amount: number }) => object>((params) => Object.assign(params, { amount: 4.5 }))
+    const { billing, server, charge } = setUpApi({ body, read: () => ({ status: 'succeeded', amount: 450 }) })
+    server.losses = 1
+    expect(await charge()).toMatchObject({ status: 'succeeded', attempts: 2 })
+    expect(body).toHaveBeenCalledTimes(1)
+    expect(await viewsOf(billing)).toMatchObject([{ amount: 450 }])
+  })
+
+  test('replaces the key in the body when a rejected write is retried', async () => {
+    const { billing, server, charge } = setUpApi({ read: readSuccess }, { key: { field: 'id' }, checksKeyFirst: true })
+    server.refusal = [200, { success: false }]
+    const first = await charge()
+    const second = await settled(retryRejected(billing, first))
+    expect(server.requests).toMatchObject([{ body: { id: first.key } }, { body: { id: second.key } }])
+  })
+
+  test('sends no key for a kind in withoutKey, and proves nothing by it', async () => {
+    const options = { key: { field: 'id' }, withoutKey: ['charge'], checksKeyFirst: true }
+    const { server, charge } = setUpApi({ read: readSuccess }, options)
+    server.refusal = [200, { success: false }]
+    expect(await charge()).toMatchObject({ rejection: { behindKey: false } })
+    expect(server.requests[0]?.body).toEqual(coffee)
+  })
+})
+
+describe('responses', () => {
+  test.each<[string, Canned | Response]>([
+    ['no-clear-reply', new Response('<html>', { headers: { 'content-type': 'text/html' } })],
+    ['no-clear-reply', new Response('{"success":tr', { headers: { 'content-type': 'application/json' } })],
+    ['no-clear-reply', new Response('1')],
+    ['no-clear-reply', [302, { a: 1 }]],
+    ['no-clear-reply', [400]],
+    ['no-clear-reply', [408, { a: 1 }]],
+    ['no-clear-reply', [500, { a: 1 }]],
+    ['unauthorized', [401, { a: 1 }]],
+    ['unauthorized', [407, { a: 1 }]],
+    ['too-early', [425, { a: 1 }]],
+    ['rate-limited', [429, { a: 1 }]],
+    ['busy', [409, { error: 'idempotency_key_in_use' }]],
+    ['busy', [422, { errorCode: '704', message: 'request already processed or in progress' }]],
+    ['already-exists', new Response('{"error":"duplicate"}', { status: 409 })],
+    ['key-conflict', [400, { errors: [{ code: 'IDEMPOTENCY_KEY_REUSED' }] }]],
+  ])('read does not get a response that means %s (%#)', async (reason, response) => {
+    expect(await chargeWith(succeed, response)).toMatchObject({ reason })
+  })
+
+  test('"already exists" is a success for the kinds in doneIfExists', async () => {
+    const { server, charge } = setUpApi({ read: readSuccess }, { doneIfExists: ['charge'] })
+    server.success = [409, { error: 'duplicate' }]
+    expect((await charge()).status).toBe('succeeded')
+  })
+
+  test.each<[Canned | Response]>([
+    [[202]],
+    [[200, [1]]],
+    [[200, true]],
+    [[409, { a: 1 }]],
+    [[200, { amount: 4.5 }]],
+    [new Response('{"a":1}')],
+  ])('read can call any response of the server a success (%#)', async (response) => {
+    const outcome = await chargeWith(succeed, response)
+    expect(outcome).toMatchObject({ status: 'succeeded', receipt: { id: outcome.key } })
+  })
+
+  test.each([{ amount: 45 }, { currency: 'usd' }])('compares %o with the request', async (fields) => {
+    const hint = `The receipt differs from the request in ${Object.keys(fields).join()}.`
+    expect(await chargeWith(() => ({ status: 'succeeded', ...fields }), [200])).toMatchObject({
+      status: 'unknown',
+      hint,
+    })
+  })
+
+  test('passes the URL of a required action on', async () => {
+    const outcome = await chargeWith(() => ({ status: 'requires-action', url: 'https://bank.test/' }), [402, {}])
+    expect([outcome, getActionUrl(outcome)]).toMatchObject([{ progress: 'requires_action' }, 'https://bank.test/'])
+  })
+
+  test('a charge that is rejected with 400 is declined, and usage is invalid', async () => {
+    const write: ApiWrite = { read: () => ({ status: 'rejected', code: 51, message: 'No.' }) }
+    const { billing, server, charge } = setUpApi({}, { writes: { charge: write, usage: write } })
+    server.refusal = [400, {}]
+    expect(await charge()).toMatchObject({ rejection: { kind: 'declined', code: '51', message: 'No.' } })
+    const usage = await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, order))
+    expect(usage).toMatchObject({ rejection: { kind: 'invalid' } })
+  })
+
+  test.each<[Canned, ApiWrite['read']]>([
+    [[200, { id: 'a receipt in the standard format' }], () => {}],
+    [[204], ({ json }) => json.data.result],
+    [[202, {}, { 'retry-after': '1' }], () => ({ status: 'success' }) as never],
+    [[200, { success: true }], undefined],
+  ])('stops after %j, which is not understood', async (success, read) => {
+    const { billing, server, charge } = setUpApi({ read })
+    server.success = success
+    const outcome = await charge()
+    expect(outcome).toMatchObject({
+      delivery: 'ended',
+      reason: 'receipt-differs',
+      hint: expect.stringContaining('read'),
+    })
+    await settled(billing.resume())
+    expect([server.requests.length, await findAlerts(billing)]).toMatchObject([1, [{ reason: 'unknown' }]])
+    await recordEvidence(billing, outcome, { source: 'webhook', found: 'applied', receipt: { id: '7' } })
+    expect((await charge()).status).toBe('succeeded')
+  })
+
+  test('reads the standard format if there is no read', async () => {
+    expect(await chargeWith(undefined, [200, { id: 7 }])).toMatchObject({ status: 'succeeded', receipt: { id: '7' } })
+  })
+
+  test.each<[Canned, string]>([
+    [[200, { state: 'succeeded', amount: 4.5 }], 'succeeded'],
+    [[200, { state: 'succeeded', cents: 45 }], 'accepted'],
+    [[200, { state: 'rejected' }], 'rejected'],
+    [[200, { state: 'processing' }], 'accepted'],
+    [[200, []], 'accepted'],
+    [[403, { state: 'rejected' }], 'accepted'],
+  ])('a look-up that gets %j leaves a pending payment %s', async (found, status) => {
+    const { billing, charge } = setUpApi(
+      { read: ({ json }) => ({ status: json.state ?? 'succeeded', amount: json.cents }) },
+      { lookUp: { path: (about) => `/payments/${about.key}` } },
+      async (_url, init) => toResponse(init?.method === 'GET' ? found : [202, { state: 'processing' }]),
+    )
+    expect(await charge()).toMatchObject({ status: 'accepted', progress: 'processing' })
+    await settled(reconcile(billing))
+    expect((await charge()).status).toBe(status)
+  })
+})
+
+describe('rejections', () => {
+  test.each<[Partial<ApiDialectOptions>, Canned, string]>([
+    [{ checksKeyFirst: true }, [403, { code: 'no' }], 'rejected'],
+    [{}, [403, { code: 'no' }, { 'idempotent-replayed': 'true' }], 'rejected'],
+    [{}, [403, { code: 'no' }], 'unknown'],
+    [{ checksKeyFirst: true }, [400, { error: 'from a validator' }], 'unknown'],
+  ])('with keepsRejections and %o, %j after a lost response is %s', async (options, refusal, status) => {
+    const read: ApiWrite['read'] = ({ json }) => json.code && { status: 'rejected' }
+    const { server, charge } = setUpApi({ read }, { ...options, keepsRejections: true })
+    Object.assign(server, { refusal, losses: 1 })
+    expect((await charge()).status).toBe(status)
+  })
+
+  test('a page gets the next revision only with checksKeyFirst', async () => {
+    vi.stubGlobal('location', new URL(BASE_URL))
+    const retry = async (checksKeyFirst: boolean) => {
+      const { server, charge } = setUpApi({ read: readSuccess }, { checksKeyFirst })
+      server.refusal = [403, {}]
+      await charge()
+      server.refusal = undefined
+      return await charge({}, 2)
+    }
+    expect((await retry(true)).status).toBe('succeeded')
+    await expect(retry(false)).rejects.toThrow('checksKeyFirst')
+  })
+
+  test('an unproven rejection with 200 is retried for a day at most', async () => {
+    const { server, charge } = setUpApi({ read: readSuccess }, { keyRetentionMs: 30 * 86_400_000 })
+    Object.assign(server, { refusal: [200, {}], losses: 1 })
+    await charge()
+    await pass(86_400_000)
+    expect(await charge()).toMatchObject({ reason: 'keeps-failing' })
+  })
+})
+
+describe('jsonWrite', () => {
+  const sale = jsonWrite<{ till: string; soldAt?: Date }>({
+    kind: 'sale',
+    path: '/tills/{till}/sales',
+    volatile: ['soldAt'],
+  })
+
+  test.each([
+    ['created', 'succeeded'],
+    ['pending', 'accepted'],
+    ['failed', 'unknown'],
+  ])('reads the status %s as %s', async (status, expected) => {
+    const server = new OwnServer(key, [201, { id: 1, status }])
+    const { billing } = setUp({ client: { fetch: server.fetch } })
+    for (const soldAt of [new Date(0), new Date(1)]) {
+      const outcome = await settled(
+        billing.write(sale, { till: 'a/b', soldAt }, { ...order, volatileFields: ['soldAt'] }),
+      )
+      expect(outcome.status).toBe(expected)
+    }
+    const body = { till: 'a/b', soldAt: '1970-01-01T00:00:00.000Z' }
+    expect(server.requests).toMatchObject([{ method: 'POST', url: `${BASE_URL}tills/a%2Fb/sales`, body }])
+  })
+
+  test('throws for a misspelled option and for a list, and is named for an unknown parameter', async () => {
+    // @ts-expect-error -- misspelled on purpose
+    expect(() => jsonWrite({ kind: 'a', path: 'a', metod: 'PUT' })).toThrow('metod is not an option')
+    await expect(setUp().billing.write(sale, [] as never, order)).rejects.toMatchObject({ field: 'params' })
+    await expect(setUpApi({}).charge({ till: 1 })).rejects.toThrow('jsonWrite')
+  })
+
+  test('works with tenants and with the store of useOperation', async () => {
+    const server = new OwnServer(key, [200, { success: true }])
+    const dialect = apiDialect({ name: 'own', key, writes: { sale: { read: readSuccess } } })
+    const credentials = ({ scope }: { scope: string }) => ({ scope, headers: {} })
+    const tenants = createTenants({
+      baseUrl: BASE_URL,
+      journal: memoryJournal(),
+      fetch: server.fetch,
+      dialect,
+      writes: [sale],
+      credentials,
+    })
+    server.losses = 1
+    for (const scope of ['a', 'b', 'a']) {
+      const outcome = await settled(createOperationStore(tenants.client(scope), sale, order).start({ till: 'front' }))
+      expect(outcome).toMatchObject({ status: 'succeeded' })
+    }
+    expect(server.effects).toBe(2)
+    await settled(tenants.close())
+  })
+})
+
+describe('URLs', () => {
+  test('a page can pass a path as baseUrl, and paths may start with a slash', async () => {
+    expect(() => setUp({ client: { baseUrl: '/api' } })).toThrow('in a browser')
+    vi.stubGlobal('location', new URL('https://shop.test/cart/7?a#b'))
+    for (const baseUrl of ['//other.test', '/\\other.test', 'api'])
+      expect(() => setUp({ client: { baseUrl } })).toThrow('baseUrl')
+    const server = new OwnServer(key, [200, { id: 1 }])
+    const { billing } = setUp({
+      client: { baseUrl: '/api', fetch: server.fetch, dialect: standard({ paths: { charge: '/pay' } }) },
+    })
+    await settled(billing.charge(coffee, order))
+    const literal = defineWrite({
+      kind: 'a',
+      path: '/{a}',
+      method: 'POST',
+      readParams: () => ({ a: 1 }),
+      readReceipt: (reply) => ({ id: '1', reply }),
+    })
+    await settled(billing.write(literal, {}, order))
+    expect(server.requests.map(({ url }) => url)).toEqual([
+      'https://shop.test/api/pay',
+      'https://shop.test/api/%7Ba%7D',
+    ])
+  })
+})

@@ -1,0 +1,89 @@
+/** `checkServer` against servers with one fault each. test/docs/own-api.test.ts runs it against PostgreSQL. */
+import { jsonWrite, memoryJournal } from 'billonce'
+import { checkServer, createFakeApi } from 'billonce/testing'
+import type { CheckServerOptions } from 'billonce/testing'
+import { beforeEach, expect, test, vi } from 'vitest'
+import { toResponse } from '../support/own-server.ts'
+import type { Canned } from '../support/own-server.ts'
+import { BASE_URL, coffee, settled, virtualTime } from '../support/world.ts'
+
+virtualTime()
+beforeEach(() => {
+  const warn = vi.spyOn(console, 'warn').mockImplementation(() => {})
+  return () => warn.mockRestore()
+})
+
+const RECEIPT: Canned = [200, { id: 1 }]
+
+interface Faults {
+  readonly getKey?: () => unknown
+  readonly hasLock?: boolean
+  readonly first?: Canned
+  readonly repeat?: Canned
+  readonly running?: Canned
+}
+
+function createOptions({
+  getKey,
+  hasLock = true,
+  first = RECEIPT,
+  repeat = first,
+  running = [409],
+}: Faults): CheckServerOptions {
+  const responses = new Map<unknown, Canned>()
+  let effects = 0
+  const fetch: typeof globalThis.fetch = async (_url, init) => {
+    const key = getKey?.() ?? new Headers(init?.headers).get('idempotency-key')
+    const known = responses.get(key)
+    if (known) return toResponse(known)
+    if (hasLock) responses.set(key, running)
+    await new Promise((resolve) => setTimeout(resolve, 50))
+    if (first[0] < 300) effects += 1
+    responses.set(key, repeat)
+    return toResponse(first)
+  }
+  return {
+    client: { baseUrl: BASE_URL, scope: 'test', fetch },
+    write: (billing, options) => billing.charge(coffee, options),
+    countEffects: () => effects,
+  }
+}
+
+test.each<[string, Faults, string[]]>([
+  ['has no fault', {}, []],
+  ['ignores keys', { getKey: () => ({}) }, ['repeat', 'concurrent']],
+  ['looks the key up without a lock', { hasLock: false }, ['concurrent']],
+  ['deduplicates by the body', { getKey: () => 'body' }, ['new-key', 'concurrent']],
+  ['has an unknown format', { first: [204] }, ['success', 'repeat', 'concurrent']],
+  ['rejects a repeat', { repeat: [400, { error: 'no' }] }, ['repeat', 'concurrent']],
+  ['rejects a key that is in progress', { running: [400, { error: 'no' }] }, ['concurrent']],
+  ['rejects the credentials', { first: [401] }, ['success']],
+])('reports a server that %s', async (_, faults, failed) => {
+  const { ok, checks, advice } = await settled(checkServer(createOptions(faults)))
+  expect(checks.filter((check) => !check.ok).map(({ name }) => name)).toEqual(failed)
+  expect([ok, advice.length]).toEqual([failed.length === 0, failed.length])
+})
+
+test('repeats the first body, says that it writes, and leaves the journal alone', async () => {
+  const api = createFakeApi({ routes: { sales: { kind: 'sale', idPrefix: 's' } } })
+  const journal = memoryJournal()
+  const sale = jsonWrite({ kind: 'sale', path: 'sales' })
+  let tick = 0
+  const checking = checkServer({
+    client: { baseUrl: BASE_URL, scope: 'test', fetch: api.fetch, journal },
+    write: (billing, options) =>
+      billing.write(sale, { at: ++tick }, { ...options, eventAtMs: Date.parse('2020-01-01') }),
+    countEffects: () => String(api.ledger.effects.length),
+  })
+  expect((await settled(checking)).advice).toEqual([])
+  expect([api.ledger.effects.length, (await journal.list({}, 1)).entries]).toEqual([4, []])
+  expect(console.warn).toHaveBeenCalledWith(expect.stringContaining('real writes'))
+})
+
+test.each<[string, Partial<CheckServerOptions>]>([
+  ['count', { count: 1 } as never],
+  ['countEffects', { countEffects: () => 'many' }],
+  ['write', { write: (billing) => billing.charge(coffee, { operationId: 'fixed' }) }],
+])('throws for a wrong %s', async (field, options) => {
+  await expect(settled(checkServer({ ...createOptions({}), ...options }))).rejects.toMatchObject({ field })
+})
