@@ -1,7 +1,7 @@
 /** Takes the workers of docs/usage.md and the README through an ordinary week, and counts what was billed. */
-import { memoryJournal } from 'billonce'
+import { memoryJournal, OperationConflictError } from 'billonce'
 import type { BillingClient } from 'billonce'
-import { findAlerts, retryAll } from 'billonce/admin'
+import { findAlerts, listEntries, retryAll } from 'billonce/admin'
 import { stripeUsage } from 'billonce/stripe'
 import * as testing from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
@@ -49,10 +49,12 @@ function setUp(client: string, server: typeof fetch) {
     const scope = {
       createBillingClient,
       findAlerts,
+      listEntries,
+      OperationConflictError,
       stripeUsage,
       postgresJournal: () => journal,
       Pool: Object,
-      process: { env, once() {} },
+      process: { env },
       notifyTeam: (message: string) => told.push(message),
     }
     const markers = [client, 'billExport', 'checkBilling']
@@ -145,6 +147,35 @@ test('the worker for Stripe bills each job once, in the month of its usage', asy
   await runWeek(setUp(STRIPE, stripe.fetch))
   const billed = stripe.ledger.usage.map(({ value, timestamp }) => [value, new Date(timestamp * 1000).getUTCMonth()])
   expect(billed).toEqual([1, 10, 100, 1000].map((pages) => [pages, 0]))
+})
+
+test('a rerun that counts differently reports the difference, and bills the remaining customers', async () => {
+  const stripe = createStripe()
+  const { told, startWorker } = setUp(STRIPE, stripe.fetch)
+  const worker = await startWorker()
+  const first = createJob('a', 5)
+  for (const job of [first, { ...first, pages: 6 }, createJob('b', 7, 'cus_2')]) await settled(worker.billExport(job))
+  await pass(MINUTE_MS)
+  expect(stripe.ledger.usage.map(({ value }) => value)).toEqual([5, 7])
+  expect(told).toEqual([expect.stringMatching(/stored quantity stands.*Stored: 5\. Counted now: 6/)])
+  expect(told[0]).not.toContain('another operationId')
+})
+
+test('a move to billonce does not bill an event that the old code has reported', async () => {
+  const stripe = createStripe()
+  const sdk = new Stripe(env.STRIPE_SECRET_KEY, { httpClient: Stripe.createFetchHttpClient(stripe.fetch) })
+  const payload = { stripe_customer_id: 'cus_1', value: '1' }
+  await settled(sdk.billing.meterEvents.create({ event_name: 'api_calls', identifier: 'usage-1', payload }))
+  const { billing } = await setUp(STRIPE, stripe.fetch).startWorker()
+  const report = await runBlock<(row: object) => Promise<void>>(
+    'docs/moving.md',
+    'api_calls',
+    { billing },
+    'reportUsage',
+  )
+  for (const id of [1, 2]) await settled(report({ id, customer: 'cus_1', calls: id, at: new Date() }))
+  await pass(HOUR_MS)
+  expect([stripe.ledger.usage.map(({ value }) => value), await findAlerts(billing)]).toEqual([[1, 2], []])
 })
 
 test('the worker for Stripe reports usage that has missed its invoice', async () => {

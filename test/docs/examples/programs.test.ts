@@ -52,6 +52,13 @@ test('first-charge: a lost response is one charge, and the second run is answere
   })
 })
 
+test('own-api: an Express route bills once through a lost response and a kill', async () => {
+  const { code, lines } = await run('own-api.ts')
+  expect(code, lines.join('\n')).toBe(0)
+  expect(lines).toContain('client  succeeded after 3 attempts, credits left: 95')
+  expect(lines).toContain('server  requests: 3, billed: 1')
+})
+
 test('after-a-crash: a worker killed mid-request and restarted charges once', async () => {
   const { code, lines } = await run('after-a-crash.ts')
   expect(code, lines.join('\n')).toBe(0)
