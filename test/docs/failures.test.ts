@@ -300,8 +300,10 @@ test('does not take a 202, a 200 without a receipt or a redirect for success', a
   await expectRetried(
     3,
     status(202, { attempt: 1, body: { id: 'ch_x' } }),
-    status(200, { attempt: 2, body: { ok: true } }),
+    status(200, { attempt: 2, body: { status: 'processing' } }),
   )
+  const foreign = await chargeWith(status(200, { body: { ok: true } }))
+  expect(foreign.outcome).toMatchObject({ status: 'unknown', delivery: 'ended', attempts: 1 })
   await expectRetried(
     4,
     interceptionPage({ attempt: 1 }),
