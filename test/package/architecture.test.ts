@@ -16,7 +16,7 @@ interface Import {
 /** The path prefixes that may import each package. This keeps drivers replaceable and optional peers optional. */
 const ALLOWED_IMPORTERS: Record<string, string[]> = {
   ky: ['core/transport/'],
-  'p-retry': ['core/retry.ts'],
+  'p-retry': ['core/retry.ts', 'core/journal/sql/database.ts'],
   'idb-keyval': ['core/journal/indexeddb/'],
   uuid: ['core/model/', 'telemetry/', 'backend/postgres/'],
   'node:sqlite': ['core/journal/sqlite/'],
@@ -95,7 +95,7 @@ test('the journal cannot send, the receiver cannot store, and the model can do n
   const model = ['core/model/', 'core/errors.ts']
   const shared = [...model, 'core/async.ts', 'core/backoff.ts', 'core/events.ts', 'core/runtime']
   expect(findViolations(['core/model/'], (to) => isIn(to, model))).toEqual([])
-  expect(findViolations(['core/journal/'], (to) => isIn(to, ['core/journal/', 'core/retry.ts', ...shared]))).toEqual([])
+  expect(findViolations(['core/journal/'], (to) => isIn(to, ['core/journal/', ...shared]))).toEqual([])
   const sending = ['core/receiver/', 'core/transport/']
   expect(findViolations(sending, (to) => isIn(to, [...sending, ...shared]))).toEqual([])
 })

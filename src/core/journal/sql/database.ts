@@ -1,8 +1,7 @@
 /** Runs statements on a driver: retries transient failures, and turns the rest into typed errors. */
-import { exponentialMs, fullJitterMs } from '../../backoff.ts'
+import pRetry, { AbortError } from 'p-retry'
 import { JournalUnavailableError } from '../../errors.ts'
 import type { JournalFault } from '../../errors.ts'
-import { retryUntilDone } from '../../retry.ts'
 
 /** A value for a `?` in a statement. */
 export type SqlValue = string | number | null
@@ -36,8 +35,8 @@ interface Failure {
   readonly message: string
 }
 
-const MAX_RETRIES = 6
-const FIRST_DELAY_MS = 40
+/** The delays add up to between 1.3 and 2.5 seconds. */
+const BACKOFF = { retries: 6, minTimeout: 20, randomize: true }
 
 /** Drivers share no error codes, but all quote SQLite's messages: https://sqlite.org/rescode.html */
 const FAILURES: readonly (readonly [RegExp, Failure])[] = [
@@ -111,29 +110,19 @@ export class Database {
 
 async function retry<T>(execute: () => Promise<T>, values: SqlValue[]): Promise<{ result: T; isInDoubt: boolean }> {
   let isInDoubt = false
-  const attempt = async () => {
+  const result = await pRetry(async () => {
     try {
-      return { kind: 'done', result: await execute() } as const
+      return await execute()
     } catch (error) {
-      if (error instanceof JournalUnavailableError) throw error
+      if (error instanceof JournalUnavailableError) throw new AbortError(error)
       const cause = redactError(error, values)
-      const failure = FAILURES.find(([pattern]) => pattern.test(cause.message))?.[1] ?? LOST
-      isInDoubt ||= failure.kind === 'lost'
-      return { ...failure, cause }
+      const { kind, fault, message } = FAILURES.find(([pattern]) => pattern.test(cause.message))?.[1] ?? LOST
+      isInDoubt ||= kind === 'lost'
+      const failure = new JournalUnavailableError(message, { fault, cause })
+      throw kind === 'final' ? new AbortError(failure) : failure
     }
-  }
-  const last = await retryUntilDone(attempt, {
-    retries: MAX_RETRIES,
-    wait: ({ kind }, tries) =>
-      kind === 'final' || tries > MAX_RETRIES
-        ? undefined
-        : new Promise((resolve) => {
-            setTimeout(resolve, fullJitterMs(exponentialMs(FIRST_DELAY_MS, tries - 1), Math.random))
-          }),
-    shouldRetry: ({ kind }) => kind !== 'final',
-  })
-  if (last.kind === 'done') return { result: last.result, isInDoubt }
-  throw new JournalUnavailableError(last.message, { fault: last.fault, cause: last.cause })
+  }, BACKOFF)
+  return { result, isInDoubt }
 }
 
 /**
