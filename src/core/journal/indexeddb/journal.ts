@@ -1,8 +1,12 @@
 /**
  * The IndexedDB journal. It uses idb-keyval with a custom store function (connection.ts), because the default one has
  * no strict durability, has no indexes, and never replaces a dead connection.
+ *
+ * Reads by key use its `get` and `getMany`. Writes cannot use its `set` or `update`: each of those takes over the
+ * transaction's `oncomplete`, whereas our writes check versions and share a transaction (write-queue.ts).
  */
-import { promisifyRequest } from 'idb-keyval'
+import { get, getMany, promisifyRequest } from 'idb-keyval'
+import type { UseStore } from 'idb-keyval'
 import { JournalUnavailableError } from '../../errors.ts'
 import type { JournalEntry } from '../../model/entry.ts'
 import { isSameOperation } from '../../model/key.ts'
@@ -52,9 +56,7 @@ export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
     remove: (entries) => call(() => changes.write(prepareRemove(entries))),
     get: (endpoint, key) =>
       call(async () => {
-        const row: Row | undefined = await database.use('readonly', (store) =>
-          promisifyRequest(store.get(toRowId({ endpoint, key }))),
-        )
+        const row = await get<Row>(toRowId({ endpoint, key }), database.use)
         return row && decodeIndexedRow(row)
       }),
     getByKey: (key) => call(() => getAllByIndex(database, 'key', key)),
@@ -124,14 +126,18 @@ async function getAllByIndex(database: Connection, index: IndexName, key: IDBVal
 }
 
 async function readKnowsSinceMs(database: Connection, kind: string): Promise<number> {
-  const [meta, forgotten]: [Meta | undefined, PrunedRecord | undefined] = await database.use('readonly', (store) =>
-    Promise.all([promisifyRequest(store.get(META_KEY)), promisifyRequest(store.get(PRUNED_PREFIX + kind))]),
-  )
+  const records = await getMany([META_KEY, PRUNED_PREFIX + kind], database.use)
+  const [meta, pruned] = records as [Meta | undefined, PrunedRecord | undefined]
   if (!meta)
     throw new JournalUnavailableError('The journal has no creation time. It was left unchanged.', {
       fault: 'damaged',
     })
-  return Math.max(meta.bornAtMs, forgotten?.latestMs ?? 0)
+  return Math.max(meta.bornAtMs, pruned?.latestMs ?? 0)
+}
+
+/** Makes idb-keyval read inside a running transaction, so that no other tab can write between our read and write. */
+function joinTransaction(store: IDBObjectStore): UseStore {
+  return async (_mode, callback) => await callback(store)
 }
 
 // The caller may mutate an entry while its write is queued, so these functions copy what they need up front.
@@ -146,7 +152,7 @@ function prepareInsert(entry: JournalEntry, seen: readonly Seen[]): WriteRequest
     async decide(store, isRetry) {
       const [family, ownRow]: [Row[], Row | undefined] = await Promise.all([
         promisifyRequest(store.index('family').getAll([row.scope, row.kind, row.operationId])),
-        promisifyRequest(store.get(toRowId(row))),
+        get(toRowId(row), joinTransaction(store)),
       ])
       // If the stored row is exactly ours, the first transaction committed although it reported a failure.
       if (isRetry && ownRow?.text === row.text) return [{ inserted: true }, claim]
@@ -169,7 +175,7 @@ function prepareReplace(entry: JournalEntry): WriteRequest<boolean> {
     touches: listTouchedIds(row),
     claim,
     async decide(store, isRetry) {
-      const stored: Row | undefined = await promisifyRequest(store.get(toRowId(row)))
+      const stored = await get<Row>(toRowId(row), joinTransaction(store))
       if (!stored) return [false, null]
       if (isRetry && stored.text === row.text) return [true, claim]
       const existing = decodeIndexedRow(stored)
@@ -188,7 +194,8 @@ function prepareRemove(entries: readonly JournalEntry[]): WriteRequest<boolean> 
     touches: [...entries.flatMap(listTouchedIds), ...Array.from(latest.keys(), (kind) => PRUNED_PREFIX + kind)],
     claim: null,
     async decide(store, isRetry) {
-      const stored: (Row | undefined)[] = await Promise.all(removals.map(({ id }) => promisifyRequest(store.get(id))))
+      const ids = removals.map(({ id }) => id)
+      const stored = await getMany<Row | undefined>(ids, joinTransaction(store))
       // Either the first transaction committed, or another tab has removed the same entries. Both count as success.
       if (isRetry && stored.every((row) => row === undefined)) return [true, null]
       const isThere = (row: Row | undefined, index: number): boolean =>
@@ -197,11 +204,11 @@ function prepareRemove(entries: readonly JournalEntry[]): WriteRequest<boolean> 
       // Advance the `knowsSinceMs` cutoff before deleting, so that nothing is deleted if a `put` throws. A cutoff that
       // has advanced without the deletion is safe: the journal only claims a shorter history than it has.
       for (const [kind, latestMs] of latest) {
-        const before: PrunedRecord | undefined = await promisifyRequest(store.get(PRUNED_PREFIX + kind))
+        const before = await get<PrunedRecord>(PRUNED_PREFIX + kind, joinTransaction(store))
         const record: PrunedRecord = { latestMs: Math.max(before?.latestMs ?? 0, latestMs) }
         store.put(record, PRUNED_PREFIX + kind)
       }
-      for (const { id } of removals) store.delete(id)
+      for (const id of ids) store.delete(id)
       return [true, null]
     },
   }
