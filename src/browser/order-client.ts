@@ -62,7 +62,8 @@ export class OrderClient {
 
   constructor(options: OrderClientOptions) {
     const { baseUrl, order, fetch, unstored, journal = defaultPageStore() } = options
-    const [runtime, closing] = [createRuntime(fetch), this.#closing.signal]
+    const runtime = createRuntime(fetch)
+    const closing = this.#closing.signal
     this.#options = options
     this.#store = journal
     this.#journal = new PageJournal(journal, rules.nameTries(order), baseUrl, unstored)
@@ -102,7 +103,8 @@ export class OrderClient {
   async resume(): Promise<TryResult | undefined> {
     const open = (await this.#journal.read()) ? this.#journal.tries.filter(isDeliverable) : []
     // Ignore a journal error. The try stays open, and the next poll resumes it again.
-    const result = (await Promise.all(open.map((entry) => this.#deliver(entry).catch(() => undefined)))).at(-1)
+    const results = await Promise.all(open.map((entry) => this.#deliver(entry).catch(() => undefined)))
+    const result = results.at(-1)
     return result && !isDeliverable(result.entry) ? result : undefined
   }
 
@@ -176,7 +178,11 @@ export class OrderClient {
       const ms = timing.nextAttemptAtMs - nowMs
       const isLost = reply.kind === 'lost'
       const willRetry = isNew && attempt < MAX_ATTEMPTS && !report && (isLost || !isClientError(reply)) && hasTime(ms)
-      while (!(await commit(rules.endAttempt({ ...entry, ...timing }, attempt, verdict, nowMs), willRetry)));
+      // If another tab has changed the try meanwhile, apply the result to its version.
+      let isStored = false
+      while (!isStored) {
+        isStored = await commit(rules.endAttempt({ ...entry, ...timing }, attempt, verdict, nowMs), willRetry)
+      }
       if (isDeliverable(entry)) onDelay(isLost && reply.why === 'network')
       return willRetry ? { kind: 'wait', ms } : DONE
     }
@@ -184,12 +190,12 @@ export class OrderClient {
     const runStep = async (): Promise<Step> => {
       if (entry.version > 0) await journal.read()
       entry = journal.find(entry) ?? entry
-      const holder = isClaimedByOther(entry, owner, Date.now()) && entry.claim?.owner.replace(/#[^#]*$/, '')
+      const holder = isClaimedByOther(entry, owner, Date.now()) ? entry.claim?.owner.replace(/#[^#]*$/, '') : undefined
       const isLeased = holder && !(await this.#store?.isGone(holder).catch(() => false))
       const nowMs = Date.now()
       if (!isDeliverable(entry) || !hasTime(0)) return DONE
       const isOnline = runtime.isOnline() || this.#isReachable
-      const next = !isLeased && rules.advanceTry(entry, journal.tries, isOnline, nowMs)
+      const next = isLeased ? undefined : rules.advanceTry(entry, journal.tries, isOnline, nowMs)
       if (next && (await commit(next, next.state === 'sending'))) {
         if (next.state === 'sending') return await sendAttempt(next.attemptsBegun, nowMs)
         if (next.state !== 'pending') return DONE
@@ -207,7 +213,8 @@ export class OrderClient {
   async #send(exchange: Omit<Exchange, 'freshHeaders'>): Promise<readonly [Reply, retryAfterMs: number]> {
     const reply = await send(this.#context, { ...exchange, freshHeaders: {} })
     if (reply === 'not-sent') return [{ kind: 'lost', why: 'timeout' }, 0]
-    return [reply, (reply.kind === 'http' && parseRetryAfterMs(reply)) || 0]
+    const retryAfterMs = reply.kind === 'http' ? parseRetryAfterMs(reply) : undefined
+    return [reply, retryAfterMs ?? 0]
   }
 }
 

@@ -95,7 +95,9 @@ export class PaymentTracker {
     // Check the status again, because another device may have paid while the token was being created.
     if (this.state.status !== 'paid') {
       if (token.id || price.amount === 0) {
-        const paid = new Promise<void>((resolve) => (this.#endCall = resolve))
+        const paid = new Promise<void>((resolve) => {
+          this.#endCall = resolve
+        })
         await Promise.race([paid, this.#sendTry({ ...price, paymentMethod: token.id })])
       } else this.#update({ failure: { code: 'no-payment-method', error: token.error } })
     }
@@ -105,7 +107,7 @@ export class PaymentTracker {
     return state
   }
 
-  /** Fetches the order's status now, and resets the polling back-off. */
+  /** Fetches the order's status now, and resets the polling backoff. */
   refresh(): void {
     this.#polls = 0
     this.#scheduleCheck(0)
@@ -120,7 +122,7 @@ export class PaymentTracker {
       this.#update({ call: 'paying', openTry: 'confirming', report: undefined, rejection: undefined })
       this.#schedulePoll()
       const result = await session.client.charge(params)
-      const rejection = result.entry.state === 'rejected' && result.entry.rejection
+      const rejection = result.entry.state === 'rejected' ? result.entry.rejection : undefined
       // If the backend rejected the request without checking the order (`behindKey` is false), the request is
       // malformed, so throw. Do not throw for `unknown-order`, which the next status check shows to the customer.
       if (rejection && !rejection.behindKey && rejection.code !== 'unknown-order')
@@ -194,7 +196,8 @@ export class PaymentTracker {
 
   #schedulePoll(retryAfterMs = 0): void {
     const capMs = this.#polls < FAST_POLLS ? MAX_FAST_POLL_MS : MAX_POLL_MS
-    const backoffMs = exponentialMs(FIRST_POLL_MS, this.#polls++, capMs)
+    const backoffMs = exponentialMs(FIRST_POLL_MS, this.#polls, capMs)
+    this.#polls += 1
     this.#scheduleCheck(Math.max(backoffMs, Math.min(retryAfterMs, MAX_POLL_MS)))
   }
 

@@ -71,8 +71,8 @@ export function decodeEntry(text: string, columns: Columns = {}): JournalEntry {
 function unpackFields(state: unknown, values: unknown[]): JsonObject {
   const entry: Record<string, unknown> = { state }
   for (const [name] of getFields(state)) entry[name] = values.shift()
-  const { notes } = Object(values[0]) as JsonObject
-  if (isJsonObject(notes)) entry['notes'] = notes
+  const [laterFields] = values
+  if (isJsonObject(laterFields) && isJsonObject(laterFields['notes'])) entry['notes'] = laterFields['notes']
   if (state === 'accepted') entry['nextAction'] ??= null
   const [method, path, contentType, body, headers, headerName, headerValue] = [entry['request']].flat()
   const [names, startAtMs, lengthMs, marginMs] = [entry['window']].flat()

@@ -200,8 +200,10 @@ export class Journal {
     return this.step('list', (store) => {
       const atMs = this.clock.monotonicMs()
       let count = sharedCounts.get(store)
-      if (!isShared || !count || atMs > count.atMs + SHARED_COUNT_MS)
-        sharedCounts.set(store, (count = { atMs, open: store.countOpen() }))
+      if (!isShared || !count || atMs > count.atMs + SHARED_COUNT_MS) {
+        count = { atMs, open: store.countOpen() }
+        sharedCounts.set(store, count)
+      }
       return count.open
     })
   }
@@ -283,8 +285,12 @@ export class Journal {
     details?: StepDetails,
   ): Promise<T> {
     let writing: Promise<T> | undefined
+    const startWrite = (): Promise<T> => {
+      writing = write()
+      return writing
+    }
     try {
-      return await this.step('begin', () => (writing = write()), details)
+      return await this.step('begin', startWrite, details)
     } catch (error) {
       const attempt = entry.attempts.at(-1)
       const whenLate = async (stored: T): Promise<void> => {

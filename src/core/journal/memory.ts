@@ -153,7 +153,8 @@ export function memoryJournal(): JournalStore {
 }
 
 function getCopy(row: Row): JournalEntry {
-  return (row.copy ??= decodeEntry(row.text))
+  row.copy ??= decodeEntry(row.text)
+  return row.copy
 }
 
 function toEntryId({ endpoint, key }: { readonly endpoint: string; readonly key: string }): string {

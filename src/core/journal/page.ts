@@ -63,8 +63,10 @@ export class PageJournal {
       return true
     } catch (error) {
       this.#hasFailed = true
+      const wasNeverUsable = !this.#hasBeenRead && isStorageDenied(error)
       // Give up once the customer has made a try in memory, or the page could never show that it was declined.
-      return (this.#isAbandoned = this.#unstored.size > 0 || (!this.#hasBeenRead && isStorageDenied(error)))
+      this.#isAbandoned = wasNeverUsable || this.#unstored.size > 0
+      return this.#isAbandoned
     }
   }
 
@@ -79,11 +81,14 @@ export class PageJournal {
     const store = this.#store
     const isNew = next.version === 1
     const entry = isNew ? { ...next, revision: Math.max(0, ...this.tries.map(({ revision }) => revision)) + 1 } : next
-    if (store && !(isNew ? this.#hasFailed : this.#unstored.has(entry.key))) {
+    const staysInMemory = isNew ? this.#hasFailed : this.#unstored.has(entry.key)
+    if (store && !staysInMemory) {
       try {
         const seen = this.#stored
-        const inserting = isNew && (await withTimeout(store.insert(entry, seen)))
-        if (inserting ? inserting.inserted : await withTimeout(store.replace(entry))) {
+        const isWritten = isNew
+          ? (await withTimeout(store.insert(entry, seen))).inserted
+          : await withTimeout(store.replace(entry))
+        if (isWritten) {
           this.#stored = [...this.#stored.filter(({ key }) => key !== entry.key), entry]
           return true
         }
@@ -112,5 +117,6 @@ async function withTimeout<T>(work: Promise<T>): Promise<T> {
  * an `UnknownError`, which only its message tells from a disk error.
  */
 function isStorageDenied(error: unknown): boolean {
-  return /^(Security|Reference|Type)Error|denied/.test(String(Object(error).cause))
+  const cause = (error as Error | undefined)?.cause
+  return /^(Security|Reference|Type)Error|denied/.test(String(cause))
 }

@@ -17,7 +17,7 @@ export async function listPage(
   after: string | undefined,
 ): Promise<Page> {
   const { endpoint, scope, states } = filter
-  const prefix = endpoint === undefined ? [] : scope === undefined ? [endpoint] : [endpoint, scope]
+  const prefix = endpoint === undefined ? [] : [endpoint, scope].filter((part) => part !== undefined)
   // If the filter has only open states, skip the final entries, of which there may be many.
   const isOpenOnly = prefix.length === 2 && states?.every(isOpenState)
   // No index has just the `accepted` and `unknown` entries in creation order. They are rare, so read them all and merge

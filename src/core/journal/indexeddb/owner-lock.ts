@@ -13,7 +13,8 @@ const PREFIX = 'billonce:'
 export function getRealmOwner(): string {
   const realm = globalThis as { [OWNER]?: string }
   // `crypto.randomUUID` is unavailable without HTTPS.
-  return (realm[OWNER] ??= PREFIX + crypto.getRandomValues(new Uint32Array(4)).join('-'))
+  realm[OWNER] ??= PREFIX + crypto.getRandomValues(new Uint32Array(4)).join('-')
+  return realm[OWNER]
 }
 
 /** Returns `undefined` without HTTPS, in old browsers, and during server-side rendering. */
@@ -123,7 +124,8 @@ async function queryPersistence(question: 'persist' | 'persisted'): Promise<Pers
   const storage = getStorageManager()
   try {
     const answer = await storage?.[question]?.()
-    return answer === undefined ? 'unsupported' : answer ? 'persistent' : 'not-granted'
+    if (answer === undefined) return 'unsupported'
+    return answer ? 'persistent' : 'not-granted'
   } catch {
     return 'unsupported'
   }

@@ -45,11 +45,15 @@ export function sqlJournal(driver: SqlDriver): JournalStore {
   let isClosed = false
   let bornAtMs: number | undefined
 
-  const use = async <T>(action: (bornAtMs: number) => Promise<T>): Promise<T> => {
-    if (isClosed) throw new JournalUnavailableError('The journal was closed.', { fault: 'closed' })
+  const openAndRun = async <T>(action: (bornAtMs: number) => Promise<T>): Promise<T> => {
     // Cache the result of `openTables`, not its promise. If the serverless request that started the promise ends first,
     // the promise never settles, and later calls would hang on it.
-    const call = (async () => await action((bornAtMs ??= await openTables(database))))()
+    bornAtMs ??= await openTables(database)
+    return await action(bornAtMs)
+  }
+  const use = async <T>(action: (bornAtMs: number) => Promise<T>): Promise<T> => {
+    if (isClosed) throw new JournalUnavailableError('The journal was closed.', { fault: 'closed' })
+    const call = openAndRun(action)
     running.add(call)
     return await call.finally(() => running.delete(call))
   }
@@ -59,7 +63,8 @@ export function sqlJournal(driver: SqlDriver): JournalStore {
   return {
     durable: true,
     get owner() {
-      return (processOwner ??= crypto.getRandomValues(new Uint32Array(3)).join('-'))
+      processOwner ??= crypto.getRandomValues(new Uint32Array(3)).join('-')
+      return processOwner
     },
     insert: (entry, seen) => use(() => insertEntry(database, entry, seen)),
     replace: (entry) => use(() => replaceEntry(database, entry)),
