@@ -9,7 +9,7 @@ import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
 import { addFilterFlags, parseIntegerArg, toEntryFilter } from '../input/flags.ts'
 import type { EntryFilter, FilterFlags } from '../input/flags.ts'
-import { filterEntries, warnAboutUnreadableRows } from '../journal/find.ts'
+import { filterEntries, splitFilter, warnAboutUnreadableRows } from '../journal/find.ts'
 import { formatEntryTable } from '../output/entry-table.ts'
 import { formatNumber, pluralize } from '../output/format.ts'
 import type { Output } from '../output/output.ts'
@@ -112,23 +112,20 @@ async function readFirstEntries(
   nowMs: number,
   reading: ScanStats,
 ): Promise<{ readonly entries: readonly JournalEntry[]; readonly total: number | undefined } | undefined> {
-  const { endpoint, scope, kind, states = SHOWN_STATES, operation, olderThanMs, order, limit } = options
+  const { states = SHOWN_STATES, operation, order, limit } = options
   if (limit === 0 || order === 'oldest' || operation !== undefined || !store.listNewest || !store.countByState)
     return undefined
   const storedStates = states.filter((state) => state !== 'contradicted')
-  // `contradicted` is not a stored state, and an entry in any state can be contradicted. So if it is requested, query
-  // all states.
-  const filter = { endpoint, scope, kind, states: states.includes('contradicted') ? undefined : storedStates }
-  const counts = await store.countByState(filter)
+  const { query, isMatch, isCountable } = splitFilter(options, nowMs)
+  const counts = await store.countByState(query)
   if (Object.values(counts).reduce((sum, count) => sum + count, 0) <= Math.max(limit, MAX_SCANNED)) return undefined
 
   const newest = (part: NewestFilter): AsyncGenerator<JournalEntry> =>
-    scanEntries(store, { ...filter, ...part }, reading, { isNewestFirst: true, firstPageSize: limit + 1 })
+    scanEntries(store, { ...query, ...part }, reading, { isNewestFirst: true, firstPageSize: limit + 1 })
   // Deduplicate by key, because several queries may return the same entry.
   const found = new Map<string, JournalEntry>()
   const keep = (entry: JournalEntry): void => {
-    const isOld = olderThanMs === undefined || entry.namedAtMs <= nowMs - olderThanMs
-    if (isOld && states.includes(getShownState(entry))) found.set(JSON.stringify([entry.endpoint, entry.key]), entry)
+    if (isMatch(entry)) found.set(JSON.stringify([entry.endpoint, entry.key]), entry)
   }
   const present = SHOWN_STATES.filter(
     (state): state is EntryState => state !== 'contradicted' && storedStates.includes(state) && Boolean(counts[state]),
@@ -145,7 +142,7 @@ async function readFirstEntries(
   }
   const ranks = isByState
     ? [...present.filter((state) => !isSettled(state)).map((state) => [state]), present.filter(isSettled)]
-    : [filter.states]
+    : [query.states]
   for (const rank of ranks) {
     if (found.size > limit || rank?.length === 0) continue
     for await (const entry of newest({ states: rank })) {
@@ -153,7 +150,7 @@ async function readFirstEntries(
       if (found.size > limit) break
     }
   }
-  return { entries: [...found.values()].toReversed(), total: olderThanMs === undefined ? total : undefined }
+  return { entries: [...found.values()].toReversed(), total: isCountable ? total : undefined }
 }
 
 export type SortOrder = 'problems' | 'newest' | 'oldest'

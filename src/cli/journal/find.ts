@@ -112,20 +112,37 @@ function listSpellings(name: string): readonly string[] {
 /** Yields the entries that match the filter flags. */
 export async function* filterEntries(
   store: JournalStore,
-  { endpoint, scope, kind, states, operation, olderThanMs }: EntryFilter,
+  filter: EntryFilter,
   nowMs: number,
   stats: ScanStats,
 ): AsyncGenerator<JournalEntry> {
-  // `contradicted` is not a stored state, and an entry in any state can be contradicted. So if it is requested, read
-  // all states and filter below.
+  const { query, isMatch } = splitFilter(filter, nowMs)
+  for await (const entry of scanLookAlikes(store, query, stats)) if (isMatch(entry)) yield entry
+}
+
+interface SplitFilter {
+  /** The part that the journal applies. */
+  readonly query: ListFilter
+  /** The rest, for each entry that the query returns. */
+  readonly isMatch: (entry: JournalEntry) => boolean
+  /** Whether `isMatch` looks only at the state, so that the journal's counts by state give the number of matches. */
+  readonly isCountable: boolean
+}
+
+/** The one place that gives the filter flags their meaning, whether a command scans or reads only the first entries. */
+export function splitFilter(filter: EntryFilter, nowMs: number): SplitFilter {
+  const { endpoint, scope, kind, states, operation, olderThanMs } = filter
+  // `contradicted` is not a stored state, and an entry in any state can be contradicted. So if it is requested, query
+  // all states.
   const storedStates = states?.includes('contradicted')
     ? undefined
     : states?.filter((state): state is EntryState => state !== 'contradicted')
-  const filter = { endpoint, scope, kind, operationId: operation, states: storedStates }
-  for await (const entry of scanLookAlikes(store, filter, stats)) {
-    if (states && !states.includes(getShownState(entry))) continue
-    if (olderThanMs !== undefined && entry.namedAtMs > nowMs - olderThanMs) continue
-    yield entry
+  const checks: ((entry: JournalEntry) => boolean)[] = []
+  if (olderThanMs !== undefined) checks.push((entry) => entry.namedAtMs <= nowMs - olderThanMs)
+  return {
+    query: { endpoint, scope, kind, operationId: operation, states: storedStates },
+    isMatch: (entry) => (!states || states.includes(getShownState(entry))) && checks.every((check) => check(entry)),
+    isCountable: checks.length === 0,
   }
 }
 
