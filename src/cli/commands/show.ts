@@ -156,7 +156,7 @@ function formatDetails(
     amount === null ? undefined : ['amount', escapeControls(`${amount} ${currency ?? ''}`.trim())],
     quantity === null ? undefined : ['quantity', escapeControls(String(quantity))],
     getReceiptId(entry) === null ? undefined : ['receipt', escapeControls(getReceiptId(entry) ?? '')],
-    ['named', time(entry.namedAtMs)],
+    ['created', time(entry.namedAtMs)],
     entry.eventAtMs === null ? undefined : ['event', time(entry.eventAtMs)],
     row.settledAtMs === null ? undefined : ['settled', time(row.settledAtMs)],
     row.nextAttemptAtMs === null

@@ -62,7 +62,7 @@ export function formatEntryTable(rows: readonly EntryRow[], out: Output, nowMs: 
       minWidth: 15,
       dropOrder: 8,
     }),
-    ...includeIf(wide, { head: 'NAMED AT', value: (row: EntryRow) => formatIsoTime(row.namedAtMs) }),
+    ...includeIf(wide, { head: 'CREATED AT', value: (row: EntryRow) => formatIsoTime(row.namedAtMs) }),
     { head: 'KEY', value: (row) => (wide ? row.key : shortenKey(row.key)) },
   ]
   return formatTable(columns, rows, out, wide ? Infinity : out.width)
