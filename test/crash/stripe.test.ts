@@ -6,23 +6,14 @@ import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
-import { createServer } from 'node:net'
-import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
+import { findFreePort } from '../support/free-port.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
 const program = await bundleProgram(join(import.meta.dirname, 'programs/shop.ts'))
-
-async function freePort(): Promise<string> {
-  const server = createServer().listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  const { port } = server.address() as AddressInfo
-  server.close()
-  return String(port)
-}
 
 // Each POST to Stripe takes 300 ms. Early kills interrupt the create, and later ones the confirm or what follows it.
 test.each([100, 250, 350, 500, 650, 800])(
@@ -31,7 +22,7 @@ test.each([100, 250, 350, 500, 650, 800])(
     const stripe = createStripe({ latencyMs: 300 })
     const server = await startServer(stripe)
     const folder = mkdtempSync(join(tmpdir(), 'billonce-shop-'))
-    const port = await freePort()
+    const port = String(await findFreePort())
     const start = async (): Promise<ChildProcess> => {
       const args = [...nodeArguments, program, join(folder, 'journal.sqlite'), server.url, port]
       const shop = spawn(process.execPath, args, { stdio: ['ignore', 'pipe', 'inherit'] })

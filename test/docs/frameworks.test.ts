@@ -6,10 +6,11 @@ import { createStripe } from 'billonce/testing/stripe'
 import { beforeAll, describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { mistakesIn } from '../support/compile.ts'
+import { findFreePort } from '../support/free-port.ts'
 import { installApp } from '../support/install-app.ts'
 import { nodeArguments } from '../support/node-program.ts'
 import { blocksOf, textOf } from './markdown.ts'
-import { expectBillingRoutes, findFreePort, startApp } from './served-app.ts'
+import { expectBillingRoutes, startApp } from './served-app.ts'
 
 function findRecipe(packageName: string): string {
   const blocks = ['ts', 'typescript'].flatMap((language) => blocksOf(textOf('docs/frameworks.md'), language))

@@ -1,16 +1,8 @@
 /** Starts a web application against the fake Stripe, and checks its billing routes over HTTP. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { createServer } from 'node:net'
-import type { AddressInfo } from 'node:net'
 import type { Stripe } from 'billonce/testing/stripe'
 import { expect, vi } from 'vitest'
-
-export async function findFreePort(): Promise<number> {
-  await using server = createServer().listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  return (server.address() as AddressInfo).port
-}
 
 /**
  * Runs Node with these arguments, and resolves once it accepts requests at `url`. An app that has child processes needs

@@ -2,12 +2,11 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { createServer } from 'node:net'
-import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import { paymentMessages } from 'billonce/browser'
 import { afterEach, expect, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
+import { findFreePort } from '../support/free-port.ts'
 import { nodeArguments } from '../support/node-program.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
@@ -104,7 +103,7 @@ async function folderOf(page: string) {
   mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
   const folder = mkdtempSync(join(repositoryRoot, '.cache/start-'))
   cleanUps.push(() => rmSync(folder, { recursive: true, force: true }))
-  const ports = { 3000: await freePort(), 4000: await freePort() }
+  const ports = { 3000: await findFreePort(), 4000: await findFreePort() }
   const write = (name: string, code: string): void => {
     const moved = code.replaceAll(/\b[34]000\b/g, (port) => String(ports[port as unknown as keyof typeof ports]))
     writeFileSync(join(folder, name), moved)
@@ -133,12 +132,4 @@ async function folderOf(page: string) {
     }
   }
   return { write, start }
-}
-
-async function freePort(): Promise<number> {
-  const server = createServer().listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  const { port } = server.address() as AddressInfo
-  server.close()
-  return port
 }

@@ -23,6 +23,7 @@ import { tmpdir } from 'node:os'
 import { delimiter, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Client } from 'pg'
+import { findFreePort } from './free-port.ts'
 
 /** The URL of an external server, if any. */
 const ELSEWHERE = process.env['BILLONCE_TEST_POSTGRES']
@@ -106,7 +107,7 @@ export async function startPostgres(settings: readonly string[] = []): Promise<P
   ]
   const made = spawnSync(program, args, { cwd: folder, encoding: 'utf8' })
   if (made.status !== 0) throw new Error(`initdb: ${made.stderr}`)
-  const port = await freePort()
+  const port = await findFreePort()
   const url = `postgres://postgres@127.0.0.1:${port}/postgres`
   const log = join(folder, 'log')
   const command = [
@@ -179,7 +180,7 @@ export async function startBouncer(server: PostgresServer): Promise<Bouncer> {
   const program = findBouncer()
   if (program === undefined) throw new Error('PgBouncer is not installed here (Debian: apt-get install pgbouncer).')
   const folder = temporaryFolder('billonce-bouncer-')
-  const port = await freePort()
+  const port = await findFreePort()
   const behind = new URL(server.url)
   const config = join(folder, 'pgbouncer.ini')
   const password = behind.password === '' ? '' : ` password=${decodeURIComponent(behind.password)}`
@@ -284,14 +285,6 @@ function temporaryFolder(prefix: string): string {
   const { uid } = asUser()
   if (uid !== undefined) chownSync(folder, uid, -1)
   return folder
-}
-
-async function freePort(): Promise<number> {
-  const listener = createServer().listen(0, '127.0.0.1')
-  await once(listener, 'listening')
-  const { port } = listener.address() as AddressInfo
-  await new Promise((resolve) => listener.close(resolve))
-  return port
 }
 
 async function answering(url: string, why: () => string): Promise<void> {

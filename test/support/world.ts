@@ -27,12 +27,12 @@ export const coffee = { amount: 450, currency: 'eur', customer: 'cus_1', payment
 
 /**
  * Fakes, for every test in the file, only the timers that a page or process really waits for. Also seeds randomness,
- * because a near-zero jitter would fail a test once in a hundred runs. `BILLONCE_TEST_CHANCE` sets another seed.
+ * because a near-zero jitter would fail a test once in a hundred runs.
  */
 export function virtualTime(): void {
   const { random } = Math
   beforeEach(() => {
-    Math.random = seeded(Number(process.env.BILLONCE_TEST_CHANCE ?? 1))
+    Math.random = seeded(1)
     vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'setInterval', 'clearInterval', 'Date', 'performance'] })
   })
   afterEach(() => {

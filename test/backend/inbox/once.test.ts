@@ -7,13 +7,13 @@ import { enqueueIn, postgresJournal, postgresJournalSql } from 'billonce/postgre
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { createServer } from 'node:net'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import express from 'express'
 import pg from 'pg'
 import { afterAll, beforeAll, beforeEach, expect, onTestFinished, test } from 'vitest'
 import { createFakeApi } from 'billonce/testing'
+import { findFreePort } from '../../support/free-port.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 import { newDatabase, startProxy } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
@@ -476,14 +476,6 @@ test.each(['usage', 'a custom write'])('allows the next revision of %s after dec
   expect(await effects()).toEqual({ debits: 1, credits: 95 })
 })
 
-async function freePort(): Promise<string> {
-  const listener = createServer().listen(0, '127.0.0.1')
-  await once(listener, 'listening')
-  const { port } = listener.address() as AddressInfo
-  listener.close()
-  return String(port)
-}
-
 test.each([
   ['before the effect', 'before'],
   ['after the effect', 'after'],
@@ -491,7 +483,7 @@ test.each([
 ])(
   'applies a request once when the backend is killed %s',
   async (_, moment) => {
-    const port = await freePort()
+    const port = String(await findFreePort())
     const start = async (dieAt: string): Promise<ChildProcess> => {
       const program = join(import.meta.dirname, 'programs/backend.ts')
       const args = [...nodeArguments, program, server.url, port, dieAt]
