@@ -1,4 +1,5 @@
 /** The hooks with React Native's globals: there is a `window`, but no `document`, `location` or page events. */
+// @fresh-modules: mocks the default journal
 import { wakeClients } from 'billonce'
 import { useOpenOperations, useOperation, usePayment } from 'billonce/react'
 import { Window } from 'happy-dom'

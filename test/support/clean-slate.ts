@@ -9,10 +9,10 @@ import { readFileSync } from 'node:fs'
 import { getCallSites } from 'node:util'
 import { afterAll, expect, vi } from 'vitest'
 
-// A file gets its own copy of our modules if it replaces or reloads some, or tests what a module remembers: the
-// keepalive quota, and the warnings that are emitted once.
+// A file with the line `// @fresh-modules` gets its own copy of our modules. It needs one if it mocks or reloads a
+// module, or tests what a module remembers, such as a warning that is emitted only once.
 const source = readFileSync(expect.getState().testPath!, 'utf8')
-const needsOwnModules = /vi\.(?:mock|doMock|resetModules)\(|keepalive|emitWarning/.test(source)
+const needsOwnModules = /^\/\/ @fresh-modules\b/m.test(source)
 if (needsOwnModules) vi.resetModules()
 
 const env = { ...process.env }

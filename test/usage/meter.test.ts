@@ -1,4 +1,5 @@
 /** A meter sums counts into batches, and reports each batch as one operation. */
+// @fresh-modules: reloads modules
 import { BackpressureError, InvalidInputError, JournalUnavailableError, memoryJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { meter } from 'billonce/meter'

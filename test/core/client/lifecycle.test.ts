@@ -1,4 +1,5 @@
 /** Closing a client, and its side effects on the process: listeners, timers, files and unhandled rejections. */
+// @fresh-modules: reloads modules
 import { mkdtempSync, readdirSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

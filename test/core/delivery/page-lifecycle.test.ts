@@ -2,6 +2,7 @@
  * The page lifecycle in virtual time: frozen and resumed, killed, or unloaded with a request in flight.
  * test/crash/browser/page-life.test.ts runs the same cases in real browsers.
  */
+// @fresh-modules: the transport remembers how much of the keepalive quota is in use
 import type { BillingClient } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { status } from 'billonce/testing'

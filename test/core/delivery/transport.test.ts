@@ -2,6 +2,7 @@
  * Requests in Node, with the built-in `fetch` and with `billonce/undici`: nothing is sent late or twice, responses are
  * limited in size and time, and global `fetch` settings apply.
  */
+// @fresh-modules: reloads modules
 import { execFile } from 'node:child_process'
 import diagnosticsChannel from 'node:diagnostics_channel'
 import dns from 'node:dns'

@@ -1,4 +1,5 @@
 /** The SQLite journal must work in users' tests with fake timers. Only the client's waits follow the fake clock. */
+// @fresh-modules: reloads modules
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

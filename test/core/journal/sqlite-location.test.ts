@@ -1,4 +1,5 @@
 /** How `BILLONCE_JOURNAL` and the `path` option are parsed. */
+// @fresh-modules: each warning is emitted only once
 import { mkdirSync, mkdtempSync, readdirSync, realpathSync, rmSync } from 'node:fs'
 import { homedir, tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
