@@ -8,19 +8,21 @@ import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'
 
 const isRuntimeOnly = process.argv[2] === 'runtime'
+// npm writes this file last, so it is missing after an interrupted install.
+const hiddenLockfile = 'node_modules/.package-lock.json'
 
 if (!isInstalled()) {
   const selection = isRuntimeOnly ? '--omit=dev' : '--workspaces --include-workspace-root --include=dev'
+  // `npm ci` starts from nothing, which takes minutes. After a pull, only the changed packages have to be installed.
+  const isUpdate = !isRuntimeOnly && existsSync(hiddenLockfile) && existsSync('node_modules/billonce-tools')
   // The sources run without a build, so no lifecycle script is needed.
-  const command = `npm ci --ignore-scripts ${selection}`
+  const command = `npm ${isUpdate ? 'install --no-save' : 'ci'} --ignore-scripts ${selection}`
   console.error(`Installing the locked packages: ${command}`)
   // npm's output goes to stderr, because the stdout of the calling script may be parsed.
   process.exitCode = spawnSync(command, { shell: true, stdio: ['ignore', 2, 2] }).status ?? 1
 }
 
 function isInstalled() {
-  // npm writes this file last, so it is missing after an interrupted install.
-  const hiddenLockfile = 'node_modules/.package-lock.json'
   if (!existsSync(hiddenLockfile)) return false
   const installed = JSON.parse(readFileSync(hiddenLockfile, 'utf8')).packages
   const locked = Object.entries(JSON.parse(readFileSync('package-lock.json', 'utf8')).packages)
