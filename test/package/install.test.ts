@@ -4,6 +4,7 @@ import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } fro
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, expect, test } from 'vitest'
+import manifest from '../../package.json' with { type: 'json' }
 import { blocksOf, textOf } from '../docs/markdown.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { installPackage } from '../support/installed-package.ts'
@@ -18,6 +19,19 @@ test('the README’s programs print the documented output', () => {
   const shop = newProject('packed')
   installPackage(shop)
   runReadmePrograms(shop)
+})
+
+test('npm installs beside any version of an optional peer', () => {
+  const { name, version, peerDependencies, peerDependenciesMeta } = manifest
+  const peers = Object.keys(peerDependencies).map((peer) => ({ name: peer, version: '0.0.1-old' }))
+  const paths = [...peers, { name, version, peerDependencies, peerDependenciesMeta }].map((json, index) => {
+    const path = newProject(`package-${index}`)
+    writeFileSync(join(path, 'package.json'), JSON.stringify(json))
+    return path
+  })
+  const shop = newProject('old-peers')
+  run('npm', ['install', '--offline', '--no-audit', '--install-links', ...paths], shop)
+  expect(existsSync(join(shop, 'node_modules/billonce'))).toBe(true)
 })
 
 test('npm installs from a git URL', { tags: 'long' }, () => {
