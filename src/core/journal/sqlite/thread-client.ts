@@ -234,8 +234,9 @@ function loadWorkerThreads(): Threads {
 
 function startWorker(threads: Threads, settings: ThreadSettings, port: MessagePort): Worker {
   const isText = typeof program === 'string'
-  // Node before 22.18 runs TypeScript only with this flag.
-  const execArgv = isText || !process.version.startsWith('v22.') ? [] : ['--experimental-strip-types']
+  // Node before 22.18 runs TypeScript only with a flag, and then prints a warning for each thread.
+  const needsFlag = !isText && process.version.startsWith('v22.')
+  const execArgv = needsFlag ? ['--experimental-strip-types', '--disable-warning=ExperimentalWarning'] : []
   try {
     // Do not inherit the application's flags or environment, which may preload modules.
     return new threads.Worker(program, {
