@@ -14,6 +14,7 @@ import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { chromiumArgs, type Engine, explainUnavailable, findBrowser } from './test/support/browsers.ts'
 import { isLong } from './test/support/length.ts'
 import { lacksPostgres, missingMessage } from './test/support/postgres.ts'
+import { hasReleases } from './test/support/releases.ts'
 import { spawned } from './test/support/spawn-provider.ts'
 import { threadAsText } from './test/support/thread-as-text.ts'
 
@@ -39,6 +40,30 @@ const withoutPostgres = readdirSync(join(import.meta.dirname, 'test'), { recursi
   .map((path) => `test/${path.replaceAll('\\', '/')}`)
   .filter((path) => path.endsWith('.test.ts') && lacksPostgres(join(import.meta.dirname, path)))
 if (withoutPostgres.length > 0) warnSkipped('node', `${withoutPostgres.length} test files`, missingMessage)
+
+// The tests beside older releases skip themselves.
+if (!hasReleases()) {
+  const reason = 'their commits are missing. Use a full clone, or run `git fetch --unshallow`.'
+  if (process.env['BILLONCE_TEST_REQUIRE_HISTORY'] === '1') throw new Error(`Cannot test older releases: ${reason}`)
+  warnSkipped('node', 'the tests beside older releases', reason)
+}
+
+// undici 8 needs Node 22.19. Before that, `billonce/undici` is tested with undici 7, as a user would install it. But
+// Miniflare and jsdom depend on undici 8.
+const [major = 0, minor = 0] = process.versions.node.split('.').map(Number)
+const canRunUndici8 = major > 22 || minor >= 19
+const NEED_UNDICI_8 = [
+  'test/core/client/workerd.test.ts',
+  'test/core/journal/sql-workerd.test.ts',
+  'test/docs/card-week.test.ts',
+  'test/docs/checkout-pages.test.ts',
+  'test/docs/serverless.test.ts',
+  'test/package/dom.test.ts',
+]
+if (!canRunUndici8) {
+  exclude.push(...NEED_UNDICI_8)
+  warnSkipped('node', `${NEED_UNDICI_8.length} test files`, 'Miniflare and jsdom need Node 22.19 or newer.')
+}
 
 // A few Node tests drive Chromium. They skip themselves.
 const noChromium = explainUnavailable('chromium')
@@ -104,7 +129,7 @@ const inBrowser = (browser: Engine) => {
 // Do not list `import`. It would also apply to `require`, and pg would get an ES module where it expects a class.
 const inNode = {
   plugins: [threadAsText],
-  resolve: { conditions: ['billonce-source', 'node', 'module'] },
+  resolve: { conditions: ['billonce-source', 'node', 'module'], alias: canRunUndici8 ? {} : { undici: 'undici-7' } },
   ssr: { resolve: { conditions: ['billonce-source', 'node', 'module'] } },
 }
 // For code that Node loads without Vite: worker threads, and child processes that inherit the flags.

@@ -11,8 +11,13 @@ jobs:
     permissions:
       contents: read
       id-token: write
+    env:
+      BILLONCE_TEST_REQUIRE_HISTORY: 1
     steps:
       - uses: actions/checkout@v5
+        with:
+          # Tests load older releases from the history.
+          fetch-depth: 0
       - uses: actions/setup-node@v5
         with:
           node-version: 24

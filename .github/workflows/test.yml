@@ -9,11 +9,24 @@ jobs:
   test:
     runs-on: ubuntu-latest
     timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        # The oldest version that we support, the first LTS version of 24, and the latest of each line.
+        node: ['22.13.0', '22', '24.11.0', '24', '26']
+    env:
+      BILLONCE_TEST_REQUIRE_HISTORY: 1
     steps:
       - uses: actions/checkout@v5
+        with:
+          # Tests load older releases from the history.
+          fetch-depth: 0
       - uses: actions/setup-node@v5
         with:
-          node-version: 24
+          node-version: ${{ matrix.node }}
+      - run: npm ci
+      - run: ./dev demo
       - run: ./dev check
+        if: matrix.node == '24'
       - run: ./dev test
         if: ${{ !cancelled() }}

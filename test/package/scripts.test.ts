@@ -1,6 +1,6 @@
 /** The npm scripts on a machine that has only run `npm ci`: no tools workspace, no PostgreSQL and no browsers. */
 import { spawnSync } from 'node:child_process'
-import { cpSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
+import { cpSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import manifest from '../../package.json' with { type: 'json' }
@@ -30,8 +30,9 @@ describe('the first use of a script', () => {
     const dependencies = { dependency: 'file:dependency' }
     const scripts = { lint: manifest.scripts.lint }
     write('package.json', { name: 'project', workspaces: ['tools'], dependencies, scripts })
-    write('dependency/package.json', { name: 'dependency' })
-    write('tools/package.json', { name: 'tools', bin: { oxlint: 'tool.js', oxfmt: 'tool.js' } })
+    // Some tools ask for a newer Node than billonce does, which must not stop the install.
+    write('dependency/package.json', { name: 'dependency', engines: { node: '>=999' } })
+    write('tools/package.json', { name: 'billonce-tools', bin: { oxlint: 'tool.js', oxfmt: 'tool.js' } })
     writeFileSync(join(cwd, 'tools/tool.js'), "#!/usr/bin/env node\nconsole.log('tool ran')")
     npm('install', '--package-lock-only', '--workspaces', '--include-workspace-root')
     npm('ci')
@@ -47,33 +48,51 @@ describe('the first use of a script', () => {
     expect(readFileSync(join(cwd, 'package-lock.json'), 'utf8')).toBe(lockfile)
   })
 
+  test('installs only the difference after the lockfile has changed', () => {
+    const { cwd, npm } = setUp()
+    npm('run', 'lint')
+    rmSync(join(cwd, 'node_modules/dependency'))
+    writeFileSync(join(cwd, 'node_modules/.package-lock.json'), '{"packages":{}}')
+    writeFileSync(join(cwd, 'node_modules/.kept'), '')
+    npm('run', 'lint')
+    expect(readdirSync(join(cwd, 'node_modules'))).toEqual(expect.arrayContaining(['.kept', 'dependency']))
+  })
+
   test('every script installs the tools, except those that an install from git runs or that only build', () => {
     const others = Object.entries(manifest.scripts).filter(([, run]) => !run.startsWith('node scripts/install.mjs && '))
     expect(others.map(([name]) => name)).toEqual(['build', 'prepare', 'size'])
   })
 })
 
-describe('without PostgreSQL and browsers', () => {
-  function runVitest(...args: string[]): { status: number | null; stdout: string; stderr: string } {
+describe('without PostgreSQL, browsers and git', () => {
+  function runVitest(args: string[], variables = {}): { status: number | null; stdout: string; stderr: string } {
     const empty = createFolder()
     symlinkSync(process.execPath, join(empty, 'node'))
-    const env = { PATH: empty, HOME: empty, BILLONCE_TEST_POSTGRES_BIN: empty }
+    const env = { PATH: empty, HOME: empty, BILLONCE_TEST_POSTGRES_BIN: empty, ...variables }
     const vitest = join(repositoryRoot, 'node_modules/vitest/vitest.mjs')
     return spawnSync(process.execPath, [vitest, ...args], { cwd: repositoryRoot, env, encoding: 'utf8' })
   }
 
-  test('the Node tests skip the files that need PostgreSQL, with a message', () => {
-    const { status, stdout, stderr } = runVitest('list', '--filesOnly', '--project', 'node')
+  const listNodeTests = ['list', '--filesOnly', '--project', 'node']
+
+  test('the Node tests skip what needs PostgreSQL or the history, with a message', () => {
+    const { status, stdout, stderr } = runVitest(listNodeTests)
     expect(status).toBe(0)
     expect(stdout).toContain('test/core/model/key.test.ts')
     expect(stdout).not.toContain('test/backend/postgres/journal.test.ts')
     expect(stderr).toMatch(/Skipping \d+ test files: PostgreSQL is not installed/)
+    expect(stderr).toContain('Skipping the tests beside older releases')
+  })
+
+  test('the run fails if the history is required', () => {
+    const { status, stderr } = runVitest(listNodeTests, { BILLONCE_TEST_REQUIRE_HISTORY: '1' })
+    expect([status, stderr]).toEqual([1, expect.stringContaining('git fetch --unshallow')])
   })
 
   // On macOS, browsers are found in /Applications whatever PATH says.
   test.runIf(process.platform === 'linux')('the browser tests are skipped with a message', () => {
     const [, args = ''] = manifest.scripts['test:browsers'].split(' && vitest ')
-    const { status, stderr } = runVitest(...args.split(' '))
+    const { status, stderr } = runVitest(args.split(' '))
     expect(status, stderr).toBe(0)
     for (const project of ['chromium', 'firefox', 'webkit', 'crash-browser'])
       expect(stderr).toContain(`Skipping the ${project} tests`)
