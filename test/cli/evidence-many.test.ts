@@ -1,4 +1,5 @@
 /** `evidence` for many entries at once, after an outage has left usage `unknown`. */
+import { readFileSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
@@ -17,7 +18,7 @@ const UNCHANGED = ['unknown', 'unknown', 'unknown', 'succeeded']
 let folder: Folder
 let keys: string[]
 
-function run(args: readonly string[], input = ''): Promise<CliResult> {
+function run(args: readonly string[], input: string | Uint8Array = ''): Promise<CliResult> {
   vi.spyOn(process, 'stdin', 'get').mockReturnValue(Readable.from([Buffer.from(input)]) as never)
   return billonce([...args, '--journal', folder.file('journal.sqlite')], { isStdinMocked: true })
 }
@@ -96,6 +97,10 @@ test.each([
   ['two tables of list', 'STATE  KIND  KEY\nunknown  usage  $1\nSTATE  KIND  AGE  KEY\nunknown  usage  1h  $2'],
   ['a table copied from a chat', '```text\nSTATE \u00A0KIND \u00A0KEY\nunknown \u00A0$1\nunknown\u00A0 $2\n```'],
   ['keys that grep has coloured', '\u001B[31m$1\u001B[0m\n$2'],
+  ['a title above the header', 'Outage in May;\n"Exported by Ana, support"\n\namount;key\n450;$1\n450;$2'],
+  ['a title above a single column', 'Outage in May\nkey\n$1\n$2'],
+  ['spaces around quoted cells', 'key, note\n"$1" , "a, b"\n\'$2\', ok'],
+  ['a note that reads like a header', 'key,note\n$1,key\n$2,ok'],
   ['rows without an endpoint', 'key,endpoint\n$1,\n$2,'],
 ])('reads %s', async (_, input) => {
   expect(await run(['evidence', '-', ...notApplied], withKeys(input))).toMatchObject({ code: 0 })
@@ -104,7 +109,10 @@ test.each([
 
 test.each([
   ['$1\n\n$2,450', 'Line 3 of stdin has more than a key'],
-  ['Outage\nkey;amount\n$1;450', 'Line 3 of stdin has more than a key'],
+  ['Outage\nreference;amount\n$1;450', 'Line 3 of stdin has more than a key'],
+  ['$1;450\nkey;amount\n$2;450', 'Line 1 of stdin has more than a key'],
+  ['Outage,keys\nkey,note\n$1,job-3', 'Line 2 of stdin is a second header'],
+  ['Outage\nkey,note\n$1,"a\nb"\n\n$2', "Line 6 of stdin does not have the header's 2 columns"],
   ['note,key\na,$1\nb,job-3,$2', "Line 3 of stdin does not have the header's 2 columns"],
   ['key,note\n$1,"open\n$2,ok', 'Line 2 of stdin opens a quote'],
   ['note,key\na,$1\ntotal,', 'Line 3 of stdin has no key'],
@@ -113,6 +121,12 @@ test.each([
 ])('names the malformed line of %j before it records anything', async (input, cause) => {
   const { code, stderr } = await run(['evidence', '-', ...notApplied], withKeys(input))
   expect([code, stderr, await listStates()]).toEqual([2, expect.stringContaining(cause), UNCHANGED])
+})
+
+test('advises CSV for an Excel file', async () => {
+  await run(['export', '--output', folder.file('list.xlsx')])
+  const { code, stderr } = await run(['evidence', '-', ...notApplied], readFileSync(folder.file('list.xlsx')))
+  expect([code, stderr]).toEqual([2, expect.stringContaining('Save it as CSV')])
 })
 
 test('does not apply a row to the same key at another endpoint', async () => {

@@ -29,6 +29,7 @@ const ALLOWED_IMPORTERS: Record<string, string[]> = {
   ai: ['backend/ai/'],
   commander: ['cli/'],
   'cli-progress': ['cli/'],
+  'csv-parse': ['cli/'],
   'csv-stringify': ['cli/'],
   'string-width': ['cli/'],
   '#default-store': ['core/client/', 'browser/order-client.ts'],

@@ -15,6 +15,8 @@ export interface Config {
 }
 
 const NO_CONFIG: Config = { options: {}, lookUp: undefined }
+/** The first bytes of a ZIP archive, such as .xlsx and .ods, and of the older .xls. */
+const OFFICE_SIGNATURES = ['504b0304', 'd0cf11e0']
 
 /** Imports a config module. It exports client options as `default` or `options`, and optionally a `lookUp` function. */
 export async function loadConfig(path: string | undefined): Promise<Config> {
@@ -49,14 +51,18 @@ export async function loadConfig(path: string | undefined): Promise<Config> {
  *
  * @param what the kind of file, for messages
  * @param path the file, or `-` for standard input
+ * @param format what the user should save a spreadsheet as
  */
-export async function readTextFile(what: string, path: string): Promise<string> {
+export async function readTextFile(what: string, path: string, format = 'plain text'): Promise<string> {
   const name = path === '-' ? 'Standard input' : `The ${what} ${path}`
   let bytes: Uint8Array
   try {
     bytes = path === '-' ? await buffer(process.stdin) : await readFile(path)
   } catch (error) {
     throw usageError(`${name} cannot be read (${(error as NodeJS.ErrnoException).code}).`)
+  }
+  if (OFFICE_SIGNATURES.includes(Buffer.from(bytes.subarray(0, 4)).toString('hex'))) {
+    throw usageError(`${name} looks like a binary file, such as an .xlsx spreadsheet. Save it as ${format}.`)
   }
   const read = readText(bytes)
   if ('looksLike' in read) {

@@ -2,6 +2,8 @@
 import { stripVTControlCharacters } from 'node:util'
 import { parseReceived } from 'billonce/admin'
 import { usageError } from '../errors.ts'
+import { splitRows } from './csv.ts'
+import type { Line, Row } from './csv.ts'
 import { readTextFile } from './files.ts'
 
 /** One entry that the user has named. */
@@ -12,10 +14,13 @@ export interface NamedEntry {
   readonly receipt?: object | undefined
 }
 
-interface Line {
-  readonly text: string
-  readonly number: number
-}
+/** The header of `list`'s table, of a single column, or of CSV. */
+type Header = Line &
+  (
+    | { readonly kind: 'list' }
+    | { readonly kind: 'column' }
+    | { readonly kind: 'csv'; readonly delimiter: string; readonly names: readonly string[] }
+  )
 
 type HasEntry = (ref: string) => Promise<boolean>
 
@@ -26,7 +31,7 @@ const REF_HEADER = /^(?:(?:idempotency[ _-]?)?key|operation(?:[ _-]?id)?|id|ref)
 const LIST_HEADER = /^\s*STATE\s{2}.*\s{2}KEY\s*$/
 /** An empty row of a spreadsheet, Excel's hint at the delimiter, or a Markdown code fence. */
 const EMPTY_LINE = /^(?:[\s,;|"]*|sep=.|```\w*)$/
-const OPEN_QUOTE = /^\s*"(?:[^"]|"")*$/
+const WORD_SEPARATOR = /[\s,;|"'‘’“”]+/
 
 /**
  * Reads the table of `list`, CSV with a `key` column, or one entry from each line: a `<ref>`, which may be quoted, or a
@@ -35,25 +40,53 @@ const OPEN_QUOTE = /^\s*"(?:[^"]|"")*$/
  * @param hasEntry an operation ID can look like a header or a row, so a line that names an entry is taken as it is
  */
 export async function readRefLines(hasEntry: HasEntry): Promise<NamedEntry[]> {
-  const input = stripVTControlCharacters(await readTextFile('list', '-'))
+  const input = stripVTControlCharacters(await readTextFile('list', '-', 'CSV'))
   const allLines = input.split(/\r*\n|\r/).map((text, index) => ({ text, number: index + 1 }))
   const lines = allLines.filter(({ text }) => !EMPTY_LINE.test(text))
-  const [first, ...rest] = lines
-  if (first && !isJsonLine(first) && !(await hasEntry(first.text.trim()))) {
-    if (Array.isArray(parseReceived(input))) throw lineError(first, "starts a JSON array. Pipe it through jq -c '.[]'")
-    // Concatenated files repeat their header.
-    const isRow = ({ text }: Line): boolean =>
-      !EMPTY_LINE.test(text) && !LIST_HEADER.test(text) && text.trim() !== first.text.trim()
-    if (LIST_HEADER.test(first.text)) return rest.filter(isRow).map(parseListRow)
-    if (REF_HEADER.test(unquote(first.text))) return await parseLines(rest.filter(isRow), hasEntry)
-    for (const delimiter of DELIMITERS) {
-      const header = splitCells(first.text, delimiter).map(unquote)
-      if (!header.some((name) => KEY_HEADER.test(name))) continue
-      const rows = joinQuotedLines(allLines.slice(first.number), delimiter)
-      return rows.filter(isRow).map((row) => parseCsvRow(row, header, delimiter))
-    }
+  const [first] = lines
+  if (first && Array.isArray(parseReceived(input)) && !(await hasEntry(first.text.trim())))
+    throw lineError(first, "starts a JSON array. Pipe it through jq -c '.[]'")
+  const header = await findHeader(lines, hasEntry)
+  if (!header) return await parseLines(lines, hasEntry)
+
+  const below = allLines.slice(header.number)
+  // Concatenated files repeat their header.
+  const isRow = ({ text }: Line): boolean =>
+    !EMPTY_LINE.test(text) && !LIST_HEADER.test(text) && text.trim() !== header.text.trim()
+  if (header.kind === 'list') return below.filter(isRow).map(parseListRow)
+  if (header.kind === 'column') return await parseLines(below.filter(isRow), hasEntry)
+  const { rows, unclosed } = splitRows(below, header.delimiter)
+  if (unclosed) throw lineError(unclosed, 'opens a quote that is never closed. Close it, or remove it')
+  const entries: NamedEntry[] = []
+  for (const row of rows.filter(isRow)) entries.push(await parseCsvRow(row, header.names, hasEntry))
+  return entries
+}
+
+/** Skips the lines of a title. A line that mentions an entry is no title: it may be a row that was sorted to the top. */
+async function findHeader(lines: readonly Line[], hasEntry: HasEntry): Promise<Header | undefined> {
+  for (const line of lines) {
+    if (isJsonLine(line) || (await hasEntry(line.text.trim()))) return undefined
+    const header = parseHeader(line)
+    if (header) return header
+    const cells = DELIMITERS.flatMap((delimiter) => splitCells(line, delimiter))
+    if (await hasAnyEntry([...cells, ...line.text.split(WORD_SEPARATOR)], hasEntry)) return undefined
   }
-  return await parseLines(lines, hasEntry)
+  return undefined
+}
+
+function parseHeader(line: Line): Header | undefined {
+  if (LIST_HEADER.test(line.text)) return { ...line, kind: 'list' }
+  if (REF_HEADER.test(unquote(line.text))) return { ...line, kind: 'column' }
+  for (const delimiter of DELIMITERS) {
+    const names = splitCells(line, delimiter)
+    if (names.some((name) => KEY_HEADER.test(name))) return { ...line, kind: 'csv', delimiter, names }
+  }
+  return undefined
+}
+
+async function hasAnyEntry(refs: readonly string[], hasEntry: HasEntry): Promise<boolean> {
+  for (const ref of new Set(refs)) if (ref && (await hasEntry(ref))) return true
+  return false
 }
 
 async function parseLines(lines: readonly Line[], hasEntry: HasEntry): Promise<NamedEntry[]> {
@@ -78,17 +111,16 @@ function parseJsonLine(line: Line): NamedEntry {
 
 async function parseRefLine(line: Line, hasEntry: HasEntry): Promise<NamedEntry> {
   const text = line.text.trim()
-  const words = text.split(/[\s,;|"'‘’“”]+/)
+  const words = text.split(WORD_SEPARATOR)
   if (words.length === 1 || (await hasEntry(text))) return { ref: text }
   const ref = unquote(text.replaceAll(/^[,;]+|[,;]+$/g, ''))
   if (await hasEntry(ref)) return { ref }
   // Do not guess the column: an amount or a row number can be another entry's operation ID.
-  for (const word of words.filter(Boolean))
-    if (await hasEntry(word))
-      throw lineError(
-        line,
-        'has more than a key. Pass one key on each line, CSV whose first line names a "key" column, or the output of --json',
-      )
+  if (await hasAnyEntry(words, hasEntry))
+    throw lineError(
+      line,
+      'has more than a key. Pass one key on each line, CSV whose first line names a "key" column, or the output of --json',
+    )
   return { ref }
 }
 
@@ -98,40 +130,24 @@ function parseListRow(line: Line): NamedEntry {
   return { ref }
 }
 
-/** A quoted cell can have several lines. Read as a row, a line of a note could name another entry. */
-function joinQuotedLines(lines: readonly Line[], delimiter: string): Line[] {
-  const rows: Line[] = []
-  let unfinished: Line | undefined
-  for (const line of lines) {
-    const row: Line = unfinished ? { ...unfinished, text: `${unfinished.text} ${line.text}` } : line
-    const lastCell: string = splitCells(unfinished ? `"${line.text}` : line.text, delimiter).at(-1) ?? ''
-    unfinished = OPEN_QUOTE.test(lastCell) ? row : undefined
-    if (!unfinished) rows.push(row)
-  }
-  if (unfinished) throw lineError(unfinished, 'opens a quote that is never closed. Close it, or remove it')
-  return rows
-}
-
-function parseCsvRow(line: Line, header: readonly string[], delimiter: string): NamedEntry {
-  const cells = splitCells(line.text, delimiter).map(unquote)
+async function parseCsvRow(line: Row, header: readonly string[], hasEntry: HasEntry): Promise<NamedEntry> {
+  const cells = line.cells.map(unquote)
   if (cells.length !== header.length)
     throw lineError(line, `does not have the header's ${header.length} columns. Correct the row, or remove it`)
   const getCell = (column: RegExp): string | undefined => cells[header.findIndex((name) => column.test(name))]
   const ref = getCell(KEY_HEADER)
   if (!ref) throw lineError(line, 'has no key. Add it, or remove the row')
+  // Below such a header, the column that we read would hold something else, such as amounts.
+  if (!KEY_HEADER.test(ref) && cells.some((cell) => KEY_HEADER.test(cell)) && !(await hasEntry(ref)))
+    throw lineError(line, 'is a second header, with "key" in another column. Pass one table at a time, without a title')
   return { ref, endpoint: getCell(/^endpoint$/i) || undefined }
 }
 
-/** Splits a row of CSV. A delimiter is inside a cell if that cell has opened a quote and not closed it. */
-function splitCells(text: string, delimiter: string): string[] {
-  const cells: string[] = []
-  for (const part of text.split(delimiter)) {
-    const isInQuotes = OPEN_QUOTE.test(cells.at(-1) ?? '')
-    cells.push(isInQuotes ? `${cells.pop()}${delimiter}${part}` : part)
-  }
-  return cells
+function splitCells(line: Line, delimiter: string): string[] {
+  return splitRows([line], delimiter).rows.flatMap(({ cells }) => cells.map(unquote))
 }
 
+/** Also removes the single and curly quotes of a list that was typed, which are no part of CSV. */
 function unquote(cell: string): string {
   const quoted = /^["'‘“](.*)["'’”]$/.exec(cell.trim())?.[1]
   return (quoted?.replaceAll('""', '"') ?? cell).trim()
