@@ -2,7 +2,7 @@
 import { initEntry } from '../../core/model/entry.ts'
 import type { JournalEntry } from '../../core/model/entry.ts'
 import { createFingerprint } from '../../core/model/fingerprint.ts'
-import { deriveKey } from '../../core/model/key.ts'
+import { deriveKey, readOperationId } from '../../core/model/key.ts'
 import type { OperationName } from '../../core/model/key.ts'
 import { FORM_CONTENT_TYPE } from './api/form.ts'
 
@@ -16,6 +16,21 @@ export const ORDER_KIND = 'stripe-payment'
 export const REFUNDS_ENDPOINT = 'stripe-refunds'
 /** The endpoint and kind of the entries in records.ts. They are never sent as requests. */
 export const REGISTRY_ENDPOINT = 'stripe-callbacks'
+/**
+ * The highest revision number that `findRevisionNumber` checks. It is this high because each 500 response to a create
+ * request uses up a revision, and a Stripe outage can cause many.
+ */
+const MAX_SEARCHED_REVISION = 5000
+
+export function createOrderName(scope: string, operationId: string): OperationName {
+  return { scope, kind: ORDER_KIND, subject: null, operationId: readOperationId(operationId) }
+}
+
+/** The number of the order's revision that has this idempotency key, if there is one. */
+export function findRevisionNumber(name: OperationName, key: string): number | undefined {
+  for (let number = 1; number <= MAX_SEARCHED_REVISION; number += 1) if (deriveKey(name, number) === key) return number
+  return undefined
+}
 
 export function isSessionId(id: string): boolean {
   return id.startsWith('cs_')

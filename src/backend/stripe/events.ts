@@ -53,6 +53,8 @@ export type PaymentStepEvent = Step & Timed
 /** Every event of `stripePayments`, tagged by `type`. The `BillingEvent`s report changes and faults of the journal. */
 export type PaymentEvent = BillingEvent | PaymentStepEvent
 
+export type ReportError = (error: unknown, operationId: string | undefined) => void
+
 export class PaymentEvents {
   readonly #listeners = new Set<(event: PaymentEvent) => void>()
 

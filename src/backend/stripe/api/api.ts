@@ -14,7 +14,6 @@ import { NEW_CARD_NEEDED, parseConfirmResponse, parseIntent } from './intent.ts'
 import type { ConfirmResult, Intent } from './intent.ts'
 import { getField, getString, toUnclear } from './response.ts'
 import type { Unclear } from './response.ts'
-import type { Card } from '../order/card.ts'
 
 /** Stripe's search index normally lags by under a minute (https://docs.stripe.com/search#data-freshness). */
 export const SEARCH_LAG_MS: number = 2 * MINUTE_MS
@@ -27,6 +26,16 @@ const MAX_MESSAGE_LENGTH = 1000
 const CONFIRM_NAMESPACE: Uint8Array = /* @__PURE__ */ Uint8Array.from([
   0x5b, 0x1e, 0x0f, 0x6c, 0x7a, 0x2d, 0x5c, 0x4e, 0x9a, 0x31, 0xd4, 0x08, 0x62, 0xbb, 0x17, 0xe9,
 ])
+
+/** The card of a payment attempt. */
+export interface Card {
+  /** `ctoken_…` or `pm_…`: a token or a saved card, never a card number. */
+  readonly token: string
+  /** The idempotency key from the browser. The same card under another key is a new payment attempt. */
+  readonly tryKey: string
+  /** Where the bank sends the customer after 3-D Secure; `undefined` for an off-session charge. */
+  readonly returnUrl: string | undefined
+}
 
 type StripeRequest = Parameters<Receiver['send']>[0]['request']
 

@@ -8,12 +8,14 @@ import type { Journal } from '../../../core/journal/journal.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
 import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import type { StripeApi } from '../api/api.ts'
-import type { CallbackRunner, ReportError } from '../callbacks/runner.ts'
+import type { ReportError } from '../events.ts'
+import type { CallbackRunner } from '../callbacks/runner.ts'
+import type { Checker, CheckResult } from '../checker.ts'
 import { isCallbackRecord } from '../order/state.ts'
 import { Pacer } from './pacer.ts'
 import type { PaymentsResumeSummary } from '../payments.ts'
 import { getPollOnlyPriority, getRetryDelayMs, getPriority, readSchedule, withSchedule } from '../schedule.ts'
-import type { Poll, Priority, Schedule, Waiting } from '../schedule.ts'
+import type { Priority, Schedule } from '../schedule.ts'
 
 /** How many orders that were declined long ago one run checks. */
 const MAX_OLD_DECLINE_CHECKS = 50
@@ -21,38 +23,6 @@ const MAX_OLD_DECLINE_CHECKS = 50
 const HEAD_START_MS = 3000
 /** The longest back-off after a check that was cut off. That is mostly the host's doing, and not the entry's fault. */
 const MAX_CUT_OFF_DELAY_MS = HOUR_MS
-
-/** One kind of background work, such as the orders of a scope. */
-export interface Checker {
-  readonly journal: Journal
-  /** Yields the entries that a run may check. */
-  list(): AsyncIterable<JournalEntry>
-  /** @returns `undefined` if the entry needs no more checks */
-  describe(entry: JournalEntry, nowMs: number, poll?: Poll): Waiting | undefined
-  /** Whether a schedule may be written to the entry. Without one, the entry is due in every run. */
-  canSchedule?(entry: JournalEntry): boolean
-  /** Asks Stripe, finishes what is owed, and runs the callbacks that are due. */
-  check(entry: JournalEntry, context: CheckContext): Promise<CheckResult>
-}
-
-export interface CheckContext {
-  /** Returns `false` once the run has to end. */
-  readonly maySend: () => boolean
-  /** The start of the last check, if it succeeded and may be relied on; otherwise 0. */
-  readonly knownUntilMs: number
-  readonly backupAtMs: number | undefined
-}
-
-export interface CheckResult {
-  /** `false` if Stripe gave no clear response. */
-  readonly isClear: boolean
-  /** Whether a callback of this process has failed, is still running, or has to wait. */
-  readonly isCallbackDue: boolean
-  /** The version of the entry that Stripe's response was compared with. */
-  readonly version: number | undefined
-  /** Set if Stripe's response says more about the next poll than the entry does. */
-  readonly poll?: Poll | undefined
-}
 
 export interface ResumeContext {
   readonly journal: Journal

@@ -16,7 +16,7 @@ import { decodeSweep, decodeTracked, isTrackedEntry, RENEWAL_KINDS } from '../re
 import type { Ref, SweepState } from '../renewals/state.ts'
 import type { Waiting } from '../schedule.ts'
 import { Pacer } from './pacer.ts'
-import type { CheckContext, Checker, CheckResult } from './resume.ts'
+import type { CheckContext, Checker, CheckResult } from '../checker.ts'
 
 /** Each read overlaps with the last, because clocks differ and an event may be listed late. */
 const OVERLAP_MS = HOUR_MS

@@ -4,7 +4,7 @@ import type { JournalEntry } from '../../../core/model/entry.ts'
 import type { CallbackRunner } from '../callbacks/runner.ts'
 import { decodeWaitingGrant } from '../renewals/waiting-grant-state.ts'
 import type { Waiting } from '../schedule.ts'
-import type { Checker, CheckResult } from './resume.ts'
+import type { Checker, CheckResult } from '../checker.ts'
 
 const PAGE_SIZE = 100
 

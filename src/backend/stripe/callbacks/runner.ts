@@ -13,13 +13,11 @@ import { runOrmTransaction } from '../../postgres/orm-transaction.ts'
 import type { OrmAdapter } from '../../postgres/orm-transaction.ts'
 import { findSqlState } from '../../postgres/transaction-query.ts'
 import type { PostgresClient } from '../../postgres/pool.ts'
-import type { PaymentEvents } from '../events.ts'
+import type { PaymentEvents, ReportError } from '../events.ts'
 import { isOrderEntry } from '../order/state.ts'
 import { CALLBACK_NAMES } from './due.ts'
 import type { Callbacks, CallbackSource, DueCallback, RunCallback } from './due.ts'
 import { CallbackRegistry } from './registry.ts'
-
-export type ReportError = (error: unknown, operationId: string | undefined) => void
 
 interface RunningCallback {
   readonly name: string

@@ -6,7 +6,7 @@ import type { WaitUntil } from '../../../core/client/options.ts'
 import { createWaitUntilError, isWorkerd, RequestIsolator } from '../../../core/client/request-isolator.ts'
 import { mustBe } from '../../../core/errors.ts'
 import type { JournalStore } from '../../../core/journal/store.ts'
-import type { ReportError } from '../callbacks/runner.ts'
+import type { ReportError } from '../events.ts'
 import type { StripePaymentsOptions } from '../options.ts'
 import type { StartOptions, StripePayments } from '../payments.ts'
 

@@ -4,7 +4,7 @@
  */
 import { describeOperation } from '../../../core/errors.ts'
 import type { Answer } from '../answer.ts'
-import { toTerms } from '../recovery/adopt.ts'
+import { toTerms } from './new-revision.ts'
 import type { Situation, Step } from './situation.ts'
 import { digest, isIn, listPaid } from './state.ts'
 import type { PaidRevision } from './state.ts'

@@ -1,15 +1,7 @@
 /** The card of a payment attempt, and helpers for the saved card in a stored request body. */
 import { toCanonicalJson } from '../../../core/model/canonical-json.ts'
 import { createFingerprint } from '../../../core/model/fingerprint.ts'
-
-export interface Card {
-  /** `ctoken_…` or `pm_…`: a token or a saved card, never a card number. */
-  readonly token: string
-  /** The idempotency key from the browser. The same card under another key is a new payment attempt. */
-  readonly tryKey: string
-  /** Where the bank sends the customer after 3-D Secure; `undefined` for an off-session charge. */
-  readonly returnUrl: string | undefined
-}
+import type { Card } from '../api/api.ts'
 
 /**
  * A saved card that is charged off-session. All attempts with the card share one idempotency key, so a repeat within a

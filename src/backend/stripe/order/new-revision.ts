@@ -1,41 +1,25 @@
 /**
- * Builds the next revision of an order in memory. A revision is the journal entry for one PaymentIntent or Checkout
- * Session.
+ * Builds a revision of an order in memory: the next one, or one for what Stripe already has. A revision is the journal
+ * entry for one PaymentIntent or Checkout Session.
  */
-import { deriveKey, readOperationId } from '../../../core/model/key.ts'
-import type { OperationName } from '../../../core/model/key.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'
-import { createEntry, INTENTS_PATH, MAX_METADATA_KEYS, ORDER_KIND, SESSIONS_PATH } from '../entry.ts'
+import { createEntry, INTENTS_PATH, MAX_METADATA_KEYS, SESSIONS_PATH } from '../entry.ts'
 import { encodeForm } from '../api/form.ts'
 import type { FormFields } from '../api/form.ts'
 import { INTENT_METADATA } from '../api/intent.ts'
+import type { Intent } from '../api/intent.ts'
 import { MAX_SESSION_MS } from '../api/session.ts'
 import { getDataParam, toFields } from './checkout-input.ts'
 import type { CheckedCheckout } from './checkout-input.ts'
 import { getAskedCreatedAtMs } from './situation.ts'
 import type { Situation } from './situation.ts'
-import { withEndRecord } from './state.ts'
-import type { Revision, RevisionState, Terms } from './state.ts'
+import { hasTerms, withEndRecord } from './state.ts'
+import type { Revision, RevisionState, SessionTerms, Terms } from './state.ts'
 
 /** The value of `endpoint` in every journal entry that belongs to an order. */
 export const ORDERS_ENDPOINT = 'stripe'
-/**
- * The highest revision number that `findRevisionNumber` checks. It is this high because each 500 response to a create
- * request uses up a revision, and a Stripe outage can cause many.
- */
-const MAX_SEARCHED_REVISION = 5000
 /** Added to a session's lifetime, so that Stripe still accepts `expires_at` after a retry, or if our clock is slow. */
 const LIFETIME_MARGIN_MS = 5 * MINUTE_MS
-
-export function createOrderName(scope: string, operationId: string): OperationName {
-  return { scope, kind: ORDER_KIND, subject: null, operationId: readOperationId(operationId) }
-}
-
-/** The number of the order's revision that has this idempotency key, if there is one. */
-export function findRevisionNumber(name: OperationName, key: string): number | undefined {
-  for (let number = 1; number <= MAX_SEARCHED_REVISION; number += 1) if (deriveKey(name, number) === key) return number
-  return undefined
-}
 
 /** The number that follows the order's latest revision. */
 export function getNextNumber({ revisions }: Situation): number {
@@ -122,4 +106,46 @@ export function createSessionDraft(situation: Situation, asked: CheckedCheckout)
   const request = { ...entry.request, path: SESSIONS_PATH, body }
   const session = { digest, customer, isSubscription, expiresAtMs: expiresAt && expiresAt * 1000 }
   return { ...revision, entry: { ...entry, request }, session, isNamed: true }
+}
+
+/**
+ * Returns the revision in the state `open`, linked to this PaymentIntent or Checkout Session. The revision's terms
+ * (amount, currency, customer and account) are replaced by those of `intent`.
+ */
+export function withIntent(revision: Revision, intent: Intent, account: string | undefined): Revision {
+  const { entry } = revision
+  const terms = intent.session ? undefined : toTerms(intent, account)
+  const session = toSessionTerms(intent)
+  const path = session ? SESSIONS_PATH : INTENTS_PATH
+  const request = path === entry.request.path ? entry.request : { ...entry.request, path, body: null }
+  // Set a new entry's `namedAtMs` to the session's creation time, because the daily limit of sessions counts by that
+  // field. The field cannot change once the entry is stored.
+  const namedAtMs = session && entry.version === 0 ? Math.min(entry.namedAtMs, intent.createdAtMs) : entry.namedAtMs
+  // Drop the saved cards if the terms differ: `resume` may charge a card only at the price that its caller asked for.
+  const isSame = terms !== undefined && hasTerms(revision, terms)
+  return {
+    ...revision,
+    entry: { ...entry, request, namedAtMs },
+    state: { kind: 'open', intentId: intent.id, phase: session ? 'awaiting-action' : 'unpaid' },
+    terms,
+    session,
+    account,
+    expiry: undefined,
+    subscriptionId: undefined,
+    closedByMs: undefined,
+    expiredByMs: undefined,
+    tries: isSame ? revision.tries : revision.tries.map((cardTry) => ({ ...cardTry, savedCard: undefined })),
+    isNamed: intent.order !== '',
+  }
+}
+
+function toSessionTerms({ session, checkoutDigest, customer, createdAtMs }: Intent): SessionTerms | undefined {
+  if (!session) return undefined
+  const { isSubscription, expiresAtMs } = session
+  const isShort = expiresAtMs < createdAtMs + MAX_SESSION_MS - MINUTE_MS
+  return { digest: checkoutDigest, customer, isSubscription, expiresAtMs: isShort ? expiresAtMs : undefined }
+}
+
+export function toTerms({ amount, currency, customer }: Intent, account: string | undefined): Terms {
+  return { amount, currency, ...(customer !== undefined && { customer }), ...(account !== undefined && { account }) }
 }

@@ -5,7 +5,7 @@
  */
 import type { EvidenceRecord } from '../../../core/model/evidence.ts'
 import { deriveTryId, findSavedCard, isOffSession } from './card.ts'
-import type { Card } from './card.ts'
+import type { Card } from '../api/api.ts'
 import type { OrderAnswer, Situation, Step } from './situation.ts'
 import { findEndRecord, isIn, withEndRecord } from './state.ts'
 import type { EndReason, Revision, Try } from './state.ts'

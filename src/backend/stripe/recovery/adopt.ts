@@ -3,26 +3,15 @@
  * and cancels those that must not stay payable.
  */
 import { describeOperation } from '../../../core/errors.ts'
-import { MINUTE_MS } from '../../../core/model/time.ts'
-import { INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
 import { toAnswer, toPayment } from '../api/intent.ts'
 import type { Intent } from '../api/intent.ts'
-import { isExpiredInAuthentication, MAX_AUTHENTICATION_MS, MAX_SESSION_MS } from '../api/session.ts'
-import { createRevision, getNextNumber } from '../order/new-revision.ts'
+import { isExpiredInAuthentication, MAX_AUTHENTICATION_MS } from '../api/session.ts'
+import { createRevision, getNextNumber, withIntent } from '../order/new-revision.ts'
 import { searchBefore } from './search-plan.ts'
 import { getAskedAccount, getOwnIntentId, listOpen, toRef, update, WAIT } from '../order/situation.ts'
 import type { FoundIntent, Situation, Step } from '../order/situation.ts'
-import {
-  findEndRecord,
-  findGivenUpId,
-  findPaid,
-  hasTerms,
-  isClosed,
-  isIn,
-  isInAccount,
-  isMerchants,
-} from '../order/state.ts'
-import type { Revision, SessionTerms, Terms } from '../order/state.ts'
+import { findEndRecord, findGivenUpId, findPaid, isClosed, isIn, isInAccount, isMerchants } from '../order/state.ts'
+import type { Revision } from '../order/state.ts'
 import { endRevision } from '../order/tries.ts'
 
 /**
@@ -296,46 +285,4 @@ function prepareSession(
   if (isLatest && live.length === 0 && !found.isSettled) return undefined
   const isExpiring = stripe.cancels.get(intent.id)?.isCurrent === true
   return isExpiring ? WAIT : { kind: 'cancel', ref: { intentId: intent.id, account: found.account } }
-}
-
-/**
- * Returns the revision in the state `open`, linked to this PaymentIntent or Checkout Session. The revision's terms
- * (amount, currency, customer and account) are replaced by those of `intent`.
- */
-export function withIntent(revision: Revision, intent: Intent, account: string | undefined): Revision {
-  const { entry } = revision
-  const terms = intent.session ? undefined : toTerms(intent, account)
-  const session = toSessionTerms(intent)
-  const path = session ? SESSIONS_PATH : INTENTS_PATH
-  const request = path === entry.request.path ? entry.request : { ...entry.request, path, body: null }
-  // Set a new entry's `namedAtMs` to the session's creation time, because the daily limit of sessions counts by that
-  // field. The field cannot change once the entry is stored.
-  const namedAtMs = session && entry.version === 0 ? Math.min(entry.namedAtMs, intent.createdAtMs) : entry.namedAtMs
-  // Drop the saved cards if the terms differ: `resume` may charge a card only at the price that its caller asked for.
-  const isSame = terms !== undefined && hasTerms(revision, terms)
-  return {
-    ...revision,
-    entry: { ...entry, request, namedAtMs },
-    state: { kind: 'open', intentId: intent.id, phase: session ? 'awaiting-action' : 'unpaid' },
-    terms,
-    session,
-    account,
-    expiry: undefined,
-    subscriptionId: undefined,
-    closedByMs: undefined,
-    expiredByMs: undefined,
-    tries: isSame ? revision.tries : revision.tries.map((cardTry) => ({ ...cardTry, savedCard: undefined })),
-    isNamed: intent.order !== '',
-  }
-}
-
-function toSessionTerms({ session, checkoutDigest, customer, createdAtMs }: Intent): SessionTerms | undefined {
-  if (!session) return undefined
-  const { isSubscription, expiresAtMs } = session
-  const isShort = expiresAtMs < createdAtMs + MAX_SESSION_MS - MINUTE_MS
-  return { digest: checkoutDigest, customer, isSubscription, expiresAtMs: isShort ? expiresAtMs : undefined }
-}
-
-export function toTerms({ amount, currency, customer }: Intent, account: string | undefined): Terms {
-  return { amount, currency, ...(customer !== undefined && { customer }), ...(account !== undefined && { account }) }
 }
