@@ -21,6 +21,16 @@ import { endRevision } from '../order/tries.ts'
 const STATUSES = ['canceled', 'idle', 'requires-action', 'processing', 'paid'] as const
 type Status = (typeof STATUSES)[number]
 
+/** A found PaymentIntent or Checkout Session that the journal lacks. */
+interface Adoption extends FoundIntent {
+  /** The revision whose key it carries. */
+  readonly slot: Revision | undefined
+  /** Whether the order is paid or closed. */
+  readonly isSettled: boolean
+  /** Its current state, once that is known. `intent` comes from a list or a webhook, and may be out of date. */
+  readonly current: Intent | undefined
+}
+
 /**
  * The next step that brings the journal in line with Stripe, if one is needed. The journal may have been lost, restored
  * from a backup, or edited by hand with the support tools of billonce 0.1.0.
@@ -175,51 +185,89 @@ function isOnRecord(id: string, revisions: readonly Revision[]): boolean {
 }
 
 /** Stores a PaymentIntent or Checkout Session that the journal lacks, under the revision whose key it carries. */
-function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situation: Situation): Step | undefined {
-  const { revisions, request, stripe } = situation
-  const slot = revisions.find(({ entry }) => entry.revision === revisionNumber)
-  const latest = revisions.at(-1)
-  const isSettled = isClosed(revisions) || findPaid(revisions) !== undefined
-  const isOfSession = listed.checkoutDigest !== '' && !listed.session
-  // Skip the canceled PaymentIntent of a Checkout Session, and the declined one of a session that has ended. If a
-  // session is still payable, it is listed separately.
-  const isCompleted = isIn(slot, 'paid', 'fulfilled') && slot.session?.digest === listed.checkoutDigest
-  const hasEnded = isCompleted || (isIn(slot, 'ended') && slot.state.reason === 'canceled')
-  if (isOfSession && (listed.status === 'canceled' || (hasEnded && classify(listed) === 'idle'))) return undefined
-  // A late webhook shows a status from before its session ended. If it is paid after all, another webhook follows.
-  if (isOfSession && hasEnded && !stripe.found && listed.status !== 'succeeded') return undefined
-  // If the journal has the PaymentIntent's session, retrieve that. Finding it by the PaymentIntent can take a long list.
-  if (isOfSession && isIn(slot, 'open') && slot.session?.digest === listed.checkoutDigest) {
-    const known = stripe.intents.get(slot.state.intentId)?.session
-    if (!known) return { kind: 'retrieve', ref: toRef(slot) }
-    // Go on only for a PaymentIntent that has moved on since, or that belongs to a second session with the same key.
-    const isAccountedFor = (known.intentId ?? listed.id) === listed.id
-    if (listed.status === 'succeeded' ? known.intentId === listed.id : isAccountedFor) return undefined
+function adopt(found: FoundIntent, situation: Situation): Step | undefined {
+  const { intent: listed, account, revisionNumber } = found
+  const { revisions, stripe } = situation
+  const adoption = {
+    ...found,
+    slot: revisions.find(({ entry }) => entry.revision === revisionNumber),
+    isSettled: isClosed(revisions) || findPaid(revisions) !== undefined,
+    current: listed.status === 'canceled' ? listed : stripe.intents.get(listed.id),
   }
-  const givenUpId = isOfSession && isIn(slot, 'ended') ? findGivenUpId(slot) : undefined
-  const recheck = slot && givenUpId && recheckGivenUp(slot, givenUpId, situation)
-  if (recheck) return recheck
-  const current = listed.status === 'canceled' ? listed : stripe.intents.get(listed.id)
-  const status = classify(current ?? listed)
-  const ref = { intentId: listed.id, account }
-  // Retrieving a PaymentIntent of a Checkout Session returns the session, which we then adopt instead.
-  if (isOfSession && !current) return { kind: 'retrieve', ref }
-  // This PaymentIntent belongs to a Checkout Session that the retrieve did not find. We must not confirm or cancel such
-  // a PaymentIntent, so store it only if it is paid.
-  if (isOfSession && status !== 'paid') return undefined
+  if (listed.checkoutDigest !== '' && !listed.session) {
+    if (isCoveredBySession(adoption, situation)) return undefined
+    const step = fetchSessionOfIntent(adoption, situation)
+    if (step) return step
+    // The retrieve did not find this PaymentIntent's Checkout Session. We must not confirm or cancel such a
+    // PaymentIntent, so store it only if it is paid.
+    if (classify(adoption.current ?? listed) !== 'paid') return undefined
+  }
+  if (isUnneeded(adoption, situation)) return undefined
 
-  // Ignore an `idle` (unconfirmed or declined) PaymentIntent that the order does not need. These are normal: the
-  // webhook for a create request often arrives before the response, and a 500 can leave behind a PaymentIntent that we
-  // will never confirm.
-  const isCreateEvent = request.kind === 'webhook' && !stripe.found && isIn(slot, 'draft')
-  if (status === 'idle' && (isSettled || isCreateEvent || (slot && !isIn(slot, 'draft', 'overruled')))) return undefined
+  const { current, isSettled } = adoption
+  const ref = { intentId: listed.id, account }
   if (!current) return { kind: 'retrieve', ref }
-  const first = current.session && prepareSession(current, { account, revisionNumber, isSettled }, situation)
+  const first = current.session && prepareSession(current, adoption, situation)
   if (first) return first === 'skip' ? undefined : first
   // For a paid or closed order, store only payments. Cancel whatever the customer could still complete.
+  const status = classify(current)
   if (isSettled && status !== 'paid')
     return status === 'requires-action' && !stripe.cancels.has(listed.id) ? { kind: 'cancel', ref } : undefined
+  return storeInRevision(current, adoption, situation)
+}
 
+/** Whether the PaymentIntent of a Checkout Session adds nothing to what we know of that session. */
+function isCoveredBySession({ intent: listed, slot }: Adoption, { stripe }: Situation): boolean {
+  // Skip a canceled PaymentIntent, and the declined one of a session that has ended. If a session is still payable, it
+  // is listed separately.
+  const isSameSession = slot?.session?.digest === listed.checkoutDigest
+  const isCompleted = isIn(slot, 'paid', 'fulfilled') && isSameSession
+  const hasEnded = isCompleted || (isIn(slot, 'ended') && slot.state.reason === 'canceled')
+  if (listed.status === 'canceled' || (hasEnded && classify(listed) === 'idle')) return true
+  // A late webhook shows a status from before its session ended. If it is paid after all, another webhook follows.
+  if (hasEnded && !stripe.found && listed.status !== 'succeeded') return true
+  const known = isIn(slot, 'open') && isSameSession ? stripe.intents.get(slot.state.intentId)?.session : undefined
+  if (!known) return false
+  // Go on only for a PaymentIntent that has moved on since, or that belongs to a second session with the same key.
+  return listed.status === 'succeeded' ? known.intentId === listed.id : (known.intentId ?? listed.id) === listed.id
+}
+
+/** The step that gets the current state of a PaymentIntent's Checkout Session, unless this run has taken it. */
+function fetchSessionOfIntent(
+  { intent: listed, account, slot, current }: Adoption,
+  situation: Situation,
+): Step | undefined {
+  // If the journal has the PaymentIntent's session, retrieve that. Finding it by the PaymentIntent can take a long list.
+  const isInJournal = isIn(slot, 'open') && slot.session?.digest === listed.checkoutDigest
+  if (isInJournal && !situation.stripe.intents.get(slot.state.intentId)?.session)
+    return { kind: 'retrieve', ref: toRef(slot) }
+  const givenUpId = isIn(slot, 'ended') ? findGivenUpId(slot) : undefined
+  const recheck = slot && givenUpId && recheckGivenUp(slot, givenUpId, situation)
+  if (recheck) return recheck
+  // Retrieving a PaymentIntent of a Checkout Session returns the session, which we then adopt instead.
+  return current ? undefined : { kind: 'retrieve', ref: { intentId: listed.id, account } }
+}
+
+/**
+ * Whether it is an `idle` (unconfirmed or declined) PaymentIntent that the order does not need. These are normal: the
+ * webhook for a create request often arrives before the response, and a 500 can leave behind a PaymentIntent that we
+ * will never confirm.
+ */
+function isUnneeded({ intent, current, slot, isSettled }: Adoption, { request, stripe }: Situation): boolean {
+  const isCreateEvent = request.kind === 'webhook' && !stripe.found && isIn(slot, 'draft')
+  const isSlotTaken = slot !== undefined && !isIn(slot, 'draft', 'overruled')
+  return classify(current ?? intent) === 'idle' && (isSettled || isCreateEvent || isSlotTaken)
+}
+
+/** Chooses the revision for a PaymentIntent or Checkout Session, and the state in which it is stored. */
+function storeInRevision(
+  current: Intent,
+  { account, revisionNumber, slot }: Adoption,
+  situation: Situation,
+): Step | undefined {
+  const { revisions, request, stripe } = situation
+  const latest = revisions.at(-1)
+  const status = classify(current)
   const isSlotFree = isIn(slot, 'draft', 'overruled') || (status !== 'canceled' && isIn(slot, 'ended'))
   const isAfterLatest = revisionNumber >= getNextNumber(situation)
   // Record a canceled PaymentIntent so that its idempotency key is never reused. Stripe may have forgotten that key
@@ -253,11 +301,7 @@ function adopt({ intent: listed, account, revisionNumber }: FoundIntent, situati
  *
  * @returns a step to take first, `skip` if the session must not be stored now, or `undefined` if it can be stored
  */
-function prepareSession(
-  intent: Intent,
-  found: Omit<FoundIntent, 'intent'> & { readonly isSettled: boolean },
-  situation: Situation,
-): Step | 'skip' | undefined {
+function prepareSession(intent: Intent, found: Adoption, situation: Situation): Step | 'skip' | undefined {
   const { revisions, stripe } = situation
   const status = classify(intent)
   // Skip a free session if the order is already paid. It is not a second payment, unless it has started a subscription.
@@ -280,8 +324,7 @@ function prepareSession(
 
   // Keep an open session that the journal did not know only if it is the order's latest, which happens after the
   // journal was lost. Otherwise expire the session.
-  const slot = revisions.find(({ entry }) => entry.revision === found.revisionNumber)
-  const isLatest = found.revisionNumber >= getNextNumber(situation) || isIn(slot, 'draft', 'overruled')
+  const isLatest = found.revisionNumber >= getNextNumber(situation) || isIn(found.slot, 'draft', 'overruled')
   if (isLatest && live.length === 0 && !found.isSettled) return undefined
   const isExpiring = stripe.cancels.get(intent.id)?.isCurrent === true
   return isExpiring ? WAIT : { kind: 'cancel', ref: { intentId: intent.id, account: found.account } }
