@@ -234,8 +234,8 @@ export class SignUp {
   }
 
   #hasStarted({ number, sessions }: KnownOrder, { id, metadata }: Subscription): boolean {
-    const isNamed = this.#parseNumber(parseMetadata(metadata)) === number
-    return isNamed || sessions.some(({ session }) => session.checkout.subscription === id)
+    const hasSameNumber = this.#parseNumber(parseMetadata(metadata)) === number
+    return hasSameNumber || sessions.some(({ session }) => session.checkout.subscription === id)
   }
 
   /** The number of the order in our metadata, if it is one of this name. */

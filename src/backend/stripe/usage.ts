@@ -105,8 +105,8 @@ export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
       return { path: 'v1/billing/meter_events', contentType: FORM_CONTENT_TYPE, body: encodeForm(event) }
     },
     withKey: (body, key) => `${body.replace(/&identifier=[^&]*$/, '')}&${encodeForm({ identifier: key })}`,
-    classify(reply, asked) {
-      const verdict = base.classify(reply, { ...asked, definition: { ...asked.definition, readReceipt } })
+    classify(response, asked) {
+      const verdict = base.classify(response, { ...asked, definition: { ...asked.definition, readReceipt } })
       // Stripe replays the failure for this header key. Retrying with another one is safe, because `identifier` still
       // deduplicates the event.
       return verdict.kind === 'recorded-failure' ? { kind: 'unclear', why: 'header-key-spent' } : verdict

@@ -130,7 +130,7 @@ export function explainContradiction(entry: JournalEntry): string | undefined {
         ? `rejected${entry.rejection.code === undefined ? '' : ` (${escapeControls(entry.rejection.code)})`}`
         : entry.state
   const source = contradiction.attempt === null ? 'evidence' : `the response to attempt ${contradiction.attempt}`
-  const claim = {
+  const finding = {
     succeeded: 'said that it took effect',
     accepted: 'said that it was accepted',
     'receipt-differs': 'had a receipt that differs from the request',
@@ -138,7 +138,7 @@ export function explainContradiction(entry: JournalEntry): string | undefined {
   }[contradiction.word]
   const receipt = contradiction.receipt ? `, receipt ${escapeControls(contradiction.receipt.id)}` : ''
   const code = contradiction.rejection?.code === undefined ? '' : ` (${escapeControls(contradiction.rejection.code)})`
-  return `The recorded state is ${recorded}. On ${formatIsoTime(contradiction.atMs)}, ${source} ${claim}${receipt}${code}.`
+  return `The recorded state is ${recorded}. On ${formatIsoTime(contradiction.atMs)}, ${source} ${finding}${receipt}${code}.`
 }
 
 /** Suggests the next step, with commands to paste. A key with shell metacharacters is replaced by `<key>`. */

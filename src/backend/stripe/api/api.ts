@@ -89,12 +89,12 @@ export class SecretKeyError extends Error {
  * Describes an error response with its endpoint, its request ID and Stripe's message, which is often the only place
  * that has the reason. Keys are masked, but the message may quote a parameter, so pass the result only to `onError`.
  */
-export function describeRejection({ method, path }: { method: string; path: string }, reply: Reply): string {
+export function describeRejection({ method, path }: { method: string; path: string }, response: Reply): string {
   const endpoint = `${method} /${path.replace(/\?.*/s, '')}`
-  if (reply.kind === 'lost') return `Stripe did not respond to ${endpoint}.`
-  const error = getField(parseReceived(reply.body), 'error')
-  const facts = [getReplyFacts(reply).requestId, getString(error, 'code'), getString(error, 'param')].filter(Boolean)
-  const status = facts.length === 0 ? reply.status : `${reply.status} (${facts.join(', ')})`
+  if (response.kind === 'lost') return `Stripe did not respond to ${endpoint}.`
+  const error = getField(parseReceived(response.body), 'error')
+  const facts = [getReplyFacts(response).requestId, getString(error, 'code'), getString(error, 'param')].filter(Boolean)
+  const status = facts.length === 0 ? response.status : `${response.status} (${facts.join(', ')})`
   const message = getString(error, 'message').replaceAll(/\s+/g, ' ').trim()
   const sentence = `Stripe rejected ${endpoint} with ${status}${message && `: ${message}`}`
   return sentence.replaceAll(SECRETS, '[redacted]').slice(0, MAX_MESSAGE_LENGTH).replace(/\.?$/, '.')
@@ -113,7 +113,7 @@ interface Connection {
   readonly events: PaymentEvents
 }
 
-type ReadListener = (path: string, reply: Reply) => void
+type ReadListener = (path: string, response: Reply) => void
 
 export class StripeApi {
   /** Whether the secret key moves real money. */
@@ -152,8 +152,8 @@ export class StripeApi {
     const send = async (...keyParts: readonly string[]): Promise<ConfirmResult> => {
       const key = hashToUuid(toCanonicalJson([ref.intentId, token, tryKey, ...keyParts]), CONFIRM_NAMESPACE)
       const request = buildAction(ref, 'confirm', encodeForm(fields), key)
-      const reply = await this.send(request)
-      return parseConfirmResponse(reply, () => describeRejection(request, reply))
+      const response = await this.send(request)
+      return parseConfirmResponse(response, () => describeRejection(request, response))
     }
     const first = await send()
     if (first.kind !== 'key-conflict') return first
@@ -171,22 +171,22 @@ export class StripeApi {
    */
   async cancel(ref: IntentRef): Promise<{ kind: 'canceled'; intent: Intent } | Rejected | Unclear> {
     const request = buildAction(ref, 'cancel', '', crypto.randomUUID())
-    const reply = await this.send(request)
-    if (reply.kind === 'lost') return toUnclear(reply)
-    const json = parseReceived(reply.body)
-    const intent = reply.status === 200 ? parseIntent(json) : undefined
+    const response = await this.send(request)
+    if (response.kind === 'lost') return toUnclear(response)
+    const json = parseReceived(response.body)
+    const intent = response.status === 200 ? parseIntent(json) : undefined
     if (intent?.id === ref.intentId && intent.status === 'canceled') return { kind: 'canceled', intent }
-    return reply.status === 400 && getField(json, 'error') ? toRejected(request, reply) : toUnclear(reply)
+    return response.status === 400 && getField(json, 'error') ? toRejected(request, response) : toUnclear(response)
   }
 
   /** Asks Stripe to expire a Checkout Session. The session may still be paid, so retrieve it afterwards to find out. */
   async expire(ref: IntentRef): Promise<{ kind: 'expired' } | Rejected | Unclear> {
     const request = buildAction(ref, 'expire', '', crypto.randomUUID())
-    const reply = await this.send(request)
-    if (reply.kind === 'lost') return toUnclear(reply)
-    const json = parseReceived(reply.body)
-    if (reply.status === 200 && getString(json, 'id') === ref.intentId) return { kind: 'expired' }
-    return reply.status === 400 && getField(json, 'error') ? toRejected(request, reply) : toUnclear(reply)
+    const response = await this.send(request)
+    if (response.kind === 'lost') return toUnclear(response)
+    const json = parseReceived(response.body)
+    if (response.status === 200 && getString(json, 'id') === ref.intentId) return { kind: 'expired' }
+    return response.status === 400 && getField(json, 'error') ? toRejected(request, response) : toUnclear(response)
   }
 
   /** Searches a collection for objects whose metadata has any of these values. Stripe allows ten in one query. */
@@ -210,12 +210,12 @@ export class StripeApi {
     id: string,
     parse: (json: JsonValue | undefined) => T | undefined,
   ): Promise<T | 'missing' | 'unclear'> {
-    const reply = await this.get(account, `${path}/${encodeURIComponent(id)}`)
-    if (reply.kind === 'lost') return 'unclear'
-    const json = parseReceived(reply.body)
+    const response = await this.get(account, `${path}/${encodeURIComponent(id)}`)
+    if (response.kind === 'lost') return 'unclear'
+    const json = parseReceived(response.body)
     // A 404 without Stripe's error comes from a proxy, and says nothing about the object.
-    if (reply.status === 404 && getField(json, 'error')) return 'missing'
-    const object = reply.status === 200 ? parse(json) : undefined
+    if (response.status === 404 && getField(json, 'error')) return 'missing'
+    const object = response.status === 200 ? parse(json) : undefined
     return object?.id === id ? object : 'unclear'
   }
 
@@ -261,18 +261,18 @@ export class StripeApi {
     let cursor = after === undefined ? [] : [['starting_after', after]]
     for (let page = 0; page < maxPages; page += 1) {
       const url = `${path}?${new URLSearchParams([...filters, ['limit', '100'], ...cursor])}`
-      let reply = await this.get(account, url)
+      let response = await this.get(account, url)
       // Give a later page a second chance, because the caller's retry would start again at the first page.
-      if (page > 0 && (reply.kind === 'lost' || reply.status !== 200)) reply = await this.get(account, url)
-      if (reply.kind === 'lost') return { kind: 'unclear' }
-      const json = parseReceived(reply.body)
+      if (page > 0 && (response.kind === 'lost' || response.status !== 200)) response = await this.get(account, url)
+      if (response.kind === 'lost') return { kind: 'unclear' }
+      const json = parseReceived(response.body)
       const error = getField(json, 'error')
       if (getString(error, 'code') === 'resource_missing' && 'payment_intent' in query)
         throw new SecretKeyError('Stripe does not know the payment. Check the account and mode of the secretKey.')
       const [data, hasMore] = [getField(json, 'data'), getField(json, 'has_more')]
-      if (reply.status !== 200 || !Array.isArray(data) || (this.isLive && typeof hasMore !== 'boolean')) {
-        if (page === 0 && reply.status === 400) return toRejected({ method: 'GET', path }, reply)
-        return { kind: page === 0 && (reply.status === 200 || reply.status === 404) ? 'no-list' : 'unclear' }
+      if (response.status !== 200 || !Array.isArray(data) || (this.isLive && typeof hasMore !== 'boolean')) {
+        if (page === 0 && response.status === 400) return toRejected({ method: 'GET', path }, response)
+        return { kind: page === 0 && (response.status === 200 || response.status === 404) ? 'no-list' : 'unclear' }
       }
       items.push(...(data as JsonValue[]))
       if (hasMore !== true) return { kind: 'complete', items }
@@ -285,21 +285,21 @@ export class StripeApi {
 
   async get(account: string | undefined, path: string): Promise<Reply> {
     const headers = accountHeaders(account)
-    const reply = await this.send({ method: 'GET', path, keyHeader: null, contentType: null, headers, body: null })
-    this.#onRead?.(path, reply)
-    return reply
+    const response = await this.send({ method: 'GET', path, keyHeader: null, contentType: null, headers, body: null })
+    this.#onRead?.(path, response)
+    return response
   }
 
   /**
-   * @param mayLeave checked just before the first byte is sent; `false` stops the request
+   * @param maySend checked just before the first byte is sent; `false` stops the request
    * @throws {SecretKeyError} the secret key is missing or was rejected; this request had no effect
    */
-  async send(request: StripeRequest, mayLeave?: () => boolean): Promise<Reply> {
+  async send(request: StripeRequest, maySend?: () => boolean): Promise<Reply> {
     const { receiver, secretKey, events } = this.#connection
     if (secretKey === '') throw new SecretKeyError('The secretKey is missing. Nothing was charged.')
     const freshHeaders = { authorization: `Bearer ${secretKey}`, 'stripe-version': API_VERSION }
-    const reply = await events.time(
-      () => receiver.send({ request, freshHeaders, ...(mayLeave && { mayLeave }) }),
+    const response = await events.time(
+      () => receiver.send({ request, freshHeaders, ...(maySend && { mayLeave: maySend }) }),
       (ended) => ({
         type: 'stripe-request',
         method: request.method,
@@ -312,17 +312,17 @@ export class StripeApi {
         status: typeof ended === 'object' && ended.kind === 'http' ? ended.status : undefined,
       }),
     )
-    if (reply === 'not-sent') return { kind: 'lost', why: 'network', isUnsent: true }
-    if (reply.kind === 'http' && reply.status === 429) this.#rateLimited.count += 1
-    if (reply.kind === 'http' && (reply.status === 401 || reply.status === 403)) {
-      const isForbidden = reply.status === 403
+    if (response === 'not-sent') return { kind: 'lost', why: 'network', isUnsent: true }
+    if (response.kind === 'http' && response.status === 429) this.#rateLimited.count += 1
+    if (response.kind === 'http' && (response.status === 401 || response.status === 403)) {
+      const isForbidden = response.status === 403
       const why = isForbidden
         ? 'The secretKey lacks a permission, or access to the connected account (403).'
         : 'Stripe does not know the secretKey (401).'
       const summary = `${why} Nothing was charged by this request.`
-      throw new SecretKeyError(summary, isForbidden, describeRejection(request, reply))
+      throw new SecretKeyError(summary, isForbidden, describeRejection(request, response))
     }
-    return reply
+    return response
   }
 }
 
@@ -332,6 +332,6 @@ function buildAction({ intentId, account }: IntentRef, action: string, body: str
   return { method: 'POST', path, keyHeader, contentType: FORM_CONTENT_TYPE, headers: accountHeaders(account), body }
 }
 
-function toRejected(request: { method: string; path: string }, reply: Reply): Rejected {
-  return { kind: 'rejected', detail: describeRejection(request, reply) }
+function toRejected(request: { method: string; path: string }, response: Reply): Rejected {
+  return { kind: 'rejected', detail: describeRejection(request, response) }
 }

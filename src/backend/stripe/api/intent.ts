@@ -183,17 +183,17 @@ const REMOVED_CARD_MESSAGE = /PaymentMethod\b|previously used|detached|may not b
 
 /** @param parse parses the PaymentIntent or Checkout Session that the request was to create */
 export function parseCreateResponse(
-  reply: Reply,
+  response: Reply,
   parse: (json: JsonValue | undefined) => Intent | undefined,
 ): CreateResult {
-  if (reply.kind === 'lost') return toUnclear(reply)
-  const json = parseReceived(reply.body)
+  if (response.kind === 'lost') return toUnclear(response)
+  const json = parseReceived(response.body)
   const intent = parse(json)
   if (intent) return { kind: 'created', intentId: intent.id, clientSecret: intent.session?.clientSecret }
   const error = getField(json, 'error')
-  if (!isJsonObject(error) || ![400, 402, 404, 500].includes(reply.status)) return toUnclear(reply)
+  if (!isJsonObject(error) || ![400, 402, 404, 500].includes(response.status)) return toUnclear(response)
   if (error['type'] === 'idempotency_error') return { kind: 'key-conflict' }
-  if (reply.status === 500) return { kind: 'failed' }
+  if (response.status === 500) return { kind: 'failed' }
   const param = getString(error, 'param')
   const isAboutCard = param === '' ? REMOVED_CARD_MESSAGE.test(getString(error, 'message')) : param === 'payment_method'
   return { kind: isAboutCard ? 'card-rejected' : 'rejected' }
@@ -231,22 +231,22 @@ const ELEMENTS_ADVICE =
   "Create Elements with the order's amount and currency, and with the options of order.stripe, such as setupFutureUsage for setup_future_usage."
 
 /** @param describe builds the `detail` of a rejection */
-export function parseConfirmResponse(reply: Reply, describe: () => string): ConfirmResult {
-  if (reply.kind === 'lost') return toUnclear(reply)
-  const json = parseReceived(reply.body)
-  const isReplay = isMarkedReplay(reply)
-  const intent = reply.status === 200 ? parseIntent(json) : undefined
+export function parseConfirmResponse(response: Reply, describe: () => string): ConfirmResult {
+  if (response.kind === 'lost') return toUnclear(response)
+  const json = parseReceived(response.body)
+  const isReplay = isMarkedReplay(response)
+  const intent = response.status === 200 ? parseIntent(json) : undefined
   if (intent) return { kind: 'accepted', intent: isReplay ? undefined : intent }
-  if (reply.status === 500 && isReplay) return { kind: 'failed' }
+  if (response.status === 500 && isReplay) return { kind: 'failed' }
   const error = getField(json, 'error')
-  if (!isJsonObject(error) || ![400, 402, 404].includes(reply.status)) return toUnclear(reply)
+  if (!isJsonObject(error) || ![400, 402, 404].includes(response.status)) return toUnclear(response)
   if (error['type'] === 'idempotency_error') return { kind: 'key-conflict' }
   const [param, code] = [getString(error, 'param'), getString(error, 'code')]
   // Stripe does not know the PaymentIntent. Return `unclear`: the retrieve that follows throws with the likely cause.
-  if (param === 'intent') return toUnclear(reply)
+  if (param === 'intent') return toUnclear(response)
   // Stripe rejects `off_session` if the PaymentIntent has `setup_future_usage`. The card was not tried.
   if (code === 'payment_intent_unexpected_state' || param === 'off_session') return { kind: 'not-tried' }
-  if (reply.status === 402) return { kind: 'declined', code: parseDeclineCode(error) }
+  if (response.status === 402) return { kind: 'declined', code: parseDeclineCode(error) }
   const message = getString(error, 'message')
   if (ELEMENTS_MESSAGE.test(message) || param === 'setup_future_usage')
     return { kind: 'rejected', detail: `${describe()} ${ELEMENTS_ADVICE}` }
@@ -269,7 +269,7 @@ export type ConfirmOutcome =
  *
  * @param intent `undefined` if another process has canceled the PaymentIntent since the confirm request
  */
-export function judgeConfirm(result: ConfirmResult, intent: Intent | undefined): ConfirmOutcome {
+export function classifyConfirm(result: ConfirmResult, intent: Intent | undefined): ConfirmOutcome {
   const current = intent && toAnswer(intent)
   if (current?.status === 'paid' || current?.status === 'processing') return { kind: 'answer', answer: current }
   switch (result.kind) {

@@ -27,8 +27,8 @@ export interface Unclear {
   readonly mayRetry: boolean
 }
 
-export function toUnclear(reply: Reply): Unclear {
-  const isClientError = reply.kind === 'http' && reply.status >= 400 && reply.status < 500
+export function toUnclear(response: Reply): Unclear {
+  const isClientError = response.kind === 'http' && response.status >= 400 && response.status < 500
   // Stripe also responds with 429 while another request holds the object's lock (https://docs.stripe.com/rate-limits).
-  return { kind: 'unclear', mayRetry: !isClientError || [408, 409, 429].includes(reply.status) }
+  return { kind: 'unclear', mayRetry: !isClientError || [408, 409, 429].includes(response.status) }
 }

@@ -174,8 +174,8 @@ export class Restore {
         group: order || key,
         replay: async () => {
           if (!session && !(await replayKept(order))) return false
-          const isAlone = onlySessions.get(order) === id && this.#gaps.size === 0
-          return (await orders.refresh(intent, account, isAlone))?.answer?.status !== 'checking'
+          const isOnlySession = onlySessions.get(order) === id && this.#gaps.size === 0
+          return (await orders.refresh(intent, account, isOnlySession))?.answer?.status !== 'checking'
         },
       }
     }

@@ -2,7 +2,7 @@
  * Finishes abandoned payment attempts: those whose caller crashed, or got the status `checking` instead of a result.
  * Each such attempt ends in a call of `onPaid` or `onFailed`.
  */
-import { hasVoucherOut, judgeConfirm } from '../api/intent.ts'
+import { hasVoucherOut, classifyConfirm } from '../api/intent.ts'
 import type { Intent } from '../api/intent.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
 import { cancelIntent } from './cancel-intent.ts'
@@ -11,7 +11,15 @@ import { toRef, update, WAIT } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
 import { isClosed, isIn } from './state.ts'
 import type { Revision, RevisionIn, Try } from './state.ts'
-import { dropTries, failTry, isAbandoned, isAttended, isLeasedToThisRun, listOtherTries, withTry } from './tries.ts'
+import {
+  dropTries,
+  failTry,
+  isAbandoned,
+  isRunningElsewhere,
+  isLeasedToThisRun,
+  listOtherTries,
+  withTry,
+} from './tries.ts'
 
 /** The next step for any abandoned payment attempt, or `undefined` if none needs a step now. */
 export function settleAbandonedTries(situation: Situation): Step | undefined {
@@ -32,7 +40,8 @@ export function settleAbandonedTries(situation: Situation): Step | undefined {
 export function failSupersededTry(situation: Situation): Step | undefined {
   const left = listOtherTries(situation).find(
     ({ revision, cardTry }) =>
-      (isIn(revision, 'ended') || (isIn(revision, 'open') && revision.session)) && !isAttended(cardTry, situation),
+      (isIn(revision, 'ended') || (isIn(revision, 'open') && revision.session)) &&
+      !isRunningElsewhere(cardTry, situation),
   )
   return left && update(failTry(left.revision, left.cardTry, left.cardTry.declineCode ?? 'not-paid', situation.nowMs))
 }
@@ -90,7 +99,7 @@ function confirmSavedCard(
     if (!isLeasedToThisRun(cardTry, situation) || !cardTry.isSent) return takeOver(revision, cardTry, situation)
     return { kind: 'confirm', ref: toRef(revision), card: offSessionCard(savedCard) }
   }
-  const outcome = judgeConfirm(confirmed.result, intent)
+  const outcome = classifyConfirm(confirmed.result, intent)
   if (outcome.kind === 'retry') return WAIT
   if (outcome.kind === 'answer') return 'code' in outcome.answer ? fail(outcome.answer.code) : undefined
   // `not-tried` proves that this attempt charged nothing. Do not cancel the PaymentIntent: the customer may be

@@ -9,7 +9,7 @@ import { createClosingRevision } from './new-revision.ts'
 import { searchBefore } from '../recovery/search-plan.ts'
 import { listOpen, toRef, update, WAIT } from './situation.ts'
 import type { Decision, Situation, Step } from './situation.ts'
-import { findPaid, getExpiresAtMs, isClosed, isMerchants, withEndRecord } from './state.ts'
+import { findPaid, getExpiresAtMs, isClosed, isMerchantCreated, withEndRecord } from './state.ts'
 import type { RevisionIn } from './state.ts'
 import { dropTries, endRevision, finish } from './tries.ts'
 
@@ -58,7 +58,7 @@ export function cancelCompeting(situation: Situation): Step | undefined {
   const { request, revisions, stripe, nowMs } = situation
   const live = listOpen(situation).filter(({ state }) => state.phase !== 'unpaid')
   const payable = live.filter(({ state }) => state.phase === 'awaiting-action')
-  const competing = payable.find((revision) => !isMerchants(revision))
+  const competing = payable.find((revision) => !isMerchantCreated(revision))
   if (!competing || (request.kind === 'cancel' && request.force)) return undefined
   if (!findPaid(revisions)) return live.length > 1 ? cancelIntent(competing, situation) : undefined
   // The caller of a paid order does not wait. A write makes the revision due, so the background work cancels it soon.

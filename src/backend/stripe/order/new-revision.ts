@@ -39,7 +39,7 @@ export function createRevision(situation: Situation, number: number, state: Revi
     account: request.kind === 'checkout' ? request.checkout.account : request.order?.terms.account,
     // An order that began with only the key in its metadata keeps that format. After a lost journal, a revision's create
     // request is built again, and the body under its key must not change.
-    isNamed: revisions.length === 0 || revisions.some(({ isNamed }) => isNamed),
+    hasOrderMetadata: revisions.length === 0 || revisions.some(({ hasOrderMetadata }) => hasOrderMetadata),
     tries: [],
     failures: [],
     expiry: undefined,
@@ -70,10 +70,10 @@ export function createDraft(situation: Situation, terms: Terms, params: FormFiel
   const withName = { ...withKey, [INTENT_METADATA.scope]: entry.scope, [INTENT_METADATA.order]: entry.operationId }
   // Stripe treats an empty metadata value as unset, so such a key does not count towards the limit.
   const hasRoom = Object.values(withName).filter((value) => (value ?? '') !== '').length <= MAX_METADATA_KEYS
-  const isNamed = revision.isNamed && hasRoom
+  const hasOrderMetadata = revision.hasOrderMetadata && hasRoom
   const { account: _account, ...price } = terms
-  const body = encodeForm({ ...params, ...price, metadata: isNamed ? withName : withKey })
-  return { ...revision, entry: { ...entry, request: { ...entry.request, body } }, terms, isNamed }
+  const body = encodeForm({ ...params, ...price, metadata: hasOrderMetadata ? withName : withKey })
+  return { ...revision, entry: { ...entry, request: { ...entry.request, body } }, terms, hasOrderMetadata }
 }
 
 /**
@@ -105,7 +105,7 @@ export function createSessionDraft(situation: Situation, asked: CheckedCheckout)
   const body = encodeForm({ ...addMetadata(params), [dataParam]: data, expires_at: expiresAt })
   const request = { ...entry.request, path: SESSIONS_PATH, body }
   const session = { digest, customer, isSubscription, expiresAtMs: expiresAt && expiresAt * 1000 }
-  return { ...revision, entry: { ...entry, request }, session, isNamed: true }
+  return { ...revision, entry: { ...entry, request }, session, hasOrderMetadata: true }
 }
 
 /**
@@ -135,7 +135,7 @@ export function withIntent(revision: Revision, intent: Intent, account: string |
     closedByMs: undefined,
     expiredByMs: undefined,
     tries: isSame ? revision.tries : revision.tries.map((cardTry) => ({ ...cardTry, savedCard: undefined })),
-    isNamed: intent.order !== '',
+    hasOrderMetadata: intent.order !== '',
   }
 }
 

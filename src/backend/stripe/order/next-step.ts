@@ -11,7 +11,7 @@ import { describeOperation, UnreachableError } from '../../../core/errors.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import { FREE_PAYMENT_ID, SUBSCRIPTION_UNPAID } from '../answer.ts'
 import type { Answer } from '../answer.ts'
-import { judgeConfirm, NEW_CARD_NEEDED, toAnswer } from '../api/intent.ts'
+import { classifyConfirm, NEW_CARD_NEEDED, toAnswer } from '../api/intent.ts'
 import { failSupersededTry, settleAbandonedTries } from './abandoned-tries.ts'
 import { adoptOwnIntent, recover } from '../recovery/adopt.ts'
 import { answerPaid } from './answer-paid.ts'
@@ -26,7 +26,7 @@ import { recordCreate, recordIntents, recordPayment } from './observe.ts'
 import { canJournalVouch, findCreatedAtMs, searchBefore } from '../recovery/search-plan.ts'
 import { getOwnIntentId, listOpen, toRef, update, WAIT, WAIT_FOR_OTHER_CALL } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, hasTerms, isClosed, isIn, isMerchants, wasCreated } from './state.ts'
+import { findPaid, hasTerms, isClosed, isIn, isMerchantCreated, wasCreated } from './state.ts'
 import type { Revision, RevisionIn, Terms } from './state.ts'
 import {
   endRevision,
@@ -207,7 +207,7 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
   const current = revisions.findLast((revision) => isIn(revision, 'draft', 'open'))
   if (!current) {
     const canResend = isIn(latest, 'ended') && latest.state.reason === 'abandoned' && latest.entry.request.body !== null
-    if (canResend && fits(latest, order.terms, card)) return update({ ...latest, state: { kind: 'draft' } })
+    if (canResend && canConfirmWith(latest, order.terms, card)) return update({ ...latest, state: { kind: 'draft' } })
     if (hasUsedAllIntents(situation)) return answerNo(situation, TOO_MANY_TRIES)
     return update(createDraft(situation, order.terms, order.params))
   }
@@ -217,7 +217,7 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
 
   // Store the payment attempt before sending any request. If this call then dies or returns `checking`, the result
   // still reaches `onPaid` or `onFailed`.
-  const isUsable = current === latest && fits(current, order.terms, card)
+  const isUsable = current === latest && canConfirmWith(current, order.terms, card)
   const outdated = listOpen(situation).find((revision) => revision !== current || !isUsable)
   const willConfirm = !outdated && isIn(current, 'open')
   const id = deriveTryId(card)
@@ -295,7 +295,7 @@ function create(draft: Revision, situation: Situation): Step {
 }
 
 /** Whether the revision's PaymentIntent has these terms and can be confirmed with this card. */
-function fits(revision: Revision, terms: Terms, card: Card): boolean {
+function canConfirmWith(revision: Revision, terms: Terms, card: Card): boolean {
   return (
     hasTerms(revision, terms) && !(terms.amount > 0 && isOffSession(card) && isSavingCard(revision.entry.request.body))
   )
@@ -313,7 +313,7 @@ function hasUsedAllIntents({ revisions, request: { order } }: Situation): boolea
 function replaceIntent(revision: RevisionIn<'open'>, situation: Situation): Step {
   const { cancels } = situation.stripe
   const hasReplaced = [...cancels.values()].some((attempt) => attempt.hasReplaced)
-  const isSecond = hasReplaced && !isMerchants(revision) && !cancels.has(revision.state.intentId)
+  const isSecond = hasReplaced && !isMerchantCreated(revision) && !cancels.has(revision.state.intentId)
   return isSecond ? finish(situation, CHECKING) : cancelIntent(revision, situation)
 }
 
@@ -330,7 +330,7 @@ function answerOwnTry(situation: Situation, card: Card): Step | undefined {
   const revision = listOpen(situation).find(({ state }) => state.intentId === confirmed.intentId)
   const intent = intents.get(confirmed.intentId)
   if (revision && !intent) return { kind: 'retrieve', ref: toRef(revision) }
-  const outcome = judgeConfirm(confirmed.result, revision || intent?.status === 'canceled' ? intent : undefined)
+  const outcome = classifyConfirm(confirmed.result, revision || intent?.status === 'canceled' ? intent : undefined)
   if (outcome.kind === 'retry') return WAIT
   if (outcome.kind === 'replace') return revision && replaceIntent(revision, situation)
   return 'code' in outcome.answer ? answerNo(situation, outcome.answer) : finish(situation, outcome.answer)

@@ -13,7 +13,7 @@ import { createClosingRevision, withIntent } from './new-revision.ts'
 import { searchBefore } from '../recovery/search-plan.ts'
 import { update } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
-import { findPaid, isIn, isMerchants, withEndRecord } from './state.ts'
+import { findPaid, isIn, isMerchantCreated, withEndRecord } from './state.ts'
 import type { Phase, Revision, RevisionIn, Try } from './state.ts'
 import { dropTries, endRevision, isAbandoned } from './tries.ts'
 
@@ -115,11 +115,11 @@ function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situ
   // the session's status `complete` shows that a payment was made and has failed.
   const isComplete = intent.session?.status === 'complete'
   // With `onExpired`, only a callback releases the stock.
-  const isToldByCancel = request.kind === 'cancel' && !request.force && !situation.hasOnExpired
+  const isReportedByCancel = request.kind === 'cancel' && !request.force && !situation.hasOnExpired
   const isExpired = situation.hasOnExpired && intent.session?.status === 'expired'
   // The next session takes over the stock of one that has expired in 3-D Secure. If there is none, `onExpired` runs.
   const isTakenOver = isExpired && request.kind === 'checkout'
-  const hasFailed = (state.phase === 'processing' && !isToldByCancel && !isTakenOver) || isComplete
+  const hasFailed = (state.phase === 'processing' && !isReportedByCancel && !isTakenOver) || isComplete
   const isReported = subscriptionId !== undefined
   const withCode = (cardTry: Try): Try =>
     cardTry.isSent && isAbandoned(cardTry, situation)
@@ -135,7 +135,7 @@ function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situ
   }
   // Remember the IDs that we will meet again without their final status: a failed or abandoned session in a list, and
   // the merchant's own PaymentIntent in every call. Each would otherwise cost more requests, or be adopted again.
-  const willReappear = isComplete || isExpiredInAuthentication(intent) || isMerchants(revision)
+  const willReappear = isComplete || isExpiredInAuthentication(intent) || isMerchantCreated(revision)
   return willReappear ? withEndRecord(ended, intent.id, { atMs: nowMs }) : ended
 }
 

@@ -146,10 +146,10 @@ export class Orders {
    * Refreshes the order that a PaymentIntent or Checkout Session belongs to, and restores the order if the journal has
    * lost it.
    *
-   * @param isAlone see `OrderRequest`
+   * @param isOnlySession see `OrderRequest`
    * @returns the refreshed order; `undefined` if `intent` belongs to no order of this scope
    */
-  async refresh(intent: Intent, account: string | undefined, isAlone = false): Promise<OrderResult | undefined> {
+  async refresh(intent: Intent, account: string | undefined, isOnlySession = false): Promise<OrderResult | undefined> {
     const { journal } = this.#context
     if (intent.key === '') return undefined
     const entry = await journal.get(intent.key)
@@ -158,7 +158,7 @@ export class Orders {
     const revisionNumber =
       entry?.revision ?? findRevisionNumber(createOrderName(journal.place.scope, operationId), intent.key)
     if (revisionNumber === undefined) return undefined
-    return await this.run(operationId, { kind: 'webhook', found: { intent, account, revisionNumber }, isAlone })
+    return await this.run(operationId, { kind: 'webhook', found: { intent, account, revisionNumber }, isOnlySession })
   }
 
   /**

@@ -57,14 +57,14 @@ async function retrieveSession(stripe: StripeApi, ref: IntentRef, limit?: LagLim
   if (status === 'open') return parsed
   return await (isSubscription
     ? applySubscription(stripe, parsed, account)
-    : applyUnnamedIntent(stripe, parsed, account, limit ?? { maxPages: Infinity }))
+    : applyUnlinkedIntent(stripe, parsed, account, limit ?? { maxPages: Infinity }))
 }
 
 /**
  * Looks for a PaymentIntent that a closed session has without naming it. Stripe does not document whether
  * `payment_intent` is set during 3-D Secure.
  */
-async function applyUnnamedIntent(
+async function applyUnlinkedIntent(
   stripe: StripeApi,
   parsed: Session,
   account: string | undefined,

@@ -28,7 +28,7 @@ import type { IntentSearch } from '../recovery/search.ts'
 import { planLagLimit, planSearch } from '../recovery/search-plan.ts'
 import { listOpen } from './situation.ts'
 import type { OrderAnswer, OrderRequest, Situation, Step, StripeFacts, StripeStep } from './situation.ts'
-import { isIn, isMerchants } from './state.ts'
+import { isIn, isMerchantCreated } from './state.ts'
 import type { Revision } from './state.ts'
 import { StoredOrder } from './store.ts'
 import type { WriteResult } from './store.ts'
@@ -90,10 +90,10 @@ export class OrderRun {
 
   constructor(context: RunContext, operationId: string, request: OrderRequest) {
     this.order = new StoredOrder(context.journal, operationId)
-    const stripe = context.stripe.withReadListener((path, reply) => {
+    const stripe = context.stripe.withReadListener((path, response) => {
       this.reads += 1
-      const isRejected = reply.kind === 'http' && reply.status === 400
-      this.#rejectedRead = isRejected ? describeRejection({ method: 'GET', path }, reply) : undefined
+      const isRejected = response.kind === 'http' && response.status === 400
+      this.#rejectedRead = isRejected ? describeRejection({ method: 'GET', path }, response) : undefined
     })
     this.#context = { ...context, stripe }
     this.#request = request
@@ -352,7 +352,7 @@ export class OrderRun {
         const before = facts.cancels.get(intentId)
         const revision = listOpen(situation).find(({ state }) => state.intentId === intentId)
         // The merchant's own PaymentIntent says nothing about a session, because `checkout` may not have known of it.
-        const isOwn = revision !== undefined && !isMerchants(revision)
+        const isOwn = revision !== undefined && !isMerchantCreated(revision)
         facts.cancels.set(intentId, {
           rejections: (before?.rejections ?? 0) + Number(result.kind === 'rejected'),
           detail: result.kind === 'rejected' ? result.detail : before?.detail,
@@ -416,8 +416,8 @@ export class OrderRun {
 
   async #create({ entry, session }: Revision, nowMs: number): Promise<boolean> {
     const facts = this.#facts
-    const reply = await this.#context.stripe.send(entry.request)
-    let result = parseCreateResponse(reply, session ? parseSession : parseIntent)
+    const response = await this.#context.stripe.send(entry.request)
+    let result = parseCreateResponse(response, session ? parseSession : parseIntent)
     if (result.kind === 'unclear') {
       this.#mayRetry = result.mayRetry
       return false
@@ -432,14 +432,14 @@ export class OrderRun {
       facts.hasKeyConflict = true
       // An earlier search of this run was too narrow for a journal that has lost something.
       facts.found = undefined
-    } else if (result.kind !== 'created' && !(reply.kind === 'http' && isMarkedReplay(reply))) {
+    } else if (result.kind !== 'created' && !(response.kind === 'http' && isMarkedReplay(response))) {
       // The key was new to Stripe, so no later PaymentIntent exists that the journal could have lost. A replayed
       // failure does not show that, and neither does a success, which may be a replay too.
       facts.hasSeenLatest = true
     }
     if (result.kind === 'failed' || result.kind === 'outdated') facts.failedCreates += 1
     if (result.kind !== 'rejected') return true
-    const detail = describeRejection(entry.request, reply)
+    const detail = describeRejection(entry.request, response)
     const advice = /managed.payments/i.test(detail) ? MANAGED_PAYMENTS_ADVICE : ''
     this.#report(`${describeOperation(entry)}: ${detail} Nothing was charged.${advice}`)
     return true

@@ -37,8 +37,8 @@ export type OrderRequest = {
   | { readonly kind: 'find'; readonly mustSearch?: true }
   /** `isForSignUp`: `signUp` closes this order, because another order or subscription replaces it. */
   | { readonly kind: 'cancel'; readonly force?: Decision | undefined; readonly isForSignUp?: true }
-  /** `isAlone`: a restore has replayed the order's payments, and has listed no other session of it. */
-  | { readonly kind: 'webhook'; readonly found: FoundIntent; readonly isAlone: boolean }
+  /** `isOnlySession`: a restore has replayed the order's payments, and has listed no other session of it. */
+  | { readonly kind: 'webhook'; readonly found: FoundIntent; readonly isOnlySession: boolean }
   /** `backupAtMs` is set in a restore. The journal may have lost a `cancel` since. */
   | { readonly kind: 'resume'; readonly backupAtMs: number | undefined }
 )

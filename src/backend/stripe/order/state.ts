@@ -126,7 +126,7 @@ export interface Revision {
   readonly isSecondPayment: boolean
   readonly account: string | undefined
   /** Whether the order's PaymentIntents carry the scope and the order ID in their metadata. */
-  readonly isNamed: boolean
+  readonly hasOrderMetadata: boolean
   readonly tries: readonly Try[]
   /** One code for each `onFailed` call that is due, oldest first. */
   readonly failures: readonly string[]
@@ -161,7 +161,7 @@ export function isOrderEntry({ kind }: JournalEntry): boolean {
 }
 
 /** Whether the revision stands for a PaymentIntent that the merchant created, without our key. */
-export function isMerchants({ state, terms, session, entry }: Revision): boolean {
+export function isMerchantCreated({ state, terms, session, entry }: Revision): boolean {
   // Check the fingerprint too, because pruning removes the terms.
   return state.kind !== 'closed' && !terms && !session && !('amount' in entry.fingerprint)
 }
@@ -296,7 +296,8 @@ export function decodeRevision(entry: JournalEntry): Revision {
     session: isSession ? decodeSessionTerms(entry) : undefined,
     isSecondPayment: 'isSecondPayment' in entry.fingerprint,
     account: getAccount(entry),
-    isNamed: INTENT_METADATA.order in entry.fingerprint || request.body?.includes(INTENT_METADATA.order) === true,
+    hasOrderMetadata:
+      INTENT_METADATA.order in entry.fingerprint || request.body?.includes(INTENT_METADATA.order) === true,
     tries,
     failures: decodeFailures(entry),
     expiry: decodeExpiry(reply['expiry']),
@@ -560,7 +561,7 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
   const body = state.kind === 'draft' ? entry.request.body : replaceSavedCard(entry.request.body, dueCard)
   // Put the account and the flags into the fingerprint as well, because the fingerprint survives pruning.
   const flags = {
-    [INTENT_METADATA.order]: revision.isNamed || undefined,
+    [INTENT_METADATA.order]: revision.hasOrderMetadata || undefined,
     isSecondPayment: revision.isSecondPayment || undefined,
     isSubscription: revision.session?.isSubscription || undefined,
   }

@@ -20,7 +20,7 @@ export function isLeasedToThisRun(cardTry: Try, { lease }: Situation): boolean {
 }
 
 /** Whether another call is working on the payment attempt right now. */
-export function isAttended(cardTry: Try, situation: Situation): boolean {
+export function isRunningElsewhere(cardTry: Try, situation: Situation): boolean {
   const { lease, isReleased } = cardTry
   const isValid = !isReleased && lease.untilMs > situation.nowMs && !situation.deadOwners.has(lease.owner)
   return isValid && !isLeasedToThisRun(cardTry, situation)
@@ -32,7 +32,9 @@ export function isAttended(cardTry: Try, situation: Situation): boolean {
  */
 export function isAbandoned(cardTry: Try, situation: Situation): boolean {
   if (isLeasedToThisRun(cardTry, situation)) return situation.request.kind === 'resume'
-  return cardTry.savedCard === undefined ? cardTry.lease.untilMs <= situation.nowMs : !isAttended(cardTry, situation)
+  return cardTry.savedCard === undefined
+    ? cardTry.lease.untilMs <= situation.nowMs
+    : !isRunningElsewhere(cardTry, situation)
 }
 
 /** The stored payment attempts, except the attempt that this run is making. */
@@ -46,7 +48,7 @@ export function listOtherTries(situation: Situation): { readonly revision: Revis
 /** Whether another call is in the middle of a payment attempt. */
 export function hasRunningTry(situation: Situation): boolean {
   return listOtherTries(situation).some(
-    ({ cardTry }) => cardTry.declineCode === undefined && isAttended(cardTry, situation),
+    ({ cardTry }) => cardTry.declineCode === undefined && isRunningElsewhere(cardTry, situation),
   )
 }
 

@@ -10,7 +10,15 @@ import { createRevision, getNextNumber, withIntent } from '../order/new-revision
 import { searchBefore } from './search-plan.ts'
 import { getAskedAccount, getOwnIntentId, listOpen, toRef, update, WAIT } from '../order/situation.ts'
 import type { FoundIntent, Situation, Step } from '../order/situation.ts'
-import { findEndRecord, findGivenUpId, findPaid, isClosed, isIn, isInAccount, isMerchants } from '../order/state.ts'
+import {
+  findEndRecord,
+  findGivenUpId,
+  findPaid,
+  isClosed,
+  isIn,
+  isInAccount,
+  isMerchantCreated,
+} from '../order/state.ts'
 import type { Revision } from '../order/state.ts'
 import { endRevision } from '../order/tries.ts'
 
@@ -40,15 +48,15 @@ export function recover(situation: Situation): Step | undefined {
   const overruled = revisions.find((revision) => isIn(revision, 'overruled'))
   // Look for the PaymentIntent's ID in the receipt that support entered, or else in `order.intent`. A PaymentIntent
   // that the merchant created has no key of ours, so a search would not find it.
-  const namedId = overruled?.state.payment?.id ?? (overruled?.entry.revision === 1 && request.order?.ownIntentId)
-  const isNamed = overruled && namedId && namedId.startsWith('pi_') && !stripe.missing.has(namedId)
-  if (isNamed) {
-    const intent = stripe.intents.get(namedId)
-    if (!intent) return { kind: 'retrieve', ref: { intentId: namedId, account: overruled.account }, mayBeMissing: true }
+  const givenId = overruled?.state.payment?.id ?? (overruled?.entry.revision === 1 && request.order?.ownIntentId)
+  const hasGivenId = overruled && givenId && givenId.startsWith('pi_') && !stripe.missing.has(givenId)
+  if (hasGivenId) {
+    const intent = stripe.intents.get(givenId)
+    if (!intent) return { kind: 'retrieve', ref: { intentId: givenId, account: overruled.account }, mayBeMissing: true }
     if (!overruled.state.payment || intent.status === 'succeeded')
-      return update({ ...overruled, state: { kind: 'open', intentId: namedId, phase: 'unpaid' } })
+      return update({ ...overruled, state: { kind: 'open', intentId: givenId, phase: 'unpaid' } })
   }
-  const step = (isNamed ? undefined : searchBefore('anything', situation)) ?? adoptFound(situation)
+  const step = (hasGivenId ? undefined : searchBefore('anything', situation)) ?? adoptFound(situation)
   if (step) return step
   const conflictKey = stripe.created?.result.kind === 'key-conflict' && stripe.created.key
   const conflicted = revisions.find(({ entry, state }) => state.kind === 'draft' && entry.key === conflictKey)
@@ -71,7 +79,7 @@ export function adoptOwnIntent(situation: Situation): Step | undefined {
   const [first] = revisions
   if (first) {
     // A paid order that began with the merchant's PaymentIntent needs no request, even if an earlier version ended it.
-    if (findPaid(revisions) && isMerchants(first)) return undefined
+    if (findPaid(revisions) && isMerchantCreated(first)) return undefined
     const intent = stripe.intents.get(intentId)
     if (!intent) return { kind: 'retrieve', ref: { intentId, account }, mayBeMissing: true }
     if (intent.status === 'canceled' || (intent.scope === name.scope && intent.order === name.operationId))

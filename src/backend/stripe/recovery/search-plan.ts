@@ -13,7 +13,7 @@ import type { LagLimit } from '../order/retrieve.ts'
 import { MAX_SESSION_MS } from '../api/session.ts'
 import { getAskedAccount, getAskedCreatedAtMs, listOpen } from '../order/situation.ts'
 import type { Situation, Step } from '../order/situation.ts'
-import { isIn, isInAccount, isMerchants, wasCreated } from '../order/state.ts'
+import { isIn, isInAccount, isMerchantCreated, wasCreated } from '../order/state.ts'
 import type { Revision } from '../order/state.ts'
 
 /** For orders without `createdAt`, we assume that a journal younger than this may have replaced a lost journal. */
@@ -33,7 +33,7 @@ export interface SearchPlan {
   readonly sinceMs: number
   readonly isSinceGuessed: boolean
   /** The last revision whose PaymentIntent has only its key in the metadata, and not the order ID. */
-  readonly lastUnnamed: number
+  readonly lastKeyOnly: number
   /** Whether Stripe has shown that the journal has lost something. */
   readonly isLost: boolean
   /** Whether the order may be older than the journal, which then may have replaced a lost one. */
@@ -63,13 +63,13 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
   if (isLost(situation)) return search
   if (next === 'anything') return undefined
   // Later runs assume that a stored open revision is the order's latest, but a later one may already be paid.
-  if (next === 'adopt') return request.kind === 'webhook' && request.isAlone ? undefined : search
+  if (next === 'adopt') return request.kind === 'webhook' && request.isOnlySession ? undefined : search
   // `find` opens no way to pay, so it trusts a journal that has any PaymentIntent or session of ours.
-  const isKnown = revisions.some((revision) => wasCreated(revision) && !isMerchants(revision))
+  const isKnown = revisions.some((revision) => wasCreated(revision) && !isMerchantCreated(revision))
   if (request.kind === 'find' && !request.mustSearch && isKnown) return undefined
   // A later PaymentIntent is created only after the open one is canceled. Checkout may not have known the merchant's.
   const open = listOpen(situation).filter(({ state }) => stripe.intents.get(state.intentId)?.status !== 'canceled')
-  if (open.some((revision) => !(situation.hasCheckout && isMerchants(revision)))) return undefined
+  if (open.some((revision) => !(situation.hasCheckout && isMerchantCreated(revision)))) return undefined
   if (stripe.hasSeenLatest) return next === 'create' && !canJournalVouch(situation) ? search : undefined
   // Search if the order has earlier revisions, because a journal restored from a backup may lack the later ones. Also
   // search if the caller passed no order, because the order's age is then unknown.
@@ -130,7 +130,7 @@ export function planSearch(situation: Situation): SearchPlan {
     accounts,
     sinceMs,
     isSinceGuessed: createdAtMs === undefined,
-    lastUnnamed: revisions.findLast(({ isNamed }) => !isNamed)?.entry.revision ?? 0,
+    lastKeyOnly: revisions.findLast(({ hasOrderMetadata }) => !hasOrderMetadata)?.entry.revision ?? 0,
     isLost: isLost(situation),
     mayPredateJournal: mayPredateJournal(situation),
     maxPages: mayBeLost(situation) ? Infinity : MAX_PAGES,
@@ -202,6 +202,6 @@ function isFirstTry({ revisions }: Situation): boolean {
   return revisions.every(
     (revision, index) =>
       revision.entry.revision === index + 1 &&
-      (isMerchants(revision) || (isIn(revision, 'draft') && index === revisions.length - 1)),
+      (isMerchantCreated(revision) || (isIn(revision, 'draft') && index === revisions.length - 1)),
   )
 }

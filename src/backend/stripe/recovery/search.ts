@@ -120,7 +120,7 @@ async function searchIntents(
   const hits: Intent[] = []
   // The clause with the order's ID finds every revision, however high its number.
   let clauses: [string, string][] = [[INTENT_METADATA.order, plan.name.operationId]]
-  for (let number = 1, { lastUnnamed } = plan; number <= lastUnnamed + REVISIONS_AHEAD; clauses = []) {
+  for (let number = 1, { lastKeyOnly } = plan; number <= lastKeyOnly + REVISIONS_AHEAD; clauses = []) {
     while (clauses.length < MAX_CLAUSES) clauses.push([INTENT_METADATA.key, deriveKey(plan.name, number++)])
     const result = await stripe.search(account, INTENTS_PATH, clauses)
     // Accounts in India have no search (https://docs.stripe.com/search), and neither may a user's fake, so they need a list.
@@ -132,7 +132,7 @@ async function searchIntents(
     const intents = stripe.parseAll(result, parseIntent)
     if (!intents) return undefined
     hits.push(...intents)
-    for (const intent of intents) if (intent.order === '') lastUnnamed = Math.max(lastUnnamed, identify(intent) ?? 0)
+    for (const intent of intents) if (intent.order === '') lastKeyOnly = Math.max(lastKeyOnly, identify(intent) ?? 0)
   }
   return hits
 }

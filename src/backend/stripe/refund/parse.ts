@@ -57,17 +57,17 @@ export type RefundResult =
   | { readonly kind: 'no-effect' }
   | Unclear
 
-export function parseRefundResponse(reply: Reply): RefundResult {
-  if (reply.kind === 'lost') return reply.isUnsent ? { kind: 'no-effect' } : toUnclear(reply)
-  const json = parseReceived(reply.body)
-  const refund = reply.status === 200 ? parseReversal(json) : undefined
-  if (refund) return { kind: 'made', refund, isReplay: isMarkedReplay(reply) }
+export function parseRefundResponse(response: Reply): RefundResult {
+  if (response.kind === 'lost') return response.isUnsent ? { kind: 'no-effect' } : toUnclear(response)
+  const json = parseReceived(response.body)
+  const refund = response.status === 200 ? parseReversal(json) : undefined
+  if (refund) return { kind: 'made', refund, isReplay: isMarkedReplay(response) }
   const error = getField(json, 'error')
   const type = getString(error, 'type')
-  if (type === 'idempotency_error' && reply.status !== 409) return { kind: 'key-unusable' }
-  if (reply.status >= 500 && isMarkedReplay(reply)) return { kind: 'key-unusable' }
-  if (reply.status === 500) return { kind: 'server-error' }
-  if (reply.status === 429 && type !== '') return { kind: 'no-effect' }
-  if (type === '' || ![400, 402, 404].includes(reply.status)) return toUnclear(reply)
+  if (type === 'idempotency_error' && response.status !== 409) return { kind: 'key-unusable' }
+  if (response.status >= 500 && isMarkedReplay(response)) return { kind: 'key-unusable' }
+  if (response.status === 500) return { kind: 'server-error' }
+  if (response.status === 429 && type !== '') return { kind: 'no-effect' }
+  if (type === '' || ![400, 402, 404].includes(response.status)) return toUnclear(response)
   return { kind: 'rejected', code: getString(error, 'code') || `invalid-${getString(error, 'param') || 'request'}` }
 }

@@ -66,8 +66,8 @@ export async function runRefundPass(
     const step = nextRefundStep(refund, facts, hasCaller, clock.nowMs())
     if (step.kind !== 'done' && step.kind !== 'wait' && !maySend()) break
     if (step.kind === 'retrieve') {
-      const reply = await stripe.get(account, `${stored.request.path}/${encodeURIComponent(step.id)}`)
-      const current = reply.kind === 'http' && reply.status === 200 && parseReversal(parseReceived(reply.body))
+      const response = await stripe.get(account, `${stored.request.path}/${encodeURIComponent(step.id)}`)
+      const current = response.kind === 'http' && response.status === 200 && parseReversal(parseReceived(response.body))
       if (!current) break
       facts = { current }
     } else if (step.kind === 'list') {
@@ -80,15 +80,16 @@ export async function runRefundPass(
       facts = { ...facts, current, notListedAtMs }
     } else if (step.kind === 'send') {
       if (!(await store(step.refund))) continue
-      const mayLeave = (): boolean => !closing.aborted && clock.nowMs() - step.listedAtMs < MAX_LIST_AGE_MS
-      const reply = await stripe
-        .send({ ...stored.request, body: step.body }, mayLeave)
+      const isStillSafe = (): boolean => !closing.aborted && clock.nowMs() - step.listedAtMs < MAX_LIST_AGE_MS
+      const response = await stripe
+        .send({ ...stored.request, body: step.body }, isStillSafe)
         .catch(async (error: unknown) => {
           if (error instanceof SecretKeyError) await store(withoutLastAttempt(refund))
           throw error
         })
-      const result = parseRefundResponse(reply)
-      if (result.kind === 'rejected') onError(new Error(describeRejection(stored.request, reply)), stored.operationId)
+      const result = parseRefundResponse(response)
+      if (result.kind === 'rejected')
+        onError(new Error(describeRejection(stored.request, response)), stored.operationId)
       if (result.kind !== 'made') facts = { result }
       else facts = result.isReplay ? { knownId: result.refund.id } : { current: result.refund }
     } else {

@@ -78,8 +78,8 @@ export class LineClassifier {
       return quantity >= minQuantity && hasAmount(price, 'unit_amount')
     }
     const id = getString(price, 'id')
-    const reply = await this.#stripe.get(account, `${PRICES_PATH}/${encodeURIComponent(id)}?expand[]=tiers`)
-    const found = reply.kind === 'http' ? getField(parseReceived(reply.body), 'tiers') : undefined
+    const response = await this.#stripe.get(account, `${PRICES_PATH}/${encodeURIComponent(id)}?expand[]=tiers`)
+    const found = response.kind === 'http' ? getField(parseReceived(response.body), 'tiers') : undefined
     if (!Array.isArray(found)) throw new UnclearReadError(id)
     const tiers = found as JsonValue[]
     const last = tiers.findIndex((tier) => quantity <= Number(getField(tier, 'up_to') ?? Infinity))
