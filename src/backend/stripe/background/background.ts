@@ -54,8 +54,9 @@ export class Background {
     const { closing, place } = this.#context.journal
     const replaced = new AbortController()
     if (given?.replace === true) {
-      const loops = ((globalThis as { [REPLACEABLE_LOOPS]?: Map<string, AbortController> })[REPLACEABLE_LOOPS] ??=
-        new Map())
+      const shared = globalThis as { [REPLACEABLE_LOOPS]?: Map<string, AbortController> }
+      shared[REPLACEABLE_LOOPS] ??= new Map()
+      const loops = shared[REPLACEABLE_LOOPS]
       loops.get(place.scope)?.abort()
       loops.set(place.scope, replaced)
     }

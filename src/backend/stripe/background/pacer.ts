@@ -81,7 +81,8 @@ export class Pacer {
     this.#concurrency = 1
     this.#unlimitedInARow = 0
     this.#maxConcurrency = Math.ceil(this.#maxConcurrency / 2)
-    const pauseMs = PAUSES_MS[this.#pausesInARow++]
+    const pauseMs = PAUSES_MS[this.#pausesInARow]
+    this.#pausesInARow += 1
     if (pauseMs !== undefined) await this.#clock.sleep(pauseMs, this.#signal)
     this.#seenRateLimits = this.#stripe.rateLimitedCount
   }

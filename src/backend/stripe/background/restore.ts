@@ -289,7 +289,11 @@ export class Restore {
       errors.length = 0
       await this.#pacer.forEach(new Set([...left].map(({ group }) => group)), async (group) => {
         for (const item of [...left].filter((one) => one.group === group)) {
-          if (!(await item.replay().catch((error: unknown) => void errors.push(error)))) return
+          const isReplayed = await item.replay().catch((error: unknown) => {
+            errors.push(error)
+            return false
+          })
+          if (!isReplayed) return
           left.delete(item)
         }
       })

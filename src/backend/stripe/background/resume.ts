@@ -115,10 +115,10 @@ export class ResumeRun {
     if (signal.aborted) return
     await callbacks.register()
     await this.#list()
-    let oldDeclinesLeft = this.#settings.checks === 'all' ? Infinity : MAX_OLD_DECLINE_CHECKS
-    const queue = this.#jobs
-      .toSorted((a, b) => a.rank - b.rank || a.waitingSinceMs - b.waitingSinceMs)
-      .filter(({ isOldDecline }) => !isOldDecline || oldDeclinesLeft-- > 0)
+    const maxOldDeclines = this.#settings.checks === 'all' ? Infinity : MAX_OLD_DECLINE_CHECKS
+    const sorted = this.#jobs.toSorted((a, b) => a.rank - b.rank || a.waitingSinceMs - b.waitingSinceMs)
+    const postponed = new Set(sorted.filter(({ isOldDecline }) => isOldDecline).slice(maxOldDeclines))
+    const queue = sorted.filter((job) => !postponed.has(job))
     const pacer = new Pacer(stripe, journal.clock, signal)
     // Give a head start to one check that was cut off. One of many requests would otherwise lose the race against the
     // short ones in every run. If it is cut off again, it keeps its ordinary place.

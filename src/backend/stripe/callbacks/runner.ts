@@ -173,7 +173,9 @@ export class CallbackRunner {
         this.#running.add(running)
         return await running
       })
-      .finally(() => this.#queues.get(queue)?.done === done && this.#queues.delete(queue))
+      .finally(() => {
+        if (this.#queues.get(queue)?.done === done) this.#queues.delete(queue)
+      })
     this.#queues.set(queue, { id, done })
     this.#keepAlive(done)
     return done

@@ -174,7 +174,9 @@ function serve(situation: Situation): Step {
 function refuseOtherMode(situation: Situation): Step | undefined {
   const { revisions, request } = situation
   const isAsked = request.kind === 'checkout' && request.checkout.isSubscription
-  const other = revisions.find((revision) => wasCreated(revision) && isAsked !== !!revision.session?.isSubscription)
+  const other = revisions.find(
+    (revision) => wasCreated(revision) && isAsked !== Boolean(revision.session?.isSubscription),
+  )
   if (!other) return undefined
   const [is, cannot] = isAsked
     ? ['a one-time payment', 'a subscription']
@@ -226,7 +228,7 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
   if (!isStored || (willConfirm && !own.isSent)) {
     const savedCard = isUsable && isOffSession(card) && order.terms.amount > 0 ? card.token : undefined
     const times = { beganAtMs: nowMs, firstBeganAtMs: own?.firstBeganAtMs ?? own?.beganAtMs }
-    const cardTry = { id, savedCard, ...times, lease, isReleased: false, isSent: willConfirm || !!own?.isSent }
+    const cardTry = { id, savedCard, ...times, lease, isReleased: false, isSent: willConfirm || own?.isSent === true }
     const otherLease = current.lease && current.lease.untilMs > nowMs ? current.lease : null
     return update({ ...withTry(current, cardTry), lease: otherLease, lastTryAtMs: nowMs })
   }

@@ -133,7 +133,7 @@ export class OrderRun {
    */
   #mayRunLate({ kind }: StripeStep): boolean {
     if (this.#context.journal.closing.aborted) return false
-    return this.#request.kind === 'checkout' || (kind === 'create' && !!this.#facts.found)
+    return this.#request.kind === 'checkout' || (kind === 'create' && this.#facts.found !== undefined)
   }
 
   /** Releases this run's leases, so that `resume` and `onExpired` need not wait for them to expire. */

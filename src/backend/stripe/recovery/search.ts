@@ -120,8 +120,12 @@ async function searchIntents(
   const hits: Intent[] = []
   // The clause with the order's ID finds every revision, however high its number.
   let clauses: [string, string][] = [[INTENT_METADATA.order, plan.name.operationId]]
-  for (let number = 1, { lastKeyOnly } = plan; number <= lastKeyOnly + REVISIONS_AHEAD; clauses = []) {
-    while (clauses.length < MAX_CLAUSES) clauses.push([INTENT_METADATA.key, deriveKey(plan.name, number++)])
+  let { lastKeyOnly } = plan
+  for (let number = 1; number <= lastKeyOnly + REVISIONS_AHEAD; clauses = []) {
+    while (clauses.length < MAX_CLAUSES) {
+      clauses.push([INTENT_METADATA.key, deriveKey(plan.name, number)])
+      number += 1
+    }
     const result = await stripe.search(account, INTENTS_PATH, clauses)
     // Accounts in India have no search (https://docs.stripe.com/search), and neither may a user's fake, so they need a list.
     if (result.kind === 'rejected' || (result.kind === 'no-list' && !stripe.isLive))
