@@ -51,6 +51,7 @@ function createOptions({
 
 test.each<[string, Faults, string[]]>([
   ['has no fault', {}, []],
+  ['finishes later', { first: [200, { id: 1, status: 'processing' }] }, []],
   ['ignores keys', { getKey: () => ({}) }, ['repeat', 'concurrent']],
   ['looks the key up without a lock', { hasLock: false }, ['concurrent']],
   ['deduplicates by the body', { getKey: () => 'body' }, ['new-key', 'concurrent']],

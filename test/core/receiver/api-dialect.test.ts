@@ -89,6 +89,15 @@ describe('requests', () => {
     expect(await viewsOf(billing)).toMatchObject([{ amount: 450 }])
   })
 
+  test("keeps a definition's encoding, and quotes the key if asked to", async () => {
+    const { billing, server } = setUpApi({}, { keyFormat: 'quoted', writes: { sale: { read: succeed } } })
+    const sale = jsonWrite({ kind: 'sale', path: 'sales', encode: () => ({ body: '[1]', contentType: 'text/json' }) })
+    const outcome = await settled(billing.write(sale, {}, order))
+    expect(server.requests.map(({ body, headers }) => [body, headers.get(key.header)])).toEqual([
+      [[1], `"${outcome.key}"`],
+    ])
+  })
+
   test('replaces the key in the body when a rejected write is retried', async () => {
     const { billing, server, charge } = setUpApi({ read: readSuccess }, { key: { field: 'id' }, checksKeyFirst: true })
     server.refusal = [200, { success: false }]
@@ -290,8 +299,8 @@ describe('jsonWrite', () => {
     })
     server.losses = 1
     for (const scope of ['a', 'b', 'a']) {
-      const outcome = await settled(createOperationStore(tenants.client(scope), sale, order).start({ till: 'front' }))
-      expect(outcome).toMatchObject({ status: 'succeeded' })
+      const state = await settled(createOperationStore(tenants.client(scope), sale, order).start({ till: 'front' }))
+      expect(state).toMatchObject({ outcome: { status: 'succeeded' } })
     }
     expect(server.effects).toBe(2)
     await settled(tenants.close())
