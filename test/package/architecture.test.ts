@@ -87,7 +87,7 @@ test('the test kit imports the library only by its public names', () => {
   expect(findViolations(['testing/'], isSameModule)).toEqual([])
 })
 
-test('the command line imports only public names and the state decoders of Stripe orders and refunds', () => {
+test('the command line imports only subpaths and the state decoders of the Stripe module', () => {
   const isAllowed = (to: string, from: string): boolean => isSameModule(to, from) || STRIPE_STATE.test(to)
   expect(findViolations(['cli/'], isAllowed)).toEqual([])
 })
