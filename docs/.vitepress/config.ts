@@ -62,6 +62,7 @@ export default defineConfig({
         text: 'Start',
         items: [
           { text: 'Overview and install', link: '/index' },
+          { text: 'How it works', link: '/how-it-works' },
           { text: 'The client', link: '/client' },
           { text: 'Operation IDs', link: '/operation-ids' },
           { text: 'Failures and retries', link: '/failures' },
@@ -70,6 +71,7 @@ export default defineConfig({
       {
         text: 'Guides',
         items: [
+          { text: 'Your own API', link: '/your-own-api' },
           { text: 'A usage worker', link: '/usage' },
           { text: 'Offline and mobile apps', link: '/offline' },
           { text: 'Card payments', link: '/stripe' },
@@ -94,7 +96,6 @@ export default defineConfig({
         collapsed: true,
         items: [
           { text: 'Journals', link: '/journals' },
-          { text: 'Your own billing API', link: '/your-own-api' },
           { text: 'Testing', link: '/testing' },
           { text: 'Official SDKs', link: '/sdks' },
           { text: 'Glossary and errors', link: '/glossary' },
@@ -147,7 +148,6 @@ export default defineConfig({
         text: 'Background',
         collapsed: true,
         items: [
-          { text: 'How it works', link: '/how-it-works' },
           { text: 'Providers', link: '/providers' },
           { text: 'Comparison', link: '/comparison' },
           { text: 'Runtimes, costs and versions', link: '/runtimes' },
