@@ -2,13 +2,16 @@
 import type { LanguageModelMiddleware } from 'ai'
 import { assertKnownOptions, readInteger } from '../../core/client/option-readers.ts'
 import type { WaitUntil } from '../../core/client/options.ts'
-import { BillingError, mustBe } from '../../core/errors.ts'
+import { mustBe } from '../../core/errors.ts'
 import type { Credits } from '../credits/credits.ts'
-import { billStream, HOLD_TIMEOUT_MS, startCall } from './call.ts'
-import { estimateInputTokens, priceTokens } from './cost.ts'
+import { billStream, startCall } from './call.ts'
+import { estimateInputTokens } from './cost.ts'
 import type { CallParams, TokenPrice } from './cost.ts'
+import { holdCredits } from './hold-credits.ts'
+import { readThinkingBudget } from './thinking-budget.ts'
 
 export type { TokenPrice } from './cost.ts'
+export { InsufficientCreditsError } from './errors.ts'
 
 /** The options of {@link creditsMiddleware}. */
 export interface CreditsMiddlewareOptions {
@@ -22,7 +25,7 @@ export interface CreditsMiddlewareOptions {
   readonly description?: string | undefined
   /** The shortest answer that is worth starting when credits are short. Raise it for a reasoning model. @default 256 */
   readonly minOutputTokens?: number | undefined
-  /** The `waitUntil` of a serverless host, or `after` of Next.js. It lets a stopped call settle. @default none */
+  /** The `waitUntil` of a serverless host, or `after` of Next.js. It lets a call settle after the response. @default none */
   readonly waitUntil?: WaitUntil | undefined
   /**
    * Called for each failed attempt to settle, which never fails the model's call. After 30 seconds of attempts, the
@@ -33,34 +36,17 @@ export interface CreditsMiddlewareOptions {
   readonly onError?: ((error: unknown) => void) | undefined
 }
 
-/** The account cannot pay for the input and `minOutputTokens`. This call was not sent to the provider, and is free. */
-export class InsufficientCreditsError extends BillingError {
-  /** @internal */
-  static readonly code: string = 'ERR_INSUFFICIENT_CREDITS'
-  override readonly name = 'InsufficientCreditsError'
-  readonly code = 'ERR_INSUFFICIENT_CREDITS'
-  /** The available credits, without those that running calls hold. */
-  readonly balance: number
-  /** The balance with which the call would have started. */
-  readonly required: number
-
-  constructor(balance: number, required: number) {
-    super(`The call needs ${required} credits, and ${balance} are available. The model was not called. Add credits.`)
-    this.balance = balance
-    this.required = required
-  }
-}
-
-/** A hold needs a limit, and providers reject one that is above their model's own. */
-const DEFAULT_MAX_OUTPUT_TOKENS = 4096
 const OPTIONS = ['credits', 'account', 'price', 'description', 'minOutputTokens', 'waitUntil', 'onError']
 
 /**
  * Holds credits before each call of the provider, and settles its reported usage. A call that the provider refuses is
  * free, and one that is stopped or breaks costs an estimate. Needs `ai` 6 or later.
  *
- * A call without `maxOutputTokens` gets 4,096, and the limit is lowered if credits are short. A call fails before the
- * provider is called with {@link InsufficientCreditsError}, or with `JournalUnavailableError` if the ledger is down.
+ * A call keeps its `maxOutputTokens` if the account can pay for it. A call without a limit is sent without one if the
+ * account can pay for 16,000 tokens, so a longer answer can overdraw. Otherwise the call gets a lower limit.
+ *
+ * A call fails before the provider is called with {@link InsufficientCreditsError}, or with `JournalUnavailableError` if
+ * the ledger is down.
  *
  * @throws {InvalidInputError} an option is invalid
  * @example
@@ -80,43 +66,32 @@ export function creditsMiddleware(options: CreditsMiddlewareOptions): LanguageMo
     mustBe(Number.isFinite(value) && value >= 0, `price.${name}`, 'a number of credits from 0')
   const minOutputTokens = readInteger(options.minOutputTokens, 'minOutputTokens', 256, 1, 1_000_000)
 
-  async function holdCredits(inputTokens: number, limit: number | undefined, description: string) {
-    const most = limit ?? DEFAULT_MAX_OUTPUT_TOKENS
-    const least = Math.min(minOutputTokens, limit ?? Infinity)
-    const priceOutput = (tokens: number): number => priceTokens(price, { input: inputTokens, output: tokens })
-    // Leave half of the balance to a parallel call, such as a chat's title or a tool's own call.
-    const fitOutput = (balance: number): number =>
-      Math.max(least, Math.min(most, output === 0 ? most : Math.floor((balance / 2 - priceOutput(0)) / output)))
-    // Random, because the provider also bills a repeated step or a regenerated answer.
-    const holdOptions = { operationId: `ai:${crypto.randomUUID()}`, description, timeoutMs: HOLD_TIMEOUT_MS }
-    let maxOutputTokens = limit ?? fitOutput((await credits.balance(account)).available)
-    for (;;) {
-      const hold = await credits.hold(account, priceOutput(maxOutputTokens), holdOptions)
-      if (hold.status === 'held') return { hold, maxOutputTokens }
-      if (hold.status !== 'insufficient') throw new Error(`The ledger says that a new operation is ${hold.status}.`)
-      if (hold.balance < priceOutput(least)) throw new InsufficientCreditsError(hold.balance, priceOutput(least))
-      maxOutputTokens = fitOutput(hold.balance)
-    }
-  }
-
   /** Ends the call if `send` throws. Otherwise the caller has to. */
   async function callProvider<Result>(
-    model: { readonly modelId: string; readonly specificationVersion: string },
+    model: { readonly provider: string; readonly modelId: string; readonly specificationVersion: string },
     params: CallParams,
     send: (params: CallParams) => PromiseLike<Result>,
   ) {
     // Older models report usage in another shape, so every call would cost only the estimate.
     mustBe(!['v1', 'v2'].includes(model.specificationVersion), 'model', 'a model for version 6 or later of the AI SDK')
     const inputTokens = estimateInputTokens(params)
-    const description = options.description ?? model.modelId
-    const { hold, maxOutputTokens } = await holdCredits(inputTokens, params.maxOutputTokens, description)
+    const { hold, maxOutputTokens } = await holdCredits(
+      { credits, account, price, minOutputTokens },
+      {
+        inputTokens,
+        limit: params.maxOutputTokens ?? undefined,
+        thinking: readThinkingBudget(params, model.provider),
+        description: options.description ?? model.modelId,
+        signal: params.abortSignal,
+      },
+    )
     const call = startCall(hold, inputTokens, { price, waitUntil, onError })
     if (params.abortSignal?.aborted) {
       await call.release()
       throw params.abortSignal.reason
     }
     try {
-      return { call, result: await send({ ...params, maxOutputTokens }) }
+      return { call, result: await send(maxOutputTokens === undefined ? params : { ...params, maxOutputTokens }) }
     } catch (error) {
       // An `APICallError` has status 200 if the provider accepted the call, and its response then broke.
       const hasStarted = params.abortSignal?.aborted || (error as { statusCode?: unknown } | null)?.statusCode === 200

@@ -1,16 +1,19 @@
 /** One call of a provider, from its hold to its settlement. */
+import { raceTimeout } from '../../core/async.ts'
 import { exponentialMs } from '../../core/backoff.ts'
 import type { WaitUntil } from '../../core/client/options.ts'
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { callListener } from '../../core/events.ts'
 import { retryUntilDone } from '../../core/retry.ts'
 import type { Hold } from '../credits/hold.ts'
-import { estimateTokens, priceCall } from './cost.ts'
+import { countOutputTokens, estimateTokens, priceCall } from './cost.ts'
 import type { Finish, StreamPart, TokenPrice } from './cost.ts'
 
 export const HOLD_TIMEOUT_MS = 60_000
 const HEARTBEAT_MS = 15_000
 const MAX_SETTLING_MS = 30_000
+/** How long an answer waits for its settlement. The SDK's `timeout` keeps running, and would abort a finished answer. */
+const MAX_WAIT_MS = 2000
 
 interface CallSettings {
   readonly price: TokenPrice
@@ -18,7 +21,7 @@ interface CallSettings {
   readonly onError: (error: unknown) => void
 }
 
-/** `settle` and `release` never reject, and only the first of them counts. */
+/** `settle` and `release` never reject, and only the first of them counts. A slow one goes on after it has resolved. */
 export interface BilledCall {
   addOutput(text: string): void
   settle(finish?: Finish): Promise<void>
@@ -43,23 +46,22 @@ export function startCall(hold: Hold, inputTokens: number, { price, waitUntil, o
   } catch (error) {
     callListener(onError, error)
   }
+  let waiting: Promise<void> | undefined
+  const end = (write: () => Promise<unknown>): Promise<void> => {
+    endWith(write)
+    return (waiting ??= raceTimeout(ended, MAX_WAIT_MS))
+  }
   return {
     addOutput(text) {
       estimate.output += estimateTokens(text)
       report()
     },
-    settle(finish) {
-      endWith(() => hold.settle(priceCall(price, estimate, finish)))
-      return ended
-    },
-    release() {
-      endWith(() => hold.release())
-      return ended
-    },
+    settle: (finish) => end(() => hold.settle(priceCall(price, estimate, finish))),
+    release: () => end(() => hold.release()),
   }
 }
 
-/** Unlike the background retries of `hold.track`, these keep the process alive, because the answer waits for them. */
+/** Unlike the background retries of `hold.track`, these keep the process alive, or a script would exit unbilled. */
 async function retryDuringOutage(write: () => Promise<unknown>, onError: CallSettings['onError']): Promise<void> {
   const untilMs = performance.now() + MAX_SETTLING_MS
   const attempt = async () => {
@@ -78,7 +80,7 @@ async function retryDuringOutage(write: () => Promise<unknown>, onError: CallSet
 
 /**
  * Passes a provider's stream on, and ends the call with it. Unlike `hold.track`, it reads ahead of its consumer, because
- * the provider bills an answer that is never read. `maxOutputTokens` bounds the buffer.
+ * the provider bills an answer that is never read. The buffer holds one answer at most.
  */
 export function billStream(
   call: BilledCall,
@@ -99,7 +101,7 @@ export function billStream(
   let lastWrite: Promise<void> | undefined
   // A provider can also refuse a call with status 200 and an error event, such as when it is overloaded.
   const end = (finish?: Finish): Promise<void> =>
-    hasError && !hasOutput && !finish?.usage?.outputTokens?.total ? call.release() : call.settle(finish)
+    hasError && !hasOutput && countOutputTokens(finish) === 0 ? call.release() : call.settle(finish)
 
   const pump = async (): Promise<void> => {
     try {
@@ -112,7 +114,7 @@ export function billStream(
         hasOutput ||= Boolean(text)
         hasError ||= part.type === 'error'
         // Settle first, so that the next step and `onFinish` see the true balance.
-        if (part.type === 'finish') await end(part)
+        if (part.type === 'finish') await end({ ...part, isCutOff: isCutOff(part) })
         lastWrite = writer.write(part).catch(() => {})
       }
       signal?.throwIfAborted()
@@ -127,4 +129,9 @@ export function billStream(
     .then(() => writer.close())
     .catch((error: unknown) => writer.abort(error))
   return readable
+}
+
+/** Adapters also send `finish` for a stream that was cut off. It then has no reason from the provider. */
+function isCutOff({ finishReason }: Finish): boolean {
+  return finishReason?.raw === undefined && ['error', 'interrupted', 'other'].includes(finishReason?.unified)
 }

@@ -10,8 +10,8 @@ import { describe, expect, onTestFinished, test } from 'vitest'
 import type { CallParams } from '../../../src/backend/ai/cost.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 import { newDatabase } from '../../support/postgres.ts'
-import { useLedgers } from '../credits/set-up.ts'
-import { ANSWER, finish, generating, hang, PRICE, prompt, streaming, text, toolCall } from './models.ts'
+import { expectHeld, useLedgers } from '../credits/set-up.ts'
+import { ANSWER, finish, generating, hang, PRICE, prompt, streaming, text, toolCall, withReasoning } from './models.ts'
 import type { Script } from './models.ts'
 import { openAccount, readAll } from './set-up.ts'
 
@@ -50,7 +50,12 @@ describe('a finished call', () => {
     ['missing usage by the estimate', PRICE, finish(), 140],
     ['usage of zero by the estimate', PRICE, finish(0, 0), 140],
     ['invalid usage by the estimate', PRICE, finish(NaN, -1), 140],
-    ["estimated input at the cache's price", { ...PRICE, cacheRead: 0.1 }, finish(), 50],
+    ['estimated input at the full price', { ...PRICE, cacheRead: 0.1 }, finish(), 140],
+    ['usage without a finish reason', PRICE, finish(130, 7, 'other'), 158],
+    ['usage of zero before tool calls as free', PRICE, finish(0, 0, 'tool-calls'), 0],
+    ['missing usage before tool calls by the estimate', PRICE, finish(undefined, undefined, 'tool-calls'), 140],
+    ['reasoning that the total leaves out', PRICE, withReasoning(finish(7, 1), 340), 1371],
+    ['reasoning that is the whole output', PRICE, withReasoning(finish(7, 340), 340), 1367],
   ])('prices %s', async (_, price, end, cost) => {
     const { bill, getSpent } = await setUp(undefined, { price })
     await generateText({ model: bill(generating(end)), prompt })
@@ -64,11 +69,12 @@ describe('a finished call', () => {
     expect(await getSpent()).toBe(112)
   })
 
-  test('of a free model needs no credits', async () => {
-    const { bill, getSpent } = await setUp(0, { price: { input: 0, output: 0 } })
+  test('of a free model needs no credits, even after an overdraft', async () => {
+    const { bill, getSpent, credits, account } = await setUp(0, { price: { input: 0, output: 0 } })
+    await expectHeld(await credits.hold(account, 0, { operationId: 'job' })).settle(5)
     const model = generating(finish(130, 7))
     await generateText({ model: bill(model), prompt })
-    expect([await getSpent(), model.doGenerateCalls[0]?.maxOutputTokens]).toEqual([0, 4096])
+    expect([await getSpent(), model.doGenerateCalls[0]?.maxOutputTokens]).toEqual([5, undefined])
   })
 
   test.each([undefined, 'Answer'])("is described as %s, or by the model's ID", async (description) => {
@@ -94,16 +100,21 @@ describe('a finished call', () => {
 
 describe('the hold', () => {
   test.each([
-    { granted: 100_000, asked: undefined, sent: 4096 },
-    { granted: 17_000, asked: undefined, sent: 2100 },
+    { granted: 64_100, asked: undefined, sent: undefined },
+    { granted: 64_099, asked: undefined, sent: 4096 },
+    { granted: 17_000, asked: undefined, sent: 2112 },
+    { granted: 30_000, asked: undefined, min: 5000, sent: 5000 },
+    { granted: 4100, asked: 1000, sent: 1000 },
     { granted: 100_000, asked: 20_000, sent: 20_000 },
-    { granted: 3000, asked: 1000, sent: 350 },
+    { granted: 3000, asked: 1000, sent: 362 },
     { granted: 3000, asked: 1000, min: 700, sent: 700 },
     { granted: 1124, asked: 1000, sent: 256 },
     { granted: 140, asked: 10, sent: 10 },
   ])('allows $sent tokens of $asked with $granted credits', async ({ granted, asked, min, sent }) => {
     const { bill, getBalance } = await setUp(granted, { minOutputTokens: min })
-    const generator = generating(finish(1, 1), async () => expect((await getBalance()).held).toBe(100 + 4 * sent))
+    const generator = generating(finish(1, 1), async () =>
+      expect((await getBalance()).held).toBe(100 + 4 * (sent ?? 4096)),
+    )
     const limit = asked === undefined ? {} : { maxOutputTokens: asked }
     await generateText({ model: bill(generator), prompt, ...limit })
     expect(generator.doGenerateCalls).toMatchObject([{ maxOutputTokens: sent }])
@@ -120,12 +131,59 @@ describe('the hold', () => {
     expect([await getSpent(), model.doGenerateCalls]).toEqual([0, []])
   })
 
+  test('leaves room for the answer to a prompt that costs half of the balance', async () => {
+    const { bill } = await setUp()
+    const model = generating(finish(1, 1))
+    await generateText({ model: bill(model), prompt: prompt.repeat(500) })
+    expect(model.doGenerateCalls).toMatchObject([{ maxOutputTokens: 4096 }])
+  })
+
+  const thinking = { type: 'enabled', budgetTokens: 10_000 }
+  test.each([
+    { provider: 'anthropic.messages', options: { thinking }, above: 10_000 },
+    { provider: 'anthropic.messages', options: { thinking: { type: 'enabled' } }, above: 1024 },
+    { provider: 'anthropic.messages', options: { thinking: { ...thinking, type: 'disabled' } } },
+    { provider: 'gateway', options: { thinking }, above: 10_000 },
+    { provider: 'amazon-bedrock', options: { reasoningConfig: thinking }, above: 10_000 },
+    { provider: 'alibaba.chat', options: { thinkingBudget: 500 }, above: 500 },
+    { provider: 'alibaba.chat', options: { thinkingBudget: 500, enableThinking: false } },
+    { provider: 'fireworks.chat', options: { thinking }, within: 10_000 },
+    { provider: 'cohere.chat', options: { thinking: { tokenBudget: 500 } }, within: 500 },
+    { provider: 'google.generative-ai', options: { thinkingConfig: { thinkingBudget: 500 } }, within: 500 },
+    { provider: 'google.generative-ai', options: { thinkingConfig: { thinkingBudget: -1 } } },
+  ])('covers the thinking budget of $provider in $options', async ({ provider, options, above = 0, within = 0 }) => {
+    const { bill, getBalance } = await setUp()
+    const heldTokens: number[] = []
+    const generator = generating(finish(1, 1), async () => heldTokens.push(((await getBalance()).held - 100) / 4))
+    const model = bill(Object.assign(generator, { provider }))
+    const call = { ...params, providerOptions: { other: {}, custom: options } }
+    await model.doGenerate(call)
+    await model.doGenerate({ ...call, maxOutputTokens: 1000 })
+    expect(heldTokens).toEqual([4096 + above + within, 1000 + above])
+  })
+
+  test('pays for the thinking budget before the answer', async () => {
+    const model = generating(finish(1, 1))
+    const call = { ...params, providerOptions: { anthropic: { thinking } } }
+    await expect((await setUp(5000)).bill(model).doGenerate(call)).rejects.toMatchObject({ required: 41_124 })
+    await (await setUp(48_100)).bill(model).doGenerate(call)
+    expect(model.doGenerateCalls).toMatchObject([{ maxOutputTokens: 1000 }])
+  })
+
+  const base64 = Buffer.alloc(1.5e6, 'fbffbf123456', 'hex').toString('base64')
+  const dataUrl = { type: 'text', text: `data:image/png;base64,${base64}` } as const
+  const wrapped = base64.replaceAll(/.{76}/g, '$&\n')
   const file = { type: 'file', mediaType: 'image/png', data: { type: 'data', data: 'A'.repeat(2e6) } } as const
   const result = { type: 'tool-result', toolCallId: 'c', toolName: 'search' } as const
   test.each<[string, (CallParams['prompt'][number] & { role: 'assistant' })['content'][number], number]>([
     ['an image, whatever its size', file, 1000],
     ["a tool's image", { ...result, output: { type: 'content', value: [file, { type: 'text', text: prompt }] } }, 1100],
     ["a tool's result", { ...result, output: { type: 'json', value: [prompt] } }, 101],
+    ['base64 in JSON', { ...result, output: { type: 'json', value: [{ result: base64 }, base64] } }, 2005],
+    ['a data URL', { ...result, output: { type: 'content', value: [dataUrl] } }, 1006],
+    ['wrapped base64', { ...result, output: { type: 'text', value: wrapped } }, 1000],
+    ['wrapped base64 in JSON', { ...result, output: { type: 'json', value: [wrapped] } }, 1001],
+    ["a tool's long list", { ...result, output: { type: 'text', value: 'cat\n'.repeat(5000) } }, 5000],
     ["a tool's input", { ...toolCall, input: [prompt] }, 101],
     ['Japanese', { type: 'text', text: '猫'.repeat(100) }, 75],
   ])('estimates %s', async (_, part, tokens) => {
@@ -171,6 +229,7 @@ describe('a call that does not finish', () => {
     ['is cut off with an early count', 170, [...text, finish(130, 1, 'interrupted')]],
     ['reports an error after text', 140, [...text, error, finish(undefined, undefined, 'error')]],
     ['reports an error after hidden reasoning', 330, [error, finish(130, 50, 'error')]],
+    ['reports an error and only reasoning', 330, [error, withReasoning(finish(130, 0, 'error'), 50)]],
     ['reports only an error', 0, [error, finish(undefined, undefined, 'error')]],
     ['breaks before any output', 100, [fail]],
     ['breaks in its reasoning', 140, [{ type: 'reasoning-delta', id: 'r', delta: ANSWER }, fail]],
@@ -181,6 +240,16 @@ describe('a call that does not finish', () => {
     const { bill, getSpent } = await setUp()
     await bill(streaming(script)).doStream(params)
     expect(await getSpent()).toBe(cost)
+  })
+
+  test.each<[string, Script]>([
+    ['breaks', [fail]],
+    ['is cut off', [finish(undefined, undefined, 'other')]],
+    ['fails at the provider', [{ ...finish(), finishReason: { unified: 'error', raw: 'server_error' } }]],
+  ])("and %s pays the cache's price for its input", async (_, end) => {
+    const { bill, getSpent } = await setUp(undefined, { price: { ...PRICE, cacheRead: 0.1 } })
+    await bill(streaming([...text, ...end])).doStream(params)
+    expect(await getSpent()).toBe(50)
   })
 
   test('delivers the billed parts to a slow reader before the error', async () => {
@@ -248,7 +317,7 @@ describe('an agent', () => {
   })
 
   test.each([
-    { granted: 4500, limits: [532, 381, 256], left: 900 },
+    { granted: 4500, limits: [547, 397, 256], left: 900 },
     { granted: 5, limits: [], left: 5 },
   ])('tells a UI message stream when $granted credits have run out', async ({ granted, limits, left }) => {
     const { bill, getSpent } = await setUp(granted)

@@ -23,6 +23,10 @@ export function finish(
   return { type: 'finish', finishReason: { unified, raw: undefined }, usage: { inputTokens, outputTokens } }
 }
 
+export function withReasoning(end: StreamPart & Finish, reasoning: number): StreamPart & Finish {
+  return { ...end, usage: { ...end.usage, outputTokens: { ...end.usage.outputTokens, reasoning } } }
+}
+
 /** The parts of one stream. A function runs when its turn comes, and may wait or throw. */
 export type Script = (StreamPart | (() => unknown))[]
 export const hang = (): Promise<never> => new Promise(() => {})

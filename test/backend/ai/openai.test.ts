@@ -38,7 +38,7 @@ async function setUp(...responses: Respond[]) {
 test("sends the lowered limit, and bills only the SDK's last retry", async () => {
   const { model, requests, getSpent } = await setUp(refuse, refuse, (response) => response.end(TEXT + END))
   expect(await streamText({ model, prompt }).text).toBe(ANSWER)
-  expect(requests).toMatchObject([{ max_tokens: 350 }, { max_tokens: 350 }, { max_tokens: 350 }])
+  expect(requests).toMatchObject([{ max_tokens: 362 }, { max_tokens: 362 }, { max_tokens: 362 }])
   expect(await getSpent()).toBe(70 + 30 + 28)
 })
 

@@ -1,10 +1,11 @@
-/** Silent calls and outages of the ledger, in virtual time. PGlite's clock follows the faked `Date`. */
+/** Silent calls, waiting calls and outages of the ledger, in virtual time. PGlite's clock follows the faked `Date`. */
 import { PGlite } from '@electric-sql/pglite'
 import { generateText, streamText } from 'ai'
 import { JournalUnavailableError } from 'billonce'
 import { createCredits } from 'billonce/credits'
 import { pglitePool } from 'billonce/testing'
-import { afterAll, afterEach, beforeAll, expect, test, vi } from 'vitest'
+import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest'
+import { expectHeld } from '../credits/set-up.ts'
 import { ANSWER, finish, generating, prompt, streaming, text } from './models.ts'
 import { openAccount, readAll } from './set-up.ts'
 
@@ -46,6 +47,65 @@ test('silent calls keep their holds, and leave no timer behind', async () => {
   expect([await Promise.all(answers), await getSpent()]).toEqual([[ANSWER, ANSWER], 316])
 })
 
+test('serves 20 small calls at once, of which only those with enough credits left go without a limit', async () => {
+  const { bill, getSpent } = await setUp()
+  const model = generating(finish(20, 10), () => sleep(1000))
+  const answers = Promise.all(Array.from({ length: 20 }, () => generateText({ model: bill(model), prompt })))
+  await advance(500)
+  expect(model.doGenerateCalls.filter((call) => call.maxOutputTokens === undefined)).toHaveLength(3)
+  await advance(6000)
+  await answers
+  expect(await getSpent()).toBe(20 * 60)
+})
+
+describe('a call whose credits are held', () => {
+  async function startWaiting() {
+    const { bill, credits, account, startOutage } = await setUp()
+    const hold = expectHeld(await credits.hold(account, 99_900, { operationId: 'running' }))
+    const [model, stop, onEnd] = [generating(finish(1, 1)), new AbortController(), vi.fn<(end: unknown) => void>()]
+    bill(model).doGenerate({ prompt: [], maxOutputTokens: 20_000, abortSignal: stop.signal }).then(onEnd, onEnd)
+    await advance(3000)
+    expect(onEnd).not.toHaveBeenCalled()
+    return { hold, model, stop, onEnd, startOutage }
+  }
+
+  test('starts with its own limit when they come back', async () => {
+    const { hold, model } = await startWaiting()
+    await hold.settle(20_000)
+    await advance(500)
+    expect(model.doGenerateCalls).toMatchObject([{ maxOutputTokens: 20_000 }])
+  })
+
+  test('throws as soon as they are spent', async () => {
+    const { hold, onEnd } = await startWaiting()
+    await hold.settle(99_000)
+    await advance(500)
+    expect(onEnd.mock.calls).toMatchObject([[{ balance: 1000, required: 1024 }]])
+  })
+
+  test('throws after ten seconds', async () => {
+    const { onEnd } = await startWaiting()
+    await advance(6500)
+    expect(onEnd).not.toHaveBeenCalled()
+    await advance(1000)
+    expect(onEnd.mock.calls).toMatchObject([[{ code: 'ERR_INSUFFICIENT_CREDITS', balance: 100 }]])
+  })
+
+  test('throws when it is aborted', async () => {
+    const { stop, onEnd } = await startWaiting()
+    stop.abort('stop')
+    await advance(500)
+    expect(onEnd).toHaveBeenCalledWith('stop')
+  })
+
+  test('throws when the ledger fails', async () => {
+    const { startOutage, onEnd } = await startWaiting()
+    startOutage(60_000)
+    await advance(500)
+    expect(onEnd).toHaveBeenCalledWith(expect.any(JournalUnavailableError))
+  })
+})
+
 test('no call starts while the ledger is down', async () => {
   const { bill, startOutage } = await setUp()
   const model = generating(finish(130, 7))
@@ -56,15 +116,16 @@ test('no call starts while the ledger is down', async () => {
   expect(model.doGenerateCalls).toEqual([])
 })
 
-test('settles after a short outage, and only then passes finish on', async () => {
+test('ends a stream two seconds into an outage, and settles afterwards', async () => {
   const { bill, startOutage, getSpent, errors } = await setUp()
   const model = bill(streaming([...text, () => startOutage(20_000), finish(500, 100)]))
   const parts: { type: string }[] = []
   const reading = readAll((await model.doStream({ prompt: [] })).stream, parts)
-  await advance(19_000)
+  await advance(1500)
   expect(parts.at(-1)?.type).toBe('text-end')
-  await advance(8000)
+  await advance(1000)
   await reading
+  await advance(25_000)
   expect([parts.at(-1)?.type, await getSpent(), errors[0]]).toEqual([
     'finish',
     900,
@@ -88,8 +149,8 @@ test('a long outage does not fail the answer, whose hold times out at the stored
   const { bill, startOutage, getSpent } = await setUp()
   const model = generating(finish(500, 100), () => sleep(2000).then(() => startOutage(60_000)))
   const answer = generateText({ model: bill(model), prompt })
-  await advance(40_000)
+  await advance(5000)
   expect((await answer).text).toBe(ANSWER)
-  await advance(30_000)
+  await advance(65_000)
   expect(await getSpent()).toBe(100)
 })
