@@ -14,29 +14,44 @@ const MARK_LENGTH = 12
 /** Later calls share the last mark, so that a long import does not slow down. It still identifies the transaction. */
 const MAX_MARKS = 2000
 const MARKS = "coalesce(current_setting('billonce.marks', true), '')"
+/**
+ * An SQL condition: the transaction began before this statement, so it outlasts it
+ * (https://www.postgresql.org/docs/current/functions-datetime.html#FUNCTIONS-DATETIME-CURRENT). The times prove that
+ * only in the simple query protocol, which pg and postgres.js use for a statement without parameters. In the extended
+ * protocol each message has its own time, and the statement shows up as a cursor without a name.
+ */
+const IS_SURELY_OPEN = `transaction_timestamp() <> statement_timestamp()
+  AND NOT EXISTS (SELECT FROM pg_catalog.pg_cursors WHERE name = '')`
 
 /** Stands for the mark of a write that needs none, because every string contains it. */
 export const NO_MARK = ''
 /** An SQL expression that adds the result of {@link createMark} in `$1`, and returns the mark to require. */
-export const ADD_MARK: string = `right(set_config('billonce.marks', left(${MARKS} || $1::text, ${MAX_MARKS * MARK_LENGTH}), true), ${MARK_LENGTH})`
+export const ADD_MARK: string = `right(${buildAppend('$1::text')}, ${MARK_LENGTH})`
 /** An SQL condition: the transaction has the mark in `$1`. */
 export const HAS_MARK: string = `strpos(${MARKS}, $1::text) > 0`
+
+/** Builds an SQL expression that appends the value of `markSql`, and returns all marks. */
+function buildAppend(markSql: string): string {
+  return `set_config('billonce.marks', left(${MARKS} || ${markSql}, ${MAX_MARKS * MARK_LENGTH}), true)`
+}
 
 export function createMark(): string {
   return crypto.randomUUID().slice(-MARK_LENGTH)
 }
 
 /**
- * Marks the open transaction. Both statements are queued at once, so that no `ROLLBACK` can come between them.
+ * Marks the open transaction. The same statement finds out whether there is one, because a `ROLLBACK` could come before
+ * a second, and pg has deprecated sending two at once.
  *
  * @returns the call's mark, and the transaction's first mark, which all its calls share. Both are {@link NO_MARK} if no
  *   transaction is open, because the setting then ends with the first statement
  */
 export async function markTransaction(query: Query): Promise<{ mark: string; first: string }> {
-  const [, [row]] = await Promise.all([
-    query(`SELECT ${ADD_MARK} AS mark`, [createMark()]),
-    query(`SELECT right(${MARKS}, ${MARK_LENGTH}) AS mark, left(${MARKS}, ${MARK_LENGTH}) AS first`),
-  ])
+  const columns = `right(marks, ${MARK_LENGTH}) AS mark, left(marks, ${MARK_LENGTH}) AS first`
+  const append = buildAppend(`'${createMark()}'`)
+  let [row] = await query(`SELECT ${columns}, ${IS_SURELY_OPEN} AS open FROM ${append} AS marks`)
+  // With a coarse clock, as in PGlite, or the extended protocol, only a mark that has survived shows the transaction.
+  if (String(row?.['open']) !== 'true') [row] = await query(`SELECT ${columns} FROM ${MARKS} AS marks`)
   return { mark: String(row?.['mark']), first: String(row?.['first']) }
 }
 

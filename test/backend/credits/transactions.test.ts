@@ -43,7 +43,7 @@ test('fifty calls at once run in their order, without competing', async () => {
   const query = vi.spyOn(db, 'query')
   const results = await Promise.all(Array.from({ length: 50 }, () => consume(1)))
   expect(results).toMatchObject(results.map((_, index) => ({ balance: 99 - index })))
-  expect(query).toHaveBeenCalledTimes(200)
+  expect(query).toHaveBeenCalledTimes(150)
 })
 
 test('a transaction that has used up its marks is still recognized', async () => {
@@ -59,6 +59,30 @@ test('a db without a transaction commits by itself', async () => {
   await consume(1)
   await consume(2, pool)
   expect(await listDebits()).toEqual([1, 2])
+})
+
+test.each(['BEGIN', 'SELECT'])('a call after %s sends one query at a time', async (first) => {
+  const { db, consume } = await setUp()
+  await db.query(first)
+  let [running, mostRunning] = [0, 0]
+  const query = (text: string, values: unknown[]) => {
+    mostRunning = Math.max(mostRunning, ++running)
+    return db.query(text, values).finally(() => (running -= 1))
+  }
+  expect(await consume(1, { query } as pg.Pool)).toMatchObject({ status: 'consumed' })
+  expect(mostRunning).toBe(1)
+})
+
+test('with the extended protocol, a call commits by itself only if it began without a transaction', async () => {
+  const { db, consume, listDebits } = await setUp()
+  const query = async (text: string, values: unknown[]) => {
+    if (text.includes('INSERT')) await db.query('ROLLBACK')
+    return await db.query({ text, values, queryMode: 'extended' } as pg.QueryConfig)
+  }
+  await consume(1, { query } as pg.Pool)
+  await db.query('BEGIN')
+  expect(await consume(2, { query } as pg.Pool)).toMatchObject(ENDED)
+  expect(await listDebits()).toEqual([1])
 })
 
 test('one db object can stand for the transaction of each request', async () => {

@@ -323,6 +323,27 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
   describe('credits', () => {
     testCreditsInCallbacks(() => ({ pool, schema, journal, ormAdapter: orm.adapter }))
 
+    test("a grant on the ORM's root object commits by itself", async () => {
+      const credits = createCredits({ pool, schema, ormAdapter: orm.adapter })
+      await credits.grant('ada', 10, { operationId: 'pack', db: orm.root as Tx })
+      expect(await credits.balance('ada')).toMatchObject({ available: 10 })
+    })
+
+    test('a grant that the rollback of a nested transaction overtakes adds nothing', async () => {
+      const credits = createCredits({ pool, schema, ormAdapter: orm.adapter })
+      await credits.balance('ada')
+      await inTransaction(async (tx) => {
+        let granting: Promise<unknown> | undefined
+        const nested = orm.nest(tx, async (db) => {
+          granting = credits.grant('ada', 10, { operationId: 'pack', db })
+          await Promise.all([granting, Promise.reject(FAILURE)])
+        })
+        await Promise.allSettled([nested])
+        await expect(granting).rejects.toBeInstanceOf(Error)
+      })
+      expect(await credits.balance('ada')).toMatchObject({ available: 0 })
+    })
+
     test("spends and revokes in the ORM's transaction", async () => {
       const credits = createCredits({ pool, schema, ormAdapter: orm.adapter })
       const text = `$1 ? "a" \\ {b,c} 'd'`
