@@ -1,5 +1,7 @@
-/** billonce 0.5.0, loaded from the git history, shares the ledger's tables with this version. */
+/** Earlier releases, loaded from the git history, share the ledger's tables with this version. */
 import type * as current from 'billonce/credits'
+import { createCredits, creditsSql } from 'billonce/credits'
+import { postgresJournalSql } from 'billonce/postgres'
 import pg from 'pg'
 import { beforeAll, beforeEach, expect, onTestFinished, test, vi } from 'vitest'
 import { newDatabase } from '../../support/postgres.ts'
@@ -68,6 +70,22 @@ test("each ends, retries and refunds the other's holds, also one of 0", async ()
     'b refunded -5',
     'b refund 5',
   ])
+})
+
+test("the SQL fixes the search_path of 0.6.0's procedures, which both versions call before and after", async () => {
+  const { pool, schema, hasSent } = await setUp()
+  type Exports = typeof current & { postgresJournalSql: typeof postgresJournalSql }
+  const old = await loadRelease<Exports>('0.6.0', 'billonce/credits', 'billonce/postgres')
+  for (const sql of [old, { creditsSql, postgresJournalSql }]) {
+    await pool.query(sql.creditsSql({ schema }) + sql.postgresJournalSql({ schema }))
+    for (const create of [old.createCredits, createCredits]) {
+      vi.clearAllMocks()
+      await create({ pool, schema }).grant('ada', 5, { operationId: crypto.randomUUID() })
+      expect([hasSent(WRITE), hasSent('INSERT')]).toEqual([true, false])
+    }
+  }
+  const { rows } = await pool.query('SELECT proconfig FROM pg_proc WHERE pronamespace = $1::regnamespace', [schema])
+  expect(rows.map(({ proconfig }) => proconfig.includes('search_path=""'))).toEqual([true, true, true, true])
 })
 
 test('a role that may not create procedures works, and does not try', async () => {
