@@ -16,7 +16,13 @@ interface Import {
 /** The path prefixes that may import each package. This keeps drivers replaceable and optional peers optional. */
 const ALLOWED_IMPORTERS: Record<string, string[]> = {
   ky: ['core/transport/'],
-  'p-retry': ['core/retry.ts', 'core/journal/sql/database.ts', 'backend/ai/'],
+  'p-retry': [
+    'core/retry.ts',
+    'core/journal/sql/database.ts',
+    'backend/ai/',
+    'backend/credits/',
+    'backend/postgres/stale-reads.ts',
+  ],
   'idb-keyval': ['core/journal/indexeddb/'],
   uuid: ['core/model/', 'telemetry/', 'backend/postgres/'],
   'node:sqlite': ['core/journal/sqlite/'],
@@ -116,7 +122,9 @@ test('each package is imported only where it is allowed', () => {
 
 test('the middleware imports only types from the AI SDK and from the ledger', () => {
   const loaded = imports.filter(({ from, typesOnly }) => from.startsWith('backend/ai/') && !typesOnly)
-  expect(loaded.filter(({ to }) => !isIn(to, ['backend/ai/', 'core/', 'p-retry']))).toEqual([])
+  expect(
+    loaded.filter(({ to }) => !isIn(to, ['backend/ai/', 'backend/credits/outage-retries.ts', 'core/', 'p-retry'])),
+  ).toEqual([])
 })
 
 test('there are no import cycles, not even of types', () => {

@@ -1,17 +1,16 @@
 /** One call of a provider, from its hold to its settlement. */
 import { raceTimeout } from '../../core/async.ts'
-import { exponentialMs } from '../../core/backoff.ts'
 import type { WaitUntil } from '../../core/client/options.ts'
-import { JournalUnavailableError } from '../../core/errors.ts'
 import { callListener } from '../../core/events.ts'
-import { retryUntilDone } from '../../core/retry.ts'
 import type { Hold } from '../credits/hold.ts'
+import { retryDuringOutage } from '../credits/outage-retries.ts'
 import { countOutputTokens, estimateTokens, priceCall } from './cost.ts'
 import type { Finish, StreamPart, TokenPrice } from './cost.ts'
 
 export const HOLD_TIMEOUT_MS = 60_000
 const HEARTBEAT_MS = 15_000
 const MAX_SETTLING_MS = 30_000
+const MAX_PAUSE_MS = 4000
 /** How long an answer waits for its settlement. The SDK's `timeout` keeps running, and would abort a finished answer. */
 const MAX_WAIT_MS = 2000
 
@@ -39,7 +38,13 @@ export function startCall(hold: Hold, inputTokens: number, { price, waitUntil, o
   let endWith: (write: () => Promise<unknown>) => void
   const ended = new Promise<() => Promise<unknown>>((resolve) => (endWith = resolve)).then((write) => {
     clearInterval(heartbeat)
-    return retryDuringOutage(write, onError)
+    return retryDuringOutage(write, {
+      maxRetryTime: MAX_SETTLING_MS,
+      maxTimeout: MAX_PAUSE_MS,
+      // Keep the process alive, or a script would exit without paying for its answer.
+      unref: false,
+      onFailedAttempt: ({ error }) => callListener(onError, error),
+    }).catch(() => {})
   })
   try {
     waitUntil?.(ended)
@@ -59,23 +64,6 @@ export function startCall(hold: Hold, inputTokens: number, { price, waitUntil, o
     settle: (finish) => end(() => hold.settle(priceCall(price, estimate, finish))),
     release: () => end(() => hold.release()),
   }
-}
-
-/** Unlike the background retries of `hold.track`, these keep the process alive, or a script would exit unbilled. */
-async function retryDuringOutage(write: () => Promise<unknown>, onError: CallSettings['onError']): Promise<void> {
-  const untilMs = performance.now() + MAX_SETTLING_MS
-  const attempt = async () => {
-    try {
-      await write()
-    } catch (error) {
-      callListener(onError, error)
-      if (error instanceof JournalUnavailableError && performance.now() < untilMs) return { kind: 'outage' } as const
-    }
-    return { kind: 'done' } as const
-  }
-  await retryUntilDone(attempt, {
-    wait: (_, tries) => new Promise((resolve) => setTimeout(resolve, exponentialMs(250, tries - 1, 4000))),
-  })
 }
 
 /**

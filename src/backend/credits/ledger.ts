@@ -2,9 +2,9 @@
  * Runs calls against the database: reads the account, applies the rules, and writes if the account is unchanged. No
  * lock is held across a round trip, except in a caller's transaction.
  */
+import pRetry from 'p-retry'
 import { raceTimeout } from '../../core/async.ts'
 import { JournalUnavailableError } from '../../core/errors.ts'
-import { retryUntilDone } from '../../core/retry.ts'
 import { POOL_WAIT_MS } from '../postgres/database.ts'
 import { staleReadError } from '../postgres/errors.ts'
 import { Connections, isExhausted, openSparePool } from '../postgres/pool.ts'
@@ -45,6 +45,8 @@ interface QueuedCall {
 const SCHEDULING = { connections: 4, timeoutMs: 10_000 }
 /** How long a call tries while other writers keep changing its account. */
 const MAX_CONFLICT_MS = 30_000
+/** Pauses of 3 to 6 ms. They do not grow, or a writer that has lost often would keep losing to newer ones. */
+const CONFLICT_BACKOFF = { minTimeout: 3, factor: 1, randomize: true }
 const MAX_CALLS_PER_WRITE = 256
 
 export class Ledger {
@@ -150,7 +152,7 @@ export class Ledger {
   /** Applies calls in one write, and then gives each caller its result. Never rejects. */
   async #commit(access: Access, account: string, queued: readonly QueuedCall[]): Promise<void> {
     const calls = queued.map(({ call }) => call)
-    const untilMs = performance.now() + MAX_CONFLICT_MS
+    let conflict: Error | undefined
     let write: Write | undefined
     const attempt = async () => {
       const snapshot = await load(access, account, calls)
@@ -160,18 +162,24 @@ export class Ledger {
         write = { account, version: snapshot.version + 1, change, id: crypto.randomUUID(), isInDoubt: false }
         const isStored = await access.write(write)
         write.isInDoubt = false
-        if (!isStored) return { kind: 'conflict' } as const
+        if (!isStored) {
+          conflict ??= new JournalUnavailableError('Other calls changed the account again and again.', {
+            fault: 'timeout',
+          })
+          throw conflict
+        }
       }
       answer()
-      return { kind: 'done' } as const
-    }
-    const wait = async (_: unknown, tries: number): Promise<void> => {
-      if (performance.now() > untilMs)
-        throw new JournalUnavailableError('Other calls changed the account again and again.', { fault: 'timeout' })
-      if (tries > 1) await new Promise((resolve) => setTimeout(resolve, Math.random() * Math.min(tries, 10)))
     }
     try {
-      await retryUntilDone(attempt, { wait })
+      await pRetry(attempt, {
+        ...CONFLICT_BACKOFF,
+        retries: Infinity,
+        maxRetryTime: MAX_CONFLICT_MS,
+        shouldRetry: ({ error }) => error === conflict,
+        // Skips the first pause. A caller's transaction holds the account's lock by then.
+        shouldConsumeRetry: ({ attemptNumber }) => attemptNumber > 1,
+      })
     } catch (error) {
       for (const { reject } of queued) reject(explainFailure(error, write?.isInDoubt))
     }

@@ -1,8 +1,6 @@
 /** The stream of `hold.track`, which reports costs as it goes and ends the hold with it. */
 import { raceTimeout } from '../../core/async.ts'
-import { exponentialMs } from '../../core/backoff.ts'
-import { JournalUnavailableError } from '../../core/errors.ts'
-import { retryUntilDone } from '../../core/retry.ts'
+import { retryDuringOutage } from './outage-retries.ts'
 
 /** What the stream needs of its hold. */
 interface TrackedHold {
@@ -17,9 +15,7 @@ interface TrackedHold {
 /** How long the end of a hold is retried while the database is down, and how long the stream waits for that. */
 const MAX_RETRY_MS = 60_000
 const MAX_WAIT_MS = 10_000
-const FIRST_PAUSE_MS = 250
 const MAX_PAUSE_MS = 2000
-const OUTAGE_FAULTS = new Set(['unavailable', 'timeout', 'full'])
 
 export function trackStream<Chunk>(
   hold: TrackedHold,
@@ -67,27 +63,18 @@ export function trackStream<Chunk>(
   return new ReadableStream({ pull, cancel: breakOff }, { highWaterMark: 0 })
 }
 
-/** Repeats `end` during an outage, which is safe because a hold ends once. Reports the error with which it gives up. */
+/** Reports the error with which it gives up, and also the first, because the process may be gone before the last. */
 async function endWithRetries(end: () => Promise<unknown>, onError: TrackedHold['onError']): Promise<void> {
-  const untilMs = performance.now() + MAX_RETRY_MS
-  const attempt = async () => {
-    try {
-      await end()
-    } catch (error) {
-      const isOutage = error instanceof JournalUnavailableError && OUTAGE_FAULTS.has(error.fault)
-      if (isOutage && performance.now() < untilMs) return { kind: 'outage', error } as const
-      onError(error)
-    }
-    return { kind: 'done' } as const
+  let failures = 0
+  const onFailedAttempt = ({ error }: { error: Error }): void => {
+    failures += 1
+    if (failures === 1) onError(error)
   }
-  await retryUntilDone(attempt, {
-    async wait({ error }, tries) {
-      // Report the first failure too, because the process may be gone before the last.
-      if (tries === 1) onError(error)
-      const pauseMs = Math.min(MAX_PAUSE_MS, exponentialMs(FIRST_PAUSE_MS, tries - 1))
-      await new Promise<void>((resolve) => void startBackgroundTimer(resolve, pauseMs))
-    },
-  })
+  try {
+    await retryDuringOutage(end, { maxRetryTime: MAX_RETRY_MS, maxTimeout: MAX_PAUSE_MS, unref: true, onFailedAttempt })
+  } catch (error) {
+    if (failures > 1) onError(error)
+  }
 }
 
 /** Starts a timer that keeps no process alive, and returns a function that stops it. */

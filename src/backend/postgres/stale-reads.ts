@@ -2,10 +2,9 @@
  * Keeps a query cache or a lagging replica from answering the journal's reads. With a stale read, a paid order can look
  * unpaid, and every write that follows from it conflicts.
  */
-import { exponentialMs } from '../../core/backoff.ts'
+import pRetry from 'p-retry'
 import type { JournalStore } from '../../core/journal/store.ts'
 import type { JournalEntry } from '../../core/model/entry.ts'
-import { retryUntilDone } from '../../core/retry.ts'
 import { staleReadError } from './errors.ts'
 
 type Reads = Pick<JournalStore, 'get' | 'history'>
@@ -45,19 +44,17 @@ export function rejectStaleReads(methods: Methods, primary: Reads): Methods {
       forget()
       return stored
     }
-    const attempt = async () => {
+    const stale = staleReadError()
+    const readAgain = async (): Promise<readonly JournalEntry[]> => {
       const entries = await read(methods)
-      return { kind: isCurrent(entries) ? 'done' : 'stale', entries } as const
+      if (!isCurrent(entries)) throw stale
+      return entries
     }
-    const last = await retryUntilDone(attempt, {
+    return await pRetry(readAgain, {
       retries: MAX_RETRIES,
-      wait: (_, tries) =>
-        tries > MAX_RETRIES
-          ? undefined
-          : new Promise((resolve) => setTimeout(resolve, exponentialMs(FIRST_DELAY_MS, tries - 1))),
+      minTimeout: FIRST_DELAY_MS,
+      shouldRetry: ({ error }) => error === stale,
     })
-    if (last.kind === 'done') return last.entries
-    throw staleReadError()
   }
 
   return {
