@@ -24,14 +24,16 @@ interface ThinkingOptions {
 
 /** What Anthropic's adapter sends if thinking is enabled without a budget. */
 const DEFAULT_BUDGET_TOKENS = 1024
-/** Adapters that never add `budgetTokens` to the limit. Applications often pass the same options to all their models. */
+/** Adapters that read only their own options, and never add `budgetTokens` to the limit. */
 const KEEPS_LIMIT = /\.(?:chat|responses|generative-ai)$/
 
-/** Reads the options of every provider, because a gateway forwards them, and an adapter can have a custom name. */
+/** In doubt, the options of all providers count: a gateway forwards them, and Anthropic's adapter can have any name. */
 export function readThinkingBudget({ providerOptions }: CallParams, provider: string): ThinkingBudget {
   const above: unknown[] = []
   const within: unknown[] = []
-  for (const options of Object.values<ThinkingOptions | undefined>(providerOptions ?? {})) {
+  for (const [name, options] of Object.entries<ThinkingOptions | undefined>(providerOptions ?? {})) {
+    // Applications often pass the same options to all their models.
+    if (KEEPS_LIMIT.test(provider) && !provider.replaceAll('.', '').includes(name.toLowerCase())) continue
     const thinking = options?.reasoningConfig ?? options?.thinking
     if (thinking?.type === 'enabled') {
       // The adapters for Anthropic and Bedrock send the sum of the limit and the budget:

@@ -143,24 +143,28 @@ describe('the hold', () => {
     { provider: 'anthropic.messages', options: { thinking }, above: 10_000 },
     { provider: 'anthropic.messages', options: { thinking: { type: 'enabled' } }, above: 1024 },
     { provider: 'anthropic.messages', options: { thinking: { ...thinking, type: 'disabled' } } },
-    { provider: 'gateway', options: { thinking }, above: 10_000 },
+    { provider: 'gateway', name: 'anthropic', options: { thinking }, above: 10_000 },
     { provider: 'amazon-bedrock', options: { reasoningConfig: thinking }, above: 10_000 },
     { provider: 'alibaba.chat', options: { thinkingBudget: 500 }, above: 500 },
     { provider: 'alibaba.chat', options: { thinkingBudget: 500, enableThinking: false } },
     { provider: 'fireworks.chat', options: { thinking }, within: 10_000 },
+    { provider: 'openai.responses', name: 'anthropic', options: { thinking } },
     { provider: 'cohere.chat', options: { thinking: { tokenBudget: 500 } }, within: 500 },
     { provider: 'google.generative-ai', options: { thinkingConfig: { thinkingBudget: 500 } }, within: 500 },
     { provider: 'google.generative-ai', options: { thinkingConfig: { thinkingBudget: -1 } } },
-  ])('covers the thinking budget of $provider in $options', async ({ provider, options, above = 0, within = 0 }) => {
-    const { bill, getBalance } = await setUp()
-    const heldTokens: number[] = []
-    const generator = generating(finish(1, 1), async () => heldTokens.push(((await getBalance()).held - 100) / 4))
-    const model = bill(Object.assign(generator, { provider }))
-    const call = { ...params, providerOptions: { other: {}, custom: options } }
-    await model.doGenerate(call)
-    await model.doGenerate({ ...call, maxOutputTokens: 1000 })
-    expect(heldTokens).toEqual([4096 + above + within, 1000 + above])
-  })
+  ])(
+    'covers the thinking budget of $provider in $options',
+    async ({ provider, name, options, above = 0, within = 0 }) => {
+      const { bill, getBalance } = await setUp()
+      const heldTokens: number[] = []
+      const generator = generating(finish(1, 1), async () => heldTokens.push(((await getBalance()).held - 100) / 4))
+      const model = bill(Object.assign(generator, { provider }))
+      const call = { ...params, providerOptions: { other: {}, [name ?? provider.split('.')[0]!]: options } }
+      await model.doGenerate(call)
+      await model.doGenerate({ ...call, maxOutputTokens: 1000 })
+      expect(heldTokens).toEqual([4096 + above + within, 1000 + above])
+    },
+  )
 
   test('pays for the thinking budget before the answer', async () => {
     const model = generating(finish(1, 1))
