@@ -336,7 +336,8 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
         let granting: Promise<unknown> | undefined
         const nested = orm.nest(tx, async (db) => {
           granting = credits.grant('ada', 10, { operationId: 'pack', db })
-          await Promise.all([granting, Promise.reject(FAILURE)])
+          // Prisma defers a query, so a rollback in the same tick would come before the call's first statement.
+          await Promise.all([granting, new Promise((_, reject) => setImmediate(reject, FAILURE))])
         })
         await Promise.allSettled([nested])
         await expect(granting).rejects.toBeInstanceOf(Error)
