@@ -74,7 +74,7 @@ export async function checkServer(options: CheckServerOptions): Promise<ServerRe
       first.effects > 0 &&
       `The write took effect, but its outcome was ${first.failure} Let read in apiDialect return succeeded for this response.`,
     first.effects !== 1 &&
-      `One write had ${first.effects} effects instead of 1. Its outcome was ${first.failure ?? 'a success.'} Check the URL, the credentials and the test data, and that countEffects grows by one for each write.`,
+      `One write had ${first.effects} effects instead of 1. Its outcome was ${first.failure ?? 'a success.'} Check the URL, the credentials, the fields that the server accepts and the test data, and that countEffects grows by one for each write.`,
   )
   if (first.effects !== 1) return toReport()
 
@@ -86,7 +86,7 @@ export async function checkServer(options: CheckServerOptions): Promise<ServerRe
     repeat.effects !== 0 &&
       'A repeat of the same operation took effect again. Let the server store the idempotency key with the effect, and skip a key that it has seen. Check that the option key of apiDialect names the header or field that it reads.',
     repeat.failure &&
-      `The outcome of a repeat was ${repeat.failure} Let the server look the key up first and return its first response again, or let read return succeeded for this one.`,
+      `The outcome of a repeat was ${repeat.failure} Let the server look the key up first and return its first response again.`,
   )
 
   const second = await prepareOperation(options)(1, 1)
@@ -170,7 +170,12 @@ function prepareOperation(options: CheckServerOptions): (calls: number, maxAttem
 }
 
 function describeOutcome(outcome: Outcome): string {
-  if (outcome.status === 'rejected') return `rejected (${outcome.rejection.status}).`
+  if (outcome.status === 'rejected') {
+    const { status, code = 'no code' } = outcome.rejection
+    return `rejected (${status}, ${code}).`
+  }
+  if (outcome.status === 'unknown' && outcome.reason === 'already-exists')
+    return `unknown (already-exists). If that error always means a success, pass doneIfExists: ['${outcome.kind}'] to the dialect.`
   const reason = 'reason' in outcome ? ` (${outcome.reason})` : ''
   const hint = 'hint' in outcome ? ` ${outcome.hint}` : ''
   return `${outcome.status}${reason}.${hint}`

@@ -65,6 +65,11 @@ test.each<[string, Faults, string[]]>([
   expect([ok, advice.length]).toEqual([failed.length === 0, failed.length])
 })
 
+test('names doneIfExists for a repeat that gets "already exists"', async () => {
+  const { advice } = await settled(checkServer(createOptions({ repeat: [409, { error: 'already_exists' }] })))
+  expect(advice[0]).toContain("doneIfExists: ['charge']")
+})
+
 test('repeats the first body, says that it writes, and leaves the journal alone', async () => {
   const api = createFakeApi({ routes: { sales: { kind: 'sale', idPrefix: 's' } } })
   const journal = memoryJournal()

@@ -45,7 +45,10 @@ export function readCall(
   const allowed = definition.volatile ?? []
   const stray = volatileFields.find((field) => !allowed.includes(field))
   if (stray !== undefined)
-    throwInvalid('volatileFields', `must not include ${stray}, which cannot change in a ${definition.kind}`)
+    throwInvalid(
+      'volatileFields',
+      `must not include ${stray}, which cannot change in a ${definition.kind}: it is not listed as volatile`,
+    )
   assertSignal(signal)
   const operationId = readOperationId(options.operationId)
   const nowMs = journal.clock.nowMs()

@@ -35,6 +35,13 @@ export function isJsonObject(value: unknown): value is JsonObject {
   return typeof value === 'object' && value !== null && !Array.isArray(value)
 }
 
+/** Reads a field by a name such as `order`, or `metadata.order` for a nested one. */
+export function findField(json: JsonValue | undefined, name: string): JsonValue | undefined {
+  let value = json
+  for (const part of name.split('.')) value = isJsonObject(value) ? value[part] : undefined
+  return value
+}
+
 function readValue(value: unknown, path: string, above: readonly object[]): JsonValue {
   /** Deep enough for any metadata, shallow enough that no stack overflows. */
   const MAX_DEPTH = 64

@@ -1,7 +1,7 @@
 /** Puts a write's parameters into a path such as `users/{account}/credits`. */
 import { mustBe } from '../errors.ts'
-import { isJsonObject } from './json.ts'
-import type { JsonObject, JsonValue } from './json.ts'
+import { findField } from './json.ts'
+import type { JsonObject } from './json.ts'
 
 /**
  * Replaces each `{name}` with that parameter. `{metadata.order}` reads a nested one, and `{operationId}` is the
@@ -10,11 +10,8 @@ import type { JsonObject, JsonValue } from './json.ts'
  * @throws {InvalidInputError} with the name of a parameter that is missing, or that cannot be part of a URL
  */
 export function fillPath(template: string, fields: JsonObject, operationId: string): string {
-  return template.replace(/\{([^{}]+)\}/g, (_, name: string) => {
-    let value: JsonValue | undefined = { operationId, ...fields }
-    for (const part of name.split('.')) value = isJsonObject(value) ? value[part] : undefined
-    return encodeSegment(value, name)
-  })
+  const values = { operationId, ...fields }
+  return template.replace(/\{([^{}]+)\}/g, (_, name: string) => encodeSegment(findField(values, name), name))
 }
 
 /**

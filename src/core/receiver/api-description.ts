@@ -16,9 +16,11 @@ export interface ApiDialectOptions extends Omit<StandardOptions, 'paths' | 'reco
   /** Stored with each entry, to find its dialect later. Never change it. */
   readonly name: string
   /**
-   * Where the server reads the idempotency key: in a header, or in a top-level field of the body. Pass `'none'` if it
-   * does not deduplicate. billonce then never repeats a request that may have arrived, so a lost response ends as
-   * `unknown`. A browser, a second device or a lost journal can still repeat it.
+   * Where the server reads the idempotency key: in a header, or in a field of the body, such as `requestId` or
+   * `variables.input.requestId`.
+   *
+   * Pass `'none'` if it does not deduplicate. billonce then never repeats a request that may have arrived, so a lost
+   * response ends as `unknown`. A browser, a second device or a lost journal can still repeat it.
    */
   readonly key: { readonly header: string } | { readonly field: string } | 'none'
   /** The routes, by the kind of write. A call of a kind that is missing here throws, and stores nothing. */
@@ -76,7 +78,7 @@ export interface ApiWrite<P = UserData> {
 export interface ApiResponse {
   /** The HTTP status. */
   readonly status: number
-  /** The parsed body, or `{}` if there is none. A number that JavaScript would round is a string. */
+  /** The parsed body, or `{}` if it is empty or `null`. A number that JavaScript would round is a string. */
   readonly json: UserData
 }
 

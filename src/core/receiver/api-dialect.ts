@@ -3,9 +3,10 @@ import { mustBe, throwInvalid } from '../errors.ts'
 import { toCanonicalJson } from '../model/canonical-json.ts'
 import { HEADER_NAME } from '../model/headers.ts'
 import { readName } from '../model/identifiers.ts'
-import { isJsonObject, readJson } from '../model/json.ts'
-import type { JsonObject } from '../model/json.ts'
+import { findField, isJsonObject, readJson } from '../model/json.ts'
+import type { JsonObject, JsonValue } from '../model/json.ts'
 import { encodeJson, readPath } from '../model/operation.ts'
+import { parseReceived } from '../model/parse-json.ts'
 import { encodeSegment, fillPath } from '../model/path-template.ts'
 import { assertKnownOptions, assertObject } from '../model/option-readers.ts'
 import type { ApiDialectOptions, ApiWrite } from './api-description.ts'
@@ -89,10 +90,10 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
       return { body: encodeBody(body, keyField), contentType: 'application/json', ...target }
     },
     withKey(body, value) {
-      if (field === undefined || !body.startsWith('{')) return body
-      const fields = JSON.parse(body) as JsonObject
+      if (field === undefined) return body
+      const json = parseReceived(body)
       // `encodeBody` has reserved the field, unless this kind takes no key.
-      return Object.hasOwn(fields, field) ? toCanonicalJson({ ...fields, [field]: value }) : body
+      return findField(json, field) === undefined ? body : toCanonicalJson(withField(json, field.split('.'), value))
     },
     classify(reply, asked) {
       const { kind } = asked.definition
@@ -162,14 +163,21 @@ function encodeBody(body: unknown, keyField: string | undefined): string {
   assertObject(body, 'The result of body')
   const json = readJson(body, 'body')
   if (keyField === undefined) return toCanonicalJson(json)
-  mustBe(isJsonObject(json), 'The result of body', 'an object, because the key goes into one of its fields')
   // Overwriting a key that older code has already sent would bill the write again.
-  if (Object.hasOwn(json, keyField))
+  if (findField(json, keyField) !== undefined)
     throwInvalid(
       keyField,
       'is where billonce puts the key. Leave it out, or pass your own as the option idempotencyKey',
     )
-  return toCanonicalJson({ ...json, [keyField]: '' })
+  return toCanonicalJson(withField(json, keyField.split('.'), ''))
+}
+
+/** Sets a nested field, and creates the objects above it. */
+function withField(json: JsonValue | undefined, [name, ...rest]: readonly string[], value: string): JsonValue {
+  if (name === undefined) return value
+  const fields = json ?? {}
+  mustBe(isJsonObject(fields), 'The result of body', 'an object in which billonce can set key.field')
+  return { ...fields, [name]: withField(fields[name], rest, value) }
 }
 
 function copyJson(fields: JsonObject): JsonObject {

@@ -92,7 +92,7 @@ function isAboutEarlierRequest(reply: HttpReply, { kind }: Verdict): boolean {
 
 function tryRead(read: Read, status: number, json: JsonValue): ApiResult | undefined {
   try {
-    const result = read({ status, json })
+    const result = read({ status, json: json ?? {} })
     if (result && ['succeeded', 'processing', 'requires-action', 'rejected'].includes(result.status)) return result
   } catch {
     // For example, `json.data.id` throws for an error that has no `data`.

@@ -98,6 +98,13 @@ describe('requests', () => {
     ])
   })
 
+  test('puts the key into a nested field, as GraphQL needs it', async () => {
+    const write: ApiWrite = { body: ({ amount }) => ({ query: 'pay', variables: { amount } }), read: succeed }
+    const { server, charge } = setUpApi(write, { key: { field: 'variables.input.id' } })
+    const { key: id } = await charge()
+    expect(server.requests[0]?.body).toEqual({ query: 'pay', variables: { amount: 450, input: { id } } })
+  })
+
   test('replaces the key in the body when a rejected write is retried', async () => {
     const { billing, server, charge } = setUpApi({ read: readSuccess }, { key: { field: 'id' }, checksKeyFirst: true })
     server.refusal = [200, { success: false }]
@@ -194,6 +201,10 @@ describe('responses', () => {
     expect([server.requests.length, await findAlerts(billing)]).toMatchObject([1, [{ reason: 'unknown' }]])
     await recordEvidence(billing, outcome, { source: 'webhook', found: 'applied', receipt: { id: '7' } })
     expect((await charge()).status).toBe('succeeded')
+  })
+
+  test.each<[Canned]>([[[204]], [[200, null]]])('read can ask %j for a field', async (response) => {
+    expect((await chargeWith(({ json }) => json.error ?? succeed(), response)).status).toBe('succeeded')
   })
 
   test('reads the standard format if there is no read', async () => {
