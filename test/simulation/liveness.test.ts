@@ -59,6 +59,11 @@ const HISTORIES: Readonly<Record<string, readonly [Partial<Setting>, readonly St
     [...write(12, { poison: 'reset' }), wait(2 * HOUR_MS), set({ network: 'refused' }), ...write(1), wait(MINUTE_MS)],
     1,
   ],
+  'the writes of a long outage, behind newer ones that are always reset': [
+    { operationIds: 'shared' },
+    [set({ network: 'refused' }), ...write(2), wait(HOUR_MS), ...write(12, { poison: 'reset' })],
+    2,
+  ],
   'the writes of an outage, beside many that have long got a 504': [
     { operationIds: 'shared' },
     [...write(60, { poison: 504 }), wait(HOUR_MS), set({ network: 'refused' }), ...write(40), wait(40 * MINUTE_MS)],
@@ -104,6 +109,10 @@ test.each(Object.entries(HISTORIES))('bills %s', async (_, [setting, steps, bill
   const { world, broken } = await runLivenessPlan({ seed: 1, setting: { ...SERVER, ...setting }, steps })
   expect(broken, world.history.slice(-100).join('\n')).toEqual([])
   expect([...world.writes.values()].filter((one) => one.billed === 1)).toHaveLength(billed)
+})
+
+test('does not send requests in pairs during a lasting 504', async () => {
+  expect((await runLivenessPlan(generatePlan(249_277_763))).broken).toEqual([])
 })
 
 test('under random faults, each write is billed or raises an explained alert', { timeout: 900_000 }, async () => {

@@ -16,7 +16,7 @@ function getDelayMs({ writes }: World, share = 1): number {
 }
 
 describe('background delivery', { timeout: 900_000 }, () => {
-  test.each<Partial<Setting>>([{}, { retryAfterSeconds: 1, tenants: 2 }])(
+  test.each<Partial<Setting>>([{}, { limitStatus: 503 }, { retryAfterSeconds: 1, tenants: 2 }])(
     'keeps up with a server that takes one event of a customer at a time (%j)',
     async (setting) => {
       const steps = [flow((isLong ? 20 : 4) * MINUTE_MS, 500, 0, { burst: 5, everyMs: 1667 })]
@@ -29,6 +29,7 @@ describe('background delivery', { timeout: 900_000 }, () => {
     [1000, 25, 0],
     [1000, 10, 2],
     [200, 2, 0],
+    [100, 10, 0],
   ])('sends %i events near a limit of %i a second (Retry-After: %i)', async (count, rateLimit, retryAfterSeconds) => {
     const world = await expectAllBilled({ rateLimit, retryAfterSeconds }, write(count), 'Delayed')
     expect(count / (getDelayMs(world) / 1000)).toBeGreaterThan(0.7 * rateLimit)
@@ -46,6 +47,11 @@ describe('background delivery', { timeout: 900_000 }, () => {
   ])('bills the good writes while %d hang, in bursts of %i, at %d a second', async (share, burst, perSecond) => {
     const steps = [flow(30 * MINUTE_MS, 'hang', share, { burst, everyMs: Math.round((burst * 1000) / perSecond) })]
     expect(getDelayMs(await expectAllBilled({}, steps, 'Delayed'))).toBeLessThan(6 * MINUTE_MS)
+  })
+
+  test('bills the writes after a burst that hangs within a minute', async () => {
+    const steps = [flow(MINUTE_MS, 500, 0, { everyMs: 5000 }), ...write(20, { poison: 'hang' }), ...write(5)]
+    expect(getDelayMs(await expectAllBilled({}, steps))).toBeLessThan(MINUTE_MS)
   })
 
   test.each([5, 20])('still holds new writes when all requests time out for %i minutes', async (minutes) => {

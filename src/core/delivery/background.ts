@@ -17,11 +17,11 @@ import type { DeliveryRegistry } from './delivery-registry.ts'
 import type { DeliveryContext } from './context.ts'
 import { reconcileWithDialects } from './evidence.ts'
 import { isNetworkFailure } from './network-pause.ts'
-import { MAX_BACKGROUND_DELAY_MS } from './retry-schedule.ts'
 import { SendQueue } from './send-queue.ts'
 import type { QueueItem } from './send-queue.ts'
 import { JournalScan } from './journal-scan.ts'
 import { LeftAloneReporter } from './left-alone.ts'
+import { OVERRIDES } from './failure-kinds.ts'
 import type { Lane } from './failure-kinds.ts'
 
 /** Scan the journal this often even if nothing is due, because other processes may have added entries. */
@@ -289,7 +289,7 @@ export class BackgroundDelivery {
     const { first, retry } = throttle
     const queue = this.#queue
     const nowMs = journal.clock.nowMs()
-    if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs, throttle.changedAtMs)
+    if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs)
     // Any caller's response shows that there are credentials again.
     if (this.#responses < this.#deliveries.pause.responses) this.#credentialFailures = 0
     const getWaitMs = (lane: Lane): number => {
@@ -421,15 +421,15 @@ export class BackgroundDelivery {
     if (attempt?.endedAtMs === undefined) return
     if (isSettledByResponse(entry)) return throttle.recordSuccess(attempt.beganAtMs)
     const previous = entry.attempts.at(-2)
-    // A first attempt has probably failed for a reason of its own if a probe shows that the network works, or if it gets
-    // a 500 soon after the server may have worked. Trying each write once then finds the good ones in a run of bad ones.
-    // A write without a key is lost if it fails, so its 500 always counts.
+    const lane = previous ? 'retry' : 'first'
     const isOwnFault = isNetworkFailure(attempt)
-      ? this.#deliveries.pause.probed === 'server'
-      : attempt.status === 500 && entry.keyed && attempt.beganAtMs < throttle.changedAtMs + MAX_BACKGROUND_DELAY_MS
-    if (!previous && isOwnFault) return
-    // For the same reason, its timeout counts as `unreachable`.
-    throttle.recordFailure(entry.keyed ? attempt : { ...attempt, why: 'network' }, previous)
+      ? OVERRIDES.isOwnNetworkFailure(lane, this.#deliveries.pause.probed === 'server')
+      : OVERRIDES.isOwnError(lane, attempt, entry.keyed, throttle.changedAtMs)
+    if (isOwnFault) return
+    throttle.recordFailure(
+      OVERRIDES.isKeylessTimeout(attempt, entry.keyed) ? { ...attempt, why: 'network' } : attempt,
+      previous,
+    )
   }
 
   /** Asks the server for the status of the `accepted` and `unknown` entries. Never rejects. */

@@ -199,7 +199,8 @@ export class NetworkPause {
       const gapMs = this.#isPass ? 0 : (this.#letThroughAtMs - firstFailedAtMs) / 2
       if (this.#isOlderThan(this.#letThroughAtMs, gapMs)) return true
     }
-    // The early tests are not spent on the rest of a burst that hangs.
+    // The early tests are not spent on the rest of a burst that hangs. Otherwise, after twenty writes for a locked row,
+    // the next good ones would wait for five minutes.
     const isSameBurst = Math.abs(entry.namedAtMs - this.#hungAtMs) < 1000
     const intervalMs = this.#failedWrites < 2 && !isSameBurst ? EARLY_TEST_INTERVAL_MS : TEST_INTERVAL_MS
     // Calls may keep making writes uncertain, so the entry's own age counts too.

@@ -122,7 +122,8 @@ export function backgroundDelayMs(
   const networkMs = Math.max(MAX_BACKGROUND_DELAY_MS, (nowMs - Math.max(namedAtMs, steadySinceMs)) / 6)
   const capsMs: Record<FailureKind, number> = {
     error: HOUR_MS,
-    // Short at first, so that the last writes of a backlog do not wait while the limit is unused.
+    // Short at first, so that the last writes of a backlog do not wait while the limit is unused. Without this,
+    // 100 writes at ten a second take 16 s.
     'rate-limited': Math.min(MAX_OUTAGE_DELAY_MS, 2000 + (nowMs - namedAtMs) / 10),
     overloaded: MAX_OUTAGE_DELAY_MS,
     timeout: networkMs,
@@ -146,8 +147,8 @@ export function backoffMs(attempt: number, baseMs: number, capMs: number, random
 }
 
 /**
- * The worst-case duration of a call. The client throws if the dialect allows an idempotency key to be resent for less
- * than this time.
+ * The duration of a call whose attempts all time out. The longer delays after a 409 or a `Retry-After` are not included.
+ * The client throws if the dialect allows an idempotency key to be resent for less than this time.
  */
 export function maxCallDurationMs(policy: RetryPolicy): number {
   let sumMs = policy.maxAttempts * policy.attemptTimeoutMs

@@ -119,9 +119,10 @@ export class SendQueue {
    * Moves the items that have become due into their lanes.
    *
    * Retries have two orders, and each is followed until a retry fails. One is by the time that they have waited. In the
-   * other, the lowest weight goes first, as most likely good, and entries attempted since `changedAtMs` go last.
+   * other, the lowest weight goes first, as most likely good. That order alone would starve a good write that has used
+   * many attempts in an outage, behind newer bad ones.
    */
-  sort(nowMs: number, changedAtMs: number): void {
+  sort(nowMs: number): void {
     const waiting = this.#waiting.filter(this.#isCurrent)
     const retries = this.#due.retry.filter(this.#isCurrent)
     this.#waiting = []
@@ -131,9 +132,7 @@ export class SendQueue {
       else this.#place(nowMs, item)
     }
     this.#byWaiting = retries.sort((a, b) => a.sinceMs - b.sinceMs)
-    this.#due.retry = [...retries]
-      .sort((a, b) => a.weight - b.weight)
-      .sort((a, b) => +(b.sinceMs < changedAtMs) - +(a.sinceMs < changedAtMs))
+    this.#due.retry = [...retries].sort((a, b) => a.weight - b.weight)
   }
 
   /** Returns the urgent items, those that were attempted first. Any that stay in the queue are urgent again later. */

@@ -9,7 +9,7 @@
 import { equalJitterMs, exponentialMs, fullJitterMs } from '../backoff.ts'
 import { HOUR_MS, MINUTE_MS } from '../model/time.ts'
 import type { Runtime } from '../runtime.ts'
-import { classifyFailure, FAILURE_RULES, MAX_STRIKES } from './failure-kinds.ts'
+import { classifyFailure, FAILURE_RULES, MAX_STRIKES, OVERRIDES } from './failure-kinds.ts'
 import type { FailedAttempt, FailureKind, Lane } from './failure-kinds.ts'
 import { MAX_BACKGROUND_DELAY_MS } from './retry-schedule.ts'
 import type { ServerHealth } from './retry-schedule.ts'
@@ -38,18 +38,18 @@ const FAILURES_PER_SLOW_DOUBLING = 12
  */
 const PAUSE_GROWTH = 1.4
 const PAUSE_DECAY = 0.68
-const PAUSE_STEP_MS = 25
+const PAUSE_STEP_MS = 10
 /** With a longer pause, one request at a time already exceeds the limit, so concurrency does not rise. */
 const MAX_CONCURRENT_PAUSE_MS = 50
 const MAX_PAUSE_MS = 15_000
+const MAX_SPACING_MS = 100
 
 class LaneState {
   /** Zero while the server is healthy. */
   exponent = 0
   /** The successes that are needed before concurrency may rise above one. */
   serialLeft = 0
-  /** A new client has not seen the server work, so its first failure starts the back-off. */
-  strikes: number = MAX_STRIKES
+  strikes: number = OVERRIDES.newClientStrikes
   concurrency = 1
   inFlight = 0
   /** The pause after a `rate-limited` attempt. */
@@ -67,6 +67,8 @@ export class Throttle implements ServerHealth {
   readonly first: LaneState = new LaneState()
   readonly retry: LaneState = new LaneState()
   succeededAtMs: number = -Infinity
+  /** When the latest attempt that succeeded began, in wall time. */
+  successBeganAtMs: number = -Infinity
   steadySinceMs = 0
   #changedAtMs = 0
   /** The wall time of the last failure that no bad write can cause. */
@@ -104,7 +106,10 @@ export class Throttle implements ServerHealth {
     if (own.inFlight >= own.concurrency || own.inFlight + other.inFlight >= this.maxConcurrency) return Infinity
     // While both lanes are serial, they also wait for each other, though not for the timeout of a write that hangs.
     const freeAtMs = own.serialLeft && other.serialLeft && other.inFlight ? other.beganAtMs + MAX_SERIAL_WAIT_MS : 0
-    return Math.max(0, Math.max(own.notBeforeMs, freeAtMs) - this.#runtime.monotonicMs())
+    // A limit without a burst takes only one of the requests that are sent together, so repeated 429s also space them.
+    const spacingMs = Math.floor(Math.min(MAX_SPACING_MS, own.pauseMs - PAUSE_STEP_MS))
+    const spacedAtMs = Math.max(own.beganAtMs, other.beganAtMs) + spacingMs
+    return Math.max(0, Math.max(own.notBeforeMs, freeAtMs, spacedAtMs) - this.#runtime.monotonicMs())
   }
 
   /**
@@ -144,6 +149,7 @@ export class Throttle implements ServerHealth {
     const nowMs = this.#runtime.nowMs()
     if (this.first.serialLeft > 0 || nowMs - this.succeededAtMs > MINUTE_MS) this.steadySinceMs = nowMs
     this.#changedAtMs = this.succeededAtMs = nowMs
+    this.successBeganAtMs = beganAtMs
     const chance = this.#runtime.random()
     for (const state of [this.first, this.retry]) {
       if (this.#isStale(state, beganAtMs)) continue
@@ -173,17 +179,14 @@ export class Throttle implements ServerHealth {
     if (isResponding) {
       if (this.#downAtMs > this.#changedAtMs) this.#changedAtMs = beganAtMs
     } else if (kind !== 'held') this.#downAtMs = beganAtMs
-    // After a change, each entry gets one retry that does not count, so that good ones are found among the bad.
-    if (kind === 'error' && previous && previous.beganAtMs < this.changedAtMs) return
-    // While the server responds, the next write that was never sent may be a good one.
-    const maxMs = isResponding && !previous ? MAX_DELAY_MS : MAX_BACKGROUND_DELAY_MS
+    if (OVERRIDES.isFreeRetry(kind, previous, this.changedAtMs)) return
     const chance = this.#runtime.random()
     const rule = FAILURE_RULES[kind]
     for (const struck of rule[lane]) {
       const state = this[struck]
       if (this.#isStale(state, beganAtMs)) continue
-      // A lane that is still serial backs off again at the first sign of an outage.
-      state.strikes += state.serialLeft > 0 && kind !== 'error' ? MAX_STRIKES : rule.strikes
+      state.strikes += OVERRIDES.isRelapse(kind, state.serialLeft > 0) ? MAX_STRIKES : rule.strikes
+      const maxMs = OVERRIDES.hasShortBackoff(struck, isResponding) ? MAX_DELAY_MS : MAX_BACKGROUND_DELAY_MS
       if (state.strikes >= MAX_STRIKES) this.#backOff(state, maxMs, chance)
     }
   }
@@ -191,16 +194,8 @@ export class Throttle implements ServerHealth {
   /** Corrects the kind of a failure by what the scope's other attempts have shown. */
   #classify(attempt: FailedAttempt, previous: FailedAttempt | undefined): FailureKind {
     const kind = classifyFailure(attempt, this.succeededAtMs)
-    const previousAtMs = previous?.beganAtMs ?? Infinity
-    if (this.first.serialLeft > SERIAL_SUCCESSES_PER_STEP) {
-      // Early in a recovery, a timeout, 429, 502 or 504 is more likely a sign of overload.
-      if (kind === 'rate-limited') return 'overloaded'
-      // Each write that has waited through an outage of another kind may show once that it is a bad one.
-      const isGatewayBusy = (attempt.status === 502 || attempt.status === 504) && previousAtMs > this.#downAtMs
-      return kind === 'timeout' || isGatewayBusy ? 'unreachable' : kind
-    }
-    // If the server has taken other writes since this one last failed, only a part of it is down.
-    return kind === 'overloaded' && previousAtMs < this.succeededAtMs ? 'unreachable' : kind
+    if (this.first.serialLeft <= SERIAL_SUCCESSES_PER_STEP) return kind
+    return OVERRIDES.classifyInRecovery(kind, attempt, previous !== undefined && previous.beganAtMs <= this.#downAtMs)
   }
 
   /** Adapts the lane to a rate limit. Concurrent 429s share one pause. */
@@ -223,10 +218,8 @@ export class Throttle implements ServerHealth {
     this.#delay(state, chance * exponentialMs(this.#baseMs, exponent, exponent > capExponent ? maxMs : MAX_DELAY_MS))
   }
 
-  /** Whether the attempt was already in flight at the lane's last failure. One outage should count only once. */
   #isStale({ failedAtMs }: LaneState, beganAtMs: number): boolean {
-    // One millisecond allows for the rounding of wall times.
-    return this.#runtime.nowMs() - beganAtMs > this.#runtime.monotonicMs() - failedAtMs + 1
+    return OVERRIDES.isStale(this.#runtime.nowMs() - beganAtMs, this.#runtime.monotonicMs() - failedAtMs)
   }
 
   #delay(state: LaneState, ms: number): void {

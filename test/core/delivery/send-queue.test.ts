@@ -8,12 +8,12 @@ import { after, began, named, NAMED_AT_MS, replied } from '../model/fixtures.ts'
 const NOW_MS = NAMED_AT_MS + 1000
 
 /** @param retries for each key, its attempts and the time of the last one */
-function fill(retries: Record<string, [number, number]>, changedAtMs = NOW_MS) {
+function fill(retries: Record<string, [number, number]>) {
   const queue = new SendQueue()
   const rest = { version: 1, notBeforeMs: 0, dueAtMs: 0, expiryMs: Infinity, urgentAtMs: Infinity }
   for (const [key, [attempts, sinceMs]] of Object.entries(retries))
     queue.put(NOW_MS, { ...rest, key, attempts, weight: attempts, sinceMs, hasSendDeadline: false, entry: undefined })
-  queue.sort(NOW_MS, changedAtMs)
+  queue.sort(NOW_MS)
   let version = 0
   return {
     queue,
@@ -37,10 +37,6 @@ test('follows the fewest attempts until a retry fails, then the longest wait unt
   expect(take(3)).toBe('dc')
 })
 
-test('entries that were attempted since the server may have recovered go last, also by their attempts', () => {
-  expect(fill({ a: [9, 1], b: [8, 20], c: [1, 30] }, 10).take(3)).toBe('acb')
-})
-
 test('a write that got four errors goes before one that timed out twice', () => {
   const queue = new SendQueue()
   const failed = after(named(), began, replied(1, 'unclear'))
@@ -51,7 +47,7 @@ test('a write that got four errors goes before one that timed out twice', () => 
     const entry = { ...failed, key: key as IdempotencyKey, attemptsBegun, attempts: [{ ...failed.attempts[0]!, why }] }
     if (isDeliverable(entry)) queue.add(entry, NOW_MS, 0)
   }
-  queue.sort(NOW_MS, NOW_MS)
+  queue.sort(NOW_MS)
   expect(queue.take('retry', false)?.key).toBe('unlucky')
   expect(queue.take('retry', false)?.key).toBe('hangs')
 })

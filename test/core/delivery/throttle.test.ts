@@ -100,11 +100,22 @@ test.each([
   expect(waits()).toEqual(seconds)
 })
 
-test('retries that get a 503 while other writes succeed slow only retries', () => {
-  const { failRetry, now, succeed, throttle } = createThrottle()
+test.each([
+  [503, 9999, false],
+  [503, 10_000, true],
+  [429, 59_999, false],
+  [429, 60_000, true],
+])('takes a series of %i, %i ms after a success, for an outage: %s', (status, ms, isOutage) => {
+  const { now, succeed, throttle } = createThrottle()
   succeed()
-  failRetry(503, 3, now() - 1)
-  expect([throttle.isSlow('first'), throttle.isSlow('retry')]).toEqual([false, true])
+  for (let count = 0; count < 3; count += 1) throttle.recordFailure({ beganAtMs: now() + ms, status })
+  expect(throttle.isSlow('first')).toBe(isOutage)
+})
+
+test('first attempts that get a 504 do not shorten the backoff of retries', () => {
+  const { fail, waits } = createThrottle()
+  fail(504, 100)
+  expect(waits()).toEqual([30, 300])
 })
 
 test('does not count the retry of an entry that has waited for an hour', () => {
@@ -211,8 +222,20 @@ describe('a 429 soon after a success', () => {
     const { now, succeed, throttle } = createThrottle()
     succeed(10)
     for (let count = 0; count < 2; count += 1) throttle.recordFailure({ beganAtMs: now(), status: 429 })
-    expect([throttle.first.concurrency, throttle.getWaitMs('first'), throttle.isSlow('first')]).toEqual([2, 25, false])
+    expect([throttle.first.concurrency, throttle.getWaitMs('first'), throttle.isSlow('first')]).toEqual([2, 10, false])
     expect([throttle.retry.concurrency, throttle.getWaitMs('retry')]).toEqual([4, 0])
+  })
+
+  test('spaces the requests once it repeats', () => {
+    const { now, succeed, throttle } = createThrottle()
+    succeed(10)
+    throttle.begin('retry')
+    const waitsMs = [1, 2].map(() => {
+      throttle.recordFailure({ beganAtMs: now(), status: 429 })
+      throttle.first.notBeforeMs = 0
+      return throttle.getWaitMs('first')
+    })
+    expect(waitsMs).toEqual([0, 14])
   })
 
   test('counts as overload early in a recovery', () => {

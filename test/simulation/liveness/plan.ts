@@ -44,6 +44,8 @@ export interface Setting {
   readonly workers?: number
   /** The server responds with 429 beyond this many requests a second, or while it works for the same customer. */
   readonly rateLimit?: number | 'per-customer'
+  /** The status that it sends instead of that 429. */
+  readonly limitStatus?: 503
   /** The `Retry-After` of that 429. */
   readonly retryAfterSeconds?: number
   readonly cut?: { readonly by: (typeof CUTS)[number]; readonly limit: number }

@@ -15,13 +15,13 @@ export class RateLimiter {
     this.#setting = setting
   }
 
-  /** Counts a request, and returns the 429 if it is over the limit. */
+  /** Counts a request, and returns the response if it is over the limit. */
   check(customer: number, nowMs: number): Response | undefined {
-    const { rateLimit, retryAfterSeconds } = this.#setting
+    const { limitStatus = 429, rateLimit, retryAfterSeconds } = this.#setting
     if (rateLimit === undefined) return undefined
     if (rateLimit === 'per-customer' ? this.#lock(customer, nowMs) : this.#takeToken(rateLimit, nowMs)) return undefined
     return new Response('', {
-      status: 429,
+      status: limitStatus,
       headers: retryAfterSeconds ? { 'retry-after': `${retryAfterSeconds}` } : {},
     })
   }
