@@ -56,6 +56,8 @@ export { isOrderEntry } from '../backend/stripe/order/state.ts'
 export { isRefundEntry } from '../backend/stripe/refund/state.ts'
 /** @internal For the command line. */
 export { prepareBacklog } from './backlog.ts'
+/** @internal For the command line. */
+export { createClientChain } from './client-chain.ts'
 export type { Amounts } from './amounts.ts'
 export { journalHealth } from './health.ts'
 export type { JournalHealth, OpenCounts } from './health.ts'

@@ -87,7 +87,7 @@ export interface RetryAllSummary {
  * saw is only counted, unless you pass `includeSeen`.
  *
  * It is safe to interrupt, to repeat, and to run in two processes at once. A repeated run also delivers what an
- * earlier one has left waiting.
+ * earlier one has left waiting. At a rate limit, it slows down and goes on, like `resume()`.
  *
  * @param source a client for its scope, or `tenants` for all scopes
  * @throws {InvalidInputError} an option is invalid; nothing was changed
@@ -157,20 +157,35 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
 
   const counts = { succeeded: 0, accepted: 0, rejected: 0, canceled: 0, unknown: 0, waiting: 0, failed: 0 }
   let done = 0
-  await forEachConcurrent(dryRun ? [] : selected, settings.concurrency, async (entry) => {
-    if (signal?.aborted || journal.closing.aborted) return
-    const result = await retryEntry(
-      context.forScope(entry.scope),
-      entry,
-      { decision, findObstacle },
-      deadlineMs,
-      signal,
-    )
-    if ('obstacle' in result) skipped.push({ key: entry.key, ...result })
+  const finish = (key: string, result: RetryResult): void => {
+    if ('obstacle' in result) skipped.push({ key, ...result })
     else counts[result.count] += 1
     done += 1
     if (onProgress) callListener(onProgress, { done, found: selected.length })
+  }
+  const pacer = context.resuming.createPacer({
+    deadlineMs: deadlineMs ?? settings.policy.deadlineMs,
+    endsAtMs: Infinity,
+    signal,
   })
+  /** The entries that this run has opened, and whose last attempt was rate-limited. */
+  const limited = new Set<JournalEntry>()
+  const isOver = (): boolean => signal?.aborted === true || journal.closing.aborted
+  const send = async (entry: JournalEntry): Promise<void> => {
+    const turn = await pacer.waitForTurn(entry, journal)
+    if (isOver()) return
+    const rules = limited.delete(entry) ? undefined : { decision, findObstacle }
+    const result = await retryEntry(context.forScope(entry.scope), entry, rules, deadlineMs, signal)
+    const delivered = 'count' in result && result.delivered
+    if (delivered && pacer.record(delivered, turn)) limited.add(delivered.entry)
+    else finish(entry.key, result)
+  }
+  let round = dryRun ? [] : selected
+  while (round.length > 0 && !isOver()) {
+    await forEachConcurrent(round, settings.concurrency, send)
+    round = [...limited].filter(({ key }) => pacer.shouldRetry(key))
+  }
+  for (const { key } of limited) finish(key, { count: 'waiting' })
   return {
     total: selected.length,
     keys: selected.map(({ key }) => key),
@@ -201,27 +216,37 @@ export async function findRetryCandidates(
 
 type RetryResult =
   | { readonly obstacle: RetryObstacle }
-  | { readonly count: Exclude<keyof RetryAllSummary, 'total' | 'keys' | 'sums' | 'skipped' | 'leftOut'> }
+  | {
+      readonly count: Exclude<keyof RetryAllSummary, 'total' | 'keys' | 'sums' | 'skipped' | 'leftOut'>
+      readonly delivered?: { readonly entry: JournalEntry; readonly hasSent: boolean }
+    }
 
-/** Never rejects. A new rejection is not marked as seen, because a count tells no caller that this money is still owed. */
+/**
+ * Never rejects. A new rejection is not marked as seen, because a count tells no caller that this money is still owed.
+ *
+ * @param rules `undefined` if this run has opened the entry already. One decision must not open a second revision
+ */
 async function retryEntry(
   context: ClientInternals,
   target: JournalEntry,
-  rules: RetryRules<RetryObstacle>,
+  rules: RetryRules<RetryObstacle> | undefined,
   deadlineMs: number | undefined,
   signal: AbortSignal | undefined,
 ): Promise<RetryResult> {
   const { calls, deliveries, journal } = context
   try {
-    const opened = await openRetry(context, target, rules, journal.clock.moment())
+    const opened = rules
+      ? await openRetry(context, target, rules, journal.clock.moment())
+      : ({ kind: 'deliver', entry: await journal.reread(target) } as const)
     if (opened.kind === 'refused') return { obstacle: opened.obstacle }
     if (opened.kind === 'answer') return { obstacle: 'replaced' }
+    if (!isDeliverable(opened.entry)) return { count: opened.entry.state }
     const budget = calls.createBudget(deadlineMs, signal)
     const delivered = await deliveries.getOrStart(opened.entry).join(budget)
     const { entry } = delivered
-    if (!isDeliverable(entry)) return { count: entry.state }
+    if (!isDeliverable(entry)) return { count: entry.state, delivered }
     context.background.requestScan()
-    return { count: 'waiting' }
+    return { count: 'waiting', delivered }
   } catch (error) {
     if (error instanceof RevisionRefusedError)
       return { obstacle: error.reason === 'too-soon' ? 'too-soon' : 'may-have-worked' }

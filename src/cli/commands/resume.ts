@@ -1,6 +1,6 @@
 /** `resume`: sends the entries in state `pending` or `sending`, with their stored keys and bodies. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { prepareBacklog } from 'billonce/admin'
+import { createClientChain, prepareBacklog } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import type { Command } from 'commander'
 import { EXIT } from '../errors.ts'
@@ -68,6 +68,7 @@ async function resume({ store, config, out, checkGroup }: Session, flags: Resume
   const { concurrency, deadline: deadlineMs = config.options.retry?.deadlineMs ?? 60_000 } = flags
   const overrides = concurrency === undefined ? {} : { concurrency }
   const endsAtMs = performance.now() + (flags.timeLimit ?? Infinity)
+  const chain = createClientChain()
   let groupsLeft = selected.length
   const { results, isInterrupted } = await forEachGroup(selected, 'resuming', out, async (group, signal, report) => {
     // Each group gets its share of the time that is left, so that a failing one cannot starve the others.
@@ -85,7 +86,7 @@ async function resume({ store, config, out, checkGroup }: Session, flags: Resume
       return { ...(await countStates(store, group, keys, 0)), failed: 0, unreadable: 0, collecting }
     }
     const { failed, unreadable, lookUps } = await withClient(
-      createGroupClient(group, store, config, sending, overrides),
+      chain(createGroupClient(group, store, config, sending, overrides)),
       (client) =>
         client.resume({
           deadlineMs,

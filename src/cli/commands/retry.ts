@@ -1,6 +1,7 @@
 /** `retry`: sends a rejected, expired or never-sent entry again, or all that have one kind of alert. */
 import { createInterface } from 'node:readline/promises'
 import {
+  createClientChain,
   findRetryCandidates,
   isOrderEntry,
   isRefundEntry,
@@ -187,12 +188,13 @@ async function retryAlerts(
   if (willSend && !flags.yes && !out.json && !(await confirm(`Send ${pluralize(total, 'write')}?`)))
     throw new CliError(EXIT.refused, 'ERR_NOT_CONFIRMED', 'The retry was not confirmed. Nothing was changed.')
 
+  const chain = createClientChain()
   const { results, isInterrupted } = await forEachGroup(
     willSend ? selected : [],
     'retrying',
     out,
     (group, signal, report) =>
-      withClient(createGroupClient(group, store, config, sending), async (client) => {
+      withClient(chain(createGroupClient(group, store, config, sending)), async (client) => {
         const run = { keys: group.plan?.keys, deadlineMs: flags.deadline, signal }
         const {
           keys: _keys,

@@ -101,7 +101,8 @@ export interface ResumeOptions {
   /** Ends the pass like `timeLimitMs`. `resume()` then resolves with its summary, and does not throw. */
   readonly signal?: AbortSignal | undefined
   /**
-   * The time limit for each entry with all its attempts and waits, in milliseconds.
+   * The time limit for each entry with all its attempts and waits, in milliseconds. Waiting for its turn at a rate
+   * limit does not count.
    * @default the client's `retry.deadlineMs`
    */
   readonly deadlineMs?: number | undefined
@@ -229,6 +230,10 @@ export interface BillingClient {
    * Sends the waiting entries of this scope and endpoint. Each gets one attempt before any is retried, and those that
    * have waited longest go first, so a pass may be cut off at any point. If the dialect supports lookups, it also checks
    * `accepted` and `unknown` operations. Call it from a cron job, or on the return page of 3-D Secure.
+   *
+   * At a rate limit (429 or 503 beside successes), it slows down and goes on until all entries are sent. It gives up
+   * when nothing has succeeded for a few seconds, or for a minute if many entries are left, and does not wait for a
+   * `Retry-After` of over a minute.
    *
    * Concurrent calls that pass only `deadlineMs` and `onProgress` share one pass, with the first call's deadline.
    *

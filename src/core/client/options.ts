@@ -36,9 +36,9 @@ export interface RetryOptions {
    */
   readonly deadlineMs?: number | undefined
   /**
-   * The first back-off is random between 0 and this many milliseconds. The upper bound doubles with each attempt, up to
-   * 30 s. In background delivery, the first back-off is up to four times as long, and it grows to 5 minutes in a long
-   * outage. Background delivery backs off even if this option is 0.
+   * A call's first backoff is random between 0 and this many milliseconds. After a 409, it is four to eight times this
+   * value, so 2 to 4 s by default. It doubles with each attempt, up to 30 s. Background delivery starts from this value
+   * too, but can wait for up to an hour, and backs off even if this option is 0.
    * @default 500
    */
   readonly baseDelayMs?: number | undefined

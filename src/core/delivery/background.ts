@@ -83,6 +83,7 @@ export class BackgroundDelivery {
   constructor(context: DeliveryContext, deliveries: DeliveryRegistry, maxBacklog: number | undefined) {
     this.#context = context
     this.#deliveries = deliveries
+    deliveries.takeQueued = (untilMs) => this.#handOver(untilMs)
     this.backlog = new BacklogLimit(context.journal, maxBacklog)
     this.leftAlone = new LeftAloneReporter(context.journal)
     context.journal.closing.addEventListener('abort', () => this.#stopIfInactive())
@@ -158,6 +159,25 @@ export class BackgroundDelivery {
         clock.monotonicMs() + KEEP_ALIVE_MS,
       ),
     )
+  }
+
+  /**
+   * Leaves a script's queued entries to its `resume()`. Two senders at one rate limit would get twice as many 429s. With
+   * `start()`, the entries stay, as do those that must be sent by a deadline.
+   *
+   * @param untilMs when the pass began, in wall time. It may not find later entries
+   * @returns a function that takes the entries back
+   */
+  #handOver(untilMs: number): () => void {
+    const queued = this.#isScanningAllowed ? [] : [...this.#queue.items.values()]
+    const items = queued.filter(({ sinceMs, hasSendDeadline }) => sinceMs <= untilMs && !hasSendDeadline)
+    for (const item of items) this.#queue.remove(item)
+    return () => {
+      if (items.length === 0) return
+      if (!this.#isActive) this.#coverage = 'own'
+      for (const item of items) this.#queue.put(this.#context.journal.clock.nowMs(), { ...item, entry: undefined })
+      this.#notify()
+    }
   }
 
   /** The main loop: starts the scans and attempts that are due, and sleeps until the next one. */

@@ -15,6 +15,8 @@ type Work = Delivery | { readonly ended: Promise<unknown> }
 
 export class DeliveryRegistry {
   readonly pause: NetworkPause
+  /** Lets a pass take over the queue of background delivery, which sets this. See its `#handOver`. */
+  takeQueued: ((untilMs: number) => () => void) | undefined
   readonly #active = new Map<string, Set<Work>>()
   readonly #context: DeliveryContext
 

@@ -1,7 +1,7 @@
 /**
  * `resume()`: one pass over the open entries. The host may end a pass at any moment, so every entry gets one attempt
  * before any gets a second. Entries that were never attempted go first, so that entries that keep failing cannot use up
- * the pass.
+ * the pass. Entries that meet a rate limit stay in the pass, at the pace that pass-pacer.ts sets.
  */
 import { forEachConcurrent, raceDeadline } from '../async.ts'
 import { JournalUnavailableError } from '../errors.ts'
@@ -16,6 +16,9 @@ import { NO_LOOK_UPS, reconcileWithDialects } from './evidence.ts'
 import type { ReconcileSummary } from './evidence.ts'
 import { JournalScan } from './journal-scan.ts'
 import type { LeftAloneReporter } from './left-alone.ts'
+import { PassPacer } from './pass-pacer.ts'
+import type { PassLimits } from './pass-pacer.ts'
+import type { Throttle } from './throttle.ts'
 
 /**
  * The result of `resume()`. The fields from `total` to `failed` count the entries that were waiting to be sent or
@@ -84,9 +87,16 @@ interface Item extends Waiting {
   entry: JournalEntry | undefined
   /** How much of the entry's `deadlineMs` is used up. */
   spentMs: number
+  /** Its attempts in this pass, before the round `rest`. */
+  sent: number
   /** Set after a failed attempt: when its retry is due, in monotonic time. */
   retryAtMs?: number | undefined
+  /** Whether it is still owed the retries of a call. */
+  canRetry?: boolean
 }
+
+/** What a round gives each entry: its first attempt, one more after a rate limit, or the rest of a call's attempts. */
+type Round = 'first' | 'paced' | 'rest'
 
 /** Beyond this many waiting entries, the pass keeps only keys in memory, and reads each entry again before sending it. */
 const MAX_KEPT_ENTRIES = 1000
@@ -96,15 +106,18 @@ const MIN_HANG_MS = 1000
 /** After this many failures in a row, a pass stops asking for the scope's credentials. */
 const MAX_CREDENTIAL_FAILURES = 3
 
-/** Call `tryEach`, then `retry`, and then `summarize`. */
+/** Call `tryEach`, then `retry`, then `end` even if they threw, and then `summarize`. */
 export class Pass {
   readonly #context: DeliveryContext
   readonly #deliveries: DeliveryRegistry
   readonly #plan: PassPlan
+  readonly #pacer: PassPacer
   readonly #scan: JournalScan
   readonly #counts = { succeeded: 0, accepted: 0, rejected: 0, canceled: 0, unknown: 0, waiting: 0, failed: 0 }
   /** Entries that wait for a retry, another client or the platform's `online`. */
   readonly #later: Item[] = []
+  /** Entries whose last attempt got a 429 or 503. */
+  readonly #limited: Item[] = []
   /** Entries that the pause for dead networks has held back. */
   readonly #held: Item[] = []
   /** The pause's count of responses when first attempts were last begun. */
@@ -115,11 +128,17 @@ export class Pass {
   /** How often credentials were missing since the last attempt. */
   #credentialFailures = 0
   #isScanned = false
+  #isEnded = false
+  /** In wall time. */
+  readonly #beganAtMs: number
+  #handBack: (() => void) | undefined
 
-  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, plan: PassPlan) {
+  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, plan: PassPlan, pacer: PassPacer) {
     this.#context = context
     this.#deliveries = deliveries
+    this.#beganAtMs = context.journal.clock.nowMs()
     this.#plan = plan
+    this.#pacer = pacer
     this.#scan = new JournalScan(context)
     if (context.receiver.hasLookUps) this.#lookUps = NO_LOOK_UPS
   }
@@ -134,7 +153,7 @@ export class Pass {
     this.#deliveries.pause.reset(true)
     // A pass that always reaches its limit would never get to look-ups that wait for the deliveries.
     const isLimited = endsAtMs < Infinity || signal !== undefined
-    await Promise.all([this.#forEach(this.#listInSendOrder(), true), isLimited && this.#lookUp()])
+    await Promise.all([this.#forEach(this.#listInSendOrder(), 'first'), isLimited && this.#lookUp()])
     await this.#releaseHeld()
     if (!isLimited || this.#counts.accepted + this.#counts.unknown > 0) await this.#lookUp()
   }
@@ -142,13 +161,34 @@ export class Pass {
   /** Gives the entries that are still open the rest of their attempts and time. */
   async retry(): Promise<void> {
     const needingEvidence = this.#counts.accepted + this.#counts.unknown
-    while (this.#later.length > 0 && !this.#isOver) {
-      await this.#forEach(this.#later.splice(0), false)
+    while (!this.#isOver) {
+      const paced: Item[] = []
+      for (const item of this.#limited.splice(0)) {
+        if (this.#pacer.shouldRetry(item.key)) paced.push(item)
+        else if (item.canRetry) this.#later.push(item)
+        // A later success may still show that it was rate-limited.
+        else this.#limited.push(item)
+      }
+      if (paced.length + this.#later.length === 0) break
+      await this.#forEach(paced, 'paced')
+      await this.#forEach(this.#later.splice(0), 'rest')
       await this.#releaseHeld()
     }
     if (this.#counts.accepted + this.#counts.unknown > needingEvidence) await this.#lookUp()
-    this.#counts.waiting += this.#held.length
-    this.#reportProgress(this.#held.splice(0).length)
+  }
+
+  /** Whether to call `retry` again, because the success of another scope has shown that entries were rate-limited. */
+  get hasPacedRetries(): boolean {
+    return !this.#isOver && this.#limited.some(({ key }) => this.#pacer.shouldRetry(key))
+  }
+
+  /** Counts what is left as waiting, and lets background delivery continue it. */
+  end(): void {
+    const left = this.#held.length + this.#limited.length
+    this.#isEnded = true
+    this.#counts.waiting += left
+    this.#reportProgress(left)
+    this.#handBack?.()
   }
 
   /** @param open the counts from before the pass */
@@ -171,7 +211,7 @@ export class Pass {
   }
 
   get #isOver(): boolean {
-    return isPassOver(this.#context.journal, this.#plan)
+    return this.#isEnded || isPassOver(this.#context.journal, this.#plan)
   }
 
   /**
@@ -204,7 +244,15 @@ export class Pass {
         this.#deliveries.pause.observe(entry)
         const { key, attemptsBegun: attempts } = entry
         const kept = retries.length < MAX_KEPT_ENTRIES ? entry : undefined
-        const item = { key, ...getWaiting(entry), attempts, expiryMs: getExpiryMs(entry), entry: kept, spentMs: 0 }
+        const item = {
+          key,
+          ...getWaiting(entry),
+          attempts,
+          expiryMs: getExpiryMs(entry),
+          entry: kept,
+          spentMs: 0,
+          sent: 0,
+        }
         if (attempts === 0 || nowMs - item.sinceMs >= item.expiryMs - nowMs) ready.push(item)
         else retries.push(item)
       }
@@ -219,16 +267,15 @@ export class Pass {
   /** Tries the held entries again for as long as the server has responded since they were held back. */
   async #releaseHeld(): Promise<void> {
     while (this.#held.length > 0 && this.#deliveries.pause.responses > this.#responses && !this.#isOver)
-      await this.#forEach(this.#held.splice(0), true)
+      await this.#forEach(this.#held.splice(0), 'first')
   }
 
-  /** @param isFirst whether to make one attempt of each entry, or all that it has left */
-  async #forEach(items: AsyncIterable<Item> | readonly Item[], isFirst: boolean): Promise<void> {
+  async #forEach(items: AsyncIterable<Item> | readonly Item[], round: Round): Promise<void> {
     const { journal, throttle } = this.#context
-    if (isFirst) this.#responses = this.#deliveries.pause.responses
+    if (round === 'first') this.#responses = this.#deliveries.pause.responses
     const deliver = async (item: Item): Promise<void> => {
       try {
-        if (!this.#isOver) await this.#deliver(item, isFirst)
+        if (!this.#isOver) await this.#deliver(item, round)
       } catch {
         // The failure was emitted as an event. Continue with the other entries.
         if (!this.#isOver) this.#finish('failed')
@@ -238,30 +285,40 @@ export class Pass {
     await raceDeadline(journal.clock, delivering, this.#plan.endsAtMs, this.#plan.signal)
   }
 
-  async #deliver(item: Item, isFirst: boolean): Promise<void> {
+  async #deliver(item: Item, round: Round): Promise<void> {
     const { journal, policy } = this.#context
     const { clock } = journal
     const { deadlineMs, endsAtMs, signal } = this.#plan
     // An entry that has expired needs no credentials to end.
     if (this.#credentialFailures >= MAX_CREDENTIAL_FAILURES && item.expiryMs > clock.nowMs())
       return this.#finish('waiting')
-    const entry = item.entry ?? (await journal.get(item.key))
-    if (!entry || !isDeliverable(entry)) return this.#finish(entry?.state ?? 'waiting')
+    // A paced pass takes long, so background delivery or another process may have sent the entry meanwhile.
+    const entry = (this.#pacer.hasMetLimit ? undefined : item.entry) ?? (await journal.get(item.key))
+    if (!entry) return this.#finish('waiting')
+    if (!isDeliverable(entry)) {
+      this.#pacer.record({ entry, hasSent: false })
+      return this.#finish(entry.state)
+    }
+    const turn = await this.#pacer.waitForTurn(entry, journal)
+    if (this.#isOver) return
     await this.#deliveries.waitUntilOpened(entry)
     const beganAtMs = clock.monotonicMs()
     const deadlineAtMs = Math.min(endsAtMs, beganAtMs + deadlineMs - item.spentMs)
-    const { retryAtMs } = item
-    const left = isFirst ? 1 : policy.maxAttempts - (retryAtMs === undefined ? 0 : 1)
+    const retryAtMs = round === 'paced' ? undefined : item.retryAtMs
+    const left = round === 'rest' ? policy.maxAttempts - item.sent : 1
     const result = await this.#deliveries
       .getOrStart(entry, { retryAtMs })
-      .join({ attempts: left, deadlineAtMs, signal, by: isFirst ? 'background' : 'resume' })
+      .join({ attempts: left, deadlineAtMs, signal, by: round === 'rest' ? 'resume' : 'background' })
     const after = result.entry
+    const isLimited = this.#pacer.record(result, turn)
+    if (isLimited && !this.#isOver) this.#handBack ??= this.#deliveries.takeQueued?.(this.#beganAtMs)
     if (result.hasSent) this.#credentialFailures = 0
     if (result.lacksCredentials) this.#credentialFailures += 1
     if (!isDeliverable(after)) return this.#finish(after.state)
-    item.entry = this.#held.length + this.#later.length < MAX_KEPT_ENTRIES ? after : undefined
+    item.entry = !isLimited && this.#held.length + this.#later.length < MAX_KEPT_ENTRIES ? after : undefined
     if (result.isHeld) return void this.#held.push(item)
     item.spentMs += clock.monotonicMs() - beganAtMs
+    if (result.hasSent) item.sent += 1
     item.retryAtMs = result.retryAtMs
     // Workers that share a journal divide its entries, and do not wait for each other.
     const isOfOtherWorker = journal.store.watchDeliverable !== undefined && after.claim !== null
@@ -269,9 +326,12 @@ export class Pass {
     const keepsFailing =
       item.attempts >= 2 * policy.maxAttempts && after.attempts.at(-1)?.status === after.attempts.at(-2)?.status
     const canRetry = result.hasSent
-      ? result.retryAtMs !== undefined && policy.maxAttempts > 1 && !keepsFailing
+      ? result.retryAtMs !== undefined && !keepsFailing
       : result.isBlocked && !isOfOtherWorker
-    if (isFirst && canRetry && item.spentMs < deadlineMs) this.#later.push(item)
+    const hasTime = item.spentMs < deadlineMs
+    item.canRetry = canRetry === true && hasTime && round !== 'rest' && item.sent < policy.maxAttempts
+    if (isLimited && hasTime) this.#limited.push(item)
+    else if (item.canRetry) this.#later.push(item)
     else this.#finish('waiting')
   }
 
@@ -316,6 +376,10 @@ export class ResumeRunner {
     this.#deliveries = deliveries
   }
 
+  get throttle(): Throttle {
+    return this.#context.throttle
+  }
+
   async run(plan: PassPlan): Promise<ResumeSummary> {
     if (plan.signal || plan.endsAtMs < Infinity || plan.skipOpenBatches) return await this.#resume(plan)
     if (plan.onProgress) this.#listeners.add(plan.onProgress)
@@ -329,16 +393,26 @@ export class ResumeRunner {
     return await this.#running
   }
 
-  createPass(plan: PassPlan): Pass {
-    return new Pass(this.#context, this.#deliveries, plan)
+  createPacer(limits: PassLimits): PassPacer {
+    const pacer = new PassPacer(this.#context.journal.clock, limits)
+    pacer.recordEarlierSuccess(this.throttle.successBeganAtMs)
+    return pacer
+  }
+
+  createPass(plan: PassPlan, pacer: PassPacer): Pass {
+    return new Pass(this.#context, this.#deliveries, plan, pacer)
   }
 
   async #resume(plan: PassPlan): Promise<ResumeSummary> {
     const { journal } = this.#context
     const open = await waitForCount(journal, journal.countOpen(), plan)
-    const pass = this.createPass(plan)
-    await pass.tryEach()
-    await pass.retry()
+    const pass = this.createPass(plan, this.createPacer(plan))
+    try {
+      await pass.tryEach()
+      await pass.retry()
+    } finally {
+      pass.end()
+    }
     return pass.summarize(open, this.#leftAlone)
   }
 }

@@ -3,6 +3,7 @@ import { raceDeadline } from '../async.ts'
 import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
 import { NO_LOOK_UPS } from '../delivery/evidence.ts'
+import { PassPacer } from '../delivery/pass-pacer.ts'
 import { addUp, getWaiting, interleave, isPassOver, orderFairly, sumDeliverable } from '../delivery/resume.ts'
 import type { PassPlan, ResumeProgress, ResumeSummary, Waiting } from '../delivery/resume.ts'
 import { callListener } from '../events.ts'
@@ -37,6 +38,9 @@ export async function resumeScopes(
       openByScope.set(count.scope, [...(openByScope.get(count.scope) ?? []), count])
   const scopes = await orderScopes(root, [...openByScope.keys()], plan)
   let progress: ResumeProgress = { done: 0, found: 0 }
+  // A limit for each IP address or account covers all scopes.
+  const pacer = new PassPacer(journal.clock, plan)
+  pacer.recordEarlierSuccess(clients.successBeganAtMs)
   const passes = scopes.map((scope) => {
     let before: ResumeProgress = { done: 0, found: 0 }
     const onProgress = (now: ResumeProgress): void => {
@@ -45,12 +49,11 @@ export async function resumeScopes(
       if (plan.onProgress) callListener(plan.onProgress, progress)
     }
     const parts = getInternals(clients.get(scope))
-    return { scope, parts, pass: parts.resuming.createPass({ ...plan, onProgress }) }
+    return { scope, parts, pass: parts.resuming.createPass({ ...plan, onProgress }, pacer) }
   })
   const stagger = new Stagger(journal.clock, clients)
   const errors: unknown[] = []
-  // No scope retries an entry before every scope has tried each of its entries.
-  for (const step of ['tryEach', 'retry'] as const) {
+  const runAll = async (step: 'tryEach' | 'retry'): Promise<void> => {
     const running = passes.map(({ scope, parts, pass }) =>
       stagger
         .run(scope, async () => {
@@ -61,6 +64,11 @@ export async function resumeScopes(
     )
     await Promise.all(running)
   }
+  // No scope retries an entry before every scope has tried each of its entries.
+  await runAll('tryEach')
+  do await runAll('retry')
+  while (!isPassOver(journal, plan) && passes.some(({ pass }) => pass.hasPacedRetries))
+  for (const { pass } of passes) pass.end()
   if (errors.length > 0) throw errors[0]
   const summaries = passes.map(({ scope, parts, pass }) =>
     pass.summarize(openByScope.get(scope) ?? [], parts.background.leftAlone),

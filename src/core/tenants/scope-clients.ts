@@ -15,6 +15,8 @@ import type { AnyWriteDefinition } from '../model/operation.ts'
 import { Receiver } from '../receiver/receiver.ts'
 
 export class ScopeClients {
+  /** When the latest successful attempt of any scope began, in wall time. */
+  successBeganAtMs: number = -Infinity
   /**
    * Each scope's journal, held weakly. All running work of a client references its journal, so the journal is garbage
    * collected only after that work has ended.
@@ -69,7 +71,11 @@ export class ScopeClients {
       journal,
       receiver: new ScopeReceiver(root.receiver, closing.signal),
     })
-    client.subscribe((event) => this.#onEvent(event, scope))
+    client.subscribe((event) => {
+      if (event.type === 'attempt-ended' && event.result === 'succeeded')
+        this.successBeganAtMs = event.atMs - event.durationMs
+      this.#onEvent(event, scope)
+    })
     this.#journals.set(scope, new WeakRef(journal))
     this.#clients.set(journal, client)
     this.#cleanUp.register(journal, scope)

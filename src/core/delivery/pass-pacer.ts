@@ -1,0 +1,225 @@
+/**
+ * Takes one pass of `resume()` or `retryAll` through a rate limit. It spaces the pass's requests evenly, and decides
+ * whether an entry that got a 429 or 503 stays in the pass. Unlike background delivery (throttle.ts), a pass has to end,
+ * and its scopes may share one limit.
+ */
+import { raceDeadline } from '../async.ts'
+import type { Journal } from '../journal/journal.ts'
+import { isDeliverable, isSettledByResponse } from '../model/entry.ts'
+import type { JournalEntry } from '../model/entry.ts'
+import type { Clock } from '../runtime.ts'
+import { isLimitResponse, MAX_LIMIT_WINDOW_MS } from './failure-kinds.ts'
+import type { DeliveryResult } from './waiters.ts'
+
+/** A 429 or 503 widens the gap between requests, and a success narrows it. It settles where one in four is limited. */
+const GAP_GROWTH = 1.2
+const GAP_DECAY = 0.94
+const MAX_GAP_MS = 3000
+/** A limited request right after a success was only a little early, so the next waits for this share of the gap. */
+const NEAR_MISS_SHARE = 0.25
+const MAX_NEAR_MISS_GAP_MS = 250
+/** After this many successes in a row, the limit has room again, as at the start of a new window. */
+const MIN_STREAK = 4
+/** Three rounds of concurrent requests, because their 429s arrive before their receipts. */
+const MAX_EXCESS = 24
+/** Longer than a window of ten seconds, which a sweep would fill if the limit counts rejected requests. */
+const SWEEP_AFTER_MS = 15_000
+const MIN_RETRY_DELAY_MS = 250
+/** How long a pass goes on without a success, and how much longer for each entry in `#newlyLimited`. */
+const PATIENCE_MS = 3000
+
+export interface PassLimits {
+  /** The longest wait for one entry. */
+  readonly deadlineMs: number
+  /** The end of the pass, in monotonic time. */
+  readonly endsAtMs: number
+  readonly signal: AbortSignal | undefined
+}
+
+/** The permission to send one entry. */
+export interface Turn {
+  readonly number: number
+  readonly isPaced: boolean
+}
+
+/** An entry's last attempt in this pass, which got a 429 or 503. */
+interface LimitedAttempt {
+  readonly atMs: number
+  readonly dueAtMs: number
+  readonly isPaced: boolean
+}
+
+/** All times are monotonic. */
+export class PassPacer {
+  readonly #clock: Clock
+  readonly #limits: PassLimits
+  readonly #beganAtMs: number
+  /** By idempotency key. */
+  readonly #limited = new Map<string, LimitedAttempt>()
+  readonly #limitedScopes = new Set<string>()
+  #gapMs = 0
+  #sentAtMs = -Infinity
+  #isNearMiss = false
+  /**
+   * How entries that have had no 429 yet are sent. The 429s may all be one customer's, so these entries wait only when
+   * most requests are limited (`pacing`), and no longer once slowing down has not helped (`sweeping`).
+   */
+  #phase: 'full-speed' | 'pacing' | 'sweeping' = 'full-speed'
+  /** The recent limited requests, less two for each success. */
+  #excess = 0
+  #successes = 0
+  #streak = 0
+  #succeededAtMs = -Infinity
+  #earlierSuccessWallMs = -Infinity
+  /** The longest time between two successes. */
+  #longestBreakMs = 0
+  /** The turns after the last successful one that were their entry's first to be limited. Many suggest a used-up window. */
+  #newlyLimited: number[] = []
+  #turns = 0
+  #lastTurn: Promise<void> = Promise.resolve()
+  /** Makes the request whose turn is next compute its wait again. */
+  #wake: (() => void) | undefined
+
+  constructor(clock: Clock, limits: PassLimits) {
+    this.#clock = clock
+    this.#limits = limits
+    this.#beganAtMs = clock.monotonicMs()
+  }
+
+  /** Whether any entry has got a 429 or 503. */
+  get hasMetLimit(): boolean {
+    return this.#limitedScopes.size > 0
+  }
+
+  /**
+   * Counts a client's last success before the pass, which may have used up the limit. Later successes of other callers
+   * do not count, or a pass in a busy process would never end.
+   */
+  recordEarlierSuccess(wallMs: number): void {
+    const atMs = Math.min(this.#beganAtMs, this.#clock.monotonicMs() + wallMs - this.#clock.nowMs())
+    if (atMs <= Math.max(this.#succeededAtMs, this.#beganAtMs - MAX_LIMIT_WINDOW_MS)) return
+    this.#succeededAtMs = atMs
+    this.#earlierSuccessWallMs = wallMs
+  }
+
+  /** Resolves when the entry may be sent, or when the pass is over. */
+  async waitForTurn(entry: JournalEntry, journal: Journal): Promise<Turn> {
+    const { key, scope, attempts } = entry
+    const limited = this.#limited.get(key)
+    if (limited && this.shouldRetry(key)) await this.#sleepUntil(limited.dueAtMs, journal)
+    const isDue = !isDeliverable(entry) || entry.notBeforeMs <= this.#clock.nowMs()
+    const wasLimited = isLimitResponse(attempts.at(-1))
+    // Each tenant may have a limit of its own, so one that has met none does not wait.
+    const isPaced = (): boolean => wasLimited || (this.#phase === 'pacing' && this.#limitedScopes.has(scope))
+    if (!isDue || !isPaced()) return { number: ++this.#turns, isPaced: false }
+    this.#lastTurn = this.#lastTurn.then(async () => {
+      while (isPaced() && this.#clock.monotonicMs() < this.#givesUpAtMs) {
+        const turnAtMs = this.#sentAtMs + Math.floor(this.#gapMs * (this.#isNearMiss ? NEAR_MISS_SHARE : 1))
+        const changed = new Promise<true>((resolve) => (this.#wake = () => resolve(true)))
+        if (!(await this.#sleepUntil(turnAtMs, journal, changed))) break
+      }
+      this.#sentAtMs = this.#clock.monotonicMs()
+      this.#isNearMiss = false
+    })
+    await this.#lastTurn
+    return { number: ++this.#turns, isPaced: true }
+  }
+
+  /**
+   * Call it after each turn, and for an entry that another sender has finished.
+   *
+   * @returns whether the entry is rate-limited, and may be sent again within the pass's limits
+   */
+  record(
+    { entry, hasSent, lacksCredentials }: Pick<DeliveryResult, 'entry' | 'hasSent' | 'lacksCredentials'>,
+    turn?: Turn,
+  ): boolean {
+    const nowMs = this.#clock.monotonicMs()
+    const previous = this.#limited.get(entry.key)
+    this.#limited.delete(entry.key)
+    this.#wake?.()
+    if (isSettledByResponse(entry)) this.#speedUp(turn?.number)
+    const askedMs = isDeliverable(entry) ? entry.notBeforeMs - this.#clock.nowMs() : 0
+    if (lacksCredentials || !isLimitResponse(entry.attempts.at(-1)) || askedMs > MAX_LIMIT_WINDOW_MS) return false
+    this.#limitedScopes.add(entry.scope)
+    const mayHaveOwnLimit = this.#mayHaveOwnLimit(entry)
+    if (!previous && !mayHaveOwnLimit) this.#newlyLimited.push(turn?.number ?? this.#turns)
+    this.#excess += 1
+    if (this.#phase === 'full-speed' && this.#excess > MAX_EXCESS) this.#phase = 'pacing'
+    const isPaced = hasSent && turn?.isPaced === true
+    if (isPaced) this.#slowDown(mayHaveOwnLimit || previous?.isPaced === true)
+    // The delay doubles for as long as nothing succeeds.
+    const backoffMs = Math.min(MAX_GAP_MS, this.#breakMs)
+    const delayMs = Math.max(askedMs, backoffMs, MIN_RETRY_DELAY_MS)
+    const { deadlineMs, endsAtMs } = this.#limits
+    if (!isDeliverable(entry) || delayMs > deadlineMs || nowMs + delayMs >= endsAtMs) return false
+    this.#limited.set(entry.key, { atMs: nowMs, dueAtMs: nowMs + delayMs, isPaced })
+    return true
+  }
+
+  /** Whether the entry was limited beside successes. Ask after each round, because a 429 arrives sooner than a receipt. */
+  shouldRetry(key: string): boolean {
+    return this.#succeededAtMs > -Infinity && (this.#limited.get(key)?.atMs ?? Infinity) < this.#givesUpAtMs
+  }
+
+  /** Whether the entry was limited often, or while other writes got through, as with one customer's quota. */
+  #mayHaveOwnLimit({ attempts }: JournalEntry): boolean {
+    const MAX_LIMITED_BY_CHANCE = 3
+    const limited = attempts.filter(isLimitResponse)
+    return (
+      limited.length > MAX_LIMITED_BY_CHANCE || limited.some(({ beganAtMs }) => beganAtMs < this.#earlierSuccessWallMs)
+    )
+  }
+
+  /** From when a 429 or 503 no longer counts as a rate limit, unless a write succeeds first. */
+  get #givesUpAtMs(): number {
+    if (this.#succeededAtMs === -Infinity) return this.#beganAtMs + PATIENCE_MS
+    const windowMs = Math.max(2 * this.#longestBreakMs, PATIENCE_MS * this.#newlyLimited.length)
+    return this.#succeededAtMs + PATIENCE_MS + Math.min(windowMs, MAX_LIMIT_WINDOW_MS)
+  }
+
+  /** For how long nothing has succeeded in this pass. */
+  get #breakMs(): number {
+    return this.#clock.monotonicMs() - Math.max(this.#succeededAtMs, this.#beganAtMs)
+  }
+
+  /** The mean time for one success in this pass. */
+  get #meanGapMs(): number {
+    return (this.#clock.monotonicMs() - this.#beganAtMs) / Math.max(1, this.#successes)
+  }
+
+  #speedUp(turn = 0): void {
+    const nowMs = this.#clock.monotonicMs()
+    this.#longestBreakMs = Math.max(this.#longestBreakMs, this.#breakMs)
+    this.#succeededAtMs = nowMs
+    this.#successes += 1
+    this.#streak += 1
+    this.#excess = Math.max(0, this.#excess - 2)
+    this.#newlyLimited = this.#newlyLimited.filter((limited) => limited > turn)
+    this.#gapMs *= GAP_DECAY
+    if (this.#streak >= MIN_STREAK) this.#gapMs = Math.min(this.#gapMs, Math.max(this.#meanGapMs, this.#gapMs / 2))
+  }
+
+  #slowDown(isRepeat: boolean): void {
+    this.#isNearMiss = this.#streak > 0
+    this.#streak = 0
+    // Entries that always get a 429 must not slow the good ones among them to a crawl.
+    const maxMs = Math.min(this.#isNearMiss ? MAX_NEAR_MISS_GAP_MS : MAX_GAP_MS, isRepeat ? this.#meanGapMs : Infinity)
+    if (this.#gapMs < maxMs) this.#gapMs = Math.min(maxMs, this.#gapMs * GAP_GROWTH + 1)
+    // A pass with a time limit keeps most of it for the sweep.
+    if (this.#breakMs >= Math.min(SWEEP_AFTER_MS, (this.#limits.endsAtMs - this.#beganAtMs) / 4))
+      this.#phase = 'sweeping'
+  }
+
+  /** @returns `true` if `changed` has ended the sleep. The end of the pass and `close()` end it too. */
+  async #sleepUntil(atMs: number, { closing }: Journal, changed = new Promise<true>(() => {})): Promise<boolean> {
+    const { endsAtMs, signal } = this.#limits
+    if (closing.aborted) return false
+    let stop!: () => void
+    const closed = new Promise<false>((resolve) => (stop = () => resolve(false)))
+    closing.addEventListener('abort', stop)
+    const isChanged = await raceDeadline(this.#clock, Promise.race([changed, closed]), Math.min(atMs, endsAtMs), signal)
+    closing.removeEventListener('abort', stop)
+    return isChanged === true
+  }
+}

@@ -1,0 +1,205 @@
+/** `resume()` and `retryAll` get through a rate limit, and still end. */
+import { createBillingClient, memoryJournal } from 'billonce'
+import type { BillingClient, BillingClientOptions } from 'billonce'
+import { createClientChain, retryAll } from 'billonce/admin'
+import { createTenants } from 'billonce/tenants'
+import type { Tenants } from 'billonce/tenants'
+import { describe, expect, test } from 'vitest'
+import { MINUTE_MS } from '../../../src/core/model/time.ts'
+import { BASE_URL, pass, SCOPE, settled, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+
+const LATENCY_MS = 50
+
+/** Returns the response for the event with this number, unless the server takes it. */
+type Limit = (event: number) => Response | undefined
+
+const reject = (status = 429, retryAfterSeconds = 0): Response =>
+  new Response('<html></html>', {
+    status,
+    headers: { 'content-type': 'text/html', ...(retryAfterSeconds > 0 && { 'retry-after': `${retryAfterSeconds}` }) },
+  })
+
+/** Takes ten requests a second. */
+function createBucket(size: number, status = 429, retryAfterSeconds = 0): Limit {
+  let fullAtMs = 0
+  return () => {
+    if (fullAtMs - Date.now() > (size - 1) * 100) return reject(status, retryAfterSeconds)
+    fullAtMs = Math.max(fullAtMs, Date.now()) + 100
+    return undefined
+  }
+}
+
+function createWindow(size: number, ms: number): Limit {
+  let endsAtMs = 0
+  let left = 0
+  return () => {
+    if (Date.now() >= endsAtMs) [endsAtMs, left] = [Date.now() + ms, size]
+    return left-- > 0 ? undefined : reject()
+  }
+}
+
+/** The server does not deduplicate, and rejects faster than it bills, as a proxy does. */
+function setUpServer(limit: Limit) {
+  const server = { limit, billed: [] as number[], rejections: 0 }
+  const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms))
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    const { quantity } = (await new Request(input, init).json()) as { quantity: number }
+    const rejection = server.limit(quantity)
+    if (rejection) server.rejections += 1
+    else server.billed.push(quantity)
+    await sleep(rejection ? 2 : LATENCY_MS)
+    return rejection ?? Response.json({ id: `op_${quantity}` })
+  }
+  const options = { baseUrl: BASE_URL, journal: memoryJournal(), fetch, operationIds: 'local' } as const
+  const open = (more: Partial<BillingClientOptions> = {}) => createBillingClient({ ...options, scope: SCOPE, ...more })
+  return {
+    server,
+    open,
+    openTenants: () => createTenants({ ...options, credentials: ({ scope }) => ({ scope, headers: {} }) }),
+    /** Stores events without sending them. */
+    store: async (count: number, scope = SCOPE, first = 1): Promise<void> => {
+      const writer = open({ scope, credentials: () => Promise.reject(new Error('Signed out.')) })
+      await record(writer, count, first)
+      await settled(writer.close())
+    },
+  }
+}
+
+async function record(source: BillingClient | Tenants, count: number, first = 1): Promise<void> {
+  for (let event = first; event < first + count; event += 1) {
+    const billing = 'client' in source ? source.client(`org_${event % 20}`) : source
+    const operationId = `job-${1000 + event}`
+    await billing.recordUsage({ meter: 'pages', quantity: event }, { operationId, background: true })
+  }
+}
+
+async function measure<T>(work: Promise<T>): Promise<T & { ms: number }> {
+  const beganAtMs = Date.now()
+  return { ...(await settled(work)), ms: Date.now() - beganAtMs }
+}
+
+describe('at a rate limit', () => {
+  test.each([
+    ['a burst', () => createBucket(20), 9000],
+    ['no burst', () => createBucket(1), 13_000],
+    ['the status 503', () => createBucket(1, 503), 13_000],
+    ['Retry-After', () => createBucket(20, 429, 5), 25_000],
+    ['a window of a second', () => createWindow(10, 1000), 13_000],
+    ['a window of a minute', () => createWindow(48, MINUTE_MS), 130_000],
+  ])('with %s, a script bills all its events', async (_, createLimit, maxMs) => {
+    const { open, server } = setUpServer(createLimit())
+    const billing = open()
+    await record(billing, 100)
+    const { waiting, ms } = await measure(billing.resume())
+    expect([waiting, server.billed.length, new Set(server.billed).size]).toEqual([0, 100, 100])
+    expect(ms).toBeLessThan(maxMs)
+    expect(server.rejections).toBeLessThan(2 * server.billed.length)
+  })
+
+  test('a cron job uses most of the limit, and keeps its time limit', async () => {
+    const { open, server, store } = setUpServer(createBucket(1))
+    await store(300)
+    const { ms, waiting, succeeded } = await measure(open().resume({ timeLimitMs: 10_000 }))
+    expect([ms, waiting + succeeded]).toEqual([10_000, 300])
+    expect(succeeded).toBeGreaterThan(70)
+    expect(server.rejections).toBeLessThan(2 * succeeded)
+  })
+
+  test.each([
+    [60, 0],
+    [10, 100],
+  ])('tenants that share it bill all %i events, %i ms after recording them', async (count, afterMs) => {
+    const { openTenants, server } = setUpServer(createWindow(5, 1000))
+    const tenants = openTenants()
+    await record(tenants, count)
+    await pass(afterMs)
+    expect(await settled(tenants.resume())).toMatchObject({ waiting: 0 })
+    expect(server.billed).toHaveLength(count)
+  })
+
+  test("of another tenant, a tenant's events do not wait", async () => {
+    const { openTenants, store } = setUpServer((event) => (event > 100 ? reject() : undefined))
+    await store(100, 'org_1')
+    await store(100, 'org_2', 101)
+    expect(await settled(openTenants().resume({ timeLimitMs: 700 }))).toMatchObject({ succeeded: 100 })
+  })
+
+  test('that the previous scope has used up, the command line bills the next scope too', async () => {
+    const { open, server, store } = setUpServer(createWindow(3, 1000))
+    const chain = createClientChain()
+    for (const scope of ['org_1', 'org_2']) {
+      await store(3, scope)
+      await settled(chain(open({ scope })).resume())
+    }
+    expect(server.billed).toHaveLength(6)
+  })
+
+  test('retryAll bills all writes, and counts one that always gets a 429 as waiting', async () => {
+    const { open, server, store } = setUpServer(() => Response.json({ error: { code: 'no_meter' } }, { status: 400 }))
+    await store(60)
+    await settled(open().resume())
+    const bucket = createBucket(5)
+    Object.assign(server, { limit: (event: number) => (event === 7 ? reject() : bucket(event)), rejections: 0 })
+    const summary = await settled(retryAll(open(), { reason: 'rejected', by: 'Ada', why: 'meter added' }))
+    expect(summary).toMatchObject({ total: 60, succeeded: 59, waiting: 1 })
+    expect(server.billed).toHaveLength(59)
+    expect(server.rejections).toBeLessThan(120)
+  })
+
+  test('background delivery continues what a pass has left', async () => {
+    const { open, server } = setUpServer(createBucket(5))
+    const billing = open()
+    await record(billing, 30)
+    await settled(billing.resume({ timeLimitMs: 500 }))
+    for (let second = 0; second < 20; second += 1) await pass(1000)
+    expect(server.billed).toHaveLength(30)
+  })
+})
+
+describe('a pass ends', () => {
+  test.each<[string, Limit, succeeded: number, maxMs: number]>([
+    ['soon if every second event always gets a 429', (event) => (event % 2 ? reject() : undefined), 50, 10_000],
+    ['soon if nothing succeeds', () => reject(), 0, 4000],
+    ['a minute after the last success', (event) => (event > 10 ? reject() : undefined), 10, 70_000],
+    ['without waiting for a long Retry-After', (event) => (event > 10 ? reject(429, 61) : undefined), 10, 1000],
+  ])('%s', async (_, limit, succeeded, maxMs) => {
+    const { open, store } = setUpServer(limit)
+    await store(100)
+    const summary = await measure(open().resume())
+    expect(summary).toMatchObject({ succeeded, waiting: 100 - succeeded })
+    expect(summary.ms).toBeLessThan(maxMs)
+  })
+
+  test('soon if its entries were limited while background delivery billed others', async () => {
+    const billing = setUpServer((event) => (event % 5 === 2 ? reject() : undefined)).open()
+    await record(billing, 50)
+    for (let step = 0; step < 20; step += 1) await pass(LATENCY_MS)
+    expect((await measure(billing.resume())).ms).toBeLessThan(15_000)
+  })
+
+  test('only after it has reached the events behind a long run of 429s', async () => {
+    const { open, store } = setUpServer((event) => (event > 5 && event <= 145 ? reject() : undefined))
+    await store(150)
+    expect(await settled(open().resume({ timeLimitMs: 10_000 }))).toMatchObject({ succeeded: 10 })
+  })
+
+  test('only after a 503 has had all attempts of a call', async () => {
+    const { open, server, store } = setUpServer((event) => (event === 1 ? reject(503) : undefined))
+    await store(2)
+    await settled(open({ retry: { maxAttempts: 10 } }).resume())
+    expect(server.rejections).toBe(10)
+  })
+
+  test.each(['close', 'abort'])('at once on %s, and sends nothing more', async (how) => {
+    const { open, server, store } = setUpServer(createBucket(1, 429, 30))
+    await store(3)
+    const billing = open()
+    const controller = new AbortController()
+    setTimeout(() => (how === 'close' ? void billing.close() : controller.abort()), 1000)
+    expect(await measure(billing.resume({ signal: controller.signal }))).toMatchObject({ ms: 1000, waiting: 2 })
+    await pass(MINUTE_MS)
+    expect([server.billed.length, server.rejections]).toEqual([1, 2])
+  })
+})
