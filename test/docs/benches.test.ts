@@ -4,6 +4,7 @@ import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { test } from 'vitest'
+import { findNginx } from '../../bench/nginx.ts'
 import { findBrowser } from '../support/browsers.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { nodeArguments } from '../support/node-program.ts'
@@ -13,6 +14,7 @@ const folder = join(repositoryRoot, 'bench')
 const benches = readdirSync(folder)
   .filter((name) => name.endsWith('.bench.ts') && !lacksPostgres(join(folder, name)))
   .filter((name) => name !== 'page.bench.ts' || findBrowser('chromium'))
+  .filter((name) => name !== 'limits.bench.ts' || findNginx())
 
 /** Long enough for a machine that is busy with other tests. */
 const timeout = 180_000
