@@ -90,7 +90,7 @@ test.each([
   ['full', 0],
   ['damaged', 1000],
 ] as const)('a settlement that fails briefly with the fault %s leaves %i credits held', async (fault, held) => {
-  const { source, reader, database, getBalance } = setUp(fault)
+  const { source, reader, database, onError, getBalance } = setUp(fault)
   database.isDown = true
   source.close()
   void reader.read()
@@ -98,6 +98,7 @@ test.each([
   database.isDown = false
   await pass(2000)
   expect(await getBalance()).toMatchObject({ held })
+  expect(onError).toHaveBeenCalledTimes(1)
 })
 
 test.each([
