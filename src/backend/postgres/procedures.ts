@@ -46,11 +46,12 @@ export function defineJournalProcedures(names: TableNames): readonly Procedure[]
 /** If the role may not create or replace the procedures, they are left as they are. */
 export function buildProceduresDdl(procedures: readonly Procedure[]): string {
   // Disable sequential scans, or a plan that was cached while the table was small would keep scanning it as it grows.
-  // The bodies qualify every table, and Supabase's Security Advisor warns of a `search_path` that is not fixed.
+  // Fix the `search_path`, or Supabase's Security Advisor warns. An empty one would break a user's triggers on our tables.
+  // https://github.com/supabase/splinter/blob/main/lints/0011_function_search_path_mutable.sql
   const creations = procedures.map(
     (one) => `
       CREATE OR REPLACE PROCEDURE ${one.name}(${listTypes(one).join(', ')}, INOUT ${one.output.name} ${one.output.type})
-        LANGUAGE plpgsql SET enable_seqscan = off SET search_path = '' AS $body$${buildBody(one)}$body$;`,
+        LANGUAGE plpgsql SET enable_seqscan = off SET search_path FROM CURRENT AS $body$${buildBody(one)}$body$;`,
   )
   return `
     DO $billonce$

@@ -85,7 +85,12 @@ test("the SQL fixes the search_path of 0.6.0's procedures, which both versions c
     }
   }
   const { rows } = await pool.query('SELECT proconfig FROM pg_proc WHERE pronamespace = $1::regnamespace', [schema])
-  expect(rows.map(({ proconfig }) => proconfig.includes('search_path=""'))).toEqual([true, true, true, true])
+  expect(rows.map(({ proconfig }) => proconfig.includes('search_path="$user", public'))).toEqual([
+    true,
+    true,
+    true,
+    true,
+  ])
 })
 
 test('a role that may not create procedures works, and does not try', async () => {

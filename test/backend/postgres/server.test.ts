@@ -970,6 +970,7 @@ describe('single writes and stored procedures', () => {
     await admin.query(
       `CREATE FUNCTION ${schema}.set_config(text, text, boolean) RETURNS text LANGUAGE sql AS $$SELECT 'off'$$`,
     )
+    await admin.query(`SET LOCAL search_path = ${schema}, pg_catalog; ${postgresJournalSql({ schema })}`)
     const store = journal({}, { options: `-c search_path=${schema},pg_catalog` })
     expect(await faultOf(store.insert(order(2), []))).toBe('unavailable')
     expect(await faultOf(store.replace(order(1, { version: 2 })))).toBe('unavailable')
