@@ -105,7 +105,8 @@ export function describeStep(alert: Alert, target: StepTarget): string {
 
 /** What to do before recording evidence, for the kinds of `unknown` in which a look-up is not enough. */
 const BEFORE_EVIDENCE: Readonly<Record<string, string>> = {
-  'receipt-differs': 'The server created something that differs from the request. Correct it there.',
+  'receipt-differs':
+    'The response was not understood, reports a failure, or differs from the request; billonce show says which. Check your database or the billing API, and correct a wrong effect there.',
   'key-conflict': 'Another operation uses the same operationId. Give each its own, and look this one up.',
   'may-predate-journal': 'A lost journal may have billed it. Search the billing API for the order or job.',
 }

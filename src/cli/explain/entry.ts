@@ -107,7 +107,7 @@ const UNKNOWN_REASONS: Readonly<Record<UnknownReason, string>> = {
   'recorded-failure': 'The server stored a failure under the key and replays it, so retrying changes nothing.',
   'already-exists': 'The server already has it, but did not return its amount or result.',
   'key-conflict': 'The server has seen the key with other parameters: two operations have the same ID.',
-  'receipt-differs': 'The receipt differs from the request, for example in the amount.',
+  'receipt-differs': 'The response does not confirm the write as it was requested.',
   'dialect-missing': 'No configured dialect can read the responses to it.',
   'may-predate-journal': 'Its event is older than this journal, so another journal may have sent it.',
   'takes-no-key': 'The server does not support idempotency keys for this write, so it is not retried.',
