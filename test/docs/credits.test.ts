@@ -1,6 +1,6 @@
 /** Runs the blocks of docs/credits.md through an ordinary week, against PostgreSQL, the fake Stripe and the AI SDK. */
 import * as ai from 'ai'
-import { createBillingClient, defineWrite, memoryJournal } from 'billonce'
+import { createBillingClient, jsonWrite, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions, Outcome } from 'billonce'
 import { creditsMiddleware, InsufficientCreditsError } from 'billonce/ai'
 import { createOperationStore } from 'billonce/browser'
@@ -300,7 +300,7 @@ describe('from a page', () => {
     const { writes, dropJob } = await runBlock<{ writes: Writes; dropJob: (outcome: Outcome) => Promise<void> }>(
       PAGE,
       'function dropJob',
-      { billing: client, defineWrite },
+      { billing: client, jsonWrite },
       '{ writes: [refund], dropJob }',
     )
     const options = { baseUrl: 'https://saas.example', scope: shop.user.id, journal: memoryJournal(), fetch, writes }
