@@ -66,12 +66,13 @@ test('testing tutorial: the test fails for a plain retry loop and passes for bil
   )
   const folder = await folderOf('docs/start-test.md')
   folder.write('charge.mjs', loop?.code ?? '')
-  const first = folder.start('charge.test.mjs', '--test')
+  // Outside a terminal, Node 22 uses another reporter by default.
+  const first = folder.start('charge.test.mjs', '--test', '--test-reporter=spec')
   await first.ended
   expect(first.text()).toMatch(/✖ an order is charged once [^]*\b2 !== 1/)
 
   folder.write('charge.mjs', withBillonce?.code ?? '')
-  const second = folder.start('charge.test.mjs', '--test')
+  const second = folder.start('charge.test.mjs', '--test', '--test-reporter=spec')
   await second.ended
   expect(second.text()).toContain('✔ an order is charged once')
 })
