@@ -111,6 +111,7 @@ test.each([
   ['$1\n\n$2,450', 'Line 3 of stdin has more than a key'],
   ['Outage\nreference;amount\n$1;450', 'Line 3 of stdin has more than a key'],
   ['$1;450\nkey;amount\n$2;450', 'Line 1 of stdin has more than a key'],
+  ['unknown  $1\nSTATE  KIND  KEY\nunknown  $2', 'Line 1 of stdin has more than a key'],
   ['Outage,keys\nkey,note\n$1,job-3', 'Line 2 of stdin is a second header'],
   ['Outage\nkey,note\n$1,"a\nb"\n\n$2', "Line 6 of stdin does not have the header's 2 columns"],
   ['note,key\na,$1\nb,job-3,$2', "Line 3 of stdin does not have the header's 2 columns"],
@@ -146,6 +147,16 @@ test('takes an operation ID that looks like a header, a row or a quoted ID as it
   vi.setSystemTime(Date.now() + 3_600_000)
   await run(['evidence', '-', ...notApplied, '--subject', 'km'], ids.join('\n'))
   expect(await listStates()).toEqual([...UNCHANGED, 'rejected', 'rejected', 'rejected', 'unknown'])
+})
+
+test('does not take a quoted operation ID with a space for a title', async () => {
+  const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
+  const billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch: createFakeApi().fetch })
+  await billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: 'night shift' })
+  await billing.close()
+  await journal.close()
+  const { stderr } = await run(['evidence', '-', ...notApplied], '"night shift"\nid\njob-1')
+  expect(stderr).toContain('night shift: It is succeeded')
 })
 
 test('reports an unknown key, and records the others', async () => {

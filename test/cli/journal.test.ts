@@ -176,6 +176,13 @@ describe('a journal with several pages of entries', () => {
     expect(stderr).toContain('50 of 700 entries')
   })
 
+  test('list filters by age, and then gives no total that would ignore the filter', async () => {
+    expect((await billonce(['list', '--older-than', '1w', '--journal', path])).stderr).toContain('No entry matches')
+    expect((await billonce(['list', '--older-than', '0s', '--journal', path])).stderr).toContain(
+      'There are more entries',
+    )
+  })
+
   const hasBash = process.platform !== 'win32' && spawnSync('bash', ['--version']).status === 0
   test.runIf(hasBash).each(['list --limit 0 --wide', 'list --json', 'export'])(
     '%s | head exits without an error',

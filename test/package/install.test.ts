@@ -21,17 +21,10 @@ test('the README’s programs print the documented output', () => {
   runReadmePrograms(shop)
 })
 
-test('npm installs beside any version of an optional peer', () => {
-  const { name, version, peerDependencies, peerDependenciesMeta } = manifest
-  const peers = Object.keys(peerDependencies).map((peer) => ({ name: peer, version: '0.0.1-old' }))
-  const paths = [...peers, { name, version, peerDependencies, peerDependenciesMeta }].map((json, index) => {
-    const path = newProject(`package-${index}`)
-    writeFileSync(join(path, 'package.json'), JSON.stringify(json))
-    return path
-  })
-  const shop = newProject('old-peers')
-  run('npm', ['install', '--offline', '--no-audit', '--install-links', ...paths], shop)
-  expect(existsSync(join(shop, 'node_modules/billonce'))).toBe(true)
+// npm fails with ERESOLVE if the project has a version outside a peer's range, even if the peer is optional.
+test.each(Object.entries(manifest.peerDependencies))('the peer %s is optional, in any version', (name, range) => {
+  expect(range).toBe('*')
+  expect(manifest.peerDependenciesMeta).toMatchObject({ [name]: { optional: true } })
 })
 
 test('npm installs from a git URL', { tags: 'long' }, () => {

@@ -121,6 +121,14 @@ describe('when the database fails', () => {
     expect((await settled(sqlJournal({ ...node, run }).insert(sampleEntry(), []))).inserted).toBe(false)
   })
 
+  test('a write outlasts a lock that is held for a second', async () => {
+    const node = createNodeDriver()
+    const freeAtMs = Date.now() + 1000
+    const run: SqlDriver['run'] = (sql, values) =>
+      Date.now() < freeAtMs ? Promise.reject(new Error('database is locked')) : node.run(sql, values)
+    expect(await settled(sqlJournal({ ...node, run }).insert(sampleEntry(), []))).toEqual({ inserted: true })
+  })
+
   test('an insert is repeated if the conflicting entry is pruned before it can be read', async () => {
     const node = createNodeDriver()
     const other = sqlJournal(node)
