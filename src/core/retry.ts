@@ -1,4 +1,4 @@
-/** The one retry loop of billonce, run by p-retry. Delivery and the Stripe module share it. */
+/** A retry loop, run by p-retry, for code that waits on the injected clock. Other code uses p-retry's own backoff. */
 import pRetry from 'p-retry'
 
 type Unfinished<T> = Exclude<T, { readonly kind: 'done' }>
