@@ -197,8 +197,10 @@ describe.each<[string, () => typeof fetch | undefined]>([
         })
         server.listen(0)
         await once(server, 'listening')
-        const own = ownDispatcher()
-        const http2 = new (own.constructor as new (options: object) => Dispatcher)({ allowH2: true, useH2c: true })
+        // On Node 24.11, importing undici 8 replaces Node's own Agent with a wrapper that allows only HTTP/1.1.
+        const { constructor } = ownDispatcher()
+        const Agent = constructor.name === 'Dispatcher1Wrapper' ? (await import('undici-7')).Agent : constructor
+        const http2 = new (Agent as new (options: object) => Dispatcher)({ allowH2: true, useH2c: true })
         setDispatcher((_, request, handler) => http2.dispatch(request, handler))
         const baseUrl = `http://localhost:${(server.address() as AddressInfo).port}`
         const { billing } = setUp({ client: { baseUrl, fetch: way } })
