@@ -296,7 +296,6 @@ function createPacedPolicy(policy: ThrottlePolicy): Policy {
       lastLane = lane
       throttle.begin(lane)
       world.send(operation, (isAnswered, status) => {
-        throttle.end(lane)
         if (isAnswered) throttle.recordSuccess(beganAtMs)
         else {
           const attempt = { number: attempts.length + 1, beganAtMs, ...(status ? { status } : { why: 'timeout' }) }
@@ -309,6 +308,7 @@ function createPacedPolicy(policy: ThrottlePolicy): Policy {
             poll()
           })
         }
+        throttle.end(lane)
         poll()
       })
     }

@@ -2,7 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createFakeApi } from 'billonce/testing'
+import { createFakeApi, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
@@ -10,9 +10,8 @@ import { billonce, jsonLines, makeJournal, temporaryFolder } from './cli.ts'
 
 inlineSqliteThread()
 
-test('credentials without a scope need --scope, even if only one of two scopes has open entries', async () => {
+async function serveWithJournal(receiver: ReturnType<typeof createFakeApi>) {
   const folder = temporaryFolder()
-  const receiver = createFakeApi({ accounts: { sk_ada: 'ada', sk_bob: 'bob' } })
   const server = await startServer(receiver)
   onTestFinished(async () => {
     await server.close()
@@ -20,6 +19,12 @@ test('credentials without a scope need --scope, even if only one of two scopes h
   })
   const path = folder.file('journal.sqlite')
   const journal = sqliteJournal({ path })
+  return { server, path, journal }
+}
+
+test('credentials without a scope need --scope, even if only one of two scopes has open entries', async () => {
+  const receiver = createFakeApi({ accounts: { sk_ada: 'ada', sk_bob: 'bob' } })
+  const { server, path, journal } = await serveWithJournal(receiver)
   for (const scope of ['ada', 'bob']) {
     // The credentials are Ada's, so Bob's charge stays pending.
     const credentials = () => ({ scope: 'ada', headers: { authorization: 'Bearer sk_ada' } })
@@ -38,6 +43,21 @@ test('credentials without a scope need --scope, even if only one of two scopes h
   const named = await billonce([...resume, '--scope', 'bob'], { env: { AUTH: 'authorization: Bearer sk_bob' } })
   expect(named.code).toBe(0)
   expect(receiver.ledger.effects).toMatchObject([{ account: 'ada' }, { account: 'bob' }])
+})
+
+test('resume waits for a rate limit that the previous scope has used up', async () => {
+  const receiver = createFakeApi({ faults: [status(429, { request: 2 })] })
+  const { server, path, journal } = await serveWithJournal(receiver)
+  for (const scope of ['ada', 'bob']) {
+    const credentials = () => Promise.reject(new Error('Signed out.'))
+    const billing = createBillingClient({ baseUrl: server.url, scope, journal, credentials })
+    await billing.recordUsage({ meter: 'pages', quantity: 1 }, { operationId: 'job-1' })
+    await billing.close()
+  }
+  await journal.close()
+
+  expect(await billonce(['resume', '--journal', path])).toMatchObject({ code: 0 })
+  expect([receiver.ledger.requests.length, receiver.ledger.effects.length]).toEqual([3, 2])
 })
 
 describe('a scope or endpoint that the journal lacks', () => {

@@ -65,6 +65,12 @@ export const OVERRIDES = {
   isKeylessTimeout: ({ why }: FailedAttempt, isKeyed: boolean): boolean => why === 'timeout' && !isKeyed,
 
   /**
+   * `overloaded` counts as `rate-limited` while another request of the lane is in flight. When a quiet worker sends twenty
+   * writes at once, the proxy's rejections arrive before the first receipt.
+   */
+  isAwaitingReceipt: (kind: FailureKind, inFlight: number): boolean => kind === 'overloaded' && inFlight > 1,
+
+  /**
    * Early in a recovery, `rate-limited` counts as `overloaded`, and a timeout, 502 or 504 as `unreachable`. When 10,000
    * clients return after an outage (bench/herd.bench.ts), the server takes some writes although it is overloaded.
    *

@@ -193,7 +193,8 @@ export class Throttle implements ServerHealth {
 
   /** Corrects the kind of a failure by what the scope's other attempts have shown. */
   #classify(attempt: FailedAttempt, previous: FailedAttempt | undefined): FailureKind {
-    const kind = classifyFailure(attempt, this.succeededAtMs)
+    let kind = classifyFailure(attempt, this.succeededAtMs)
+    if (OVERRIDES.isAwaitingReceipt(kind, this[previous ? 'retry' : 'first'].inFlight)) kind = 'rate-limited'
     if (this.first.serialLeft <= SERIAL_SUCCESSES_PER_STEP) return kind
     return OVERRIDES.classifyInRecovery(kind, attempt, previous !== undefined && previous.beganAtMs <= this.#downAtMs)
   }

@@ -1,7 +1,7 @@
 /** `resume()` and `retryAll` get through a rate limit, and still end. */
 import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
-import { createClientChain, retryAll } from 'billonce/admin'
+import { retryAll } from 'billonce/admin'
 import { createTenants } from 'billonce/tenants'
 import type { Tenants } from 'billonce/tenants'
 import { describe, expect, test } from 'vitest'
@@ -126,14 +126,14 @@ describe('at a rate limit', () => {
     expect(await settled(openTenants().resume({ timeLimitMs: 700 }))).toMatchObject({ succeeded: 100 })
   })
 
-  test('that the previous scope has used up, the command line bills the next scope too', async () => {
-    const { open, server, store } = setUpServer(createWindow(3, 1000))
-    const chain = createClientChain()
-    for (const scope of ['org_1', 'org_2']) {
-      await store(3, scope)
-      await settled(chain(open({ scope })).resume())
-    }
-    expect(server.billed).toHaveLength(6)
+  test('a tenant that has given up goes on when another gets through', async () => {
+    const opensAtMs = Date.now() + 25_000
+    const { openTenants, store } = setUpServer((event) =>
+      event === 1 || Date.now() >= opensAtMs ? undefined : reject(429, event === 2 ? 30 : 0),
+    )
+    await store(2, 'org_1')
+    await store(1, 'org_2', 3)
+    expect(await settled(openTenants().resume())).toMatchObject({ succeeded: 3 })
   })
 
   test('retryAll bills all writes, and counts one that always gets a 429 as waiting', async () => {

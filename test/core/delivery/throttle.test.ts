@@ -112,6 +112,17 @@ test.each([
   expect(throttle.isSlow('first')).toBe(isOutage)
 })
 
+test.each([
+  [1, true],
+  [2, false],
+])('takes 503s with %i requests in flight for an outage: %s', (inFlight, isOutage) => {
+  const { fail, succeed, throttle } = createThrottle()
+  succeed()
+  for (let count = 0; count < inFlight; count += 1) throttle.begin('first')
+  fail(503, 3)
+  expect(throttle.isSlow('first')).toBe(isOutage)
+})
+
 test('first attempts that get a 504 do not shorten the backoff of retries', () => {
   const { fail, waits } = createThrottle()
   fail(504, 100)
