@@ -12,7 +12,7 @@ import type { HttpReply } from '../model/reply.ts'
 import { MINUTE_MS } from '../model/time.ts'
 import type { Verdict } from '../model/verdict.ts'
 import { readJsonBody } from '../receiver/json-body.ts'
-import { DEFAULT_DIALECT } from '../receiver/standard.ts'
+import { DEFAULT_DIALECT, tryReadReceipt } from '../receiver/standard.ts'
 import type { WriteContext } from './evidence.ts'
 
 const PAGE_SIZE = 100
@@ -35,6 +35,9 @@ export async function judgeForeignResponse(
   if (entry.dialect.name !== DEFAULT_DIALECT.name || ![200, 201].includes(reply.status)) return undefined
   const json = readJsonBody(reply)
   if (!json || Object.keys(json).length === 0 || 'retry-after' in reply.headers) return undefined
+  // A wrapper of the dialect may have thrown for a good receipt. That server speaks our format.
+  const definition = receiver.definitions.get(entry.kind)
+  if (definition && tryReadReceipt(reply, { definition })) return undefined
   const statuses = { ...receiver.findDialect(entry)?.statuses, in_progress: 'processing' } as const
   if (isProgress(interpretStatus(json, entry.kind, statuses))) return undefined
   // If the journal cannot be read, stop: that costs an alert, while a wrong retry can cost a second charge.

@@ -60,7 +60,10 @@ export interface DialectLookUp extends LookUpRules {
 export interface Dialect {
   /** Stored with each entry, to find its dialect later. Never change it. */
   readonly name: string
-  /** Increase it when responses are classified differently or the request format changes. */
+  /**
+   * Stored with each entry, like `name`. If you increase it, keep the old version in the client's `dialect` list, or its
+   * open entries end as `unknown` (`dialect-missing`).
+   */
   readonly version: number
   /** The date (YYYY-MM-DD) on which this dialect was last checked against the provider's documentation. */
   readonly checkedOn: string

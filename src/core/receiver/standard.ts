@@ -331,8 +331,8 @@ export const NOT_ACCEPTED_REASONS: Readonly<Record<number, NotAccepted>> = {
 /** @internal Statuses that indicate a wrong URL, unless the body has an error from the billing API itself. */
 export const MISROUTED_STATUSES: readonly number[] = [404, 405, 415, 421, 426]
 
-/** A user's own definition may throw on an unexpected body. Then the body is not a receipt. */
-function tryReadReceipt(reply: HttpReply, { definition }: Asked): Receipt | undefined {
+/** @internal A user's own definition may throw on an unexpected body. Then the body is not a receipt. */
+export function tryReadReceipt(reply: HttpReply, { definition }: Pick<Asked, 'definition'>): Receipt | undefined {
   const json = readJsonBody(reply)
   try {
     return json && definition.readReceipt(json)

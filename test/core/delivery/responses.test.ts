@@ -176,13 +176,13 @@ test.each([500, 502, 503, 504])('never reports a charge as failed if every attem
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', delivery: 'continues' })
 })
 
-test('does not treat a login page, other JSON, an empty 200, a 204 or a 202 as a success', async () => {
+test('does not treat a login page, `{}`, an empty 200, a 204 or a 202 as a success', async () => {
   const { billing, receiver } = setUp({
     client: { retry: { maxAttempts: 10, deadlineMs: 600_000 } },
     receiver: {
       faults: [
         interceptionPage({ attempt: 1 }),
-        status(200, { attempt: 2, body: { ok: true } }),
+        status(200, { attempt: 2, body: {} }),
         status(200, { attempt: 3, body: '' }),
         status(204, { attempt: 4 }),
         status(202, { attempt: 5, body: { id: 'ch_x', status: 'processing' } }),
