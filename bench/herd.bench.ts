@@ -1,5 +1,5 @@
 /**
- * Simulates the thundering herd after a one-minute server outage. Compares billonce's real throttling and back-off
+ * Simulates the thundering herd after a one-minute server outage. Compares billonce's real throttling and backoff
  * rules with common retry policies. The simulation is seeded, and an operation is abandoned only if its policy gives
  * up.
  *
@@ -277,7 +277,7 @@ function perOperation(nextMs: (attempt: number, random: () => number) => number,
   })
 }
 
-/** Models core/delivery/background.ts, with the real throttle and each entry's back-off. */
+/** Models core/delivery/background.ts, with the real throttle and each entry's backoff. */
 function createPacedPolicy(policy: ThrottlePolicy): Policy {
   return (world) => {
     const now = (): number => world.now()

@@ -34,7 +34,7 @@ export interface SessionManager {
   refresh(): Promise<void>
   /** Resolves once the visit is on disk. */
   record(visit: NewVisit): Promise<void>
-  /** Sends the waiting visits without their back-off. */
+  /** Sends the waiting visits without their backoff. */
   sendNow(): Promise<void>
 }
 

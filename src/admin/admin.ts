@@ -34,7 +34,7 @@ import { parseReceived } from '../core/model/parse-json.ts'
 import { readAtMs, readTimeMs as readTimeMsAt } from '../core/model/timestamp.ts'
 import { isJsonObject } from '../core/model/json.ts'
 import type { JsonObject } from '../core/model/json.ts'
-import { assertKnownOptions, assertObject } from '../core/client/option-readers.ts'
+import { assertKnownOptions, assertObject } from '../core/model/option-readers.ts'
 import type { Page } from '../core/journal/store.ts'
 
 export { acknowledgeAlert, findAlerts } from './alerts.ts'

@@ -1,7 +1,7 @@
 /** Finds the entries and webhooks that need manual action, and records that a person has dealt with an alert. */
 import { decodeRevision, encodeRevision, isOrderEntry } from '../backend/stripe/order/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
-import { assertKnownOptions, assertObject, readMs } from '../core/client/option-readers.ts'
+import { assertKnownOptions, assertObject, readMs } from '../core/model/option-readers.ts'
 import { mustBe } from '../core/errors.ts'
 import { throwUnexplainedConflict } from '../core/journal/journal.ts'
 import type { JournalStore } from '../core/journal/store.ts'

@@ -4,7 +4,7 @@
  */
 import { isChangedByPruning } from '../backend/stripe/order/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
-import { assertKnownOptions, readMs } from '../core/client/option-readers.ts'
+import { assertKnownOptions, readMs } from '../core/model/option-readers.ts'
 import { mustBe } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
 import type { Journal } from '../core/journal/journal.ts'

@@ -2,7 +2,7 @@
 import { forEachConcurrent } from '../core/async.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import type { ClientInternals } from '../core/client/internals.ts'
-import { assertKnownOptions, readMs } from '../core/client/option-readers.ts'
+import { assertKnownOptions, readMs } from '../core/model/option-readers.ts'
 import { mustBe, RevisionRefusedError } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
 import type { JournalStore } from '../core/journal/store.ts'

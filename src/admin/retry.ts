@@ -17,7 +17,7 @@ import {
   waitForJournal,
 } from '../core/client/internals.ts'
 import type { ClientInternals, Opened, OperationRef, WriteContext } from '../core/client/internals.ts'
-import { assertKnownOptions, readMs } from '../core/client/option-readers.ts'
+import { assertKnownOptions, readMs } from '../core/model/option-readers.ts'
 import { describeOperation, mustBe, RevisionRefusedError } from '../core/errors.ts'
 import { getEntryBase, initEntry, isDeliverable, toEntryGlimpse } from '../core/model/entry.ts'
 import type { EntryDraft, JournalEntry } from '../core/model/entry.ts'

@@ -4,7 +4,7 @@ import { raceTimeout, WAIT_ENDED } from '../core/async.ts'
 import { PageJournal } from '../core/journal/page.ts'
 import type { PageStore } from '../core/journal/page.ts'
 import type { ChargeParams } from '../core/model/builtin-writes.ts'
-import { isClaimedByOther, isDeliverable } from '../core/model/entry.ts'
+import { isLeasedByOther, isDeliverable } from '../core/model/entry.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
 import { isClientError, parseRetryAfterMs } from '../core/model/reply.ts'
 import type { Reply } from '../core/model/reply.ts'
@@ -166,10 +166,10 @@ export class OrderClient {
 
     const sendAttempt = async (attempt: number, beganAtMs: number): Promise<Step> => {
       // The page may have been frozen since the attempt was stored, and other tabs assume that it was sent at once.
-      const mayLeave = (): boolean => !closing.aborted && Date.now() < beganAtMs + ATTEMPT_TIMEOUT_MS
+      const maySend = (): boolean => !closing.aborted && Date.now() < beganAtMs + ATTEMPT_TIMEOUT_MS
       // A `keepalive` request over the page's quota fails like a lost connection, so retry without that option.
       const mayOutlive = entry.attempts.at(-2)?.why !== 'network'
-      const [reply, retryAfterMs] = await this.#send({ request: entry.request, mayOutlive, mayLeave })
+      const [reply, retryAfterMs] = await this.#send({ request: entry.request, mayOutlive, maySend })
       const nowMs = Date.now()
       const verdict = rules.classifyTry(reply, order)
       report = parseVerdict(verdict, order)
@@ -190,7 +190,7 @@ export class OrderClient {
     const runStep = async (): Promise<Step> => {
       if (entry.version > 0) await journal.read()
       entry = journal.find(entry) ?? entry
-      const holder = isClaimedByOther(entry, owner, Date.now()) ? entry.claim?.owner.replace(/#[^#]*$/, '') : undefined
+      const holder = isLeasedByOther(entry, owner, Date.now()) ? entry.claim?.owner.replace(/#[^#]*$/, '') : undefined
       const isLeased = holder && !(await this.#store?.isGone(holder).catch(() => false))
       const nowMs = Date.now()
       if (!isDeliverable(entry) || !hasTime(0)) return DONE

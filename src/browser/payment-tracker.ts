@@ -4,7 +4,7 @@
  */
 import { WAIT_ENDED } from '../core/async.ts'
 import { exponentialMs } from '../core/backoff.ts'
-import { assertKnownOptions } from '../core/client/option-readers.ts'
+import { assertKnownOptions } from '../core/model/option-readers.ts'
 import { mustBe } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
 import type { ChargeParams } from '../core/model/builtin-writes.ts'

@@ -5,7 +5,7 @@ export function exponentialMs(baseMs: number, exponent: number, capMs: number = 
 }
 
 /**
- * A random whole number from 0 to `maxMs`. Cap the back-off first and add jitter afterwards, so that clients that have
+ * A random whole number from 0 to `maxMs`. Cap the backoff first and add jitter afterwards, so that clients that have
  * reached the cap do not retry at the same moment (Brooker, "Exponential Backoff And Jitter", AWS Architecture Blog,
  * 2015).
  */

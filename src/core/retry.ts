@@ -41,7 +41,7 @@ export async function retryUntilDone<T extends { readonly kind: string }>(
       },
       {
         retries,
-        // Disable p-retry's back-off, and sleep in the `wait` hook instead. p-retry's timer ignores our injected clock,
+        // Disable p-retry's backoff, and sleep in the `wait` hook instead. p-retry's timer ignores our injected clock,
         // and cannot be cut short without ending the whole loop.
         minTimeout: 0,
         // If the attempt threw, `await last` throws the original value again, which ends the loop. p-retry itself would

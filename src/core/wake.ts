@@ -5,7 +5,7 @@ export const wakeListeners: Set<() => void> = /* @__PURE__ */ new Set()
 
 /**
  * Tells every client that the app is in the foreground or online again, so that waiting writes are tried at once instead
- * of after their back-off. React Native needs this; in a browser, clients listen to the page's events themselves. A
+ * of after their backoff. React Native needs this; in a browser, clients listen to the page's events themselves. A
  * wrong or repeated call is harmless.
  *
  * @example

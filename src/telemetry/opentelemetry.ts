@@ -319,7 +319,7 @@ function createMetricsRecorder(meter: Meter): (event: BillingEvent, deliveryMs: 
     'Contradictory results, which need a manual decision.',
   )
   const faults = counter('storage.faults', 'fault', 'Failed journal operations.')
-  const leftAlone = meter.createGauge('billonce.entries.left_alone', {
+  const skipped = meter.createGauge('billonce.entries.left_alone', {
     unit: '{entry}',
     description: 'Deliverable entries that this client does not send, as last seen.',
   })
@@ -375,7 +375,7 @@ function createMetricsRecorder(meter: Meter): (event: BillingEvent, deliveryMs: 
       case 'storage-fault':
         return faults.add(1, { ...kind, 'billonce.step': event.step, 'billonce.fault': event.fault })
       case 'left-alone':
-        return leftAlone.record(event.count, { 'billonce.reason': event.why })
+        return skipped.record(event.count, { 'billonce.reason': event.why })
       default:
         // Other event types have no metric.
         return

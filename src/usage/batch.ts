@@ -8,7 +8,7 @@ import { readLimitedBody } from '../core/transport/response.ts'
 import { createTransport } from '../core/transport/transport.ts'
 import { mustBe } from '../core/errors.ts'
 import { readPath } from '../core/model/operation.ts'
-import { assertKnownOptions, readInteger, readMs } from '../core/client/option-readers.ts'
+import { assertKnownOptions, readInteger, readMs } from '../core/model/option-readers.ts'
 
 export { standardBatches } from './standard-batches.ts'
 export type { StandardBatchesOptions } from './standard-batches.ts'
@@ -169,7 +169,7 @@ class Batcher {
    */
   #hasAllCallers({ items }: Batch): boolean {
     const { peak, lastPeak } = this.#concurrency
-    return this.#settings.mayLeaveEarly && items.size === peak && peak === lastPeak
+    return this.#settings.maySendEarly && items.size === peak && peak === lastPeak
   }
 
   #createBatch(group: string): Batch {
@@ -265,11 +265,11 @@ class Batcher {
     const reply: BatchReply = { status, headers: Object.fromEntries(response.headers), body }
     if (response.ok) {
       // A key that is listed twice maps to `undefined`, because its result is ambiguous.
-      const repliesByKey = new Map<string, ItemReply | undefined>()
+      const responsesByKey = new Map<string, ItemReply | undefined>()
       for (const itemReply of rules.read(reply, sent) ?? [])
-        repliesByKey.set(itemReply.key, repliesByKey.has(itemReply.key) ? undefined : itemReply)
+        responsesByKey.set(itemReply.key, responsesByKey.has(itemReply.key) ? undefined : itemReply)
       return (item) => {
-        const itemReply = repliesByKey.get(item.key)
+        const itemReply = responsesByKey.get(item.key)
         if (itemReply) item.settle(createItemResponse(itemReply, response.headers))
         else item.fail(new TypeError('The batch response has no result, or several, for this request.'))
       }
@@ -448,7 +448,7 @@ interface BatchSettings {
   readonly maxItems: number
   readonly maxBytes: number
   readonly maxWaitMs: number
-  readonly mayLeaveEarly: boolean
+  readonly maySendEarly: boolean
   /** The paths of `rules`, without a leading slash. */
   readonly path: string
   readonly batchPath: string
@@ -487,7 +487,7 @@ function readBatchSettings(rules: BatchRules, options: BatchOptions): BatchSetti
     maxItems: readInteger(options.maxItems, 'maxItems', maxItems, 2, maxItems),
     maxBytes: readInteger(options.maxBytes, 'maxBytes', maxBytes, 1000, maxBytes),
     maxWaitMs: readMs(options.maxWaitMs, 'maxWaitMs', 2, 0, 1000),
-    mayLeaveEarly: options.maxWaitMs === undefined,
+    maySendEarly: options.maxWaitMs === undefined,
     frameBytes: new TextEncoder().encode(rules.before + rules.after).length,
   }
 }

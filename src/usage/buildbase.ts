@@ -67,7 +67,7 @@ export function buildbase(): Dialect {
     },
     lookUp: LOOK_UP,
     classify(reply, asked) {
-      const verdict = base.classify(toStandardReply(reply, asked.definition.kind, asked.key), asked)
+      const verdict = base.classify(toStandardResponse(reply, asked.definition.kind, asked.key), asked)
       return verdict.kind === 'refused'
         ? { kind: 'refused', rejection: { ...verdict.rejection, status: reply.status } }
         : verdict
@@ -119,7 +119,7 @@ function toCreditsBody({ amount = null, description, metadata = {} }: JsonObject
 }
 
 /** Rewrites a response to the standard format: a receipt with an `id`, or a rejection with an `error`. */
-function toStandardReply(reply: HttpReply, kind: string, key: string): HttpReply {
+function toStandardResponse(reply: HttpReply, kind: string, key: string): HttpReply {
   const json = readJsonBody(reply)
   if (!json) return reply
   const { success, data, message, requested, code = null } = json

@@ -22,7 +22,7 @@ import { readJsonObject } from '../core/model/json.ts'
 import { usageWrite } from '../core/model/builtin-writes.ts'
 import type { UsageParams } from '../core/model/builtin-writes.ts'
 import { readCall } from '../core/client/call-options.ts'
-import { assertKnownOptions, readMs } from '../core/client/option-readers.ts'
+import { assertKnownOptions, readMs } from '../core/model/option-readers.ts'
 
 export interface MeterOptions {
   /** The customer whose usage is counted. Use one meter for each customer. */

@@ -2,7 +2,7 @@
  * Builds a dialect and its batch rules from a short description of a usage API. usage.ts describes the built-in
  * providers.
  */
-import { assertKnownOptions } from '../core/client/option-readers.ts'
+import { assertKnownOptions } from '../core/model/option-readers.ts'
 import { mustBe } from '../core/errors.ts'
 import { toCanonicalJson } from '../core/model/canonical-json.ts'
 import { readName } from '../core/model/identifiers.ts'

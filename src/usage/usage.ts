@@ -2,7 +2,7 @@
  * `billonce/usage`: dialects for `recordUsage` at OpenMeter, Lago, Orb, Metronome and Polar, and `usageDialect` for any
  * other API. They follow the providers' SDKs and documentation. None was tested against the live service.
  */
-import { assertKnownOptions } from '../core/client/option-readers.ts'
+import { assertKnownOptions } from '../core/model/option-readers.ts'
 import { mustBe } from '../core/errors.ts'
 import { readName } from '../core/model/identifiers.ts'
 import { isJsonObject } from '../core/model/json.ts'

@@ -242,7 +242,7 @@ export class Guide<Exports = object> {
       idleRounds = busy > 0 ? 0 : idleRounds + 1
       if (busy === 0) continue
       await new Promise((resolve) => setRealTimeout(resolve, 1))
-      // A query that waits for a lock needs time to pass if the lock's holder is in a back-off.
+      // A query that waits for a lock needs time to pass if the lock's holder is in a backoff.
       if (round % 100 === 0 && (await this.query(LIST_BLOCKED)).length >= busy) return
     }
   }

@@ -41,7 +41,7 @@ const ALLOWED_IMPORTERS: Record<string, string[]> = {
   '#default-store': ['core/client/', 'browser/order-client.ts'],
   '#react-native': ['core/runtime.ts'],
   '#workerd': ['core/client/'],
-  '#late-body': ['core/transport/'],
+  '#lazy-body': ['core/transport/'],
   billonce: ['cli/', 'testing/'],
 }
 

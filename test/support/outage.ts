@@ -9,9 +9,9 @@ export interface Outage {
 }
 
 export function outageOf(receiver: Pick<Receiver, 'fetch'>): Outage {
-  const transport: Transport = async (input, init, mayLeave) => {
+  const transport: Transport = async (input, init, maySend) => {
     if (outage.isDown) throw Object.assign(new Error('connect ECONNREFUSED'), { code: 'ECONNREFUSED' })
-    if (!mayLeave()) throw new Error('It is too late to send this request.')
+    if (!maySend()) throw new Error('It is too late to send this request.')
     return await receiver.fetch(input, init)
   }
   const outage: Outage = {

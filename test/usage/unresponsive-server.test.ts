@@ -78,7 +78,7 @@ test('bounds sockets and memory while the server hangs, and delivers all events 
     expect(mostSockets).toBeLessThanOrEqual(32)
     isSilent = false
     // On a busy machine responses can miss the timeout, and background delivery backs off. `resume()` skips that
-    // back-off.
+    // backoff.
     stop()
     while (receiver.ledger.effects.length < OPERATIONS) await billing.resume()
     expect(receiver.ledger.effects).toHaveLength(OPERATIONS)

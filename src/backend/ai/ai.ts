@@ -1,6 +1,6 @@
 /** `billonce/ai`: a middleware for the AI SDK that bills each call of a model to a ledger of credits. */
 import type { LanguageModelMiddleware } from 'ai'
-import { assertKnownOptions, readInteger } from '../../core/client/option-readers.ts'
+import { assertKnownOptions, readInteger } from '../../core/model/option-readers.ts'
 import type { WaitUntil } from '../../core/client/options.ts'
 import { mustBe } from '../../core/errors.ts'
 import type { Credits } from '../credits/credits.ts'

@@ -1,5 +1,5 @@
 /** `billonce/credits`: a ledger of prepaid credits in your own PostgreSQL database. */
-import { assertKnownOptions, readMs } from '../../core/client/option-readers.ts'
+import { assertKnownOptions, readMs } from '../../core/model/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
 import { DAY_MS } from '../../core/model/time.ts'
 import { readOrmAdapter } from '../postgres/orm-transaction.ts'

@@ -1,5 +1,5 @@
 /** Validates the input of the ledger's calls. Each error says that no credits have changed. */
-import { assertKnownOptions, readInteger } from '../../core/client/option-readers.ts'
+import { assertKnownOptions, readInteger } from '../../core/model/option-readers.ts'
 import { InvalidInputError, mustBe, throwInvalid } from '../../core/errors.ts'
 import { findMissingValue, readName } from '../../core/model/identifiers.ts'
 import { readTimeMs } from '../../core/model/timestamp.ts'

@@ -1,5 +1,5 @@
 /** The listings of a ledger: an account's activity for its customer, and all balances for accounting. */
-import { assertKnownOptions, readInteger } from '../../core/client/option-readers.ts'
+import { assertKnownOptions, readInteger } from '../../core/model/option-readers.ts'
 import { readName } from '../../core/model/identifiers.ts'
 import { readHistoryOptions, readId, validate } from './input.ts'
 import type { Ledger } from './ledger.ts'

@@ -1,5 +1,5 @@
 /** Builds a dialect from an `SdkApi`: it classifies responses and decides how much of them is stored. No I/O. */
-import { assertKnownOptions } from '../../core/client/option-readers.ts'
+import { assertKnownOptions } from '../../core/model/option-readers.ts'
 import { mustBe, throwInvalid } from '../../core/errors.ts'
 import type { JournalEntry } from '../../core/model/entry.ts'
 import { readName } from '../../core/model/identifiers.ts'
@@ -14,7 +14,7 @@ import type { Receipt, Verdict } from '../../core/model/verdict.ts'
 import type { Asked, Dialect, DialectLookUp, LookedUp } from '../../core/receiver/dialect.ts'
 import { readError } from '../../core/receiver/error-body.ts'
 import { MISROUTED_STATUSES, NOT_ACCEPTED_REASONS, standard } from '../../core/receiver/standard.ts'
-import type { ReplyText } from '../../core/receiver/json-body.ts'
+import type { ResponseText } from '../../core/receiver/json-body.ts'
 import type { SdkApi, SdkLookUp } from './providers.ts'
 
 /** The `kind` of every SDK write. Its entries are created in deliver-write.ts. */
@@ -143,7 +143,11 @@ function classify(api: SdkApi, reply: HttpReply, { key, expected }: Asked): Verd
  *
  * @returns `undefined` for any other response, such as a proxy's HTML page
  */
-export function parseSdkReceipt(api: SdkApi, { status, headers, body }: ReplyText, key: string): Receipt | undefined {
+export function parseSdkReceipt(
+  api: SdkApi,
+  { status, headers, body }: ResponseText,
+  key: string,
+): Receipt | undefined {
   const json = parseReceived(body)
   const isEmpty = body === '' && (status === 204 || headers['content-type'] === undefined)
   if (status < 200 || status > 299 || (json === undefined && !isEmpty)) return undefined

@@ -4,7 +4,7 @@
  */
 import type { BillingClient } from '../../core/client/api.ts'
 import { createClient } from '../../core/client/client.ts'
-import { assertKnownOptions } from '../../core/client/option-readers.ts'
+import { assertKnownOptions } from '../../core/model/option-readers.ts'
 import type { CredentialsOption, RetryOptions } from '../../core/client/options.ts'
 import { getInternals } from '../../core/client/internals.ts'
 import { BillingError, InvalidInputError, mustBe, OperationConflictError, throwInvalid } from '../../core/errors.ts'

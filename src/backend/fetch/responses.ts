@@ -5,7 +5,7 @@ import type { BillingErrorDetails } from '../../core/errors.ts'
 import { toEntryGlimpse } from '../../core/model/entry.ts'
 import type { JournalEntry, SucceededEntry } from '../../core/model/entry.ts'
 import { isClientError } from '../../core/model/reply.ts'
-import type { ReplyText } from '../../core/receiver/json-body.ts'
+import type { ResponseText } from '../../core/receiver/json-body.ts'
 import { readLimitedBody } from '../../core/transport/response.ts'
 import type { Transport } from '../../core/transport/transport.ts'
 import type { SdkApi, SdkErrorKind } from './providers.ts'
@@ -33,7 +33,7 @@ export interface PendingSdkCall {
   readonly write: SdkWrite
   hasSent: boolean
   /** The response to the last attempt, including all headers and secrets. */
-  reply?: ReplyText | undefined
+  reply?: ResponseText | undefined
 }
 
 /** These headers describe the encoded body, so they no longer apply after `fetch` has decoded it. */
@@ -46,18 +46,18 @@ export function captureResponses(
   keyHeader: string,
   waiting: ReadonlySet<PendingSdkCall>,
 ): Transport {
-  return async (url, init, mayLeave) => {
+  return async (url, init, maySend) => {
     const sent = { ...(init?.headers as Record<string, string>) }
     const key = sent[keyHeader]
-    if (key === undefined) return await send(url, init, mayLeave)
+    if (key === undefined) return await send(url, init, maySend)
     // The client always sets an idempotency key header and a content type. Remove them if the SDK's request had none.
     if (!api.keyHeader) delete sent[keyHeader]
     if (sent['content-type'] === NO_CONTENT_TYPE) delete sent['content-type']
-    const notifyCalls = (reply?: ReplyText): void => {
+    const notifyCalls = (reply?: ResponseText): void => {
       for (const call of waiting) if (call.write.key === key) Object.assign(call, { hasSent: true, reply })
     }
     notifyCalls()
-    const response = await send(url, { ...init, headers: sent, body: init?.body || null }, mayLeave)
+    const response = await send(url, { ...init, headers: sent, body: init?.body || null }, maySend)
     // Tolerate invalid UTF-8 in a 4xx body. A decoding error would look like a network error and cause a retry.
     const body = new TextDecoder('utf-8', { fatal: !isClientError(response) }).decode(await readLimitedBody(response))
     const headers = Object.fromEntries([...response.headers].filter(([name]) => !ENCODING_HEADERS.includes(name)))
@@ -169,6 +169,6 @@ export function buildSdkErrorResponse(api: SdkApi, error: SdkCallError): Respons
   return Response.json(api.errorBody(kind, message), { status, headers })
 }
 
-function toFetchResponse({ status, headers, body }: ReplyText): Response {
+function toFetchResponse({ status, headers, body }: ResponseText): Response {
   return new Response(body || null, { status, headers })
 }

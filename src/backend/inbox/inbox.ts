@@ -2,7 +2,7 @@
  * `billonce/inbox`: server-side idempotency on your own PostgreSQL database. An incoming request or webhook takes
  * effect once, no matter how often it arrives.
  */
-import { assertObject } from '../../core/client/option-readers.ts'
+import { assertObject } from '../../core/model/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
 import { DAY_MS } from '../../core/model/time.ts'
 import { Database } from './database.ts'

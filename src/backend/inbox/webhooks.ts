@@ -3,7 +3,7 @@
  * Duplicates are ignored, and a crash leaves the event in the queue.
  */
 import type { Bytes } from '../../core/transport/response.ts'
-import { assertObject } from '../../core/client/option-readers.ts'
+import { assertObject } from '../../core/model/option-readers.ts'
 import { InvalidInputError, mustBe } from '../../core/errors.ts'
 import { readName } from '../../core/model/identifiers.ts'
 import { parseId } from '../../core/model/parse-json.ts'

@@ -1,5 +1,5 @@
 /** Numbers the orders of a customer who buys the same thing again: `pack:user-7:1`, `pack:user-7:2`, and so on. */
-import { assertKnownOptions, assertObject } from '../../core/client/option-readers.ts'
+import { assertKnownOptions, assertObject } from '../../core/model/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
 import type { Journal } from '../../core/journal/journal.ts'
 import { readOperationId } from '../../core/model/key.ts'

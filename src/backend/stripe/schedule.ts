@@ -99,7 +99,7 @@ export function getPollOnlyPriority(schedule: Schedule, { highestWallMs }: Journ
 /** How long to wait before trying again, after checks have failed for `failingMs`. */
 export function getRetryDelayMs(waiting: Waiting, failingMs: number, nowMs: number): number {
   if (waiting.kind === 'poll') return Math.min(failingMs, waiting.nextAtMs - nowMs)
-  // Try ever more often towards the end of the key's window, so that no back-off outlasts it.
+  // Try ever more often towards the end of the key's window, so that no backoff outlasts it.
   const keyLeftMs = waiting.kind === 'request' && waiting.keyEndsAtMs > nowMs ? waiting.keyEndsAtMs - nowMs : Infinity
   const maxMs = waiting.kind === 'request' && failingMs > MAX_DELAY_MS ? MAX_DELAY_MS : MAX_OWED_DELAY_MS
   return Math.min(failingMs / 4, maxMs, keyLeftMs / 4)

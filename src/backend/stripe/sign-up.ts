@@ -5,7 +5,7 @@
  * Concurrent calls need no lock. They choose the same order, which has only one payable session, and they move on from
  * an order only once it is paid or closed, which is permanent.
  */
-import { assertObject } from '../../core/client/option-readers.ts'
+import { assertObject } from '../../core/model/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
 import type { Journal } from '../../core/journal/journal.ts'
 import type { JsonValue } from '../../core/model/json.ts'

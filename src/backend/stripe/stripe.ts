@@ -3,7 +3,7 @@
  * dialect, and Stripe's webhooks.
  */
 import { createBillingClient } from '../../core/client/client.ts'
-import { assertKnownOptions, assertObject } from '../../core/client/option-readers.ts'
+import { assertKnownOptions, assertObject } from '../../core/model/option-readers.ts'
 import { getInternals } from '../../core/client/internals.ts'
 import type { WaitUntil } from '../../core/client/options.ts'
 import { mustBe, throwInvalid } from '../../core/errors.ts'

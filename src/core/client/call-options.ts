@@ -11,7 +11,7 @@ import type { AnyWriteDefinition } from '../model/operation.ts'
 import { readAtMs } from '../model/timestamp.ts'
 import type { Receiver } from '../receiver/receiver.ts'
 import type { ResumeOptions, WriteOptions } from './api.ts'
-import { assertKnownOptions, assertObject, readInteger, readMs } from './option-readers.ts'
+import { assertKnownOptions, assertObject, readInteger, readMs } from '../model/option-readers.ts'
 import { assertRetriesFitKeyWindow } from './options.ts'
 import type { Settings } from './options.ts'
 

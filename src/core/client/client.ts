@@ -20,7 +20,7 @@ import type { BillingClient, CloseOptions, WriteCall, WriteOptions } from './api
 import { readCall, readPassPlan, readRef, registerDefinition } from './call-options.ts'
 import { attachInternals } from './internals.ts'
 import type { WriteContext } from './internals.ts'
-import { assertKnownOptions, readMs } from './option-readers.ts'
+import { assertKnownOptions, readMs } from '../model/option-readers.ts'
 import { readOptions } from './options.ts'
 import type { BillingClientOptions, Settings } from './options.ts'
 
@@ -68,7 +68,7 @@ export function assembleClient(
   const deliveries = new DeliveryRegistry(context)
   const background = new BackgroundDelivery(context, deliveries, settings.maxBacklog)
   const calls = new CallRunner(context, deliveries, background)
-  const resuming = new ResumeRunner(context, deliveries, background.leftAlone)
+  const resuming = new ResumeRunner(context, deliveries, background.skipped)
 
   const write = async (
     definition: AnyWriteDefinition,

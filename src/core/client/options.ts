@@ -16,9 +16,9 @@ import type { Dialect } from '../receiver/dialect.ts'
 import { getKeyWindowMs, getWindowMarginMs } from '../receiver/key-window.ts'
 import type { ReceiverSettings } from '../receiver/receiver.ts'
 import { checkStatuses, DEFAULT_DIALECT } from '../receiver/standard.ts'
-import { assertKnownOptions, assertObject, readInteger, readMs } from './option-readers.ts'
+import { assertKnownOptions, assertObject, readInteger, readMs } from '../model/option-readers.ts'
 
-/** The limits and the back-off for the retries of one call. */
+/** The limits and the backoff for the retries of one call. */
 export interface RetryOptions {
   /**
    * The maximum number of attempts per call, including the first: 1 to 100.
@@ -87,7 +87,7 @@ export interface BillingClientOptions {
    * @default []
    */
   readonly writes?: readonly AnyWriteDefinition[] | undefined
-  /** Timeouts, attempts and back-off. */
+  /** Timeouts, attempts and backoff. */
   readonly retry?: RetryOptions | undefined
   /**
    * Whether other devices or journals may use the same operation IDs. With `shared` they may, so the age of an
@@ -221,7 +221,7 @@ export function readOptions(options: BillingClientOptions): Settings {
     // A server that deduplicates by operation ID remembers the ID forever, so it does not matter when another device
     // first sent it.
     names: names ?? (dialect.takesByName ? 'own' : 'shared'),
-    hasChosenNames: names !== undefined,
+    hasOperationIdsOption: names !== undefined,
     concurrency,
     // bench/herd.bench.ts measures these values with many clients that recover from an outage at once.
     throttle: { baseMs: 2 * backgroundBaseMs(policy), maxConcurrency: concurrency },
@@ -322,7 +322,7 @@ function readPolicy(retry: RetryOptions, isByName: boolean): RetryPolicy {
     attemptTimeoutMs: readMs(retry.attemptTimeoutMs, 'retry.attemptTimeoutMs', 30_000, 1),
     deadlineMs: readMs(retry.deadlineMs, 'retry.deadlineMs', 60_000, 1),
     baseDelayMs: readMs(retry.baseDelayMs, 'retry.baseDelayMs', 500, 0),
-    // Cap the back-off at 3 s with `backend()`: a customer is waiting, and the backend may be up again in seconds.
+    // Cap the backoff at 3 s with `backend()`: a customer is waiting, and the backend may be up again in seconds.
     maxDelayMs: isByName ? 3000 : 30_000,
     alsoStatuses,
   }

@@ -20,7 +20,7 @@ import { isNetworkFailure } from './network-pause.ts'
 import { SendQueue } from './send-queue.ts'
 import type { QueueItem } from './send-queue.ts'
 import { JournalScan } from './journal-scan.ts'
-import { LeftAloneReporter } from './left-alone.ts'
+import { SkipReporter } from './skipped-entries.ts'
 import { OVERRIDES } from './failure-kinds.ts'
 import type { Lane } from './failure-kinds.ts'
 
@@ -39,7 +39,7 @@ const ONE_ATTEMPT: WaitBudget = { attempts: 1, deadlineAtMs: Infinity, by: 'back
 
 export class BackgroundDelivery {
   readonly backlog: BacklogLimit
-  readonly leftAlone: LeftAloneReporter
+  readonly skipped: SkipReporter
   /** The number of `start()` calls that have not been stopped. */
   #starts = 0
   /**
@@ -61,7 +61,7 @@ export class BackgroundDelivery {
   #running: Promise<void> | undefined
   /** Set by `start()`, or when the page wakes up or comes online. */
   #isWoken = false
-  /** Set after a wake-up: the next scan ignores each entry's own back-off. `Retry-After` still applies. */
+  /** Set after a wake-up: the next scan ignores each entry's own backoff. `Retry-After` still applies. */
   #isEager = false
   #lastLane: Lane = 'first'
   /** How often in a row the scope had no credentials, and when to ask again, in monotonic time. */
@@ -85,7 +85,7 @@ export class BackgroundDelivery {
     this.#deliveries = deliveries
     deliveries.takeQueued = (untilMs) => this.#handOver(untilMs)
     this.backlog = new BacklogLimit(context.journal, maxBacklog)
-    this.leftAlone = new LeftAloneReporter(context.journal)
+    this.skipped = new SkipReporter(context.journal)
     context.journal.closing.addEventListener('abort', () => this.#stopIfInactive())
   }
 
@@ -216,7 +216,7 @@ export class BackgroundDelivery {
     this.#stopIfInactive()
   }
 
-  /** Ends all back-offs, because attempts may have failed only while the device was asleep or offline. */
+  /** Ends all backoffs, because attempts may have failed only while the device was asleep or offline. */
   async #wake(): Promise<void> {
     const { journal, throttle } = this.#context
     const { clock } = journal
@@ -286,7 +286,7 @@ export class BackgroundDelivery {
         if (!from) this.#fullScanAtMs = clock.monotonicMs() + HOUR_MS
         else if (waiting > known) this.#fullScanAtMs = this.#nextScanAtMs = 0
       }
-      if (!from || waiting <= known) this.leftAlone.reportScan(scan, open)
+      if (!from || waiting <= known) this.skipped.reportScan(scan, open)
     } catch {
       // The failure was emitted as an event. Try again at the next poll.
     }
@@ -328,7 +328,7 @@ export class BackgroundDelivery {
       const mayRetryLead = (throttle.maxConcurrency > 1 && retry.inFlight === 0) || first.exponent > 0
       const lane = firstMs > 0 || (retryMs === 0 && this.#lastLane === 'first' && mayRetryLead) ? 'retry' : 'first'
       this.#lastLane = lane
-      // In a back-off or after a timeout, the newest write goes next, because older ones may be as bad as the failed ones.
+      // In a backoff or after a timeout, the newest write goes next, because older ones may be as bad as the failed ones.
       this.#begin(queue.take(lane, lane === 'first' && (first.serialLeft > 0 || first.failure === 'timeout')))
     }
   }
@@ -395,7 +395,7 @@ export class BackgroundDelivery {
       if (!before) return
       this.#countOthersAttempt(before, item)
       if (!isDeliverable(before)) return
-      // Another client may have attempted the entry, and set a new back-off.
+      // Another client may have attempted the entry, and set a new backoff.
       const isDelayed = before.version > item.version && before.nextAttemptAtMs > clock.nowMs()
       if (before.attemptsBegun > item.attempts || isDelayed) return requeue(before)
       await this.#deliveries.waitUntilOpened(before)
@@ -428,7 +428,7 @@ export class BackgroundDelivery {
     }
   }
 
-  /** Processes and tabs on one journal share the back-off, by counting each other's attempts as their own. */
+  /** Processes and tabs on one journal share the backoff, by counting each other's attempts as their own. */
   #countOthersAttempt(entry: JournalEntry, item: QueueItem | undefined): void {
     if (item && entry.attemptsBegun > item.attempts && this.#context.throttle.isSlow(getLane(item)))
       this.#recordResult(entry)

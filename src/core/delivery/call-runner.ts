@@ -81,7 +81,7 @@ export class CallRunner {
     if (call.background) return buildOutcome(this.#context, entry)
     // Check the other revisions. If an earlier one may have taken effect, the outcome must not be `deferred`.
     if (entry.state === 'pending' && entry.revision > 1)
-      return await this.resolveOutcome({ entry, hasSent: false, heardReceiver: false, isOnRecord: true }, budget)
+      return await this.resolveOutcome({ entry, hasSent: false, gotClearResponse: false, isStored: true }, budget)
     const looked = await raceDeadline(clock, refreshIfAccepted(this.#context, entry), deadlineAtMs, signal)
     if (signal?.aborted) throw createAbortedError(entry, false, signal)
     await this.markSeen(looked ?? entry)
@@ -101,7 +101,7 @@ export class CallRunner {
 
   /** Turns the result of a delivery into the caller's outcome. */
   async resolveOutcome(
-    { entry, hasSent, heardReceiver, isOnRecord }: DeliveryResult,
+    { entry, hasSent, gotClearResponse, isStored }: DeliveryResult,
     { deadlineAtMs, signal }: WaitBudget,
   ): Promise<Outcome> {
     const { journal, receiver } = this.#context
@@ -124,10 +124,10 @@ export class CallRunner {
     const outcome = buildOutcome(
       this.#context,
       entry,
-      heardReceiver ? 'receiver' : 'journal',
+      gotClearResponse ? 'receiver' : 'journal',
       receiver.explainLastAttempt(entry),
     )
-    return isOnRecord ? outcome : { ...outcome, durable: false }
+    return isStored ? outcome : { ...outcome, durable: false }
   }
 }
 

@@ -25,8 +25,8 @@ import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import type { EntryEvent } from '../model/transitions.ts'
 import { decideNextAction } from '../model/next-action.ts'
 import type { NextAction, Situation } from '../model/next-action.ts'
-import { getReplyFacts } from '../model/reply.ts'
-import type { Reply, ReplyFacts } from '../model/reply.ts'
+import { getResponseFacts } from '../model/reply.ts'
+import type { Reply, ResponseFacts } from '../model/reply.ts'
 import { findBodyFault } from '../receiver/attempt-hints.ts'
 import type { CredentialsResult } from '../receiver/credentials.ts'
 import type { Receiver } from '../receiver/receiver.ts'
@@ -112,7 +112,7 @@ export async function prepareNewEntry(
   // Without credentials nothing can be sent. The entry is stored as held, and the call returns.
   if ('held' in credentials)
     return { entry: after({ kind: 'held', reason: credentials.held, nextAttemptAtMs: clock.nowMs() }) }
-  return { entry: after({ kind: 'began', claim: journal.createClaim() }), prepared: { begunWith: credentials.headers } }
+  return { entry: after({ kind: 'began', claim: journal.createLease() }), prepared: { begunWith: credentials.headers } }
 }
 
 export class Delivery implements StepDetails {
@@ -191,9 +191,9 @@ export class Delivery implements StepDetails {
     }
     return {
       entry: this.#withReceipt ?? this.entry,
-      isOnRecord: this.#withReceipt === undefined,
+      isStored: this.#withReceipt === undefined,
       hasSent: hasSent(),
-      heardReceiver: this.#clearResponses > clearBefore,
+      gotClearResponse: this.#clearResponses > clearBefore,
       ...this.#stop,
     }
   }
@@ -259,7 +259,7 @@ export class Delivery implements StepDetails {
           this.#prepared = {}
           break
         case 'send': {
-          const isBegun = await this.#commit({ kind: 'began', claim: this.#journal.createClaim() })
+          const isBegun = await this.#commit({ kind: 'began', claim: this.#journal.createLease() })
           this.#leaseWait = undefined
           if (isBegun && credentials && 'headers' in credentials) return await this.#send(credentials.headers)
           // Another client changed the entry first. Decide again, with fresh credentials.
@@ -323,7 +323,7 @@ export class Delivery implements StepDetails {
       ...at,
       others: revisions.filter((other) => other.revision !== entry.revision),
       // If the entry was reloaded meanwhile, it may have a new lease that we have not checked.
-      isClaimVoid: isFree && entry === this.entry,
+      canTakeLease: isFree && entry === this.entry,
       waitMs,
       isWanted: this.#waiters.canRetry(this.#attemptsMade, waitMs),
       credentials: credentials && ('held' in credentials ? credentials.held : 'available'),
@@ -372,11 +372,11 @@ export class Delivery implements StepDetails {
     this.#journal.emit(begun, { type: 'attempt-began', attempt, windowEndsAtMs: getKeyExpiryMs(begun) })
     // Checked just before the first byte is sent. The page or process may have been frozen since the attempt was
     // stored. By now the server may have forgotten the key, or another client may have settled the entry.
-    const mayLeave = (): boolean => {
+    const maySend = (): boolean => {
       const isFresh = clock.nowMs() < (begun.attempts.at(-1)?.beganAtMs ?? 0) + MAX_SEND_DELAY_MS
       return this.#waiters.hasAny && isFresh && begun.claim !== null && !isWindowOver(begun, clock.nowMs())
     }
-    const reply = await this.#receiver.attempt(begun, headers, mayLeave)
+    const reply = await this.#receiver.attempt(begun, headers, maySend)
     const durationMs = clock.monotonicMs() - beganAtMs
     if (reply === 'not-sent') {
       await this.#undoAttempt(attempt, durationMs)
@@ -408,12 +408,12 @@ export class Delivery implements StepDetails {
     const lacksReceipt = reply.kind === 'http' && classified.kind === 'unclear' && classified.why === 'not-a-receipt'
     const verdict = (lacksReceipt && (await judgeForeignResponse(this.#context, begun, reply))) || classified
     const bodyFault = lacksReceipt && reply.status < 300 && findBodyFault(reply)
-    const facts = { ...getReplyFacts(reply), ...(bodyFault && { bodyFault }) }
+    const facts = { ...getResponseFacts(reply), ...(bodyFault && { bodyFault }) }
     const freesKey = receiver.findDialect(begun)?.keepsRejections(begun.kind) === false
     // Mark the attempt as provably unsent only for revision 1. A later revision follows one that was sent, which may
     // have taken effect on a server that deduplicates by operation ID.
     const isUnsent = reply.kind === 'lost' && begun.revision === 1 && reply.isUnsent
-    const response = { attempt, verdict, facts, freesKey, isUnsent, mayBeOfTwo: receiver.runtime.maySendTwice() }
+    const response = { attempt, verdict, facts, freesKey, isUnsent, mayBeSentTwice: receiver.runtime.maySendTwice() }
     if (verdict.kind !== 'unclear') this.#clearResponses += 1
     let waitMs: number | undefined
     const decide = (before: JournalEntry, nowMs: number): JournalEntry => {
@@ -431,7 +431,7 @@ export class Delivery implements StepDetails {
       const { canRetry, byCall, byBackground } = scheduleRetry(after, policy, receiver.runtime.random)
       waitMs = canRetry ? byCall.nextAttemptAtMs - nowMs : undefined
       return waitMs !== undefined && this.#waiters.canRetry(this.#attemptsMade, waitMs)
-        ? setNextAttempt(entry, attempt, byCall, journal.createClaim(byCall.nextAttemptAtMs))
+        ? setNextAttempt(entry, attempt, byCall, journal.createLease(byCall.nextAttemptAtMs))
         : setNextAttempt(entry, attempt, byBackground(throttle), null)
     }
     try {
@@ -464,7 +464,7 @@ export class Delivery implements StepDetails {
   }
 
   /** Copies fields one by one, so that no other part of a response can leak into events. */
-  #emitAttemptEnded(attempt: number, { status, networkCode, markedReplay }: ReplyFacts, durationMs: number): void {
+  #emitAttemptEnded(attempt: number, { status, networkCode, markedReplay }: ResponseFacts, durationMs: number): void {
     const ended = this.entry.attempts.find(({ number }) => number === attempt)
     this.#journal.emit(this.entry, {
       type: 'attempt-ended',
@@ -529,7 +529,7 @@ export function getSituation({ journal, receiver }: WriteContext, entry: Journal
   return {
     nowMs: runtime.nowMs(),
     owner: journal.owner,
-    isClaimVoid: true,
+    canTakeLease: true,
     knows: { kind: definitions.has(entry.kind), dialect: dialect !== undefined },
     takesByName: dialect?.takesByName === true,
     others: [],

@@ -60,7 +60,7 @@ export type Opened =
  */
 export async function openEntry(context: WriteContext, given: Call, backlog?: BacklogLimit): Promise<Opened> {
   const { journal, receiver } = context
-  if (given.background && given.names === 'shared') receiver.warnAboutSharedNames()
+  if (given.background && given.names === 'shared') receiver.warnAboutSharedIds()
   const { clock } = journal.store
   if (clock) await journal.step('read', () => clock.look())
   const call = await useStoredSpelling(journal, given)

@@ -15,7 +15,7 @@ import type { DeliveryRegistry } from './delivery-registry.ts'
 import { NO_LOOK_UPS, reconcileWithDialects } from './evidence.ts'
 import type { ReconcileSummary } from './evidence.ts'
 import { JournalScan } from './journal-scan.ts'
-import type { LeftAloneReporter } from './left-alone.ts'
+import type { SkipReporter } from './skipped-entries.ts'
 import { PassPacer } from './pass-pacer.ts'
 import type { PassLimits } from './pass-pacer.ts'
 import type { Throttle } from './throttle.ts'
@@ -192,12 +192,12 @@ export class Pass {
   }
 
   /** @param open the counts from before the pass */
-  summarize(open: readonly OpenCount[], leftAlone: LeftAloneReporter): ResumeSummary {
+  summarize(open: readonly OpenCount[], skipped: SkipReporter): ResumeSummary {
     const { journal } = this.#context
     const { endpoint, scope } = journal.place
     const counts = this.#counts
     const before = (...states: OpenCount['state'][]): number => journal.sumCounts(open, states)
-    if (this.#isScanned) leftAlone.reportScan(this.#scan, open)
+    if (this.#isScanned) skipped.reportScan(this.#scan, open)
     const total = Math.max(this.#scan.found, this.#isScanned ? 0 : before('pending', 'sending'))
     return {
       total,
@@ -366,13 +366,13 @@ export class Pass {
 export class ResumeRunner {
   readonly #context: DeliveryContext
   readonly #deliveries: DeliveryRegistry
-  readonly #leftAlone: LeftAloneReporter
+  readonly #skipped: SkipReporter
   #running: Promise<ResumeSummary> | undefined
   readonly #listeners = new Set<(progress: ResumeProgress) => void>()
 
-  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, leftAlone: LeftAloneReporter) {
+  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, skipped: SkipReporter) {
     this.#context = context
-    this.#leftAlone = leftAlone
+    this.#skipped = skipped
     this.#deliveries = deliveries
   }
 
@@ -413,7 +413,7 @@ export class ResumeRunner {
     } finally {
       pass.end()
     }
-    return pass.summarize(open, this.#leftAlone)
+    return pass.summarize(open, this.#skipped)
   }
 }
 

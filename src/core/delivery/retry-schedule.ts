@@ -5,7 +5,7 @@ import { equalJitterMs, exponentialMs, fullJitterMs } from '../backoff.ts'
 import type { JournalEntry, Timing } from '../model/entry.ts'
 import { getExpiryMs, getLastChanceMs, isDeliverable } from '../model/entry.ts'
 import { isClientError } from '../model/reply.ts'
-import type { ReplyFacts } from '../model/reply.ts'
+import type { ResponseFacts } from '../model/reply.ts'
 import { DAY_MS, HOUR_MS } from '../model/time.ts'
 import type { Verdict } from '../model/verdict.ts'
 import { classifyFailure } from './failure-kinds.ts'
@@ -18,18 +18,18 @@ export interface RetryPolicy {
   readonly attemptTimeoutMs: number
   /** The time limit of one call, including all attempts and delays. */
   readonly deadlineMs: number
-  /** The first back-off is random between 0 and this. */
+  /** The first backoff is random between 0 and this. */
   readonly baseDelayMs: number
-  /** The maximum back-off within a call. */
+  /** The maximum backoff within a call. */
   readonly maxDelayMs: number
   /** See `RetryOptions.alsoStatuses`. */
   readonly alsoStatuses: readonly number[]
 }
 
-/** The maximum back-off of background delivery in an outage. */
+/** The maximum backoff of background delivery in an outage. */
 export const MAX_BACKGROUND_DELAY_MS = 300_000
 
-/** The first back-off of background delivery is random between 0 and this. */
+/** The first backoff of background delivery is random between 0 and this. */
 export function backgroundBaseMs({ baseDelayMs }: RetryPolicy): number {
   /**
    * `baseDelayMs` may be 0, which is harmless for a call because its attempts are limited. Background delivery has no
@@ -43,7 +43,7 @@ export interface AttemptReport {
   /** The entry with the verdict applied. */
   readonly entry: JournalEntry
   readonly verdict: Verdict
-  readonly facts: ReplyFacts
+  readonly facts: ResponseFacts
   /** Attempts that this delivery has made. */
   readonly attemptsMade: number
   readonly nowMs: number
@@ -105,7 +105,7 @@ export function scheduleRetry(after: AttemptReport, policy: RetryPolicy, random:
 }
 
 /**
- * An entry's own back-off, which triples while it keeps failing in the same way. It gets long only if the server takes
+ * An entry's own backoff, which triples while it keeps failing in the same way. It gets long only if the server takes
  * other writes meanwhile. In an outage the throttle limits the traffic, and all entries have to be due when it ends.
  */
 export function backgroundDelayMs(
@@ -138,7 +138,7 @@ export function backgroundDelayMs(
 }
 
 /**
- * Exponential back-off with full jitter.
+ * Exponential backoff with full jitter.
  *
  * @param attempt the attempt that failed, from 1
  */

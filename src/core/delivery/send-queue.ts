@@ -50,7 +50,7 @@ export class SendQueue {
   /**
    * Adds an entry, unless the queue has this version or a later one.
    *
-   * @param dueAtMs overrides the end of the entry's own back-off
+   * @param dueAtMs overrides the end of the entry's own backoff
    */
   add(entry: DeliverableEntry, nowMs: number, dueAtMs: number = entry.nextAttemptAtMs): void {
     const { key, version, attemptsBegun: attempts, notBeforeMs } = entry

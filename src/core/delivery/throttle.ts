@@ -2,7 +2,7 @@
  * Slows background delivery down while the server is failing. It has no timers; background.ts applies it, and
  * bench/herd.bench.ts simulates ten thousand such clients against a recovering server.
  *
- * Each lane has one back-off for all its entries. A series of failures starts it (failure-kinds.ts says which): entries
+ * Each lane has one backoff for all its entries. A series of failures starts it (failure-kinds.ts says which): entries
  * are then sent one at a time, with a random delay that each failure doubles and each success halves. A success is any
  * response that ends an entry's delivery.
  */
@@ -227,7 +227,7 @@ export class Throttle implements ServerHealth {
     state.notBeforeMs = this.#runtime.monotonicMs() + Math.floor(ms)
   }
 
-  /** The back-off exponent at which the delay reaches `ms`. */
+  /** The backoff exponent at which the delay reaches `ms`. */
   #toExponent(ms: number): number {
     return Math.max(1, Math.ceil(Math.log2(ms / this.#baseMs)))
   }

@@ -27,11 +27,11 @@ export interface WaitBudget {
 export interface DeliveryResult {
   readonly entry: JournalEntry
   /** `false` if a receipt arrived but the journal has not stored it. */
-  readonly isOnRecord: boolean
+  readonly isStored: boolean
   /** An attempt was made while the caller waited. */
   readonly hasSent: boolean
   /** A response with a clear verdict arrived while the caller waited. */
-  readonly heardReceiver: boolean
+  readonly gotClearResponse: boolean
   /** The pause for dead networks has held the entry back. */
   readonly isHeld?: boolean
   /** The scope has no credentials, so nothing was sent. */

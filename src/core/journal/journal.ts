@@ -4,7 +4,7 @@
  */
 import { JournalUnavailableError } from '../errors.ts'
 import type { AboutEntry, BillingEvent, Events, StateReason } from '../events.ts'
-import { getKeyExpiryMs, isClaimedByOther, toEntryGlimpse } from '../model/entry.ts'
+import { getKeyExpiryMs, isLeasedByOther, toEntryGlimpse } from '../model/entry.ts'
 import { advance } from '../model/transitions.ts'
 import type { Claim, JournalEntry } from '../model/entry.ts'
 import { findHiddenCharacters, findSuspiciousPart, listLookAlikes } from '../model/identifiers.ts'
@@ -319,13 +319,13 @@ export class Journal {
    * Creates a lease for an attempt that starts at `atMs`. A lease keeps other clients from sending the same entry. It
    * only saves traffic: a second sender would use the same key and body, so it cannot cause a second charge.
    */
-  createClaim(atMs: number = this.clock.nowMs()): Claim {
+  createLease(atMs: number = this.clock.nowMs()): Claim {
     return { owner: this.owner, untilMs: atMs + this.settings.leaseMs }
   }
 
   /** Whether another client holds a lease on the entry, and its process or tab may still be running. */
   async isHeldByOther(entry: JournalEntry, details?: StepDetails): Promise<boolean> {
-    return isClaimedByOther(entry, this.owner, this.clock.nowMs()) && !(await this.isHolderGone(entry, details))
+    return isLeasedByOther(entry, this.owner, this.clock.nowMs()) && !(await this.isHolderGone(entry, details))
   }
 
   async isHolderGone({ claim }: JournalEntry, details?: StepDetails): Promise<boolean> {

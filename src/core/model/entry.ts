@@ -17,7 +17,7 @@ import type { EvidenceRecord } from './evidence.ts'
 import type { Fingerprint } from './fingerprint.ts'
 import type { IdempotencyKey, OperationName } from './key.ts'
 import type { JsonObject, JsonValue } from './json.ts'
-import type { ReplyFacts } from './reply.ts'
+import type { ResponseFacts } from './reply.ts'
 import type { NotAccepted, Progress, Receipt, Rejection } from './verdict.ts'
 
 /** The request of an entry. Every attempt sends exactly this, in every process and version. */
@@ -61,7 +61,7 @@ export type AttemptResult =
   | 'recorded-failure'
 
 /** One HTTP attempt to send an entry's request. */
-export interface Attempt extends ReplyFacts {
+export interface Attempt extends ResponseFacts {
   /** Starts at 1. */
   readonly number: number
   readonly beganAtMs: number
@@ -239,7 +239,7 @@ export interface EntryBase extends OperationName {
 
 /** When a `pending` or `sending` entry may be tried again. */
 export interface Timing {
-  /** The end of our own back-off. Background delivery waits for it; a call or `resume()` does not. */
+  /** The end of our own backoff. Background delivery waits for it; a call or `resume()` does not. */
   readonly nextAttemptAtMs: number
   /** The end of the server's `Retry-After`, which every sender waits for. 0 if there was none. */
   readonly notBeforeMs: number
@@ -381,7 +381,7 @@ export function getNextCheckAtMs(entry: DeliverableEntry): number {
 }
 
 /** Whether another client holds an unexpired lease. Only the store knows whether that client is still running. */
-export function isClaimedByOther(entry: JournalEntry, owner: string, nowMs: number): boolean {
+export function isLeasedByOther(entry: JournalEntry, owner: string, nowMs: number): boolean {
   return entry.claim !== null && entry.claim.owner !== owner && entry.claim.untilMs > nowMs
 }
 
@@ -425,7 +425,7 @@ export function getExpiryMs(entry: JournalEntry): number {
 }
 
 /**
- * When background delivery attempts an entry in spite of its back-off, because the entry is about to expire. `Infinity`
+ * When background delivery attempts an entry in spite of its backoff, because the entry is about to expire. `Infinity`
  * if it never expires, or has had that attempt.
  */
 export function getLastChanceMs(entry: JournalEntry): number {

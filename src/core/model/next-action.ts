@@ -1,7 +1,7 @@
 /** Decides what to do next with an entry. Calls, background delivery and `resume()` all use these rules. */
 import {
   getClockSetBackMs,
-  isClaimedByOther,
+  isLeasedByOther,
   isDeliverable,
   isPastSendBefore,
   isTooLate,
@@ -18,7 +18,7 @@ export interface Situation {
   /**
    * Another client's lease may be taken over, because that client is gone or a caller has waited long enough for it.
    */
-  readonly isClaimVoid: boolean
+  readonly canTakeLease: boolean
   /** Whether this client has the entry's write definition and dialect, which it needs to read responses. */
   readonly knows: { readonly kind: boolean; readonly dialect: boolean }
   /** The server deduplicates by operation ID, so a later revision with another card replaces this one. */
@@ -38,7 +38,7 @@ export type NextAction =
   /** This client has nothing to do now. */
   | { readonly kind: 'rest' }
   | { readonly kind: 'change'; readonly event: EntryEvent }
-  /** Wait until another client's lease ends (`free`), the back-off is over (`due`), or the network is back (`online`). */
+  /** Wait until another client's lease ends (`free`), the backoff is over (`due`), or the network is back (`online`). */
   | { readonly kind: 'wait'; readonly until: 'free' | 'due' | 'online' }
   | { readonly kind: 'ask-for-credentials' }
   | { readonly kind: 'send' }
@@ -51,7 +51,7 @@ export function decideNextAction(entry: JournalEntry, situation: Situation): Nex
   if (!isDeliverable(entry)) return REST
   // If the clock was set back, correct the entry's timestamps first, because the rules below compare them with it.
   if (getClockSetBackMs(entry, nowMs) > 0) return toChangeAction({ kind: 'looked-at' })
-  if (isClaimedByOther(entry, situation.owner, nowMs) && !situation.isClaimVoid) return { kind: 'wait', until: 'free' }
+  if (isLeasedByOther(entry, situation.owner, nowMs) && !situation.canTakeLease) return { kind: 'wait', until: 'free' }
   // Another revision with conflicting results may have been paid. Sending this revision could charge twice, so wait for
   // a manual decision.
   if (situation.others.some((other) => other.contradiction !== null)) return REST

@@ -31,7 +31,7 @@ export interface LostReply {
 export type BodyFault = 'empty' | 'content-type' | 'no-object' | 'no-id'
 
 /** Details of a response that are safe to store and log. */
-export interface ReplyFacts {
+export interface ResponseFacts {
   readonly status?: number
   /** The error code of a network failure, such as `ECONNREFUSED`. */
   readonly networkCode?: string
@@ -46,11 +46,11 @@ export interface ReplyFacts {
 }
 
 /** Whether the server rejected the request: a 4xx, except 408 (timeout) and 409 (still running). */
-export function isClientError({ status = 0 }: ReplyFacts): boolean {
+export function isClientError({ status = 0 }: ResponseFacts): boolean {
   return status >= 400 && status < 500 && status !== 408 && status !== 409
 }
 
-export function getReplyFacts(reply: Reply): ReplyFacts {
+export function getResponseFacts(reply: Reply): ResponseFacts {
   if (reply.kind === 'lost') return reply.networkCode === undefined ? {} : { networkCode: reply.networkCode }
   const requestId = reply.headers['request-id'] ?? reply.headers['x-request-id']
   return {

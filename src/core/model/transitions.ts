@@ -33,7 +33,7 @@ import type {
 import { toEvidenceRecord } from './evidence.ts'
 import type { Evidence, EvidenceRecord } from './evidence.ts'
 import { isClientError } from './reply.ts'
-import type { ReplyFacts } from './reply.ts'
+import type { ResponseFacts } from './reply.ts'
 import { DAY_MS } from './time.ts'
 import type { Receipt, Rejection, Verdict } from './verdict.ts'
 
@@ -118,10 +118,10 @@ export type EntryEvent =
        */
       readonly isUnsent?: boolean | undefined
       /** The runtime may have sent the request twice, and this is the response to the second copy. */
-      readonly mayBeOfTwo: boolean
+      readonly mayBeSentTwice: boolean
       /** The server forgets a rejected key, so another attempt with that key may still succeed. */
       readonly freesKey: boolean
-      readonly facts: ReplyFacts
+      readonly facts: ResponseFacts
       readonly timing: Timing
       readonly claim: Claim | null
     }
@@ -449,7 +449,7 @@ function applyVerdict(entry: JournalEntry, event: EntryEvent & { kind: 'replied'
     case 'refused':
       return applyRejection(entry, event, verdict.rejection, nowMs)
     case 'not-accepted': {
-      if (!event.mayBeOfTwo) return setReason(ended(verdict.reason), verdict.reason)
+      if (!event.mayBeSentTwice) return setReason(ended(verdict.reason), verdict.reason)
       return stopIfKeyless(setReason(ended(verdict.reason, 'not-accepted-unproven'), verdict.reason))
     }
     case 'busy':
@@ -600,7 +600,7 @@ function endAttempt(
   entry: JournalEntry,
   event: {
     readonly attempt: number
-    readonly facts?: ReplyFacts
+    readonly facts?: ResponseFacts
     readonly timing: Timing
     readonly claim: Claim | null
   },

@@ -190,7 +190,7 @@ export function readBackendBody(reply: HttpReply): { readonly body?: JsonObject;
 }
 
 /**
- * When to send a try again. The back-off is that of a client with `backend()`: from 500 ms to 3 s, with full jitter.
+ * When to send a try again. The backoff is that of a client with `backend()`: from 500 ms to 3 s, with full jitter.
  *
  * @param retryAfterMs the response's `Retry-After`, or 0
  */

@@ -3,7 +3,7 @@ import { isJsonObject } from '../model/json.ts'
 import type { JsonObject } from '../model/json.ts'
 import { findCodes, findMessages } from './framework-errors.ts'
 import { getMediaType, readJsonBody } from './json-body.ts'
-import type { ReplyText } from './json-body.ts'
+import type { ResponseText } from './json-body.ts'
 
 export interface ReceivedError {
   readonly code?: string
@@ -18,7 +18,7 @@ export interface ReceivedError {
 }
 
 /** Reads a JSON body with `error`, problem details (RFC 9457), or the `describedby` link of a 400 or 422. */
-export function readError(reply: ReplyText): ReceivedError | undefined {
+export function readError(reply: ResponseText): ReceivedError | undefined {
   const { status } = reply
   const json = readJsonBody(reply)
   const { error, type, title, code } = json ?? {}
@@ -40,7 +40,7 @@ export function readError(reply: ReplyText): ReceivedError | undefined {
  * Reads a JSON body that `readError` does not recognize, such as a web framework's default error. Only 400, 402, 409
  * and 422 are read, because other statuses may not come from the billing API: a 404 may come from the router.
  */
-export function readFrameworkError(reply: ReplyText): ReceivedError | undefined {
+export function readFrameworkError(reply: ResponseText): ReceivedError | undefined {
   const { status } = reply
   const json = [400, 402, 409, 422].includes(status) && readJsonBody(reply)
   if (!json) return undefined

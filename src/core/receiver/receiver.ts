@@ -37,7 +37,7 @@ export interface ReceiverSettings extends CredentialsSettings {
   readonly policy: { readonly attemptTimeoutMs: number }
   readonly fetch: typeof fetch | undefined
   /** Whether the user has set the `operationIds` option. */
-  readonly hasChosenNames: boolean
+  readonly hasOperationIdsOption: boolean
 }
 
 /** How the server treats one kind of write, according to the dialect. */
@@ -110,8 +110,8 @@ export class Receiver {
    * Warns once, on a user's device, that a queued write is never sent if its idempotency key expires while the device
    * is offline. That applies to operation IDs that other devices may use too (`operationIds: 'shared'`).
    */
-  warnAboutSharedNames(): void {
-    if (this.#hasWarned || this.settings.hasChosenNames || !isDevice()) return
+  warnAboutSharedIds(): void {
+    if (this.#hasWarned || this.settings.hasOperationIdsOption || !isDevice()) return
     this.#hasWarned = true
     console.warn(
       "billonce: a queued write is never sent if its key expires offline. Pass operationIds: 'local' only if this device alone creates its operation IDs, otherwise 'shared'.",
@@ -127,7 +127,7 @@ export class Receiver {
   attempt(
     entry: JournalEntry,
     freshHeaders: Exchange['freshHeaders'],
-    mayLeave: () => boolean,
+    maySend: () => boolean,
   ): Promise<Reply | 'not-sent'> {
     // Browsers limit the total size of `keepalive` requests, and other scripts on the page share that quota. A request
     // that exceeds it fails like a lost connection. So after a lost connection, send the next attempt without
@@ -138,7 +138,7 @@ export class Receiver {
     const spent = findKeySpendingAttempt(entry)
     const keyHeader = (spent && this.findDialect(entry)?.keyHeader(`${entry.key}.${spent}`)) || entry.request.keyHeader
     const request = { ...entry.request, keyHeader: hasKeyHeader(entry) ? keyHeader : null }
-    return this.send({ request, freshHeaders, mayOutlive, mayLeave })
+    return this.send({ request, freshHeaders, mayOutlive, maySend })
   }
 
   /** Sends a request. Never rejects. */

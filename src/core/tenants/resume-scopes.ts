@@ -71,7 +71,7 @@ export async function resumeScopes(
   for (const { pass } of passes) pass.end()
   if (errors.length > 0) throw errors[0]
   const summaries = passes.map(({ scope, parts, pass }) =>
-    pass.summarize(openByScope.get(scope) ?? [], parts.background.leftAlone),
+    pass.summarize(openByScope.get(scope) ?? [], parts.background.skipped),
   )
   return {
     ...addUp(NO_ENTRIES, summaries),

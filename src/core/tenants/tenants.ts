@@ -5,7 +5,7 @@ import type { BillingClient, CloseOptions, ResumeOptions } from '../client/api.t
 import { readPassPlan } from '../client/call-options.ts'
 import { createBillingClient } from '../client/client.ts'
 import { getInternals } from '../client/internals.ts'
-import { assertKnownOptions, assertObject, readMs } from '../client/option-readers.ts'
+import { assertKnownOptions, assertObject, readMs } from '../model/option-readers.ts'
 import type { BillingClientOptions } from '../client/options.ts'
 import { waitForCount } from '../delivery/resume.ts'
 import type { ResumeSummary } from '../delivery/resume.ts'
@@ -17,7 +17,7 @@ import { readName } from '../model/identifiers.ts'
 import type { Credentials, CredentialsRequest } from '../receiver/credentials.ts'
 import { Dispatcher } from './dispatcher.ts'
 import { createLazyClient } from './lazy-client.ts'
-import { LeftAloneTotals } from './left-alone-totals.ts'
+import { SkippedTotals } from './skipped-totals.ts'
 import { resumeScopes } from './resume-scopes.ts'
 import { ScopeClients } from './scope-clients.ts'
 
@@ -97,7 +97,7 @@ export function createTenants(options: TenantsOptions): Tenants {
   // never started and makes no writes, so its scope is a placeholder.
   const rootClient = createBillingClient({ ...options, scope: 'all' })
   const root = getInternals(rootClient)
-  const leftAlone = new LeftAloneTotals(root.background.leftAlone, root.settings.endpoint)
+  const skipped = new SkippedTotals(root.background.skipped, root.settings.endpoint)
   const listeners = new Set<(event: BillingEvent, scope: string | undefined) => void>()
   const subscriptions = new Set<object>()
   const starts = new Set<object>()
@@ -109,7 +109,7 @@ export function createTenants(options: TenantsOptions): Tenants {
   }
   rootClient.subscribe(emit)
   const clients = new ScopeClients(root, (event, scope) => {
-    if (event.type === 'left-alone') return leftAlone.set(event.why, scope, event.count)
+    if (event.type === 'left-alone') return skipped.set(event.why, scope, event.count)
     // A call has left its entry open, so continue in the background.
     if (event.type === 'delivery-ended' && (event.state === 'pending' || event.state === 'sending'))
       dispatcher?.wake(scope)
@@ -117,7 +117,7 @@ export function createTenants(options: TenantsOptions): Tenants {
   })
   const countOpen = async (): Promise<readonly OpenCount[]> => {
     const open = await root.journal.countOpen()
-    leftAlone.update(open)
+    skipped.update(open)
     return open
   }
   const assertOpen = (): void => {

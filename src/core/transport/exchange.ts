@@ -5,7 +5,7 @@ import type { StoredRequest } from '../model/entry.ts'
 import type { LostReply, Reply } from '../model/reply.ts'
 import type { Runtime } from '../runtime.ts'
 import { reserveKeepalive } from './keepalive.ts'
-import { readReply } from './response.ts'
+import { readResponse } from './response.ts'
 
 export interface Exchange {
   readonly request: Omit<StoredRequest, 'keyHeader' | 'contentType'> & {
@@ -25,7 +25,7 @@ export interface Exchange {
    * Called just before the first byte is sent (see `Transport`). Return `false` to stop the request. If omitted, the
    * request is stopped only if the client has been closed.
    */
-  readonly mayLeave?: () => boolean
+  readonly maySend?: () => boolean
   /** A 5xx status that a read returns at once. After any other, it is retried and then counts as lost. */
   readonly expectedStatus?: number
 }
@@ -59,7 +59,7 @@ const HEADER_SAFE = /^[!-~](?:[ -~]*[!-~])?$/
 /**
  * Sends a write once, or a read up to three times, within the timeout.
  *
- * @returns the response, or `not-sent` if `mayLeave` returned `false`. Never rejects: errors become a `lost` result
+ * @returns the response, or `not-sent` if `maySend` returned `false`. Never rejects: errors become a `lost` result
  */
 export function send(context: ExchangeContext, exchange: Exchange): Promise<Reply | 'not-sent'> {
   const { inFlight, runtime } = context
@@ -105,13 +105,13 @@ async function sendRequest(
   keepalive: boolean,
   proof: { isUnsent: boolean },
 ): Promise<Reply | 'not-sent'> {
-  const { request: stored, freshHeaders, mayLeave = () => !closing.aborted } = exchange
+  const { request: stored, freshHeaders, maySend = () => !closing.aborted } = exchange
   const { signal } = controller
   const isWrite = stored.method !== 'GET'
   let isStopped = false
-  const mayLeaveNow = (): boolean => {
+  const maySendNow = (): boolean => {
     // The attempt may have timed out while it waited for a connection.
-    isStopped = signal.aborted || !mayLeave()
+    isStopped = signal.aborted || !maySend()
     proof.isUnsent &&= isStopped
     return !isStopped
   }
@@ -130,7 +130,7 @@ async function sendRequest(
     if (keyHeader) headers[keyHeader.name.toLowerCase()] ??= keyHeader.value
     // A redirect could take the write and its credentials anywhere, so it is never followed.
     const init: RequestInit = { method, headers, body, keepalive, signal, redirect: 'manual', cache: 'no-store' }
-    return runtime.transport(url, init, mayLeaveNow)
+    return runtime.transport(url, init, maySendNow)
   }
   try {
     const response = await ky(baseUrl + stored.path, {
@@ -148,7 +148,7 @@ async function sendRequest(
       throwHttpErrors: (status) => !isWrite && status >= 500 && status !== exchange.expectedStatus,
     })
     proof.isUnsent = false
-    return await readReply(response, runtime)
+    return await readResponse(response, runtime)
   } catch (error) {
     // Abort, so that a runtime that reads the body later sends nothing after we have reported "not sent".
     controller.abort(WAIT_ENDED)

@@ -1,6 +1,6 @@
 /**
  * Sends a request body as a lazy stream: if `fetch` never read the stream, the body was provably not sent. Only Node
- * and Bun can do this, so browsers get lazy-body-browser.ts instead (`#late-body` in package.json).
+ * and Bun can do this, so browsers get lazy-body-browser.ts instead (`#lazy-body` in package.json).
  */
 import type { Bytes } from './response.ts'
 

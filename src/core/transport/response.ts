@@ -24,7 +24,7 @@ const KEPT_HEADERS = [
 let decoder: TextDecoder | undefined
 
 /** @throws if the body is cut off or larger than 4 MiB */
-export async function readReply(response: Response, clock: Pick<Runtime, 'nowMs'>): Promise<Reply> {
+export async function readResponse(response: Response, clock: Pick<Runtime, 'nowMs'>): Promise<Reply> {
   const { status } = response
   const bytes = await readLimitedBody(response)
   let body = ''

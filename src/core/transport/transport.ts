@@ -1,25 +1,25 @@
 /** The layer below ky: passes a request to `fetch`, and reports the moment at which it is sent. */
-import { fetchWithLazyBody } from '#late-body'
+import { fetchWithLazyBody } from '#lazy-body'
 
 /**
  * Sends one request.
  *
- * @param mayLeave called just before the first byte is sent. If it returns `false`, nothing is sent and the promise
+ * @param maySend called just before the first byte is sent. If it returns `false`, nothing is sent and the promise
  *   rejects. A rejection without this call counts as proof that nothing was sent, so every code path has to call it
  */
 export type Transport = (
   input: string | URL | Request,
   init: RequestInit | undefined,
-  mayLeave: () => boolean,
+  maySend: () => boolean,
 ) => Promise<Response>
 
 /** Sends through the user's `fetch`, or through the global one, which is looked up for each request. */
 export function createTransport(userFetch: (typeof fetch & { readonly transport?: Transport }) | undefined): Transport {
-  // `undiciFetch()` brings its own transport, which calls `mayLeave` once the connection is open.
+  // `undiciFetch()` brings its own transport, which calls `maySend` once the connection is open.
   if (userFetch?.transport) return userFetch.transport
-  return async (input, init, mayLeave) => {
+  return async (input, init, maySend) => {
     const beforeSend = (): void => {
-      if (!mayLeave()) throw new Error('It is too late to send this request.')
+      if (!maySend()) throw new Error('It is too late to send this request.')
     }
     const response = userFetch ? undefined : fetchWithLazyBody(getRuntimeName(), input, init, beforeSend)
     if (response) return await response

@@ -39,10 +39,10 @@ const NULL_BODY_STATUSES = new Set([204, 205, 304])
  * const billing = createBillingClient({ ...options, fetch: undiciFetch() })
  */
 export function undiciFetch({ dispatcher }: UndiciOptions = {}): typeof fetch {
-  const transport: Transport = async (input, init, mayLeave) => {
+  const transport: Transport = async (input, init, maySend) => {
     const { url, method, headers, bytes, signal } = await toPlainRequest(input, init)
     const beforeSend = (): void => {
-      if (!mayLeave()) throw new Error('It is too late to send this request.')
+      if (!maySend()) throw new Error('It is too late to send this request.')
     }
     // Without a body, the headers are the whole request, and undici does not say when it sends them. So such a request
     // counts as sent from here on. Otherwise a lost response would be reported as "not sent".

@@ -53,7 +53,7 @@ test('returns the receipt and charges once if the journal is cleared during the 
 })
 
 test('charges once if the journal is cleared after a lost response', async () => {
-  // The journal is cleared during the back-off before the second attempt.
+  // The journal is cleared during the backoff before the second attempt.
   Math.random = () => 0.5
   const { billing, receiver, clear } = openPage({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
   const paying = billing.charge(coffee, order)

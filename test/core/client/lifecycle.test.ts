@@ -52,7 +52,7 @@ describe('close()', () => {
     expect(receiver.ledger.requests).toHaveLength(1)
   })
 
-  test('interrupts a back-off and leaves the entry for the next start', async () => {
+  test('interrupts a backoff and leaves the entry for the next start', async () => {
     const { billing, receiver, another } = setUp({
       receiver: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '30' } })] },
     })
@@ -67,7 +67,7 @@ describe('close()', () => {
     expect(await settled(another().resume())).toMatchObject({ succeeded: 1 })
   })
 
-  test('interrupts a back-off that is just about to begin', async () => {
+  test('interrupts a backoff that is just about to begin', async () => {
     for (let ticks = 0; ticks <= 40; ticks += 1) {
       const { billing } = setUp({
         receiver: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '30' } })] },

@@ -182,7 +182,7 @@ test('throws a conflict if a retry adds metadata, and still delivers the origina
   expectIdenticalRequests(receiver)
 })
 
-test('sends the original body even if the parameters are mutated during a back-off', async () => {
+test('sends the original body even if the parameters are mutated during a backoff', async () => {
   const { billing, another, receiver } = setUp({
     client: { retry: { maxAttempts: 2 } },
     receiver: { faults: [status(503, { attempt: [1, 2] })] },
@@ -193,7 +193,7 @@ test('sends the original body even if the parameters are mutated during a back-o
   params.metadata.items.push('before the first byte')
   await pass(0)
   expect(receiver.ledger.requests).toHaveLength(1)
-  params.metadata.items.push('while the back-off runs')
+  params.metadata.items.push('while the backoff runs')
   expect(await settled(asked)).toMatchObject({ status: 'unknown' })
   params.metadata.items.push('before the resume')
   expect(await settled(another().resume())).toMatchObject({ succeeded: 1 })

@@ -362,7 +362,7 @@ describe('retries and the server’s key retention', () => {
       'a retention that leaves too little after the margin',
       { dialect: standard({ keyRetentionMs: 200_000, windowMarginMs: 0 }) },
     ],
-    ['a window shorter than the longest back-off', { dialect: standard({ keyRetentionMs: HOUR_MS + 299_999 }) }],
+    ['a window shorter than the longest backoff', { dialect: standard({ keyRetentionMs: HOUR_MS + 299_999 }) }],
     ['a call longer than the window', { retry: { deadlineMs: 24 * HOUR_MS, attemptTimeoutMs: 24 * HOUR_MS } }],
     [
       'a margin as long as the default for an unpublished retention',
@@ -378,7 +378,7 @@ describe('retries and the server’s key retention', () => {
   })
 
   test.each<[string, object]>([
-    ['a window as long as the longest back-off', { dialect: standard({ keyRetentionMs: HOUR_MS + 300_000 }) }],
+    ['a window as long as the longest backoff', { dialect: standard({ keyRetentionMs: HOUR_MS + 300_000 }) }],
     [
       'five minutes of retries in a short window',
       { dialect: standard({ keyRetentionMs: 420_000, windowMarginMs: 0 }) },

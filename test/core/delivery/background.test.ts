@@ -538,7 +538,7 @@ test('backs off once for all entries during an outage', async () => {
   const stop = billing.start()
   await pass(300_000)
   stop()
-  // With one back-off per entry, a hundred entries would send over a thousand requests.
+  // With one backoff per entry, a hundred entries would send over a thousand requests.
   expect(receiver.ledger.requests.length - before).toBeLessThan(200)
 })
 

@@ -454,8 +454,8 @@ describe('a backend worker', () => {
   /** A `fetch` that opens no connection, and can prove it. */
   const refusing = (device: { network: Network }) =>
     Object.assign(async () => new Response(), {
-      transport: (input: string, init: RequestInit, mayLeave: () => boolean) =>
-        device.network === failing || !mayLeave() ? failing(input, init) : device.network(input, init),
+      transport: (input: string, init: RequestInit, maySend: () => boolean) =>
+        device.network === failing || !maySend() ? failing(input, init) : device.network(input, init),
     })
 
   test.each(['shared', 'own'] as const)('sends no probe with names: %s', async (names) => {
@@ -606,7 +606,7 @@ test('wakeClients() wakes a call that is waiting for the network', async () => {
   await call
 })
 
-test('wakeClients() ends the back-off of background delivery', async () => {
+test('wakeClients() ends the backoff of background delivery', async () => {
   const device = setUpDevice(failing)
   const billing = device.launch()
   billing.start()

@@ -119,9 +119,9 @@ describe('in virtual time', () => {
 
   test('does not send a request that expired while it waited for a connection', async () => {
     const left: boolean[] = []
-    const transport: Transport = async (_url, _init, mayLeave) => {
+    const transport: Transport = async (_url, _init, maySend) => {
       await new Promise((resolve) => setTimeout(resolve, 2000))
-      left.push(mayLeave())
+      left.push(maySend())
       throw new Error('closed')
     }
     const keyHeader = { name: 'idempotency-key', value: 'key-1' }

@@ -144,7 +144,7 @@ describe('a frozen tab that resumes with stale state', () => {
 })
 
 describe('a request killed by the operating system', () => {
-  /** An entry that has failed so often that its next back-off may last minutes. */
+  /** An entry that has failed so often that its next backoff may last minutes. */
   async function leaveTriedOften(world: World): Promise<void> {
     world.receiver.faults.add(status(503, { times: 12 }))
     for (let pass = 1; pass <= 12; pass += 1) {
@@ -156,7 +156,7 @@ describe('a request killed by the operating system', () => {
   }
 
   test.each(['visibilitychange', 'pageshow', 'resume'] as const)(
-    'is retried at once, without back-off, if the page sees the failure after %s',
+    'is retried at once, without backoff, if the page sees the failure after %s',
     async (event) => {
       await inPage(async (page) => {
         const world = setUp()

@@ -46,7 +46,7 @@ const unclear = (retryAfterMs?: number): Verdict => ({
   ...(retryAfterMs === undefined ? {} : { retryAfterMs }),
 })
 
-describe('back-off', () => {
+describe('backoff', () => {
   test.each([
     [1, 500],
     [2, 1000],
@@ -103,7 +103,7 @@ describe('back-off', () => {
   })
 })
 
-describe("an entry's own back-off in the background", () => {
+describe("an entry's own backoff in the background", () => {
   const repeat = (status: number | undefined, times: number) => Array.from({ length: times }, () => status)
 
   test.each([
@@ -230,7 +230,7 @@ describe('Retry-After', () => {
     expect(step(unclear(0.4), {}, () => 0).byCall.notBeforeMs).toBe(NOW_MS + 1)
   })
 
-  test('falls back to the normal back-off if it is zero or in the past', () => {
+  test('falls back to the normal backoff if it is zero or in the past', () => {
     const entry = entryAfter(unclear(0), 5)
     const { byCall, byBackground } = step(unclear(0), { entry, attemptsMade: 5 })
     expect(byCall.nextAttemptAtMs).toBeGreaterThan(NOW_MS)

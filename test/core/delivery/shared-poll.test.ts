@@ -67,7 +67,7 @@ test('emits one "left-alone" event for all entries of other scopes, and again on
   expect(counts()).toEqual([2, 3, 0])
 })
 
-test('a wake-up cuts short the back-off of a long outage', async () => {
+test('a wake-up cuts short the backoff of a long outage', async () => {
   await inPage(async (page) => {
     const { billing, receiver } = setUp({ receiver: { faults: [status(503)] } })
     billing.start()

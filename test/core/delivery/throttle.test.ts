@@ -165,7 +165,7 @@ test.each([
   expect(waits()).toEqual([seconds, seconds])
 })
 
-test('early in a recovery, one timeout renews the back-off, although a write has just succeeded', () => {
+test('early in a recovery, one timeout renews the backoff, although a write has just succeeded', () => {
   const { fail, now, succeed, throttle, waits } = createThrottle()
   fail(503, 3)
   succeed(3)

@@ -576,9 +576,9 @@ test('does not send a request that timed out before its connection opened', asyn
 test('an empty body is not sent lazily, because its headers alone are a complete request', async () => {
   const { server } = await serve(receipt)
   const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
-  const mayLeave = vi.fn(() => true)
-  const sent = createTransport(undefined)(url, { method: 'POST', body: '' }, mayLeave)
-  expect(mayLeave).toHaveBeenCalledOnce()
+  const maySend = vi.fn(() => true)
+  const sent = createTransport(undefined)(url, { method: 'POST', body: '' }, maySend)
+  expect(maySend).toHaveBeenCalledOnce()
   expect((await sent).status).toBe(200)
 })
 
@@ -608,9 +608,9 @@ test('a cloned request has the whole body in both copies, and counts as sent onl
     return Promise.resolve(new Response('internal/deps/undici'))
   })
   vi.resetModules()
-  const { fetchWithLazyBody: fetchWithLateBody } = await import('../../../src/core/transport/lazy-body.ts')
+  const { fetchWithLazyBody } = await import('../../../src/core/transport/lazy-body.ts')
   const leave = vi.fn()
-  await fetchWithLateBody('Node.js/24', 'https://billing.test', { method: 'POST', body: 'größer 💶' }, leave)
+  await fetchWithLazyBody('Node.js/24', 'https://billing.test', { method: 'POST', body: 'größer 💶' }, leave)
   await new Promise(setImmediate)
   expect(leave).not.toHaveBeenCalled()
   for (const half of halves) expect(await half.text()).toBe('größer 💶')

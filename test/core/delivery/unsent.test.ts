@@ -147,9 +147,9 @@ test('sends a write without a key once when the server is back', async () => {
 test('treats an attempt that times out while connecting as not sent, and never sends it later', async () => {
   const receiver = createFakeApi()
   const slow = Object.assign((() => Promise.reject(new Error('unused'))) as typeof fetch, {
-    async transport(input: string, init: RequestInit, mayLeave: () => boolean) {
+    async transport(input: string, init: RequestInit, maySend: () => boolean) {
       await new Promise((resolve) => setTimeout(resolve, 2000))
-      if (!mayLeave()) throw new Error('too late')
+      if (!maySend()) throw new Error('too late')
       return await receiver.fetch(input, init)
     },
   })

@@ -81,7 +81,7 @@ test.each([1, 5])('does not treat a failure rate of %i percent as an outage', as
     },
   })
   await queue(billing, 1, 1000)
-  // 1,000 requests of 20 ms, eight at a time, take 2.5 s. Failed ones add their own back-off.
+  // 1,000 requests of 20 ms, eight at a time, take 2.5 s. Failed ones add their own backoff.
   await pass(10_000)
   expect(receiver.ledger.effects).toHaveLength(1000)
 })

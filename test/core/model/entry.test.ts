@@ -5,7 +5,7 @@ import {
   getQuietAtMs,
   initEntry,
   isCertainlyNotDone,
-  isClaimedByOther,
+  isLeasedByOther,
   isDeliverable,
   isFinal,
   isInDoubt,
@@ -240,7 +240,7 @@ describe('attempts', () => {
 
   test('may still have been applied after a 429 if the runtime may have sent the request twice', () => {
     const first = after(named({ window: { ...named().window, names: 'own', startAtMs: null } }), began)
-    const entry = advance(first, { ...replied(1, 'not-accepted'), mayBeOfTwo: true }, NAMED_AT_MS + 2500)
+    const entry = advance(first, { ...replied(1, 'not-accepted'), mayBeSentTwice: true }, NAMED_AT_MS + 2500)
     expect(entry).toMatchObject({
       state: 'sending',
       reason: 'rate-limited',
@@ -255,7 +255,7 @@ describe('attempts', () => {
     expect(after(entry, began, replied(2, 'refused behind the key')).state).toBe('rejected')
     const unkeyed = advance(
       { ...first, keyed: false },
-      { ...replied(1, 'not-accepted'), mayBeOfTwo: true },
+      { ...replied(1, 'not-accepted'), mayBeSentTwice: true },
       NAMED_AT_MS + 2500,
     )
     expect(unkeyed).toMatchObject({ state: 'unknown', reason: 'takes-no-key' })
@@ -275,7 +275,7 @@ describe('attempts', () => {
       freesKey: false,
       attempt: 1,
       verdict: { kind: 'not-accepted', reason: 'rate-limited' },
-      mayBeOfTwo: false,
+      mayBeSentTwice: false,
       facts: { status: 429, requestId: 'req_1' },
       timing: { nextAttemptAtMs: NAMED_AT_MS + 9000, notBeforeMs: NAMED_AT_MS + 8000 },
       claim: null,
@@ -905,11 +905,11 @@ describe('leases', () => {
   const entry = after(named(), { kind: 'began', claim: claim({ owner: 'a#1', untilMs: NAMED_AT_MS + 100 }) })
 
   test('a lease blocks other clients until it expires, but never its holder', () => {
-    expect(isClaimedByOther(entry, 'b#1', NAMED_AT_MS + 99)).toBe(true)
-    expect(isClaimedByOther(entry, 'b#1', NAMED_AT_MS + 100)).toBe(false)
-    expect(isClaimedByOther(entry, 'a#1', NAMED_AT_MS)).toBe(false)
-    expect(isClaimedByOther(entry, 'a#2', NAMED_AT_MS)).toBe(true)
-    expect(isClaimedByOther(named(), 'b#1', NAMED_AT_MS)).toBe(false)
+    expect(isLeasedByOther(entry, 'b#1', NAMED_AT_MS + 99)).toBe(true)
+    expect(isLeasedByOther(entry, 'b#1', NAMED_AT_MS + 100)).toBe(false)
+    expect(isLeasedByOther(entry, 'a#1', NAMED_AT_MS)).toBe(false)
+    expect(isLeasedByOther(entry, 'a#2', NAMED_AT_MS)).toBe(true)
+    expect(isLeasedByOther(named(), 'b#1', NAMED_AT_MS)).toBe(false)
   })
 
   test('releasing a lease changes nothing else in the entry', () => {

@@ -103,7 +103,7 @@ export const replied = (
   freesKey: false,
   attempt,
   verdict: typeof verdict === 'string' ? verdicts[verdict] : verdict,
-  mayBeOfTwo: false,
+  mayBeSentTwice: false,
   facts: { status: 200 },
   timing: { nextAttemptAtMs, notBeforeMs: 0 },
   claim: null,

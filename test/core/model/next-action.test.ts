@@ -10,7 +10,7 @@ const NOW_MS = NAMED_AT_MS + 60_000
 const ready: Situation = {
   nowMs: NOW_MS,
   owner: 'process-1#1',
-  isClaimVoid: false,
+  canTakeLease: false,
   knows: { kind: true, dialect: true },
   takesByName: false,
   others: [],
@@ -50,7 +50,7 @@ test.each<[what: string, entry: JournalEntry, at: Partial<Situation>, move: obje
   ],
 
   ['waits while another client holds the lease', sending, { owner: 'process-2#1' }, wait('free')],
-  ['takes over the lease of a dead client', sending, { owner: 'process-2#1', isClaimVoid: true }, send],
+  ['takes over the lease of a dead client', sending, { owner: 'process-2#1', canTakeLease: true }, send],
   ['does nothing while another revision is contradicted', pending, { others: [contradicted] }, rest],
 
   [

@@ -7,7 +7,7 @@ import { creditsWrite, defineChargeWrite, usageWrite } from '../../../src/core/m
 import { defineWrite } from '../../../src/core/model/operation.ts'
 import type { AnyWriteDefinition } from '../../../src/core/model/operation.ts'
 import type { EntryState } from '../../../src/core/model/entry.ts'
-import { getReplyFacts, parseRetryAfterMs } from '../../../src/core/model/reply.ts'
+import { getResponseFacts, parseRetryAfterMs } from '../../../src/core/model/reply.ts'
 import type { HttpReply } from '../../../src/core/model/reply.ts'
 import type { Verdict } from '../../../src/core/model/verdict.ts'
 import { after, began, named, replied } from '../model/fixtures.ts'
@@ -678,20 +678,22 @@ describe('Retry-After', () => {
 
 describe('response details for outcomes and logs', () => {
   test('extracts the status, the replay header and the request ID', () => {
-    expect(getReplyFacts(reply(200))).toEqual({ status: 200 })
-    expect(getReplyFacts(reply(200, { headers: { ...replayed, 'request-id': 'req_1' } }))).toEqual({
+    expect(getResponseFacts(reply(200))).toEqual({ status: 200 })
+    expect(getResponseFacts(reply(200, { headers: { ...replayed, 'request-id': 'req_1' } }))).toEqual({
       status: 200,
       markedReplay: true,
       requestId: 'req_1',
     })
-    expect(getReplyFacts(reply(500, { headers: { 'x-request-id': 'r' } }))).toEqual({ status: 500, requestId: 'r' })
-    expect(getReplyFacts({ kind: 'lost', why: 'timeout' })).toEqual({})
+    expect(getResponseFacts(reply(500, { headers: { 'x-request-id': 'r' } }))).toEqual({ status: 500, requestId: 'r' })
+    expect(getResponseFacts({ kind: 'lost', why: 'timeout' })).toEqual({})
     const networkCode = 'ECONNREFUSED'
-    expect(getReplyFacts({ kind: 'lost', why: 'network', networkCode })).toEqual({ networkCode })
+    expect(getResponseFacts({ kind: 'lost', why: 'network', networkCode })).toEqual({ networkCode })
   })
 
   test.each(['false', '1', 'yes', ''])('does not treat Idempotent-Replayed: %j as a replay', (value) => {
-    expect(getReplyFacts(reply(200, { headers: { 'idempotent-replayed': value } }))).not.toHaveProperty('markedReplay')
+    expect(getResponseFacts(reply(200, { headers: { 'idempotent-replayed': value } }))).not.toHaveProperty(
+      'markedReplay',
+    )
   })
 })
 

@@ -60,7 +60,7 @@ export class Process {
     this.billing.close().catch(() => {})
   }
 
-  readonly #transport: Transport = async (url, init = {}, mayLeave) => {
+  readonly #transport: Transport = async (url, init = {}, maySend) => {
     const { cut, platform, signsBody } = this.#world.plan.setting
     this.requests += 1
     const isOverLimit = this.#isCut && this.requests > (cut?.limit ?? Infinity)
@@ -69,7 +69,7 @@ export class Process {
     const isRefusedByHost = isOverLimit && cut?.by === 'throw-after-requests'
     // Node's `fetch` reads the body only once the connection is open, so a failure before that proves "not sent".
     const isUnsent = platform === 'server' && this.#world.now.network === 'refused' && !isRefusedByHost
-    if (!isUnsent && !mayLeave()) throw new Error('It is too late to send this request.')
+    if (!isUnsent && !maySend()) throw new Error('It is too late to send this request.')
     const isBlocked = isRefusedByHost || (signsBody && typeof init.body !== 'string')
     const response = await this.#world.send(this, url as string, init, isBlocked)
     return this.isAlive ? response : await never()

@@ -3,7 +3,7 @@ import { toCanonicalJson } from '../../../core/model/canonical-json.ts'
 import { hashToUuid } from '../../../core/model/key.ts'
 import { parseReceived } from '../../../core/model/parse-json.ts'
 import type { JsonValue } from '../../../core/model/json.ts'
-import { getReplyFacts } from '../../../core/model/reply.ts'
+import { getResponseFacts } from '../../../core/model/reply.ts'
 import type { Reply } from '../../../core/model/reply.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'
 import type { Receiver } from '../../../core/receiver/receiver.ts'
@@ -93,7 +93,9 @@ export function describeRejection({ method, path }: { method: string; path: stri
   const endpoint = `${method} /${path.replace(/\?.*/s, '')}`
   if (response.kind === 'lost') return `Stripe did not respond to ${endpoint}.`
   const error = getField(parseReceived(response.body), 'error')
-  const facts = [getReplyFacts(response).requestId, getString(error, 'code'), getString(error, 'param')].filter(Boolean)
+  const facts = [getResponseFacts(response).requestId, getString(error, 'code'), getString(error, 'param')].filter(
+    Boolean,
+  )
   const status = facts.length === 0 ? response.status : `${response.status} (${facts.join(', ')})`
   const message = getString(error, 'message').replaceAll(/\s+/g, ' ').trim()
   const sentence = `Stripe rejected ${endpoint} with ${status}${message && `: ${message}`}`
@@ -299,7 +301,7 @@ export class StripeApi {
     if (secretKey === '') throw new SecretKeyError('The secretKey is missing. Nothing was charged.')
     const freshHeaders = { authorization: `Bearer ${secretKey}`, 'stripe-version': API_VERSION }
     const response = await events.time(
-      () => receiver.send({ request, freshHeaders, ...(maySend && { mayLeave: maySend }) }),
+      () => receiver.send({ request, freshHeaders, ...(maySend && { maySend: maySend }) }),
       (ended) => ({
         type: 'stripe-request',
         method: request.method,

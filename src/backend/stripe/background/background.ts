@@ -1,5 +1,5 @@
 /** The entry points for work that no customer waits for: `payments.start`, `payments.resume` and `payments.restore`. */
-import { assertKnownOptions, readMs } from '../../../core/client/option-readers.ts'
+import { assertKnownOptions, readMs } from '../../../core/model/option-readers.ts'
 import { mustBe } from '../../../core/errors.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'
 import type { Callbacks } from '../callbacks/due.ts'

@@ -21,7 +21,7 @@ import type { Priority, Schedule } from '../schedule.ts'
 const MAX_OLD_DECLINE_CHECKS = 50
 /** How long a check that was cut off may run alone. */
 const HEAD_START_MS = 3000
-/** The longest back-off after a check that was cut off. That is mostly the host's doing, and not the entry's fault. */
+/** The longest backoff after a check that was cut off. That is mostly the host's doing, and not the entry's fault. */
 const MAX_CUT_OFF_DELAY_MS = HOUR_MS
 
 export interface ResumeContext {

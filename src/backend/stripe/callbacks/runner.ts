@@ -108,7 +108,7 @@ export class CallbackRunner {
   leaseForOnPaid(): Claim | null {
     return this.#journal.store.transaction || !this.#source.names.includes('onPaid')
       ? null
-      : this.#journal.createClaim()
+      : this.#journal.createLease()
   }
 
   /** The running callback of this order, if the current call comes from inside it. */

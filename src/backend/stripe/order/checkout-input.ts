@@ -1,5 +1,5 @@
 /** Validates the parameters of `payments.checkout`. */
-import { assertKnownOptions, assertObject } from '../../../core/client/option-readers.ts'
+import { assertKnownOptions, assertObject } from '../../../core/model/option-readers.ts'
 import { mustBe, throwInvalid } from '../../../core/errors.ts'
 import { isJsonObject } from '../../../core/model/json.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'

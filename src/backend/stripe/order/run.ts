@@ -290,7 +290,7 @@ export class OrderRun {
       request: this.#request,
       stripe: this.#facts,
       nowMs: journal.clock.nowMs(),
-      lease: { ...journal.createClaim(), owner: this.#owner },
+      lease: { ...journal.createLease(), owner: this.#owner },
       callbackLease: callbacks.leaseForOnPaid(),
       deadOwners: this.#deadOwners,
       hasCheckout,

@@ -1,5 +1,5 @@
 /** Validates the parameters of `payments.refund`. */
-import { assertKnownOptions, assertObject } from '../../../core/client/option-readers.ts'
+import { assertKnownOptions, assertObject } from '../../../core/model/option-readers.ts'
 import { mustBe, throwInvalid } from '../../../core/errors.ts'
 import { findMissingValue, readName } from '../../../core/model/identifiers.ts'
 import { readAmount } from '../../../core/model/money.ts'

@@ -3,7 +3,7 @@
  * transaction. That part uses no other connection, so it works with a pool of one.
  */
 import { raceTimeout } from '../../../core/async.ts'
-import { assertKnownOptions, assertObject, readInteger, readMs } from '../../../core/client/option-readers.ts'
+import { assertKnownOptions, assertObject, readInteger, readMs } from '../../../core/model/option-readers.ts'
 import { mustBe } from '../../../core/errors.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
 import type { JournalStore } from '../../../core/journal/store.ts'

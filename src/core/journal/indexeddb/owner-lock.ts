@@ -26,7 +26,7 @@ export interface OwnerLock {
   /** Registers a lease. Resolves when the lock is held or unavailable. Has no timeout, so the caller must add one. */
   readonly hold: (id: string) => Promise<void>
   /** Unregisters a lease, and releases the lock if no lease is left. */
-  readonly letGo: (id: string) => void
+  readonly dropLease: (id: string) => void
   readonly release: () => void
 }
 
@@ -90,7 +90,7 @@ export function createOwnerLock(): OwnerLock {
       }
       return ask()
     },
-    letGo(id) {
+    dropLease(id) {
       if (claims.delete(id) && claims.size === 0) release()
     },
     release,

@@ -47,7 +47,7 @@ export class WriteQueue {
   /** Resolves when the write is durable. */
   async write<T>({ touches, claim, decide }: WriteRequest<T>): Promise<T> {
     const [id = ''] = touches
-    if (isOwnClaim(claim)) {
+    if (isOwnLease(claim)) {
       // Open the database first: if that fails, no lease is stored and no lock is needed.
       await this.#database.open()
       await withFreezeSafeTimeout(this.#lock.hold(id), this.#timeoutMs).catch(() => {})
@@ -59,7 +59,7 @@ export class WriteQueue {
           try {
             const [result, standing] = await decide(store, isRetry)
             return () => {
-              if (!isOwnClaim(standing)) this.#lock.letGo(id)
+              if (!isOwnLease(standing)) this.#lock.dropLease(id)
               resolve(result)
             }
           } catch (error) {
@@ -130,6 +130,6 @@ export class WriteQueue {
 }
 
 /** Whether a lease belongs to a client of this page or worker. */
-function isOwnClaim(claim: Claim | null): boolean {
+function isOwnLease(claim: Claim | null): boolean {
   return claim?.owner.startsWith(getRealmOwner()) ?? false
 }

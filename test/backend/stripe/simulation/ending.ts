@@ -51,7 +51,7 @@ export async function recover(world: World): Promise<Map<string, string>> {
   if (isRestored) replay(world, world.boot('server', 'current'))
   else if (trace.losses.length > 0) await deliverPayments(world)
   await settled(Promise.all(world.running))
-  // The back-off is at most about four times an order's age.
+  // The backoff is at most about four times an order's age.
   for (const waitMs of [DAY_MS + (Date.now() - world.startMs) * 4.1, DAY_MS, 2 * MINUTE_MS]) await workAfter(waitMs)
   if (worker) await settled(worker.payments.close())
 

@@ -2,22 +2,22 @@
  * Adds up the `left-alone` counts (entries that a client does not send) of all scopes into one total per reason. With
  * one event per scope, each count would overwrite the previous one in a metrics gauge.
  */
-import type { LeftAloneReason, LeftAloneReporter } from '../delivery/left-alone.ts'
+import type { SkipReason, SkipReporter } from '../delivery/skipped-entries.ts'
 import { sumDeliverable } from '../delivery/resume.ts'
 import type { OpenCount } from '../journal/store.ts'
 
-export class LeftAloneTotals {
-  readonly #byReason = new Map<LeftAloneReason, Map<string, number>>()
-  readonly #reporter: LeftAloneReporter
+export class SkippedTotals {
+  readonly #byReason = new Map<SkipReason, Map<string, number>>()
+  readonly #reporter: SkipReporter
   readonly #endpoint: string
 
-  constructor(reporter: LeftAloneReporter, endpoint: string) {
+  constructor(reporter: SkipReporter, endpoint: string) {
     this.#reporter = reporter
     this.#endpoint = endpoint
   }
 
   /** Records what the client of one scope has reported. */
-  set(why: LeftAloneReason, scope: string, count: number): void {
+  set(why: SkipReason, scope: string, count: number): void {
     const byScope = this.#byReason.get(why) ?? new Map<string, number>()
     this.#byReason.set(why, byScope.set(scope, count))
     this.#reporter.report(why, sum(byScope.values()))

@@ -4,10 +4,10 @@ import type { Journal } from '../journal/journal.ts'
 import type { OpenCount } from '../journal/store.ts'
 import type { JournalScan } from './journal-scan.ts'
 
-export type LeftAloneReason = Extract<BillingEvent, { type: 'left-alone' }>['why']
+export type SkipReason = Extract<BillingEvent, { type: 'left-alone' }>['why']
 
-export class LeftAloneReporter {
-  readonly #reported: Partial<Record<LeftAloneReason, number>> = {}
+export class SkipReporter {
+  readonly #reported: Partial<Record<SkipReason, number>> = {}
   readonly #journal: Journal
 
   constructor(journal: Journal) {
@@ -33,7 +33,7 @@ export class LeftAloneReporter {
   /**
    * Emits `left-alone` if the count has changed. A change to 0 is emitted too, so that a metrics gauge can be reset.
    */
-  report(why: LeftAloneReason, count: number): void {
+  report(why: SkipReason, count: number): void {
     const { clock, events } = this.#journal
     if (count !== (this.#reported[why] ?? 0)) events.emit({ type: 'left-alone', why, count, atMs: clock.nowMs() })
     this.#reported[why] = count

@@ -1,1 +1,0 @@
-export * from '../model/option-readers.ts'
