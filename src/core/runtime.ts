@@ -55,7 +55,7 @@ const REQUIRED_GLOBALS = ['AbortController', 'TextDecoder', 'TextEncoder', 'cryp
 
 /** Whether this is a page, one of its workers, or a React Native app. */
 export function isDevice(): boolean {
-  return !!globalThis.location || isReactNative()
+  return Boolean(globalThis.location) || isReactNative()
 }
 
 /**

@@ -54,7 +54,8 @@ export function startCall(hold: Hold, inputTokens: number, { price, waitUntil, o
   let waiting: Promise<void> | undefined
   const end = (write: () => Promise<unknown>): Promise<void> => {
     endWith(write)
-    return (waiting ??= raceTimeout(ended, MAX_WAIT_MS))
+    waiting ??= raceTimeout(ended, MAX_WAIT_MS)
+    return waiting
   }
   return {
     addOutput(text) {

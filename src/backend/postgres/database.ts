@@ -51,7 +51,8 @@ export class Database {
 
   /** The statements to use inside an already open transaction, such as the one passed to `enqueueIn`. */
   get transactionStatements(): Statements {
-    return (this.#transactionStatements ??= buildStatements(this.names, false))
+    this.#transactionStatements ??= buildStatements(this.names, false)
+    return this.#transactionStatements
   }
 
   get names(): TableNames {

@@ -188,7 +188,7 @@ export class BackgroundDelivery {
     await Promise.resolve()
     while (this.#isActive) {
       if (this.#isWoken) await this.#wake()
-      const { signal } = (this.#interrupt ??= new AbortController())
+      const signal = this.#getInterrupt()
       const untilScanMs =
         this.#isScanning || !this.#isScanningAllowed
           ? Infinity
@@ -279,12 +279,15 @@ export class BackgroundDelivery {
             return item?.attempts === 0 && item.dueAtMs <= clock.nowMs()
           }
           while (this.#isActive && !isFailing() && page.findLast(isWaiting))
-            await clock.sleep(POLL_INTERVAL_MS, (this.#interrupt ??= new AbortController()).signal, 'idle')
+            await clock.sleep(POLL_INTERVAL_MS, this.#getInterrupt(), 'idle')
         }
         this.#lastPage = scan.lastPage
         // The count shows if an older entry was reopened, unless another process has also settled one of the queue.
         if (!from) this.#fullScanAtMs = clock.monotonicMs() + HOUR_MS
-        else if (waiting > known) this.#fullScanAtMs = this.#nextScanAtMs = 0
+        else if (waiting > known) {
+          this.#fullScanAtMs = 0
+          this.#nextScanAtMs = 0
+        }
       }
       if (!from || waiting <= known) this.skipped.reportScan(scan, open)
     } catch {
@@ -481,6 +484,12 @@ export class BackgroundDelivery {
 
   get #isScanningAllowed(): boolean {
     return this.#isActive && (this.#starts > 0 || this.#coverage === 'all')
+  }
+
+  /** A signal that the next `#notify` aborts. */
+  #getInterrupt(): AbortSignal {
+    this.#interrupt ??= new AbortController()
+    return this.#interrupt.signal
   }
 
   /** Starts the main loop, or wakes it. */

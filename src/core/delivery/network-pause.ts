@@ -97,7 +97,8 @@ export class NetworkPause {
     this.#respondedAtMs = this.#context.journal.clock.nowMs()
     this.#letThroughAtMs = -Infinity
     this.#outage = undefined
-    this.#failedWrites = this.#retryUntilMs = 0
+    this.#failedWrites = 0
+    this.#retryUntilMs = 0
     // Another failure is a new outage, with a test of its own.
     this.#done.add('response').delete('test')
   }

@@ -111,7 +111,7 @@ export class PassPacer {
     const wasLimited = isLimitResponse(attempts.at(-1))
     // Each tenant may have a limit of its own, so one that has met none does not wait.
     const isPaced = (): boolean => wasLimited || (this.#phase === 'pacing' && this.#limitedScopes.has(scope))
-    if (!isDue || !isPaced()) return { number: ++this.#turns, isPaced: false }
+    if (!isDue || !isPaced()) return this.#beginTurn(false)
     this.#lastTurn = this.#lastTurn.then(async () => {
       while (isPaced() && this.#clock.monotonicMs() < this.#givesUpAtMs) {
         const turnAtMs = this.#sentAtMs + Math.floor(this.#gapMs * (this.#isNearMiss ? NEAR_MISS_SHARE : 1))
@@ -122,7 +122,12 @@ export class PassPacer {
       this.#isNearMiss = false
     })
     await this.#lastTurn
-    return { number: ++this.#turns, isPaced: true }
+    return this.#beginTurn(true)
+  }
+
+  #beginTurn(isPaced: boolean): Turn {
+    this.#turns += 1
+    return { number: this.#turns, isPaced }
   }
 
   /**

@@ -148,7 +148,8 @@ export class Throttle implements ServerHealth {
   recordSuccess(beganAtMs: number): void {
     const nowMs = this.#runtime.nowMs()
     if (this.first.serialLeft > 0 || nowMs - this.succeededAtMs > MINUTE_MS) this.steadySinceMs = nowMs
-    this.#changedAtMs = this.succeededAtMs = nowMs
+    this.#changedAtMs = nowMs
+    this.succeededAtMs = nowMs
     this.successBeganAtMs = beganAtMs
     const chance = this.#runtime.random()
     for (const state of [this.first, this.retry]) {
@@ -157,11 +158,11 @@ export class Throttle implements ServerHealth {
       state.failure = undefined
       state.pauseMs *= PAUSE_DECAY
       state.exponent = Math.max(0, Math.min(Math.floor(state.exponent), this.#toExponent(MAX_DELAY_MS)) - 1)
-      if (state.serialLeft > 0)
-        this.#delay(
-          state,
-          --state.serialLeft > 0 ? chance * exponentialMs(this.#baseMs, state.exponent, MAX_DELAY_MS) : 0,
-        )
+      if (state.serialLeft > 0) {
+        state.serialLeft -= 1
+        const maxMs = state.serialLeft > 0 ? exponentialMs(this.#baseMs, state.exponent, MAX_DELAY_MS) : 0
+        this.#delay(state, chance * maxMs)
+      }
       // Retries get half the slots at most, because each may hang until its timeout.
       const maxConcurrency = state === this.first ? this.maxConcurrency : Math.max(1, this.maxConcurrency >> 1)
       if (state.serialLeft === 0 && state.pauseMs < MAX_CONCURRENT_PAUSE_MS)
@@ -173,7 +174,8 @@ export class Throttle implements ServerHealth {
   recordFailure(attempt: FailedAttempt, previous?: FailedAttempt): void {
     const { beganAtMs } = attempt
     const lane = previous ? 'retry' : 'first'
-    const kind = (this[lane].failure = this.#classify(attempt, previous))
+    const kind = this.#classify(attempt, previous)
+    this[lane].failure = kind
     if (kind === 'rate-limited') return this.#slowDown(this[lane])
     const isResponding = classifyFailure(attempt) === 'error'
     if (isResponding) {

@@ -103,6 +103,6 @@ export class Connectivity {
     abort()
     stopListening()
     closing.removeEventListener('abort', abort)
-    return !!isReachable
+    return isReachable === true
   }
 }
