@@ -8,7 +8,7 @@ import { MINUTE_MS } from '../model/time.ts'
 /** First attempts and retries are throttled separately, so that writes that keep failing delay only each other. */
 export type Lane = 'first' | 'retry'
 
-export type FailedAttempt = Pick<Attempt, 'beganAtMs' | 'status' | 'why'>
+export type FailedAttempt = Pick<Attempt, 'beganAtMs' | 'result' | 'status' | 'why'>
 
 export type FailureKind = 'error' | 'rate-limited' | 'overloaded' | 'timeout' | 'unreachable' | 'held'
 
@@ -131,12 +131,14 @@ export function isLimitResponse(attempt: Pick<Attempt, 'status'> | undefined): b
 
 /** @param succeededAtMs when the server last took a write, in wall time */
 export function classifyFailure(
-  { beganAtMs, status = 0, why }: FailedAttempt,
+  { beganAtMs, result, status = 0, why }: FailedAttempt,
   succeededAtMs: number = -Infinity,
 ): FailureKind {
   const hasRecentSuccess = beganAtMs < succeededAtMs + (status === 503 ? MAX_503_WINDOW_MS : MAX_LIMIT_WINDOW_MS)
   if (why === 'held') return 'held'
   if (why === 'timeout' && hasRecentSuccess) return 'timeout'
   if (isLimitResponse({ status })) return hasRecentSuccess ? 'rate-limited' : 'overloaded'
+  // Some APIs reject a write with 200, which would otherwise look like a captive portal.
+  if (result === 'refused-unproven') return 'error'
   return status < 400 || [401, 407, 408, 511].includes(status) ? 'unreachable' : 'error'
 }

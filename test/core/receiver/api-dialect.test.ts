@@ -256,6 +256,28 @@ describe('rejections', () => {
     await expect(retry(false)).rejects.toThrow('checksKeyFirst')
   })
 
+  test('unproven rejections with 200 delay good writes no more than those with 402', async () => {
+    const measureDelayMs = async (status: number): Promise<number> => {
+      const beganAtMs = Date.now()
+      let billedAtMs = Infinity
+      const { billing } = setUpApi({ read: readSuccess }, {}, async (url, init) => {
+        if ((await new Request(url, init).json()).amount === 1) return toResponse([status, {}])
+        billedAtMs = Date.now()
+        return toResponse([200, { success: true }])
+      })
+      await settled(billing.charge(coffee, order))
+      // These events are older than the journal, so no rejection of them is a proof.
+      const options = { background: true, eventAtMs: beganAtMs - 1000 } as const
+      for (const [index, amount] of [1, 1, 1, 1, 1, 1, 2].entries()) {
+        await settled(billing.charge({ ...coffee, amount }, { ...options, operationId: `late-${index}` }))
+      }
+      await pass(120_000)
+      await settled(billing.close())
+      return billedAtMs - beganAtMs
+    }
+    expect(await measureDelayMs(200)).toBe(await measureDelayMs(402))
+  })
+
   test('an unproven rejection with 200 is retried for a day at most', async () => {
     const { server, charge } = setUpApi({ read: readSuccess }, { keyRetentionMs: 30 * 86_400_000 })
     Object.assign(server, { refusal: [200, {}], losses: 1 })
