@@ -170,7 +170,7 @@ export class BackgroundDelivery {
    */
   #handOver(untilMs: number): () => void {
     const queued = this.#isScanningAllowed ? [] : [...this.#queue.items.values()]
-    const items = queued.filter(({ sinceMs, hasSendDeadline }) => sinceMs <= untilMs && !hasSendDeadline)
+    const items = queued.filter(({ createdAtMs, hasSendDeadline }) => createdAtMs <= untilMs && !hasSendDeadline)
     for (const item of items) this.#queue.remove(item)
     return () => {
       if (items.length === 0) return

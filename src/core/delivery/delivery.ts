@@ -387,7 +387,10 @@ export class Delivery implements StepDetails {
     this.#pause.recordAttempt(this.#withReceipt ?? entry)
     if (isDeliverable(entry) && !this.#withReceipt) return { kind: 'failed', entry, waitMs }
     // Every caller's success shows background delivery that the server works.
-    if (isSettledByResponse(entry)) this.#context.throttle.recordSuccess(clock.nowMs() - durationMs)
+    if (isSettledByResponse(entry)) {
+      this.#context.throttle.recordSuccess(clock.nowMs() - durationMs)
+      this.#context.throttle.lastServed = entry
+    }
     if (entry.state === 'unknown' && entry.reason === 'already-exists') {
       // The server knows the operation but did not return its result, so look it up. If that fails, `resume()` tries
       // again.

@@ -74,7 +74,9 @@ export class PassPacer {
   /** The longest time between two successes. */
   #longestBreakMs = 0
   /** The turns after the last successful one that were their entry's first to be limited. Many suggest a used-up window. */
-  #newlyLimited: number[] = []
+  #newlyLimited: { readonly turn: number; readonly customer: string }[] = []
+  /** The customers for whom a write has succeeded in this pass, or just before it. */
+  readonly #servedCustomers = new Set<string>()
   #turns = 0
   #lastTurn: Promise<void> = Promise.resolve()
   /** Makes the request whose turn is next compute its wait again. */
@@ -95,11 +97,12 @@ export class PassPacer {
    * Counts a client's last success before the pass, which may have used up the limit. Later successes of other callers
    * do not count, or a pass in a busy process would never end.
    */
-  recordEarlierSuccess(wallMs: number): void {
+  recordEarlierSuccess(wallMs: number, entry?: JournalEntry): void {
     const atMs = Math.min(this.#beganAtMs, this.#clock.monotonicMs() + wallMs - this.#clock.nowMs())
     if (atMs <= Math.max(this.#succeededAtMs, this.#beganAtMs - MAX_LIMIT_WINDOW_MS)) return
     this.#succeededAtMs = atMs
     this.#earlierSuccessWallMs = wallMs
+    if (entry) this.#servedCustomers.add(identifyCustomer(entry))
   }
 
   /** Resolves when the entry may be sent, or when the pass is over. */
@@ -143,12 +146,16 @@ export class PassPacer {
     const previous = this.#limited.get(entry.key)
     this.#limited.delete(entry.key)
     this.#wake?.()
-    if (isSettledByResponse(entry)) this.#speedUp(turn?.number)
+    if (isSettledByResponse(entry)) {
+      this.#servedCustomers.add(identifyCustomer(entry))
+      this.#speedUp(turn?.number)
+    }
     const askedMs = isDeliverable(entry) ? entry.notBeforeMs - this.#clock.nowMs() : 0
     if (lacksCredentials || !isLimitResponse(entry.attempts.at(-1)) || askedMs > MAX_LIMIT_WINDOW_MS) return false
     this.#limitedScopes.add(entry.scope)
     const mayHaveOwnLimit = this.#mayHaveOwnLimit(entry)
-    if (!previous && !mayHaveOwnLimit) this.#newlyLimited.push(turn?.number ?? this.#turns)
+    if (!previous && !mayHaveOwnLimit)
+      this.#newlyLimited.push({ turn: turn?.number ?? this.#turns, customer: identifyCustomer(entry) })
     this.#excess += 1
     if (this.#phase === 'full-speed' && this.#excess > MAX_EXCESS) this.#phase = 'pacing'
     const isPaced = hasSent && turn?.isPaced === true
@@ -179,8 +186,23 @@ export class PassPacer {
   /** From when a 429 or 503 no longer counts as a rate limit, unless a write succeeds first. */
   get #givesUpAtMs(): number {
     if (this.#succeededAtMs === -Infinity) return this.#beganAtMs + PATIENCE_MS
-    const windowMs = Math.max(2 * this.#longestBreakMs, PATIENCE_MS * this.#newlyLimited.length)
+    const windowMs = this.#isLimitShared
+      ? Infinity
+      : Math.max(2 * this.#longestBreakMs, PATIENCE_MS * this.#newlyLimited.length)
     return this.#succeededAtMs + PATIENCE_MS + Math.min(windowMs, MAX_LIMIT_WINDOW_MS)
+  }
+
+  /**
+   * Whether the latest 429s are not those of one customer who always gets them. The pass then waits out a whole window,
+   * or a script that is slightly over a limit per minute would leave its last events unbilled every night.
+   */
+  get #isLimitShared(): boolean {
+    const [first] = this.#newlyLimited
+    if (!first) return false
+    return (
+      this.#servedCustomers.has(first.customer) ||
+      this.#newlyLimited.some(({ customer }) => customer !== first.customer)
+    )
   }
 
   /** For how long nothing has succeeded in this pass. */
@@ -200,7 +222,7 @@ export class PassPacer {
     this.#successes += 1
     this.#streak += 1
     this.#excess = Math.max(0, this.#excess - 2)
-    this.#newlyLimited = this.#newlyLimited.filter((limited) => limited > turn)
+    this.#newlyLimited = this.#newlyLimited.filter((limited) => limited.turn > turn)
     this.#gapMs *= GAP_DECAY
     if (this.#streak >= MIN_STREAK) this.#gapMs = Math.min(this.#gapMs, Math.max(this.#meanGapMs, this.#gapMs / 2))
   }
@@ -227,4 +249,9 @@ export class PassPacer {
     closing.removeEventListener('abort', stop)
     return isChanged === true
   }
+}
+
+/** What a quota of its own can belong to: the write's customer or account, or else its meter. */
+function identifyCustomer({ scope, subject, expected }: JournalEntry): string {
+  return JSON.stringify([scope, expected['customer'] ?? expected['account'] ?? subject])
 }

@@ -14,6 +14,7 @@ import type { DeliveryContext } from './context.ts'
 import type { DeliveryRegistry } from './delivery-registry.ts'
 import { NO_LOOK_UPS, reconcileWithDialects } from './evidence.ts'
 import type { ReconcileSummary } from './evidence.ts'
+import { isLimitResponse } from './failure-kinds.ts'
 import { JournalScan } from './journal-scan.ts'
 import type { SkipReporter } from './skipped-entries.ts'
 import { PassPacer } from './pass-pacer.ts'
@@ -285,6 +286,11 @@ export class Pass {
     await raceDeadline(journal.clock, delivering, this.#plan.endsAtMs, this.#plan.signal)
   }
 
+  /** Takes over the client's queued entries until the pass ends. */
+  #takeQueued(): void {
+    if (!this.#isOver) this.#handBack ??= this.#deliveries.takeQueued?.(this.#beganAtMs)
+  }
+
   async #deliver(item: Item, round: Round): Promise<void> {
     const { journal, policy } = this.#context
     const { clock } = journal
@@ -299,6 +305,8 @@ export class Pass {
       this.#pacer.record({ entry, hasSent: false })
       return this.#finish(entry.state)
     }
+    // Before the wait, or the background retries of many tenants would keep a limit that counts them used up.
+    if (this.#pacer.hasMetLimit || isLimitResponse(entry.attempts.at(-1))) this.#takeQueued()
     const turn = await this.#pacer.waitForTurn(entry, journal)
     if (this.#isOver) return
     await this.#deliveries.waitUntilOpened(entry)
@@ -311,7 +319,7 @@ export class Pass {
       .join({ attempts: left, deadlineAtMs, signal, by: round === 'rest' ? 'resume' : 'background' })
     const after = result.entry
     const isLimited = this.#pacer.record(result, turn)
-    if (isLimited && !this.#isOver) this.#handBack ??= this.#deliveries.takeQueued?.(this.#beganAtMs)
+    if (isLimited) this.#takeQueued()
     if (result.hasSent) this.#credentialFailures = 0
     if (result.lacksCredentials) this.#credentialFailures += 1
     if (!isDeliverable(after)) return this.#finish(after.state)
@@ -395,7 +403,7 @@ export class ResumeRunner {
 
   createPacer(limits: PassLimits): PassPacer {
     const pacer = new PassPacer(this.#context.journal.clock, limits)
-    pacer.recordEarlierSuccess(this.throttle.successBeganAtMs)
+    pacer.recordEarlierSuccess(this.throttle.successBeganAtMs, this.throttle.lastServed)
     return pacer
   }
 

@@ -13,6 +13,7 @@ export interface QueueItem {
   readonly attempts: number
   /** Its attempts, which weigh more if the last one timed out. */
   readonly weight: number
+  readonly createdAtMs: number
   /** Its last attempt, or else its creation. */
   readonly sinceMs: number
   readonly notBeforeMs: number
@@ -64,6 +65,7 @@ export class SendQueue {
       version,
       attempts,
       weight: attempts * (entry.attempts.at(-1)?.why === 'timeout' ? TIMEOUT_WEIGHT : 1),
+      createdAtMs: entry.namedAtMs,
       sinceMs: getWaitingSinceMs(entry),
       notBeforeMs,
       expiryMs,

@@ -7,6 +7,7 @@
  * response that ends an entry's delivery.
  */
 import { equalJitterMs, exponentialMs, fullJitterMs } from '../backoff.ts'
+import type { JournalEntry } from '../model/entry.ts'
 import { HOUR_MS, MINUTE_MS } from '../model/time.ts'
 import type { Runtime } from '../runtime.ts'
 import { classifyFailure, FAILURE_RULES, MAX_STRIKES, OVERRIDES } from './failure-kinds.ts'
@@ -69,6 +70,8 @@ export class Throttle implements ServerHealth {
   succeededAtMs: number = -Infinity
   /** When the latest attempt that succeeded began, in wall time. */
   successBeganAtMs: number = -Infinity
+  /** The entry of that attempt. It tells a later pass one customer whom the server does not always reject. */
+  lastServed: JournalEntry | undefined
   steadySinceMs = 0
   #changedAtMs = 0
   /** The wall time of the last failure that no bad write can cause. */

@@ -75,6 +75,19 @@ async function record(source: BillingClient | Tenants, count: number, first = 1)
   }
 }
 
+async function recordFor(
+  billing: BillingClient,
+  count: number,
+  getCustomer: (event: number) => string,
+  gapMs = 1,
+): Promise<void> {
+  for (let event = 1; event <= count; event += 1) {
+    const usage = { meter: 'pages', quantity: event, customer: getCustomer(event) }
+    await billing.recordUsage(usage, { operationId: `job-${event}`, background: true })
+    await pass(gapMs)
+  }
+}
+
 async function measure<T>(work: Promise<T>): Promise<T & { ms: number }> {
   const beganAtMs = Date.now()
   return { ...(await settled(work)), ms: Date.now() - beganAtMs }
@@ -96,6 +109,33 @@ describe('at a rate limit', () => {
     expect([waiting, server.billed.length, new Set(server.billed).size]).toEqual([0, 100, 100])
     expect(ms).toBeLessThan(maxMs)
     expect(server.rejections).toBeLessThan(2 * server.billed.length)
+  })
+
+  test.each<[string, (event: number) => string, gapMs: number]>([
+    ['one customer', () => 'cus_1', 1],
+    ['one customer, after background delivery has sent the others', () => 'cus_1', 100],
+    ['different customers', (event) => `cus_${event}`, 1],
+  ])('a script waits for the next minute with the last two events of %s', async (_, getCustomer, gapMs) => {
+    const { open, server } = setUpServer(createWindow(20, MINUTE_MS))
+    const billing = open()
+    await recordFor(billing, 22, getCustomer, gapMs)
+    await settled(billing.resume())
+    expect(server.billed).toHaveLength(22)
+  })
+
+  test('that counts rejected requests, the background delivery of tenants does not lock their pass out', async () => {
+    const times: number[] = []
+    const { openTenants, server } = setUpServer(() => {
+      times.push(Date.now())
+      return times.filter((atMs) => atMs > Date.now() - 10_000).length > 20 ? reject() : undefined
+    })
+    const tenants = openTenants()
+    for (let event = 1; event <= 100; event += 1) {
+      await record(tenants.client(`org_${event % 50}`), 1, event)
+      await pass(2)
+    }
+    await settled(tenants.resume())
+    expect(server.billed).toHaveLength(100)
   })
 
   test('a cron job uses most of the limit, and keeps its time limit', async () => {
@@ -176,6 +216,12 @@ describe('a pass ends', () => {
     const billing = setUpServer((event) => (event % 5 === 2 ? reject() : undefined)).open()
     await record(billing, 50)
     for (let step = 0; step < 20; step += 1) await pass(LATENCY_MS)
+    expect((await measure(billing.resume())).ms).toBeLessThan(15_000)
+  })
+
+  test('soon if the last two events are those of a customer who always gets a 429', async () => {
+    const billing = setUpServer((event) => (event > 20 ? reject() : undefined)).open()
+    await recordFor(billing, 22, (event) => (event > 20 ? 'cus_over_quota' : 'cus_1'))
     expect((await measure(billing.resume())).ms).toBeLessThan(15_000)
   })
 
