@@ -24,6 +24,8 @@ const MIN_STREAK = 4
 const MAX_EXCESS = 24
 /** Longer than a window of ten seconds, which a sweep would fill if the limit counts rejected requests. */
 const SWEEP_AFTER_MS = 15_000
+/** An entry with more 429s or 503s than this may have a limit of its own, such as its customer's quota. */
+const MAX_LIMITED_BY_CHANCE = 3
 const MIN_RETRY_DELAY_MS = 250
 /** How long a pass goes on without a success, and how much longer for each entry in `#newlyLimited`. */
 const PATIENCE_MS = 3000
@@ -153,7 +155,10 @@ export class PassPacer {
     const askedMs = isDeliverable(entry) ? entry.notBeforeMs - this.#clock.nowMs() : 0
     if (lacksCredentials || !isLimitResponse(entry.attempts.at(-1)) || askedMs > MAX_LIMIT_WINDOW_MS) return false
     this.#limitedScopes.add(entry.scope)
-    const mayHaveOwnLimit = this.#mayHaveOwnLimit(entry)
+    const wasSingledOut = this.#wasSingledOut(entry)
+    // The quota may belong to something other than the customer, so this customer's successes prove nothing.
+    if (wasSingledOut) this.#servedCustomers.delete(identifyCustomer(entry))
+    const mayHaveOwnLimit = wasSingledOut || entry.attempts.filter(isLimitResponse).length > MAX_LIMITED_BY_CHANCE
     if (!previous && !mayHaveOwnLimit)
       this.#newlyLimited.push({ turn: turn?.number ?? this.#turns, customer: identifyCustomer(entry) })
     this.#excess += 1
@@ -174,13 +179,9 @@ export class PassPacer {
     return this.#succeededAtMs > -Infinity && (this.#limited.get(key)?.atMs ?? Infinity) < this.#givesUpAtMs
   }
 
-  /** Whether the entry was limited often, or while other writes got through, as with one customer's quota. */
-  #mayHaveOwnLimit({ attempts }: JournalEntry): boolean {
-    const MAX_LIMITED_BY_CHANCE = 3
-    const limited = attempts.filter(isLimitResponse)
-    return (
-      limited.length > MAX_LIMITED_BY_CHANCE || limited.some(({ beganAtMs }) => beganAtMs < this.#earlierSuccessWallMs)
-    )
+  /** Whether the entry was limited while other writes got through, before this pass. */
+  #wasSingledOut({ attempts }: JournalEntry): boolean {
+    return attempts.some((attempt) => isLimitResponse(attempt) && attempt.beganAtMs < this.#earlierSuccessWallMs)
   }
 
   /** From when a 429 or 503 no longer counts as a rate limit, unless a write succeeds first. */

@@ -10,7 +10,7 @@ const NOW_MS = NAMED_AT_MS + 1000
 /** @param retries for each key, its attempts and the time of the last one */
 function fill(retries: Record<string, [number, number]>) {
   const queue = new SendQueue()
-  const rest = { version: 1, notBeforeMs: 0, dueAtMs: 0, expiryMs: Infinity, urgentAtMs: Infinity }
+  const rest = { version: 1, createdAtMs: 0, notBeforeMs: 0, dueAtMs: 0, expiryMs: Infinity, urgentAtMs: Infinity }
   for (const [key, [attempts, sinceMs]] of Object.entries(retries))
     queue.put(NOW_MS, { ...rest, key, attempts, weight: attempts, sinceMs, hasSendDeadline: false, entry: undefined })
   queue.sort(NOW_MS)
