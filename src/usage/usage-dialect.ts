@@ -83,7 +83,7 @@ export interface UsageReceiver extends UsageRequest {
   /**
    * Whether the response proves that this request did not count this event. Implement it to detect a rejection that
    * comes in a batch response, with a 2xx status, or with a 404. For a single request, a 400 or 422 with a JSON body
-   * always counts as a rejection.
+   * counts as a rejection anyway, unless it is about a duplicate or a reused key.
    */
   isRefused?(reply: UsageReply): boolean
   /**
