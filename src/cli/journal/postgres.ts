@@ -38,7 +38,8 @@ export async function openPool(url: string, waitMs: number, sourceHint: string):
   const timeoutMs = Math.min(Math.max(waitMs, 1), MAX_TIMEOUT_MS)
   const pool = new Pool({
     connectionString: config,
-    connectionTimeoutMillis: timeoutMs,
+    // Later than the journal's own timeout. pg's error has no code, and would be reported as an unreachable database.
+    connectionTimeoutMillis: Math.min(timeoutMs + CONNECT_MARGIN_MS, MAX_TIMEOUT_MS),
     fallback_application_name: 'billonce',
     max: 4,
   })
@@ -137,6 +138,7 @@ export async function findSchema(
 }
 
 const MAX_TIMEOUT_MS = 2 ** 31 - 1
+const CONNECT_MARGIN_MS = 500
 /** How long to wait for the pool's connections to close. */
 const POOL_END_TIMEOUT_MS = 1000
 
