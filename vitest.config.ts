@@ -13,6 +13,7 @@ import { defineConfig } from 'vitest/config'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { chromiumArgs, type Engine, explainUnavailable, findBrowser } from './test/support/browsers.ts'
 import { isLong } from './test/support/length.ts'
+import { nodeArguments } from './test/support/node-program.ts'
 import { lacksPostgres, missingMessage } from './test/support/postgres.ts'
 import { hasReleases } from './test/support/releases.ts'
 import { spawned } from './test/support/spawn-provider.ts'
@@ -133,7 +134,7 @@ const inNode = {
   ssr: { resolve: { conditions: ['billonce-source', 'node', 'module'] } },
 }
 // For code that Node loads without Vite: worker threads, and child processes that inherit the flags.
-const execArgv = ['--conditions=billonce-source']
+const execArgv = process.features.typescript ? ['--conditions=billonce-source'] : [...nodeArguments]
 
 /** Without timings from an earlier run, vitest starts the largest files first. These small files take the longest. */
 class SimulationsFirst extends BaseSequencer {

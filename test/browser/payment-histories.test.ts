@@ -1,6 +1,7 @@
 /** Random histories of one order in several browsers. Every state that a page shows is compared with the fake Stripe. */
 import type { PaymentState } from 'billonce/browser'
 import { expect, test, vi } from 'vitest'
+import { cloneAndKeep } from '../support/clone.ts'
 import { chairs, openShop, order } from '../backend/stripe/shop.ts'
 import { SEED } from '../support/length.ts'
 import { seeded } from '../support/seeded.ts'
@@ -45,7 +46,7 @@ async function runHistory(seed: number): Promise<void> {
       if (fault === 'request') return await offline(request, forward)
       if (fault === 'login') return new Response(null, { status: 401 })
       const response = await forward()
-      const body = await response.clone().text()
+      const body = await cloneAndKeep(response).text()
       await sleep()
       if (fault === 'response') return await offline(request, forward)
       if (fault === 'proxy') return new Response('Bad gateway', { status: 502 })

@@ -11,6 +11,7 @@ import type { RefusalCode } from 'billonce/stripe'
 import { beforeEach, describe, expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
 import { createOperationStore, createPaymentStore, paymentMessages } from 'billonce/browser'
 import type { PaymentRefusalCode } from 'billonce/browser'
+import { cloneAndKeep } from '../support/clone.ts'
 import { chairs, openShop, order } from '../backend/stripe/shop.ts'
 import type { Shop } from '../backend/stripe/shop.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
@@ -643,7 +644,7 @@ describe('stale or inconclusive responses', () => {
     const shop = openShop()
     await openTab(shop).pay(card)
     const cached = await settled(shop.ask(`charges/${order.operationId}?try=1`))
-    const tab = await load(shop, { network: () => Promise.resolve(cached.clone()) })
+    const tab = await load(shop, { network: () => Promise.resolve(cloneAndKeep(cached)) })
     expect(tab.codes).toEqual(['checking', 'unreachable'])
   })
 

@@ -2,6 +2,7 @@
 import type { BillingClient } from 'billonce'
 import { reconcile } from 'billonce/admin'
 import { expect, test } from 'vitest'
+import { cloneAndKeep } from '../../support/clone.ts'
 import { pass, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
@@ -46,7 +47,7 @@ test.each([
   const cache = new Map<string, Response>()
   const page = pageBehind(shop, async (url) => {
     if (!cache.has(url[part])) cache.set(url[part], await shop.payments.handle(new Request(url)))
-    return cache.get(url[part])!.clone()
+    return cloneAndKeep(cache.get(url[part])!)
   })
   expect(await comeBack(shop, page, 'no')).toBe('rejected')
   expect(await comeBack(shop, page, 'yes')).toBe(status)

@@ -6,6 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
+import { cloneAndKeep } from '../../support/clone.ts'
 import { enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
 import { connectDevTools, devToolsArgs } from '../../support/devtools.ts'
@@ -192,7 +193,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await using _ = browser
     const awaited = new Map<string, boolean>()
     browser.handle('/v1/', async (request, exchange) => {
-      const { metadata } = (await request.clone().json()) as { metadata: { note: string } }
+      const { metadata } = (await cloneAndKeep(request).json()) as { metadata: { note: string } }
       await sleep(2000)
       // This server starts processing late, and only if the client is still connected.
       const isAwaited = exchange.isAwaited()
