@@ -53,7 +53,7 @@ export { standard } from './core/receiver/standard.ts'
 export type { StandardLookUp, StandardOptions } from './core/receiver/standard.ts'
 export { forgetfulJournal, memoryJournal } from './core/journal/memory.ts'
 
-export type { ResumeProgress, ResumeSummary } from './core/delivery/resume.ts'
+export type { ResumeProgress, ResumeSummary } from './core/scheduler/resume.ts'
 export type { AboutEntry, BillingEvent, Listener, StateReason } from './core/events.ts'
 export {
   AmbiguousReferenceError,

@@ -1,10 +1,9 @@
 /** Lets the command line find and run the `onSettled` handlers that are due, also in scopes that it cannot send for. */
 import type { BillingClient, ResumeOptions } from '../core/client/api.ts'
 import { readPassPlan } from '../core/client/call-options.ts'
-import { getInternals } from '../core/client/internals.ts'
+import { getInternals, runHandlersInPass, toScanSource } from '../core/client/internals.ts'
 import type { JournalStore, ListFilter } from '../core/journal/store.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
-import { runHandlersInPass, toScanSource } from '../core/settled/scan.ts'
 import { isHandlerDue } from './alert-rules.ts'
 import { readRevisions, scanUnhandled, skipIfUnreadable } from './source.ts'
 

@@ -54,7 +54,13 @@ const NODE_ONLY = [
   'core/journal/default-node',
 ]
 const FEATURES = ['backend/', 'usage/', 'browser/', 'admin/', 'telemetry/']
-const CORE_INTERNALS = ['core/delivery/', 'core/journal/sqlite/', 'core/journal/indexeddb/']
+const CORE_INTERNALS = [
+  'core/delivery/',
+  'core/scheduler/',
+  'core/settled/',
+  'core/journal/sqlite/',
+  'core/journal/indexeddb/',
+]
 const STRIPE_STATE = /^backend\/stripe\/.*state\.ts$/
 
 const imports = readImports()
@@ -107,6 +113,11 @@ test('the journal cannot send, the receiver cannot store, and the model can do n
   expect(findViolations(sending, (to) => isIn(to, [...sending, ...shared]))).toEqual([])
 })
 
+test('a delivery imports nothing from the scheduler, the handlers or the client', () => {
+  const above = ['core/scheduler/', 'core/settled/', 'core/client/', 'core/tenants/']
+  expect(findViolations(['core/delivery/'], (to) => !isIn(to, above))).toEqual([])
+})
+
 test('only the entry points are outside the known folders', () => {
   const outside = listSources().filter((path) => !isIn(path, ['core/', ...FEATURES, 'cli/', 'testing/']))
   expect(outside).toEqual(['extend.ts', 'index.ts'])
@@ -153,6 +164,9 @@ test('decision code uses no global clock, randomness, network or storage', () =>
   const deterministic = [
     'core/model/',
     'core/delivery/',
+    'core/scheduler/',
+    'core/settled/',
+    'core/client/call-runner.ts',
     'core/receiver/',
     'admin/prune.ts',
     'admin/retry.ts',

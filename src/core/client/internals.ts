@@ -2,21 +2,22 @@
  * Gives subpath modules access to a client's internals. `billonce/admin` and others export functions that take a
  * client, so that a browser bundle includes only the functions it uses.
  */
-import type { BackgroundDelivery } from '../delivery/background.ts'
-import type { CallRunner } from '../delivery/call-runner.ts'
+import type { BackgroundDelivery } from '../scheduler/background.ts'
+import type { CallRunner } from './call-runner.ts'
 import type { DeliveryRegistry } from '../delivery/delivery-registry.ts'
-import type { WriteContext } from '../delivery/evidence.ts'
-import type { ResumeRunner } from '../delivery/resume.ts'
+import type { WriteContext } from '../delivery/context.ts'
+import type { ResumeRunner } from '../scheduler/resume.ts'
 import { mustBe, throwInvalid } from '../errors.ts'
 import type { HandlerRunner } from '../settled/runner.ts'
 import type { Settings } from './options.ts'
 
-export { waitForJournal } from '../delivery/call-runner.ts'
+export { waitForJournal } from './call-runner.ts'
 export { wasAskedToWait } from '../delivery/failure-kinds.ts'
 export { findEntry, buildOutcome, readOperationOutcome } from '../delivery/find-outcome.ts'
 export type { OperationRef } from '../delivery/find-outcome.ts'
 export { runReconcile, applyEvidence } from '../delivery/evidence.ts'
-export type { WriteContext, ReconcileProgress, ReconcileSummary } from '../delivery/evidence.ts'
+export type { WriteContext } from '../delivery/context.ts'
+export type { ReconcileProgress, ReconcileSummary } from '../delivery/evidence.ts'
 export {
   clearReplacedAlerts,
   decideOpeningOrEmit,
@@ -26,6 +27,7 @@ export {
   openEntry,
 } from '../delivery/open-entry.ts'
 export type { Opened } from '../delivery/open-entry.ts'
+export { runHandlersInPass, toScanSource } from '../settled/scan.ts'
 
 export interface ClientInternals extends WriteContext {
   readonly settings: Settings

@@ -3,7 +3,7 @@ import { toEntryGlimpse } from '../model/entry.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import type { Outcome } from '../model/outcome.ts'
 import { advance } from '../model/transitions.ts'
-import type { WriteContext } from './evidence.ts'
+import type { WriteContext } from './context.ts'
 import { buildOutcome, findEntry, isRevisionRef } from './find-outcome.ts'
 import type { OperationRef } from './find-outcome.ts'
 

@@ -1,6 +1,13 @@
-import type { WriteContext } from './evidence.ts'
+import type { Journal } from '../journal/journal.ts'
+import type { Receiver } from '../receiver/receiver.ts'
 import type { Throttle } from './throttle.ts'
 import type { RetryPolicy } from './retry-schedule.ts'
+
+/** What a write needs: the journal that stores it and the server that it is sent to. */
+export interface WriteContext {
+  readonly journal: Journal
+  readonly receiver: Receiver
+}
 
 /** What a delivery needs: the journal, the server, the retry policy and the throttle. */
 export interface DeliveryContext extends WriteContext {

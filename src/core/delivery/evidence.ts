@@ -12,14 +12,9 @@ import { judgeEvidence } from '../model/judgement.ts'
 import type { EvidenceRefusal, LookUpRules } from '../model/judgement.ts'
 import { findMismatches } from '../model/receipt-hints.ts'
 import { describeCallbackError } from '../receiver/credentials.ts'
-import type { LookUpFinding, Receiver } from '../receiver/receiver.ts'
+import type { LookUpFinding } from '../receiver/receiver.ts'
 import { forEachConcurrent } from '../async.ts'
-
-/** What a write needs: the journal that stores it and the server that it is sent to. */
-export interface WriteContext {
-  readonly journal: Journal
-  readonly receiver: Receiver
-}
+import type { WriteContext } from './context.ts'
 
 export interface ReconcileSummary {
   /** The number of `unknown` and `accepted` entries that were looked up. */

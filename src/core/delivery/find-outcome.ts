@@ -5,7 +5,7 @@ import type { JournalEntry } from '../model/entry.ts'
 import { toOutcome } from '../model/outcome.ts'
 import type { Outcome } from '../model/outcome.ts'
 import { chooseDecidingRevision } from '../model/revisions.ts'
-import type { WriteContext } from './evidence.ts'
+import type { WriteContext } from './context.ts'
 
 /** Identifies an operation by its kind and ID, or a single revision by its idempotency key. */
 export type OperationRef =

@@ -13,7 +13,7 @@ import { MINUTE_MS } from '../model/time.ts'
 import type { Verdict } from '../model/verdict.ts'
 import { readJsonBody } from '../receiver/json-body.ts'
 import { DEFAULT_DIALECT, tryReadReceipt } from '../receiver/standard.ts'
-import type { WriteContext } from './evidence.ts'
+import type { WriteContext } from './context.ts'
 
 const PAGE_SIZE = 100
 /** No index serves the search. If one takes this long and finds nothing, it is not repeated for a minute. */

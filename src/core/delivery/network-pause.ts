@@ -12,7 +12,7 @@ import type { Attempt, JournalEntry } from '../model/entry.ts'
 import { DAY_MS, MINUTE_MS } from '../model/time.ts'
 import { isDevice } from '../runtime.ts'
 import { OFFLINE_STATUSES, OPAQUE_PING, RESULT_TTL_MS } from '../transport/connectivity.ts'
-import type { WriteContext } from './evidence.ts'
+import type { WriteContext } from './context.ts'
 
 /** A server process lets a held write through this often, in case the uncertain one fails for a reason of its own. */
 const TEST_INTERVAL_MS = 5 * MINUTE_MS

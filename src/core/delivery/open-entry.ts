@@ -20,7 +20,7 @@ import type { Receiver } from '../receiver/receiver.ts'
 import type { BacklogLimit } from './backlog-limit.ts'
 import { emitIfHeld, prepareNewEntry } from './delivery.ts'
 import type { Prepared } from './delivery.ts'
-import type { WriteContext } from './evidence.ts'
+import type { WriteContext } from './context.ts'
 
 /** A call whose options and parameters have been validated. */
 export interface Call {

@@ -4,7 +4,7 @@
  */
 import { raceDeadline } from '../async.ts'
 import { equalJitterMs, exponentialMs } from '../backoff.ts'
-import type { WriteContext } from '../delivery/evidence.ts'
+import type { WriteContext } from '../delivery/context.ts'
 import { buildOutcome } from '../delivery/find-outcome.ts'
 import { decodeEntry, encodeEntry } from '../journal/codec.ts'
 import type { Journal } from '../journal/journal.ts'

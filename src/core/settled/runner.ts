@@ -4,7 +4,7 @@
  */
 import { raceDeadline, WAIT_ENDED } from '../async.ts'
 import type { Settings } from '../client/options.ts'
-import type { WriteContext } from '../delivery/evidence.ts'
+import type { WriteContext } from '../delivery/context.ts'
 import type { WaitBudget } from '../delivery/waiters.ts'
 import type { WriteObserver } from '../journal/journal.ts'
 import { isOpen } from '../model/entry.ts'

@@ -4,8 +4,8 @@
  */
 import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
-import { POLL_INTERVAL_MS } from '../delivery/background.ts'
-import type { BackgroundDelivery } from '../delivery/background.ts'
+import { POLL_INTERVAL_MS } from '../scheduler/background.ts'
+import type { BackgroundDelivery } from '../scheduler/background.ts'
 import { reconcileWithDialects } from '../delivery/evidence.ts'
 import type { OpenCount } from '../journal/store.ts'
 import type { ScopeClients } from './scope-clients.ts'

@@ -3,8 +3,8 @@ import { raceDeadline } from '../async.ts'
 import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
 import { NO_LOOK_UPS } from '../delivery/evidence.ts'
-import { PassBrake } from '../delivery/pass-brake.ts'
-import { PassPacer } from '../delivery/pass-pacer.ts'
+import { PassBrake } from '../scheduler/pass-brake.ts'
+import { PassPacer } from '../scheduler/pass-pacer.ts'
 import {
   addUp,
   getWaiting,
@@ -13,8 +13,8 @@ import {
   orderFairly,
   sumDeliverable,
   testBraked,
-} from '../delivery/resume.ts'
-import type { PassPlan, ResumeProgress, ResumeSummary, Waiting } from '../delivery/resume.ts'
+} from '../scheduler/resume.ts'
+import type { PassPlan, ResumeProgress, ResumeSummary, Waiting } from '../scheduler/resume.ts'
 import { callListener } from '../events.ts'
 import type { OpenCount } from '../journal/store.ts'
 import { isDeliverable } from '../model/entry.ts'

@@ -2,8 +2,8 @@
  * Adds up the `left-alone` counts (entries that a client does not send) of all scopes into one total per reason. With
  * one event per scope, each count would overwrite the previous one in a metrics gauge.
  */
-import type { SkipReason, SkipReporter } from '../delivery/skipped-entries.ts'
-import { sumDeliverable } from '../delivery/resume.ts'
+import type { SkipReason, SkipReporter } from '../scheduler/skipped-entries.ts'
+import { sumDeliverable } from '../scheduler/resume.ts'
 import type { OpenCount } from '../journal/store.ts'
 
 export class SkippedTotals {

@@ -1,6 +1,6 @@
 /** The order in which background delivery retries. */
 import { expect, test } from 'vitest'
-import { SendQueue } from '../../../src/core/delivery/send-queue.ts'
+import { SendQueue } from '../../../src/core/scheduler/send-queue.ts'
 import { isDeliverable } from '../../../src/core/model/entry.ts'
 import type { IdempotencyKey } from '../../../src/core/model/key.ts'
 import { after, began, named, NAMED_AT_MS, replied } from '../model/fixtures.ts'

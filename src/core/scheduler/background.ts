@@ -11,19 +11,19 @@ import type { Cursor } from '../journal/store.ts'
 import { isDeliverable, isSettledByResponse, isStoppedWithoutResult } from '../model/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import { HOUR_MS } from '../model/time.ts'
-import { BacklogLimit } from './backlog-limit.ts'
-import type { WaitBudget } from './waiters.ts'
-import type { DeliveryRegistry } from './delivery-registry.ts'
-import type { DeliveryContext } from './context.ts'
-import { reconcileWithDialects } from './evidence.ts'
-import { isNetworkFailure } from './network-pause.ts'
+import { BacklogLimit } from '../delivery/backlog-limit.ts'
+import type { WaitBudget } from '../delivery/waiters.ts'
+import type { DeliveryRegistry } from '../delivery/delivery-registry.ts'
+import type { DeliveryContext } from '../delivery/context.ts'
+import { isNetworkFailure } from '../delivery/network-pause.ts'
 import { getOrigin, SendQueue } from './send-queue.ts'
 import type { QueueItem } from './send-queue.ts'
 import { JournalScan } from './journal-scan.ts'
+import { BackgroundLookUps } from './look-ups.ts'
 import { SkipReporter } from './skipped-entries.ts'
 import { StopStreak } from './stop-streak.ts'
-import { OVERRIDES } from './failure-kinds.ts'
-import type { Lane } from './failure-kinds.ts'
+import { OVERRIDES } from '../delivery/failure-kinds.ts'
+import type { Lane } from '../delivery/failure-kinds.ts'
 
 /** Scan the journal this often even if nothing is due, because other processes may have added entries. */
 export const POLL_INTERVAL_MS = 30_000
@@ -60,7 +60,6 @@ export class BackgroundDelivery {
   #mayLeaseInVain = false
   #isScanning = false
   #isSendingUrgent = false
-  #isLookingUp = false
   /** The main loop, while it runs. */
   #running: Promise<void> | undefined
   /** Set by `start()`, or when the page wakes up or comes online. */
@@ -86,12 +85,14 @@ export class BackgroundDelivery {
   /** The attempts in flight, by idempotency key. */
   readonly #inFlight = new Map<string, Promise<void>>()
   #queue = new SendQueue()
+  readonly #lookUps: BackgroundLookUps
   readonly #context: DeliveryContext
   readonly #deliveries: DeliveryRegistry
 
   constructor(context: DeliveryContext, deliveries: DeliveryRegistry, maxBacklog: number | undefined) {
     this.#context = context
     this.#deliveries = deliveries
+    this.#lookUps = new BackgroundLookUps(context)
     this.stops = new StopStreak(context.throttle, context.receiver.runtime)
     deliveries.takeQueued = (untilMs) => this.#handOver(untilMs)
     this.backlog = new BacklogLimit(context.journal, maxBacklog)
@@ -241,7 +242,7 @@ export class BackgroundDelivery {
     this.#nextScanAtMs = 0
     this.#queue.endBackoffs()
     this.stops.endPause()
-    void this.#runLookUps()
+    if (this.#starts > 0) void this.#lookUps.run(this.#halt.signal)
   }
 
   /** Adds the journal's deliverable entries to the queue. Never rejects. */
@@ -470,29 +471,6 @@ export class BackgroundDelivery {
       ? OVERRIDES.isOwnNetworkFailure(lane, this.#deliveries.pause.probed === 'server')
       : OVERRIDES.isOwnError(lane, attempt, entry.keyed, throttle.changedAtMs)
     if (!isOwnFault) throttle.recordFailure(attempt, previous)
-  }
-
-  /** Asks the server for the status of the `accepted` and `unknown` entries. Never rejects. */
-  async #runLookUps(): Promise<void> {
-    /** The maximum random delay between two look-ups, so that clients that start together do not flood the server. */
-    const MAX_LOOK_UP_GAP_MS = 6000
-    if (this.#isLookingUp || this.#starts === 0) return
-    this.#isLookingUp = true
-    const { journal, receiver } = this.#context
-    const { runtime } = receiver
-    const { signal } = this.#halt
-    let isFirst = true
-    const pause = async (): Promise<void> => {
-      if (!isFirst) await runtime.sleep(runtime.random() * MAX_LOOK_UP_GAP_MS, signal, 'idle')
-      isFirst = false
-    }
-    try {
-      if (journal.sumCounts(await journal.countOpen(true), ['accepted', 'unknown']) > 0)
-        await reconcileWithDialects(this.#context, { concurrency: 1, isOver: () => signal.aborted, pause })
-    } catch {
-      // Failures are emitted as events.
-    }
-    this.#isLookingUp = false
   }
 
   get #isActive(): boolean {

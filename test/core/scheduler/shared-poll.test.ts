@@ -4,8 +4,8 @@ import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
-import { inPage } from './fake-page.ts'
-import { interceptJournal } from './fault-injection.ts'
+import { inPage } from '../delivery/fake-page.ts'
+import { interceptJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()
 

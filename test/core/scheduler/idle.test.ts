@@ -5,10 +5,10 @@ import type { Fault } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
-import { inPage } from './fake-page.ts'
-import type { Page } from './fake-page.ts'
-import { createJournalError, interceptJournal } from './fault-injection.ts'
-import type { StoreCall } from './fault-injection.ts'
+import { inPage } from '../delivery/fake-page.ts'
+import type { Page } from '../delivery/fake-page.ts'
+import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
+import type { StoreCall } from '../delivery/fault-injection.ts'
 
 virtualTime()
 

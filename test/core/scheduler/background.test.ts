@@ -4,8 +4,8 @@ import type { BillingEvent } from 'billonce'
 import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { coffee, pass, quiet, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
-import { expectIdenticalRequests, interceptJournal, MAX_LEASE_MS } from './fault-injection.ts'
-import { inPage } from './fake-page.ts'
+import { expectIdenticalRequests, interceptJournal, MAX_LEASE_MS } from '../delivery/fault-injection.ts'
+import { inPage } from '../delivery/fake-page.ts'
 
 virtualTime()
 

@@ -5,7 +5,7 @@
  */
 import type { Runtime } from '../runtime.ts'
 import type { Origin } from './send-queue.ts'
-import type { Throttle } from './throttle.ts'
+import type { Throttle } from '../delivery/throttle.ts'
 
 /** This many writes that stop without a result, with no success between them, are taken for an outage. */
 export const MAX_STOPS_IN_A_ROW = 3

@@ -3,7 +3,7 @@ import { getPageSize } from '../journal/journal.ts'
 import type { Cursor, Page, Taking } from '../journal/store.ts'
 import { isDeliverable } from '../model/entry.ts'
 import type { DeliverableEntry } from '../model/entry.ts'
-import type { WriteContext } from './evidence.ts'
+import type { WriteContext } from '../delivery/context.ts'
 
 /** A scan from `lastPage` starts with a page this small, because the next one reads its last page again. */
 const TAIL_PAGE_SIZE = 16

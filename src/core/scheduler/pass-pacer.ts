@@ -8,10 +8,10 @@ import type { Journal } from '../journal/journal.ts'
 import { isDeliverable, isSettledByResponse } from '../model/entry.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import type { Clock } from '../runtime.ts'
-import { isLimitResponse, MAX_LIMIT_WINDOW_MS } from './failure-kinds.ts'
+import { isLimitResponse, MAX_LIMIT_WINDOW_MS } from '../delivery/failure-kinds.ts'
 import { MAX_GAP_MS, RequestSpacing } from './request-spacing.ts'
 import { getOrigin } from './send-queue.ts'
-import type { DeliveryResult } from './waiters.ts'
+import type { DeliveryResult } from '../delivery/waiters.ts'
 
 /** Three rounds of concurrent requests, because their 429s arrive before their receipts. */
 const MAX_EXCESS = 24

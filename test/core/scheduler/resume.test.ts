@@ -4,7 +4,7 @@ import { listEntries } from 'billonce/admin'
 import { loseResponse, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
-import { createJournalError, interceptJournal, MAX_LEASE_MS } from './fault-injection.ts'
+import { createJournalError, interceptJournal, MAX_LEASE_MS } from '../delivery/fault-injection.ts'
 
 virtualTime()
 

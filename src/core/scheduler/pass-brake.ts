@@ -14,7 +14,7 @@ import type { JournalEntry } from '../model/entry.ts'
 import type { Receiver } from '../receiver/receiver.ts'
 import { getOrigin } from './send-queue.ts'
 import { MAX_STOPS_IN_A_ROW } from './stop-streak.ts'
-import type { DeliveryResult } from './waiters.ts'
+import type { DeliveryResult } from '../delivery/waiters.ts'
 
 /** How long the first writes of a kind go ahead of the others. They may hang for a reason of their own. */
 const MAX_HEAD_START_MS = 1000

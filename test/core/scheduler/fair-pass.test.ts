@@ -8,7 +8,7 @@ import { describe, expect, test } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
 import { casesOfRun } from '../../support/length.ts'
 import { BASE_URL, coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
-import { interceptJournal, slowJournal } from './fault-injection.ts'
+import { interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()
 

@@ -5,7 +5,7 @@
 import { getClockSetBackMs, getExpiryMs, getLastChanceMs, getWaitingSinceMs } from '../model/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import type { JsonValue } from '../model/json.ts'
-import type { Lane } from './failure-kinds.ts'
+import type { Lane } from '../delivery/failure-kinds.ts'
 
 /** What a fault can be limited to. */
 export interface Origin {

@@ -7,7 +7,7 @@ import { expect, test, vi } from 'vitest'
 import { isLong } from '../../support/length.ts'
 import { BASE_URL, coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
-import { inPage } from './fake-page.ts'
+import { inPage } from '../delivery/fake-page.ts'
 
 virtualTime()
 

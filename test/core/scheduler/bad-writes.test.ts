@@ -9,7 +9,7 @@ import { HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { casesOfRun } from '../../support/length.ts'
 import { BASE_URL, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
-import { interceptJournal } from './fault-injection.ts'
+import { interceptJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()
 

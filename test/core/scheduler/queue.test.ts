@@ -4,7 +4,7 @@ import type { BillingClient } from 'billonce'
 import { createFakeApi } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { pass, setUp, virtualTime } from '../../support/world.ts'
-import { createJournalError } from './fault-injection.ts'
+import { createJournalError } from '../delivery/fault-injection.ts'
 
 virtualTime()
 
