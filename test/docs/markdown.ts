@@ -1,16 +1,18 @@
 /** Markdown utilities for the docs tests. */
-import { existsSync, readdirSync, readFileSync } from 'node:fs'
+import { globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { repositoryRoot } from '../support/bundle.ts'
 
 /** Lists the Markdown documents, except for the generated docs/api. */
 export function documents(): readonly string[] {
-  const all = readdirSync(repositoryRoot, { recursive: false }).map(String)
-  const inDocs = all.includes('docs') ? readdirSync(join(repositoryRoot, 'docs')).map((name) => `docs/${name}`) : []
-  const inExamples = readdirSync(join(repositoryRoot, 'examples'))
-    .map((name) => `examples/${name}/README.md`)
-    .filter((path) => existsSync(join(repositoryRoot, path)))
-  return [...[...all, ...inDocs].filter((path) => path.endsWith('.md')), 'examples/README.md', ...inExamples]
+  const patterns = [
+    '*.md',
+    'docs/*.md',
+    '{bench,examples,test}/README.md',
+    '{examples,test}/*/README.md',
+    'src/**/README.md',
+  ]
+  return globSync(patterns, { cwd: repositoryRoot })
 }
 
 export function textOf(path: string): string {

@@ -1,6 +1,6 @@
 /** The code blocks of the docs compile, and the commands, files and links that they name exist. */
 import { existsSync, globSync, mkdirSync, readFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { basename, dirname, join } from 'node:path'
 import { expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { mistakesIn } from '../support/compile.ts'
@@ -8,7 +8,9 @@ import { blocksOf, documents, textOf } from './markdown.ts'
 
 /** Declarations of the globals that the code blocks assume, by file name. */
 const GIVEN = Object.fromEntries(
-  ['client', 'stripe', 'credits'].map((topic) => [`given-${topic}.ts`, textOf(`test/docs/given/${topic}.txt`)]),
+  globSync('test/docs/given/*.txt', { cwd: repositoryRoot })
+    .map((path) => [`given-${basename(path, '.txt')}.ts`, textOf(path)] as const)
+    .filter(([, text]) => text.includes('declare global')),
 )
 
 test('every TypeScript block compiles, and a deliberately wrong one does not', () => {
