@@ -8,7 +8,7 @@ import type { Receipt } from '../model/verdict.ts'
 
 /**
  * Acts on the final outcome of a write. It can run more than once for an outcome, so each of its effects has to be safe
- * to repeat. If it throws or takes over a minute, it is run again later, and the outcome stays as it is.
+ * to repeat. If it throws or takes over a minute, it is run again until a run resolves. The outcome stays as it is.
  */
 export type SettledHandler<R extends Receipt = Receipt> = (
   outcome: Succeeded<R> | Rejected | Canceled,

@@ -21,16 +21,35 @@ const MAX_RUN_MS = MINUTE_MS
 const LEASE_MS = MAX_RUN_MS + 30_000
 const FIRST_RETRY_MS = 2000
 const MAX_RETRY_MS = 10 * MINUTE_MS
+/** A deploy or a reload also cuts a run short, so the first runs that never end are repeated at once. */
+const MIN_SUSPECT_RUNS = 3
+
+/** How many runs have begun for the entry's outcome. */
+export function countRuns(entry: JournalEntry): number {
+  return getDuty(entry)?.runs ?? 0
+}
 
 /** Returns the duty for a run that starts now. A run counts from its start, because it may kill its process. */
 export function createLeasedDuty(journal: Journal, entry: JournalEntry): Duty {
   const lease = { owner: journal.owner, untilMs: journal.clock.nowMs() + LEASE_MS }
-  return { unseen: true, lease, runs: (getDuty(entry)?.runs ?? 0) + 1 }
+  return { unseen: true, lease, runs: countRuns(entry) + 1 }
 }
 
-/** How much is left of the backoff after a failed run. A time too far ahead was stored before the clock was set back. */
-export function getBackoffMs({ clock }: Journal, entry: JournalEntry): number {
-  const leftMs = (getDuty(entry)?.retryAtMs ?? 0) - clock.nowMs()
+/** Returns the lease of a repeated run that has not ended, and so may have crashed its process. */
+export function findSuspectLease(entry: JournalEntry): Duty['lease'] {
+  return countRuns(entry) < MIN_SUSPECT_RUNS ? undefined : getDuty(entry)?.lease
+}
+
+/**
+ * How much is left of the backoff after a failed run. After a suspected crash it is the longest backoff, counted from the
+ * start of that run, and cannot be skipped: otherwise the process would die at every restart.
+ */
+export function getBackoffMs({ clock }: Journal, entry: JournalEntry, skipsBackoff?: boolean): number {
+  const suspect = findSuspectLease(entry)
+  if (skipsBackoff && !suspect) return 0
+  const retryAtMs = suspect ? suspect.untilMs - LEASE_MS + MAX_RETRY_MS : (getDuty(entry)?.retryAtMs ?? 0)
+  const leftMs = retryAtMs - clock.nowMs()
+  // A time too far ahead was stored before the clock was set back.
   return leftMs > MAX_RETRY_MS ? 0 : Math.max(0, leftMs)
 }
 
@@ -60,8 +79,7 @@ export async function takeLease(journal: Journal, name: OperationName, skipsBack
       if (isFree) continue
     }
     if (!entry) return { kind: 'nothing-due' }
-    if (!isFree || journal.closing.aborted || (!skipsBackoff && getBackoffMs(journal, entry) > 0))
-      return { kind: 'later' }
+    if (!isFree || journal.closing.aborted || getBackoffMs(journal, entry, skipsBackoff) > 0) return { kind: 'later' }
     const next = { ...withDuty(entry, createLeasedDuty(journal, entry)), version: entry.version + 1 }
     if ((await journal.tryChange(entry, next)) === next) leased = next
   }
@@ -78,7 +96,7 @@ async function isRunningElsewhere(journal: Journal, revisions: readonly JournalE
 }
 
 /**
- * Calls the handler, and logs its error. Never rejects.
+ * Calls the handler, and logs its error. If it resolves too late, stores then that it is done. Never rejects.
  *
  * @param signal ends the wait for the handler
  * @returns whether it has resolved in time
@@ -98,11 +116,18 @@ export async function callHandler(
     await handler(outcome, { scope: entry.scope, subject: entry.subject, request: toSentRequest(entry) })
     return true
   }
-  const log = (cause: unknown): void =>
-    console.error(`billonce: onSettled.${leased.kind} failed for the key ${leased.key}, and stays due:`, cause)
+  const log = (cause: unknown): void => {
+    // Only runs 1, 2, 4, 8 and so on, or a broken handler with a backlog would flood the log.
+    if (Number.isInteger(Math.log2(countRuns(leased))))
+      console.error(`billonce: onSettled.${leased.kind} failed for the key ${leased.key}, and stays due:`, cause)
+  }
+  const calling = call()
   try {
-    if (await raceDeadline(clock, call(), clock.monotonicMs() + MAX_RUN_MS, signal)) return true
-    if (!signal.aborted) log('It did not finish within a minute.')
+    if (await raceDeadline(clock, calling, clock.monotonicMs() + MAX_RUN_MS, signal)) return true
+    if (signal.aborted) return false
+    log('It did not finish within a minute.')
+    // Otherwise a handler that always takes this long would be repeated forever. If either step fails, it stays due.
+    calling.then(() => endRun(context.journal, leased, { done: getOutcomeId(leased) }, true)).catch(() => {})
   } catch (error) {
     log(error)
   }
@@ -111,7 +136,7 @@ export async function callHandler(
 
 /** Returns when to retry after a failed run, in wall time. */
 export function scheduleRerun({ journal, receiver }: WriteContext, leased: JournalEntry): number {
-  const maxMs = exponentialMs(FIRST_RETRY_MS, (getDuty(leased)?.runs ?? 1) - 1, MAX_RETRY_MS)
+  const maxMs = exponentialMs(FIRST_RETRY_MS, countRuns(leased) - 1, MAX_RETRY_MS)
   return journal.clock.nowMs() + equalJitterMs(maxMs, receiver.runtime.random)
 }
 
@@ -119,16 +144,18 @@ export function scheduleRerun({ journal, receiver }: WriteContext, leased: Journ
  * Releases this client's lease, and stores the result of its run. That result counts only if the entry still has the
  * outcome that the handler got.
  *
+ * @param isLate the run has timed out before. A lease then belongs to a later run, even if it is this client's
  * @returns the stored entry
  */
 export function endRun(
   journal: Journal,
   handled: JournalEntry,
   result: Pick<Duty, 'done' | 'retryAtMs'> = {},
+  isLate?: boolean,
 ): Promise<JournalEntry> {
   return journal.change(handled, (entry) => {
     const { lease, ...rest } = getDuty(entry) ?? {}
-    const isOurs = lease?.owner === journal.owner
+    const isOurs = !isLate && lease?.owner === journal.owner
     const isCurrent = isUnhandled(entry) && getOutcomeId(entry) === getOutcomeId(handled)
     if (!isOurs && !isCurrent) return entry
     const duty = isCurrent ? { ...(!result.done && rest), ...result } : rest

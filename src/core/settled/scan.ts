@@ -6,11 +6,10 @@ import type { WriteContext } from '../delivery/context.ts'
 import { addUp, isPassOver, sumDeliverable } from '../scheduler/resume.ts'
 import type { PassPlan, ResumeSummary } from '../scheduler/resume.ts'
 import { readUnhandledPage } from '../journal/unhandled.ts'
-import { getDuty } from '../model/handler-duty.ts'
 import type { OperationName } from '../model/key.ts'
 import { toOperationKey } from './run.ts'
 import type { Run } from './run.ts'
-import { getBackoffMs } from './run-steps.ts'
+import { countRuns, findSuspectLease, getBackoffMs } from './run-steps.ts'
 import type { HandlerRunner } from './runner.ts'
 
 /** The entries of a client, or those of all tenants. */
@@ -40,7 +39,11 @@ export function toScanSource(
 interface Found extends OperationName {
   readonly runs: number
   readonly backoffMs: number
+  /** Its last run may have crashed its process, and the wait after that is over. */
+  readonly isSuspect: boolean
 }
+
+type RequestRun = (runner: HandlerRunner, outcome: Found) => Run | undefined
 
 /** Adds the unhandled outcomes that have a handler here to `found`, until `isOver`. */
 async function scan({ journal, settings, place }: ScanSource, found: Found[], isOver: () => boolean): Promise<void> {
@@ -48,21 +51,18 @@ async function scan({ journal, settings, place }: ScanSource, found: Found[], is
     for (const entry of page.entries) {
       const { scope, kind, subject, operationId } = entry
       if (!settings.handlers.has(kind) || entry.contradiction) continue
-      const runs = getDuty(entry)?.runs ?? 0
-      found.push({ scope, kind, subject, operationId, runs, backoffMs: getBackoffMs(journal, entry) })
+      const backoffMs = getBackoffMs(journal, entry)
+      const isSuspect = backoffMs === 0 && findSuspectLease(entry) !== undefined
+      found.push({ scope, kind, subject, operationId, runs: countRuns(entry), backoffMs, isSuspect })
     }
     if (isOver()) return
   }
 }
 
-/** Passes the outcomes to their scopes' runners, those with the fewest runs first. */
-async function dispatch(
-  { visit }: ScanSource,
-  found: readonly Found[],
-  request: (runner: HandlerRunner, outcome: Found) => Run | undefined,
-): Promise<void> {
+/** Passes all outcomes but the suspects to their scopes' runners, those with the fewest runs first. */
+async function dispatch({ visit }: ScanSource, found: readonly Found[], request: RequestRun): Promise<void> {
   const byScope = new Map<string, Found[]>()
-  for (const outcome of [...found].sort((a, b) => a.runs - b.runs)) {
+  for (const outcome of found.filter((one) => !one.isSuspect).sort((a, b) => a.runs - b.runs)) {
     const outcomes = byScope.get(outcome.scope) ?? []
     outcomes.push(outcome)
     byScope.set(outcome.scope, outcomes)
@@ -72,6 +72,21 @@ async function dispatch(
       visit(scope, (runner) => Promise.all(outcomes.map(async (one) => await request(runner, one)?.ended.promise))),
     ),
   )
+}
+
+/**
+ * Runs the suspects one at a time, those with the fewest runs first. A crash leaves the leases of all running handlers
+ * behind. If they ran together again, the one that crashes would keep the others from ever finishing.
+ */
+async function runSuspects({ visit }: ScanSource, found: readonly Found[], request: RequestRun): Promise<void> {
+  for (const outcome of found.filter((one) => one.isSuspect).sort((a, b) => a.runs - b.runs)) {
+    let ended: Promise<void> | undefined
+    await visit(outcome.scope, async (runner) => {
+      ended = request(runner, outcome)?.ended.promise
+      await ended
+    })
+    await ended
+  }
 }
 
 function isInScope({ place }: ScanSource, { scope }: { readonly scope: string }): boolean {
@@ -132,13 +147,15 @@ export function watchHandlers(source: ScanSource): () => void {
       await scan(source, found, isOver).catch(() => {})
       for (const { backoffMs } of found) if (backoffMs > 0) scanWithin(backoffMs)
       const due = found.filter(({ backoffMs }) => isFirst || backoffMs === 0)
-      await dispatch(source, due, (runner, outcome) => {
+      const request: RequestRun = (runner, outcome) => {
         if (isOver()) return undefined
         const run = runner.request(outcome, outcome.runs > 0, isFirst)
         if (!requested.has(run)) void run.ended.promise.then(() => requested.delete(run))
         requested.add(run)
         return run
-      })
+      }
+      await dispatch(source, due, request)
+      await runSuspects(source, due, request)
       const restMs = Math.min(MIN_REST_MS + REST_PER_OUTCOME_MS * found.length, POLL_INTERVAL_MS)
       const restsUntilMs = clock.monotonicMs() + restMs
       const getWaitMs = (): number => Math.max(nextScanAtMs, restsUntilMs) - clock.monotonicMs()
@@ -179,7 +196,7 @@ export async function runHandlersInPass<T extends Pick<ResumeSummary, 'total' | 
     runs.set(toOperationKey(run.name), run)
     awaited.push(run.ended.promise)
   })
-  const request = (runner: HandlerRunner, outcome: Found): Run | undefined => {
+  const request: RequestRun = (runner, outcome) => {
     if (isOver() || runs.has(toOperationKey(outcome))) return undefined
     const run = runner.request(outcome, outcome.runs > 0, true)
     runs.set(toOperationKey(outcome), run)
@@ -199,6 +216,8 @@ export async function runHandlersInPass<T extends Pick<ResumeSummary, 'total' | 
     // Later runs belong to other calls, of which there may be no end.
     stopObserving()
     await waitFor(Promise.all(awaited))
+    // Last, so that a job whose handler crashes it every time still does the rest of its work.
+    await waitFor(runSuspects(source, found, request))
     const operations = new Set([...found.map(toOperationKey), ...runs.keys()])
     const handlersDue = [...operations].filter((id) => runs.get(id)?.isDue ?? true).length
     if (![...runs.values()].some((run) => run.hasCalledHandler)) return { ...result, handlersDue }
