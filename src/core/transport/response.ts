@@ -19,6 +19,7 @@ const KEPT_HEADERS = [
   'link',
   'request-id',
   'x-request-id',
+  'x-vercel-error',
 ]
 
 let decoder: TextDecoder | undefined
