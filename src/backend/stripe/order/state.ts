@@ -1,6 +1,6 @@
 /**
  * The state of an order, and its stored form. An order is a list of revisions. Each revision is one journal entry, and
- * stands for one PaymentIntent or one Checkout Session. CONTRIBUTING.md has the state diagram.
+ * stands for one PaymentIntent or one Checkout Session. ../README.md has the state diagram.
  *
  * Only `decodeRevision` and `encodeRevision` know how a state is stored. Whatever any release has stored stays
  * readable, and the previous release, which shares the journal during a deploy, has to read what this one writes.
