@@ -94,6 +94,17 @@ test('the React page charges once', async () => {
   await runCheckout()
 })
 
+test('the React component for any provider charges once', async () => {
+  shop.orders.set('order-989', { amount: 4800, currency: 'eur' })
+  const createToken = () => Promise.resolve(card ? shop.stripe.token(card) : undefined)
+  const props = { order: 'order-989', amount: 4800, createToken }
+  const { Pay } = await load<{ Pay: FunctionComponent<typeof props> }>('docs/checkout-page.md', 'tsx', 'Pay')
+  const root = createRoot(find('main'))
+  onTestFinished(() => root.unmount())
+  root.render(createElement(Pay, props))
+  await runCheckout()
+})
+
 test('the page without a framework charges once', async () => {
   shop.orders.set('order-991', { amount: 4800, currency: 'eur' })
   find('main').innerHTML = '<button></button><a></a><output></output>'

@@ -1,4 +1,4 @@
-/** Runs the blocks of docs/credits.md through an ordinary week, against PostgreSQL, the fake Stripe and the AI SDK. */
+/** Runs docs/credits.md and docs/ai.md through an ordinary week, against PostgreSQL, the fake Stripe and the AI SDK. */
 import * as ai from 'ai'
 import { createBillingClient, jsonWrite, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions, Outcome } from 'billonce'
@@ -101,7 +101,7 @@ async function setUp() {
   const functions = ['buyPack', 'createImage', 'chat', 'summarize', 'sumOutstanding']
   const markers = [...functions.map((name) => `function ${name}`), 'createInbox']
   const guide: Guide = await runBlock(
-    PAGE,
+    [PAGE, 'docs/ai.md'],
     markers,
     scope,
     `{ app, credits, payments, getPackOrderId, grantGoodwill, grantFreeCredits, importBalances, ${functions.join()} }`,

@@ -1,4 +1,4 @@
-/** Runs the server recipes of docs/frameworks.md, each as a process. Next.js is in next.test.ts. */
+/** Runs the server recipes of docs/stripe-setup.md, each as a process. Next.js is in next.test.ts. */
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { startServer } from 'billonce/testing/server'
@@ -13,7 +13,7 @@ import { blocksOf, textOf } from './markdown.ts'
 import { expectBillingRoutes, startApp } from './served-app.ts'
 
 function findRecipe(packageName: string): string {
-  const blocks = ['ts', 'typescript'].flatMap((language) => blocksOf(textOf('docs/frameworks.md'), language))
+  const blocks = ['ts', 'typescript'].flatMap((language) => blocksOf(textOf('docs/stripe-setup.md'), language))
   return blocks.find(({ code }) => code.includes(`from '${packageName}'`))!.code
 }
 

@@ -21,7 +21,7 @@ import { findServer, isOurServer } from '../support/postgres.ts'
 import { blocksOf, textOf } from './markdown.ts'
 import { expectBillingRoutes, startApp } from './served-app.ts'
 
-/** The one block of the manual that is not from the example, which has no payment form of its own. */
+/** This route comes from the manual, because the example has no payment form of its own. */
 const FORM_ROUTE = 'app/billing/[...path]/route.ts'
 const executablePath = findBrowser('chromium')?.path ?? ''
 const canRun = executablePath !== '' && (!isOurServer || findServer() !== undefined)
@@ -33,20 +33,6 @@ const MONTHLY = 'Subscribe for €19 a month'
 const YEARLY = 'Subscribe for €190 a year'
 
 type Purchase = 'Buy a pack' | typeof MONTHLY | typeof YEARLY
-
-/** The code blocks of the manual that start with a file name in a comment, by that name. */
-const blocks = new Map(
-  blocksOf(textOf('docs/nextjs.md'), 'typescript').flatMap(({ code }) => {
-    const [, path, rest] = /^\/\/ (\S+\.tsx?)\n(.*)/s.exec(code) ?? []
-    return path === undefined ? [] : [[path, `${rest}\n`] as const]
-  }),
-)
-
-test("the manual's Next.js files are those of the example", () => {
-  const paths = [...blocks.keys()].filter((path) => path !== FORM_ROUTE)
-  expect(paths).toContain('lib/billing.ts')
-  for (const path of paths) expect(blocks.get(path), path).toBe(textOf(`examples/nextjs/${path}`))
-})
 
 describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, () => {
   let folder: string
@@ -71,7 +57,8 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     folder = installApp('nextjs', 'examples')
     cpSync(join(repositoryRoot, 'test/apps/next-form'), folder, { recursive: true })
     mkdirSync(dirname(join(folder, FORM_ROUTE)), { recursive: true })
-    writeFileSync(join(folder, FORM_ROUTE), blocks.get(FORM_ROUTE)?.replace('lib/billing', 'lib/card-payments') ?? '')
+    const route = blocksOf(textOf('docs/stripe-setup.md'), 'typescript').find(({ code }) => code.includes(FORM_ROUTE))
+    writeFileSync(join(folder, FORM_ROUTE), route?.code.replace('lib/billing', 'lib/card-payments') ?? '')
     await promisify(execFile)(process.execPath, [NEXT, 'build'], { cwd: folder, env: BUILD_ENV }).catch(
       (error: unknown) => expect.fail(`${String(error)}\n${String(Object(error).stdout)}`),
     )

@@ -1,4 +1,4 @@
-/** Runs the Drizzle program of docs/orms.md. test/backend/orms/apps.test.ts runs the page's other blocks. */
+/** Runs the Drizzle program of docs/postgres.md. test/backend/orms/apps.test.ts runs the page's other adapters. */
 import { createBillingClient } from 'billonce'
 import { postgresJournal } from 'billonce/postgres'
 import type { StripePayments } from 'billonce/stripe'
@@ -25,7 +25,8 @@ test('the Drizzle program charges an order and fulfills a payment', { tags: ['lo
   vi.stubGlobal('fetch', stripe.fetch).stubGlobal('findOrder', () => undefined)
   const folder = join(repositoryRoot, '.cache/orms')
   mkdirSync(folder, { recursive: true })
-  writeFileSync(join(folder, 'program.ts'), blocksOf(textOf('docs/orms.md'), 'ts')[0]?.code ?? '')
+  const block = blocksOf(textOf('docs/postgres.md'), 'ts').find(({ code }) => code.includes('drizzleAdapter('))
+  writeFileSync(join(folder, 'program.ts'), block?.code ?? '')
   const program = (await import(join(folder, 'program.ts'))) as Program
   const { pool, payments } = program
   const receiver = createFakeApi()

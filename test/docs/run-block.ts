@@ -4,18 +4,18 @@ import { blocksOf, textOf } from './markdown.ts'
 
 /**
  * Runs the block that contains `marker`, with `scope` in place of its imports, and returns the expression `result`.
- * The blocks of several markers run as one module.
+ * The blocks of several markers run as one module, and may come from several pages.
  */
 export async function runBlock<T>(
-  path: string,
+  path: string | readonly string[],
   marker: string | readonly string[],
   scope: object,
   result: string,
 ): Promise<T> {
-  const blocks = blocksOf(textOf(path), 'ts')
+  const blocks = [path].flat().flatMap((page) => blocksOf(textOf(page), 'ts'))
   const sources = [marker].flat().map((text) => {
     const block = blocks.find(({ code }) => code.includes(text))
-    if (!block) throw new Error(`${path} has no block with ${text}.`)
+    if (!block) throw new Error(`${String(path)} has no block with ${text}.`)
     return block.code.replace(/^(?:import .*$|export )/gm, '')
   })
   const code = ts.transpile(sources.join('\n'), { target: ts.ScriptTarget.ES2022 })

@@ -82,7 +82,7 @@ test('the rent job charges once, and reports a decline', async () => {
   const { payments, stripe } = openShop()
   const reportUnpaid = vi.fn()
   type Job = { chargeRent: (id: string, customer: string, card: string, createdAt: Date) => Promise<void> }
-  const code = blocksOf(textOf('docs/saved-cards.md'), 'ts')[0]?.code ?? ''
+  const code = blocksOf(textOf('docs/stripe.md'), 'ts').find((block) => block.code.includes('chargeRent'))?.code ?? ''
   const { chargeRent } = runModule<Job>(code, {}, { payments, reportUnpaid })
   const card = stripe.saveCard('pm_card_visa', 'cus_1')
   for (const _ of [1, 2]) await chargeRent('rent-7:2026-12', 'cus_1', card, new Date())

@@ -132,6 +132,7 @@ export interface AccountsOptions {
 /**
  * A ledger of credits. An account is any string of 1 to 255 characters, and begins at 0. Amounts are whole numbers
  * from 0, and an amount of 0 is never `insufficient`. At run time, a `bigint` or a string of digits counts as its number.
+ * Accounts and IDs are taken exactly as they are, spaces included. For two kinds of credits, use two accounts.
  *
  * Every call throws `InvalidInputError` for bad input, and `JournalUnavailableError` if the database fails. No credits
  * have changed then, unless `sentByThisCall` is `true`. Either way, it is safe to repeat the call.
@@ -309,7 +310,7 @@ function createCalls(
 
 /**
  * Lists what a customer expects to see: one row for each job with its cost, and the grants, refunds, revokes and
- * expiries. The rows of all pages add up to the available credits. It writes nothing.
+ * expiries, newest first. The rows of all pages add up to the available credits. It writes nothing.
  *
  * @throws {InvalidInputError} an argument is invalid
  * @throws {JournalUnavailableError} the database failed

@@ -54,6 +54,9 @@ export interface Hold extends AsyncDisposable {
    *
    * Do not also close the hold when your function returns, because the stream is still running then.
    *
+   * If the source fails, so does the returned stream. In Express, send it with `pipeline` and catch the error, because
+   * `pipe` would crash the process.
+   *
    * @param getCost gets each chunk, and returns the whole cost so far. If it throws, the stream fails
    */
   track<Chunk>(stream: ReadableStream<Chunk>, getCost: (chunk: Chunk) => number): ReadableStream<Chunk>

@@ -24,7 +24,10 @@ export interface NewPayment extends Payment {
   readonly amount: number
   /** In lower case, such as `eur`. */
   readonly currency: string
-  /** Set if the order was paid in Stripe Checkout. `amount` is then the total with discounts, tax and shipping. */
+  /**
+   * Set if the order was paid in Stripe Checkout. `amount` is then the total with discounts, tax and shipping. It is
+   * absent if your own form or a saved card paid; billonce expires the open session before that.
+   */
   readonly checkout?: PaidSession
 }
 

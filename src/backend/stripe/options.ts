@@ -19,14 +19,17 @@ export interface StripePaymentsOptions<Tx = unknown> {
    * same order. Two databases that share a Stripe account need two scopes.
    */
   readonly scope: string
-  /** `sk_…` or `rk_…`. It is neither stored nor logged. */
+  /** `sk_…` or `rk_…`. It is neither stored nor logged. It may be missing during `next build`. */
   readonly secretKey: string
   /**
    * `whsec_…`, the signing secret of your webhook endpoint at Stripe. Pass a list if several endpoints lead here, such
    * as one for connected accounts. No payment is lost without webhooks, because `start()` and `resume()` poll Stripe.
+   *
+   * Thin events work too, for one more request each. An event whose object cannot be read gets a 503, so that Stripe
+   * resends it.
    */
   readonly webhookSecret?: string | readonly string[] | undefined
-  /** The URL to which the bank sends the customer after 3-D Secure. */
+  /** The URL to which the customer returns by default, after 3-D Secure or Checkout. A worker needs it too. */
   readonly returnUrl: string
   /**
    * The origins of your pages, such as `https://shop.example`, if they differ from the backend's. Their requests get
@@ -49,8 +52,8 @@ export interface StripePaymentsOptions<Tx = unknown> {
    */
   readonly ormAdapter?: OrmAdapter<Tx> | undefined
   /**
-   * Allows `payments.checkout`. Set it in every process of the scope, so that each process also looks for an order's
-   * Checkout Sessions after the journal was lost. A restricted key then needs access to Checkout Sessions.
+   * Allows `checkout` and `signUp`. Set it in every process of the scope, so that each process also looks for an
+   * order's Checkout Sessions after the journal was lost. A restricted key then needs access to Checkout Sessions.
    *
    * @default false
    */
@@ -134,7 +137,9 @@ export interface StripePaymentsOptions<Tx = unknown> {
    */
   readonly grants?: GrantsOptions<TransactionOr<Tx, Transaction>> | undefined
   /**
-   * Called with rejected requests, failed callbacks, and anything else that needs a person.
+   * Called with rejected requests, failed callbacks, a missing or expired key, and anything else that needs a person.
+   * The error has Stripe's message and request ID, with keys masked. The page, the journal and events never get that
+   * message.
    *
    * @default console.error
    */

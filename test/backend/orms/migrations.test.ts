@@ -1,4 +1,4 @@
-/** The real migration tools of Drizzle and Prisma, against the set-up of docs/orms.md. */
+/** The real migration tools of Drizzle and Prisma, against the set-up of docs/postgres.md. */
 import { execFileSync } from 'node:child_process'
 import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -23,7 +23,7 @@ interface Tool {
 
 const drizzle: Omit<Tool, 'app'> = {
   buildFiles: (columns) => ({
-    'drizzle.config.ts': blocksOf(textOf('docs/orms.md'), 'javascript')[0]?.code ?? '',
+    'drizzle.config.ts': blocksOf(textOf('docs/postgres.md'), 'javascript')[0]?.code ?? '',
     'schema.ts': `import { pgTable, text } from 'drizzle-orm/pg-core'
       export const orders = pgTable('orders', { ${columns.map((column) => `${column}: text()`).join(', ')} })`,
   }),

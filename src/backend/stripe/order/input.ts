@@ -12,12 +12,19 @@ import type { Terms } from './state.ts'
 
 /** An order to be paid, from your own data. */
 export interface Order {
-  /** In minor units of the currency: 1250 is 12.50 EUR. An order of 0 is paid at once, without a card. */
+  /**
+   * In minor units of the currency: 1250 is 12.50 EUR. An order of 0 is paid at once, without a card, so leave Stripe's
+   * Elements out of its page.
+   *
+   * It has to be a multiple of 100 in `isk` and `ugx`, and of 10 in `bhd`, `jod`, `kwd`, `omr` and `tnd`. Otherwise the
+   * page gets `not-possible`, and `charge` throws.
+   */
   readonly amount: number
   /** An ISO 4217 code, such as `eur`. */
   readonly currency: string
   /**
-   * The smallest `amount` above 0 that your account accepts.
+   * The smallest `amount` above 0 that your account accepts. Below it, the result is `not-possible`
+   * (https://docs.stripe.com/currencies#minimum-and-maximum-charge-amounts).
    *
    * @default Stripe's minimum for an account that is paid out in `currency`, such as 50 in `eur`
    */
@@ -53,7 +60,7 @@ export interface Order {
    *
    * If the order was created before the journal, or more than 23 hours ago, billonce searches Stripe for an earlier
    * payment before it creates a PaymentIntent. That way the customer is not charged twice if the journal was lost or
-   * restored from a backup.
+   * restored from a backup. An earlier time is safe, a later one is not.
    */
   readonly createdAt?: Date | string | number | undefined
   /** More parameters for creating the payment intent, under Stripe's names, such as `{ description: '2 chairs' }`. */

@@ -26,7 +26,7 @@ export interface SubscriptionState extends Buyer {
   /**
    * Whether the customer should have the plan: the status is `trialing`, `active` or `past_due`, and an invoice was paid
    * or it began without one, as a metered plan does. Stripe's status alone is `active` even while a first bank debit is
-   * pending, or after it has failed. `pause_collection` changes neither.
+   * pending, or after it has failed. `pause_collection` changes neither. A trial's free invoice counts as paid.
    */
   readonly isActive: boolean
   /** All items, add-ons included. Do not rely on their order. A metered price has the quantity 0. */
@@ -79,7 +79,8 @@ export interface GrantsOptions<Db = Transaction> {
    * Returns the buyer's account in the ledger. It runs in the grant's transaction, so query through `db`. Return
    * `undefined` for a buyer without one: a grant is then retried and raises an alert, and a refund revokes nothing.
    *
-   * It is also called for an unlisted price, in a transaction of its own. `undefined` then skips the payment.
+   * It is also called for an unlisted price, in a transaction of its own. `undefined` then skips the payment,
+   * without an alert.
    */
   readonly getAccount: (buyer: Buyer, db: Db) => PromiseLike<string | null | undefined> | string | null | undefined
   /** The credits for a trial of a listed price, even one listed with 0, once for each subscription. @default 0 */

@@ -44,7 +44,7 @@ const buyPack: Step = async (saas, customer) => {
   return [id, session.id]
 }
 
-/** Prorations are only estimated if a plan that may renew on a month's last day gets another date (docs/limits.md). */
+/** Prorations are only estimated if a plan that may renew on a month's last day gets another date (docs/credits-reference.md). */
 function mayMoveLateDate(plan: Subscription, price: string, params: Stripe.SubscriptionUpdateParams): boolean {
   const changesInterval = PRICES[params.items?.[0]?.price ?? price]?.interval !== PRICES[price]?.interval
   const isLateDate = new Date(plan.billing_cycle_anchor * 1000).getUTCDate() >= 28
