@@ -39,6 +39,8 @@ export interface LagoOptions extends UsageOptions {
    * usage that is still unsent by then is `canceled` with `by: 'too-late'`, and you can bill it another way. Without a
    * grace period, Lago finalizes an invoice at ten past the hour after its period has ended. `customer` is the
    * subscription's external ID, and `occurredAt` is the time of the call unless you passed one.
+   *
+   * Late usage that is older than the journal is not sent either, but ends as `unknown` (`may-predate-journal`).
    * @default no limit
    */
   readonly usefulUntil?:

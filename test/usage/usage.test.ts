@@ -287,6 +287,43 @@ describe("Lago's usefulUntil", () => {
     expect([await report({}), server.sum]).toEqual([['succeeded'], 3])
   })
 
+  describe('for an event that is older than its journal', () => {
+    const dialect = lago({ usefulUntil: ({ occurredAt }) => new Date(+occurredAt + 3 * 3_600_000) })
+    const options = { dialect, operationIds: 'shared', retry: { maxAttempts: 1 } } as const
+    const hoursAgo = (hours: number) => ({ ...used, occurredAt: new Date(Date.now() - hours * 3_600_000) })
+    const unsent = { status: 'unknown', reason: 'may-predate-journal', delivery: 'ended' }
+
+    test.each([false, true])('sends nothing too late, and raises an alert (background: %s)', async (background) => {
+      const { server, billing } = at('lago', options)
+      expect(await settled(billing.recordUsage(hoursAgo(24), { operationId: 'a', background }))).toMatchObject(unsent)
+      expect([server.requests.length, (await settled(findAlerts(billing))).length]).toEqual([0, 1])
+    })
+
+    test.each([
+      ['a 429', () => Response.json({ error: 'No' }, { status: 429 }), unsent, 0],
+      ['a lost response', () => 'reply lost' as const, { status: 'succeeded' }, 3],
+    ])('retries too late only if it may have arrived: %s', async (_, fault, outcome, sum) => {
+      const { server, billing, report } = at('lago', options)
+      const usage = hoursAgo(2)
+      server.faults = [fault()]
+      await report(usage)
+      await pass(3_600_000)
+      expect([await settled(billing.recordUsage(usage, { operationId: 'a' })), server.sum]).toMatchObject([
+        outcome,
+        sum,
+      ])
+    })
+
+    test('shortens a Retry-After that would make it too late', async () => {
+      const { server, billing, report } = at('lago', options)
+      server.faults = [Response.json({ error: 'No' }, { status: 429, headers: { 'retry-after': '7200' } })]
+      await report(hoursAgo(2))
+      await pass(1_800_000)
+      await settled(billing.resume())
+      expect(server.sum).toBe(3)
+    })
+  })
+
   test('is no limit by default', async () => {
     vi.setSystemTime('2029-01-01T00:00:00Z')
     expect(await at('lago').report(lastDay)).toEqual(['succeeded'])

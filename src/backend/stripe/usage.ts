@@ -22,6 +22,8 @@ export interface StripeUsageOptions {
    * Returns the time at which the invoice for this usage is finalized. Stripe accepts later usage but never bills it,
    * so usage that is still unsent by then is `canceled` with `by: 'too-late'`, and you can bill it another way.
    * `occurredAt` is the time of the call unless you passed one.
+   *
+   * Late usage that is older than the journal is not sent either, but ends as `unknown` (`may-predate-journal`).
    * @default 35 days after `occurredAt`, which is also the maximum
    */
   readonly usefulUntil?:

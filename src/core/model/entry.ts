@@ -154,7 +154,7 @@ export type UnknownReason =
   | 'dialect-missing'
   /**
    * The event is older than this journal, so it may have been billed from an earlier journal that was since deleted.
-   * The key has expired, so the server would not detect a duplicate.
+   * The key has expired, so the server would not detect a duplicate, or the event is too old for the server to bill.
    */
   | 'may-predate-journal'
   /** The server has no idempotency key for this write, so a retry is not safe. */
@@ -237,7 +237,7 @@ export interface EntryBase extends OperationName {
   readonly window: KeyWindow
   /** A pending entry is canceled, not sent, after this time. */
   readonly sendBeforeAtMs: number | null
-  /** After this time the server rejects the event as too old, so a pending entry is canceled. `null` means no limit. */
+  /** After this time the server rejects the event as too old, so an unsent entry stays unsent. `null` means no limit. */
   readonly acceptUntilAtMs: number | null
   readonly attemptsBegun: number
   /** The latest attempts, oldest first. */
@@ -439,9 +439,15 @@ export function isPastSendBefore(entry: JournalEntry, nowMs: number): boolean {
   return entry.state === 'pending' && entry.sendBeforeAtMs !== null && nowMs >= entry.sendBeforeAtMs
 }
 
-/** Whether a pending entry's event is too old for the server to accept. */
+/** Whether an entry's event is too old for the server to accept, and must not be sent. */
 export function isTooLate(entry: JournalEntry, nowMs: number): boolean {
-  return entry.state === 'pending' && entry.acceptUntilAtMs !== null && nowMs >= entry.acceptUntilAtMs
+  return nowMs >= getTooLateAtMs(entry)
+}
+
+/** The limit ends once an attempt from this journal may have arrived, because only a retry gets that attempt's result. */
+function getTooLateAtMs({ acceptUntilAtMs, lastAmbiguousAtMs, mayPredateJournal, state }: JournalEntry): number {
+  const isUnsent = state === 'pending' || (mayPredateJournal && lastAmbiguousAtMs === null)
+  return isUnsent ? (acceptUntilAtMs ?? Infinity) : Infinity
 }
 
 /** The time after which the key is no longer safe to resend, or `null` if the key window has not started. */
@@ -451,8 +457,8 @@ export function getKeyExpiryMs(entry: JournalEntry): number | null {
 
 /** The time from which an open entry is no longer sent, or `Infinity` if none of its clocks is running. */
 export function getExpiryMs(entry: JournalEntry): number {
-  const limits = entry.state === 'pending' ? [entry.sendBeforeAtMs, entry.acceptUntilAtMs] : []
-  return Math.min(...[getKeyExpiryMs(entry), ...limits].map((atMs) => atMs ?? Infinity))
+  const sendBeforeAtMs = entry.state === 'pending' ? entry.sendBeforeAtMs : null
+  return Math.min(getKeyExpiryMs(entry) ?? Infinity, sendBeforeAtMs ?? Infinity, getTooLateAtMs(entry))
 }
 
 /**

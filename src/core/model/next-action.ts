@@ -76,7 +76,12 @@ function findEndEvent(entry: DeliverableEntry, situation: Situation): EntryEvent
     return entry.state === 'pending' ? { kind: 'canceled', by: 'superseded' } : { kind: 'ended', reason: 'superseded' }
   }
   if (isPastSendBefore(entry, situation.nowMs)) return { kind: 'canceled', by: 'send-before' }
-  if (isTooLate(entry, situation.nowMs)) return { kind: 'canceled', by: 'too-late' }
+  if (isTooLate(entry, situation.nowMs)) {
+    // `canceled` invites the caller to bill the event in another way, but a lost journal may have billed it already.
+    return entry.state === 'pending'
+      ? { kind: 'canceled', by: 'too-late' }
+      : { kind: 'ended', reason: 'may-predate-journal' }
+  }
   if (isWindowOver(entry, situation.nowMs)) {
     const isOfAnother = entry.mayPredateJournal && entry.attemptsBegun === 0
     return { kind: 'ended', reason: isOfAnother ? 'may-predate-journal' : 'window-over' }
