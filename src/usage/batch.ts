@@ -4,6 +4,7 @@
  */
 import type { BatchItem, BatchReply, BatchRules, ItemReply } from '../core/receiver/dialect.ts'
 import type { Transport } from '../core/transport/transport.ts'
+import { isHostError } from '../core/receiver/host-error.ts'
 import { readLimitedBody } from '../core/transport/response.ts'
 import { createTransport } from '../core/transport/transport.ts'
 import { mustBe } from '../core/errors.ts'
@@ -277,7 +278,7 @@ class Batcher {
     // Only a 4xx or 5xx can prove that nothing was applied. A redirect (status 0 in a browser) may come after the
     // server applied the batch.
     const isProof = status >= 400 && isWholeBatchRejected(rules, reply)
-    if (status === 408 || status >= 500 || (isProof && SENDER_STATUSES.has(status)))
+    if (status === 408 || status >= 500 || isHostError(reply) || (isProof && SENDER_STATUSES.has(status)))
       return (item) => item.settle(copyBatchResponse(response, bytes))
     if (SENDER_STATUSES.has(status))
       return (item) =>

@@ -5,6 +5,7 @@ import type { BillingErrorDetails } from '../../core/errors.ts'
 import { toEntryGlimpse } from '../../core/model/entry.ts'
 import type { JournalEntry, SucceededEntry } from '../../core/model/entry.ts'
 import { isClientError } from '../../core/model/reply.ts'
+import { isHostError } from '../../core/receiver/host-error.ts'
 import type { ResponseText } from '../../core/receiver/json-body.ts'
 import { readLimitedBody } from '../../core/transport/response.ts'
 import type { Transport } from '../../core/transport/transport.ts'
@@ -91,8 +92,9 @@ export async function buildSdkResponse(
   // Give the SDK any valid 2xx response, even one that reports a decline that the journal cannot treat as final yet.
   if (reply && parseSdkReceipt(api, reply, entry.key)) return toFetchResponse(reply)
   // Another process may have made a later attempt. So use the response that we captured only if its status matches the
-  // entry's last attempt.
-  const last = reply && reply.status === entry.attempts.at(-1)?.status ? toFetchResponse(reply) : undefined
+  // entry's last attempt. An SDK would report a host's 402 as a declined card.
+  const last =
+    reply && reply.status === entry.attempts.at(-1)?.status && !isHostError(reply) ? toFetchResponse(reply) : undefined
   switch (entry.state) {
     case 'succeeded': {
       const { httpStatus, redactedBody, httpBody = redactedBody } = entry.receipt.reply

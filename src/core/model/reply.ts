@@ -63,7 +63,7 @@ export function getResponseFacts(reply: Reply): ResponseFacts {
 }
 
 /** Whether the response has `Idempotent-Replayed: true`, with which Stripe and others mark a stored response. */
-export function isMarkedReplay(reply: HttpReply): boolean {
+export function isMarkedReplay(reply: Pick<HttpReply, 'headers'>): boolean {
   return reply.headers['idempotent-replayed']?.trim().toLowerCase() === 'true'
 }
 
@@ -71,7 +71,7 @@ export function isMarkedReplay(reply: HttpReply): boolean {
  * Whether the server says that it keeps this response under the key: it is a replay, or has the `Idempotent-Stored: true`
  * that `billonce/inbox` sends with a new decline.
  */
-export function isMarkedStored(reply: HttpReply): boolean {
+export function isMarkedStored(reply: Pick<HttpReply, 'headers'>): boolean {
   return isMarkedReplay(reply) || reply.headers['idempotent-stored'] === 'true'
 }
 

@@ -10,6 +10,7 @@ import type { Receipt, Rejection, Verdict } from '../model/verdict.ts'
 import type { ApiDialectOptions, ApiResult, ApiWrite, ReceiptFields } from './api-description.ts'
 import type { Asked, Dialect, DialectLookUp } from './dialect.ts'
 import { readError, readFrameworkError } from './error-body.ts'
+import { isHostError } from './host-error.ts'
 import { hasJsonContentType } from './json-body.ts'
 
 type Read = NonNullable<ApiWrite['read']>
@@ -32,6 +33,7 @@ export function correctResponse(
   reply: HttpReply,
   correctStatus: NonNullable<ApiDialectOptions['correctStatus']>,
 ): HttpReply {
+  if (isHostError(reply)) return reply
   const { body: text } = reply
   // Go by the body and not by its content type, because Express labels `res.send('OK')` as HTML
   // (https://expressjs.com/en/5x/api.html#res.send).

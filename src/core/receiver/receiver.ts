@@ -20,6 +20,7 @@ import { describeCallbackError, requestCredentials } from './credentials.ts'
 import type { CredentialsResult, CredentialsSettings } from './credentials.ts'
 import { NO_KEY_HEADER } from './dialect.ts'
 import type { Dialect } from './dialect.ts'
+import { isHostError } from './host-error.ts'
 import { getKeyWindowMs, getWindowMarginMs } from './key-window.ts'
 
 /** The result of a look-up. */
@@ -172,6 +173,7 @@ export class Receiver {
    */
   classify(entry: JournalEntry, reply: Reply): Verdict {
     if (reply.kind === 'lost') return { kind: 'unclear', why: reply.why }
+    if (isHostError(reply)) return { kind: 'not-accepted', reason: 'misrouted' }
     const { key, expected, operationId } = entry
     const definition = this.definitions.get(entry.kind)
     try {
@@ -206,7 +208,7 @@ export class Receiver {
     const { headers } = entry.request
     const request = { method: 'GET', path, body: null, contentType: null, keyHeader: null, headers }
     const reply = await this.send({ request, freshHeaders: credentials.headers })
-    if (reply === 'not-sent' || reply.kind === 'lost') return UNCLEAR
+    if (reply === 'not-sent' || reply.kind === 'lost' || isHostError(reply)) return UNCLEAR
     const { key, expected, operationId } = entry
     const finding = dialect.lookUp.read(reply, { definition, key, expected, operationId, statuses: dialect.statuses })
     if (finding.found !== 'unclear') return { source: 'look-up', atMs: askedAtMs(), ...finding }

@@ -7,6 +7,7 @@ import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
 import { afterEach, expect, test, vi } from 'vitest'
+import { DISABLED_DEPLOYMENT } from '../../support/host-error.ts'
 
 const key = 'order 991'
 const credentials = { authorization: 'Bearer sk_test_1' }
@@ -314,4 +315,16 @@ test('cancels the write if the connection is refused', async () => {
   const request = { method: 'POST', headers: { 'x-key': key }, body: new URLSearchParams({ amount: '5' }) }
   await expect(fetch(`${server.url}/pay`, request)).rejects.toMatchObject({ kind: 'not-done' })
   expect(await billing.find({ key })).toMatchObject({ status: 'canceled' })
+})
+
+test.each([
+  [[], 'billonce-not-done'],
+  [[loseResponse(first)], 'billonce-unknown'],
+])("does not report the 402 of a proxy's host as a decline (%#)", async (before, code) => {
+  const { pay, stand, charges } = setUp(before, once)
+  if (before.length > 0) await pay().catch(() => {})
+  stand.faults.add(status(402, { ...first, body: JSON.stringify(DISABLED_DEPLOYMENT) }))
+  await expect(pay()).rejects.toMatchObject({ code })
+  await pay()
+  expect(charges).toHaveLength(1)
 })

@@ -4,6 +4,7 @@ import type { PaymentEvent } from 'billonce/stripe'
 import { status } from 'billonce/testing'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
+import { DISABLED_DEPLOYMENT } from '../../support/host-error.ts'
 import { pass, settled, virtualTime } from '../../support/world.ts'
 import { PACK } from './checkout/hosted-shop.ts'
 import {
@@ -195,3 +196,10 @@ test.each([5, 600])(
     expect([response.status, shop.told, shop.failed]).toEqual([200, [ID], []])
   },
 )
+
+test.each(['create', 'confirm'] as const)("the 402 of a proxy's host is no rejection of a %s", async (kind) => {
+  const { shop, calls } = setUp()
+  shop.stripe.faults.add(status(402, { kind, times: 1, body: JSON.stringify(DISABLED_DEPLOYMENT) }))
+  await settled(calls.pay())
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})

@@ -6,6 +6,7 @@ import type { JsonValue } from '../../../core/model/json.ts'
 import { getResponseFacts } from '../../../core/model/reply.ts'
 import type { Reply } from '../../../core/model/reply.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'
+import { isHostError } from '../../../core/receiver/host-error.ts'
 import type { Receiver } from '../../../core/receiver/receiver.ts'
 import { accountHeaders, INTENTS_PATH, isSessionId, SESSIONS_PATH } from '../entry.ts'
 import type { PaymentEvents } from '../events.ts'
@@ -315,6 +316,8 @@ export class StripeApi {
       }),
     )
     if (response === 'not-sent') return { kind: 'lost', why: 'network', isUnsent: true }
+    // `baseUrl` may be a proxy, whose host has responded instead of Stripe.
+    if (response.kind === 'http' && isHostError(response)) return { kind: 'lost', why: 'network' }
     if (response.kind === 'http' && response.status === 429) this.#rateLimited.count += 1
     if (response.kind === 'http' && (response.status === 401 || response.status === 403)) {
       const isForbidden = response.status === 403

@@ -1,0 +1,19 @@
+import { isMarkedStored } from '../model/reply.ts'
+import type { HttpReply } from '../model/reply.ts'
+
+/** Vercel's statuses for a deployment that is disabled, blocked, not found or deleted. */
+const DEPLOYMENT_STATUSES = [402, 403, 404, 410]
+
+/** The 402 of a disabled deployment without its whitespace, as JSON or as text. A server's own decline must not match. */
+const DISABLED_BODY = /^\{"error":\{"code":"402","message":"Paymentrequired"\}\}$|^PaymentrequiredDEPLOYMENT_DISABLED/
+
+/**
+ * Whether the hosting platform has responded in place of the server (https://vercel.com/docs/errors/platform-error-codes).
+ * Its 402 looks like a decline, but says nothing about the write or its earlier attempts, so no dialect may read it.
+ */
+export function isHostError(reply: Pick<HttpReply, 'status' | 'headers' | 'body'>): boolean {
+  const { status, headers, body } = reply
+  if (headers['x-vercel-error']) return DEPLOYMENT_STATUSES.includes(status)
+  // A proxy may drop the header, and CORS hides it from a page on another origin.
+  return status === 402 && !isMarkedStored(reply) && DISABLED_BODY.test(body.replace(/\s/g, ''))
+}
