@@ -1,4 +1,4 @@
-/** HTTP plumbing that the Stripe routes and the inbox share. */
+/** HTTP plumbing that the routes of a checkout and the inbox share. */
 import { readLimitedBody } from '../core/transport/response.ts'
 import type { Bytes } from '../core/transport/response.ts'
 

@@ -1,5 +1,5 @@
 /** Lets pages on other origins use the routes (https://fetch.spec.whatwg.org/#http-cors-protocol). */
-import { mustBe } from '../../../core/errors.ts'
+import { mustBe } from '../../core/errors.ts'
 
 /** Chromium caches a preflight for two hours at most. */
 const PREFLIGHT_MAX_AGE_SECONDS = 7200

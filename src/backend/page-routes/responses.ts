@@ -1,0 +1,62 @@
+/**
+ * What a checkout page is told about an order. Pages recognize the 402 and 422 partly by their messages
+ * (core/receiver/backend-error.ts), so do not reword those.
+ */
+import { UnreachableError } from '../../core/errors.ts'
+import { errorResponse, jsonResponse } from '../http.ts'
+
+/** The state of an order. The page reads `declined` and `refused` as "no payment of this order has worked or is running". */
+export type PageAnswer =
+  | {
+      readonly status: 'paid'
+      readonly payment: {
+        readonly id?: string
+        readonly amount?: number | undefined
+        readonly currency?: string | undefined
+      }
+    }
+  | { readonly status: 'requires-action'; readonly url: string | undefined }
+  | { readonly status: 'processing' }
+  | { readonly status: 'declined'; readonly code: string }
+  | { readonly status: 'refused'; readonly code: string }
+  | { readonly status: 'checking'; readonly retryAfterMs?: number }
+
+/**
+ * The response to a status request. An unpaid order may be paid later, so a cached response would be wrong.
+ *
+ * @param answer `undefined` for an unpaid order without a failure to report
+ * @param echo the request's `try` parameter, by which the browser detects a cached copy
+ */
+export function toStateResponse(id: string, answer: PageAnswer | undefined, echo: string | null): Response {
+  return !answer || 'code' in answer
+    ? ok({ id, status: 'failed', code: answer?.code ?? 'not-paid', try: echo })
+    : toResponse(id, answer, echo ?? undefined)
+}
+
+/** @param echo the request's `try` parameter, which the response repeats while the order is open */
+export function toResponse(id: string, answer: PageAnswer, echo?: string): Response {
+  switch (answer.status) {
+    case 'paid': {
+      const { id: payment, amount, currency } = answer.payment
+      return ok({ id, status: 'succeeded', payment, amount, currency })
+    }
+    case 'requires-action':
+      return ok({ id, status: 'requires_action', nextAction: { url: answer.url }, try: echo })
+    case 'processing':
+      return ok({ id, status: 'processing', try: echo })
+    case 'declined':
+      return errorResponse(402, answer.code, 'The card was not charged. Try another one.')
+    case 'refused':
+      return errorResponse(422, answer.code, 'Nothing was charged.')
+    case 'checking':
+      return errorResponse(503, 'checking', 'It is not known yet whether this order was paid. Ask again.', {
+        'retry-after': String((answer.retryAfterMs ?? 1000) / 1000),
+      })
+    default:
+      throw new UnreachableError(answer)
+  }
+}
+
+export function ok(body: object): Response {
+  return jsonResponse(200, JSON.stringify(body))
+}
