@@ -18,8 +18,9 @@ const UNCHANGED = ['unknown', 'unknown', 'unknown', 'succeeded']
 let folder: Folder
 let keys: string[]
 
-function run(args: readonly string[], input: string | Uint8Array = ''): Promise<CliResult> {
-  vi.spyOn(process, 'stdin', 'get').mockReturnValue(Readable.from([Buffer.from(input)]) as never)
+function run(args: readonly string[], input: string | Uint8Array | Readable = ''): Promise<CliResult> {
+  const stdin = input instanceof Readable ? input : Readable.from([Buffer.from(input)])
+  vi.spyOn(process, 'stdin', 'get').mockReturnValue(stdin as never)
   return billonce([...args, '--journal', folder.file('journal.sqlite')], { isStdinMocked: true })
 }
 const list = async (...filter: string[]): Promise<string> =>
@@ -122,6 +123,32 @@ test.each([
 ])('names the malformed line of %j before it records anything', async (input, cause) => {
   const { code, stderr } = await run(['evidence', '-', ...notApplied], withKeys(input))
   expect([code, stderr, await listStates()]).toEqual([2, expect.stringContaining(cause), UNCHANGED])
+})
+
+test.each([
+  ['a list', 256, ['evidence', 'job-1', '-', ...notApplied]],
+  ['a receipt', 8, ['evidence', 'job-1', '--receipt-file', '-', ...applied]],
+  ['credentials', 8, ['resume', '--credentials-file', '-']],
+])('stops reading %s after %i MiB', async (_, maxMiB, args) => {
+  const chunks = Array<Buffer>(maxMiB + 50).fill(Buffer.alloc(2 ** 20, 'x'))
+  const stdin = Readable.from(chunks)
+  const { code, stderr } = await run(args, stdin)
+  expect([code, stderr, await listStates()]).toEqual([2, expect.stringContaining(`than ${maxMiB} MiB`), UNCHANGED])
+  expect(stdin.readableEnded).toBe(false)
+})
+
+test.each([
+  ['more than 2,000,000 lines', '\n', 1_999_999],
+  ['more than 2,000,000 lines', '\n', 2_000_005],
+  ['Line 2 of stdin is longer than 8 MiB', 'x', 8 * 2 ** 20],
+])('records nothing of a list that is too large: %s', async (cause, filler, count) => {
+  const { code, stderr } = await run(['evidence', '-', ...notApplied], `job-1\n${filler.repeat(count)}job-2`)
+  expect([code, stderr, await listStates()]).toEqual([2, expect.stringContaining(cause), UNCHANGED])
+})
+
+test('reads the last of 2,000,000 lines', { tags: 'full' }, async () => {
+  await run(['evidence', '-', ...notApplied], `${',,,,\n'.repeat(1_999_999)}job-1\n`)
+  expect(await listStates()).toEqual(UNCHANGED.with(0, 'rejected'))
 })
 
 test('advises CSV for an Excel file', async () => {

@@ -1,5 +1,5 @@
 /** Input files in the encodings and formats that editors, shells and Windows produce. */
-import { writeFileSync } from 'node:fs'
+import { truncateSync, writeFileSync } from 'node:fs'
 import { afterAll, describe, expect, test, vi } from 'vitest'
 import { loadConfig, readTextFile } from '../../src/cli/input/files.ts'
 import { readSendSettings } from '../../src/cli/input/credentials.ts'
@@ -40,6 +40,18 @@ describe('readTextFile', () => {
     await expect(readTextFile('receipt file', path)).rejects.toEqual(refused(message))
     await expect(readTextFile('receipt file', path)).rejects.toThrow(`The receipt file ${path} `)
   })
+})
+
+test('reads a file of 8 MiB, and rejects a larger one', async () => {
+  const text = 'x'.repeat(8 * 2 ** 20)
+  expect((await readTextFile('receipt file', fileOf(text))).length).toBe(text.length)
+  await expect(readTextFile('receipt file', fileOf(`${text}x`))).rejects.toEqual(refused(/larger than 8 MiB/))
+})
+
+test('rejects a huge file as the config module', { tags: 'full' }, async () => {
+  const path = fileOf('', 'js')
+  truncateSync(path, 257 * 2 ** 20)
+  await expect(loadConfig(path)).rejects.toEqual(refused(/larger than 256 MiB/))
 })
 
 describe('credentials', () => {

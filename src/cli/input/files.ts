@@ -1,7 +1,6 @@
 /** Reads the files that flags name: the config module, and text files. */
-import { readFile } from 'node:fs/promises'
+import { createReadStream } from 'node:fs'
 import { resolve } from 'node:path'
-import { buffer } from 'node:stream/consumers'
 import { pathToFileURL } from 'node:url'
 import type { BillingClientOptions } from 'billonce'
 import type { LookUp } from 'billonce/admin'
@@ -14,15 +13,23 @@ export interface Config {
   readonly lookUp: LookUp | undefined
 }
 
+/** For a receipt, credentials, or one line of a list. It is twice the largest response that a client reads. */
+export const MAX_VALUE_MIB = 8
+/** For a list, or a config module, which may be a bundle. */
+export const MAX_FILE_MIB = 256
+export const MIB: number = 2 ** 20
+
 const NO_CONFIG: Config = { options: {}, lookUp: undefined }
 /** The first bytes of a ZIP archive, such as .xlsx and .ods, and of the older .xls. */
 const OFFICE_SIGNATURES = ['504b0304', 'd0cf11e0']
+const CHECK_FILE = 'Check that it is the right file.'
 
 /** Imports a config module. It exports client options as `default` or `options`, and optionally a `lookUp` function. */
 export async function loadConfig(path: string | undefined): Promise<Config> {
   if (path === undefined) return NO_CONFIG
   // Check the encoding first, because Node silently replaces bytes that are not valid UTF-8.
-  const bytes = await readFile(path).catch(() => new Uint8Array())
+  const bytes = await readUpTo(createReadStream(path), MAX_FILE_MIB).catch(() => new Uint8Array())
+  if (!bytes) throw usageError(`The config module ${path} is larger than ${MAX_FILE_MIB} MiB. ${CHECK_FILE}`)
   const read = bytes[0] === 0xff || bytes[0] === 0xfe ? { looksLike: 'UTF-16' } : readText(bytes)
   if ('looksLike' in read) {
     throw usageError(`The config module ${path} is not in UTF-8. It looks like ${read.looksLike}. Save it as UTF-8.`)
@@ -46,21 +53,33 @@ export async function loadConfig(path: string | undefined): Promise<Config> {
   return { options, lookUp: lookUp as LookUp | undefined }
 }
 
+interface TextFileOptions {
+  /** What the user should save a spreadsheet as. */
+  readonly format?: string
+  readonly maxMiB?: number
+  /** What the user should do about a larger file. */
+  readonly ifTooLarge?: string
+}
+
 /**
  * Reads a text file or stdin, in UTF-8 or in UTF-16 with a byte order mark.
  *
  * @param what the kind of file, for messages
  * @param path the file, or `-` for standard input
- * @param format what the user should save a spreadsheet as
  */
-export async function readTextFile(what: string, path: string, format = 'plain text'): Promise<string> {
+export async function readTextFile(
+  what: string,
+  path: string,
+  { format = 'plain text', maxMiB = MAX_VALUE_MIB, ifTooLarge = CHECK_FILE }: TextFileOptions = {},
+): Promise<string> {
   const name = path === '-' ? 'Standard input' : `The ${what} ${path}`
-  let bytes: Uint8Array
+  let bytes: Uint8Array | undefined
   try {
-    bytes = path === '-' ? await buffer(process.stdin) : await readFile(path)
+    bytes = await readUpTo(path === '-' ? process.stdin : createReadStream(path), maxMiB)
   } catch (error) {
     throw usageError(`${name} cannot be read (${(error as NodeJS.ErrnoException).code}).`)
   }
+  if (!bytes) throw usageError(`${name} is larger than ${maxMiB} MiB. ${ifTooLarge}`)
   if (OFFICE_SIGNATURES.includes(Buffer.from(bytes.subarray(0, 4)).toString('hex'))) {
     throw usageError(`${name} looks like a binary file, such as an .xlsx spreadsheet. Save it as ${format}.`)
   }
@@ -69,4 +88,16 @@ export async function readTextFile(what: string, path: string, format = 'plain t
     throw usageError(`${name} is not in UTF-8. It looks like ${read.looksLike}. Save it as UTF-8.`)
   }
   return read.text
+}
+
+/** Stops reading and returns `undefined` as soon as the limit is exceeded, because a pipe may never end. */
+async function readUpTo(stream: AsyncIterable<Uint8Array>, maxMiB: number): Promise<Uint8Array | undefined> {
+  const chunks: Uint8Array[] = []
+  let length = 0
+  for await (const chunk of stream) {
+    length += chunk.length
+    if (length > maxMiB * MIB) return undefined
+    chunks.push(chunk)
+  }
+  return Buffer.concat(chunks)
 }

@@ -2,9 +2,10 @@
 import { stripVTControlCharacters } from 'node:util'
 import { parseReceived } from 'billonce/admin'
 import { usageError } from '../errors.ts'
+import { formatNumber } from '../output/format.ts'
 import { splitRows } from './csv.ts'
 import type { Line, Row } from './csv.ts'
-import { readTextFile } from './files.ts'
+import { MAX_FILE_MIB, MAX_VALUE_MIB, MIB, readTextFile } from './files.ts'
 
 /** One entry that the user has named. */
 export interface NamedEntry {
@@ -24,6 +25,9 @@ type Header = Line &
 
 type HasEntry = (ref: string) => Promise<boolean>
 
+/** Short lines take far more memory than bytes. A spreadsheet's 1,048,576 rows fit, since it may export its empty ones. */
+const MAX_LINES = 2_000_000
+const SPLIT_LIST = 'Nothing was changed. Split the list, and pass one part at a time.'
 const DELIMITERS = [',', ';', '\t', '|']
 const KEY_HEADER = /^(?:idempotency[ _-]?)?keys?$/i
 /** The header of a single column, which may also hold operation IDs. */
@@ -40,8 +44,9 @@ const WORD_SEPARATOR = /[\s,;|"'‘’“”]+/
  * @param hasEntry an operation ID can look like a header or a row, so a line that names an entry is taken as it is
  */
 export async function readRefLines(hasEntry: HasEntry): Promise<NamedEntry[]> {
-  const input = stripVTControlCharacters(await readTextFile('list', '-', 'CSV'))
-  const allLines = input.split(/\r*\n|\r/).map((text, index) => ({ text, number: index + 1 }))
+  const options = { format: 'CSV', maxMiB: MAX_FILE_MIB, ifTooLarge: SPLIT_LIST }
+  const input = stripVTControlCharacters(await readTextFile('list', '-', options))
+  const allLines = splitLines(input)
   const lines = allLines.filter(({ text }) => !EMPTY_LINE.test(text))
   const [first] = lines
   if (first && Array.isArray(parseReceived(input)) && !(await hasEntry(first.text.trim())))
@@ -60,6 +65,18 @@ export async function readRefLines(hasEntry: HasEntry): Promise<NamedEntry[]> {
   const entries: NamedEntry[] = []
   for (const row of rows.filter(isRow)) entries.push(await parseCsvRow(row, header.names, hasEntry))
   return entries
+}
+
+/** Throws for more or longer lines than can be parsed in memory. */
+function splitLines(input: string): Line[] {
+  const texts = input.split(/\r*\n|\r/, MAX_LINES + 2)
+  if (texts.at(-1) === '') texts.pop()
+  if (texts.length > MAX_LINES)
+    throw usageError(`Standard input has more than ${formatNumber(MAX_LINES)} lines. ${SPLIT_LIST}`)
+  const lines = texts.map((text, index) => ({ text, number: index + 1 }))
+  const long = lines.find(({ text }) => text.length > MAX_VALUE_MIB * MIB)
+  if (long) throw lineError(long, `is longer than ${MAX_VALUE_MIB} MiB. Pass one entry on each line`)
+  return lines
 }
 
 /** Skips the lines of a title. A line that mentions an entry is no title: it may be a row that was sorted to the top. */

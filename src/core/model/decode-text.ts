@@ -25,7 +25,7 @@ export function readText(
       // Wrong encoding, or one that this runtime does not support.
     }
   }
-  const nuls = bytes.filter((byte) => byte === 0).length
+  const nuls = bytes.reduce((count, byte) => (byte === 0 ? count + 1 : count), 0)
   if (nuls === 0) return { looksLike: 'Windows-1252 or another old encoding' }
   return { looksLike: nuls * 4 > bytes.length ? 'UTF-16 without a byte order mark' : 'a binary file' }
 }
