@@ -25,7 +25,9 @@ export function followFiles(root: string) {
         const [, file, anchor = ''] = /^([\w./-]+)(#.*)?$/.exec(token.attrGet('href') ?? '') ?? []
         if (file === undefined || file.startsWith('/')) continue
         const target = join(folder, file)
-        if (target.endsWith('.md')) token.attrSet('href', `/${target.replace(/^docs\//, '')}${anchor}`)
+        // The READMEs beside the code are not pages of the site.
+        if (target.endsWith('.md') && !/^(src|test)\//.test(target))
+          token.attrSet('href', `/${target.replace(/^docs\//, '')}${anchor}`)
         else {
           sources.add(target)
           token.attrSet('href', `/source/${target}.txt`)

@@ -1,5 +1,5 @@
-/** Runs the first example and the custom write of docs/client.md. */
-import { createBillingClient, jsonWrite, memoryJournal } from 'billonce'
+/** Runs the client and the three calls of docs/client.md. */
+import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { createFakeApi, status as respondWith } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
@@ -39,7 +39,12 @@ describe('the first example charges once and ships once', () => {
     let worker!: ReturnType<typeof startCrashableClient>
     const create = (given: BillingClientOptions) =>
       (worker = startCrashableClient(world, (options = given), death)).billing
-    const running = runBlock('docs/client.md', 'shipOrder', { createBillingClient: create, shipOrder }, 'outcome')
+    const running = runBlock(
+      'docs/client.md',
+      ['shipOrder', 'billing.charge('],
+      { createBillingClient: create, shipOrder },
+      'outcome',
+    )
     running.then(() => isResumedElsewhere && worker.kill()).catch(() => {})
     await pass(60_000)
     if (isResumedElsewhere) void startCrashableClient(world, { ...options, onSettled: undefined }).billing.resume()
@@ -53,22 +58,18 @@ describe('the first example charges once and ships once', () => {
   })
 })
 
-test.each([
-  ['succeeded', 'succeeded'],
-  ['pending', 'accepted'],
-  ['failed', 'unknown'],
-])('a refund with the status %s has the outcome %s', async (status, expected) => {
-  const fetch = vi.fn(() => Promise.resolve(Response.json({ id: 're_1', amount: 500, status })))
-  const unwrap = vi.fn()
-  const scope = {
-    createBillingClient: (options: BillingClientOptions) =>
-      createBillingClient({ ...options, fetch, journal: memoryJournal() }),
-    jsonWrite,
-    unwrap,
-  }
+test('each of the three calls bills once if the page is run twice', async () => {
+  const { fetch, ledger } = createFakeApi()
+  await using billing = createBillingClient({
+    baseUrl: 'https://api.example.com',
+    scope: 'shop/test',
+    fetch,
+    journal: memoryJournal(),
+  })
+  const scope = { billing, job: { id: 'job-7', endedAt: new Date() }, console: { log() {} } }
+  const calls = ['billing.charge(', 'billing.recordUsage(', 'billing.consumeCredits(']
 
-  await runBlock('docs/client.md', "kind: 'refund'", scope, 'billing.close()')
+  for (const _ of [1, 2]) await runBlock('docs/client.md', calls, scope, 'billing.resume()')
 
-  expect(unwrap).toHaveBeenCalledExactlyOnceWith(expect.objectContaining({ status: expected }))
-  expect(fetch).toHaveBeenCalledOnce()
+  for (const kind of ['charge', 'usage', 'credits']) expect(ledger.effectsOf({ kind }), kind).toHaveLength(1)
 })

@@ -49,11 +49,11 @@ test('every documented command exists', () => {
   expect(lines.length).toBeGreaterThan(2)
   for (const [path, line] of lines) {
     // start.test.ts runs the commands of the tutorials, and install.test.ts the install commands.
-    if (path.startsWith('docs/start-') || /^npm (?:ci$|pack$|install git)/.test(line)) continue
+    if (/^docs\/(?:start-|testing)/.test(path) || /^npm (?:ci$|pack$|install git)/.test(line)) continue
     const [program = '', ...args] = line.replace(/\s+#.*$/, '').split(' ')
     if (program === './dev') expect(help, line).toMatch(new RegExp(`^  ${args[0]}\\)$`, 'm'))
     else if (program === 'node') expect(existsSync(join(repositoryRoot, args.at(-1) ?? '')), line).toBe(true)
-    else if (program === 'npm' && args[0] === 'run') expect(scripts, line).toContain(args[1])
+    else if (program === 'npm') expect(scripts, line).toContain(args[0] === 'run' ? args[1] : args[0])
     else if (program === 'npx' && args[0] === 'billonce') {
       expect(commandLine, line).toContain(`.command('${args[1]}')`)
       for (const [flag] of line.matchAll(/ --[a-z-]+/g)) {

@@ -74,6 +74,7 @@ function runReadmePrograms(shop: string): void {
     const api = createFakeApi()
     globalThis.fetch = api.fetch
     globalThis.shipOrder = (id) => console.log('shipped:', id)
+    globalThis.closeJob = globalThis.unlock = () => {}
     globalThis.markVisit = (id, status) => console.log('visit:', status)
     process.on('exit', () => console.log('billed:', api.ledger.effects.length))\n`
   writeFileSync(join(shop, 'charge.mjs'), fake + program)
@@ -85,7 +86,7 @@ function runReadmePrograms(shop: string): void {
   // `strict` rejects an import without types.
   writeFileSync(
     join(shop, 'charge.mts'),
-    `${program}\ndeclare const shipOrder: (id: string) => void, markUnpaid: typeof shipOrder`,
+    `${program}\ndeclare const shipOrder: (id: string) => void, markUnpaid: typeof shipOrder, closeJob: typeof shipOrder, unlock: typeof shipOrder`,
   )
   run(
     join(repositoryRoot, 'node_modules/.bin/tsc'),
