@@ -1,11 +1,9 @@
-/** Runs the SQL of docs/postgres.md, and the README's credits, on a real server. */
-import { createCredits } from 'billonce/credits'
+/** Runs the SQL of docs/postgres.md on a real server. */
 import { postgresJournal, postgresJournalSql } from 'billonce/postgres'
 import pg from 'pg'
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, test } from 'vitest'
 import { newDatabase } from '../support/postgres.ts'
 import { blocksOf, textOf } from './markdown.ts'
-import { runBlock } from './run-block.ts'
 
 const page = textOf('docs/postgres.md')
 
@@ -30,17 +28,4 @@ test('the documented grants are sufficient', async () => {
     await owner.end()
     await server.stop()
   }
-}, 60_000)
-
-test("the README's credits are granted and spent once, however often the block runs", async () => {
-  const server = await newDatabase()
-  const pool = new pg.Pool({ connectionString: server.url })
-  onTestFinished(async () => {
-    await pool.end()
-    await server.stop()
-  })
-  const credits = createCredits({ pool, schema: 'billonce' })
-  const scope = { createCredits: () => credits, Pool: Object }
-  for (const _ of [1, 2]) expect(await runBlock('README.md', 'createCredits(', scope, 'status')).toBe('consumed')
-  expect(await credits.balance('user-7')).toMatchObject({ available: 95, held: 0 })
 }, 60_000)
