@@ -38,6 +38,11 @@ export async function startApp(options: { readonly port?: number } = {}): Promis
       response.end(JSON.stringify(api.getState()))
       return
     }
+    if (pathname === '/alerts') {
+      console.log(`alerts: ${await text(request)}`)
+      response.writeHead(204).end()
+      return
+    }
     const file = files.get(pathname.slice(1))
     if (!file) {
       response.writeHead(404).end()

@@ -7,6 +7,7 @@ import { journalHealth } from 'billonce/admin'
 import type { JournalHealth } from 'billonce/admin'
 import { requestSync, resumeInWorker } from 'billonce/service-worker'
 import type { Account } from './accounts.ts'
+import { reportAlerts } from './alerts.ts'
 import { getSignedInAccount } from './auth.ts'
 import { createBilling } from './billing.ts'
 import { sumBookedToday } from './booked.ts'
@@ -47,6 +48,12 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
   let unsubscribe = (): void => {}
   let isReachable = true
 
+  const report = (): void => {
+    // Alerts stay in the journal, so the next report makes up for one that fails.
+    if (current) reportAlerts(current.billing).catch(() => {})
+  }
+  setInterval(report, 3_600_000)
+
   const switchAccount = async (account: Account | undefined): Promise<void> => {
     if (account?.scope === current?.account.scope) return
     const previous = current?.billing
@@ -70,6 +77,7 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
     })
     // Sends open visits now, and whenever the page wakes up or comes online.
     billing.start()
+    report()
   }
 
   const refresh = coalesce(async () => {

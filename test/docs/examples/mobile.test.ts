@@ -273,6 +273,20 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects().map(({ account }) => account)).toEqual(['jonas', 'jonas', 'maren'])
   })
 
+  test('reports the waiting visit of a user who has left', { tags: 'full' }, async () => {
+    await signIn('Maren')
+    await context.setOffline(true)
+    await record('Harbour Mill', 45)
+    await button(/account of Maren Voss/).click()
+    await button('Sign out').click()
+    await signIn('Jonas')
+    await context.setOffline(false)
+    await page.clock.setSystemTime(Date.now() + 2 * 86_400_000)
+    const [response] = await Promise.all([page.waitForResponse('**/alerts'), page.reload()])
+    expect(response.request().postDataJSON()).toMatchObject([{ reason: 'undelivered', quantity: 45 }])
+    expect([response.status(), effects()]).toEqual([204, []])
+  })
+
   test('delivers from the service worker while the app is closed', { tags: 'long' }, async () => {
     await signIn()
     await context.setOffline(true)
