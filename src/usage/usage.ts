@@ -41,6 +41,9 @@ export interface LagoOptions extends UsageOptions {
    * subscription's external ID, and `occurredAt` is the time of the call unless you passed one.
    *
    * Late usage that is older than the journal is not sent either, but ends as `unknown` (`may-predate-journal`).
+   *
+   * A late event of a recurring metric still counts in the next period, so return a distant date for it, such as the
+   * year 2099. If this returns `undefined`, `recordUsage` throws.
    * @default no limit
    */
   readonly usefulUntil?:
@@ -69,6 +72,10 @@ const ARRAY_WRAPPER = ['[', ']'] as const
  * `subject`. How long OpenMeter remembers an event depends on its setup; the default here is 12 hours.
  *
  * It uses the v1 API. Kong Konnect takes v3, for which the manual's page on usage providers has a `usageDialect`.
+ *
+ * By default, OpenMeter does not bill usage that arrives over an hour after its period, and billonce raises no alert
+ * for it. Raise the collection `interval` of your billing profile above your longest delay
+ * (https://openmeter.io/docs/billing/billing-profiles/overview).
  *
  * If you host OpenMeter yourself, enable `sink.dedupe`, not the top-level `dedupe`. The top-level one records an ID
  * before the event reaches Kafka, so after a 500 it drops the retry as a duplicate
@@ -114,8 +121,9 @@ export function openMeter(options: OpenMeterOptions): BatchDialect {
  * `customer` the external id of the **subscription**. Lago deduplicates events forever.
  *
  * Lago also responds with 200 to events that it never bills: those of an unknown or ended subscription, and those
- * that arrive after their invoice is finalized (https://getlago.com/docs/guide/events/ingesting-usage). Pass
- * `usefulUntil` to get an alert for late ones.
+ * that arrive after their invoice is finalized, unless their metric is recurring
+ * (https://getlago.com/docs/guide/events/ingesting-usage). Pass `usefulUntil` to get an alert for late ones. A grace
+ * period needs a premium license (https://getlago.com/docs/guide/invoicing/invoicing-settings/grace-period).
  *
  * Lago on ClickHouse deduplicates only if the organization has `clickhouse_deduplication_enabled`
  * (https://github.com/getlago/lago-api, `aggregations/base_service.rb`). If that setting is off, pass

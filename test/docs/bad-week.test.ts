@@ -69,7 +69,8 @@ async function runWeek(
       billonce.createBillingClient({ ...options, journal, fetch }),
     createTenants: (options: TenantsOptions) => createTenants({ ...options, fetch }),
     sqliteJournal: () => journal,
-    session: { scope: 'user_7/live', token: 'token', refresh() {} },
+    session: { scope: 'user_7/live', token: 'token', async refresh() {} },
+    credentials: { authorization: 'Bearer token' },
     markBooked() {},
     markVisit() {},
     console: { log() {} },
@@ -102,7 +103,7 @@ async function runWeek(
 
 test.each([
   ['README.md', 'export:job-7', 'billing'],
-  ['docs/tenants.md', 'createTenants(', 'tenants'],
+  ['docs/high-volume.md', 'createTenants(', 'tenants'],
 ] as const)('the worker of %s bills every write, on a server that keeps keys for a day', async (path, marker, name) => {
   // The block's own write has the same ID on every launch.
   const result = await runWeek(path, marker, name, WORKER_WEEK, DAY_MS)
@@ -112,7 +113,8 @@ test.each([
 // The README's block records a visit of its own on every launch.
 test.each([
   ['README.md', 'visit.id', 72],
-  ['docs/offline.md', ['apiDialect({', 'onSettled: {'], 48],
+  ['docs/offline.md', ['const api', 'function credentials', 'onSettled: {'], 48],
+  ['docs/offline-repair.md', ['const api', 'onSettled: {'], 48],
 ])(
   'the mobile app of %s bills every write, on a server that keeps keys for 30 days',
   { tags: 'full' },

@@ -1,7 +1,8 @@
-/** Runs the till and the server of docs/offline.md through a month's faults and deploys, on PostgreSQL. */
+/** Runs the app of docs/offline.md, and the till and server of docs/offline-repair.md, through faults and deploys. */
 import * as billonce from 'billonce'
 import type { ApiDialectOptions, BillingClient, BillingClientOptions } from 'billonce'
 import * as admin from 'billonce/admin'
+import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import { Hono } from 'hono'
 import { cors } from 'hono/cors'
 import pg from 'pg'
@@ -14,9 +15,10 @@ import { createKillable } from './killable.ts'
 import { blocksOf, textOf } from './markdown.ts'
 import { runBlock } from './run-block.ts'
 
-const PAGE = 'docs/offline.md'
+const GUIDE = 'docs/offline.md'
+const PAGE = 'docs/offline-repair.md'
 const API_BLOCK = 'apiDialect({'
-const APP_BLOCKS = [API_BLOCK, 'onSettled: {', 'openCart', 'getLabel', 'function report']
+const APP_BLOCKS = [API_BLOCK, 'function credentials', 'openCart', 'getLabel', 'function report']
 const SAVED = 'Saved on this device'
 const STUCK = 'Support will book this. Do not enter it again'
 
@@ -37,7 +39,6 @@ interface Till {
 interface AppVersion {
   readonly imports?: object
   readonly changeOptions?: (options: BillingClientOptions) => object
-  readonly moreBlocks?: readonly string[]
 }
 
 let database: PostgresServer
@@ -62,14 +63,7 @@ beforeAll(async () => {
   }
   const scope = { Hono, cors, authenticate, Pool }
   server = await runBlock(PAGE, ['function bookSale', 'function repairSale'], scope, '{ app, repairSale }')
-  // The guide leaves this route to its reader.
-  server.app.post('/v1/debts', async (c) => {
-    const { saleId, debtor } = await c.req.json<{ saleId: string; debtor: string }>()
-    const sql = `INSERT INTO debts (account, request_key, sale_id, debtor) VALUES ($1, $2, $3, $4)
-      ON CONFLICT (account, request_key) DO UPDATE SET debtor = debts.debtor RETURNING id`
-    const { rows } = await pool.query(sql, [authenticate(c.req.raw), c.req.header('Idempotency-Key'), saleId, debtor])
-    return c.json({ success: true, id: rows[0].id })
-  })
+
   server.app.onError((_error, c) => c.body(null, 500))
 })
 afterAll(async () => {
@@ -114,7 +108,7 @@ async function repairAll(fix: object = {}): Promise<void> {
 
 function setUpPhone() {
   const journal = billonce.memoryJournal()
-  const session = { scope: 'user_7/live', token: 'user_7', refresh() {} }
+  const session = { scope: 'user_7/live', token: 'user_7', async refresh() {} }
   const phone = {
     session,
     respond: serve,
@@ -123,7 +117,7 @@ function setUpPhone() {
     markBooked: (cartId: string, saleId: string): unknown => phone.booked.set(cartId, saleId),
     notified: [] as string[],
     /** Opens a tab. */
-    async open({ imports, changeOptions, moreBlocks = [] }: AppVersion = {}) {
+    async open({ imports, changeOptions }: AppVersion = {}) {
       const { kill, createBillingClient } = createKillable(journal, send)
       const timers: ReturnType<typeof setInterval>[] = []
       const tab = {
@@ -149,7 +143,7 @@ function setUpPhone() {
         console: { error() {} },
         ...imports,
       }
-      const till = await runBlock<Till>(PAGE, [...APP_BLOCKS, ...moreBlocks], scope, '{ billing, openCart, sell }')
+      const till = await runBlock<Till>([PAGE, GUIDE], APP_BLOCKS, scope, '{ billing, openCart, sell }')
       onTestFinished(() => tab.kill())
       await pass(1000)
       return Object.assign(tab, till, {
@@ -176,7 +170,7 @@ function setUpPhone() {
         resumeOnSync: (make: typeof makeClient) => (makeClient = make),
         fetch: async () => Response.json(session),
       }
-      await runBlock(PAGE, [API_BLOCK, 'resumeOnSync('], scope, 'undefined')
+      await runBlock([PAGE, GUIDE], [API_BLOCK, 'resumeOnSync('], scope, 'undefined')
       const billing = await makeClient()
       const run = billing.resume().then(() => billing.close())
       await pass(MINUTE_MS)
@@ -198,6 +192,42 @@ const withWrongRead: AppVersion = {
       billonce.apiDialect({ ...options, writes: { ...options.writes, sale: { read() {} } } }),
   },
 }
+
+test('the usage app bills a trip once, and reports the trips of a user who has left', async () => {
+  const api = createFakeApi({ faults: [loseResponse({ request: 1 })] })
+  const journal = billonce.memoryJournal()
+  const [markBooked, showWaiting, notifyTeam] = [vi.fn(), vi.fn(), vi.fn()]
+  const send: typeof fetch = async (url, init) => (navigator.onLine ? await api.fetch(url, init) : failToFetch())
+  const launch = async (user: string) => {
+    const { kill, createBillingClient } = createKillable(journal, send)
+    onTestFinished(kill)
+    const app = { markBooked, showWaiting, notifyTeam, session: { scope: `${user}/live`, token: user } }
+    const scope = { ...billonce, ...admin, ...app, createBillingClient, document: new EventTarget() }
+    const blocks = ['endTrip', 'const api', 'function credentials', 'onSettled: {', 'getLabel', 'reportAlerts']
+    type Trips = { startTrip: (customer: string) => object; endTrip: (trip: object, km: number) => Promise<void> }
+    return { ...(await runBlock<Trips>(GUIDE, blocks, scope, '{ startTrip, endTrip }')), kill }
+  }
+  const { startTrip, endTrip, kill } = await launch('user_7')
+  const trip = startTrip('cus_1')
+  await Promise.all([endTrip(trip, 1.5), endTrip(trip, 1.5)])
+  await pass(MINUTE_MS)
+  api.faults.add(status(400, { times: 1, body: { error: { code: 'invalid' } } }))
+  await endTrip(startTrip('cus_1'), 2)
+  await pass(MINUTE_MS)
+  Object.assign(navigator, { onLine: false })
+  await endTrip(startTrip('cus_1'), 3)
+  await pass(MINUTE_MS)
+  expect(showWaiting.mock.lastCall).toMatchObject([[{ label: STUCK }, { label: SAVED }]])
+  kill()
+
+  Object.assign(navigator, { onLine: true })
+  vi.setSystemTime(Date.now() + 2 * DAY_MS)
+  await launch('user_8')
+  await pass(MINUTE_MS)
+  expect(JSON.parse(notifyTeam.mock.lastCall?.[0])).toMatchObject([{ reason: 'rejected' }, { reason: 'undelivered' }])
+  expect(api.ledger.effects).toMatchObject([{ params: { meter: 'km', customer: 'cus_1' } }])
+  expect(markBooked).toHaveBeenCalledOnce()
+})
 
 test('the server allows the requests of the page, and needs a token', async () => {
   const fetch: typeof globalThis.fetch = async (url, init) => await serve(new Request(url, init))
@@ -334,20 +364,62 @@ describe('support repairs', () => {
   })
 })
 
-test("does not report one user's sales under the account of the next", async () => {
+test.each([
+  ['books', true],
+  ['has not yet booked', false],
+])('reports the sales of a cashier who has left, and counts them once if support %s them', async (_, isRepaired) => {
   const phone = setUpPhone()
-  const oldTab = await phone.open()
-  await oldTab.ringUp(0)
+  phone.respond = failToFetch
+  const old = await phone.open()
+  // The first sale is sent into the dead network, and the second is held back.
+  await old.ringUp(5, 'ada')
+  await old.ringUp(6)
+  await old.close()
   Object.assign(phone.session, { scope: 'user_8/live', token: 'user_8' })
+  phone.respond = serve
   const till = await phone.open()
   await pass(HOUR_MS)
-  expect([oldTab.labels, till.labels, await select('SELECT * FROM reports')]).toEqual([[STUCK], [], []])
+  const row = { account: 'user_7', reported_by: 'user_8' }
+  expect([till.labels, await listSales(), await select('SELECT * FROM stuck')]).toMatchObject([[], [], [row, row]])
+  if (isRepaired) await repairAll()
+  await pass(HOUR_MS)
+  expect(await admin.findAlerts(till.billing)).toHaveLength(isRepaired ? 0 : 2)
+  await till.close()
+
+  Object.assign(phone.session, { scope: 'user_7/live', token: 'user_7' })
+  await phone.open()
+  await pass(MINUTE_MS)
+  expect(await listSales()).toEqual([5, 6].map((total) => ({ account: 'user_7', total })))
+  expect([await listDebtors(), phone.booked.size, phone.notified]).toEqual([[{ debtor: 'ada' }], 2, []])
+})
+
+test('stays signed in at a launch with queued sales, if a refresh token works only once', async () => {
+  const phone = setUpPhone()
+  const old = await phone.open()
+  await old.ringUp(0)
+  phone.respond = failToFetch
+  for (const total of [1, 2, 3]) await old.ringUp(total)
+  await old.close()
+  let isRefreshing = false
+  let isSignedOut = false
+  phone.session.token = 'expired'
+  phone.session.refresh = async () => {
+    isSignedOut ||= isRefreshing
+    isRefreshing = true
+    await new Promise((resolve) => setTimeout(resolve, 5000))
+    isRefreshing = false
+    phone.session.token = isSignedOut ? 'revoked' : 'user_7'
+  }
+  phone.respond = serve
+  await phone.open()
+  await pass(5 * MINUTE_MS)
+  expect([isSignedOut, (await listSales()).length, (await select('SELECT * FROM stuck')).length]).toEqual([false, 3, 1])
 })
 
 test('renews an expired token for the report', async () => {
   const phone = setUpPhone()
   await (await phone.open()).ringUp(0)
-  Object.assign(phone.session, { token: 'expired', refresh: () => (phone.session.token = 'user_7') })
+  Object.assign(phone.session, { token: 'expired', refresh: async () => (phone.session.token = 'user_7') })
   await pass(25 * MINUTE_MS)
   expect(await select('SELECT * FROM stuck')).toHaveLength(1)
 })
@@ -369,17 +441,17 @@ test.each([
 ])('asks the user to sign in after %s, and then sends the sale', async (_, isFirstLost, refresh) => {
   const phone = setUpPhone()
   const till = await phone.open()
-  Object.assign(phone.session, { token: 'expired', refresh })
+  Object.assign(phone.session, { token: 'expired', refresh: async () => refresh() })
   if (isFirstLost) phone.respond = () => ((phone.respond = serve), failToFetch())
   await till.ringUp(5)
   expect(till.labels).toEqual(['Sign in to send this'])
-  Object.assign(phone.session, { token: 'user_7', refresh() {} })
+  Object.assign(phone.session, { token: 'user_7', async refresh() {} })
   billonce.wakeClients()
   await pass(10_000)
   expect([till.labels, await listSales()]).toMatchObject([[], [{ total: 5 }]])
 })
 
-test('the service worker sends a sale, and leaves its debt to the page', async () => {
+test('the service worker books a sale with its debt, and leaves the handler to the page', async () => {
   const phone = setUpPhone()
   phone.respond = failToFetch
   const till = await phone.open()
@@ -387,7 +459,11 @@ test('the service worker sends a sale, and leaves its debt to the page', async (
   await till.close()
   phone.respond = serve
   await phone.sync()
-  expect([await listSales(), await listDebtors(), phone.booked.size]).toMatchObject([[{ total: 5 }], [], 0])
+  expect([await listSales(), await listDebtors(), phone.booked.size]).toMatchObject([
+    [{ total: 5 }],
+    [{ debtor: 'ada' }],
+    0,
+  ])
   await phone.open()
   await pass(MINUTE_MS)
   expect([await listDebtors(), phone.booked.size]).toEqual([[{ debtor: 'ada' }], 1])
@@ -408,20 +484,6 @@ test('a tab drops a sale that another tab has sent, once it is shown again', asy
 })
 
 describe('after a deploy', () => {
-  test('reconcile settles a sale with the corrected read, without a network', async () => {
-    const phone = setUpPhone()
-    const old = await phone.open(withWrongRead)
-    const cart = await old.ringUp(5)
-    phone.respond = onSales(() => Response.json({ message: 'Maintenance' }))
-    await old.ringUp(6)
-    phone.respond = onSales(() => Response.json({ error: 'invalid' }))
-    await old.ringUp(7)
-    await old.close()
-    phone.respond = failToFetch
-    const till = await phone.open({ moreBlocks: ['await reconcile('] })
-    expect([till.labels, [...phone.booked]]).toEqual([[STUCK, STUCK], [[cart.id, '1']]])
-  })
-
   test('an installed app without endpoint and dialect still sends its queue, to a new URL', async () => {
     const phone = setUpPhone()
     phone.respond = failToFetch

@@ -1,4 +1,4 @@
-/** Runs the code of docs/your-own-api.md and docs/api-recipes.md on real servers and PostgreSQL. */
+/** Runs the code of docs/your-own-api.md, docs/server.md and docs/api-recipes.md on real servers and PostgreSQL. */
 import { ApolloServer, HeaderMap } from '@apollo/server'
 import { createClient } from '@supabase/supabase-js'
 import type { SupabaseClient } from '@supabase/supabase-js'
@@ -26,9 +26,10 @@ import { blocksOf, textOf } from './markdown.ts'
 import { runBlock } from './run-block.ts'
 
 const PAGE = 'docs/your-own-api.md'
+const SERVER = 'docs/server.md'
 const RECIPES = 'docs/api-recipes.md'
 const express4: typeof express = createRequire(import.meta.url)('express-4')
-const [addColumn = '', createIndex = ''] = blocksOf(textOf(PAGE), 'sql')[0]?.code.split('\n') ?? []
+const [addColumn = '', createIndex = ''] = blocksOf(textOf(SERVER), 'sql')[0]?.code.split('\n') ?? []
 let database: PostgresServer
 let pool: pg.Pool
 
@@ -98,9 +99,9 @@ const signIn: express.RequestHandler = (_req, res, next) => {
   next()
 }
 
-function runRoute(marker: string, framework = express): Promise<express.Express> {
+function runRoute(marker: string, framework = express, globals = {}): Promise<express.Express> {
   const scope = { ...inbox, express: framework, randomUUID, signIn, Pool, DatabaseError: pg.DatabaseError }
-  return runBlock(PAGE, marker, scope, 'app')
+  return runBlock(SERVER, marker, { ...scope, ...globals }, 'app')
 }
 
 type DialectOptions = Partial<billonce.ApiDialectOptions>
@@ -126,7 +127,7 @@ async function runCheck(baseUrl: string): Promise<testing.ServerReport> {
   const { dialect } = await runClient({ baseUrl })
   const checkServer = (options: testing.CheckServerOptions) =>
     testing.checkServer({ ...options, client: { ...options.client, baseUrl } })
-  return await runBlock(PAGE, 'checkServer(', { checkServer, dialect, Pool }, 'report')
+  return await runBlock(SERVER, 'checkServer(', { checkServer, dialect, Pool }, 'report')
 }
 
 test('the migration does not block writes while it builds the index', async () => {
@@ -169,11 +170,23 @@ describe.each([
     expect(await listCosts()).toEqual([5, 2])
   })
 
+  test('recognizes the repeat of a paid request that its validator would now reject', async () => {
+    let isStricter = false
+    // Stands in for a deploy that tightens the validator between the two attempts.
+    const Stricter = { isInteger: (cost: unknown) => !isStricter && Number.isInteger(cost) }
+    const baseUrl = await listen(await runRoute(marker, framework, { Number: Stricter }))
+    const send = loseFirstResponse((url, init) => fetch(url, init).finally(() => (isStricter = true)))
+    const { billing, outcome } = await runClient({ baseUrl, fetch: send }, { checksKeyFirst: true })
+    expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })
+    expect((await spendCredits(billing, 5, 'b')).status).toBe('rejected')
+    expect(await listCosts()).toEqual([5])
+  })
+
   test('serves and validates old pages that send no key', async () => {
     const url = `${await serve()}/users/ada/spend`
     const headers = { 'content-type': 'application/json' }
     for (const cost of [3, 3, -1]) await fetch(url, { method: 'POST', headers, body: JSON.stringify({ cost }) })
-    expect((await fetch(url, { method: 'POST' })).status).toBe(400)
+    expect((await fetch(url, { method: 'POST' })).status).toBe(marker === 'createInbox' ? 402 : 400)
     expect(await listCosts()).toEqual([3, 3])
   })
 
@@ -235,6 +248,21 @@ test('the first block does not bill a revision at a route that checks the balanc
   expect(credits).toBe(5)
 })
 
+test('sends a new one-time token with the retry of a lost response', async () => {
+  const used = new Set<unknown>([undefined])
+  const app = express().use((req, res, next) => {
+    if (used.has(req.get('x-captcha'))) return res.sendStatus(401)
+    used.add(req.get('x-captcha'))
+    return next()
+  })
+  const baseUrl = await listen(app.use(await runRoute('DatabaseError')))
+  const { dialect } = await runClient({ fetch: async () => Response.json({ success: true }) }, { checksKeyFirst: true })
+  const scope = { ...createScope({ baseUrl, fetch: loseFirstResponse() }), dialect, getCaptchaToken: randomUUID }
+  const billing = await runBlock<BillingClient>(PAGE, 'x-captcha', scope, 'billing')
+  expect(await spendCredits(billing, 5, 'a')).toMatchObject({ status: 'succeeded', attempts: 2 })
+  expect(await listCosts()).toEqual([5])
+})
+
 test('the check fails for a route that looks the key up without a lock', async () => {
   await pool.query('DROP INDEX spends_key')
   const app = express().post('/api/users/ada/spend', async (req, res) => {
@@ -247,7 +275,7 @@ test('the check fails for a route that looks the key up without a lock', async (
 })
 
 test.each([PAGE, 'README.md'])("the client of %s works with the fake's route", async (page) => {
-  const api = await runBlock<testing.Receiver>(RECIPES, 'routes:', testing, 'api')
+  const api = await runBlock<testing.Receiver>('docs/testing.md', 'routes:', testing, 'api')
   const { billing, outcome } = await runClient({ fetch: api.fetch }, {}, page)
   expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2, receipt: { balance: 95 } })
   api.faults.clear()
@@ -322,7 +350,7 @@ describe('the GraphQL recipe', () => {
   }): Promise<BillingClient> {
     const scope = { express, signIn, Pool, DatabaseError: pg.DatabaseError }
     type SpendOnce = (account: string, key: string, cost: number) => Promise<boolean>
-    const spendOnce = await runBlock<SpendOnce>(PAGE, 'DatabaseError', scope, 'spendOnce')
+    const spendOnce = await runBlock<SpendOnce>(SERVER, 'DatabaseError', scope, 'spendOnce')
     const apollo = new ApolloServer({
       typeDefs: `type Query { version: Int } type Spend { left: Int! }
         type Mutation { spend(cost: Int!, requestId: String): Spend }`,
@@ -407,7 +435,7 @@ describe('the Supabase recipe', () => {
     }
   }
 
-  async function setUp(send: typeof fetch) {
+  async function setUp(send: typeof fetch, added: DialectOptions = {}) {
     await pool.query(`DROP SCHEMA IF EXISTS auth CASCADE; CREATE SCHEMA auth; DROP FUNCTION IF EXISTS spend_credits;
       CREATE FUNCTION auth.uid() RETURNS text RETURN nullif(current_setting('request.user'), '');
       CREATE FUNCTION spend_credits(amount int) RETURNS int RETURN 0; ${blocksOf(textOf(RECIPES), 'sql')[0]?.code}`)
@@ -425,7 +453,7 @@ describe('the Supabase recipe', () => {
     signInAs('ada')
     const options = { auth: { storage, storageKey: 'session', autoRefreshToken: false }, global: { fetch: send } }
     const scope = {
-      ...createScope({ fetch: send }),
+      ...createScope({ fetch: send }, added),
       createClient: (url: string, key: string) => createClient(url, key, options),
     }
     type Result = { billing: BillingClient; supabase: SupabaseClient }
@@ -447,6 +475,31 @@ describe('the Supabase recipe', () => {
     })
     expect(await spendCredits(billing, 1, 'b')).toMatchObject({ rejection: { kind: 'declined', code: 'no_credits' } })
     expect(await listCosts()).toEqual([100])
+  })
+
+  test.each([
+    ['a project over its quota', 402, { message: 'Service for this project is restricted: exceed_egress_quota' }],
+    ['a function that a migration has dropped', 404, { code: 'PGRST202', message: 'Could not find the function' }],
+  ])('waits out %s, and bills a lost response once', async (_, status, body) => {
+    let isDown = false
+    const send = loseFirstResponse(async (url, init) => {
+      if (isDown) return Response.json(body, { status })
+      return await callFunction(url, init)
+    })
+    let requests = 0
+    const failAfterFirst: typeof fetch = (url, init) => send(url, init).finally(() => (isDown ||= ++requests === 1))
+    // With `keepsRejections`, a rejection would be final without the wait of two minutes.
+    const { billing } = await setUp(failAfterFirst, { keepsRejections: true })
+    expect(await spendCredits(billing, 5, 'a')).toMatchObject({ status: 'unknown', delivery: 'continues' })
+    expect((await spendCredits(billing, 2, 'b')).status).not.toBe('rejected')
+    isDown = false
+    await billing.resume()
+    expect(await listCosts()).toEqual([5, 2])
+  })
+
+  test('takes a refusal after a lost response as final', async () => {
+    const { billing } = await setUp(loseFirstResponse(callFunction), { keepsRejections: true })
+    expect(await spendCredits(billing, 101, 'a')).toMatchObject({ status: 'rejected', attempts: 2 })
   })
 
   test('serves and validates old pages that call supabase.rpc', async () => {

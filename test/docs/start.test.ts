@@ -62,10 +62,10 @@ test('checkout tutorial: the page shows paid after the backend has crashed mid-c
 })
 
 test('testing tutorial: the test fails for a plain retry loop and passes for billonce', { tags: 'full' }, async () => {
-  const [loop, withBillonce] = blocksOf(textOf('docs/start-test.md'), 'js').filter(({ code }) =>
+  const [loop, withBillonce] = blocksOf(textOf('docs/testing.md'), 'js').filter(({ code }) =>
     code.startsWith('// charge.mjs'),
   )
-  const folder = await folderOf('docs/start-test.md')
+  const folder = await folderOf('docs/testing.md', '## Vitest')
   folder.write('charge.mjs', loop?.code ?? '')
   // Outside a terminal, Node 22 uses another reporter by default.
   const first = folder.start('charge.test.mjs', '--test', '--test-reporter=spec')
@@ -101,7 +101,7 @@ interface Program {
 }
 
 /** Writes a tutorial's files, each named by its first line, to a folder where `billonce` resolves as if installed. */
-async function folderOf(page: string) {
+async function folderOf(page: string, endHeading?: string) {
   mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
   const folder = mkdtempSync(join(repositoryRoot, '.cache/start-'))
   cleanUps.push(() => rmSync(folder, { recursive: true, force: true }))
@@ -110,7 +110,8 @@ async function folderOf(page: string) {
     const moved = code.replaceAll(/\b[34]000\b/g, (port) => String(ports[port as unknown as keyof typeof ports]))
     writeFileSync(join(folder, name), moved)
   }
-  for (const { code } of blocksOf(textOf(page), 'js')) write(/^\/\/ (\S+)\n/.exec(code)?.[1] ?? expect.fail(code), code)
+  const [tutorial = ''] = endHeading ? textOf(page).split(endHeading) : [textOf(page)]
+  for (const { code } of blocksOf(tutorial, 'js')) write(/^\/\/ (\S+)\n/.exec(code)?.[1] ?? expect.fail(code), code)
 
   const start = (command: string, ...options: string[]): Program => {
     const env = {

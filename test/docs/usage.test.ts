@@ -14,6 +14,7 @@ import { createKillable } from './killable.ts'
 import { runBlock } from './run-block.ts'
 
 const PAGE = 'docs/usage.md'
+const PROVIDERS = 'docs/usage-providers.md'
 const OWN_API = "'https://api.example.com'"
 const STRIPE = 'stripeUsage('
 const env = { STRIPE_SECRET_KEY: 'sk_test_1', STRIPE_METER_WEBHOOK_SECRET: 'whsec_test', BILLING_TOKEN: 'token' }
@@ -57,8 +58,10 @@ function setUp(client: string, server: typeof fetch) {
       process: { env },
       notifyTeam: (message: string) => told.push(message),
     }
-    const markers = [client, 'billExport', 'checkBilling']
-    return { ...(await runBlock<Worker>(PAGE, markers, scope, '{ billing, billExport, checkBilling }')), kill }
+    const billing = await runBlock(client === STRIPE ? PROVIDERS : PAGE, client, scope, 'billing')
+    const markers = ['billExport', 'checkBilling']
+    const worker = await runBlock<Worker>(PAGE, markers, { ...scope, billing }, '{ billing, billExport, checkBilling }')
+    return { ...worker, kill }
   }
   return { told, network, startWorker }
 }
@@ -193,7 +196,7 @@ test('the worker for Stripe reports usage that has missed its invoice', async ()
 
 test("the route for Stripe's meter errors tells the team, or makes Stripe send the event again", async () => {
   const notifyTeam = vi.fn<(message: string) => Promise<void>>().mockRejectedValueOnce(new Error('The chat is down.'))
-  const app = await runBlock<Hono>(PAGE, '/hooks/meters', { Hono, Stripe, notifyTeam, process: { env } }, 'app')
+  const app = await runBlock<Hono>(PROVIDERS, '/hooks/meters', { Hono, Stripe, notifyTeam, process: { env } }, 'app')
   app.onError((_error, c) => c.body(null, 500))
   const payload = JSON.stringify({ id: 'evt_1', object: 'v2.core.event', type: 'v1.billing.meter.no_meter_found' })
   const deliver = async (secret: string): Promise<number> => {

@@ -11,7 +11,9 @@ describe('Jest', { tags: ['long'], timeout: 300_000 }, () => {
 
   beforeAll(() => {
     folder = installApp('jest')
-    const [config = '', jsdom = ''] = blocksOf(textOf('docs/testing.md'), 'js').map(({ code }) => code)
+    const [config = '', jsdom = ''] = blocksOf(textOf('docs/testing.md'), 'js')
+      .slice(-2)
+      .map(({ code }) => code)
     writeFileSync(join(folder, 'node.config.mjs'), config.replace(/}$/, "testMatch: ['**/*.test.js'] }"))
     writeFileSync(join(folder, 'jsdom.config.mjs'), config.replace(/}$/, `${jsdom}\ntestMatch: ['**/*.test.js'] }`))
     const commonJs = readFileSync(join(folder, 'charge.test.js'), 'utf8')

@@ -16,20 +16,21 @@ import type { Provider } from './fake-provider.ts'
 virtualTime()
 
 /** Runs a code block of docs/usage-providers.md, with `names` in place of its imports. */
-async function runBlock(index: number, names: object): Promise<unknown> {
-  const code = blocksOf(textOf('docs/usage-providers.md'), 'ts')[index]?.code ?? ''
+async function runBlock(marker: string, names: object): Promise<unknown> {
+  const code =
+    blocksOf(textOf('docs/usage-providers.md'), 'ts').find((block) => block.code.includes(marker))?.code ?? ''
   const body = code.replaceAll(/^import .*/gm, '').replace(/^(export const \w+ =|await)/m, 'return')
   return await runInThisContext(`({ ${Object.keys(names).join()} }) => { ${body} }`)(names)
 }
 
 const dialects: Record<Provider, BatchDialect> = {
   openMeter: openMeter({ deduplicates: true }),
-  konnect: (await runBlock(2, { usageDialect })) as BatchDialect,
+  konnect: (await runBlock('konnect', { usageDialect })) as BatchDialect,
   lago: lago(),
   orb: orb(),
   metronome: metronome(),
   polar: polar(),
-  acme: (await runBlock(3, { usageDialect })) as BatchDialect,
+  acme: (await runBlock('acme', { usageDialect })) as BatchDialect,
 }
 const used = { meter: 'chat', quantity: 3, customer: 'c1' }
 const ref = { kind: 'usage', subject: 'chat', operationId: 'a' }
@@ -255,12 +256,18 @@ describe("Lago's usefulUntil", () => {
     ['02:00', 0, ['expired']],
   ])("with the manual's example, a job at %s on the 1st bills %i for the day before", async (clock, sum, reasons) => {
     vi.setSystemTime(`2027-02-01T${clock}:00Z`)
-    const { server, billing } = at('lago', { dialect: (await runBlock(1, { lago })) as BatchDialect })
+    const { server, billing } = at('lago', { dialect: (await runBlock('lago(', { lago })) as BatchDialect })
     billing.start()
     await settled(billing.recordUsage(lastDay, { operationId: 'a', background: true }))
     await pass(5000)
     const alerts = await settled(findAlerts(billing))
     expect([server.sum, alerts.map(({ reason }) => reason)]).toEqual([sum, reasons])
+  })
+
+  test("the manual's example sends a late event of a recurring metric", async () => {
+    vi.setSystemTime('2027-02-01T02:00:00Z')
+    const { server, report } = at('lago', { dialect: (await runBlock('lago(', { lago })) as BatchDialect })
+    expect([await report({ ...lastDay, meter: 'seats' }), server.sum]).toEqual([['succeeded'], 3])
   })
 
   test('cancels the usage that has waited past its own invoice, and sends the rest', async () => {
@@ -396,7 +403,7 @@ test.each([
 
 test('runs the Orb example of docs/usage-providers.md', async () => {
   const { fetch, ledger } = new FakeProvider('orb')
-  const running = runBlock(0, {
+  const running = runBlock('orb(', {
     orb,
     process: { env: { ORB_API_KEY: 'test' } },
     createBillingClient: (options: BillingClientOptions) =>
