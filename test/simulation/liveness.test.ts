@@ -115,6 +115,14 @@ test('does not send requests in pairs during a lasting 504', async () => {
   expect((await runLivenessPlan(generatePlan(249_277_763))).broken).toEqual([])
 })
 
+test.runIf(isFull).each([
+  ["a tenant's bad writes take their share of each pass", 110],
+  ['many keys expire during an outage', 846],
+  ['hanging writes delay the recovery from a long outage', 537],
+])('stays within the limits when %s', { timeout: 60_000 }, async (_, seed) => {
+  expect((await runLivenessPlan(generatePlan(seed))).broken).toEqual([])
+})
+
 test('under random faults, each write is billed or raises an explained alert', { timeout: 900_000 }, async () => {
   for (let seed = SEED; seed < SEED + (isLong ? 500 : isFull ? 10 : 2); seed += 1) {
     const plan: Plan = generatePlan(seed)

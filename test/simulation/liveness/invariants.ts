@@ -13,6 +13,8 @@ const SEND_CHARGE_BEFORE_MS = HOUR_MS
 const WINDOW_MARGIN_MS = HOUR_MS
 /** How long `start()` may need after an outage: its longest delay, a lease, and the recovery. */
 const MAX_RECOVERY_MS = 10 * MINUTE_MS
+/** The longest delay of `start()`, and the timeout of an attempt. */
+const HANGING_TURN_MS = 5.5 * MINUTE_MS
 
 /** @returns one sentence per violation; the words before the colon name the invariant */
 export function findViolations(world: World): string[] {
@@ -33,12 +35,18 @@ export function getMaxDelayMs({ plan, writes, periods }: World): { usualMs: numb
   const { cut, platform, runner, signsBody, tenants } = plan.setting
   // A kill loses the responses to the requests in flight, and each tenant has its own.
   const perPass = Math.max(4, 20 - CONCURRENCY * tenants)
-  const passes = 3 + (cut ? Math.ceil(writes.size / perPass) : 0)
+  // Tenants take turns, and one with bad writes uses its turns in every pass.
+  const all = [...writes.values()]
+  const bad = all.filter(({ poison }) => typeof poison === 'number')
+  const shares = Math.min(tenants, 1 + new Set(bad.map(({ tenant }) => tenant)).size)
+  const turns = Math.max(all.length, shares * (all.length - bad.length))
+  const passes = 3 + (cut ? Math.ceil(turns / perPass) : 0)
   // If an outage responds as the bad writes do, nothing shows its end. Then each write is retried once an hour.
-  const isMasked =
-    periods.some(({ network }) => network === 500 || network === 504) &&
-    [...writes.values()].some(({ poison }) => typeof poison === 'number')
-  const usualMs = runner === 'start' ? MAX_RECOVERY_MS + (isMasked ? HOUR_MS : 0) : passes * RUN_EVERY_MS
+  const isMasked = periods.some(({ network }) => network === 500 || network === 504) && bad.length > 0
+  // After an outage of over an hour, the writes test the server in turn, and one that hangs renews the backoff.
+  const hadLongOutage = periods.some(({ network, fromMs, untilMs }) => network !== 'up' && untilMs - fromMs > HOUR_MS)
+  const hangingMs = hadLongOutage ? all.filter(({ poison }) => poison === 'hang').length * HANGING_TURN_MS : 0
+  const usualMs = runner === 'start' ? MAX_RECOVERY_MS + (isMasked ? HOUR_MS : 0) + hangingMs : passes * RUN_EVERY_MS
   const isBlind = platform === 'device' && signsBody
   return { usualMs, atWorstMs: isBlind ? DAY_MS + usualMs : usualMs }
 }
@@ -94,7 +102,7 @@ function checkWrite(world: World, write: Write): string | undefined {
 
 /** Whether the history left no chance to deliver the write. */
 function isExplained(world: World, write: Write): boolean {
-  const { keyRetentionMs, operationIds, platform, runner } = world.plan.setting
+  const { keyRetentionMs, platform, runner } = world.plan.setting
   const { calledAtMs, uncertainSinceMs } = write
   // Without a key, one unclear attempt is the end. `checkOutages` limits how many writes that may hit.
   if (keyRetentionMs === 0 && uncertainSinceMs !== undefined) return true
@@ -115,17 +123,24 @@ function isExplained(world: World, write: Write): boolean {
     // Even a paused device attempts one write before a deadline. That one may be the write that is always reset.
     return untilMs <= world.line.nowMs && untilMs - sinceMs >= usualMs + 10 * MINUTE_MS && !hasResets
   }
-  const windowMs = (keyRetentionMs || DAY_MS) - WINDOW_MARGIN_MS
-  let deadlineMs = (operationIds === 'shared' ? calledAtMs : (uncertainSinceMs ?? Infinity)) + windowMs
+  let deadlineMs = getKeyExpiryMs(world, write)
   if (write.kind === 'charge' && uncertainSinceMs === undefined) {
     // An attempt that was certainly not sent extends `sendBeforeMs` to the length of the key window.
     const sendBeforeMs = calledAtMs + SEND_CHARGE_BEFORE_MS
     // `start()` may put that attempt off until shortly before the deadline.
     const neededMs = runner === 'start' ? Infinity : atWorstMs
     const isExtended = platform === 'server' && hadChance(sendBeforeMs, ['refused'], neededMs)
-    deadlineMs = Math.min(deadlineMs, isExtended ? calledAtMs + windowMs : sendBeforeMs)
+    deadlineMs = Math.min(deadlineMs, isExtended ? calledAtMs + getWindowMs(world) : sendBeforeMs)
   }
   return deadlineMs <= world.line.nowMs && !hadChance(deadlineMs, ['up'])
+}
+
+function getWindowMs({ plan }: World): number {
+  return (plan.setting.keyRetentionMs || DAY_MS) - WINDOW_MARGIN_MS
+}
+
+function getKeyExpiryMs(world: World, { calledAtMs, uncertainSinceMs = Infinity }: Write): number {
+  return (world.plan.setting.operationIds === 'shared' ? calledAtMs : uncertainSinceMs) + getWindowMs(world)
 }
 
 /** A pass is fair, keeps its time limit, and reads each entry a few times at most. */
@@ -180,7 +195,11 @@ function checkOutages(world: World): string[] {
     const calls = [...world.writes.values()].filter(({ calledAtMs }) => calledAtMs >= fromMs && calledAtMs < untilMs)
     // A 500 or 504 may be the write's own, so each write may be tried for it once.
     const own = network === 500 || network === 504 ? world.writes.size : calls.length
-    if (runner === 'start' && later.length > tenants * (30 + Math.max(0, durationMs) / MINUTE_MS) + own)
+    // Each write may get one last attempt, in the minute before its key expires.
+    const lastAttempts = new Set(
+      later.flatMap(({ atMs, write }) => (write && atMs >= getKeyExpiryMs(world, write) - MINUTE_MS ? write : [])),
+    ).size
+    if (runner === 'start' && later.length - lastAttempts > tenants * (30 + Math.max(0, durationMs) / MINUTE_MS) + own)
       broken.push(`Costly outage: ${later.length} requests in ${title}.`)
 
     // A write with a deadline may be attempted before it ends.
