@@ -9,6 +9,7 @@ import {
 } from 'billonce'
 import type { RefusalCode } from 'billonce/stripe'
 import { beforeEach, describe, expect, expectTypeOf, onTestFinished, test, vi } from 'vitest'
+import { DISABLED_DEPLOYMENT } from '../support/host-error.ts'
 import { createOperationStore, createPaymentStore, paymentMessages } from 'billonce/browser'
 import type { PaymentRefusalCode } from 'billonce/browser'
 import { cloneAndKeep } from '../support/clone.ts'
@@ -313,6 +314,7 @@ describe("a framework's or proxy's own error", () => {
     [422, { error: { code: 'validation_failed', message: 'Invalid body' } }],
     [402, { error: 'Payment Required' }],
     [402, { error: { code: 'subscription_required', message: 'Upgrade your plan.' } }],
+    [402, DISABLED_DEPLOYMENT],
     [400, { error: 'Bad Request' }],
     [404, { error: { code: 'not_found' } }],
     [409, { error: 'Conflict' }],
@@ -343,8 +345,11 @@ describe("a framework's or proxy's own error", () => {
     expect(tab.state).toMatchObject({ status: 'error', canPay: true })
   })
 
-  test("keeps the payment going after a router's 404 during a deploy", async () => {
-    const tab = await load(openShop(), { network: onPost(respond({ error: 'Not Found' }, { status: 404 })) })
+  test.each([
+    ["a router's 404 during a deploy", 404, { error: 'Not Found' }],
+    ["a host's 402", 402, DISABLED_DEPLOYMENT],
+  ])('keeps the payment going after %s', async (_, status, body) => {
+    const tab = await load(openShop(), { network: onPost(respond(body, { status })) })
     await tab.pay(VISA)
     tab.network = online
     await pass(15_000)

@@ -170,8 +170,9 @@ export function classifyTry(reply: Reply, order: string): TryVerdict {
   if (status === 409) return { kind: 'busy' }
   const reason = NOT_ACCEPTED_REASONS[status]
   if (reason) return { kind: 'not-accepted', reason }
-  // A 404 without a code may come from a router during a deploy, so the try stays open.
-  if (!isClientError(reply) || !(code || (body && [400, 402, 422].includes(status))))
+  // A 404 without a code may come from a router during a deploy, so the try stays open. The code `402` is never the
+  // backend's, but that of a host that has disabled it (host-error.ts).
+  if (!isClientError(reply) || code === '402' || !(code || (body && [400, 402, 422].includes(status))))
     return { kind: 'unclear', why: 'not-a-receipt' }
   const behindKey = isProofOfUnpaid(status, body)
   const kind = status === 402 ? 'declined' : 'invalid'

@@ -89,6 +89,19 @@ test.each<[number, string, Record<string, string>, string]>([
   expect((await charge()).status).toBe(expected)
 })
 
+test.each([
+  [402, 'DEPLOYMENT_DISABLED', 'deferred'],
+  [403, 'DEPLOYMENT_BLOCKED', 'deferred'],
+  [404, 'DEPLOYMENT_NOT_FOUND', 'deferred'],
+  [410, 'DEPLOYMENT_DELETED', 'deferred'],
+  [413, 'FUNCTION_PAYLOAD_TOO_LARGE', 'rejected'],
+  [504, 'FUNCTION_INVOCATION_TIMEOUT', 'unknown'],
+])('%i with x-vercel-error: %s is %s', async (status, code, expected) => {
+  const { host, charge } = setUpHost({ dialect: describeShop() })
+  host.respond = () => Response.json({ error: { code: `${status}` } }, { status, headers: { 'x-vercel-error': code } })
+  expect((await charge()).status).toBe(expected)
+})
+
 test('keeps a write without a key for days', async () => {
   const { host, billed, billing } = setUpHost({ dialect: standard({ withoutKey: ['usage'] }), operationIds: 'local' })
   host.respond = disabled
