@@ -330,7 +330,8 @@ export function isSettledByResponse(entry: JournalEntry): boolean {
 
 /**
  * Whether delivery has stopped in a way in which an outage stops every write that is sent: after a response that was not
- * understood, or after a failed attempt of a write without a key. A person has to decide about such a write.
+ * understood, after a plain no without an ID (foreign-response.ts), or after a failed attempt of a write without a key.
+ * A person has to decide about such a write.
  */
 export function isStoppedWithoutResult(entry: JournalEntry): boolean {
   if (entry.state !== 'unknown') return false

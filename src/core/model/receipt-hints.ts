@@ -16,15 +16,15 @@ export function explainReceipt(entry: JournalEntry): string | undefined {
   const { receipt } = entry
   const nextStep = 'This write is not sent again: check your database, and record evidence.'
   const unread = entry.attempts.find(({ result, why }) => result === 'receipt-differs' && why === 'not-a-receipt')
-  if (unread && entry.state === 'unknown') {
-    const cause =
-      entry.dialect.name === 'standard'
-        ? `${unread.bodyFault === 'no-id' ? 'has no id' : 'is not a receipt'}. If your server has its own format, describe it with apiDialect`
-        : 'was not understood. Let read in your apiDialect return a result for it, without throwing'
-    return `The response (${unread.status}) ${cause}. ${nextStep}`
-  }
   const flag =
     entry.state === 'unknown' && (findFailureFlag(receipt) ?? (isUnpaidCharge(receipt, entry.kind) && 'paid'))
+  const isStandard = entry.dialect.name === 'standard'
+  if (unread && entry.state === 'unknown' && !(isStandard && flag)) {
+    const cause = isStandard
+      ? `${unread.bodyFault === 'no-id' ? 'has no id' : 'is not a receipt'}. If your server has its own format, describe it with apiDialect`
+      : 'was not understood. Let read in your apiDialect return a result for it, without throwing'
+    return `The response (${unread.status}) ${cause}. ${nextStep}`
+  }
   // The key stands in for the ID if the body is no receipt at all.
   if (flag && receipt.id === entry.key && !receipt.isDescribed)
     return `The response has ${flag}: false. If that is a rejection, let read in an apiDialect return rejected for it. ${nextStep}`

@@ -47,8 +47,9 @@ export function interpretStatus(receipt: object, kind: string, statuses: Statuse
   if (kind === 'charge' && CHARGE_FAILED.test(normalized)) return 'not-applied'
   if (NEEDS_CUSTOMER.test(normalized)) return 'requires_action'
   if (IN_PROGRESS.test(normalized) || (kind === 'charge' && NOT_PAID_YET.test(normalized))) return 'processing'
-  // Checked last, because servers also send `success: false` for a payment that can still succeed.
-  if (customName === undefined && findFailureFlag(receipt)) return 'not-applied'
+  // Checked last, because servers also send `success: false` for a payment that can still succeed. A custom
+  // status overrides the flag, except for `''`: a missing status says nothing against it.
+  if (!customName && findFailureFlag(receipt)) return 'not-applied'
   return SUCCEEDED.test(normalized) ? 'applied' : undefined
 }
 

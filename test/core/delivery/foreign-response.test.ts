@@ -3,6 +3,7 @@ import { apiDialect, backend, memoryJournal, standard } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { findAlerts, prune, recordEvidence } from 'billonce/admin'
 import { describe, expect, test, vi } from 'vitest'
+import { isStoppedWithoutResult } from '../../../src/core/model/entry.ts'
 import { defineChargeWrite } from '../../../src/core/model/builtin-writes.ts'
 import type { JsonObject } from '../../../src/core/model/json.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
@@ -178,7 +179,7 @@ describe('a plain no', () => {
       [[200, { success: false, status: 'error' }], 'success'],
       [[200, { paid: false }], 'paid'],
       [[200, { id: 1, paid: false }], 'paid'],
-    ])('stops at %j, also after a receipt, and counts as understood', async (response, flag) => {
+    ])('stops at %j, also after a receipt', async (response, flag) => {
       const { billing, journal, server, charge } = setUpServer()
       await charge(RECEIPT)
       const outcome = await charge(response, options)
@@ -187,7 +188,8 @@ describe('a plain no', () => {
       await pass(HOUR_MS)
       await settled(billing.resume())
       const { entries } = await journal.list({ states: ['unknown'] }, 2)
-      expect(entries.flatMap(({ attempts }) => attempts.map(({ why }) => why))).toEqual([undefined])
+      const mayBeOutage = options.dialect?.name !== 'own' && !('id' in Object(response[1]))
+      expect(entries.map(isStoppedWithoutResult)).toEqual([mayBeOutage])
       expect(server.requests).toHaveLength(2)
     })
   })
@@ -217,6 +219,18 @@ describe('a plain no', () => {
   test('statuses can say that "error" is in progress', async () => {
     const dialect = standard({ statuses: { Error: 'processing' } })
     expect((await setUpServer().charge([200, { ok: false, status: 'error' }], { dialect })).attempts).toBe(2)
+  })
+
+  test.each<[JsonObject, string]>([
+    [{ id: 1, success: false }, 'unknown'],
+    [{ id: 1, ok: false, status: '' }, 'unknown'],
+    [{ success: false }, 'unknown'],
+    [{ id: 1, success: false, status: 'booked' }, 'succeeded'],
+  ])('overrides only the mapping of a missing status: %j is %s', async (body, status) => {
+    const { charge } = setUpServer()
+    await charge(RECEIPT)
+    const dialect = standard({ statuses: { '': 'succeeded', booked: 'succeeded' } })
+    expect(await charge([200, body], { dialect })).toMatchObject({ status, attempts: 1 })
   })
 
   test('paid: false is a success with a status, for statuses, for backend() and for usage', async () => {
