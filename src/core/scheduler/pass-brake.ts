@@ -7,6 +7,7 @@
  *
  * The writes that are left out stay at the head of the backlog, where the next pass would take those of a few bad customers
  * for an outage. So before a pass gives up, it tests the server with writes of other customers, drawn at random.
+ * Usage that names no customer is grouped by its meter, and any of its writes may be another customer's.
  */
 import { raceDeadline } from '../async.ts'
 import { isSettledByResponse, isStoppedWithoutResult } from '../model/entry.ts'
@@ -30,6 +31,12 @@ interface Group {
   cautiousUntilMs: number
 }
 
+export interface CustomerGroup {
+  readonly id: string
+  /** `false` if its writes name no customer, and only share a meter. */
+  readonly isOneCustomer: boolean
+}
+
 /** Call it once, when the entry's attempts have ended. */
 export type Release = (result: Pick<DeliveryResult, 'entry' | 'hasSent'> | undefined) => void
 
@@ -40,9 +47,13 @@ export class PassBrake {
 
   #testsLeft = MAX_TESTS
 
-  /** Whether a write of this customer may test the server: tests are left, and none of its writes has stopped. */
-  canTest(customerGroup: string): boolean {
-    return this.#testsLeft > 0 && !this.#groups.has(customerGroup)
+  /**
+   * Whether a write of this customer may test the server: tests are left, and none of its writes has stopped.
+   *
+   * @param isLastResort also allows a group with stopped writes, if it may hold several customers
+   */
+  canTest({ id, isOneCustomer }: CustomerGroup, isLastResort: boolean): boolean {
+    return this.#testsLeft > 0 && (!this.#groups.has(id) || (isLastResort && !isOneCustomer))
   }
 
   /**
@@ -89,8 +100,9 @@ export class PassBrake {
   }
 }
 
-export function getCustomerGroup(entry: JournalEntry): string {
-  return listLevels(entry).at(-1)?.id ?? ''
+export function getCustomerGroup(entry: JournalEntry): CustomerGroup {
+  const { customer, account } = entry.expected
+  return { id: listLevels(entry).at(-1)?.id ?? '', isOneCustomer: Boolean(customer ?? account) }
 }
 
 /** The groups of an entry, from its kind to its customer, each with the member that the entry belongs to. */

@@ -18,6 +18,7 @@ import { isLimitResponse, wasAskedToWait } from '../delivery/failure-kinds.ts'
 import { JournalScan } from './journal-scan.ts'
 import type { SkipReporter } from './skipped-entries.ts'
 import { getCustomerGroup, PassBrake } from './pass-brake.ts'
+import type { CustomerGroup } from './pass-brake.ts'
 import { PassPacer } from './pass-pacer.ts'
 import type { PassLimits } from './pass-pacer.ts'
 import type { Throttle } from '../delivery/throttle.ts'
@@ -144,7 +145,7 @@ export class Pass {
   /** Entries that the pause for dead networks has held back. */
   readonly #held: Item[] = []
   /** Entries that the brake has left out. In an outage that is the whole backlog, so only their keys are kept. */
-  readonly #braked: { readonly item: Item; readonly group: string }[] = []
+  readonly #braked: { readonly item: Item; readonly group: CustomerGroup }[] = []
   /** The pause's count of responses when first attempts were last begun. */
   #responses = 0
   readonly #lookedUp = new Set<string>()
@@ -215,9 +216,9 @@ export class Pass {
   }
 
   /** Lists the ways to test the server with an entry that the brake has left out. Each resolves with whether it works. */
-  listTests(): (() => Promise<boolean>)[] {
+  listTests(isLastResort: boolean): (() => Promise<boolean>)[] {
     const countSettled = (): number => this.#counts.succeeded + this.#counts.accepted + this.#counts.rejected
-    const candidates = this.#isOver ? [] : this.#braked.filter(({ group }) => this.#brake.canTest(group))
+    const candidates = this.#isOver ? [] : this.#braked.filter(({ group }) => this.#brake.canTest(group, isLastResort))
     return candidates.map((braked) => async () => {
       const before = countSettled()
       this.#braked.splice(this.#braked.indexOf(braked), 1)
@@ -499,7 +500,9 @@ export class ResumeRunner {
 /** Whether an entry that the brake has left out shows that the server works. pass-brake.ts says why. */
 export async function testBraked(passes: readonly Pass[], random: () => number): Promise<boolean> {
   for (;;) {
-    const tests = passes.flatMap((pass) => pass.listTests())
+    let tests = passes.flatMap((pass) => pass.listTests(false))
+    // A meter whose writes have stopped may itself be broken, and its leftovers would use up the tests of the others.
+    if (tests.length === 0) tests = passes.flatMap((pass) => pass.listTests(true))
     const test = tests.length > 0 ? tests[Math.floor(random() * tests.length)] : undefined
     if (!test) return false
     if (await test()) return true

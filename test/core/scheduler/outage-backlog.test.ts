@@ -80,9 +80,10 @@ function setUpServer(dialect: BillingClientOptions['dialect'], fault?: Fault) {
   }
 }
 
+/** With `''`, the event names no customer. */
 async function record(billing: BillingClient, event: number, customer = 'cus_1'): Promise<void> {
   await billing.recordUsage(
-    { meter: 'km', quantity: event, customer },
+    { meter: 'km', quantity: event, ...(customer && { customer }) },
     { operationId: `trip-${event}`, background: true },
   )
 }
@@ -95,9 +96,12 @@ async function runFor(ms: number, stepMs = 1000): Promise<void> {
 const OUTAGES = [
   ["a gateway's JSON before the first receipt", standard(), gatewayJson],
   ["a gateway's JSON that read does not understand", described, gatewayJson],
+  ["a service worker's plain no", standard(), () => Response.json({ ok: false, error: 'offline' })],
   ['502 without keys', keyless, failWith(502)],
   ['500 without keys', keyless, failWith(500)],
 ] as const
+/** With keys and `standard()`, a pass begins at full concurrency, and its first writes all meet the outage. */
+const WITH_HEAD_START = OUTAGES.filter(([, dialect]) => dialect === described || dialect === keyless)
 
 describe('start()', () => {
   test.each(OUTAGES)('keeps its backlog through %s', async (_, dialect, fault) => {
@@ -208,7 +212,7 @@ describe('a pass', () => {
     expectRestBilled(8 + TESTS_PER_PASS)
   })
 
-  test.each(OUTAGES.slice(1))('that runs every 30 s keeps its backlog through %s', async (_, dialect, fault) => {
+  test.each(WITH_HEAD_START)('that runs every 30 s keeps its backlog through %s', async (_, dialect, fault) => {
     const { open, server, store } = setUpServer(dialect, fault)
     await store(60)
     for (let run = 0; run < 5; run += 1) await settled(open().resume())
@@ -225,7 +229,7 @@ describe('a pass', () => {
   test.each<[string, Fault]>([
     ['rejections', failWith(400)],
     ['receipts that differ', () => Response.json({ id: 'op_1', quantity: 1000 })],
-    ['a plain no', () => Response.json({ success: false })],
+    ['a plain no with an ID', () => Response.json({ id: 'op_1', success: false })],
   ])('goes on after %s', async (_, fault) => {
     const { open, store } = setUpServer(keyless, fault)
     await store(20)
@@ -286,6 +290,18 @@ describe('a pass', () => {
     expect(await settled(open({ writes: [sale] }).resume())).toMatchObject({ succeeded: 50 })
   })
 
+  test('does not take a meter for one customer', async () => {
+    const { open, store } = setUpServer(described, (event) => (event <= 10 ? gatewayJson(event) : undefined))
+    await store(60, { customer: () => '' })
+    expect(await settled(open().resume())).toMatchObject({ succeeded: 50 })
+  })
+
+  test('keeps a backlog that names no customers through an outage', async () => {
+    const { open, store } = setUpServer(described, gatewayJson)
+    await store(20, { customer: () => '' })
+    expect(await settled(open().resume())).toMatchObject({ unknown: 3 + TESTS_PER_PASS })
+  })
+
   test('still sends other kinds, and ends expired entries', async () => {
     const dialect = standard({ withoutKey: ['usage'], acceptanceMs: { usage: DAY_MS } })
     const { open, store } = setUpServer(dialect, (event) => (event > 0 ? failWith(502)() : undefined))
@@ -303,7 +319,7 @@ describe('a pass', () => {
 })
 
 describe('tenants', () => {
-  test.each(OUTAGES.slice(1))('keep their backlogs through %s', async (_, dialect, fault) => {
+  test.each(WITH_HEAD_START)('keep their backlogs through %s', async (_, dialect, fault) => {
     const { expectRestBilled, openTenants, server, store } = setUpServer(dialect, fault)
     for (let tenant = 0; tenant < 20; tenant += 1) await store(4, { scope: `org_${tenant}` })
     await settled(openTenants().resume())
@@ -339,6 +355,13 @@ describe('tenants', () => {
       await settled(openTenants().resume())
       expect(server.billed).toHaveLength(run * 17 * 6)
     }
+  })
+
+  test('whose usage names no customer are tested before the leftovers of bad ones', async () => {
+    const { openTenants, store } = setUpServer(keyless, (event) => (event <= 120 ? failWith(500)() : undefined))
+    for (let tenant = 0; tenant < 3; tenant += 1) await store(40, { scope: `org_${tenant}`, customer: () => '' })
+    await store(2, { scope: 'org_good', customer: () => '' })
+    expect(await settled(openTenants().resume())).toMatchObject({ succeeded: 2 })
   })
 
   test('that are started test the server with one whose writes have not stopped', async () => {
