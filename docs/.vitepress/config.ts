@@ -67,7 +67,7 @@ export default defineConfig({
           { text: 'The three calls', link: '/client' },
           { text: 'Results and onSettled', link: '/results' },
           { text: 'Operation IDs', link: '/operation-ids' },
-          { text: 'Retries', link: '/failures' },
+          { text: 'Retry rules', link: '/failures' },
           { text: 'How it works', link: '/how-it-works' },
         ],
       },

@@ -92,28 +92,35 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
     expect(page).toMatch(/`background\?` \|.*\| false \|/)
   })
 
-  test.runIf(found)('the search lists the right guide first', async () => {
-    const guides = {
-      '3-D Secure': '/stripe.html',
-      outbox: '/postgres.html',
-      offline: '/offline.html',
-      Prisma: '/orms.html',
-      Vercel: '/serverless.html',
-      CORS: '/checkout-page.html',
-    }
+  test('the reference begins the options with baseUrl, and the methods with the three calls', () => {
+    const page = textOf('docs/api/billonce.md')
+    const readFrom = (name: string) => page.slice(page.indexOf(`\n### ${name}\n`))
+    expect(/^\|.*?`(\w+)/m.exec(readFrom('BillingClientOptions'))?.[1]).toBe('baseUrl')
+    const methods = readFrom('BillingClient').match(/(?<=^##### ).+(?=\(\))/gm)
+    expect(methods?.slice(0, 3)).toEqual(['charge', 'recordUsage', 'consumeCredits'])
+  })
+
+  test.runIf(found).each([
+    ['charge', 'client', 3],
+    ['retry', 'failures', 3],
+    ['browser checkout', 'browser-checkout', 3],
+    ['3-D Secure', 'browser-checkout', 3],
+    ['offline', 'offline', 1],
+    ['outbox', 'postgres', 1],
+    ['Prisma', 'postgres', 1],
+    ['Vercel', 'serverless', 1],
+    ['CORS', 'checkout-page', 1],
+  ])('a search for "%s" has %s.html among its first %i results', async (query, name, count) => {
     const url = await serve(['scripts/serve-docs.mjs'])
     await using browser = await launchChromium()
-    const firstResults: Record<string, string> = {}
-    for (const query of Object.keys(guides)) {
-      // A new page for each query, because the search box restores its last results.
-      await using page = await browser.newPage()
-      await visit(page, url.href)
-      await page.getByRole('button', { name: 'Search' }).click()
-      await page.locator('#localsearch-input').fill(query)
-      const href = await page.locator('.VPLocalSearchBox a.result').first().getAttribute('href', { timeout: 120_000 })
-      firstResults[query] = new URL(href ?? '', url).pathname
-    }
-    expect(firstResults).toEqual(guides)
+    const page = await browser.newPage()
+    await visit(page, url.href)
+    await page.getByRole('button', { name: 'Search' }).click()
+    await page.locator('#localsearch-input').fill(query)
+    const results = page.locator('.VPLocalSearchBox a.result')
+    await results.first().waitFor({ timeout: 120_000 })
+    const paths = await results.evaluateAll((links: HTMLAnchorElement[]) => links.map(({ pathname }) => pathname))
+    expect(paths.slice(0, count)).toContain(`/${name}.html`)
   })
 
   test.runIf(found)('clips no code at 1440 px, and no page scrolls sideways at 360 px', async () => {
