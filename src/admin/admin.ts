@@ -9,18 +9,20 @@ import {
   applyEvidence,
   buildOutcome,
   getInternals,
+  isRevisionRef,
   readOperationOutcome,
   runReconcile,
 } from '../core/client/internals.ts'
 import type { OperationRef, ReconcileProgress, ReconcileSummary, WriteContext } from '../core/client/internals.ts'
 import { throwNoLookUp } from '../core/receiver/receiver.ts'
 import type { LookUpFinding, Receiver } from '../core/receiver/receiver.ts'
-import { readRequestedAmounts } from './amounts.ts'
-import type { Amounts } from './amounts.ts'
+import { readRequestedAmounts } from '../core/model/amounts.ts'
+import type { Amounts } from '../core/model/amounts.ts'
 import { assertTakesEvidence, simulateEvidence } from './preview-evidence.ts'
 import { requireEntry } from './source.ts'
 import { mustBe, throwInvalid } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
+import { isCheckoutTry } from '../core/model/checkout-try.ts'
 import { ENTRY_STATES, getKeyExpiryMs, isDeliverable } from '../core/model/entry.ts'
 import type { Attempt, EntryState, JournalEntry } from '../core/model/entry.ts'
 import type { Evidence, EvidenceRecord, EvidenceSource } from '../core/model/evidence.ts'
@@ -57,12 +59,14 @@ export { isOrderEntry } from '../backend/stripe/order/state.ts'
 /** @internal For the command line. */
 export { isRefundEntry } from '../backend/stripe/refund/state.ts'
 /** @internal For the command line. */
+export { isCheckoutTry, isUnprocessedTry } from '../core/model/checkout-try.ts'
+/** @internal For the command line. */
 export { prepareBacklog } from './backlog.ts'
 /** @internal For the command line. */
 export { createClientChain } from './client-chain.ts'
 /** @internal For the command line. */
 export { runDueHandlers, scanDueHandlers } from './due-handlers.ts'
-export type { Amounts } from './amounts.ts'
+export type { Amounts } from '../core/model/amounts.ts'
 export { journalHealth } from './health.ts'
 export type { JournalHealth, OpenCounts } from './health.ts'
 export { prune } from './prune.ts'
@@ -198,6 +202,9 @@ export async function* listEntries(billing: BillingClient, filter: EntriesFilter
  * For an operation that is already rejected, `not-applied` confirms that no attempt from another device succeeded
  * either, which allows the next revision.
  *
+ * Above revision 1, a webhook's `not-applied` without a `key` or `revision` may be about an earlier revision. It is
+ * ignored if the latest one began after its `atMs`, or is a try of `checkoutRoutes`.
+ *
  * @returns the resulting outcome
  * @throws {NotFoundError} the operation is not in the journal
  * @throws {InvalidInputError} the evidence is invalid
@@ -213,7 +220,11 @@ export async function recordEvidence(
   const budget = calls.createBudget()
   const entry = await requireEntry(journal, ref)
   assertTakesEvidence(entry, evidence)
-  const after = await applyEvidence({ journal, receiver }, entry, readEvidence(billing, entry, evidence))
+  const read = readEvidence(billing, entry, evidence)
+  // A late failure of the first card would end the second card's 3-D Secure, and the customer would pay with a third.
+  const isUnnamedFailure = read.source === 'webhook' && read.found === 'not-applied' && !isRevisionRef(ref)
+  const mayBeEarlier = entry.revision > 1 && (isCheckoutTry(entry) || (evidence.atMs ?? Infinity) < entry.namedAtMs)
+  const after = isUnnamedFailure && mayBeEarlier ? entry : await applyEvidence({ journal, receiver }, entry, read)
   return await readOperationOutcome({ journal, receiver }, await handlers.runForCall(after, budget))
 }
 

@@ -2,6 +2,7 @@
 import { decodeRevision, findPaid, FREE_PAYMENT_ID, isOrderEntry } from '../backend/stripe/order/state.ts'
 import { decodeRefund, isCallbackDue, isRefundEntry } from '../backend/stripe/refund/state.ts'
 import { isRenewalEntry, listRenewalProblems } from '../backend/stripe/renewals/state.ts'
+import { isCheckoutTry } from '../core/model/checkout-try.ts'
 import { isDeliverable, isFinal, isInDoubt, isWindowOver } from '../core/model/entry.ts'
 import type { Acknowledgment, Contradiction, JournalEntry } from '../core/model/entry.ts'
 import { decideHandling, isUnhandled } from '../core/model/handler-duty.ts'
@@ -41,8 +42,8 @@ export type EntryAlertReason =
 /**
  * Why `retryAll` skips an entry.
  *
- * - `not-retryable`: only the application can send it (a Stripe order, a refund or an SDK request), a caller canceled
- *   it, or its body was pruned.
+ * - `not-retryable`: only the application can send it (a checkout's try, a Stripe order, a refund or an SDK request),
+ *   a caller canceled it, or its body was pruned.
  * - `replaced`: it has succeeded, it has a later revision, or its alert has ended.
  * - `may-predate-journal`: a lost journal may have billed it. Look it up, and record evidence.
  * - `may-have-worked`: an attempt may have taken effect. Look it up, and record evidence.
@@ -146,7 +147,8 @@ export function listRetryObstacles(
 ): RetryObstacle[] {
   const { attempts, evidence, window } = entry
   const isRejected = entry.state === 'rejected'
-  const isOwnedByApp = isOrderEntry(entry) || isRefundEntry(entry) || entry.endpoint.startsWith('sdk:')
+  const isOwnedByApp =
+    isOrderEntry(entry) || isRefundEntry(entry) || isCheckoutTry(entry) || entry.endpoint.startsWith('sdk:')
   const mayWork = (one: JournalEntry): boolean =>
     one.contradiction !== null ||
     one.state === 'accepted' ||

@@ -5,6 +5,7 @@ import { assertKnownOptions, assertObject, readMs } from '../core/model/option-r
 import { mustBe } from '../core/errors.ts'
 import { throwUnexplainedConflict } from '../core/journal/journal.ts'
 import type { JournalStore } from '../core/journal/store.ts'
+import { isCheckoutTry } from '../core/model/checkout-try.ts'
 import { FINAL_STATES, OPEN_STATES } from '../core/model/entry.ts'
 import type { Acknowledgment, JournalEntry } from '../core/model/entry.ts'
 import { readName } from '../core/model/identifiers.ts'
@@ -21,7 +22,7 @@ import {
 } from './alert-rules.ts'
 import type { Problem, RetryObstacle } from './alert-rules.ts'
 import { readAmounts } from './amounts.ts'
-import type { Amounts } from './amounts.ts'
+import type { Amounts } from '../core/model/amounts.ts'
 import { getStore, readRevisions, scanPages, scanUnhandled, skipIfUnreadable } from './source.ts'
 
 /** An operation, order or refund that needs a person. */
@@ -35,6 +36,8 @@ export interface EntryAlert extends Problem, Amounts {
   readonly revision: number
   /** Set if this journal has never sent the write. Another device or a lost journal may have. */
   readonly neverSent?: true
+  /** @internal For the command line, which must not advise billing a shopper's try. */
+  readonly isCheckoutTry?: true
   /** With `expired`, `rejected` and `unknown`: why {@link retryAll} would skip the entry. Empty if it would send it. */
   readonly retryObstacles?: readonly RetryObstacle[]
 }
@@ -260,6 +263,7 @@ function toEntryAlert(
     revision,
     ...readAmounts(entry),
     ...(isNeverSent(entry) && { neverSent: true }),
+    ...(isCheckoutTry(entry) && { isCheckoutTry: true }),
     ...(isRetryReason && { retryObstacles: listRetryObstacles(entry, revisions, nowMs) }),
   }
 }

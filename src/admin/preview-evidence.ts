@@ -1,6 +1,7 @@
 /** Tells what evidence would do to an entry, for a dry run. */
 import { getRefundFacts } from '../backend/stripe/refund/state.ts'
 import { isRenewalEntry } from '../backend/stripe/renewals/state.ts'
+import { getEvidenceRules } from '../core/client/internals.ts'
 import type { WriteContext } from '../core/client/internals.ts'
 import { describeOperation, EvidenceRefusedError, throwInvalid } from '../core/errors.ts'
 import { toEntryGlimpse } from '../core/model/entry.ts'
@@ -32,7 +33,7 @@ export async function simulateEvidence(
   evidence: Evidence,
 ): Promise<JournalEntry> {
   const nowMs = journal.clock.nowMs()
-  const rules = receiver.findDialect(entry)?.lookUp ?? { misses: Infinity, delayMs: Infinity }
+  const rules = getEvidenceRules({ journal, receiver }, entry)
   const claim = (await journal.isHolderGone(entry)) ? null : entry.claim
   const judgement = judgeEvidence({ ...entry, claim }, evidence, rules, nowMs)
   if ('refuse' in judgement) {

@@ -19,6 +19,7 @@ import {
 import type { ClientInternals, Opened, OperationRef, WriteContext } from '../core/client/internals.ts'
 import { assertKnownOptions, readMs } from '../core/model/option-readers.ts'
 import { describeOperation, mustBe, RevisionRefusedError } from '../core/errors.ts'
+import { isCheckoutTry } from '../core/model/checkout-try.ts'
 import { getEntryBase, initEntry, isDeliverable, toEntryGlimpse } from '../core/model/entry.ts'
 import type { EntryDraft, JournalEntry } from '../core/model/entry.ts'
 import type { Evidence } from '../core/model/evidence.ts'
@@ -153,7 +154,7 @@ type OpenedRetry<Obstacle> =
 export const RETRY_OBSTACLE_MESSAGES: Readonly<Record<RetryObstacle | 'not-rejected', string>> = {
   'not-rejected': 'it is not rejected',
   'not-retryable':
-    'only your application can send it, because it was canceled, its body was pruned, or it is an order, a refund or an SDK request',
+    "only your application can send it, because it was canceled, its body was pruned, or it is a checkout's try, an order, a refund or an SDK request",
   replaced: 'it has succeeded, has a later revision, or was dealt with in the meantime',
   'may-predate-journal': 'a lost journal may have billed it. Look it up at the billing API, and record evidence',
   'may-have-worked': 'an attempt may have taken effect. Look it up at the billing API, and record evidence',
@@ -210,6 +211,8 @@ export async function openRetry<Obstacle>(
   { decision, findObstacle }: RetryRules<Obstacle>,
   calledAtMs: () => number,
 ): Promise<OpenedRetry<Obstacle>> {
+  // The shopper may have read that this card was not charged, and paid in another way.
+  if (isCheckoutTry(target)) return { kind: 'refused', obstacle: 'not-retryable', entry: target }
   const { clock } = journal
   /** Entries of other operations that already use the next revision's key. */
   let others: readonly JournalEntry[] = []

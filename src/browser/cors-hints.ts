@@ -15,7 +15,7 @@ export async function hintIfBlocked(baseUrl: string, send: typeof fetch): Promis
     })
   } catch {
     logOnce(
-      `billonce: ${baseUrl} is down, or CORS blocks it. Pass allowedOrigins: ['${location.origin}'] to stripePayments, and route OPTIONS requests to it.`,
+      `billonce: ${baseUrl} is down, or CORS blocks it. Pass allowedOrigins: ['${location.origin}'] to the backend, and route OPTIONS requests to it.`,
     )
   }
 }

@@ -1,4 +1,4 @@
-/** Parses what the routes of `stripePayments` say about an order. */
+/** Parses what the backend's routes say about an order. */
 import type { JsonObject } from '../core/model/json.ts'
 import { readActionUrl } from '../core/model/outcome.ts'
 import type { Reply } from '../core/model/reply.ts'

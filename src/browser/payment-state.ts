@@ -1,11 +1,15 @@
 /** A checkout page's options, and the state that it displays as a pure function of what it knows. */
 import type { JournalStore } from '../core/journal/store.ts'
 import { formatAmount } from '../core/receiver/backend.ts'
+import { DECLINE_CODES } from '../core/receiver/backend-error.ts'
+import type { PaymentDeclineCode } from '../core/receiver/backend-error.ts'
 import type { PaymentRefusalCode, Report, Unpaid } from './payment-report.ts'
+
+export type { PaymentDeclineCode }
 
 /** The options of `createPaymentStore` and `usePayment`. */
 export interface PaymentOptions {
-  /** Where your backend serves `stripePayments`, such as `/billing`. React Native needs an absolute URL. */
+  /** Where your backend serves the checkout's routes, such as `/billing`. React Native needs an absolute URL. */
   readonly url: string
   /** The ID of the order, which is passed to your backend's `order()` callback. */
   readonly order: string
@@ -43,7 +47,7 @@ export interface PayParams {
   /** An ISO 4217 code, such as `eur`. */
   readonly currency: string
   /**
-   * The ID of a confirmation token or a saved card, or a function that creates one. The function is called during the
+   * The provider's token of a new or saved card, or a function that creates one. The function is called during the
    * click. If it throws or returns nothing, nothing is sent. An `amount` of 0 needs no payment method.
    */
   readonly paymentMethod?: string | (() => string | undefined | Promise<string | undefined>) | undefined
@@ -70,7 +74,7 @@ type Status =
   | { readonly status: 'processing'; readonly code: 'processing' }
   /**
    * The order was paid. A refund does not change that. `amount` is what was charged, in minor units. It and `currency`
-   * are `undefined` once the backend's journal has been pruned.
+   * are `undefined` if the backend does not report them, as after its journal was pruned or lost.
    */
   | {
       readonly status: 'paid'
@@ -79,7 +83,7 @@ type Status =
       readonly currency: string | undefined
     }
   /**
-   * Like `unpaid`, but the last payment attempt failed. `declineCode` is Stripe's code, and is not meant for customers.
+   * Like `unpaid`, but the last payment attempt failed. `declineCode` is the backend's code, and not meant for customers.
    */
   | { readonly status: 'declined'; readonly code: PaymentDeclineCode; readonly declineCode: string }
   /** The backend does not take the payment, and another card would not help. */
@@ -100,15 +104,6 @@ export type PaymentState = Status & {
   /** What to tell the customer: the message for `code`. */
   readonly message: string
 }
-
-/** Why a payment attempt failed. `declined` stands for every reason that has no code of its own. */
-export type PaymentDeclineCode =
-  | 'declined'
-  | 'authentication-failed'
-  | 'expired-card'
-  | 'incorrect-cvc'
-  | 'insufficient-funds'
-  | 'new-card-needed'
 
 /** Identifies a state and its message. Codes never change. */
 export type PaymentCode = Status['code']
@@ -166,17 +161,6 @@ export interface Knowledge {
   /** Why this page's last `pay()` failed without a result from the backend: no payment method, or an exception. */
   readonly failure?: { readonly code: 'no-payment-method' | 'error'; readonly error: unknown } | undefined
 }
-
-/** Stripe's codes (https://docs.stripe.com/declines/codes), and `new-card-needed` of `billonce/stripe`. */
-const DECLINE_CODES: ReadonlyMap<string, PaymentDeclineCode> = /* @__PURE__ */ new Map([
-  ['authentication_required', 'authentication-failed'],
-  ['payment_intent_authentication_failure', 'authentication-failed'],
-  ['expired_card', 'expired-card'],
-  ['incorrect_cvc', 'incorrect-cvc'],
-  ['invalid_cvc', 'incorrect-cvc'],
-  ['insufficient_funds', 'insufficient-funds'],
-  ['new-card-needed', 'new-card-needed'],
-])
 
 /** No new payment attempt can succeed in these states. */
 const UNPAYABLE_CODES: readonly PaymentCode[] = ['paid', 'processing', 'canceled', 'too-many-tries', 'other-payment']

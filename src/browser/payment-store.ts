@@ -23,7 +23,7 @@ export interface PaymentActions {
 export interface PaymentStore extends Store<PaymentState>, PaymentActions {}
 
 /**
- * Creates the store for a checkout page whose backend runs `stripePayments`.
+ * Creates the store for a checkout page whose backend runs `checkoutRoutes` or `stripePayments`.
  *
  * While the store has a listener, it asks the backend for the state of the order: at once, when the page regains focus,
  * and with a backoff while the page is visible and the order is open. It also resumes a payment attempt that a closed

@@ -48,7 +48,9 @@ async function reconcile(
 ): Promise<ExitCode> {
   const sending = await readSendSettings(flags, config)
   const { lookUp } = config
-  const hasDialectLookUp = [config.options.dialect ?? []].flat().some((dialect) => dialect.lookUp)
+  const hasDialectLookUp = [config.options.dialect ?? []]
+    .flat()
+    .some((dialect) => dialect.lookUp ?? dialect.statusLookUps)
   if (!lookUp && !hasDialectLookUp) {
     throw usageError(
       'No look-up is configured. In a config module, export `lookUp` or set a dialect with a look-up (billonce reconcile --help shows both). If you look an entry up yourself, record the result with billonce evidence.',

@@ -57,6 +57,8 @@ export function describeStep(alert: Alert, target: StepTarget): string {
     return `${meaning} Fix the handler and rerun it, or dismiss an event that can never succeed:
   billonce webhooks rerun ${ref}
   billonce webhooks dismiss ${ref} ${SIGNED}`
+  const forTry = alert.isCheckoutTry && describeTryStep(alert, ref)
+  if (forTry) return forTry
   const isOrder = alert.kind === 'stripe-payment'
   const acknowledge = `\n  billonce acknowledge ${ref} ${SIGNED}`
   const forceCancel = `\n  billonce cancel ${ref} --force ${SIGNED}`
@@ -103,6 +105,18 @@ export function describeStep(alert: Alert, target: StepTarget): string {
     default:
       return alert satisfies never
   }
+}
+
+/** Only the shopper can try again, so no step may advise charging her. Returns `undefined` where the usual step holds. */
+function describeTryStep({ reason }: EntryAlert, ref: string): string | undefined {
+  const acknowledge = `\n  billonce acknowledge ${ref} ${SIGNED}`
+  if (reason === 'rejected' || reason === 'expired')
+    return `A shopper's payment has failed, and nothing was charged. Only she can try again, in the checkout. If the detail names a fault such as unauthorized or not-sent, check the credentials and the URL. Then record that:${acknowledge}`
+  if (reason === 'action-required')
+    return `The shopper left before she got the 3-D Secure link. The checkout shows it if she returns, and a look-up ends the payment once it has expired. To end the alert now:${acknowledge}`
+  if (reason === 'unknown')
+    return `The shopper may have paid, and cannot try again until that is known. Search the provider's payments for this order. Then record the result:${listEvidenceCommands(ref)}`
+  return undefined
 }
 
 /** What to do before recording evidence, for the kinds of `unknown` in which a look-up is not enough. */

@@ -1,5 +1,13 @@
 /** Explains an entry's state in plain English, and suggests the next step. */
-import { findEntryAlert, isNeverSent, isOrderEntry, isRefundEntry, listRetryObstacles } from 'billonce/admin'
+import {
+  findEntryAlert,
+  isCheckoutTry,
+  isNeverSent,
+  isOrderEntry,
+  isRefundEntry,
+  isUnprocessedTry,
+  listRetryObstacles,
+} from 'billonce/admin'
 import { explainReceipt } from 'billonce/extend'
 import type { JournalEntry, PendingReason, SendingReason, UnknownReason } from 'billonce/extend'
 import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
@@ -72,6 +80,7 @@ function describeReason(entry: JournalEntry): string | undefined {
         superseded: 'Another revision of the operation succeeded.',
       }[entry.by]
     case 'rejected':
+      if (isUnprocessedTry(entry)) return 'The provider processed no request for this try, so it was ended.'
       return {
         declined: 'The server processed it and declined it.',
         invalid: 'The server rejected the request as invalid.',
@@ -162,6 +171,8 @@ export function suggestNextStep(entry: JournalEntry, revisions: readonly Journal
   if (step && alert.reason !== 'undelivered') return step
   if (isSdkWrite(entry) && ['pending', 'sending', 'rejected', 'canceled'].includes(entry.state))
     return ONLY_APPLICATION_SENDS
+  if (isCheckoutTry(entry) && (entry.state === 'rejected' || entry.state === 'canceled'))
+    return 'Nothing. Only the shopper can try again, in the checkout.'
   switch (entry.state) {
     case 'pending':
       return `Nothing, if one of your processes runs start() or resume(). Otherwise run billonce resume. To cancel it: billonce cancel ${ref}.`

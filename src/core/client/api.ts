@@ -225,7 +225,8 @@ export interface BillingClient {
    * Starts background delivery, and runs the `onSettled` handlers that are due. It sends the waiting entries of this
    * scope and endpoint now, and again on `online`, `visibilitychange`, `pageshow`, `resume` and timers. The timers
    * do not keep a process alive. If the dialect supports lookups, it also checks `accepted` and `unknown` operations,
-   * now and whenever the page is shown again.
+   * now and whenever the page is shown again. It repeats that every minute at first, and less often as they age, for
+   * 35 days.
    *
    * @returns a function that stops it. Requests in flight still finish.
    * @throws {ClientClosedError} after `close()`

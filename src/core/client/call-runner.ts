@@ -4,6 +4,7 @@
  */
 import { ClientClosedError, JournalUnavailableError } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
+import { isUnprocessedTry } from '../model/checkout-try.ts'
 import { isDeliverable, isFinal } from '../model/entry.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import { getDuty, getOutcomeId } from '../model/handler-duty.ts'
@@ -60,9 +61,11 @@ export class CallRunner {
 
   /** Stores the operation. Then sends it and waits for the outcome, or hands it to background delivery. */
   async run(call: Call, budget: WaitBudget): Promise<Outcome | Queued> {
-    const { journal } = this.#context
+    const { journal, receiver } = this.#context
     const { clock } = journal
     const { deadlineAtMs, signal } = budget
+    const hasStatusPath = receiver.settings.dialect.statusLookUps?.has(call.operation.kind)
+    if (hasStatusPath && (call.revision ?? 1) > 1) await this.#refreshPrevious(call, budget)
     const opening = this.#deliveries.serialize({ ...call.operation, operationId: call.operationId }, async () => {
       this.assertOpen()
       const opened = await openEntry(this.#context, call, call.background ? this.#background.backlog : undefined)
@@ -102,12 +105,30 @@ export class CallRunner {
   }
 
   /**
+   * Asks for the status of an `accepted` revision before the next one, which may open only if that has failed. Half of the
+   * caller's time is left for the call itself.
+   */
+  async #refreshPrevious({ operation, operationId, revision = 1 }: Call, budget: WaitBudget): Promise<void> {
+    const { journal } = this.#context
+    const { deadlineAtMs, signal } = budget
+    const previous = (await waitForJournal(journal, journal.findRevisions({ ...operation, operationId }), budget)).at(
+      -1,
+    )
+    if (previous?.state !== 'accepted' || previous.revision >= revision) return
+    const untilMs = (journal.clock.monotonicMs() + deadlineAtMs) / 2
+    const after = await raceDeadline(journal.clock, refreshIfAccepted(this.#context, previous), untilMs, signal)
+    if (signal?.aborted) throw createAbortedError(undefined, false, signal)
+    if (after?.state === 'succeeded') await this.#handlers.runForCall(after, { deadlineAtMs: untilMs, signal })
+  }
+
+  /**
    * Marks the entry's outcome as seen by a caller, so that no alert is raised for it. Never rejects: if the journal
    * write fails, the only harm is an unnecessary alert.
    */
   async markSeen(entry: JournalEntry): Promise<void> {
     const { journal } = this.#context
-    if (!entry.notes?.unseen) return
+    // A shopper cannot fix what kept her try from being processed, so that alert stays.
+    if (!entry.notes?.unseen || isUnprocessedTry(entry)) return
     // A handler's run writes the entry too. After any other change, the flag may be about a result that is news.
     const isSameOutcome = (stored: JournalEntry): boolean =>
       getDuty(stored) !== undefined && isFinal(stored) && getOutcomeId(stored) === getOutcomeId(entry)

@@ -9,13 +9,14 @@ import type { WriteContext } from '../delivery/context.ts'
 import type { ResumeRunner } from '../scheduler/resume.ts'
 import { mustBe, throwInvalid } from '../errors.ts'
 import type { HandlerRunner } from '../settled/runner.ts'
+import type { BillingClient } from './api.ts'
 import type { Settings } from './options.ts'
 
 export { waitForJournal } from './call-runner.ts'
 export { wasAskedToWait } from '../delivery/failure-kinds.ts'
-export { findEntry, buildOutcome, readOperationOutcome } from '../delivery/find-outcome.ts'
+export { findEntry, buildOutcome, isRevisionRef, readOperationOutcome } from '../delivery/find-outcome.ts'
 export type { OperationRef } from '../delivery/find-outcome.ts'
-export { runReconcile, applyEvidence } from '../delivery/evidence.ts'
+export { runReconcile, applyEvidence, getEvidenceRules, tryApplyEvidence } from '../delivery/evidence.ts'
 export type { WriteContext } from '../delivery/context.ts'
 export type { ReconcileProgress, ReconcileSummary } from '../delivery/evidence.ts'
 export {
@@ -36,6 +37,8 @@ export interface ClientInternals extends WriteContext {
   readonly background: BackgroundDelivery
   readonly resuming: ResumeRunner
   readonly handlers: HandlerRunner
+  /** Set in workerd: runs work that sends on a client instance of its own. See request-isolator.ts. */
+  readonly runIsolated?: <T>(work: (client: BillingClient) => Promise<T>) => Promise<T>
 }
 
 /**

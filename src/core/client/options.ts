@@ -334,7 +334,7 @@ function readBaseUrl(value: unknown): string {
   mustBe(
     url && /^https?:$/.test(url.protocol) && url.username === '' && url.password === '' && !/[?#]/.test(text),
     'baseUrl',
-    'an http(s) URL without user name, password, query or fragment, or in a browser a path such as /api',
+    'an http(s) URL without user name, password, query or fragment, or in a browser a path such as /api. With server rendering, create the client only in the browser, or pass an absolute URL',
   )
   return url.href.replace(/\/?$/, '/')
 }

@@ -2,7 +2,7 @@
 import type { AnyWriteDefinition } from '../model/operation.ts'
 import type { BillingClient } from './api.ts'
 import { registerDefinition } from './call-options.ts'
-import { getInternals } from './internals.ts'
+import { attachInternals, getInternals } from './internals.ts'
 import type { BillingClientOptions } from './options.ts'
 import { isWorkerd, RequestIsolator } from './request-isolator.ts'
 
@@ -34,6 +34,7 @@ export function createForRuntime(
     // If the options are invalid, `root.close()` does not abort `closing`, and the other instances stay open too.
     await Promise.all([closingRoot, closing.aborted && isolator.close(closeOptions)])
   }
+  attachInternals(root, { ...internals, runIsolated: (work) => isolator.run(work) })
   return {
     ...root,
     charge: isolate('charge'),

@@ -20,6 +20,7 @@ import {
   isWindowOver,
   toEntryGlimpse,
 } from '../model/entry.ts'
+import { isCheckoutTry } from '../model/checkout-try.ts'
 import { advance, setNextAttempt } from '../model/transitions.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import type { EntryEvent } from '../model/transitions.ts'
@@ -394,6 +395,8 @@ export class Delivery implements StepDetails {
       this.#context.throttle.recordSuccess(clock.nowMs() - durationMs)
       this.#context.throttle.lastServed = entry
     }
+    if (entry.state === 'accepted' && this.#journal.settings.hasHandler(entry.kind))
+      this.#receiver.warnIfNoLookUp(entry)
     if (entry.state === 'unknown' && entry.reason === 'already-exists') {
       // The server knows the operation but did not return its result, so look it up. If that fails, `resume()` tries
       // again.
@@ -417,8 +420,8 @@ export class Delivery implements StepDetails {
     const facts = { ...getResponseFacts(reply), ...(bodyFault && { bodyFault }) }
     const freesKey = receiver.findDialect(begun)?.keepsRejections(begun.kind) === false
     // Mark the attempt as provably unsent only for revision 1. A later revision follows one that was sent, which may
-    // have taken effect on a server that deduplicates by operation ID.
-    const isUnsent = reply.kind === 'lost' && begun.revision === 1 && reply.isUnsent
+    // have taken effect on a server that deduplicates by operation ID. A try's provider deduplicates by key.
+    const isUnsent = reply.kind === 'lost' && (begun.revision === 1 || isCheckoutTry(begun)) && reply.isUnsent
     const response = { attempt, verdict, facts, freesKey, isUnsent, mayBeSentTwice: receiver.runtime.maySendTwice() }
     if (verdict.kind !== 'unclear') this.#clearResponses += 1
     let waitMs: number | undefined

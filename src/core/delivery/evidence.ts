@@ -9,7 +9,7 @@ import { advance } from '../model/transitions.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import type { Evidence } from '../model/evidence.ts'
 import { judgeEvidence } from '../model/judgement.ts'
-import type { EvidenceRefusal, LookUpRules } from '../model/judgement.ts'
+import type { EvidenceRefusal, EvidenceRules } from '../model/judgement.ts'
 import { findMismatches } from '../model/receipt-hints.ts'
 import { describeCallbackError } from '../receiver/credentials.ts'
 import type { LookUpFinding } from '../receiver/receiver.ts'
@@ -55,8 +55,12 @@ const REFUSAL_MESSAGES: Readonly<Record<EvidenceRefusal, string>> = {
   pending: 'it is still waiting to be sent. To stop it, cancel it',
 }
 
-/** If the dialect has no rules, a look-up that finds nothing never means "not applied". */
-const NO_RULES: LookUpRules = { misses: Infinity, delayMs: Infinity }
+/** Without a look-up, the dialect has no rules by which finding nothing could mean "not applied". */
+export function getEvidenceRules({ receiver }: WriteContext, entry: JournalEntry): EvidenceRules {
+  const dialect = receiver.findDialect(entry)
+  const { misses = Infinity, delayMs = Infinity } = dialect?.lookUp ?? {}
+  return { misses, delayMs, keepsRejections: dialect?.keepsRejections(entry.kind) }
+}
 
 /**
  * Applies evidence to an entry and stores the result.
@@ -84,13 +88,13 @@ export async function applyEvidence(
 }
 
 /** Like `applyEvidence`, but returns the reason for a refusal instead of throwing. */
-async function tryApplyEvidence(
+export async function tryApplyEvidence(
   { journal, receiver }: WriteContext,
   target: JournalEntry,
   evidence: Evidence,
 ): Promise<{ entry: JournalEntry; refuse?: EvidenceRefusal; retryAfterMs?: number }> {
   const { clock } = journal
-  const rules = receiver.findDialect(target)?.lookUp ?? NO_RULES
+  const rules = getEvidenceRules({ journal, receiver }, target)
   // If the clock was set back, correct the entry's times before they are compared.
   let entry = await journal.change(target, (now, nowMs) => advance(now, { kind: 'looked-at' }, nowMs))
   for (;;) {
@@ -159,26 +163,14 @@ export async function runReconcile(
   return counts
 }
 
-/**
- * Looks up all entries whose dialect has look-ups.
- *
- * @param pause runs before each look-up
- */
-export async function reconcileWithDialects(
-  context: WriteContext,
-  { pause, ...how }: Omit<ReconcilePlan, 'lookUp'> & { readonly pause?: () => Promise<void> },
-): Promise<void> {
+/** Looks up all entries whose dialect has look-ups. */
+export async function reconcileWithDialects(context: WriteContext, how: Omit<ReconcilePlan, 'lookUp'>): Promise<void> {
   const { receiver } = context
-  if (!receiver.hasLookUps) return
-  const lookUp = async (entry: JournalEntry): Promise<LookUpFinding> => {
-    if (!receiver.findDialect(entry)?.lookUp) return { found: 'unclear' }
-    await pause?.()
-    return how.isOver() ? { found: 'unclear' } : await receiver.lookUp(entry)
-  }
-  await runReconcile(context, { ...how, lookUp })
+  if (receiver.hasLookUps) await runReconcile(context, { ...how, lookUp: (entry) => receiver.lookUp(entry) })
 }
 
-async function reconcileEntry(
+/** Looks one entry up, and stores the result. Never rejects. */
+export async function reconcileEntry(
   context: WriteContext,
   entry: JournalEntry,
   { lookUp, afterEvidence }: Pick<ReconcilePlan, 'lookUp' | 'afterEvidence'>,
@@ -212,18 +204,23 @@ export async function settleByLookUp(context: WriteContext, entry: JournalEntry)
 }
 
 /**
- * Fetches the current status of an `accepted` entry, if the server deduplicates by operation ID. The customer may have
- * completed 3-D Secure meanwhile, on this device or another.
+ * Fetches the current status of an `accepted` entry, if it has a `statusPath` or the server deduplicates by operation
+ * ID. The customer may have completed 3-D Secure meanwhile, on this device or another.
  */
 export async function refreshIfAccepted(context: WriteContext, entry: JournalEntry): Promise<JournalEntry> {
   const { receiver } = context
-  if (entry.state !== 'accepted' || !receiver.findDialect(entry)?.takesByName) return entry
-  return await settleByLookUp(context, entry)
+  const isByName = entry.state === 'accepted' && receiver.findDialect(entry)?.takesByName
+  return isByName || receiver.findStatusLookUp(entry) ? await settleByLookUp(context, entry) : entry
+}
+
+/** Whether a look-up may settle the entry. A contradiction needs a person. */
+export function needsEvidence(entry: JournalEntry): boolean {
+  return (entry.state === 'accepted' || entry.state === 'unknown') && !entry.contradiction && !isOwnedByModule(entry)
 }
 
 async function* listNeedingEvidence(journal: Journal, isOver: () => boolean): AsyncGenerator<JournalEntry> {
   for await (const entry of journal.listEntries(['unknown', 'accepted'])) {
     if (isOver()) return
-    if (!entry.contradiction && !isOwnedByModule(entry)) yield entry
+    if (needsEvidence(entry)) yield entry
   }
 }

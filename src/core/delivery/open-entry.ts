@@ -39,6 +39,8 @@ export interface Call {
   readonly eventAtMs: number | undefined
   readonly volatileFields: readonly string[]
   readonly sendBeforeMs: number | undefined
+  /** Shortens the key window to this time after the call. */
+  readonly resendForMs?: number
   readonly reopen: boolean
   readonly background: boolean
 }
@@ -258,6 +260,7 @@ export function buildEntryDraft(
       names: call.names,
       startAtMs: call.names === 'shared' ? Math.min(eventAtMs ?? nowMs, nowMs) : null,
       ...facts.window,
+      ...(call.resendForMs && { startAtMs: nowMs, lengthMs: call.resendForMs }),
     },
     sendBeforeAtMs: sendBeforeMs === undefined ? null : nowMs + sendBeforeMs,
     acceptUntilAtMs: acceptanceMs === undefined ? null : (eventAtMs ?? nowMs) + acceptanceMs,

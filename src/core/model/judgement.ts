@@ -3,7 +3,7 @@
  * only when no request can still be in flight. A lookup that finds nothing is not proof by itself.
  */
 import { UnreachableError } from '../errors.ts'
-import { getQuietAtMs, isFinal, isOwnedByModule } from './entry.ts'
+import { getQuietAtMs, getWaitingSinceMs, isFinal, isOwnedByModule } from './entry.ts'
 import type { JournalEntry } from './entry.ts'
 import type { Evidence } from './evidence.ts'
 import { matchesRequest } from './receipt.ts'
@@ -14,6 +14,11 @@ export interface LookUpRules {
   readonly misses: number
   /** Counted from the last attempt that may have had an effect. */
   readonly delayMs: number
+}
+
+export interface EvidenceRules extends LookUpRules {
+  /** Whether the server keeps the key of a write that has failed, so that a late request cannot run it again. */
+  readonly keepsRejections?: boolean | undefined
 }
 
 /** Why evidence was rejected. */
@@ -37,14 +42,14 @@ export type Judgement =
  * contradiction. "Not applied" and "nothing found" count only if no request was in flight at `evidence.atMs`, because
  * such a request may have succeeded afterwards.
  */
-export function judgeEvidence(entry: JournalEntry, evidence: Evidence, rules: LookUpRules, nowMs: number): Judgement {
+export function judgeEvidence(entry: JournalEntry, evidence: Evidence, rules: EvidenceRules, nowMs: number): Judgement {
   const { atMs } = evidence
   if (isOwnedByModule(entry)) return { take: 'miss' }
   switch (evidence.found) {
     case 'applied':
       return matchesRequest(entry.expected, evidence.receipt) ? { take: 'applied' } : { refuse: 'receipt-differs' }
     case 'not-applied':
-      return findObstacle(entry, atMs, nowMs) ?? { take: 'not-applied' }
+      return findObstacle(entry, getFailureValidUntilMs(entry, atMs, rules, nowMs), nowMs) ?? { take: 'not-applied' }
     case 'nothing': {
       // Finding nothing does not contradict a final entry.
       if (isFinal(entry)) return { take: 'nothing' }
@@ -59,6 +64,17 @@ export function judgeEvidence(entry: JournalEntry, evidence: Evidence, rules: Lo
     default:
       throw new UnreachableError(evidence)
   }
+}
+
+/**
+ * Returns the time up to which a reported failure speaks for the entry. That is usually its own time, because a later
+ * attempt may have paid. But a payment that was accepted after a lost response can fail before that lost request has
+ * expired, and the webhook about it never gets a later time.
+ */
+function getFailureValidUntilMs(entry: JournalEntry, saidAtMs: number, rules: EvidenceRules, nowMs: number): number {
+  if (entry.state !== 'accepted') return saidAtMs
+  if (rules.keepsRejections && saidAtMs >= entry.namedAtMs) return Infinity
+  return saidAtMs >= getWaitingSinceMs(entry) ? nowMs : saidAtMs
 }
 
 /**

@@ -1,5 +1,6 @@
 /** The state machine of a journal entry. Every function returns the next version and stores nothing. */
 import { UnreachableError } from '../errors.ts'
+import { isCheckoutTry, rejectUnprocessed } from './checkout-try.ts'
 import {
   findKeySpendingAttempt,
   getClockSetBackMs,
@@ -143,8 +144,13 @@ export type EntryEvent =
  */
 export function advance(entry: JournalEntry, event: EntryEvent, nowMs: number): JournalEntry {
   const byMs = getClockSetBackMs(entry, nowMs)
-  const next = applyEvent(byMs > 0 ? shiftTimesBack(entry, byMs) : entry, event, nowMs)
+  let next = applyEvent(byMs > 0 ? shiftTimesBack(entry, byMs) : entry, event, nowMs)
   if (next === entry) return entry
+  // A try does not wait for a provider that has turned it away, because the shopper can simply click again. It ends in
+  // this same write, or a crash would leave it to be sent after she has left.
+  if (next.state === 'pending' && next.reason !== 'not-yet-tried' && isCheckoutTry(next))
+    next = rejectUnprocessed(next, nowMs)
+  if (next.state === 'canceled' && next.by !== 'caller' && isCheckoutTry(next)) next = rejectUnprocessed(next, nowMs)
   return { ...next, version: entry.version + 1, highestWallMs: byMs > 0 ? nowMs : Math.max(entry.highestWallMs, nowMs) }
 }
 
@@ -254,8 +260,9 @@ function applyEvidenceEvent(
   if (isFinal(entry) && !isPaidLater && !entry.contradiction) return confirmRejection(noted, reported)
   const base = { ...getEntryBase(noted), contradiction: null }
   // The money is still owed after "not applied", so raise an alert. Only a webhook handler is trusted to act on a failed
-  // payment by itself. If the entry was rejected already, nothing new has happened.
-  const isHandled = evidence.source === 'webhook' && entry.kind !== 'usage'
+  // payment by itself, and a shopper whose try has failed owes nothing. If the entry was rejected already, nothing new
+  // has happened.
+  const isHandled = (evidence.source === 'webhook' && entry.kind !== 'usage') || isCheckoutTry(entry)
   const rejectedBase = entry.state === 'rejected' ? base : isHandled ? withoutUnseen(base) : withUnseen(base)
   const next: JournalEntry = reported.receipt
     ? { ...withoutUnseen(base), state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }

@@ -43,7 +43,7 @@ export interface ApiDialectOptions extends Omit<StandardOptions, 'paths' | 'reco
     readonly [kind: string]: ApiWrite | undefined
   }
   /**
-   * Whether the server looks the key up before anything that can reject the write, such as a check of the balance. Only
+   * Whether the server looks the key up before anything that can reject the write, even a validator or a captcha. Only
    * then does a rejection prove that no earlier request with this key has worked, and allow the next `revision`.
    * @default `false`
    */
@@ -97,6 +97,14 @@ export interface ApiWrite<P = UserData> {
     | string
     | ((params: P, call: { readonly operationId: string }) => readonly (string | number | undefined)[])
     | undefined
+  /**
+   * Where to fetch an `accepted` write with GET, such as `/payments/{id}`. It may have a query. `{id}` stands for the
+   * URL-encoded `id` that `read` gave the write. `read` gets the 200, and any other response changes nothing.
+   *
+   * `start()` and `resume()` fetch it, and so do a repeated call and a call for the next revision.
+   * @default only `lookUp` or evidence settles an `accepted` write
+   */
+  readonly statusPath?: string | undefined
   /** The HTTP method. @default the method of the write's definition, which is `POST` for the built-in ones */
   readonly method?: 'POST' | 'PUT' | 'PATCH' | undefined
   /**
@@ -127,7 +135,7 @@ export interface ApiResponse {
   readonly json: UserData
 }
 
-/** What `read` returns. Only a look-up or evidence settles `processing` and `requires-action`. */
+/** What `read` returns. Only `statusPath`, a `lookUp` or evidence settles `processing` and `requires-action`. */
 export type ApiResult =
   | (ReceiptFields & {
       /** `succeeded`: the write took effect. `processing`: the server has it, and is still working. */

@@ -1,6 +1,7 @@
 /** A dialect from a user's description of an existing API. This file builds the requests; api-response.ts reads the responses. */
 import { mustBe, throwInvalid } from '../errors.ts'
 import { toCanonicalJson } from '../model/canonical-json.ts'
+import type { AcceptedEntry } from '../model/entry.ts'
 import { HEADER_NAME } from '../model/headers.ts'
 import { readName } from '../model/identifiers.ts'
 import { findField, isJsonObject, readJson } from '../model/json.ts'
@@ -12,8 +13,9 @@ import { assertKnownOptions, assertObject } from '../model/option-readers.ts'
 import type { ApiDialectOptions, ApiWrite } from './api-description.ts'
 import { classifyApiResponse, correctResponse, readApiLookUp } from './api-response.ts'
 import { NO_KEY_HEADER } from './dialect.ts'
-import type { Dialect } from './dialect.ts'
-import { standard } from './standard.ts'
+import type { Dialect, EntryLookUp } from './dialect.ts'
+import { createStandardLookUp, standard } from './standard.ts'
+import { assertStatusPath, createStatusLookUp } from './status-look-up.ts'
 
 const OPTION_NAMES = [
   'acceptanceMs',
@@ -76,6 +78,14 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
     withoutKey: key === 'none' ? [...writes.keys()] : options.withoutKey,
   })
   const { lookUp } = base
+  const readLookUp: EntryLookUp['read'] = (reply, asked) => {
+    const read = writes.get(asked.definition.kind)?.read
+    if (read && reply.status === 200) return readApiLookUp(reply, asked, read)
+    return (lookUp ?? createStandardLookUp({ path: () => '' }, base.statuses ?? {})).read(reply, asked)
+  }
+  const statusLookUps = new Map<string, (entry: AcceptedEntry) => EntryLookUp | undefined>()
+  for (const [kind, { statusPath }] of writes)
+    if (statusPath) statusLookUps.set(kind, (entry) => createStatusLookUp(dialect, statusPath, readLookUp, entry))
 
   const dialect: Dialect = {
     ...base,
@@ -109,13 +119,8 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
       const rules = { base, read: writes.get(kind)?.read, checksKeyFirst: checksKeyFirst && base.takesKey(kind) }
       return classifyApiResponse(reply, asked, rules)
     },
-    lookUp: lookUp && {
-      ...lookUp,
-      read(reply, asked) {
-        const read = writes.get(asked.definition.kind)?.read
-        return read && reply.status === 200 ? readApiLookUp(reply, asked, read) : lookUp.read(reply, asked)
-      },
-    },
+    lookUp: lookUp && { ...lookUp, read: readLookUp },
+    ...(statusLookUps.size > 0 && { statusLookUps }),
   }
   return dialect
 }
@@ -140,7 +145,8 @@ function readWrites(option: ApiDialectOptions['writes']): ReadonlyMap<string, Ap
   for (const [kind, write] of Object.entries(option)) {
     if (write === undefined) continue
     const prefix = `writes.${kind}.`
-    assertKnownOptions(write, ['body', 'method', 'path', 'read'], prefix)
+    assertKnownOptions(write, ['body', 'method', 'path', 'read', 'statusPath'], prefix)
+    if (write.statusPath !== undefined) assertStatusPath(write.statusPath, `${prefix}statusPath`)
     const { path, method = 'POST' } = write
     if (typeof path === 'string') readPath(path.replace(/\?[^#\s]*$/, ''), `${prefix}path`)
     else mustBe(path === undefined || typeof path === 'function', `${prefix}path`, 'a string or a function')

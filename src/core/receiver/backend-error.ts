@@ -1,9 +1,29 @@
-/** Tells the errors of `stripePayments` from those of a framework or proxy in front of it. */
+/** Tells the errors of `checkoutRoutes` and `stripePayments` from those of a framework or proxy in front of it. */
 import { isJsonObject } from '../model/json.ts'
 import type { JsonObject } from '../model/json.ts'
 
 /** The codes with which the backend refuses a payment. */
 export const REFUSAL_CODES = ['price-changed', 'canceled', 'too-many-tries', 'not-possible', 'other-payment'] as const
+
+/** Why a payment attempt failed. `declined` stands for every reason that has no code of its own. */
+export type PaymentDeclineCode =
+  | 'declined'
+  | 'authentication-failed'
+  | 'expired-card'
+  | 'incorrect-cvc'
+  | 'insufficient-funds'
+  | 'new-card-needed'
+
+/** The declines that a page has a message for: Stripe's codes (https://docs.stripe.com/declines/codes), and one of ours. */
+export const DECLINE_CODES: ReadonlyMap<string, PaymentDeclineCode> = /* @__PURE__ */ new Map([
+  ['authentication_required', 'authentication-failed'],
+  ['payment_intent_authentication_failure', 'authentication-failed'],
+  ['expired_card', 'expired-card'],
+  ['incorrect_cvc', 'incorrect-cvc'],
+  ['invalid_cvc', 'incorrect-cvc'],
+  ['insufficient_funds', 'insufficient-funds'],
+  ['new-card-needed', 'new-card-needed'],
+])
 
 /** Every release of the backend responds with `{ error: { code, message } }`. Returns `''` for any other body. */
 export function readErrorField(body: JsonObject | undefined, name: 'code' | 'message'): string {

@@ -39,7 +39,7 @@ export function formatAmount(amount: number, currency: string, locale: string | 
 }
 
 /**
- * The dialect for a browser whose backend runs `stripePayments` of `billonce/stripe`. That backend deduplicates by
+ * The dialect for a browser whose backend runs `checkoutRoutes` or `stripePayments`. That backend deduplicates by
  * operation ID, so a charge needs no `revision`: after a decline, call it again with any card.
  *
  * @example

@@ -1,4 +1,5 @@
 /** The contracts for dialects and batch formats. */
+import type { AcceptedEntry } from '../model/entry.ts'
 import type { JsonObject } from '../model/json.ts'
 import type { KeyLimits } from '../model/key.ts'
 import type { AnyWriteDefinition, EncodedBody } from '../model/operation.ts'
@@ -52,6 +53,9 @@ export interface DialectLookUp extends LookUpRules {
    */
   read(reply: HttpReply, asked: Asked): Finding | { readonly found: 'unclear'; readonly askAt?: string }
 }
+
+/** @internal The way in which one entry is looked up. */
+export type EntryLookUp = Pick<DialectLookUp, 'path' | 'read'>
 
 /**
  * Describes one billing API: how to encode its requests, how it handles idempotency keys, and what its responses mean.
@@ -139,6 +143,8 @@ export interface Dialect {
   readonly statuses?: Statuses | undefined
   /** Omit it if the server has no endpoint for looking up a write. */
   readonly lookUp?: DialectLookUp | undefined
+  /** @internal From `apiDialect`: the look-ups of the routes that have `statusPath`, by kind. Absent if none has. */
+  readonly statusLookUps?: ReadonlyMap<string, (entry: AcceptedEntry) => EntryLookUp | undefined>
   /** @internal From `apiDialect`: replaces the response to a write, before anything else reads it. Never throws. */
   correctResponse?(reply: HttpReply): HttpReply
   /**

@@ -4,12 +4,13 @@
  */
 import { throwInvalid } from '../errors.ts'
 import { findKeySpendingAttempt } from '../model/entry.ts'
-import type { JournalEntry } from '../model/entry.ts'
+import type { JournalEntry, OpenState } from '../model/entry.ts'
 import type { Evidence } from '../model/evidence.ts'
 import type { AnyWriteDefinition } from '../model/operation.ts'
 import { isJsonObject, isWellFormed } from '../model/json.ts'
-import type { Reply } from '../model/reply.ts'
+import type { HttpReply, Reply } from '../model/reply.ts'
 import type { Verdict } from '../model/verdict.ts'
+import { warnOnce } from '../model/warn-once.ts'
 import { isDevice } from '../runtime.ts'
 import type { Clock, Runtime } from '../runtime.ts'
 import { Connectivity } from '../transport/connectivity.ts'
@@ -19,12 +20,12 @@ import { explainAttempt } from './attempt-hints.ts'
 import { describeCallbackError, requestCredentials } from './credentials.ts'
 import type { CredentialsResult, CredentialsSettings } from './credentials.ts'
 import { NO_KEY_HEADER } from './dialect.ts'
-import type { Dialect } from './dialect.ts'
+import type { Dialect, EntryLookUp } from './dialect.ts'
 import { isHostError } from './host-error.ts'
 import { getKeyWindowMs, getWindowMarginMs } from './key-window.ts'
 
-/** The result of a look-up. */
-export type LookUpFinding = Evidence | { readonly found: 'unclear' }
+/** The result of a look-up. `reply` is a response that settles nothing, such as one about a payment in progress. */
+export type LookUpFinding = Evidence | { readonly found: 'unclear'; readonly reply?: HttpReply }
 
 export interface ReceiverSettings extends CredentialsSettings {
   readonly baseUrl: string
@@ -60,6 +61,8 @@ export class Receiver {
   readonly connectivity: Connectivity
   /** Whether any of the client's dialects has a look-up. */
   readonly hasLookUps: boolean
+  /** The states in which those look-ups can settle an entry. */
+  readonly lookUpStates: readonly OpenState[]
   readonly #facts = new Map<string, WriteFacts>()
   readonly #context: ExchangeContext
   /** Why the `credentials` callback last failed. */
@@ -70,7 +73,8 @@ export class Receiver {
     const { baseUrl, policy, writes } = settings
     this.settings = settings
     this.runtime = runtime
-    this.hasLookUps = settings.dialects.some((dialect) => dialect.lookUp)
+    this.hasLookUps = settings.dialects.some((dialect) => dialect.lookUp ?? dialect.statusLookUps)
+    this.lookUpStates = settings.dialects.some((dialect) => dialect.lookUp) ? ['accepted', 'unknown'] : ['accepted']
     this.definitions = new Map(writes.map((write) => [write.kind, write]))
     this.#context = { baseUrl, timeoutMs: policy.attemptTimeoutMs, runtime, closing, inFlight: new Set() }
     this.connectivity = new Connectivity(this.#context, settings.fetch !== undefined)
@@ -189,6 +193,24 @@ export class Receiver {
     return { kind: 'unclear', why: 'not-a-receipt' }
   }
 
+  /** The look-up by the server's ID, if the entry is `accepted` and its route has `statusPath`. */
+  findStatusLookUp(entry: JournalEntry): EntryLookUp | undefined {
+    return entry.state === 'accepted' ? this.findDialect(entry)?.statusLookUps?.get(entry.kind)?.(entry) : undefined
+  }
+
+  findLookUp(entry: JournalEntry): EntryLookUp | undefined {
+    // Without its ID, the server cannot find a write that was sent without a key.
+    return this.findStatusLookUp(entry) ?? (entry.keyed ? this.findDialect(entry)?.lookUp : undefined)
+  }
+
+  /** Warns if nothing will look this `accepted` entry up. A `statusPath` that cannot be used has a warning of its own. */
+  warnIfNoLookUp(entry: JournalEntry): void {
+    if (!this.findLookUp(entry) && !this.findDialect(entry)?.statusLookUps?.has(entry.kind))
+      warnOnce(
+        `a ${entry.kind} is accepted, but the dialect ${entry.dialect.name} has no statusPath or lookUp for it. onSettled gets its result only after recordEvidence.`,
+      )
+  }
+
   /**
    * Asks the server whether it has applied an entry's write.
    *
@@ -198,9 +220,9 @@ export class Receiver {
   async lookUp(entry: JournalEntry, askAt?: string): Promise<LookUpFinding> {
     const dialect = this.findDialect(entry)
     const definition = this.findDefinition(entry)
-    // The server cannot find a write that was sent without a key.
-    if (!dialect?.lookUp || !definition || !entry.keyed) return UNCLEAR
-    const path = askAt ?? dialect.lookUp.path({ ...entry, path: entry.request.path })
+    const lookUp = this.findLookUp(entry)
+    if (!dialect || !definition || !lookUp) return UNCLEAR
+    const path = askAt ?? lookUp.path({ ...entry, path: entry.request.path })
     if (path === undefined) return UNCLEAR
     const credentials = await this.getCredentials(entry)
     if ('held' in credentials) return UNCLEAR
@@ -210,9 +232,9 @@ export class Receiver {
     const reply = await this.send({ request, freshHeaders: credentials.headers })
     if (reply === 'not-sent' || reply.kind === 'lost' || isHostError(reply)) return UNCLEAR
     const { key, expected, operationId } = entry
-    const finding = dialect.lookUp.read(reply, { definition, key, expected, operationId, statuses: dialect.statuses })
+    const finding = lookUp.read(reply, { definition, key, expected, operationId, statuses: dialect.statuses })
     if (finding.found !== 'unclear') return { source: 'look-up', atMs: askedAtMs(), ...finding }
-    return finding.askAt && !askAt ? await this.lookUp(entry, finding.askAt) : finding
+    return finding.askAt && !askAt ? await this.lookUp(entry, finding.askAt) : { found: 'unclear', reply }
   }
 
   /** Explains to the developer why an entry has no usable response yet. */

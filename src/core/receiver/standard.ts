@@ -239,8 +239,8 @@ const classifyStandard: typeof classify = (reply, asked, recorded, isDoneIfExist
     : verdict
 }
 
-/** Like `createLookUp`, but a charge with `paid: false` proves nothing: it is not paid, and may still be. */
-function createStandardLookUp(options: StandardLookUp, statuses: Statuses): DialectLookUp {
+/** @internal Like `createLookUp`, but a charge with `paid: false` proves nothing: it is not paid, and may still be. */
+export function createStandardLookUp(options: StandardLookUp, statuses: Statuses): DialectLookUp {
   const lookUp = createLookUp(options, statuses)
   warnOfUnknownOptions(options, ['delayMs', 'misses', 'path'], 'lookUp.')
   return {

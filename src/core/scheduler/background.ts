@@ -19,7 +19,7 @@ import { isNetworkFailure } from '../delivery/network-pause.ts'
 import { getOrigin, SendQueue } from './send-queue.ts'
 import type { QueueItem } from './send-queue.ts'
 import { JournalScan } from './journal-scan.ts'
-import { BackgroundLookUps } from './look-ups.ts'
+import { LookUpQueue, LookUpSchedule } from './look-ups.ts'
 import { SkipReporter } from './skipped-entries.ts'
 import { StopStreak } from './stop-streak.ts'
 import { OVERRIDES } from '../delivery/failure-kinds.ts'
@@ -42,6 +42,7 @@ export class BackgroundDelivery {
   readonly backlog: BacklogLimit
   readonly skipped: SkipReporter
   readonly stops: StopStreak
+  readonly lookUps: LookUpQueue
   /** The number of `start()` calls that have not been stopped. */
   #starts = 0
   /**
@@ -85,14 +86,13 @@ export class BackgroundDelivery {
   /** The attempts in flight, by idempotency key. */
   readonly #inFlight = new Map<string, Promise<void>>()
   #queue = new SendQueue()
-  readonly #lookUps: BackgroundLookUps
   readonly #context: DeliveryContext
   readonly #deliveries: DeliveryRegistry
 
   constructor(context: DeliveryContext, deliveries: DeliveryRegistry, maxBacklog: number | undefined) {
     this.#context = context
     this.#deliveries = deliveries
-    this.#lookUps = new BackgroundLookUps(context)
+    this.lookUps = new LookUpQueue(context)
     this.stops = new StopStreak(context.throttle, context.receiver.runtime)
     deliveries.takeQueued = (untilMs) => this.#handOver(untilMs)
     this.backlog = new BacklogLimit(context.journal, maxBacklog)
@@ -107,6 +107,7 @@ export class BackgroundDelivery {
     this.#coverage = 'nothing'
     this.#isWoken = true
     this.requestScan()
+    if (this.#starts === 1) void this.#repeatLookUps(this.#halt.signal)
     return () => {
       if (!isStarted) return
       isStarted = false
@@ -242,7 +243,7 @@ export class BackgroundDelivery {
     this.#nextScanAtMs = 0
     this.#queue.endBackoffs()
     this.stops.endPause()
-    if (this.#starts > 0) void this.#lookUps.run(this.#halt.signal)
+    void this.#queueLookUps(Infinity)
   }
 
   /** Adds the journal's deliverable entries to the queue. Never rejects. */
@@ -425,6 +426,8 @@ export class BackgroundDelivery {
         .getOrStart(before)
         .join({ ...ONE_ATTEMPT, signal })
       requeue(entry)
+      // An entry whose key expired while the page was closed has ended only now, after the look-ups of the start.
+      if (!hasSent && entry.state === 'unknown' && this.#starts > 0) this.lookUps.add([entry], true, signal)
       // The delivery has recorded a success itself.
       if (hasSent && !isSettledByResponse(entry)) this.#recordResult(entry)
       if (hasSent || !isDeliverable(entry)) return
@@ -471,6 +474,26 @@ export class BackgroundDelivery {
       ? OVERRIDES.isOwnNetworkFailure(lane, this.#deliveries.pause.probed === 'server')
       : OVERRIDES.isOwnError(lane, attempt, entry.keyed, throttle.changedAtMs)
     if (!isOwnFault) throttle.recordFailure(attempt, previous)
+  }
+
+  /** Wakes with the polls, whose count it shares, but does not wait for the scan of a long backlog. */
+  async #repeatLookUps(signal: AbortSignal): Promise<void> {
+    const { journal, receiver } = this.#context
+    const { clock } = journal
+    const schedule = new LookUpSchedule(clock)
+    while (receiver.hasLookUps && !signal.aborted) {
+      await clock.sleep(getNextPollMs(clock.monotonicMs()) - clock.monotonicMs(), signal, 'idle')
+      await this.#queueLookUps(schedule.takeDueAgeMs())
+    }
+  }
+
+  /** Never rejects: a failed read is emitted as an event. */
+  async #queueLookUps(maxAgeMs: number): Promise<void> {
+    const { journal, receiver } = this.#context
+    const { signal } = this.#halt
+    if (!receiver.hasLookUps || maxAgeMs === 0 || this.#starts === 0 || signal.aborted) return
+    const open = await journal.countOpen(true).catch(() => [])
+    if (journal.sumCounts(open, receiver.lookUpStates) > 0) await this.lookUps.scan(maxAgeMs, signal)
   }
 
   get #isActive(): boolean {

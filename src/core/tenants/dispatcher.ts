@@ -6,6 +6,7 @@ import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
 import { POLL_INTERVAL_MS } from '../scheduler/background.ts'
 import type { BackgroundDelivery } from '../scheduler/background.ts'
+import { LookUpSchedule } from '../scheduler/look-ups.ts'
 import { reconcileWithDialects } from '../delivery/evidence.ts'
 import type { OpenCount } from '../journal/store.ts'
 import type { ScopeClients } from './scope-clients.ts'
@@ -71,13 +72,16 @@ export class Dispatcher {
   async #poll(countOpen: () => Promise<readonly OpenCount[]>): Promise<void> {
     const { clock, place } = this.#root.journal
     const { signal } = this.#halt
-    let needsLookUps = this.#root.receiver.hasLookUps
+    const { hasLookUps, lookUpStates } = this.#root.receiver
+    const schedule = new LookUpSchedule(clock)
+    let isFirst = true
     while (!signal.aborted) {
       try {
         const open = (await countOpen()).filter(({ endpoint }) => endpoint === place.endpoint)
         for (const scope of listScopes(open, ['pending', 'sending'])) this.wake(scope)
-        if (needsLookUps) this.#runLookUps(listScopes(open, ['accepted', 'unknown']))
-        needsLookUps = false
+        const maxAgeMs = isFirst ? Infinity : schedule.takeDueAgeMs()
+        if (hasLookUps && maxAgeMs > 0) this.#runLookUps(listScopes(open, lookUpStates), maxAgeMs)
+        isFirst = false
       } catch {
         // The failure was emitted as an event. Try again at the next poll.
       }
@@ -85,12 +89,15 @@ export class Dispatcher {
     }
   }
 
-  /** Asks the server for the status of the `accepted` and `unknown` entries. Deliveries do not wait for this. */
-  #runLookUps(scopes: Iterable<string>): void {
+  /** Asks the server for the status of the `accepted` and `unknown` entries up to this age. Deliveries do not wait. */
+  #runLookUps(scopes: Iterable<string>, maxAgeMs: number): void {
     const stagger = new Stagger(this.#root.journal.clock, this.#clients)
     const isOver = (): boolean => this.#halt.signal.aborted
     const lookUp = async (scope: string): Promise<void> => {
-      if (!isOver()) await reconcileWithDialects(getInternals(this.#clients.get(scope)), { concurrency: 1, isOver })
+      if (isOver()) return
+      const client = getInternals(this.#clients.get(scope))
+      if (maxAgeMs === Infinity) await reconcileWithDialects(client, { concurrency: 1, isOver })
+      else await client.background.lookUps.scan(maxAgeMs, this.#halt.signal)
     }
     // Failures are emitted as events.
     for (const scope of scopes) stagger.run(scope, () => lookUp(scope)).catch(() => {})
