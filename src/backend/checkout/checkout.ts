@@ -1,0 +1,107 @@
+/** `billonce/checkout`: the server's side of a browser checkout, for a card provider with a JSON API. */
+import type { BillingClient } from '../../core/client/api.ts'
+import { getInternals } from '../../core/client/internals.ts'
+import type { ChargeReceipt } from '../../core/model/builtin-writes.ts'
+import { readOperationId } from '../../core/model/key.ts'
+import type { Outcome } from '../../core/model/outcome.ts'
+import { HttpError } from '../http.ts'
+import { answerNode, findParsedJson } from '../node-adapter.ts'
+import type { NodeRequest, NodeResponse } from '../node-adapter.ts'
+import { handleWithCors, readAllowedOrigins } from '../page-routes/cors.ts'
+import { readTryRequest, readUtf8, requireOrder, routeRequest } from '../page-routes/requests.ts'
+import { toResponse } from '../page-routes/responses.ts'
+import { RecentLookUps } from './open-payment.ts'
+import { assertOptions } from './options.ts'
+import type { CheckoutRoutesOptions } from './options.ts'
+import { OrderPayment } from './order-payment.ts'
+import type { PageTry } from './order-payment.ts'
+
+export type { CheckoutOrder, CheckoutRoutesOptions } from './options.ts'
+
+/** The routes of a checkout. Create them with {@link checkoutRoutes}. */
+export interface CheckoutRoutes {
+  /**
+   * Serves `POST …/charges` and `GET …/charges/{order}` under any prefix. It never rejects: an error is logged, and the
+   * page asks again.
+   *
+   * @param from passed on to `order`, such as your framework's context
+   */
+  readonly handle: (request: Request, from?: unknown) => Promise<Response>
+  /** The same for Express, NestJS and `node:http`, before or after a JSON body parser. */
+  readonly handleNode: (request: NodeRequest, response: NodeResponse) => void
+  /**
+   * Asks the provider about the order's open payment, and runs `onSettled` if it is due. Call it from your webhook. It
+   * takes nothing but the order's ID, so a late or forged event cannot change a result.
+   *
+   * @returns the outcome of the paid or open try, or else of the last one
+   * @throws {NotSucceededError} the provider gave no answer. Respond with a 5xx, so that it sends the event again
+   * @throws {NotFoundError} the order has no try
+   * @throws {JournalUnavailableError} the journal failed
+   */
+  readonly refresh: (orderId: string) => Promise<Outcome<ChargeReceipt>>
+}
+
+/** Printable ASCII. A wallet's token is JSON of several kilobytes. */
+const TOKEN = /^[ -~]{1,16384}$/
+
+const BODY_ADVICE = '\nCall routes.handle(request) without request.json() or request.text() before it.'
+
+/**
+ * Creates the routes that `createPaymentStore`, `usePayment` and `backend()` call. They charge each order once, through
+ * declines, 3-D Secure and second devices. Ship in the client's `onSettled`, and give all your servers one journal.
+ *
+ * @param billing a client for your provider. For 3-D Secure, its dialect needs `statusPath` or a `lookUp`
+ * @throws {InvalidInputError} an option is invalid, or the dialect's `lookUp` ignores the key
+ * @example
+ * const routes = checkoutRoutes(billing, { order: findOrder })
+ * app.all('/billing/*', (c) => routes.handle(c.req.raw))
+ */
+export function checkoutRoutes(billing: BillingClient, options: CheckoutRoutesOptions): CheckoutRoutes {
+  assertOptions(options, getInternals(billing).settings.dialect)
+  const allowedOrigins = readAllowedOrigins(options.allowedOrigins)
+  const lookUps = new RecentLookUps()
+
+  const withPayment = <T>(id: string, work: (payment: OrderPayment) => Promise<T>): Promise<T> => {
+    const run = (client: BillingClient): Promise<T> => work(new OrderPayment(getInternals(client), lookUps, id))
+    return getInternals(billing).runIsolated?.(run) ?? run(billing)
+  }
+  const handle: CheckoutRoutes['handle'] = (request, from) =>
+    handleWithCors(request, allowedOrigins, () =>
+      routeRequest(request, {
+        name: 'routes',
+        async handleCharge() {
+          const { id, pageTry } = await readTry(request)
+          const order = requireOrder(await options.order(id, request, from))
+          return toResponse(id, await withPayment(id, (payment) => payment.pay(order, pageTry, options.cancel)))
+        },
+        async findState(id) {
+          const order = requireOrder(await options.order(id, request, from))
+          return await withPayment(id, (payment) => payment.find(order))
+        },
+        onError: logError,
+      }),
+    )
+  return {
+    handle,
+    handleNode: (request, response) =>
+      void answerNode(request, response, (web) => handle(web, request)).catch(logError),
+    refresh: async (orderId) => await withPayment(readOperationId(orderId), (payment) => payment.refresh()),
+  }
+}
+
+/** @throws {HttpError} the request is malformed */
+async function readTry(request: Request): Promise<{ readonly id: string; readonly pageTry: PageTry }> {
+  const readJson = (): Promise<string> | string => findParsedJson(request) ?? readUtf8(request, BODY_ADVICE)
+  const { id, tryKey: key, body } = await readTryRequest(request, readJson)
+  const { amount, currency, paymentMethod } = body
+  const token = typeof paymentMethod === 'string' ? paymentMethod : ''
+  if (amount !== 0 && !TOKEN.test(token))
+    throw new HttpError(400, 'no-card', "paymentMethod must be the provider's token: printable ASCII of up to 16 kB.")
+  if (typeof amount !== 'number' || !Number.isSafeInteger(amount) || typeof currency !== 'string')
+    throw new HttpError(400, 'no-price', 'amount must be a whole number of minor units, and currency a string.')
+  return { id, pageTry: { key, token, amount, currency } }
+}
+
+function logError(error: unknown): void {
+  console.error('billonce:', error)
+}

@@ -1,0 +1,74 @@
+/** The options of `checkoutRoutes`, and their validation. */
+import { mustBe } from '../../core/errors.ts'
+import type { ChargeReceipt } from '../../core/model/builtin-writes.ts'
+import { assertKnownOptions } from '../../core/model/option-readers.ts'
+import type { Accepted } from '../../core/model/outcome.ts'
+import type { Dialect } from '../../core/receiver/dialect.ts'
+
+/** An order to be paid, from your own data. Other fields are ignored, so it may be a database row. */
+export interface CheckoutOrder {
+  /** The price in minor units: 1250 is 12.50 EUR. An order of 0 cannot be charged, so return `paid` for it. */
+  readonly amount: number
+  /** An ISO 4217 code, such as `eur`. */
+  readonly currency: string
+  /**
+   * Whether your own data says that the order is paid. Without it, a lost journal lets the shopper pay again.
+   * @default `false`
+   */
+  readonly paid?: boolean | null | undefined
+  /** The provider's ID of the customer, for the dialect's `body`. Take it from the session. */
+  readonly customer?: string | null | undefined
+  /** A note for the dialect's `body`, such as `Order 991`. */
+  readonly description?: string | null | undefined
+  /** Your own JSON data, for the dialect's `body`. */
+  readonly metadata?: object | null | undefined
+}
+
+/** The options of {@link checkoutRoutes}. */
+export interface CheckoutRoutesOptions {
+  /**
+   * Returns the order to be paid. Return `undefined` if there is no such order, or if the sender of the request may not
+   * pay it. It is called for every request from the page, even one that only reads the state.
+   *
+   * `from` is your framework's request, which may hold the signed-in user. It is the request passed to `handleNode`, or
+   * the second argument of `handle`.
+   */
+  readonly order: (
+    id: string,
+    request: Request,
+    // oxlint-disable-next-line typescript/no-explicit-any -- you know your framework: `(id, request, { user }: express.Request) => …`
+    from: any,
+  ) => Promise<CheckoutOrder | null | undefined> | CheckoutOrder | null | undefined
+  /**
+   * Asks the provider to cancel a payment that waits for 3-D Secure, because the shopper has sent another card. That card
+   * is charged only if the look-up afterwards reports the payment as failed.
+   *
+   * **It must never void or refund.** She may have confirmed a moment ago, and the order would ship unpaid.
+   * @default none: she gets the link of the open payment until that has ended
+   */
+  readonly cancel?: ((outcome: Accepted<ChargeReceipt>) => unknown) | undefined
+  /**
+   * The origins of your pages, such as `https://shop.example`, if they differ from the server's. Their requests get CORS
+   * headers that allow cookies, so list only sites that you trust. Route `OPTIONS` requests to the handler too.
+   * @default []
+   */
+  readonly allowedOrigins?: readonly string[] | undefined
+}
+
+/** @throws {InvalidInputError} an option is invalid, or the client's dialect cannot serve a checkout */
+export function assertOptions(options: CheckoutRoutesOptions, dialect: Dialect): void {
+  assertKnownOptions(options, ['allowedOrigins', 'cancel', 'order'], '')
+  mustBe(typeof options.order === 'function', 'order', 'a function that returns { amount, currency, paid }')
+  mustBe(options.cancel === undefined || typeof options.cancel === 'function', 'cancel', 'a function')
+  mustBe(!dialect.takesByName, 'dialect', "your provider's. backend() is for the page")
+  mustBe(!dialect.lacksKind?.('charge'), 'dialect', 'one that describes writes.charge')
+  const [first, second] = ['1', '2'].map((digit) => {
+    const key = 'xxxxxxxx-xxxx-5xxx-8xxx-xxxxxxxxxxxx'.replaceAll('x', digit)
+    return dialect.lookUp?.path({ key, kind: 'charge', operationId: 'order-1', path: 'charges' })
+  })
+  mustBe(
+    first === undefined || first !== second,
+    'lookUp.path',
+    "built from the key. By order alone, one card's failure would end the next card's payment. Use statusPath instead",
+  )
+}

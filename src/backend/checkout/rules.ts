@@ -1,0 +1,69 @@
+/** What an order's revisions mean for the page and for a new try, as pure functions. */
+import { readRequestedAmounts } from '../../core/model/amounts.ts'
+import { isUnprocessedTry, TRY_FIELD } from '../../core/model/checkout-try.ts'
+import type { JournalEntry, RejectedEntry, SucceededEntry } from '../../core/model/entry.ts'
+import { DECLINE_CODES } from '../../core/receiver/backend-error.ts'
+import type { PageAnswer } from '../page-routes/responses.ts'
+
+/** Against card testing. Tries that the provider did not process do not count, so that an outage locks no order. */
+const MAX_PROCESSED_TRIES = 10
+/** Every request reads all revisions of its order. */
+const MAX_TRIES = 50
+
+/** The page formats amounts in Stripe's minor units (`formatAmount`). For these currencies, those of ISO 4217 differ. */
+const OTHER_UNIT = /^(clf|iqd|isk|lyd|mga|ugx|uyi|uyw)$/i
+
+export const CHECKING: PageAnswer = { status: 'checking' }
+export const NOT_POSSIBLE: PageAnswer = { status: 'refused', code: 'not-possible' }
+export const TOO_MANY_TRIES: PageAnswer = { status: 'refused', code: 'too-many-tries' }
+
+export type OrderState =
+  | { readonly kind: 'paid'; readonly entry: SucceededEntry }
+  /** A payment may be running, or its results contradict each other. */
+  | { readonly kind: 'open'; readonly entry: JournalEntry }
+  /** Only in this state may a page hear "no", or a new try be sent. */
+  | { readonly kind: 'unpaid'; readonly tries: readonly RejectedEntry[] }
+
+/** @param revisions oldest first */
+export function decideOrderState(revisions: readonly JournalEntry[]): OrderState {
+  const contradicted = revisions.find(({ contradiction }) => contradiction)
+  if (contradicted) return { kind: 'open', entry: contradicted }
+  const paid = revisions.find((entry) => entry.state === 'succeeded')
+  if (paid) return { kind: 'paid', entry: paid }
+  const open = revisions.find(({ state }) => state !== 'rejected')
+  if (open) return { kind: 'open', entry: open }
+  return { kind: 'unpaid', tries: revisions.filter((entry) => entry.state === 'rejected') }
+}
+
+/** Whether the revision was opened for the try with this digest. */
+export function isRevisionForTry(entry: JournalEntry, digest: string | undefined): boolean {
+  return digest !== undefined && entry.fingerprint[TRY_FIELD] === digest
+}
+
+/** After a key conflict, the revision's result is that of a lost journal's try. The card in its body was never tried. */
+export function hasKeyConflict({ attempts }: JournalEntry): boolean {
+  return attempts.some(({ result }) => result === 'conflict')
+}
+
+export function isAtCap(revisions: readonly JournalEntry[]): boolean {
+  const processed = revisions.filter((entry) => !isUnprocessedTry(entry))
+  return processed.length >= MAX_PROCESSED_TRIES || revisions.length >= MAX_TRIES
+}
+
+/** A provider's own code stays in the journal: it may reveal a fraud rule, and the page would not take `2001` for a decline. */
+export function answerRejected(entry: RejectedEntry): PageAnswer {
+  if (isUnprocessedTry(entry)) return NOT_POSSIBLE
+  const [code = 'declined'] = [...DECLINE_CODES].find((names) => names.includes(entry.rejection.code ?? '')) ?? []
+  return { status: 'declined', code }
+}
+
+/** Reports what was paid, which is not the order's price if the cart has changed since. */
+export function answerPaid(entry: SucceededEntry): PageAnswer {
+  const { amount, currency } = readRequestedAmounts(entry)
+  return toPaidAnswer(entry.receipt.id, amount, currency)
+}
+
+export function toPaidAnswer(id: string, amount: unknown, currency: unknown): PageAnswer {
+  if (typeof amount !== 'number' || typeof currency !== 'string') return { status: 'paid', payment: { id } }
+  return { status: 'paid', payment: { id, amount: OTHER_UNIT.test(currency) ? undefined : amount, currency } }
+}
