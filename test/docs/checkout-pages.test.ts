@@ -56,6 +56,7 @@ async function load<Exports>(page: string, language: string, name: string): Prom
   return (await import(/* @vite-ignore */ path)) as Exports
 }
 
+const createToken = () => Promise.resolve(card ? shop.stripe.token(card) : undefined)
 const find = <Name extends 'main' | 'button' | 'a' | 'output'>(name: Name) => document.querySelector(name)!
 const expectMessage = (code: PaymentCode): Promise<void> =>
   expect
@@ -96,7 +97,6 @@ test('the React page charges once', async () => {
 
 test('the React component for any provider charges once', async () => {
   shop.orders.set('order-989', { amount: 4800, currency: 'eur' })
-  const createToken = () => Promise.resolve(card ? shop.stripe.token(card) : undefined)
   const props = { order: 'order-989', amount: 4800, createToken }
   const { Pay } = await load<{ Pay: FunctionComponent<typeof props> }>('docs/checkout-page.md', 'tsx', 'Pay')
   const root = createRoot(find('main'))
@@ -111,11 +111,8 @@ test('the page without a framework charges once', async () => {
   vi.stubGlobal('button', find('button'))
   vi.stubGlobal('link', find('a'))
   vi.stubGlobal('output', find('output'))
-  const mount = vi.fn()
-  const elements = () => ({ ...Reflect.get(globalThis, 'elements'), create: () => ({ mount }) })
-  vi.stubGlobal('loadStripe', () => ({ ...Reflect.get(globalThis, 'stripe'), elements }))
-  await load('docs/checkout-page.md', 'ts', 'loadStripe')
-  expect(mount).toHaveBeenCalledWith('#card')
+  vi.stubGlobal('createToken', createToken)
+  await load('docs/checkout-page.md', 'ts', 'createPaymentStore')
   await runCheckout()
   expect([find('button').disabled, find('a').hidden]).toEqual([true, true])
 })

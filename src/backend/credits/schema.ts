@@ -23,6 +23,9 @@ const TABLES = ['credit_accounts', 'credit_operations', 'credit_entries']
  * tool. Run it in one transaction. It is idempotent and safe to run concurrently. If you do not run it, the first call
  * creates them.
  *
+ * The procedures are `billonce_credit_read` and `billonce_credit_write`. They keep the migration's `search_path`, like
+ * those of `postgresJournalSql`.
+ *
  * @throws {InvalidInputError} the schema or prefix is invalid
  */
 export function creditsSql(place: PostgresJournalPlace = {}): string {

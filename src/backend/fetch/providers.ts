@@ -152,7 +152,14 @@ const STRIPE_EVENTS: Readonly<Record<string, string>> = {
   'v1/payment_intents': 'payment_intent.created',
 }
 
-/** For the `stripe` package. Keys last 24 hours, and failures are cached too (docs.stripe.com/idempotency). */
+/**
+ * For the `stripe` package. Keys last 24 hours, and failures are cached too (docs.stripe.com/idempotency).
+ *
+ * Before a write without a result needs your decision, billonce looks for the key in up to 100 events, but only if the
+ * write creates a refund, transfer, payout, top-up, invoice, invoice item, credit note, subscription, credit grant or
+ * payment intent. Other writes, such as a capture or an update, are not searched. The Events API can lag, so finding
+ * nothing proves nothing.
+ */
 export function stripeApi({ baseUrl = 'https://api.stripe.com' }: ApiOptions = {}): SdkApi {
   const types: Readonly<Record<string, string>> = { conflict: 'idempotency_error', invalid: 'invalid_request_error' }
   return {
@@ -196,7 +203,13 @@ export function stripeApi({ baseUrl = 'https://api.stripe.com' }: ApiOptions = {
   }
 }
 
-/** For the `square` package, based on its type declarations (46.0). Square does not publish how long keys last. */
+/**
+ * For the `square` package, based on its type declarations (46.0). Square does not publish how long keys last.
+ *
+ * If you call Square's `payments.cancelByIdempotencyKey`, billonce stops retrying that payment, and sends the cancel
+ * request. The payment's entry becomes `rejected` if its last attempt is at least two minutes old. Otherwise that
+ * attempt may still arrive, so the entry is `unknown`; repeat the cancel later.
+ */
 export function squareApi({ baseUrl = 'https://connect.squareup.com' }: ApiOptions = {}): SdkApi {
   return {
     name: 'square',

@@ -158,6 +158,10 @@ export async function migratePostgresJournal(pool: PostgresPool, place: Postgres
 /**
  * Returns the SQL of {@link migratePostgresJournal}, for your own migration tool. Run it in one transaction. It is
  * idempotent and safe to run concurrently.
+ *
+ * The procedures are `billonce_insert_one` and `billonce_replace_one`. They keep the `search_path` of the session that
+ * ran the migration, which also applies to any trigger that you add to billonce's tables. If that path is empty, as
+ * after a baseline migration from `pg_dump`, they get the role's default.
  */
 export function postgresJournalSql(place: PostgresJournalPlace = {}): string {
   const names = readTableNames(place)

@@ -94,6 +94,10 @@ export interface StripePaymentsOptions<Tx = unknown> {
    * here, and in `onFailed`. It is not called if the same call replaced the session, or if the order is payable or paid
    * in another way. It is retried until it succeeds, and until then `checkout` answers `checking`. `db` is the same as
    * for `onPaid`.
+   *
+   * A session whose debit fails never expires, which is why `onFailed` has to release too. Both can run for one
+   * session, and payments get `checking` until they have finished. Reserve before every `checkout`, also after
+   * `checking`, and again after `requires-action`, because a callback may have run in between.
    */
   readonly onExpired?: ((operationId: string, sessionId: string, db: Db<Tx>) => unknown) | undefined
   /**

@@ -270,6 +270,15 @@ export interface StripePayments {
   /**
    * Runs `resume()` now, and then `resume({ dueOnly: true })` every minute. It keeps no process alive, and ends with
    * `close()`.
+   *
+   * The next check is due:
+   * - For a failing callback or payment, after a minute to an hour, or up to a day for a payment that has failed for
+   *   days.
+   * - For a session, 3-D Secure, a voucher or a declined order, after about half the time since the last attempt, and
+   *   when the session expires.
+   * - For a debit, or a subscription's open first invoice, after a quarter of that time.
+   *
+   * While nothing is open, Stripe gets no reads, or 24 a day with `onRefundFailed` or the sweep.
    */
   start(): void
   /**

@@ -17,6 +17,15 @@ export interface CheckoutParams {
    * The parameters for creating the session, under Stripe's names, such as `line_items`, `metadata` and `cancel_url`
    * (https://docs.stripe.com/api/checkout/sessions/create). `mode` is `payment` (the default) or `subscription`, and
    * `ui_mode` is `hosted_page` (the default) or `embedded_page`.
+   *
+   * These throw:
+   * - `mode: 'setup'`, because no money moves. Use Stripe's SDK.
+   * - `ui_mode: 'elements'` or `'form'`, which change a session after its creation. Use `embedded_page`, or your own
+   *   form.
+   * - `after_expiration`, whose recovery link is a second payable session. Link to your own page.
+   * - `expires_at`, `success_url` and `return_url`. Pass `lifetimeMs` and `returnUrl` instead.
+   * - `capture_method: 'manual'`, because billonce does not track uncaptured funds.
+   * - More than 46 metadata keys, because billonce adds four.
    */
   readonly stripe: FormFields
   /**
