@@ -40,10 +40,13 @@ export default defineConfig({
   themeConfig: {
     search: {
       provider: 'local',
-      // Rank the guides above the reference, the examples and the changelog, which repeat their words.
+      // Rank the guides above the reference, the examples and the project's own files, which repeat their words.
       options: {
         miniSearch: {
-          searchOptions: { boostDocument: (id: string) => (/^\/(api|examples|CHANGELOG)/.test(id) ? 0.5 : 1) },
+          searchOptions: {
+            boostDocument: (id: string) =>
+              /^\/(api|bench|examples|upgrading|CHANGELOG|CONTRIBUTING|SECURITY)/.test(id) ? 0.5 : 1,
+          },
         },
       },
     },
