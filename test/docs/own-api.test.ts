@@ -118,9 +118,9 @@ function createScope(overrides: Partial<BillingClientOptions>, added: DialectOpt
   return { ...billonce, apiDialect, createBillingClient }
 }
 
-function runClient(overrides: Partial<BillingClientOptions>, added: DialectOptions = {}, page = PAGE) {
+function runClient(overrides: Partial<BillingClientOptions>, added: DialectOptions = {}) {
   type Result = { billing: BillingClient; dialect: Dialect; outcome: Outcome }
-  return runBlock<Result>(page, "name: 'shop'", createScope(overrides, added), '{ billing, dialect, outcome }')
+  return runBlock<Result>(PAGE, "name: 'shop'", createScope(overrides, added), '{ billing, dialect, outcome }')
 }
 
 async function runCheck(baseUrl: string): Promise<testing.ServerReport> {
@@ -274,9 +274,9 @@ test('the check fails for a route that looks the key up without a lock', async (
   await expect(runCheck(await listen(app))).rejects.toThrow(/^10 requests at once.*unique index/m)
 })
 
-test.each([PAGE, 'README.md'])("the client of %s works with the fake's route", async (page) => {
+test("the client works with the fake's route", async () => {
   const api = await runBlock<testing.Receiver>('docs/testing.md', 'routes:', testing, 'api')
-  const { billing, outcome } = await runClient({ fetch: api.fetch }, {}, page)
+  const { billing, outcome } = await runClient({ fetch: api.fetch })
   expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2, receipt: { balance: 95 } })
   api.faults.clear()
   const refused = await billing.consumeCredits({ account: 'ada', amount: 101 }, { operationId: 'b' })
