@@ -9,7 +9,8 @@ import { formatIsoTime } from '../output/format.ts'
 export const ALERT_NEXT_STEPS: Readonly<Record<Alert['reason'], string>> = {
   unreadable:
     'Entries are damaged or from a newer version, and are not sent. Update billonce, or restore a backup and run billonce confirm-backup.',
-  'paid-twice': 'Two payments were made. Refund one of them, and cancel a second subscription.',
+  'paid-twice':
+    'Two payments were made. Refund one, and cancel a second subscription. With Stripe, keep the one that onPaid got.',
   contradicted: 'Two results contradict each other. Check at the billing API which is true.',
   unknown: 'It may have taken effect. Do not charge in another way.',
   rejected: 'No caller saw the rejection, and nothing was billed.',

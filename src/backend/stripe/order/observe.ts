@@ -154,7 +154,7 @@ export function recordPayment(revision: Revision, payment: NewPayment, situation
   }
   // This is a second payment. Running `onPaid` again would ship the order twice, so report an error for support.
   const subscription = payment.checkout?.subscription
-  const wayOut = subscription ? `Cancel and refund the second subscription, ${subscription},` : 'Refund one of them'
+  const wayOut = subscription ? `Cancel and refund the second subscription, ${subscription},` : 'Refund the second'
   const error = `${describeOperation(revision.entry)} was paid twice, by ${earlier.payment.id} and ${payment.id}. onPaid runs only for the first. ${wayOut} in Stripe's Dashboard.`
   return {
     kind: 'update',
