@@ -27,6 +27,10 @@ export interface WriteOptions<V extends string = string> {
   /**
    * The ID of the business event (`order-991`, `export:job-7`), never of an attempt or request. All calls with the same
    * ID are one operation with one idempotency key. 1 to 255 characters, without control characters.
+   *
+   * A new ID throws if it contains what a missing value prints as: `undefined`, `NaN`, `Invalid Date`,
+   * `[object Object]`, `<nil>`, `<no value>`, `#N/A`, `#REF!` or `#VALUE!`; `null` except after `/`; or `None`, `NULL` or
+   * `nil` as its last part.
    */
   readonly operationId: string
   /**

@@ -43,8 +43,9 @@ export interface ApiDialectOptions extends Omit<StandardOptions, 'paths' | 'reco
     readonly [kind: string]: ApiWrite | undefined
   }
   /**
-   * Whether the server looks the key up before anything that can reject the write, even a validator or a captcha. Only
-   * then does a rejection prove that no earlier request with this key has worked, and allow the next `revision`.
+   * Whether the server looks the key up before anything that can reject the write, such as a validator, a captcha or a
+   * check of the balance. Only then does a rejection prove that no earlier request with this key has worked, and
+   * allow the next `revision`.
    * @default `false`
    */
   readonly checksKeyFirst?: boolean | undefined
@@ -59,7 +60,8 @@ export interface ApiDialectOptions extends Omit<StandardOptions, 'paths' | 'reco
    * text, or reports an outage with a 200. `read`, retries and events then use that status, and `read` gets a body that
    * is not JSON as a string. Return nothing to leave the response as it is.
    *
-   * It gets each complete response to a write, except a redirect, a 502, 503 or 504, and a body that begins with `<`.
+   * It gets each complete response to a write, except a redirect, a 502, 503 or 504, a body that begins with `<`, and
+   * the response of a Vercel deployment that is disabled, blocked or missing.
    *
    * Match on an error's code or text, never on the status alone. A 4xx asserts that the request had no effect, so a
    * wrong one can bill twice.
@@ -115,7 +117,8 @@ export interface ApiWrite<P = UserData> {
   /**
    * Says what a response means. It gets a 2xx or 4xx with JSON, a 2xx without a body, and the 200 of a look-up. It never
    * gets a 401, 407, 408, 425 or 429, or an error that says that the key is in progress or reused, or that the write
-   * exists.
+   * exists. Nor does it get a 5xx, HTML, a redirect, a cut-off body or plain text, which may come from a proxy, or the
+   * response of a Vercel deployment that is disabled, blocked or missing.
    *
    * Return nothing for a response that you do not know. Then, and if it throws, a 4xx is read as by `standard()`, and a
    * 2xx ends as `unknown` without a retry.

@@ -54,7 +54,7 @@ export interface DialectLookUp extends LookUpRules {
   read(reply: HttpReply, asked: Asked): Finding | { readonly found: 'unclear'; readonly askAt?: string }
 }
 
-/** @internal The way in which one entry is looked up. */
+/** The way in which one entry is looked up. */
 export type EntryLookUp = Pick<DialectLookUp, 'path' | 'read'>
 
 /**

@@ -1,0 +1,519 @@
+import { memoryJournal, NotFoundError, NotSucceededError, RevisionRefusedError } from 'billonce'
+import type * as Billonce from 'billonce'
+import { findAlerts, prune, recordEvidence, retryAll, retryOperation, retryRejected } from 'billonce/admin'
+import type * as Admin from 'billonce/admin'
+import { beforeAll, describe, expect, test, vi } from 'vitest'
+import { describeStep } from '../../../src/cli/explain/alert.ts'
+import { suggestNextStep } from '../../../src/cli/explain/entry.ts'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
+import {
+  byKey,
+  cardDialect,
+  describeCards,
+  loseRequest,
+  loseResponse,
+  respondWith,
+} from '../../support/card-provider.ts'
+import type { Fault } from '../../support/card-provider.ts'
+import { hasReleases, loadRelease } from '../../support/releases.ts'
+import { pass, settled, viewsOf, virtualTime, vouch } from '../../support/world.ts'
+import { createTry, openShop, ORDER, ref, summarize } from './shop.ts'
+
+virtualTime()
+
+const PAID = '200 succeeded 5000'
+const LINK = '200 requires_action https://bank.test/pay/1'
+const CHECKING = '503 checking'
+const oneAttempt = { retry: { maxAttempts: 1 } }
+const signed = { by: 'Ada', why: 'checked' }
+const delay =
+  (ms: number): Fault =>
+  (forward) =>
+    new Promise((resolve) => setTimeout(() => resolve(forward()), ms))
+
+describe('a try', () => {
+  test("is one request, with the order's values and only the page's token", async () => {
+    const { order, parcels, pay, provider } = openShop()
+    Object.assign(order, { customer: 'cus_1', description: null, metadata: { cart: 7 }, createdAt: new Date() })
+    expect(await pay('ok', { currency: 'EUR', customer: 'cus_other', description: 'x', metadata: {} })).toBe(PAID)
+    expect(provider.posts.map(({ body }) => JSON.parse(body))).toEqual([
+      { amount: 5000, currency: 'eur', customer: 'cus_1', metadata: { cart: 7 }, order: ORDER, paymentMethod: 'ok' },
+    ])
+    expect(provider.gets).toEqual([])
+    expect(parcels).toEqual(['pay/1'])
+  })
+
+  test('is new if its key, its token or its amount is, and is otherwise not sent again', async () => {
+    const { order, pay, provider } = openShop()
+    await pay('bad')
+    await pay('bad', { key: 'second-click' })
+    await pay('expired_card')
+    order.amount = 6000
+    await pay('bad', { amount: 6000 })
+    expect(await pay('expired_card')).toBe('402 expired_card')
+    expect(await pay('bad')).toBe('402 declined')
+    expect(provider.posts).toHaveLength(4)
+  })
+
+  test('follows a plain decline, and then every try hears what was paid', async () => {
+    const dialect = cardDialect({ checksKeyFirst: false, keepsRejections: false })
+    const { ask, listAlerts, order, pay, provider } = openShop({ dialect })
+    expect(await ask()).toBe('200 failed not-paid')
+    expect(await pay('2001')).toBe('402 declined')
+    expect(await ask()).toBe('200 failed declined')
+    expect(await listAlerts()).toEqual([])
+    expect(await pay('insufficient-funds')).toBe('402 insufficient_funds')
+    expect(await pay('ok')).toBe(PAID)
+    order.amount = 7000
+    expect([await pay('2001'), await pay('ok-2'), await ask()]).toEqual([PAID, PAID, PAID])
+    expect(provider.posts).toHaveLength(3)
+  })
+
+  test.each([{ amount: 4999 }, { currency: 'usd' }, { amount: 0 }])('is not stored at the price %o', async (price) => {
+    const { billing, pay } = openShop()
+    expect(await pay('ok', price)).toBe('422 price-changed')
+    expect(await viewsOf(billing)).toEqual([])
+  })
+
+  test('hears no "no", and is not stored, while another may be running', async () => {
+    const { billing, pay, provider } = openShop(oneAttempt)
+    await pay('bad')
+    provider.onPost = loseResponse
+    const answers = [await pay('ok'), await pay('bad'), await pay('ok-2'), await pay('ok-3', { amount: 1 })]
+    expect(answers).toEqual([CHECKING, CHECKING, CHECKING, CHECKING])
+    expect(await viewsOf(billing)).toHaveLength(2)
+  })
+
+  test('hears no "no" if another device paid while its decline was being handled', async () => {
+    const onSettled = { charge: () => new Promise<void>((resolve) => setTimeout(resolve, 3000)) }
+    const { routes } = openShop({ onSettled })
+    const declined = summarize(routes.handle(createTry('bad')))
+    await pass(1000)
+    void routes.handle(createTry('ok'))
+    expect(await settled(declined)).toBe(PAID)
+  })
+
+  test('that loses the race for a revision is charged once the page sends it again', async () => {
+    const { pay, provider, routes } = openShop()
+    const racing = ['bad', 'ok'].map((token) => summarize(routes.handle(createTry(token))))
+    expect(await settled(Promise.all(racing))).toEqual(['402 declined', CHECKING])
+    expect(await pay('ok')).toBe(PAID)
+    expect(provider.charges).toHaveLength(1)
+  })
+
+  test('is not sent for an order that the shop knows as paid', async () => {
+    const { ask, order, pay, provider } = openShop()
+    order.paid = true
+    expect([await pay('ok'), await ask()]).toEqual(['200 succeeded', '200 succeeded'])
+    expect(provider.posts).toEqual([])
+  })
+
+  test('waits while a revision is contradicted', async () => {
+    const { ask, billing, pay, provider } = openShop()
+    await pay('bad')
+    await recordEvidence(billing, ref, { source: 'webhook', found: 'applied', receipt: { id: 'pay/1' } })
+    expect([await pay('ok'), await pay('bad'), await ask()]).toEqual([CHECKING, CHECKING, CHECKING])
+    expect(provider.posts).toHaveLength(1)
+  })
+
+  test.each([
+    [{}, HOUR_MS],
+    [{ keyRetentionMs: HOUR_MS, windowMarginMs: 20 * MINUTE_MS }, 40 * MINUTE_MS],
+  ])('is resent for an hour at most, and never after its key has expired: %o', async (options, limitMs) => {
+    const { ask, billing, listAlerts, pay, provider } = openShop({ dialect: cardDialect(options) })
+    provider.onPost = loseRequest
+    billing.start()
+    const clickedAtMs = Date.now()
+    await pay('ok')
+    await pass(limitMs)
+    provider.onPost = undefined
+    await pass(HOUR_MS)
+    expect(await ask()).toBe(CHECKING)
+    expect(provider.posts.at(-1)!.atMs - clickedAtMs).toBeGreaterThan(limitMs - 5 * MINUTE_MS)
+    expect(provider.charges).toEqual([])
+    expect(await listAlerts()).toEqual(['unknown window-over'])
+    await vouch(billing, ref)
+    expect(await listAlerts()).toEqual([])
+    expect(await pay('ok-2')).toBe(PAID)
+  })
+
+  test('is refused after ten declines, or 50 tries in all', async () => {
+    for (const [turnedAway, declined] of [
+      [5, 10],
+      [49, 1],
+    ] as const) {
+      const { ask, pay, provider } = openShop()
+      provider.nextPosts.push(...Array.from({ length: turnedAway }, () => respondWith(429)))
+      for (let key = 0; key < turnedAway + declined; key++) await pay('bad', { key })
+      expect([await pay('ok'), await ask()]).toEqual(['422 too-many-tries', '200 failed too-many-tries'])
+      expect(provider.payments).toHaveLength(declined)
+    }
+  })
+
+  test.each([{ amount: 0 }, { amount: '5000' }, { customer: 7 }])(
+    'is not possible for the order %o',
+    async (fields) => {
+      const { billing, order, pay, readLog } = openShop()
+      Object.assign(order, fields)
+      expect(await pay('ok', { amount: Number(order.amount) })).toBe('422 not-possible')
+      expect(readLog()).toContain(`${Object.keys(fields)[0]} must be`)
+      expect(await viewsOf(billing)).toEqual([])
+    },
+  )
+
+  test('that the provider finds invalid is logged, because it may be the fault of the shop', async () => {
+    const { pay, provider, readLog } = openShop()
+    provider.nextPosts.push(respondWith(422, { error: { code: 'channel_required' } }))
+    expect(await pay('ok')).toBe('402 declined')
+    expect(readLog()).toContain('invalid (422)')
+  })
+
+  test('reports no amount in a currency that the page would format wrongly', async () => {
+    const { ask, order, pay } = openShop()
+    order.currency = 'ISK'
+    expect([await pay('ok', { currency: 'isk' }), await ask()]).toEqual(['200 succeeded', '200 succeeded'])
+  })
+
+  test('is still known after pruning, and so is the payment', async () => {
+    const { ask, billing, pay, provider } = openShop()
+    await pay('expired_card')
+    await pass(31 * DAY_MS)
+    expect(await prune(billing)).toMatchObject({ bodies: 1 })
+    expect([await pay('expired_card'), await pay('ok')]).toEqual(['402 expired_card', PAID])
+    await pass(31 * DAY_MS)
+    expect(await prune(billing, { entriesAfterMs: { charge: DAY_MS } })).toEqual({ bodies: 1, operations: 0 })
+    expect([await pay('ok-2'), await ask()]).toEqual([PAID, PAID])
+    expect(provider.posts).toHaveLength(2)
+  })
+})
+
+describe('a try that the provider has not processed', () => {
+  test.each([
+    [401, 'unauthorized'],
+    [429, 'rate-limited'],
+  ])('ends at once after a %i, with a log line and an alert', async (status, cause) => {
+    const { ask, billing, listAlerts, pay, provider, readLog } = openShop()
+    billing.start()
+    await pay('bad')
+    provider.nextPosts.push(respondWith(status))
+    expect([await pay('ok'), await pay('ok')]).toEqual(['422 not-possible', '422 not-possible'])
+    expect(readLog()).toContain(cause)
+    await pass(HOUR_MS)
+    expect(provider.posts).toHaveLength(2)
+    expect(await billing.find(ref)).toMatchObject({ rejection: { kind: 'not-applied', status: 0 } })
+    expect(await ask()).toBe('200 failed not-paid')
+    expect(await listAlerts()).toEqual([`rejected ${cause}`])
+    expect(await pay('ok', { key: 'again' })).toBe(PAID)
+    expect(await listAlerts()).toEqual([])
+  })
+
+  test('ends at once without credentials', async () => {
+    const { listAlerts, pay } = openShop({ credentials: () => Promise.reject(new Error('No vault.')) })
+    expect(await pay('ok')).toBe('422 not-possible')
+    expect(await listAlerts()).toEqual(['rejected no-credentials'])
+  })
+
+  test('stays open if an earlier attempt may have paid', async () => {
+    const { pay, provider } = openShop()
+    provider.nextPosts.push(loseResponse, respondWith(429))
+    expect([await pay('ok'), await pay('ok')]).toEqual([CHECKING, PAID])
+    expect(provider.charges).toHaveLength(1)
+  })
+
+  test.each(['canceled', 'expired'])('allows the next one after it was %s unsent', async (how) => {
+    const journal = memoryJournal()
+    const dying = openShop({ journal, credentials: () => new Promise(() => {}) })
+    void dying.routes.handle(createTry('ok'))
+    await pass(100)
+    const { billing, listAlerts, pay, provider } = openShop({ journal })
+    if (how === 'canceled') await settled(billing.cancel(ref))
+    else {
+      vi.setSystemTime(Date.now() + HOUR_MS)
+      await settled(billing.resume())
+      expect(await billing.find(ref)).toMatchObject({ status: 'rejected' })
+    }
+    expect(await pay('ok')).toBe('422 not-possible')
+    expect(await listAlerts()).toEqual(how === 'canceled' ? [] : ['rejected send-before'])
+    expect(await pay('ok-2')).toBe(PAID)
+    expect(provider.posts).toHaveLength(1)
+  })
+
+  test('cannot be resent by support, and no advice says so', async () => {
+    const { billing, options, pay, provider } = openShop()
+    provider.nextPosts.push(respondWith(401))
+    await pay('ok')
+    const { skipped, total } = await settled(retryAll(billing, { reason: 'rejected', ...signed }))
+    expect({ skipped, total }).toMatchObject({ skipped: [{ obstacle: 'not-retryable' }], total: 0 })
+    await expect(retryRejected(billing, ref)).rejects.toThrow(RevisionRefusedError)
+    await expect(retryOperation(billing, ref, signed)).rejects.toThrow(RevisionRefusedError)
+    expect(provider.posts).toHaveLength(1)
+
+    const [alert] = await findAlerts(billing)
+    const step = describeStep(alert!, { ref: 'key', place: '', nextRevision: '2', isBulk: true })
+    expect(step).toContain('billonce acknowledge')
+    await pay('bad')
+    const { entries } = await options.journal!.list({}, 2)
+    for (const advice of [step, suggestNextStep(entries[1]!, entries, Date.now())])
+      expect(advice).not.toMatch(/billonce retry|Bill it|next revision/)
+  })
+})
+
+describe('3-D Secure', () => {
+  test('ships on her return, without start(), and asks the provider at most every 3 s', async () => {
+    const { ask, parcels, pay, provider } = openShop()
+    expect([await pay('3ds'), await ask(), await pay('ok'), await ask()]).toEqual([LINK, LINK, LINK, LINK])
+    provider.end('paid')
+    await pass(2999)
+    expect(await ask()).toBe(LINK)
+    await pass(1)
+    expect(await ask()).toBe(PAID)
+    expect(provider.gets).toHaveLength(2)
+    expect(parcels).toEqual(['pay/1'])
+  })
+
+  test('raises no alert when it expires, and allows another card', async () => {
+    const { billing, listAlerts, pay, provider } = openShop()
+    billing.start()
+    await pay('3ds')
+    provider.end('failed')
+    await pass(2 * MINUTE_MS)
+    expect(await billing.find(ref)).toMatchObject({ status: 'rejected' })
+    expect(await listAlerts()).toEqual([])
+    expect(await pay('ok')).toBe(PAID)
+  })
+
+  test('is canceled only for a new try at the right price', async () => {
+    const cancel = vi.fn(() => provider.end('failed'))
+    const { ask, pay, provider } = openShop({}, { cancel: (): void => cancel() })
+    await pay('bad')
+    const link = await pay('3ds')
+    const answers = [await pay('3ds'), await pay('bad'), await pay('ok', { amount: 1 }), await ask()]
+    expect(answers).toEqual([link, link, link, link])
+    expect(cancel).not.toHaveBeenCalled()
+    expect(await pay('ok')).toBe(PAID)
+    expect(provider.charges).toMatchObject([{ token: 'ok' }])
+  })
+
+  test.each([
+    ['does nothing', () => {}],
+    ['throws', () => Promise.reject(new Error('ada@example.com'))],
+    ['hangs', () => new Promise(() => {})],
+  ])('keeps its link if cancel %s', async (_, cancel) => {
+    const { pay, provider, readLog } = openShop({}, { cancel })
+    expect([await pay('3ds'), await pay('ok')]).toEqual([LINK, LINK])
+    expect(provider.posts).toHaveLength(1)
+    expect(readLog()).not.toContain('ada@')
+  })
+
+  test('pays the order if she confirms just before the cancel', async () => {
+    const { pay, provider } = openShop(
+      {},
+      { cancel: ({ receipt }): unknown => receipt.id === 'pay/1' && provider.end('paid') },
+    )
+    expect([await pay('3ds'), await pay('ok')]).toEqual([LINK, PAID])
+    expect(provider.posts).toHaveLength(1)
+  })
+
+  test('is neither shown nor canceled once the bank is processing the payment', async () => {
+    const cancel = vi.fn()
+    const { ask, pay, provider } = openShop({}, { cancel })
+    await pay('3ds')
+    provider.end('processing')
+    expect([await ask(), await pay('ok')]).toEqual(['200 processing', '200 processing'])
+    expect(cancel).not.toHaveBeenCalled()
+  })
+
+  test('shows no dead link while a lost request may still arrive', async () => {
+    const { pay, provider } = openShop({ dialect: cardDialect({ keepsRejections: false }) })
+    provider.nextPosts.push(loseResponse)
+    await pay('3ds')
+    provider.end('failed')
+    expect(await pay('ok')).toBe(CHECKING)
+    await pass(2 * MINUTE_MS)
+    expect(await pay('ok')).toBe(PAID)
+  })
+
+  test("is not ended by a webhook's failure that names only the order", async () => {
+    const { billing, pay } = openShop()
+    const failure = { source: 'webhook', found: 'not-applied' } as const
+    await pay('3ds')
+    expect(await recordEvidence(billing, ref, failure)).toMatchObject({ status: 'rejected' })
+    await pay('3ds-2')
+    expect(await recordEvidence(billing, ref, failure)).toMatchObject({ status: 'accepted' })
+    expect(await recordEvidence(billing, { ...ref, revision: 2 }, failure)).toMatchObject({ status: 'rejected' })
+  })
+})
+
+describe('a try without a response, on a host without start()', () => {
+  test.each([
+    ['ok', PAID],
+    ['bad', '200 failed declined'],
+    ['3ds', LINK],
+  ])('is resent by a status request once it is due: %s', async (token, answer) => {
+    const { ask, listAlerts, pay, provider } = openShop(oneAttempt)
+    provider.nextPosts.push(loseResponse)
+    expect([await pay(token), await ask()]).toEqual([CHECKING, CHECKING])
+    await pass(10_000)
+    expect(await ask()).toBe(answer)
+    expect(provider.payments).toHaveLength(1)
+    expect(await listAlerts()).toEqual([])
+  })
+
+  test("is not resent during another server's attempt", async () => {
+    const { options, provider, routes } = openShop()
+    provider.nextPosts.push(delay(15_000))
+    const paying = summarize(routes.handle(createTry('ok')))
+    await pass(1000)
+    expect(await openShop(options).ask()).toBe(CHECKING)
+    expect(await settled(paying)).toBe(PAID)
+    expect(provider.posts).toHaveLength(1)
+  })
+
+  test('is not resent the next day', async () => {
+    const { ask, pay, provider } = openShop(oneAttempt)
+    provider.nextPosts.push(loseRequest)
+    await pay('ok')
+    await pass(20 * HOUR_MS)
+    expect([await ask(), await pay('ok')]).toEqual([CHECKING, CHECKING])
+    expect(provider.posts).toHaveLength(1)
+  })
+
+  test('is no longer resent once a look-up reports its failure, so that the failure can count', async () => {
+    const { ask, pay, provider } = openShop({
+      ...oneAttempt,
+      dialect: cardDialect({ ...byKey, checksKeyFirst: false }),
+    })
+    provider.nextPosts.push(loseResponse)
+    await pay('bad')
+    for (let poll = 0; poll < 12; poll++) {
+      expect(await ask()).toBe(CHECKING)
+      await pass(10_000)
+    }
+    expect(await pay('bad')).toBe('402 declined')
+    expect(provider.posts).toHaveLength(1)
+  })
+
+  test('is not rejected by polls after the provider has forgotten its key', async () => {
+    const { ask, pay, provider } = openShop({ ...oneAttempt, dialect: cardDialect(byKey) })
+    provider.nextPosts.push(loseResponse)
+    await pay('ok')
+    provider.keys.clear()
+    for (let day = 0; day < 5; day++) {
+      await pass(DAY_MS)
+      expect(await ask()).toBe(CHECKING)
+    }
+  })
+})
+
+describe('after a lost journal', () => {
+  test.each(['a look-up', 'a person'])('a new try moves on once %s says that the old one failed', async (who) => {
+    const before = openShop()
+    await before.pay('bad')
+    const { ask, billing, pay, provider } = openShop(
+      { dialect: cardDialect(who === 'a person' ? {} : byKey) },
+      {},
+      before.provider,
+    )
+    expect(await pay('ok')).toBe(CHECKING)
+    await pass(2 * MINUTE_MS)
+    if (who === 'a person') await vouch(billing, ref)
+    expect([await ask(), await pay('ok')]).toEqual(['200 failed not-paid', PAID])
+    expect(provider.charges).toHaveLength(1)
+  })
+})
+
+describe('refresh', () => {
+  test('asks even just after a poll, and ships', async () => {
+    const { ask, parcels, pay, provider, routes } = openShop()
+    await pay('3ds')
+    await ask()
+    expect(await settled(routes.refresh(ORDER))).toMatchObject({ status: 'accepted' })
+    provider.end('paid')
+    expect(await settled(routes.refresh(ORDER))).toMatchObject({ status: 'succeeded' })
+    expect(parcels).toEqual(['pay/1'])
+  })
+
+  test('resends a try whose response was lost, and does not stop at the replayed status', async () => {
+    const { parcels, pay, provider, routes } = openShop(oneAttempt)
+    provider.nextPosts.push(loseResponse)
+    await pay('slow')
+    provider.end('paid')
+    await expect(settled(routes.refresh(ORDER))).rejects.toThrow('cannot be looked up')
+    await pass(10_000)
+    await settled(routes.refresh(ORDER))
+    expect(parcels).toEqual(['pay/1'])
+  })
+
+  test.each(['refresh', 'a status request'])('%s runs a handler that is due', async (how) => {
+    const charge = vi.fn().mockRejectedValueOnce(new Error('The database is away.'))
+    const { ask, pay, routes } = openShop({ onSettled: { charge } })
+    expect(await pay('ok')).toBe(PAID)
+    await (how === 'refresh' ? settled(routes.refresh(ORDER)) : ask())
+    expect(charge).toHaveBeenCalledTimes(2)
+  })
+
+  test.each([loseRequest, respondWith(404), respondWith(200, { maintenance: true }), delay(25_000)])(
+    'throws without an answer, and the page keeps its link (%#)',
+    async (fault) => {
+      vi.spyOn(console, 'warn').mockImplementation(() => {})
+      const { ask, pay, provider, routes } = openShop()
+      await expect(routes.refresh(ORDER)).rejects.toThrow(NotFoundError)
+      await pay('3ds')
+      provider.onGet = fault
+      expect(await ask()).toBe(LINK)
+      await expect(settled(routes.refresh(ORDER))).rejects.toThrow(NotSucceededError)
+    },
+  )
+})
+
+describe.runIf(hasReleases())('beside 0.8.0', () => {
+  let previous: typeof Billonce & typeof Admin
+  beforeAll(async () => void (previous = await loadRelease('0.8.0', 'billonce', 'billonce/admin')))
+
+  function openBoth() {
+    const shop = openShop(oneAttempt)
+    const { statusPath: _, ...charge } = describeCards().writes.charge!
+    const dialect = previous.apiDialect(describeCards({ writes: { charge } }))
+    return { ...shop, old: previous.createBillingClient({ ...shop.options, dialect }) }
+  }
+
+  test('a try that it has resent and pruned is still known', async () => {
+    const { old, pay, provider } = openBoth()
+    provider.nextPosts.push(loseResponse)
+    await pay('bad')
+    expect(await settled(old.resume())).toMatchObject({ rejected: 1 })
+    expect(await pay('bad')).toBe('402 declined')
+    expect(await previous.prune(old, { bodiesAfterMs: 0 })).toMatchObject({ bodies: 1 })
+    expect([await pay('bad'), await pay('ok')]).toEqual(['402 declined', PAID])
+    expect(provider.payments).toHaveLength(2)
+  })
+
+  test('it does not resend a try after its hour', async () => {
+    const { old, pay, provider } = openBoth()
+    provider.nextPosts.push(loseRequest)
+    await pay('ok')
+    await pass(HOUR_MS)
+    expect(await settled(old.resume())).toMatchObject({ unknown: 1 })
+    expect(provider.payments).toEqual([])
+  })
+
+  test('an order that it has charged is paid, and one that it has declined can be paid', async () => {
+    const { old, pay, provider } = openBoth()
+    for (const paymentMethod of ['ok', 'bad']) {
+      const operationId = `order-${paymentMethod}`
+      await settled(old.charge({ amount: 5000, currency: 'eur', paymentMethod }, { operationId }))
+      expect(await pay('ok-2', { operationId })).toBe(PAID)
+    }
+    expect(provider.charges).toMatchObject([{ token: 'ok' }, { token: 'ok-2' }])
+  })
+
+  // The reason for an upgrade step.
+  test('its retryAll charges a card after the "no", but the order is paid only once', async () => {
+    const { old, pay, provider } = openBoth()
+    provider.nextPosts.push(respondWith(401))
+    expect(await pay('ok')).toBe('422 not-possible')
+    expect(await settled(previous.retryAll(old, { reason: 'rejected', ...signed }))).toMatchObject({ succeeded: 1 })
+    expect(await pay('ok-2')).toBe(PAID)
+    expect(provider.charges).toHaveLength(1)
+  })
+})
