@@ -1,89 +1,297 @@
-/** Runs the README's browser checkout in Chromium, against the fake billing API. */
-import { createFakeApi, stall, status, type Fault } from 'billonce/testing'
-import { startServer } from 'billonce/testing/server'
+/** Runs the pages of the README and of docs/browser-checkout.md in Chromium, against the README's server. */
 import { build } from 'esbuild'
-import { chromium, type Browser, type Page } from 'playwright'
-import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import express from 'express'
+import { once } from 'node:events'
+import type { AddressInfo } from 'node:net'
+import { chromium, type Browser, type BrowserContext, type Page } from 'playwright'
+import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { chromiumArgs, findBrowser } from '../support/browsers.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { pass } from '../support/world.ts'
+import { PRICE, startShop } from './card-shop.ts'
+import { FakeCardProvider, README_FORMAT, type Card } from './fake-card-provider.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
-const HTML =
-  '<button id="button">Pay</button> <output id="output"></output> <script type="module" src="/page.js"></script>'
+const GUIDE = 'docs/browser-checkout.md'
+const MINUTE_MS = 60_000
+const HOUR_MS = 60 * MINUTE_MS
+const FULL = { tags: 'full' }
+
+const PAID = '$19.99 has been paid'
+const UNPAID = "hasn't been paid yet"
+const DECLINED = "didn't go through"
+const CONFIRMING = "We're checking your payment"
 
 const found = findBrowser('chromium')
-const eventually = <T>(read: () => T | Promise<T>) => expect.poll(read, { timeout: 60_000 })
-const readMessage = (page: Page) => page.locator('output').textContent()
-
+const scripts = new Map<string, string>()
 let browser: Browser
-let script = ''
 
-describe.skipIf(found === undefined)("the README's checkout", () => {
-  beforeAll(async () => {
-    const contents = blocksOf(textOf('README.md'), 'ts').find(({ code }) => code.includes('button.onclick'))?.code ?? ''
-    const { outputFiles } = await build({
-      stdin: { contents, loader: 'ts', resolveDir: repositoryRoot },
-      conditions: ['billonce-source'],
-      bundle: true,
-      format: 'esm',
-      write: false,
-    })
-    script = outputFiles[0]?.text ?? ''
-    browser = await chromium.launch({ executablePath: found?.path ?? '', args: [...chromiumArgs] })
-  })
-  afterAll(() => browser?.close())
+beforeAll(async () => {
+  if (!found) return
+  scripts.set('readme.js', await bundle(findBlock('README.md', 'ts', 'createPaymentStore(')))
+  scripts.set('guide.js', await bundle(findBlock(GUIDE, 'ts', 'createPaymentStore(')))
+  scripts.set('payment.ts', await bundle(findBlock(GUIDE, 'ts', 'backend()')))
+  scripts.set('client.js', findBlock(GUIDE, 'js', 'import('))
+  browser = await chromium.launch({ executablePath: found.path, args: [...chromiumArgs] })
+})
+afterAll(() => browser?.close())
+beforeEach(() => {
+  // The server's time runs by itself for the browser's sake, and a test can skip ahead.
+  vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'Date', 'performance'], shouldAdvanceTime: true })
+  return () => void vi.useRealTimers()
+})
 
+describe.skipIf(!found)("the README's checkout", () => {
   test('charges once through a double click and a reload before the response', async () => {
-    const { api, page } = await openCheckout(stall())
+    const { cards, network, page, expectPaidOnce } = await openCheckout('readme.js')
+    network.dropsResponses = true
     await page.locator('button').dblclick()
-    await eventually(() => api.ledger.effects).toHaveLength(1)
-
+    await expect.poll(() => cards.charges, { timeout: 30_000 }).toHaveLength(1)
+    network.dropsResponses = false
     await page.reload()
-    await eventually(() => readMessage(page)).toBe('Checking your payment…')
+    await expectMessage(page, PAID)
     expect(await page.locator('button').isDisabled()).toBe(true)
-
-    api.faults.clear()
-    await page.reload()
-    await eventually(() => readMessage(page)).toBe('Paid')
-
-    // The handler is done by now, and does not run again.
-    await page.reload()
-    await eventually(() => readMessage(page)).toBe('Paid')
-    expect(api.ledger.effects).toMatchObject([{ params: { amount: 5000, metadata: { order: 'order-991' } } }])
+    expectPaidOnce()
   })
 
-  test('shows a charge that succeeds after its call has returned', async () => {
-    const { api, page } = await openCheckout(status(429, { headers: { 'retry-after': '1' } }))
-    await page.locator('button').click()
-    await eventually(() => readMessage(page)).toBe('Checking your payment…')
-
-    api.faults.clear()
-    await eventually(() => readMessage(page)).toBe('Paid')
-    expect(api.ledger.effects).toHaveLength(1)
+  test('takes another card after a decline whose response was lost', async () => {
+    const { cards, page, expectPaidOnce } = await openCheckout('readme.js')
+    cards.losses = 1
+    await pay(page, 'declined', DECLINED)
+    await pay(page, 'good', PAID)
+    expectPaidOnce()
   })
 
-  test('shows a decline', async () => {
-    const { page } = await openCheckout(status(402, { body: { error: { code: 'card_declined' } } }))
-    await page.locator('button').click()
-    await eventually(() => readMessage(page)).toBe('Not paid')
+  test('ships if the customer confirms 3-D Secure and never returns', async () => {
+    const { page, expectPaidOnce } = await openCheckout('readme.js')
+    await pay(page, 'challenge', 'One more step')
+    await confirmAtBank(page)
+    await pass(2 * MINUTE_MS)
+    expectPaidOnce()
+  })
+
+  test('shows a decline that the page missed, after a reload', FULL, async () => {
+    const { cards, network, page, expectPaidOnce } = await openCheckout('readme.js')
+    network.dropsResponses = true
+    await pay(page, 'declined', 'Sending')
+    await expect.poll(() => cards.payments, { timeout: 30_000 }).toHaveLength(1)
+    network.dropsResponses = false
+    await page.reload()
+    await expectMessage(page, DECLINED)
+    await pay(page, 'good', PAID)
+    expect(cards.payments).toHaveLength(2)
+    expectPaidOnce()
+  })
+
+  test('charges the new price of a changed cart', FULL, async () => {
+    const { shop, page, expectPaidOnce } = await openCheckout('readme.js')
+    await pay(page, 'declined', DECLINED)
+    shop.order.amount = 2500
+    await pay(page, 'good', 'The price has changed')
+    await page.reload()
+    await pay(page, 'good', '$25.00 has been paid')
+    expectPaidOnce()
+  })
+
+  test('does not ship a cart that changed during 3-D Secure', FULL, async () => {
+    const { shop, page, visit } = await openCheckout('readme.js')
+    await pay(page, 'challenge', 'One more step')
+    shop.order.amount = 2500
+    await confirmAtBank(page)
+    await expectMessage(await visit(page.context()), PAID)
+    expect(shop).toMatchObject({ parcels: [], reviews: [shop.order.id] })
+  })
+
+  test('takes another card once an abandoned challenge has expired', FULL, async () => {
+    const { page, returnAfter, expectPaidOnce } = await openCheckout('readme.js')
+    await pay(page, 'challenge', 'One more step')
+    const later = await returnAfter(README_FORMAT.challengeMs)
+    await expectMessage(later, DECLINED)
+    expect(await later.locator('a').isHidden()).toBe(true)
+    await pay(later, 'good', PAID)
+    expectPaidOnce()
+  })
+
+  test('pays on a second device after a decline', FULL, async () => {
+    const { page, visit, expectPaidOnce } = await openCheckout('readme.js')
+    await pay(page, 'declined', DECLINED)
+    await pay(await visit(), 'good', PAID)
+    await page.reload()
+    await expectMessage(page, PAID)
+    expectPaidOnce()
+  })
+
+  test("shows a guest's payment after she signs in, and not to a stranger", FULL, async () => {
+    const { page, expectPaidOnce } = await openCheckout('readme.js')
+    await pay(page, 'good', PAID)
+    for (const [value, message] of Object.entries({ ada: PAID, stranger: "can't find this order" })) {
+      await page.context().addCookies([{ name: 'user', value, url: page.url() }])
+      await page.reload()
+      await expectMessage(page, message)
+    }
+    expectPaidOnce()
+  })
+
+  test.for([20, 25])('charges only on a new click, %i hours after an outage', FULL, async (hours) => {
+    const { cards, network, page, returnAfter, expectPaidOnce } = await openCheckout('readme.js')
+    network.isDown = true
+    await pay(page, 'good', CONFIRMING)
+    const later = await returnAfter(hours * HOUR_MS)
+    await expectMessage(later, UNPAID)
+    expect(cards.payments).toEqual([])
+    await pay(later, 'good', PAID)
+    expectPaidOnce()
   })
 })
 
-/** Serves the page and the API on one origin, and opens the page with empty storage. */
-async function openCheckout(fault: Fault) {
-  const api = createFakeApi({ faults: [fault] })
-  const server = await startServer({
-    async handle(request) {
-      if (request.url.startsWith('/api')) return await api.handle(request)
-      const [type, body] = request.url === '/page.js' ? ['text/javascript', script] : ['text/html', HTML]
-      return { how: 'reply', status: 200, headers: { 'content-type': `${type}; charset=utf-8` }, body }
-    },
+describe.skipIf(!found)("the guide's pages", () => {
+  test('the store shows the result on the return page', FULL, async () => {
+    const { page, visit, expectPaidOnce } = await openCheckout('guide.js')
+    await pay(page, 'declined', DECLINED)
+    await pay(page, 'challenge', 'One more step')
+    await confirmAtBank(page)
+    await expectMessage(await visit(page.context()), PAID)
+    expectPaidOnce()
   })
-  const page = await browser.newPage()
-  onTestFinished(async () => {
+
+  test('the client takes another card after a decline', async () => {
+    const { page, expectPaidOnce } = await openCheckout('client.js')
+    await pay(page, 'declined', 'failed')
+    await pay(page, 'good', 'Paid')
+    expectPaidOnce()
+  })
+
+  test('the client takes the new price of a changed cart', FULL, async () => {
+    const { shop, page, expectPaidOnce } = await openCheckout('client.js')
+    shop.order.amount = PRICE + 500
+    await pay(page, 'good', 'failed')
+    await page.reload()
+    await pay(page, 'good', 'Paid')
+    expectPaidOnce()
+  })
+
+  test('the client shows the result of 3-D Secure', FULL, async () => {
+    const { page, visit, expectPaidOnce } = await openCheckout('client.js')
+    await pay(page, 'challenge', 'Checking')
+    await confirmAtBank(page)
+    await expectMessage(await visit(page.context()), 'Paid')
+    expectPaidOnce()
+  })
+
+  test('the client takes another card after a failed challenge', FULL, async () => {
+    const { cards, page, returnAfter, expectPaidOnce } = await openCheckout('client.js')
+    await pay(page, 'challenge', 'Checking')
+    cards.finish('declined')
+    const later = await returnAfter(20_000)
+    await expectMessage(later, 'failed')
+    await pay(later, 'good', 'Paid')
+    expectPaidOnce()
+  })
+
+  test('the client charges once from two devices', FULL, async () => {
+    const { page, visit, expectPaidOnce } = await openCheckout('client.js')
+    await pay(page, 'declined', 'failed')
+    await pay(await visit(), 'good', 'Paid')
+    await pay(page, 'good', 'Paid')
+    expectPaidOnce()
+  })
+
+  test('the client shows "paid" on the day after it was closed in flight', FULL, async () => {
+    const { cards, network, page, returnAfter, expectPaidOnce } = await openCheckout('client.js')
+    network.dropsResponses = true
+    await page.locator('button').click()
+    await expect.poll(() => cards.charges, { timeout: 30_000 }).toHaveLength(1)
+    await expectMessage(await returnAfter(25 * HOUR_MS), 'Paid')
+    expectPaidOnce()
+  })
+})
+
+/** Serves the page, the routes and a bank on one origin, and opens the page on a new device. */
+async function openCheckout(script: string) {
+  const cards = new FakeCardProvider(README_FORMAT)
+  const shop = await startShop(cards, ['README.md'], ['checkoutRoutes('])
+  const network = { isDown: false, dropsResponses: false }
+
+  const app = express()
+  // Node's `Date` header ignores the fake clock.
+  app.use((_request, response, next) => response.set('date', new Date().toUTCString()) && next())
+  if (script === 'guide.js') app.use(express.json()).use('/billing', shop.routes.handleNode)
+  app.use('/billing', express.text({ type: '*/*' }), async ({ originalUrl, method, headers, body }, response) => {
+    const { isDown, dropsResponses } = network
+    if (isDown) return void response.sendStatus(502)
+    const answer = await shop.app.request(originalUrl, { method, headers: headers as Record<string, string>, body })
+    if (!dropsResponses) response.writeHead(answer.status, Object.fromEntries(answer.headers)).end(await answer.text())
+  })
+  app.get('/bank/:id', (_request, response) => void response.send(`Confirmed ${cards.finish('paid').id}`))
+  app.get('/:name', ({ params }, response) => void response.type('js').send(scripts.get(params.name)))
+  app.get('/', (_request, response) => {
+    response.send(`<input id="card" value="good"> ${findBlock(GUIDE, 'html', '<button')}
+      <script>
+        const order = ${JSON.stringify(shop.order)}
+        const createToken = async () => card.value + '_' + crypto.randomUUID()
+      </script>
+      <script type="module" src="/${script}"></script>`)
+  })
+  const server = app.listen(0, '127.0.0.1')
+  await once(server, 'listening')
+  onTestFinished(() => server.close().closeAllConnections())
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+  cards.bankUrl = `${url}/bank`
+
+  const errors: Error[] = []
+  const visit = async (device?: BrowserContext): Promise<Page> => {
+    const context = device ?? (await browser.newContext())
+    onTestFinished(() => context.close())
+    const tab = await context.newPage()
+    tab.on('pageerror', (error) => errors.push(error))
+    await tab.goto(url)
+    return tab
+  }
+  const page = await visit()
+  /** Closes the first page, and opens it again later, on a working network. */
+  const returnAfter = async (ms: number): Promise<Page> => {
     await page.close()
-    await server.close()
+    await pass(ms)
+    await page.context().clock.setSystemTime(Date.now())
+    Object.assign(network, { isDown: false, dropsResponses: false })
+    return await visit(page.context())
+  }
+  const expectPaidOnce = (): void => {
+    expect(cards.charges).toEqual([shop.order.amount])
+    expect(shop).toMatchObject({ parcels: [shop.order.id], reviews: [] })
+    expect(errors).toEqual([])
+  }
+  return { cards, shop, network, page, visit, returnAfter, expectPaidOnce }
+}
+
+async function pay(page: Page, card: Card, message: string): Promise<void> {
+  await page.locator('input').fill(card)
+  await page.locator('button').click()
+  await expectMessage(page, message)
+}
+
+async function confirmAtBank(page: Page): Promise<void> {
+  await page.locator('a').click()
+  await page.getByText('Confirmed').waitFor()
+}
+
+async function expectMessage(page: Page, message: string): Promise<void> {
+  await expect.poll(() => page.locator('output').textContent(), { timeout: 30_000 }).toContain(message)
+}
+
+function findBlock(path: string, language: string, marker: string): string {
+  const block = blocksOf(textOf(path), language).find(({ code }) => code.includes(marker))
+  if (!block) throw new Error(`${path} has no block with ${marker}.`)
+  return block.code
+}
+
+async function bundle(contents: string): Promise<string> {
+  const { outputFiles } = await build({
+    stdin: { contents, loader: 'ts', resolveDir: repositoryRoot },
+    conditions: ['billonce-source'],
+    bundle: true,
+    format: 'esm',
+    write: false,
   })
-  await page.goto(server.url)
-  return { api, page }
+  return outputFiles[0]?.text ?? ''
 }
