@@ -130,7 +130,7 @@ async function sendRequest(
     if (keyHeader) headers[keyHeader.name.toLowerCase()] ??= keyHeader.value
     // A redirect could take the write and its credentials anywhere, so it is never followed.
     const init: RequestInit = { method, headers, body, keepalive, signal, redirect: 'manual', cache: 'no-store' }
-    return runtime.transport(url, init, maySendNow)
+    return runtime.transport(url, init, maySendNow, isWrite)
   }
   try {
     const response = await ky(baseUrl + stored.path, {

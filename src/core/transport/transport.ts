@@ -6,11 +6,14 @@ import { fetchWithLazyBody } from '#lazy-body'
  *
  * @param maySend called just before the first byte is sent. If it returns `false`, nothing is sent and the promise
  *   rejects. A rejection without this call counts as proof that nothing was sent, so every code path has to call it
+ * @param mayBeBare the result needs only the parts of a `Response` that `readResponse` uses, and ky for a request that it
+ *   does not retry. A wrapper that uses more, or gives the response to the application, must not pass this on
  */
 export type Transport = (
   input: string | URL | Request,
   init: RequestInit | undefined,
   maySend: () => boolean,
+  mayBeBare?: boolean,
 ) => Promise<Response>
 
 /** Sends through the user's `fetch`, or through the global one, which is looked up for each request. */

@@ -39,7 +39,7 @@ const NULL_BODY_STATUSES = new Set([204, 205, 304])
  * const billing = createBillingClient({ ...options, fetch: undiciFetch() })
  */
 export function undiciFetch({ dispatcher }: UndiciOptions = {}): typeof fetch {
-  const transport: Transport = async (input, init, maySend) => {
+  const transport: Transport = async (input, init, maySend, mayBeBare) => {
     const { url, method, headers, bytes, signal } = await toPlainRequest(input, init)
     const beforeSend = (): void => {
       if (!maySend()) throw new Error('It is too late to send this request.')
@@ -61,12 +61,27 @@ export function undiciFetch({ dispatcher }: UndiciOptions = {}): typeof fetch {
     // An error in either stream destroys the other, and is thrown where the response is read.
     const body = decompress ? pipeline(raw, decompress(), () => {}) : raw
     const hasBody = !NULL_BODY_STATUSES.has(status)
+    // A status above 599 is left to the `Response` constructor, which rejects it.
+    if (mayBeBare && hasBody && status < 600) return toBareResponse(response, body)
     if (!hasBody) await raw.dump()
     const pairs = Object.entries(response.headers).map(([name, value]): [string, string] => [name, String(value)])
     return new Response(hasBody ? (body as unknown as ReadableStream) : null, { status, headers: pairs })
   }
   const plainFetch: typeof fetch = (input, init) => transport(input, init, () => true)
   return Object.assign(plainFetch, { transport })
+}
+
+/** Has only what `mayBeBare` asks for, which saves the CPU time of a web stream and of `Headers`. */
+function toBareResponse({ statusCode: status, headers }: Dispatcher.ResponseData, body: Readable): Response {
+  // The iterator throws if the body is cut off or aborted, and ending it early closes the connection.
+  const chunks = body[Symbol.asyncIterator]()
+  return {
+    ok: status < 300,
+    status,
+    // As in `Headers`, a value has no whitespace around it.
+    headers: { get: (name: string) => headers[name]?.toString().trim() ?? null },
+    body: { getReader: () => ({ read: () => chunks.next(), cancel: () => chunks.return?.() }) },
+  } as unknown as Response
 }
 
 interface PlainRequest {

@@ -19,6 +19,7 @@ import { brotliCompressSync, createGzip, deflateRawSync, deflateSync, gzipSync }
 import { ProxyAgent } from 'undici'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { createTransport } from '../../../src/core/transport/transport.ts'
+import { readResponse } from '../../../src/core/transport/response.ts'
 import { repositoryRoot } from '../../support/bundle.ts'
 import { memoryJournal, standard } from 'billonce'
 import { reconcile } from 'billonce/admin'
@@ -592,6 +593,55 @@ test.each<[string, (url: string) => Parameters<typeof fetch>]>([
   })
   const response = await undiciFetch()(...createArguments(`http://127.0.0.1:${(server.address() as AddressInfo).port}`))
   expect(await response.text()).toBe('PUT a=1')
+})
+
+describe('undiciFetch without a web stream', () => {
+  test.each([
+    ['repeated, empty and padded headers', '429 No', ['Retry-After: 9 ', 'link: <a>', 'link: <b>', 'date:'], RECEIPT],
+    ['a body of many chunks', '200 OK', [], '€'.repeat(100_000)],
+    ['a body that its status does not allow', '205 Reset', [], RECEIPT],
+    ['a status that HTTP does not have', '600 Odd', [], RECEIPT],
+  ])('reads %s as with a Response', async (_what, status, headers, body) => {
+    const { server } = await serve(bytes(`HTTP/1.1 ${status}`, 'connection: close', ...headers, '', body))
+    const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+    const read = (mayBeBare: boolean): Promise<unknown> =>
+      createTransport(undiciFetch())(url, {}, () => true, mayBeBare)
+        .then((response) => readResponse(response, { nowMs: () => 0 }))
+        .catch(String)
+    expect(await read(true)).toEqual(await read(false))
+  })
+
+  test("builds no Response for a client's write", async () => {
+    const { billing } = await serve(receipt, undiciFetch())
+    const constructing = vi.spyOn(globalThis, 'Response')
+    expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
+    expect(constructing).not.toHaveBeenCalled()
+  })
+
+  test("still gives an SDK the provider's response", async () => {
+    const { server } = await serve(receipt)
+    const baseUrl = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+    const { fetch: sdkFetch } = journaledFetch({
+      api: stripeApi({ baseUrl }),
+      scope: 'shop/test',
+      credentials: { authorization: 'Bearer sk_test_1' },
+      journal: memoryJournal(),
+      fetch: undiciFetch(),
+    })
+    const init = { method: 'POST', headers: { 'idempotency-key': 'order-1' }, body: 'amount=450' }
+    expect(await (await sdkFetch(`${baseUrl}/v1/charges`, init)).text()).toBe(RECEIPT)
+  })
+
+  test('still gives a Response to a wrapper', async () => {
+    const responses: Response[] = []
+    const { billing } = await serve(receipt, async (...args) => {
+      const response = await undiciFetch()(...args)
+      responses.push(response.clone())
+      return response
+    })
+    expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
+    expect(await responses[0]?.text()).toBe(RECEIPT)
+  })
 })
 
 test("reads a compressed response that lacks its format's header", async () => {
