@@ -72,6 +72,21 @@ describe('a handler that ends its process', () => {
     expect(shop.handled).toEqual(['order-2 succeeded', 'order-3 succeeded'])
   })
 
+  test('does not keep a pass beyond its time limit', async () => {
+    const { runProcess, billing, shop } = await setUpCrashes()
+    for (let run = 0; run < 3; run += 1) await runProcess(ways['resume()'], 10 * MINUTE_MS)
+    shop.work = () => sleep(30_000)
+    expect(await settled(billing.resume({ timeLimitMs: 5000 }))).toMatchObject({ handlersDue: 1 })
+    expect(shop.begun).toHaveLength(4)
+  })
+
+  test('is told apart from a third run that is still going on, and calls resume()', async () => {
+    const { billing, shop } = setUpShop()
+    shop.work = () => (shop.begun.length < 3 ? fail() : billing.resume())
+    for (let run = 0; run < 3; run += 1) await settled(billing.charge(coffee, order))
+    expect(shop.handled).toEqual(['order-1 succeeded'])
+  })
+
   test('lets an hourly job deliver and handle its other writes first', async () => {
     const { runProcess, another, shop } = await setUpCrashes()
     for (let run = 0; run < 3; run += 1) await runProcess(ways['resume()'], 60 * MINUTE_MS)
