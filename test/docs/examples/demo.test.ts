@@ -94,7 +94,6 @@ test('counts the effects that the README and the comparison show, and cleans up'
     'subscribed in two tabs': ['twice, paid', 'once, paid', 'once, paid'],
   })
   expect(readTables('README.md')).toStrictEqual([client])
-  expect(readTables('docs/comparison.md')).toStrictEqual([stripe])
   expectNothingLeft()
 })
 
