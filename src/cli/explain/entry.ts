@@ -107,7 +107,8 @@ const WAITING_REASONS: Readonly<Record<PendingReason | SendingReason, string>> =
   unauthorized: 'The server rejected the credentials (401, 403, 407).',
   'rate-limited': 'The server asked the client to slow down (429).',
   'too-early': 'The server said that the request came too early (425).',
-  misrouted: 'The URL seems wrong: the response, such as a 404, did not come from the billing API.',
+  misrouted:
+    'The URL seems wrong, or its deployment is disabled: the response, such as a 404, did not come from the billing API.',
 }
 
 /** Why an unknown entry is no longer retried. Keep the table in docs/unknown.md in sync. */

@@ -85,7 +85,7 @@ export interface Deferred extends OutcomeBase {
    * - `offline`: the device is offline.
    * - `no-credentials`, `other-login`: there are no credentials, or they are those of another user.
    * - `unauthorized`, `rate-limited`, `too-early`: the server did not process the request, as with a 401, 429 or 425.
-   * - `misrouted`: the request did not reach the billing API, as with a 404. Check `baseUrl`.
+   * - `misrouted`: the request did not reach the billing API, as with a 404. Check `baseUrl` and the deployment.
    */
   readonly reason: PendingReason
   /** Milliseconds until it will be tried. */
