@@ -1,5 +1,5 @@
 /** What the standard dialect does with a 2xx that is not a receipt, or that says no. */
-import { apiDialect, backend, memoryJournal, standard } from 'billonce'
+import { apiDialect, backend, jsonWrite, memoryJournal, standard } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { findAlerts, prune, recordEvidence } from 'billonce/admin'
 import { describe, expect, test, vi } from 'vitest'
@@ -188,10 +188,18 @@ describe('a plain no', () => {
       await pass(HOUR_MS)
       await settled(billing.resume())
       const { entries } = await journal.list({ states: ['unknown'] }, 2)
-      const mayBeOutage = options.dialect?.name !== 'own' && !('id' in Object(response[1]))
+      const mayBeOutage = Object(options.dialect).name !== 'own' && !('id' in Object(response[1]))
       expect(entries.map(isStoppedWithoutResult)).toEqual([mayBeOutage])
       expect(server.requests).toHaveLength(2)
     })
+  })
+
+  test('with an ID is no sign of an outage, even if it is no receipt', async () => {
+    const { billing, journal, server } = setUpServer()
+    const sale = { ...jsonWrite({ kind: 'sale', path: 'sales' }), readReceipt: () => undefined }
+    server.success = [200, { id: 1, success: false }]
+    await settled(billing.write(sale, {}, { operationId: 'a' }))
+    expect((await journal.list({ states: ['unknown'] }, 1)).entries.map(isStoppedWithoutResult)).toEqual([false])
   })
 
   const NO_PLAIN_NO: [Canned][] = [
@@ -212,7 +220,8 @@ describe('a plain no', () => {
 
   test.each(NO_PLAIN_NO)('%j is not understood by apiDialect', async (response) => {
     const { journal, charge } = setUpServer()
-    await charge(response, { dialect: apiDialect({ name: 'own', key: 'none', statuses, writes: { charge: {} } }) })
+    const dialect = apiDialect({ name: 'own', key: 'none', statuses, writes: { charge: {} } })
+    expect(await charge(response, { dialect })).toMatchObject({ hint: expect.stringContaining('not understood') })
     expect((await journal.list({}, 1)).entries).toMatchObject([{ attempts: [{ why: 'not-a-receipt' }] }])
   })
 

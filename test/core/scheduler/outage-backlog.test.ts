@@ -302,6 +302,27 @@ describe('a pass', () => {
     expect(await settled(open().resume())).toMatchObject({ unknown: 3 + TESTS_PER_PASS })
   })
 
+  test('tests a meter that has not failed before the leftovers of broken ones', async () => {
+    const { open } = setUpServer(keyless, (event) => (event <= 90 ? failWith(500)() : undefined))
+    const writer = open({ credentials: () => Promise.reject(new Error('Signed out.')) })
+    for (let quantity = 1; quantity <= 92; quantity += 1) {
+      const meter = quantity <= 90 ? `broken-${quantity % 3}` : 'km'
+      await writer.recordUsage({ meter, quantity }, { operationId: `trip-${quantity}`, background: true })
+      await pass(1)
+    }
+    await settled(writer.close())
+    expect(await settled(open().resume())).toMatchObject({ succeeded: 2 })
+  })
+
+  test('spends no test on an account whose writes have stopped', async () => {
+    const { open } = setUpServer(standard({ withoutKey: ['credits'] }), failWith(500))
+    const writer = open({ credentials: () => Promise.reject(new Error('Signed out.')) })
+    for (let amount = 1; amount <= 6; amount += 1)
+      await writer.consumeCredits({ account: 'acc_1', amount }, { operationId: `job-${amount}`, background: true })
+    await settled(writer.close())
+    expect(await settled(open().resume())).toMatchObject({ unknown: 3, waiting: 3 })
+  })
+
   test('still sends other kinds, and ends expired entries', async () => {
     const dialect = standard({ withoutKey: ['usage'], acceptanceMs: { usage: DAY_MS } })
     const { open, store } = setUpServer(dialect, (event) => (event > 0 ? failWith(502)() : undefined))
@@ -355,13 +376,6 @@ describe('tenants', () => {
       await settled(openTenants().resume())
       expect(server.billed).toHaveLength(run * 17 * 6)
     }
-  })
-
-  test('whose usage names no customer are tested before the leftovers of bad ones', async () => {
-    const { openTenants, store } = setUpServer(keyless, (event) => (event <= 120 ? failWith(500)() : undefined))
-    for (let tenant = 0; tenant < 3; tenant += 1) await store(40, { scope: `org_${tenant}`, customer: () => '' })
-    await store(2, { scope: 'org_good', customer: () => '' })
-    expect(await settled(openTenants().resume())).toMatchObject({ succeeded: 2 })
   })
 
   test('that are started test the server with one whose writes have not stopped', async () => {
