@@ -11,7 +11,7 @@ import { classify, createLookUp, DEFAULT_DIALECT } from './standard.ts'
  * After that the browser only fetches the status, so that a customer is not charged on the next visit for a button
  * pressed last week.
  */
-const KEY_RETENTION_MS = 2 * 3_600_000
+const KEY_RETENTION_MS = 7_200_000
 
 /**
  * Matches operation IDs that browsers and proxies would rewrite in a URL path even if percent-encoded, such as `..`.
