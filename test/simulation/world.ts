@@ -238,7 +238,10 @@ export class World {
         })
         await this.line.pass(HOUR_MS, () => isDone)
       }
-      if ((await this.entries()).every(({ entry }) => FINAL.includes(entry.state))) return
+      const entries = (await this.entries()).map(({ entry }) => entry)
+      // After a crash in a handler's third or later run, the next run waits ten minutes.
+      const isWaiting = entries.some(({ notes }) => notes?.onSettled?.lease && (notes.onSettled.runs ?? 0) >= 3)
+      if (!isWaiting && entries.every(({ state }) => FINAL.includes(state))) return
       await this.line.pass(pauseMs)
     }
   }
