@@ -188,6 +188,18 @@ test.for([
   expect(await findAlerts(restored.billing)).toHaveLength(1)
 })
 
+test('stops resending ten minutes before Mollie forgets the key', async () => {
+  const { cards, shop, page } = await setUp('mollie', MOLLIE)
+  cards.losses = Infinity
+  await page.pay('good')
+  page.close()
+  await pass(50 * MINUTE_MS)
+  const sent = cards.statuses.length
+  openPage(shop.app)
+  await pass(15 * MINUTE_MS)
+  expect(cards.statuses).toHaveLength(sent)
+})
+
 test('with cancel, another card replaces an open challenge', async () => {
   const cards = new FakeCardProvider(MOLLIE)
   const shop = await startRecipe('mollie', cards, ({ receipt }) => receipt.id === 'pay_1' && cards.finish('expired'))
