@@ -1,4 +1,4 @@
-/** Runs the checkout pages of docs/stripe.md and docs/checkout-page.md against `stripePayments` and the fake Stripe. */
+/** Runs the manual's payment pages against `stripePayments` and the fake Stripe. */
 // React DOM and Vue remember the document that they find when they load, so this file must not share a process.
 // @vitest-environment-options { "process": "checkout-pages" }
 import { execFileSync } from 'node:child_process'
@@ -112,7 +112,8 @@ test('the page without a framework charges once', async () => {
   vi.stubGlobal('link', find('a'))
   vi.stubGlobal('output', find('output'))
   vi.stubGlobal('createToken', createToken)
-  await load('docs/checkout-page.md', 'ts', 'createPaymentStore')
+  vi.stubGlobal('order', { id: 'order-991', amount: 4800, currency: 'eur' })
+  await load('docs/browser-checkout.md', 'ts', 'createPaymentStore')
   await runCheckout()
   expect([find('button').disabled, find('a').hidden]).toEqual([true, true])
 })

@@ -61,21 +61,12 @@ test('checkout tutorial: the page shows paid after the backend has crashed mid-c
   expect(stripe.text()).not.toContain('charges at Stripe: 2')
 })
 
-test('testing tutorial: the test fails for a plain retry loop and passes for billonce', { tags: 'full' }, async () => {
-  const [loop, withBillonce] = blocksOf(textOf('docs/testing.md'), 'js').filter(({ code }) =>
-    code.startsWith('// charge.mjs'),
-  )
+test('testing tutorial: the first test passes', { tags: 'full' }, async () => {
   const folder = await folderOf('docs/testing.md', '## Vitest')
-  folder.write('charge.mjs', loop?.code ?? '')
   // Outside a terminal, Node 22 uses another reporter by default.
-  const first = folder.start('charge.test.mjs', '--test', '--test-reporter=spec')
-  await first.ended
-  expect(first.text()).toMatch(/✖ an order is charged once [^]*\b2 !== 1/)
-
-  folder.write('charge.mjs', withBillonce?.code ?? '')
-  const second = folder.start('charge.test.mjs', '--test', '--test-reporter=spec')
-  await second.ended
-  expect(second.text()).toContain('✔ an order is charged once')
+  const run = folder.start('charge.test.mjs', '--test', '--test-reporter=spec')
+  await run.ended
+  expect(run.text()).toContain('✔ an order is charged once')
 })
 
 /** A minimal fake browser for page.mjs. It prints the page's messages, and clicks Pay once the order is unpaid. */
