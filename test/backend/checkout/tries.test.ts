@@ -66,6 +66,8 @@ describe('a try', () => {
     expect(await pay('ok')).toBe(PAID)
     order.amount = 7000
     expect([await pay('2001'), await pay('ok-2'), await ask()]).toEqual([PAID, PAID, PAID])
+    order.paid = true
+    expect(await ask()).toBe(PAID)
     expect(provider.posts).toHaveLength(3)
   })
 
@@ -106,6 +108,14 @@ describe('a try', () => {
     order.paid = true
     expect([await pay('ok'), await ask()]).toEqual(['200 succeeded', '200 succeeded'])
     expect(provider.posts).toEqual([])
+  })
+
+  test('is not invited for an order of 0, unless that is paid', async () => {
+    const { ask, order, pay } = openShop()
+    order.amount = 0
+    expect(await ask()).toBe('200 failed not-possible')
+    order.paid = true
+    expect(await pay(undefined, { amount: 0 })).toBe('200 succeeded')
   })
 
   test('waits while a revision is contradicted', async () => {
@@ -366,6 +376,28 @@ describe('a try without a response, on a host without start()', () => {
     await pass(1000)
     expect(await openShop(options).ask()).toBe(CHECKING)
     expect(await settled(paying)).toBe(PAID)
+    expect(provider.posts).toHaveLength(1)
+  })
+
+  test("is not confused with the shop's own charge, which a visit does not resend", async () => {
+    const { ask, billing, provider } = openShop(oneAttempt)
+    provider.nextPosts.push(loseRequest)
+    await settled(billing.charge({ amount: 5000, currency: 'eur', paymentMethod: 'ok' }, { operationId: ORDER }))
+    await pass(20 * HOUR_MS)
+    expect(await ask()).toBe(CHECKING)
+    expect(provider.posts).toHaveLength(1)
+  })
+
+  test('counts its hour from the click, even if its server died before the first attempt', async () => {
+    const journal = memoryJournal()
+    void openShop({ journal, credentials: () => new Promise(() => {}) }).routes.handle(createTry('ok'))
+    await pass(100)
+    const { ask, provider } = openShop({ journal })
+    provider.nextPosts.push(loseRequest)
+    for (const minutes of [50, 10]) {
+      vi.setSystemTime(Date.now() + minutes * MINUTE_MS)
+      expect(await ask()).toBe(CHECKING)
+    }
     expect(provider.posts).toHaveLength(1)
   })
 

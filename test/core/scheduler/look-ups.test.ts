@@ -147,6 +147,19 @@ describe('start()', () => {
     expect(handled).toHaveLength(200)
   })
 
+  test('stores the misses of a start that outlasts a repeat, and skips what was settled meanwhile', async () => {
+    const { billing, call, provider } = setUp({ dialect: cardDialect(byKey) })
+    provider.onPost = respondWith(200)
+    await settled(Promise.all(Array.from({ length: 40 }, (_, index) => call('ok', `order-${index}`))))
+    await pass(6 * MINUTE_MS)
+    billing.start()
+    await pass(1000)
+    const { key } = await recordEvidence(billing, ref, failure)
+    await pass(30 * MINUTE_MS)
+    expect((await viewsOf(billing, { states: ['unknown'] })).map(({ misses }) => misses)).toEqual(Array(39).fill(1))
+    expect(provider.gets).not.toContain(`/keys/${key}`)
+  })
+
   test('reads no more for a look-up without entries, or for entries without a look-up', async () => {
     const countReads = async (token: string, write = {}): Promise<number[]> => {
       const journal = memoryJournal()
