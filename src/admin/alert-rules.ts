@@ -15,7 +15,8 @@ import { DAY_MS } from '../core/model/time.ts'
  * - `paid-twice`: two revisions of one operation took effect.
  * - `unknown`: it may have taken effect, here or from another device, and nothing more is sent.
  * - `rejected`: it was rejected, or evidence says that it had no effect, and no caller received that result.
- * - `action-required`: it waits for the customer, but no caller received the link for 3-D Secure.
+ * - `action-required`: it waits for the customer, but no caller received the link for 3-D Secure. Or a checkout's
+ *   try has waited for three days.
  * - `payment-failed`: a Stripe order's payment failed after its caller had left, and no process has `onFailed`. Or
  *   the first payment of a subscription failed, and the subscription, whose ID is in `detail`, is still active.
  * - `expired`: it was canceled, because it could not be sent in time.
@@ -95,6 +96,11 @@ const MAX_PROCESSING_MS = 21 * DAY_MS
  * that, even if only a daily cron job polls.
  */
 const MAX_SESSION_OPEN_MS = 3 * DAY_MS
+/**
+ * How long a checkout's try may wait for 3-D Secure before it raises an alert. A challenge expires within minutes, so by
+ * then its look-ups are failing, even if only a daily cron job makes them. The shopper may have paid.
+ */
+const MAX_CHALLENGE_MS = 3 * DAY_MS
 
 /**
  * Finds the first problem of an entry that is old enough and not acknowledged.
@@ -240,7 +246,8 @@ function listWriteProblems(entry: JournalEntry, revisions: readonly JournalEntry
     const { progress: detail } = entry
     if (detail === 'processing') return [{ reason: 'still-processing', detail, sinceMs: namedAtMs }]
     // Once a caller has received the link, the customer may simply have abandoned the payment.
-    return isUnseen ? [{ reason: 'action-required', detail, sinceMs: namedAtMs }] : []
+    const sinceMs = isUnseen ? namedAtMs : namedAtMs + MAX_CHALLENGE_MS
+    return isUnseen || isCheckoutTry(entry) ? [{ reason: 'action-required', detail, sinceMs }] : []
   }
   const sinceMs = entry.settledAtMs
   if (entry.state === 'rejected')

@@ -271,5 +271,5 @@ function logIfShopFault(entry: RejectedEntry): void {
   if (isUnprocessedTry(entry))
     console.error(`${title} was not processed by the provider (${code}). Nothing was charged, and it is not resent.`)
   else if (kind === 'invalid')
-    console.error(`${title} was rejected as invalid (${status}). billonce show has the provider's response.`)
+    console.error(`${title} was rejected as invalid (${status}). billonce show --body has the provider's response.`)
 }

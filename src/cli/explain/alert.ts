@@ -76,7 +76,7 @@ export function describeStep(alert: Alert, target: StepTarget): string {
       return `${meaning} Or, to leave it unbilled:${acknowledge}`
     case 'callback-due':
       if (alert.detail === 'onSettled')
-        return `The onSettled handler keeps failing, or no process that has it runs start() or resume(). Fix the error that it logs, and restart your application. Or, with a --config module that has the handler:\n  billonce resume${place}`
+        return `The onSettled handler is due, and start() runs it within a minute. If it stays due, it keeps failing, or no process that has it runs start() or resume(). Fix the error that it logs, and restart your application. Or, with a --config module that has the handler:\n  billonce resume${place}`
       return isWaitingGrantEntry(alert)
         ? `A customer has paid for a price that grants.prices lacks. Add it, with 0 if it buys no credits. payments.start() or payments.resume() then makes the grant, or reports to onError why it cannot. If the price was given as price_data, and no credits are owed:${acknowledge}`
         : meaning
@@ -113,10 +113,14 @@ function describeTryStep({ reason }: EntryAlert, ref: string): string | undefine
   const acknowledge = `\n  billonce acknowledge ${ref} ${SIGNED}`
   if (reason === 'rejected' || reason === 'expired')
     return `A shopper's payment has failed, and nothing was charged. Only she can try again, in the checkout. If the detail names a fault such as unauthorized or not-sent, check the credentials and the URL. Then record that:${acknowledge}`
-  if (reason === 'action-required')
-    return `The shopper left before she got the 3-D Secure link. The checkout shows it if she returns, and a look-up ends the payment once it has expired. To end the alert now:${acknowledge}`
+  // The handler compares the receipt's amount with the order before it ships.
+  const record = listEvidenceCommands(ref, '{"id":"<id>","amount":<amount>}')
+  if (reason === 'action-required' || reason === 'still-processing')
+    return `No look-up has reported the end of a shopper's payment. Check your log for warnings about statusPath, and that a process runs start() or resume(). If the payment has ended at the provider, record the result:${record}`
   if (reason === 'unknown')
-    return `The shopper may have paid, and cannot try again until that is known. Search the provider's payments for this order. Then record the result:${listEvidenceCommands(ref)}`
+    return `The shopper may have paid, and cannot try again until that is known. Search the provider's payments for this order. Then record the result:${record}`
+  if (reason === 'undelivered')
+    return "A shopper's payment has had no clear response. start() or resume() resends it within its first hour, and then raises the alert unknown, which you can decide. Check that a process runs one of them."
   return undefined
 }
 
@@ -171,8 +175,8 @@ export function describeCorrection(
     : call
 }
 
-function listEvidenceCommands(ref: string): string {
+function listEvidenceCommands(ref: string, receipt = '{"id":"<id>"}'): string {
   return `
-  billonce evidence ${ref} --applied --receipt '{"id":"<id>"}' ${SIGNED}
+  billonce evidence ${ref} --applied --receipt '${receipt}' ${SIGNED}
   billonce evidence ${ref} --not-applied ${SIGNED}`
 }

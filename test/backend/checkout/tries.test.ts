@@ -292,6 +292,20 @@ describe('3-D Secure', () => {
     expect(await pay('ok')).toBe(PAID)
   })
 
+  test('raises an alert after three days without a result, whose step records the amount', async () => {
+    const { billing, listAlerts, pay } = openShop()
+    await pay('3ds')
+    await pass(3 * DAY_MS - 1)
+    expect(await listAlerts()).toEqual([])
+    await pass(HOUR_MS)
+    expect(await listAlerts()).toEqual(['action-required requires_action'])
+    const [alert] = await findAlerts(billing)
+    const step = describeStep(alert!, { ref: 'key', place: '', nextRevision: '2', isBulk: true })
+    const receipt = /--receipt '(.*)'/.exec(step)![1]!.replace('<id>', 'pay/1').replace('<amount>', '5000')
+    const outcome = await recordEvidence(billing, ref, { source: 'decision', ...signed, found: 'applied', receipt })
+    expect(outcome).toMatchObject({ status: 'succeeded', receipt: { amount: 5000 } })
+  })
+
   test('is canceled only for a new try at the right price', async () => {
     const cancel = vi.fn(() => provider.end('failed'))
     const { ask, pay, provider } = openShop({}, { cancel: (): void => cancel() })
