@@ -178,6 +178,18 @@ describe.skipIf(!found)("the guide's pages", () => {
     expectPaidOnce()
   })
 
+  test('the client shows a link that arrives after a reload', FULL, async () => {
+    const { cards, network, page } = await openCheckout('client.js')
+    network.dropsResponses = true
+    await page.locator('input').fill('challenge')
+    await page.locator('button').click()
+    await expect.poll(() => cards.payments, { timeout: 30_000 }).toHaveLength(1)
+    network.dropsResponses = false
+    await page.reload()
+    await confirmAtBank(page)
+    expect(cards.charges).toHaveLength(1)
+  })
+
   test('the client takes another card after a failed challenge', FULL, async () => {
     const { cards, page, returnAfter, expectPaidOnce } = await openCheckout('client.js')
     await pay(page, 'challenge', 'Checking')
