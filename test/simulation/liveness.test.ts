@@ -123,10 +123,16 @@ test.runIf(isFull).each([
   expect((await runLivenessPlan(generatePlan(seed))).broken).toEqual([])
 })
 
-test('under random faults, each write is billed or raises an explained alert', { timeout: 900_000 }, async () => {
-  for (let seed = SEED; seed < SEED + (isLong ? 500 : isFull ? 10 : 2); seed += 1) {
-    const plan: Plan = generatePlan(seed)
-    const { broken } = await runLivenessPlan(plan)
-    if (broken[0] !== undefined) expect.fail(await explain(runLivenessPlan, plan, broken[0]))
-  }
-})
+test(
+  'under random faults, each write is billed or raises an explained alert',
+  { timeout: 900_000 },
+  async ({ signal }) => {
+    for (let seed = SEED; seed < SEED + (isLong ? 500 : isFull ? 10 : 2); seed += 1) {
+      // After a timeout, the loop would go on beside the next files of this worker, and make them fail too.
+      signal.throwIfAborted()
+      const plan: Plan = generatePlan(seed)
+      const { broken } = await runLivenessPlan(plan)
+      if (broken[0] !== undefined) expect.fail(await explain(runLivenessPlan, plan, broken[0]))
+    }
+  },
+)
