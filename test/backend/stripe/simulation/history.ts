@@ -227,14 +227,16 @@ export async function play({ seed, setup, steps }: History, versions: Versions):
   return { violations: new Map([...findViolations(world), ...violations].filter(isPromised)), lines: world.trace.lines }
 }
 
-/** A call replaces only one intent, and a lost journal can leave several. So the page repeats after `checking`. */
+/** A call replaces only one intent, and a lost journal can leave several. So the page repeats once for each. */
 async function payWithGoodCard(world: World): Promise<Call> {
   const server = world.boot('server', 'current')
   const token = world.stripe.token('pm_card_visa')
+  const count = (type: string): number => world.trace.events.filter((event) => event.type === type).length
+  const maxRepeats = Math.max(MAX_PAGE_REPEATS, count('created') - count('canceled'))
   for (let repeats = 0; ; repeats += 1) {
     const call = payInPage(world, server, token, world.order.amount)
     await settled(Promise.all(world.running))
-    if (call.status !== 'checking' || repeats === MAX_PAGE_REPEATS) return call
+    if (call.status !== 'checking' || repeats === maxRepeats) return call
   }
 }
 

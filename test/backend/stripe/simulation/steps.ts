@@ -374,7 +374,10 @@ async function replaceJournal(world: World, backup: World['backup']): Promise<vo
   const tick = world.trace.note(backup ? 'the backup is restored' : 'the journal is lost')
   world.trace.losses.push({ fromTick: backup?.tick ?? 0, tick })
   await pass(world.pick([1000, 90_000, 90_000, 1.05 * DAY_MS]))
-  const isForgotten = backup !== undefined && world.random() < 0.5 && !(await hasUnstoredFirstKey(world))
+  // Remembered, because the next journal no longer shows it.
+  const isUnstored = await hasUnstoredFirstKey(world)
+  world.trace.hadUnstoredFirstKey ||= isUnstored
+  const isForgotten = backup !== undefined && world.random() < 0.5 && !isUnstored
   world.journal = backup ? await restore(backup) : createJournal()
   world.trace.hasForgottenRestore ||= isForgotten
   if (backup && !isForgotten) await restoreUntilComplete(world)
@@ -396,8 +399,9 @@ async function restoreUntilComplete(world: World): Promise<void> {
  * Limit: if Stripe has not stored the first create of an order that is under a day old, a restored journal creates an
  * intent under that key without noticing the later ones. Only `restore({ since })` prevents that.
  */
-async function hasUnstoredFirstKey({ journal, stripe, setup, startMs }: World): Promise<boolean> {
+async function hasUnstoredFirstKey({ journal, stripe, setup, startMs, trace }: World): Promise<boolean> {
   if (!setup.hasCreatedAt || Date.now() - startMs > KEY_WINDOW_MS) return false
+  if (trace.hadUnstoredFirstKey) return true
   const revisions = await journal.history({ scope: SCOPE, kind: 'stripe-payment', operationId: ORDER_ID })
   const own = revisions.filter(({ fingerprint }) => 'amount' in fingerprint || 'checkout' in fingerprint)
   const [first, second] = own.toSorted((a, b) => a.revision - b.revision)
