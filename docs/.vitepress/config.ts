@@ -117,7 +117,7 @@ export default defineConfig({
         ],
       },
       {
-        text: 'Built on it',
+        text: 'Add-ons',
         collapsed: true,
         items: [
           { text: 'A Stripe checkout in five minutes', link: '/start-checkout' },

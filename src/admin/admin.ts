@@ -2,8 +2,8 @@
  * `billonce/admin`: functions for operating a journal. They list entries, record evidence, find alerts, retry
  * failed writes, prune old data and report health. They are a separate entry point, so that browser bundles stay small.
  */
-import { getRefundFacts } from '../backend/stripe/refund/state.ts'
-import { isRenewalEntry } from '../backend/stripe/renewals/state.ts'
+import { getRefundFacts } from '../addons/stripe/refund/state.ts'
+import { isRenewalEntry } from '../addons/stripe/renewals/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import {
   applyEvidence,
@@ -55,9 +55,9 @@ export { readRevisions, scanEntries, skipIfUnreadable } from './source.ts'
 /** @internal For the command line. */
 export type { ScanStats } from './source.ts'
 /** @internal For the command line. */
-export { isOrderEntry } from '../backend/stripe/order/state.ts'
+export { isOrderEntry } from '../addons/stripe/order/state.ts'
 /** @internal For the command line. */
-export { isRefundEntry } from '../backend/stripe/refund/state.ts'
+export { isRefundEntry } from '../addons/stripe/refund/state.ts'
 /** @internal For the command line. */
 export { isCheckoutTry, isUnprocessedTry } from '../core/model/checkout-try.ts'
 /** @internal For the command line. */

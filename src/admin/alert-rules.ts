@@ -1,7 +1,7 @@
 /** Decides whether an entry needs manual action. alerts.ts applies these rules to a whole journal. */
-import { decodeRevision, findPaid, FREE_PAYMENT_ID, isOrderEntry } from '../backend/stripe/order/state.ts'
-import { decodeRefund, isCallbackDue, isRefundEntry } from '../backend/stripe/refund/state.ts'
-import { isRenewalEntry, listRenewalProblems } from '../backend/stripe/renewals/state.ts'
+import { decodeRevision, findPaid, FREE_PAYMENT_ID, isOrderEntry } from '../addons/stripe/order/state.ts'
+import { decodeRefund, isCallbackDue, isRefundEntry } from '../addons/stripe/refund/state.ts'
+import { isRenewalEntry, listRenewalProblems } from '../addons/stripe/renewals/state.ts'
 import { isCheckoutTry } from '../core/model/checkout-try.ts'
 import { isDeliverable, isFinal, isInDoubt, isWindowOver } from '../core/model/entry.ts'
 import type { Acknowledgment, Contradiction, JournalEntry } from '../core/model/entry.ts'

@@ -1,5 +1,5 @@
 /** Finds the entries and webhooks that need manual action, and records that a person has dealt with an alert. */
-import { decodeRevision, encodeRevision, isOrderEntry } from '../backend/stripe/order/state.ts'
+import { decodeRevision, encodeRevision, isOrderEntry } from '../addons/stripe/order/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import { assertKnownOptions, assertObject, readMs } from '../core/model/option-readers.ts'
 import { mustBe } from '../core/errors.ts'

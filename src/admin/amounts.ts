@@ -1,5 +1,5 @@
 /** Reads what an entry bills, for lists and exports. */
-import { decodeRevision, findPaid, isOrderEntry } from '../backend/stripe/order/state.ts'
+import { decodeRevision, findPaid, isOrderEntry } from '../addons/stripe/order/state.ts'
 import { createFieldReader, PRUNED, readRequestedAmounts } from '../core/model/amounts.ts'
 import type { Amounts } from '../core/model/amounts.ts'
 import type { JournalEntry } from '../core/model/entry.ts'

@@ -1,6 +1,6 @@
 /** Tells what evidence would do to an entry, for a dry run. */
-import { getRefundFacts } from '../backend/stripe/refund/state.ts'
-import { isRenewalEntry } from '../backend/stripe/renewals/state.ts'
+import { getRefundFacts } from '../addons/stripe/refund/state.ts'
+import { isRenewalEntry } from '../addons/stripe/renewals/state.ts'
 import { getEvidenceRules } from '../core/client/internals.ts'
 import type { WriteContext } from '../core/client/internals.ts'
 import { describeOperation, EvidenceRefusedError, throwInvalid } from '../core/errors.ts'

@@ -2,7 +2,7 @@
  * Pruning removes the bodies and receipts of old final entries, and later whole operations. The journal records how far
  * each kind has been pruned, so that a replayed old event is not mistaken for a new revision.
  */
-import { isChangedByPruning } from '../backend/stripe/order/state.ts'
+import { isChangedByPruning } from '../addons/stripe/order/state.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import { assertKnownOptions, readMs } from '../core/model/option-readers.ts'
 import { mustBe } from '../core/errors.ts'

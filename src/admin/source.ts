@@ -1,7 +1,7 @@
 /** Finds the journal and the entries behind what an admin function is given: a client, `tenants` or a journal. */
-import { isCallbackRecord } from '../backend/stripe/order/state.ts'
-import { isSweepEntry, isTrackedEntry } from '../backend/stripe/renewals/state.ts'
-import { isWaitingGrantEntry } from '../backend/stripe/renewals/waiting-grant-state.ts'
+import { isCallbackRecord } from '../addons/stripe/order/state.ts'
+import { isSweepEntry, isTrackedEntry } from '../addons/stripe/renewals/state.ts'
+import { isWaitingGrantEntry } from '../addons/stripe/renewals/waiting-grant-state.ts'
 import type { BillingClient } from '../core/client/api.ts'
 import { readRef } from '../core/client/call-options.ts'
 import { findEntry, getInternals } from '../core/client/internals.ts'

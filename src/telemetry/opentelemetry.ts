@@ -9,7 +9,7 @@
 import { context, metrics, SpanKind, SpanStatusCode, trace, TraceFlags } from '@opentelemetry/api'
 import type { Attributes, Meter, Span, SpanContext, Tracer } from '@opentelemetry/api'
 import { v5 as uuidV5 } from 'uuid'
-import type { PaymentEvent } from '../backend/stripe/events.ts'
+import type { PaymentEvent } from '../addons/stripe/events.ts'
 import type { BillingEvent } from '../core/events.ts'
 import { createStepRecorder, isPaymentStep } from './payment-steps.ts'
 

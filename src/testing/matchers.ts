@@ -3,7 +3,6 @@
  * Failure messages show only amounts and keys, because other parameters may be secret.
  */
 import type { Ledger, LedgerRequest } from './ledger.ts'
-import type { StripeLedger } from './stripe/index.ts'
 
 /**
  * Fields of an effect. An effect matches if it has all of them, as with `toMatchObject`.
@@ -76,6 +75,13 @@ function matchEffectCount(received: unknown, fields: EffectFields = {}, wanted: 
 const NOTHING_ARRIVED =
   'Does your client send to this receiver? If an earlier test made the same charge, it is in the journal and is not ' +
   'sent again: use another operationId, or load billonce/testing/setup.'
+
+/** The part of the fake Stripe's ledger that the matchers read. */
+interface StripeLedger {
+  readonly requests: readonly LedgerRequest[]
+  readonly charges: readonly object[]
+  readonly usage: readonly object[]
+}
 
 function readLedger(received: unknown): Ledger | StripeLedger {
   const { ledger } = (received ?? {}) as { ledger?: Ledger | StripeLedger }

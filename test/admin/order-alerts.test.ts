@@ -3,7 +3,7 @@ import { acknowledgeAlert, findAlerts, prune } from 'billonce/admin'
 import type { EntryAlert } from 'billonce/admin'
 import { savedFailure } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { decodeRevision, encodeRevision } from '../../src/backend/stripe/order/state.ts'
+import { decodeRevision, encodeRevision } from '../../src/addons/stripe/order/state.ts'
 import {
   DAY_MS,
   DEBIT,
@@ -22,11 +22,11 @@ import {
   stripeError,
   THREE_D_SECURE,
   VISA,
-} from '../backend/stripe/guarantees/actions.ts'
-import { HostedShop } from '../backend/stripe/checkout/hosted-shop.ts'
-import { chairs, entryOf, openShop } from '../backend/stripe/shop.ts'
-import type { Shop } from '../backend/stripe/shop.ts'
-import { backUp, createJournal, restore } from '../backend/stripe/simulation/database.ts'
+} from '../addons/stripe/guarantees/actions.ts'
+import { HostedShop } from '../addons/stripe/checkout/hosted-shop.ts'
+import { chairs, entryOf, openShop } from '../addons/stripe/shop.ts'
+import type { Shop } from '../addons/stripe/shop.ts'
+import { backUp, createJournal, restore } from '../addons/stripe/simulation/database.ts'
 import { pass, settled, viewsOf, virtualTime } from '../support/world.ts'
 
 virtualTime()

@@ -4,8 +4,8 @@ import type { JournalStore } from 'billonce/extend'
 import { afterEach, beforeEach, vi } from 'vitest'
 import { createPaymentStore } from 'billonce/browser'
 import type { PaymentOptions, PaymentState, PaymentStore } from 'billonce/browser'
-import { chairs, order } from '../backend/stripe/shop.ts'
-import type { Shop } from '../backend/stripe/shop.ts'
+import { chairs, order } from '../addons/stripe/shop.ts'
+import type { Shop } from '../addons/stripe/shop.ts'
 import { quiet, settled } from '../support/world.ts'
 
 /** Decides what happens to a request. `forward` passes it to the backend. */

@@ -2,7 +2,7 @@
 import type { PaymentState } from 'billonce/browser'
 import { expect, test, vi } from 'vitest'
 import { cloneAndKeep } from '../support/clone.ts'
-import { chairs, openShop, order } from '../backend/stripe/shop.ts'
+import { chairs, openShop, order } from '../addons/stripe/shop.ts'
 import { SEED } from '../support/length.ts'
 import { seeded } from '../support/seeded.ts'
 import { quiet, virtualTime } from '../support/world.ts'

@@ -6,7 +6,7 @@ import { Window } from 'happy-dom'
 import { act, createElement, StrictMode } from 'react'
 import { createRoot } from 'react-dom/client'
 import { beforeEach, expect, onTestFinished, test, vi } from 'vitest'
-import { chairs, openShop, order } from '../backend/stripe/shop.ts'
+import { chairs, openShop, order } from '../addons/stripe/shop.ts'
 import { pass, settled, setUp, virtualTime } from '../support/world.ts'
 
 // Metro resolves `#default-store` to this file.

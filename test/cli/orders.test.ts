@@ -2,7 +2,7 @@
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { startServer } from 'billonce/testing/server'
 import { expect, onTestFinished, test } from 'vitest'
-import { chairs, openShop } from '../backend/stripe/shop.ts'
+import { chairs, openShop } from '../addons/stripe/shop.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, temporaryFolder } from './cli.ts'
 

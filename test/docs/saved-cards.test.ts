@@ -1,6 +1,6 @@
 /** Runs the job for saved cards in docs/stripe.md against the fake Stripe. card-week.test.ts runs its backend. */
 import { expect, test, vi } from 'vitest'
-import { openShop } from '../backend/stripe/shop.ts'
+import { openShop } from '../addons/stripe/shop.ts'
 import { blocksOf, textOf } from './markdown.ts'
 import { runModule } from './stripe-guide.ts'
 

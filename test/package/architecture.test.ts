@@ -13,14 +13,16 @@ interface Import {
   typesOnly: boolean
 }
 
+const TEST_KIT = ['testing/', 'addons/fake-stripe/']
+
 /** The path prefixes that may import each package. This keeps drivers replaceable and optional peers optional. */
 const ALLOWED_IMPORTERS: Record<string, string[]> = {
   ky: ['core/transport/'],
   'p-retry': [
     'core/retry.ts',
     'core/journal/sql/database.ts',
-    'backend/ai/',
-    'backend/credits/',
+    'addons/ai/',
+    'addons/credits/',
     'backend/postgres/stale-reads.ts',
   ],
   'idb-keyval': ['core/journal/indexeddb/'],
@@ -32,7 +34,7 @@ const ALLOWED_IMPORTERS: Record<string, string[]> = {
   undici: ['core/transport/undici'],
   react: ['browser/react'],
   '@opentelemetry/api': ['telemetry/'],
-  ai: ['backend/ai/'],
+  ai: ['addons/ai/'],
   commander: ['cli/'],
   'cli-progress': ['cli/'],
   'csv-parse': ['cli/'],
@@ -42,7 +44,7 @@ const ALLOWED_IMPORTERS: Record<string, string[]> = {
   '#react-native': ['core/runtime.ts'],
   '#workerd': ['core/client/'],
   '#lazy-body': ['core/transport/'],
-  billonce: ['cli/', 'testing/'],
+  billonce: ['cli/', ...TEST_KIT],
 }
 
 /** Never bundled for a browser, so these may import `node:` modules. */
@@ -61,7 +63,27 @@ const CORE_INTERNALS = [
   'core/journal/sqlite/',
   'core/journal/indexeddb/',
 ]
-const STRIPE_STATE = /^backend\/stripe\/.*state\.ts$/
+/** The only files outside addons/ that import it. They show Stripe's entries and events beside those of the client. */
+const STRIPE_READERS = [
+  'admin/admin.ts',
+  'admin/alert-rules.ts',
+  'admin/alerts.ts',
+  'admin/amounts.ts',
+  'admin/preview-evidence.ts',
+  'admin/prune.ts',
+  'admin/source.ts',
+  'cli/commands/retry.ts',
+  'cli/commands/show.ts',
+  'cli/explain/alert.ts',
+  'cli/explain/entry.ts',
+  'cli/explain/order.ts',
+  'cli/explain/refund.ts',
+  'cli/explain/renewal.ts',
+  'cli/output/row.ts',
+  'telemetry/opentelemetry.ts',
+  'telemetry/payment-steps.ts',
+]
+const STRIPE_STATE = /^addons\/stripe\/.*state\.ts$/
 
 const imports = readImports()
 
@@ -90,13 +112,24 @@ test('feature modules import neither core internals nor each other, except for a
       ? !isIn(to, CORE_INTERNALS)
       : isSameModule(to, from) ||
         (from.startsWith('browser/') && to.startsWith('admin/')) ||
-        (from.startsWith('telemetry/') && to === 'backend/stripe/events.ts') ||
+        (from.startsWith('telemetry/') && to === 'addons/stripe/events.ts') ||
         (from.startsWith('admin/') && STRIPE_STATE.test(to))
   expect(findViolations(FEATURES, isAllowed)).toEqual([])
 })
 
+test('nothing outside addons/ imports it, except for the listed readers of Stripe entries', () => {
+  const importers = imports.filter(({ from, to }) => to.startsWith('addons/') && !from.startsWith('addons/'))
+  expect([...new Set(importers.map(({ from }) => from))].toSorted()).toEqual(STRIPE_READERS)
+})
+
+test('an add-on imports only add-ons, backend/ and the core without its internals', () => {
+  const isAllowed = (to: string, from: string): boolean =>
+    isIn(from, TEST_KIT) || (isIn(to, ['addons/', 'backend/', 'core/']) && !isIn(to, [...CORE_INTERNALS, ...TEST_KIT]))
+  expect(findViolations(['addons/'], isAllowed)).toEqual([])
+})
+
 test('the test kit imports the library only by its public names', () => {
-  expect(findViolations(['testing/'], isSameModule)).toEqual([])
+  expect(findViolations(TEST_KIT, (to) => isIn(to, TEST_KIT))).toEqual([])
 })
 
 test('the command line imports only subpaths and the state decoders of the Stripe module', () => {
@@ -119,7 +152,7 @@ test('a delivery imports nothing from the scheduler, the handlers or the client'
 })
 
 test('only the entry points are outside the known folders', () => {
-  const outside = listSources().filter((path) => !isIn(path, ['core/', ...FEATURES, 'cli/', 'testing/']))
+  const outside = listSources().filter((path) => !isIn(path, ['core/', ...FEATURES, 'addons/', 'cli/', 'testing/']))
   expect(outside).toEqual(['extend.ts', 'index.ts'])
 })
 
@@ -132,9 +165,9 @@ test('each package is imported only where it is allowed', () => {
 })
 
 test('the middleware imports only types from the AI SDK and from the ledger', () => {
-  const loaded = imports.filter(({ from, typesOnly }) => from.startsWith('backend/ai/') && !typesOnly)
+  const loaded = imports.filter(({ from, typesOnly }) => from.startsWith('addons/ai/') && !typesOnly)
   expect(
-    loaded.filter(({ to }) => !isIn(to, ['backend/ai/', 'backend/credits/outage-retries.ts', 'core/', 'p-retry'])),
+    loaded.filter(({ to }) => !isIn(to, ['addons/ai/', 'addons/credits/outage-retries.ts', 'core/', 'p-retry'])),
   ).toEqual([])
 })
 
@@ -174,10 +207,10 @@ test('decision code uses no global clock, randomness, network or storage', () =>
     'admin/retry-all.ts',
     'usage/buildbase.ts',
     'usage/standard-batches.ts',
-    'backend/credits/rules.ts',
-    'backend/credits/state.ts',
-    'backend/stripe/usage.ts',
-    'backend/stripe/api/form.ts',
+    'addons/credits/rules.ts',
+    'addons/credits/state.ts',
+    'addons/stripe/usage.ts',
+    'addons/stripe/api/form.ts',
     'core/transport/lazy-body',
   ]
   for (const path of listSources().filter((file) => isIn(file, deterministic) && file !== 'core/receiver/probe.ts')) {

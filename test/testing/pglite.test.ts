@@ -9,7 +9,7 @@ import { createFakeApi, pglitePool } from 'billonce/testing'
 import { sql } from 'drizzle-orm'
 import { drizzle } from 'drizzle-orm/pglite'
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest'
-import { testCreditsInCallbacks } from '../backend/credits/callbacks-suite.ts'
+import { testCreditsInCallbacks } from '../addons/credits/callbacks-suite.ts'
 import { BASE_URL, coffee } from '../support/world.ts'
 
 vi.setConfig({ testTimeout: 60_000, hookTimeout: 120_000 })

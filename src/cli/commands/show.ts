@@ -4,7 +4,7 @@
 import { isHandlerDue, isNeverSent, isOrderEntry, readRevisions, skipIfUnreadable } from 'billonce/admin'
 import type { Attempt, EvidenceRecord } from 'billonce/admin'
 import type { Acknowledgment, Contradiction, JournalEntry } from 'billonce/extend'
-import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
+import { isRenewalEntry } from '../../addons/stripe/renewals/state.ts'
 import type { Command } from 'commander'
 import { EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'

@@ -1,8 +1,8 @@
 /** Says what an alert means, and which step ends it. Each command is on an indented line of its own. */
 import type { Alert, EntryAlert, RetryObstacle } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
-import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
-import { isWaitingGrantEntry } from '../../backend/stripe/renewals/waiting-grant-state.ts'
+import { isRenewalEntry } from '../../addons/stripe/renewals/state.ts'
+import { isWaitingGrantEntry } from '../../addons/stripe/renewals/waiting-grant-state.ts'
 import { formatIsoTime } from '../output/format.ts'
 
 /** What each kind of alert means, and what to do outside billonce. The most urgent comes first. */

@@ -10,7 +10,7 @@ import {
 } from 'billonce/admin'
 import { explainReceipt } from 'billonce/extend'
 import type { JournalEntry, PendingReason, SendingReason, UnknownReason } from 'billonce/extend'
-import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
+import { isRenewalEntry } from '../../addons/stripe/renewals/state.ts'
 import { escapeControls, formatIsoTime, formatRelativeTime, quoteForShell } from '../output/format.ts'
 import { getShownState, readSdkDecline, readSdkProgress } from '../output/row.ts'
 import type { ShownState } from '../output/row.ts'

@@ -1,6 +1,6 @@
 /** Explains the state of a Stripe order, from the journal or from the live payment intent. Changes nothing. */
 import type { JournalEntry } from 'billonce/extend'
-import { decodeRevision, FREE_PAYMENT_ID, isOrderEntry } from '../../backend/stripe/order/state.ts'
+import { decodeRevision, FREE_PAYMENT_ID, isOrderEntry } from '../../addons/stripe/order/state.ts'
 import { CliError, EXIT, usageError } from '../errors.ts'
 import { escapeControls } from '../output/format.ts'
 import { ALERT_NEXT_STEPS } from './alert.ts'

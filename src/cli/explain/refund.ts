@@ -1,6 +1,6 @@
 /** Explains the state of a refund or dispute, from the journal. Changes nothing. */
 import type { JournalEntry, JournalStore } from 'billonce/extend'
-import { decodeRefund, isRefundEntry, REFUND_KINDS } from '../../backend/stripe/refund/state.ts'
+import { decodeRefund, isRefundEntry, REFUND_KINDS } from '../../addons/stripe/refund/state.ts'
 import { escapeControls, quoteForShell } from '../output/format.ts'
 import type { Explanation } from './order.ts'
 

@@ -1,7 +1,7 @@
 /** Explains the entry of a subscription, an invoice, a reversal, a waiting grant or the sweep. Changes nothing. */
 import type { JournalEntry } from 'billonce/extend'
-import { decodeSweep, decodeTracked, isSweepEntry, toOptionName } from '../../backend/stripe/renewals/state.ts'
-import { decodeWaitingGrant, isWaitingGrantEntry } from '../../backend/stripe/renewals/waiting-grant-state.ts'
+import { decodeSweep, decodeTracked, isSweepEntry, toOptionName } from '../../addons/stripe/renewals/state.ts'
+import { decodeWaitingGrant, isWaitingGrantEntry } from '../../addons/stripe/renewals/waiting-grant-state.ts'
 import { escapeControls, formatIsoTime } from '../output/format.ts'
 
 export const ONLY_BACKEND_RENEWS =

@@ -3,7 +3,7 @@ import { parseReceived, readAmounts } from 'billonce/admin'
 import type { Amounts, EntryState } from 'billonce/admin'
 import type { JournalEntry, JsonObject } from 'billonce/extend'
 import { adyenApi, dodoApi, paypalApi, squareApi } from 'billonce/fetch'
-import { isRenewalEntry } from '../../backend/stripe/renewals/state.ts'
+import { isRenewalEntry } from '../../addons/stripe/renewals/state.ts'
 
 /** The stored state, or `contradicted` while the entry has an unresolved contradiction. */
 export type ShownState = EntryState | 'contradicted'

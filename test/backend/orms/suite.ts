@@ -16,7 +16,7 @@ import { inspect } from 'node:util'
 import pg from 'pg'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { findSqlState } from '../../../src/backend/postgres/transaction-query.ts'
-import { testCreditsInCallbacks } from '../credits/callbacks-suite.ts'
+import { testCreditsInCallbacks } from '../../addons/credits/callbacks-suite.ts'
 
 /** An ORM with a pool of one connection, so that a leaked or second connection blocks the test. */
 export interface Orm<T = Tx> {

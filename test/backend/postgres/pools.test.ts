@@ -8,7 +8,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test
 import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { coffee, setUp } from '../../support/world.ts'
-import { chairs, openShop } from '../stripe/shop.ts'
+import { chairs, openShop } from '../../addons/stripe/shop.ts'
 
 vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
 

@@ -1,6 +1,6 @@
 /**
  * Uses examples/checkout in Chromium as a customer would, and counts charges at the fake Stripe. The backend's own
- * tests are in test/backend/stripe.
+ * tests are in test/addons/stripe.
  */
 import type { Page } from 'playwright'
 import { describe, expect, test } from 'vitest'

@@ -1,0 +1,229 @@
+/**
+ * The inbox's tables, and transactions on the user's pool. Statements are batched, so that the inbox adds only one
+ * round trip to a request.
+ */
+import { InvalidInputError, mustBe } from '../../core/errors.ts'
+import { MAX_TRANSACTION_MS, runOrmTransaction } from '../../backend/postgres/orm-transaction.ts'
+import type { OrmAdapter } from '../../backend/postgres/orm-transaction.ts'
+import { Connections, createQuery, runAll, withLiveClient } from '../../backend/postgres/pool.ts'
+import type { PostgresClient, PostgresPool, Query, ResultRow } from '../../backend/postgres/pool.ts'
+import { describeDefaultSchema, warnOnce } from '../../backend/postgres/schema-checks.ts'
+import { buildMigrationScript, qualifyName, readTableNames, runMigration } from '../../backend/postgres/schema.ts'
+import { guardTransaction } from '../../backend/postgres/transaction-guard.ts'
+import { createTransactionQuery } from '../../backend/postgres/transaction-query.ts'
+import type { Migration, PostgresJournalPlace, TableNames } from '../../backend/postgres/schema.ts'
+
+/** A client from your pool, inside a transaction. */
+export interface Transaction extends PostgresClient {
+  // oxlint-disable-next-line typescript/no-explicit-any -- `pg` types rows like this
+  query<Row = any>(
+    text: string,
+    values?: unknown[],
+  ): Promise<{ readonly rows: Row[]; readonly rowCount?: number | null }>
+}
+
+/** A transaction that has begun and has run its opening statements. */
+interface OpenTransaction {
+  /** The rows that the opening statements returned. */
+  readonly rows: readonly ResultRow[]
+  /** What a handler gets: the ORM's transaction, or a {@link Transaction}. */
+  readonly db: unknown
+  readonly query: Query
+}
+
+/** A transaction's result, and the last statements before its commit. */
+export interface TransactionEnd<T> {
+  readonly result: T
+  readonly statements: readonly string[]
+}
+
+type TransactionWork<T> = (open: OpenTransaction) => TransactionEnd<T> | Promise<TransactionEnd<T>>
+
+/** Facts about the database, read once on the first connection. */
+interface DatabaseSetup {
+  readonly name: string
+  /** The statements that follow every `BEGIN`. */
+  readonly settings: readonly string[]
+  /**
+   * Whether the `events_by_source` index exists. Tables that were created before billonce 0.2.0 may lack it until the
+   * user runs {@link inboxSql}.
+   */
+  readonly hasIndexBySource: boolean
+}
+
+/**
+ * A `SELECT` column that says whether a synchronous standby is configured. {@link Database.buildStandbyWait} reads it.
+ */
+export const HAS_STANDBY = `current_setting('synchronous_standby_names') <> '' AS has_standby`
+
+export class Database {
+  /** Quoted, schema-qualified table names. */
+  readonly requests: string
+  readonly events: string
+  readonly #connections: Connections<DatabaseSetup>
+  readonly #ormAdapter: OrmAdapter<unknown> | undefined
+
+  /** @throws {InvalidInputError} the pool, schema or prefix is invalid */
+  constructor(pool: PostgresPool, place: PostgresJournalPlace, ormAdapter?: OrmAdapter<unknown>) {
+    mustBe(typeof (pool as unknown as ResultRow | undefined)?.['connect'] === 'function', 'pool', 'a Pool of pg')
+    this.#ormAdapter = ormAdapter
+    const names = readTableNames(place)
+    this.requests = qualifyName(names, 'requests')
+    this.events = qualifyName(names, 'events')
+    this.#connections = new Connections(pool, async () => {
+      const untilMs = performance.now() + MAX_TRANSACTION_MS
+      const setup = await withLiveClient(pool, untilMs, (client) => setUpDatabase(createQuery(client), pool, names))
+      if (ormAdapter && names.isDefaultSchema) warnOnce(pool, describeDefaultSchema({ subject: 'inbox' }))
+      return setup
+    })
+    this.#connections.listen()
+  }
+
+  /** Creates the tables on first use if they do not exist. */
+  open(): Promise<DatabaseSetup> {
+    return this.#connections.open()
+  }
+
+  /** Runs statements in a transaction of their own, and returns all rows. */
+  async run(sql: string): Promise<readonly ResultRow[]> {
+    return await this.transaction([sql], ({ rows }) => ({ result: rows, statements: [] }))
+  }
+
+  /**
+   * Runs `work` in a transaction on the pool.
+   *
+   * @param opening the first statements; their rows are passed to `work`
+   * @throws any error from `work` or the database. The transaction was rolled back, unless the response to its `COMMIT`
+   *   was lost.
+   */
+  async transaction<T>(opening: readonly string[], work: TransactionWork<T>): Promise<T> {
+    const { settings } = await this.open()
+    const begin = ['BEGIN ISOLATION LEVEL READ COMMITTED', ...settings, ...opening].join('; ')
+    const run = async (client: PostgresClient, rows: readonly ResultRow[]): Promise<T> => {
+      const db = guardTransaction(client, 'reject')
+      const { result, statements } = await work({ rows, db, query: createQuery(client) })
+      await runAll(client, [...statements, 'COMMIT'].join('; '))
+      return result
+    }
+    return await this.#connections.transaction(begin, run, MAX_TRANSACTION_MS)
+  }
+
+  /**
+   * Like {@link Database.transaction}, for work that calls a user's handler. With an ORM adapter, the ORM opens the
+   * transaction. Statements are then sent one by one, because ORMs do not return the rows of a multi-statement query.
+   */
+  async handlerTransaction<T>(opening: readonly string[], work: TransactionWork<T>): Promise<T> {
+    if (!this.#ormAdapter) return await this.transaction(opening, work)
+    const { name, settings } = await this.open()
+    return await runOrmTransaction(this.#ormAdapter, async (db, client) => {
+      const query = createTransactionQuery(client)
+      for (const statement of ['SET TRANSACTION ISOLATION LEVEL READ COMMITTED', ...settings]) await query(statement)
+      const [connected] = await query('SELECT current_database()::text AS name')
+      if (connected?.['name'] !== name)
+        throw new InvalidInputError('ormAdapter', 'The ORM uses another database than the pool. Connect both to one.')
+      const rows: ResultRow[] = []
+      for (const statement of opening) rows.push(...(await query(statement)))
+      const { result, statements } = await work({ rows, db, query })
+      for (const statement of statements) await query(statement)
+      return result
+    })
+  }
+
+  /**
+   * Builds statements that make the commit for a duplicate request or event wait for the synchronous standby. The
+   * original's row may not be replicated yet, if its process died while waiting for the standby.
+   *
+   * PostgreSQL waits only if the transaction wrote to the WAL (xact.c), so we insert a dummy row and roll it back.
+   * Locking the stored event instead would block until its handler finishes.
+   *
+   * @param rows must include the column {@link HAS_STANDBY}
+   */
+  buildStandbyWait(rows: readonly ResultRow[]): string[] {
+    if (!rows.some((row) => row['has_standby'] === true)) return []
+    return [
+      'SAVEPOINT billonce_wait',
+      `INSERT INTO ${this.requests} (account, key, path, fields, status, answer) VALUES ('', pg_backend_pid(), '', '', 0, '')`,
+      'ROLLBACK TO SAVEPOINT billonce_wait',
+    ]
+  }
+}
+
+async function setUpDatabase(query: Query, pool: PostgresPool, names: TableNames): Promise<DatabaseSetup> {
+  const [found] = await query(`SELECT to_regclass('${qualifyName(names, 'events')}') IS NOT NULL AS "isThere",
+    (SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass('${qualifyName(names, 'events_by_source')}')) AS "hasIndex",
+    current_database() AS name, current_setting('synchronous_commit') AS commit, current_setting('idle_in_transaction_session_timeout') AS idle`)
+  const isNew = found?.['isThere'] !== true
+  if (isNew) await runMigration(query, pool, names, buildInboxMigration(names))
+  return {
+    name: String(found?.['name']),
+    settings: buildSettings(found),
+    hasIndexBySource: isNew || found['hasIndex'] === true,
+  }
+}
+
+/**
+ * Builds the `SET LOCAL` statements for every transaction. They force a durable commit, and set an idle timeout so that
+ * a frozen process cannot hold its locks forever. If the user has configured `remote_apply` or an idle timeout, that
+ * setting is kept.
+ */
+function buildSettings(session: ResultRow | undefined): string[] {
+  const commit = `SET LOCAL synchronous_commit = ${session?.['commit'] === 'remote_apply' ? 'remote_apply' : 'on'}`
+  const idle = `SET LOCAL idle_in_transaction_session_timeout = ${MAX_TRANSACTION_MS}`
+  return session?.['idle'] === '0' ? [commit, idle] : [commit]
+}
+
+/**
+ * Returns the SQL that creates the inbox's tables, for your own migration tool. Run it in one transaction. It is
+ * idempotent and safe to run concurrently. If you do not run it, the first request creates the tables.
+ */
+export function inboxSql(place: PostgresJournalPlace = {}): string {
+  const names = readTableNames(place)
+  return `${buildMigrationScript(names, buildInboxMigration(names)).trim().replaceAll(/^ {4}/gm, '')}\n`
+}
+
+/**
+ * Quotes a string for SQL. The `E'…'` form does not depend on `standard_conforming_strings`. `$` and `?` are escaped,
+ * because an ORM would take them for placeholders.
+ */
+export function quoteLiteral(text: string): string {
+  const escaped = text.replace(/['\\]/g, '$&$&').replaceAll('$', '\\044').replaceAll('?', '\\077')
+  return `E'${escaped}'`
+}
+
+/**
+ * Builds the DDL for both tables.
+ *
+ * - The primary keys guarantee that nothing takes effect twice for one account.
+ * - `fields` holds hashes of the body's fields, not their values.
+ * - Collation "C" is used because an OS update can change a locale's sort order, which corrupts its indexes.
+ */
+function buildInboxMigration(names: TableNames): Migration {
+  const events = qualifyName(names, 'events')
+  const ddl = `
+    CREATE TABLE IF NOT EXISTS ${qualifyName(names, 'requests')} (
+      account text COLLATE "C" NOT NULL,
+      key text COLLATE "C" NOT NULL,
+      path text NOT NULL,
+      fields text NOT NULL,
+      status integer NOT NULL,
+      answer text NOT NULL,
+      received_at timestamptz NOT NULL DEFAULT now(),
+      PRIMARY KEY (account, key)
+    );
+    CREATE TABLE IF NOT EXISTS ${events} (
+      nr bigint GENERATED ALWAYS AS IDENTITY UNIQUE,
+      source text COLLATE "C" NOT NULL,
+      account text COLLATE "C" NOT NULL,
+      id text COLLATE "C" NOT NULL,
+      event text NOT NULL,
+      received_at timestamptz NOT NULL DEFAULT now(),
+      next_at timestamptz NOT NULL DEFAULT now(),
+      attempts integer NOT NULL DEFAULT 0,
+      error text,
+      done_at timestamptz,
+      PRIMARY KEY (source, account, id)
+    );
+    CREATE INDEX IF NOT EXISTS "${names.prefix}events_due" ON ${events} (next_at) WHERE done_at IS NULL;
+    CREATE INDEX IF NOT EXISTS "${names.prefix}events_by_source" ON ${events} (source, next_at) WHERE done_at IS NULL;`
+  return { ...names, subject: 'inbox', dataTables: [`${names.prefix}requests`, `${names.prefix}events`], ddl }
+}

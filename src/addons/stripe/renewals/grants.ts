@@ -1,0 +1,314 @@
+/**
+ * Carries out grant-rules.ts. Each `prepare…` reads from Stripe, and returns the part that runs in the callback's
+ * transaction. That part uses no other connection, so it works with a pool of one.
+ */
+import { raceTimeout } from '../../../core/async.ts'
+import { assertKnownOptions, assertObject, readInteger, readMs } from '../../../core/model/option-readers.ts'
+import { mustBe } from '../../../core/errors.ts'
+import type { Journal } from '../../../core/journal/journal.ts'
+import type { JournalStore } from '../../../core/journal/store.ts'
+import type { JournalEntry } from '../../../core/model/entry.ts'
+import { DAY_MS } from '../../../core/model/time.ts'
+import { getLedgerInternals } from '../../credits/internals.ts'
+import type { LedgerInternals, TransactionLedger } from '../../credits/internals.ts'
+import { MAX_TRANSACTION_MS, runOrmTransaction } from '../../../backend/postgres/orm-transaction.ts'
+import type { OrmAdapter } from '../../../backend/postgres/orm-transaction.ts'
+import type { NewPayment, PaidSession } from '../answer.ts'
+import type { StripeApi } from '../api/api.ts'
+import { getString } from '../api/response.ts'
+import { parseSession } from '../api/session.ts'
+import type { RunCallback } from '../callbacks/due.ts'
+import { getAccount, ORDER_KIND, SESSIONS_PATH } from '../entry.ts'
+import { createRecord, encodeRecord, loadRecord, toJson } from '../records.ts'
+import { NOT_RETURNED } from '../refund/state.ts'
+import {
+  applyGrantEvent,
+  EMPTY_TALLY,
+  listCredited,
+  listUnlisted,
+  planInvoice,
+  planPack,
+  withExistingGrant,
+} from './grant-rules.ts'
+import type { GrantEvent, LedgerCall, Purchase, Tally } from './grant-rules.ts'
+import { isUnusedTime, LineClassifier } from './lines.ts'
+import { createBuyer, INVOICES_PATH, Reader } from './read.ts'
+import type { Invoice } from './read.ts'
+import type { ReversalPayload } from './state.ts'
+import type { Buyer, GrantsOptions } from './types.ts'
+import { encodeWaitingGrant, WAITING_SUBJECT } from './waiting-grant-state.ts'
+import type { Sale } from './waiting-grant-state.ts'
+
+export interface GrantSettings extends Pick<GrantsOptions<unknown>, 'getAccount'> {
+  readonly ledger: LedgerInternals
+  readonly prices: ReadonlyMap<string, number>
+  readonly trialCredits: number
+  readonly graceMs: number
+  readonly sinceMs: number
+}
+
+/** A payment that `grants` has not handled, but for which the shop's own code may have made a grant. */
+interface OldPayment {
+  readonly buyer: Buyer
+  readonly purchase: Purchase
+}
+
+interface Transaction {
+  readonly db: unknown
+  readonly store: JournalStore
+  readonly ledger: TransactionLedger
+  readonly loadTally: (payment: string) => Promise<Tally>
+}
+
+/** The `subject` of the tallies' records. Their `operationId` is the payment's ID. */
+const TALLY_SUBJECT = 'grants'
+const DO_NOTHING: RunCallback = () => {}
+
+/** @throws {InvalidInputError} naming the invalid option */
+export function readGrantSettings(options: GrantsOptions<unknown>, isBuilding: boolean): GrantSettings {
+  assertKnownOptions(options, ['credits', 'getAccount', 'graceMs', 'prices', 'since', 'trialCredits'], 'grants.')
+  const { prices, since = new Date(0) } = options
+  const ledger = getLedgerInternals(options.credits)
+  mustBe(ledger !== undefined, 'grants.credits', 'a ledger from createCredits')
+  mustBe(typeof options.getAccount === 'function', 'grants.getAccount', 'a function')
+  mustBe(since instanceof Date && !Number.isNaN(since.getTime()), 'grants.since', 'a valid Date')
+  assertObject(prices, 'grants.prices')
+  mustBe(!(Symbol.iterator in prices), 'grants.prices', 'a plain object, such as { price_123: 500 }')
+  for (const [id, credits] of isBuilding ? [] : Object.entries(prices)) {
+    // A product's ID or an unset environment variable would match no line, and paying customers would get nothing.
+    const isPriceId = /^\S(?:.*\S)?$/.test(id) && !/^(?:undefined$|null$|prod_)/.test(id)
+    mustBe(isPriceId, 'grants.prices', `keyed by the IDs of prices, and not by ${JSON.stringify(id)}`)
+    mustBe(Number.isSafeInteger(credits) && credits >= 0, `grants.prices.${id}`, 'a whole number of credits from 0')
+  }
+  return {
+    ledger,
+    prices: new Map(Object.entries(prices)),
+    getAccount: (buyer, db) => options.getAccount(buyer, db),
+    trialCredits: readInteger(options.trialCredits, 'grants.trialCredits', 0, 0, Number.MAX_SAFE_INTEGER),
+    graceMs: readMs(options.graceMs, 'grants.graceMs', 10 * DAY_MS, 0, 36_525 * DAY_MS),
+    sinceMs: since.getTime(),
+  }
+}
+
+export class Grants {
+  readonly #records: Journal
+  readonly #stripe: StripeApi
+  readonly #settings: GrantSettings
+  readonly #classifier: LineClassifier
+  readonly #ormAdapter: OrmAdapter<unknown> | undefined
+
+  constructor(
+    records: Journal,
+    stripe: StripeApi,
+    settings: GrantSettings,
+    ormAdapter: OrmAdapter<unknown> | undefined,
+  ) {
+    this.#records = records
+    this.#stripe = stripe
+    this.#settings = settings
+    this.#ormAdapter = ormAdapter
+    this.#classifier = new LineClassifier(stripe, settings.prices)
+  }
+
+  /** @param order the entry whose `onPaid` is due */
+  async preparePack(order: JournalEntry, { amount: total }: NewPayment, session: PaidSession): Promise<RunCallback> {
+    const { operationId: id, namedAtMs } = order
+    const { sinceMs } = this.#settings
+    if (namedAtMs < sinceMs) {
+      // While `onPaid` is due, the shop has not granted the pack itself: its debit may have been pending at `since`. But
+      // an order that is older than the journal is recorded for the second time.
+      const journalSinceMs = await this.#records.step('read', (store) => store.knowsSinceMs(ORDER_KIND))
+      if (this.#records.clock.nowMs() < sinceMs || namedAtMs < journalSinceMs) return DO_NOTHING
+    }
+    const items = await new Reader(this.#stripe, getAccount(order)).listSessionItems(session.id)
+    const buyer = createBuyer(session.customer, id, session.metadata)
+    return await this.prepareSale({ kind: 'pack', id, buyer, total, items })
+  }
+
+  async prepareInvoice(invoice: Invoice, account: string | undefined): Promise<RunCallback> {
+    if (Number(invoice.paidAtMs) < this.#settings.sinceMs) return DO_NOTHING
+    return await this.prepareSale({ ...invoice, kind: 'invoice', account })
+  }
+
+  /** Grants by this process's prices, also for a sale that has waited. */
+  async prepareSale(sale: Sale): Promise<RunCallback> {
+    if (sale.kind === 'pack') return await this.#prepareGrant(sale, planPack(sale, this.#settings.prices), [], [])
+    const reader = new Reader(this.#stripe, sale.account)
+    const purchase = planInvoice(sale, await this.#classifier.classify(reader, sale), this.#settings)
+    const old: OldPayment[] = []
+    for (const id of listCredited(purchase)) old.push(...(await this.#readOldInvoice(reader, id)))
+    return await this.#prepareGrant(sale, purchase, old, await this.#listLaterPurchases(reader, sale))
+  }
+
+  async prepareReversal(payload: ReversalPayload, account: string | undefined): Promise<RunCallback> {
+    const { id, kind, amount, status, invoice, paymentId } = payload.reversal
+    // An inquiry moves no money (https://docs.stripe.com/disputes/how-disputes-work#inquiries).
+    if (status.startsWith('warning_')) return DO_NOTHING
+    const isUndone = NOT_RETURNED.includes(status)
+    // An old dispute that is won now still returns what the shop had revoked under its ID.
+    if (payload.createdAtMs < this.#settings.sinceMs && !isUndone) return DO_NOTHING
+    const reader = new Reader(this.#stripe, account)
+    const payment = invoice?.id ?? String(payload.orderId)
+    const old = await (invoice ? this.#readOldInvoice(reader, payment) : this.#readOldPack(reader, payment, paymentId))
+    const [taken, undone] = kind === 'refund' ? ['Refund', 'Failed refund'] : ['Dispute', 'Closed dispute']
+    return this.#inTransaction(old, async ({ ledger, loadTally }) => {
+      const { granted } = await loadTally(payment)
+      for (const earlier of listCredited(granted)) await loadTally(earlier)
+      const debit = granted?.grants.length ? await ledger.findDebit(granted.account, id) : undefined
+      return { kind: 'reversed', payment, id, amount, isUndone, debit, description: isUndone ? undone : taken }
+    })
+  }
+
+  async #prepareGrant(
+    sale: Sale,
+    purchase: Purchase,
+    old: readonly OldPayment[],
+    later: readonly Purchase[],
+  ): Promise<RunCallback> {
+    const { buyer } = sale
+    const unlisted = listUnlisted(sale, this.#settings.prices)
+    const mustWait = purchase.grants.length === 0 && unlisted.length > 0 && (await this.#mayHaveAccount(buyer))
+    const related = new Set([purchase, ...later].flatMap((one) => [one.id, ...listCredited(one)]))
+    return this.#inTransaction(old, async ({ db, store, ledger, loadTally }) => {
+      for (const id of related) await loadTally(id)
+      if (mustWait) {
+        const entry = await this.#loadWithin(store, sale.id, WAITING_SUBJECT)
+        await saveWithin(store, encodeWaitingGrant(entry, { prices: unlisted, sale }))
+      }
+      if (purchase.grants.length === 0 && !purchase.trial) return { kind: 'paid', account: '', purchase }
+      const account = await this.#findAccount(buyer, db)
+      if (!account)
+        throw new Error('grants.getAccount found no account for a payment. Its credits are granted once it finds one.')
+      const existing = await ledger.findGrant(account, purchase.id)
+      return { kind: 'paid', account, purchase: existing ? withExistingGrant(purchase, existing) : purchase }
+    })
+  }
+
+  /** Loads the tallies, applies the event that `describe` builds, and writes tallies and ledger. */
+  #inTransaction(old: readonly OldPayment[], describe: (transaction: Transaction) => Promise<GrantEvent>): RunCallback {
+    return async (db, transaction) => {
+      if (!transaction) throw new Error('grants needs a journal with transactions. This is a bug.')
+      const { client, store } = transaction
+      const ledger = this.#settings.ledger.within(client)
+      const entries = new Map<string, JournalEntry>()
+      const loaded = new Map<string, Tally>()
+      const loadTally = async (payment: string): Promise<Tally> => {
+        const entry = await this.#loadWithin(store, payment, TALLY_SUBJECT)
+        const stored = decodeTally(entry)
+        const candidate = old.find(({ purchase }) => purchase.id === payment)
+        const granted = stored.granted ?? (candidate && (await this.#findOldGrant(candidate, ledger, db)))
+        entries.set(payment, entry)
+        loaded.set(payment, { ...stored, granted })
+        return { ...stored, granted }
+      }
+      const { tallies, calls } = applyGrantEvent(loaded, await describe({ db, store, ledger, loadTally }))
+      for (const [payment, entry] of entries)
+        await saveWithin(store, encodeRecord(entry, { tally: toJson(tallies.get(payment) ?? EMPTY_TALLY) }))
+      for (const call of calls) await callLedger(ledger, call)
+    }
+  }
+
+  async #loadWithin(store: JournalStore, payment: string, subject: string): Promise<JournalEntry> {
+    const empty = createRecord(this.#records, payment, subject)
+    return (await store.get(empty.endpoint, empty.key)) ?? empty
+  }
+
+  /**
+   * `getAccount` may not expect the buyer of an unlisted price, and its error must not hold up the payment's callbacks.
+   * So it gets a transaction of its own. A `SAVEPOINT` is not enough: postgres.js fails a transaction in which any query
+   * has failed (`scope` in https://github.com/porsager/postgres/blob/master/src/index.js).
+   */
+  async #mayHaveAccount(buyer: Buyer): Promise<boolean> {
+    const find = async (db: unknown): Promise<boolean> => Boolean(await this.#findAccount(buyer, db))
+    try {
+      if (this.#ormAdapter) return await runOrmTransaction(this.#ormAdapter, find)
+      const hasAccount = await this.#records.store.transaction?.(async (db) => {
+        const result = await raceTimeout(find(db), MAX_TRANSACTION_MS)
+        // Only an error closes the connection that `getAccount` may still be using.
+        if (result === undefined) throw new Error('grants.getAccount did not finish in 60 seconds.')
+        return result
+      })
+      return hasAccount === true
+    } catch {
+      // The error may be transient. A needless alert is better than credits that are lost silently.
+      return true
+    }
+  }
+
+  async #findAccount(buyer: Buyer, db: unknown): Promise<string | undefined> {
+    const account: unknown = (await this.#settings.getAccount(buyer, db)) ?? undefined
+    // Database rows are untyped, so an integer column gets past the compiler.
+    const expected = 'a function that returns a string or undefined. Convert a numeric ID with String()'
+    mustBe(account === undefined || typeof account === 'string', 'grants.getAccount', expected)
+    return account
+  }
+
+  async #findOldGrant(old: OldPayment, ledger: TransactionLedger, db: unknown): Promise<Tally['granted']> {
+    const account = await this.#findAccount(old.buyer, db)
+    if (!account) return undefined
+    const existing = await ledger.findGrant(account, old.purchase.id)
+    return existing && { ...withExistingGrant(old.purchase, existing), account }
+  }
+
+  async #readOldInvoice(reader: Reader, id: string): Promise<OldPayment[]> {
+    const invoice = (await this.#readTally(id)).granted ? undefined : await reader.findInvoice(id)
+    if (!invoice) return []
+    const { buyer, total, lines } = invoice
+    // The ledger does not say which lines the grant was for. Divide it by their amounts, among the listed ones if any are.
+    const bought = lines.filter((line) => !isUnusedTime(line) && line.endMs > line.startMs)
+    const listed = bought.filter(({ price }) => this.#settings.prices.has(price))
+    const periods = (listed.length > 0 ? listed : bought).map((line) => ({
+      ...line,
+      credits: Math.max(0, line.amount),
+    }))
+    return [{ buyer, purchase: { id, total, grants: [], periods, unused: [] } }]
+  }
+
+  async #readOldPack(reader: Reader, id: string, paymentId: string): Promise<OldPayment[]> {
+    if ((await this.#readTally(id)).granted) return []
+    const paid = parseSession((await reader.list(SESSIONS_PATH, { payment_intent: paymentId }))[0])
+    if (!paid) return []
+    const { customer, metadata } = paid.session.checkout
+    const purchase = { id, total: paid.amount, grants: [], periods: [], unused: [] }
+    return [{ buyer: createBuyer(customer, id, metadata), purchase }]
+  }
+
+  /** The invoices that have given back time of this one before its grant. Its tally has their lines, but not their IDs. */
+  async #listLaterPurchases(reader: Reader, { id, subscription }: Invoice): Promise<Purchase[]> {
+    if ((await this.#readTally(id)).unused.length === 0) return []
+    const invoices = await reader.list(INVOICES_PATH, { subscription, status: 'paid' })
+    const tallies = await Promise.all(invoices.map((invoice) => this.#readTally(getString(invoice, 'id'))))
+    return tallies.flatMap(({ granted }) => (granted && listCredited(granted).has(id) ? [granted] : []))
+  }
+
+  async #readTally(payment: string): Promise<Tally> {
+    return decodeTally(await loadRecord(this.#records, payment, TALLY_SUBJECT))
+  }
+}
+
+function decodeTally({ expected }: JournalEntry): Tally {
+  return (expected['tally'] as Tally | undefined) ?? EMPTY_TALLY
+}
+
+async function saveWithin(store: JournalStore, next: JournalEntry): Promise<void> {
+  if (next.version === 1 ? (await store.insert(next, [])).inserted : await store.replace(next)) return
+  // With the SQLSTATE of a serialization failure, the callback is retried at once.
+  throw Object.assign(new Error("Another callback has changed this payment's credits."), { code: '40001' })
+}
+
+/**
+ * A grant or revoke that exists counts as done, even with another amount. The shop's own code may have made it. If the
+ * shop has erased the user, a revoke would fail forever, and a refund would create her account again.
+ */
+async function callLedger(ledger: TransactionLedger, call: LedgerCall): Promise<void> {
+  const { account, id: operationId, description } = call
+  if (call.kind === 'refund') {
+    if (await ledger.findDebit(account, operationId)) await ledger.refund(account, { operationId, description })
+  } else if (call.kind === 'revoke') {
+    if ((await ledger.findDebit(account, operationId)) || !(await ledger.findGrant(account, call.grant))) return
+    await ledger.revoke(account, { operationId, description, grant: call.grant, amount: call.amount })
+  } else if (!(await ledger.findGrant(account, operationId))) {
+    const expiresAt = call.expiresAtMs === undefined ? undefined : new Date(call.expiresAtMs)
+    await ledger.grant(account, call.amount, { operationId, description, expiresAt })
+  }
+}

@@ -1,0 +1,300 @@
+/**
+ * `billonce/stripe`: the part of your backend between your page and Stripe. It serves clients that use the `backend()`
+ * dialect, and Stripe's webhooks.
+ */
+import { createBillingClient } from '../../core/client/client.ts'
+import { assertKnownOptions, assertObject } from '../../core/model/option-readers.ts'
+import { getInternals } from '../../core/client/internals.ts'
+import type { WaitUntil } from '../../core/client/options.ts'
+import { mustBe, throwInvalid } from '../../core/errors.ts'
+import type { JournalStore } from '../../core/journal/store.ts'
+import { MINUTE_MS } from '../../core/model/time.ts'
+import { readName } from '../../core/model/identifiers.ts'
+import { readSecret } from '../../core/model/secrets.ts'
+import { answerNode } from '../../backend/node-adapter.ts'
+import { readOrmAdapter } from '../../backend/postgres/orm-transaction.ts'
+import { readSigningSecrets } from '../../backend/signature.ts'
+import { SecretKeyError, StripeApi } from './api/api.ts'
+import { Background } from './background/background.ts'
+import { CallbackRunner } from './callbacks/runner.ts'
+import { PaymentCallbacks } from './callbacks/due.ts'
+import type { Callbacks } from './callbacks/due.ts'
+import { handleWithCors, readAllowedOrigins } from '../../backend/page-routes/cors.ts'
+import { PaymentEvents } from './events.ts'
+import type { ReportError } from './events.ts'
+import { OPTION_NAMES } from './options.ts'
+import type { ChargeOnlyOptions, CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
+import { offSessionCard } from './order/card.ts'
+import { checkCheckout } from './order/checkout-input.ts'
+import type { CheckoutParams } from './order/checkout-input.ts'
+import { checkOrder, isIntentId, tryCheckOrder, withSavedCard } from './order/input.ts'
+import { ORDERS_ENDPOINT } from './order/new-revision.ts'
+import { Orders } from './order/orders.ts'
+import type { CancelOrderOptions, FindOrderOptions, StartOptions, StripePayments } from './payments.ts'
+import { readOrderHints } from './refund/params.ts'
+import { Refunds } from './refund/refunds.ts'
+import { readRenewalSettings, RenewalCallbacks } from './renewals/callbacks.ts'
+import type { RenewalOptions } from './renewals/callbacks.ts'
+import { Renewals } from './renewals/renewals.ts'
+import { RenewalStore } from './renewals/store.ts'
+import { handleRequest } from './http/routes.ts'
+import { createForHost } from './http/serverless.ts'
+import { findNextOrderId } from './order-ids.ts'
+import { SignUp } from './sign-up.ts'
+import type { SignUpParams } from './sign-up.ts'
+
+export { fastifyPlugin } from '../../backend/node-adapter.ts'
+export type { FastifyApp, NodeRequest, NodeResponse } from '../../backend/node-adapter.ts'
+export type { PostgresClient } from '../../backend/postgres/journal.ts'
+export { SubscriptionUnpaidError } from './answer.ts'
+export type {
+  Answer,
+  CheckoutAnswer,
+  EmbeddedCheckoutAnswer,
+  EmbeddedSignUpAnswer,
+  NewPayment,
+  PaidSession,
+  Payment,
+  RefusalCode,
+  SignUpAnswer,
+  Subscription,
+  SubscriptionCheckoutAnswer,
+} from './answer.ts'
+export type { PaymentEvent, PaymentStepEvent } from './events.ts'
+export type { FormFields, FormValue } from './api/form.ts'
+export type { ChargeOnlyOptions, CheckoutOnlyOptions, StripePaymentsOptions } from './options.ts'
+export type { CheckoutParams, EmbeddedCheckoutParams, SubscriptionCheckoutParams } from './order/checkout-input.ts'
+export type { Order } from './order/input.ts'
+export type {
+  CancelOrderOptions,
+  FindOrderOptions,
+  PaymentsResumeOptions,
+  PaymentsResumeSummary,
+  RestoreOptions,
+  StartOptions,
+  StripePayments,
+} from './payments.ts'
+export type { Refund, RefundAnswer, Reversal } from './refund/answer.ts'
+export type { RefundParams } from './refund/params.ts'
+export type { Buyer, GrantsOptions, PaidInvoice, SubscriptionState } from './renewals/types.ts'
+export { describeAnswer, describeCheckout } from './describe-answer.ts'
+export type { AnswerDescription } from './describe-answer.ts'
+export type { FulfilledOrderOptions, NextOrderOptions } from './order-ids.ts'
+export type { EmbeddedSignUpParams, SignUpParams } from './sign-up.ts'
+export { stripeUsage } from './usage.ts'
+export type { StripeUsageOptions } from './usage.ts'
+
+const NO_ORDER_OPTION = 'A page got a 404, and nothing was charged. To serve pages, pass `order` to stripePayments.'
+/** How many results of `nextOrderId` a process remembers. `checkout` follows in the same request. */
+const MAX_OFFERED_IDS = 1000
+
+type Options<Tx> = StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx> | ChargeOnlyOptions<Tx>
+
+/**
+ * Creates the backend's half of a payment. It does nothing before the first request.
+ *
+ * An order is paid through one PaymentIntent, whose ID is stored before it is confirmed. Another PaymentIntent is
+ * created only after Stripe reports the old one as canceled. So an order is charged only once, even if it is paid from
+ * two devices, after a crash, or the next day.
+ *
+ * `order` is only for pages with your own payment form. Without it, pass {@link ChargeOnlyOptions} in a worker that
+ * charges saved cards, or {@link CheckoutOnlyOptions} in a shop that is paid only through Stripe Checkout.
+ *
+ * @function
+ * @throws {InvalidInputError} naming the invalid option
+ * @example
+ * const payments = stripePayments({ scope: 'shop-eu/live', secretKey, webhookSecret, returnUrl, order: findOrder, onPaid: markAsPaid })
+ * app.all('/billing/*', (context) => payments.handle(context.req.raw))
+ */
+export const stripePayments: {
+  // TypeScript compares the parameters of methods in both directions, so a wrapper that takes only the full options is
+  // a `typeof stripePayments`. They come first for inference, and last for `Parameters<…>`.
+  create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
+  // For options that are spread from an object. Only in that comparison is `Tx` `any`, so that the wrapper fits here too.
+  create<Tx = unknown>(
+    options: CheckoutOnlyOptions<Tx> | (0 extends 1 & Tx ? Omit<StripePaymentsOptions<Tx>, 'onPaid'> : never),
+  ): StripePayments
+  create<Tx = unknown>(options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx>): StripePayments
+  create<Tx = unknown>(
+    options: StripePaymentsOptions<Tx> | CheckoutOnlyOptions<Tx> | ChargeOnlyOptions<Tx>,
+  ): StripePayments
+  create<Tx = unknown>(options: StripePaymentsOptions<Tx>): StripePayments
+}['create'] = <Tx>(options: Options<Tx>) => {
+  assertObject(options, 'options')
+  assertKnownOptions(options, OPTION_NAMES, '')
+  const events = new PaymentEvents()
+  const offeredIds = new Set<string>()
+  return createForHost(options, options.onError ?? logError, (journal, keepAlive) =>
+    createPayments(options, journal, events, offeredIds, keepAlive),
+  )
+}
+
+function logError(error: unknown): void {
+  console.error('billonce/stripe:', error instanceof SecretKeyError ? error.message : error)
+}
+
+function createPayments<Tx>(
+  options: Options<Tx>,
+  store: JournalStore | undefined,
+  events: PaymentEvents,
+  offeredIds: Set<string>,
+  keepAlive: WaitUntil,
+): StripePayments {
+  const { scope, returnUrl } = options
+  // Next.js runs the routes while it builds, without secrets. So a missing key is reported only when it is needed.
+  const isBuilding = globalThis.process?.env['NEXT_PHASE'] === 'phase-production-build'
+  const isMissing = isBuilding || ((options.secretKey as string | undefined) ?? '') === ''
+  const secretKey = isMissing
+    ? ''
+    : readSecret(options.secretKey, 'secretKey', /^(?:[rs]k|rkcs)_\w+$/, "Stripe's secret key, sk_… or rk_…")
+  const webhookSecrets = isBuilding ? [] : readSigningSecrets(options.webhookSecret ?? [], 'webhookSecret')
+  mustBe(URL.canParse(returnUrl), 'returnUrl', 'an absolute URL')
+  const { checkout: hasCheckout = false } = options
+  mustBe(typeof hasCheckout === 'boolean', 'checkout', 'true or false')
+  // An `order` that is present but `undefined` is more likely a broken import than a worker.
+  const isOrderLeftOut = options.order === undefined && (hasCheckout || !('order' in options))
+  mustBe(typeof options.order === 'function' || isOrderLeftOut, 'order', 'a function, or left out if no page pays here')
+  const ormAdapter = readOrmAdapter(options.ormAdapter)
+  const canJoin = options.journal?.within !== undefined && options.journal.transaction !== undefined
+  mustBe(!ormAdapter || canJoin, 'journal', "a postgresJournal in your ORM's database if you pass ormAdapter")
+  const allowedOrigins = readAllowedOrigins(options.allowedOrigins)
+  const settings = readRenewalSettings(options as RenewalOptions, isBuilding)
+  const client = createBillingClient({
+    baseUrl: options.baseUrl ?? 'https://api.stripe.com',
+    endpoint: ORDERS_ENDPOINT,
+    scope,
+    journal: store,
+    operationIds: 'local',
+    fetch: options.fetch,
+    // Time out before the browser does. If Stripe is still working by then, we retry with the same idempotency key.
+    retry: { attemptTimeoutMs: 10_000 },
+  })
+  const { journal, receiver } = getInternals(client)
+  const { clock } = journal
+  // Subscribe to the client only once we have a listener, because the journal builds no events without subscribers.
+  let isForwarding = !events.isIdle
+  if (isForwarding) client.subscribe(events.emit)
+  const report: ReportError = options.onError ?? logError
+  let nextKeyReportAtMs = 0
+  // Report a wrong secret key at most once a minute, because every request, webhook and open order fails the same way.
+  const onError: ReportError = (error, operationId) => {
+    if (error instanceof SecretKeyError) {
+      if (clock.monotonicMs() < nextKeyReportAtMs) return
+      nextKeyReportAtMs = clock.monotonicMs() + MINUTE_MS
+    }
+    report(error, operationId)
+  }
+  const callbacks = { ...(options as Callbacks), onError }
+  const stripe = new StripeApi({ receiver, secretKey, returnUrl, events })
+  const renewal = settings && { settings, store: new RenewalStore(journal) }
+  const base = new PaymentCallbacks(journal, stripe, callbacks)
+  const source = renewal ? new RenewalCallbacks(base, renewal.store, stripe, renewal.settings) : base
+  const runner = new CallbackRunner(journal, source, onError, events, keepAlive, ormAdapter)
+  const orders = new Orders({ journal, stripe, callbacks: runner, onError, hasCheckout }, events)
+  const refunds = new Refunds(journal, stripe, orders, runner, callbacks)
+  const renewals = renewal && new Renewals({ ...renewal, stripe, orders, refunds, callbacks: runner, onError })
+  if (renewals) {
+    orders.onSignedUp = (session, account) => renewals.handleSignUp(session, account)
+    refunds.onMade = (id, account) => renewals.refreshEarly('refund', id, account)
+  }
+  const background = new Background(
+    { journal, stripe, orders, refunds, renewals, callbacks: runner, onError, keepAlive },
+    { ...callbacks, hasCheckout, isBuilding },
+  )
+  /** Only `onError` gets Stripe's message, because a caller may pass an error on to a page. */
+  const hideStripeMessage = (error: unknown): never => {
+    if (!(error instanceof SecretKeyError)) throw error
+    onError(error, undefined)
+    throw error.withoutStripeMessage()
+  }
+  const assertCheckout = (): void => {
+    if (!hasCheckout) throwInvalid('checkout', 'must be true in the options of stripePayments, in every process')
+  }
+  const handle: StripePayments['handle'] = async (request, from) =>
+    await handleWithCors(request, allowedOrigins, () =>
+      handleRequest(request, {
+        orders,
+        refunds,
+        renewals,
+        stripe,
+        returnUrl,
+        webhookSecrets,
+        order(id) {
+          if (isOrderLeftOut && !hasCheckout) onError(new Error(NO_ORDER_OPTION), undefined)
+          return options.order?.(id, request, from)
+        },
+        onError: (error) => onError(error, undefined),
+        isStarted: background.isStarted,
+      }),
+    )
+
+  return {
+    handle,
+    handleNode(request, response) {
+      answerNode(request, response, (made) => handle(made, request)).catch((error: unknown) =>
+        onError(error, undefined),
+      )
+    },
+    async charge(operationId, { paymentMethod = '', ...given }) {
+      const isFree = given.amount === 0
+      mustBe(isFree || /^(?:pm|card|src)_\w+$/.test(paymentMethod), 'paymentMethod', 'the ID of a saved card, pm_…')
+      const card = offSessionCard(paymentMethod)
+      const order = tryCheckOrder(given, Date.now())
+      if (!('error' in order))
+        return await orders.ask(operationId, {
+          kind: 'pay',
+          order: isFree ? order : withSavedCard(order, paymentMethod),
+          card,
+        })
+      // Throw for every mistake except an amount below Stripe's minimum. A small invoice is not a bug, and must not
+      // stop a job that has more orders to charge.
+      checkOrder(given, Date.now(), { ignoresMinimum: true })
+      onError(new Error(`Nothing was charged: ${order.error}`), operationId)
+      return await orders.ask(operationId, { kind: 'reject', code: 'not-possible', card })
+    },
+    // The cast is safe: the answer has a client secret exactly for an embedded form, and a subscription's code only in
+    // that mode.
+    checkout: (async (operationId: string, params: CheckoutParams) => {
+      assertCheckout()
+      return await orders.checkout(
+        operationId,
+        checkCheckout(params, returnUrl, clock.nowMs()),
+        offeredIds.has(operationId),
+      )
+    }) as StripePayments['checkout'],
+    signUp: (async (name: string, params: SignUpParams) => {
+      assertCheckout()
+      return await new SignUp({ journal, stripe, orders, returnUrl, onError }, name, params).run()
+    }) as StripePayments['signUp'],
+    async find(operationId, more?: FindOrderOptions) {
+      return (await orders.run(operationId, { kind: 'find', ...readOrderHints(more) })).answer
+    },
+    async cancel(operationId, more?: CancelOrderOptions) {
+      // A program may pass its whole order row for `account`, so ignore columns that only share an option's name.
+      const { force: given, intent } = more ?? {}
+      const isForced = typeof given === 'object' && given !== null
+      const force = isForced ? { by: readName(given.by, 'force.by'), why: readName(given.why, 'force.why') } : undefined
+      const ownIntentId = isIntentId(intent) ? intent : undefined
+      const request = { kind: 'cancel', ...readOrderHints(more), ownIntentId, force } as const
+      return await orders.cancel(operationId, request).catch(hideStripeMessage)
+    },
+    refund: (operationId, params) => refunds.refund(operationId, params),
+    async nextOrderId(prefix, more) {
+      const id = await findNextOrderId(journal, prefix, more)
+      offeredIds.delete(id)
+      const [oldest = ''] = offeredIds.add(id)
+      if (offeredIds.size > MAX_OFFERED_IDS) offeredIds.delete(oldest)
+      return id
+    },
+    start: (more?: StartOptions) => background.start(more),
+    restore: (more) => background.restore(more).catch(hideStripeMessage),
+    // The cast is safe: the result has counts exactly if one of `PaymentsResumeOptions` was passed.
+    resume: ((more?: unknown) => background.resume(more).catch(hideStripeMessage)) as StripePayments['resume'],
+    subscribe(listener) {
+      if (!isForwarding) client.subscribe(events.emit)
+      isForwarding = true
+      return events.subscribe(listener)
+    },
+    close: () => client.close(),
+  }
+}
