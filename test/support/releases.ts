@@ -13,6 +13,7 @@ export const RELEASES = {
   '0.6.0': 'cdc5f5bf',
   '0.7.0': '5292b46d',
   '0.8.0': 'e1f9518c',
+  '0.9.0': 'ce30f1c8',
 }
 export type Release = keyof typeof RELEASES
 export const ALL_RELEASES = Object.keys(RELEASES) as Release[]
