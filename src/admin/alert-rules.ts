@@ -2,7 +2,7 @@
 import { decodeRevision, findPaid, FREE_PAYMENT_ID, isOrderEntry } from '../addons/stripe/order/state.ts'
 import { decodeRefund, isCallbackDue, isRefundEntry } from '../addons/stripe/refund/state.ts'
 import { isRenewalEntry, listRenewalProblems } from '../addons/stripe/renewals/state.ts'
-import { isCheckoutTry } from '../core/model/checkout-try.ts'
+import { isCheckoutTry, isForm } from '../core/model/checkout-try.ts'
 import { isDeliverable, isFinal, isInDoubt, isWindowOver } from '../core/model/entry.ts'
 import type { Acknowledgment, Contradiction, JournalEntry } from '../core/model/entry.ts'
 import { decideHandling, isUnhandled } from '../core/model/handler-duty.ts'
@@ -16,7 +16,7 @@ import { DAY_MS } from '../core/model/time.ts'
  * - `unknown`: it may have taken effect, here or from another device, and nothing more is sent.
  * - `rejected`: it was rejected, or evidence says that it had no effect, and no caller received that result.
  * - `action-required`: it waits for the customer, but no caller received the link for 3-D Secure. Or a checkout's
- *   try has waited for three days.
+ *   try has waited for three days, or no look-up has found its form unpaid for that long.
  * - `payment-failed`: a Stripe order's payment failed after its caller had left, and no process has `onFailed`. Or
  *   the first payment of a subscription failed, and the subscription, whose ID is in `detail`, is still active.
  * - `expired`: it was canceled, because it could not be sent in time.
@@ -246,7 +246,7 @@ function listWriteProblems(entry: JournalEntry, revisions: readonly JournalEntry
     const { progress: detail } = entry
     if (detail === 'processing') return [{ reason: 'still-processing', detail, sinceMs: namedAtMs }]
     // Once a caller has received the link, the customer may simply have abandoned the payment.
-    const sinceMs = isUnseen ? namedAtMs : namedAtMs + MAX_CHALLENGE_MS
+    const sinceMs = isUnseen && !isForm(entry) ? namedAtMs : (entry.notes?.unpaidAtMs ?? namedAtMs) + MAX_CHALLENGE_MS
     return isUnseen || isCheckoutTry(entry) ? [{ reason: 'action-required', detail, sinceMs }] : []
   }
   const sinceMs = entry.settledAtMs

@@ -1,5 +1,5 @@
 /** Parses what the backend's routes say about an order. */
-import type { JsonObject } from '../core/model/json.ts'
+import type { JsonObject, JsonValue } from '../core/model/json.ts'
 import { readActionUrl } from '../core/model/outcome.ts'
 import type { Reply } from '../core/model/reply.ts'
 import type { Verdict } from '../core/model/verdict.ts'
@@ -19,7 +19,7 @@ export type Unpaid =
 export type Report =
   | Unpaid
   | { readonly kind: 'paid'; readonly amount: number | undefined; readonly currency: string | undefined }
-  | { readonly kind: 'action'; readonly url: string | undefined }
+  | { readonly kind: 'action'; readonly url: string | undefined; readonly data: JsonValue | undefined }
   | { readonly kind: 'processing' }
   | { readonly kind: 'denied'; readonly code: 'signed-out' | 'unknown-order' }
   /** An error, or a response from a cache or proxy. */
@@ -52,6 +52,7 @@ export function parseVerdict(verdict: Verdict, order: string): Report | undefine
   // validation error, says nothing about whether the order is paid.
   if (verdict.kind !== 'refused' || !verdict.rejection.behindKey) return undefined
   const { kind, code = '' } = verdict.rejection
+  if (code === 'not-paid') return { kind: 'unpaid' }
   return kind === 'declined' ? { kind, declineCode: code } : toRefusal(code)
 }
 
@@ -75,7 +76,7 @@ function parseOrder({ id, status, amount, currency, nextAction, code }: JsonObje
         currency: typeof currency === 'string' ? currency : undefined,
       }
     case 'requires_action':
-      return { kind: 'action', url: readActionUrl(nextAction) }
+      return { kind: 'action', url: readActionUrl(nextAction), data: (nextAction as JsonObject | null)?.['data'] }
     case 'processing':
       return { kind: 'processing' }
     case 'failed':

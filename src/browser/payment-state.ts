@@ -48,10 +48,14 @@ export interface PayParams {
   readonly currency: string
   /**
    * The provider's token of a new or saved card, or a function that creates one. The function is called during the
-   * click. If it throws or returns nothing, nothing is sent. An `amount` of 0 needs no payment method.
+   * click. If it throws or returns nothing, nothing is sent. An `amount` of 0 needs no payment method. Pass `'hosted'` if
+   * she pays in the provider's own form.
    */
   readonly paymentMethod?: string | (() => string | undefined | Promise<string | undefined>) | undefined
 }
+
+// oxlint-disable-next-line typescript/no-explicit-any -- only the user knows this shape, and must not need a cast
+type UserData = any
 
 type Status =
   /**
@@ -66,10 +70,21 @@ type Status =
   | { readonly status: 'unpaid'; readonly code: 'unpaid' }
   /** The `paymentMethod` callback is running (`preparing`), or the first request is in flight. */
   | { readonly status: 'paying'; readonly code: 'preparing' | 'paying' }
-  /** The customer has to continue at `url`, for 3-D Secure, a voucher or a wallet. It is always an http(s) URL. */
-  | { readonly status: 'action-required'; readonly code: 'action-required'; readonly url: string }
-  /** A payment waits for the customer, but there is no URL to offer. A hosted Checkout Session is one example. */
-  | { readonly status: 'incomplete'; readonly code: 'incomplete' }
+  /**
+   * The customer has to continue at `url`, for a provider's hosted page, 3-D Secure, a voucher or a wallet. It is always an
+   * http(s) URL. `data` is set if the provider's form has any for its script.
+   */
+  | {
+      readonly status: 'action-required'
+      readonly code: 'action-required'
+      readonly url: string
+      readonly data?: UserData
+    }
+  /**
+   * A payment waits for the customer, but there is no URL to offer, as with a hosted Checkout Session. If it waits in the
+   * provider's pop-up, pass `data` to the script that opens it.
+   */
+  | { readonly status: 'incomplete'; readonly code: 'incomplete'; readonly data?: UserData }
   /** The bank is processing the payment, which can take days. */
   | { readonly status: 'processing'; readonly code: 'processing' }
   /**
@@ -201,10 +216,11 @@ function decideStatus({ report, openTry, call, rejection, failure }: Knowledge):
   if (call === 'preparing' || call === 'paying') return { status: 'paying', code: call }
   if (report?.kind === 'processing') return { status: 'processing', code: 'processing' }
   if (report?.kind === 'action') {
-    const { url } = report
+    const { url, data } = report
+    const form = data !== undefined && { data }
     return url
-      ? { status: 'action-required', code: 'action-required', url }
-      : { status: 'incomplete', code: 'incomplete' }
+      ? { status: 'action-required', code: 'action-required', url, ...form }
+      : { status: 'incomplete', code: 'incomplete', ...form }
   }
   if (report?.kind === 'denied') return { status: 'checking', code: report.code }
   // No try can pay a canceled order, so that status holds even if the journal cannot be read.

@@ -32,6 +32,7 @@ const GROWTH: Growth = {
   methods: { StripePayments: ['checkout', 'nextOrderId', 'resume'] },
   unions: { BillingEvent: 'type', EntryAlertReason: '', PaymentStepEvent: 'type', Unclear: '', UnknownReason: '' },
   fields: {
+    ApiResult: ['url'],
     CheckoutSession: ['customer_creation', 'mode', 'ui_mode'],
     PaymentStepEvent: ['name'],
     Subscription: ['status'],

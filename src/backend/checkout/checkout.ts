@@ -1,4 +1,4 @@
-/** `billonce/checkout`: the server's side of a browser checkout, for a card provider with a JSON API. */
+/** `billonce/checkout`: the server's side of a browser checkout, and the dialects of common payment providers. */
 import type { BillingClient } from '../../core/client/api.ts'
 import { getInternals } from '../../core/client/internals.ts'
 import type { ChargeReceipt } from '../../core/model/builtin-writes.ts'
@@ -17,6 +17,11 @@ import { OrderPayment } from './order-payment.ts'
 import type { PageTry } from './order-payment.ts'
 
 export type { CheckoutOrder, CheckoutRoutesOptions } from './options.ts'
+export { checkoutCom } from './dialects/checkout-com.ts'
+export { mollie } from './dialects/mollie.ts'
+export { paystack } from './dialects/paystack.ts'
+export { razorpay } from './dialects/razorpay.ts'
+export { square } from './dialects/square.ts'
 
 /** The routes of a checkout. Create them with {@link checkoutRoutes}. */
 export interface CheckoutRoutes {
@@ -30,11 +35,11 @@ export interface CheckoutRoutes {
   /** The same for Express, NestJS and `node:http`, before or after a JSON body parser. */
   readonly handleNode: (request: NodeRequest, response: NodeResponse) => void
   /**
-   * Asks the provider about the order's open payment, and runs `onSettled` if it is due. Call it from your webhook. It
+   * Asks the provider about the order's open payment and all its forms, and runs `onSettled` if it is due. Call it from your webhook. It
    * takes nothing but the order's ID, so a late or forged event cannot change a result.
    *
    * @returns the outcome of the paid or open try, or else of the last one
-   * @throws {NotSucceededError} the provider gave no answer. Respond with a 5xx, so that it sends the event again
+   * @throws {NotSucceededError} the provider gave no answer, even if only about an old form of a paid order. Respond with a 5xx, so that it sends the event again
    * @throws {NotFoundError} the order has no try
    * @throws {JournalUnavailableError} the journal failed
    */
@@ -48,9 +53,10 @@ const BODY_ADVICE = '\nCall routes.handle(request) without request.json() or req
 
 /**
  * Creates the routes that `createPaymentStore`, `usePayment` and `backend()` call. They charge each order once, through
- * declines, 3-D Secure and second devices. Ship in the client's `onSettled`, and give all your servers one journal.
+ * declines, 3-D Secure and second devices. With a `hosted` dialect, they hand out one form for each price, and report an order that
+ * was paid in two. Ship in the client's `onSettled`, and give all your servers one journal.
  *
- * @param billing a client for your provider. For 3-D Secure, its dialect needs `statusPath` or a `lookUp`
+ * @param billing a client for your provider. For 3-D Secure, a dialect of your own needs `statusPath` or a `lookUp`
  * @throws {InvalidInputError} an option is invalid, or the dialect's `lookUp` ignores the key
  * @example
  * const routes = checkoutRoutes(billing, { order: findOrder })
@@ -96,7 +102,11 @@ async function readTry(request: Request): Promise<{ readonly id: string; readonl
   const { amount, currency, paymentMethod } = body
   const token = typeof paymentMethod === 'string' ? paymentMethod : ''
   if (amount !== 0 && !TOKEN.test(token))
-    throw new HttpError(400, 'no-card', "paymentMethod must be the provider's token: printable ASCII of up to 16 kB.")
+    throw new HttpError(
+      400,
+      'no-card',
+      "paymentMethod must be 'hosted', or the provider's token: printable ASCII of up to 16 kB.",
+    )
   if (typeof amount !== 'number' || !Number.isSafeInteger(amount) || typeof currency !== 'string')
     throw new HttpError(400, 'no-price', 'amount must be a whole number of minor units, and currency a string.')
   return { id, pageTry: { key, token, amount, currency } }

@@ -1,13 +1,17 @@
 /** Takes an order's open revision toward its end, because on a host without `start()` nothing else does. */
 import { raceDeadline } from '../../core/async.ts'
-import { tryApplyEvidence } from '../../core/client/internals.ts'
+import { recordLookUp } from '../../core/client/internals.ts'
 import type { ClientInternals } from '../../core/client/internals.ts'
-import { isCheckoutTry, rejectUnprocessed } from '../../core/model/checkout-try.ts'
+import { isCheckoutTry, isLostForm, rejectUnprocessed } from '../../core/model/checkout-try.ts'
 import { isDeliverable } from '../../core/model/entry.ts'
 import type { AcceptedEntry, JournalEntry } from '../../core/model/entry.ts'
+import { HOUR_MS } from '../../core/model/time.ts'
 import { advance } from '../../core/model/transitions.ts'
+import { applyLookUpToTry } from '../../core/receiver/try-look-up.ts'
 
 const LOOK_UP_INTERVAL_MS = 3000
+/** How often a request checks whether the look-up of another request has ended. */
+const RESULT_POLL_MS = 50
 /** The wait for one request to the provider. A page's request may need three, and times out after 30 s. */
 export const MAX_STEP_MS = 8000
 
@@ -17,35 +21,60 @@ export type LookUpResult =
   | { readonly kind: 'answered' }
   /** The journal keeps the first response, but the shopper may have passed 3-D Secure since. */
   | ({ readonly kind: 'in-progress' } & Pick<AcceptedEntry, 'progress' | 'nextAction'>)
-  /** The payment has ended, but that cannot be stored yet, or its receipt differs. */
+  /** The payment has ended, but that cannot be stored yet. */
   | { readonly kind: 'not-stored' }
 
 const NO_ANSWER: LookUpResult = { kind: 'no-answer' }
+
+/** One look-up, which several requests may share. */
+export interface LookUp {
+  readonly result: LookUpResult
+  /** It began before the request that asked for it, so the shopper may have paid since. */
+  readonly isOld: boolean
+}
+
+/**
+ * What to do if the provider was asked within the last few seconds: use that result, ask again at once, or wait until it
+ * may be asked again.
+ */
+export type IfRecent = 'reuse' | 'ask' | 'wait'
 
 /**
  * The look-ups of the last few seconds, so that polling pages do not use up the provider's rate limit. It holds results
  * and no promises, because a Cloudflare Worker cannot await the promise of another request.
  */
 export class RecentLookUps {
-  /** By key, oldest first. */
-  readonly #recent = new Map<string, { readonly atMs: number; result: LookUpResult }>()
+  /** By key, oldest first. A look-up has no result while it runs. */
+  readonly #recent = new Map<string, { readonly atMs: number; result?: LookUpResult }>()
 
-  /** @param isForced asks the provider even if it was just asked */
-  async lookUp(client: ClientInternals, entry: JournalEntry, isForced: boolean): Promise<LookUpResult> {
-    const { clock } = client.journal
-    if (entry.contradiction || entry.state === 'pending' || !client.receiver.findLookUp(entry)) return NO_ANSWER
-    const atMs = clock.monotonicMs()
-    for (const [key, old] of this.#recent) {
-      if (atMs < old.atMs + LOOK_UP_INTERVAL_MS) break
-      this.#recent.delete(key)
+  async lookUp(client: ClientInternals, entry: JournalEntry, ifRecent: IfRecent): Promise<LookUp> {
+    const { clock, closing } = client.journal
+    if (entry.contradiction || entry.state === 'pending' || !client.receiver.findLookUp(entry))
+      return { result: NO_ANSWER, isOld: false }
+    const before = this.#findRecent(entry, clock.monotonicMs())
+    if (before && ifRecent === 'reuse') return { result: before.result ?? NO_ANSWER, isOld: true }
+    if (before && ifRecent === 'wait') {
+      await clock.sleep(before.atMs + LOOK_UP_INTERVAL_MS - clock.monotonicMs(), closing)
+      const shared = this.#recent.get(entry.key)
+      if (shared && shared !== before) {
+        while (!shared.result && !closing.aborted && clock.monotonicMs() < shared.atMs + MAX_STEP_MS)
+          await clock.sleep(RESULT_POLL_MS, closing)
+        return { result: shared.result ?? NO_ANSWER, isOld: false }
+      }
     }
-    const known = this.#recent.get(entry.key)
-    if (known && !isForced) return known.result
-    const current = { atMs, result: NO_ANSWER }
+    const current: { readonly atMs: number; result?: LookUpResult } = { atMs: clock.monotonicMs() }
     this.#recent.delete(entry.key)
     this.#recent.set(entry.key, current)
-    current.result = (await raceDeadline(clock, askProvider(client, entry), atMs + MAX_STEP_MS)) ?? NO_ANSWER
-    return current.result
+    current.result = (await raceDeadline(clock, askProvider(client, entry), current.atMs + MAX_STEP_MS)) ?? NO_ANSWER
+    return { result: current.result, isOld: false }
+  }
+
+  #findRecent({ key }: JournalEntry, nowMs: number): { readonly atMs: number; result?: LookUpResult } | undefined {
+    for (const [oldKey, { atMs }] of this.#recent) {
+      if (nowMs < atMs + LOOK_UP_INTERVAL_MS) break
+      this.#recent.delete(oldKey)
+    }
+    return this.#recent.get(key)
   }
 }
 
@@ -53,13 +82,18 @@ async function askProvider(client: ClientInternals, target: JournalEntry): Promi
   const { calls, handlers, journal, receiver } = client
   const finding = await receiver.lookUp(target)
   if (finding.found === 'unclear') {
-    const verdict = finding.reply?.status === 200 ? receiver.classify(target, finding.reply) : undefined
+    const verdict =
+      finding.open ?? (finding.reply?.status === 200 ? receiver.classify(target, finding.reply) : undefined)
     if (verdict?.kind !== 'accepted') return NO_ANSWER
+    // That a form is unpaid is stored for its alert, which needs no write for each poll.
+    if (journal.clock.nowMs() > (target.notes?.unpaidAtMs ?? target.namedAtMs) + HOUR_MS)
+      await recordLookUp(client, target, finding)
     return { kind: 'in-progress', progress: verdict.progress, nextAction: verdict.nextAction ?? null }
   }
   // Not stored: a page's polls would add up to "not applied" for a payment whose key the provider has forgotten.
   if (finding.found === 'nothing') return { kind: 'answered' }
-  const { entry, refuse } = await tryApplyEvidence(client, target, finding)
+  // The rule is passed here too, for a dialect that `apiDialect` has not made.
+  const { entry, refuse } = await recordLookUp(client, target, finding, applyLookUpToTry)
   // The failure counts once no attempt can still arrive. Each resend would restart that wait.
   if (refuse === 'too-soon')
     await journal.tryChange(entry, advance(entry, { kind: 'ended', reason: 'recorded-failure' }, journal.clock.nowMs()))
@@ -89,10 +123,13 @@ export async function resend(client: ClientInternals, entry: JournalEntry, isRep
   return await handlers.runForCall(after, budget)
 }
 
-/** Stores a canceled revision as rejected, because it would otherwise allow no next revision. */
-export async function rejectIfCanceled({ journal }: ClientInternals, target: JournalEntry): Promise<JournalEntry> {
+/**
+ * Stores a revision without effect as rejected, because it would otherwise allow no next revision: one that was canceled,
+ * or a lost form that an older version has left.
+ */
+export async function rejectIfUnprocessed({ journal }: ClientInternals, target: JournalEntry): Promise<JournalEntry> {
   return await journal.change(target, (entry, nowMs) =>
-    entry.state === 'canceled' && !entry.contradiction
+    (entry.state === 'canceled' || isLostForm(entry)) && !entry.contradiction
       ? { ...rejectUnprocessed(entry, nowMs), version: entry.version + 1 }
       : entry,
   )

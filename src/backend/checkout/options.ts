@@ -41,7 +41,8 @@ export interface CheckoutRoutesOptions {
   ) => Promise<CheckoutOrder | null | undefined> | CheckoutOrder | null | undefined
   /**
    * Asks the provider to cancel a payment that waits for 3-D Secure, because the shopper has sent another card. That card
-   * is charged only if the look-up afterwards reports the payment as failed.
+   * is charged only if the look-up afterwards reports the payment as failed. With a `hosted` dialect, it runs for each open
+   * form before one for another price is made.
    *
    * **It must never void or refund.** She may have confirmed a moment ago, and the order would ship unpaid.
    * @default none: she gets the link of the open payment until that has ended

@@ -1,6 +1,6 @@
 /**
  * Serves one request about one order. Each try is a revision of the order's `charge`, and the journal opens a revision
- * only if all earlier ones are rejected. That compare-and-set decides every race between devices and servers.
+ * only if all earlier ones are rejected or are forms. That compare-and-set decides every race between devices and servers.
  */
 import { raceDeadline } from '../../core/async.ts'
 import { readCall } from '../../core/client/call-options.ts'
@@ -15,7 +15,7 @@ import {
   RevisionRefusedError,
 } from '../../core/errors.ts'
 import type { ChargeParams } from '../../core/model/builtin-writes.ts'
-import { isUnprocessedTry, TRY_FIELD } from '../../core/model/checkout-try.ts'
+import { FORM_FIELD, isForm, isUnprocessedTry, TRY_FIELD } from '../../core/model/checkout-try.ts'
 import type { JournalEntry, RejectedEntry } from '../../core/model/entry.ts'
 import { createFingerprint } from '../../core/model/fingerprint.ts'
 import type { JsonValue } from '../../core/model/json.ts'
@@ -27,8 +27,9 @@ import { HOUR_MS } from '../../core/model/time.ts'
 import type { Progress } from '../../core/model/verdict.ts'
 import { describeCallbackError } from '../../core/receiver/credentials.ts'
 import type { PageAnswer } from '../page-routes/responses.ts'
-import { MAX_STEP_MS, rejectIfCanceled, resend } from './open-payment.ts'
-import type { LookUpResult, RecentLookUps } from './open-payment.ts'
+import { answerForms, HOSTED, isOpenForm, isPayableForm } from './forms.ts'
+import { MAX_STEP_MS, rejectIfUnprocessed, resend } from './open-payment.ts'
+import type { IfRecent, LookUp, LookUpResult, RecentLookUps } from './open-payment.ts'
 import type { CheckoutOrder, CheckoutRoutesOptions } from './options.ts'
 import * as rules from './rules.ts'
 import type { OrderState } from './rules.ts'
@@ -49,28 +50,29 @@ export interface PageTry {
 
 export class OrderPayment {
   readonly #client: ClientInternals
-  readonly #lookUps: RecentLookUps
+  readonly #recent: RecentLookUps
   readonly #id: string
   #revisions: readonly JournalEntry[] = []
   /** This request's latest look-up of each revision, by key. */
-  readonly #results = new Map<string, LookUpResult>()
+  readonly #lookUps = new Map<string, LookUp>()
 
-  constructor(client: ClientInternals, lookUps: RecentLookUps, id: string) {
+  constructor(client: ClientInternals, recent: RecentLookUps, id: string) {
     client.calls.assertOpen()
     this.#client = client
-    this.#lookUps = lookUps
+    this.#recent = recent
     this.#id = id
   }
 
   /** Returns the order's state, or `undefined` if it is unpaid and there is no failure to report. */
   async find(order: CheckoutOrder): Promise<PageAnswer | undefined> {
     if (order.paid) return await this.#answerPaidOrder()
-    const state = await this.#update({ isForced: false })
-    if (state.kind !== 'unpaid') return await this.#answer(state)
-    const last = state.tries.at(-1)
-    const answer = last && !isUnprocessedTry(last) && (await this.#answerRejected(last))
+    await this.#update('reuse')
+    const running = await this.#answerUnlessUnpaid(order)
+    if (running) return running
+    const last = this.#revisions.at(-1)
+    const answer = last?.state === 'rejected' && !isUnprocessedTry(last) && (await this.#answerRejected(last))
     if (order.amount === 0) return rules.NOT_POSSIBLE
-    if (rules.isAtCap(state.tries)) return rules.TOO_MANY_TRIES
+    if (rules.isAtCap(this.#revisions)) return rules.TOO_MANY_TRIES
     return answer && !rules.hasKeyConflict(last) ? answer : undefined
   }
 
@@ -79,91 +81,146 @@ export class OrderPayment {
     if (order.paid) return await this.#answerPaidOrder()
     // `backend()` sends the same keys on every device, and a saved card has one token, so neither identifies a click.
     const { digest = '' } = createFingerprint({ digest: [pageTry.key, pageTry.token, pageTry.amount] }, ['digest'])
-    const isOwn = (entry: JournalEntry): boolean =>
-      rules.isRevisionForTry(entry, digest) && !rules.hasKeyConflict(entry)
-    const params = toChargeParams(order, pageTry.token)
+    const findOwn = (): JournalEntry | undefined =>
+      this.#revisions.findLast((entry) => rules.isRevisionForTry(entry, digest) && !rules.hasKeyConflict(entry))
+    const isForForm = this.#client.settings.dialect.isHosted && pageTry.token === HOSTED
+    const params = toChargeParams(order, isForForm ? '' : pageTry.token)
 
-    let state = await this.#update({ isForced: false, digest })
-    if (state.kind === 'open' && cancel && !this.#revisions.some(isOwn) && !this.#findRefusal(params, pageTry))
-      state = await this.#cancelChallenge(state.entry, cancel)
-    if (state.kind === 'unpaid' && !state.tries.some(isOwn)) {
-      const answer = this.#findRefusal(params, pageTry) ?? (await this.#charge(params, digest))
-      if (answer) return answer
+    await this.#update('reuse', digest)
+    if (!findOwn() && !this.#findRefusal(params, pageTry)) await this.#makeWay(order, cancel)
+    const running = await this.#answerUnlessUnpaid(order)
+    if (running) return running
+    if (!findOwn()) {
+      const refusal = this.#findRefusal(params, pageTry)
+      const answer = refusal instanceof InvalidInputError ? refuseInvalid(refusal) : refusal
+      const result = answer ?? (await this.#charge(params, digest))
+      if (result) return result
       // Another device may have opened or paid a revision meanwhile, and then this page must not hear "no".
-      state = await this.#read()
+      await this.#read()
+      const since = await this.#answerUnlessUnpaid(order)
+      if (since) return since
     }
-    if (state.kind !== 'unpaid') return await this.#answer(state)
-    const own = state.tries.findLast(isOwn)
+    const own = findOwn()
     // A try that could not open is not stored. The page sends it again.
     if (!own) return rules.CHECKING
+    // This try's form is still unpaid, but too old or for another price.
+    if (own.state !== 'rejected') return rules.isSamePrice(pageTry, order) ? rules.NOT_PAID : rules.PRICE_CHANGED
     logIfShopFault(own)
     return await this.#answerRejected(own)
   }
 
   /** See `CheckoutRoutes.refresh`. */
   async refresh(): Promise<Outcome> {
-    const state = await this.#update({ isForced: true })
-    const entry = state.kind === 'unpaid' ? state.tries.at(-1) : state.entry
+    await this.#update('ask')
+    const state = rules.decideOrderState(this.#revisions)
+    const entry =
+      state.kind === 'unpaid' ? (this.#revisions.findLast(isOpenForm) ?? this.#revisions.at(-1)) : state.entry
     if (!entry) throw new NotFoundError("The journal has no try for this order in this client's scope and endpoint.")
-    await this.#runHandler(entry)
+    for (const due of this.#revisions.filter((one) => one === entry || one.state === 'succeeded'))
+      await this.#runHandler(due)
     const outcome = buildOutcome(this.#client, entry)
-    const { kind = 'no-answer' } = this.#results.get(entry.key) ?? {}
-    if (state.kind !== 'open' || entry.contradiction || kind !== 'no-answer') return outcome
-    const cause = this.#client.receiver.findLookUp(entry)
+    const unanswered = this.#listPayable().find(
+      (one) => !one.contradiction && !rules.hasOtherReceipt(one) && this.#getResult(one).kind === 'no-answer',
+    )
+    if (!unanswered) return outcome
+    const cause = this.#client.receiver.findLookUp(unanswered)
       ? 'the provider gave no answer to its look-up. Call refresh again later'
       : "it cannot be looked up. That needs a lookUp, or statusPath and the provider's first response"
-    throw new NotSucceededError(`${describeOperation(entry)} is still open: ${cause}.`, outcome)
+    const problem = state.kind === 'paid' ? 'is paid, but has another form' : 'is still open'
+    throw new NotSucceededError(`${describeOperation(entry)} ${problem}: ${cause}.`, outcome)
   }
 
-  async #read(): Promise<OrderState> {
+  async #read(): Promise<void> {
     const stored = await this.#client.journal.findRevisions({ kind: 'charge', operationId: this.#id })
-    this.#revisions = await Promise.all(stored.map((entry) => rejectIfCanceled(this.#client, entry)))
-    return rules.decideOrderState(this.#revisions)
+    this.#revisions = await Promise.all(stored.map((entry) => rejectIfUnprocessed(this.#client, entry)))
   }
 
-  /** Looks the open revision up, and resends it if it still has no response. */
-  async #update({ isForced, digest }: { readonly isForced: boolean; readonly digest?: string }): Promise<OrderState> {
-    let state = await this.#read()
-    if (state.kind === 'open') state = await this.#lookUp(state.entry, isForced)
-    if (state.kind !== 'open') return state
+  /** The revisions that may have been paid since they were stored: the open one, and all forms. */
+  #listPayable(): JournalEntry[] {
+    const state = rules.decideOrderState(this.#revisions)
+    return this.#revisions.filter((entry) => isPayableForm(entry) || (state.kind === 'open' && entry === state.entry))
+  }
+
+  /** Looks up what may have been paid, and resends the open revision if it still has no response. */
+  async #update(ifRecent: 'reuse' | 'ask', digest?: string): Promise<void> {
+    await this.#read()
+    // Only a webhook goes on asking after a payment, because it may be about a second one.
+    if (ifRecent === 'ask' || rules.decideOrderState(this.#revisions).kind !== 'paid')
+      await this.#lookUp(this.#listPayable(), ifRecent)
+    const state = rules.decideOrderState(this.#revisions)
+    if (state.kind !== 'open') return
     const after = await resend(this.#client, state.entry, rules.isRevisionForTry(state.entry, digest))
-    if (after === state.entry) return state
     // The provider replays its first response, which may be out of date.
-    return after.state === 'accepted' ? await this.#lookUp(after, isForced) : await this.#read()
+    if (after !== state.entry) await (after.state === 'accepted' ? this.#lookUp([after], ifRecent) : this.#read())
   }
 
-  async #lookUp(entry: JournalEntry, isForced: boolean): Promise<OrderState> {
-    this.#results.set(entry.key, await this.#lookUps.lookUp(this.#client, entry, isForced))
-    return await this.#read()
+  async #lookUp(entries: readonly JournalEntry[], ifRecent: IfRecent): Promise<void> {
+    if (entries.length === 0) return
+    await Promise.all(
+      entries.map(async (entry) =>
+        this.#lookUps.set(entry.key, await this.#recent.lookUp(this.#client, entry, ifRecent)),
+      ),
+    )
+    await this.#read()
   }
 
-  /** Only the look-up afterwards counts, because the shopper may have confirmed at the same moment. */
-  async #cancelChallenge(
-    entry: JournalEntry,
-    cancel: NonNullable<CheckoutRoutesOptions['cancel']>,
-  ): Promise<OrderState> {
+  /** Before a new try, asks the provider to cancel what waits for the shopper, and finds out whether that is still unpaid. */
+  async #makeWay(order: CheckoutOrder, cancel: CheckoutRoutesOptions['cancel']): Promise<void> {
+    const state = rules.decideOrderState(this.#revisions)
+    let waiting: readonly JournalEntry[]
+    if (state.kind === 'open' && this.#describeOpen(state.entry).status === 'requires-action') waiting = [state.entry]
+    else if (state.kind === 'unpaid' && !this.#answerForms(order)) waiting = this.#revisions.filter(isOpenForm)
+    else return
+    if (cancel) await Promise.all(waiting.map((entry) => this.#cancel(entry, cancel)))
+    // Only the look-up afterwards counts, because the shopper may have paid at the same moment.
+    await this.#lookUp([...new Set([...(cancel ? waiting : []), ...this.#listFormsWithOldResults()])], 'ask')
+  }
+
+  async #cancel(entry: JournalEntry, cancel: NonNullable<CheckoutRoutesOptions['cancel']>): Promise<void> {
     const { clock } = this.#client.journal
     const outcome = buildOutcome(this.#client, entry)
-    if (outcome.status !== 'accepted' || this.#describeOpen(entry).status !== 'requires-action')
-      return { kind: 'open', entry }
+    if (outcome.status !== 'accepted') return
     try {
       await raceDeadline(clock, Promise.resolve(cancel(outcome)), clock.monotonicMs() + MAX_STEP_MS)
     } catch (error) {
       console.error(`billonce: ${describeOperation(entry)}: ${describeCallbackError('cancel', error)}`)
     }
-    return await this.#lookUp(entry, true)
+  }
+
+  #listFormsWithOldResults(): JournalEntry[] {
+    return this.#revisions.filter((entry) => isPayableForm(entry) && this.#lookUps.get(entry.key)?.isOld)
+  }
+
+  /** Returns `undefined` only if the page may hear "no". Otherwise the order is paid, may be, or has a form to hand out. */
+  async #answerUnlessUnpaid(order: CheckoutOrder): Promise<PageAnswer | undefined> {
+    const state = rules.decideOrderState(this.#revisions)
+    if (state.kind !== 'unpaid') return await this.#answer(state)
+    const answer = this.#answerForms(order)
+    const old = this.#listFormsWithOldResults()
+    if (answer || old.length === 0) return answer
+    // She may have paid in one of them since another request has asked.
+    await this.#lookUp(old, 'wait')
+    return await this.#answerUnlessUnpaid(order)
+  }
+
+  #answerForms(order: CheckoutOrder): PageAnswer | undefined {
+    return answerForms(this.#revisions, this.#lookUps, order, this.#client.journal.clock.nowMs())
+  }
+
+  #getResult({ key }: JournalEntry): LookUpResult {
+    return this.#lookUps.get(key)?.result ?? { kind: 'no-answer' }
   }
 
   /** Why a new try cannot be sent, even once all earlier ones are rejected. */
-  #findRefusal(params: ChargeParams, shown: PageTry): PageAnswer | undefined {
+  #findRefusal(params: ChargeParams, shown: PageTry): PageAnswer | InvalidInputError | undefined {
     try {
       readOperation(this.#definition, params)
     } catch (error) {
-      return refuseInvalid(error)
+      if (error instanceof InvalidInputError) return error
+      throw error
     }
     if (rules.isAtCap(this.#revisions)) return rules.TOO_MANY_TRIES
-    const isShown = shown.amount === params.amount && shown.currency.toLowerCase() === params.currency.toLowerCase()
-    return isShown ? undefined : { status: 'refused', code: 'price-changed' }
+    return rules.isSamePrice(shown, params) ? undefined : rules.PRICE_CHANGED
   }
 
   /**
@@ -177,12 +234,15 @@ export class OrderPayment {
     const lengthMs = Math.min(MAX_RESEND_MS, receiver.getFacts('charge').window.lengthMs)
     const options = { operationId: this.#id, revision, sendBeforeMs: lengthMs }
     const { call } = readCall(this.#client, this.#definition, params, options)
-    const operation = { ...call.operation, fingerprint: { ...call.operation.fingerprint, [TRY_FIELD]: digest } }
+    const { isHosted } = settings.dialect
+    const fingerprint = { ...call.operation.fingerprint, [TRY_FIELD]: digest, ...(isHosted && { [FORM_FIELD]: '' }) }
+    const operation = { ...call.operation, fingerprint }
     const budget = calls.createBudget(Math.min(MAX_CHARGE_MS, settings.policy.deadlineMs))
     try {
       // With shared IDs, a plain decline would allow no next revision, because another journal might have sent this one.
       const outcome = await calls.run({ ...call, operation, names: 'own', resendForMs: lengthMs }, budget)
-      if (outcome.revision !== revision) return undefined
+      // Only a form that the journal has is handed out, or its payment would never be looked up.
+      if (outcome.revision !== revision || isHosted) return undefined
       if (outcome.status === 'succeeded') return rules.toPaidAnswer(outcome.receipt.id, params.amount, params.currency)
       return outcome.status === 'accepted' ? toProgressAnswer(outcome) : undefined
     } catch (error) {
@@ -195,7 +255,8 @@ export class OrderPayment {
 
   /** The shop's own data counts even if the journal knows nothing of the payment. Nothing is sent for such an order. */
   async #answerPaidOrder(): Promise<PageAnswer> {
-    const state = await this.#read()
+    await this.#read()
+    const state = rules.decideOrderState(this.#revisions)
     return state.kind === 'paid' ? await this.#answer(state) : { status: 'paid', payment: {} }
   }
 
@@ -215,10 +276,11 @@ export class OrderPayment {
   }
 
   #describeOpen(entry: JournalEntry): PageAnswer {
-    const result = this.#results.get(entry.key)
-    if (entry.contradiction || result?.kind === 'not-stored') return rules.CHECKING
+    const result = this.#getResult(entry)
+    // An open revision that is a form has not been stored as one.
+    if (entry.contradiction || result.kind === 'not-stored' || isForm(entry)) return rules.CHECKING
     const stored = entry.state === 'accepted' ? entry : undefined
-    if (result?.kind !== 'in-progress') return stored ? toProgressAnswer(stored) : rules.CHECKING
+    if (result.kind !== 'in-progress') return stored ? toProgressAnswer(stored) : rules.CHECKING
     // A provider may send the link only in its first response.
     const nextAction = readActionUrl(result.nextAction) ? result.nextAction : stored?.nextAction
     return toProgressAnswer({ progress: result.progress, nextAction })
@@ -269,7 +331,9 @@ function logIfShopFault(entry: RejectedEntry): void {
   const { kind, code, status } = entry.rejection
   const title = `billonce: ${describeOperation(entry)}`
   if (isUnprocessedTry(entry))
-    console.error(`${title} was not processed by the provider (${code}). Nothing was charged, and it is not resent.`)
+    console.error(
+      `${title} ${isForm(entry) ? 'got no form from' : 'was not processed by'} the provider (${code}). Nothing was charged, and it is not resent.`,
+    )
   else if (kind === 'invalid')
     console.error(`${title} was rejected as invalid (${status}). billonce show --body has the provider's response.`)
 }

@@ -1,11 +1,15 @@
 /** What an order's revisions mean for the page and for a new try, as pure functions. */
 import { readRequestedAmounts } from '../../core/model/amounts.ts'
-import { isUnprocessedTry, TRY_FIELD } from '../../core/model/checkout-try.ts'
+import { awaitsDecision, isForm, isUnprocessedTry, TRY_FIELD } from '../../core/model/checkout-try.ts'
+import { isStoppedWithoutResult } from '../../core/model/entry.ts'
 import type { JournalEntry, RejectedEntry, SucceededEntry } from '../../core/model/entry.ts'
 import { DECLINE_CODES } from '../../core/receiver/backend-error.ts'
 import type { PageAnswer } from '../page-routes/responses.ts'
 
-/** Against card testing. Tries that the provider did not process do not count, so that an outage locks no order. */
+/**
+ * Against card testing. Tries that the provider did not process do not count, so that an outage locks no
+ * order. Nor do forms, in which the provider limits the cards.
+ */
 const MAX_PROCESSED_TRIES = 10
 /** Every request reads all revisions of its order. */
 const MAX_TRIES = 50
@@ -15,14 +19,26 @@ const OTHER_UNIT = /^(clf|iqd|isk|lyd|mga|ugx|uyi|uyw)$/i
 
 export const CHECKING: PageAnswer = { status: 'checking' }
 export const NOT_POSSIBLE: PageAnswer = { status: 'refused', code: 'not-possible' }
+export const PRICE_CHANGED: PageAnswer = { status: 'refused', code: 'price-changed' }
 export const TOO_MANY_TRIES: PageAnswer = { status: 'refused', code: 'too-many-tries' }
+
+/** The page shows this as "unpaid", and not as a decline. */
+export const NOT_PAID: PageAnswer = { status: 'declined', code: 'not-paid' }
+
+export interface Price {
+  readonly amount: number
+  readonly currency: string
+}
 
 export type OrderState =
   | { readonly kind: 'paid'; readonly entry: SucceededEntry }
   /** A payment may be running, or its results contradict each other. */
   | { readonly kind: 'open'; readonly entry: JournalEntry }
-  /** Only in this state may a page hear "no", or a new try be sent. */
-  | { readonly kind: 'unpaid'; readonly tries: readonly RejectedEntry[] }
+  /**
+   * Each revision is rejected, or is an open form. Only in this state may a page hear "no", or a new try be sent, and only
+   * if `answerForms` has no other answer.
+   */
+  | { readonly kind: 'unpaid' }
 
 /** @param revisions oldest first */
 export function decideOrderState(revisions: readonly JournalEntry[]): OrderState {
@@ -30,9 +46,16 @@ export function decideOrderState(revisions: readonly JournalEntry[]): OrderState
   if (contradicted) return { kind: 'open', entry: contradicted }
   const paid = revisions.find((entry) => entry.state === 'succeeded')
   if (paid) return { kind: 'paid', entry: paid }
-  const open = revisions.find(({ state }) => state !== 'rejected')
-  if (open) return { kind: 'open', entry: open }
-  return { kind: 'unpaid', tries: revisions.filter((entry) => entry.state === 'rejected') }
+  const open = revisions.find((entry) => entry.state !== 'rejected' && !(entry.state === 'accepted' && isForm(entry)))
+  return open ? { kind: 'open', entry: open } : { kind: 'unpaid' }
+}
+
+export function hasPrice(entry: JournalEntry, price: Price): boolean {
+  return isSamePrice(readRequestedAmounts(entry), price)
+}
+
+export function isSamePrice(one: { readonly amount: unknown; readonly currency: unknown }, other: Price): boolean {
+  return one.amount === other.amount && String(one.currency).toLowerCase() === String(other.currency).toLowerCase()
 }
 
 /** Whether the revision was opened for the try with this digest. */
@@ -45,14 +68,24 @@ export function hasKeyConflict({ attempts }: JournalEntry): boolean {
   return attempts.some(({ result }) => result === 'conflict')
 }
 
+/** Whether the provider has reported a payment of another amount or currency. Asking again would change nothing. */
+export function hasOtherReceipt(entry: JournalEntry): boolean {
+  return (
+    entry.state === 'unknown' &&
+    entry.reason === 'receipt-differs' &&
+    (awaitsDecision(entry) || !isStoppedWithoutResult(entry))
+  )
+}
+
 export function isAtCap(revisions: readonly JournalEntry[]): boolean {
-  const processed = revisions.filter((entry) => !isUnprocessedTry(entry))
+  const processed = revisions.filter((entry) => !isUnprocessedTry(entry) && !isForm(entry))
   return processed.length >= MAX_PROCESSED_TRIES || revisions.length >= MAX_TRIES
 }
 
 /** A provider's own code stays in the journal: it may reveal a fraud rule, and the page would not take `2001` for a decline. */
 export function answerRejected(entry: RejectedEntry): PageAnswer {
   if (isUnprocessedTry(entry)) return NOT_POSSIBLE
+  if (entry.rejection.code === 'abandoned') return NOT_PAID
   const [code = 'declined'] = [...DECLINE_CODES].find((names) => names.includes(entry.rejection.code ?? '')) ?? []
   return { status: 'declined', code }
 }

@@ -3,6 +3,7 @@
  * (core/receiver/backend-error.ts), so do not reword those.
  */
 import { UnreachableError } from '../../core/errors.ts'
+import type { JsonValue } from '../../core/model/json.ts'
 import { errorResponse, jsonResponse } from '../http.ts'
 
 /** The state of an order. The page reads `declined` and `refused` as "no payment of this order has worked or is running". */
@@ -15,7 +16,7 @@ export type PageAnswer =
         readonly currency?: string | undefined
       }
     }
-  | { readonly status: 'requires-action'; readonly url: string | undefined }
+  | { readonly status: 'requires-action'; readonly url: string | undefined; readonly data?: JsonValue | undefined }
   | { readonly status: 'processing' }
   | { readonly status: 'declined'; readonly code: string }
   | { readonly status: 'refused'; readonly code: string }
@@ -41,7 +42,7 @@ export function toResponse(id: string, answer: PageAnswer, echo?: string): Respo
       return ok({ id, status: 'succeeded', payment, amount, currency })
     }
     case 'requires-action':
-      return ok({ id, status: 'requires_action', nextAction: { url: answer.url }, try: echo })
+      return ok({ id, status: 'requires_action', nextAction: { url: answer.url, data: answer.data }, try: echo })
     case 'processing':
       return ok({ id, status: 'processing', try: echo })
     case 'declined':

@@ -4,6 +4,7 @@
  */
 import { describeOperation, EvidenceRefusedError } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
+import { awaitsDecision, isRestingForm } from '../model/checkout-try.ts'
 import { isOwnedByModule, toEntryGlimpse } from '../model/entry.ts'
 import { advance } from '../model/transitions.ts'
 import type { JournalEntry } from '../model/entry.ts'
@@ -12,6 +13,7 @@ import { judgeEvidence } from '../model/judgement.ts'
 import type { EvidenceRefusal, EvidenceRules } from '../model/judgement.ts'
 import { findMismatches } from '../model/receipt-hints.ts'
 import { describeCallbackError } from '../receiver/credentials.ts'
+import type { Dialect } from '../receiver/dialect.ts'
 import type { LookUpFinding } from '../receiver/receiver.ts'
 import { forEachConcurrent } from '../async.ts'
 import type { WriteContext } from './context.ts'
@@ -88,7 +90,7 @@ export async function applyEvidence(
 }
 
 /** Like `applyEvidence`, but returns the reason for a refusal instead of throwing. */
-export async function tryApplyEvidence(
+async function tryApplyEvidence(
   { journal, receiver }: WriteContext,
   target: JournalEntry,
   evidence: Evidence,
@@ -114,6 +116,19 @@ export async function tryApplyEvidence(
   }
 }
 
+/** Stores what one of our look-ups has found. */
+export async function recordLookUp(
+  context: WriteContext,
+  target: JournalEntry,
+  finding: LookUpFinding,
+  applyToTry: Dialect['applyLookUpToTry'] = context.receiver.findDialect(target)?.applyLookUpToTry,
+): ReturnType<typeof tryApplyEvidence> {
+  const entry = await context.journal.change(target, (stored, nowMs) => applyToTry?.(stored, finding, nowMs) ?? stored)
+  return finding.found === 'unclear' || awaitsDecision(entry)
+    ? { entry }
+    : await tryApplyEvidence(context, entry, finding)
+}
+
 export interface ReconcilePlan {
   readonly lookUp: (entry: JournalEntry) => Promise<LookUpFinding>
   /** Runs after a look-up's result was stored. Must not reject. */
@@ -129,18 +144,20 @@ export interface ReconcilePlan {
    * order differs from pass to pass.
    */
   readonly lookedUp?: Set<string>
+  /** Set for background work, which leaves out the forms that were found unpaid a short while ago. */
+  readonly skipsRestingForms?: boolean
 }
 
 /** Looks up all entries that need evidence, a few at a time. A failure does not stop the others. */
 export async function runReconcile(
   context: WriteContext,
-  { lookUp, afterEvidence, concurrency, onProgress, isOver, lookedUp }: ReconcilePlan,
+  { lookUp, afterEvidence, concurrency, onProgress, isOver, lookedUp, skipsRestingForms }: ReconcilePlan,
 ): Promise<ReconcileSummary> {
   const { journal } = context
   const counts = { ...NO_LOOK_UPS }
   let found = 0
   const look = async (entry: JournalEntry): Promise<void> => {
-    if (isOver()) return
+    if (isOver() || (skipsRestingForms && isRestingForm(entry, journal.clock.nowMs()))) return
     lookedUp?.add(entry.key)
     found += 1
     const result = await reconcileEntry(context, entry, { lookUp, afterEvidence })
@@ -151,9 +168,10 @@ export async function runReconcile(
   const entries = listNeedingEvidence(journal, isOver)
   if (lookedUp) {
     // A look-up without a result is not stored, so only chance keeps the same entries from always being first.
+    // Unpaid forms do store it. They follow the others, those asked longest ago first.
     const shuffled: [number, JournalEntry][] = []
     for await (const entry of entries)
-      if (!lookedUp.has(entry.key)) shuffled.push([context.receiver.runtime.random(), entry])
+      if (!lookedUp.has(entry.key)) shuffled.push([entry.notes?.unpaidAtMs ?? context.receiver.runtime.random(), entry])
     await forEachConcurrent(
       shuffled.sort(([a], [b]) => a - b),
       concurrency,
@@ -166,7 +184,8 @@ export async function runReconcile(
 /** Looks up all entries whose dialect has look-ups. */
 export async function reconcileWithDialects(context: WriteContext, how: Omit<ReconcilePlan, 'lookUp'>): Promise<void> {
   const { receiver } = context
-  if (receiver.hasLookUps) await runReconcile(context, { ...how, lookUp: (entry) => receiver.lookUp(entry) })
+  if (receiver.hasLookUps)
+    await runReconcile(context, { ...how, skipsRestingForms: true, lookUp: (entry) => receiver.lookUp(entry) })
 }
 
 /** Looks one entry up, and stores the result. Never rejects. */
@@ -181,9 +200,9 @@ export async function reconcileEntry(
   const askedAtMs = journal.clock.moment()
   try {
     const finding = await lookUp(entry)
-    if (finding.found === 'unclear') return 'unsettled'
-    const { entry: after, refuse } = await tryApplyEvidence(context, entry, { ...finding, atMs: askedAtMs() })
-    if (refuse) return 'unsettled'
+    const dated = { ...finding, atMs: askedAtMs() }
+    const { entry: after, refuse } = await recordLookUp(context, entry, dated)
+    if (refuse || finding.found === 'unclear') return 'unsettled'
     await afterEvidence?.(after)
     if (after.contradiction) return 'contradicted'
     if (after.state === 'succeeded' || after.state === 'rejected') return after.state
@@ -196,10 +215,7 @@ export async function reconcileEntry(
 
 /** Looks up an entry at the server and applies the result, if it is acceptable as evidence. */
 export async function settleByLookUp(context: WriteContext, entry: JournalEntry): Promise<JournalEntry> {
-  const { receiver } = context
-  const finding = await receiver.lookUp(entry)
-  if (finding.found === 'unclear') return entry
-  const result = await tryApplyEvidence(context, entry, finding)
+  const result = await recordLookUp(context, entry, await context.receiver.lookUp(entry))
   return result.refuse ? entry : result.entry
 }
 
@@ -213,9 +229,10 @@ export async function refreshIfAccepted(context: WriteContext, entry: JournalEnt
   return isByName || receiver.findStatusLookUp(entry) ? await settleByLookUp(context, entry) : entry
 }
 
-/** Whether a look-up may settle the entry. A contradiction needs a person. */
+/** Whether a look-up may settle the entry. A contradiction needs a person, and so does a try's receipt that differs. */
 export function needsEvidence(entry: JournalEntry): boolean {
-  return (entry.state === 'accepted' || entry.state === 'unknown') && !entry.contradiction && !isOwnedByModule(entry)
+  const isUnsettled = entry.state === 'accepted' || entry.state === 'unknown'
+  return isUnsettled && !entry.contradiction && !isOwnedByModule(entry) && !awaitsDecision(entry)
 }
 
 async function* listNeedingEvidence(journal: Journal, isOver: () => boolean): AsyncGenerator<JournalEntry> {

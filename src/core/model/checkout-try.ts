@@ -1,27 +1,51 @@
 /**
- * A try is a revision of a charge that `checkoutRoutes` has opened for one click of a shopper. Every process on the journal
- * may send or settle it, so the core has to know these few rules. backend/checkout/ has the others.
+ * A try is a revision of a charge that `checkoutRoutes` has opened for one click of a shopper. A form is a try whose request
+ * only creates the provider's own payment form. Every process on the journal may send or settle a try, so the core has to
+ * know these few rules. backend/checkout/ has the others.
  */
 import { getEntryBase } from './entry.ts'
-import type { CanceledEntry, JournalEntry, PendingEntry } from './entry.ts'
+import type { JournalEntry } from './entry.ts'
+import { HOUR_MS } from './time.ts'
 
-/** The field of the fingerprint that identifies a try. Older versions and pruning keep the fingerprint whole. */
+/** The fields of the fingerprint that identify a try, and mark a form. Older versions and pruning keep the fingerprint whole. */
 export const TRY_FIELD = 'checkoutTry'
+export const FORM_FIELD = 'checkoutForm'
 
-export function isCheckoutTry({ kind, fingerprint }: JournalEntry): boolean {
+type Fingerprinted = Pick<JournalEntry, 'fingerprint' | 'kind'>
+
+export function isCheckoutTry({ kind, fingerprint }: Fingerprinted): boolean {
   return kind === 'charge' && TRY_FIELD in fingerprint
+}
+
+export function isForm({ kind, fingerprint }: Fingerprinted): boolean {
+  return kind === 'charge' && FORM_FIELD in fingerprint
+}
+
+/**
+ * Whether the request for a form has ended without one. The provider may have created it, but no shopper has its link. A
+ * form that was handed out can become `unknown` only with the receipt of a payment.
+ */
+export function isLostForm(entry: JournalEntry): boolean {
+  if (!isForm(entry)) return false
+  if (entry.state === 'sending') return entry.reason !== 'in-flight'
+  return entry.state === 'unknown' && entry.receipt?.status !== 'succeeded'
 }
 
 /**
  * Ends a try that has had no effect, so that the shopper is not charged after she has given up. Unlike `canceled`,
  * `rejected` allows the next revision. The version stays the same.
  */
-export function rejectUnprocessed(entry: PendingEntry | CanceledEntry, nowMs: number): JournalEntry {
-  const code = entry.state === 'pending' ? entry.reason : entry.by
+export function rejectUnprocessed(entry: JournalEntry, nowMs: number): JournalEntry {
+  const { why, status, result = 'unrecorded' } = entry.attempts.at(-1) ?? {}
+  const given = entry.state === 'rejected' ? entry.rejection : undefined
+  let code = given?.code ?? why ?? String(status ?? result)
+  if (entry.state === 'pending') code = entry.reason
+  if (entry.state === 'canceled') code = entry.by
   return {
     ...getEntryBase(entry),
     state: 'rejected',
-    rejection: { kind: 'not-applied', code, status: 0, behindKey: true },
+    rejection: { ...given, kind: 'not-applied', code, status: 0, behindKey: true },
+    lastAmbiguousAtMs: null,
     settledAtMs: nowMs,
     // This raises the alert, because the cause is the shop's to fix.
     ...(code !== 'caller' && { notes: { ...entry.notes, unseen: true } }),
@@ -32,4 +56,18 @@ export function rejectUnprocessed(entry: PendingEntry | CanceledEntry, nowMs: nu
 export function isUnprocessedTry(entry: JournalEntry): boolean {
   const isNotApplied = entry.state === 'rejected' && entry.rejection.kind === 'not-applied'
   return isNotApplied && entry.lastAmbiguousAtMs === null && isCheckoutTry(entry)
+}
+
+/** Whether a look-up has ended this try with a receipt that differs. No later look-up may settle it. */
+export function awaitsDecision(entry: JournalEntry): boolean {
+  return entry.state === 'unknown' && entry.evidence.some(({ found }) => found === 'applied')
+}
+
+/**
+ * Whether background look-ups skip a form, because it was found unpaid within an eighth of its age, or four hours at most.
+ * Most forms that stay unpaid were abandoned, and a cron job would otherwise ask for each in every run.
+ */
+export function isRestingForm({ namedAtMs, notes }: JournalEntry, nowMs: number): boolean {
+  const atMs = notes?.unpaidAtMs ?? Infinity
+  return nowMs >= atMs && nowMs < atMs + Math.min((atMs - namedAtMs) / 8, 4 * HOUR_MS)
 }

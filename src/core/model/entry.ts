@@ -177,7 +177,7 @@ export interface Acknowledgment {
 
 /**
  * Fields that billonce 0.2.0 and earlier drop when they rewrite an entry. Because they can get lost, they are used only
- * for alerts and handlers, never to decide whether to send a request.
+ * for alerts, handlers and the pace of look-ups, never to decide whether to send a write.
  */
 export interface EntryNotes {
   /** The payment has failed or waits for the customer, but no caller has received that outcome. It raises an alert. */
@@ -187,6 +187,8 @@ export interface EntryNotes {
   readonly retriedFor?: string | undefined
   /** No other revision of the operation can be paid, so this payment can raise no `paid-twice` alert. */
   readonly isOnlyPayment?: true | undefined
+  /** When a look-up last found this form of a checkout unpaid, as a Unix time in milliseconds. */
+  readonly unpaidAtMs?: number | undefined
   /** Set if a handler of `onSettled` has to get the entry's final outcomes. It is never removed. */
   readonly onSettled?:
     | {

@@ -1,5 +1,6 @@
 /** Decides whether a call creates a new entry, continues a stored one, or conflicts with it. */
 import { describeOperation, OperationConflictError, RevisionRefusedError } from '../errors.ts'
+import { isCheckoutTry, isForm } from './checkout-try.ts'
 import { getQuietAtMs, isDeliverable, isPastSendBefore, toEntryGlimpse } from './entry.ts'
 import type { DeliverableEntry, JournalEntry } from './entry.ts'
 import { findDifferingFields } from './fingerprint.ts'
@@ -114,7 +115,10 @@ function decideNextRevision(
   if (revision < latest.revision) {
     throw createRevisionError(latest, 'not-the-next', `the journal already has revision ${latest.revision}`)
   }
-  const open = revisions.find((entry) => entry.state !== 'rejected')
+  // A form moves no money by itself, and may never expire. The checkout has just found each open one unpaid.
+  const isUnpaidForm = (entry: JournalEntry): boolean =>
+    entry.state === 'accepted' && isForm(entry) && isCheckoutTry(wanted)
+  const open = revisions.find((entry) => entry.state !== 'rejected' && !isUnpaidForm(entry))
   if (open) {
     throw open.state === 'canceled'
       ? createRevisionError(
@@ -135,7 +139,7 @@ function decideNextRevision(
       `an attempt from another device may have worked; look it up, and record "not applied" as evidence${suggestKeyFirst(latest, wanted)}`,
     )
   }
-  const freeAtMs = wanted.keepsRejections ? 0 : getQuietAtMs(latest)
+  const freeAtMs = wanted.keepsRejections || isForm(latest) ? 0 : getQuietAtMs(latest)
   if (nowMs < freeAtMs) {
     throw createRevisionError(latest, 'too-soon', 'the server may still be processing an attempt', freeAtMs - nowMs)
   }

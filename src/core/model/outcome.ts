@@ -59,7 +59,7 @@ export interface Accepted<R extends Receipt = Receipt> extends OutcomeBase {
   /**
    * With `requires_action`: the customer's next step, as the server sent it. Only the call that received the response
    * gets secrets such as a `client_secret`. The other fields, such as a redirect URL, are stored and survive a reload.
-   * `getActionUrl` returns that URL.
+   * `getActionUrl` returns that URL. The `data` of a `hosted` route is stored whole.
    */
   readonly nextAction?: JsonValue
   /** For the developer: the status in the receipt that led to this outcome. */
@@ -223,7 +223,7 @@ export function toOutcome(entry: JournalEntry, context: OutcomeContext): Outcome
         status: 'accepted',
         receipt: entry.receipt,
         progress: entry.progress,
-        ...(entry.nextAction === null ? {} : { nextAction: entry.nextAction }),
+        ...(entry.nextAction === null ? {} : { nextAction: readNextAction(entry.nextAction) }),
         ...hint,
       }
     case 'rejected':
@@ -302,6 +302,19 @@ export function unwrap<R extends Receipt>(outcome: Outcome<R> | Queued): R {
  */
 export function getActionUrl(outcome: Outcome | Queued): string | undefined {
   return outcome.status === 'accepted' ? readActionUrl(outcome.nextAction) : undefined
+}
+
+/**
+ * The field of a stored `nextAction` that holds a hosted form's `data` as a JSON string. Every version removes fields such
+ * as `client_secret` from an object that it stores, and the shopper could not return to her form without them.
+ */
+export const STORED_DATA = 'billonceData'
+
+/** Returns a stored `nextAction` as callers get it. */
+export function readNextAction(stored: JsonValue): JsonValue {
+  if (!isJsonObject(stored)) return stored
+  const { [STORED_DATA]: data, ...rest } = stored
+  return typeof data === 'string' ? { ...rest, data: JSON.parse(data) as JsonValue } : stored
 }
 
 /** Returns only an http(s) URL. Pages put it into a link, where a scheme such as `javascript:` could run code. */

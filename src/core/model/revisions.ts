@@ -1,4 +1,5 @@
 /** Decides which revision speaks for an operation. */
+import { isForm } from './checkout-try.ts'
 import { isDeliverable } from './entry.ts'
 import type { JournalEntry } from './entry.ts'
 
@@ -11,6 +12,8 @@ import type { JournalEntry } from './entry.ts'
  *    applies to one payment attempt and not to the whole order (`ofOneTry`).
  * 3. A revision that may have taken effect, if this one was never sent or if its `ofOneTry` rejection does not
  *    prove that earlier payment attempts failed.
+ *
+ * A checkout's older forms can be paid beside this revision, so 2 and 3 also apply to an order that has any.
  */
 export function chooseDecidingRevision(
   entry: JournalEntry,
@@ -21,11 +24,13 @@ export function chooseDecidingRevision(
   const isUnsent = entry.state === 'pending' || entry.state === 'canceled'
   const mayHaveWorked = (other: JournalEntry): boolean =>
     other.state === 'sending' || other.state === 'unknown' || (entry.state !== 'pending' && other.state === 'accepted')
+  const isBesideForms = entry.state !== 'succeeded' && revisions.some(isForm)
+  const isPartialNo = entry.state === 'rejected' && (isBesideForms || (isOfOneTry && !entry.rejection.behindKey))
   return (
     revisions.find((other) => other.contradiction !== null) ??
-    (isStopped || isOfOneTry || isDeliverable(entry)
+    (isStopped || isOfOneTry || isBesideForms || isDeliverable(entry)
       ? revisions.find((other) => other.state === 'succeeded')
       : undefined) ??
-    (isUnsent || (isOfOneTry && !entry.rejection.behindKey) ? revisions.find(mayHaveWorked) : undefined)
+    (isUnsent || isPartialNo ? revisions.find(mayHaveWorked) : undefined)
   )
 }

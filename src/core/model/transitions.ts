@@ -1,6 +1,6 @@
 /** The state machine of a journal entry. Every function returns the next version and stores nothing. */
 import { UnreachableError } from '../errors.ts'
-import { isCheckoutTry, rejectUnprocessed } from './checkout-try.ts'
+import { isCheckoutTry, isForm, isLostForm, rejectUnprocessed } from './checkout-try.ts'
 import {
   findKeySpendingAttempt,
   getClockSetBackMs,
@@ -143,15 +143,24 @@ export type EntryEvent =
  * @returns the next version, or the entry itself if nothing changed
  */
 export function advance(entry: JournalEntry, event: EntryEvent, nowMs: number): JournalEntry {
+  // Only a stored form is handed out, so a late response cannot matter, unless it reports a payment.
+  if (event.kind === 'replied' && event.verdict.kind !== 'succeeded' && isForm(entry) && !isDeliverable(entry))
+    return entry
   const byMs = getClockSetBackMs(entry, nowMs)
   let next = applyEvent(byMs > 0 ? shiftTimesBack(entry, byMs) : entry, event, nowMs)
   if (next === entry) return entry
-  // A try does not wait for a provider that has turned it away, because the shopper can simply click again. It ends in
-  // this same write, or a crash would leave it to be sent after she has left.
-  if (next.state === 'pending' && next.reason !== 'not-yet-tried' && isCheckoutTry(next))
-    next = rejectUnprocessed(next, nowMs)
-  if (next.state === 'canceled' && next.by !== 'caller' && isCheckoutTry(next)) next = rejectUnprocessed(next, nowMs)
+  // The try ends in this same write, or a crash would leave it to be sent after the shopper has left.
+  if (isCheckoutTry(next) && isTurnedAway(next, event)) next = rejectUnprocessed(next, nowMs)
   return { ...next, version: entry.version + 1, highestWallMs: byMs > 0 ? nowMs : Math.max(entry.highestWallMs, nowMs) }
+}
+
+/** A try does not wait for a provider that has turned it away, because the shopper can simply click again. */
+function isTurnedAway(next: JournalEntry, event: EntryEvent): boolean {
+  if (next.state === 'pending') return next.reason !== 'not-yet-tried'
+  if (next.state === 'canceled') return next.by !== 'caller'
+  if (next.state === 'rejected')
+    return event.kind === 'replied' && next.rejection.status > 0 && (next.rejection.isShopFault ?? isForm(next))
+  return isLostForm(next)
 }
 
 function applyEvent(entry: JournalEntry, event: EntryEvent, nowMs: number): JournalEntry {

@@ -49,6 +49,10 @@ export interface Rejection {
    * later attempt to pay may still succeed, which does not count as a contradiction.
    */
   readonly ofOneTry?: true
+  /** @internal The `read` of an `apiDialect` has blamed the shop's request or account, and not the card. */
+  readonly isShopFault?: true
+  /** @internal The provider's ID of a checkout's form that was closed unpaid, but can still be paid. Pruning keeps it. */
+  readonly formId?: string
   /** The whole response body. */
   readonly reply?: JsonObject
 }

@@ -107,6 +107,15 @@ export interface ApiWrite<P = UserData> {
    * @default only `lookUp` or evidence settles an `accepted` write
    */
   readonly statusPath?: string | undefined
+  /**
+   * For `charge`: the request only creates the provider's own payment form, a hosted page or a pop-up, and moves no money.
+   * `read` returns `requires-action` with the form's `id` and its `url` or `data`, and `rejected` only for a form that can
+   * no longer be paid. It needs `statusPath`, and a call with a `paymentMethod` throws.
+   *
+   * **Never set it for a request that can charge**, as with a saved card. `checkoutRoutes` repeats it after a lost response.
+   * @default `false`
+   */
+  readonly hosted?: boolean | undefined
   /** The HTTP method. @default the method of the write's definition, which is `POST` for the built-in ones */
   readonly method?: 'POST' | 'PUT' | 'PATCH' | undefined
   /**
@@ -149,14 +158,29 @@ export type ApiResult =
       readonly status: 'requires-action'
       /** The page on which the customer continues. */
       readonly url: string
+      /** With `hosted`: JSON for the provider's script. It is stored whole, and the page gets it. */
+      readonly data?: UserData
+    })
+  | (ReceiptFields & {
+      /** `requires-action`: the customer has to pay in a form that the provider's script opens. It needs `hosted`. */
+      readonly status: 'requires-action'
+      /** A form with `data` needs no URL. */
+      readonly url?: UserData
+      /** JSON for the provider's script. It is stored whole, and the page gets it. */
+      readonly data: UserData
     })
   | {
       /** `rejected`: the write had no effect. */
       readonly status: 'rejected'
-      /** The server's error code, which becomes `rejection.code`. */
+      /** The server's error code, which becomes `rejection.code`. A checkout's page shows `abandoned` as unpaid. */
       readonly code?: string | number | undefined
       /** The server's error message, which becomes `rejection.message`. */
       readonly message?: string | undefined
+      /**
+       * Set it for an error without a failed payment, which says nothing about an earlier attempt whose response was lost.
+       * In a checkout, `card` is a decline, and `shop` is `not-possible`, with an alert. Any other value is ignored.
+       */
+      readonly cause?: 'card' | 'shop' | NonNullable<unknown> | null | undefined
     }
 
 /** The fields of the receipt. If `amount`, `currency` or `quantity` differs from the call's, the outcome is `unknown`. */

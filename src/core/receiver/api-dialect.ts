@@ -1,7 +1,7 @@
 /** A dialect from a user's description of an existing API. This file builds the requests; api-response.ts reads the responses. */
 import { mustBe, throwInvalid } from '../errors.ts'
 import { toCanonicalJson } from '../model/canonical-json.ts'
-import type { AcceptedEntry } from '../model/entry.ts'
+import type { JournalEntry } from '../model/entry.ts'
 import { HEADER_NAME } from '../model/headers.ts'
 import { readName } from '../model/identifiers.ts'
 import { findField, isJsonObject, readJson } from '../model/json.ts'
@@ -11,11 +11,12 @@ import { parseReceived } from '../model/parse-json.ts'
 import { encodeSegment, fillPath } from '../model/path-template.ts'
 import { assertKnownOptions, assertObject } from '../model/option-readers.ts'
 import type { ApiDialectOptions, ApiWrite } from './api-description.ts'
-import { classifyApiResponse, correctResponse, readApiLookUp } from './api-response.ts'
+import { classifyApiResponse, correctResponse, readApiLookUp, requireUsableForm } from './api-response.ts'
 import { NO_KEY_HEADER } from './dialect.ts'
 import type { Dialect, EntryLookUp } from './dialect.ts'
 import { createStandardLookUp, standard } from './standard.ts'
 import { assertStatusPath, createStatusLookUp } from './status-look-up.ts'
+import { applyLookUpToTry } from './try-look-up.ts'
 
 const OPTION_NAMES = [
   'acceptanceMs',
@@ -83,9 +84,20 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
     if (read && reply.status === 200) return readApiLookUp(reply, asked, read)
     return (lookUp ?? createStandardLookUp({ path: () => '' }, base.statuses ?? {})).read(reply, asked)
   }
-  const statusLookUps = new Map<string, (entry: AcceptedEntry) => EntryLookUp | undefined>()
+  const classify: Dialect['classify'] = (reply, asked) => {
+    const { kind } = asked.definition
+    const { read, hosted: isHosted = false } = writes.get(kind) ?? {}
+    return classifyApiResponse(reply, asked, {
+      base,
+      read,
+      isHosted,
+      checksKeyFirst: checksKeyFirst && base.takesKey(kind),
+    })
+  }
+  const statusLookUps = new Map<string, (entry: JournalEntry) => EntryLookUp | undefined>()
   for (const [kind, { statusPath }] of writes)
-    if (statusPath) statusLookUps.set(kind, (entry) => createStatusLookUp(dialect, statusPath, readLookUp, entry))
+    if (statusPath)
+      statusLookUps.set(kind, (entry) => createStatusLookUp({ statusPath, readEnded: readLookUp, classify }, entry))
 
   const dialect: Dialect = {
     ...base,
@@ -95,6 +107,12 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
     encode(definition, fields, operationId) {
       const { kind } = definition
       const write = writes.get(kind) ?? throwInvalid('dialect', `${name} does not describe ${kind}. Add writes.${kind}`)
+      // A request that charges a card must never be treated as one that moves no money.
+      if (write.hosted && fields['paymentMethod'] !== undefined)
+        throwInvalid(
+          'paymentMethod',
+          `is not accepted by ${name}, which is hosted. In a checkout's page, pass 'hosted'`,
+        )
       // `path` and `body` get copies, because the receipt is compared with `fields` later.
       const { path, query } = buildPath(write.path ?? definition.path, copyJson(fields), operationId)
       const target = { path, describedRoute: { method: write.method ?? definition.method, query } }
@@ -115,12 +133,13 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
     },
     ...(correctStatus && { correctResponse: (reply) => correctResponse(reply, correctStatus) }),
     classify(reply, asked) {
-      const { kind } = asked.definition
-      const rules = { base, read: writes.get(kind)?.read, checksKeyFirst: checksKeyFirst && base.takesKey(kind) }
-      return classifyApiResponse(reply, asked, rules)
+      const verdict = classify(reply, asked)
+      return writes.get(asked.definition.kind)?.hosted ? requireUsableForm(verdict, asked) : verdict
     },
     lookUp: lookUp && { ...lookUp, read: readLookUp },
+    applyLookUpToTry,
     ...(statusLookUps.size > 0 && { statusLookUps }),
+    ...(writes.get('charge')?.hosted && { isHosted: true }),
   }
   return dialect
 }
@@ -145,9 +164,13 @@ function readWrites(option: ApiDialectOptions['writes']): ReadonlyMap<string, Ap
   for (const [kind, write] of Object.entries(option)) {
     if (write === undefined) continue
     const prefix = `writes.${kind}.`
-    assertKnownOptions(write, ['body', 'method', 'path', 'read', 'statusPath'], prefix)
+    assertKnownOptions(write, ['body', 'hosted', 'method', 'path', 'read', 'statusPath'], prefix)
     if (write.statusPath !== undefined) assertStatusPath(write.statusPath, `${prefix}statusPath`)
-    const { path, method = 'POST' } = write
+    const { path, method = 'POST', hosted = false } = write
+    mustBe(typeof hosted === 'boolean', `${prefix}hosted`, 'true or false')
+    if (hosted && kind !== 'charge') throwInvalid(`${prefix}hosted`, 'is only for charge')
+    if (hosted && !write.statusPath)
+      throwInvalid(`${prefix}hosted`, 'needs statusPath, to learn that the form was paid')
     if (typeof path === 'string') readPath(path.replace(/\?[^#\s]*$/, ''), `${prefix}path`)
     else mustBe(path === undefined || typeof path === 'function', `${prefix}path`, 'a string or a function')
     mustBe(['POST', 'PUT', 'PATCH'].includes(method), `${prefix}method`, 'POST, PUT or PATCH')

@@ -1,6 +1,7 @@
 /** Decides which responses the `correctStatus` and `read` of an `apiDialect` get, and turns their results into a verdict. */
 import { isJsonObject } from '../model/json.ts'
 import type { JsonObject, JsonValue } from '../model/json.ts'
+import { readActionUrl, STORED_DATA } from '../model/outcome.ts'
 import { parseId, parseReceived } from '../model/parse-json.ts'
 import { matchesRequest } from '../model/receipt.ts'
 import { isPlainNo } from '../model/receipt-status.ts'
@@ -19,6 +20,7 @@ interface Rules {
   /** Classifies the responses that `read` does not get or does not know. */
   readonly base: Dialect
   readonly read: Read | undefined
+  readonly isHosted: boolean
   readonly checksKeyFirst: boolean
 }
 
@@ -48,7 +50,8 @@ export function correctResponse(
   return reply
 }
 
-export function classifyApiResponse(received: HttpReply, asked: Asked, { base, read, checksKeyFirst }: Rules): Verdict {
+export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Rules): Verdict {
+  const { base, read, isHosted, checksKeyFirst } = rules
   const json = parseOwnResponse(received)
   if (json === undefined) return base.classify(received, asked)
   const reply = toJsonResponse(received, json)
@@ -57,6 +60,15 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, { base, r
   if (status >= 400 && isAboutEarlierRequest(reply, fallback)) return fallback
 
   const result = read && tryRead(read, status, json)
+  if (result?.status === 'rejected' && hasCause(result)) {
+    // Not behind the key: a provider may check the token first, which an earlier attempt that has paid has used up.
+    const details = { ...toRejectionDetails(result, json), status, behindKey: false }
+    return {
+      kind: 'refused',
+      rejection:
+        result.cause === 'shop' ? { kind: 'invalid', ...details, isShopFault: true } : { kind: 'declined', ...details },
+    }
+  }
   if (result?.status === 'rejected') {
     // A 409 may be the server's way to say "duplicate", so it never proves that no request has worked.
     const behindKey = status !== 409 && (checksKeyFirst || isMarkedStored(reply))
@@ -68,8 +80,12 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, { base, r
   if (result) {
     const receipt = toReceipt(result, json, asked.key)
     if (!matchesRequest(asked.expected, receipt)) return { kind: 'receipt-differs', receipt }
-    if (result.status === 'requires-action')
-      return { kind: 'accepted', receipt, progress: 'requires_action', nextAction: { url: result.url } }
+    if (result.status === 'requires-action') {
+      // Without `hosted`, `data` is ignored: a `read` may pass the provider's whole JSON on, and the page must not get that.
+      const hasData = isHosted && result.data !== undefined && result.data !== null
+      const nextAction = { url: result.url as string, ...(hasData && { [STORED_DATA]: JSON.stringify(result.data) }) }
+      return { kind: 'accepted', receipt, progress: 'requires_action', nextAction }
+    }
     if (result.status === 'processing') return { kind: 'accepted', receipt, progress: 'processing' }
     return { kind: 'succeeded', receipt }
   }
@@ -86,6 +102,15 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, { base, r
   return fallback
 }
 
+/** A new form counts as not understood if it cannot be looked up, or if the shopper cannot open it. */
+export function requireUsableForm(verdict: Verdict, { key }: Asked): Verdict {
+  if (verdict.kind !== 'accepted') return verdict
+  const { receipt, progress, nextAction } = verdict
+  const canOpen = readActionUrl(nextAction) !== undefined || (isJsonObject(nextAction) && STORED_DATA in nextAction)
+  const isUsable = receipt.id !== key && (canOpen || progress === 'processing')
+  return isUsable ? verdict : { kind: 'receipt-differs', why: 'not-a-receipt', receipt }
+}
+
 /** Reads the 200 of a look-up. */
 export function readApiLookUp(reply: HttpReply, { key }: Asked, read: Read): ReturnType<DialectLookUp['read']> {
   // To a look-up, an empty body, `null`, `[]` or `{}` usually means "no such row". A `read` that goes by the HTTP status
@@ -94,7 +119,8 @@ export function readApiLookUp(reply: HttpReply, { key }: Asked, read: Read): Ret
   if (!json || Object.keys(json).length === 0) return { found: 'unclear' }
   const result = tryRead(read, reply.status, json)
   if (result?.status === 'succeeded') return { found: 'applied', receipt: toReceipt(result, json, key) }
-  if (result?.status !== 'rejected') return { found: 'unclear' }
+  // An error with a cause is about this request, and not about the payment.
+  if (result?.status !== 'rejected' || hasCause(result)) return { found: 'unclear' }
   const details = toRejectionDetails(result, json)
   return { found: 'not-applied', rejection: { kind: 'not-applied', ...details, status: reply.status, behindKey: true } }
 }
@@ -138,6 +164,10 @@ function tryRead(read: Read, status: number, json: JsonValue): ApiResult | undef
     // For example, `json.data.id` throws for an error that has no `data`.
   }
   return undefined
+}
+
+function hasCause({ cause }: ApiResult & { status: 'rejected' }): boolean {
+  return cause === 'card' || cause === 'shop'
 }
 
 function toReceipt(result: ReceiptFields & { readonly status: string }, json: JsonValue, key: string): Receipt {

@@ -1,9 +1,9 @@
 /** The contracts for dialects and batch formats. */
-import type { AcceptedEntry } from '../model/entry.ts'
+import type { JournalEntry } from '../model/entry.ts'
 import type { JsonObject } from '../model/json.ts'
 import type { KeyLimits } from '../model/key.ts'
 import type { AnyWriteDefinition, EncodedBody } from '../model/operation.ts'
-import type { Finding } from '../model/evidence.ts'
+import type { Evidence, Finding } from '../model/evidence.ts'
 import type { LookUpRules } from '../model/judgement.ts'
 import type { Statuses } from '../model/receipt-status.ts'
 import type { HttpReply } from '../model/reply.ts'
@@ -54,8 +54,18 @@ export interface DialectLookUp extends LookUpRules {
   read(reply: HttpReply, asked: Asked): Finding | { readonly found: 'unclear'; readonly askAt?: string }
 }
 
+/** A look-up that settles nothing. */
+export interface OpenFinding {
+  readonly found: 'unclear'
+  readonly askAt?: string
+  /** Set by a `statusPath` whose response says that the write is still in progress. */
+  readonly open?: Extract<Verdict, { kind: 'accepted' }>
+}
+
 /** The way in which one entry is looked up. */
-export type EntryLookUp = Pick<DialectLookUp, 'path' | 'read'>
+export interface EntryLookUp extends Pick<DialectLookUp, 'path'> {
+  read(reply: HttpReply, asked: Asked): Finding | OpenFinding
+}
 
 /**
  * Describes one billing API: how to encode its requests, how it handles idempotency keys, and what its responses mean.
@@ -144,7 +154,11 @@ export interface Dialect {
   /** Omit it if the server has no endpoint for looking up a write. */
   readonly lookUp?: DialectLookUp | undefined
   /** @internal From `apiDialect`: the look-ups of the routes that have `statusPath`, by kind. Absent if none has. */
-  readonly statusLookUps?: ReadonlyMap<string, (entry: AcceptedEntry) => EntryLookUp | undefined>
+  readonly statusLookUps?: ReadonlyMap<string, (entry: JournalEntry) => EntryLookUp | undefined>
+  /** @internal From `apiDialect`: a charge only creates the provider's own payment form. */
+  readonly isHosted?: true
+  /** @internal From `apiDialect`: see try-look-up.ts. */
+  readonly applyLookUpToTry?: (entry: JournalEntry, finding: Evidence | OpenFinding, nowMs: number) => JournalEntry
   /** @internal From `apiDialect`: replaces the response to a write, before anything else reads it. Never throws. */
   correctResponse?(reply: HttpReply): HttpReply
   /**

@@ -20,12 +20,12 @@ import { explainAttempt } from './attempt-hints.ts'
 import { describeCallbackError, requestCredentials } from './credentials.ts'
 import type { CredentialsResult, CredentialsSettings } from './credentials.ts'
 import { NO_KEY_HEADER } from './dialect.ts'
-import type { Dialect, EntryLookUp } from './dialect.ts'
+import type { Dialect, EntryLookUp, OpenFinding } from './dialect.ts'
 import { isHostError } from './host-error.ts'
 import { getKeyWindowMs, getWindowMarginMs } from './key-window.ts'
 
 /** The result of a look-up. `reply` is a response that settles nothing, such as one about a payment in progress. */
-export type LookUpFinding = Evidence | { readonly found: 'unclear'; readonly reply?: HttpReply }
+export type LookUpFinding = Evidence | (OpenFinding & { readonly reply?: HttpReply })
 
 export interface ReceiverSettings extends CredentialsSettings {
   readonly baseUrl: string
@@ -193,9 +193,9 @@ export class Receiver {
     return { kind: 'unclear', why: 'not-a-receipt' }
   }
 
-  /** The look-up by the server's ID, if the entry is `accepted` and its route has `statusPath`. */
+  /** The look-up by the server's ID, if its route has `statusPath`, and the entry is `accepted` or a closed form. */
   findStatusLookUp(entry: JournalEntry): EntryLookUp | undefined {
-    return entry.state === 'accepted' ? this.findDialect(entry)?.statusLookUps?.get(entry.kind)?.(entry) : undefined
+    return this.findDialect(entry)?.statusLookUps?.get(entry.kind)?.(entry)
   }
 
   findLookUp(entry: JournalEntry): EntryLookUp | undefined {
@@ -234,7 +234,7 @@ export class Receiver {
     const { key, expected, operationId } = entry
     const finding = lookUp.read(reply, { definition, key, expected, operationId, statuses: dialect.statuses })
     if (finding.found !== 'unclear') return { source: 'look-up', atMs: askedAtMs(), ...finding }
-    return finding.askAt && !askAt ? await this.lookUp(entry, finding.askAt) : { found: 'unclear', reply }
+    return finding.askAt && !askAt ? await this.lookUp(entry, finding.askAt) : { ...finding, reply }
   }
 
   /** Explains to the developer why an entry has no usable response yet. */

@@ -7,6 +7,7 @@ import type { Settings } from '../client/options.ts'
 import type { WriteContext } from '../delivery/context.ts'
 import type { WaitBudget } from '../delivery/waiters.ts'
 import type { WriteObserver } from '../journal/journal.ts'
+import { isForm } from '../model/checkout-try.ts'
 import { isOpen } from '../model/entry.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import { getDuty, getOutcomeId, isUnhandled, withDuty } from '../model/handler-duty.ts'
@@ -41,8 +42,10 @@ export class HandlerRunner implements WriteObserver {
     const { journal, receiver } = this.#context
     const isNewOutcome = !before || getOutcomeId(before) !== getOutcomeId(next)
     if (!isNewOutcome || next.contradiction || !this.#canHandle(next)) return undefined
-    // A second revision needs the rejection of the first, unless the server deduplicates by operation ID.
-    const isOnlyRevision = before && isOpen(before) && next.revision === 1 && !receiver.findDialect(next)?.takesByName
+    // A second revision needs the rejection of the first, unless that is a form, or the server deduplicates by
+    // operation ID.
+    const isOnlyRevision =
+      before && isOpen(before) && next.revision === 1 && !isForm(next) && !receiver.findDialect(next)?.takesByName
     const isFree = !getDuty(next)?.lease && !this.#find(next) && !journal.closing.aborted
     if (!isOnlyRevision || !isFree || !(hasCall || this.#hasFreeSlot))
       return (isWritten) => isWritten && this.#runsByWrite.set(next, this.#enqueue(next, hasCall, true))

@@ -1,0 +1,101 @@
+/** Card tokens at Checkout.com (https://api-reference.checkout.com/#operation/requestAPaymentOrPayout). */
+import type { ApiResponse, ApiResult } from '../../../core/receiver/api-description.ts'
+import { apiDialect } from '../../../core/receiver/api-dialect.ts'
+import type { Dialect } from '../../../core/receiver/dialect.ts'
+import { assertOrderIdFits, assertProviderOptions, buildBody, buildUrl, requireToken, toPayment } from './shared.ts'
+import type { ProviderOptions } from './shared.ts'
+import { assertWholeHundredths } from './units.ts'
+
+/** The errors that the shopper can fix, with the page's code. A used token may have paid in an earlier attempt. */
+const CARD_ERRORS: Readonly<Record<string, string>> = {
+  card_expired: 'expired-card',
+  token_expired: 'new-card-needed',
+  token_in_use: 'new-card-needed',
+  token_invalid: 'new-card-needed',
+  token_used: 'new-card-needed',
+}
+
+/**
+ * The dialect for card tokens at Checkout.com, with 3-D Secure. An order is paid once its payment is captured. Its ID is
+ * sent as `reference`. If your key serves several channels, return `processing_channel_id` from `body`.
+ *
+ * @throws {InvalidInputError} an option is missing or invalid
+ * @example
+ * const dialect = checkoutCom({ returnUrl: (id) => `https://shop.example/orders/${encodeURIComponent(id)}` })
+ */
+export function checkoutCom(options: ProviderOptions): Dialect {
+  assertProviderOptions(options, { needsReturnUrl: true })
+  return apiDialect({
+    name: 'checkout.com',
+    // Kept for 24 hours. Every 2xx is replayed, and a decline is a 201
+    // (https://www.checkout.com/docs/payments/manage-payments/retry-a-payment).
+    key: { header: 'Cko-Idempotency-Key' },
+    checksKeyFirst: true,
+    keepsRejections: true,
+    writes: {
+      charge: {
+        path: '/payments',
+        statusPath: '/payments/{id}',
+        body(params, call) {
+          const { amount, currency, paymentMethod } = params
+          assertOrderIdFits(call.operationId, 80, "Checkout.com's reference")
+          assertWholeHundredths(amount, currency, 'Checkout.com')
+          const url = buildUrl(options.returnUrl, call.operationId, 'returnUrl')
+          return buildBody(options, [params, call], {
+            defaults: { '3ds': { enabled: true }, success_url: url, failure_url: url },
+            fixed: {
+              source: { type: 'token', token: requireToken(paymentMethod, 'Checkout.com') },
+              amount: amount * getFactor(currency),
+              currency: currency.toUpperCase(),
+              reference: call.operationId,
+            },
+          })
+        },
+        read,
+      },
+    },
+  })
+}
+
+/** Pesos are sent in hundredths (https://www.checkout.com/docs/payments/accept-payments/format-the-amount-value). */
+function getFactor(currency: string): number {
+  return currency.toUpperCase() === 'CLP' ? 100 : 1
+}
+
+function read({ status: httpStatus, json }: ApiResponse): ApiResult | undefined {
+  if (httpStatus === 422 && Array.isArray(json.error_codes)) {
+    const codes: string[] = json.error_codes
+    const ofCard = codes.find((code) => Object.hasOwn(CARD_ERRORS, code))
+    if (ofCard) return { status: 'rejected', cause: 'card', code: CARD_ERRORS[ofCard] }
+    return { status: 'rejected', cause: 'shop', code: codes[0] }
+  }
+  const { id, status, amount, currency, balances } = json
+  switch (status) {
+    case 'Pending':
+    case 'Authentication Requested':
+      return { status: 'requires-action', id, url: json._links?.redirect?.href }
+    // `approved` is true here too, but a flagged payment is captured only by a person
+    // (https://www.checkout.com/docs/payments/authenticate-payments/flagged-payments).
+    case 'Authorized':
+    case 'Partially Captured':
+    case 'Retry Scheduled':
+      return { status: 'processing', id }
+    case 'Captured':
+    case 'Partially Refunded':
+      return toPayment(id, (balances?.total_captured ?? amount) / getFactor(currency), currency)
+    // The last three are not known to occur for a card payment.
+    case 'Refunded':
+    case 'Paid':
+    case 'Active':
+    case 'Requested':
+      return toPayment(id, 0, currency)
+    case 'Declined':
+    case 'Voided':
+    case 'Canceled':
+    case 'Expired':
+    case 'Card Verified':
+      return { status: 'rejected', code: json.response_code ?? status }
+    default:
+      return undefined
+  }
+}

@@ -1,0 +1,72 @@
+/** Razorpay's pop-up, which pays one of Razorpay's orders (https://razorpay.com/docs/api/orders/). */
+import type { ApiResponse, ApiResult } from '../../../core/receiver/api-description.ts'
+import { apiDialect } from '../../../core/receiver/api-dialect.ts'
+import type { Dialect } from '../../../core/receiver/dialect.ts'
+import { assertProviderOptions, buildBody, toPayment } from './shared.ts'
+import type { InPageOptions } from './shared.ts'
+import { assertWholeHundredths } from './units.ts'
+
+/** A bank can still authorize an attempt three days late (https://razorpay.com/docs/payments/payments/late-authorisation/). */
+const CAPTURE_WITHIN_MINUTES = 3 * 24 * 60
+
+/**
+ * The dialect for Razorpay's pop-up. The page's `state.data` has its `order_id`, `amount` and `currency`. Your order's ID is
+ * sent as `notes.order_id`, and a receipt's `id` is that of Razorpay's order.
+ *
+ * @throws {InvalidInputError} an option is invalid
+ * @example
+ * const dialect = razorpay()
+ */
+export function razorpay(options: InPageOptions = {}): Dialect {
+  assertProviderOptions(options, { needsReturnUrl: false })
+  return apiDialect({
+    name: 'razorpay',
+    key: 'none',
+    writes: {
+      charge: {
+        path: '/v1/orders',
+        statusPath: '/v1/orders/{id}',
+        hosted: true,
+        body(params, call) {
+          const { amount, currency } = params
+          assertWholeHundredths(amount, currency, 'Razorpay')
+          return buildBody(options, [params, call], {
+            defaults: {
+              payment: { capture_options: { automatic_expiry_period: CAPTURE_WITHIN_MINUTES, refund_speed: 'normal' } },
+            },
+            fixed: {
+              amount,
+              currency: currency.toUpperCase(),
+              // Not `receipt`, which has to be unique, so that an order could not get a second form.
+              notes: { order_id: call.operationId },
+              // An order does not show an authorization, so one that waits for a capture would look unpaid.
+              payment: { capture: 'automatic' },
+            },
+            refused: ['first_payment_min_amount', 'partial_payment', 'token'],
+          })
+        },
+        read,
+      },
+    },
+  })
+}
+
+function read({ json: { id, status, amount, currency, error } }: ApiResponse): ApiResult | undefined {
+  if (error) return { status: 'rejected', cause: 'shop', code: error.code }
+  switch (status) {
+    // `attempted` covers a failed attempt, after which she can try again.
+    case 'created':
+    case 'attempted':
+      return { status: 'requires-action', id, amount, currency, data: { order_id: id, amount, currency } }
+    // `amount_paid` is lower after an offer, but the order's amount is settled.
+    case 'paid':
+      return toPayment(id, amount, currency)
+    // Only Magic Checkout has these. `placed` is cash on delivery.
+    case 'placed':
+    case 'cancelled':
+    case 'refunded':
+      return toPayment(id, 0, currency)
+    default:
+      return undefined
+  }
+}

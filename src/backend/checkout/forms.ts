@@ -1,0 +1,61 @@
+/** What an order's forms mean for the page and for a new try, as pure functions. */
+import { isForm } from '../../core/model/checkout-try.ts'
+import type { AcceptedEntry, JournalEntry } from '../../core/model/entry.ts'
+import { isJsonObject } from '../../core/model/json.ts'
+import { readActionUrl, readNextAction } from '../../core/model/outcome.ts'
+import { DAY_MS } from '../../core/model/time.ts'
+import type { PageAnswer } from '../page-routes/responses.ts'
+import type { LookUp } from './open-payment.ts'
+import { CHECKING, hasPrice } from './rules.ts'
+import type { Price } from './rules.ts'
+
+/** A look-up closes a form after 34 days (core/receiver/status-look-up.ts), so she has four days to pay in it. */
+const MAX_HANDED_OUT_MS = 30 * DAY_MS
+
+/** What the page passes as `paymentMethod` to get a form. */
+export const HOSTED = 'hosted'
+
+export function isOpenForm(entry: JournalEntry): entry is AcceptedEntry {
+  return entry.state === 'accepted' && isForm(entry) && !entry.contradiction
+}
+
+/** Whether the shopper can still pay in this form: it is open, or we have closed it for its age. */
+export function isPayableForm(entry: JournalEntry): boolean {
+  return (
+    isOpenForm(entry) || (entry.state === 'rejected' && entry.rejection.formId !== undefined && !entry.contradiction)
+  )
+}
+
+/**
+ * Decides what the page hears about an order that has no paid or running try, except perhaps in a form.
+ *
+ * @param lookUps the request's look-ups, by key
+ * @returns `undefined` if no form is for this price, and each open one was found unpaid
+ */
+export function answerForms(
+  revisions: readonly JournalEntry[],
+  lookUps: ReadonlyMap<string, LookUp>,
+  price: Price,
+  nowMs: number,
+): PageAnswer | undefined {
+  const results = revisions.filter(isPayableForm).map(({ key }) => lookUps.get(key)?.result)
+  if (results.some((result) => result?.kind === 'in-progress' && result.progress === 'processing'))
+    return { status: 'processing' }
+  if (results.some((result) => result?.kind === 'not-stored')) return CHECKING
+  const open = revisions.filter(isOpenForm)
+  const present = open.findLast((form) => hasPrice(form, price) && nowMs < form.namedAtMs + MAX_HANDED_OUT_MS)
+  if (present) return handOut(present)
+  // A closed form without an answer does not count. The provider may have deleted it, and no alert would free the order.
+  return open.every(({ key }) => lookUps.get(key)?.result.kind === 'in-progress') ? undefined : CHECKING
+}
+
+/** A form keeps its first link and data, because a look-up may have none. */
+function handOut({ nextAction, progress }: AcceptedEntry): PageAnswer {
+  if (progress === 'processing') return { status: 'processing' }
+  const action = readNextAction(nextAction)
+  return {
+    status: 'requires-action',
+    url: readActionUrl(action),
+    data: isJsonObject(action) ? action['data'] : undefined,
+  }
+}
