@@ -13,7 +13,7 @@ import { judgeEvidence } from '../model/judgement.ts'
 import type { EvidenceRefusal, EvidenceRules } from '../model/judgement.ts'
 import { findMismatches } from '../model/receipt-hints.ts'
 import { describeCallbackError } from '../receiver/credentials.ts'
-import type { Dialect } from '../receiver/dialect.ts'
+import type { ApplyLookUp } from '../receiver/dialect.ts'
 import type { LookUpFinding } from '../receiver/receiver.ts'
 import { forEachConcurrent } from '../async.ts'
 import type { WriteContext } from './context.ts'
@@ -121,7 +121,7 @@ export async function recordLookUp(
   context: WriteContext,
   target: JournalEntry,
   finding: LookUpFinding,
-  applyToTry: Dialect['applyLookUpToTry'] = context.receiver.findDialect(target)?.applyLookUpToTry,
+  applyToTry: ApplyLookUp | undefined = context.receiver.findDialect(target)?.applyLookUpToTry,
 ): ReturnType<typeof tryApplyEvidence> {
   const entry = await context.journal.change(target, (stored, nowMs) => applyToTry?.(stored, finding, nowMs) ?? stored)
   return finding.found === 'unclear' || awaitsDecision(entry)

@@ -62,6 +62,9 @@ export interface OpenFinding {
   readonly open?: Extract<Verdict, { kind: 'accepted' }>
 }
 
+/** Returns the entry's next version after a look-up, or the entry itself. */
+export type ApplyLookUp = (entry: JournalEntry, finding: Evidence | OpenFinding, nowMs: number) => JournalEntry
+
 /** The way in which one entry is looked up. */
 export interface EntryLookUp extends Pick<DialectLookUp, 'path'> {
   read(reply: HttpReply, asked: Asked): Finding | OpenFinding
@@ -158,7 +161,7 @@ export interface Dialect {
   /** @internal From `apiDialect`: a charge only creates the provider's own payment form. */
   readonly isHosted?: true
   /** @internal From `apiDialect`: see try-look-up.ts. */
-  readonly applyLookUpToTry?: (entry: JournalEntry, finding: Evidence | OpenFinding, nowMs: number) => JournalEntry
+  readonly applyLookUpToTry?: ApplyLookUp
   /** @internal From `apiDialect`: replaces the response to a write, before anything else reads it. Never throws. */
   correctResponse?(reply: HttpReply): HttpReply
   /**

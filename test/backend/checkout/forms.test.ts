@@ -1,0 +1,588 @@
+import { createBillingClient, InvalidInputError, memoryJournal, NotSucceededError } from 'billonce'
+import type * as Billonce from 'billonce'
+import { prune, reconcile, recordEvidence } from 'billonce/admin'
+import type * as Admin from 'billonce/admin'
+import { createPaymentStore } from 'billonce/browser'
+import type { PaymentState } from 'billonce/browser'
+import type { JournalStore } from 'billonce/extend'
+import { afterEach, beforeAll, describe, expect, test, vi } from 'vitest'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
+import { fakeBrowser } from '../../browser/checkout-page.ts'
+import { byKey, cardDialect, loseRequest, loseResponse, respondWith } from '../../support/card-provider.ts'
+import type { Fault } from '../../support/card-provider.ts'
+import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../../support/releases.ts'
+import { pass, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { describeForms, formDialect, linkTo, openFormShop } from './form-shop.ts'
+import { CHARGES_URL, createTry, openShop, ORDER, ref, summarize } from './shop.ts'
+
+virtualTime()
+
+const CHECKING = '503 checking'
+const UNPAID = '200 failed not-paid'
+const NOT_POSSIBLE = '422 not-possible'
+const hang: Fault = () => new Promise(() => {})
+const skip = (ms: number): void => void vi.setSystemTime(Date.now() + ms)
+const withData = (data: (id: string) => unknown) => {
+  const { read } = describeForms().writes.charge!
+  return formDialect(
+    {},
+    { read: (response) => (response.json.status === 'open' ? toForm(response.json.id) : read!(response)) },
+  )
+  function toForm(id: string) {
+    return { status: 'requires-action', id, data: data(id) } as const
+  }
+}
+
+describe('a hosted route', () => {
+  test.each([
+    [{ statusPath: undefined }, /hosted needs statusPath/],
+    [{ hosted: 'yes' as never }, /hosted must be true or false/],
+  ])('throws for %o', (write, message) => {
+    expect(() => formDialect({}, write)).toThrow(message)
+  })
+
+  test('is only for charges', () => {
+    expect(() => formDialect({ writes: { usage: describeForms().writes.charge } })).toThrow(/only for charge/)
+  })
+
+  test('refuses a card token, from a page and from a call', async () => {
+    const { billing, pay, provider, readLog } = openFormShop()
+    expect(await pay('tok_1')).toBe(NOT_POSSIBLE)
+    expect(readLog()).toContain('paymentMethod is not accepted')
+    const charging = billing.charge({ amount: 1, currency: 'eur', paymentMethod: 'hosted' }, { operationId: 'a' })
+    await expect(charging).rejects.toThrow(InvalidInputError)
+    expect(provider.posts).toEqual([])
+  })
+
+  test('gives a plain charge an ordinary accepted write, with its whole data', async () => {
+    const { billing, provider } = openFormShop({ dialect: withData(() => ({ client_secret: 's' })) })
+    const charge = (operationId: string) => settled(billing.charge({ amount: 1, currency: 'eur' }, { operationId }))
+    await charge('a')
+    skip(40 * DAY_MS)
+    expect(await charge('a')).toMatchObject({ status: 'accepted', nextAction: { data: { client_secret: 's' } } })
+    provider.nextPosts.push(loseResponse)
+    expect(await charge('b')).toMatchObject({ status: 'unknown', reason: 'takes-no-key' })
+  })
+})
+
+describe('a form', () => {
+  test('is one request without the word "hosted", is the same on every device, and ships once paid', async () => {
+    const { ask, click, parcels, provider } = openFormShop()
+    expect([await click(), await click(5000, 'EUR'), await ask()]).toEqual([linkTo(1), linkTo(1), linkTo(1)])
+    expect(provider.posts.map((body) => JSON.parse(body))).toEqual([{ amount: 5000, currency: 'eur', order: ORDER }])
+    provider.set(1, 'paid')
+    await pass(3000)
+    expect([await ask(), await click(4000)]).toEqual(['200 succeeded 5000', '200 succeeded 5000'])
+    expect(parcels).toEqual(['form-1'])
+    expect(provider.gets).toHaveLength(2)
+  })
+
+  test('keeps its first data, whole', async () => {
+    let reads = 0
+    const { routes, click } = openFormShop({ dialect: withData(() => ({ client_secret: `s${(reads += 1)}` })) })
+    await click()
+    const response = await settled(routes.handle(new Request(`${CHARGES_URL}/${ORDER}`)))
+    expect((await response.json()).nextAction).toEqual({ data: { client_secret: 's1' } })
+  })
+
+  test("is the only source of data: a card's is ignored", async () => {
+    const read = () => ({ status: 'requires-action', id: '1', url: 'https://bank.test', data: { card: 4242 } }) as const
+    const { routes } = openShop({ dialect: cardDialect({}, { read }) })
+    expect((await (await settled(routes.handle(createTry('3ds')))).json()).nextAction).toEqual({
+      url: 'https://bank.test',
+    })
+  })
+
+  test.each([
+    ['expired', UNPAID, '402 not-paid'],
+    ['failed', '200 failed insufficient_funds', '402 insufficient_funds'],
+  ] as const)('that has %s makes way for a new one, without an alert', async (status, onPage, toOldTry) => {
+    const { ask, click, listAlerts, pay, provider } = openFormShop()
+    await click()
+    provider.set(1, status)
+    expect([await ask(), await pay('hosted', { key: 'click-1' }), await listAlerts()]).toEqual([onPage, toOldTry, []])
+    expect(await click()).toBe(linkTo(2))
+  })
+
+  test('counts only among the 50 tries, and is still handed out at that limit', { tags: 'full' }, async () => {
+    const { click } = openFormShop()
+    for (let number = 1; number <= 50; number += 1) expect(await click(number)).toBe(linkTo(number))
+    expect([await click(51), await click(7)]).toEqual(['422 too-many-tries', linkTo(7)])
+  })
+})
+
+describe.each([{ key: 'none' }, { key: { header: 'Idempotency-Key' } }] as const)(
+  'a request for a form, with %j',
+  (options) => {
+    test.each<[string, Fault]>([
+      ['network', loseResponse],
+      ['server-error', respondWith(502)],
+      ['timeout', hang],
+      ['rate-limited', respondWith(429)],
+      ['bad_amount', respondWith(400, { error: { code: 'bad_amount' } })],
+      ['409', respondWith(409)],
+      ['not-a-receipt', respondWith(200, { maintenance: true })],
+      ['not-a-receipt', respondWith(200, { status: 'open', link: 'https://pay.test/without-id' })],
+      ['not-a-receipt', respondWith(200, { status: 'open', id: 'without-link' })],
+    ])('ends after %s (%#), and the next click gets a form', async (cause, fault) => {
+      const { ask, click, listAlerts, pay, provider, readLog } = openFormShop({ dialect: formDialect(options) })
+      provider.nextPosts.push(fault)
+      if ((await click()) === CHECKING) await pass(MINUTE_MS)
+      expect([await pay('hosted', { key: 'click-1' }), await ask()]).toEqual([NOT_POSSIBLE, UNPAID])
+      expect(await listAlerts()).toEqual([`rejected ${cause}`])
+      expect(readLog()).toContain(`got no form from the provider (${cause})`)
+      expect(await click()).toBe(linkTo(provider.forms.length))
+      expect([provider.posts.length, await listAlerts()]).toEqual([2, []])
+    })
+
+    test('that reports a payment is not taken for one without effect', async () => {
+      const { click, listAlerts, provider } = openFormShop({ dialect: formDialect(options) })
+      provider.nextPosts.push(respondWith(200, { status: 'paid', id: 'form-1', amount: 1 }))
+      expect([await click(), await click(), await listAlerts()]).toEqual([
+        CHECKING,
+        CHECKING,
+        ['unknown receipt-differs'],
+      ])
+    })
+  },
+)
+
+describe('only a stored form is handed out', () => {
+  test('not one that the journal failed to store', async () => {
+    const journal = memoryJournal()
+    const failing: JournalStore = {
+      ...journal,
+      replace: (entry) =>
+        entry.state === 'accepted' ? Promise.reject(new Error('disk full')) : journal.replace(entry),
+    }
+    const { click, provider } = openFormShop({ journal: failing })
+    expect(await click()).toBe(CHECKING)
+    expect(provider.forms).toHaveLength(1)
+  })
+
+  test('not one whose response comes after another server has ended its request', async () => {
+    const journal = memoryJournal()
+    const frozen = openFormShop({ journal })
+    const { provider } = frozen
+    const other = openFormShop({ journal: { ...journal, isGone: () => Promise.resolve(true) } }, {}, provider)
+    provider.nextPosts.push((forward) => new Promise((resolve) => setTimeout(() => resolve(forward()), 5000)))
+    const late = summarize(frozen.routes.handle(createTry('hosted', { key: 'first' })))
+    await pass(1000)
+    expect(await other.click()).toBe(linkTo(1))
+    expect(await settled(late)).toBe(linkTo(1))
+    expect([provider.forms.length, await other.listAlerts()]).toEqual([2, []])
+    expect((await viewsOf(other.billing)).map(({ outcome }) => outcome.status)).toEqual(['rejected', 'accepted'])
+  })
+})
+
+describe('a changed cart', () => {
+  test('gets one form for each amount and currency, also after it has changed back', async () => {
+    const { ask, click, order, provider } = openFormShop()
+    await click()
+    order.amount = 4000
+    expect(await ask()).toBe(UNPAID)
+    expect([await click(), await click(4000, 'gbp'), await click(5000, 'eur')]).toEqual([2, 3, 1].map(linkTo))
+    expect(provider.posts).toHaveLength(3)
+  })
+
+  test('gets no form for the price that an old tab shows', async () => {
+    const { click, order, pay, provider } = openFormShop()
+    await click()
+    order.amount = 4000
+    for (const key of ['click-1', 'other']) expect(await pay('hosted', { key })).toBe('422 price-changed')
+    expect(provider.posts).toHaveLength(1)
+  })
+
+  test.each(['click', 'ask'] as const)('learns on %s of a payment just after the last look-up', async (how) => {
+    const shop = openFormShop()
+    await shop.click()
+    shop.order.amount = 4000
+    await shop.ask()
+    shop.provider.set(1, 'paid')
+    expect(await shop[how]()).toBe('200 succeeded 5000')
+    expect(shop.provider.posts).toHaveLength(1)
+  })
+
+  test('asks the provider once in 3 s, however many pages poll', async () => {
+    const { click, order, provider, routes } = openFormShop()
+    await click()
+    order.amount = 4000
+    provider.onGet = (forward) => new Promise((resolve) => setTimeout(() => resolve(forward()), 200))
+    const poll = () => summarize(routes.handle(new Request(`${CHARGES_URL}/${ORDER}`)))
+    await settled(poll())
+    expect(await settled(Promise.all([poll(), poll(), poll()]))).toEqual([UNPAID, UNPAID, UNPAID])
+    expect(provider.gets).toHaveLength(2)
+  })
+
+  test('waits while any open form gives no answer, but its present form does not', async () => {
+    const { ask, click, provider } = openFormShop()
+    await click(5000)
+    await click(4000)
+    provider.onGet = (forward, id) => (id === 'form-1' ? respondWith(500)(forward) : forward())
+    await pass(3000)
+    expect([await click(3000), await ask(), await click(4000)]).toEqual([CHECKING, CHECKING, linkTo(2)])
+    provider.onGet = undefined
+    await pass(3000)
+    expect(await click(3000)).toBe(linkTo(3))
+  })
+
+  test('gets no form while a payment in an old one is processing', async () => {
+    const { click, provider } = openFormShop()
+    await click(5000)
+    await click(4000)
+    provider.set(1, 'processing')
+    await pass(3000)
+    expect([await click(3000), await click(4000)]).toEqual(['200 processing', '200 processing'])
+  })
+
+  test('asks to cancel the old forms first, and never the present one', async () => {
+    const canceled: string[] = []
+    const { click, provider } = openFormShop({}, { cancel: ({ receipt }) => void canceled.push(receipt.id) })
+    for (const amount of [5000, 5000, 4000, 5000, 4000]) await click(amount)
+    expect([canceled, provider.forms.length]).toEqual([['form-1'], 2])
+  })
+
+  test('makes no form if she pays just before the cancel', async () => {
+    const shop = openFormShop({}, { cancel: (): void => shop.provider.set(1, 'paid') })
+    await shop.click()
+    expect([await shop.click(4000), shop.provider.forms.length]).toEqual(['200 succeeded 5000', 1])
+  })
+
+  test('lets find and the handler report the old form, and no failure beside a form that can be paid', async () => {
+    const handled: string[] = []
+    const { billing, click, provider, routes } = openFormShop({
+      onSettled: { charge: ({ revision, status }) => void handled.push(`${revision} ${status}`) },
+    })
+    for (const amount of [5000, 4000, 3000]) await click(amount)
+    provider.set(1, 'expired')
+    provider.set(3, 'expired')
+    expect(await settled(routes.refresh(ORDER))).toMatchObject({ status: 'accepted', revision: 2 })
+    expect(await billing.find(ref)).toMatchObject({ status: 'accepted', revision: 2 })
+    provider.set(2, 'paid')
+    await settled(billing.resume())
+    await settled(routes.refresh(ORDER))
+    expect(await billing.find(ref)).toMatchObject({ status: 'succeeded', revision: 2 })
+    expect(handled).toEqual(['2 succeeded'])
+  })
+})
+
+describe('a second payment', () => {
+  test.each([
+    ['refresh', 1, 2],
+    ['refresh', 2, 1],
+    ['resume', 2, 1],
+  ] as const)(
+    'is found by %s after form %i, reaches the handler, and raises paid-twice',
+    async (how, first, second) => {
+      const { ask, billing, click, listAlerts, parcels, provider, routes } = openFormShop()
+      await click(5000)
+      await click(4000)
+      provider.set(first, 'paid')
+      await pass(3000)
+      await ask()
+      provider.set(second, 'paid')
+      await pass(MINUTE_MS)
+      const asked = provider.gets.length
+      await ask()
+      expect(provider.gets).toHaveLength(asked)
+      await settled<unknown>(how === 'refresh' ? routes.refresh(ORDER) : billing.resume())
+      expect(parcels).toEqual([`form-${first}`, `form-${second}`])
+      expect(await listAlerts()).toEqual(['paid-twice form-1, form-2'])
+    },
+  )
+
+  test('is not ruled out by refresh while a form gives no answer, although the first one ships', async () => {
+    const { click, parcels, provider, routes } = openFormShop()
+    await click(5000)
+    await click(4000)
+    provider.set(2, 'paid')
+    provider.onGet = (forward, id) => (id === 'form-1' ? loseRequest(forward) : forward())
+    await expect(settled(routes.refresh(ORDER))).rejects.toThrow(NotSucceededError)
+    expect(parcels).toEqual(['form-2'])
+  })
+})
+
+describe('an old form', () => {
+  async function openClosedShop() {
+    const shop = openFormShop()
+    await shop.click()
+    skip(34 * DAY_MS)
+    await settled(shop.billing.resume())
+    return shop
+  }
+
+  test('is handed out for 30 days', async () => {
+    const { ask, click } = openFormShop()
+    await click()
+    skip(30 * DAY_MS - MINUTE_MS)
+    expect(await click()).toBe(linkTo(1))
+    skip(MINUTE_MS)
+    expect([await ask(), await click()]).toEqual([UNPAID, linkTo(2)])
+  })
+
+  test.each([
+    [34 * DAY_MS - MINUTE_MS, 'open', 'accepted'],
+    [34 * DAY_MS, 'processing', 'accepted'],
+    [34 * DAY_MS, 'open', 'rejected'],
+  ] as const)('after %i ms and %s is %s', async (ageMs, atProvider, status) => {
+    const { billing, click, provider } = openFormShop()
+    await click()
+    provider.set(1, atProvider)
+    skip(ageMs)
+    await settled(billing.resume())
+    expect(await billing.find(ref)).toMatchObject({ status })
+  })
+
+  test('is closed as abandoned, without an alert or further background look-ups', async () => {
+    const { ask, billing, listAlerts, provider } = await openClosedShop()
+    skip(DAY_MS)
+    await settled(billing.resume())
+    expect(provider.gets).toHaveLength(1)
+    expect(await billing.find(ref)).toMatchObject({ rejection: { code: 'abandoned' } })
+    expect([await ask(), await listAlerts()]).toEqual([UNPAID, []])
+  })
+
+  test.each(['ask', 'click', 'refresh'] as const)('that is paid after closing and pruning ships on %s', async (how) => {
+    const shop = await openClosedShop()
+    skip(31 * DAY_MS)
+    expect(await settled(prune(shop.billing))).toMatchObject({ bodies: 1 })
+    shop.provider.set(1, 'paid')
+    await (how === 'refresh' ? settled(shop.routes.refresh(ORDER)) : shop[how]())
+    expect([await shop.ask(), shop.parcels, await shop.listAlerts()]).toEqual(['200 succeeded 5000', ['form-1'], []])
+  })
+
+  test('that is paid with another amount after pruning needs a person', async () => {
+    const { ask, billing, listAlerts, parcels, provider } = await openClosedShop()
+    skip(31 * DAY_MS)
+    await settled(prune(billing))
+    provider.set(1, 'paid', { amount: 1 })
+    expect([await ask(), parcels, await listAlerts()]).toEqual([CHECKING, [], ['unknown receipt-differs']])
+  })
+
+  test('that is closed and that the provider has deleted locks no order, but fails refresh', async () => {
+    const { click, provider, routes } = await openClosedShop()
+    provider.onGet = (forward, id) => (id === 'form-1' ? respondWith(404)(forward) : forward())
+    vi.spyOn(console, 'warn').mockImplementation(() => {})
+    expect(await click()).toBe(linkTo(2))
+    await expect(settled(routes.refresh(ORDER))).rejects.toThrow(NotSucceededError)
+  })
+
+  test.each(['resume', 'a page'])('raises an alert only three days after %s last found it unpaid', async (who) => {
+    const { ask, billing, click, listAlerts, provider } = openFormShop()
+    await click()
+    skip(2 * DAY_MS)
+    await (who === 'resume' ? settled(billing.resume()) : ask())
+    provider.onGet = loseRequest
+    skip(3 * DAY_MS - MINUTE_MS)
+    await settled(billing.resume())
+    expect(await listAlerts()).toEqual([])
+    skip(MINUTE_MS)
+    expect(await listAlerts()).toEqual(['action-required requires_action'])
+  })
+
+  test.each([
+    [8 * HOUR_MS, HOUR_MS],
+    [10 * DAY_MS, 4 * HOUR_MS],
+  ])('that was unpaid at the age of %i ms is skipped for %i ms, except by reconcile', async (ageMs, restMs) => {
+    const { billing, click, provider } = openFormShop()
+    await click()
+    const counts = []
+    for (const ms of [ageMs, restMs - 1000, 2000]) {
+      skip(ms)
+      await settled(billing.resume())
+      counts.push(provider.gets.length)
+    }
+    billing.start()
+    await pass(MINUTE_MS)
+    counts.push(provider.gets.length)
+    await settled(reconcile(billing))
+    expect([...counts, provider.gets.length]).toEqual([1, 1, 2, 2, 3])
+  })
+
+  test('is asked for by resume() in the order of the last look-ups', async () => {
+    const { billing, pay, provider, routes } = openFormShop({ concurrency: 1 })
+    const numbers = [3, 1, 5, 2, 6, 4]
+    for (let number = 1; number <= 6; number += 1) await pay('hosted', { operationId: `order-${number}` })
+    skip(DAY_MS)
+    for (const number of numbers) {
+      skip(1000)
+      await settled(routes.refresh(`order-${number}`))
+    }
+    skip(DAY_MS)
+    await settled(billing.resume())
+    expect(provider.gets.slice(6)).toEqual(numbers.map((number) => `form-${number}`))
+  })
+})
+
+describe('a look-up whose receipt differs', () => {
+  test.each([{ amount: 0 }, { amount: 4999 }, { currency: 'gbp' }])('ends a form as unknown: %o', async (paid) => {
+    const { click, listAlerts, parcels, provider, routes } = openFormShop()
+    await click()
+    provider.set(1, 'paid', paid)
+    for (let round = 0; round < 2; round += 1)
+      expect(await settled(routes.refresh(ORDER))).toMatchObject({ reason: 'receipt-differs', receipt: paid })
+    expect([await click(), parcels, await listAlerts()]).toEqual([CHECKING, [], ['unknown receipt-differs']])
+    expect(provider.posts).toHaveLength(1)
+  })
+
+  test("ends a card's try in the background too, and then only a person settles it", async () => {
+    const { billing, listAlerts, parcels, pay, provider, routes } = openShop({ dialect: cardDialect(byKey) })
+    await pay('3ds')
+    const payment = Object.assign(provider.payments[0]!, { status: 'paid', amount: 1000 })
+    await settled(billing.resume())
+    expect(await listAlerts()).toEqual(['unknown receipt-differs'])
+    payment.amount = 5000
+    await settled(billing.resume())
+    await settled(routes.refresh(ORDER))
+    await settled(reconcile(billing, () => ({ found: 'not-applied' })))
+    expect([parcels, await listAlerts()]).toEqual([[], ['unknown receipt-differs']])
+    skip(HOUR_MS)
+    await settled(
+      recordEvidence(billing, ref, { source: 'decision', by: 'Ada', why: 'refunded', found: 'not-applied' }),
+    )
+    expect(await pay('ok')).toBe('200 succeeded 5000')
+  })
+})
+
+describe('an error with a cause', () => {
+  const withCause = (cause: unknown) => {
+    const { read } = describeForms().writes.charge!
+    const dialect = cardDialect(
+      {},
+      { read: (got) => (got.status === 422 ? { status: 'rejected', code: 'used', cause } : read!(got)) },
+    )
+    return openShop({ dialect })
+  }
+
+  test.each([
+    ['card', '402 declined', []],
+    ['shop', NOT_POSSIBLE, ['rejected used']],
+  ])('%s ends a first attempt as %s', async (cause, answer, alerts) => {
+    const { listAlerts, pay, provider } = withCause(cause)
+    provider.nextPosts.push(respondWith(422))
+    expect([await pay('ok-1'), await listAlerts(), await pay('ok-2')]).toEqual([answer, alerts, '200 succeeded 5000'])
+  })
+
+  test.each(['card', 'shop'])('%s leaves the try open after a lost response', async (cause) => {
+    const { pay, provider } = withCause(cause)
+    provider.nextPosts.push(loseResponse)
+    provider.onPost = respondWith(422)
+    expect(await pay('ok-1')).toBe(CHECKING)
+    await pass(10 * MINUTE_MS)
+    expect([await pay('ok-2'), provider.charges.length]).toEqual([CHECKING, 1])
+  })
+
+  test('of any other value is ignored', async () => {
+    const { pay, provider } = withCause(new Error('card'))
+    provider.nextPosts.push(loseRequest, respondWith(422))
+    expect(await pay('ok-1')).toBe('402 declined')
+  })
+
+  test('does not end a payment that is looked up', async () => {
+    const read: Billonce.ApiWrite['read'] = ({ json: { id, link } }) =>
+      link ? { status: 'requires-action', id, url: link } : { status: 'rejected', cause: 'shop' }
+    const { billing, click } = openFormShop({ dialect: formDialect({}, { read }) })
+    vi.spyOn(console, 'warn').mockImplementation(() => {})
+    await click()
+    await settled(billing.resume())
+    expect(await billing.find(ref)).toMatchObject({ status: 'accepted' })
+  })
+})
+
+describe('the page', () => {
+  fakeBrowser()
+  let unsubscribe: () => void
+  afterEach(() => unsubscribe())
+
+  function openPage({ routes }: ReturnType<typeof openFormShop>) {
+    const states: PaymentState[] = []
+    const fetch: typeof globalThis.fetch = (url, init) => routes.handle(new Request(url, init))
+    const store = createPaymentStore({ url: '/billing', order: ORDER, journal: memoryJournal(), fetch })
+    unsubscribe = store.subscribe((state) => states.push(state))
+    return {
+      states,
+      store,
+      pay: (amount = 5000) => settled(store.pay({ amount, currency: 'eur', paymentMethod: 'hosted' })),
+    }
+  }
+
+  test('gets the data, and changes its state only if that changes', async () => {
+    const shop = openFormShop({ dialect: withData((id) => ({ id })) })
+    const { pay, states } = openPage(shop)
+    expect(await pay()).toMatchObject({ status: 'incomplete', canPay: true, data: { id: 'form-1' } })
+    states.length = 0
+    await pass(MINUTE_MS)
+    expect(states).toEqual([])
+    await shop.click(4000)
+    await pass(MINUTE_MS)
+    expect(states).toMatchObject([{ data: { id: 'form-2' } }])
+  })
+
+  test('shows "unpaid" if it repeats a try whose form has expired', async () => {
+    const shop = openFormShop()
+    const handle: typeof shop.routes.handle = async (request) => {
+      const response = await shop.routes.handle(request)
+      if (shop.provider.forms[0]?.status !== 'open') return response
+      shop.provider.set(1, 'expired')
+      throw new TypeError('Failed to fetch')
+    }
+    const { pay, states } = openPage({ ...shop, routes: { ...shop.routes, handle } })
+    expect(await pay()).toMatchObject({ status: 'unpaid' })
+    await pass(MINUTE_MS)
+    expect(states.filter(({ status }) => status === 'declined')).toEqual([])
+  })
+})
+
+describe.runIf(hasReleases())('beside the previous release', () => {
+  let previous: typeof Billonce & typeof Admin
+  beforeAll(async () => void (previous = await loadRelease(PREVIOUS_RELEASE, 'billonce', 'billonce/admin')))
+
+  function openOld({ options }: ReturnType<typeof openFormShop>, journal: JournalStore = options.journal) {
+    const { hosted: _, ...charge } = describeForms().writes.charge!
+    const dialect = previous.apiDialect(describeForms({ writes: { charge } }))
+    return previous.createBillingClient({ ...options, journal, dialect })
+  }
+
+  test('it ships an old and a new form, and raises paid-twice', async () => {
+    const shop = openFormShop()
+    await shop.click(5000)
+    await shop.click(4000)
+    const old = openOld(shop)
+    for (const number of [2, 1]) {
+      shop.provider.set(number, 'paid')
+      await settled(old.resume())
+    }
+    expect(shop.parcels).toEqual(['form-2', 'form-1'])
+    expect(await settled(previous.findAlerts(old))).toMatchObject([{ reason: 'paid-twice' }])
+  })
+
+  test("it keeps a form's data when it rewrites the entry", async () => {
+    const shop = openFormShop({ dialect: withData(() => ({ client_secret: 's' })) })
+    await shop.click()
+    const old = openOld(shop)
+    skip(3 * DAY_MS)
+    const [alert] = await settled(previous.findAlerts(old, { olderThanMs: 0 }))
+    expect(await previous.acknowledgeAlert(old, alert as Admin.EntryAlert, { by: 'Ada', why: 'a form' })).toBe(true)
+    expect(await shop.billing.find(ref)).toMatchObject({ nextAction: { data: { client_secret: 's' } } })
+  })
+
+  test('a closed form that it has pruned can still be paid', async () => {
+    const shop = openFormShop()
+    await shop.click()
+    skip(34 * DAY_MS)
+    await settled(shop.billing.resume())
+    expect(await settled(previous.prune(openOld(shop), { bodiesAfterMs: 0 }))).toMatchObject({ bodies: 1 })
+    shop.provider.set(1, 'paid')
+    expect([await shop.ask(), shop.parcels]).toEqual(['200 succeeded 5000', ['form-1']])
+  })
+
+  test('a request that it has ended as unknown locks no order', async () => {
+    const shop = openFormShop()
+    shop.provider.nextPosts.push(hang)
+    void shop.routes.handle(createTry('hosted'))
+    await pass(1000)
+    await settled(openOld(shop, { ...shop.options.journal, isGone: () => Promise.resolve(true) }).resume())
+    expect(await createBillingClient(shop.options).find(ref)).toMatchObject({ reason: 'takes-no-key' })
+    expect(await shop.click()).toBe(linkTo(1))
+  })
+})
