@@ -5,9 +5,9 @@ import { expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 
 /** The files of src and of packages that contribute code to a browser bundle of these exports. */
-async function listBundledModules(names: string): Promise<string[]> {
+async function listBundledModules(names: string, entry = './src/index.ts'): Promise<string[]> {
   const { metafile } = await build({
-    stdin: { contents: `export ${names} from './src/index.ts'`, resolveDir: repositoryRoot },
+    stdin: { contents: `export ${names} from '${entry}'`, resolveDir: repositoryRoot },
     absWorkingDir: repositoryRoot,
     bundle: true,
     format: 'esm',
@@ -52,6 +52,20 @@ test('the client bundles the IndexedDB journal, but no other journal, feature mo
   const others =
     /^(?:core\/client\/(?:request-isolator|workerd\.ts)|core\/journal\/(?:memory|sql|rows|default-n)|core\/receiver\/api-|core\/model\/(?:json-write|path-template)|addons\/|backend\/|desk\/|usage\/|page\/|testing\/|cli\/|uuid\/.*v7)/
   expect(modules.filter((path) => others.test(path))).toEqual([])
+})
+
+test.each<[name: string, files: string[]]>([
+  ['checkoutRoutes', []],
+  ['checkoutCom', ['checkout-com']],
+  ['mollie', ['mollie']],
+  ['paystack', ['paystack']],
+  ['razorpay', ['razorpay']],
+  ['square', ['square']],
+])('%s from billonce/checkout bundles no dialect that is not imported', async (name, files) => {
+  const modules = await listBundledModules(`{ ${name} }`, 'billonce/checkout')
+  const dialects = modules.flatMap((path) => /^backend\/checkout\/dialects\/(.*)\.ts$/.exec(path)?.[1] ?? [])
+  expect(modules).not.toEqual([])
+  expect(dialects.filter((file) => file !== 'shared' && file !== 'units')).toEqual(files)
 })
 
 test('an empty import bundles nothing', async () => {

@@ -14,12 +14,15 @@ export const failAfterwards =
   (status: number): Fault =>
   (forward) => (forward(), respond(status, {}))
 
+// oxlint-disable-next-line typescript/no-explicit-any -- each fake validates the fields that it reads
+export type RequestJson = any
+
 /** A payment, or at a hosted provider its form. All amounts are in ISO 4217's minor units. */
 export interface FakePayment {
   /** The ID by which the provider looks it up. */
   readonly id: string
   /** The JSON of the request that created it. */
-  readonly body: any
+  readonly body: RequestJson
   readonly amount: number
   readonly currency: string
   /** The page of a form or of 3-D Secure. */
@@ -41,7 +44,7 @@ export interface FakeRequest {
   /** With the query. */
   readonly path: string
   readonly headers: Headers
-  readonly body: any
+  readonly body: RequestJson
 }
 
 export interface FakeProviderOptions {

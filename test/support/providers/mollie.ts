@@ -1,5 +1,5 @@
 import { countDecimals, FakeProvider, isCurrency, isUrl, respond } from './fake-provider.ts'
-import type { FakePayment, FakeProviderOptions, FakeRequest } from './fake-provider.ts'
+import type { FakePayment, FakeProviderOptions, FakeRequest, RequestJson } from './fake-provider.ts'
 
 const KEY_RETENTION_MS = 3_600_000
 
@@ -11,7 +11,7 @@ function toMoney(amount: number, currency: string) {
   return { currency, value: (amount / 10 ** decimals).toFixed(decimals) }
 }
 
-function findInvalidField({ amount, description, redirectUrl, webhookUrl, metadata, method, cardToken }: any) {
+function findInvalidField({ amount, description, redirectUrl, webhookUrl, metadata, method, cardToken }: RequestJson) {
   if (!isCurrency(amount?.currency) || countDecimals(amount.currency) === 3) return 'amount.currency'
   const pattern = countDecimals(amount.currency) === 0 ? /^\d+$/ : /^\d+\.\d\d$/
   if (typeof amount.value !== 'string' || !pattern.test(amount.value) || !Number(amount.value)) return 'amount.value'

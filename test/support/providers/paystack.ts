@@ -1,6 +1,6 @@
 import { createHmac } from 'node:crypto'
 import { countDecimals, FakeProvider, postJson, respond } from './fake-provider.ts'
-import type { FakePayment, FakeProviderOptions, FakeRequest } from './fake-provider.ts'
+import type { FakePayment, FakeProviderOptions, FakeRequest, RequestJson } from './fake-provider.ts'
 
 /** The currencies, each with its minimum in hundredths. */
 const MINIMUMS: Record<string, number> = { NGN: 5000, USD: 200, GHS: 10, ZAR: 100, KES: 300, XOF: 100, RWF: 100 }
@@ -56,7 +56,7 @@ export class FakePaystack extends FakeProvider {
     return payment ? accept(this.#toJson(payment)) : reject(404, 'transaction_not_found')
   }
 
-  #create(body: any): Response {
+  #create(body: RequestJson): Response {
     const { email, amount, currency = 'NGN', reference = `ref${this.payments.length + 1}` } = body
     if (!email || !amount) return reject(400, 'missing_params')
     if (!String(email).includes('@') || !/^[\da-z.=-]+$/i.test(reference)) return reject(400, 'invalid_params')

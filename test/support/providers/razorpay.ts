@@ -1,6 +1,6 @@
 import { createHmac } from 'node:crypto'
 import { countDecimals, FakeProvider, isCurrency, postJson, respond } from './fake-provider.ts'
-import type { FakePayment, FakeProviderOptions, FakeRequest } from './fake-provider.ts'
+import type { FakePayment, FakeProviderOptions, FakeRequest, RequestJson } from './fake-provider.ts'
 
 const reject = (status: number, description: string, field?: string) =>
   respond(status, { error: { code: 'BAD_REQUEST_ERROR', description, field } })
@@ -73,7 +73,7 @@ export class FakeRazorpay extends FakeProvider {
     return payment ? respond(200, this.#toJson(payment)) : reject(400, 'No order has this ID.')
   }
 
-  #create(body: any): Response {
+  #create(body: RequestJson): Response {
     const { amount, currency, receipt, notes = {} } = body
     if (!isCurrency(currency)) return reject(400, 'The currency is invalid.', 'currency')
     const step = countDecimals(currency) === 3 ? 10 : 1

@@ -1,6 +1,6 @@
 import { createHmac } from 'node:crypto'
 import { FakeProvider, postJson, respond } from './fake-provider.ts'
-import type { FakePayment, FakeProviderOptions, FakeRequest } from './fake-provider.ts'
+import type { FakePayment, FakeProviderOptions, FakeRequest, RequestJson } from './fake-provider.ts'
 
 const CURRENCIES = ['AUD', 'CAD', 'EUR', 'GBP', 'JPY', 'USD']
 
@@ -52,7 +52,7 @@ export class FakeSquare extends FakeProvider {
     return payment ? respond(200, { payment: this.#toJson(payment) }) : reject('NOT_FOUND', undefined, 404)
   }
 
-  #create(body: any): Response {
+  #create(body: RequestJson): Response {
     const missing = ['source_id', 'idempotency_key', 'amount_money'].find((field) => !body[field])
     if (missing) return reject('MISSING_REQUIRED_PARAMETER', missing)
     const { source_id: token, idempotency_key: key, reference_id: reference = '', amount_money: money } = body
