@@ -94,8 +94,10 @@ export default defineConfig({
         collapsed: true,
         items: [
           { text: 'Options', link: '/options' },
-          { text: 'Card providers', link: '/card-providers' },
+          { text: 'Payment providers', link: '/card-providers' },
           { text: 'The payment page', link: '/checkout-page' },
+          { text: 'Limits of the checkout', link: '/checkout-limits' },
+          { text: 'The routes in another language', link: '/checkout-protocol' },
           { text: 'Usage providers', link: '/usage-providers' },
           { text: 'Journals', link: '/journals' },
           { text: 'PostgreSQL and ORMs', link: '/postgres' },

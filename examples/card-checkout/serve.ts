@@ -26,7 +26,7 @@ export async function startExample(port = 0) {
   app.use(shop.router)
   app.get('/', (_, res) => {
     const id = randomBytes(4).toString('hex')
-    shop.orders.set(id, { amount: 48_00, currency: 'eur', paid: false })
+    shop.orders.set(id, { amount: 48_00, currency: 'eur' })
     res.redirect(`/orders/${id}`)
   })
   app.get('/orders/:id', ({ params: { id } }, res) => {

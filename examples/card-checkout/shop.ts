@@ -1,13 +1,22 @@
 /** The shop's server: the checkout routes, the webhook, and shipping. */
 import { createBillingClient } from 'billonce'
+import type { ChargeReceipt } from 'billonce'
 import { checkoutRoutes } from 'billonce/checkout'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import express from 'express'
 import { cancelPayment, dialect } from './provider.ts'
 
+interface Order {
+  readonly amount: number
+  readonly currency: string
+  readonly isCanceled?: boolean
+  /** The ID of the payment that has claimed the order. */
+  paidBy?: string
+}
+
 export function createShop(providerUrl: string, journalPath: string) {
-  // In a real shop, these two are tables.
-  const orders = new Map<string, { readonly amount: number; readonly currency: string; paid: boolean }>()
+  // In a real shop, these are tables.
+  const orders = new Map<string, Order>()
   const parcels: string[] = []
 
   const journal = sqliteJournal({ path: journalPath })
@@ -19,11 +28,10 @@ export function createShop(providerUrl: string, journalPath: string) {
     onSettled: {
       // This also runs for declines, and may run again after a crash.
       charge(outcome) {
-        const order = orders.get(outcome.operationId)
-        if (outcome.status !== 'succeeded' || order?.paid) return
-        if (!order || outcome.receipt.amount !== order.amount) throw new Error('The payment does not match its order.')
-        order.paid = true
-        parcels.push(outcome.operationId)
+        if (outcome.status !== 'succeeded') return
+        const { operationId: id, receipt } = outcome
+        if (!claimOrder(orders.get(id), receipt)) console.error(`Review ${receipt.id}: it does not pay for ${id}.`)
+        else if (!parcels.includes(id)) parcels.push(id)
       },
     },
   })
@@ -32,7 +40,10 @@ export function createShop(providerUrl: string, journalPath: string) {
 
   const routes = checkoutRoutes(billing, {
     // A real shop also checks that the order belongs to the request's session.
-    order: (id) => orders.get(id),
+    order(id) {
+      const order = orders.get(id)
+      return order && !order.isCanceled ? { ...order, paid: Boolean(order.paidBy) } : undefined
+    },
     cancel: ({ receipt }) => cancelPayment(providerUrl, receipt.id),
   })
 
@@ -49,4 +60,11 @@ export function createShop(providerUrl: string, journalPath: string) {
     await journal.close()
   }
   return { router, orders, parcels, close }
+}
+
+/** In a database, this is one conditional UPDATE. It succeeds again for the payment that has claimed the order. */
+function claimOrder(order: Order | undefined, { id, amount, currency }: ChargeReceipt): boolean {
+  if (!order || order.isCanceled) return false
+  if (amount === order.amount && currency?.toLowerCase() === order.currency.toLowerCase()) order.paidBy ??= id
+  return order.paidBy === id
 }

@@ -1,38 +1,20 @@
-/** Runs the recipes of docs/card-providers.md with the server of docs/browser-checkout.md, and tests the routes' contract. */
+/** Runs the server blocks of the checkout's manual at fake providers, and tests the routes' contract. */
 import { memoryJournal } from 'billonce'
 import { findAlerts, recordEvidence } from 'billonce/admin'
 import { createPaymentStore } from 'billonce/browser'
-import type { CheckoutRoutesOptions } from 'billonce/checkout'
 import { Hono } from 'hono'
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { FakeMollie, FakeRazorpay, loseResponse, respondWith } from '../support/providers/index.ts'
+import type { FakeProvider } from '../support/providers/index.ts'
 import { pass, settled, virtualTime } from '../support/world.ts'
-import { PRICE, startShop } from './card-shop.ts'
+import { ORDER, PRICE, SHOPS, startShop } from './card-shop.ts'
 import type { CardShop } from './card-shop.ts'
-import { CHECKOUT_COM, FakeCardProvider, MOLLIE, toMollieError } from './fake-card-provider.ts'
-import type { Card, Format, Payment } from './fake-card-provider.ts'
+import { FakeCardProvider } from './fake-card-provider.ts'
+import type { Card } from './fake-card-provider.ts'
 import { textOf } from './markdown.ts'
 
-const PAGES = ['docs/card-providers.md', 'docs/browser-checkout.md']
 const MINUTE_MS = 60_000
-const ORDER = 'order-991'
-
-const RECIPES = [
-  {
-    name: 'checkout.com',
-    format: CHECKOUT_COM,
-    toWebhook: ({ id, body: { reference } }: Payment) =>
-      new Request('https://shop.example/webhooks/cards', {
-        method: 'POST',
-        body: JSON.stringify({ data: { id, reference } }),
-      }),
-  },
-  {
-    name: 'mollie',
-    format: MOLLIE,
-    toWebhook: ({ id, body }: Payment) =>
-      new Request(body.webhookUrl, { method: 'POST', body: new URLSearchParams({ id }) }),
-  },
-]
+const RAZORPAY_WEBHOOK = 'https://shop.example/webhooks/razorpay'
 
 virtualTime()
 beforeEach(() => {
@@ -41,172 +23,186 @@ beforeEach(() => {
   return () => void vi.restoreAllMocks()
 })
 
-describe.for(RECIPES)('the recipe for $name', ({ name, format, toWebhook }) => {
+describe.for([
+  { name: 'mollie', createProvider: (): FakeProvider => new FakeMollie() },
+  { name: 'razorpay', createProvider: (): FakeProvider => new FakeRazorpay() },
+] as const)("the guide's shop at $name", ({ name, createProvider }) => {
+  /** She opens a form, and leaves the shop's page. */
+  async function openForm() {
+    const provider = createProvider()
+    const shop = await startShop(provider, SHOPS[name])
+    const click = async (): Promise<void> => {
+      const page = openPage(shop.app)
+      await page.pay('hosted', shop.getPrice())
+      page.close()
+    }
+    await click()
+    const notify = (payment = provider.latest, to = shop) =>
+      deliver(to, provider.createWebhook(payment.body.webhookUrl ?? RAZORPAY_WEBHOOK, payment))
+    return { provider, shop, click, notify }
+  }
+
+  test('ships at the webhook after a failed attempt, and once', async () => {
+    const { provider, shop, notify } = await openForm()
+    provider.failAttempt()
+    expect(await notify()).toBe(200)
+    provider.pay()
+    expect([await notify(), await notify()]).toEqual([200, 200])
+    await expectShippedOnce(shop)
+  })
+
+  test('ships without a return or a webhook', async () => {
+    const { provider, shop } = await openForm()
+    provider.pay()
+    await pass(2 * MINUTE_MS)
+    await expectShippedOnce(shop)
+  })
+
+  test('asks for the event again while look-ups fail', async () => {
+    const { provider, shop, notify } = await openForm()
+    provider.pay()
+    provider.onGet = respondWith(503)
+    expect(await notify()).toBe(500)
+    provider.onGet = undefined
+    expect(await notify()).toBe(200)
+    await expectShippedOnce(shop)
+  })
+
+  test('holds the payment for an order that was canceled meanwhile', async () => {
+    const { provider, shop, notify } = await openForm()
+    shop.updateOrder('canceled = true')
+    provider.pay()
+    await notify()
+    expect(shop).toMatchObject({ parcels: [], reviews: [provider.latest.id] })
+  })
+
+  test("holds a second payment in the old price's form", async () => {
+    const { provider, shop, click, notify } = await openForm()
+    const old = provider.latest
+    shop.updateOrder('amount = 2500')
+    await click()
+    for (const form of [provider.latest, old]) {
+      provider.pay(form)
+      await notify(form)
+    }
+    expect(shop).toMatchObject({ parcels: [ORDER], reviews: [old.id] })
+    expect(await settled(findAlerts(shop.billing))).toMatchObject([{ reason: 'paid-twice' }])
+  })
+
+  test('makes another form after a lost response', async () => {
+    const { provider, shop, click, notify } = await openForm()
+    shop.updateOrder('amount = 2500')
+    provider.nextPosts.push(loseResponse)
+    await click()
+    await click()
+    provider.pay()
+    await notify()
+    expect(provider.charges).toMatchObject([{ amount: 2500 }])
+    expect(shop).toMatchObject({ parcels: [ORDER], reviews: [], reports: [] })
+  })
+
+  test('accepts an event after the journal was lost, and reports it if it says "paid"', async () => {
+    const { provider, notify } = await openForm()
+    const restored = await startShop(provider, SHOPS[name])
+    provider.pay()
+    expect(await notify(provider.latest, restored)).toBe(200)
+    expect(restored).toMatchObject({ parcels: [], reports: name === 'razorpay' ? ['order_1'] : [] })
+  })
+})
+
+describe("Razorpay's webhook", () => {
+  test.for([
+    ['no order ID', {}],
+    ['an unknown order', { order_id: 'other' }],
+    ['an order that has another form', { order_id: ORDER }],
+  ] as const)('reports a payment that older code began, with %s', async ([, notes]) => {
+    const provider = new FakeRazorpay()
+    const shop = await startShop(provider, SHOPS.razorpay)
+    await openPage(shop.app).pay('hosted')
+    await provider.fetch(`${provider.baseUrl}/v1/orders`, {
+      method: 'POST',
+      headers: { ...provider.credentials, 'content-type': 'application/json' },
+      body: JSON.stringify({ amount: PRICE, currency: 'USD', notes }),
+    })
+    provider.pay()
+    expect(await deliver(shop, provider.createWebhook(RAZORPAY_WEBHOOK))).toBe(200)
+    expect(shop).toMatchObject({ parcels: [], reports: ['order_2'] })
+  })
+
+  test('rejects a wrong or missing signature', async () => {
+    const provider = new FakeRazorpay()
+    const shop = await startShop(provider, SHOPS.razorpay)
+    await openPage(shop.app).pay('hosted')
+    provider.pay()
+    provider.webhookSecret = 'other'
+    expect(await deliver(shop, provider.createWebhook(RAZORPAY_WEBHOOK))).toBe(400)
+    expect(await deliver(shop, new Request(RAZORPAY_WEBHOOK, { method: 'POST', body: '{}' }))).toBe(400)
+  })
+})
+
+describe('another provider', () => {
+  async function setUp(cards = new FakeCardProvider(), cancel?: () => unknown) {
+    const shop = await startShop(cards, SHOPS.another, { cancel })
+    return { cards, shop, page: openPage(shop.app) }
+  }
+
   test.for([0, 1])('takes another card after a decline, with %i lost responses each', async (losses) => {
-    const { cards, shop, page } = await setUp(name, format)
+    const { cards, shop, page } = await setUp()
     cards.losses = losses
     expect(await page.pay('declined')).toMatchObject({ status: 'declined', canPay: true })
     cards.losses = losses
     expect(await page.pay('good')).toMatchObject({ status: 'paid', amount: PRICE })
-    await expectPaidOnce(cards, shop)
+    expect(cards.charges).toEqual([PRICE])
+    await expectShippedOnce(shop)
   })
 
-  test('takes another card after an invalid token', async () => {
-    const { cards, shop, page } = await setUp(name, format)
+  test("tells the card's errors from the shop's, and from those after a lost response", async () => {
+    const { cards, shop, page } = await setUp()
     expect((await page.pay('invalid')).status).toBe('declined')
-    await page.pay('good')
-    await expectPaidOnce(cards, shop)
+    cards.isActive = false
+    expect((await page.pay('good')).code).toBe('not-possible')
+    expect(await settled(findAlerts(shop.billing))).toHaveLength(1)
+    Object.assign(cards, { isActive: true, losses: 1 })
+    expect((await page.pay('invalid')).status).toBe('checking')
   })
 
-  test('ships after 3-D Secure without a return or a webhook', async () => {
-    const { cards, shop, page } = await setUp(name, format)
+  test('ships an authorization only once it is captured', async () => {
+    const { cards, shop, page } = await setUp()
     expect(await page.pay('challenge')).toMatchObject({ url: 'https://bank.test/pay_1' })
     page.close()
-    cards.finish('processing')
+    cards.finish('authorized')
     await pass(2 * MINUTE_MS)
     expect(shop.parcels).toEqual([])
-    cards.finish('paid')
+    cards.finish('captured')
     await pass(2 * MINUTE_MS)
-    await expectPaidOnce(cards, shop)
+    await expectShippedOnce(shop)
   })
 
-  test('takes another card at once after a lost response and a failed challenge', async () => {
-    const { cards, shop, page } = await setUp(name, format)
-    cards.losses = 1
+  test('with cancel, another card replaces an open challenge', async () => {
+    const cards = new FakeCardProvider()
+    const { shop, page } = await setUp(cards, () => cards.finish('expired'))
     await page.pay('challenge')
-    cards.finish('declined')
-    await pass(3000)
-    await page.pay('good')
-    await expectPaidOnce(cards, shop)
-  })
-
-  test('blocks other cards until an abandoned challenge has expired', async () => {
-    const { cards, shop, page } = await setUp(name, format)
-    await page.pay('challenge')
-    expect(await page.pay('good')).toMatchObject({ url: 'https://bank.test/pay_1' })
-    await pass(format.challengeMs)
-    expect(cards.charges).toEqual([])
-    await page.pay('good')
-    await expectPaidOnce(cards, shop)
-  })
-
-  test('holds an order whose cart changed during 3-D Secure', async () => {
-    const { cards, shop, page } = await setUp(name, format)
-    await page.pay('challenge')
-    shop.order.amount += 500
-    await settled(send(shop.app, toWebhook(cards.finish('paid'))))
-    expect(shop).toMatchObject({ parcels: [], reviews: [ORDER] })
-  })
-
-  test(`waits through a ${format.busyStatus} to a concurrent repeat`, async () => {
-    const { cards, shop, page } = await setUp(name, format)
-    Object.assign(cards, { losses: 1, delayMs: 3 * MINUTE_MS })
-    expect((await page.pay('good')).status).toBe('checking')
-    expect((await openPage(shop.app).pay('good')).status).toBe('checking')
-    expect(cards.statuses).toContain(format.busyStatus)
-    await pass(10 * MINUTE_MS)
-    await expectPaidOnce(cards, shop)
-  })
-
-  test("ships at the webhook, and ignores the first card's late one", async () => {
-    const { cards, shop, page } = await setUp(name, format)
-    const deliver = async (payment: Payment) => (await settled(send(shop.app, toWebhook(payment)))).status
-    await page.pay('challenge')
-    const failed = cards.finish('declined')
-    expect(await deliver(failed)).toBe(200)
-    await page.pay('challenge')
-    expect(await deliver(failed)).toBe(200)
-    expect(await page.pay('good')).toMatchObject({ url: 'https://bank.test/pay_2' })
-    page.close()
-
-    const paid = cards.finish('paid')
-    cards.outageStatus = 503
-    expect(await deliver(paid)).toBe(500)
-    cards.outageStatus = undefined
-    expect(await deliver(paid)).toBe(200)
-    await expectPaidOnce(cards, shop)
-
-    const otherShop = await startRecipe(name, cards)
-    expect((await settled(send(otherShop.app, toWebhook(paid)))).status).toBe(200)
-  })
-
-  test('stops resending within an hour, and waits for a decision', async () => {
-    const { cards, shop, page } = await setUp(name, format)
-    cards.losses = Infinity
-    await page.pay('good')
-    page.close()
-    await pass(61 * MINUTE_MS)
-    cards.losses = 0
-    expect((await openPage(shop.app).pay('good')).status).toBe('checking')
-    // A request after the key has expired would get a 422 for its used token.
-    expect(new Set(cards.statuses)).toEqual(new Set([201]))
-    expect(await findAlerts(shop.billing)).toHaveLength(1)
-
-    const receipt = { id: 'pay_1', amount: PRICE }
-    const decision = { source: 'decision', by: 'Ada', why: 'found', found: 'applied', receipt } as const
-    await settled(recordEvidence(shop.billing, { kind: 'charge', operationId: ORDER }, decision))
-    await expectPaidOnce(cards, shop)
-  })
-
-  test('does not take a rejected token after a lost response for a decline', async () => {
-    const { cards, shop, page } = await setUp(name, format)
-    cards.losses = 1
-    expect((await page.pay('invalid')).status).toBe('checking')
-    page.close()
-    await pass(61 * MINUTE_MS)
-    expect(await findAlerts(shop.billing)).toHaveLength(1)
-  })
-
-  test('ends a try after a 401, and does not charge it later', async () => {
-    const { cards, shop, page } = await setUp(name, format)
-    cards.outageStatus = 401
-    expect((await page.pay('good')).code).toBe('not-possible')
-    cards.outageStatus = undefined
-    await pass(10 * MINUTE_MS)
-    expect(cards.charges).toEqual([])
-    expect(await findAlerts(shop.billing)).toHaveLength(1)
     expect((await page.pay('good')).status).toBe('paid')
+    await expectShippedOnce(shop)
   })
-})
 
-test.for([
-  ['a vague message', () => toMollieError(400, 'Bad request')],
-  ['a clear message', () => toMollieError(400, 'The idempotency key was used with different parameters')],
-  ['plain text', () => new Response('Bad Request', { status: 400 })],
-  ['no body', () => new Response(null, { status: 400 })],
-] as const)("Mollie's 400 for a reused key is no decline, with %s", async ([, rejectReusedKey]) => {
-  const { cards, page } = await setUp('mollie', { ...MOLLIE, rejectReusedKey })
-  await page.pay('good')
-  // The key then expires while the new journal could still resend it.
-  await pass(55 * MINUTE_MS)
-  const restored = await startRecipe('mollie', cards)
-  const again = openPage(restored.app)
-  expect((await again.pay('good')).status).toBe('checking')
-  await pass(10 * MINUTE_MS)
-  expect((await again.pay('good')).status).toBe('checking')
-  expect(cards.statuses).toEqual([201, 400])
-  expect(await findAlerts(restored.billing)).toHaveLength(1)
-})
+  test.for([
+    { found: 'applied', receipt: { id: 'pay_1', amount: PRICE, currency: 'usd' } },
+    { found: 'not-applied' },
+  ] as const)('leaves a refunded payment to a person, who records $found', async (finding) => {
+    const { cards, shop, page } = await setUp()
+    await page.pay('challenge')
+    cards.finish('refunded')
+    await pass(5 * MINUTE_MS)
+    expect(await settled(findAlerts(shop.billing))).toMatchObject([{ reason: 'unknown', detail: 'receipt-differs' }])
+    expect(shop.parcels).toEqual([])
 
-test('stops resending ten minutes before Mollie forgets the key', async () => {
-  const { cards, shop, page } = await setUp('mollie', MOLLIE)
-  cards.losses = Infinity
-  await page.pay('good')
-  page.close()
-  await pass(50 * MINUTE_MS)
-  const sent = cards.statuses.length
-  openPage(shop.app)
-  await pass(15 * MINUTE_MS)
-  expect(cards.statuses).toHaveLength(sent)
-})
-
-test('with cancel, another card replaces an open challenge', async () => {
-  const cards = new FakeCardProvider(MOLLIE)
-  const shop = await startRecipe('mollie', cards, ({ receipt }) => receipt.id === 'pay_1' && cards.finish('expired'))
-  const page = openPage(shop.app)
-  await page.pay('challenge')
-  expect((await page.pay('good')).status).toBe('paid')
-  await expectPaidOnce(cards, shop)
+    const decision = { source: 'decision', by: 'Ada', why: 'checked', ...finding } as const
+    await settled(recordEvidence(shop.billing, { kind: 'charge', operationId: ORDER }, decision))
+    expect((await page.pay('good')).status).toBe('paid')
+    expect(cards.payments).toHaveLength(finding.found === 'applied' ? 1 : 2)
+    expect(shop).toMatchObject({ parcels: [ORDER], reviews: [] })
+  })
 })
 
 describe('a backend written from the contract', () => {
@@ -240,7 +236,7 @@ describe('a backend written from the contract', () => {
 
 /** Serves the two routes without billonce, with the responses that the manual's table prints. */
 function createBackend() {
-  const rows = [...textOf('docs/card-providers.md').matchAll(/^\| (.+?) \| \w+ \| (\d{3}) \| `(.+)` \|$/gm)]
+  const rows = [...textOf('docs/checkout-protocol.md').matchAll(/^\| (.+?) \| \w+ \| (\d{3}) \| `(.+)` \|$/gm)]
   const respond = (state: string, echo?: string): Response => {
     const [, , status, json = ''] = rows.find((row) => row[1] === state) ?? []
     return Response.json({ ...JSON.parse(json), try: echo }, { status: Number(status) })
@@ -263,14 +259,8 @@ function createBackend() {
   return { app, order }
 }
 
-async function setUp(name: string, format: Format) {
-  const cards = new FakeCardProvider(format)
-  const shop = await startRecipe(name, cards)
-  return { cards, shop, page: openPage(shop.app) }
-}
-
-function startRecipe(name: string, cards: FakeCardProvider, cancel?: CheckoutRoutesOptions['cancel']) {
-  return startShop(cards, PAGES, [`name: '${name}'`, 'checkoutRoutes(', 'routes.refresh('], cancel)
+async function deliver(shop: CardShop, webhook: Request): Promise<number> {
+  return (await settled(send(shop.app, webhook))).status
 }
 
 async function send(app: Hono, request: Request): Promise<Response> {
@@ -290,15 +280,14 @@ function openPage(app: Hono, order = ORDER) {
   const close = store.subscribe(() => {})
   vi.unstubAllGlobals()
   onTestFinished(close)
-  const pay = async (card: Card, amount = PRICE) => {
-    await settled(store.pay({ amount, currency: 'usd', paymentMethod: `${card}_${crypto.randomUUID()}` }))
-    return store.getState()
+  const pay = async (card: Card | 'hosted', amount = PRICE) => {
+    const paymentMethod = card === 'hosted' ? card : `${card}_${crypto.randomUUID()}`
+    return await settled(store.pay({ amount, currency: 'usd', paymentMethod }))
   }
   return { close, pay, getState: () => store.getState() }
 }
 
-async function expectPaidOnce(cards: FakeCardProvider, shop: CardShop): Promise<void> {
-  expect(cards.charges).toEqual([PRICE])
-  expect(shop).toMatchObject({ parcels: [ORDER], reviews: [] })
-  expect(await findAlerts(shop.billing)).toEqual([])
+async function expectShippedOnce(shop: CardShop): Promise<void> {
+  expect(shop).toMatchObject({ parcels: [ORDER], reviews: [], reports: [] })
+  expect(await settled(findAlerts(shop.billing))).toEqual([])
 }

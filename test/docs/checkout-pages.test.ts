@@ -47,9 +47,9 @@ afterEach(() => {
   rmSync(folder, { recursive: true })
 })
 
-/** Imports the page's first code block that defines or calls the function `name`. */
-async function load<Exports>(page: string, language: string, name: string): Promise<Exports> {
-  const block = blocksOf(textOf(page), language).find(({ code }) => code.includes(`${name}(`))
+/** Imports the page's first code block that has `marker`, by default one that defines or calls the function `name`. */
+async function load<Exports>(page: string, language: string, name: string, marker = `${name}(`): Promise<Exports> {
+  const block = blocksOf(textOf(page), language).find(({ code }) => code.includes(marker))
   const path = join(folder, `${name}.${language}`)
   // Stripe.js would load a script from Stripe, so the tests provide `loadStripe`.
   writeFileSync(path, block?.code.replace(/^import .*'@stripe\/.*$/gm, '') ?? expect.fail(`${page} has no ${name}.`))
@@ -113,7 +113,7 @@ test('the page without a framework charges once', async () => {
   vi.stubGlobal('output', find('output'))
   vi.stubGlobal('createToken', createToken)
   vi.stubGlobal('order', { id: 'order-991', amount: 4800, currency: 'eur' })
-  await load('docs/browser-checkout.md', 'ts', 'createPaymentStore')
+  await load('docs/browser-checkout.md', 'ts', 'createPaymentStore', 'createToken')
   await runCheckout()
   expect([find('button').disabled, find('a').hidden]).toEqual([true, true])
 })

@@ -1,4 +1,4 @@
-/** Runs the pages of the README and of docs/browser-checkout.md in Chromium, against the README's server. */
+/** Runs the pages of the README and of the checkout's manual in Chromium, against their servers. */
 import { build } from 'esbuild'
 import express from 'express'
 import { once } from 'node:events'
@@ -7,12 +7,12 @@ import { chromium, type Browser, type BrowserContext, type Page } from 'playwrig
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { chromiumArgs, findBrowser } from '../support/browsers.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { FakeMollie, FakeRazorpay } from '../support/providers/index.ts'
 import { pass } from '../support/world.ts'
-import { PRICE, startShop } from './card-shop.ts'
-import { FakeCardProvider, README_FORMAT, type Card } from './fake-card-provider.ts'
+import { GUIDE, ORDER, PRICE, SHOPS, startShop } from './card-shop.ts'
+import { CHALLENGE_MS, FakeCardProvider, type Card } from './fake-card-provider.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
-const GUIDE = 'docs/browser-checkout.md'
 const MINUTE_MS = 60_000
 const HOUR_MS = 60 * MINUTE_MS
 const FULL = { tags: 'full' }
@@ -22,6 +22,12 @@ const UNPAID = "hasn't been paid yet"
 const DECLINED = "didn't go through"
 const CONFIRMING = "We're checking your payment"
 
+/** Shows its options, and calls `handler` on a click. */
+const FAKE_RAZORPAY_SCRIPT = `window.Razorpay = function (options) {
+  const popUp = { open: true, textContent: JSON.stringify(options), onclick: () => options.handler({}) }
+  this.open = () => document.body.append(Object.assign(document.createElement('dialog'), popUp))
+}`
+
 const found = findBrowser('chromium')
 const scripts = new Map<string, string>()
 let browser: Browser
@@ -29,9 +35,11 @@ let browser: Browser
 beforeAll(async () => {
   if (!found) return
   scripts.set('readme.js', await bundle(findBlock('README.md', 'ts', 'createPaymentStore(')))
-  scripts.set('guide.js', await bundle(findBlock(GUIDE, 'ts', 'createPaymentStore(')))
-  scripts.set('payment.ts', await bundle(findBlock(GUIDE, 'ts', 'backend()')))
-  scripts.set('client.js', findBlock(GUIDE, 'js', 'import('))
+  scripts.set('hosted.js', await bundle(findBlock(GUIDE, 'ts', 'location.assign(')))
+  scripts.set('pop-up.js', await bundle(findBlock(GUIDE, 'ts', 'new Razorpay(')))
+  scripts.set('card.js', await bundle(findBlock(GUIDE, 'ts', 'createToken')))
+  scripts.set('payment.ts', await bundle(findBlock('docs/checkout-page.md', 'ts', 'backend()')))
+  scripts.set('client.js', findBlock('docs/checkout-page.md', 'js', 'import('))
   browser = await chromium.launch({ executablePath: found.path, args: [...chromiumArgs] })
 })
 afterAll(() => browser?.close())
@@ -41,9 +49,60 @@ beforeEach(() => {
   return () => void vi.useRealTimers()
 })
 
-describe.skipIf(!found)("the README's checkout", () => {
+describe.skipIf(!found).for([
+  ['readme.js', 'readme'],
+  ['hosted.js', 'mollie'],
+] as const)('the hosted page of %s', ([script, name]) => {
+  test('gives a changed cart a new form, and shows "paid" after her return', async () => {
+    const mollie = new FakeMollie()
+    const { app, url, shop, page, expectShippedOnce } = await openShop(script, mollie, SHOPS[name])
+    mollie.onCreate = (payment) => Object.assign(payment, { url: `${url}/provider/${payment.id}` })
+    app.get('/provider/:id', (_request, response) => void response.send('<form method="post"><input type="submit">'))
+    app.post('/provider/:id', ({ params }, response) => {
+      mollie.pay(mollie.find(params.id))
+      response.redirect(303, mollie.latest.body.redirectUrl)
+    })
+    const openForm = async (id: string): Promise<void> => {
+      await page.locator('button').click()
+      await page.waitForURL(`${url}/provider/${id}`)
+    }
+
+    await openForm('tr_1')
+    await page.goBack()
+    await expectMessage(page, 'One more step')
+    await openForm('tr_1')
+    shop.updateOrder('amount = 2500')
+    await page.goto(url)
+    await openForm('tr_2')
+    await page.locator('input').click()
+    await page.waitForURL(url)
+    await expectMessage(page, '$25.00 has been paid')
+    expect(mollie.charges).toMatchObject([{ amount: 2500 }])
+    expectShippedOnce()
+  })
+})
+
+test.skipIf(!found)('the pop-up reopens with the same form, and shows "paid" after its handler', async () => {
+  const razorpay = new FakeRazorpay()
+  const { page, expectShippedOnce } = await openShop('pop-up.js', razorpay, SHOPS.razorpay)
+  const options = { key: razorpay.keyId, name: 'My shop', order_id: 'order_1', amount: PRICE, currency: 'USD' }
+  const popUp = page.locator('dialog')
+  await page.locator('button').click()
+  expect(JSON.parse((await popUp.textContent()) ?? '')).toEqual(options)
+  razorpay.failAttempt()
+  await page.reload()
+  await page.locator('button').click()
+  expect(JSON.parse((await popUp.textContent()) ?? '')).toEqual(options)
+  razorpay.pay()
+  await popUp.click()
+  await expectMessage(page, PAID)
+  expect(razorpay.payments).toHaveLength(1)
+  expectShippedOnce()
+})
+
+describe.skipIf(!found)('the page for a card token', () => {
   test('charges once through a double click and a reload before the response', async () => {
-    const { cards, network, page, expectPaidOnce } = await openCheckout('readme.js')
+    const { cards, network, page, expectPaidOnce } = await openCheckout('card.js')
     network.dropsResponses = true
     await page.locator('button').dblclick()
     await expect.poll(() => cards.charges, { timeout: 30_000 }).toHaveLength(1)
@@ -55,7 +114,7 @@ describe.skipIf(!found)("the README's checkout", () => {
   })
 
   test('takes another card after a decline whose response was lost', async () => {
-    const { cards, page, expectPaidOnce } = await openCheckout('readme.js')
+    const { cards, page, expectPaidOnce } = await openCheckout('card.js')
     cards.losses = 1
     await pay(page, 'declined', DECLINED)
     await pay(page, 'good', PAID)
@@ -63,7 +122,7 @@ describe.skipIf(!found)("the README's checkout", () => {
   })
 
   test('ships if the customer confirms 3-D Secure and never returns', async () => {
-    const { page, expectPaidOnce } = await openCheckout('readme.js')
+    const { page, expectPaidOnce } = await openCheckout('card.js')
     await pay(page, 'challenge', 'One more step')
     await confirmAtBank(page)
     await pass(2 * MINUTE_MS)
@@ -71,7 +130,7 @@ describe.skipIf(!found)("the README's checkout", () => {
   })
 
   test('shows a decline that the page missed, after a reload', FULL, async () => {
-    const { cards, network, page, expectPaidOnce } = await openCheckout('readme.js')
+    const { cards, network, page, expectPaidOnce } = await openCheckout('card.js')
     network.dropsResponses = true
     await pay(page, 'declined', 'Sending')
     await expect.poll(() => cards.payments, { timeout: 30_000 }).toHaveLength(1)
@@ -84,9 +143,9 @@ describe.skipIf(!found)("the README's checkout", () => {
   })
 
   test('charges the new price of a changed cart', FULL, async () => {
-    const { shop, page, expectPaidOnce } = await openCheckout('readme.js')
+    const { shop, page, expectPaidOnce } = await openCheckout('card.js')
     await pay(page, 'declined', DECLINED)
-    shop.order.amount = 2500
+    shop.updateOrder('amount = 2500')
     await pay(page, 'good', 'The price has changed')
     await page.reload()
     await pay(page, 'good', '$25.00 has been paid')
@@ -94,18 +153,18 @@ describe.skipIf(!found)("the README's checkout", () => {
   })
 
   test('does not ship a cart that changed during 3-D Secure', FULL, async () => {
-    const { shop, page, visit } = await openCheckout('readme.js')
+    const { shop, page, visit } = await openCheckout('card.js')
     await pay(page, 'challenge', 'One more step')
-    shop.order.amount = 2500
+    shop.updateOrder('amount = 2500')
     await confirmAtBank(page)
     await expectMessage(await visit(page.context()), PAID)
-    expect(shop).toMatchObject({ parcels: [], reviews: [shop.order.id] })
+    expect(shop).toMatchObject({ parcels: [], reviews: ['pay_1'] })
   })
 
   test('takes another card once an abandoned challenge has expired', FULL, async () => {
-    const { page, returnAfter, expectPaidOnce } = await openCheckout('readme.js')
+    const { page, returnAfter, expectPaidOnce } = await openCheckout('card.js')
     await pay(page, 'challenge', 'One more step')
-    const later = await returnAfter(README_FORMAT.challengeMs)
+    const later = await returnAfter(CHALLENGE_MS)
     await expectMessage(later, DECLINED)
     expect(await later.locator('a').isHidden()).toBe(true)
     await pay(later, 'good', PAID)
@@ -113,7 +172,7 @@ describe.skipIf(!found)("the README's checkout", () => {
   })
 
   test('pays on a second device after a decline', FULL, async () => {
-    const { page, visit, expectPaidOnce } = await openCheckout('readme.js')
+    const { page, visit, expectPaidOnce } = await openCheckout('card.js')
     await pay(page, 'declined', DECLINED)
     await pay(await visit(), 'good', PAID)
     await page.reload()
@@ -122,7 +181,7 @@ describe.skipIf(!found)("the README's checkout", () => {
   })
 
   test("shows a guest's payment after she signs in, and not to a stranger", FULL, async () => {
-    const { page, expectPaidOnce } = await openCheckout('readme.js')
+    const { page, expectPaidOnce } = await openCheckout('card.js')
     await pay(page, 'good', PAID)
     for (const [value, message] of Object.entries({ ada: PAID, stranger: "can't find this order" })) {
       await page.context().addCookies([{ name: 'user', value, url: page.url() }])
@@ -133,7 +192,7 @@ describe.skipIf(!found)("the README's checkout", () => {
   })
 
   test.for([20, 25])('charges only on a new click, %i hours after an outage', FULL, async (hours) => {
-    const { cards, network, page, returnAfter, expectPaidOnce } = await openCheckout('readme.js')
+    const { cards, network, page, returnAfter, expectPaidOnce } = await openCheckout('card.js')
     network.isDown = true
     await pay(page, 'good', CONFIRMING)
     const later = await returnAfter(hours * HOUR_MS)
@@ -144,16 +203,7 @@ describe.skipIf(!found)("the README's checkout", () => {
   })
 })
 
-describe.skipIf(!found)("the guide's pages", () => {
-  test('the store shows the result on the return page', FULL, async () => {
-    const { page, visit, expectPaidOnce } = await openCheckout('guide.js')
-    await pay(page, 'declined', DECLINED)
-    await pay(page, 'challenge', 'One more step')
-    await confirmAtBank(page)
-    await expectMessage(await visit(page.context()), PAID)
-    expectPaidOnce()
-  })
-
+describe.skipIf(!found)('the page with billing.charge', () => {
   test('the client takes another card after a decline', async () => {
     const { page, expectPaidOnce } = await openCheckout('client.js')
     await pay(page, 'declined', 'failed')
@@ -163,7 +213,7 @@ describe.skipIf(!found)("the guide's pages", () => {
 
   test('the client takes the new price of a changed cart', FULL, async () => {
     const { shop, page, expectPaidOnce } = await openCheckout('client.js')
-    shop.order.amount = PRICE + 500
+    shop.updateOrder('amount = 2500')
     await pay(page, 'good', 'failed')
     await page.reload()
     await pay(page, 'good', 'Paid')
@@ -218,37 +268,49 @@ describe.skipIf(!found)("the guide's pages", () => {
   })
 })
 
-/** Serves the page, the routes and a bank on one origin, and opens the page on a new device. */
+/** Opens a shop that takes card tokens, with a bank on its origin. */
 async function openCheckout(script: string) {
-  const cards = new FakeCardProvider(README_FORMAT)
-  const shop = await startShop(cards, ['README.md'], ['checkoutRoutes('])
+  const cards = new FakeCardProvider()
+  const opened = await openShop(script, cards, SHOPS.another)
+  opened.app.get('/bank/:id', (_request, response) => void response.send(`Confirmed ${cards.finish('captured').id}`))
+  cards.bankUrl = `${opened.url}/bank`
+  const expectPaidOnce = (): void => {
+    expect(cards.charges).toEqual([opened.shop.getPrice()])
+    opened.expectShippedOnce()
+  }
+  return { ...opened, cards, expectPaidOnce }
+}
+
+/** Serves the page and the routes, and opens the page on a new device. */
+async function openShop(script: string, ...[provider, blocks]: Parameters<typeof startShop>) {
+  const app = express()
+  const server = app.listen(0, '127.0.0.1')
+  await once(server, 'listening')
+  onTestFinished(() => server.close().closeAllConnections())
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+  const shop = await startShop(provider, blocks, { url })
   const network = { isDown: false, dropsResponses: false }
 
-  const app = express()
   // Node's `Date` header ignores the fake clock.
   app.use((_request, response, next) => response.set('date', new Date().toUTCString()) && next())
-  if (script === 'guide.js') app.use(express.json()).use('/billing', shop.routes.handleNode)
+  if (script === 'hosted.js') app.use(express.json()).use('/billing', shop.routes.handleNode)
   app.use('/billing', express.text({ type: '*/*' }), async ({ originalUrl, method, headers, body }, response) => {
     const { isDown, dropsResponses } = network
     if (isDown) return void response.sendStatus(502)
     const answer = await shop.app.request(originalUrl, { method, headers: headers as Record<string, string>, body })
     if (!dropsResponses) response.writeHead(answer.status, Object.fromEntries(answer.headers)).end(await answer.text())
   })
-  app.get('/bank/:id', (_request, response) => void response.send(`Confirmed ${cards.finish('paid').id}`))
   app.get('/:name', ({ params }, response) => void response.type('js').send(scripts.get(params.name)))
   app.get('/', (_request, response) => {
-    response.send(`<input id="card" value="good"> ${findBlock(GUIDE, 'html', '<button')}
+    const markup = ['<button', '<a ', '<script'].map((tag) => findBlock(GUIDE, 'html', tag)).join('')
+    response.send(`<input id="card" value="good"> ${markup}
       <script>
-        const order = ${JSON.stringify(shop.order)}
+        const order = ${JSON.stringify({ id: ORDER, amount: shop.getPrice(), currency: 'usd' })}
         const createToken = async () => card.value + '_' + crypto.randomUUID()
+        const razorpayKeyId = 'rzp_test_fake'
       </script>
       <script type="module" src="/${script}"></script>`)
   })
-  const server = app.listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  onTestFinished(() => server.close().closeAllConnections())
-  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
-  cards.bankUrl = `${url}/bank`
 
   const errors: Error[] = []
   const visit = async (device?: BrowserContext): Promise<Page> => {
@@ -256,6 +318,9 @@ async function openCheckout(script: string) {
     onTestFinished(() => context.close())
     const tab = await context.newPage()
     tab.on('pageerror', (error) => errors.push(error))
+    await tab.route('https://checkout.razorpay.com/v1/checkout.js', (route) =>
+      route.fulfill({ contentType: 'text/javascript', body: FAKE_RAZORPAY_SCRIPT }),
+    )
     await tab.goto(url)
     return tab
   }
@@ -268,12 +333,11 @@ async function openCheckout(script: string) {
     Object.assign(network, { isDown: false, dropsResponses: false })
     return await visit(page.context())
   }
-  const expectPaidOnce = (): void => {
-    expect(cards.charges).toEqual([shop.order.amount])
-    expect(shop).toMatchObject({ parcels: [shop.order.id], reviews: [] })
+  const expectShippedOnce = (): void => {
+    expect(shop).toMatchObject({ parcels: [ORDER], reviews: [] })
     expect(errors).toEqual([])
   }
-  return { cards, shop, network, page, visit, returnAfter, expectPaidOnce }
+  return { app, url, shop, network, page, visit, returnAfter, expectShippedOnce }
 }
 
 async function pay(page: Page, card: Card, message: string): Promise<void> {

@@ -1,0 +1,73 @@
+/** Runs the checkout's printed handler on PGlite. */
+import { PGlite } from '@electric-sql/pglite'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { GUIDE, ORDERS_TABLE } from './card-shop.ts'
+import { runBlock } from './run-block.ts'
+
+const pglite = new PGlite()
+beforeAll(() => pglite.exec(ORDERS_TABLE), 120_000)
+afterAll(() => pglite.close())
+
+describe.for(['README.md', GUIDE])('the handler of %s', (page) => {
+  test.for([
+    ['in either letter case', { currency: 'GBP' }],
+    ['whose amount is a string', { amount: '4900' }],
+  ] as const)('ships a payment %s', async ([, receipt]) => {
+    const { settle, calls } = await setUp(page)
+    await settle(receipt)
+    expect(calls).toEqual(['ship 991'])
+  })
+
+  test.for([
+    ['a canceled order', 'canceled = true', {}],
+    ['an order that was paid in another way', "paid_by = 'invoice-7'", {}],
+    ['another amount', 'amount = 5400', {}],
+    ['49 EUR for 49 GBP', undefined, { currency: 'eur' }],
+    ['a receipt without a price', undefined, { amount: undefined, currency: undefined }],
+    ['an order that is gone', "id = '992'", {}],
+  ] as const)('holds the payment for %s', async ([, change, receipt]) => {
+    const { settle, calls } = await setUp(page)
+    if (change) await pglite.exec(`UPDATE orders SET ${change}`)
+    await settle(receipt)
+    expect(calls).toEqual(['hold pay_1'])
+    expect((await pglite.query("SELECT id FROM orders WHERE paid_by = 'pay_1'")).rows).toEqual([])
+  })
+
+  test('ships in its own repeat, and holds a second payment', async () => {
+    const { settle, calls } = await setUp(page)
+    for (const id of ['pay_1', 'pay_2', 'pay_1']) await settle({ id })
+    expect(calls).toEqual(['ship 991', 'hold pay_2', 'ship 991'])
+  })
+
+  test('keeps the order open after a decline', async () => {
+    const { settle, calls } = await setUp(page)
+    await settle({}, 'rejected')
+    await settle({ id: 'pay_2' })
+    expect(calls).toEqual(['ship 991'])
+  })
+})
+
+/** The order 991 costs 49 GBP. */
+async function setUp(page: string) {
+  await pglite.exec("TRUNCATE orders; INSERT INTO orders (id, amount, currency) VALUES ('991', 4900, 'gbp')")
+  const calls: string[] = []
+  const ignore = (): void => {}
+  const scope = {
+    createBillingClient: (options: object) => ({ ...options, start: ignore }),
+    checkoutRoutes: ignore,
+    mollie: ignore,
+    getOrderUrl: ignore,
+    provider: {},
+    app: { all: ignore },
+    pool: {
+      query: async (sql: string, values: unknown[]) => ({ rowCount: (await pglite.query(sql, values)).affectedRows }),
+    },
+    shipOrder: (id: string) => calls.push(`ship ${id}`),
+    holdForReview: (_: string, paymentId: string) => calls.push(`hold ${paymentId}`),
+  }
+  type Handler = (outcome: object) => Promise<void>
+  const handler = await runBlock<Handler>(page, 'checkoutRoutes(', scope, 'billing.onSettled.charge')
+  const settle = (receipt: object, status = 'succeeded') =>
+    handler({ status, operationId: '991', receipt: { id: 'pay_1', amount: 4900, currency: 'gbp', ...receipt } })
+  return { settle, calls }
+}
