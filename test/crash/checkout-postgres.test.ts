@@ -1,9 +1,8 @@
 /** Two server processes with `checkoutRoutes` share a journal in PostgreSQL. No webhooks are delivered. */
-import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import { isFull } from '../support/length.ts'
 import { newDatabase } from '../support/postgres.ts'
-import { SOON, startProvider, startServer } from './checkout-setup.ts'
+import { repeatWhileChecking, SOON, startProvider, startServer } from './checkout-setup.ts'
 
 const TOKENS = ['tok_ok', 'tok_declined', 'tok_3ds']
 const ORDER = 'order-991'
@@ -14,16 +13,6 @@ async function setUp() {
   const provider = await startProvider()
   const start = (callsStart: boolean) => startServer({ providerUrl: provider.url, database: database.url, callsStart })
   return { provider, start }
-}
-
-/** Sends a try again while its result is open, as the page does. */
-async function repeatWhileChecking(send: () => Promise<string>): Promise<string> {
-  const deadlineMs = Date.now() + SOON.timeout
-  for (;;) {
-    const response = await send()
-    if (response !== '503 checking' || Date.now() > deadlineMs) return response
-    await sleep(20)
-  }
 }
 
 test('the same try at both servers makes one payment, and both report it', { tags: 'full' }, async () => {

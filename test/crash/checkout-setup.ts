@@ -2,6 +2,7 @@
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { onTestFinished } from 'vitest'
 import { createFakeProvider, endPayment } from '../../examples/card-checkout/fake-provider.ts'
 import { listen } from '../../examples/card-checkout/serve.ts'
@@ -43,6 +44,16 @@ export async function startProvider() {
     confirm(order: string): void {
       for (const payment of payments) if (payment.order === order) endPayment(payment)
     },
+  }
+}
+
+/** Sends a try again while its result is open, as the page does. */
+export async function repeatWhileChecking(send: () => Promise<string>): Promise<string> {
+  const deadlineMs = Date.now() + SOON.timeout
+  for (;;) {
+    const response = await send()
+    if (response !== '503 checking' || Date.now() > deadlineMs) return response
+    await sleep(20)
   }
 }
 

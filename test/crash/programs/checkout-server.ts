@@ -1,15 +1,19 @@
-/** Serves `checkoutRoutes` and a page. It gets its options in an IPC message, and responds with its port. */
+/** Serves `checkoutRoutes`, a webhook and a page. It gets its options in an IPC message, and responds with its port. */
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { postgresJournal } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createCheckout } from './checkout-routes.ts'
+import { createFormCheckout } from './form-routes.ts'
+import type { FormProvider } from './form-routes.ts'
 
 export interface ServerOptions {
   readonly providerUrl: string
   /** A PostgreSQL URL, or the path of a SQLite file. */
   readonly database: string
+  /** Hands out this provider's forms, instead of charging cards. */
+  readonly forms?: FormProvider
   readonly port?: number
   readonly callsStart?: boolean
   /** Kills the process once a try's result is stored, before the order ships or the page gets a response. */
@@ -25,12 +29,19 @@ const journal = database.startsWith('postgres')
   ? postgresJournal({ schema: 'billonce', pool: new (await import('pg')).Pool({ connectionString: database }) })
   : sqliteJournal({ path: database })
 const die = options.diesAfterResponse ? () => process.kill(process.pid, 'SIGKILL') : undefined
-const { billing, routes } = createCheckout(options.providerUrl, journal, die)
+const { billing, routes } = options.forms
+  ? createFormCheckout(options.providerUrl, journal, options.forms)
+  : createCheckout(options.providerUrl, journal, die)
 if (options.callsStart) billing.start()
 
 const server = createServer((request, response) => {
   const file = options.files?.[request.url ?? '']
   if (file) response.setHeader('content-type', file.type).end(file.body)
+  else if (request.url?.startsWith('/webhook/'))
+    routes.refresh(request.url.slice('/webhook/'.length)).then(
+      ({ status }) => response.end(status),
+      (error: unknown) => response.writeHead(500).end(String(error)),
+    )
   else
     routes.handleNode(
       request,

@@ -1,0 +1,148 @@
+/** A shop with forms: a fake provider over HTTP, server processes on one journal, and a page's requests. */
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { text } from 'node:stream/consumers'
+import { findAlerts, prune } from 'billonce/admin'
+import type { JournalStore } from 'billonce/extend'
+import { postgresJournal } from 'billonce/postgres'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { Pool } from 'pg'
+import { expect, onTestFinished, test } from 'vitest'
+import { listen } from '../../examples/card-checkout/serve.ts'
+import { FakeMollie, FakeRazorpay } from '../support/providers/index.ts'
+import { repeatWhileChecking, SOON, startServer } from './checkout-setup.ts'
+import type { ServerOptions } from './programs/checkout-server.ts'
+import { createFormCheckout } from './programs/form-routes.ts'
+import type { FormProvider } from './programs/form-routes.ts'
+
+export const ORDER = 'order-991'
+export const AMOUNT = 4800
+const DAY_MS = 86_400_000
+
+/** @param postgresUrl without it, the journal is a new SQLite file */
+export async function openShop(name: FormProvider['name'], postgresUrl?: string) {
+  const { app, url: providerUrl, close } = await listen()
+  const provider = new (name === 'mollie' ? FakeMollie : FakeRazorpay)({ baseUrl: providerUrl })
+  /** The amounts of the orders whose cart has changed. */
+  const amounts = new Map<string, number>()
+  /** One payment ID for each run of the handler. */
+  const parcels: string[] = []
+  /** The IDs of the forms that a page has received. */
+  const handedOut = new Set<string>()
+  app.get('/shop/orders/:id', (req, res) => res.json({ amount: amounts.get(req.params.id) ?? AMOUNT, currency: 'eur' }))
+  app.post('/shop/parcels/:id', (req, res) => {
+    parcels.push(req.params.id)
+    res.sendStatus(204)
+  })
+  app.use(async (req, res) => {
+    const { method } = req
+    const init = { method, headers: req.headers as Record<string, string>, body: (await text(req)) || null }
+    const response = await provider.fetch(providerUrl + req.url, init)
+    res.status(response.status).json(await response.json())
+  })
+
+  const folder = mkdtempSync(join(tmpdir(), 'billonce-forms-'))
+  const database = postgresUrl ?? join(folder, 'journal.sqlite')
+  const pool = postgresUrl ? new Pool({ connectionString: postgresUrl }) : undefined
+  const journal: JournalStore = pool ? postgresJournal({ schema: 'billonce', pool }) : sqliteJournal({ path: database })
+  const forms = { name, credentials: provider.credentials }
+  /** An operator's client, which only inspects and prunes. */
+  const { billing } = createFormCheckout(providerUrl, journal, forms)
+  onTestFinished(async () => {
+    await billing.close()
+    await journal.close()
+    await pool?.end()
+    close()
+    rmSync(folder, { recursive: true, force: true })
+  })
+
+  /** Resolves to a summary, such as `200 succeeded`, `503 checking` or `form order_1`. */
+  const summarize = async (response: Response): Promise<string> => {
+    const { status, code, error, nextAction } = await response.json()
+    if (status !== 'requires_action') return `${response.status} ${error?.code ?? code ?? status}`
+    const id = provider.find(nextAction.url ?? nextAction.data.order_id)?.id ?? 'that the provider does not have'
+    handedOut.add(id)
+    return `form ${id}`
+  }
+  const start = async (options: Partial<ServerOptions> = {}) => {
+    const { url, exited, kill } = await startServer({ providerUrl, database, forms, ...options })
+    const post = (key: string, { order = ORDER, amount = amounts.get(order) ?? AMOUNT }: Click): Promise<string> =>
+      fetch(`${url}/billing/charges`, {
+        method: 'POST',
+        headers: { 'content-type': 'application/json', 'idempotency-key': key },
+        body: JSON.stringify({ operationId: order, amount, currency: 'eur', paymentMethod: 'hosted' }),
+      }).then(summarize)
+    return {
+      exited,
+      kill,
+      click: (key: string, click: Click = {}) => repeatWhileChecking(() => post(key, click)),
+      find: (order = ORDER) => fetch(`${url}/billing/charges/${order}`).then(summarize),
+      /** Resolves to the status that `refresh` has returned. */
+      sendWebhook: async (order = ORDER) => await (await fetch(`${url}/webhook/${order}`)).text(),
+    }
+  }
+
+  return {
+    provider,
+    amounts,
+    parcels,
+    handedOut,
+    billing,
+    journal,
+    start,
+    /** Each entry's state with its provider's ID, if it has one, such as `accepted order_1`. */
+    listStored: async (): Promise<string[]> => {
+      const { entries } = await journal.list({}, 1000)
+      return entries.map((entry) => [entry.state, 'receipt' in entry && entry.receipt?.id].filter(Boolean).join(' '))
+    },
+    listAlerts: async () => (await findAlerts(billing)).map(({ reason }) => reason),
+  }
+}
+
+interface Click {
+  readonly order?: string
+  /** The price that the page shows. The default is the order's present one. */
+  readonly amount?: number
+}
+
+/** The tests of a form that was closed for its age and pruned. Pruning is the journal's work, so each journal runs them. */
+export function testPrunedForms(open: () => ReturnType<typeof openShop>): void {
+  async function abandonForm() {
+    const shop = await open()
+    const { billing, journal } = shop
+    const server = await shop.start()
+    expect(await server.click('click-1')).toMatch(/^form /)
+    for (const entry of (await journal.list({}, 10)).entries)
+      await journal.replace({ ...entry, version: entry.version + 1, namedAtMs: entry.namedAtMs - 34 * DAY_MS })
+    await billing.resume()
+    expect(await shop.listStored()).toEqual(['rejected'])
+    await expect.poll(async () => (await prune(billing, { bodiesAfterMs: 0 })).bodies, SOON).toBe(1)
+    expect(await shop.listAlerts()).toEqual([])
+    return { ...shop, server }
+  }
+
+  test.each(['sendWebhook', 'find'] as const)(
+    'a pruned form that is paid late ships on %s',
+    { tags: 'full' },
+    async (ask) => {
+      const { provider, parcels, server, listAlerts } = await abandonForm()
+      provider.pay()
+      expect(await server[ask]()).toMatch(/succeeded$/)
+      expect([await server.sendWebhook(), await server.click('click-2')]).toEqual(['succeeded', '200 succeeded'])
+      expect([parcels, provider.posts.length, await listAlerts()]).toEqual([[provider.latest.id], 1, []])
+    },
+  )
+
+  test('a pruned form that is paid with another amount ends as unknown', { tags: 'full' }, async () => {
+    const { provider, parcels, server, listAlerts, listStored } = await abandonForm()
+    provider.capture(provider.latest, AMOUNT - 100)
+    expect([await server.sendWebhook(), await server.sendWebhook()]).toEqual(['unknown', 'unknown'])
+    expect(await server.find()).toMatch(/checking$/)
+    expect([parcels, await listStored(), await listAlerts()]).toEqual([
+      [],
+      [`unknown ${provider.latest.id}`],
+      ['unknown'],
+    ])
+  })
+}
