@@ -64,6 +64,13 @@ export function getStatus({ entry }: Visit, now: { readonly nowMs: number; reado
         detail: `The server is working on it. Receipt ${outcome.receipt.id}.`,
       }
     case 'unknown':
+      if (outcome.reason === 'refused-unproven') {
+        return {
+          look: 'ask',
+          label: 'Contact support',
+          detail: `The server does not accept it, but an earlier attempt may be recorded. Support finds it under ${outcome.key}.`,
+        }
+      }
       return outcome.delivery === 'continues'
         ? {
             look: 'checking',

@@ -1,17 +1,26 @@
 /** Runs the server blocks of the checkout's manual at fake providers, and tests the routes' contract. */
 import { memoryJournal } from 'billonce'
-import { findAlerts, recordEvidence } from 'billonce/admin'
+import { findAlerts, reconcile, recordEvidence } from 'billonce/admin'
 import { createPaymentStore } from 'billonce/browser'
+import { checkoutCom } from 'billonce/checkout'
 import { Hono } from 'hono'
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { FakeMollie, FakeRazorpay, loseResponse, respondWith } from '../support/providers/index.ts'
+import {
+  FakeCheckoutCom,
+  FakeMollie,
+  FakeRazorpay,
+  loseRequest,
+  loseResponse,
+  respondWith,
+} from '../support/providers/index.ts'
 import type { FakeProvider } from '../support/providers/index.ts'
 import { pass, settled, virtualTime } from '../support/world.ts'
-import { ORDER, PRICE, SHOPS, startShop } from './card-shop.ts'
+import { GUIDE, ORDER, PRICE, SHOPS, startShop } from './card-shop.ts'
 import type { CardShop } from './card-shop.ts'
 import { FakeCardProvider } from './fake-card-provider.ts'
 import type { Card } from './fake-card-provider.ts'
 import { textOf } from './markdown.ts'
+import { runBlock } from './run-block.ts'
 
 const MINUTE_MS = 60_000
 const RAZORPAY_WEBHOOK = 'https://shop.example/webhooks/razorpay'
@@ -205,6 +214,45 @@ describe('another provider', () => {
   })
 })
 
+describe('the printed reconcile', () => {
+  /** One card is declined, and the next meets an outage that outlasts its try. */
+  async function setUp(fault: typeof loseRequest) {
+    const fake = new FakeCheckoutCom()
+    const { baseUrl, credentials } = fake
+    const provider = { baseUrl, credentials, dialect: checkoutCom({ returnUrl: () => 'https://shop.example' }) }
+    const shop = await startShop(fake, [[GUIDE], ['checkoutRoutes(']], { globals: { provider } })
+    const page = openPage(shop.app)
+    await page.pay('declined')
+    fake.onPost = fault
+    await page.pay('ok')
+    page.close()
+    await pass(70 * MINUTE_MS)
+    fake.onPost = undefined
+    const scope = { reconcile, billing: shop.billing, baseUrl, headers: credentials, fetch: fake.fetch }
+    const run = () => settled(runBlock('docs/checkout-limits.md', 'reconcile(', scope, 'undefined'))
+    return { fake, shop, run }
+  }
+
+  test('ships an order that was paid, once the search works', async () => {
+    const { fake, shop, run } = await setUp(loseResponse)
+    fake.onGet = respondWith(503)
+    await run()
+    expect(await findAlerts(shop.billing)).toMatchObject([{ reason: 'unknown' }])
+    fake.onGet = undefined
+    await run()
+    await expectShippedOnce(shop)
+  })
+
+  test("leaves the order to a person if it finds only an earlier card's decline, or nothing", async () => {
+    const { fake, shop, run } = await setUp(loseRequest)
+    await run()
+    fake.payments.length = 0
+    for (let round = 0; round < 4; round += 1) await run().then(() => pass(30 * MINUTE_MS))
+    expect(await findAlerts(shop.billing)).toMatchObject([{ reason: 'unknown' }])
+    expect((await openPage(shop.app).pay('ok')).status).toBe('checking')
+  })
+})
+
 describe('a backend written from the contract', () => {
   test('charges once through a changed price, a decline, 3-D Secure and a second device', async () => {
     const { app, order } = createBackend()
@@ -280,7 +328,7 @@ function openPage(app: Hono, order = ORDER) {
   const close = store.subscribe(() => {})
   vi.unstubAllGlobals()
   onTestFinished(close)
-  const pay = async (card: Card | 'hosted', amount = PRICE) => {
+  const pay = async (card: Card | 'hosted' | 'ok', amount = PRICE) => {
     const paymentMethod = card === 'hosted' ? card : `${card}_${crypto.randomUUID()}`
     return await settled(store.pay({ amount, currency: 'usd', paymentMethod }))
   }

@@ -451,6 +451,17 @@ test.each([
   expect([till.labels, await listSales()]).toMatchObject([[], [{ total: 5 }]])
 })
 
+test('does not show a rejected sale as saved after a lost response and a 401', async () => {
+  const phone = setUpPhone()
+  const till = await phone.open()
+  const responses = [failToFetch, () => new Response(null, { status: 401 })]
+  phone.respond = onSales(() => responses.shift()?.() ?? Response.json({ error: 'invalid' }, { status: 400 }))
+  const { id } = await till.ringUp(5)
+  await pass(MINUTE_MS)
+  expect(await till.billing.find({ kind: 'sale', operationId: id })).toMatchObject({ reason: 'refused-unproven' })
+  expect(till.labels).toEqual([STUCK])
+})
+
 test('the service worker books a sale with its debt, and leaves the handler to the page', async () => {
   const phone = setUpPhone()
   phone.respond = failToFetch

@@ -20,6 +20,7 @@ const FULL = { tags: 'full' }
 const PAID = '$19.99 has been paid'
 const UNPAID = "hasn't been paid yet"
 const DECLINED = "didn't go through"
+const WAIT = 'To use another card or a new price, wait 15 to 30 minutes'
 const CONFIRMING = "We're checking your payment"
 
 /** Shows its options, and calls `handler` on a click. */
@@ -161,13 +162,17 @@ describe.skipIf(!found)('the page for a card token', () => {
     expect(shop).toMatchObject({ parcels: [], reviews: ['pay_1'] })
   })
 
-  test('takes another card once an abandoned challenge has expired', FULL, async () => {
-    const { page, returnAfter, expectPaidOnce } = await openCheckout('card.js')
-    await pay(page, 'challenge', 'One more step')
+  test('names the wait for an abandoned challenge, and then takes another card', FULL, async () => {
+    const { shop, page, returnAfter, expectPaidOnce } = await openCheckout('card.js')
+    await pay(page, 'challenge', WAIT)
+    shop.updateOrder('amount = 2500')
+    await page.reload()
+    await expectMessage(page, `isn't complete yet. ${WAIT}`)
+    expect(await page.locator('a').isHidden()).toBe(true)
     const later = await returnAfter(CHALLENGE_MS)
     await expectMessage(later, DECLINED)
     expect(await later.locator('a').isHidden()).toBe(true)
-    await pay(later, 'good', PAID)
+    await pay(later, 'good', '$25.00 has been paid')
     expectPaidOnce()
   })
 
