@@ -1,0 +1,53 @@
+/**
+ * How many requests abandoned payment forms cost a shop, under `start()` and under a cron job. It counts in virtual time, so
+ * the machine does not matter. A year at the real size is 8 million look-ups for each host, so the year runs with one form a
+ * day and is scaled. The first 37 days also run at the real size, where the forms queue up.
+ */
+import assert from 'node:assert/strict'
+import { HOSTS, HOUR_MS, simulateShop } from './forms-shop.ts'
+import { progress, report } from './report.ts'
+import type { Cell } from './report.ts'
+import { sized } from './size.ts'
+
+const FORMS_A_DAY = 100
+const RUNS = [
+  { days: sized(365, 12), formsADay: 1 },
+  { days: sized(37, 12), formsADay: sized(FORMS_A_DAY, 4) },
+]
+/** Forms are closed after 34 days, so the load is steady from then on. */
+const RISING_DAYS = sized(35, 0)
+const PAID_AT_AGES = Array.from({ length: sized(12, 1) }, (_, index) => 10 + 2 * index)
+
+const rows: Cell[][] = []
+const details: Record<string, unknown> = {}
+for (const { days, formsADay } of RUNS) {
+  for (const host of HOSTS) {
+    const name = `${host}, ${days} days, ${formsADay} a day`
+    progress(name)
+    const counts = await simulateShop({ host, days, formsADay, paidAtAges: PAID_AT_AGES })
+    const { alerts, open, purchase, requests, shippedAfterMs } = counts
+    assert.deepEqual([alerts, shippedAfterMs.length, purchase.parcels], [[], PAID_AT_AGES.length, 1])
+    const scale = FORMS_A_DAY / formsADay
+    const steady = requests.slice(RISING_DAYS)
+    details[name] = counts
+    rows.push([
+      name,
+      (steady.reduce((sum, count) => sum + count) / steady.length) * scale,
+      Math.max(...requests) * scale,
+      Math.max(...open.slice(RISING_DAYS)) * scale,
+      Math.max(...shippedAfterMs) / HOUR_MS,
+      purchase.posts + purchase.lookUps,
+    ])
+  }
+}
+progress()
+
+const head = [
+  '',
+  'requests a day',
+  'busiest day',
+  'open entries',
+  'hours to ship a late payment',
+  'requests of a purchase',
+]
+report({ name: 'forms', tables: [{ title: `Scaled to ${FORMS_A_DAY} abandoned forms a day`, head, rows }], details })

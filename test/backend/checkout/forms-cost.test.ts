@@ -1,0 +1,54 @@
+/**
+ * What abandoned forms cost, in virtual time. These tests abandon one form a day, and multiply by 100. `./dev bench forms`
+ * also runs 100 a day, to check that the count scales.
+ */
+import { describe, expect, test } from 'vitest'
+import { HOSTS, HOUR_MS, simulateShop } from '../../../bench/forms-shop.ts'
+import type { Counts, Host } from '../../../bench/forms-shop.ts'
+
+const MAX_HOURS_TO_SHIP: Record<Host, number> = { 'start()': 6, 'cron job': 4.1 }
+
+async function expectLowCost(host: Host, days: number): Promise<Counts> {
+  const counts = await simulateShop({ host, days, formsADay: 1 })
+  expect(Math.max(...counts.requests) * 100).toBeLessThan(25_000)
+  expect(counts.alerts).toEqual([])
+  expect(Math.max(...counts.open)).toBeLessThanOrEqual(35)
+  return counts
+}
+
+function expectNoGrowth({ open }: Counts): void {
+  expect(Math.max(...open.slice(60))).toBeLessThanOrEqual(Math.max(...open.slice(30, 60)))
+}
+
+describe.each(HOSTS)('%s', (host) => {
+  // Even an idle start() polls its journal, which makes its days slow to simulate.
+  const tags = host === 'start()' ? ['full'] : []
+
+  test('a purchase in a form makes one POST and at most three look-ups', async () => {
+    const { purchase } = await simulateShop({ host, days: 1, formsADay: 1 })
+    expect(purchase).toMatchObject({ posts: 1, parcels: 1 })
+    expect(purchase.lookUps).toBeLessThanOrEqual(3)
+  })
+
+  test(`ships a ten-day-old form within ${MAX_HOURS_TO_SHIP[host]} hours of its payment`, { tags }, async () => {
+    const { alerts, shippedAfterMs } = await simulateShop({ host, days: 12, formsADay: 1, paidAtAges: [10, 10, 10] })
+    expect([shippedAfterMs.length, alerts]).toEqual([3, []])
+    expect(Math.max(...shippedAfterMs) / HOUR_MS).toBeLessThan(MAX_HOURS_TO_SHIP[host])
+  })
+
+  test(
+    'abandoned forms stay cheap, and the third month has no more open ones than the second',
+    { tags: 'full' },
+    async () => {
+      expectNoGrowth(await expectLowCost(host, 90))
+    },
+  )
+
+  test('abandoned forms stay cheap for a year', { tags: 'long' }, async () => {
+    expectNoGrowth(await expectLowCost(host, 365))
+  })
+})
+
+test('100 abandoned forms a day cost a cron job under 25,000 requests a day, and raise no alert', async () => {
+  await expectLowCost('cron job', 37)
+})
