@@ -98,10 +98,11 @@ type Status =
       readonly currency: string | undefined
     }
   /**
-   * Like `unpaid`, but the last payment attempt failed. `declineCode` is the backend's code, and not meant for customers.
+   * Like `unpaid`, but the last payment attempt failed. `declineCode` is not meant for customers. It is Stripe's
+   * code, but `checkoutRoutes` replaces a provider's code with one that has a message, or with `declined`.
    */
   | { readonly status: 'declined'; readonly code: PaymentDeclineCode; readonly declineCode: string }
-  /** The backend does not take the payment, and another card would not help. */
+  /** The backend does not take the payment, and another card would not help. After `not-possible`, a later click may. */
   | { readonly status: 'refused'; readonly code: PaymentRefusalCode }
   /**
    * The last `pay()` failed, which says nothing about the order. With `no-payment-method`, the callback returned
@@ -154,7 +155,7 @@ export const paymentMessages: PaymentMessages = {
   'price-changed': 'The price has changed. Please reload the page.',
   canceled: 'This order was canceled.',
   'too-many-tries': 'There were too many payment attempts. Please contact us.',
-  'not-possible': "We can't take this payment. Please contact us.",
+  'not-possible': "We couldn't take this payment. Please try again, or contact us if it keeps failing.",
   'other-payment': 'There is already a different payment for this order number. Please contact us.',
   'no-payment-method': "We couldn't read your payment details. Please check them and try again.",
   error: "Something went wrong. Please try again. You'll only be charged once.",

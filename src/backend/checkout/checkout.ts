@@ -8,11 +8,12 @@ import { HttpError } from '../http.ts'
 import { answerNode, findParsedJson } from '../node-adapter.ts'
 import type { NodeRequest, NodeResponse } from '../node-adapter.ts'
 import { handleWithCors, readAllowedOrigins } from '../page-routes/cors.ts'
+import { parseAmount, readPaid } from '../page-routes/order-values.ts'
 import { readTryRequest, readUtf8, requireOrder, routeRequest } from '../page-routes/requests.ts'
 import { toResponse } from '../page-routes/responses.ts'
-import { RecentLookUps } from './open-payment.ts'
+import { RecentRequests } from './open-payment.ts'
 import { assertOptions } from './options.ts'
-import type { CheckoutRoutesOptions } from './options.ts'
+import type { CheckoutOrder, CheckoutRoutesOptions } from './options.ts'
 import { OrderPayment } from './order-payment.ts'
 import type { PageTry } from './order-payment.ts'
 
@@ -46,8 +47,8 @@ export interface CheckoutRoutes {
   readonly refresh: (orderId: string) => Promise<Outcome<ChargeReceipt>>
 }
 
-/** Printable ASCII. A wallet's token is JSON of several kilobytes. */
-const TOKEN = /^[ -~]{1,16384}$/
+/** A wallet's token is JSON of several kilobytes. */
+const MAX_TOKEN_BYTES = 16_384
 
 const BODY_ADVICE = '\nCall routes.handle(request) without request.json() or request.text() before it.'
 
@@ -65,10 +66,10 @@ const BODY_ADVICE = '\nCall routes.handle(request) without request.json() or req
 export function checkoutRoutes(billing: BillingClient, options: CheckoutRoutesOptions): CheckoutRoutes {
   assertOptions(options, getInternals(billing).settings.dialect)
   const allowedOrigins = readAllowedOrigins(options.allowedOrigins)
-  const lookUps = new RecentLookUps()
+  const recent = new RecentRequests()
 
   const withPayment = <T>(id: string, work: (payment: OrderPayment) => Promise<T>): Promise<T> => {
-    const run = (client: BillingClient): Promise<T> => work(new OrderPayment(getInternals(client), lookUps, id))
+    const run = (client: BillingClient): Promise<T> => work(new OrderPayment(getInternals(client), recent, id))
     return getInternals(billing).runIsolated?.(run) ?? run(billing)
   }
   const handle: CheckoutRoutes['handle'] = (request, from) =>
@@ -77,11 +78,11 @@ export function checkoutRoutes(billing: BillingClient, options: CheckoutRoutesOp
         name: 'routes',
         async handleCharge() {
           const { id, pageTry } = await readTry(request)
-          const order = requireOrder(await options.order(id, request, from))
+          const order = readOrder(await options.order(id, request, from))
           return toResponse(id, await withPayment(id, (payment) => payment.pay(order, pageTry, options.cancel)))
         },
         async findState(id) {
-          const order = requireOrder(await options.order(id, request, from))
+          const order = readOrder(await options.order(id, request, from))
           return await withPayment(id, (payment) => payment.find(order))
         },
         onError: logError,
@@ -101,15 +102,26 @@ async function readTry(request: Request): Promise<{ readonly id: string; readonl
   const { id, tryKey: key, body } = await readTryRequest(request, readJson)
   const { amount, currency, paymentMethod } = body
   const token = typeof paymentMethod === 'string' ? paymentMethod : ''
-  if (amount !== 0 && !TOKEN.test(token))
+  if (amount !== 0 && !isToken(token))
     throw new HttpError(
       400,
       'no-card',
-      "paymentMethod must be 'hosted', or the provider's token: printable ASCII of up to 16 kB.",
+      "paymentMethod must be 'hosted', or the provider's token: up to 16 kB, without control characters.",
     )
   if (typeof amount !== 'number' || !Number.isSafeInteger(amount) || typeof currency !== 'string')
     throw new HttpError(400, 'no-price', 'amount must be a whole number of minor units, and currency a string.')
   return { id, pageTry: { key, token, amount, currency } }
+}
+
+function isToken(text: string): boolean {
+  const isInLimit = text !== '' && new TextEncoder().encode(text).length <= MAX_TOKEN_BYTES
+  return isInLimit && !/[\p{Cc}\p{Surrogate}]/u.test(text)
+}
+
+/** Reads each field by its name, because an ORM's row may have getters, which a spread would miss. */
+function readOrder(given: CheckoutOrder | null | undefined): CheckoutOrder {
+  const { amount, currency, paid, customer, description, metadata } = requireOrder(given)
+  return { amount: parseAmount(amount), currency, paid: readPaid(paid), customer, description, metadata }
 }
 
 function logError(error: unknown): void {

@@ -9,7 +9,8 @@ import { HOUR_MS } from '../../core/model/time.ts'
 import { advance } from '../../core/model/transitions.ts'
 import { applyLookUpToTry } from '../../core/receiver/try-look-up.ts'
 
-const LOOK_UP_INTERVAL_MS = 3000
+/** Between two look-ups of a try, and between two of its resends, however often pages ask. */
+const MIN_INTERVAL_MS = 3000
 /** How often a request checks whether the look-up of another request has ended. */
 const RESULT_POLL_MS = 50
 /** The wait for one request to the provider. A page's request may need three, and times out after 30 s. */
@@ -40,22 +41,23 @@ export interface LookUp {
 export type IfRecent = 'reuse' | 'ask' | 'wait'
 
 /**
- * The look-ups of the last few seconds, so that polling pages do not use up the provider's rate limit. It holds results
+ * The look-ups and resends of the last few seconds, so that pages do not use up the provider's rate limit. It holds results
  * and no promises, because a Cloudflare Worker cannot await the promise of another request.
  */
-export class RecentLookUps {
+export class RecentRequests {
   /** By key, oldest first. A look-up has no result while it runs. */
-  readonly #recent = new Map<string, { readonly atMs: number; result?: LookUpResult }>()
+  readonly #lookUps = new Map<string, { readonly atMs: number; result?: LookUpResult }>()
+  readonly #resends = new Map<string, { readonly atMs: number }>()
 
   async lookUp(client: ClientInternals, entry: JournalEntry, ifRecent: IfRecent): Promise<LookUp> {
     const { clock, closing } = client.journal
     if (entry.contradiction || entry.state === 'pending' || !client.receiver.findLookUp(entry))
       return { result: NO_ANSWER, isOld: false }
-    const before = this.#findRecent(entry, clock.monotonicMs())
+    const before = findRecent(this.#lookUps, entry.key, clock.monotonicMs())
     if (before && ifRecent === 'reuse') return { result: before.result ?? NO_ANSWER, isOld: true }
     if (before && ifRecent === 'wait') {
-      await clock.sleep(before.atMs + LOOK_UP_INTERVAL_MS - clock.monotonicMs(), closing)
-      const shared = this.#recent.get(entry.key)
+      await clock.sleep(before.atMs + MIN_INTERVAL_MS - clock.monotonicMs(), closing)
+      const shared = this.#lookUps.get(entry.key)
       if (shared && shared !== before) {
         while (!shared.result && !closing.aborted && clock.monotonicMs() < shared.atMs + MAX_STEP_MS)
           await clock.sleep(RESULT_POLL_MS, closing)
@@ -63,19 +65,31 @@ export class RecentLookUps {
       }
     }
     const current: { readonly atMs: number; result?: LookUpResult } = { atMs: clock.monotonicMs() }
-    this.#recent.delete(entry.key)
-    this.#recent.set(entry.key, current)
+    this.#lookUps.delete(entry.key)
+    this.#lookUps.set(entry.key, current)
     current.result = (await raceDeadline(clock, askProvider(client, entry), current.atMs + MAX_STEP_MS)) ?? NO_ANSWER
     return { result: current.result, isOld: false }
   }
 
-  #findRecent({ key }: JournalEntry, nowMs: number): { readonly atMs: number; result?: LookUpResult } | undefined {
-    for (const [oldKey, { atMs }] of this.#recent) {
-      if (nowMs < atMs + LOOK_UP_INTERVAL_MS) break
-      this.#recent.delete(oldKey)
-    }
-    return this.#recent.get(key)
+  /** Whether the try may be resent now. If so, that counts as a resend. */
+  takeResend({ key }: JournalEntry, nowMs: number): boolean {
+    if (findRecent(this.#resends, key, nowMs)) return false
+    this.#resends.set(key, { atMs: nowMs })
+    return true
   }
+}
+
+/** Also forgets the requests that are no longer recent. */
+function findRecent<Recent extends { readonly atMs: number }>(
+  requests: Map<string, Recent>,
+  key: string,
+  nowMs: number,
+): Recent | undefined {
+  for (const [oldKey, { atMs }] of requests) {
+    if (nowMs < atMs + MIN_INTERVAL_MS) break
+    requests.delete(oldKey)
+  }
+  return requests.get(key)
 }
 
 async function askProvider(client: ClientInternals, target: JournalEntry): Promise<LookUpResult> {
@@ -103,13 +117,18 @@ async function askProvider(client: ClientInternals, target: JournalEntry): Promi
 }
 
 /**
- * Makes one more attempt at an open try if it is due and not leased. After its hour, this ends it instead.
+ * Makes one more attempt at an open try if it is due, not leased, and was not just resent. After its hour, this ends it instead.
  *
  * @param isRepeated the page has sent this very try again. Like a repeated call, it waits neither for our backoff nor for the
  *   lease of a server that may have died
  * @returns the entry afterwards
  */
-export async function resend(client: ClientInternals, entry: JournalEntry, isRepeated: boolean): Promise<JournalEntry> {
+export async function resend(
+  client: ClientInternals,
+  recent: RecentRequests,
+  entry: JournalEntry,
+  isRepeated: boolean,
+): Promise<JournalEntry> {
   const { background, calls, deliveries, handlers, journal } = client
   if (!isDeliverable(entry) || !isCheckoutTry(entry)) return entry
   const nowMs = journal.clock.nowMs()
@@ -117,6 +136,7 @@ export async function resend(client: ClientInternals, entry: JournalEntry, isRep
     const isLeased = (entry.claim?.untilMs ?? 0) > nowMs && !(await journal.isHolderGone(entry))
     if (isLeased || entry.nextAttemptAtMs > nowMs) return entry
   }
+  if (!recent.takeResend(entry, journal.clock.monotonicMs())) return entry
   const budget = { ...calls.createBudget(MAX_STEP_MS), attempts: 1 }
   const { entry: after } = await deliveries.getOrStart(entry).join(budget)
   if (isDeliverable(after)) background.requestScan(after)

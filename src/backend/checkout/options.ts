@@ -7,12 +7,16 @@ import type { Dialect } from '../../core/receiver/dialect.ts'
 
 /** An order to be paid, from your own data. Other fields are ignored, so it may be a database row. */
 export interface CheckoutOrder {
-  /** The price in minor units: 1250 is 12.50 EUR. An order of 0 cannot be charged, so return `paid` for it. */
+  /**
+   * The price in minor units: 1250 is 12.50 EUR. A whole number that your database returns as a string or a BigInt works
+   * too. An order of 0 cannot be charged, so return `paid` for it.
+   */
   readonly amount: number
   /** An ISO 4217 code, such as `eur`. */
   readonly currency: string
   /**
-   * Whether your own data says that the order is paid. Without it, a lost journal lets the shopper pay again.
+   * Whether your own data says that the order is paid. Without it, a lost journal lets the shopper pay again. A
+   * database's value is unpaid if it spells zero or no, such as `'0'` or `'f'`. A promise is an error.
    * @default `false`
    */
   readonly paid?: boolean | null | undefined
@@ -45,7 +49,7 @@ export interface CheckoutRoutesOptions {
    * form before one for another price is made.
    *
    * **It must never void or refund.** She may have confirmed a moment ago, and the order would ship unpaid.
-   * @default none: she gets the link of the open payment until that has ended
+   * @default none: until the open payment has ended, she gets its link, unless the price has changed
    */
   readonly cancel?: ((outcome: Accepted<ChargeReceipt>) => unknown) | undefined
   /**

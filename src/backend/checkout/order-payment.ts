@@ -16,7 +16,7 @@ import {
 } from '../../core/errors.ts'
 import type { ChargeParams } from '../../core/model/builtin-writes.ts'
 import { FORM_FIELD, isForm, isUnprocessedTry, TRY_FIELD } from '../../core/model/checkout-try.ts'
-import type { JournalEntry, RejectedEntry } from '../../core/model/entry.ts'
+import type { JournalEntry, RejectedEntry, SucceededEntry } from '../../core/model/entry.ts'
 import { createFingerprint } from '../../core/model/fingerprint.ts'
 import type { JsonValue } from '../../core/model/json.ts'
 import { readOperation } from '../../core/model/operation.ts'
@@ -26,13 +26,13 @@ import type { Outcome } from '../../core/model/outcome.ts'
 import { HOUR_MS } from '../../core/model/time.ts'
 import type { Progress } from '../../core/model/verdict.ts'
 import { describeCallbackError } from '../../core/receiver/credentials.ts'
+import { explainAmountString } from '../page-routes/order-values.ts'
 import type { PageAnswer } from '../page-routes/responses.ts'
 import { answerForms, HOSTED, isOpenForm, isPayableForm } from './forms.ts'
 import { MAX_STEP_MS, rejectIfUnprocessed, resend } from './open-payment.ts'
-import type { IfRecent, LookUp, LookUpResult, RecentLookUps } from './open-payment.ts'
+import type { IfRecent, LookUp, LookUpResult, RecentRequests } from './open-payment.ts'
 import type { CheckoutOrder, CheckoutRoutesOptions } from './options.ts'
 import * as rules from './rules.ts'
-import type { OrderState } from './rules.ts'
 
 /** A shopper who has left must not be charged the next day, although the provider would still know the key. */
 const MAX_RESEND_MS = HOUR_MS
@@ -50,13 +50,13 @@ export interface PageTry {
 
 export class OrderPayment {
   readonly #client: ClientInternals
-  readonly #recent: RecentLookUps
+  readonly #recent: RecentRequests
   readonly #id: string
   #revisions: readonly JournalEntry[] = []
   /** This request's latest look-up of each revision, by key. */
   readonly #lookUps = new Map<string, LookUp>()
 
-  constructor(client: ClientInternals, recent: RecentLookUps, id: string) {
+  constructor(client: ClientInternals, recent: RecentRequests, id: string) {
     client.calls.assertOpen()
     this.#client = client
     this.#recent = recent
@@ -92,7 +92,8 @@ export class OrderPayment {
     if (running) return running
     if (!findOwn()) {
       const refusal = this.#findRefusal(params, pageTry)
-      const answer = refusal instanceof InvalidInputError ? refuseInvalid(refusal) : refusal
+      const answer =
+        refusal instanceof InvalidInputError ? refuseInvalid(refusal, explainAmountString(order.amount)) : refusal
       const result = answer ?? (await this.#charge(params, digest))
       if (result) return result
       // Another device may have opened or paid a revision meanwhile, and then this page must not hear "no".
@@ -149,7 +150,7 @@ export class OrderPayment {
       await this.#lookUp(this.#listPayable(), ifRecent)
     const state = rules.decideOrderState(this.#revisions)
     if (state.kind !== 'open') return
-    const after = await resend(this.#client, state.entry, rules.isRevisionForTry(state.entry, digest))
+    const after = await resend(this.#client, this.#recent, state.entry, rules.isRevisionForTry(state.entry, digest))
     // The provider replays its first response, which may be out of date.
     if (after !== state.entry) await (after.state === 'accepted' ? this.#lookUp([after], ifRecent) : this.#read())
   }
@@ -194,7 +195,8 @@ export class OrderPayment {
   /** Returns `undefined` only if the page may hear "no". Otherwise the order is paid, may be, or has a form to hand out. */
   async #answerUnlessUnpaid(order: CheckoutOrder): Promise<PageAnswer | undefined> {
     const state = rules.decideOrderState(this.#revisions)
-    if (state.kind !== 'unpaid') return await this.#answer(state)
+    if (state.kind === 'paid') return await this.#answerPaid(state.entry)
+    if (state.kind === 'open') return await this.#answerOpen(state.entry, order)
     const answer = this.#answerForms(order)
     const old = this.#listFormsWithOldResults()
     if (answer || old.length === 0) return answer
@@ -257,17 +259,19 @@ export class OrderPayment {
   async #answerPaidOrder(): Promise<PageAnswer> {
     await this.#read()
     const state = rules.decideOrderState(this.#revisions)
-    return state.kind === 'paid' ? await this.#answer(state) : { status: 'paid', payment: {} }
+    return state.kind === 'paid' ? await this.#answerPaid(state.entry) : { status: 'paid', payment: {} }
   }
 
-  async #answer({ kind, entry }: Exclude<OrderState, { kind: 'unpaid' }>): Promise<PageAnswer> {
-    if (kind === 'paid') {
-      await this.#runHandler(entry)
-      return rules.answerPaid(entry)
-    }
+  async #answerPaid(entry: SucceededEntry): Promise<PageAnswer> {
+    await this.#runHandler(entry)
+    return rules.answerPaid(entry)
+  }
+
+  async #answerOpen(entry: JournalEntry, order: CheckoutOrder): Promise<PageAnswer> {
     const answer = this.#describeOpen(entry)
     if (answer.status !== 'checking') await this.#client.calls.markSeen(entry)
-    return answer
+    // After the cart has changed, the link would have her confirm the old price.
+    return answer.status === 'requires-action' && !rules.hasPrice(entry, order) ? { ...answer, url: undefined } : answer
   }
 
   async #answerRejected(entry: RejectedEntry): Promise<PageAnswer> {
@@ -320,9 +324,9 @@ function toProgressAnswer(open: {
 }
 
 /** Rethrows any error but an `InvalidInputError`, before which nothing is stored. */
-function refuseInvalid(error: unknown): PageAnswer {
+function refuseInvalid(error: unknown, hint = ''): PageAnswer {
   if (!(error instanceof InvalidInputError)) throw error
-  console.error(`billonce: an order cannot be charged. Check what order() and body() return: ${error.message}`)
+  console.error(`billonce: an order cannot be charged. Check what order() and body() return: ${error.message}${hint}`)
   return rules.NOT_POSSIBLE
 }
 

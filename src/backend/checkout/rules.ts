@@ -44,7 +44,8 @@ export type OrderState =
 export function decideOrderState(revisions: readonly JournalEntry[]): OrderState {
   const contradicted = revisions.find(({ contradiction }) => contradiction)
   if (contradicted) return { kind: 'open', entry: contradicted }
-  const paid = revisions.find((entry) => entry.state === 'succeeded')
+  // Of two paid forms, the handler has got the earlier payment first.
+  const [paid] = revisions.filter((entry) => entry.state === 'succeeded').sort((a, b) => a.settledAtMs - b.settledAtMs)
   if (paid) return { kind: 'paid', entry: paid }
   const open = revisions.find((entry) => entry.state !== 'rejected' && !(entry.state === 'accepted' && isForm(entry)))
   return open ? { kind: 'open', entry: open } : { kind: 'unpaid' }

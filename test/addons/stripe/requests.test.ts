@@ -249,7 +249,7 @@ test('trims a trailing line break from secrets, and rejects one in the middle', 
 
 test("reports to onError when an order's amount is a string", async () => {
   const shop = openShop()
-  shop.orders.set('order-991', { ...chairs, amount: '5000' as unknown as number })
+  shop.orders.set('order-991', { ...chairs, amount: '50.00' as unknown as number })
   expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(422)
   expect(String(shop.errors[0])).toMatch(/order\.amount must be a whole number/)
 })
@@ -257,7 +257,7 @@ test("reports to onError when an order's amount is a string", async () => {
 test('a paid order stays paid when its amount later becomes invalid', async () => {
   const shop = openShop()
   expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(200)
-  shop.orders.set('order-991', { ...chairs, amount: '5000' as unknown as number })
+  shop.orders.set('order-991', { ...chairs, amount: '50.00' as unknown as number })
   const again = await shop.ask('charges', { method: 'POST', headers: json, body: charge })
   expect(await again.json()).toMatchObject({ status: 'succeeded' })
 })

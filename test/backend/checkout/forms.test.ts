@@ -42,7 +42,7 @@ describe('a hosted route', () => {
   })
 
   test('is only for charges', () => {
-    expect(() => formDialect({ writes: { usage: describeForms().writes.charge } })).toThrow(/only for charge/)
+    expect(() => formDialect({ writes: { usage: { hosted: true, statusPath: '/{id}' } } })).toThrow(/only for charge/)
   })
 
   test('refuses a card token, from a page and from a call', async () => {
@@ -288,6 +288,7 @@ describe('a second payment', () => {
       await settled<unknown>(how === 'refresh' ? routes.refresh(ORDER) : billing.resume())
       expect(parcels).toEqual([`form-${first}`, `form-${second}`])
       expect(await listAlerts()).toEqual(['paid-twice form-1, form-2'])
+      expect(await settled(routes.refresh(ORDER))).toMatchObject({ receipt: { id: `form-${first}` } })
     },
   )
 
@@ -537,10 +538,10 @@ describe.runIf(hasReleases())('beside the previous release', () => {
   let previous: typeof Billonce & typeof Admin
   beforeAll(async () => void (previous = await loadRelease(PREVIOUS_RELEASE, 'billonce', 'billonce/admin')))
 
-  function openOld({ options }: ReturnType<typeof openFormShop>, journal: JournalStore = options.journal) {
+  function openOld({ options }: ReturnType<typeof openFormShop>, more: Partial<JournalStore> = {}) {
     const { hosted: _, ...charge } = describeForms().writes.charge!
     const dialect = previous.apiDialect(describeForms({ writes: { charge } }))
-    return previous.createBillingClient({ ...options, journal, dialect })
+    return previous.createBillingClient({ ...options, journal: { ...options.journal!, ...more }, dialect })
   }
 
   test('it ships an old and a new form, and raises paid-twice', async () => {
@@ -581,7 +582,7 @@ describe.runIf(hasReleases())('beside the previous release', () => {
     shop.provider.nextPosts.push(hang)
     void shop.routes.handle(createTry('hosted'))
     await pass(1000)
-    await settled(openOld(shop, { ...shop.options.journal, isGone: () => Promise.resolve(true) }).resume())
+    await settled(openOld(shop, { isGone: () => Promise.resolve(true) }).resume())
     expect(await createBillingClient(shop.options).find(ref)).toMatchObject({ reason: 'takes-no-key' })
     expect(await shop.click()).toBe(linkTo(1))
   })

@@ -160,7 +160,7 @@ describe('a try', () => {
     }
   })
 
-  test.each([{ amount: 0 }, { amount: '5000' }, { customer: 7 }])(
+  test.each([{ amount: 0 }, { amount: '50.00' }, { customer: 7 }])(
     'is not possible for the order %o',
     async (fields) => {
       const { billing, order, pay, readLog } = openShop()
@@ -301,10 +301,38 @@ describe('3-D Secure', () => {
     expect(await listAlerts()).toEqual(['action-required requires_action'])
     const [alert] = await findAlerts(billing)
     const step = describeStep(alert!, { ref: 'key', place: '', nextRevision: '2', isBulk: true })
-    const receipt = /--receipt '(.*)'/.exec(step)![1]!.replace('<id>', 'pay/1').replace('<amount>', '5000')
+    const receipt = /--receipt '(.*)'/
+      .exec(step)![1]!
+      .replace('<id>', 'pay/1')
+      .replace('<amount>', '5000')
+      .replace('<currency>', 'eur')
     const outcome = await recordEvidence(billing, ref, { source: 'decision', ...signed, found: 'applied', receipt })
-    expect(outcome).toMatchObject({ status: 'succeeded', receipt: { amount: 5000 } })
+    expect(outcome).toMatchObject({ status: 'succeeded', receipt: { amount: 5000, currency: 'eur' } })
   })
+
+  test('gets its three days even if the shopper left before the link came', async () => {
+    const { billing, listAlerts, pay, provider } = openShop(oneAttempt)
+    provider.nextPosts.push(loseResponse)
+    await pay('3ds')
+    await settled(billing.resume())
+    await pass(3 * DAY_MS - MINUTE_MS)
+    expect(await listAlerts()).toEqual([])
+    await pass(MINUTE_MS)
+    expect(await listAlerts()).toEqual(['action-required requires_action'])
+  })
+
+  test.each([{ amount: 4000 }, { currency: 'gbp' }])(
+    'gives no link while the order has the price %o',
+    async (price) => {
+      const { ask, order, pay, provider } = openShop()
+      await pay('3ds')
+      Object.assign(order, price)
+      const answers = [await ask(), await pay('3ds'), await pay('ok', price)]
+      expect(answers).toEqual(Array(3).fill('200 requires_action'))
+      Object.assign(order, { amount: 5000, currency: 'EUR' })
+      expect([await ask(), provider.posts.length]).toEqual([LINK, 1])
+    },
+  )
 
   test('is canceled only for a new try at the right price', async () => {
     const cancel = vi.fn(() => provider.end('failed'))
@@ -381,6 +409,16 @@ describe('a try without a response, on a host without start()', () => {
     expect(await ask()).toBe(answer)
     expect(provider.payments).toHaveLength(1)
     expect(await listAlerts()).toEqual([])
+  })
+
+  test('reaches the provider once in 3 s, however often the page repeats it', async () => {
+    const { pay, provider } = openShop(oneAttempt)
+    provider.onPost = respondWith(503)
+    for (let repeat = 0; repeat < 60; repeat += 1) {
+      expect(await pay('ok')).toBe(CHECKING)
+      await pass(500)
+    }
+    expect(provider.posts).toHaveLength(1 + 10)
   })
 
   test("is not resent during another server's attempt", async () => {

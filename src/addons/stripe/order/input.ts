@@ -1,4 +1,5 @@
 /** Validates an order that comes from the user's code. */
+import { explainAmountString, parseAmount } from '../../../backend/page-routes/order-values.ts'
 import { InvalidInputError, mustBe, throwInvalid } from '../../../core/errors.ts'
 import { DAY_MS } from '../../../core/model/time.ts'
 import { readCurrency } from '../../../core/model/money.ts'
@@ -14,7 +15,7 @@ import type { Terms } from './state.ts'
 export interface Order {
   /**
    * In minor units of the currency: 1250 is 12.50 EUR. An order of 0 is paid at once, without a card, so leave Stripe's
-   * Elements out of its page.
+   * Elements out of its page. `order()` may also return a whole number as a string or a BigInt, as a database does.
    *
    * It has to be a multiple of 100 in `isk` and `ugx`, and of 10 in `bhd`, `jod`, `kwd`, `omr` and `tnd`. Otherwise the
    * page gets `not-possible`, and `charge` throws.
@@ -101,9 +102,10 @@ const SAVING_LEFT_OUT =
 export function checkOrder(
   order: Order,
   nowMs: number,
-  options: { readonly ignoresMinimum?: boolean } = {},
+  options: { readonly ignoresMinimum?: boolean; readonly amount?: number } = {},
 ): CheckedOrder {
-  const { amount, currency, customer, account, returnUrl, intent, createdAt, maxIntents, stripe = {} } = order
+  const { amount = order.amount } = options
+  const { currency, customer, account, returnUrl, intent, createdAt, maxIntents, stripe = {} } = order
   const reserved = RESERVED_PARAMS.find((name) => name in stripe)
   if (reserved !== undefined)
     throwInvalid(
@@ -162,15 +164,14 @@ export function readIntentId(value: unknown, path: string): string | undefined {
   return value
 }
 
-/** Like `checkOrder`, but returns the error message instead of throwing. */
+/** Like `checkOrder`, for the result of `order()`, which may be a database row. Returns the error message instead of throwing. */
 export function tryCheckOrder(order: Order, nowMs: number): CheckedOrder | { readonly error: string } {
+  const amount = parseAmount(order.amount)
   try {
-    return checkOrder(order, nowMs)
+    return checkOrder(order, nowMs, { amount })
   } catch (error) {
     if (!(error instanceof InvalidInputError)) throw error
-    return {
-      error: typeof order.amount === 'string' ? `${error.message} It is a string: use Number().` : error.message,
-    }
+    return { error: error.message + explainAmountString(amount) }
   }
 }
 

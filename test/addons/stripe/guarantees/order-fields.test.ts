@@ -20,6 +20,13 @@ import {
 
 virtualTime()
 
+test.each([String, BigInt])('charges an amount that the database returns as a %o', async (convert) => {
+  const shop = openShop()
+  shop.payments = shop.newBackend({ order: () => ({ ...chairs, amount: convert(chairs.amount) as never }) })
+  expect(await postCharge(shop, VISA)).toBe('succeeded')
+  expect(shop.stripe.ledger.charges).toMatchObject([{ amount: chairs.amount }])
+})
+
 describe("an order's createdAt from a database row", () => {
   function openWithRow(createdAt: unknown): Shop {
     const shop = openShop({ journal: createJournal(90 * DAY_MS) })

@@ -1,0 +1,36 @@
+/** Reads the values of the user's `order` in the forms in which databases return them. */
+import { mustBe } from '../../core/errors.ts'
+
+/**
+ * Reads a whole number that is a string or a BigInt, as `pg` returns a `bigint` column or a `sum()`. Any other value is
+ * returned as it is, and fails validation. That includes a decimal object, which prints 49.00 as `49`.
+ */
+export function parseAmount(amount: number): number {
+  const given: unknown = amount
+  const isWhole = typeof given === 'bigint' || (typeof given === 'string' && /^\d+$/.test(given))
+  return isWhole ? Number(given) : amount
+}
+
+/** Returns a sentence for an error message if {@link parseAmount} has left a string, and otherwise `''`. */
+export function explainAmountString(amount: unknown): string {
+  return typeof amount === 'string'
+    ? " The amount is a string with more than digits. If it has decimals, such as '49.00', convert it to minor units: 4900."
+    : ''
+}
+
+/** Zero in any notation, such as `0.00`, `$0.00` or MySQL's zero date, and the ways in which SQL spells false. */
+const ZERO_OR_NO = /^(?:[\s\0\p{Sc}0.,:+-]*|f|false|n|no|off)$/iu
+
+/**
+ * Whether `paid` says that the order is paid. A `count(*)` of `'0'` or a `BIT` in a Buffer is truthy, but means no.
+ *
+ * @throws {InvalidInputError} it is a promise, whose result is not known
+ */
+export function readPaid(paid: unknown): boolean {
+  if (!paid) return false
+  const { then, toString } = paid as { readonly then?: unknown; readonly toString?: unknown }
+  mustBe(typeof then !== 'function', 'paid', 'a value and not a promise. Add await in order()')
+  if (ArrayBuffer.isView(paid)) return !ZERO_OR_NO.test(new TextDecoder().decode(paid as Uint8Array).trim())
+  // oxlint-disable-next-line typescript/no-base-to-string -- a decimal object prints its number, and any other is paid
+  return typeof toString !== 'function' || !ZERO_OR_NO.test(String(paid).trim())
+}
