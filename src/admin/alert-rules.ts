@@ -2,7 +2,7 @@
 import { decodeRevision, findPaid, FREE_PAYMENT_ID, isOrderEntry } from '../addons/stripe/order/state.ts'
 import { decodeRefund, isCallbackDue, isRefundEntry } from '../addons/stripe/refund/state.ts'
 import { isRenewalEntry, listRenewalProblems } from '../addons/stripe/renewals/state.ts'
-import { isCheckoutTry, isForm } from '../core/model/checkout-try.ts'
+import { isCheckoutTry } from '../core/model/checkout-try.ts'
 import { isDeliverable, isFinal, isInDoubt, isWindowOver } from '../core/model/entry.ts'
 import type { Acknowledgment, Contradiction, JournalEntry } from '../core/model/entry.ts'
 import { decideHandling, isUnhandled } from '../core/model/handler-duty.ts'
@@ -245,9 +245,11 @@ function listWriteProblems(entry: JournalEntry, revisions: readonly JournalEntry
   if (entry.state === 'accepted') {
     const { progress: detail } = entry
     if (detail === 'processing') return [{ reason: 'still-processing', detail, sinceMs: namedAtMs }]
+    // A shopper may leave her try at any point, even before its link has come.
+    if (isCheckoutTry(entry))
+      return [{ reason: 'action-required', detail, sinceMs: (entry.notes?.unpaidAtMs ?? namedAtMs) + MAX_CHALLENGE_MS }]
     // Once a caller has received the link, the customer may simply have abandoned the payment.
-    const sinceMs = isUnseen && !isForm(entry) ? namedAtMs : (entry.notes?.unpaidAtMs ?? namedAtMs) + MAX_CHALLENGE_MS
-    return isUnseen || isCheckoutTry(entry) ? [{ reason: 'action-required', detail, sinceMs }] : []
+    return isUnseen ? [{ reason: 'action-required', detail, sinceMs: namedAtMs }] : []
   }
   const sinceMs = entry.settledAtMs
   if (entry.state === 'rejected')

@@ -1,6 +1,7 @@
 /** The commands for monitoring and finance: `alerts`, `acknowledge`, `stats` with many scopes, and `export` after `prune`. */
 import { DatabaseSync } from 'node:sqlite'
 import { prune } from 'billonce/admin'
+import { checkoutRoutes } from 'billonce/checkout'
 import { createInbox } from 'billonce/inbox'
 import { migratePostgresJournal, postgresJournal } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
@@ -9,6 +10,8 @@ import pg from 'pg'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { pruneEntry } from '../../src/core/model/transitions.ts'
 import { chairs, entryOf, openShop } from '../addons/stripe/shop.ts'
+import { createTry } from '../backend/checkout/shop.ts'
+import { cardDialect } from '../support/card-provider.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { coffee, setUp } from '../support/world.ts'
 import type { World } from '../support/world.ts'
@@ -246,4 +249,19 @@ test('`export` warns if charges were pruned', async () => {
   expect(await prune(billing, { entriesAfterMs: { charge: 0 } })).toMatchObject({ operations: 1 })
   expect((await run('export')).stderr).toContain('removed whole charge entries')
   expect((await run('export', '--kind', 'usage')).stderr).toBe('')
+})
+
+test("`alerts` offers no acknowledgment for a shopper's unknown payment, which would keep her order locked", async () => {
+  const world = setUpFile()
+  const { another, run } = world
+  const billing = another({ dialect: cardDialect(), fetch: () => Promise.resolve(Response.json({ odd: true })) })
+  await checkoutRoutes(billing, { order: () => ({ amount: 5000, currency: 'eur' }) }).handle(createTry('ok'))
+  const { stdout } = await run('alerts')
+  expect(stdout).toContain('--not-applied')
+  expect(stdout).not.toContain('acknowledge')
+  await rejectUsage(world, 'org_1', ['job-1'])
+  expect((await run('alerts')).stdout.replaceAll(/\s+/g, ' ')).toContain(
+    "unless it is a shopper's payment without a result",
+  )
+  expect((await run('acknowledge', 'charge:order-1', ...NOTE)).stderr).toContain('still keeps her from paying')
 })

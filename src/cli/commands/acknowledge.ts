@@ -6,7 +6,7 @@ import { Option } from 'commander'
 import type { Command } from 'commander'
 import { CliError, EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { ALERT_NEXT_STEPS } from '../explain/alert.ts'
+import { ALERT_NEXT_STEPS, mayLockOrder } from '../explain/alert.ts'
 import { addRefArgument, assertRefOrAll, OLDER_THAN_HELP, parseDurationArg } from '../input/flags.ts'
 import type { AlertFlags, RefOptions } from '../input/flags.ts'
 import { resolveRef } from '../journal/find.ts'
@@ -68,6 +68,10 @@ async function acknowledge(
   else {
     if (done.length > 0) await out.print(formatAlertTable(done, out, nowMs))
     out.note(`${pluralize(done.length, 'alert')} acknowledged.`)
+    if (done.some(mayLockOrder))
+      out.note(
+        "A shopper's payment without a result still keeps her from paying. billonce show <key> has the step that frees it.",
+      )
   }
   return EXIT.ok
 }

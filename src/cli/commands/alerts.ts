@@ -5,7 +5,7 @@ import type { FailingEvent } from 'billonce/inbox'
 import type { Command } from 'commander'
 import { CliError, EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
-import { ALERT_NEXT_STEPS, describeStep, SIGNED } from '../explain/alert.ts'
+import { ALERT_NEXT_STEPS, describeStep, mayLockOrder, SIGNED } from '../explain/alert.ts'
 import { addGroupFlags, OLDER_THAN_HELP, parseDurationArg, parseIntegerArg } from '../input/flags.ts'
 import type { AlertFlags } from '../input/flags.ts'
 import { withInbox } from '../journal/inbox.ts'
@@ -105,8 +105,9 @@ function formatNextSteps(alerts: readonly Alert[], width: number): string {
   })
   if (steps.some((step) => /^ {2}billonce (?:retry|resume)/m.test(step)))
     steps.push('Commands that send need your credentials: add --config or --header-env, as billonce help resume shows.')
-  if (alerts.some((alert) => 'key' in alert))
-    steps.push(`If you have dealt with an entry in another way:\n  billonce acknowledge <key> ${SIGNED}`)
+  const exception = alerts.some(mayLockOrder) ? ", unless it is a shopper's payment without a result" : ''
+  if (alerts.some((alert) => 'key' in alert && !mayLockOrder(alert)))
+    steps.push(`If you have dealt with an entry in another way${exception}:\n  billonce acknowledge <key> ${SIGNED}`)
   return wrapText(steps.join('\n\n'), width)
 }
 

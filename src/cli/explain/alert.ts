@@ -108,13 +108,23 @@ export function describeStep(alert: Alert, target: StepTarget): string {
   }
 }
 
+/** Whether the alert is about a try that may keep its order from being paid. An acknowledgment would only hide that. */
+export function mayLockOrder(alert: Alert): boolean {
+  const ofEndedTries = ['callback-due', 'expired', 'paid-twice', 'rejected']
+  return 'key' in alert && alert.isCheckoutTry === true && !ofEndedTries.includes(alert.reason)
+}
+
 /** Only the shopper can try again, so no step may advise charging her. Returns `undefined` where the usual step holds. */
-function describeTryStep({ reason }: EntryAlert, ref: string): string | undefined {
+function describeTryStep({ reason, detail }: EntryAlert, ref: string): string | undefined {
   const acknowledge = `\n  billonce acknowledge ${ref} ${SIGNED}`
   if (reason === 'rejected' || reason === 'expired')
-    return `A shopper's payment has failed, and nothing was charged. Only she can try again, in the checkout. If the detail names a fault such as unauthorized or not-sent, check the credentials and the URL. Then record that:${acknowledge}`
-  // The handler compares the receipt's amount with the order before it ships.
-  const record = listEvidenceCommands(ref, '{"id":"<id>","amount":<amount>}')
+    return `A shopper's payment has failed, and nothing was charged. Only she can try again, in the checkout. If the detail names a fault such as unauthorized or not-sent, check the credentials and the URL. For a provider's code, billonce show --body has its response. Then record that:${acknowledge}`
+  if (reason === 'paid-twice')
+    return `The shopper has paid in two forms. Keep the payment whose ID your order has stored, and refund the other. Then record that:${acknowledge}`
+  // The handler compares the receipt's amount and currency with the order before it ships.
+  const record = listEvidenceCommands(ref, '{"id":"<id>","amount":<amount>,"currency":"<currency>"}')
+  if (reason === 'unknown' && detail === 'receipt-differs')
+    return `The provider has reported another amount or currency, a payment that was given back, or a response that was not understood. The shopper cannot try again until you decide. Search the provider's payments for this order. To let it count as paid, record it as applied, with the price in this alert. If nothing was paid, or you have refunded it, record it as not applied:${record}`
   if (reason === 'action-required' || reason === 'still-processing')
     return `No look-up has reported the end of a shopper's payment. Check your log for warnings about statusPath, and that a process runs start() or resume(). If the payment has ended at the provider, record the result:${record}`
   if (reason === 'unknown')

@@ -80,7 +80,9 @@ function describeReason(entry: JournalEntry): string | undefined {
         superseded: 'Another revision of the operation succeeded.',
       }[entry.by]
     case 'rejected':
-      if (isUnprocessedTry(entry)) return 'The provider processed no request for this try, so it was ended.'
+      if (isUnprocessedTry(entry)) return 'The provider made no payment or form for this try, so it was ended.'
+      if (entry.rejection.formId !== undefined)
+        return 'The form was unpaid for 34 days. A later payment in it still counts.'
       return {
         declined: 'The server processed it and declined it.',
         invalid: 'The server rejected the request as invalid.',
