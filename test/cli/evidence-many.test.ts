@@ -1,4 +1,5 @@
 /** `evidence` for many entries at once, after an outage has left usage `unknown`. */
+import { spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { Readable } from 'node:stream'
 import { createBillingClient } from 'billonce'
@@ -6,7 +7,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi, savedFailure } from 'billonce/testing'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
-import { BASE_URL, billonce, jsonLines, SCOPE, temporaryFolder } from './cli.ts'
+import { BASE_URL, billonce, fromSource, jsonLines, SCOPE, temporaryFolder } from './cli.ts'
 import type { CliResult, Folder } from './cli.ts'
 
 inlineSqliteThread()
@@ -126,7 +127,7 @@ test.each([
 })
 
 test.each([
-  ['a list', 256, ['evidence', 'job-1', '-', ...notApplied]],
+  ['a list', 32, ['evidence', 'job-1', '-', ...notApplied]],
   ['a receipt', 8, ['evidence', 'job-1', '--receipt-file', '-', ...applied]],
   ['credentials', 8, ['resume', '--credentials-file', '-']],
 ])('stops reading %s after %i MiB', async (_, maxMiB, args) => {
@@ -138,17 +139,36 @@ test.each([
 })
 
 test.each([
-  ['more than 2,000,000 lines', '\n', 1_999_999],
-  ['more than 2,000,000 lines', '\n', 2_000_005],
+  ['more than 1,100,000 lines', '\n', 1_099_999],
+  ['more than 1,100,000 lines', '\n', 1_100_005],
   ['Line 2 of stdin is longer than 8 MiB', 'x', 8 * 2 ** 20],
 ])('records nothing of a list that is too large: %s', async (cause, filler, count) => {
   const { code, stderr } = await run(['evidence', '-', ...notApplied], `job-1\n${filler.repeat(count)}job-2`)
   expect([code, stderr, await listStates()]).toEqual([2, expect.stringContaining(cause), UNCHANGED])
 })
 
-test('reads the last of 2,000,000 lines', { tags: 'full' }, async () => {
-  await run(['evidence', '-', ...notApplied], `${',,,,\n'.repeat(1_999_999)}job-1\n`)
+test('reads the last of 1,100,000 lines', { tags: 'full' }, async () => {
+  await run(['evidence', '-', ...notApplied], `${',,,,\n'.repeat(1_099_999)}job-1\n`)
   expect(await listStates()).toEqual(UNCHANGED.with(0, 'rejected'))
+})
+
+test('reads a quoted cell that spans two parts of a long CSV', async () => {
+  await run(['evidence', '-', ...notApplied], `key,note\n${',\n'.repeat(9999)}job-1,"one\ntwo"\n`)
+  expect(await listStates()).toEqual(UNCHANGED.with(0, 'rejected'))
+})
+
+test.each([
+  ['short lines', 'job-1\n', 'order-100000000000000000000\n'],
+  ['CSV', 'key,a,b,c,d\n', 'order-100000000000,€,1,22,33\n'],
+])('parses 32 MiB of %s in a heap of 256 MB', { tags: 'full' }, (_, header, line) => {
+  const count = Math.min(Math.floor((32 * 2 ** 20 - 100) / Buffer.byteLength(line)), 1_099_990)
+  const args = ['--max-old-space-size=256', ...fromSource, 'evidence', '-', ...applied]
+  const input = header + line.repeat(count)
+  const { stderr } = spawnSync(process.execPath, [...args, '--journal', folder.file('journal.sqlite')], {
+    input,
+    timeout: 120_000,
+  })
+  expect(String(stderr)).toContain('Each entry needs its own receipt')
 })
 
 test('advises CSV for an Excel file', async () => {

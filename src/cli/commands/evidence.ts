@@ -76,7 +76,7 @@ of list, CSV with a "key" column as export writes it, or lines of JSON with a
 --applied: each line needs its own "receipt". An entry that is not found, refuses
 the evidence or has a conflicting result is reported, and the others are still
 recorded. The exit code is the highest of all entries. It is safe to repeat.
-A list can have up to 256 MiB and 2,000,000 lines.
+A list can have up to 32 MiB and 1,100,000 lines.
 
 Examples:
   $ billonce evidence charge:order-991 --applied --receipt '{"id":"ch_1"}' \\

@@ -15,8 +15,8 @@ export interface Config {
 
 /** For a receipt, credentials, or one line of a list. It is twice the largest response that a client reads. */
 export const MAX_VALUE_MIB = 8
-/** For a list, or a config module, which may be a bundle. */
-export const MAX_FILE_MIB = 256
+/** For a config module, which may be a bundle. */
+const MAX_FILE_MIB = 256
 export const MIB: number = 2 ** 20
 
 const NO_CONFIG: Config = { options: {}, lookUp: undefined }

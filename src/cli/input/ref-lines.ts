@@ -5,7 +5,7 @@ import { usageError } from '../errors.ts'
 import { formatNumber } from '../output/format.ts'
 import { splitRows } from './csv.ts'
 import type { Line, Row } from './csv.ts'
-import { MAX_FILE_MIB, MAX_VALUE_MIB, MIB, readTextFile } from './files.ts'
+import { MAX_VALUE_MIB, MIB, readTextFile } from './files.ts'
 
 /** One entry that the user has named. */
 export interface NamedEntry {
@@ -25,8 +25,12 @@ type Header = Line &
 
 type HasEntry = (ref: string) => Promise<boolean>
 
+/** A list is parsed in memory, and has to fit into a heap of 256 MB. */
+const MAX_LIST_MIB = 32
 /** Short lines take far more memory than bytes. A spreadsheet's 1,048,576 rows fit, since it may export its empty ones. */
-const MAX_LINES = 2_000_000
+const MAX_LINES = 1_100_000
+/** The cells of a whole list would not fit into memory, so CSV is split in parts of this many lines. */
+const CSV_PART_LINES = 10_000
 const SPLIT_LIST = 'Nothing was changed. Split the list, and pass one part at a time.'
 const DELIMITERS = [',', ';', '\t', '|']
 const KEY_HEADER = /^(?:idempotency[ _-]?)?keys?$/i
@@ -44,7 +48,7 @@ const WORD_SEPARATOR = /[\s,;|"'‘’“”]+/
  * @param hasEntry an operation ID can look like a header or a row, so a line that names an entry is taken as it is
  */
 export async function readRefLines(hasEntry: HasEntry): Promise<NamedEntry[]> {
-  const options = { format: 'CSV', maxMiB: MAX_FILE_MIB, ifTooLarge: SPLIT_LIST }
+  const options = { format: 'CSV', maxMiB: MAX_LIST_MIB, ifTooLarge: SPLIT_LIST }
   const input = stripVTControlCharacters(await readTextFile('list', '-', options))
   const allLines = splitLines(input)
   const lines = allLines.filter(({ text }) => !EMPTY_LINE.test(text))
@@ -60,11 +64,22 @@ export async function readRefLines(hasEntry: HasEntry): Promise<NamedEntry[]> {
     !EMPTY_LINE.test(text) && !LIST_HEADER.test(text) && text.trim() !== header.text.trim()
   if (header.kind === 'list') return below.filter(isRow).map(parseListRow)
   if (header.kind === 'column') return await parseLines(below.filter(isRow), hasEntry)
-  const { rows, unclosed } = splitRows(below, header.delimiter)
-  if (unclosed) throw lineError(unclosed, 'opens a quote that is never closed. Close it, or remove it')
   const entries: NamedEntry[] = []
-  for (const row of rows.filter(isRow)) entries.push(await parseCsvRow(row, header.names, hasEntry))
+  for (const row of listRows(below, header.delimiter))
+    if (isRow(row)) entries.push(await parseCsvRow(row, header.names, hasEntry))
   return entries
+}
+
+function* listRows(lines: readonly Line[], delimiter: string): Generator<Row> {
+  for (let start = 0; start < lines.length;) {
+    const part = lines.slice(start, start + CSV_PART_LINES)
+    const { rows, unclosed } = splitRows(part, delimiter)
+    // A quoted cell may go on in the next part, which then begins with its row.
+    if (unclosed && rows.length === 0)
+      throw lineError(unclosed, 'opens a quote that is never closed. Close it, or remove it')
+    yield* rows
+    start += unclosed ? part.indexOf(unclosed) : part.length
+  }
 }
 
 /** Throws for more or longer lines than can be parsed in memory. */
