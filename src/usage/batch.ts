@@ -264,6 +264,8 @@ class Batcher {
     const body = new TextDecoder('utf-8', { fatal: true }).decode(bytes)
     const { status } = response
     const reply: BatchReply = { status, headers: Object.fromEntries(response.headers), body }
+    // First, because a firewall's empty 202 looks like the success of some providers.
+    if (isHostError(reply)) return (item) => item.settle(copyBatchResponse(response, bytes))
     if (response.ok) {
       // A key that is listed twice maps to `undefined`, because its result is ambiguous.
       const responsesByKey = new Map<string, ItemReply | undefined>()
@@ -278,7 +280,7 @@ class Batcher {
     // Only a 4xx or 5xx can prove that nothing was applied. A redirect (status 0 in a browser) may come after the
     // server applied the batch.
     const isProof = status >= 400 && isWholeBatchRejected(rules, reply)
-    if (status === 408 || status >= 500 || isHostError(reply) || (isProof && SENDER_STATUSES.has(status)))
+    if (status === 408 || status >= 500 || (isProof && SENDER_STATUSES.has(status)))
       return (item) => item.settle(copyBatchResponse(response, bytes))
     if (SENDER_STATUSES.has(status))
       return (item) =>

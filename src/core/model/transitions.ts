@@ -266,12 +266,16 @@ function applyEvidenceEvent(
     ? evidence.source !== 'decision'
     : isFinal(entry) && !isPaidLater && !isSameResult(entry, reported)
   if (isSettled) return addContradiction(noted, null, reported, nowMs)
-  if (isFinal(entry) && !isPaidLater && !entry.contradiction) return confirmRejection(noted, reported)
-  const base = { ...getEntryBase(noted), contradiction: null }
   // The money is still owed after "not applied", so raise an alert. Only a webhook handler is trusted to act on a failed
-  // payment by itself, and a shopper whose try has failed owes nothing. If the entry was rejected already, nothing new
-  // has happened.
+  // payment by itself, and a shopper whose try has failed owes nothing.
   const isHandled = (evidence.source === 'webhook' && entry.kind !== 'usage') || isCheckoutTry(entry)
+  if (isFinal(entry) && !isPaidLater && !entry.contradiction) {
+    // A look-up may find the failure seconds before its webhook comes, and the alert must not depend on which is first.
+    const isAfterLookUp = isHandled && last?.source === 'look-up'
+    return confirmRejection(isAfterLookUp ? withoutUnseen(noted) : noted, reported)
+  }
+  const base = { ...getEntryBase(noted), contradiction: null }
+  // If the entry was rejected already, nothing new has happened.
   const rejectedBase = entry.state === 'rejected' ? base : isHandled ? withoutUnseen(base) : withUnseen(base)
   const next: JournalEntry = reported.receipt
     ? { ...withoutUnseen(base), state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }

@@ -61,7 +61,7 @@ export interface ApiDialectOptions extends Omit<StandardOptions, 'paths' | 'reco
    * is not JSON as a string. Return nothing to leave the response as it is.
    *
    * It gets each complete response to a write, except a redirect, a 502, 503 or 504, a body that begins with `<`, and
-   * the response of a Vercel deployment that is disabled, blocked or missing.
+   * the response of an AWS firewall, or of a Vercel deployment that is disabled, blocked or missing.
    *
    * Match on an error's code or text, never on the status alone. A 4xx asserts that the request had no effect, so a
    * wrong one can bill twice.
@@ -127,7 +127,7 @@ export interface ApiWrite<P = UserData> {
    * Says what a response means. It gets a 2xx or 4xx with JSON, a 2xx without a body, and the 200 of a look-up. It never
    * gets a 401, 407, 408, 425 or 429, or an error that says that the key is in progress or reused, or that the write
    * exists. Nor does it get a 5xx, HTML, a redirect, a cut-off body or plain text, which may come from a proxy, or the
-   * response of a Vercel deployment that is disabled, blocked or missing.
+   * response of an AWS firewall, or of a Vercel deployment that is disabled, blocked or missing.
    *
    * Return nothing for a response that you do not know. Then, and if it throws, a 4xx is read as by `standard()`, and a
    * 2xx ends as `unknown` without a retry.

@@ -13,6 +13,9 @@ const DISABLED_BODY = /^\{"error":\{"code":"402","message":"Paymentrequired"\}\}
  */
 export function isHostError(reply: Pick<HttpReply, 'status' | 'headers' | 'body'>): boolean {
   const { status, headers, body } = reply
+  // A firewall's challenge is an empty 202, for a request that it has not passed on
+  // (https://docs.aws.amazon.com/waf/latest/developerguide/waf-captcha-and-challenge-actions.html).
+  if (headers['x-amzn-waf-action']) return true
   if (headers['x-vercel-error']) return DEPLOYMENT_STATUSES.includes(status)
   // A proxy may drop the header, and CORS hides it from a page on another origin.
   return status === 402 && !isMarkedStored(reply) && DISABLED_BODY.test(body.replace(/\s/g, ''))

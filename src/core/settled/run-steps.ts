@@ -24,6 +24,9 @@ const MAX_RETRY_MS = 10 * MINUTE_MS
 /** A deploy or a reload also cuts a run short, so the first runs that never end are repeated at once. */
 const MIN_SUSPECT_RUNS = 3
 
+/** The clients that have logged a handler's failure. */
+const loggedClients = /* @__PURE__ */ new WeakSet<WriteContext>()
+
 /** How many runs have begun for the entry's outcome. */
 export function countRuns(entry: JournalEntry): number {
   return getDuty(entry)?.runs ?? 0
@@ -117,9 +120,11 @@ export async function callHandler(
     return true
   }
   const log = (cause: unknown): void => {
-    // Only runs 1, 2, 4, 8 and so on, or a broken handler with a backlog would flood the log.
-    if (Number.isInteger(Math.log2(countRuns(leased))))
+    // Only runs 1, 2, 4, 8 and so on, or a broken handler with a backlog would flood the log. But a cron job makes one
+    // run in each process, and its log has to show the error too.
+    if (Number.isInteger(Math.log2(countRuns(leased))) || !loggedClients.has(context))
       console.error(`billonce: onSettled.${leased.kind} failed for the key ${leased.key}, and stays due:`, cause)
+    loggedClients.add(context)
   }
   const calling = call()
   try {

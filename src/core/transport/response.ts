@@ -20,6 +20,7 @@ const KEPT_HEADERS = [
   'request-id',
   'x-request-id',
   'x-vercel-error',
+  'x-amzn-waf-action',
 ]
 
 let decoder: TextDecoder | undefined

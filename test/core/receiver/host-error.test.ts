@@ -14,6 +14,7 @@ virtualTime()
 
 const order = { operationId: 'order-1' }
 const disabled = (): Response => Response.json(DISABLED_DEPLOYMENT, { status: 402 })
+const challenge = (): Response => new Response('', { status: 202, headers: { 'x-amzn-waf-action': 'challenge' } })
 
 /** The server bills each key once. While `host.respond` is set, requests do not reach it. */
 function setUpHost(client: Partial<BillingClientOptions> = {}) {
@@ -55,11 +56,13 @@ describe.each([
   ['a custom dialect', custom],
 ])('with %s', (_, dialect) => {
   test.each([
-    [false, 'deferred'],
-    [true, 'unknown'],
-  ])('bills once when the host is back (lost response: %s)', async (losesResponse, status) => {
+    [false, 'deferred', disabled],
+    [true, 'unknown', disabled],
+    [false, 'deferred', challenge],
+    [true, 'unknown', challenge],
+  ])('bills once when the host is back (lost response: %s, %#)', async (losesResponse, status, respond) => {
     const { host, billed, billing, charge } = setUpHost({ dialect })
-    Object.assign(host, { respond: disabled, losesResponse })
+    Object.assign(host, { respond, losesResponse })
     expect(await charge()).toMatchObject({ status, reason: 'misrouted' })
     host.respond = undefined
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
@@ -134,13 +137,14 @@ test.each([
   ['polar', polar()],
 ] as const)('defers a whole batch for %s with one request', async (provider, dialect) => {
   const server = new FakeProvider(provider)
-  server.faults = [disabled()]
+  server.faults = [disabled(), challenge()]
   const { billing } = setUp({ client: { dialect, fetch: fetchInBatches(dialect.batches, { fetch: server.fetch }) } })
   const usage = { meter: 'chat', quantity: 3, customer: 'c1' }
   const outcomes = await settled(
     Promise.all(['a', 'b'].map((operationId) => billing.recordUsage(usage, { operationId }))),
   )
   expect([outcomes.map(({ status }) => status), server.requests.length]).toEqual([['deferred', 'deferred'], 1])
+  expect(await settled(billing.resume())).toMatchObject({ succeeded: 0 })
   await settled(billing.resume())
   expect(server.sum).toBe(6)
 })

@@ -1,8 +1,9 @@
 /** How an `accepted` payment reaches its end: the look-ups of `start()`, `statusPath`, and webhooks. */
 import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
-import { recordEvidence } from 'billonce/admin'
+import { findAlerts, recordEvidence } from 'billonce/admin'
 import { createTenants } from 'billonce/tenants'
+import { savedFailure } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
@@ -10,7 +11,7 @@ import type { Clock } from '../../../src/core/runtime.ts'
 import { LookUpSchedule } from '../../../src/core/scheduler/look-ups.ts'
 import { byKey, cardDialect, CardProvider, loseResponse, respondWith } from '../../support/card-provider.ts'
 import { isFull } from '../../support/length.ts'
-import { pass, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, pass, settled, setUp as setUpWorld, viewsOf, virtualTime, vouch } from '../../support/world.ts'
 
 virtualTime()
 
@@ -96,6 +97,19 @@ describe('start()', () => {
     await settled(call('3ds', 'order-2'))
     await pass(HOUR_MS)
     expect(provider.gets).toHaveLength(1)
+  })
+
+  test('asks about older entries as soon as a frozen process goes on', async () => {
+    const { billing, charge, handled, provider } = setUp()
+    await charge('3ds')
+    vi.setSystemTime(Date.now() + 2 * DAY_MS)
+    billing.start()
+    await pass(MINUTE_MS)
+    provider.end('paid')
+    // The minute that was due for them passes without a timer, and so do a few more.
+    vi.setSystemTime(Date.now() + 260 * MINUTE_MS)
+    await pass(MINUTE_MS)
+    expect(handled).toEqual(['order-1 succeeded'])
   })
 
   test('does not store that a repeated look-up found nothing', async () => {
@@ -286,6 +300,30 @@ describe("a webhook's failure", () => {
     const [firstMs = 0, lastMs = 0] = provider.posts.map(({ atMs }) => atMs)
     return { firstMs, lastMs, record: (atMs: number) => recordEvidence(billing, ref, { ...failure, atMs }) }
   }
+
+  test('ends the alert of a look-up that found it first', async () => {
+    const { billing, charge, provider } = setUp()
+    await charge('3ds')
+    provider.end('failed')
+    await settled(billing.resume())
+    expect(await settled(findAlerts(billing))).toMatchObject([{ reason: 'rejected' }])
+    await recordEvidence(billing, ref, { source: 'look-up', found: 'not-applied' })
+    expect(await settled(findAlerts(billing))).toHaveLength(1)
+    await recordEvidence(billing, ref, failure)
+    expect(await settled(findAlerts(billing))).toEqual([])
+  })
+
+  test("leaves the alert of a person's decision, and of usage", async () => {
+    const { billing, receiver } = setUpWorld({ client: { retry: { maxAttempts: 1 } } })
+    receiver.faults.add(savedFailure(500, { times: 2 }))
+    await settled(billing.charge(coffee, { operationId: ref.operationId }))
+    await settled(billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: ref.operationId }))
+    await pass(HOUR_MS)
+    await vouch(billing, ref)
+    await recordEvidence(billing, { ...ref, kind: 'usage' }, { source: 'look-up', found: 'not-applied' })
+    for (const kind of ['charge', 'usage']) await recordEvidence(billing, { ...ref, kind }, failure)
+    expect(await settled(findAlerts(billing))).toMatchObject([{ reason: 'rejected' }, { reason: 'rejected' }])
+  })
 
   test('needs no wait after a lost response if the server keeps rejections', async () => {
     const { firstMs, record } = await acceptAfterLostResponse(true)

@@ -159,14 +159,14 @@ describe('a handler that outlasts its minute', () => {
 test.each([
   ['throws', fail],
   ['hangs', hang],
-])('logs runs 1, 2, 4, 8 and 16 of a handler that %s, across restarts', async (_, work) => {
+])('logs runs 1, 2, 4, 8 and 16 of a handler that %s, and the first failure after a restart', async (_, work) => {
   const { another, shop, leaveDue } = setUpShop()
   await leaveDue('order-1')
   const loggedRuns: number[] = []
   shop.logged.mockImplementation(() => void loggedRuns.push(shop.begun.length))
   shop.work = work
-  for (let run = 0; run < 20; run += 1) await settled(another().resume())
-  expect(loggedRuns).toEqual([1, 2, 4, 8, 16])
+  for (const billing of [another(), another()]) for (let run = 0; run < 10; run += 1) await settled(billing.resume())
+  expect(loggedRuns).toEqual([1, 2, 4, 8, 11, 16])
 })
 
 test('tenants.start() retries handlers again after a stop', async () => {
