@@ -4,7 +4,7 @@
  */
 import { describeOperation, EvidenceRefusedError } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
-import { awaitsDecision, isRestingForm } from '../model/checkout-try.ts'
+import { awaitsDecision } from '../model/checkout-try.ts'
 import { isOwnedByModule, toEntryGlimpse } from '../model/entry.ts'
 import { advance } from '../model/transitions.ts'
 import type { JournalEntry } from '../model/entry.ts'
@@ -121,7 +121,7 @@ export async function recordLookUp(
   context: WriteContext,
   target: JournalEntry,
   finding: LookUpFinding,
-  applyToTry: ApplyLookUp | undefined = context.receiver.findDialect(target)?.applyLookUpToTry,
+  applyToTry: ApplyLookUp | undefined = context.receiver.findDialect(target)?.applyLookUp,
 ): ReturnType<typeof tryApplyEvidence> {
   const entry = await context.journal.change(target, (stored, nowMs) => applyToTry?.(stored, finding, nowMs) ?? stored)
   return finding.found === 'unclear' || awaitsDecision(entry)
@@ -144,20 +144,20 @@ export interface ReconcilePlan {
    * order differs from pass to pass.
    */
   readonly lookedUp?: Set<string>
-  /** Set for background work, which leaves out the forms that were found unpaid a short while ago. */
-  readonly skipsRestingForms?: boolean
+  /** Returns `true` for an entry that is left out. */
+  readonly isResting?: (entry: JournalEntry) => boolean
 }
 
 /** Looks up all entries that need evidence, a few at a time. A failure does not stop the others. */
 export async function runReconcile(
   context: WriteContext,
-  { lookUp, afterEvidence, concurrency, onProgress, isOver, lookedUp, skipsRestingForms }: ReconcilePlan,
+  { lookUp, afterEvidence, concurrency, onProgress, isOver, lookedUp, isResting }: ReconcilePlan,
 ): Promise<ReconcileSummary> {
   const { journal } = context
   const counts = { ...NO_LOOK_UPS }
   let found = 0
   const look = async (entry: JournalEntry): Promise<void> => {
-    if (isOver() || (skipsRestingForms && isRestingForm(entry, journal.clock.nowMs()))) return
+    if (isOver() || isResting?.(entry)) return
     lookedUp?.add(entry.key)
     found += 1
     const result = await reconcileEntry(context, entry, { lookUp, afterEvidence })
@@ -185,7 +185,11 @@ export async function runReconcile(
 export async function reconcileWithDialects(context: WriteContext, how: Omit<ReconcilePlan, 'lookUp'>): Promise<void> {
   const { receiver } = context
   if (receiver.hasLookUps)
-    await runReconcile(context, { ...how, skipsRestingForms: true, lookUp: (entry) => receiver.lookUp(entry) })
+    await runReconcile(context, {
+      ...how,
+      isResting: (entry) => receiver.isResting(entry),
+      lookUp: (entry) => receiver.lookUp(entry),
+    })
 }
 
 /** Looks one entry up, and stores the result. Never rejects. */

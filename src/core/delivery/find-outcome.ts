@@ -59,6 +59,7 @@ export function buildOutcome(
     source,
     durable: journal.store.durable,
     hint: receiver.explainMissingCredentials(entry) ?? hint,
+    readNextAction: receiver.findDialect(entry)?.readNextAction,
   })
 }
 

@@ -5,7 +5,6 @@
  */
 import { getEntryBase } from './entry.ts'
 import type { JournalEntry } from './entry.ts'
-import { HOUR_MS } from './time.ts'
 
 /** The fields of the fingerprint that identify a try, and mark a form. Older versions and pruning keep the fingerprint whole. */
 export const TRY_FIELD = 'checkoutTry'
@@ -61,13 +60,4 @@ export function isUnprocessedTry(entry: JournalEntry): boolean {
 /** Whether a look-up has ended this try with a receipt that differs. No later look-up may settle it. */
 export function awaitsDecision(entry: JournalEntry): boolean {
   return entry.state === 'unknown' && entry.evidence.some(({ found }) => found === 'applied')
-}
-
-/**
- * Whether background look-ups skip a form, because it was found unpaid within an eighth of its age, or four hours at most.
- * Most forms that stay unpaid were abandoned, and a cron job would otherwise ask for each in every run.
- */
-export function isRestingForm({ namedAtMs, notes }: JournalEntry, nowMs: number): boolean {
-  const atMs = notes?.unpaidAtMs ?? Infinity
-  return nowMs >= atMs && nowMs < atMs + Math.min((atMs - namedAtMs) / 8, 4 * HOUR_MS)
 }

@@ -200,6 +200,7 @@ export interface OutcomeContext {
   readonly source: 'receiver' | 'journal'
   readonly durable: boolean
   readonly hint?: string | undefined
+  readonly readNextAction?: ((stored: JsonValue) => JsonValue) | undefined
 }
 
 export function toOutcome(entry: JournalEntry, context: OutcomeContext): Outcome {
@@ -223,7 +224,9 @@ export function toOutcome(entry: JournalEntry, context: OutcomeContext): Outcome
         status: 'accepted',
         receipt: entry.receipt,
         progress: entry.progress,
-        ...(entry.nextAction === null ? {} : { nextAction: readNextAction(entry.nextAction) }),
+        ...(entry.nextAction === null
+          ? {}
+          : { nextAction: context.readNextAction?.(entry.nextAction) ?? entry.nextAction }),
         ...hint,
       }
     case 'rejected':
@@ -302,19 +305,6 @@ export function unwrap<R extends Receipt>(outcome: Outcome<R> | Queued): R {
  */
 export function getActionUrl(outcome: Outcome | Queued): string | undefined {
   return outcome.status === 'accepted' ? readActionUrl(outcome.nextAction) : undefined
-}
-
-/**
- * The field of a stored `nextAction` that holds a hosted form's `data` as a JSON string. Every version removes fields such
- * as `client_secret` from an object that it stores, and the shopper could not return to her form without them.
- */
-export const STORED_DATA = 'billonceData'
-
-/** Returns a stored `nextAction` as callers get it. */
-export function readNextAction(stored: JsonValue): JsonValue {
-  if (!isJsonObject(stored)) return stored
-  const { [STORED_DATA]: data, ...rest } = stored
-  return typeof data === 'string' ? { ...rest, data: JSON.parse(data) as JsonValue } : stored
 }
 
 /** Returns only an http(s) URL. Pages put it into a link, where a scheme such as `javascript:` could run code. */

@@ -11,12 +11,18 @@ import { parseReceived } from '../model/parse-json.ts'
 import { encodeSegment, fillPath } from '../model/path-template.ts'
 import { assertKnownOptions, assertObject } from '../model/option-readers.ts'
 import type { ApiDialectOptions, ApiWrite } from './api-description.ts'
-import { classifyApiResponse, correctResponse, readApiLookUp, requireUsableForm } from './api-response.ts'
+import {
+  classifyApiResponse,
+  correctResponse,
+  readApiLookUp,
+  readNextAction,
+  requireUsableForm,
+} from './api-response.ts'
 import { NO_KEY_HEADER } from './dialect.ts'
 import type { Dialect, EntryLookUp } from './dialect.ts'
 import { createStandardLookUp, standard } from './standard.ts'
 import { assertStatusPath, createStatusLookUp } from './status-look-up.ts'
-import { applyLookUpToTry } from './try-look-up.ts'
+import { applyLookUpToTry, isRestingForm } from './try-look-up.ts'
 
 const OPTION_NAMES = [
   'acceptanceMs',
@@ -137,7 +143,9 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
       return writes.get(asked.definition.kind)?.hosted ? requireUsableForm(verdict, asked) : verdict
     },
     lookUp: lookUp && { ...lookUp, read: readLookUp },
-    applyLookUpToTry,
+    applyLookUp: applyLookUpToTry,
+    isResting: isRestingForm,
+    readNextAction,
     ...(statusLookUps.size > 0 && { statusLookUps }),
     ...(writes.get('charge')?.hosted && { isHosted: true }),
   }

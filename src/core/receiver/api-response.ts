@@ -1,7 +1,7 @@
 /** Decides which responses the `correctStatus` and `read` of an `apiDialect` get, and turns their results into a verdict. */
 import { isJsonObject } from '../model/json.ts'
 import type { JsonObject, JsonValue } from '../model/json.ts'
-import { readActionUrl, STORED_DATA } from '../model/outcome.ts'
+import { readActionUrl } from '../model/outcome.ts'
 import { parseId, parseReceived } from '../model/parse-json.ts'
 import { matchesRequest } from '../model/receipt.ts'
 import { isPlainNo } from '../model/receipt-status.ts'
@@ -29,6 +29,19 @@ const NOT_ABOUT_THE_WRITE = [401, 407, 408, 425, 429]
 
 /** A gateway sends these when it has lost the server's response, so nothing in their body is about the write. */
 const GATEWAY_STATUSES = [502, 503, 504]
+
+/**
+ * The field of a stored `nextAction` that holds a hosted form's `data` as a JSON string. Every version removes fields such
+ * as `client_secret` from an object that it stores, and the shopper could not return to her form without them.
+ */
+const STORED_DATA = 'billonceData'
+
+/** Returns a stored `nextAction` as callers get it. */
+export function readNextAction(stored: JsonValue): JsonValue {
+  if (!isJsonObject(stored)) return stored
+  const { [STORED_DATA]: data, ...rest } = stored
+  return typeof data === 'string' ? { ...rest, data: JSON.parse(data) as JsonValue } : stored
+}
 
 /** Gives a response the status that `correctStatus` returns for it, if any. */
 export function correctResponse(

@@ -1,6 +1,6 @@
 /** The contracts for dialects and batch formats. */
 import type { JournalEntry } from '../model/entry.ts'
-import type { JsonObject } from '../model/json.ts'
+import type { JsonObject, JsonValue } from '../model/json.ts'
 import type { KeyLimits } from '../model/key.ts'
 import type { AnyWriteDefinition, EncodedBody } from '../model/operation.ts'
 import type { Evidence, Finding } from '../model/evidence.ts'
@@ -161,7 +161,11 @@ export interface Dialect {
   /** @internal From `apiDialect`: a charge only creates the provider's own payment form. */
   readonly isHosted?: true
   /** @internal From `apiDialect`: see try-look-up.ts. */
-  readonly applyLookUpToTry?: ApplyLookUp
+  readonly applyLookUp?: ApplyLookUp
+  /** @internal From `apiDialect`: whether background look-ups skip the entry for now. */
+  isResting?(entry: JournalEntry, nowMs: number): boolean
+  /** @internal From `apiDialect`: returns a stored `nextAction` as callers get it. */
+  readonly readNextAction?: (stored: JsonValue) => JsonValue
   /** @internal From `apiDialect`: replaces the response to a write, before anything else reads it. Never throws. */
   correctResponse?(reply: HttpReply): HttpReply
   /**

@@ -203,6 +203,11 @@ export class Receiver {
     return this.findStatusLookUp(entry) ?? (entry.keyed ? this.findDialect(entry)?.lookUp : undefined)
   }
 
+  /** Whether background look-ups skip the entry, because it is a form that was found unpaid a short while ago. */
+  isResting(entry: JournalEntry): boolean {
+    return this.findDialect(entry)?.isResting?.(entry, this.runtime.nowMs()) === true
+  }
+
   /** Warns if nothing will look this `accepted` entry up. A `statusPath` that cannot be used has a warning of its own. */
   warnIfNoLookUp(entry: JournalEntry): void {
     if (!this.findLookUp(entry) && !this.findDialect(entry)?.statusLookUps?.has(entry.kind))

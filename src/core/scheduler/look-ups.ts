@@ -7,7 +7,6 @@ import type { DeliveryContext } from '../delivery/context.ts'
 import { needsEvidence, reconcileEntry } from '../delivery/evidence.ts'
 import { getPageSize } from '../journal/journal.ts'
 import type { Page } from '../journal/store.ts'
-import { isRestingForm } from '../model/checkout-try.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../model/time.ts'
 import type { LookUpFinding } from '../receiver/receiver.ts'
@@ -140,6 +139,6 @@ export class LookUpQueue {
     const entry = await journal.get(key).catch(() => undefined)
     if (!entry || !needsEvidence(entry) || this.#signal?.aborted) return
     // Checked here and not when it is queued. A form that is late in a long queue would otherwise miss every other round.
-    if (!isRestingForm(entry, journal.clock.nowMs())) await reconcileEntry(this.#context, entry, { lookUp })
+    if (!receiver.isResting(entry)) await reconcileEntry(this.#context, entry, { lookUp })
   }
 }
