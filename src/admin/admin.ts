@@ -22,7 +22,7 @@ import { assertTakesEvidence, simulateEvidence } from './preview-evidence.ts'
 import { requireEntry } from './source.ts'
 import { mustBe, throwInvalid } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
-import { isCheckoutTry } from '../core/model/checkout-try.ts'
+import { awaitsDecision, isCheckoutTry } from '../core/model/checkout-try.ts'
 import { ENTRY_STATES, getKeyExpiryMs, isDeliverable } from '../core/model/entry.ts'
 import type { Attempt, EntryState, JournalEntry } from '../core/model/entry.ts'
 import type { Evidence, EvidenceRecord, EvidenceSource } from '../core/model/evidence.ts'
@@ -264,7 +264,7 @@ export async function reconcile(
     { journal, receiver },
     {
       lookUp: async (entry) => {
-        if (getRefundFacts(entry) || isRenewalEntry(entry)) return { found: 'unclear' }
+        if (getRefundFacts(entry) || isRenewalEntry(entry) || awaitsDecision(entry)) return { found: 'unclear' }
         return await (lookUp ? runUserLookUp(billing, entry, lookUp) : receiver.lookUp(entry))
       },
       afterEvidence: (entry) => handlers.runForCall(entry, { deadlineAtMs: Infinity, signal }),

@@ -42,7 +42,6 @@ export function answerForms(
   const results = revisions.filter(isPayableForm).map(({ key }) => lookUps.get(key)?.result)
   if (results.some((result) => result?.kind === 'in-progress' && result.progress === 'processing'))
     return { status: 'processing' }
-  if (results.some((result) => result?.kind === 'not-stored')) return CHECKING
   const open = revisions.filter(isOpenForm)
   const present = open.findLast((form) => hasPrice(form, price) && nowMs < form.namedAtMs + MAX_HANDED_OUT_MS)
   if (present) return handOut(present)

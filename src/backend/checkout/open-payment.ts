@@ -2,7 +2,7 @@
 import { raceDeadline } from '../../core/async.ts'
 import { recordLookUp } from '../../core/client/internals.ts'
 import type { ClientInternals } from '../../core/client/internals.ts'
-import { isCheckoutTry, isLostForm, rejectUnprocessed } from '../../core/model/checkout-try.ts'
+import { awaitsDecision, isCheckoutTry, isLostForm, rejectUnprocessed } from '../../core/model/checkout-try.ts'
 import { isDeliverable } from '../../core/model/entry.ts'
 import type { AcceptedEntry, JournalEntry } from '../../core/model/entry.ts'
 import { HOUR_MS } from '../../core/model/time.ts'
@@ -22,7 +22,7 @@ export type LookUpResult =
   | { readonly kind: 'answered' }
   /** The journal keeps the first response, but the shopper may have passed 3-D Secure since. */
   | ({ readonly kind: 'in-progress' } & Pick<AcceptedEntry, 'progress' | 'nextAction'>)
-  /** The payment has ended, but that cannot be stored yet. */
+  /** The payment has ended, but that cannot be stored yet, or its receipt differs. */
   | { readonly kind: 'not-stored' }
 
 const NO_ANSWER: LookUpResult = { kind: 'no-answer' }
@@ -51,7 +51,7 @@ export class RecentRequests {
 
   async lookUp(client: ClientInternals, entry: JournalEntry, ifRecent: IfRecent): Promise<LookUp> {
     const { clock, closing } = client.journal
-    if (entry.contradiction || entry.state === 'pending' || !client.receiver.findLookUp(entry))
+    if (entry.contradiction || awaitsDecision(entry) || entry.state === 'pending' || !client.receiver.findLookUp(entry))
       return { result: NO_ANSWER, isOld: false }
     const before = findRecent(this.#lookUps, entry.key, clock.monotonicMs())
     if (before && ifRecent === 'reuse') return { result: before.result ?? NO_ANSWER, isOld: true }

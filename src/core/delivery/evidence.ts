@@ -4,7 +4,6 @@
  */
 import { describeOperation, EvidenceRefusedError } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
-import { awaitsDecision } from '../model/checkout-try.ts'
 import { isOwnedByModule, toEntryGlimpse } from '../model/entry.ts'
 import { advance } from '../model/transitions.ts'
 import type { JournalEntry } from '../model/entry.ts'
@@ -124,9 +123,7 @@ export async function recordLookUp(
   applyToTry: ApplyLookUp | undefined = context.receiver.findDialect(target)?.applyLookUp,
 ): ReturnType<typeof tryApplyEvidence> {
   const entry = await context.journal.change(target, (stored, nowMs) => applyToTry?.(stored, finding, nowMs) ?? stored)
-  return finding.found === 'unclear' || awaitsDecision(entry)
-    ? { entry }
-    : await tryApplyEvidence(context, entry, finding)
+  return finding.found === 'unclear' ? { entry } : await tryApplyEvidence(context, entry, finding)
 }
 
 export interface ReconcilePlan {
@@ -233,10 +230,9 @@ export async function refreshIfAccepted(context: WriteContext, entry: JournalEnt
   return isByName || receiver.findStatusLookUp(entry) ? await settleByLookUp(context, entry) : entry
 }
 
-/** Whether a look-up may settle the entry. A contradiction needs a person, and so does a try's receipt that differs. */
+/** Whether a look-up may settle the entry. A contradiction needs a person. */
 export function needsEvidence(entry: JournalEntry): boolean {
-  const isUnsettled = entry.state === 'accepted' || entry.state === 'unknown'
-  return isUnsettled && !entry.contradiction && !isOwnedByModule(entry) && !awaitsDecision(entry)
+  return (entry.state === 'accepted' || entry.state === 'unknown') && !entry.contradiction && !isOwnedByModule(entry)
 }
 
 async function* listNeedingEvidence(journal: Journal, isOver: () => boolean): AsyncGenerator<JournalEntry> {

@@ -1,6 +1,7 @@
 /** A dialect from a user's description of an existing API. This file builds the requests; api-response.ts reads the responses. */
 import { mustBe, throwInvalid } from '../errors.ts'
 import { toCanonicalJson } from '../model/canonical-json.ts'
+import { awaitsDecision } from '../model/checkout-try.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import { HEADER_NAME } from '../model/headers.ts'
 import { readName } from '../model/identifiers.ts'
@@ -144,7 +145,7 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
     },
     lookUp: lookUp && { ...lookUp, read: readLookUp },
     applyLookUp: applyLookUpToTry,
-    isResting: isRestingForm,
+    isResting: (entry, nowMs) => isRestingForm(entry, nowMs) || awaitsDecision(entry),
     readNextAction,
     ...(statusLookUps.size > 0 && { statusLookUps }),
     ...(writes.get('charge')?.hosted && { isHosted: true }),

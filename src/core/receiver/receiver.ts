@@ -203,7 +203,7 @@ export class Receiver {
     return this.findStatusLookUp(entry) ?? (entry.keyed ? this.findDialect(entry)?.lookUp : undefined)
   }
 
-  /** Whether background look-ups skip the entry, because it is a form that was found unpaid a short while ago. */
+  /** Whether background look-ups skip the entry: a form that was just found unpaid, or a try that needs a person. */
   isResting(entry: JournalEntry): boolean {
     return this.findDialect(entry)?.isResting?.(entry, this.runtime.nowMs()) === true
   }

@@ -175,6 +175,31 @@ describe('only a stored form is handed out', () => {
   })
 })
 
+describe('a request for a form that is still in flight', () => {
+  test('is not handed out by a look-up of its key', async () => {
+    const dialect = formDialect({ key: { header: 'Idempotency-Key' }, ...byKey })
+    const { ask, provider, routes } = openFormShop({ dialect })
+    provider.nextPosts.push(hang)
+    provider.onGet = respondWith(200, { id: 'form-1', status: 'open', link: 'https://pay.test/form-1' })
+    void routes.handle(createTry('hosted'))
+    await pass(1000)
+    expect([await ask(), provider.gets.length]).toEqual([CHECKING, 1])
+  })
+
+  test('raises an alert if its late response reports a payment', async () => {
+    const journal = memoryJournal()
+    const { provider, routes } = openFormShop({ journal })
+    const other = openFormShop({ journal: { ...journal, isGone: () => Promise.resolve(true) } }, {}, provider)
+    const paid = Response.json({ id: 'form-0', status: 'paid' })
+    provider.nextPosts.push(() => new Promise((resolve) => setTimeout(resolve, 5000, paid)))
+    void routes.handle(createTry('hosted'))
+    await pass(1000)
+    await other.ask()
+    await pass(5000)
+    expect(await other.listAlerts()).toEqual(['contradicted form-0'])
+  })
+})
+
 describe('a changed cart', () => {
   test('gets one form for each amount and currency, also after it has changed back', async () => {
     const { ask, click, order, provider } = openFormShop()
@@ -291,6 +316,26 @@ describe('a second payment', () => {
       expect(await settled(routes.refresh(ORDER))).toMatchObject({ receipt: { id: `form-${first}` } })
     },
   )
+
+  test('whose handler has failed is handled by the next refresh', async () => {
+    const runs: string[] = []
+    const { click, provider, routes } = openFormShop({
+      onSettled: {
+        charge({ revision }) {
+          if (runs.push(`form-${revision}`) === 2) throw new Error('The database is down.')
+        },
+      },
+    })
+    await click(5000)
+    await click(4000)
+    provider.set(1, 'paid')
+    await settled(routes.refresh(ORDER))
+    await pass(1000)
+    provider.set(2, 'paid')
+    await settled(routes.refresh(ORDER))
+    await settled(routes.refresh(ORDER))
+    expect(runs).toEqual(['form-1', 'form-2', 'form-2'])
+  })
 
   test('is not ruled out by refresh while a form gives no answer, although the first one ships', async () => {
     const { click, parcels, provider, routes } = openFormShop()
