@@ -22,7 +22,7 @@ import { assertTakesEvidence, simulateEvidence } from './preview-evidence.ts'
 import { requireEntry } from './source.ts'
 import { mustBe, throwInvalid } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
-import { awaitsDecision, isCheckoutTry } from '../core/model/checkout-try.ts'
+import { awaitsDecision, isCheckoutTry, isForm } from '../core/model/checkout-try.ts'
 import { ENTRY_STATES, getKeyExpiryMs, isDeliverable } from '../core/model/entry.ts'
 import type { Attempt, EntryState, JournalEntry } from '../core/model/entry.ts'
 import type { Evidence, EvidenceRecord, EvidenceSource } from '../core/model/evidence.ts'
@@ -220,7 +220,7 @@ export async function recordEvidence(
   const budget = calls.createBudget()
   const entry = await requireEntry(journal, ref)
   assertTakesEvidence(entry, evidence)
-  const read = readEvidence(billing, entry, evidence)
+  const read = readEntryEvidence(billing, entry, evidence)
   // A late failure of the first card would end the second card's 3-D Secure, and the customer would pay with a third.
   const isUnnamedFailure = read.source === 'webhook' && read.found === 'not-applied' && !isRevisionRef(ref)
   const mayBeEarlier = entry.revision > 1 && (isCheckoutTry(entry) || (evidence.atMs ?? Infinity) < entry.namedAtMs)
@@ -235,7 +235,7 @@ export async function previewEvidence(
   evidence: EvidenceInput,
 ): Promise<JournalEntry> {
   assertTakesEvidence(entry, evidence)
-  return await simulateEvidence(getInternals(billing), entry, readEvidence(billing, entry, evidence))
+  return await simulateEvidence(getInternals(billing), entry, readEntryEvidence(billing, entry, evidence))
 }
 
 /**
@@ -304,7 +304,15 @@ async function runUserLookUp(billing: BillingClient, entry: JournalEntry, lookUp
       ? classifyReceiptStatus(getInternals(billing).receiver, entry, parseReceiptJson(result.receipt))
       : undefined
   if (meaning === 'processing' || meaning === 'requires_action') return { found: 'unclear' }
-  return result.found === 'unclear' ? result : readEvidence(billing, entry, { source: 'look-up', ...result })
+  return result.found === 'unclear' ? result : readEntryEvidence(billing, entry, { source: 'look-up', ...result })
+}
+
+/** Closes a checkout's form instead of ending it, because most stay payable after a failure. A later payment then counts. */
+function readEntryEvidence(billing: BillingClient, entry: JournalEntry, given: EvidenceInput): Evidence {
+  const evidence = readEvidence(billing, entry, given)
+  if (evidence.found !== 'not-applied' || entry.state !== 'accepted' || !isForm(entry)) return evidence
+  const rejection = { code: 'abandoned', ...evidence.rejection, ofOneTry: true, formId: entry.receipt.id } as const
+  return { ...evidence, rejection }
 }
 
 /**

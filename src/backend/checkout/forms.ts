@@ -20,7 +20,7 @@ export function isOpenForm(entry: JournalEntry): entry is AcceptedEntry {
   return entry.state === 'accepted' && isForm(entry) && !entry.contradiction
 }
 
-/** Whether the shopper can still pay in this form: it is open, or we have closed it for its age. */
+/** Whether the shopper can still pay in this form: it is open, or we have closed it, for its age or by evidence. */
 export function isPayableForm(entry: JournalEntry): boolean {
   return (
     isOpenForm(entry) || (entry.state === 'rejected' && entry.rejection.formId !== undefined && !entry.contradiction)

@@ -81,8 +81,7 @@ function describeReason(entry: JournalEntry): string | undefined {
       }[entry.by]
     case 'rejected':
       if (isUnprocessedTry(entry)) return 'The provider made no payment or form for this try, so it was ended.'
-      if (entry.rejection.formId !== undefined)
-        return 'The form was unpaid for 34 days. A later payment in it still counts.'
+      if (entry.rejection.formId !== undefined) return 'The form was closed unpaid. A later payment in it still counts.'
       return {
         declined: 'The server processed it and declined it.',
         invalid: 'The server rejected the request as invalid.',

@@ -397,6 +397,21 @@ describe('an old form', () => {
     expect([await shop.ask(), shop.parcels, await shop.listAlerts()]).toEqual(['200 succeeded 5000', ['form-1'], []])
   })
 
+  test.each([{ source: 'decision', by: 'Ada', why: 'abandoned' }, { source: 'webhook' }] as const)(
+    'can still be paid after a $source has said that it failed',
+    async (source) => {
+      const { ask, billing, click, listAlerts, parcels, provider, routes } = openFormShop()
+      await click()
+      await settled(recordEvidence(billing, ref, { ...source, found: 'not-applied' }))
+      expect([await ask(), await click()]).toEqual([UNPAID, linkTo(2)])
+      for (const number of [1, 2]) {
+        provider.set(number, 'paid')
+        await settled(routes.refresh(ORDER))
+      }
+      expect([parcels, await listAlerts()]).toEqual([['form-1', 'form-2'], ['paid-twice form-1, form-2']])
+    },
+  )
+
   test('that is paid with another amount after pruning needs a person', async () => {
     const { ask, billing, listAlerts, parcels, provider } = await openClosedShop()
     skip(31 * DAY_MS)
