@@ -30,7 +30,7 @@ export function readPaid(paid: unknown): boolean {
   if (!paid) return false
   const { then, toString } = paid as { readonly then?: unknown; readonly toString?: unknown }
   mustBe(typeof then !== 'function', 'paid', 'a value and not a promise. Add await in order()')
-  if (ArrayBuffer.isView(paid)) return !ZERO_OR_NO.test(new TextDecoder().decode(paid as Uint8Array).trim())
+  if (ArrayBuffer.isView(paid)) return !ZERO_OR_NO.test(new TextDecoder().decode(paid).trim())
   // oxlint-disable-next-line typescript/no-base-to-string -- a decimal object prints its number, and any other is paid
   return typeof toString !== 'function' || !ZERO_OR_NO.test(String(paid).trim())
 }

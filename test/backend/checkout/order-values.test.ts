@@ -12,8 +12,27 @@ const decimal = (text: string): object => ({ toString: () => text })
 
 test.each(
   [
-    ...[undefined, null, false, 0, 0n, '', '0', '0.00', '-0', '$0.00', '0000-00-00 00:00:00'],
-    ...['f', 'F', 'false', 'FALSE', 'N', 'no ', 'off', Buffer.from([0]), Buffer.from('0'), decimal('0')],
+    undefined,
+    null,
+    false,
+    0,
+    0n,
+    '',
+    '0',
+    '0.00',
+    '-0',
+    '$0.00',
+    '0000-00-00 00:00:00',
+    'f',
+    'F',
+    'false',
+    'FALSE',
+    'N',
+    'no ',
+    'off',
+    Buffer.from([0]),
+    Buffer.from('0'),
+    decimal('0'),
   ].map((paid) => ({ paid })),
 )('an order with paid: $paid can be paid', async (fields) => {
   const { ask, order, pay } = openShop()
@@ -23,8 +42,23 @@ test.each(
 
 test.each(
   [
-    ...[true, 1, 1n, '1', '10', '0.01', 't', 'Y', 'pay_0', '0e1', 'no-1', '2026-12-01', new Date(0)],
-    ...[Buffer.from([1]), decimal('49'), { id: 1 }, Object.create(null)],
+    true,
+    1,
+    1n,
+    '1',
+    '10',
+    '0.01',
+    't',
+    'Y',
+    'pay_0',
+    '0e1',
+    'no-1',
+    '2026-12-01',
+    new Date(0),
+    Buffer.from([1]),
+    decimal('49'),
+    { id: 1 },
+    Object.create(null),
   ].map((paid) => ({ paid })),
 )('an order with paid: $paid is paid', async (fields) => {
   const { ask, order, pay, provider } = openShop()
