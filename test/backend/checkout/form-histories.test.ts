@@ -58,9 +58,9 @@ test('every payment is handled, a second one is reported, and "unpaid" is never 
     }
     const servers = [startServer(), startServer()]
     const listPaid = (): Form[] => provider.forms.filter(({ status }) => status === 'paid')
-    /** When each form was first handed out. She can pay in no other. */
-    const handedOut = new Map<Form, number>()
-    const isRecent = (form: Form, ageMs: number): boolean => Date.now() - handedOut.get(form)! < ageMs
+    /** She can pay in no other form. */
+    const handedOut = new Set<Form>()
+    const isRecent = (form: Form, ageMs: number): boolean => Date.now() - form.atMs < ageMs
     const wrong: string[] = []
     const requests: Promise<unknown>[] = []
     const send = async (server: number, request: Request): Promise<void> => {
@@ -75,14 +75,14 @@ test('every payment is handled, a second one is reported, and "unpaid" is never 
       if (!form) return
       if (form.amount !== amount) wrong.push(`${answer} for another price`)
       if (handedOut.has(form)) return
-      const twins = [...handedOut.keys()].filter((other) => other.amount === amount && other.status === 'open')
+      const twins = [...handedOut].filter((other) => other.amount === amount && other.status === 'open')
       if (twins.some((other) => isRecent(other, 30 * DAY_MS))) wrong.push(`${answer} beside a form for that price`)
-      handedOut.set(form, Date.now())
+      handedOut.add(form)
     }
 
     let lastTry = { key: 0, amount: order.amount }
     for (const [index, { action, server, choice, fault: name, pauseMs }] of steps.entries()) {
-      const payable = [...handedOut.keys()].filter(({ status }) => status === 'open')
+      const payable = [...handedOut].filter(({ status }) => status === 'open')
       const chosen = payable[choice % payable.length]
       if (action === 'click' && choice > 3) order.amount = 3000 + (index % 3) * 1000
       if (action === 'click') lastTry = { key: index, amount: order.amount }

@@ -8,6 +8,7 @@ import { openShop } from './shop.ts'
 export interface Form {
   readonly id: string
   readonly order: string
+  readonly atMs: number
   amount: number
   currency: string
   status: 'open' | 'processing' | 'paid' | 'expired' | 'failed'
@@ -43,7 +44,14 @@ export class FormProvider {
 
   #create(body: string): Response {
     const { order, amount, currency } = JSON.parse(body)
-    const form: Form = { id: `form-${this.forms.length + 1}`, order, amount, currency, status: 'open' }
+    const form: Form = {
+      id: `form-${this.forms.length + 1}`,
+      order,
+      atMs: Date.now(),
+      amount,
+      currency,
+      status: 'open',
+    }
     this.forms.push(form)
     return Response.json({ ...form, link: `https://pay.test/${form.id}` })
   }
