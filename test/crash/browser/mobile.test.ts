@@ -64,6 +64,13 @@ async function openApp(_: Page, options: { isOnline: boolean; isControlled: bool
   throw new Error(`The app did not open: ${inside.document.body.textContent.slice(0, 200)}`)
 }
 
+/** Runs in the page: takes the open app offline. */
+function goOffline() {
+  const inside = document.querySelector('iframe')!.contentWindow!
+  Object.defineProperty(inside.navigator, 'onLine', { configurable: true, get: () => false })
+  inside.dispatchEvent(new Event('offline'))
+}
+
 /** Runs in the page: waits for a button or label with this text, and clicks it. */
 async function press(_: Page, words: string) {
   const document_ = document.querySelector('iframe')?.contentDocument
@@ -113,8 +120,8 @@ describe.each(enginesOfRun)('%s', (engine) => {
     receiver.reset()
 
     round.network = 'gone'
-    // The service worker has cached the app, so it still opens.
-    await browser.run(openApp, { isOnline: false, isControlled: true })
+    // Not by opening the app again: its `pagehide` would start the service worker, which is still online.
+    await browser.run(goOffline)
     const sites = ['Harbour Mill', 'Linden Court', 'Quay Baths', 'Harbour Mill', 'Linden Court']
     await record(browser, sites)
     const { bar, words } = await browser.run(shown)
@@ -128,6 +135,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await browser.kill()
     expect(receiver.ledger.requests).toHaveLength(0)
     await browser.launch()
+    // The service worker has cached the app, so it still opens.
     await browser.run(openApp, { isOnline: false, isControlled: true })
     expect((await browser.run(shown)).bar).toMatch(/^5 waiting/)
 
