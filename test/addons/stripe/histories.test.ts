@@ -234,13 +234,15 @@ class History {
         await endAsFirstVersion(this.shop, { ...said, atMs: Date.now() })
         break
       }
-      case 'cancel':
-        // Before the first attempt, the backend does not know about a pre-existing intent.
+      case 'cancel': {
         if (this.random() < 0.8 || (await settled(payments.find('order-991'))) === undefined) break
-        this.steps.push(await settled(payments.cancel('order-991').catch(() => 'unclear')))
+        // Before the first attempt, the backend knows a pre-existing intent only if `cancel` gets it, as the limits say.
+        const options = (await entryOf(this.shop)) ? {} : this.made
+        this.steps.push(await settled(payments.cancel('order-991', options).catch(() => 'unclear')))
         this.isCanceled ||= this.steps.at(-1) === 'canceled'
         if (this.steps.at(-1) === 'paid') expect(this.charges).toBe(1)
         break
+      }
     }
     expect(this.charges).toBeLessThanOrEqual(1)
     if (this.isCanceled) expect(this.charges).toBe(0)
