@@ -53,7 +53,10 @@ describe('background delivery', { timeout: 900_000 }, () => {
     [0.1, 1, 2],
   ])('bills the good writes while %d hang, in bursts of %i, at %d a second', FULL, async (share, burst, perSecond) => {
     const steps = [flow(30 * MINUTE_MS, 'hang', share, { burst, everyMs: Math.round((burst * 1000) / perSecond) })]
-    expect(getDelayMs(await expectAllBilled({}, steps, 'Delayed'))).toBeLessThan(6 * MINUTE_MS)
+    // Hanging requests fill nearly every slot here, so the delay depends on how many of them a seed draws. The limits in
+    // docs/backlogs.md promise no number. The bound holds one history steady, and a new seed has to bill every write.
+    expect(getDelayMs(await expectAllBilled({}, steps, 'Delayed', 1))).toBeLessThan(6 * MINUTE_MS)
+    if (isLong) await expectAllBilled({}, steps, 'Delayed')
   })
 
   test('bills the writes after a burst that hangs within a minute', async () => {

@@ -22,8 +22,9 @@ export async function expectAllBilled(
   setting: Partial<Setting>,
   steps: readonly Step[],
   waived?: 'Delayed',
+  seed: number = SEED,
 ): Promise<World> {
-  const { world, broken } = await runLivenessPlan({ seed: SEED, setting: { ...SERVER, ...setting }, steps })
+  const { world, broken } = await runLivenessPlan({ seed, setting: { ...SERVER, ...setting }, steps })
   expect(broken.filter((violation) => violation.split(':')[0] !== waived)).toEqual([])
   expect([...world.writes.values()].filter(({ poison, billed }) => billed !== (poison ? 0 : 1))).toEqual([])
   return world
