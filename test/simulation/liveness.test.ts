@@ -119,6 +119,7 @@ test.runIf(isFull).each([
   ["a tenant's bad writes take their share of each pass", 110],
   ['many keys expire during an outage', 846],
   ['hanging writes delay the recovery from a long outage', 537],
+  ["a device's writes that get a 504 hide the end of a silent network", 246_443_094],
 ])('stays within the limits when %s', { timeout: 60_000 }, async (_, seed) => {
   expect((await runLivenessPlan(generatePlan(seed))).broken).toEqual([])
 })

@@ -42,7 +42,11 @@ export function getMaxDelayMs({ plan, writes, periods }: World): { usualMs: numb
   const turns = Math.max(all.length, shares * (all.length - bad.length))
   const passes = 3 + (cut ? Math.ceil(turns / perPass) : 0)
   // If an outage responds as the bad writes do, nothing shows its end. Then each write is retried once an hour.
-  const isMasked = periods.some(({ network }) => network === 500 || network === 504) && bad.length > 0
+  // To a device, a silent network looks like a 504, which its service worker may send for one.
+  const hasGatewayTimeouts = platform === 'device' && bad.some(({ poison }) => poison === 504)
+  const isMasked =
+    bad.length > 0 &&
+    periods.some(({ network }) => network === 500 || network === 504 || (network === 'silent' && hasGatewayTimeouts))
   // After an outage of over an hour, the writes test the server in turn, and one that hangs renews the backoff.
   const hadLongOutage = periods.some(({ network, fromMs, untilMs }) => network !== 'up' && untilMs - fromMs > HOUR_MS)
   const hangingMs = hadLongOutage ? all.filter(({ poison }) => poison === 'hang').length * HANGING_TURN_MS : 0
