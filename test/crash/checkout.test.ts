@@ -120,6 +120,8 @@ describe.runIf(findBrowser('chromium'))('a page that waits in Chromium', { tags:
       ['tok_3ds', 'action-required'],
       ['tok_ok', 'paid'],
     ]) {
+      // A poll can show the last result while `pay()` still waits for its retry, which would kill the next server.
+      await page.waitForSelector('button:enabled')
       await server.kill()
       const doomed = await startDoomed(moment, { port })
       await page.check(`[value=${token}]`)
