@@ -9,6 +9,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import axe from 'axe-core'
+import { status } from 'billonce/testing'
 import { chromium } from 'playwright'
 import type { BrowserContext, CDPSession, Page } from 'playwright'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest'
@@ -214,6 +215,20 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await button('Send again').click()
     await eventually(labels).toEqual(['Recorded'])
     expect(effects()).toHaveLength(1)
+  })
+
+  test('sends her to support if a visit is rejected after an unclear attempt', { tags: 'long' }, async () => {
+    await signIn()
+    app.api.setFault({ name: 'unreachable', on: true })
+    await record('Harbour Mill', 45)
+    await eventually(labels).toEqual(['Being checked'])
+    // Unlike its 400, the API does not store a 422 under the key.
+    app.api.receiver.faults.add(status(422, { body: { error: { code: 'invalid' } } }))
+    app.api.setFault({ name: 'unreachable', on: false })
+    await page.reload()
+    await eventually(labels).toEqual(['Contact support'])
+    await page.locator('.day summary').click()
+    expect(await page.locator('.day li').textContent()).toContain('an earlier attempt may be recorded')
   })
 
   test('never sends a queued visit that the user has withdrawn', { tags: 'long' }, async () => {
